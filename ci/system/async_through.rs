@@ -23,7 +23,7 @@ impl Store {
         Self(tempfile::tempdir().unwrap())
     }
 
-    /// A file takes the name of the folder for temporary files.
+    /// Returns a store that refuses new files, because a plain file occupies the name of its staging folder.
     pub(crate) fn refusing() -> Self {
         let store = Self::accepting();
         put(store.path(citius_understore::STAGING), b"");
@@ -267,7 +267,8 @@ fn changes_that_race_with_persisting_match_a_model() {
     wait_for_empty_journal(&local);
 }
 
-/// The names of the log are read in chunks, and a file may move to the under-store between two of them.
+/// A listing reads the names of unpersisted files in chunks. It must not miss a file that moves to the under-store
+/// between two chunks.
 #[test]
 fn long_listings_miss_no_file_while_it_is_persisted() {
     const FILES: usize = 1500;
@@ -348,7 +349,8 @@ fn full_journal_fails_the_write_and_leaves_nothing() {
     let local = Process::local_limited();
     let client = local.client();
     let bytes = noise(20 << 20, 6);
-    // Enough for the bytes of a block, in memory too, but not for their checksums.
+    // This file size limit leaves room for the block's data, in memory and in the journal. It is too small for the data
+    // plus the checksums that the journal adds.
     limit_files(&local, &bytes.len().to_string());
     let one_block = CreateOptions { block_bytes: bytes.len() as u32, ..options(WriteType::AsyncThrough) };
     let mut writer = client.create("/f", one_block).unwrap();
@@ -416,7 +418,8 @@ fn files_become_plain_objects_and_stay_cached() {
     assert_eq!(local.json(&["stat", "/data/f"])["cached_bytes"], bytes.len());
 }
 
-/// Publishes /data/f with the content of `bytes`, from the blocks that the workers have and a range that has changed.
+/// Publishes a new version of /data/f with the content `bytes`. Where possible, it sends only the range `changed`, and
+/// the workers take the rest from their blocks of the previous version.
 fn patch(client: &Client, bytes: &[u8], changed: Range<u64>) -> Result<(), Error> {
     citius_client::wait(Box::pin(async {
         let client = client.as_async();
@@ -442,7 +445,8 @@ fn a_patched_file_survives_a_lost_worker_and_a_crash_of_the_others() {
     let mut bytes = noise(LENGTH, 5);
     write(&client, "/data/f", &bytes);
     let block = BLOCK_BYTES as usize;
-    // Within a sector, up to the end of a block, into a new one, across an end, and across one in the middle.
+    // The first four changes are appends: of one byte, up to the end of the last block, into a new block, and across a
+    // block boundary. The fifth overwrites bytes on both sides of the first block boundary.
     let ends = [LENGTH, LENGTH + 1, LENGTH.next_multiple_of(block), LENGTH + block, LENGTH + 2 * block];
     for changed in ends.windows(2).map(|pair| pair[0]..pair[1]).chain(std::iter::once(block - 10..block + 5000)) {
         bytes.resize(bytes.len().max(changed.end), 0);

@@ -223,7 +223,7 @@ fn invalid_frames_close_only_their_connection() {
         for bad in [&oversized, &endless, &flipped] {
             assert!(!send_on(admitted(), ClosedBy::Server, bad).is_empty(), "an error must precede the close");
         }
-        // A valid frame, but a shard does not support its kind.
+        // This frame is valid, but it is a request for the master, which a worker's shard does not support.
         send_on(admitted(), ClosedBy::Client, &batch);
         let mut hello = Vec::new();
         Encoder::default().request(
@@ -363,7 +363,8 @@ fn full_memory_tier_refuses_writes_and_serves_reads() {
     local.run(&["cp", "--write-type", "must-cache", &source, "/again"]);
     assert!(local.run(&["cat", "/again"]) == noise(9 << 20, 4));
     local.run(&["load", "/data/cold"]);
-    // So does a load. Several rounds, because a heartbeat may come in time by chance.
+    // A load also succeeds at once after a delete. Repeat it, because in a single round a heartbeat could report the
+    // deletes in time by chance.
     let client = local.client();
     for _ in 0..3 {
         let names: Vec<String> = (1..kept).map(|i| format!("/k{i}")).collect();
@@ -423,7 +424,8 @@ fn run_with_limits(limits: &[&str]) -> String {
     let deadline = Instant::now() + TIMEOUT;
     while !home.join("endpoint").exists() {
         if child.try_wait().unwrap().is_some() {
-            // It may refuse to start if it reports the reason.
+            // Under these limits the server is allowed to refuse to start, but it must exit with an error and not
+            // panic.
             let output = child.wait_with_output().unwrap();
             let said = String::from_utf8_lossy(&output.stderr).into_owned();
             assert_eq!(output.status.code(), Some(1), "{limits:?}: {said}");

@@ -81,7 +81,7 @@ impl Prefix {
         gate
     }
 
-    /// Sets a document of the whole bucket.
+    /// Sets a part of the bucket's configuration, such as `ownershipControls`. This affects all prefixes.
     pub(crate) fn configure(&self, name: &str, xml: &'static str) {
         let SharedServer { server, runtime } = &*self.shared;
         let query = format!("?{name}=");

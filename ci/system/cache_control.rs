@@ -56,7 +56,7 @@ impl Cache {
         }
     }
 
-    /// The sum of a value of `stat`, such as `/tiers/mem`.
+    /// Runs `stat --json` on each path, and sums the numbers at a JSON pointer such as `/tiers/mem`.
     fn sum(&self, paths: &[String], pointer: &str) -> u64 {
         let value = |path: &String| self.citius.json(&["stat", path]).pointer(pointer).and_then(Value::as_u64);
         paths.iter().filter_map(value).sum()
@@ -66,7 +66,7 @@ impl Cache {
         self.sum(paths, "/cached_bytes")
     }
 
-    /// Waits until the only pin has this path and use.
+    /// Waits until `pin --list` shows a single pin, which is on `path` and uses `used_bytes` of the cache.
     #[track_caller]
     fn wait_for_pin(&self, path: &str, used_bytes: u64) {
         wait_until(
@@ -115,7 +115,8 @@ fn a_pin_that_does_not_fit_is_not_added() {
     citius.run(&["pin", "/data/a"]);
     assert!(citius.fails(FAILURE, &["pin", "/data/b"]).contains("no pin was added"));
     cache.wait_for_pin("/data/a", 5 * FILE_BYTES);
-    // Without the checks of the command, a pin may exceed the limit. Reads must go on, and older pins stay.
+    // The client library does not check whether a pin fits, as `citius pin` does, so this pin exceeds the limit. Reads
+    // must still succeed, and the files of the older pin must stay cached.
     citius.client().pin("/data/b").unwrap();
     cache.read(&second, &[]);
     assert_eq!(cache.cached(&first), 5 * FILE_BYTES);
@@ -143,7 +144,8 @@ fn a_pin_keeps_new_files_and_lets_go_of_deleted_and_replaced_ones() {
     cache.wait_for_pin("/data/b", 3 * FILE_BYTES);
 }
 
-/// The blocks of files that another program had deleted once kept their pins, until no write succeeded.
+/// Regression: when another program deleted pinned files, their blocks stayed pinned. In the end they left no room for
+/// any write.
 #[test]
 fn pins_leave_room_for_writers_and_let_go_of_files_that_others_delete() {
     let cache = Cache::in_memory();
@@ -172,7 +174,7 @@ fn blocks_of_deleted_files_are_evicted_before_older_ones() {
     let deleted = cache.files("/data/deleted", 4);
     cache.read(&[&old[..], &deleted].concat(), &[]);
     citius.run(&["rm", "-r", "/data/deleted"]);
-    // The worker confirms a rule after the tasks that were queued before it.
+    // Setting a quota serves as a barrier here: the worker confirms it only after its earlier tasks.
     citius.run(&["quota", "set", "/data/old", "1GiB"]);
     cache.read(&cache.files("/data/new", 3), &[]);
     assert_eq!(cache.cached(&old), 4 * FILE_BYTES);
@@ -217,7 +219,8 @@ fn pinned_files_return_after_their_device_has_failed() {
     wait_until(|| cache.cached(&files), |bytes| *bytes == 8 * FILE_BYTES);
 }
 
-/// The second load has two tasks, and the files of the first are displaced by those of the second.
+/// The load of `/data/large` does not fit into the cache. It is split into two tasks, and the second task evicts files
+/// that the first has loaded.
 #[test]
 fn the_record_of_a_load_says_what_stayed_in_the_cache() {
     let cache = Cache::in_memory();
@@ -283,7 +286,8 @@ fn pinned_files_overflow_to_disk_and_stay_there_after_a_restart() {
     cache.read(&pinned, &[]);
 }
 
-/// A parallel load once pushed pinned blocks to disk, and those with a copy on disk left memory like unpinned ones.
+/// Regression: a parallel load pushed pinned blocks out to the disk tier. Also, pinned blocks that had a copy on disk
+/// were evicted from memory as if they were not pinned.
 #[test]
 fn pinned_files_that_fit_stay_in_memory_above_a_disk_tier() {
     let cache = Cache::with_ssd();

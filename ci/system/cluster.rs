@@ -58,7 +58,7 @@ pub(crate) fn worker(master: &Process) -> Process {
     worker_with(master, None, &[])
 }
 
-/// The same with further flags, and optionally with another program.
+/// Like `worker`, with further flags, and optionally with another build of `citius`.
 pub(crate) fn worker_with(master: &Process, program: Option<&str>, more_flags: &[&str]) -> Process {
     let endpoint = master.endpoint();
     let token = master.home.join("token").display().to_string();
@@ -304,7 +304,8 @@ fn new_worker_fetches_blocks_from_the_previous_owner() {
         moved = sum(&cluster, "moved_bytes");
         if moved > 0 { Ok(()) } else { Err("nothing yet".to_owned()) }
     });
-    // Reads everything again, so that the next counters include all earlier reads.
+    // Read everything again, and wait until the workers have reported those reads. Their counters then include all
+    // earlier reads too.
     let requests = sum(&cluster, "requests");
     read_all(&cluster);
     poll("the workers report the last reads", || {
@@ -527,7 +528,8 @@ fn suspended_worker_rejoins_with_its_files() {
     assert!(read(&client, "/data/cut") == noise(LENGTH, 3));
 }
 
-/// A worker that was restarted once refused the close with `NotFound` or `InvalidArgument`, which no caller repeats.
+/// Regression: after a restart, a worker refused the close with `NotFound` or `InvalidArgument`. Callers do not retry
+/// after those errors, so the status must be `Aborted`.
 #[test]
 fn writes_are_aborted_by_the_restart_of_their_worker() {
     let mut cluster = Cluster::start(1);
@@ -551,7 +553,7 @@ fn writes_are_aborted_by_the_restart_of_their_worker() {
     }
 }
 
-/// Asking where such a file is cached once waited for the dead worker, until the timeout.
+/// Regression: asking where a `must-cache` file is cached waited until the timeout for a worker that had left.
 #[test]
 fn a_file_in_memory_is_located_after_another_worker_has_left() {
     let mut cluster = Cluster::start(0);

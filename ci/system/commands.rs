@@ -157,7 +157,8 @@ fn cp_copies_trees_in_every_direction() {
     assert_eq!(parts.count(), 0);
 }
 
-/// A name of 255 bytes leaves no room for a suffix of the temporary name, and a read from a pipe would never end.
+/// `cp` cannot name its temporary file by adding a suffix to a name that already has 255 bytes. It must skip a pipe,
+/// because reading it would never end.
 #[test]
 fn cp_handles_names_of_maximum_length_and_skips_pipes() {
     let data = tempfile::tempdir().unwrap();
@@ -262,7 +263,7 @@ fn symlink_loops_are_skipped_with_a_warning() {
     put(data.path().join("t/a/f"), b"once");
     put(data.path().join("t/b/g"), b"two");
     link("..", "t/a/up");
-    // Two links to each other's directories: neither leads to a directory that contains it.
+    // These two links form a loop together, although neither of them points to one of its own ancestors.
     link("../b", "t/a/other");
     link("../a", "t/b/other");
     let local = start_with(&data);
@@ -341,8 +342,8 @@ fn stat_and_cluster_as_json() {
     // Loaded files are read without another request for content to the under-store.
     let requests = worker["counters"]["requests"].as_u64().unwrap();
     assert!(local.run(&["cat", "/data/f"]) == noise(length, 1));
-    // `cat` reads through maps of the Unix socket, `head` through frames. The heartbeat that reports these reads also
-    // reports all earlier fetches.
+    // `cat` reads through mapped memory, while `head` sends a read request. Wait for the heartbeat that reports these
+    // reads, because it also reports all earlier fetches from the under-store.
     local.run(&["head", "-c", "100", "/data/f"]);
     let cluster = wait_for_cluster(&local, |cluster| {
         cluster["workers"][0]["counters"]["requests"].as_u64().unwrap() > requests
@@ -393,7 +394,8 @@ fn mounts_are_added_and_removed() {
 /// Regression test: a signal just after the start killed the process without a shutdown.
 #[test]
 fn a_process_that_is_ready_stops_cleanly_at_once() {
-    // The queue of systemd's socket is full, which holds the process right after it has written its endpoint.
+    // Fill the queue of a fake systemd notification socket. The process then blocks on that socket right after it has
+    // written its endpoint file, so the signal arrives at that moment.
     let dir = tempfile::tempdir().unwrap();
     let path: &'static str = dir.path().join("notify").display().to_string().leak();
     let systemd = UnixDatagram::bind(path).unwrap();
@@ -444,7 +446,7 @@ fn closed_pipes_are_not_errors() {
     let output = child.wait_with_output().unwrap();
     assert_eq!((output.status.code(), String::from_utf8_lossy(&output.stderr).as_ref()), (Some(0), ""));
     assert!(first == noise(1000, 1)[..]);
-    // Nor does a warning to a closed standard error fail the command.
+    // The command must also succeed if its standard error is closed when it prints a warning.
     let mut command = local.command(&["ls", "/data"]);
     let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     drop(child.stderr.take());

@@ -364,8 +364,9 @@ fn kill_repeatedly(mut fixture: Fixture, rounds: u64) {
         }
         std::thread::sleep(Duration::from_micros(1_000 + random(&mut state) % 100_000));
         fixture.victim().kill();
-        // Responses in transit arrive now or never; without a response, both results are possible. The writers exit
-        // later, because each tries for a while to abort its write at the killed master.
+        // Give the responses in transit time to arrive. A change that has no response by then may or may not have
+        // happened. Do not wait for the writers to exit, because each keeps trying for a while to abort its write at
+        // the killed master.
         std::thread::sleep(Duration::from_millis(10));
         fixture.oracle.next_round();
         println!("round {round}: {} closes acknowledged", fixture.oracle.acknowledged.load(Ordering::Relaxed));

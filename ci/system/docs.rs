@@ -41,7 +41,8 @@ fn reference_of_commands_is_current() {
 
 #[test]
 fn reference_of_metrics_is_current() {
-    // Only series show their labels, and some need a user, a disk tier or a certain kind of mount.
+    // The labels of a metric are visible only once it has a series. Some metrics have one only if there is a user, a
+    // disk tier or a certain kind of mount, so create those.
     let bucket = Prefix::new("reference");
     let device = tempfile::tempdir().unwrap();
     let local = Process::local(&["--tier", &format!("ssd={}:256MiB", device.path().display())]);

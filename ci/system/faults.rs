@@ -41,10 +41,11 @@ const RETRIES_PER_SECOND: f64 = 2.0 * 1.0;
 /// Content of a name: nothing, or start and length in the shared pseudo-random bytes.
 type Content = Option<(usize, usize)>;
 
-/// All certain and possible contents of a name since the start; at first there is none.
+/// The contents that a name has had or may have had since the start, oldest first. In the first entry, the file does
+/// not exist.
 struct History {
     contents: Vec<Content>,
-    /// Index of the last content without alternatives.
+    /// The index in `contents` of the last content that the name has certainly had.
     certain: usize,
 }
 
@@ -121,7 +122,7 @@ struct Workload<'a> {
 /// An operation on a path.
 struct Action {
     name: &'static str,
-    /// Terms, one of which an error must contain.
+    /// An error of this operation must contain one of these words.
     words: &'static [&'static str],
 }
 
@@ -168,7 +169,8 @@ impl Workload<'_> {
         self.failures.fetch_add(1, Ordering::Relaxed);
         let said = error.to_string();
         let contains_any = |words: &[&str]| words.iter().any(|words| said.contains(words));
-        // A reader follows its file through a rename, which stays in the directory of its writer.
+        // A reader follows its file through a rename, so a read error may name the file's new path. That path is in the
+        // same writer's directory, `top`.
         let top = path.split('/').take(3).collect::<Vec<_>>().join("/");
         let is_renamed = |name| said.contains(&format!("{top}/{name}:"));
         let names_path = said.contains(path) || action.words.contains(&"reading") && NAMES.iter().any(is_renamed);
@@ -304,7 +306,7 @@ impl Workload<'_> {
     fn read(&self, state: &mut u64, name: &str) {
         let path = format!("/data/{name}");
         let since = self.truth.since(name);
-        // A client that maps fetches complete blocks, the other one only the requested range.
+        // The first client maps blocks, and so fetches them whole. The second fetches only the requested range.
         let client = if random(state).is_multiple_of(2) { self.client } else { self.unmapped };
         let read = client.open(&path).and_then(|file| {
             if !random(state).is_multiple_of(4) {
@@ -416,7 +418,8 @@ impl Workload<'_> {
             assert!(listed.is_empty(), "unexpected entries: {listed:?}");
         }
         assert!(existing > 0);
-        // The response with the upload id was lost. Garbage collection removes these uploads when they are old.
+        // An upload is left behind if the response with its id was lost. That is not a failure, because garbage
+        // collection removes such uploads when they are old.
         println!("{} uploads without a known id", self.prefix.uploads().len());
     }
 }
@@ -430,7 +433,8 @@ fn guarantees_hold_under_thousands_of_bucket_faults() {
     let options = ["--sync-interval", "0", "--option", "request_timeout=3s", "--option", "retry_timeout=15s"];
     prefix.mount_through(&storm.endpoint(), &local, "/data", &options);
     let started = Instant::now();
-    // Longer than a change may wait for another one and then for each of its requests, so that every error has a cause.
+    // The client must not time out first, or its error would not name the injected fault. So the timeout covers a
+    // change that waits for another change, and then for each of its own requests to the store.
     let config = Config { timeout: Duration::from_secs(180), ..Config::default() };
     let client = local.client_with(config.clone());
     let unmapped = local.client_with(Config { map: false, ..config });

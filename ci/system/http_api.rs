@@ -9,7 +9,7 @@ use tempfile::TempDir;
 #[derive(Clone)]
 pub(crate) struct Api {
     address: String,
-    /// Lines to add to each request.
+    /// The header lines to add to each request.
     headers: String,
 }
 
@@ -38,7 +38,7 @@ impl Api {
         Self { headers: format!("{}{header}\r\n", self.headers), ..self.clone() }
     }
 
-    /// Sends the head of a request such as `GET /status`. HTTP/1.0 has no chunks.
+    /// Sends the head of a request such as `GET /status`. It uses HTTP/1.0, so that the response is never chunked.
     pub(crate) fn begin(&self, request: &str, length: usize) -> TcpStream {
         let mut stream = TcpStream::connect(&self.address).unwrap();
         stream.set_read_timeout(Some(TIMEOUT)).unwrap();
@@ -283,7 +283,7 @@ fn listings_are_paged_sorted_filtered_and_searched() {
     assert_eq!(api.get(&format!("{listing}&filter=f01"))["total"], 100);
     assert_eq!(names(&complete("path=/data/d"), "&limit=1"), json!(["E"]));
     assert_eq!(names(&complete("path=/&search=f1234"), ""), json!(["data/d/F1234"]));
-    // A listing that is slow to fail first gives an incomplete page.
+    // Poll, because the API answers 200 with an incomplete page if the listing takes long to fail.
     for (code, request) in [(404, "GET /entries?path=/data/none"), (409, "GET /entries?path=/data/a")] {
         poll(request, || {
             let response = api.send(request, b"");

@@ -36,7 +36,7 @@ fn hung_folder_affects_only_its_own_requests() {
     ]);
     assert!(local.run(&["cat", "/hung/a"]) == hung_bytes && local.run(&["cat", "/other/warm"]) == other_bytes);
 
-    // Without maps: readers that map the same block queue up, and each would wait for the folder again.
+    // Turn mapping off. Readers that map the same block take turns, and each would wait for the hung folder again.
     let client = local.client_with(Config { timeout: Duration::from_secs(60), map: false, ..Config::default() });
     let files: Vec<_> = (0..REQUESTS).map(|_| client.open("/hung/b").unwrap()).collect();
     let also_files: Vec<_> = (0..REQUESTS).map(|_| client.open("/also-hung/b").unwrap()).collect();

@@ -64,7 +64,8 @@ fn complete(process: &Process, id: &str) -> Value {
     job
 }
 
-/// The names sort differently as whole paths than one by one, and tasks end inside of directories.
+/// The files are split among three tasks, whose boundaries fall inside directories. The names are chosen so that
+/// sorting whole paths gives another order than sorting each directory.
 #[test]
 fn tasks_cover_each_file_once() {
     let local = Process::local(&[]);
@@ -98,7 +99,8 @@ fn a_tree_of_several_tasks_moves_to_another_mount() {
     assert_eq!(local.text(&["ls", "/from"]), "");
 }
 
-/// The second attempt meets the copies of the first, and a file that only has their length.
+/// After the restart, the job finds the files that it has already copied, and must accept them. It must not accept
+/// another program's file that merely has the right length.
 #[test]
 fn a_copy_outlives_its_shell_and_the_cluster() {
     let mut local = Process::local(&[]);
@@ -119,7 +121,8 @@ fn a_copy_outlives_its_shell_and_the_cluster() {
     assert_eq!(count_copies(&to), SLOW_FILES - 1);
 }
 
-/// The open file stands for a copy of the first attempt whose publication the master has not settled yet.
+/// The test keeps a target file open for writing. This simulates a copy from before the restart that the master has
+/// neither completed nor aborted yet.
 #[test]
 fn a_repeated_copy_waits_for_a_target_that_is_being_written() {
     let mut local = Process::local(&[]);
@@ -129,7 +132,7 @@ fn a_repeated_copy_waits_for_a_target_that_is_being_written() {
     wait_for_job(&local, "1", is_under_way);
     local.kill();
     local.restart();
-    // The last file of the walk.
+    // This is the last file that the job copies.
     let mut writer = local.client().create("/to/d/2/8", CreateOptions::default()).unwrap();
     speed_up(&local);
     wait_for_job(&local, "1", |job| job["files"] == SLOW_FILES - 1);
@@ -181,7 +184,8 @@ fn a_move_goes_on_under_the_next_leader() {
     assert_eq!(count_copies(&to), SLOW_FILES);
 }
 
-/// No worker has the ability, so the test can claim the task.
+/// The job needs a worker with the ability `rare`. There is none, so the test can claim the task itself and then stop
+/// reporting.
 #[test]
 fn a_silent_attempt_loses_its_task_and_its_write() {
     let local = Process::local(&[]);
@@ -284,7 +288,8 @@ fn a_move_loses_nothing_through_a_second_mount_or_a_link() {
     assert!(local.fails(7, &["mv", "/data/d", "/moved"]).contains("symbolic link"));
     assert_eq!(local.text(&["cat", "/data/kept/f", "/data/memory", "/moved/link/f", "/moved/own"]), "fffown");
 
-    // The layout of a Hugging Face cache. A move once deleted the blobs before it had read the links to them.
+    // Use the layout of a Hugging Face cache, in which symlinks point to blobs. Regression: a move deleted the blobs
+    // before it had read the links to them.
     put(data.path().join("model/blobs/1"), b"weights");
     std::os::unix::fs::symlink("blobs/1", data.path().join("model/latest")).unwrap();
     assert!(local.fails(2, &["mv", "/data/model", "/model"]).contains("/data/model/latest is a symbolic link"));
@@ -307,7 +312,8 @@ fn a_ttl_frees_by_default_and_deletes_only_if_asked() {
     let outside = format!("file:{}", file.path().display());
     copy(0, "7d", "/data/d", "/data/week");
     copy(2, "7", "/data/d", "/data/no-unit");
-    // Neither a failed copy nor a merge may get other files deleted.
+    // These copies fail, or would merge into an existing directory. They must not leave a TTL that deletes the files
+    // that were already there.
     copy(1, "1ms", "/data/week/f", "/data/d/f");
     copy(1, "1ms", &outside, "/data/d/f");
     copy(2, "1ms", "/data/week/.", "/data/d");
@@ -324,7 +330,8 @@ fn a_ttl_frees_by_default_and_deletes_only_if_asked() {
     local.fails(3, &["ttl", "set", "/data/renamed", "1h"]);
 }
 
-/// A move once went on into the mount that took the place of its destination.
+/// Regression: when the mount at the destination of a running move was replaced, the move went on writing into the new
+/// mount.
 #[test]
 fn mounts_stay_as_they_are_at_the_paths_of_an_active_job() {
     let master = Process::start(&["master", "--listen", "127.0.0.1:0"]);
@@ -344,7 +351,7 @@ fn mounts_stay_as_they_are_at_the_paths_of_an_active_job() {
     master.run(&["mount", "rm", "/from"]);
 }
 
-/// Such a TTL once stayed, and deleted the next directory of that name.
+/// Regression: a TTL outlived its directory, and then deleted the next directory of the same name.
 #[test]
 fn a_ttl_ends_with_its_directory_in_whatever_way() {
     let local = Process::local(&[]);
@@ -362,7 +369,8 @@ fn a_ttl_ends_with_its_directory_in_whatever_way() {
     local.run(&["rm", "-r", "/lake/deleted", "/lake/renamed"]);
     assert_eq!(ttls(), ["/lake/kept"]);
 
-    // Another program removes directories. With this sync interval, only a change looks at them again.
+    // Another program removes directories. The sync interval is so long that the master notices this only when a client
+    // changes those paths.
     local.run(&["mount", "add", "/data", folder.path().to_str().unwrap(), "--sync-interval", "1h"]);
     for name in ["made", "written", "moved/d"] {
         put(folder.path().join(name).join("f"), b"f");

@@ -10,12 +10,13 @@ use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt};
 use std::path::PathBuf;
 use tempfile::TempDir;
 
-/// A file with a memfd of its own, which takes 10 MiB.
+/// The length of a file that is large enough to get a memfd of its own. It takes 10 MiB of memory.
 const LARGE: usize = (19 << 19) + 5;
-/// A file in a slab.
+/// The length of a file that is small enough to share a memfd (a slab) with other files.
 const SMALL: usize = 70_001;
 
-/// `citius local` with a keeper, over a folder with the files `0`, `1` and so on.
+/// `citius local` with a keeper, the process that holds the worker's memory during a restart. The mounted folder has
+/// the files `0`, `1` and so on.
 struct Rig {
     local: Process,
     files: Vec<Vec<u8>>,
@@ -42,7 +43,7 @@ impl Rig {
         }
     }
 
-    /// The same, after all files were loaded in their order.
+    /// Like `new`, and then loads all files into the cache in order.
     fn loaded(memory: &str, lengths: &[usize]) -> Self {
         let rig = Self::new(memory, lengths);
         (0..lengths.len()).for_each(|number| drop(rig.local.run(&["load", &format!("/data/{number}")])));
@@ -197,7 +198,7 @@ fn damaged_blocks_are_fetched_again_before_a_reader_sees_them() {
     let mut rig = Rig::loaded("64MiB", &[LARGE, SMALL, SMALL]);
     let keeper = rig.stop();
     for memfd in keeper.open_memfds("citius-block") {
-        // Hugepages cannot be written by a system call. A replaced page has zeros.
+        // A memfd of hugepages does not support writes. Damage it by replacing its first page with zeros instead.
         if memfd.write_all_at(b"damage", 5000).is_err() {
             punch_first_page(&memfd);
             rustix::fs::fallocate(&memfd, rustix::fs::FallocateFlags::empty(), 0, 2 << 20).unwrap();
@@ -292,7 +293,7 @@ fn a_dead_or_stopped_keeper_costs_only_the_warm_restart() {
         rig.map(1);
         let keeper = rig.keeper();
         keeper.signal(signal);
-        // Needs the pages of the sealed block.
+        // Only one of the files fits into memory, so this needs the pages of file 1, whose memfd `map` has sealed.
         rig.map(0);
         assert_eq!(keeper.held_bytes(), 0);
         assert_eq!(rig.local.terminate(), Some(0));
@@ -303,7 +304,7 @@ fn a_dead_or_stopped_keeper_costs_only_the_warm_restart() {
 #[test]
 fn the_keeper_ends_when_it_is_not_needed() {
     let mut rig = Rig::new("16MiB", &[SMALL]);
-    // It has nothing to keep.
+    // No file is cached yet, so the keeper has nothing to hold and exits.
     rig.stop().wait_for_end();
     let run = |rig: &mut Rig, duration| {
         rig.local.set_flag("--keep-memory", duration);
@@ -334,6 +335,6 @@ fn the_keeper_inherits_no_secrets_and_no_descriptors() {
     rig.read([0]);
     let keeper = rig.keeper();
     assert!(!fs::read_to_string(format!("/proc/{}/environ", keeper.id)).unwrap().contains("hunter2"));
-    // The sockets are its listener, and its connection to the worker twice.
+    // The keeper has three sockets: its listener, and two descriptors of its connection to the worker.
     assert_eq!(["/dev/null", "socket:", "memfd:", ""].map(|name| keeper.descriptors(name).len()), [2, 3, 2, 7]);
 }

@@ -19,7 +19,7 @@ use std::time::Duration;
 const PIECE_BYTES: usize = 1 << 20;
 const PAUSE: Duration = Duration::from_millis(5);
 
-/// The work of all threads. The content of a file is a slice of one random sequence, which its name gives.
+/// The state that all threads share. Each file is named `START+LENGTH`, and contains that slice of `noise`.
 struct Workload {
     noise: Vec<u8>,
     acknowledged: Mutex<Vec<String>>,
@@ -49,7 +49,8 @@ impl Workload {
 
     fn write(&self, client: &Client, name: &str) -> Result<(), Error> {
         let length = self.content(name).len();
-        // Blocks of the default size stay cached when they are persisted, and others do not.
+        // Cover both cases: a file with the default block size (0) stays cached when it is persisted, and a file with
+        // another block size does not.
         let block_bytes = if length.is_multiple_of(2) { 0 } else { 4 << 20 };
         let options = CreateOptions { write_type: WriteType::AsyncThrough, block_bytes, ..CreateOptions::default() };
         let mut writer = client.create(&format!("/data/{name}"), options)?;
@@ -89,11 +90,11 @@ impl Workload {
         }
     }
 
-    /// Reads the newest file and any file in turn. A read outlasts a restart.
+    /// Alternates between reading the newest file and a random one. Reads must succeed even across a restart.
     fn run_reader(&self, client: &Client, mut seed: u64) {
         let _ends_all = EndsAll(self);
         while !self.is_over.load(SeqCst) {
-            // Readers would otherwise take most of the time.
+            // Pause when the readers are far ahead of the writers. They would otherwise take most of the test's time.
             if self.read_bytes.load(SeqCst) > 2 * self.acknowledged_bytes.load(SeqCst) {
                 std::thread::sleep(PAUSE);
                 continue;
@@ -149,7 +150,7 @@ fn no_acknowledged_byte_is_lost_or_wrong() {
             scope.spawn(move || work.run_reader(client, seeds.1));
         }
         for round in 1..=rounds {
-            // The writers are still at work when the kill comes.
+            // Let the writers run one round ahead, so that they are still writing when the process is killed.
             work.bytes_max.store(bytes * (round + 1) / rounds, SeqCst);
             poll("the data of a round is written", || match work.acknowledged_bytes.load(SeqCst) {
                 written if written >= bytes * round / rounds || work.is_over.load(SeqCst) => Ok(()),
@@ -172,7 +173,7 @@ fn no_acknowledged_byte_is_lost_or_wrong() {
     poll("no temporary file is left", || {
         files_below(&data.path().join(citius_understore::STAGING)).pop().map_or(Ok(()), |left| Err(format!("{left:?}")))
     });
-    // Also files whose close was interrupted are complete, if they exist.
+    // Every file in the under-store must be complete, even one whose close was interrupted.
     for path in files_below(data.path()) {
         assert!(std::fs::read(&path).unwrap() == work.content(path.file_name().unwrap().to_str().unwrap()), "{path:?}");
     }

@@ -120,7 +120,8 @@ fn bucket_of_a_million_objects_is_listed_page_by_page() {
     const OBJECTS: u64 = 1_000_000;
     /// Pages of a thousand names that the server returns before the first name must be printed.
     const FIRST_PAGES: u64 = 4;
-    /// Pages that fit into a pipe, two sockets and one page on each side, with a margin for larger socket buffers.
+    /// The most pages that the master may request ahead of a stalled reader. This covers the buffers of a pipe and two
+    /// sockets, plus one page in each process, with a margin for larger socket buffers.
     const PAGES_AHEAD_MAX: u64 = 300;
     /// Number of names after which the master's listing cache, which has its own limit, is full.
     const CACHE_FULL: u64 = OBJECTS * 4 / 10;
@@ -154,10 +155,10 @@ fn bucket_of_a_million_objects_is_listed_page_by_page() {
     for number in 1..OBJECTS {
         assert_eq!(lines.next().unwrap(), GeneratedBucket::key(number));
         match number {
-            // The peak: the cache drops the names of a directory this large, and the allocator returns and retakes
-            // those 30 MB at will.
+            // Take the master's peak memory as the baseline, because its memory varies by about 30 MB. The cache drops
+            // the names of such a large directory, and the allocator releases and reacquires that memory unpredictably.
             ..=CACHE_FULL if number % 1000 == 0 => master_bytes = master_bytes.max(private_bytes(local.id())),
-            // Not later, because the command may exit while the last names are still in the pipe.
+            // Measure the command well before the end, because it may exit while the last names are still in the pipe.
             _ if number == OBJECTS * 9 / 10 => command_bytes = private_bytes(child.id()),
             _ => {}
         }
@@ -187,10 +188,9 @@ fn private_bytes(process: u32) -> u64 {
     line.split_whitespace().nth(1).unwrap().parse::<u64>().unwrap() << 10
 }
 
-/// Regression: eight files were copied at once, each held a part of the memory, and all of them failed because the rest
-/// was missing, although each file alone would have fit. Now a writer waits for memory that others release. With the
-/// first tier size blocks are written in frames, with the second, which has room for four blocks, through mapped
-/// memory.
+/// Regression: eight files were copied at once. Each held a part of the memory, and all failed for lack of more,
+/// although each file alone would have fit. A writer must instead wait until others release memory. With 160 MiB, the
+/// blocks are sent over a socket. With 288 MiB, which is room for four blocks, they are written through mapped memory.
 #[test]
 fn parallel_writes_larger_than_memory_succeed() {
     const FILES: usize = 5;

@@ -1,4 +1,5 @@
-//! Lineage: workers die, and reads give the same bytes. Each command appends its name to a file, which counts the runs.
+//! Tests lineage: files that are lost with a worker are recomputed, and read the same as before. Each command appends
+//! the name of its output to the file `runs`, so that the tests can count how often it ran.
 
 use crate::http_api::Api;
 use crate::support::{Process, TIMEOUT, citius, noise, poll, put};
@@ -51,7 +52,8 @@ impl Cluster {
         self.folder.path().join(name)
     }
 
-    /// A script from /data/INPUT to /data/OUTPUT, which is not checkpointed in the background.
+    /// Returns a lineage record for a shell script that reads /data/INPUT and writes /data/OUTPUT. The output is never
+    /// persisted in the background.
     fn script(&self, input: &str, output: &str, script: &str) -> LineageSpec {
         let variables = [
             ("CITIUS", citius().get_program().display().to_string()),
@@ -79,8 +81,9 @@ impl Cluster {
         record.state
     }
 
-    /// Readers get recomputed outputs a moment before their job ends. A loss in that moment starts a recovery without a
-    /// reader, before the master knows all that is lost.
+    /// Waits until the jobs of finished runs have ended. Readers get a recomputed output a moment before its job ends.
+    /// If a test killed a worker in that moment, the master would start a recovery that no reader has asked for, before
+    /// it knows all the lost files.
     fn wait_for_job_ends(&self) {
         poll("the jobs of finished runs end", || {
             let records = self.client.lineages().unwrap();
@@ -203,7 +206,7 @@ fn reader_goes_on_when_the_worker_dies_in_the_middle_of_a_file() {
     file.read_exact_at(&mut bytes[..4], 0).unwrap();
     cluster.workers[0].kill();
     std::thread::scope(|scope| {
-        // The master does not know of the death yet.
+        // This read starts before the master has noticed that the worker is dead.
         scope.spawn(|| assert_eq!(cluster.cat("1"), "source\n1\n"));
         file.read_exact_at(&mut bytes[4..], 4).unwrap();
     });
@@ -233,12 +236,13 @@ fn outputs_are_persisted_when_lineage_cannot_protect_them_and_else_in_the_backgr
     assert_eq!(cluster.wait_for_text("data/1"), "source\n1\n");
 }
 
-/// Regression: `lineage rm` gave up lost outputs without a word, and `persist` advised to delete them.
+/// Regression: `lineage rm` silently removed the record that was needed to recompute a lost output. Also, `persist`
+/// advised to delete such an output.
 #[test]
 fn lost_outputs_keep_their_record_and_can_be_persisted() {
     let mut cluster = Cluster::start(1);
     cluster.create(&cluster.step("0", "1"));
-    // Slow enough for an attempt to persist the lost file to fail first.
+    // The sleep delays the recomputation, so that an attempt to persist the lost file fails before it ends.
     cluster.create(&cluster.script("1", "2", &format!("sleep 2; $CITIUS cat {{input}} | {STORE}")));
     cluster.create(&cluster.step("1", "3"));
     cluster.lose_memory();
@@ -276,7 +280,7 @@ fn other_bytes_never_replace_a_lost_file() {
 #[test]
 fn recovery_follows_renames_and_respects_deletes_and_overwrites() {
     let mut cluster = Cluster::start(1);
-    // Like Spark, it chooses other names in each run.
+    // Like Spark, this script gives its output files different names in each run.
     let script = format!("{HOLD}; $CITIUS mkdir {{output}}; for part in a b c; do echo $part | {STORE}/$part-$$; done");
     cluster.create(&cluster.script("0", "parts", &script));
     cluster.client.rename("/data/parts", "/data/moved", false).unwrap();
@@ -347,8 +351,8 @@ fn run_outlives_the_master_but_not_its_worker() {
     cluster.wait_for_names(&["0", "1"]);
 }
 
-/// There are more commands than a worker has tasks. Each waits for a job of its own, and for an input that needs one
-/// too.
+/// Submits more commands than a worker can run at once. Each command waits for a copy job of its own, and for a lost
+/// input that another job must recompute. Those jobs must still get to run.
 #[test]
 fn waiting_commands_leave_room_for_the_jobs_that_they_wait_for() {
     let mut cluster = Cluster::start(1);

@@ -47,7 +47,7 @@ fn tree_is_loaded_with_one_request_per_file() {
     assert_eq!(local.requests("/data").0, loaded, "a loaded file must not be requested again");
 }
 
-/// Each file cost a HEAD in each sync interval, although it was cached.
+/// Regression: stats cost one HEAD request per file in each sync interval, even for cached files.
 #[test]
 fn many_stats_in_a_directory_are_answered_by_one_listing() {
     let prefix = Prefix::new("refill");

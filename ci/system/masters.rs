@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::Instant;
 
 const CLIENTS: usize = 8;
-/// perf/record has a run with `CITIUS_LEADER_KILLS=100`.
+/// How often the leader is killed, unless `CITIUS_LEADER_KILLS` is set. `perf/record` has runs with 100 kills.
 const KILLS_DEFAULT: usize = 6;
 const MASTER: [&str; 3] = ["master", "--listen", "127.0.0.1:0"];
 
@@ -89,7 +89,8 @@ impl Drop for StopOnDrop<'_> {
 }
 
 impl Load {
-    /// Each change fails if it is applied twice, and makes a later one or the final check fail if it is lost.
+    /// Runs one client's workload, which detects repeated and lost changes. A change that is applied twice fails. A
+    /// change that is lost makes a later change or the final check fail.
     fn run(&self, client: &Client, id: usize, write_type: WriteType) {
         let mut names = BTreeSet::new();
         while !self.is_stopped.load(Relaxed) {
@@ -240,8 +241,7 @@ fn a_minority_refuses_requests_and_the_cluster_restarts_in_any_order() {
     cluster.masters[0].run(&["rm", "-r", "/kept"]);
 }
 
-/// The nemesis found that a starting worker exited after 30 s without a leader, and took its journal out of the
-/// cluster.
+/// Regression: a starting worker exited after 30 s without a leader, so the data in its journal was unavailable.
 #[test]
 fn a_starting_worker_waits_for_a_leader_as_long_as_it_takes() {
     let mut cluster = Cluster::start();
@@ -257,7 +257,7 @@ fn a_starting_worker_waits_for_a_leader_as_long_as_it_takes() {
     write(&masters[0].client(), "/file", b"content", WriteType::MustCache).unwrap();
 }
 
-/// The failure once had the status and the exit code of a fault of the under-store.
+/// Regression: this failure had the same status and exit code as a failure of the under-store.
 #[test]
 fn closing_a_file_without_a_master_fails_and_leaves_the_path_free() {
     let ports = Ports::<1>::take().unwrap();
@@ -273,15 +273,15 @@ fn closing_a_file_without_a_master_fails_and_leaves_the_path_free() {
 
     cluster.masters[0].restart();
     let client = cluster.masters[0].client();
-    // It does not overwrite, so it fails if the first file was published.
+    // This write does not overwrite, so it would fail if the failed close had published the file.
     poll("the path is free", || {
         write(&client, "/file", b"second", WriteType::Through).map_err(|error| error.to_string())
     });
     assert_eq!(read(&client, "/file"), b"second");
 }
 
-/// A removed master once said that it was ready without being a member, and clients used the new cluster of a wiped
-/// one.
+/// Regression: a removed master reported that it was ready, although it was not a member. Also, a master whose state
+/// was wiped started a new cluster, and clients used that cluster.
 #[test]
 fn a_removed_master_joins_again_and_a_wiped_one_serves_nothing() {
     let mut cluster = Cluster::start();
@@ -381,7 +381,8 @@ fn a_cluster_is_upgraded_process_by_process() {
     cluster.masters[0].run(&["masters", "verify"]);
 }
 
-/// Earlier releases kept the modes of a folder's files only in the log.
+/// Earlier releases stored the modes of a mounted folder's files only in the Raft log. An upgrade must keep those
+/// modes, without writing them to the folder.
 #[test]
 fn an_upgrade_keeps_rights_and_changes_nothing_in_a_folder() {
     let folder = tempfile::tempdir().unwrap();

@@ -17,7 +17,8 @@ const WRITTEN_BYTES: usize = 70_001;
 #[test]
 fn copies_of_small_files_share_log_syncs() {
     const FILES: u64 = 1500;
-    // A file alone costs three. The size of a group depends on scheduling: 0.07 to 0.26 were seen.
+    // A file that is copied alone costs three syncs. The size of a group depends on scheduling, and runs of this test
+    // have shown 0.07 to 0.26 syncs per file.
     const SYNCS_PER_FILE_MAX: f64 = 0.75;
     let data = tempfile::tempdir().unwrap();
     let source = tempfile::tempdir().unwrap();

@@ -369,7 +369,7 @@ fn outage_errors_name_path_and_operation() {
         ("/data/d", "listing /data/d", &|| {
             client.list("/data/d").and_then(|mut names| names.try_for_each(|name| name.map(drop)))
         }),
-        // Changes start with an uncached stat.
+        // A delete or a rename starts with an uncached stat, so its error names that stat.
         ("/data/deleted", "looking at /data/deleted", &|| client.delete("/data/deleted", false)),
         ("/data/moved", "looking at /data/", &|| client.rename("/data/moved", "/data/elsewhere", false)),
         ("/data/made", "looking at /data/made", &|| client.mkdir("/data/made", false)),
@@ -392,7 +392,7 @@ struct Change {
     command: &'static [&'static str],
     /// Start of the path that an error must contain.
     path: &'static str,
-    /// Operations, one of which an error must contain.
+    /// An error must name one of these operations.
     words: &'static [&'static str],
     before: Names,
     after: Names,
@@ -539,8 +539,8 @@ fn interrupt_at_every_request(local: &Process, change: &Change) {
         }
         counts[reported as usize] += 1;
         if reported == Reported::Partial && counts[reported as usize] == 1 && change.mount == "/rm" {
-            // With a timeout longer than the master's wait for the first change. Regression: the error mentioned only
-            // "other operations".
+            // A second change of the path waits for the interrupted one. Use a timeout that is longer than that wait,
+            // so that the master's error arrives. Regression: that error mentioned only "other operations".
             let said = local.fails(5, &["--timeout", "40s", "mkdir", &in_mount(change.path)]);
             for words in ["was being changed", "deleting /rm", "does not answer", "it may have happened"] {
                 assert!(said.contains(words), "{words}: {said}");

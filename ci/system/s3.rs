@@ -119,8 +119,8 @@ fn cp_within_a_bucket_uses_server_side_copy() {
     assert!(prefix.get("copy").unwrap() == large);
 }
 
-/// Only the store's own copy keeps the encryption key and the storage class. Such a move once read and wrote the
-/// object.
+/// Regression: such a move downloaded and uploaded the object. Only a server-side copy keeps the object's encryption
+/// key and storage class.
 #[test]
 fn mv_between_two_mounts_of_a_bucket_uses_server_side_copy() {
     let prefixes = ["two/raw", "two/clean", "other"].map(Prefix::new);
@@ -132,7 +132,8 @@ fn mv_between_two_mounts_of_a_bucket_uses_server_side_copy() {
     local.run(&["mv", "/data/d", "/clean/e"]);
     assert!(prefixes[1].get("e/f").unwrap() == noise(5000, 1));
     assert!(!prefixes[0].has("d/f") && prefixes[2].get("g").unwrap() == noise(5000, 1));
-    // The requests of the store's copy count for its target.
+    // A server-side copy is counted for the mount of its target, so the source mount must show no reads. `requests`
+    // waits until the worker has reported its counters.
     local.requests("/data");
     assert_eq!(local.under_store("/data")["read_bytes"], 0);
 }

@@ -220,7 +220,8 @@ fn delete_aborts_a_write_in_progress() {
     fixture.wait_no_temporary_files();
 }
 
-/// The close once failed with `NotFound`, because the worker missed the directory before it asked the master.
+/// Regression: the close failed with `NotFound` instead of `Aborted`. The worker found the directory missing before it
+/// had asked the master about the write.
 #[test]
 fn deleting_its_directory_aborts_a_small_write() {
     let fixture = Fixture::new();
@@ -490,8 +491,8 @@ fn mount_in_use_cannot_be_removed_and_read_only_mount_refuses_writes() {
     assert_eq!(read(&client, "/fixed/f"), b"bytes");
 }
 
-/// Starts a cluster that flips a bit in memory after the checksums were computed; `flip:N` selects the N-th run of
-/// bytes.
+/// Starts a cluster that flips a bit in memory after the checksums were computed. With `flip:N`, the bit is in the N-th
+/// piece of data that enters the memory tier.
 #[cfg(debug_assertions)]
 fn start_with_bit_flip(flip: &'static str) -> Fixture {
     let data = tempfile::tempdir().unwrap();
@@ -503,7 +504,7 @@ fn start_with_bit_flip(flip: &'static str) -> Fixture {
 #[cfg(debug_assertions)]
 #[test]
 fn corrupted_memory_is_fetched_again_and_never_served() {
-    // Short enough for a single run of bytes, so that the first run is the one that is read.
+    // This file is short enough to be fetched in one piece, so `flip:1` corrupts the bytes that are read.
     let bytes = noise(400_000, 30);
     for (local, map) in [(Local::Never, false), (Local::Auto, false), (Local::Auto, true)] {
         let fixture = start_with_bit_flip("flip:1");

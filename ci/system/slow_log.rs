@@ -17,7 +17,7 @@ fn count(local: &Process) -> u64 {
 fn operations_of_master_and_worker_are_logged_with_their_files() {
     let data = tempfile::tempdir().unwrap();
     put(data.path().join("a"), &noise(4096, 1));
-    // A small file has no upload apart from its publication.
+    // The `upload` entry needs a large file, because a small file is uploaded as a part of `publish`.
     put(data.path().join("large"), &noise(1 << 20, 2));
     let local = Process::local(&["--slow-threshold", "0", "--mount", &format!("/data={}", data.path().display())]);
     local.run(&["ls", "/data"]);

@@ -186,8 +186,8 @@ fn a_copier_leaves_a_source_that_is_slow() {
     let (address, rate) = &links[slow];
     rate.store(300_000, Relaxed);
     map(copier);
-    // The limit of 75 MiB leaves room for one full read of the file, because `map(slow)` above counts as a read on the
-    // slow worker.
+    // The slow worker must have served the file only once, for `map(slow)` above. The limit of 75 MiB is a little more
+    // than the file's size.
     let workers = hosts.master.client().cluster().unwrap().workers;
     let source = workers.iter().find(|worker| worker.data_address == *address).unwrap();
     assert!(source.counters.read_bytes < 75 * MIB as u64 && hosts.fetches() == 0, "{source:?}");

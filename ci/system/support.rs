@@ -154,7 +154,8 @@ impl Process {
         let earlier_starts = self.log().matches(READY).count();
         let command = self.program.as_ref().map(Command::new).map_or_else(citius, isolated);
         let mut command = if self.is_limited { limited(&command) } else { command };
-        // Beside a fixed port, HTTP would take its default port, which another test may hold. A flag overrides this.
+        // If the server listens on a fixed port, its HTTP listener would take the default port, which another test may
+        // hold. So ask for a free port. An `--http-listen` flag overrides this variable.
         if !self.arguments.iter().any(|argument| argument.ends_with("127.0.0.1:0")) {
             command.env("CITIUS_HTTP_LISTEN", "127.0.0.1:0");
         }
@@ -170,8 +171,8 @@ impl Process {
         self.child = Some(child);
         let endpoint = self.home.join("endpoint");
         let deadline = Instant::now() + TIMEOUT;
-        // A killed process leaves its endpoint behind. The next one removes it before it writes its own id to the lock
-        // file.
+        // A killed process leaves its endpoint file behind. The new process removes that file before it writes its pid
+        // to the lock file. So the endpoint file can be trusted once the lock file has the new pid.
         let holds_home = |child: &Child| {
             std::fs::read_to_string(self.home.join("lock")).is_ok_and(|pid| pid.trim() == child.id().to_string())
         };
@@ -238,7 +239,7 @@ impl Process {
         let hold = |port| {
             let socket = socket_with(AddressFamily::INET, SocketType::STREAM, SocketFlags::CLOEXEC, None).unwrap();
             sockopt::set_socket_reuseaddr(&socket, true).unwrap();
-            // The log also names the ports of processes that still listen.
+            // Ignore a failed bind, because the log also names the ports of other processes that still listen.
             bind(&socket, &SocketAddrV4::new(Ipv4Addr::LOCALHOST, port)).ok().map(|()| socket)
         };
         let log = self.log();
@@ -342,7 +343,8 @@ impl Process {
         self.client_with(citius_client::Config::default())
     }
 
-    /// Connects a client with a configuration of its own. Its timeout may be too short for a busy machine.
+    /// Connects a client with the given configuration. The connect is retried, because the configured timeout may be
+    /// too short for a busy machine.
     pub(crate) fn client_with(&self, config: citius_client::Config) -> citius_client::Client {
         let endpoint = || citius_client::Endpoint::from_home(&self.home).unwrap();
         poll("a connection", move || {

@@ -198,8 +198,8 @@ impl System {
         local.run(&["mount", "rm", "/now"]);
     }
 
-    /// Citius takes a directory that it has just made for empty. That must cost no other program its object, also in a
-    /// store that ignores conditions.
+    /// Citius assumes that a directory that it has just created is empty. Checks that it still does not overwrite
+    /// objects that another program puts there, even in a store that ignores conditional writes.
     fn check_new_objects_of_others(&self, local: &Process) {
         let client = local.client();
         client.mkdir("/data/race", false).unwrap();
@@ -293,7 +293,7 @@ fn webdav() -> (SeaweedFs, System) {
     (server, system)
 }
 
-/// With a TLS certificate of an authority that only the mount option names.
+/// The server's TLS certificate is from a private CA, which Citius knows only from a mount option.
 #[test]
 fn lifecycle_on_s3_through_tls() {
     let runtime = Runtime::new().unwrap();
@@ -334,7 +334,7 @@ mod more {
         system.run_lifecycle("swift", &format!("OpenStack Swift {}", server.version()), true);
     }
 
-    /// With tokens that expire many times during the test.
+    /// The Keystone tokens are so short-lived that they expire many times during the test.
     #[test]
     fn lifecycle_on_swift_of_keystone() {
         let (server, system) = System::start(Keystone::start(Tokens::Expiring(20)), |server| server.mount("day"));
@@ -373,7 +373,7 @@ mod more {
         system.run_lifecycle("cephfs", &format!("CephFS {}", server.version()), true);
     }
 
-    /// The first name node is standby.
+    /// The first name node is the standby, so Citius must find the active one.
     #[test]
     fn lifecycle_on_hdfs_of_two_name_nodes() {
         let (server, system) = System::start(HdfsPair::start(NameNode::Second), |server| {

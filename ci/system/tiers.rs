@@ -1,4 +1,5 @@
-//! The bound on memory, writers that wait their turn, and disk tiers over a crash.
+//! Tests that a worker stays within its memory limit, that writers wait for free memory, and that disk tiers survive a
+//! crash.
 
 use crate::support::{Process, noise, poll, put};
 use citius_client::{Client, Config, CreateOptions, Local, Status};
@@ -60,7 +61,7 @@ fn mapped_blocks_count_against_the_memory_and_are_recalled() {
         assert!(held > 0 && held <= 128 * MIB as u64, "{held} bytes at {offset}");
     }
     assert!(reader.stats().maps > 2, "{:?}", reader.stats());
-    // The reader is idle, with all memory mapped.
+    // The idle reader still has all of the worker's memory mapped. This write must succeed anyway.
     write(&local.client(), "/data/new", 100).unwrap();
 }
 
@@ -141,7 +142,8 @@ fn disk_tiers_serve_after_a_crash_without_the_under_store() {
     let mut writer = local.client().create("/data/written", CreateOptions::default()).unwrap();
     writer.append(&written).unwrap();
     writer.close().unwrap();
-    // The second block of the filler gets its memory when all older blocks are on the disks.
+    // Load a filler file to push the other files to disk. Its second block gets memory only after all older blocks have
+    // been written to the disk tiers.
     local.run(&["load", "/data/filler"]);
     std::thread::sleep(std::time::Duration::from_secs(1));
     local.kill();

@@ -6,7 +6,7 @@ use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};
 use tempfile::TempDir;
 
-/// Runs `top`, and then tells its exit code if the modes of the terminal are as before.
+/// Runs `top`, and then prints its exit code, but only if `top` has restored the terminal's modes.
 const SCRIPT: &str = r#"echo earlier output; modes=$(stty -g)
     sh -c 'echo $$ >pid; exec "$@"' - "$0" top --interval 1s --home "$1" --timeout "$2"; code=$?
     [ "$modes" = "$(stty -g)" ] && echo "restored after exit $code"; exec sleep 300"#;

@@ -27,8 +27,8 @@ impl AsyncClient {
         }
     }
 
-    /// Takes a backup of the replicated state, and passes its pieces to `write`. It contains the secrets of mounts, and
-    /// ends with a checksum. `id` is a random number.
+    /// Takes a backup of the replicated state, and passes it to `write` piece by piece. The backup contains the secrets
+    /// of mounts, and ends with a checksum. `id` identifies this backup, and should be chosen at random.
     ///
     /// # Errors
     /// `PermissionDenied` without the cluster's token; `Aborted` if the leader changes meanwhile; any error that

@@ -38,7 +38,8 @@ impl TrafficMeter {
         }
     }
 
-    /// Counts bytes that a program has read again from a cache in front of this server.
+    /// Counts bytes that a program has read again without reaching this server, for example from the kernel's page
+    /// cache in front of a FUSE mount.
     pub fn count_reread(&self, bytes: u64) {
         let mut traffic = self.0.lock();
         traffic.read_bytes += bytes;

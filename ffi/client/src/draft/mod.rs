@@ -61,8 +61,8 @@ use state::{Phase, Progress, Refusal, Resize, Route, State, Step};
 
 /// The buffer size for copying a draft's content piece by piece.
 const CHUNK_BYTES: u64 = 4 << 20;
-/// The longest file whose upload is delayed because it has a temporary name. Longer files are uploaded as they are
-/// written.
+/// The upload of a file with a temporary name is delayed only if the file is at most this long. Longer files are
+/// uploaded as they are written.
 const HELD_BACK_BYTES_MAX: u64 = 1 << 30;
 
 /// The content with which a draft starts.
@@ -354,9 +354,10 @@ impl Draft {
                 }
                 start = self.stream_until_done(bytes, offset).await?;
                 if self.state.is_spooled() && self.spool.write(start, bytes, Need::SpareCopy).is_err() {
-                    // The spool is about to lose its full copy of the written bytes, after which the upload cannot be
-                    // restarted. So switch now to a plain upload. The other kinds may need a restart, if a worker's
-                    // journal is full or the store refuses a server-side copy.
+                    // The spool is full and must drop its copy of the written bytes, after which the upload cannot be
+                    // restarted. So switch to a plain upload while that is still possible. A delayed upload would need
+                    // a restart if a worker's journal fills up, and so would a server-side copy if the store refuses
+                    // it.
                     if self.restart_if_held_back().await || self.restart_if_reusing().await {
                         start = self.stream_until_done(bytes, offset).await?;
                     }

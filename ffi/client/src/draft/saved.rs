@@ -107,7 +107,7 @@ impl Draft {
     /// before it could record that.
     ///
     /// # Errors
-    /// As [`Draft::prepare_appends`]. The content is safe.
+    /// As [`Draft::prepare_appends`]. The content stays published even after an error.
     #[boxed]
     pub async fn finish_publication(&mut self, write: FileKey, key: FileKey, length: u64) -> Result<(), Error> {
         let has_appended = self.has_only_appended();

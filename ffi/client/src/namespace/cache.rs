@@ -19,8 +19,8 @@ const REFUSAL_INTERVAL: Duration = Duration::from_secs(1);
 /// How many opens in a directory must find their cached result expired before bulk refreshing starts. Each further such
 /// open then also refreshes the results of up to [`RENEWALS_MAX`] other files.
 const EXPIRED_OPENS_MIN: u32 = 8;
-/// Delays bulk refreshing in large directories, because starting it scans all their cached results. The number of opens
-/// that found an expired result must reach the number of cached results divided by this value.
+/// In a large directory, bulk refreshing starts only after one expired open for every this many cached results. The
+/// threshold grows with the directory, because starting a bulk refresh scans all of its cached results.
 const ANSWERS_PER_EXPIRED_OPEN: usize = 256;
 /// The most cached open results that one batch refreshes. Each takes two operations: a lease request and an open. The
 /// limit keeps the batch small enough for the master to answer without handing it to another thread.

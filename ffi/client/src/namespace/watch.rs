@@ -90,10 +90,11 @@ impl AsyncClient {
         Some(lease)
     }
 
-    /// Requests a lease that lets the caller cache a directory listing fetched after this call. Set a maximum number of
-    /// entries when fetching that listing, because such a listing bypasses the client's own cache. No lease is granted
-    /// while the directory is changing, or if its mount has a sync interval of 0. The result is also `None` if the
-    /// client's own cache has the listing or is disabled.
+    /// Requests a lease that lets the caller cache a directory listing. Fetch the listing after this call, and pass a
+    /// limit on the number of entries, which makes the listing bypass the client's own cache.
+    ///
+    /// Returns `None` while the directory is changing, or if its mount has a sync interval of 0. Also returns `None` if
+    /// the client's own cache already has the listing or is disabled.
     ///
     /// # Errors
     /// Any status that the master returns.

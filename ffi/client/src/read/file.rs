@@ -51,7 +51,7 @@ pub struct AsyncFile(pub(crate) Arc<FileState>);
 pub(crate) struct FileState {
     pub(crate) client: Arc<ClientInner>,
     first: Version,
-    /// Held to replace or pin the current version.
+    /// This lock is held while the current version is replaced, or while the handle is pinned to it.
     version_lock: Mutex<()>,
     pub(crate) pattern: Mutex<Pattern>,
     pub(crate) history: ReadHistory,
@@ -659,7 +659,8 @@ impl FileState {
     }
 }
 
-/// Extends `end` over the following ranges for as long as they are contiguous.
+/// Returns where a contiguous run of reads ends. The run reaches `end` so far, and continues through `ranges` for as
+/// long as each range starts where the previous one ended.
 fn end_of_run(mut end: u64, ranges: &[(u64, &mut [u8])]) -> u64 {
     for (offset, buffer) in ranges {
         if *offset != end {

@@ -323,8 +323,8 @@ impl AsyncClient {
         copied
     }
 
-    /// Returns the mount that contains `directory`. Set `is_created` if the copy creates missing parents: the nearest
-    /// existing ancestor is then used.
+    /// Returns the mount that contains `directory`. If `is_created` is true, the directory need not exist yet, because
+    /// the copy creates it. The result is then the mount of its nearest existing ancestor.
     #[boxed]
     async fn mount_around(&self, mut directory: NamespacePath, is_created: bool) -> Option<MountId> {
         loop {

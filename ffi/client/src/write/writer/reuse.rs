@@ -70,9 +70,9 @@ impl AsyncWriter {
             && self.reused.ranges.len() < COPIED_RANGES_MAX
     }
 
-    /// Appends a range of `source` by a server-side copy in the bucket. The bytes are also read in two cases: for a
-    /// block that contains new bytes too, and in a `cache-through` write whose source is fully cached, so that the new
-    /// file is cached as well.
+    /// Appends a range of `source` by a server-side copy in the bucket. In two cases the client also reads the bytes
+    /// and sends them to a worker. The first is a block that mixes copied and new bytes. The second is a
+    /// `cache-through` write whose source is fully cached, so that the new file is cached as well.
     ///
     /// # Errors
     /// `InvalidArgument` unless [`AsyncWriter::can_copy`]. Otherwise as [`AsyncFile::read_at`] and
