@@ -22,7 +22,8 @@ use tower::ServiceExt as _;
 static TOKEN: LazyLock<Token> = LazyLock::new(|| Token([1; 32]).for_clients());
 static RUNTIME: LazyLock<Runtime> = LazyLock::new(runtime);
 static SERVER: LazyLock<(Arc<Api>, Router)> = LazyLock::new(|| {
-    // Start the API on a throwaway runtime, so that its task for sampling the cluster ends with that runtime.
+    // The API spawns a background task that samples the cluster. Start the API on a throwaway runtime, so that this
+    // task ends when the runtime is dropped.
     let unused = runtime();
     let _entered = unused.enter();
     let api = Api::start(ApiConfig {

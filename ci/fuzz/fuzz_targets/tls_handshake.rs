@@ -45,8 +45,8 @@ async fn receive(receiver: u8, bytes: &[u8]) {
     }
 }
 
-/// Completes a handshake, which anybody can do. Checks that `bytes` arrive when they are encrypted, but not when they
-/// are injected as raw TLS records.
+/// Fuzzes an established TLS connection, which an attacker can get without credentials. Checks that the receiver reads
+/// `bytes` unchanged if they are sent through TLS, and gets an error if they are written to the raw socket.
 async fn receive_records(peer: TcpStream, own: TcpStream, bytes: &[u8]) {
     let (peer, own) = tokio::join!(Stream::connect_tls(peer), accept_rpc(own));
     let mut peer = peer.unwrap();

@@ -22,8 +22,8 @@ pub(crate) struct Memory(Arc<Mutex<BTreeMap<BlockId, Block>>>);
 
 struct Block {
     bytes: Bytes,
-    /// The write permission that the block's writer presented, and the time of the write. `None` once the block is
-    /// persisted.
+    /// For a block that is not persisted yet: the claims of the writer's capability, and the time of the write. `None`
+    /// once the block is persisted.
     dirty: Option<(Arc<Claims>, Instant)>,
 }
 
@@ -55,7 +55,7 @@ impl Memory {
 }
 
 impl Shards for Memory {
-    /// Does nothing, because this stand-in keeps no view of the cluster.
+    /// Does nothing. Real shards are told when the view of the cluster changes, but this fake does not use that view.
     fn notify_view(&self) {}
 
     fn notify_staged(&self, _: u16, block: BlockId, keep: bool) {

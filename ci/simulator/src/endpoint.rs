@@ -32,7 +32,7 @@ const PROGRAMS: usize = 3;
 const BUCKET: &str = "dir";
 /// The object key that all kinds of writes compete for. A second key, [`LOCK`], is written only with `If-None-Match`.
 const SHARED: Name = 2;
-/// Attempts to complete a multipart upload. Each may go to a different endpoint.
+/// The maximum number of attempts to complete a multipart upload. Each attempt may go to a different endpoint.
 const COMPLETIONS_MAX: usize = 3;
 
 /// The S3 endpoint of each host, or `None` while it is down.

@@ -54,8 +54,8 @@ pub(crate) async fn paused_leader() {
     heal();
 }
 
-/// A worker restarts while the master's reply to a create is in transit. That aborts the write, and discards the
-/// version of the hash ring that the write was to use.
+/// A worker restarts while the master's reply to a create is still on its way to the client. The restart aborts the
+/// write. It also discards the version of the hash ring that the client needs for this write.
 pub(crate) async fn aborted_create() {
     let client = form(Size { masters: 1, workers: 1 }).await;
     cluster().network.lock().cut.insert(Link { from: FOUNDER, to: Machine::Operator });

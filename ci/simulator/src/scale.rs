@@ -76,7 +76,8 @@ async fn pause() {
     sleep_ms(PHASE_MS..PHASE_MS + 1).await;
 }
 
-/// Measures the traffic of the masters with workers and clients during a phase.
+/// Runs `phase`, and records how many requests and bytes per second the masters exchange with workers and clients
+/// meanwhile.
 async fn count<T>(name: &str, phase: impl Future<Output = T>) -> T {
     let totals = || {
         let requests =

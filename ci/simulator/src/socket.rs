@@ -113,7 +113,8 @@ impl Connection {
         let mut pipe = self.output.lock();
         pipe.in_transit.extend_from_slice(bytes);
         if pipe.end.is_none() && !std::mem::replace(&mut pipe.is_delivering, true) {
-            // Sometimes treat a dead process as a power loss, which sends no FIN, so that peers may notice much later.
+            // If the sending process is dead, sometimes delay the delivery by up to 3 s. This imitates a power loss,
+            // after which no FIN is sent, so the peer notices only much later.
             let is_silent = !Process::current().is_alive() && chance(50);
             let output = self.output.clone();
             let link = pipe.link;
@@ -154,8 +155,8 @@ impl Drop for Connection {
 }
 
 impl Socket for Connection {
-    /// Reports a direct route, because such connections skip TLS. TLS would take randomness from the kernel, so a run
-    /// could not be replayed.
+    /// Reports a direct route, so that the RPC layer does not use TLS on simulated connections. TLS would take
+    /// randomness from the kernel, so a run could not be replayed.
     fn route(&self) -> citius_rpc::Route {
         citius_rpc::Route::Direct
     }

@@ -62,7 +62,8 @@ impl Worker {
         Ok(Arc::new(Worker { agent: HostedAgent::start(config).await?, member, memory, journal }))
     }
 
-    /// Serves a connection until it ends. No simulated fault damages bytes, so an invalid frame is a bug of its sender.
+    /// Serves a connection until it ends. An invalid frame causes a panic: the simulated network never corrupts bytes,
+    /// so such a frame means that the sender has a bug.
     pub(crate) async fn serve(self: Arc<Self>, connection: Connection) {
         let connection = Arc::new(connection);
         let mut input = FrameBuffer::new(READ_BYTES);

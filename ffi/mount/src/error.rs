@@ -24,8 +24,9 @@ impl Error {
         Self::Explained(Errno::IO, reason.to_owned())
     }
 
-    /// Converts the error that caused an open file's unpublished changes to be lost. Path errors such as ENOENT become
-    /// a conflict, because they make no sense for an open file and would not be logged.
+    /// Converts the error that caused an open file's unpublished changes to be lost. Errors about the path, such as
+    /// `NotFound`, are turned into `Conflict`. A program does not expect `ENOENT` for a file that it has open, and the
+    /// mount does not log such routine errors.
     pub(crate) fn of_draft(error: citius_client::Error) -> Self {
         let is_name = matches!(error.status(), Status::NotFound | Status::AlreadyExists | Status::IsADirectory);
         Self::Failed(if is_name { citius_client::Error::new(Status::Conflict, error.to_string()) } else { error })

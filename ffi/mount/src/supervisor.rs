@@ -35,9 +35,9 @@ const RESTART_INTERVAL: Duration = Duration::from_millis(20);
 const CRASH_SIGNALS: [Signal; 6] = [Signal::ABORT, Signal::BUS, Signal::FPE, Signal::ILL, Signal::SEGV, Signal::SYS];
 /// The exit code of a Rust program whose main thread has panicked.
 const PANIC_CODE: i32 = 101;
-/// A marker file that exists while a server may have unsent write-back changes. It is in the folder where the server
-/// saves unsent file contents. The supervisor assumes that all changes were sent if that folder is empty. Without the
-/// marker, it would miss changes that have no content, such as deletes.
+/// The name of a marker file that exists in the drafts folder while a server may have unsent write-back changes. The
+/// supervisor assumes that all changes were sent if that folder is empty. Changes without file content, such as
+/// deletes, leave no other file there, so the supervisor would miss them without the marker.
 const QUEUE_MARKER: &str = "queue";
 /// A newly installed program that crashes within this time after its start is considered broken.
 const START_DURATION: Duration = Duration::from_secs(10);
@@ -106,8 +106,8 @@ impl Supervisor {
     pub async fn run(&mut self) -> io::Result<()> {
         loop {
             let status = self.end_of_server().await?;
-            // With write-back, closed files may still be unsent after the unmount, so another server may be needed for
-            // them.
+            // With write-back, closed files may still be unsent after the unmount. Another server must then be started
+            // to send them.
             let has_drafts = !self.drafts.is_empty();
             let has_refused = status.code().is_some_and(|code| code != 0 && !(code == PANIC_CODE && has_drafts));
             let is_over = Device::is_unmounted(&self.device)? && (status.success() || !has_drafts);
@@ -165,8 +165,8 @@ impl Supervisor {
         if self.drafts.is_empty() && status.code().is_some_and(|code| code != 0) {
             return Err(io::Error::other(format!("the server of the mount has failed with {status}")));
         }
-        // A server that stops normally leaves no unsent changes. If some are left, it has crashed or has exited for an
-        // upgrade. Run another server until the last file is closed.
+        // A server that stops normally leaves no unsent changes. If some are left, the server has crashed or has exited
+        // for an upgrade, so run another one until the last file is closed.
         if self.drafts.is_empty() { Ok(()) } else { self.run().await }
     }
 

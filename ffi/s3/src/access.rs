@@ -116,8 +116,9 @@ struct Shared {
     unreported: AtomicU64,
 }
 
-/// A guard that is held while a failed authentication is reported to the master. Dropping it counts the failure as
-/// unreported. So the failure is counted even if the S3 client hangs up, which cancels the report.
+/// A guard that counts a failed authentication as unreported when it is dropped. It is held while the failure is
+/// reported to the master, and forgotten if the report succeeds. So the failure is counted even if the S3 client hangs
+/// up, which cancels the report.
 struct Unreported<'a>(&'a AtomicU64);
 
 impl Drop for Unreported<'_> {

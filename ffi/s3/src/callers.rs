@@ -73,7 +73,8 @@ impl Connection {
 
 impl Callers {
     pub(crate) fn new(client: AsyncClient, connections_max: usize) -> Self {
-        // Keep one slot free, so that a new connection can always replace the oldest unauthenticated one.
+        // Divide the connection limit between unauthenticated and authenticated connections. One slot stays free, so
+        // that a new connection can always be accepted before the oldest unauthenticated one is closed.
         let strangers_max = connections_max.div_ceil(STRANGERS_PART);
         let known_max = connections_max.saturating_sub(strangers_max + 1);
         Self {
@@ -85,7 +86,8 @@ impl Callers {
         }
     }
 
-    /// Admits a connection that is not authenticated yet. The future resolves when it must be closed for a newer one.
+    /// Admits a connection that is not authenticated yet. The returned future resolves if the connection is still
+    /// unauthenticated when it must be closed to make room for a newer one.
     pub(crate) fn connect(&self, address: IpAddr) -> (Arc<Connection>, impl Future<Output = ()> + use<>) {
         let (keep_open, released) = oneshot::channel();
         let slot = Mutex::new(Slot::Stranger(self.strangers.enter(keep_open)));

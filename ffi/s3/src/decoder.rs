@@ -60,10 +60,11 @@ struct Intake {
     xml_bytes_left: Option<usize>,
     /// The number of bytes that s3s has buffered and not passed on yet, and the permits for their memory.
     unparsed: (usize, Vec<Permit>),
-    /// Whether s3s has begun to hand its buffered bytes (`unparsed`) to the handler. It reads more only after handing
-    /// over all of them, so their memory permits are released at its next read.
+    /// Whether s3s has begun to hand its buffered bytes (`unparsed`) to the handler. s3s hands over all of them before
+    /// it reads more of the body, so their memory permits can be released at its next read.
     is_parsed: bool,
-    /// Why the body was cut off. s3s would report that as an internal error.
+    /// The reason why the endpoint stopped reading the body. It is kept here because s3s would report only an internal
+    /// error to the client.
     refusal: Option<Error>,
 }
 
@@ -85,14 +86,16 @@ impl Exchange {
         self.intake.lock().is_parsed = true;
     }
 
-    /// Lets the endpoint keep the client from timing out: if the call is slow from here on, the response starts with
-    /// status 200 and whitespace. A later error then goes into the body, as in S3.
+    /// Allows keep-alive padding for the rest of this call. If the call is slow, the endpoint sends status 200 early
+    /// and then whitespace, so that the client does not time out. An error after that is reported in the body, as in
+    /// S3.
     pub(crate) fn allow_padding(&self) {
         self.may_pad.notify_one();
     }
 
-    /// Checks the size and checksums of a body as its bytes arrive. The checksums are verified before s3s gets the last
-    /// bytes, because it may stop reading at the announced length.
+    /// Checks the size and checksums of a body as its bytes arrive. The checksums are verified before the last chunk is
+    /// passed to s3s. Waiting for the end of the stream would not work, because s3s may stop reading once it has the
+    /// announced length.
     fn check(&self, bytes: &[u8], is_last: bool) -> Result<(), Error> {
         let Intake { checks, xml_bytes_left, .. } = &mut *self.intake.lock();
         if let Some(left) = xml_bytes_left {

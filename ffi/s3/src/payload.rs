@@ -53,7 +53,8 @@ impl Algorithm {
         Self { header, start: || Box::new(C::new()) }
     }
 
-    /// Whether this checksum describes an object, and not only the body of a request.
+    /// Whether this algorithm can be the checksum of an object. That is true for all except `Content-MD5`, which only
+    /// covers the body of one request.
     pub(crate) fn is_of_objects(&self) -> bool {
         self.header != CONTENT_MD5
     }
@@ -67,7 +68,8 @@ impl Algorithm {
     }
 }
 
-/// The checksums that a request announces for its body. A checksum that has no value here arrives in a trailer.
+/// The checksums that a request announces for its body. Each has its algorithm, a running hash of the body, and the
+/// expected value from the request's header. That value is `None` if it arrives later, in an HTTP trailer.
 #[derive(Default)]
 pub(crate) struct Checks(Vec<(Algorithm, Box<dyn Hasher>, Option<HeaderValue>)>);
 
@@ -86,8 +88,9 @@ impl Checks {
         )
     }
 
-    /// Returns the checksums to verify for a call with an XML body, which s3s reads itself. There are none for uploads
-    /// of content, which `Payload` verifies, or for `CompleteMultipartUpload`, whose checksum describes the object.
+    /// Returns the checksums to verify for a call with an XML body, which s3s reads itself. The result is empty for
+    /// calls that upload content, because `Payload` verifies those. It is also empty for `CompleteMultipartUpload`,
+    /// whose checksum describes the object instead of the XML body.
     pub(crate) fn of_document(call: &str, headers: &HeaderMap) -> Self {
         if matches!(call, "PutObject" | "PostObject" | "UploadPart" | "CompleteMultipartUpload") {
             Self::default()

@@ -20,14 +20,15 @@ use std::io::{self, IoSlice};
 use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
 use tokio::net::TcpStream;
 
-/// The shortest slice that is sent with `vmsplice`. Shorter ones are copied, because each could pin a whole hugepage in
-/// the socket's buffer after its block was evicted.
+/// The shortest slice that is sent with `vmsplice`. Shorter ones are copied. A spliced slice keeps its page allocated
+/// while it is in the socket's buffer, even after its block is evicted, so each short slice could pin a whole hugepage.
 const SPLICED_BYTES_MIN: usize = 512 << 10;
 /// The size of the pipe, which is the most that Linux allows an unprivileged user by default.
 const PIPE_BYTES: usize = 1 << 20;
 
-/// The registry of memory that may be sent without a copy: for each end address, the number of [`Immutable`] views that
-/// end there. The end identifies a view, because hyper only ever cuts off the start of a slice.
+/// The registry of memory that may be sent without a copy. It maps an end address to the number of [`Immutable`] views
+/// that end there. End addresses are used because hyper advances the start of a partly sent slice, but never changes
+/// its end.
 static VIEW_ENDS: Mutex<BTreeMap<usize, usize>> = Mutex::new(BTreeMap::new());
 
 thread_local! {

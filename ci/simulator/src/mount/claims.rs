@@ -16,12 +16,12 @@ use crate::Violation;
 use crate::executor::{chance, event, fail, now_us, random};
 
 pub(super) const DIRECTORY: &str = "claims";
-/// The source file of the `link` calls. It contains its own name.
+/// The path of the file to which the `link` calls create new links. The file's content is this same string.
 pub(super) const SOURCE: &str = "source";
 
 pub(super) struct Claims {
     is_calm: bool,
-    /// The number of the name for which programs compete now.
+    /// The current round of the race. In each round, the programs compete to create a name that is the round's number.
     round: AtomicU64,
     /// For each claimed path, the content that the winner wrote, or `None` for a directory.
     winners: Mutex<BTreeMap<String, Option<String>>>,
@@ -40,8 +40,8 @@ impl Claims {
             1 => any_host().mkdir(&path).await.map(|()| self.win(&path, None)),
             _ => self.create(&path).await,
         };
-        // Move on to the next name. After `EEXIST`, that is normally left to the program that created the name. But a
-        // call can create it and still fail, so sometimes move on after `EEXIST` too.
+        // Start the next round, with a new name. A program that got `EEXIST` normally leaves that to the winner. But
+        // the winner's call can create the name and still fail, so a loser sometimes starts the next round too.
         if result != Err(Errno::EXIST) || chance(10) {
             self.round.fetch_max(round + 1, Ordering::Relaxed);
         }

@@ -43,8 +43,9 @@ impl Counter {
         Ok(())
     }
 
-    /// Increments the counter under the lock. Sometimes it leaves the unlocking to the file's close. It then returns
-    /// the increment's index in `turns`, so that the caller can mark it as acknowledged after the close.
+    /// Locks the counter file and increments the counter. About half of the time, this keeps the lock, so that closing
+    /// the file releases it. In that case it returns the increment's index in `turns`, and the caller marks the
+    /// increment as acknowledged after the close.
     async fn count(&self, file: &Descriptor) -> Result<Option<usize>> {
         let Some(turn) = self.take_turn(file).await? else { return Ok(None) };
         let read = file.read().await?;

@@ -131,7 +131,8 @@ async fn upgrade(host: usize) {
     }
 }
 
-/// Pauses a FUSE server for about the length of its write lease (its right to buffer changes), or for much longer.
+/// If `is_wanted`, pauses a random FUSE server for 4 to 12 seconds. The pause may outlast the server's write lease,
+/// which is its right to buffer changes locally.
 async fn fall_silent(is_wanted: bool) {
     if is_wanted {
         sleep_ms(0..faults::PERIOD_MS).await;

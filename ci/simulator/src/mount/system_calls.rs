@@ -20,8 +20,8 @@ use super::kernel::{Kernel, Kind};
 use crate::Bug;
 use crate::cluster::cluster;
 
-/// The number of recently looked-up inodes that stay cached while unused. It is small, so that forgetting nodes is
-/// exercised too.
+/// The number of recently looked-up inodes that the simulated kernel caches while they are unused. It is small, so that
+/// the simulation also exercises FUSE `FORGET` requests.
 const RECENT_INODES_MAX: usize = 12;
 /// The size of a read. No file of the workloads is longer.
 const READ_BYTES: usize = 64 << 10;

@@ -85,8 +85,8 @@ impl Unpacking {
         Ok(())
     }
 
-    /// Deletes about half of the host's last 12 files. It recreates those in the directory `newest`, and some of the
-    /// others.
+    /// Deletes about half of the host's last 12 files. A deleted file is always created again if it was in the
+    /// directory `newest`, and otherwise only sometimes.
     async fn delete(&self, host: usize, newest: &str) -> Result<()> {
         let count = self.closed[host].lock().len();
         for index in (count.saturating_sub(12)..count).filter(|_| chance(50)) {

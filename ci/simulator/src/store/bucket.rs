@@ -72,8 +72,8 @@ impl Bucket {
         Ok(object)
     }
 
-    /// Copies an object. If the target does not meet `condition`, the error is always a conflict. It does not say who
-    /// wrote the target, which may have been an earlier attempt of this same request.
+    /// Copies an object. If the target does not meet `condition`, this always fails with a plain conflict error. So the
+    /// caller cannot tell whether another writer or an earlier attempt of the same copy created the target.
     pub(super) fn copy(&mut self, from: &str, version: &str, to: &str, condition: &Condition) -> Result<Object> {
         let source = self.get(from, Some(version))?;
         self.put(to, source.content, source.file_id, condition).map_err(|_| conflict(to))

@@ -39,7 +39,8 @@ pub(crate) struct Store {
     pub(crate) fault_percent: u64,
     /// The extra latency of each part of a multipart upload.
     pub(crate) part_delay_ms: u64,
-    /// The waiting caller of [`next_change`], and the fault that it has asked for.
+    /// The pending call of [`next_change`]: the channel on which it waits, and the fault to inject into the next
+    /// request that changes a file.
     watcher: Option<(oneshot::Sender<Machine>, Option<Fault>)>,
     pub(crate) requests_in_transit: usize,
 }
@@ -75,8 +76,8 @@ trait Handler<T>: Fn(&mut Bucket, &str) -> Result<T> + Clone + Send + Sync + 'st
 
 impl<T, F: Fn(&mut Bucket, &str) -> Result<T> + Clone + Send + Sync + 'static> Handler<T> for F {}
 
-/// Injects `fault`, or a random fault, into the next request that changes a file. Returns the machine that sent the
-/// request, or `None` if a later call has replaced this one.
+/// Injects `fault`, or a random fault, into the next request that changes a file. Waits for that request, and returns
+/// the machine that sent it. Returns `None` if this function is called again before such a request is sent.
 pub(crate) async fn next_change(fault: Option<Fault>) -> Option<Machine> {
     let (watcher, sender) = oneshot::channel();
     cluster().store.lock().watcher = Some((watcher, fault));

@@ -14,8 +14,9 @@ use std::path::{Path, PathBuf};
 /// The time limit for reading `/proc`. It prevents a deadlock: a process that closes files in `execve` may hold a lock
 /// that `/proc` needs until the close is answered.
 const INSPECTION_TIMEOUT: Duration = Duration::from_secs(1);
-/// On a close, the process's descriptors are searched for another one of the same file, to avoid publishing the file
-/// too early. The search is skipped above this many descriptors, where it would usually cost more than publishing.
+/// The most descriptors that a closing process may have for the mount to search them for a duplicate of the closed one.
+/// Finding a duplicate avoids publishing the file too early. With more descriptors, the search would usually cost more
+/// than publishing, so it is skipped.
 const DESCRIPTORS_MAX: usize = 256;
 /// Standard output and standard error.
 const OUTPUTS: [&str; 2] = ["fdinfo/1", "fdinfo/2"];
@@ -96,8 +97,8 @@ impl Process {
         self.entries(DESCRIPTORS_MAX).is_some_and(|entries| self.has_writer(&entries, node, mount))
     }
 
-    /// Whether one of `entries` is a writable descriptor of the node. The mount is compared too, because two mounts
-    /// give the same path the same inode number.
+    /// Whether one of the `fdinfo` files in `entries` describes a writable descriptor of the node. The descriptor must
+    /// also be on this `mount`, because a second Citius mount would give the same path the same inode number.
     fn has_writer(&self, entries: &[PathBuf], node: NodeId, mount: &str) -> bool {
         let is_on_mount = |descriptor: &Descriptor| {
             let mounts = std::fs::read(self.0.join("mountinfo")).unwrap_or_default();

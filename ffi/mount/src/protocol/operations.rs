@@ -46,7 +46,8 @@ const GETATTR_HAS_HANDLE: u32 = 1;
 const SETATTR_HAS_HANDLE: u32 = 1 << 6;
 const WRITE_OF_PAGE_CACHE: u32 = 1;
 const WRITE_HAS_OWNER: u32 = 2;
-/// `O_DSYNC`, which `O_SYNC` includes. rustix gives both the value of `O_SYNC`.
+/// The value of `O_DSYNC`. This bit is also set in `O_SYNC`. rustix's constant cannot be used, because rustix defines
+/// `O_DSYNC` with the value of `O_SYNC`.
 const SYNCHRONOUS: u32 = 0o10_000;
 /// `__FMODE_EXEC`, which the kernel adds to the open flags when it opens a file to execute it.
 const FOR_EXECUTION: u32 = 0x20;
@@ -74,8 +75,9 @@ impl Server {
         self.dispatch(&vfs, request, signalled).await
     }
 
-    /// Returns the user whose permissions apply to a request, if any. Requests on a handle use its opener, because the
-    /// kernel sends page writes and releases as root.
+    /// Returns the user whose permissions apply to a request, if any. For a request on a file handle, that is the user
+    /// who opened the handle. The request's own uid would be wrong, because the kernel sends page write-backs and
+    /// releases as root.
     fn user_of(&self, request: &Request) -> Result<Option<u32>, Errno> {
         use Opcode::*;
         let mut arguments = request.arguments();
@@ -87,8 +89,8 @@ impl Server {
             CopyRange | CopyRange64 => arguments.u64s::<4>()?[3],
             SetAttr if arguments.u32s::<2>()?[0] & SETATTR_HAS_HANDLE != 0 => arguments.u64s::<1>()?[0],
             GetAttr => return Ok(self.vfs.user_of_open(request.node).or(Some(request.uid))),
-            // The kernel asks for this attribute before each write, even through an inherited descriptor. No file has
-            // it, so answer without looking up the user.
+            // The kernel asks for this attribute before each write, even if the writer only inherited the descriptor
+            // from another user. No file has the attribute, so answer without looking up the user.
             GetXattr if arguments.0.get(8..) == Some(b"security.capability\0") => return Err(Errno::OPNOTSUPP),
             _ => return Ok(Some(request.uid)),
         };
@@ -178,8 +180,9 @@ impl Server {
         let purpose = if flags & GETATTR_HAS_HANDLE == 0 { StatPurpose::Inquiry } else { StatPurpose::Length };
         let entry = match vfs.metadata(request.node, purpose).await {
             Err(error) if error.errno() != Errno::STALE => return Err(error),
-            // After `ESTALE`, the kernel looks the path up again and retries, but only once. This is that retry, so
-            // another error would reach the program. Return the attributes known from that lookup instead.
+            // After `ESTALE`, the kernel looks the path up again and retries, but only once. This request is already
+            // that retry, so a second `ESTALE` would reach the program. Instead, return the attributes that the
+            // repeated lookup has found.
             Err(_) if self.retries.has_just_found(request) => vfs.known_entry(request.node),
             entry => entry.inspect_err(|_| self.retries.note_refusal(request)),
         };
@@ -279,8 +282,8 @@ impl Server {
         if file.as_ref().is_err_and(|error| error.errno() == Errno::STALE) {
             self.retries.note_refusal(request);
         }
-        // Drop cached pages of an older version, except on a truncating open: the kernel then drops the pages itself,
-        // and blocks their write-back until it has done so.
+        // Drop the kernel's cached pages if they belong to an older version. Skip this for an open with `O_TRUNC`: the
+        // kernel then drops the pages itself, and blocks their write-back until it has done so.
         if file.is_ok() && !flags.truncates {
             self.drop_stale_pages(request.node).await;
         }
@@ -316,8 +319,8 @@ impl Server {
         )
         .await?;
         self.meter.count_written(arguments.0.len());
-        // Sync a direct write that has `RWF_DSYNC` or is on a `sync` mount. After a cached write, the kernel sends an
-        // fsync itself.
+        // A synchronous write that bypasses the page cache must be synced here. Such writes come from `RWF_DSYNC` or
+        // the `sync` mount option. After a write through the page cache, the kernel sends an fsync itself.
         if flags & SYNCHRONOUS != 0 && call.is_some() && Handle(handle).is_direct() {
             vfs.sync(request.node, Handle(handle)).await?;
         }
@@ -518,9 +521,11 @@ impl Server {
     }
 }
 
-/// Converts the flags of an open. Write-only handles bypass the page cache, because they never read from it. Handles
-/// with `O_SYNC` or `O_DSYNC` are the exception. A large write takes several FUSE requests: with the cache it is synced
-/// once at the end, and without it after every request.
+/// Converts the flags of an open.
+///
+/// Write-only handles bypass the page cache, because they never read from it. Handles with `O_SYNC` or `O_DSYNC` still
+/// use the cache, because that needs fewer syncs. The kernel splits a large write into several FUSE requests. With the
+/// cache, the file is synced once after the last request; without it, after every request.
 fn open_flags(flags: OFlags, request: &Request, attempt: Attempt) -> OpenFlags {
     OpenFlags {
         can_write: flags.intersects(OFlags::WRONLY | OFlags::RDWR),

@@ -19,17 +19,18 @@ const EXPIRY_INTERVAL: Duration = Duration::from_millis(500);
 /// again after the first notification.
 const REPEAT_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Whether this kernel lets a killed server exit while it is invalidating a name. On older kernels the process may hang
-/// until its successor answers the pending calls. A [`Supervisor`](crate::Supervisor) starts the successor anyway, but
-/// container runtimes do not.
+/// Whether this kernel lets a killed FUSE server exit while the server is invalidating a name in the kernel's cache. On
+/// older kernels, the killed process may hang until the next server answers the pending calls. A
+/// [`Supervisor`](crate::Supervisor) starts the next server without waiting for the old one to exit, but container
+/// runtimes wait.
 pub fn can_die_in_recall() -> bool {
     super::passthrough::is_kernel_at_least([7, 3])
 }
 
 impl Server {
-    /// Lets the kernel cache metadata until the master recalls (revokes) the lease on it. If the master's message is
-    /// lost, the cache can be stale for up to `SESSION_TERM`. So leases stay off if the configured attribute timeout is
-    /// shorter.
+    /// Lets the kernel cache metadata until the master recalls (revokes) the lease on it. If the master's recall is
+    /// lost, the cache can be stale for up to `SESSION_TERM`. So this does nothing if the configured attribute timeout
+    /// is shorter than `SESSION_TERM`.
     pub(crate) fn enable_leases(&self) {
         if self.wants_leases && self.timeouts.attributes >= citius_wire::SESSION_TERM {
             self.vfs.enable_leases();
@@ -56,8 +57,8 @@ impl Server {
     /// Invalidates names and their attributes in the kernel's cache, in the background. `names` must be grouped by
     /// directory.
     pub(crate) fn drop_names(self: &Arc<Self>, names: Vec<LeasedName>) {
-        // If this mount does not use metadata leases, no invalidation is needed. The kernel's cached names then time
-        // out by themselves, even if it keeps the directory's listing.
+        // A mount that does not use metadata leases needs no invalidation. The names that its kernel has cached time
+        // out by themselves, even if the kernel keeps the directory's listing.
         if names.is_empty() || !self.wants_leases {
             return;
         }
@@ -74,9 +75,9 @@ impl Server {
 
     /// Invalidates a node's attributes in the kernel's cache, and returns whether the kernel knows the node.
     ///
-    /// The node is skipped if the kernel has already dropped its leased attributes. A second invalidation would make
-    /// the kernel ignore an attribute reply that is in flight. It could then miss that a locked file has shrunk, and
-    /// pad a read with zeros.
+    /// Nothing is sent if the kernel has already dropped the attributes that it cached under the lease. A second
+    /// invalidation would make the kernel ignore an attribute reply that is in flight. The kernel could then miss that
+    /// a locked file has shrunk, and pad a read with zeros.
     fn recall_attributes(&self, node: NodeId) -> bool {
         let _notifying = self.recalling.lock();
         self.vfs.is_refreshed(node) || self.device.invalidate(node, false)
@@ -85,9 +86,10 @@ impl Server {
     /// Expires names in the kernel's cache. Recently cached names are expired again after `REPEAT_INTERVAL`, because a
     /// reply that was in flight may have put them back.
     ///
-    /// `unknown` has the nodes that the kernel did not know yet when the caller invalidated them, so the second pass
-    /// drops their attributes too. It leaves the attributes of other nodes alone. The kernel discards an attribute
-    /// reply that was in flight during an invalidation, and a read may be waiting for that reply.
+    /// `unknown` holds the nodes whose attributes the caller could not invalidate, because the kernel did not know them
+    /// yet. The second pass invalidates the attributes of these nodes only. For other nodes that could do harm: an
+    /// invalidation makes the kernel discard an attribute reply that is in flight, and a read may be waiting for that
+    /// reply.
     async fn expire_twice(self: Arc<Self>, mut names: Vec<LeasedName>, unknown: Arc<HashSet<NodeId>>) {
         self.expire_names(names.clone(), None).await;
         names.retain(|name| name.age < REPEAT_INTERVAL);
@@ -97,7 +99,8 @@ impl Server {
         }
     }
 
-    /// Expires the names of one directory, and drops the attributes of those whose nodes are among `stale_nodes`.
+    /// Expires names of one directory in the kernel's cache. If a name's node is in `stale_nodes`, its cached
+    /// attributes are invalidated too.
     async fn expire_names(self: &Arc<Self>, names: Vec<LeasedName>, stale_nodes: Option<Arc<HashSet<NodeId>>>) {
         let _turn = self.recall_turns.acquire().await;
         let server = Arc::clone(self);

@@ -43,8 +43,9 @@ impl Retries {
         self.refusals.lock().insert(thread, Refusal { opcode, node, at: Instant::now(), last_lookup: Lookup::NotYet });
     }
 
-    /// Records a lookup that a thread makes while retrying after `ESTALE`. One failed lookup does not end the retry,
-    /// but two do: when a cached name is gone, the kernel looks it up once more before it creates the file or gives up.
+    /// Records a lookup that a thread makes while retrying after `ESTALE`. The retry counts as over only after two
+    /// failed lookups in a row. That is because the kernel looks a vanished cached name up a second time before it
+    /// creates the file or gives up.
     pub(super) fn note_lookup(&self, request: &Request, found: Option<NodeId>) {
         let mut refusals = self.refusals.lock();
         refusals.retain(|_, refusal| refusal.at.elapsed() < RETRY_TIMEOUT);

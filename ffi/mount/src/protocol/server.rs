@@ -84,8 +84,8 @@ pub struct Server {
     pub(crate) wants_leases: bool,
     pub(crate) retries: Retries,
     pub(crate) recall_turns: Semaphore,
-    /// Orders invalidations. It is held from the decision to invalidate a node's attributes until the kernel has been
-    /// notified.
+    /// Keeps invalidations of the kernel's cache in order. A lease recall holds this lock from when it decides to
+    /// invalidate a node's attributes until it has notified the kernel.
     pub(crate) recalling: Mutex<()>,
     pub(crate) meter: TrafficMeter,
     calls: Mutex<Calls>,
@@ -93,8 +93,8 @@ pub struct Server {
 
 #[derive(Default)]
 struct Calls {
-    /// The running requests, by their `unique` id. The kernel bounds their number: each blocks a thread or is one of a
-    /// few background requests.
+    /// The running requests, by their `unique` id. The map needs no limit: each request either blocks a program's
+    /// thread, or is a background request, of which the kernel sends only a limited number at once.
     running: HashMap<u64, RunningCall>,
     /// The number of running background operations that the server started itself, each with an [`OwnWork`] guard.
     own_work: usize,
@@ -227,8 +227,8 @@ impl Server {
             let too_old =
                 |error| io::Error::other(format!("cannot take the mount over, which needs Linux 6.9: {error}"));
             server.device.resend().map_err(too_old)?;
-            // Metadata leases need a kernel that can expire cached directory entries on request. The resend has
-            // succeeded, so this kernel is new enough.
+            // Metadata leases need a kernel that can expire cached directory entries on request. Any kernel that
+            // supports `resend`, which has just succeeded, is new enough for that too.
             server.enable_leases();
         }
         Ok(server)
@@ -300,8 +300,9 @@ impl Server {
         self.close_when(|| !self.vfs.has_unsaved_drafts()).await;
     }
 
-    /// As [`Server::retire`], for a process that cannot wait. The next server can restore only changes that are saved
-    /// locally. All others are published to the cluster now, so that programs can keep writing after the restart.
+    /// Like [`Server::retire`], but does not wait for unpublished changes to be saved locally. The next server could
+    /// not restore unsaved changes, so they are published to the cluster now. Programs can then keep writing after the
+    /// restart.
     ///
     /// # Errors
     /// If a file's changes are lost. The program that writes the file gets `EIO`.
@@ -400,7 +401,8 @@ impl Server {
             // another core and move the bytes there.
             Opcode::Write if arguments.u32s::<5>()?[4] > INLINE_BYTES_MAX => self.begin(request, self.is_idle()),
             Opcode::Read if arguments.u32s::<5>()?[4] > INLINE_BYTES_MAX => self.begin(request, false),
-            // Answer at once, because these are frequent: Python sends an ioctl for each file that it opens.
+            // Reject unsupported requests right here, because they are frequent: Python sends an ioctl for each file
+            // that it opens.
             Opcode::Unsupported => drop(self.device.reply(request.unique, Err(Errno::NOSYS))),
             _ => self.begin(request, true),
         }

@@ -62,8 +62,8 @@ impl Vfs {
         };
         let mode = if kind == AclKind::Access { shown.mode & !RIGHTS | new.mode() } else { shown.mode };
         if kind == AclKind::Access && old.is_none() && !new.is_extended() {
-            // The new ACL has no more than the `rwx` bits of owner, group and others, so apply it as a chmod. `cp -p`
-            // sets every mode this way.
+            // The new ACL only has `rwx` bits for owner, group and others, so apply it as a chmod. This case is common,
+            // because `cp -p` sets modes through ACLs.
             drop(guard);
             let chmod = MetadataChange { mode: Some(mode), ..MetadataChange::default() };
             return self.set_metadata(id, None, None, chmod).await.map(drop);
@@ -73,8 +73,9 @@ impl Vfs {
         file.publish().await?;
         let change = match kind {
             AclKind::Access => AclChange { access: replace_by(new), ..AclChange::default() },
-            // This directory has no stored mode, so the cluster treats it as open to all. Along with the default ACL,
-            // store the mode that this mount shows, so that the change does not make the directory appear open.
+            // This directory has no stored mode, so the cluster treats it as open to all, although the mount shows a
+            // narrower mode. Store the shown mode together with the default ACL. Otherwise the directory would appear
+            // open to all after this change.
             AclKind::Default
                 if self.client().stat(&path).await?.attributes.and_then(|set| set.mode).is_none() && !shown.has_acl =>
             {
@@ -122,8 +123,8 @@ impl Vfs {
                     Some(group).filter(|group| !is_inherited && user.is_in(group) && group != user.primary_group());
                 (attributes.owner, attributes.group) = (None, group);
             }
-            // Set owner, group and mode explicitly. An entry without its own takes those of its directory, which might
-            // let other users write to it.
+            // Set owner, group and mode explicitly. Otherwise the new entry would inherit them from its directory,
+            // which might let other users write to the entry.
             None if may_inherit => {
                 (attributes.owner, attributes.group) = (Some(config.users.name(metadata.uid)), Some(group));
                 attributes.mode.get_or_insert(metadata.mode & PERMISSIONS);
@@ -133,8 +134,8 @@ impl Vfs {
         Ok((metadata, attributes))
     }
 
-    /// Whether the under-store mount that contains `path` has default permissions for entries without their own. The
-    /// answer is cached in the directory's node for the attribute timeout.
+    /// Whether the under-store mount that contains `path` has default permissions, which apply to entries that have no
+    /// permissions of their own. The answer is cached in the directory's node for the attribute timeout.
     async fn mount_has_permissions(&self, directory: NodeId, path: &str) -> Result<bool> {
         let known = self.nodes.lock().get(directory)?.mount_has_permissions;
         if let Some((answer, _)) = known.filter(|(_, asked)| self.age(*asked) < self.config.attribute_timeout) {
@@ -148,8 +149,8 @@ impl Vfs {
         self.nodes.lock().update(directory, |node| node.mount_has_permissions = Some((answer, asked))).map(|()| answer)
     }
 
-    /// Returns the attributes of `source` that the caller may set on a copy in `parent`, and the ACL that the copy
-    /// needs.
+    /// Works out the permissions for a copy of `source` in the directory `parent`. Returns the attributes of `source`
+    /// that the caller is allowed to set, and the ACL to set on the copy, if it needs one.
     pub(super) async fn permissions_of_copy(
         &self,
         source: FileInfo,

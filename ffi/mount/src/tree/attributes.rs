@@ -89,14 +89,14 @@ impl Vfs {
         nodes.get(id).map(Node::entry)
     }
 
-    /// Returns the uid with whose permissions the file is open, or `None` if it is closed. `fstat` needs this, because
-    /// its request names no handle and the descriptor may have passed to another user.
+    /// Returns the uid whose permissions the open file uses, or `None` if the file is not open. An `fstat` runs as this
+    /// user. Its FUSE request carries no handle, and its caller may be a different user who was passed the descriptor.
     pub fn user_of_open(&self, id: NodeId) -> Option<u32> {
         self.nodes.lock().get(id).ok().filter(|node| node.record.handles > 0).map(|node| node.record.file_uid)
     }
 
-    /// Returns the metadata of a node. An open file shows the metadata of the version that it reads, which follows
-    /// appends by other hosts.
+    /// Returns the metadata of a node. For an open file, this is the metadata of the version that its handles read,
+    /// which may not be the newest. It does reflect appends by other hosts.
     pub async fn metadata(&self, id: NodeId, purpose: StatPurpose) -> Result<Entry> {
         let ([path], _guard) = self.lock_paths([(id, None)], Access::Use).await;
         if self.nodes.lock().get(id)?.is_closing {

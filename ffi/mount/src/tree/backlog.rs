@@ -45,8 +45,8 @@ impl Vfs {
         Ok(wait_for_uploads(&self.root.client, if top.is_empty() { "/" } else { &top }, left.uploads, report).await?)
     }
 
-    /// Call this for each path that changes. The write-back queue then stops assuming that no file has this name, and
-    /// `wait_for_backlog` also waits for this path.
+    /// Records that a path changes, and must be called for every such path. The write-back queue then no longer treats
+    /// the name as free. If the change is uploaded in the background, `wait_for_backlog` also waits for it.
     pub(super) fn note_change(&self, path: &str) {
         self.queue().note_name(path);
         if self.is_async() || self.holds_back() && is_temporary_path(path) {
@@ -67,8 +67,8 @@ impl Vfs {
             _ => Ok(()),
         };
         wait_for_uploads(self.client(), new, Uploads::All, fail_if_refused).await.map_err(|error| {
-            // Report every failure as `Status::UnderStore`. After some other errors the kernel would repeat the rename,
-            // which has already happened, and not find its source.
+            // Report every failure as `Status::UnderStore`. Some other errors would make the kernel retry the rename.
+            // The rename has already happened, so the retry would not find its source.
             let text = format!("it has its new name, but is not in its bucket: {}", error.message());
             Error::from(citius_client::Error::new(Status::UnderStore, text).with_path(new))
         })

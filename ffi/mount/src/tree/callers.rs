@@ -239,7 +239,8 @@ impl Editor<'_> {
         Ok(())
     }
 
-    /// Tells the master the permissions of another user's new file, so that it can check the caller's access.
+    /// If the file is new and was created by another user, sends its permissions to the master. The master needs them
+    /// to check whether the caller may access the file.
     pub(super) async fn announce_permissions(&mut self) -> Result<()> {
         if self.is_of_another_user()?
             && let Some(draft) = self.draft_if_any()
@@ -250,8 +251,9 @@ impl Editor<'_> {
         Ok(())
     }
 
-    /// Asks the master whether the caller may open the file. The master would not otherwise see this user's access if
-    /// the open is served from unpublished local content, or if its writes may be published as another user.
+    /// On a multi-user mount, asks the master whether the caller may open the file. An explicit check is needed in two
+    /// cases: reads may be served from unpublished local content, and writes may be published as another user. In
+    /// neither case would the master see a request from the caller.
     pub(super) async fn authorize(&mut self, flags: OpenFlags) -> Result<()> {
         let vfs = self.vfs;
         let record = self.record()?;
@@ -283,8 +285,9 @@ impl Editor<'_> {
         self.adopt()
     }
 
-    /// Lets the caller share another user's open file, if that file is still at its path. `allowed` is the caller's own
-    /// open of the path, which proves access only to the content that is there now.
+    /// Lets the caller share a file that another user has open, if that file is still at its path. `allowed` is the
+    /// result of opening the path as the caller. It proves only that the caller may read the file that is at the path
+    /// now.
     async fn share(&mut self, allowed: Option<AsyncFile>) -> Result<()> {
         let vfs = self.vfs;
         let record = self.record()?;
@@ -310,8 +313,8 @@ impl Editor<'_> {
             }
             Err(error) => return Err(error),
         }
-        // From now on, read with the file that the caller has opened. The other user might lose read access while the
-        // caller still has it.
+        // From now on, make all reads through `allowed`, which has the caller's permissions. The user who opened the
+        // file first might lose read access while the caller still has it.
         if let Some(open) = &mut *self.open
             && let Some(version) = open.tracked().version()
             && version.is(&allowed).await
@@ -323,9 +326,9 @@ impl Editor<'_> {
 
     /// Ties the open file to the stable id (an id that survives renames) of the file now at its path.
     ///
-    /// It first checks that the user who has the file open may read the one at the path. The path may now hold a
-    /// different file, even if the bytes are equal. Without the check, this user could read later versions of that
-    /// file, fetched with other users' permissions.
+    /// This first checks that the user who has the file open may read the file that is now at the path. That may be a
+    /// different file, even if its bytes are equal. Without the check, the user could read later versions of a
+    /// forbidden file, because the mount may fetch them with other users' permissions.
     async fn identify_for_own_user(&mut self) -> Result<Standing> {
         let standing = self.revalidate(Occasion::Open).await?;
         let Some(open) = self.open.as_mut().filter(|_| standing == Standing::Current) else { return Ok(standing) };

@@ -40,7 +40,7 @@ pub enum Close {
     Unknown,
 }
 
-/// The fact about a closing process that decides whether the close publishes the file.
+/// A question about the closing process's descriptors. The answer decides whether the close publishes the file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CloseQuestion {
     /// Is the process that opened the file closing its last descriptor of it? Asked if the open created or emptied the
@@ -103,8 +103,8 @@ impl Vfs {
             return Err(Error::lost("an earlier write of this file has failed: write it again"));
         }
         file.publish().await?;
-        // Get the file's stable id, which survives renames. The file stays open, and other hosts can rename it now that
-        // it is published.
+        // Fetch the file's stable id, which survives renames. Now that the file is published, another host can rename
+        // it while it is still open here, and the id lets this mount follow it.
         if let Some(open) = file.open.as_mut().filter(|_| handle.can_write()) {
             open.tracked_mut().identify().await?;
         }
@@ -121,8 +121,8 @@ impl Vfs {
             return Ok(());
         }
         let writers = before.writers.saturating_sub(handle.can_write().into());
-        // Publish if no writable handle remains, or if this handle truncated the file and nobody has written since.
-        // Bytes that another process wrote wait for that process's close.
+        // Publish if no writable handle remains, or if this handle truncated the file and nobody has written since. If
+        // another process has written since, the file is published when that process closes it.
         let (must_publish, owners) = self.nodes.lock().update(id, |node| {
             node.is_closing = writers == 0 || handle.has_truncated() && node.authors.is_empty();
             let lockers = node.read_lockers.extract_if(|_, used| *used == handle).map(|(owner, _)| owner);
@@ -177,8 +177,8 @@ impl Vfs {
 impl Nodes {
     /// Returns whether the close of a writable descriptor publishes its file.
     fn note_close(&mut self, id: NodeId, owner: u64, close: Close) -> Result<bool> {
-        // Trust `OfDuplicate` only with a single writable handle. Otherwise the remaining descriptor may belong to
-        // another open.
+        // Trust `OfDuplicate` only if the file has a single writable handle. With several, the descriptor that the
+        // process still has may come from a separate `open` instead of a `dup`.
         if close == Close::OfDuplicate && self.has_one_writer(id) {
             return Ok(false);
         }
@@ -188,8 +188,8 @@ impl Nodes {
         })
     }
 
-    /// Whether exactly one writable handle has this node's inode number, so that all writable descriptors are
-    /// duplicates.
+    /// Whether the file has exactly one writable handle, counting all nodes with the same inode number. If so, all of
+    /// its writable descriptors are duplicates of each other.
     fn has_one_writer(&self, id: NodeId) -> bool {
         let versions = self.with_number(id.inode_number()).filter_map(|version| self.get(version).ok());
         versions.map(|node| node.record.writers).sum::<u32>() == 1
@@ -248,8 +248,9 @@ impl Editor<'_> {
         Some((file.client().clone(), file.path()?.to_owned()))
     }
 
-    /// Stores the file's permissions with its unpublished changes. If another host renames or deletes the file,
-    /// publishing creates a new file at the path. The new file must not be accessible to more users than the old one.
+    /// Stores the file's permissions with its unpublished changes, in case another host renames or deletes the file.
+    /// Publishing then creates a new file at the path, and that file must not be accessible to more users than the old
+    /// one.
     async fn keep_rights(&mut self) -> Result<()> {
         let record = self.record()?;
         if record.version.is_some() && record.metadata.has_permissions {

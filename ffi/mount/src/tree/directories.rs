@@ -71,8 +71,8 @@ pub enum ListingCache {
     Keep,
 }
 
-/// The listings of open directories, and the listings cached under metadata leases. Lock both tables before the node
-/// table.
+/// The listings of open directories, and the listings cached under metadata leases. In the lock order, `by_handle` and
+/// `leased` come before the node table.
 pub(super) struct Listings {
     by_handle: Mutex<HashMap<u64, OpenDirectory>>,
     leased: Mutex<HashMap<NodeId, Arc<LeasedListing>>>,
@@ -104,8 +104,8 @@ struct Listing {
     asked_at: Stamp,
     received: Instant,
     is_split: bool,
-    /// The listing still in progress, if only the head (first part) of a large directory has been received. The first
-    /// reader to reach the end of the head takes it over.
+    /// The unfinished listing from the master, if only the first part of a large directory has been received so far.
+    /// The first reader that needs more entries takes it out and continues it.
     rest: Option<Mutex<Option<Unfinished>>>,
 }
 
@@ -120,9 +120,9 @@ struct Unfinished {
 }
 
 impl Listing {
-    /// Whether a `readdir` at `offset` can continue from this listing. The listing must have the entries after
-    /// `offset`. It must also be in the same order as the listing that produced the offset: a large directory may be
-    /// sorted in two separate parts instead of as a whole.
+    /// Whether this listing can serve a `readdir` at `offset`. Two things must hold. The listing must already contain
+    /// the entries after `offset`. And it must be sorted like the listing from which `offset` came: either as a whole,
+    /// or in two separate parts, as a large directory may be.
     fn continues(&self, offset: u64) -> bool {
         let has_order = offset <= PARENT_OFFSET || self.is_split == (offset & IN_SPLIT != 0);
         has_order && (self.rest.is_none() || self.by_offset.last_key_value().is_some_and(|(last, _)| offset < *last))

@@ -48,8 +48,9 @@ impl Vfs {
         file.authorize(flags).await?;
         if let Err(error) = file.prepare_open(flags).await {
             if flags.can_write {
-                // Disable FUSE passthrough for the file before the kernel retries this open. Otherwise a reader could
-                // open it in passthrough mode first, and it could then not be opened for writing.
+                // The kernel may retry this failed open for writing, so disable FUSE passthrough for the file now.
+                // Otherwise a reader could open the file in passthrough mode before the retry, which would lock the
+                // writer out.
                 self.nodes.lock().mark_mutable(id);
             }
             return Err(error);
@@ -238,11 +239,13 @@ impl Editor<'_> {
             (Standing::Current, _) => Ok(()),
             (_, Attempt::First | Attempt::Unknown) => Err(Errno::STALE.into()),
             (Standing::Replaced, Attempt::Last) if !flags.is_appender() => Err(Errno::STALE.into()),
-            // The path no longer has this version, but the version is still open here, so use it. That is correct:
-            // either it was current when the kernel looked the path up, or the program is reopening a file descriptor.
+            // The version is no longer at the path, but this mount still has it open, so use it. That is correct in
+            // both possible cases: the version was current when the kernel looked the path up, or the program is
+            // reopening one of its file descriptors.
             _ if length.is_some() => Ok(()),
-            // The kernel is already retrying this open, and the file has vanished since its lookup, as in log rotation.
-            // Create a new one. That assumes `O_CREAT`, which the kernel does not pass on but nearly all appenders set.
+            // An open for appending is on its last attempt, and the file has vanished since the lookup, as happens in
+            // log rotation. Create a new file. This assumes that the program passed `O_CREAT`. The kernel does not
+            // forward that flag, but nearly all programs that append set it.
             _ if flags.is_appender()
                 && let Some(path) = vfs.last_path(self.id) =>
             {
@@ -262,7 +265,8 @@ impl Editor<'_> {
             let draft = self.draft()?;
             draft.file_mut().identify().await?;
             if draft.file().stable_id().is_none() && !draft.is_private() {
-                // Another host has just moved the file, so the writes would have nowhere to go.
+                // The file has no stable id, because another host has just moved it away from this path. Writes could
+                // not be published to it, so fail the open.
                 return Err(Errno::STALE.into());
             }
         }

@@ -86,9 +86,9 @@ pub enum Attempt {
     Unknown,
     /// The second attempt. The first got `ESTALE`, so the kernel has just looked the path up again and found this node.
     AfterLookup,
-    /// The node may be outdated, but the kernel has probably used its one retry, so `ESTALE` would reach the program.
-    /// Either the retry reached the same node without a lookup (through a bind mount or `/proc/PID/fd`), or the first
-    /// `ESTALE` was the answer to a permission check.
+    /// Probably the second attempt, so another `ESTALE` would reach the program. Unlike with `AfterLookup`, the node
+    /// may still be outdated. This happens if the retry reached the same node without a lookup (through a bind mount or
+    /// `/proc/PID/fd`), or if the first `ESTALE` answered a permission check instead of an open.
     Last,
 }
 

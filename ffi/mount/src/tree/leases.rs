@@ -40,7 +40,8 @@ struct LeasedDirectory {
     /// The longest-lasting of the leases that the master has granted on this directory.
     lease: Lease,
     entries: HashMap<NodeId, Arc<Terms>>,
-    /// The lease details of the entry added last, kept so that all entries of one listing share an allocation.
+    /// The `Terms` of the entry that was added last. The next entry reuses them if its own are equal, so that all
+    /// entries of one listing share one allocation.
     last_terms: Arc<Terms>,
     /// When the kernel was last given any entry of the directory. Nodes that have not been used lately are stored in a
     /// compact form without such a timestamp, and use this one instead.
@@ -103,14 +104,15 @@ impl Vfs {
         self.nodes.lock().table().peek(id, |node| node.is_refreshed.get()) == Some(true)
     }
 
-    /// Returns the new name of a renamed node if the kernel must drop it. The kernel gives the new name the old name's
-    /// cache lifetime, but the old lease does not cover it.
+    /// Called after a rename. Returns the given name if the kernel may be caching it under a lease, in which case the
+    /// caller must invalidate it. The kernel carries the old name's cache lifetime over to the new name, but the lease
+    /// covered only the old name.
     pub fn moved_lease(&self, parent: NodeId, name: &str) -> Option<LeasedName> {
         self.nodes.lock().child(parent, name).and_then(leased_name)
     }
 
-    /// Forgets the leases that have ended. Returns the open directories whose listings the kernel must drop, or it
-    /// would go on showing them after a `rewinddir`. This must be called regularly.
+    /// Forgets the leases that have ended, and must be called regularly. Returns the open directories whose cached
+    /// listings the kernel must drop. Otherwise the kernel would still show the old listing after a `rewinddir`.
     pub fn expire_leases(&self) -> Vec<NodeId> {
         let now = self.lease_time();
         let mut nodes = self.nodes.lock();

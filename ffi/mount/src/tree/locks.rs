@@ -52,8 +52,8 @@ impl Vfs {
         let (_, _guard) = self.lock_paths([(id, None)], Access::Use).await;
         let mut file = self.edit(id).await?;
         file.announce().await?;
-        // First give up this mount's exclusive right to write the path, so that the current holder of the lock can
-        // publish its changes.
+        // An unpublished write of this mount may be reserving the path at the master. Give that reservation up first,
+        // so that another host that holds the file lock can publish its changes.
         if let Some(draft) = file.draft_if_any() {
             draft.yield_path().await;
         }
@@ -90,8 +90,9 @@ impl Vfs {
         }
         revalidated?;
         file.note_rebase()?;
-        // Another host's appends may have moved local appends to higher offsets, which gives existing readers `ESTALE`.
-        // A program that takes a lock expects changed content, so treat its handle as newly opened.
+        // If another host's appends have moved this mount's appends to higher offsets, reads through older handles get
+        // `ESTALE`. Exempt this handle by treating it as newly opened, because a program that takes a lock expects the
+        // content to have changed.
         self.nodes.lock().update(id, |node| node.moved_appends.note_open(handle))
     }
 
@@ -222,8 +223,8 @@ impl Editor<'_> {
     }
 
     async fn publish_writes(&mut self) -> Result<()> {
-        // Check `is_dirty` as well as `authors`, the processes that have written. An open that creates or truncates the
-        // file makes it dirty without any write.
+        // Publish if a process has written (`authors`), or if the file is dirty. Both checks are needed, because an
+        // open that creates or truncates the file makes it dirty without any write.
         let is_dirty = self.open.as_ref().is_some_and(|open| open.is_dirty());
         if is_dirty || !self.vfs.nodes.lock().get(self.id)?.authors.is_empty() {
             self.publish().await?;

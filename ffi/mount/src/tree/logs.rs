@@ -21,8 +21,8 @@ const WAIT_MIN: Duration = Duration::from_secs(15);
 /// Longer log files are published less often: each time a file grows by this many bytes, the interval grows by one
 /// second.
 const BYTES_PER_SECOND: u64 = 1 << 20;
-/// Publishing a log file blocks the program's writes. If it takes longer than the normal publishing interval divided by
-/// this number, it counts as slow, and the next interval is doubled.
+/// Sets the threshold at which publishing a log file counts as slow: the file's normal publishing interval divided by
+/// this number. Publishing blocks the program's writes, so the interval is doubled after a slow publication.
 const STALL_DIVISOR: u32 = 5;
 /// The interval for publishing an open log file doubles after each consecutive slow or failed attempt, at most this
 /// many times.

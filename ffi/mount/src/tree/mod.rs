@@ -204,7 +204,8 @@ struct StoreMount {
     is_read_only: bool,
 }
 
-/// A node, or the name of an entry in a directory node.
+/// Names the target of a call: a node itself if the name is `None`, and otherwise the entry with that name in the
+/// directory node.
 type Target<'a> = (NodeId, Option<&'a str>);
 
 impl Vfs {

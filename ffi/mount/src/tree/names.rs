@@ -128,8 +128,9 @@ impl Vfs {
             self.write_link(&to, target.as_bytes(), attributes, &change).await?;
             return self.finish_new((parent, name), &to).await;
         }
-        // Copy an open file instead of linking it. In a local-folder under-store, adding or removing a hard link
-        // changes the file's version, and open readers survive that only while the leading master remembers the change.
+        // If the file is open, copy it instead of making a real hard link. In a local-folder under-store, adding or
+        // removing a hard link changes the file's version. Readers of the old version can continue only as long as the
+        // leading master remembers that change.
         let may_link = found.own.mode.is_some() && file.record()?.handles == 0;
         let version = if may_link && self.link_in_folder([&from, &to], &change).await? {
             self.client().stat(&from).await?.version
@@ -309,8 +310,8 @@ impl Vfs {
 
     async fn follow_move(&self, moved: Vec<MovedFile>) {
         for MovedFile { id, path, is_current } in moved {
-            // Skip files that were closed during the rename. That can happen to a node that still reads a replaced
-            // version of a file, because the rename's path locks do not cover such nodes.
+            // Skip files that were closed during the rename. The rename's path locks normally prevent that, but they do
+            // not cover a node that is open on an old, replaced version of a file.
             if let Ok(mut file) = self.edit(id).await
                 && let Ok(tracked) = file.tracked()
             {
@@ -380,9 +381,9 @@ impl Vfs {
         }
         let mut file = self.edit(entry.node).await?;
         if file.has_left().await? {
-            // The open file is no longer at this path, so this removal normally does not affect it. The exception is a
-            // call that was resent after a restart, when the previous server process has already deleted the file. Then
-            // return the file, so that the caller marks it as deleted.
+            // The open file is no longer at this path, so this removal normally does not affect it. But if the call was
+            // resent after a restart, the previous server process may have deleted the file for this same call. In that
+            // case return the file, so that the caller marks it as deleted.
             let is_gone = file.tracked()?.path().is_none();
             return Ok(Some(file).filter(|_| change.has_reached(0) && is_gone));
         }
@@ -415,9 +416,9 @@ impl Vfs {
         }
         let older = self.nodes.lock().older_versions((parent, name));
         for id in older {
-            // Mark older versions that are still open as deleted too. Skip those with a stable id (an id that survives
-            // renames). Another host may have renamed such a file before this delete, and the master can tell its
-            // current path from the id.
+            // Older versions of the file may still be open. Mark them as deleted too, unless they have a stable id,
+            // which survives renames. Such a version may belong to a file that another host renamed before this delete,
+            // and the master can find its current path from the id.
             if let Ok(mut file) = self.edit(id).await
                 && let Some(open) = file.open.as_mut().filter(|open| open.tracked().stable_id().is_none())
             {

@@ -27,8 +27,8 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet, VecDeque};
 use std::sync::Arc;
 use std::time::Instant;
 
-/// How many nodes one node update examines, to convert unused ones to their compact (dormant) form. `SWEEP_STEPS_MAX`
-/// is the same limit for one [`Nodes::sweep`].
+/// Each `Nodes::update` also examines up to this many nodes, and packs the unused ones into their compact (dormant)
+/// form. A [`Nodes::sweep`] does the same for up to `SWEEP_STEPS_MAX` nodes.
 const SWEEP_STEPS_PER_UPDATE: usize = 4;
 const SWEEP_STEPS_MAX: usize = 4096;
 /// The most files that are remembered as having lost unpublished writes.
@@ -90,9 +90,9 @@ pub(super) struct Node {
     pub(super) is_refreshed: Cell<bool>,
     /// The logical time of the last local change to the node or, for a directory, to one of its entries.
     pub(super) changed_at: Stamp,
-    /// The file version, and any explicitly set time, from which the node's timestamps were taken. The timestamps are
-    /// refreshed only when one of the two changes. They would otherwise flip back and forth, because a listing and a
-    /// stat can report different times for the same object.
+    /// The file version from which the node's timestamps were taken, and the time that a user had set explicitly, if
+    /// any. The timestamps are refreshed only when one of these two values changes. Otherwise they would flip back and
+    /// forth, because a listing and a stat can report different times for the same object.
     pub(super) source_of_times: Option<(FileKey, Option<u64>)>,
     /// The handles through which the file is being executed.
     pub(super) executions: Vec<Handle>,
@@ -219,8 +219,8 @@ impl Node {
         record.is_private = false;
         record.saved_as = None;
         record.unanswered = None;
-        // A deleted file has no published version to revert to. Its readers must get an error instead of an early end
-        // of file.
+        // If the file was deleted, it has no published version to revert to, so forget the version. Its readers then
+        // get an error instead of an early end of file.
         record.version.take_if(|_| record.place.is_none());
         record.metadata.length = record.version.map_or(record.metadata.length, |version| version.length);
     }
@@ -521,8 +521,8 @@ impl Nodes {
         {
             self.remove_child(id, node.record.place.as_ref());
             id.as_later_version().map(|entry| self.later_versions.remove(&entry));
-            // Also check whether the node of the newer version that replaced this one is unused. The kernel may never
-            // have seen that node, and then sends no `FORGET` for it.
+            // If a newer version has replaced this node, check next whether the newer version's node is unused too. The
+            // kernel may never have seen that node, in which case no `FORGET` would ever remove it.
             if let Some(successor) = self.successor_of(&node.record) {
                 id = successor;
                 continue;
@@ -536,9 +536,10 @@ impl Nodes {
         let Some(Node { record, .. }) = self.table.get(id).filter(|_| id != NodeId::ROOT) else {
             return false;
         };
-        // Versions of a file have separate nodes that share an inode number. Keep the newer node while an older one
-        // exists: if it were removed and created again, it would find the number taken and get another. The lookup
-        // count does not protect it, because the kernel sends a `FORGET` when it first sees the new node.
+        // Each version of a file has its own node, and these nodes share an inode number. Keep the newest node as long
+        // as an older one exists. If it were removed and later created again, the older node would still hold the inode
+        // number, so the file would get a different one. The lookup count alone does not keep the newest node, because
+        // the kernel sends a `FORGET` when it first sees it.
         let is_successor = || record.place.is_some() && self.with_number(id.inode_number()).any(|other| other != id);
         record.lookups == 0
             && record.handles == 0
@@ -611,7 +612,8 @@ impl Nodes {
         let Some((parent, name)) = place else { return };
         let children = self.children.get_mut(parent).expect("a node with a place is counted there");
         children.count -= 1;
-        // Check the id first: during a swap, the name already belongs to the other node.
+        // Remove the name only if it still maps to this node. While two nodes swap their names, it may already map to
+        // the other one.
         if children.irregular.get(name) == Some(&id) {
             children.irregular.remove(name);
         }

@@ -231,8 +231,8 @@ impl Queue {
         self.waiting.push_back(waiting);
     }
 
-    /// Returns the next changes to send: a single change, or a batch of files. If nothing is due, `Err` holds the time
-    /// until the first change is, or `None` for an empty queue.
+    /// Returns the next changes to send: a single change, or a batch of files. If no change is due yet, returns `Err`
+    /// with the time to wait, or `Err(None)` if the queue is empty.
     pub(super) fn next_run(&mut self, now: Instant) -> Result<Vec<Queued>, Option<Duration>> {
         let newest = self.waiting.back().and_then(|waiting| waiting.joined);
         let rest = |waiting: &Waiting| match waiting.joined.zip(newest) {
@@ -277,8 +277,8 @@ impl Queue {
         renamed
     }
 
-    /// Cancels the queued attribute changes of a directory that another host turns out to have created. This keeps them
-    /// from overwriting that host's attributes.
+    /// Cancels the queued attribute changes of a directory. This is called when a queued mkdir finds that another host
+    /// has already created the directory, so that the attributes which that host set are not overwritten.
     pub(super) fn spare_attributes(&mut self, path: &str) {
         for Waiting { queued, .. } in self.waiting.iter_mut().filter(|waiting| waiting.queued.path == path) {
             if let Change::SetAttributes(attributes) = &mut queued.change {
@@ -288,7 +288,7 @@ impl Queue {
     }
 
     /// Whether the previous server process may have sent this change before it died. Changes take effect in order, so
-    /// that is possible only for the oldest one that it left in the queue.
+    /// this is possible only for the oldest change that this process inherited.
     pub(super) fn may_have_sent(&self, number: u64) -> bool {
         number == self.first_inherited
     }
@@ -336,8 +336,8 @@ impl Queue {
             _ if is_granted => {}
             _ => self.pause([top], sent),
         }
-        // Never reuse the lease number, even after a failure: the master may have granted the lease, and only its reply
-        // was lost.
+        // Never reuse a lease number, even if the request failed. The master may have granted the lease although its
+        // reply was lost.
         self.lease_number = self.lease_number.max(number);
     }
 

@@ -31,7 +31,7 @@ const VERSION: u32 = 7;
 const SLOT_BYTES: usize = 512;
 const SLOT_UNIT_BYTES: usize = 32;
 const LENGTH_BITS: u32 = 9;
-/// Flags in the head of a slot.
+/// This constant and the next two are the flag bits in the 16-bit head of a slot.
 const IS_QUEUED: u16 = 1 << 15;
 const HAS_TABLE: u16 = 1 << 14;
 const IS_SPLIT: u16 = 1 << 13;
@@ -48,8 +48,8 @@ pub(super) struct Header {
     pub(super) client: ClientId,
 }
 
-/// The id of the cluster client that the mount used for one user. After a restart, that client's writes can be aborted
-/// only as the same user.
+/// The id of the cluster client that the mount used for one user. The uid is saved with it, because a restarted server
+/// must act as the same user to abort that client's unfinished writes.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy)]
 pub(super) struct UserClient {
     pub(super) uid: u32,
@@ -60,7 +60,8 @@ pub(super) struct UserClient {
 /// result, instead of applying the change twice.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Unanswered {
-    /// The last request that has changed a name in a directory. The kernel allows one such call at a time.
+    /// The last request that created, removed or renamed an entry of this directory. Saving one is enough, because the
+    /// kernel runs only one such call per directory at a time.
     Naming { call: u64, request: Request },
     /// The write that is sending a file's buffered changes to the cluster as a new version.
     Publication { write: FileKey, length: u64 },
@@ -301,8 +302,8 @@ impl SavedNodes {
         slot
     }
 
-    /// If `readdir` returns the first part of this large directory before fetching the rest, returns that part's last
-    /// name.
+    /// A large directory is listed in two parts, so that `readdir` can return the first part early. Returns the last
+    /// name of the first part, or `None` if this directory has not been split.
     pub(super) fn split_of(&self, directory: NodeId) -> Option<&str> {
         self.splits.get(&directory).map(|(name, _)| name.as_str())
     }

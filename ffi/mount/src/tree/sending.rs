@@ -23,9 +23,9 @@ const BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_
 /// If the oldest queued change has kept failing for this long, the mount stops renewing its write lease, so that other
 /// hosts can proceed.
 const STUCK_MAX: Duration = Duration::from_secs(20);
-/// If the path of a queued file is busy for this long, another host is assumed to be writing it, and the file is stored
-/// under another name. The cause cannot be a failed attempt by this mount, because that blocks the path for only a
-/// minute.
+/// If the path of a queued file stays busy for this long, the mount assumes that another host is writing it, and stores
+/// the file under another name. A failed attempt by this mount can also keep the path busy, but only for a minute, so
+/// this limit must be longer than that.
 const BUSY_MAX: Duration = Duration::from_secs(90);
 /// A file of at least this length goes straight to its under-store if the workers' journals have no room for it,
 /// because it may never fit.

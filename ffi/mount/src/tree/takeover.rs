@@ -253,11 +253,11 @@ impl Editor<'_> {
         Ok(())
     }
 
-    /// Restores the unpublished changes that the previous server process saved. Cancelling this while it queries the
-    /// cluster is safe, because the changes are taken from the node only afterwards.
+    /// Restores the unpublished changes that the previous server process saved. It is safe to cancel this while it
+    /// queries the cluster, because the saved changes stay in the node until the query has returned.
     ///
-    /// A failed restore is not retried, and the changes count as lost. The FUSE call that fails with it may be a write,
-    /// so a later restore could produce a file that lacks those bytes.
+    /// A failed restore is not retried, and the changes count as lost. The failure also fails the current FUSE call,
+    /// which may be a write. A later restore could then produce a file that lacks the bytes of that write.
     async fn resume_changes(&mut self, record: &Record) -> Result<()> {
         let vfs = self.vfs;
         let (user, published) = match vfs.for_user(record.file_uid).await {

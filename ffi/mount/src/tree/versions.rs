@@ -88,9 +88,11 @@ impl Response {
             // at an offset computed from the old length would silently overwrite the added bytes.
             _ if news.is_longer_version && !record.has_editors => Self::Follow,
             Occasion::Stat if record.writers > 0 || record.uses_locks => Self::Wait,
-            // The next appends go to the newest version, and all processes of the mount must see them.
+            // The file is being appended to. The next appends will be added to the newest version, so switch to that
+            // version to let all processes on this mount see them.
             Occasion::Open if news.has_only_appended || record.has_only_appenders() => Self::Follow,
-            // A program that uses locks expects the content to change while it holds none.
+            // The file is used with locks, and none is held now. Programs that use locks expect the content to change
+            // at such times, so the handles can switch.
             Occasion::Open if record.uses_locks && !record.has_locks => Self::Follow,
             Occasion::Stat | Occasion::Open => Self::GiveWay,
         }
@@ -115,8 +117,8 @@ impl Vfs {
     }
 
     /// Returns the offset and value of a file's last byte. The caller stores that byte in the page cache, which tells
-    /// the kernel the new length. Returns `None` unless the file's handles switch to the newest version whenever a file
-    /// lock is taken.
+    /// the kernel the new length. This is done only for files on which programs take locks, and which do not use
+    /// passthrough. For other files, the result is `None`.
     pub async fn last_locked_byte(&self, id: NodeId) -> Option<(u64, u8)> {
         let record = self.nodes.lock().get(id).ok()?.record.without_places();
         let offset = record.metadata.length.checked_sub(1).filter(|_| record.follows_locks())?;

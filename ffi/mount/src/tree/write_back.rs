@@ -246,8 +246,9 @@ impl Vfs {
         Ok(is_queued)
     }
 
-    /// Tries to rename the most recently queued file to a free name in its directory. Returns the file locked, so that
-    /// it is not sent before the caller has moved its node. After a crash in between, it is sent under its old name.
+    /// Tries to rename the most recently queued file to a free name in its directory. The file is returned locked, so
+    /// that it cannot be sent before the caller has renamed its node too. If the server crashes before the node is
+    /// renamed, the file is sent under its old name.
     pub(super) async fn rename_queued(&self, (parent, name): (NodeId, &str), path: &str) -> Result<Option<Editor<'_>>> {
         let source = self.nodes.lock().child(parent, name).map(|node| node.record.id);
         let Some(id) = source.filter(|id| self.queue().can_rename(*id) && is_plain(path)) else { return Ok(None) };

@@ -114,8 +114,9 @@ impl Calls {
         if let Some(HeadStart { writer, .. }) = head_start {
             let directory = writer.path().parent();
             writer.abort().await;
-            // Remove the parent directory if it is empty and was created implicitly. This normally happens when its
-            // last object is deleted, but the write that was just aborted may have kept the directory in use then.
+            // Remove the parent directory if it is empty and was created implicitly. Deleting its last object normally
+            // does that. But if the delete ran while the aborted write was in progress, the write may have prevented
+            // the removal.
             self.prune(directory).await;
         }
     }
@@ -131,8 +132,9 @@ impl Calls {
         let mut waiting = BTreeMap::new();
         let mut _turn = None;
         loop {
-            // Stop appending as soon as an event arrives, because it may be a `CompleteMultipartUpload` request. That
-            // request cannot send keep-alive bytes yet, so its client could time out during a long wait.
+            // Stop appending as soon as an event arrives, because it may be a `CompleteMultipartUpload` request. While
+            // that request waits to take over the write, it cannot send keep-alive whitespace, so its client could time
+            // out.
             while let Some(HeadStart { writer, parts }) = head_start
                 && events.is_empty()
                 && !events.is_closed()

@@ -77,9 +77,9 @@ pub fn calls_only(client: AsyncClient) -> Arc<dyn s3s::S3> {
     Arc::new(Calls::new(client, 1, TrafficMeter::new(citius_wire::Interface::S3, None)))
 }
 
-/// Implements `s3s::S3` by forwarding to the methods of the same names. `plain` methods get the parsed input, and
-/// `headers` methods get the whole request. `off` calls are about disabled features, and give a fixed answer for any
-/// existing bucket.
+/// Implements `s3s::S3` by forwarding each call to the method of the same name. Methods in the `plain` group get the
+/// parsed input, and those in the `headers` group get the whole request. Calls in the `off` group concern S3 features
+/// that are disabled. They only check that the bucket exists, and return a fixed answer.
 macro_rules! calls {
     (
         plain { $($plain:ident: $plain_input:ident -> $plain_output:ident,)* }

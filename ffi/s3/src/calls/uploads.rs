@@ -191,9 +191,10 @@ impl Calls {
         }))
     }
 
-    /// Returns the state of an upload after an attempt to complete it has failed. A precondition can fail because an
-    /// earlier attempt has just written the object, before the master has recorded that success. So after such a
-    /// failure, this first waits until the path has no writer.
+    /// Returns the state of an upload after an attempt to complete it has failed.
+    ///
+    /// If a precondition failed, the cause may be an earlier attempt that has just written the object. The master may
+    /// not have recorded that success yet, so in that case this first waits until the path has no writer.
     async fn phase_after(&self, name: UploadName, error: &Error) -> Result<UploadPhase> {
         if matches!(error, Error::Refused(refusal) if *refusal.code() == s3s::S3ErrorCode::PreconditionFailed) {
             let is_free = || async {
@@ -479,8 +480,9 @@ fn digest_of(chosen: &[CompletedPart]) -> [u8; 16] {
     digest
 }
 
-/// Returns the checksum in a `CompleteMultipartUpload`, if verifying it requires reading the content. Returns `None` if
-/// there is no checksum, or if it equals the checksum of the parts' concatenated checksums.
+/// Returns the checksum of a `CompleteMultipartUpload` request if it can be verified only by reading the content.
+/// Returns `None` if the request has no checksum, or has a correct composite checksum, which is computed from the
+/// checksums of the parts.
 fn checksum_of_content<'a>(headers: &'a HeaderMap, parts: &[&Part]) -> Option<(Algorithm, &'a [u8])> {
     let (algorithm, given) = ALGORITHMS
         .into_iter()

@@ -89,8 +89,9 @@ impl Calls {
     /// other write may fail and leave the key free.
     pub(super) async fn create(&self, Target { key, terms, options }: &Target) -> Result<AsyncWriter> {
         let created = self.client.in_turn(|| self.client.create_with(key.path.as_str(), *options, terms)).await;
-        // Pass `NotFound` on only for a write with `If-Match`, which expects an existing object. Other writes create
-        // their parent directories, so for them it means a race, and the client should retry.
+        // A write with `If-Match` expects an existing object, so it gets `NotFound` unchanged. Other writes create
+        // their parent directories. For them, `NotFound` can only come from a race, so it becomes an error that the
+        // client retries.
         created.map_err(|error| if options.parents { retry_if_missing(error.into()) } else { error.into() })
     }
 
@@ -213,8 +214,8 @@ impl Calls {
             target.terms.sources = self.client.sources_of_copy(file).await?;
         }
         let is_onto_itself = target.key.path.as_str() == source.info.path && source.file.is_some();
-        // Metadata can be changed in place only in a local-folder under-store. In an object store, the object must be
-        // rewritten.
+        // A copy of an object onto itself only changes metadata. That can be done in place in a local-folder
+        // under-store, but in an object store the object must be rewritten.
         let is_in_folder = source.info.persistence == Persistence::Persisted
             && !source.file.as_ref().is_some_and(AsyncFile::is_in_bucket);
         let etag = if target.key.is_directory {

@@ -202,7 +202,8 @@ impl KeyListing {
     }
 
     /// Treats missing and forbidden entries as absent, because S3 cannot refuse just a part of a listing. A permission
-    /// error is kept only for an entry on the path of the query's prefix.
+    /// error is still returned if the query's prefix starts with the entry's key, as it does for the directory that the
+    /// client asked to list.
     fn unless_hidden<T>(&self, key: &str, result: Result<T, Error>) -> Result<Option<T>, Error> {
         match result {
             Err(error) if error.status() == Status::PermissionDenied && !self.query.prefix.starts_with(key) => Ok(None),
@@ -252,9 +253,11 @@ impl Directory {
     }
 }
 
-/// Returns, in order, the names that must be looked up separately when a listing resumes after `name`. The directory
-/// listing skips them, but if they are directories, their keys end with a slash and so sort after `name`. For `a.txt`
-/// they are `a` and `a.txt`, because `a/` and `a.txt/` follow `a.txt`.
+/// Returns, in order, the names that must be looked up separately when a listing resumes after `name`.
+///
+/// These names do not sort after `name`, so the resumed directory listing skips them. But if one is a directory, its
+/// key ends with a slash and does sort after `name`. For `a.txt`, the names are `a` and `a.txt`, because the keys `a/`
+/// and `a.txt/` both follow `a.txt`.
 fn skipped_names(name: &str) -> impl Iterator<Item = &str> {
     let ends = name.match_indices(|character| character < '/').map(|(at, _)| at).chain([name.len()]);
     ends.filter(|end| *end > 0).map(|end| &name[..end])

@@ -16,10 +16,11 @@ use tokio::time::timeout;
 const OBJECTS_MAX: NonZeroUsize = NonZeroUsize::new(1 << 18).expect("it is not zero");
 /// The longest metadata that is cached for an object. This bounds the cache's memory.
 const METADATA_BYTES_MAX: usize = 512;
-/// How long a response whose content is ready waits for the metadata. A bucket that takes longer is considered down.
+/// How long a response waits for an object's metadata from the under-store, once the content is ready. If the metadata
+/// takes longer, the under-store's bucket is considered down.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
-/// The shorter wait for object metadata while an under-store bucket is considered down. It counts as down until a
-/// metadata request succeeds, or for `OUTAGE_AGE_MAX`.
+/// The wait for object metadata that replaces `ANSWER_TIMEOUT` while an under-store bucket is considered down. A bucket
+/// counts as down until a metadata request succeeds or `OUTAGE_AGE_MAX` has passed.
 const OUTAGE_TIMEOUT: Duration = Duration::from_millis(200);
 const OUTAGE_AGE_MAX: Duration = Duration::from_secs(30);
 
