@@ -229,7 +229,8 @@ fn describe(fault: &Fault) -> String {
     format!("{began:9.3} {ended:9.3} {rejoined:9.3} {}: {}\n", fault.kind.label(), fault.detail)
 }
 
-/// The commit of the current directory, which the binary is taken to be built from.
+/// Names the git commit that is checked out in the current directory. The binary under test is assumed to be built from
+/// that commit.
 fn commit() -> String {
     let output = Command::new("git").args(["describe", "--always", "--dirty", "--exclude=*"]).output();
     output.map_or_else(|_| String::new(), |output| String::from_utf8_lossy(&output.stdout).trim().to_owned())

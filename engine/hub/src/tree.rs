@@ -7,8 +7,8 @@ use crate::hash::{is_hex, is_object_id};
 
 /// The extended attribute that holds the commit id. Every path in a repository has it.
 pub const COMMIT_ATTRIBUTE: &str = "user.hub.commit";
-/// An extended attribute of the directory `NAME@COMMIT`, which holds a repository at one commit. Its value is a branch
-/// or tag for which the mount serves that commit.
+/// The name of an extended attribute of the directory `NAME@COMMIT`, which holds a repository at one commit. The
+/// attribute's value names a branch or tag that the mount currently resolves to that commit.
 pub const BRANCH_ATTRIBUTE: &str = "user.hub.branch";
 const OID_ATTRIBUTE: &str = "user.hub.oid";
 const SHA256_ATTRIBUTE: &str = "user.hub.sha256";

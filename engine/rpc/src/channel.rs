@@ -29,7 +29,8 @@ use std::sync::Arc;
 /// Payloads of at least this length are received directly into the caller's buffer. For shorter ones a copy is cheaper
 /// than another system call.
 const DIRECT_BYTES_MIN: usize = 16 << 10;
-/// The maximum number of payload bytes received between checksum computations, few enough to be in the CPU cache still.
+/// The maximum number of payload bytes that are received before their checksum is computed. The limit is small enough
+/// that the bytes are still in the CPU cache by then.
 const CHUNK_BYTES: usize = 256 << 10;
 
 /// One caller's request stream, multiplexed with others on an authenticated connection to a shard or a master. It gets
@@ -158,11 +159,11 @@ impl Channel {
         Ok(())
     }
 
-    /// Waits for the head of the next reply. Skips what remains of the previous reply's payload. Can be cancelled and
-    /// repeated.
+    /// Waits for the next reply, and receives its head, which is everything before the payload. Any unread payload of
+    /// the previous reply is discarded first. The call can be cancelled and repeated.
     ///
-    /// `expected_payload_bytes` is the length of the expected payload, or 0 if unknown. Before a long payload only the
-    /// head is received here, so that [`Channel::read_payload`] can receive the payload directly into its buffer.
+    /// `expected_payload_bytes` is the length of the expected payload, or 0 if unknown. If a long payload is expected,
+    /// it is left in the socket, so that [`Channel::read_payload`] can receive it directly into the caller's buffer.
     ///
     /// # Errors
     /// The fault that has closed the connection.

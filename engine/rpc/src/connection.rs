@@ -73,8 +73,8 @@ pub(crate) struct Outgoing {
     pub(crate) encoder: Encoder,
     pub(crate) bytes: Vec<u8>,
     sent: usize,
-    /// The position in `bytes` at which a channel is sending a payload from its own buffer. Later frames wait until the
-    /// payload is sent.
+    /// Set while a channel sends a payload straight from its own buffer. The value is the position in `bytes` at which
+    /// that payload belongs in the stream. The frames after this position wait until the payload is sent.
     pub(crate) payload_at: Option<usize>,
 }
 

@@ -127,8 +127,8 @@ impl Dialer {
                 stream.tls.as_ref().expect("authorities require TLS").check_peer(authorities)?;
             }
             match deadline.limit(self.greet(&mut stream, target)).await {
-                // Retry with TLS. Through a forwarded port, a connection looks local to the client but remote to the
-                // server.
+                // The server requires TLS, so connect again with TLS. This can happen with a forwarded port: the client
+                // takes the connection for a local one that needs no TLS, but the server sees a remote client.
                 Err(Fault::Failed(failure)) if failure.is_tls_required() && stream.tls.is_none() => {
                     is_tls_required = true
                 }

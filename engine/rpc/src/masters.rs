@@ -216,8 +216,9 @@ impl Masters {
                     *self.leader.lock() = peer;
                     return Ok(checkout);
                 }
-                // Keep the most informative fault: a failure reply replaces any earlier fault except `NotLeader`, which
-                // proves that the cluster is up.
+                // Keep the most informative error for the caller. A master's error reply normally replaces the error of
+                // an earlier attempt. An earlier `NotLeader` is kept, however, because it proves that the cluster is
+                // up.
                 Err(answer @ Fault::Failed(_)) if fault.status() != Status::NotLeader => fault = answer,
                 // Report a timeout rather than a refused connection: the master that timed out may only be slow, so a
                 // retry is worthwhile.

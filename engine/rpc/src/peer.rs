@@ -20,8 +20,8 @@ use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::sync::Arc;
 
-/// The maximum number of channels that share a connection while more connections could be opened. It is half the number
-/// of waiting requests at which a master stops reading from a connection.
+/// Once this many channels share a connection, a further channel gets another connection, unless the connection limit
+/// is reached. A master stops reading from a connection that has twice this many requests waiting.
 const SHARERS_MAX: usize = 32;
 
 /// The kind of traffic on a channel, which decides whether it shares a connection with other channels.
@@ -253,7 +253,8 @@ impl Drop for Seat {
     }
 }
 
-/// Closes all idle connections but one. Closes that one too if a busy connection has plenty of room for further calls.
+/// Closes idle connections. One is kept for the next call, unless that call could share a connection that is in use for
+/// small requests and has fewer than `SHARERS_MAX / 2` users.
 fn close_spare(entries: &mut Vec<Entry>) {
     let has_room = |entry: &&Entry| entry.users == 0 || entry.usage == Usage::Small && entry.users < SHARERS_MAX / 2;
     let busiest = entries.iter().filter(|entry| entry.is_usable()).filter(has_room).max_by_key(|entry| entry.users);

@@ -113,8 +113,8 @@ async fn read(mut channel: Channel, length: usize) -> Result<Vec<u8>, Fault> {
     channel.read_sectors(0..length as u64, 0, &mut bytes).await.map(|()| bytes)
 }
 
-/// Whether a simulated caller reads its whole reply, or stops once the test has delivered more than the given number of
-/// chunks to the socket.
+/// How a simulated caller behaves: it reads its whole reply, is cancelled, or is no longer polled. In the last two
+/// cases, the caller stops once the test has delivered more than the given number of chunks to the socket.
 #[derive(Clone, Copy, Debug)]
 enum Fate {
     Completes,

@@ -36,8 +36,9 @@ pub struct Pacer(Mutex<Schedule>);
 struct Schedule {
     threads: u32,
     users: BTreeMap<Account, Load>,
-    /// The peak number of requests in flight of the least busy user in the last interval. `u32::MAX` if fewer than two
-    /// users were active, so that nobody is throttled.
+    /// The load of the least busy user, against which the other users are compared: that user's peak number of requests
+    /// in flight during the last interval. It is `u32::MAX` if fewer than two users were active, so that nobody is
+    /// throttled.
     lightest: u32,
     compared: Instant,
 }

@@ -45,8 +45,9 @@ const RELAYS_MAX: usize = 16;
 #[derive(Default)]
 pub(crate) struct Access {
     findings: Mutex<Findings>,
-    /// Held during a check. It contains the start time of the last check and whether that check had a result, so that
-    /// concurrent requests share a check.
+    /// Locked while a check runs. Holds the time at which the last check started, and whether that check found out if
+    /// the store is usable. A request that has waited for the lock uses these to decide whether it can reuse the
+    /// outcome of that check instead of running its own.
     checking: tokio::sync::Mutex<Option<(Instant, bool)>>,
 }
 
@@ -56,8 +57,8 @@ struct Findings {
     proof: Option<Proof>,
 }
 
-/// The directory ids that this worker and the master see for a local-folder under-store, confirmed to refer to the same
-/// directory.
+/// Records that this worker and the master were found to see the same directory for a local-folder under-store. Holds
+/// the id that the directory has for each of them.
 #[derive(Clone, Copy)]
 struct Proof {
     own: FolderId,
@@ -114,9 +115,11 @@ impl SharedWorkerState {
         Ok(store)
     }
 
-    /// After a read has failed with `status`, checks whether this worker has lost access to the mount's under-store,
-    /// and returns the reason if so. A worker without peers checks only after `VersionChanged`, which may mean that the
-    /// directory of a local-folder under-store was replaced.
+    /// Called after a read has failed with `status`. Checks whether this worker has lost access to the mount's
+    /// under-store, and returns the reason if so.
+    ///
+    /// `VersionChanged` always causes a check, because it may mean that the directory of a local-folder under-store was
+    /// replaced. Other errors cause a check only if the cluster has other workers.
     pub(crate) async fn diagnose(self: &Arc<Self>, mount: MountId, status: Status) -> Option<String> {
         if status == Status::VersionChanged {
             self.store_to_write(mount).await.err()?;

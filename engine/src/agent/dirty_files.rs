@@ -9,8 +9,8 @@ use std::time::Duration;
 
 /// How long this worker holds an unpersisted (dirty) file before it asks the master whether the file still exists.
 const DIRTY_AGE_MIN: Duration = Duration::from_secs(60);
-/// The number of dirty files that one heartbeat reports during a full inventory. The master's reply lists the files to
-/// drop, and must have room for all of them.
+/// The number of dirty files in one heartbeat when the master has asked for all of them. The master replies with the
+/// files that the worker should drop, so this many files must also fit into one reply.
 const INVENTORY_PAGE_FILES: usize = 4_000;
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]

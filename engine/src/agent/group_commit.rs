@@ -3,8 +3,9 @@
 //! Only a few batches run at a time in each under-store, and each batch takes the files that have queued up meanwhile.
 //! A single file is not delayed.
 //!
-//! A write has several steps. A batch may keep its permit to run (a [`Turn`]) from one step to the next. New files
-//! queue up meanwhile and form a larger batch, which then also goes through the steps together.
+//! Writing a file takes several steps. A batch may keep its permit to run (a [`Turn`]) between two steps. New files
+//! then have to wait for a permit, so more of them collect in the next batch, and they too go through all the steps
+//! together.
 
 use citius_wire::{Failure, MountId, Status};
 use std::collections::{HashMap, VecDeque};
@@ -27,7 +28,8 @@ const WAIT_MAX: Duration = Duration::from_secs(1);
 pub(super) struct Turn {
     /// The permit, or `None` if the group timed out waiting for it.
     _permit: Option<Arc<OwnedSemaphorePermit>>,
-    /// Each file of the group holds this sender until it calls [`Turn::gather`]. The channel closes when all have.
+    /// Lets the files of a group wait for each other. Each file holds a clone of this sender, and drops it when it
+    /// calls [`Turn::gather`]. So the channel closes once all files have reached that call.
     underway: Option<watch::Sender<()>>,
 }
 

@@ -28,8 +28,8 @@ const FORMER_OWNER_PERIOD: Duration = Duration::from_secs(3600);
 /// How long an unresponsive worker is skipped in the search for a block's former owners. A change in the view of the
 /// cluster ends this period early.
 const SILENCE_PERIOD: Duration = Duration::from_secs(60);
-/// The maximum number of possible former owners that are asked for a block. After a cluster has doubled in size, this
-/// misses the real former owner for one block in 2^8.
+/// The maximum number of workers that are asked for a block because they may have owned it before. Even if the cluster
+/// has just doubled in size, the real former owner is among them for all but one block in 2^8.
 const FORMER_OWNERS_MAX: usize = 8;
 /// The maximum number of workers that are asked where to copy a block from. The block's owner is asked first; if it is
 /// unreachable, the workers that are next in line to own the block are asked.
@@ -52,8 +52,8 @@ impl Holder {
     }
 }
 
-/// Exceptions to the ring: workers that have left it but are still worth asking, and members that have stopped
-/// answering.
+/// Tracks where the hash ring is a poor guide to which workers can be asked for a block. Workers that have left the
+/// ring may still answer, and members of the ring may have stopped answering.
 #[derive(Default)]
 pub(super) struct Absences {
     /// The workers that have left the ring but may still answer, most recent first.

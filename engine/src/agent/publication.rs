@@ -224,8 +224,10 @@ impl<'a> Publication<'a> {
         Ok(record)
     }
 
-    /// Has the master log that the file is about to be published. Before that, sets the attributes that the under-store
-    /// supports on the staged file, and updates `record` to match. The log entry may exist even if this call fails.
+    /// Asks the master to log that the file is about to be published. The log entry may exist even if this call fails.
+    ///
+    /// Before that entry is written, the staged file gets those of its attributes that the under-store can store, and
+    /// `record` is updated to match.
     pub(super) async fn log_intent(
         &mut self,
         record: &mut StagedRecord,
@@ -343,8 +345,8 @@ impl<'a> Publication<'a> {
         Ok((store, StorePath::parse(self.path).map_err(|error| self.store_error(WRITING, &error))?))
     }
 
-    /// Starts the write for a copy between two mounts of one bucket, by opening the bucket at a prefix that contains
-    /// both mounts. Returns the source's path relative to that prefix.
+    /// Starts the staged write for a copy whose source is in another mount of the same bucket. The write goes through a
+    /// store that is opened at the common prefix of both mounts. Returns the source's path relative to that prefix.
     async fn begin_beside(&mut self, source: &CopySource) -> Result<StorePath, StepError> {
         let text = format!("{} and its copy are not in the same under-store", source.path);
         let apart = || StepError::Store(Failure::new(Status::Unsupported, text.clone()));

@@ -7,8 +7,9 @@ use super::Cache;
 use super::event::{EntryId, FilePath};
 use citius_wire::{BlockId, FileKey};
 
-/// Limits the copies of other workers' blocks that are still being fetched, and so cannot be evicted. They may take at
-/// most `1 / ARRIVING_PART` of the memory that this worker's own blocks leave free.
+/// Limits the memory for copies of other workers' blocks while these copies are being fetched, because they cannot be
+/// evicted during that time. Together they may take `1 / ARRIVING_PART` of the memory that this worker's own blocks
+/// leave free.
 const ARRIVING_PART: u64 = 2;
 
 impl Cache {

@@ -8,9 +8,9 @@ use super::entries::{Class, Entry, Location};
 use citius_wire::FileKey;
 use citius_wire::units::BLOCK_BYTES_DEFAULT;
 
-/// Whole-file mappings may not use all memory: `1 / WRITER_PART` of it, up to [`WRITER_BYTES_MAX`], is reserved for
-/// writers. The limit on pinned files reserves less, because a file can be unpinned when a writer needs the memory. A
-/// mapping cannot be revoked.
+/// Files that are mapped as a whole must leave `1 / WRITER_PART` of the memory to writers, or [`WRITER_BYTES_MAX`] if
+/// that is less. This reserve is larger than the one that pinned files must leave, because the worker can unpin a file
+/// when a writer needs memory, but cannot revoke a mapping.
 const WRITER_PART: u64 = 2;
 
 /// The cap on the memory reserved for writers. It is two blocks, because an upload to the under-store may keep one
@@ -21,7 +21,8 @@ impl Cache {
     /// Whether `file` may stay mapped as a whole by clients. Such files cannot be evicted, so together they must leave
     /// enough memory for writers.
     pub(crate) fn can_keep_file_map(&self, file: FileKey) -> bool {
-        // A pinned file that cannot move to disk needs no further room: `room_max` already excludes its memory.
+        // A pinned file that cannot move to disk stays in memory anyway, so mapping it takes nothing from writers.
+        // `room_max` already excludes its memory.
         let can_move_pins = self.can_move_pins();
         if self.is_pinned(file) && !can_move_pins {
             return true;
@@ -43,7 +44,8 @@ impl Cache {
             .filter(|entry| matches!(entry.location, Location::Memory { .. }))
     }
 
-    /// Whether there is enough memory to merge a file's blocks into one memfd and map it, plus `more_bytes`.
+    /// Whether there is enough memory to merge a file's blocks into one memfd and keep it mapped, with at least
+    /// `more_bytes` to spare.
     pub(crate) fn has_room_to_join(&self, file: FileKey, more_bytes: u64) -> bool {
         let evictable_bytes: u64 = self
             .blocks_in_memory(file)

@@ -12,8 +12,8 @@ pub(super) const IDLE_TIMEOUT_MS: u64 = 60_000;
 pub(super) const REUSED_IDLE_TIMEOUT_MS: u64 = 600_000;
 
 impl Cache {
-    /// Whether the block was chosen for eviction because it seems idle. A client may still be reading it through
-    /// `mmap`, which only the worker thread (shard) that owns the block can detect.
+    /// Whether the block was chosen for eviction because it seems idle. The cache does not see reads through `mmap`, so
+    /// the shard that holds the block uses this to cancel such an eviction if a client has the block mapped.
     pub(crate) fn is_taken_for_idle(&self, id: EntryId) -> bool {
         self.entries.get(id).is_some_and(|entry| entry.is_taken_for_idle)
     }

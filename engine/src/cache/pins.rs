@@ -48,7 +48,8 @@ impl Cache {
     /// The memory that no eviction frees.
     pub(crate) fn fixed_memory_bytes(&self) -> u64 {
         let totals = self.entries.memory();
-        // Scratch (temporary) files are left out, because the master evicts them when other files need their room.
+        // Count only blocks that a pin rule covers, and not those of scratch (temporary) files. The master evicts
+        // scratch files when other files need the room.
         let pinned_bytes = if self.can_move_pins() { 0 } else { totals.pinned_by_rules() };
         totals.of(Class::Kept) + pinned_bytes
     }

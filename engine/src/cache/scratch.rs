@@ -32,8 +32,8 @@ impl ScratchRoom {
         self.used_bytes.saturating_sub(self.limit_bytes - self.limit_bytes / HEADROOM_PART)
     }
 
-    /// Adds the usage and the limit of the memory or of one device. Scratch files get only the room that pins and
-    /// unpersisted files leave.
+    /// Adds one tier, which is the memory or one disk, to the summed usage and limit. The tier's limit excludes the
+    /// room that pinned and unpersisted files take.
     fn with(self, capacity_bytes: u64, totals: &Totals) -> Self {
         let room = capacity_bytes.saturating_sub(totals.of(Class::Kept) + totals.pinned_by_rules());
         // Even in a small tier, leave room to write one whole block of another file, up to half of the capacity.

@@ -20,8 +20,8 @@ const UNFINISHED_PART: u64 = 2;
 #[derive(Default)]
 pub(super) struct Spills {
     paused_until_ms: u64,
-    /// The last time at which memory was being freed without spilling: blocks were being uploaded, or writers waited
-    /// for evictions.
+    /// The last time at which memory was about to become free without spilling, because blocks were being uploaded or
+    /// writers were waiting for evictions. A writer's wait counts towards `WAIT_MS_MAX` only from this time on.
     pub(super) draining_ms: u64,
 }
 

@@ -1,10 +1,12 @@
 //! Runs the tasks of a shard on the glommio runtime, in one queue for reads and one for background work. glommio
 //! divides the core's CPU time between the two queues.
 //!
-//! glommio's own io_urings stay idle, because version 0.9 takes four system calls and two timers to sleep once.
-//! Instead, the event loop is a task that sleeps in the shard's I/O queue, with one call. Since the thread never sleeps
-//! inside glommio, glommio cannot wake it on behalf of another thread. So glommio's wakers must be used only on this
-//! thread.
+//! The thread never sleeps inside glommio, because glommio 0.9 needs four system calls and two timers for each sleep.
+//! Instead, the event loop runs as a glommio task and sleeps in the shard's own I/O queue, which takes one system call.
+//! glommio's io_urings stay unused.
+//!
+//! As a result, glommio cannot wake this thread when another thread calls one of its wakers. So glommio's wakers must
+//! be used only on this thread.
 
 use super::{Queue, panic_message};
 use futures::FutureExt;
@@ -82,8 +84,9 @@ impl TaskQueues {
         let task = poll_fn(move |context| {
             state.wakers.borrow_mut()[number].get_or_insert_with(|| context.waker().clone());
             if is_background {
-                // Poll glommio's yield future once instead of awaiting it. This task keeps running, but afterwards
-                // glommio chooses a task queue again, so reads can run next.
+                // Make glommio choose a task queue again once this task has had its turn, so that reads can run next.
+                // Polling the yield future once is enough for that. Awaiting it would suspend this task before its
+                // turn.
                 glommio::executor().yield_task_queue_now().now_or_never();
             }
             run().map(|()| {
@@ -101,7 +104,7 @@ impl TaskQueues {
         }
     }
 
-    /// Wakes each task a last time, because glommio frees only those that end.
+    /// Wakes every task one last time so that it can finish. glommio frees a task's memory only when the task finishes.
     pub(super) fn close(self) {
         self.0.wakers.borrow().iter().flatten().for_each(Waker::wake_by_ref);
     }

@@ -72,7 +72,8 @@ struct Core {
 }
 
 impl IoQueue {
-    /// Creates a queue that submits by itself when `entries` operations have collected.
+    /// Creates an I/O queue. Once `entries` operations are queued, it submits them without waiting for a call to
+    /// submit.
     ///
     /// # Errors
     /// If the kernel refuses. The message names the cause.

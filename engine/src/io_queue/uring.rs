@@ -79,13 +79,14 @@ impl Driver for Uring {
     fn cancel(&mut self, slot: u32) {
         let entry = opcode::AsyncCancel::new(slot.into()).build().user_data(USER_DATA_IGNORED);
         // SAFETY: a cancellation refers to no memory and no descriptor.
-        // The error is ignored. Without the cancellation, the operation just ends later, when the other end of its
-        // connection acts.
+        // A failure to queue the cancellation is ignored. The operation then just ends later, for example when the peer
+        // of its socket sends data or disconnects.
         let _ = unsafe { self.push_entry(&entry) };
     }
 
     fn cancel_all(&mut self) {
-        // Some kernels do not support this kind of cancellation. The caller's wait is limited in any case.
+        // The error is ignored, because some kernels cannot cancel all requests at once. The caller waits only a
+        // limited time for the requests to end, so it does not hang on such a kernel.
         let _ = self.uring.submitter().register_sync_cancel(Some(DROP_TIMEOUT.into()), types::CancelBuilder::any());
     }
 

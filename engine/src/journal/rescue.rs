@@ -40,8 +40,8 @@ pub fn rescue_journals(journals: &[PathBuf], to: &Path) -> io::Result<Vec<Rescue
         let mut rescued = RescuedFile { path: to.join(file.to_string()), length: 0, has_gap: false };
         let mut copy = File::options().write(true).create_new(true).mode(0o600).open(&rescued.path)?;
         for (index, paths) in (0..).zip(blocks.values()) {
-            // This also detects a missing block. `index` then lags behind the index of the block that is read, so the
-            // check of the block's footer fails.
+            // `index` counts 0, 1, 2 and so on, and `read_whole` compares it with the index in the block's footer. So
+            // if a block is missing from the journals, the read of the next block fails, and the gap is noticed.
             let read = |path: &PathBuf| block_file::read_whole(path, BlockId { file, index }).ok();
             let Some(bytes) = paths.iter().find_map(read) else {
                 rescued.has_gap = true;

@@ -41,12 +41,12 @@ impl Shard {
         self.on_agent(move |_| async move { journal.commit(key, must_sync).await }).await
     }
 
-    /// Handles [`Patch`]: journals a new version of an unpersisted file's block from the old block and a set of
-    /// changes.
+    /// Handles [`Patch`]: writes a block of a new version of an unpersisted file to the journal. The block is built
+    /// from the old version's block and the changed bytes in the request.
     ///
-    /// There is no need to check whether a crash left the old block half written. Both file versions must have the same
-    /// ring epoch (membership version), and a worker's restart changes the epoch. So this same process has written or
-    /// verified the old block.
+    /// The old block cannot be half written by a crash, so this is not checked. The reason is that both file versions
+    /// must have the same ring epoch (membership version), and the epoch changes whenever a worker restarts. So the old
+    /// block was written or verified by the process that is running now.
     ///
     /// # Errors
     /// `InvalidArgument` if the two versions are not stored on the same workers, or the changes do not fit; otherwise

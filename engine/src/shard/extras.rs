@@ -29,9 +29,9 @@ use std::rc::Rc;
 const SPREADING_BLOCKS_MAX: NonZeroUsize = NonZeroUsize::new(1024).expect("it is not 0");
 /// The maximum number of other workers' blocks for which this shard counts misses.
 const MISSED_BLOCKS_MAX: NonZeroUsize = NonZeroUsize::new(16_384).expect("it is not 0");
-/// Decides when this worker copies a block that another worker owns. It adds up the bytes of the reads of that block
-/// that miss its cache. Once they reach `1 / MISSED_PART` of the block's length, the next read makes the copy, if there
-/// is room. So a block that is read in one request is copied at its second read.
+/// This worker makes its own copy of another worker's block once reads of that block have missed its cache for
+/// `1 / MISSED_PART` of the block's length in total. The next read then makes the copy, if there is room. For example,
+/// a block that is always read in one request is copied at its second read.
 const MISSED_PART: u32 = 4;
 
 /// The state for replicating popular blocks. For recently requested blocks, tracks which workers have copies, how much
@@ -54,8 +54,8 @@ impl Default for Spreading {
 
 /// Making and serving extra copies of other workers' blocks.
 impl Shard {
-    /// Handles a cache miss of a read that asks for a copy of another worker's block: one in [`ReadMode::IfCopied`] or
-    /// [`ReadMode::Copy`].
+    /// Handles a cache miss for a block that another worker owns, when the reader has asked this worker for a copy with
+    /// [`ReadMode::IfCopied`] or [`ReadMode::Copy`].
     pub(super) async fn read_extra(
         self: &Rc<Self>,
         file: &Rc<AttachedFile>,
@@ -83,8 +83,9 @@ impl Shard {
             || self.cache.shared.ask(|cache| cache.has_room_for_extra(wanted.block_length.into()))
     }
 
-    /// Marks a block as an extra copy, to be evicted first, if another worker owns it. The check is not repeated when
-    /// ownership changes, because the old owner has the only cached copy until the new owner has fetched it.
+    /// If another worker owns the block, marks it as an extra copy, which is evicted first. A block that this worker
+    /// owns now is not marked later when it gets a new owner, because this worker has the only cached copy until the
+    /// new owner has fetched the block.
     pub(super) fn mark_if_extra(&self, entry: &CacheEntry) {
         let ring = &self.view().ring;
         let owner = ring.owner(entry.place, entry.block.get().index).map(|owner| ring.members[owner.member].worker);

@@ -7,8 +7,8 @@
 //! `Find`, `Lend`, `Move`, `Open` and `Mark` are requests to the shard that has a block; see `JoinStep`. Other threads
 //! copy and verify.
 //!
-//! A join copies the file once, and needs room for one more block. No open waits for it. An open costs two messages for
-//! each block.
+//! A join copies the file once, and needs spare memory for one block. A client that opens the file never waits for a
+//! join. Opening a joined file costs two messages between shards for each block.
 //!
 //! Some of a file's blocks may be *extra copies* of blocks that other workers own. The cache evicts those first, and
 //! evicting one block of a joined file evicts the whole memfd. The blocks that this worker owns should survive that. So
@@ -182,10 +182,10 @@ impl Shard {
                 .await?;
             if parts.indexes.binary_search(&index).is_ok() {
                 let step = |reply| JoinStep::Move(Arc::clone(owner.file()), range, copied, reply);
-                // Decide how to find memory for the next block. This move normally frees one block's worth of memory,
-                // but other requests may take it first. The next reservation may then evict any block to get that
-                // amount back. If a client still maps the old memory, nothing was freed, so the reservation may take
-                // only free memory or that of idle blocks.
+                // Decide which memory the next block may take. Moving this block normally frees its old memory, but
+                // another request may take that memory first. So the next block may evict any block to make up for it.
+                // If a client still maps the old memory, the move has freed nothing, and the next block may take only
+                // free memory or that of idle blocks.
                 room = if self.ask_shard(file, index, step).await? { Room::Spare } else { Room::OfAnyBlock };
             }
         }
@@ -324,9 +324,10 @@ impl Shard {
         self.return_pages();
         let _ = reply.send(is_mapped);
         part.file().until_ended().await;
-        // Register the moved block with the keeper process, so that it survives a worker restart. Do so even if it was
-        // not registered before, provided that it is clean and current. It may have been dirty back then, or in an
-        // unsealed memfd, which the keeper does not take.
+        // Register the block's new memory with the keeper process, so that the block survives a worker restart. A block
+        // that was not registered before the move is registered too, if it is persisted and belongs to the file's
+        // current version. Such a block may have been skipped earlier because it was not persisted yet, or because it
+        // was in an unsealed memfd, which the keeper does not accept.
         let is_current = self.cache.shared.ask(|cache| cache.version_at(&hold.file)) == Some(hold.block.get().file);
         if was_kept || is_current && !hold.is_dirty() {
             self.keep(hold.block.get());

@@ -85,8 +85,9 @@ impl Shard {
         }
     }
 
-    /// Called after a block of the file was loaded. If a FUSE mount uses this worker, tries at once to move the file
-    /// into one memfd for passthrough, and otherwise queues it. Files below `JOINED_BYTES_MIN` are skipped.
+    /// Called after an explicit load has cached a block of the file. If a FUSE mount uses this worker, tries at once to
+    /// move the file into one memfd for passthrough. If no mount does, only queues the file. Files smaller than
+    /// `JOINED_BYTES_MIN` are skipped.
     pub(super) async fn join_loaded(self: &Rc<Self>, file: Layout) {
         if file.length >= JOINED_BYTES_MIN && self.joins().joiner != Joiner::Unwanted {
             Box::pin(self.join_in_turn(file, Room::OfAnyBlock)).await;

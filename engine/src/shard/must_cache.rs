@@ -51,7 +51,8 @@ impl Shard {
             return Err(Failure::new(Status::NoSpace, message));
         }
         let Some(user) = view.limited_user(self.worker_state()?.worker, &claims.user) else { return Ok(()) };
-        // Record the file, so that the master is asked about it if the end of the write is never reported.
+        // Remember that this file is being written. If the end of the write is never reported, the worker can then ask
+        // the master what has become of the file.
         self.writes.record_file(claims, self.now_ms());
         let mut charges = self.writes.charges.0.borrow_mut();
         let blocks = charges.entry(claims.file).or_default();

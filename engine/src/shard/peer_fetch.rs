@@ -34,9 +34,11 @@ const COMPARISON_INTERVAL: Duration = Duration::from_secs(2);
 const SLOWNESS_MAX: f64 = 8.0;
 
 impl Shard {
-    /// Finds a former owner of the block from which to fetch `range`. Only the end of the range is probed. Returns
-    /// `None` if no former owner has that cached. Also returns `None` for a local-folder under-store, which is read
-    /// directly unless a draining worker hands the block over.
+    /// Finds a worker that used to own the block and still has `range` cached, so that the range can be fetched from
+    /// there. To decide that, it asks only for the last sector of the range.
+    ///
+    /// Returns `None` if there is no such worker. Also returns `None` for a file in a local-folder under-store, because
+    /// such a file is read directly from the folder, unless a draining worker is handing the block over.
     pub(super) async fn former_owner(&self, file: &AttachedFile, range: Range<u64>) -> Option<Holder> {
         if !file.is_handed_on() && self.view().store(file.claims.mount).is_ok_and(|store| store.local().is_some()) {
             return None;

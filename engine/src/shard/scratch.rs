@@ -14,8 +14,8 @@ use std::time::{Duration, Instant};
 /// An extra heartbeat is sent after this many bytes were written to scratch files, or sooner if the worker has little
 /// memory. This lets the master evict files before the memory is full.
 const HEARTBEAT_BYTES_MAX: u64 = 32 << 20;
-/// How long a writer waits for scratch files to be evicted, which is delayed while they are open. The next constant is
-/// how often it checks.
+/// How long a writer waits for the master to evict scratch files. Eviction can take time, because open files cannot be
+/// evicted. The writer checks for room every `ROOM_INTERVAL`.
 const ROOM_TIMEOUT: Duration = Duration::from_secs(5);
 const ROOM_INTERVAL: Duration = Duration::from_millis(5);
 /// The maximum number of attempts to get memory while scratch files are being evicted. One retry is not enough, because

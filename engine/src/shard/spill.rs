@@ -4,8 +4,9 @@
 //! ```text
 //! in memory --the cache says so--> in a file --Write--> appended --Seal--> read back, verified, in the index
 //! ```
-//! A file holds only bytes that are not acknowledged, so it is never synced, and a worker removes all of them when it
-//! starts. It is open only during an operation: thousands of spilled blocks take no descriptors.
+//! These spill files hold only bytes that are not acknowledged yet. So they are never synced, and a worker removes any
+//! that are left when it starts. Each file is open only during an operation on it, so that thousands of spilled blocks
+//! do not use up file descriptors.
 
 use super::Shard;
 use super::write::{OpenBlock, Storage, stopping, write_aborted};

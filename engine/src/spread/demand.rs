@@ -1,14 +1,14 @@
 //! Measures the read traffic for one block at its owner, and decides how many workers should serve copies of the block.
 //!
-//! The owner counts only the bytes that it serves itself, and redirects readers to one more worker for each
-//! [`BYTES_PER_COPY`] of them. So the number of copies grows more slowly than the demand, and each copy has several
-//! readers.
+//! The owner counts the bytes that it serves itself, but not those that copies serve. For every [`BYTES_PER_COPY`]
+//! bytes in that count, it spreads the readers over one more worker. Each new copy takes load off the owner, so the
+//! number of copies grows more slowly than the demand, and each copy has several readers.
 
 use citius_wire::ClientId;
 
-/// The number of readers that a block's owner serves itself, in each period of `HALF_LIFE_MS`, before it redirects any.
-/// Their reads do not count as demand for replicas. With so few readers a replica saves little, because sending it
-/// costs as much as serving one reader.
+/// In each period of `HALF_LIFE_MS`, the owner of a block serves this many readers itself before it redirects any to a
+/// copy. Their reads do not count as demand for copies. With so few readers a copy saves little, because sending the
+/// block to another worker costs the owner as much as serving one reader.
 const FIRST_READERS_MAX: usize = 3;
 const BYTES_PER_COPY: u64 = 16 << 20;
 /// The half-life with which the count of served bytes decays.

@@ -14,8 +14,8 @@ use citius_wire::{WORKERS_MAX, WorkerId};
 
 /// The maximum length of a chain of workers in which each copies a block from the one before.
 const DEPTH_MAX: u16 = 16;
-/// After a worker has failed to copy a block from this many peers, it is told to fetch from the block's owner. Those
-/// peers have probably evicted the block, and so have the rest.
+/// After a worker has failed to copy a block from this many other workers, it is told to fetch from the block's owner.
+/// Those workers have probably evicted the block, which suggests that the remaining copies are gone too.
 const FAILURES_MAX: usize = 3;
 
 /// The workers that have or are copying one block: its owner, and then the others in the order in which they asked.

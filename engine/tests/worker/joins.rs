@@ -64,7 +64,7 @@ fn a_joined_file_is_the_memory_of_its_blocks() {
 
     let map = Map { handle, index: 1, mode: MapMode::Resident, accepts_offset: true };
     assert_eq!((peer.ask(&map).unwrap().offset, inode(&peer.descriptor().into())), (BLOCK_BYTES.into(), inode(&file)));
-    // A client of the previous release expects the block at the start of its memfd.
+    // A client of the previous release does not accept an offset, so it must get a memfd that starts with the block.
     peer.ask(&Map { accepts_offset: false, ..map }).unwrap();
     assert!(content(&peer.descriptor().into()).starts_with(second));
 }

@@ -46,7 +46,8 @@ pub(super) fn check(history: &History, calm_until_us: u64) -> Result<(), Violati
 }
 
 /// Checks mutual exclusion: no two lock holders saw the same counter value, and no two exclusive creates of one file
-/// succeeded. A program may lose its lock or its new file in a cluster fault, but it must then get an error.
+/// succeeded. A fault of the cluster may take a lock or a newly created file away from a program. That is allowed if
+/// the program gets an error, so after `calm_until_us` only acknowledged additions are compared.
 fn check_positions(additions: &[Addition<'_>], calm_until_us: u64) -> Result<(), Violation> {
     let is_holder = |addition: &&Addition<'_>| {
         addition.position.is_some()
@@ -84,8 +85,8 @@ fn check_origins(read: &Read<'_>, origins: &HashMap<Entry, &Call>) -> Result<(),
     Ok(())
 }
 
-/// Checks that a read has all entries that were acknowledged before it began, and begins with the entries of each
-/// earlier read.
+/// Checks that a read is not stale. It must return every entry that was acknowledged before the read began. Also, the
+/// list that any earlier read returned must be a prefix of this read's list.
 fn check_completeness(read: &Read<'_>, additions: &[Addition<'_>], reads: &[Read<'_>]) -> Result<(), Violation> {
     let seen: HashSet<_> = read.entries.iter().collect();
     let unseen = additions.iter().filter(|addition| !seen.contains(&addition.entry));

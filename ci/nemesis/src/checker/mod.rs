@@ -103,9 +103,9 @@ pub(crate) fn may_be_lost(history: &History, id: ContentId) -> bool {
     })
 }
 
-/// Checks that the under-store has all other files by the time it has `_SUCCESS`. Any file that is missing after that
-/// is a violation. This is because, during a run, the workload reads only those under-store directories whose files
-/// were all acknowledged before `_SUCCESS` and never change again.
+/// Checks that no file is missing from the under-store once `_SUCCESS` has been seen there. The check can be this
+/// simple because only one scenario reads the under-store during a run. That scenario writes all its files before
+/// `_SUCCESS`, and never changes them afterwards.
 fn check_order(history: &History) -> Result<(), Violation> {
     let store_reads = history.calls.iter().filter_map(|call| match (call.operation, &call.outcome) {
         (Operation::StoreRead(name), Outcome::Saw(seen)) => Some((call, name, *seen != Seen::Absent)),

@@ -16,8 +16,8 @@ pub(super) type Files = [Option<ContentId>; NAMES.len()];
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct State {
     pub(super) files: Files,
-    /// For each name, the rename that has locked it as its source or target, as an index into the history's calls. Such
-    /// a rename has made its copy, but not yet deleted its source.
+    /// For each file name, the unfinished rename that has locked the name as its source or target. The rename is
+    /// identified by its index in the history's calls. It has copied the file, but has not yet deleted the source.
     locks: [Option<usize>; NAMES.len()],
 }
 
@@ -105,7 +105,8 @@ impl Step {
         Some(state)
     }
 
-    /// Whether this step keeps `other`, a write with an unknown outcome, from taking effect afterwards.
+    /// Whether the step `other` can no longer take effect once this step has. That is the case if `other` is a write
+    /// with an unknown outcome, and this step is a later, acknowledged change of the same file.
     pub(super) fn fences(&self, other: &Self) -> bool {
         let Effect::Write { name: written, .. } = other.effect else { return false };
         let changed = match self.effect {

@@ -15,10 +15,12 @@ use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
 use super::execute;
 
-/// The initial TCP retransmission timeout towards the store. It is chosen so that a dropped request arrives after the
-/// master has unlocked the file's path. The timeout doubles with each attempt, so the seventh retransmission comes
-/// after 36 s and the eighth after 72 s. With the default of 200 ms the eighth would come after 51 s, when a busy
-/// master may still hold the lock.
+/// The initial TCP retransmission timeout for connections to the S3 server. The value is chosen so that an upload whose
+/// packets a fault has dropped reaches the server only after the master has unlocked the file's path.
+///
+/// The timeout doubles with each attempt. So the seventh retransmission comes after 36 s, while the fault still drops
+/// packets, and the eighth gets through after 72 s. With the default of 200 ms, the eighth would get through after 51
+/// s, when a busy master may still hold the lock.
 const STORE_RTO_MIN_MS: u32 = 280;
 
 pub(crate) const MASTERS: [Host; 3] = [Host::new("m1", 11), Host::new("m2", 12), Host::new("m3", 13)];
@@ -64,8 +66,8 @@ impl Host {
         // Client hosts get no mount namespace of their own, because the workload's programs must see their FUSE mounts.
         command.args((!CLIENTS.contains(&self)).then_some("--mount")).args(["sh", "-ec"]);
         command.arg(format!("hostname {self}; {setup}; exec \"$@\"")).arg("sh");
-        // Use a separate process group. When the starting shell exits, the kernel sends SIGHUP to a group that has a
-        // paused process.
+        // Run the command in a process group of its own. Faults pause processes, and when the shell that started this
+        // run exits, the kernel sends SIGHUP to a whole group if one of its processes is paused.
         command.process_group(0);
         command.env_clear().envs(std::env::var_os("PATH").map(|path| ("PATH", path)));
         command

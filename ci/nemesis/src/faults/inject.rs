@@ -28,7 +28,7 @@ pub(super) struct Injector<'a> {
     pub(super) cues: &'a Cues,
     /// When the current fault began.
     began: Duration,
-    /// When a fault last put a worker's copies of not yet persisted files at risk.
+    /// The last time at which a fault may have cost a worker its copies of files that are not in the under-store yet.
     copies_endangered: Duration,
 }
 

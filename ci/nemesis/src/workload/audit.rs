@@ -61,9 +61,9 @@ pub(crate) fn audit(cluster: &Cluster, directories: &[Directory]) -> Result<()> 
     })
 }
 
-/// Reads the append-only list to which the test programs have added entries: first through a mount, which lets SQLite
-/// roll back a failed transaction, and then in the under-store. SQLite and git cannot read a bucket, so they skip the
-/// second read there.
+/// Reads the append-only list to which the test programs have added entries. The list is read twice. The first read
+/// goes through a FUSE mount, so that SQLite can roll back a failed transaction. The second goes directly to the
+/// under-store. It is skipped if the under-store is a bucket and reading the list takes a tool such as SQLite or git.
 fn audit_list(session: Session<'_>, format: Format) -> Result<()> {
     let stores = &session.cluster.stores;
     let path = &session.directory.path;

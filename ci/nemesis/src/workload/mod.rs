@@ -40,8 +40,9 @@ use crate::record::Counts;
 /// be rare, because the consistency checker cannot tell whether a timed-out call took effect.
 const LONG_TIMEOUT: Duration = Duration::from_secs(60);
 const SHORT_TIMEOUT: Duration = Duration::from_secs(1);
-/// The pause before each scenario is this, plus [`PAUSE_PER_LATENCY`] times the time that the leader took for a call.
-/// So the load adapts to the machine, and scenarios do not pile up while there is no leader.
+/// The minimum pause before new scenarios start. The harness times one `stat` call, and lengthens the pause by
+/// [`PAUSE_PER_LATENCY`] times that latency, so that a slow machine gets less load. No scenario starts if the call
+/// fails, so scenarios do not pile up while there is no leader.
 const START_INTERVAL: Duration = Duration::from_millis(60);
 const PAUSE_PER_LATENCY: u32 = 10;
 const PAUSE_MAX: Duration = Duration::from_secs(1);
@@ -52,9 +53,9 @@ struct Load {
     busy_max: usize,
     /// A scenario that has run for longer than this is assumed to be waiting, and does not count as busy.
     busy_time: Duration,
-    /// The most concurrent scenarios in the S3 under-store. Each local-folder under-store has its own limit,
-    /// `in_folder_max`, so that one stuck store cannot take all threads and connections. The limits also protect a slow
-    /// machine.
+    /// The maximum number of concurrent scenarios in the S3 under-store. `in_folder_max` is the same limit for each
+    /// local-folder under-store. The limits are separate so that one stuck store cannot take all threads and
+    /// connections. They also keep a slow machine from being overloaded.
     in_bucket_max: usize,
     in_folder_max: usize,
 }
@@ -132,8 +133,8 @@ impl<'a> Workload<'a> {
         })
     }
 
-    /// Takes the start time of the last persisted write for each under-store and each interface, and returns the
-    /// earliest. All of them have worked since then, so the cluster has recovered from any fault that ended earlier.
+    /// Returns the latest time since which every under-store and every interface has completed a persisted write. The
+    /// cluster has recovered from any fault that ended before this time.
     pub(crate) fn last_served(&self) -> Duration {
         let of_interfaces = self.interfaces.iter().map(|interface| &self.written_through_us[*interface as usize]);
         let times_us = self.written_us.iter().chain(of_interfaces).map(|time| time.load(Ordering::Relaxed));
@@ -177,8 +178,9 @@ impl<'a> Workload<'a> {
         let mount = random.weighted(&[(2, Mount::Bucket), (1, Mount::Folder), (1, Mount::CachedFolder)]);
         let is_store_slow = !self.cluster.stores.proxy.delay_to_masters().is_zero();
         let (mount, scenario) = match interface {
-            // Prefer the `RACE` scenario while the store is slow. That widens the window between the master's check
-            // that a name is free and its use of the answer.
+            // Prefer the `RACE` scenario, in which clients compete for one file name, while the store is slow. The
+            // master asks the store whether a name is free, and a slow reply gives another client more time to take the
+            // name.
             Interface::Clients if is_store_slow && random.percent(30) => (Mount::Bucket, RACE),
             Interface::Clients => (mount, random.weighted(&SCENARIOS)),
             Interface::Mounts => (mount, random.weighted(&mounts::SCENARIOS)),

@@ -23,8 +23,9 @@ const ATTEMPTS_MAX: usize = 500;
 /// How long a program keeps its new file open after it has triggered a fault. If the fault restarts the FUSE server,
 /// the new server then has to take over an open file.
 const HOLD_TIME: Duration = Duration::from_millis(1200);
-/// How long a write-back FUSE server is paused. Only some pauses outlast its write lease, which is its right to change
-/// a directory tree without asking the master.
+/// The range of times for which the server of a write-back FUSE mount is paused. The server holds a write lease, which
+/// lets it change a directory tree without asking the master. The lease expires during some of these pauses, but not
+/// during all.
 const PAUSE_MS: std::ops::Range<usize> = 3000..9000;
 
 /// The scenarios with their weights.

@@ -87,8 +87,8 @@ impl<'a> Program<'a> {
         Ok(text)
     }
 
-    /// Opens, reads and closes the file. No other program of this host may be writing it, or the read would see changes
-    /// that other hosts cannot see yet.
+    /// Opens, reads and closes the file. The caller must make sure that no other program on this host is writing the
+    /// file. Otherwise the read would return changes that other hosts cannot see yet.
     pub(super) fn read_without_lock(&mut self) -> Answer {
         self.open(OpenMode::Read)?;
         // The read may fail with `ESTALE` if another host has replaced the opened version, or with `EIO` if the server
@@ -153,7 +153,8 @@ impl<'a> Program<'a> {
         self.process.call(&SystemCall::Run(directory.to_owned(), script.to_owned()))
     }
 
-    /// Triggers a fault that is waiting for this moment, and returns whether there was one.
+    /// Reports that the program has reached the point `moment` in its work. If the fault injector is waiting for that
+    /// point, blocks until the injector lets the program continue, and returns true.
     pub(super) fn pass(&self, moment: Moment) -> bool {
         self.session.cues.moments.pass(self.session.host, |awaited| *awaited == moment)
     }

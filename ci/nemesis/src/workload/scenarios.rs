@@ -22,8 +22,8 @@ use crate::random::Random;
 const WATCHES_MAX: usize = 300;
 /// How long a program looks for `_SUCCESS` in the under-store.
 const SUCCESS_TIMEOUT: Duration = Duration::from_secs(5);
-/// A program or an S3 client starts no new round of work after this time. The next constant limits the number of
-/// rounds.
+/// How long a test program or an S3 client keeps repeating its work in one scenario. It stops earlier if it has done
+/// `ROUNDS_MAX` repetitions.
 const ROUNDS_TIMEOUT: Duration = Duration::from_secs(4);
 const ROUNDS_MAX: usize = 20;
 
@@ -119,7 +119,8 @@ fn rewrite([mut job, ..]: Sessions<'_>) {
     }
 }
 
-/// Files are deleted, renamed or overwritten while their uploads may be under way, and not touched again.
+/// A client writes files that are uploaded in the background. It then deletes, renames or overwrites them while the
+/// uploads may still be running. Nothing changes the files after that, so any damage by a late upload stays visible.
 fn supersede([mut client, ..]: Sessions<'_>) {
     for name in 0..2 {
         client.write(name, pending(Size::Small));

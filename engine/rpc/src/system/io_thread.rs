@@ -21,8 +21,9 @@ pub(super) struct IoThread {
     process: u32,
     pub(super) driver: Arc<Driver>,
     state: Mutex<State>,
-    /// In a forked child process, the I/O thread that replaces this one. It is reached without locking, because another
-    /// thread may have held the locks in `driver` and `state` during the fork.
+    /// After a fork, the child process stores its own `IoThread` here, and uses it instead of the parent's. Reading
+    /// this field takes no lock. That matters because the locks in `driver` and `state` stay locked forever in the
+    /// child if another thread held them during the fork.
     of_child: OnceBox<IoThread>,
 }
 

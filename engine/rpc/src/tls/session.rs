@@ -77,7 +77,8 @@ impl TlsSession {
         Ok(Some(count))
     }
 
-    /// Room for bytes from the socket, after [`TlsSession::decrypt`] has asked for more.
+    /// Returns the buffer into which the caller should receive encrypted bytes from the socket. Call this only after
+    /// [`TlsSession::decrypt`] has returned `None`.
     pub fn spare(&mut self) -> &mut [u8] {
         assert!(self.unread.is_empty(), "received bytes are decrypted before more are received");
         &mut self.received
@@ -94,8 +95,8 @@ impl TlsSession {
     /// Encrypts and sends a prefix of `parts`, and returns the number of bytes sent.
     ///
     /// # Errors
-    /// Those of the socket. After `WouldBlock`, the next call must begin with the same bytes; it may have more or
-    /// fewer.
+    /// The errors of the socket. After `WouldBlock`, the next call must pass the same data again, because some of it is
+    /// already encrypted. That call may pass a shorter prefix of the data, or append more.
     pub fn send(&mut self, parts: &[IoSlice<'_>], socket: &mut dyn Write) -> io::Result<usize> {
         if self.unreported == 0 {
             self.flush(socket)?;

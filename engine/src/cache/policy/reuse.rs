@@ -19,7 +19,7 @@ use super::ghosts::Ghosts;
 use super::queue::Queue;
 use super::{Item, Policy, weight};
 
-/// The share of the cached bytes for blocks that were read once. While they take more than `1 / ONCE_PARTS`, they are
+/// Blocks that were read only once may take `1 / ONCE_PARTS` of the cached bytes. While they take more, they are
 /// evicted before the blocks of the main queue.
 const ONCE_PARTS: u64 = 10;
 /// The `returned` queue holds blocks that were fetched again after an eviction. It may take `1 / RETURNED_PARTS` of the
@@ -28,8 +28,8 @@ const RETURNED_PARTS: u64 = 50;
 /// While the `returned` queue has at most this many blocks, its limit is raised to a quarter of the cached bytes. That
 /// leaves room for the block being read and its read-ahead.
 const RETURNED_BLOCKS_MIN: usize = 6;
-/// Limits the read histories (*ghosts*) that are kept for evicted blocks. The total size of those blocks is at most
-/// this many times the capacity of the cache tier. The histories do not help with a larger data set.
+/// Limits how many evicted blocks keep their read history (*ghost*). The sizes of those blocks may add up to this many
+/// times the capacity of the cache tier. If a data set is larger than that, the histories do not help.
 const GHOSTS_PER_TIER: u64 = 16;
 
 const ONCE: usize = 0;

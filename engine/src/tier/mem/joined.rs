@@ -40,8 +40,8 @@ const SEAL_ATTEMPTS_MAX: usize = 20;
 /// From `asm-generic/fcntl.h`; the crate libc lacks it.
 const F_SETSIG: i32 = 10;
 
-/// One memfd that holds all blocks of a cached file. Its pages are returned to the cache only by the `Drop` of a
-/// `FilePart` that holds the last reference. So no other reference may outlive the last `FilePart`.
+/// One memfd that holds all blocks of a cached file. The last `Arc` that refers to it must be one in a `FilePart`,
+/// because only `FilePart::drop` returns the memfd's pages to the cache.
 pub(crate) struct JoinedFile {
     /// The only open file description that the worker keeps of the sealed memfd. It is shared with the keeper process,
     /// which preserves it across restarts. The lock keeps a shard from reopening the memfd while another tests whether
@@ -78,10 +78,10 @@ pub(crate) struct Filler {
     is_sealed: watch::Sender<bool>,
 }
 
-// SAFETY: a mapping belongs to no thread.
+// SAFETY: a memory mapping is not tied to the thread that created it.
 unsafe impl Send for Filler {}
 
-// SAFETY: a mapping belongs to no thread.
+// SAFETY: a memory mapping is not tied to the thread that created it.
 unsafe impl Send for JoinedFile {}
 // SAFETY: the bytes of a part never change, and all other fields are `Sync`.
 unsafe impl Sync for JoinedFile {}
@@ -92,7 +92,8 @@ impl JoinedFile {
         let fd = Memfd::create(backing, "citius-file", length)?.duplicate()?;
         let memfd = Memfd::adopt(fd.try_clone()?, backing, length.next_multiple_of(PAGE_BYTES));
         let map = Mapping::writable(&memfd)?;
-        // SAFETY: the advice changes no content. A mapping in a child process would prevent the seal.
+        // Keep forked children from inheriting this writable mapping, which would make sealing the memfd fail.
+        // SAFETY: `MADV_DONTFORK` does not change the mapped bytes.
         unsafe { madvise(map.start().as_ptr().cast(), map.bytes(), Advice::LinuxDontFork)? };
         let (sender, is_sealed) = watch::channel(false);
         let opened = Self::open(memfd.reopen_read_only()?.duplicate()?, None, backing)?;

@@ -86,8 +86,8 @@ impl Content {
         Ok(())
     }
 
-    /// Returns the buffer that the reads of a small file share. It stays in an LRU cache until the requested bytes add
-    /// up to the file's length.
+    /// Returns the buffer for a small file's content, which all reads of that file share. The buffer is kept in an LRU
+    /// cache for later reads, until the reads have requested as many bytes in total as the file has.
     fn keep(&self, file: &File<'_>, requested_bytes: u64) -> Arc<OnceCell<Bytes>> {
         let mut all = self.kept.lock();
         let mut kept = all.pop(&file.url).unwrap_or_default();

@@ -197,8 +197,9 @@ impl Revisions {
         directory: &str,
     ) -> Result<Vec<Listed>> {
         let mut entries = Vec::new();
-        // Remembers whether each earlier commit still exists on the Hub. Unchanged files are read from their earlier
-        // commit, but a repository's owner may have squashed it away.
+        // A file that is unchanged since an earlier commit is still read from that commit, so that its cached data
+        // stays valid. But the repository's owner may have removed the commit by squashing the history. This map
+        // records whether each earlier commit still exists, so that the Hub is asked only once about each.
         let mut earlier_commits = BTreeMap::new();
         for entry in self.api.entries_of(&repository.at(&revision.commit), directory).await? {
             let (parent, name) = split(&entry.path);
