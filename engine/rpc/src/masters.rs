@@ -9,7 +9,6 @@ use crate::peer::{Checkout, Peer, Usage};
 use crate::runtime::race;
 use citius_wire::{KnownMasters, LEADER_PROBE_INTERVAL, Prelude, Request, Status, Token};
 use core::time::Duration;
-use futures::FutureExt;
 use futures::lock::Mutex as AsyncMutex;
 use parking_lot::Mutex;
 use std::io;
@@ -73,30 +72,29 @@ impl Masters {
         self.fallback.get_or_init(|| Arc::clone(&other.known));
     }
 
-    /// Connects to the leader again whenever it has closed the connection. Sends no requests, and never returns.
+    /// Starts a background task that connects to the leader again whenever it has closed the connection. The task sends
+    /// no requests, and ends after `self` is dropped.
     ///
     /// A client learns the addresses of the masters only in a handshake, so the leader closes all connections when a
     /// master joins or leaves. An idle client would notice that only at its next call, when all the masters that it
     /// knows may be gone.
-    pub async fn stay_connected(&self) {
+    ///
+    /// # Errors
+    /// If no thread can be started for the task.
+    pub fn stay_connected(self: &Arc<Self>) -> io::Result<()> {
         let runtime = self.dialer.runtime;
-        let mut backoff = CHECK_BACKOFF;
-        loop {
-            runtime.sleep(backoff.next_pause(runtime)).await;
-            if self.reconnect_if_closed().await.is_ok() {
-                backoff = CHECK_BACKOFF;
+        let masters = Arc::downgrade(self);
+        runtime.spawn(Box::pin(async move {
+            let mut backoff = CHECK_BACKOFF;
+            loop {
+                runtime.sleep(backoff.next_pause(runtime)).await;
+                let Some(masters) = masters.upgrade() else { return };
+                let deadline = Deadline::on(runtime, masters.dialer.connect_timeout);
+                if masters.leader().is_connected() || masters.checkout(Usage::Small, deadline).await.is_ok() {
+                    backoff = CHECK_BACKOFF;
+                }
             }
-        }
-    }
-
-    async fn reconnect_if_closed(&self) -> Result<(), Fault> {
-        let deadline = Deadline::on(self.dialer.runtime, self.dialer.connect_timeout);
-        let mut leader = self.checkout(Usage::Small, deadline).await?;
-        // This channel has sent no request, so all that it can receive is the end of the connection.
-        if leader.receive(0).now_or_never().is_some() {
-            self.checkout(Usage::Small, deadline).await?;
-        }
-        Ok(())
+        }))
     }
 
     /// Switches later calls to another token of the same user. Calls in flight keep their connections.

@@ -82,6 +82,14 @@ impl Entry {
             None => self.users > 0,
         }
     }
+
+    /// Whether an idle connection is still open. The runtime may report a close only to the check after this one.
+    fn is_open(&self) -> bool {
+        let Some(Ok(connection)) = self.connection.peek() else { return false };
+        // This channel has sent no request, so all that it can receive is the end of the connection.
+        let mut channel = Channel::new(Arc::clone(connection));
+        channel.receive(0).now_or_never().is_none()
+    }
 }
 
 impl Pool {
@@ -174,6 +182,20 @@ impl Peer {
         }
         entry.users += 1;
         (Seat { peer: Arc::clone(self), entry: entry.id }, entry.connection.clone())
+    }
+
+    /// Whether a call is in flight, or an idle connection is still open. If not, closes all idle connections. Exclusive
+    /// channels do not count, because a paused listing does not notice that its connection was closed.
+    ///
+    /// The check holds the pool's lock instead of checking a connection out, so it never makes a call open another one.
+    pub(crate) fn is_connected(&self) -> bool {
+        let entries = &mut self.pool.lock().entries;
+        let has_call = entries.iter().any(|entry| entry.users > 0 && entry.usage != Usage::Exclusive);
+        let is_connected = has_call || entries.iter().find(|entry| entry.users == 0).is_some_and(Entry::is_open);
+        if !is_connected {
+            entries.retain(|entry| entry.users > 0);
+        }
+        is_connected
     }
 
     /// Closes all idle connections. Called when one of them was found broken, since the others are likely to be broken

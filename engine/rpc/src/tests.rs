@@ -283,6 +283,19 @@ fn a_connection_with_an_abandoned_request_is_not_used_again() {
 }
 
 #[test]
+fn calls_and_idle_connections_count_as_connected_but_listings_do_not() {
+    let (dialer, peer) = peer_at(1, TOKEN, 4);
+    assert!(!peer.is_connected());
+    let listing = checkouts(&peer, Usage::Exclusive, 1);
+    assert!(!peer.is_connected());
+    drop(listing);
+    assert!(peer.is_connected());
+    let _call = checkouts(&peer, Usage::Small, 1);
+    assert!(peer.is_connected());
+    assert_eq!(dialer.connects(), 1);
+}
+
+#[test]
 fn futures_move_between_executors() {
     let (_, peer) = peer_at(1, TOKEN, 1);
     let mut work = Box::pin(async {

@@ -131,7 +131,13 @@ impl AsyncClient {
             Err(fault) if fault.status() != Status::NotLeader => {
                 Err(Error::from_fault(fault.within(patience), &endpoint.master))
             }
-            _ => Ok(Self(shared)),
+            _ => {
+                if shared.config.stays_connected {
+                    // A process that cannot start a thread can still make blocking calls.
+                    drop(shared.masters.stay_connected());
+                }
+                Ok(Self(shared))
+            }
         }
     }
 
@@ -141,14 +147,8 @@ impl AsyncClient {
         Endpoint { master: self.0.masters.addresses().join(","), token: self.0.dialer.token(), renewal }
     }
 
-    /// Keeps a connection to the leader, so that this client learns of new masters even while it makes no calls. A
-    /// program that can be idle for a long time runs this beside its work. It sends no requests, and never returns.
-    pub async fn stay_connected(&self) {
-        self.0.masters.stay_connected().await;
-    }
-
     /// Lets this client also try the masters that `other` knows, whenever it has lost the leader. In a server with a
-    /// client for each user, only the server's own client then has to [stay connected](Self::stay_connected).
+    /// client for each user, only the server's own client then has to [stay connected](Config::stays_connected).
     #[must_use]
     pub fn with_masters_of(self, other: &Self) -> Self {
         self.0.masters.fall_back_on(&other.0.masters);

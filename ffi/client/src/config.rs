@@ -104,6 +104,10 @@ pub struct Config {
     /// Whether all threads and short listings share one connection to the master. That suits a client which runs on
     /// every host of a large cluster. Default: false.
     pub shares_master_connection: bool,
+    /// Whether a background task keeps one connection to the leader open, so that the client learns of new masters even
+    /// while it makes no calls. The task sends no requests. Default: true. A server with a client for each user turns
+    /// it off for those clients; see [`AsyncClient::with_masters_of`](crate::AsyncClient::with_masters_of).
+    pub stays_connected: bool,
     /// The clock, the sockets and the executor of background tasks. Default: [`System`], which suits every program,
     /// whether it has an async runtime or not.
     pub runtime: &'static dyn Runtime,
@@ -162,6 +166,7 @@ impl Default for Config {
             readahead_blocks: 3,
             connections_max: 64,
             shares_master_connection: false,
+            stays_connected: true,
             runtime: &System,
         }
     }

@@ -138,7 +138,8 @@ impl Callers {
             None => {
                 let Endpoint { master, token, .. } = self.client.endpoint();
                 let token = id.map_or_else(|| token.clone(), |id| token.for_user(id));
-                let config = Config { forwarded_for: key.1, key_name, ..self.client.config().clone() };
+                let config =
+                    Config { forwarded_for: key.1, key_name, stays_connected: false, ..self.client.config().clone() };
                 AsyncClient::connect(Endpoint::new(master, token), config).await?.with_masters_of(&self.client)
             }
         };

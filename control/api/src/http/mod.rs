@@ -155,6 +155,8 @@ impl Api {
             wait_timeout: Some(WAIT_TIMEOUT),
             on_wait: Some(Calls::observer()),
             connections_max: CALLS_MAX,
+            // The master of this process can always name the others.
+            stays_connected: false,
             ..Config::without_leases()
         };
         let client = Client::connect(Endpoint::new(self.config.master.clone(), token.clone()), config)?;

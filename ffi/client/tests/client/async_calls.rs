@@ -17,7 +17,7 @@ fn patient(local: Local) -> Config {
 }
 
 /// Completes when the condition holds, and fails the test if that takes too long.
-async fn until(client: &AsyncClient, condition: impl Fn() -> bool) {
+pub(crate) async fn until(client: &AsyncClient, condition: impl Fn() -> bool) {
     for _ in 0..20_000 {
         if condition() {
             return;

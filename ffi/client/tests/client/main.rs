@@ -6,6 +6,7 @@ mod async_calls;
 mod interrupts;
 mod loads;
 mod local;
+mod masters;
 mod memory;
 mod names;
 mod raw;

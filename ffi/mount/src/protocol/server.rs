@@ -251,7 +251,6 @@ impl Server {
             () = self.vfs.write_back() => {}
             _ = futures::future::join(self.vfs.resume_drafts(), self.vfs.renew_locks()) => {}
             () = self.meter.keep_reporting(&self.client, || self.meter.note_spool(self.vfs.spool())) => {}
-            () = self.client.stay_connected() => {}
             () = self.follow_recalls() => {}
             () = self.publish_logs() => {}
             () = self.ask_for_joins() => {}

@@ -113,6 +113,7 @@ impl Vfs {
             acts_for: Some(name.clone()),
             cached_names_max: CACHED_NAMES_MAX,
             mapped_blocks_max: MAPPED_BLOCKS_MAX,
+            stays_connected: false,
             ..own.config().clone()
         };
         let connect = || AsyncClient::connect(own.endpoint(), config.clone());
