@@ -8,7 +8,7 @@ use std::cell::RefCell;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
-use tokio::sync::{Semaphore, oneshot};
+use tokio::sync::Semaphore;
 
 /// The most ordinary calls that run at once in one `Calls` pool. Further calls are queued. A call that becomes slow
 /// counts against `SLOW_MAX` instead.
@@ -54,13 +54,6 @@ impl Calls {
 
     /// Runs a blocking call on a thread. Returns `None` if it panics.
     pub(super) async fn run<T: Send + 'static>(&self, call: impl FnOnce() -> T + Send + 'static) -> Option<T> {
-        let (sender, mut result) = oneshot::channel();
-        self.run_boxed(Box::new(move || drop(sender.send(call())))).await?;
-        result.try_recv().ok()
-    }
-
-    /// The part of `run` that is not generic, so that its two tasks are compiled once and not for each type of result.
-    async fn run_boxed(&self, call: Box<dyn FnOnce() + Send>) -> Option<()> {
         let mut permit = Arc::clone(&self.running).acquire_owned().await.ok()?;
         let request = EndOnDrop(Arc::default());
         let slow = Arc::clone(&self.slow);
@@ -68,8 +61,9 @@ impl Calls {
         let of_thread = Arc::clone(&request.0);
         let mut thread = tokio::task::spawn_blocking(move || {
             MUST_END.set(of_thread);
-            call();
+            let result = call();
             MUST_END.take();
+            result
         });
         // A separate task holds the permit, because the thread keeps running if the request is dropped.
         let supervised = tokio::spawn(async move {

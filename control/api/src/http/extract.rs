@@ -14,6 +14,7 @@ use serde::{Deserialize, de::DeserializeOwned};
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::oneshot;
 use utoipa::{IntoParams, ToSchema};
 
 /// Largest JSON body. Options of a mount may contain keys and certificates.
@@ -92,11 +93,24 @@ impl Caller {
         &self,
         call: impl FnOnce(&Client) -> Result<T, Error> + Send + 'static,
     ) -> Reply<T> {
+        let (sender, mut result) = oneshot::channel();
+        self.run_boxed(Box::new(move |client: &Client| drop(sender.send(call(client))))).await?;
+        Ok(result.try_recv().expect("the call has ended")?)
+    }
+
+    /// The part of `run` that is not generic, so that it and the tasks of `Calls::run` are compiled only once.
+    async fn run_boxed(&self, call: Box<dyn FnOnce(&Client) + Send>) -> Reply<()> {
         let _turn = match &self.limited_user {
             Some(user) => Some(self.api.turns.take(user).await),
             None => None,
         };
-        Arc::clone(&self.api).run(self.token.clone(), self.address, Box::new(call)).await
+        let calls = &self.api.calls[usize::from(self.token.matches(&self.api.config.token))];
+        let api = Arc::clone(&self.api);
+        let token = self.token.clone();
+        let address = self.address;
+        let called = calls.run(move || api.client(&token, address).map(|client| call(&client))).await;
+        let stopped = || ApiError::new(Status::Internal, "the request was interrupted: see the log of the master");
+        Ok(called.ok_or_else(stopped)??)
     }
 
     /// Like [`Caller::run`], and answers with the result.

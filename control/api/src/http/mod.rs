@@ -26,7 +26,7 @@ use axum::extract::DefaultBodyLimit;
 use axum::http::{StatusCode, header, request::Parts};
 use axum::{Router, routing::get};
 use calls::{CALLS_MAX, Calls};
-use citius_client::{Client, Config, Endpoint, Error, Local, SharedLimit, Status, Token, TokenId};
+use citius_client::{Client, Config, Endpoint, Error, Local, SharedLimit, Token, TokenId};
 use citius_shares::SharedPool;
 use error::ApiError;
 use lru::LruCache;
@@ -162,19 +162,7 @@ impl Api {
         let client = Client::connect(Endpoint::new(self.config.master.clone(), token.clone()), config)?;
         Ok(self.clients.lock().get_or_insert(key, || client).clone())
     }
-
-    /// Runs a blocking call of the client on a thread.
-    async fn run<T: Send + 'static>(self: Arc<Self>, token: Token, address: Option<IpAddr>, call: Call<T>) -> Reply<T> {
-        let calls = &self.calls[usize::from(token.matches(&self.config.token))];
-        let api = Arc::clone(&self);
-        let called = calls.run(move || call(&api.client(&token, address)?)).await;
-        let stopped = || ApiError::new(Status::Internal, "the request was interrupted: see the log of the master");
-        Ok(called.ok_or_else(stopped)??)
-    }
 }
-
-/// Boxed, so that `Api::run` is compiled for each type of result and not for each route.
-type Call<T> = Box<dyn FnOnce(&Client) -> Result<T, Error> + Send>;
 
 #[derive(OpenApi)]
 #[openapi(
