@@ -1,5 +1,6 @@
 //! The part of the output of `cargo metadata` that the checks use.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::process::Command;
 
@@ -22,6 +23,18 @@ pub(crate) struct Package {
     pub(crate) name: String,
     manifest_path: String,
     pub(crate) dependencies: Vec<Dependency>,
+    targets: Vec<Target>,
+}
+
+impl Package {
+    fn is_proc_macro(&self) -> bool {
+        self.targets.iter().flat_map(|target| &target.kind).any(|kind| kind == "proc-macro")
+    }
+}
+
+#[derive(Deserialize)]
+struct Target {
+    kind: Vec<String>,
 }
 
 /// A dependency in a manifest.
@@ -103,19 +116,44 @@ impl Metadata {
             if at > 0 && self.name_of(here) == to {
                 return Some(chains[at].iter().map(|id| self.name_of(id)).collect());
             }
-            let node = self.resolve.nodes.iter().find(|node| node.id == here);
-            for edge in node.iter().flat_map(|node| &node.deps) {
-                let is_linked = edge.dep_kinds.iter().any(|kind| kind.kind.is_none());
-                if is_linked && !seen.contains(&edge.pkg.as_str()) {
-                    seen.push(&edge.pkg);
+            for id in self.normal_dependencies(here) {
+                if !seen.contains(&id) {
+                    seen.push(id);
                     let mut longer = chains[at].clone();
-                    longer.push(&edge.pkg);
+                    longer.push(id);
                     chains.push(longer);
                 }
             }
             at += 1;
         }
         None
+    }
+
+    /// All pairs of a package and its dependency among the packages that are linked into `root`. Procedural macros run
+    /// in the compiler, so they and their dependencies do not count.
+    pub(crate) fn linked_edges<'a>(&'a self, root: &'a Package) -> Vec<(&'a Package, &'a Package)> {
+        let mut edges = Vec::new();
+        let mut seen = BTreeSet::new();
+        let mut pending = vec![root];
+        while let Some(package) = pending.pop() {
+            for id in self.normal_dependencies(&package.id) {
+                let found = self.packages.iter().find(|other| other.id == id && !other.is_proc_macro());
+                let Some(dependency) = found else { continue };
+                edges.push((package, dependency));
+                if seen.insert(id) {
+                    pending.push(dependency);
+                }
+            }
+        }
+        edges
+    }
+
+    /// The ids of a package's direct dependencies, without those of its build script and tests.
+    fn normal_dependencies(&self, id: &str) -> Vec<&str> {
+        let node = self.resolve.nodes.iter().find(|node| node.id == id);
+        let edges = node.into_iter().flat_map(|node| &node.deps);
+        let normal = edges.filter(|edge| edge.dep_kinds.iter().any(|kind| kind.kind.is_none()));
+        normal.map(|edge| edge.pkg.as_str()).collect()
     }
 
     fn name_of<'a>(&'a self, id: &'a str) -> &'a str {
@@ -135,7 +173,7 @@ pub(crate) mod fixture {
     pub(crate) type Line = (&'static str, &'static str, &'static str);
 
     /// Creates a workspace from its members (name, folder, dependencies) and the packages outside it (name,
-    /// dependencies).
+    /// dependencies). A package whose name ends in `-macros` is a procedural macro.
     pub(crate) fn workspace(members: &[(&str, &str, &[Line])], outside: &[(&str, &[Line])]) -> Metadata {
         let all = members
             .iter()
@@ -149,8 +187,9 @@ pub(crate) mod fixture {
                 lines.iter().map(|line| json!({"name": line.0, "req": line.1, "kind": kind(line.2)})).collect();
             let deps: Vec<_> =
                 lines.iter().map(|line| json!({"pkg": line.0, "dep_kinds": [{"kind": kind(line.2)}]})).collect();
+            let target = if name.ends_with("-macros") { "proc-macro" } else { "lib" };
             packages.push(json!({"id": name, "name": name, "manifest_path": manifest_path,
-                "dependencies": dependencies}));
+                "dependencies": dependencies, "targets": [{"kind": [target]}]}));
             nodes.push(json!({"id": name, "deps": deps}));
         }
         let workspace_members: Vec<_> = members.iter().map(|member| member.0).collect();
