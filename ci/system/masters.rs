@@ -415,7 +415,9 @@ fn an_upgrade_keeps_rights_and_changes_nothing_in_a_folder() {
 
 #[test]
 fn the_playground_survives_a_kill_and_a_restart_and_leaves_no_process() {
+    let folder = tempfile::tempdir().unwrap();
     let mut playground = Process::start(&["playground", "--memory", "64MiB"]);
+    playground.run(&["mount", "add", "/added", folder.path().to_str().unwrap()]);
     let status = playground.json(&["cluster"]);
     assert_eq!(["masters", "workers"].map(|list| status[list].as_array().unwrap().len()), [3, 2]);
     let homes = ["master-1", "master-2", "master-3", "worker-1", "worker-2"]
@@ -428,6 +430,7 @@ fn the_playground_survives_a_kill_and_a_restart_and_leaves_no_process() {
 
     playground.restart();
     assert_eq!(playground.text(&["cat", "/a"]), "kept");
+    poll("the banner", || playground.log().contains("  mount   /added -> ").then_some(()).ok_or(playground.log()));
     playground.kill();
     for home in homes {
         let lock = std::fs::File::open(home.join("lock")).unwrap();

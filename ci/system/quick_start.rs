@@ -49,8 +49,16 @@ fn written_files_are_in_the_folder_and_survive_a_restart() {
     local.run(&["mkdir", "/data/d"]);
     local.run(&["cp", &format!("file:{}", source.display()), "/data/d/f"]);
     assert!(std::fs::read(data.path().join("d/f")).unwrap() == noise(5 << 20, 1));
+    for number in 0..10 {
+        local.run(&["mount", "add", &format!("/kv{number}"), "scratch:", "--size", "1MiB"]);
+    }
     assert_eq!(local.terminate(), Some(0));
     local.restart();
+    // The banner once listed only the mounts of the command line.
+    let log = local.log();
+    let banner = log.rsplit("is ready after").next().unwrap();
+    assert_eq!(banner.matches("  mount   /data -> ").count(), 1, "{banner}");
+    assert!(banner.contains("  mount   /kv8 -> scratch:\n          and 1 more"), "{banner}");
     assert!(local.run(&["cat", "/data/d/f"]) == noise(5 << 20, 1));
     let mounts = local.text(&["--json", "mount", "ls"]);
     assert!(mounts.contains("\"/data\""), "{mounts}");

@@ -5,11 +5,16 @@
 
 use crate::args::{MountAddArgs, MountArgs, parse_duration};
 use crate::error::CliError;
+use crate::home::Home;
 use crate::hub_login::with_hub_login;
-use crate::output::eprint_line;
-use citius_client::{Attributes, Client, EntryKind, MountInfo, MountOptions, Secret, Token};
+use crate::output::{eprint_line, escape_unprintable};
+use citius_client::raw::wire::without_file_scheme;
+use citius_client::{Attributes, Client, EntryKind, MountInfo, MountOptions, NamespacePath, Secret, Token};
 use clap::ArgMatches;
 use std::path::{Path, PathBuf};
+
+/// The most mounts that the start banner lists.
+const BANNER_MOUNTS_MAX: usize = 10;
 
 /// An under-store to mount at start.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -51,6 +56,28 @@ pub(crate) fn from_args(args: &MountArgs, matches: &ArgMatches) -> Result<Vec<St
 /// The path that a user most likely wants to see first.
 pub(super) fn first_path(mounts: &[StartupMount]) -> Option<&str> {
     mounts.iter().map(|mount| mount.path.as_str()).find(|path| *path != "/")
+}
+
+/// Returns the start banner's lines about mounts: first the mounts of the command line, then those that the cluster has
+/// from earlier runs. The default root, a folder in the home, is left out. The master asks no under-store for its list.
+pub(super) fn banner_lines(client: Option<&Client>, given: &[StartupMount], home: &Home) -> Vec<String> {
+    let is_given = |path: &str| {
+        given.iter().any(|mount| NamespacePath::parse(&mount.path).is_ok_and(|parsed| parsed.as_str() == path))
+    };
+    let is_in_home = |uri: &str| Path::new(without_file_scheme(uri)).starts_with(home.state());
+    let describe =
+        |path: &str, uri: &str| escape_unprintable(&format!("  mount   {path} -> {}", citius_control::redact(uri)));
+    let mut earlier: Vec<MountInfo> = client.and_then(|client| client.mounts().ok()).unwrap_or_default();
+    earlier.retain(|mount| !is_given(&mount.path) && !is_in_home(&mount.uri));
+    earlier.sort_by(|one, other| one.path.cmp(&other.path));
+    let mut lines: Vec<String> = given.iter().map(|mount| describe(&mount.path, &mount.uri)).collect();
+    lines.extend(earlier.iter().map(|mount| describe(&mount.path, &mount.uri)));
+    if lines.len() > BANNER_MOUNTS_MAX {
+        let hidden = lines.len() - BANNER_MOUNTS_MAX;
+        lines.truncate(BANNER_MOUNTS_MAX);
+        lines.push(format!("          and {hidden} more: `citius mount ls` lists all mounts"));
+    }
+    lines
 }
 
 /// Parses the options of one mount.
@@ -151,7 +178,7 @@ pub(crate) fn ensure(client: &Client, mounts: &[StartupMount], given: &GivenOpti
     let existing: Vec<MountInfo> = if mounts.is_empty() { Vec::new() } else { client.mounts()? };
     for mount in mounts {
         let line = given.line(&mount.path, &mount.options);
-        let path = citius_client::NamespacePath::parse(&mount.path).map_err(citius_client::Error::from)?;
+        let path = NamespacePath::parse(&mount.path).map_err(citius_client::Error::from)?;
         match existing.iter().find(|existing| existing.path == path.as_str()) {
             Some(existing) if is_same_uri(&existing.uri, &mount.uri) => {
                 if mount.options.is_empty() || given.lines().contains(&line) {
@@ -186,7 +213,7 @@ pub(crate) fn ensure(client: &Client, mounts: &[StartupMount], given: &GivenOpti
 /// Compares the URI of an existing mount, in which the master has redacted secrets, with a requested one.
 fn is_same_uri(existing: &str, requested: &str) -> bool {
     let normalized = |uri: &str| {
-        let path = citius_client::raw::wire::without_file_scheme(uri).trim_end_matches('/');
+        let path = without_file_scheme(uri).trim_end_matches('/');
         absolute_uri(path).unwrap_or_else(|_| path.to_owned())
     };
     normalized(existing) == normalized(&citius_control::redact(requested))

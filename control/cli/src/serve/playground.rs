@@ -79,6 +79,9 @@ pub(crate) fn run(global: &GlobalArgs, args: &PlaygroundArgs, matches: &ArgMatch
                 addresses.get(i).map_or("", String::as_str)
             );
         }
+        for line in mounts::banner_lines(Some(&client), &mounts, &home) {
+            eprint_line!("{line}");
+        }
         eprint_line!("Kill any of them, and watch: citius --home {} cluster", home.dir().display());
         web::print_link(&client, &token, &mounts, true);
     }

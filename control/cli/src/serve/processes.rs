@@ -86,7 +86,8 @@ pub(crate) fn run_local(
         };
         let mut stop = announce_ready(&home, &endpoint)?;
         if !global.quiet {
-            print_ready(&home, global, &master, Some(&worker), s3.as_ref(), &mounts, started);
+            let shown = BannerMounts { given: &mounts, client: Some(&client) };
+            print_ready(&home, global, &master, Some(&worker), s3.as_ref(), &shown, started);
             web::print_link(&client, &token, &mounts, true);
         }
         let is_released = master.run_until(fuse::keep_until(&mut mount, wait_for_stop(&worker, &mut stop))).await;
@@ -151,7 +152,8 @@ pub(crate) fn run_master(
         };
         let mut stop = announce_ready(&home, &endpoint)?;
         if !global.quiet {
-            print_ready(&home, global, &master, None, None, &mounts, started);
+            let shown = BannerMounts { given: &mounts, client: client.as_ref() };
+            print_ready(&home, global, &master, None, None, &shown, started);
             client.inspect(|client| web::print_link(client, &token, &mounts, false));
         }
         master.run_until(stop.next()).await;
@@ -537,13 +539,21 @@ fn print_together(lines: &[String]) {
     eprint_line!("{}", lines.join("\n"));
 }
 
+/// Where the start banner finds its mounts.
+struct BannerMounts<'a> {
+    /// The mounts of the command line.
+    given: &'a [StartupMount],
+    /// Lists the mounts of earlier runs. A master that has no leader yet has no client.
+    client: Option<&'a Client>,
+}
+
 fn print_ready(
     home: &Home,
     global: &GlobalArgs,
     master: &Master,
     worker: Option<&Worker>,
     s3: Option<&citius_s3::Server>,
-    mounts: &[StartupMount],
+    mounts: &BannerMounts<'_>,
     started: Instant,
 ) {
     let name = if worker.is_some() { "citius" } else { "citius master" };
@@ -559,9 +569,7 @@ fn print_ready(
         home.dir().display(),
         if home.is_ephemeral() { " (ephemeral: state is removed at exit)" } else { "" }
     ));
-    for mount in mounts {
-        lines.push(format!("  mount   {} -> {}", mount.path, citius_control::redact(&mount.uri)));
-    }
+    lines.extend(mounts::banner_lines(mounts.client, mounts.given, home));
     if let Some(worker) = worker {
         lines.extend(describe_tiers(worker));
     }
@@ -569,10 +577,10 @@ fn print_ready(
         Some(dir) if std::env::var_os("CITIUS_HOME").is_none() => format!(" --home {}", dir.display()),
         _ => String::new(),
     };
-    let path = mounts::first_path(mounts).unwrap_or("/");
+    let path = mounts::first_path(mounts.given).unwrap_or("/");
     lines.push("Next commands:".to_owned());
     lines.push(format!("  citius{home_flag} ls {path}"));
-    if mounts.iter().any(|mount| mount.path == path && mount.uri.starts_with(citius_hub::URI_PREFIX)) {
+    if mounts.given.iter().any(|mount| mount.path == path && mount.uri.starts_with(citius_hub::URI_PREFIX)) {
         lines.push(format!("  citius{home_flag} hub env"));
     } else {
         lines.push(format!("  citius{home_flag} cp ./file {}/file", path.trim_end_matches('/')));
