@@ -82,6 +82,19 @@ fn invalid_mounts_are_rejected_with_a_reason() {
 }
 
 #[test]
+fn missing_aws_keys_are_reported_with_the_flag_and_the_variables() {
+    // Nothing listens on this port, so the machine has no role either.
+    let options =
+        ["aws_metadata_endpoint=http://127.0.0.1:1", "aws_endpoint=http://127.0.0.1:1", "aws_allow_http=true"];
+    let options = options.map(|option| format!("--option={option}"));
+    let output = citius().env_clear().args(["mount", "check", "s3://bucket"]).args(options).output().unwrap();
+    let said = String::from_utf8_lossy(&output.stderr);
+    for words in ["no keys", "--option NAME=VALUE", "export AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY"] {
+        assert!(said.contains(words), "no {words:?} in: {said}");
+    }
+}
+
+#[test]
 fn object_store_errors_name_the_cause_and_never_the_secret() {
     let runtime = tokio::runtime::Runtime::new().unwrap();
     let server = runtime.block_on(SeaweedFs::start()).unwrap();
@@ -265,7 +278,12 @@ fn missing_forged_and_unreadable_tokens_are_denied() {
     let forged = file("forged", &"0".repeat(64));
     let damaged = file("damaged", "abc");
     let said = local.fails(4, &["--token-file", &forged, "ls", "/"]);
-    assert!(said.contains("token"), "{said}");
+    let hint = "--token-file FILE or in CITIUS_TOKEN_FILE";
+    assert!(said.contains("token is not valid") && said.contains(hint), "{said}");
+    // On another machine, the home has no token.
+    let output = citius().args(["--master", &local.endpoint(), "ls", "/"]).output().unwrap();
+    let said = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.code() == Some(3) && said.contains(hint), "{said}");
     let said = local.fails(4, &["--token-file", &damaged, "ls", "/"]);
     assert!(said.contains("64 hexadecimal digits"), "{said}");
     let said = local.fails(3, &["--token-file", "/nonexistent/token", "ls", "/"]);

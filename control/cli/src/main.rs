@@ -124,7 +124,12 @@ fn endpoint(global: &args::GlobalArgs) -> Result<Endpoint, CliError> {
     }
     // The options include the environment.
     let home = if token_file.is_some() { home_dir(global).ok() } else { Some(home_dir(global)?) };
-    Ok(Location { home, master, token_file, token: None }.endpoint()?)
+    let token_path = token_file.clone().or_else(|| Some(home.as_ref()?.join("token")));
+    Location { home, master, token_file, token: None }.endpoint().map_err(|failure| {
+        let is_about_token = token_path.is_some_and(|path| failure.message().contains(&path.display().to_string()));
+        let failure = CliError::from(failure);
+        if is_about_token && !failure.is_unavailable() { failure.with_advice(error::TOKEN_HINT) } else { failure }
+    })
 }
 
 /// Rejects text that is not an address, so that it is a usage error rather than a failed connection.
