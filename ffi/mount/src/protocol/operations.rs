@@ -55,8 +55,10 @@ const RELEASE_FLOCK: u32 = 2;
 const LOCK_IS_FLOCK: u32 = 1;
 const WRITE_LOCK: u32 = 1;
 const UNLOCKED: u32 = 2;
-/// The free space that `statfs` reports: 1 PiB in blocks of 4 KiB. Under-stores have no fixed size, and programs refuse
-/// to write to a full disk.
+/// The size of the blocks in which `statfs` counts.
+const STATFS_BLOCK_BYTES: u32 = 4096;
+/// The free space that `statfs` reports outside scratch directories: 1 PiB. Under-stores have no fixed size, and
+/// programs refuse to write to a full disk.
 const FREE_BLOCKS: u64 = 1 << 38;
 /// The backoff between attempts to take a file lock that another owner holds.
 const LOCK_BACKOFF: Backoff = Backoff::new(Duration::from_millis(1), Duration::from_millis(100));
@@ -70,6 +72,7 @@ impl Server {
                 self.vfs.for_user(uid).await.unwrap_or_else(|_| self.vfs.clone())
             }
             Some(uid) => self.vfs.for_user(uid).await?,
+            None if request.opcode == Opcode::StatFs => self.vfs.clone(),
             None => return self.answer_at_once(request),
         };
         self.dispatch(&vfs, request, signalled).await
@@ -129,6 +132,7 @@ impl Server {
             Opcode::GetLock | Opcode::SetLock | Opcode::WaitForLock => self.lock(vfs, request, signalled).boxed(),
             Opcode::OpenDir => self.open_directory(vfs, node).boxed(),
             Opcode::ReadDirPlus => self.read_directory(vfs, node, arguments).boxed(),
+            Opcode::StatFs => self.stat_file_system(vfs, node).boxed(),
             _ => ready(Err(Errno::NOSYS.into())).boxed(),
         }
     }
@@ -150,7 +154,6 @@ impl Server {
                 let reply = reply.u16s(&[BACKGROUND_REQUESTS_MAX; 2]).u32s(&[TRANSFER_BYTES_MAX, 1]);
                 Ok(reply.u16s(&[(TRANSFER_BYTES_MAX / 4096) as u16, 0]).u32s(&[more, STACK_DEPTH]).u32s(&[0; 6]))
             }
-            Opcode::StatFs => Ok(reply.u64s(&[FREE_BLOCKS; 5]).u32s(&[4096, 255, 4096]).u32s(&[0; 7])),
             Opcode::ReleaseDir => {
                 self.vfs.release_directory(arguments.u64s::<1>()?[0]);
                 Ok(reply)
@@ -190,6 +193,15 @@ impl Server {
             vfs.check_reader(request.node, Handle(handle))?;
         }
         Ok(self.attributes(&entry?))
+    }
+
+    async fn stat_file_system(&self, vfs: &Vfs, node: NodeId) -> Answer {
+        let [total, free] = vfs.scratch_usage(node).await.map_or([FREE_BLOCKS; 2], |usage| {
+            let free_bytes = usage.size_bytes.saturating_sub(usage.used_bytes);
+            [usage.size_bytes, free_bytes].map(|bytes| bytes / u64::from(STATFS_BLOCK_BYTES))
+        });
+        let reply = Reply::default().u64s(&[total, free, free, FREE_BLOCKS, FREE_BLOCKS]);
+        Ok(reply.u32s(&[STATFS_BLOCK_BYTES, 255, STATFS_BLOCK_BYTES]).u32s(&[0; 7]))
     }
 
     async fn set_attributes(&self, vfs: &Vfs, node: NodeId, mut arguments: Fields<'_>) -> Answer {

@@ -126,8 +126,8 @@ struct RunningCall {
 impl RunningCall {
     /// Whether the process can exit during this call without leaving anything half done.
     fn can_be_dropped(&self) -> bool {
-        use Opcode::{GetAttr, Lookup, OpenDir, Read, ReadDirPlus};
-        self.is_waiting || matches!(self.opcode, GetAttr | Lookup | OpenDir | Read | ReadDirPlus)
+        use Opcode::{GetAttr, Lookup, OpenDir, Read, ReadDirPlus, StatFs};
+        self.is_waiting || matches!(self.opcode, GetAttr | Lookup | OpenDir | Read | ReadDirPlus | StatFs)
     }
 }
 

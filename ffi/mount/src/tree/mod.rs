@@ -19,6 +19,7 @@
 //! - `leases` tracks the names and attributes that the kernel caches until the master recalls them.
 //! - `links` reports the copies that emulate hard links as one inode.
 //! - `locks` implements `flock` and `fcntl` locks.
+//! - `space` finds the size and use of scratch directories, for `statfs`.
 //!
 //! The lock order is paths, then an open file, then advisory locks. No call waits while it has the node table locked.
 //! The kernel checks permissions before a call, and the master during it.
@@ -49,6 +50,7 @@ mod reads;
 mod saved;
 mod sending;
 mod slots;
+mod space;
 mod table;
 mod takeover;
 mod versions;
@@ -195,6 +197,7 @@ pub struct Shared {
     write_back: write_back::WriteBack,
     left_in_backlog: Mutex<backlog::LeftInBacklog>,
     store_mounts: Mutex<HashMap<MountId, StoreMount>>,
+    scratch_usages: Mutex<space::ScratchUsages>,
 }
 
 /// The settings of an under-store mount that never change, and so can be cached.
@@ -230,6 +233,7 @@ impl Vfs {
             write_back: write_back::WriteBack::new(queue),
             left_in_backlog: Mutex::default(),
             store_mounts: Mutex::default(),
+            scratch_usages: Mutex::default(),
             callers: Mutex::default(),
             root: Caller::new(ROOT_UID, client),
             config,
