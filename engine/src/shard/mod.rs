@@ -422,7 +422,8 @@ impl Shard {
         Counters {
             memory_capacity_bytes: memory.capacity_bytes,
             memory_used_bytes: u64::from(pool.pages_used - pool.pages_recycled) * page,
-            memory_pinned_bytes: memory.written_bytes() + memory.pinned_bytes,
+            // The cache keeps scratch files as it keeps pinned ones, but the master evicts them when room is short.
+            memory_pinned_bytes: memory.written_bytes() + memory.pinned_bytes - memory.scratch_bytes,
             memory_mapped_bytes: memory.mapped_bytes,
             blocks: self.blocks.borrow().len() as u64,
             connections: totals.connections.get(),

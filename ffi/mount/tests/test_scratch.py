@@ -60,6 +60,10 @@ def memory_used(cluster):
     return json.loads(citius(cluster, "--json", "df").stdout.splitlines()[0])["used_bytes"]
 
 
+def memory_tier(cluster):
+    return cluster.json("cluster")["workers"][0]["tiers"]["mem"]
+
+
 def page(number, length=MIB):
     return NOISE[number : number + length]
 
@@ -88,6 +92,7 @@ def test_the_least_recently_used_files_go_but_no_open_one_and_the_log_does_not_g
     assert usage(cluster) == {"size_bytes": 32 * MIB, "used_bytes": 32 * MIB, "files": 32, "evicted_files": 68}
     assert cluster.json("cluster")["applied_index"] - logged < 5
     wait_until(lambda: shutil.disk_usage(here.path) == (32 * MIB, 32 * MIB, 0))
+    wait_until(lambda: (tier := memory_tier(cluster))["used_bytes"] >= 32 * MIB and tier["pinned_bytes"] == 0)
     cluster.run("mount", "set", "/kv", "--size", "2MiB")
     wait_until(lambda: len(numbers(there)) == 2)
     cluster.run("mount", "set", "/kv", "--size", "8MiB")
