@@ -12,7 +12,7 @@ use futures::stream::BoxStream;
 use futures::{StreamExt as _, TryStreamExt as _};
 use object_store::path::Path;
 use object_store::{
-    CopyMode, CopyOptions, GetOptions, GetResult, ListResult, MultipartUpload, ObjectMeta, ObjectStore, PutMode,
+    CopyMode, CopyOptions, GetOptions, GetResult, ListResult, MultipartUpload, ObjectMeta, ObjectStore,
     PutMultipartOptions, PutOptions, PutPayload, PutResult, RenameOptions, RenameTargetMode, Result,
 };
 
@@ -21,8 +21,8 @@ const DELETES_IN_FLIGHT_MAX: usize = 32;
 
 /// The files of a Citius cluster as an [`ObjectStore`]. It needs no particular async runtime, and cloning is cheap.
 ///
-/// Directories are created as needed, are never objects, and stay when they are emptied. `PutMode::Update` and
-/// attributes are `NotImplemented`, old versions are `NotSupported`, and tags are ignored.
+/// Directories are created as needed, are never objects, and stay when they are emptied. Attributes are
+/// `NotImplemented`, old versions are `NotSupported`, and tags are ignored.
 ///
 /// Large reads on a worker's host return [`Bytes`] that point into the worker's memory. The worker cannot reuse that
 /// block's memory while they exist, so copy data that you keep for long.
@@ -84,15 +84,10 @@ impl fmt::Display for CitiusStore {
 #[async_trait]
 impl ObjectStore for CitiusStore {
     async fn put_opts(&self, location: &Path, payload: PutPayload, options: PutOptions) -> Result<PutResult> {
-        let overwrite = match options.mode {
-            PutMode::Overwrite => true,
-            PutMode::Create => false,
-            PutMode::Update(_) => return Err(not_implemented("`put_opts` with `PutMode::Update`")),
-        };
         if !options.attributes.is_empty() {
             return Err(not_implemented("`put_opts` with attributes"));
         }
-        self.write_object(location, &payload, overwrite).await.map_err(|error| of_target(error, location))
+        self.write_object(location, &payload, &options.mode).await.map_err(|error| of_target(error, location))
     }
 
     async fn put_multipart_opts(

@@ -4,22 +4,28 @@
 //! succeed, so a refused call is retried until the client's timeout. An exclusive create waits too, because the other
 //! write may fail, and `AlreadyExists` would then be wrong.
 
-use crate::error::{failure, of_source, of_target};
+use crate::error::{failure, is_absent, of_source, of_target};
 use crate::store::CitiusStore;
-use citius_client::{AsyncWriter, CreateOptions, Error, Expected, FileKey, Status};
+use citius_client::{AsyncWriter, CreateOptions, Error, Expected, FileKey, Status, WriteTerms};
 use object_store::path::Path;
-use object_store::{Extensions, PutPayload, PutResult, Result};
+use object_store::{Extensions, PutMode, PutPayload, PutResult, Result, UpdateVersion};
 
 impl CitiusStore {
     pub(crate) async fn write_object(
         &self,
         location: &Path,
         payload: &PutPayload,
-        overwrite: bool,
+        mode: &PutMode,
     ) -> Result<PutResult, Error> {
-        let mut writer = self.create(&self.path(location), overwrite).await?;
+        let (overwrite, replaces) = match mode {
+            PutMode::Overwrite => (true, Expected::Anything),
+            PutMode::Create => (false, Expected::Anything),
+            PutMode::Update(version) => (true, expected(version)?),
+        };
+        let explain = |error| failed_update(error, replaces);
+        let mut writer = self.create(&self.path(location), overwrite, replaces).await.map_err(explain)?;
         append(&mut writer, payload).await?;
-        let written = writer.close().await.map_err(|error| exclusive_conflict(error, overwrite))?;
+        let written = writer.close().await.map_err(|error| explain(exclusive_conflict(error, overwrite)))?;
         Ok(put_result(Some(written.version)))
     }
 
@@ -69,8 +75,11 @@ impl CitiusStore {
         self.client.in_turn(|| self.client.rename(from, to, overwrite)).await
     }
 
-    async fn create(&self, path: &str, overwrite: bool) -> Result<AsyncWriter, Error> {
-        self.client.in_turn(|| self.client.create(path, self.create_options(overwrite))).await
+    async fn create(&self, path: &str, overwrite: bool, replaces: Expected) -> Result<AsyncWriter, Error> {
+        // An update of a missing object must not leave new directories behind.
+        let options = CreateOptions { parents: replaces == Expected::Anything, ..self.create_options(overwrite) };
+        let terms = WriteTerms { replaces, ..WriteTerms::default() };
+        self.client.in_turn(|| self.client.create_with(path, options, &terms)).await
     }
 
     async fn make_parent(&self, location: &Path) -> Result<(), Error> {
@@ -92,6 +101,22 @@ pub(crate) async fn append(writer: &mut AsyncWriter, payload: &PutPayload) -> Re
 
 pub(crate) fn put_result(version: Option<FileKey>) -> PutResult {
     PutResult { e_tag: version.map(|version| version.to_string()), version: None, extensions: Extensions::new() }
+}
+
+/// Converts the version of an update to the condition of a write. An ETag that Citius did not issue matches no file.
+fn expected(version: &UpdateVersion) -> Result<Expected, Error> {
+    let missing = || failure(Status::InvalidArgument, "an update needs the ETag of the object: get it with `head`");
+    let e_tag = version.e_tag.as_deref().ok_or_else(missing)?;
+    Ok(Expected::Version(FileKey::from_hex(e_tag).unwrap_or(FileKey([0; 16]))))
+}
+
+/// Reports an update as a failed precondition if its object is missing, or if another program has changed the object in
+/// the under-store meanwhile.
+fn failed_update(error: Error, replaces: Expected) -> Error {
+    if replaces != Expected::Anything && (is_absent(&error) || error.status() == Status::Conflict) {
+        return failure(Status::VersionChanged, error.to_string());
+    }
+    error
 }
 
 /// Reports the conflict of an exclusive write as `AlreadyExists`: another program has created the object in the

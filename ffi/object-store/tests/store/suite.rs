@@ -19,7 +19,7 @@ async fn run_suite(store: CitiusStore) -> usize {
             integration::$function(&store $(, $argument)?).await
         }};
     }
-    let supports_update = false;
+    let supports_update = true;
     let last_writer_wins = true;
     run!(put_get_delete_list);
     run!(put_get_attributes);

@@ -4,11 +4,11 @@ use crate::server::{MIB, Server, content, locations, pattern};
 use citius_client::{Config, MountOptions, Status};
 use futures::future::join_all;
 use object_store::path::Path;
-use object_store::{Error, ObjectStore as _, ObjectStoreExt as _, PutMode};
+use object_store::{Error, ObjectStore as _, ObjectStoreExt as _, PutMode, UpdateVersion};
 use std::time::Duration;
 
 #[tokio::test]
-async fn concurrent_puts_take_turns_and_one_creates() {
+async fn concurrent_puts_take_turns_and_one_creates_or_updates() {
     let server = Server::start();
     let store = server.store().await;
     let location = Path::from("log/0.json");
@@ -22,6 +22,20 @@ async fn concurrent_puts_take_turns_and_one_creates() {
     assert_eq!(content(&store, "log/0.json").await, vec![winner as u8]);
     let replaced = put_all(PutMode::Overwrite).await;
     assert!(replaced.iter().all(Result::is_ok), "{replaced:?}");
+
+    let update = |e_tag: Option<String>| PutMode::Update(UpdateVersion { e_tag, version: None });
+    let e_tag = store.head(&location).await.unwrap().e_tag;
+    let updated = put_all(update(e_tag.clone())).await;
+    let losers = updated.iter().filter(|result| matches!(result, Err(Error::Precondition { .. })));
+    assert_eq!(losers.count(), 5, "{updated:?}");
+    let winner = updated.iter().position(Result::is_ok).unwrap();
+    for (name, e_tag) in [("log/0.json", Some("foreign".to_owned())), ("missing/0.json", e_tag)] {
+        let result = store.put_opts(&Path::from(name), "x".into(), update(e_tag).into()).await;
+        assert!(matches!(result, Err(Error::Precondition { .. })), "{name}: {result:?}");
+    }
+    store.put_opts(&location, "x".into(), update(None).into()).await.unwrap_err();
+    assert_eq!(content(&store, "log/0.json").await, vec![winner as u8]);
+    assert!(!server.stored("missing").exists());
 }
 
 #[tokio::test]
