@@ -200,7 +200,10 @@ impl Server {
             let free_bytes = usage.size_bytes.saturating_sub(usage.used_bytes);
             [usage.size_bytes, free_bytes].map(|bytes| bytes / u64::from(STATFS_BLOCK_BYTES))
         });
-        let reply = Reply::default().u64s(&[total, free, free, FREE_BLOCKS, FREE_BLOCKS]);
+        // The whole size is available to a writer, because old scratch files are evicted to make room. Programs check
+        // this number before they write, and a busy scratch directory is always nearly full.
+        let available = total;
+        let reply = Reply::default().u64s(&[total, free, available, FREE_BLOCKS, FREE_BLOCKS]);
         Ok(reply.u32s(&[STATFS_BLOCK_BYTES, 255, STATFS_BLOCK_BYTES]).u32s(&[0; 7]))
     }
 
