@@ -242,7 +242,8 @@ mod on_azurite {
         let mut next = store.stage(&path("f"), FileId([2; 16]), None).await.unwrap();
         next.write(Bytes::from(vec![2; 9 << 20])).await.unwrap();
         let settling = {
-            let (store, sealed) = (Arc::clone(&store), sealed.clone());
+            let store = Arc::clone(&store);
+            let sealed = sealed.clone();
             tokio::spawn(async move { store.settle(&sealed).await.unwrap() })
         };
         tokio::time::sleep(Duration::from_millis(300)).await;
@@ -416,7 +417,8 @@ async fn rename_waits_for_a_pending_copy() {
     };
     let none = || answer(404, &[("x-ms-error-code", "BlobNotFound")], "");
     let start = || answer(202, &[("x-ms-copy-status", "pending")], "");
-    // The source is checked twice. The target does not exist, neither as a blob nor as a prefix. Then the properties are read.
+    // The source is checked twice. The target does not exist, neither as a blob nor as a prefix. Then the properties
+    // are read.
     let looks = || vec![blob(""), blob(""), none(), answer(200, &[], EMPTY), blob("")];
 
     let done = [start(), blob("pending"), blob("success"), answer(202, &[], "")];

@@ -1,5 +1,5 @@
-//! The part of the conformance suite for what only object stores have: the metadata of objects in both directions, and
-//! the attribute objects of directories.
+//! Conformance tests for features that only object stores have: reading and writing object metadata, and the hidden
+//! objects in which Citius stores the file attributes of each directory.
 
 #![allow(clippy::unwrap_used)]
 
@@ -25,11 +25,11 @@ const METADATA: [(&str, &str); 7] = [
     ("expires", "Fri, 01 Jan 2100 00:00:00 GMT"),
     ("x-amz-meta-wrapped-key", "abc"),
 ];
-/// `printf x | gzip -n`. A reader must get these bytes, and not what they stand for.
+/// The output of `printf x | gzip -n`. A reader must get these bytes, and not their decompressed form.
 const GZIP: [u8; 21] = [31, 139, 8, 0, 0, 0, 0, 0, 0, 3, 171, 0, 0, 131, 22, 220, 140, 1, 0, 0, 0];
 const LARGE_BYTES: usize = 9 << 20;
 
-/// The metadata that a server does not keep: of a small object, and of one that is uploaded in parts.
+/// The metadata names that a server is known to drop: first for a small object, then for a multipart upload.
 type Unkept<'a> = [&'a [&'a str]; 2];
 
 fn path(text: &str) -> StorePath {
@@ -46,7 +46,7 @@ async fn open(spec: MountSpec) -> Arc<dyn UnderStore> {
     store
 }
 
-/// The names of [`METADATA`] and [`TAGS`] that an object lacks. It has nothing else.
+/// The names of [`METADATA`] and [`TAGS`] that an object lacks. Also checks that the object has no other metadata.
 async fn lacking(store: &dyn UnderStore, name: &str) -> Vec<&'static str> {
     let bucket = store.bucket().unwrap();
     let token = store.stat(&path(name)).await.unwrap().token;
@@ -105,7 +105,8 @@ async fn check_metadata(store: &dyn UnderStore, [unkept, unkept_of_large]: Unkep
     assert_eq!(read(store, "copy").await, GZIP);
 }
 
-/// `outer` is a mount of a prefix, and `inner` one of `d/e` in it.
+/// Checks the hidden objects that store file attributes, through two overlapping mounts: `outer` mounts a prefix, and
+/// `inner` mounts `d/e` below that prefix.
 async fn check_attribute_objects(outer: &dyn UnderStore, inner: &dyn UnderStore) {
     let bucket = outer.bucket().unwrap();
     let root = StorePath::root();
@@ -152,7 +153,7 @@ async fn check(mount: impl Fn(&str) -> MountSpec, unkept: Unkept<'_>) -> Arc<dyn
     store
 }
 
-/// Also exchanges metadata with another client of the server.
+/// Runs the checks on an S3 server, and also exchanges metadata with another client of that server.
 async fn check_s3(bucket: &S3Bucket, unkept: Unkept<'_>) {
     let store = check(|prefix| bucket.mount(prefix), unkept).await;
     let [unkept, _] = unkept;

@@ -169,8 +169,8 @@ mod more {
 
         let server = Minio::start().await.unwrap();
         let name = format!("MinIO {}", server.version());
-        // MinIO's markers have longer names on disk than the directory. It supports a prefix for listing uploads only if it
-        // is a whole key, and drops uploads by itself after a day.
+        // MinIO's markers have longer names on disk than the directory. It supports a prefix for listing uploads only
+        // if it is a whole key, and drops uploads by itself after a day.
         let skips: [(&str, &[&str]); 2] = [
             ("", &["names_of_the_greatest_length", "descriptors_show_one_version"]),
             (
@@ -506,10 +506,11 @@ mod more {
     /// Folders behind FUSE count as remote, so nothing is read through descriptors.
     const FAR_FOLDER_SKIPS: [&str; 2] = ["one_replacer_wins", "descriptors_show_one_version"];
 
-    /// Regression: no file could be overwritten in a bucket with versioning, because this version of Ceph rejects every put
-    /// that names a version.
+    /// Regression: no file could be overwritten in a bucket with versioning, because this version of Ceph rejects every
+    /// put that names a version.
     async fn check_contract_with_versioning(server: &CephGateway) {
-        // With thousands of versions, this server may take more than the default of 20 s for one request on a busy machine.
+        // With thousands of versions, this server may take more than the default of 20 s for one request on a busy
+        // machine.
         let store = citius_testbed::open(&server.s3().mount("versions").option("request_timeout", "120s")).unwrap();
         check_patiently(&*store).await.unwrap();
         let path = StorePath::parse("f").unwrap();

@@ -1,5 +1,5 @@
-//! Directories in a bucket that other programs have filled: without markers, with those of other tools, or with keys
-//! that are no paths.
+//! Tests directories in buckets that other programs have written: without directory markers, with other tools' markers,
+//! or with keys that are not valid paths.
 
 #![allow(clippy::unwrap_used)]
 
@@ -25,7 +25,8 @@ async fn names(store: &dyn UnderStore, dir: &str) -> Vec<String> {
     entries.map(|entry| if entry.stat.is_file() { entry.name } else { entry.name + "/" }).collect()
 }
 
-/// Each of them sees the others' files, so none can tell that it removes the last one.
+/// Each concurrent deletion still sees the others' files, so none knows that it empties the directory. The directory
+/// must still get a marker object to keep it in existence.
 #[tokio::test]
 async fn concurrent_deletions_keep_their_directory_with_one_marker() {
     let markers = Arc::new(AtomicU64::new(0));
@@ -98,7 +99,8 @@ async fn markers_of_other_tools_are_no_files_and_go_with_their_directories() {
     }
 }
 
-/// Pages end at many places: within directories, and between a marker, `a-b` and `a/`.
+/// The object keys are chosen so that listing pages end in many different places: inside directories, and between
+/// neighbours such as a directory marker, `a-b` and `a/`.
 #[tokio::test]
 async fn trees_are_listed_like_their_directories() {
     for emulated in [EmulatedStore::Amazon, EmulatedStore::Azure] {
@@ -119,7 +121,8 @@ async fn trees_are_listed_like_their_directories() {
     }
 }
 
-/// Regression: an empty first page was taken for the end of its listing, so a directory with files did not exist.
+/// Regression: an empty first page was taken for the end of a listing, so a directory with files was reported as
+/// missing.
 #[tokio::test]
 async fn empty_pages_decide_nothing() {
     for emulated in [EmulatedStore::Amazon, EmulatedStore::Azure] {
@@ -143,7 +146,8 @@ async fn empty_pages_decide_nothing() {
     }
 }
 
-/// Regression: such objects were not listed, so `cp -r` left them out, and `rm -r` could not remove their directory.
+/// Regression: objects whose keys are not valid paths were not listed, so `cp -r` left them out, and `rm -r` could not
+/// remove their directory.
 #[tokio::test]
 async fn keys_that_are_no_paths_have_escaped_names() {
     for (mounted, prefix) in [("", ""), ("p", "p/")] {
@@ -155,7 +159,7 @@ async fn keys_that_are_no_paths_have_escaped_names() {
     }
 }
 
-/// Regression: the object `page/` was taken for the marker of an empty directory, and deleted with it.
+/// Regression: an object `page/` that had content was taken for the marker of an empty directory, so rmdir deleted it.
 #[tokio::test]
 async fn rmdir_deletes_no_object_with_content() {
     let bucket = Bucket::default();
@@ -169,7 +173,8 @@ async fn rmdir_deletes_no_object_with_content() {
     assert_eq!(bucket.all_keys(), [""; 0]);
 }
 
-/// A second path to an object would have other permissions, and a new odd key might be that of another object.
+/// Keys that are not valid paths are listed under escaped names. An escaped name that no listing would show must be
+/// refused. It could be an alias for another object, and so bypass that object's permissions or overwrite it.
 #[tokio::test]
 async fn escaped_names_exist_only_where_they_are_listed() {
     let bucket = Bucket::default();
@@ -209,7 +214,8 @@ async fn no_hidden_object_is_renamed_onto_itself() {
     assert_eq!(bucket.all_keys(), ["a", "a/d/x"]);
 }
 
-/// The directory with the empty name comes first, although its keys come behind all of these.
+/// The key `d//f` implies a directory with an empty name. Its escaped name must be listed first, although the store
+/// returns that key last.
 #[tokio::test]
 async fn escaped_names_keep_their_places_in_long_listings() {
     let bucket = Bucket::default();

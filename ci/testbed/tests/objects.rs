@@ -241,7 +241,8 @@ async fn million_names_are_listed_page_by_page() {
     let mut pages = store.list(&StorePath::root(), "");
     let first = pages.next().await.unwrap().unwrap();
     assert_eq!((requests(), first.entries.len()), (3, PAGE_ENTRIES_MAX));
-    let (mut next, mut longest) = (0, 0);
+    let mut next = 0;
+    let mut longest = 0;
     let mut rest = futures::stream::iter([Ok(first)]).chain(pages);
     while let Some(page) = rest.try_next().await.unwrap() {
         longest = longest.max(page.entries.len());
@@ -270,8 +271,8 @@ async fn unreadable_rename_target_is_not_reported_as_existing() {
     assert_eq!(bucket.all_keys(), ["d/f"]);
 }
 
-/// Copies and deletions run at the default of `max_concurrency`. The paused clock advances only when all tasks wait, so requests that start
-/// at the same time run concurrently.
+/// Copies and deletions run at the default of `max_concurrency`. The paused clock advances only when all tasks wait, so
+/// requests that start at the same time run concurrently.
 #[tokio::test(start_paused = true)]
 async fn directory_rename_handles_many_objects_at_once() {
     const AT_ONCE: usize = 256;

@@ -1,5 +1,5 @@
-//! Renames and copies keep the properties of an object: on a real S3 server as far as it has them, and otherwise on scripted
-//! servers that follow the documentation of the services.
+//! Tests that renames and copies keep an object's properties, such as metadata and tags. A real S3 server is used for
+//! those that it supports, and mock servers that follow the vendors' documentation for the rest.
 
 #![allow(clippy::unwrap_used)]
 
@@ -48,7 +48,8 @@ async fn a_real_server_keeps_them_through_a_copy_and_renames() {
         ("x-amz-storage-class", "STANDARD_IA"),
     ];
     let server = SeaweedFs::start().await.unwrap();
-    let (bucket, store) = (server.s3(), open(&server.s3().mount("")).unwrap());
+    let bucket = server.s3();
+    let store = open(&server.s3().mount("")).unwrap();
     for len in [0, 7, 9 << 20] {
         let headers = [KEPT, &[("x-amz-tagging", "team=payroll")]].concat();
         bucket.send(Method::PUT, &format!("/{len}/first"), &headers, vec![1; len].into()).await.unwrap();
@@ -58,14 +59,18 @@ async fn a_real_server_keeps_them_through_a_copy_and_renames() {
         let key = format!("/moved-{len}/third");
         let head = bucket.send(Method::HEAD, &key, &[], "".into()).await.unwrap();
         for (name, value) in KEPT {
-            assert_eq!(head.headers().get(*name).map(|it| it.to_str().unwrap()), Some(*value), "{name}, {len} bytes");
+            assert_eq!(
+                head.headers().get(*name).map(|header| header.to_str().unwrap()),
+                Some(*value),
+                "{name}, {len} bytes"
+            );
         }
         let tags = bucket.send(Method::GET, &format!("{key}?tagging="), &[], "".into()).await.unwrap();
         assert!(String::from_utf8_lossy(tags.body()).contains("<Value>payroll</Value>"), "{tags:?}, {len} bytes");
     }
 }
 
-/// Mounts a server with the object `from`, which has these headers. It takes any change.
+/// Mounts a scripted server whose object `from` has these headers. The server accepts every change.
 fn serve(spec: impl Fn(&str) -> MountSpec, headers: Headers) -> (Arc<dyn UnderStore>, Requests) {
     let (sender, requests) = channel();
     let version = [("etag", "\"1-1\""), ("x-goog-generation", "1")];
@@ -94,7 +99,7 @@ fn serve(spec: impl Fn(&str) -> MountSpec, headers: Headers) -> (Arc<dyn UnderSt
     (open(&spec(&endpoint.unwrap()).option("retries_max", "0")).unwrap(), requests)
 }
 
-/// Checks the headers of the request that has written the target.
+/// Checks that the first PUT request has the `expected` headers, and none of the `absent` ones.
 fn assert_sent(requests: &Requests, expected: &[Headers], absent: &[&str]) {
     let put = requests.try_iter().find(|head| head.starts_with("put ")).unwrap();
     for (name, value) in expected.concat() {

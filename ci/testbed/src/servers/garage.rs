@@ -1,4 +1,4 @@
-//! Garage: S3. It checks no conditions of writes.
+//! Runs the S3 server Garage for tests. Garage ignores the preconditions of conditional writes.
 
 use std::{fs, io, process::Command};
 
@@ -26,7 +26,7 @@ impl S3Server {
     }
 }
 
-/// Gives the node its role, and the keys the right to create the bucket.
+/// Assigns the Garage node its role in the cluster layout, and allows the access key to create buckets.
 async fn set_up(S3Server { process, site }: &mut S3Server) -> io::Result<()> {
     let run = |arguments: &[&str]| setup::run_command(&mut command(site, arguments));
     process.wait_until_ready(async || run(&["status"])).await?;

@@ -39,8 +39,8 @@
 //! | `intercepting_proxy.rs` | [`InterceptingProxy`] | answers in place of metadata servers and identity providers |
 //! | `tls_proxy.rs` | [`TlsProxy`] | adds TLS |
 //!
-//! Shared code: `server_process.rs` runs a server, `server.rs` is the trait for pausing it, `install.rs`, `setup.rs` and
-//! `ports.rs` prepare it. `http.rs` is a client and `http_server.rs` a server for HTTP. `s3_bucket.rs` and
+//! Shared code: `server_process.rs` runs a server, `server.rs` is the trait for pausing it, `install.rs`, `setup.rs`
+//! and `ports.rs` prepare it. `http.rs` is a client and `http_server.rs` a server for HTTP. `s3_bucket.rs` and
 //! `s3_server.rs` are common to the S3 servers, and `hadoop.rs` to the Hadoop servers. `account.rs` is a Google service
 //! account.
 

@@ -1,4 +1,4 @@
-//! `rclone serve s3` over a folder.
+//! Runs `rclone serve s3` for tests, as an S3 server that is backed by a local folder.
 
 use std::{fs, io, process::Command};
 

@@ -20,14 +20,14 @@ pub struct S3Server {
     pub(super) site: Site,
 }
 
-/// The program, folder, ports and keys of a server that has not started yet.
+/// The installed program, temporary folder, ports and access keys of a test server. They are prepared before it starts.
 #[derive(Debug)]
 pub(super) struct Site {
     system: &'static str,
     product: &'static str,
     pub(super) installed: Installed,
     pub(super) folder: TempDir,
-    /// The first one is that of S3.
+    /// The server's ports. The first one serves S3.
     pub(super) ports: Ports<2>,
     pub(super) bucket: S3Bucket,
 }
@@ -69,7 +69,7 @@ impl S3Server {
         &self.site.bucket
     }
 
-    /// Its name in the records of tests, such as `garage`.
+    /// The server's name in recorded test results, such as `garage`.
     pub fn system(&self) -> &'static str {
         self.site.system
     }

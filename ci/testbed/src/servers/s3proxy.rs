@@ -1,4 +1,4 @@
-//! S3Proxy over a folder.
+//! Runs S3Proxy for tests, as an S3 server that is backed by a local folder.
 
 use std::{fs, io, process::Command};
 
@@ -7,7 +7,7 @@ use super::{
     s3_server::{S3Server, Site},
 };
 
-/// A small machine that starts quickly.
+/// Options for a JVM that is small and starts quickly.
 const JAVA_OPTIONS: [&str; 4] = ["-Xmx512m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", "-XX:-UsePerfData"];
 
 impl S3Server {
@@ -36,7 +36,7 @@ impl S3Server {
             .arg(site.installed.folder.join("jars/*"))
             .args(["org.gaul.s3proxy.Main", "--properties"])
             .arg(properties)
-            // Java encodes the names of files as the locale says.
+            // Java encodes file names according to the locale, so non-ASCII keys need a UTF-8 locale.
             .env("LC_ALL", "C.UTF-8");
         site.launch(&command)?.with_bucket().await
     }

@@ -101,7 +101,8 @@ impl TlsProxy {
     /// Redirects a mount of the server through the proxy. It does not add the authority to the mount's options.
     #[must_use]
     pub fn mount(&self, mut spec: MountSpec) -> MountSpec {
-        let (plain, proxy_address) = (format!("://{}", self.upstream), format!("://{}", self.address));
+        let plain = format!("://{}", self.upstream);
+        let proxy_address = format!("://{}", self.address);
         let through = |text: &str| match text.split_once(&plain) {
             // The schemes with TLS are `https` and `webdavs`.
             Some((scheme, rest)) => format!("{scheme}s{proxy_address}{rest}"),
@@ -119,7 +120,8 @@ impl TlsProxy {
 fn create_certificate(folder: &Path, kind: ServerCertificate) -> io::Result<(PathBuf, PathBuf)> {
     let new_key = ["-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1", "-nodes"];
     let openssl = |clock: &str, arguments: &[&str]| {
-        // The command `faketime` fails if a killed process with the same id has left its semaphore behind. Its library does not.
+        // The command `faketime` fails if a killed process with the same id has left its semaphore behind. Its library
+        // does not.
         let clock = [("LD_PRELOAD", "/usr/$LIB/faketime/libfaketimeMT.so.1"), ("FAKETIME", clock)];
         setup::run_command(Command::new("openssl").envs(clock).args(arguments).current_dir(folder))
     };
@@ -156,7 +158,8 @@ async fn serve(listener: TcpListener, acceptor: TlsAcceptor, upstream: &str) {
         tokio::select! {
             accepted = listener.accept(), if connections.len() < CONNECTIONS_MAX => {
                 let Ok((stream, _)) = accepted else { return };
-                let (acceptor, upstream) = (acceptor.clone(), upstream.to_owned());
+                let acceptor = acceptor.clone();
+                let upstream = upstream.to_owned();
                 // A failed handshake or a broken connection ends only this connection.
                 connections.spawn(async move {
                     let mut encrypted = timeout(HANDSHAKE_TIMEOUT, acceptor.accept(stream)).await.ok()?.ok()?;

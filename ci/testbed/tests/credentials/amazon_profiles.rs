@@ -1,4 +1,5 @@
-//! Profiles of AWS that get their keys through SSO, `credential_process` or `source_profile`, on SeaweedFS.
+//! Tests AWS profiles that get their keys through SSO, `credential_process` or `source_profile`. SeaweedFS is the S3
+//! server.
 
 use std::{
     env, fs,
@@ -66,12 +67,14 @@ role_arn = arn:aws:iam::123456789012:role/middle
 
 static STS: Scheme = aws4("sts");
 
-/// Emulates the portal and the token service of IAM Identity Center, and STS.
+/// Emulates the AWS services that issue credentials: the SSO portal and the OIDC token service of IAM Identity Center,
+/// and STS.
 struct Amazon {
     issuer: Arc<CredentialIssuer>,
-    /// The number in the only valid access token and refresh token. Each login and each refresh increases it.
+    /// A counter that each login and each token refresh increases. Issued tokens end with its value, as in
+    /// `hidden-access-3`, and only those with the current value are accepted.
     generation: Mutex<u32>,
-    /// Lifetime of the keys from the portal.
+    /// The lifetime of the access keys that the SSO portal issues, in seconds.
     lifetime_s: Mutex<i64>,
 }
 
@@ -120,7 +123,8 @@ impl Amazon {
         response(200, tokens.to_string())
     }
 
-    /// Only `source` may assume the role `middle`, and only `middle` may assume `storage`.
+    /// Emulates STS `AssumeRole` for a chain of roles: the keys of `source` may assume the role `middle`, whose keys
+    /// may assume `storage`.
     fn assume_role(&self, request: &Request<String>, query: &str) -> Response<String> {
         let role = field(query, "RoleArn").replace(ROLES, "");
         let settings = [("ExternalId", "partner:7/a"), ("RoleSessionName", "ada@corp"), ("DurationSeconds", "900")];
@@ -135,7 +139,7 @@ impl Amazon {
         response(403, format!("<ErrorResponse><Error>{error}</Error></ErrorResponse>"))
     }
 
-    /// The store accepts only the keys of the role `storage`.
+    /// Returns access keys for a role. The S3 server accepts only those of the role `storage`.
     fn keys_of_role(&self, role: &str) -> Keys {
         if role == "storage" { self.issuer.issue_keys() } else { keys_of(role) }
     }
@@ -195,7 +199,8 @@ fn write(name: &str, text: &str) {
     fs::write(file, text).unwrap();
 }
 
-/// Sets the keys that the command of the profile `process` prints.
+/// Makes the `credential_process` command of the test's AWS profile print the access keys of `owner`, and returns those
+/// keys.
 fn set_printed_keys(owner: &str) -> Credential {
     let Keys { id, secret, token, until } = keys_of(owner);
     let output =
@@ -204,7 +209,8 @@ fn set_printed_keys(owner: &str) -> Credential {
     Credential::keys(&id, &secret, Some(&token))
 }
 
-/// Runs in a process with a home of its own, because no option can name the SSO cache or a file with a command.
+/// Runs in a subprocess with its own `HOME`, because no mount option can point at the SSO cache or at a config file
+/// with a `credential_process`.
 #[tokio::test]
 async fn profiles() {
     const TEST: &str = "amazon_profiles::profiles";
@@ -257,8 +263,8 @@ async fn sso(amazon: &Amazon, mount: &MountSpec) {
     amazon.log_in(START_URL, 1);
     issuer.check_login("legacy SSO", &legacy).await;
 
-    // An open mount follows a new login, although its old token has not expired. The keys last long, so that no
-    // renewal in the background races with the revocation.
+    // An open mount must pick up a new SSO login, although its old token has not expired. Use long-lived keys, so that
+    // no background renewal races with the revocation.
     *amazon.lifetime_s.lock().unwrap() = 3600;
     amazon.log_in("corp", 1);
     let store = open(&sso).unwrap();

@@ -1,9 +1,9 @@
-//! Checks a store whose keys are no paths.
+//! Checks that an object store's objects are usable even if their keys are not valid paths, such as `d//x`.
 
 use citius_understore::{Condition, Depth, Entry, Error, StorePath, UnderStore};
 use futures::TryStreamExt;
 
-/// Keys below a mount, each of which is also the content of its object.
+/// Returns unusual object keys, relative to the mount. Each test object contains its own key.
 pub(crate) fn odd_keys() -> Vec<String> {
     let short = [
         "/top",
@@ -38,7 +38,8 @@ async fn entries(store: &dyn UnderStore, dir: &StorePath, after: &str) -> Vec<En
     pages.into_iter().flat_map(|page| page.entries).collect()
 }
 
-/// All files with their content, and all directories, parents first. `reader` has not listed the names that it reads.
+/// Returns all files with their content, and all directories, parents first. The files are read through `reader`, a
+/// second mount that has not listed them.
 async fn walk(store: &dyn UnderStore, reader: &dyn UnderStore) -> (Vec<(StorePath, String)>, Vec<StorePath>) {
     let mut files = Vec::new();
     let mut dirs = vec![StorePath::root()];
@@ -65,7 +66,8 @@ async fn walk(store: &dyn UnderStore, reader: &dyn UnderStore) -> (Vec<(StorePat
     (files, dirs)
 }
 
-/// Reads, renames and deletes the objects of [`odd_keys`], through two mounts of them.
+/// Lists, reads and renames the objects of [`odd_keys`], and deletes their emptied directories. `store` and `reader`
+/// are two mounts of the same bucket.
 pub(crate) async fn check_odd_keys(store: &dyn UnderStore, reader: &dyn UnderStore) {
     let path = |text: &str| StorePath::parse(text).unwrap();
     let contents = |files: &[(StorePath, String)]| {
@@ -85,7 +87,8 @@ pub(crate) async fn check_odd_keys(store: &dyn UnderStore, reader: &dyn UnderSto
         assert!(matches!(refused, Err(Error::NotEmpty { .. })), "{dir:?}: {refused:?}");
     }
 
-    // Deeper files go first: a hidden directory has its escaped name only while the object that hides it exists.
+    // Handle deeper files first. A directory with the same name as an object is shown under an escaped name, which is
+    // valid only while that object exists.
     let mut dirs = dirs[1..].to_vec();
     for (number, (file, _)) in files.iter().enumerate().rev() {
         store.rename(file, &path(&format!("plain-{number}")), &Condition::MustNotExist).await.unwrap();

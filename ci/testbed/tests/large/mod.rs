@@ -1,4 +1,4 @@
-//! Large objects on servers that store manifests in two different ways.
+//! Tests Swift large objects (a manifest plus segments) on servers that store manifests in two different ways.
 
 use std::{ops::Range, sync::Arc};
 
@@ -50,7 +50,7 @@ impl OtherClient<'_> {
         self.call(method, behind, headers, content).await.into_body()
     }
 
-    /// Sends a request for the URL of the container plus `behind`.
+    /// Sends a request to the container's URL, with the suffix `behind` appended.
     async fn call(&self, method: &str, behind: &str, headers: &[(&str, &str)], content: &str) -> http::Response<Bytes> {
         let (user, key) = self.keys;
         let login = Request::get(&self.auth_url).header("x-auth-user", user).header("x-auth-key", key);
@@ -68,7 +68,9 @@ impl OtherClient<'_> {
 async fn on_ceph() {
     let server = CephGateway::start(CephStore::Memory).await.unwrap();
     let store = open(&server.swift_mount("p")).unwrap();
-    let (auth_url, keys, container) = (server.swift_auth_url(), server.swift_keys(), server.container());
+    let auth_url = server.swift_auth_url();
+    let keys = server.swift_keys();
+    let container = server.container();
     let other = OtherClient { auth_url, keys, container };
     check_segments_are_deleted_with_their_object(&other, &store).await;
     check_directory_rename_with_large_files(&other, &store).await;
@@ -81,8 +83,9 @@ async fn on_ceph() {
 #[tokio::test(flavor = "multi_thread")]
 async fn on_swift() {
     let mut server = Swift::start().await.unwrap();
-    // Swift deletes a thousand segments in one request, which a busy machine may not finish within the default. A
-    // retry then returns while the first attempt still runs, and the next step sees its segments.
+    // Raise the timeout: Swift deletes a thousand segments in one request, which is slow on a busy machine. After a
+    // timeout, the retry would return while the first attempt still runs, and the next check would see leftover
+    // segments.
     let store = open(&server.mount("p").option("request_timeout", "300s")).unwrap();
     mount_errors_are_classified(&server).await;
     let other = OtherClient { auth_url: server.auth_url(), keys: server.keys(), container: server.container() };
@@ -94,7 +97,7 @@ async fn on_swift() {
     check_nested_manifest(&other, &store).await;
     check_foreign_manifest_of_named_files(&other, &store).await;
     check_foreign_copy_keeps_shared_segments(&other, &store).await;
-    // The killed server had its tokens in memory only.
+    // The restart invalidates the mount's token, because the server keeps its tokens only in memory.
     put(&store, "before", vec![1; 10], 1).await;
     server.restart().await.unwrap();
     assert_eq!(get(&store, "before").await, vec![1; 10]);
@@ -153,8 +156,9 @@ async fn mount_errors_are_classified(server: &Swift) {
 
 async fn check_more_parts_than_one_manifest_holds(other: &OtherClient<'_>, store: &Arc<dyn UnderStore>) {
     const PARTS: u32 = 1003;
-    // Parts of 4 bytes, as if a client had uploaded them: the parts of a real write would have 8 GB.
-    let (file_id, text) = (FileId([5; 16]), |number: u32| format!("{number:04}"));
+    // Upload 4-byte parts by hand, because a real write with this many parts would need 8 GB.
+    let file_id = FileId([5; 16]);
+    let text = |number: u32| format!("{number:04}");
     let upload_id = format!("{file_id}-00000000");
     let numbers: Vec<u32> = (1..=PARTS).collect();
     let mut parts = Vec::new();
@@ -178,7 +182,7 @@ async fn check_more_parts_than_one_manifest_holds(other: &OtherClient<'_>, store
             store.rename(&path("many"), &path(name), &Condition::MustNotExist).await.unwrap();
         }
         assert_eq!(store.stat(&path(name)).await.unwrap().len, whole.len() as u64);
-        // Swift sends such small segments at one per second, after the first ten.
+        // Read only short ranges: after the first ten, Swift sends such small segments at one per second.
         for range in [0..32, 3990..4012, 2001..2010] {
             let expected = &whole[range.start as usize..range.end as usize];
             assert_eq!(part_of(store, name, range).await, expected);
@@ -187,7 +191,7 @@ async fn check_more_parts_than_one_manifest_holds(other: &OtherClient<'_>, store
     store.delete_file(&path("moved")).await.unwrap();
 }
 
-/// Sweeping everything and settling an old write must not damage the published file.
+/// Checks that a completed file survives both the cleanup of abandoned uploads and the crash recovery of an old write.
 async fn check_published_file_is_never_swept(other: &OtherClient<'_>, store: &Arc<dyn UnderStore>) {
     let mut staged = store.stage(&path("kept"), FileId([6; 16]), None).await.unwrap();
     staged.write(Bytes::from(vec![6; 9 << 20])).await.unwrap();
@@ -195,7 +199,8 @@ async fn check_published_file_is_never_swept(other: &OtherClient<'_>, store: &Ar
     let token = staged.publish(&Condition::MustNotExist).await.unwrap();
     staged.abandon().await.unwrap();
     assert_eq!(store.settle(&record).await.unwrap(), Settled::Published(token));
-    // Also without the header that has the file id.
+    // In the second round, another client first replaces the object's metadata. That removes the header with the file
+    // id, by which Citius recognizes its own writes.
     for headers in [None, Some([("x-object-meta-colour", "blue")])] {
         if let Some(headers) = headers {
             other.request("POST", "/p/kept", &headers, "").await;
@@ -207,8 +212,8 @@ async fn check_published_file_is_never_swept(other: &OtherClient<'_>, store: &Ar
     store.delete_file(&path("kept")).await.unwrap();
 }
 
-/// A dynamic large object whose segments lie beside it, as Hadoop's Swift driver writes them. It moves with its
-/// directory.
+/// Checks that a Swift dynamic large object survives a rename of its directory, which also contains its segments.
+/// Hadoop's Swift driver writes such objects.
 async fn check_foreign_dynamic_large_object(other: &OtherClient<'_>, store: &Arc<dyn UnderStore>) {
     for (name, content) in [("x/1", "one "), ("x/2", "two ")] {
         other.request("PUT", &format!("/p/d/{name}"), &[], content).await;
@@ -223,7 +228,7 @@ async fn check_foreign_dynamic_large_object(other: &OtherClient<'_>, store: &Arc
 }
 
 /// Another client copies and moves a large object by its manifest alone. Regressions: deleting the copy deleted the
-/// segments of both, and a sweep deleted the segments of the moved object.
+/// shared segments, and the cleanup of abandoned uploads deleted the segments of the moved object.
 async fn check_foreign_copy_keeps_shared_segments(other: &OtherClient<'_>, store: &Arc<dyn UnderStore>) {
     let content = vec![8; 9 << 20];
     put(store, "first", content.clone(), 8).await;
@@ -245,7 +250,8 @@ async fn check_foreign_copy_keeps_shared_segments(other: &OtherClient<'_>, store
     }
 }
 
-/// Regression: deleting a large object that consists of normal files deleted these files.
+/// Regression: deleting a large object also deleted its segments, even if another program had used ordinary files as
+/// those segments.
 async fn check_foreign_manifest_of_named_files(other: &OtherClient<'_>, store: &Arc<dyn UnderStore>) {
     other.request("PUT", "/p/day1", &[], "one ").await;
     other.request("PUT", "/p/day2", &[], "two ").await;
@@ -261,7 +267,8 @@ async fn check_foreign_manifest_of_named_files(other: &OtherClient<'_>, store: &
     assert!(other.segments().await.is_empty(), "segments of the copy remain");
 }
 
-/// A manifest that refers to a manifest. Its copy has another etag.
+/// Checks renaming and deleting a large object whose manifest refers to another manifest. The copy that the rename
+/// makes has a different ETag than its source.
 async fn check_nested_manifest(other: &OtherClient<'_>, store: &Arc<dyn UnderStore>) {
     other.request("PUT", "_segments/y", &[], "one ").await;
     let manifest = |segment: &str| format!(r#"[{{"path":"/{}{segment}"}}]"#, other.container);
@@ -272,7 +279,7 @@ async fn check_nested_manifest(other: &OtherClient<'_>, store: &Arc<dyn UnderSto
     store.rename(&path("nested"), &path("target"), &Condition::Any).await.unwrap();
     assert_eq!(get(store, "target").await, b"one ");
     store.delete_file(&path("target")).await.unwrap();
-    // These segments are not named after the file and may belong to somebody else.
+    // The delete must keep these segments: they are not named after the file, so they may belong to another object.
     assert_eq!(other.segments().await, ["inner", "y"]);
     other.request("DELETE", "_segments/inner", &[], "").await;
     other.request("DELETE", "_segments/y", &[], "").await;

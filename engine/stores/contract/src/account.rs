@@ -1,8 +1,7 @@
-//! Makes changes of a folder with the rights of a user of this machine.
+//! Impersonates a Unix user while changing files in a local-folder under-store.
 //!
-//! The master checks a path before it is changed, but whoever can write the folder may put another file there
-//! meanwhile. So the thread that makes the change takes the user's ids, and the kernel checks again at the moment of
-//! use.
+//! The master checks permissions before a change, but anyone who can write to the directory may swap the file after
+//! that check. So the thread that makes the change switches to the user's ids, and the kernel checks again.
 
 use std::{ffi::CString, sync::Arc};
 
@@ -10,15 +9,15 @@ use nix::unistd::{self, Gid, Group, Uid, User};
 
 use crate::{Error, Result};
 
-/// The group of a user who is only a number.
+/// The group of a numeric user id that has no account on this machine.
 const NO_GROUP: Gid = Gid::from_raw(65_534);
 
 tokio::task_local! {
     static USER: Option<Arc<str>>;
 }
 
-/// Runs `work`. The changes that it makes in folders with `permissions=folder` have the rights of this user, or those
-/// of this process for `None`. Other under-stores ignore it.
+/// Runs `work` on behalf of a user. Its changes to local-folder under-stores mounted with `permissions=folder` are made
+/// with that user's permissions, or with this process's for `None`. Other under-stores ignore the user.
 pub fn act_for<F: Future>(user: Option<&str>, work: F) -> impl Future<Output = F::Output> + use<F> {
     USER.scope(user.map(Arc::from), work)
 }
@@ -28,31 +27,33 @@ pub fn current_user() -> Option<Arc<str>> {
     USER.try_with(Option::clone).ok().flatten()
 }
 
-/// The id of a user's name or number.
+/// Resolves a user name, or parses a numeric user id.
 pub(crate) fn user_id(name: &str) -> Option<u32> {
     User::from_name(name).ok().flatten().map(|user| user.uid.as_raw()).or_else(|| number(name))
 }
 
-/// The id of a group's name or number.
+/// Resolves a group name, or parses a numeric group id.
 pub(crate) fn group_id(name: &str) -> Option<u32> {
     Group::from_name(name).ok().flatten().map(|group| group.gid.as_raw()).or_else(|| number(name))
 }
 
-/// To the kernel, the largest id means "no change".
+/// Parses a numeric id. `u32::MAX` is rejected, because the kernel reads it as "no change".
 fn number(name: &str) -> Option<u32> {
     name.parse().ok().filter(|id| *id != u32::MAX)
 }
 
-/// While this exists, its thread uses files as another user.
+/// A guard that makes its thread access files with the ids of another user.
 pub(crate) struct AsUser {
     own_groups: Vec<Gid>,
 }
 
 impl AsUser {
-    /// `None` if this process is that user. `path` is for errors.
+    /// Switches this thread to the user `name`. Returns `None` if the process already runs as that user. `path` appears
+    /// in errors.
     ///
     /// # Errors
-    /// `PermissionDenied` if the machine has no such user, or this process cannot take its ids.
+    /// `PermissionDenied` if `name` is neither a user of this machine nor a numeric id, or this process cannot take the
+    /// user's ids.
     pub(crate) fn begin(name: &str, path: &str) -> Result<Option<Self>> {
         let refuse = |reason: &str| Error::PermissionDenied {
             path: path.to_owned(),
@@ -62,7 +63,8 @@ impl AsUser {
         if uid == unistd::geteuid() {
             return Ok(None);
         }
-        // Only root loses its capabilities with its id.
+        // Require root. When a thread changes its file system uid, the kernel drops the capabilities that bypass
+        // permission checks only if the old uid was 0.
         if !unistd::geteuid().is_root() {
             return Err(refuse("a server does not run as root"));
         }
@@ -76,18 +78,18 @@ impl AsUser {
 
 impl Drop for AsUser {
     fn drop(&mut self) {
-        // It fails only where taking the user's ids has failed too.
+        // The result can be ignored: switching back can fail only if switching to the user has failed too.
         take_ids(unistd::geteuid(), unistd::getegid(), &self.own_groups);
     }
 }
 
-/// The id of the user as whom this thread [uses files](AsUser), if that is not the one of this process.
+/// The uid that this thread [impersonates](AsUser) for file access, or `None` if it uses the uid of the process.
 pub(crate) fn user_of_thread() -> Option<u32> {
     let id = unistd::setfsuid(Uid::from_raw(u32::MAX));
     (id != unistd::geteuid()).then(|| id.as_raw())
 }
 
-/// Makes a call with the rights of this process, on a thread that [uses files](AsUser) as another user.
+/// Runs `call` with this process's own permissions, on a thread that is [impersonating](AsUser) another user.
 pub(crate) fn as_process<T>(call: impl FnOnce() -> T) -> T {
     let user = unistd::setfsuid(unistd::geteuid());
     let result = call();
@@ -102,12 +104,13 @@ fn ids_of(name: &str) -> Option<(Uid, Gid, Vec<Gid>)> {
     Some((user.uid, user.gid, unistd::getgrouplist(&CString::new(name).ok()?, user.gid).ok()?))
 }
 
-/// Sets the ids with which this thread uses files. Returns whether it has all of them.
+/// Sets this thread's file system uid, gid and supplementary groups. Returns whether all of them were set.
 fn take_ids(uid: Uid, gid: Gid, groups: &[Gid]) -> bool {
     let groups: Vec<_> = groups.iter().map(|group| rustix::fs::Gid::from_raw(group.as_raw())).collect();
     let has_groups = rustix::thread::set_thread_groups(&groups).is_ok();
     unistd::setfsgid(gid);
     unistd::setfsuid(uid);
-    // These calls report no errors. They return the id that the thread had before.
+    // `setfsgid` and `setfsuid` report no errors, but return the previous id. So a second call shows whether the first
+    // one worked.
     has_groups && unistd::setfsgid(gid) == gid && unistd::setfsuid(uid) == uid
 }

@@ -1,93 +1,104 @@
-//! The further calls of object stores: the metadata of objects, and a hidden tree with the attributes of directories.
+//! The calls that only object stores have: the metadata of objects, and a hidden tree with the attributes of
+//! directories.
 //!
 //! ```text
 //!  PREFIX/d/file                                         a user's object
 //!  PREFIX/.citius-attributes/d/.citius-attributes.json   the attributes of the entries of d
 //! ```
-//! The tree is apart from the users' objects, because programs read every object in the directory of a table. No path
-//! leads into it. A mount without a tree of its own uses that of a prefix above it, so that a part of a bucket keeps
-//! its attributes when it is mounted by itself. The store does not look into the objects of the tree.
+//! The tree is kept apart from the users' objects, because query engines read every object in a table's directory.
+//! Clients cannot address it. A mount without a tree of its own uses the tree of a parent prefix, so that a part of a
+//! bucket keeps its attributes when it is mounted by itself. The under-store adapter treats the tree's objects as
+//! opaque bytes.
 
 use async_trait::async_trait;
 use bytes::Bytes;
 
 use crate::{Result, Stat, StorePath, VersionToken};
 
-/// The name of the tree of attributes. All names that begin with it are reserved.
+/// The name of the hidden directory in a bucket where Citius stores file attributes. All names that begin with it are
+/// reserved.
 pub const ATTRIBUTES_TREE: &str = ".citius-attributes";
-/// The largest attribute object, with room for more than a million entries.
+/// The maximum size of the hidden object that stores the attributes of one directory's entries. It is enough for more
+/// than a million entries.
 pub const ATTRIBUTES_BYTES_MAX: u64 = 256 << 20;
 /// The standard headers that stores keep with an object.
 pub const CONTENT_HEADERS: [&str; 6] =
     ["content-type", "content-encoding", "content-language", "content-disposition", "cache-control", "expires"];
-/// The beginning of the names of user metadata, whatever the store itself calls them.
+/// The prefix of user metadata names. Citius uses S3's prefix for every kind of object store.
 pub const USER_METADATA_PREFIX: &str = "x-amz-meta-";
-/// The name of the tags of an object. Its value is a query string.
+/// The metadata name under which an object's tags are passed. The value has the form of a URL query string.
 pub const TAGS: &str = "tags";
 /// The content type of an object that was given none.
 pub const CONTENT_TYPE_DEFAULT: &str = "application/octet-stream";
 
-/// Names and values: [`CONTENT_HEADERS`], user metadata and [`TAGS`]. The default content type is left out.
+/// An object's metadata as name-value pairs: [`CONTENT_HEADERS`], user metadata and [`TAGS`]. The default content type
+/// is left out.
 pub type ObjectMetadata = Vec<(String, String)>;
 
-/// The directories that have attribute objects.
+/// The directories that have an *attribute object*: a hidden object with the attributes of the directory's entries.
 #[derive(Debug, Clone, Default)]
 pub struct AttributeListing {
     /// Each directory, with the metadata of its attribute object.
     pub directories: Vec<(StorePath, Stat)>,
-    /// Whether all other directories have none.
+    /// Whether the listing is complete, so that no other directory has an attribute object.
     pub is_complete: bool,
 }
 
-/// The content of an attribute object.
+/// The content of the hidden object that stores the attributes of one directory's entries.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AttributeObject {
-    /// Its bytes.
+    /// The bytes of the object.
     pub content: Bytes,
-    /// Its version.
+    /// The version of the object.
     pub token: VersionToken,
 }
 
-/// The further calls of an object store; see [`UnderStore::bucket`](crate::UnderStore::bucket).
+/// The calls that only an object store has; see [`UnderStore::bucket`](crate::UnderStore::bucket).
 #[async_trait]
 pub trait Bucket: Send + Sync {
-    /// Whether the store itself copies the ranges of [`Staged::append_copy`](crate::Staged::append_copy), as far as its
-    /// answers so far show.
+    /// Whether [`Staged::append_copy`](crate::Staged::append_copy) copies ranges on the server side, judging by the
+    /// store's responses so far.
     fn copies_ranges(&self) -> bool;
 
-    /// Whether [`UnderStore::mkdir_missing`](crate::UnderStore::mkdir_missing) is known to replace nothing, even if the
-    /// path is not missing after all.
+    /// Whether [`UnderStore::mkdir_missing`](crate::UnderStore::mkdir_missing) is known never to overwrite an object,
+    /// even if the path turns out to exist.
     fn checks_new_directories(&self) -> bool;
 
-    /// The metadata of a version. It has tags only if the store counts them in the answer to a HEAD request.
+    /// The metadata of one version of an object. Tags are included only if the store reports a tag count in its HEAD
+    /// response.
     ///
-    /// Budget: no request right after a stat of the object, otherwise one; and one more for tags.
+    /// Cost: one request, or none right after a stat of the object. Tags take one more request.
     ///
     /// # Errors
     /// `VersionChanged` if the object has another version.
     async fn metadata(&self, path: &StorePath, token: &VersionToken) -> Result<ObjectMetadata>;
 
-    /// The tags of an object as a query string; `None` if the store has no tags, or does not show them to these keys.
+    /// The tags of an object as a query string; `None` if the store does not support tags, or the credentials may not
+    /// read them.
     async fn tags(&self, path: &StorePath) -> Result<Option<String>>;
 
-    /// Replaces the tags of an object. Its version stays.
+    /// Replaces the tags of an object, without changing the object's version.
     ///
     /// # Errors
-    /// `NotSupported` if the store has no tags.
+    /// `NotSupported` if the store does not support tags.
     async fn set_tags(&self, path: &StorePath, tags: &str) -> Result<()>;
 
-    /// Lists the directories at and below `top` that have attribute objects, with at most `pages_max` requests in a
-    /// row. Keys that may list the mount, but not the tree, find none.
+    /// Lists the directories at and below `top` whose entries have attributes stored in hidden objects. Makes at most
+    /// `pages_max` sequential requests. The result is empty if the credentials may list the mount but not these
+    /// objects.
     async fn list_attributes(&self, top: &StorePath, pages_max: usize) -> Result<AttributeListing>;
 
-    /// Reads the attribute object of a directory. `listed` saves a request if it is still current.
+    /// Reads the hidden object with the attributes of a directory's entries. `listed` is the object's metadata from an
+    /// earlier listing; if it is still current, one request is saved.
     async fn read_attributes(&self, directory: &StorePath, listed: Option<&Stat>) -> Result<Option<AttributeObject>>;
 
-    /// If the mount uses the tree of a prefix above it: the attribute objects of the directories above the mount, from
-    /// the top down, each with the name of the entry that leads to the mount.
+    /// Reads the attributes of the directories above the mounted prefix. They exist only if this mount shares the
+    /// hidden attribute tree of a parent prefix. Returns one pair per directory, from the top down: the name of its
+    /// child on the way to the mount, and the content of its attribute object.
     async fn read_outer_attributes(&self) -> Result<Vec<(String, Bytes)>>;
 
-    /// Writes the attribute object of a directory, in the place of the version `replaces` or of nothing.
+    /// Writes the hidden object with the attributes of a directory's entries. `replaces` is the version that the object
+    /// must have now, or `None` if it must not exist yet.
     ///
     /// # Errors
     /// `AlreadyExists` or `Conflict` if something else is there, `TooLarge` beyond [`ATTRIBUTES_BYTES_MAX`].
@@ -98,7 +109,7 @@ pub trait Bucket: Send + Sync {
         replaces: Option<&VersionToken>,
     ) -> Result<VersionToken>;
 
-    /// Deletes a version of the attribute object of a directory.
+    /// Deletes the hidden object with the attributes of a directory's entries, if it still has the version `token`.
     ///
     /// # Errors
     /// `Conflict` if it has another version.

@@ -1,7 +1,8 @@
-//! A few facts of a store that must outlive the master's process.
+//! Key-value records that an under-store adapter needs to keep across restarts of the master.
 //!
-//! Most stores can be asked again at any time. A store with revisions cannot: its branch may have moved since, and
-//! readers would get files of two revisions. So the masters keep its answers in their log.
+//! Most stores can simply be queried again after a restart. A store with Git-like revisions cannot: the mounted branch
+//! may point to a newer commit by then, and readers would get a mix of two revisions. So the masters keep such a
+//! store's responses in the Raft log.
 
 use std::sync::Arc;
 
@@ -9,7 +10,8 @@ use async_trait::async_trait;
 
 use crate::Result;
 
-/// Durable records of one mount, by key. Only the store knows their meaning. They end with the mount.
+/// A durable key-value store for one mount. Only the under-store adapter interprets the records. They are deleted with
+/// the mount.
 #[async_trait]
 pub trait Catalog: Send + Sync {
     /// The record with this key.
@@ -18,8 +20,8 @@ pub trait Catalog: Send + Sync {
     /// The keys that begin with `prefix`, in byte order.
     fn keys(&self, prefix: &str) -> Vec<String>;
 
-    /// Removes the records whose keys begin with one of `removed`, and then adds those of `added` whose keys are free,
-    /// in one durable step. Of two callers that add the same key, the first wins.
+    /// Removes the records whose keys begin with a prefix in `removed`, and then inserts the records in `added` whose
+    /// keys do not exist yet, in one durable step. If two callers add the same key, the first wins.
     ///
     /// # Errors
     /// `NoSpace` if the catalog is full; then nothing has changed.

@@ -1,24 +1,27 @@
-//! Keeps the data of users out of the last free part of a disk, which is the reserve for a master's log and snapshots.
+//! Keeps user data from filling a disk completely. The last free space is reserved for a master's log and snapshots.
 //!
 //! Every file system has the reserve, because a worker cannot tell whether a master shares its disk: that master may
-//! run in another container. The writes in flight are counted, so that they cannot pass the check together.
+//! run in another container. This process's writes in flight are added up, so that concurrent writes cannot each count
+//! on the same free space.
 //!
-//! Budget: one `fstat` and one `fstatfs` for each claim. Neither reads a local disk.
+//! Each reservation costs one `fstat` and one `fstatfs`. Neither reads a local disk.
 
 use std::{collections::BTreeMap, io, os::fd::AsFd};
 
 use parking_lot::Mutex;
 
-/// The log grows to 48 MiB between two snapshots of a small state.
+/// The minimum disk space that is kept free for a master, unless that is more than half of the disk. Even with little
+/// metadata, a master's log grows to 48 MiB between two snapshots.
 const RESERVE_BYTES_MIN: u64 = 64 << 20;
 const RESERVE_BYTES_MAX: u64 = 2 << 30;
-/// Empty files take no bytes, but the log needs inodes too.
+/// The maximum number of inodes that are kept free for a master's log. Reserving bytes is not enough, because empty
+/// files could use up all inodes.
 const RESERVE_INODES_MAX: u64 = 1024;
 
 /// The bytes that this process is writing, by device.
 static CLAIMED_BYTES: Mutex<BTreeMap<u64, u64>> = Mutex::new(BTreeMap::new());
 
-/// The right to add some bytes to a file system. Its owner holds it until they are written.
+/// A reservation of disk space for a write in flight. Keep it until the bytes are written.
 #[derive(Debug)]
 #[must_use]
 pub struct DiskClaim {
@@ -31,7 +34,7 @@ impl DiskClaim {
     /// Claims room on the file system of an open file or directory.
     ///
     /// # Errors
-    /// `StorageFull`, with a message for the user, if the bytes would reach into the reserve.
+    /// `StorageFull`, with a message for the user, if the write would use space that is kept free for a master's log.
     pub fn take(file: impl AsFd, bytes: u64) -> io::Result<Self> {
         let device = rustix::fs::fstat(&file)?.st_dev;
         let claimed_bytes = *CLAIMED_BYTES.lock().entry(device).and_modify(|sum| *sum += bytes).or_insert(bytes);
@@ -55,7 +58,8 @@ impl DiskClaim {
         Ok(claim)
     }
 
-    /// The bytes that were left for further claims.
+    /// The free disk space at the time of this reservation, minus this process's reservations and the space kept for a
+    /// master's log. `u64::MAX` if the file system reports no size.
     pub fn spare_bytes(&self) -> u64 {
         self.spare_bytes
     }

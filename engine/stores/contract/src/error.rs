@@ -360,7 +360,8 @@ pub enum Error {
         /// The defect.
         reason: &'static str,
     },
-    /// The job was dropped before it ended: the runtime shut down, the sink panicked, or a [`Fence`](crate::Fence) stopped it.
+    /// The job was dropped before it ended: the runtime shut down, the sink panicked, or a [`Fence`](crate::Fence)
+    /// stopped it.
     #[error("{path}: the request was cancelled; try again")]
     Cancelled {
         /// The path.
@@ -417,7 +418,8 @@ impl Error {
 
     /// Formats the action, the path and the cause, without repeating the path.
     pub fn to_message(&self, action: &str, path: impl fmt::Display) -> String {
-        let (path, words) = (path.to_string(), self.to_string());
+        let path = path.to_string();
+        let words = self.to_string();
         let cause = words.strip_prefix(&path).and_then(|rest| rest.strip_prefix(": ")).unwrap_or(&words);
         format!("{action} {path}: {cause}")
     }
@@ -534,7 +536,8 @@ mod tests {
         assert!(!Error::Conflict { path: path(), reason: String::new() }.is_transient());
         assert!(Error::NotFound { path: path() }.is_not_found());
         let io = |kind: io::ErrorKind| Error::Io { path: path(), operation: "read", source: kind.into() };
-        let (away, broken) = (io(io::ErrorKind::NotConnected), io(io::ErrorKind::InvalidInput));
+        let away = io(io::ErrorKind::NotConnected);
+        let broken = io(io::ErrorKind::InvalidInput);
         assert!(away.is_transient() && away.status() == Status::Unavailable);
         assert!(!broken.is_transient() && broken.status() == Status::UnderStore);
     }

@@ -1,13 +1,14 @@
-//! Keeps a change of an under-store from outliving the right to make it.
+//! Fencing: keeps a change to an under-store from taking effect after its paths have been given to another writer.
 //!
 //! ```text
 //!  lease held ──────────────▶│ ended
 //!  requests are sent         │ the change is dropped: no retry, connections are reset, threads stop
 //!                            │◀── lifetime of a request ──▶│ quiet: the paths may be given to others
 //! ```
-//! A change runs in [`Fence::run`]. Its requests find the fence by themselves, through [`Traffic`](crate::Traffic) or the
-//! blocking calls of a folder, so no adapter passes it on. The owner of the paths calls [`Fence::wait_until_quiet`] before it
-//! looks at what an interrupted change has done, and releases the paths only after that.
+//! A change runs in [`Fence::run`], which stores the fence in a task-local variable. [`Traffic`](crate::Traffic) and
+//! the blocking calls of a local-folder under-store find it there, so no adapter has to pass it on. The owner of the
+//! paths calls [`Fence::wait_until_quiet`] before it looks at what an interrupted change has done, and releases the
+//! paths only after that.
 
 use std::{
     future::poll_fn,
@@ -25,35 +26,37 @@ use tokio::time::{Instant, MissedTickBehavior, interval_at, sleep, sleep_until};
 
 use crate::{Error, Result, UnderStore};
 
-/// How often a change that waits checks its lease, and how often a fence looks for the end of blocking calls.
+/// How often a pending under-store change checks its lease, and how often a fence checks whether blocking calls have
+/// returned.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 tokio::task_local! {
     static CURRENT: Fence;
 }
 
-/// The right to change an under-store.
+/// The state of the lease that allows this process to make a change in an under-store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Lease {
-    /// Nobody else has the right now.
+    /// The lease is valid, so nobody else may make the change now.
     Held,
-    /// It was not renewed in time, but it may still be. The change pauses.
+    /// The lease was not renewed in time, but may still be renewed. The change pauses.
     Lapsed,
-    /// It will never be held again.
+    /// The lease is lost for good.
     Ended,
 }
 
-/// The lease of a change, and the requests that the change has left without an answer. Clones share their state.
+/// Stops an under-store change when its lease ends, and tracks how long its unanswered requests may still take effect.
+/// Clones share their state.
 #[derive(Clone)]
 pub struct Fence(Arc<Shared>);
 
 struct Shared {
     lease: Box<dyn Fn() -> Lease + Send + Sync>,
-    /// Blocking calls that have not returned.
+    /// The number of this change's calls on blocking threads that have not returned yet.
     calls: AtomicUsize,
-    /// The end of the lifetime of the last unanswered request; `None` if all were answered.
+    /// The time until which an unanswered request may still take effect; `None` if all were answered.
     unanswered_until: Mutex<Option<Instant>>,
-    /// When the change last got a step further.
+    /// When the change last made progress.
     progressed_at: Mutex<Option<Instant>>,
 }
 
@@ -89,15 +92,16 @@ impl Fence {
         .await
     }
 
-    /// Records that a request without an answer may take effect until `until`. A successor calls this for the requests of
-    /// its predecessor.
+    /// Records that an unanswered request may still take effect up to the given time. A process that takes over an
+    /// interrupted change calls this for the requests that the previous process may have sent.
     pub fn expect_requests_until(&self, until: Instant) {
         let mut known = self.0.unanswered_until.lock();
         *known = (*known).max(Some(until));
     }
 
-    /// Waits until no earlier request to `store` can take effect any more. Returns at once if all were answered, and
-    /// otherwise costs one [check](UnderStore::check).
+    /// Waits until no earlier request to `store` can take effect any more. First waits for calls on blocking threads to
+    /// return. If a request went unanswered, then [checks](UnderStore::check) that the store responds, and waits until
+    /// the request has expired.
     ///
     /// # Errors
     /// The transient error of that check: a store that does not answer may be stalled with requests in its queue.
@@ -116,7 +120,7 @@ impl Fence {
         Ok(())
     }
 
-    /// Whether the change has got a step further within this time: the store has carried out one of its requests.
+    /// Whether the change has made progress, such as a completed request to the under-store, within the last `time`.
     pub fn has_progressed_within(&self, time: Duration) -> bool {
         self.0.progressed_at.lock().is_some_and(|at| at.elapsed() <= time)
     }
@@ -130,24 +134,26 @@ impl Fence {
     }
 }
 
-/// Tells the fence of this task, if it has one, that its change has got a step further. Requests that change something do so by
-/// themselves; this is for other long work, such as the pages of a listing.
+/// Records that the under-store change that this task runs, if any, is still making progress. Mutating requests do this
+/// automatically; call it for other long work, such as reading the pages of a listing.
 pub fn report_progress() {
-    // An error means that the task has no fence.
+    // An error only means that this task does not run inside `Fence::run`.
     let _ = CURRENT.try_with(Fence::record_progress);
 }
 
-/// The time that a store which answers again gets for the requests that it received while it was stalled.
+/// The time that a store is given, after a stall, to work off the requests that it received meanwhile.
 pub fn catch_up_time(request_lifetime: Duration) -> Duration {
     request_lifetime / 10
 }
 
-/// When a store that has just answered has also ended a request that lives until `until`.
+/// Returns when it is safe to assume that an unanswered request will not take effect: it has expired (`until`), and the
+/// store, which has just responded again, has had time to work off its queue.
 pub(crate) fn quiet_at(until: Instant, request_lifetime: Duration) -> Instant {
     until.max(Instant::now() + catch_up_time(request_lifetime))
 }
 
-/// A request that changes something and has no answer yet. If it is dropped so, the fence of its task expects it for a lifetime.
+/// A mutating request that has no answer yet. If it is dropped unanswered, the task's fence assumes that it may still
+/// take effect for `lifetime`.
 pub(crate) struct UnansweredRequest {
     fence: Option<Fence>,
     lifetime: Duration,
@@ -158,12 +164,13 @@ impl UnansweredRequest {
         Self { fence: Fence::current(), lifetime }
     }
 
-    /// The server has ended the request, or has never seen it.
+    /// Records that the server has finished the request, or has never seen it.
     pub(crate) fn end(mut self) {
         self.fence = None;
     }
 
-    /// The connection or a gateway has failed. Nothing is in transit, but the server may still be at work.
+    /// Records that the request failed because of a broken connection or a gateway error. The request is no longer in
+    /// transit, but the server may still be executing it.
     pub(crate) fn break_off(mut self) {
         self.lifetime = Duration::ZERO;
     }
@@ -177,7 +184,8 @@ impl Drop for UnansweredRequest {
     }
 }
 
-/// The fence of a change on a blocking thread, which cannot be dropped like a future.
+/// Lets an under-store change on a blocking thread check whether it must stop. Unlike a future, such a change cannot be
+/// cancelled by dropping it.
 pub(crate) struct BlockingChange {
     fence: Option<Fence>,
     is_abandoned: Arc<AtomicBool>,
@@ -188,7 +196,8 @@ pub(crate) struct AbandonOnDrop(Arc<AtomicBool>);
 
 impl BlockingChange {
     pub(crate) fn new() -> (Self, AbandonOnDrop) {
-        let (fence, is_abandoned) = (Fence::current(), Arc::<AtomicBool>::default());
+        let fence = Fence::current();
+        let is_abandoned = Arc::<AtomicBool>::default();
         if let Some(fence) = &fence {
             fence.0.calls.fetch_add(1, SeqCst);
         }
@@ -257,7 +266,7 @@ mod tests {
         assert_eq!((until - start).as_secs(), 28);
     }
 
-    /// A leader that was paused during `rm -r` once went on deleting on its blocking thread.
+    /// Regression test: a leader that was paused during `rm -r` went on deleting files after it had lost its lease.
     #[tokio::test]
     async fn a_deletion_in_a_folder_stops_with_its_lease() {
         const FILES: usize = 100;
@@ -268,7 +277,8 @@ mod tests {
         let count = move || std::fs::read_dir(&tree).unwrap().count();
         let left = count.clone();
         let fence = Fence::new(move || if left() > FILES / 2 { Lease::Held } else { Lease::Ended });
-        let (store, path) = (LocalStore::new(folder.path().to_owned()).unwrap(), StorePath::parse("tree").unwrap());
+        let store = LocalStore::new(folder.path().to_owned()).unwrap();
+        let path = StorePath::parse("tree").unwrap();
         let deleted = fence.run(store.delete_dir(&path, Depth::Recursive)).await;
         assert!(!matches!(deleted, Some(Ok(()))));
         fence.wait_until_quiet(&store).await.unwrap();

@@ -222,8 +222,8 @@ pub trait Staged: Send + Sync {
     async fn abandon(&mut self) -> Result<()>;
 }
 
-/// The clock of time limits in records: milliseconds since 1970 at its first use in this process, and steady from then on,
-/// whatever happens to the clock of the machine. It also counts the time in which the machine is suspended.
+/// The clock of time limits in records: milliseconds since 1970 at its first use in this process, and steady from then
+/// on, whatever happens to the clock of the machine. It also counts the time in which the machine is suspended.
 pub fn steady_now_ms() -> u64 {
     static START: LazyLock<(Duration, Duration)> =
         LazyLock::new(|| (since_boot(), SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()));

@@ -217,8 +217,8 @@ pub enum ConditionCheck {
     Unknown,
 }
 
-/// The abilities of an adapter. The adapter and its callers plan by it, and `citius mount check` shows it. Adapters of a
-/// protocol compute it from what they know about the server.
+/// The abilities of an adapter. The adapter and its callers plan by it, and `citius mount check` shows it. Adapters of
+/// a protocol compute it from what they know about the server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Capabilities {
     /// Whether the store accepts writes. If not, the fields about writes mean nothing.
@@ -305,12 +305,13 @@ pub enum Condition {
 pub enum Depth {
     /// Deletes the directory only if it is empty.
     Empty,
-    /// Deletes the directory with everything in it. Can be repeated after a failure, and then continues. Object stores keep
-    /// what other programs write there meanwhile, and then report `NotEmpty`.
+    /// Deletes the directory with everything in it. Can be repeated after a failure, and then continues. Object stores
+    /// keep what other programs write there meanwhile, and then report `NotEmpty`.
     Recursive,
 }
 
-/// The versions that the caller of a change has just found at its paths, so that a distant store need not be asked again.
+/// The versions that the caller of a change has just found at its paths, so that a distant store need not be asked
+/// again.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Seen {
     /// The file to delete or rename; `None` for a directory.
@@ -389,8 +390,8 @@ pub trait UnderStore: Send + Sync + fmt::Debug {
     /// Returns the metadata of a path.
     async fn stat(&self, path: &StorePath) -> Result<Stat>;
 
-    /// The same for a path that is probably missing or a directory. An object store then needs one listing, where [`Self::stat`]
-    /// first asks for an object.
+    /// The same for a path that is probably missing or a directory. An object store then needs one listing, where
+    /// [`Self::stat`] first asks for an object.
     async fn stat_by_listing(&self, path: &StorePath) -> Result<Stat> {
         self.stat(path).await
     }
@@ -398,8 +399,8 @@ pub trait UnderStore: Send + Sync + fmt::Debug {
     /// Lists the names in a directory that come after `after` in byte order. An empty `after` lists all.
     fn list(&self, dir: &StorePath, after: &str) -> Pages;
 
-    /// Lists many directories with each request: `first`, its later siblings, and all below them. Any of them may be left out.
-    /// `None` if the store lists only one at a time.
+    /// Lists many directories with each request: `first`, its later siblings, and all below them. Any of them may be
+    /// left out. `None` if the store lists only one at a time.
     fn list_trees_from(&self, first: &StorePath) -> Option<TreePages> {
         let _ = first;
         None
@@ -441,22 +442,22 @@ pub trait UnderStore: Send + Sync + fmt::Debug {
         Ok(false)
     }
 
-    /// Opens exactly this version for reading by io_uring. Returns `None` if the file is in no local file system: then use
-    /// [`UnderStore::read`].
+    /// Opens exactly this version for reading by io_uring. Returns `None` if the file is in no local file system: then
+    /// use [`UnderStore::read`].
     async fn open_local(&self, path: &StorePath, token: &VersionToken) -> Result<Option<(OwnedFd, LocalVersion)>> {
         let _ = (path, token);
         Ok(None)
     }
 
-    /// Whether one of the directories from `top` down to `path` is a symbolic link, so that `path` is not part of the tree
-    /// at `top`. Only folders know their links.
+    /// Whether one of the directories from `top` down to `path` is a symbolic link, so that `path` is not part of the
+    /// tree at `top`. Only folders know their links.
     async fn is_behind_link(&self, top: &StorePath, path: &StorePath) -> Result<bool> {
         let _ = (top, path);
         Ok(false)
     }
 
-    /// Finds a symbolic link below `dir` that leads to or through that tree, and returns its path relative to `dir`. Reads
-    /// every directory of the tree. Only folders know their links.
+    /// Finds a symbolic link below `dir` that leads to or through that tree, and returns its path relative to `dir`.
+    /// Reads every directory of the tree. Only folders know their links.
     async fn find_inner_link(&self, dir: &StorePath) -> Result<Option<PathBuf>> {
         let _ = dir;
         Ok(None)
@@ -509,21 +510,22 @@ pub trait UnderStore: Send + Sync + fmt::Debug {
     /// Deletes a directory.
     async fn delete_dir(&self, path: &StorePath, depth: Depth) -> Result<()>;
 
-    /// Renames a file or directory and returns the metadata of the target. The target of a directory must not exist. For
-    /// stores that copy, [`Self::finish_rename`] continues after a failure.
+    /// Renames a file or directory and returns the metadata of the target. The target of a directory must not exist.
+    /// For stores that copy, [`Self::finish_rename`] continues after a failure.
     async fn rename(&self, from: &StorePath, to: &StorePath, condition: &Condition) -> Result<Stat>;
 
     /// Deletes the file or directory that the caller has just seen.
     ///
     /// # Errors
-    /// `NotFound` or `NotADirectory` if it is of the other kind by now. A store that compares versions may report a `Conflict`.
+    /// `NotFound` or `NotADirectory` if it is of the other kind by now. A store that compares versions may report a
+    /// `Conflict`.
     async fn delete_seen(&self, path: &StorePath, seen: &Seen, depth: Depth) -> Result<()> {
         seen.check_kind(path, &self.stat(path).await?)?;
         if seen.source.is_some() { self.delete_file(path).await } else { self.delete_dir(path, depth).await }
     }
 
-    /// Like [`Self::rename`], for two paths that the caller has just seen, and has checked against `condition`. Returns files that
-    /// were copied; of a large directory only a part.
+    /// Like [`Self::rename`], for two paths that the caller has just seen, and has checked against `condition`. Returns
+    /// files that were copied; of a large directory only a part.
     ///
     /// # Errors
     /// `NotFound` if the source is of the other kind by now.
@@ -538,10 +540,10 @@ pub trait UnderStore: Send + Sync + fmt::Debug {
         self.rename(from, to, condition).await.map(|_| Vec::new())
     }
 
-    /// Continues a rename that an earlier call began at `began_ms` (since 1970, by the clock of the store), if the store renames by copying
-    /// ([`Capabilities::native_rename`]). Copies that exist are kept. What has changed in a source directory since then
-    /// stays there. If another program has created the target, that stays too, and the rename fails with
-    /// `AlreadyExists`.
+    /// Continues a rename that an earlier call began at `began_ms` (since 1970, by the clock of the store), if the
+    /// store renames by copying ([`Capabilities::native_rename`]). Copies that exist are kept. What has changed in a
+    /// source directory since then stays there. If another program has created the target, that stays too, and the
+    /// rename fails with `AlreadyExists`.
     async fn finish_rename(&self, from: &StorePath, to: &StorePath, began_ms: u64) -> Result<Stat> {
         let _ = (from, to, began_ms);
         Err(Error::NotSupported { store: self.uri().to_owned(), operation: "continue a rename" })
@@ -563,7 +565,8 @@ pub trait UnderStore: Send + Sync + fmt::Debug {
         stream::iter(staged).buffered(SMALL_FILES_IN_FLIGHT_MAX).collect().await
     }
 
-    /// Publishes sealed writes, each under its condition; see [`Staged::publish`]. The results have the order of the files.
+    /// Publishes sealed writes, each under its condition; see [`Staged::publish`]. The results have the order of the
+    /// files.
     async fn publish_all(&self, files: &mut [(Box<dyn Staged>, Condition)]) -> Vec<Result<VersionToken>> {
         let published: Vec<_> = files.iter_mut().map(|(staged, condition)| staged.publish(condition)).collect();
         stream::iter(published).buffered(SMALL_FILES_IN_FLIGHT_MAX).collect().await

@@ -31,16 +31,16 @@ use super::{chain, reset::reset_on_close, text::is_true};
 /// The name that servers see.
 const USER_AGENT: &str = concat!("citius/", env!("CARGO_PKG_VERSION"));
 
-/// Starts a client that uses the same cryptography as every TLS connection of this process, and whose connections end with
-/// a reset.
+/// Starts a client that uses the same cryptography as every TLS connection of this process, and whose connections end
+/// with a reset.
 pub fn client_builder() -> reqwest::ClientBuilder {
     // The provider is already installed if this fails.
     drop(rustls::crypto::ring::default_provider().install_default());
     Client::builder().connector_layer(MapResponseLayer::new(reset_on_close))
 }
 
-/// Creates a client that also trusts the given authorities. Data that the server has not accepted after `delivery_timeout` is
-/// dropped.
+/// Creates a client that also trusts the given authorities. Data that the server has not accepted after
+/// `delivery_timeout` is dropped.
 pub fn client(
     options: &ClientOptions,
     trusted: &[Certificate],
@@ -126,7 +126,8 @@ impl HttpService for ProxiedClient {
     }
 }
 
-/// A connection that was not made through a proxy. Its cause is that of the client's error, whose own text says nothing.
+/// A connection that was not made through a proxy. Its cause is that of the client's error, whose own text says
+/// nothing.
 #[derive(Debug)]
 struct ProxyFailure {
     proxy: String,
@@ -152,7 +153,8 @@ pub fn proxy_of_environment(url: &str) -> Option<String> {
 
 /// Host and port of a proxy, without its password.
 fn shown(proxy: &Intercept) -> String {
-    let (host, port) = (proxy.uri().host().unwrap_or_default(), proxy.uri().port_u16());
+    let host = proxy.uri().host().unwrap_or_default();
+    let port = proxy.uri().port_u16();
     port.map_or_else(|| host.to_owned(), |port| format!("{host}:{port}"))
 }
 

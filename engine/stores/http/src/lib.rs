@@ -5,9 +5,10 @@
 //!          ◀─ BufferedResponse ─ the whole body, of limited length
 //!          ◀─ StreamedResponse ─ the head, then the content in pieces
 //! ```
-//! `object_store` provides only the tokens for Google and Azure. Its own requests lack what a namespace needs: keys that
-//! end in a slash, listings that continue after a name that it cannot parse, metadata on uploads that several processes
-//! share, conditions when an upload is completed, copies that check their source, and lists of unfinished uploads.
+//! `object_store` provides only the tokens for Google and Azure. Its own requests lack what a namespace needs: keys
+//! that end in a slash, listings that continue after a name that it cannot parse, metadata on uploads that several
+//! processes share, conditions when an upload is completed, copies that check their source, and lists of unfinished
+//! uploads.
 //!
 //! | file | contents |
 //! |---|---|
@@ -151,7 +152,8 @@ impl ServiceClient {
                         && let Some(failure) = answer.transient_failure()
                         && self.traffic.wait_to_retry(&call, failure).await =>
                 {
-                    let (status, text) = (answer.status.as_u16(), answer.text().unwrap_or_default());
+                    let status = answer.status.as_u16();
+                    let text = answer.text().unwrap_or_default();
                     tracing::warn!(
                         shown = request.shown,
                         status,

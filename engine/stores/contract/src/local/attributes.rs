@@ -1,10 +1,10 @@
-//! Sets modes, times, owners, ACLs and extended attributes on the files of a folder.
+//! Sets modes, times, owners, ACLs and extended attributes on the files of a local-folder under-store.
 //!
-//! A file is opened once, without following a link, and all calls go through that descriptor. So they cannot reach
-//! another file, whatever happens to its name. Nothing gets setuid or setgid.
+//! A file's name is resolved once, without following a link, and all calls go through that descriptor. So they cannot
+//! reach another file, whatever happens to the name. No setuid or setgid bit is ever added.
 //!
-//! Budget: one system call for each attribute, and one fsync. A staged file needs none: that of its directory commits
-//! the same journal.
+//! A change costs one system call for each attribute, and one fsync. The temporary file of a write needs no fsync,
+//! because the fsync of its directory commits the same file system journal.
 
 use std::{
     os::fd::{AsRawFd, OwnedFd},
@@ -33,14 +33,14 @@ pub(super) const DEFAULT_ACL: &str = "system.posix_acl_default";
 const VALUE_BYTES_MAX: usize = 64 << 10;
 const NEW_FILE_MODE: u32 = 0o666;
 
-/// The umask of this process, which no call returns without changing it.
+/// The umask of this process. It is read from `/proc`, because umask(2) cannot read it without changing it.
 static UMASK: LazyLock<u32> = LazyLock::new(|| {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let digits = status.lines().find_map(|line| line.strip_prefix("Umask:"));
     digits.and_then(|digits| u32::from_str_radix(digits.trim(), 8).ok()).unwrap_or(0o077)
 });
 
-/// A path that leads to an open file, for the calls that refuse a descriptor of `O_PATH`.
+/// Returns the `/proc` path of an open file, for system calls that do not accept an `O_PATH` descriptor.
 pub(super) fn path_of(fd: &OwnedFd) -> String {
     format!("/proc/self/fd/{}", fd.as_raw_fd())
 }
@@ -51,14 +51,16 @@ pub(super) fn set_at(inner: &Inner, path: &StorePath, wanted: &AttributeChange, 
     let fd = inner.root().open_name(path)?;
     let stat = fs::fstat(&fd).map_err(failed)?;
     let is_link = FileType::from_raw_mode(stat.st_mode) == FileType::Symlink;
-    // Pipes and devices are refused here, and not opened.
+    // Reopen the file for reading, which the fsync below needs. `to_stat` rejects pipes and devices before they are
+    // opened.
     let readable = match is_link {
         true => None,
         false => to_stat(path.as_str(), &stat).map(|_| open_readable(&fd).ok())?,
     };
     change.check(path.as_str())?;
     if path.is_root() {
-        // Its removal would change the time again.
+        // Remove the empty directory for temporary files now. Removing it later would overwrite the modification time
+        // that is being set on the root.
         super::staging::remove_empty_folder(inner);
     }
     let mut watched = fd.try_clone().ok().and_then(|fd| inner.same_content.watch(fd));
@@ -67,7 +69,7 @@ pub(super) fn set_at(inner: &Inner, path: &StorePath, wanted: &AttributeChange, 
     }
     let added_bytes: usize = wanted.extended.iter().filter_map(|(_, value)| value.as_ref()).map(Vec::len).sum();
     let claim = if added_bytes == 0 { Ok(None) } else { inner.root().claim(&fd, path, added_bytes as u64) };
-    // A private mode is set even if the disk has no room for extended attributes.
+    // If the disk is full, skip only the extended attributes, so that a restrictive mode is still set.
     let reduced = claim.is_err().then(|| AttributeChange { extended: Default::default(), ..wanted.clone() });
     let all_set = set(&fd, reduced.as_ref().unwrap_or(wanted)).and(set_owner(&fd, &wanted.attributes));
     drop(watched);
@@ -81,9 +83,11 @@ pub(super) fn open_readable(fd: &OwnedFd) -> Result<OwnedFd, Errno> {
     fs::open(path_of(fd), OFlags::RDONLY | OFlags::NONBLOCK | OFlags::CLOEXEC, Mode::empty())
 }
 
-/// Sets all but owner and group. It goes on after a failure, so that a private mode is set in any case.
+/// Sets all attributes except owner and group. It continues after a failure, so that a restrictive mode is set in any
+/// case.
 pub(super) fn set(fd: &OwnedFd, wanted: &AttributeChange) -> Result<(), Errno> {
-    let (path, stat) = (path_of(fd), fs::fstat(fd)?);
+    let path = path_of(fd);
+    let stat = fs::fstat(fd)?;
     let Attributes { mode, modified, accessed, .. } = wanted.attributes;
     let kind = FileType::from_raw_mode(stat.st_mode);
     let mut result = Ok(());
@@ -92,7 +96,7 @@ pub(super) fn set(fd: &OwnedFd, wanted: &AttributeChange) -> Result<(), Errno> {
             result = Err(Errno::PERM);
         }
     } else {
-        // Before the mode, which may take away the right to set them.
+        // Set the extended attributes before the mode, which may take away the permission to set them.
         for (name, value) in wanted.extended.iter().filter(|(name, _)| name.starts_with(USER_ATTRIBUTE_PREFIX)) {
             result = result.and(set_extended(&path, name, value.as_deref()));
         }
@@ -115,7 +119,7 @@ pub(super) fn set(fd: &OwnedFd, wanted: &AttributeChange) -> Result<(), Errno> {
     result
 }
 
-/// Fails with `INVAL` for a name that this machine does not know.
+/// Sets owner and group. Fails with `INVAL` for a name that this machine does not know.
 pub(super) fn set_owner(fd: &OwnedFd, wanted: &Attributes) -> Result<(), Errno> {
     let stat = fs::fstat(fd)?;
     let new_id = |name: &Option<String>, find: fn(&str) -> Option<u32>, own| match name {
@@ -128,7 +132,8 @@ pub(super) fn set_owner(fd: &OwnedFd, wanted: &Attributes) -> Result<(), Errno> 
     }
 }
 
-/// A directory keeps a setgid bit that it has. Without root, Citius must not lock itself out.
+/// The mode to set in place of `mode`. Setuid and setgid are dropped, but a directory may keep an existing setgid bit.
+/// Unless Citius runs as root, the owner keeps the bits that Citius needs to access the file.
 fn safe_mode(mode: u32, now: &fs::Stat) -> Mode {
     let (kept, needed) = match FileType::from_raw_mode(now.st_mode) {
         FileType::Directory => (now.st_mode & Mode::SGID.bits(), 0o700),
@@ -147,7 +152,8 @@ fn timespec(time: Option<Time>) -> Timespec {
     }
 }
 
-/// Users and groups that this machine does not know are left out: no process here has their rights.
+/// Encodes an ACL for Linux. Users and groups that this machine does not know are left out: no process here has their
+/// rights.
 fn encode(acl: &Acl) -> Vec<u8> {
     let id_of = |tag: &AclTag| match tag {
         AclTag::User(name) => user_id(name),
@@ -161,7 +167,7 @@ fn encode(acl: &Acl) -> Vec<u8> {
 fn set_extended(path: &str, name: &str, value: Option<&[u8]>) -> Result<(), Errno> {
     match value {
         Some(value) => fs::setxattr(path, name, value, XattrFlags::empty()),
-        // Without the right to remove one, the kernel does not say that there is none.
+        // Check first whether the attribute exists. Without permission, the removal fails even for a missing attribute.
         None if get_extended(path, name) == Ok(None) => Ok(()),
         None => fs::removexattr(path, name),
     }
@@ -175,7 +181,7 @@ fn get_extended(path: &str, name: &str) -> Result<Option<Vec<u8>>, Errno> {
     }
 }
 
-/// The `user.*` attributes of a file. Without the right to read it, it has none.
+/// The `user.*` attributes of a file. The list is empty if this thread may not read the file.
 pub(super) fn extended(fd: &OwnedFd) -> Result<Vec<(String, Vec<u8>)>, Errno> {
     let path = path_of(fd);
     let mut names = Vec::with_capacity(VALUE_BYTES_MAX);
@@ -195,16 +201,17 @@ pub(super) fn extended(fd: &OwnedFd) -> Result<Vec<(String, Vec<u8>)>, Errno> {
 }
 
 /// Gives a new file the owner, group, mode, ACL and extended attributes of the file that it replaces. Setuid and setgid
-/// end, as with any write by a user: the new content would run with the rights of that owner.
+/// are cleared, as with any write by a user: the new content would run with the rights of that owner.
 ///
 /// # Errors
-/// `ACCESS` if this thread may neither keep the owner nor write to the file: then no program like it could replace the
-/// content.
+/// `ACCESS` if this thread may neither preserve the owner nor write to the old file. An ordinary program with the same
+/// permissions could not overwrite that file either.
 pub(super) fn inherit(new: &OwnedFd, replaced: &OwnedFd) -> Result<(), Errno> {
-    // All is read before the first change, because the replaced file can vanish.
+    // Read everything before the first change, because the replaced file can vanish.
     let old = Rights::of(replaced)?;
     let old_extended = extended(replaced)?;
-    let (own, path) = (fs::fstat(new)?, path_of(new));
+    let own = fs::fstat(new)?;
+    let path = path_of(new);
     for (name, value) in old_extended {
         set_extended(&path, &name, Some(&value))?;
     }
@@ -212,7 +219,7 @@ pub(super) fn inherit(new: &OwnedFd, replaced: &OwnedFd) -> Result<(), Errno> {
         if own.st_uid != old.uid {
             check_writable(replaced)?;
         }
-        // The group at least can be kept by its members.
+        // The owner cannot be kept. Try to keep at least the group, which any of its members may set.
         let _ = fs::chown(&path, None, Some(Gid::from_raw(old.gid)));
     }
     old.set_mode(new)
@@ -233,11 +240,11 @@ impl Rights {
         Ok(Self { uid: stat.st_uid, gid: stat.st_gid, mode, acl: get_extended(&path_of(fd), ACCESS_ACL)? })
     }
 
-    /// The rights of a file that a user is about to replace, if only root can give them to the new one. On a disk that
-    /// user would have written in place, which changes no owner.
+    /// Returns the owner and permissions of a file that `user` is about to replace, if only root can apply them to the
+    /// new file. Restoring them mimics an overwrite in place, which keeps the owner.
     ///
-    /// The user can tamper with the new file, so it must be a regular one of that user. If it has rights of its own,
-    /// it stays that user's: its content may be private.
+    /// The user can tamper with the new file, so this returns `None` unless it is a regular file owned by that user. It
+    /// also returns `None` if the two files differ in mode or ACL, because the new content may be private.
     pub(super) fn to_restore(user: u32, new: &OwnedFd, replaced: &OwnedFd) -> Option<Self> {
         let is_file = |fd| fs::fstat(fd).is_ok_and(|stat| FileType::from_raw_mode(stat.st_mode).is_file());
         if !is_file(new) || !is_file(replaced) {
@@ -249,7 +256,9 @@ impl Rights {
         (is_inherited && has_other_owner && check_writable(replaced).is_ok()).then_some(old)
     }
 
-    /// Sets them as root. The mode too, because the user could change it until now.
+    /// Applies this owner, group, mode and ACL to a file, with the process's own (root) permissions. Until now the file
+    /// has belonged to the user who wrote it. That user may have run chmod since `to_restore` checked the mode, so the
+    /// mode is set again.
     pub(super) fn restore(&self, fd: &OwnedFd) -> Result<(), Errno> {
         as_process(|| self.set_owner(fd).and_then(|()| self.set_mode(fd)))
     }
@@ -268,13 +277,13 @@ fn check_writable(fd: &OwnedFd) -> Result<(), Errno> {
     fs::accessat(fs::CWD, path_of(fd), fs::Access::WRITE_OK, AtFlags::EACCESS)
 }
 
-/// Gives a file that was created private the mode that a program's new file gets in its directory.
+/// Gives a temporary file, which was created with owner-only access, the default mode of a new file in `dir`.
 pub(super) fn set_default_mode(new: &OwnedFd, dir: &OwnedFd) -> Result<(), Errno> {
     let acl = get_extended(&path_of(dir), DEFAULT_ACL)?;
     let acl = acl.and_then(|value| Acl::from_linux(&value, |id| id.to_string(), |id| id.to_string()));
     let mode = NEW_FILE_MODE & acl.filter(|acl| !acl.0.is_empty()).map_or(!*UMASK, |acl| acl.mode());
     match fs::chmod(path_of(new), Mode::from_raw_mode(mode)) {
-        // The file system has no modes.
+        // A file system that does not support modes is not an error.
         Err(Errno::PERM | Errno::NOTSUP | Errno::NOSYS) => Ok(()),
         other => other,
     }

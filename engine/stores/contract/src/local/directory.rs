@@ -72,8 +72,8 @@ impl LocalDirectory {
             .count()
     }
 
-    /// All names, if reading them is cheaper than `lookups`. The directory may ignore case, by rules that are known here only
-    /// for ASCII.
+    /// All names, if reading them is cheaper than `lookups`. The directory may ignore case, by rules that are known
+    /// here only for ASCII.
     fn lowercase_names(&self, lookups: usize) -> Option<HashSet<Vec<u8>>> {
         if lookups < LOOKUPS_MIN
             || fs::fstat(&self.fd).ok()?.st_size as u64 > lookups as u64 * BYTES_PER_LOOKUP
@@ -86,8 +86,8 @@ impl LocalDirectory {
         names.iter().map(|name| name.is_ascii().then(|| name.to_ascii_lowercase())).collect()
     }
 
-    /// Whether a name is valid and not reserved. The kernel refuses paths of the full length, although it would accept the
-    /// last name.
+    /// Whether a name is valid and not reserved. The kernel refuses paths of the full length, although it would accept
+    /// the last name.
     fn is_plain(&self, name: &str) -> bool {
         let is_long = self.path.as_str().len() + "/".len() + name.len() >= PATH_BYTES_MAX;
         check_component(name).is_ok() && !is_long && !is_reserved(name)

@@ -52,8 +52,8 @@ pub(super) fn orders_names_by_hash(magic: FsWord) -> bool {
     magic == EXT
 }
 
-/// Whether `syncfs` makes all files of such a file system durable and reports all errors. Others may do nothing, or keep
-/// errors to themselves.
+/// Whether `syncfs` makes all files of such a file system durable and reports all errors. Others may do nothing, or
+/// keep errors to themselves.
 pub(super) fn syncs_as_a_whole(magic: FsWord) -> bool {
     matches!(magic, EXT | XFS | BTRFS | F2FS)
 }
@@ -62,12 +62,12 @@ pub(super) fn syncs_as_a_whole(magic: FsWord) -> bool {
 pub(super) struct WholeSync(pub(super) OwnedFd);
 
 impl WholeSync {
-    /// Makes everything in the file system durable, if that is worth it for `files` small files. Returns false if nothing is
-    /// known to be durable.
+    /// Makes everything in the file system durable, if that is worth it for `files` small files. Returns false if
+    /// nothing is known to be durable.
     ///
-    /// It also writes what other programs have left in memory. As long as that is more than syncs of single files have cost
-    /// since the last call that returned true, they go on. So all syncs cost at most twice as much as the cheapest choice,
-    /// whatever others write.
+    /// It also writes what other programs have left in memory. As long as that is more than syncs of single files have
+    /// cost since the last call that returned true, they go on. So all syncs cost at most twice as much as the cheapest
+    /// choice, whatever others write.
     pub(super) fn finish(self, files: usize, single_syncs: &AtomicU64) -> bool {
         let files = files as u64;
         let single = single_syncs.fetch_add(files, Relaxed) + files;
@@ -93,8 +93,13 @@ mod tests {
 
     #[test]
     fn file_systems_of_servers_and_programs_are_remote() {
-        let (nfs, fuse, ceph, plan9, smb) = (0x6969, 0x6573_5546, 0x00c3_6400, 0x0102_1997, 0xfe53_4d42);
-        let (unknown, lustre) = (0x1234_5678, 0x0bd0_0bd0);
+        let nfs = 0x6969;
+        let fuse = 0x6573_5546;
+        let ceph = 0x00c3_6400;
+        let plan9 = 0x0102_1997;
+        let smb = 0xfe53_4d42;
+        let unknown = 0x1234_5678;
+        let lustre = 0x0bd0_0bd0;
         for magic in [nfs, fuse, ceph, plan9, smb, lustre, unknown] {
             assert!(!is_local(magic) && !lists_every_name(magic), "{magic:x}");
         }

@@ -1,8 +1,8 @@
-//! Tells whether two processes have the same folder at the path of a mount.
+//! Checks whether two processes see the same directory at the path of a local-folder under-store.
 //!
-//! On one machine they compare [`FolderId`]s. Between machines one takes a [`FolderSample`], and the other looks for it. A
-//! sample is a new, empty file with a random, reserved name, so no cache of a network file system has an answer about it.
-//! None of these calls counts as traffic of the mount.
+//! On one machine they compare [`FolderId`]s. Across machines, one creates a probe file (a [`FolderSample`]), and the
+//! other looks for it. The file is empty and has a random, reserved name, so a network file system cannot answer the
+//! lookup from a stale cache. These calls are not counted in the mount's traffic statistics.
 
 use std::{
     hash::{BuildHasher, RandomState},
@@ -22,13 +22,14 @@ use super::{
 };
 use crate::{FileId, Result, STAGING, is_reserved};
 
-/// The kernel's id of this boot. Without it, an id that no other process has.
+/// The kernel's boot id. If it cannot be read, a random id is used, which matches no other process.
 static BOOT: LazyLock<[u8; 16]> = LazyLock::new(|| {
     let text = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
     FileId::from_hex(&text.trim().replace('-', "")).unwrap_or_else(random_id).0
 });
 
-/// The folder of a mount. Its calls fail as those of its store do, if it is missing or does not answer.
+/// The root directory of a local-folder under-store. If it is missing or hangs, these methods fail with the same errors
+/// as the store's own.
 #[derive(Debug)]
 pub struct Folder(pub(super) Arc<Inner>);
 
@@ -39,17 +40,21 @@ impl Folder {
             let stat = fs::fstat(root.dir()).map_err(|errno| io_error(&inner.uri, "stat", errno))?;
             Ok(FolderId { boot: *BOOT, device: stat.st_dev, inode: stat.st_ino })
         };
-        // Every write asks, and a change of thread would cost more than the answer.
+        // On a local disk, stat on this thread. Every write calls this, and a switch to a blocking thread would cost
+        // more than the stat.
         if self.0.root.read().as_ref().is_some_and(|root| root.is_local()) {
             return id(&self.0, &*self.0.current_root(0)?);
         }
         self.0.blocking(Call::Short, "", move |inner| id(inner, &inner.root())).await
     }
 
-    /// Takes a sample, which [`Folder::remove_sample`] must get afterwards. It is an existing entry if no file can be created.
+    /// Creates a probe file that another process can look for, to confirm that both see the same directory. If
+    /// `may_write` is false or the creation fails, picks an existing entry, or reports that the directory is empty.
+    /// Pass the result to [`Folder::remove_sample`] afterwards.
     pub async fn take_sample(&self, may_write: bool) -> Result<FolderSample> {
         let take = move |inner: &Arc<Inner>| {
-            let (root, name) = (inner.root(), format!("{STAGING}-{}", random_id()));
+            let root = inner.root();
+            let name = format!("{STAGING}-{}", random_id());
             let flags = OFlags::CREATE | OFlags::EXCL | OFlags::WRONLY;
             let sample = match may_write && root.resolve(&name, flags, Mode::RUSR).is_ok() {
                 true => entry(&root, &name),
@@ -60,7 +65,7 @@ impl Folder {
         self.0.blocking(Call::Short, "", take).await
     }
 
-    /// Deletes the file of a sample, if it was created for that.
+    /// Deletes the probe file that `take_sample` has created. Does nothing if it picked an existing entry.
     pub async fn remove_sample(&self, sample: FolderSample) -> Result<()> {
         let remove = move |inner: &Arc<Inner>| match &sample {
             FolderSample::Entry { name, .. } if is_reserved(name) => {
@@ -72,7 +77,8 @@ impl Folder {
         self.0.blocking(Call::Short, "", remove).await
     }
 
-    /// Whether a sample of another process is from this folder.
+    /// Whether this directory contains the entry that another process got from `take_sample`. If so, both processes see
+    /// the same directory. For `FolderSample::Empty`, whether this directory is empty too.
     pub async fn has(&self, sample: FolderSample) -> Result<bool> {
         let has = move |inner: &Arc<Inner>| {
             let found = match &sample {
@@ -123,7 +129,9 @@ mod tests {
     async fn a_sample_is_found_only_in_its_own_folder_and_leaves_nothing() {
         let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
         let open = |at: usize| LocalStore::new(dirs[at].path().to_owned()).unwrap().folder().unwrap();
-        let (one, same, other) = (open(0), open(0), open(1));
+        let one = open(0);
+        let same = open(0);
+        let other = open(1);
         assert_eq!(one.id().await.unwrap(), same.id().await.unwrap());
         assert_ne!(one.id().await.unwrap(), other.id().await.unwrap());
         assert_eq!(one.take_sample(false).await.unwrap(), FolderSample::Empty);
@@ -133,7 +141,8 @@ mod tests {
             let sample = one.take_sample(may_write).await.unwrap();
             assert!(same.has(sample.clone()).await.unwrap() && !other.has(sample.clone()).await.unwrap());
             one.remove_sample(sample).await.unwrap();
-            let names: Vec<_> = std::fs::read_dir(dirs[0].path()).unwrap().map(|it| it.unwrap().file_name()).collect();
+            let names: Vec<_> =
+                std::fs::read_dir(dirs[0].path()).unwrap().map(|entry| entry.unwrap().file_name()).collect();
             assert_eq!(names, ["file"]);
         }
     }

@@ -1,4 +1,4 @@
-//! Symbolic links, which most calls show as their targets, and hard links.
+//! Symbolic and hard links in a local-folder under-store. Most calls follow a symbolic link, and report its target.
 
 use std::{
     fs,
@@ -60,7 +60,8 @@ pub(super) fn hard_link(
     rustix::fs::fsync(&parent).map_err(|errno| io_error(to.as_str(), "fsync", errno))
 }
 
-/// Refuses the rename of a link that would then lead elsewhere. Its caller takes it for the file that it leads to.
+/// Refuses to move a symbolic link if its relative target would resolve differently from the new directory. A client
+/// that follows links sees an ordinary file, and expects the same content under the new name.
 pub(super) fn check_keeps_target(root: &Root, from: &StorePath, to: &StorePath) -> Result<()> {
     if from.parent() == to.parent() || keeps_target(root.open_parent(from)?, from.name(), root.open_parent(to)?) {
         return Ok(());
@@ -69,13 +70,14 @@ pub(super) fn check_keeps_target(root: &Root, from: &StorePath, to: &StorePath) 
     Err(Error::InvalidName { path: from.to_string(), reason: reason.to_owned() })
 }
 
-/// Whether one of the directories from `top` down to `path` is a link.
+/// Whether one of the directories from `top` down to the parent of `path` is a symbolic link.
 pub(super) fn is_behind_link(folder: &Path, top: &StorePath, path: &StorePath) -> bool {
     let mut dirs = std::iter::successors(path.parent(), StorePath::parent).take_while(|dir| top.contains(dir));
     dirs.any(|dir| folder.join(dir.as_str()).is_symlink())
 }
 
-/// A link below `root` that leads to or through it, relative to `root`. Skips unreadable directories.
+/// Finds a symbolic link below `root` that points into `root`, and returns its relative path. Skips unreadable
+/// directories.
 pub(super) fn find_inner_link(root: &Path) -> Option<PathBuf> {
     let root = root.canonicalize().ok()?;
     let is_inside = |path: &Path| path.canonicalize().is_ok_and(|real| real.starts_with(&root));
@@ -87,7 +89,8 @@ pub(super) fn find_inner_link(root: &Path) -> Option<PathBuf> {
                 dirs.push(entry.path());
             } else if kind.is_symlink()
                 && let Ok(target) = fs::read_link(entry.path()).map(|target| dir.join(target))
-                // Its target may be another link, which leads out.
+                // The target may be a second link, which lies inside `root` but resolves to a path outside. Checking
+                // the target's parent catches that case.
                 && (is_inside(&target) || target.parent().is_some_and(is_inside))
             {
                 return entry.path().strip_prefix(&root).ok().map(Path::to_owned);
@@ -97,7 +100,8 @@ pub(super) fn find_inner_link(root: &Path) -> Option<PathBuf> {
     None
 }
 
-/// Whether `name` in `dir` would lead to the same file if it were in `other_dir`. Nothing is opened.
+/// Whether the symbolic link `name` in `dir` would still point to the same file after a move to `other_dir`. Returns
+/// true if it is not a link. Nothing is opened.
 fn keeps_target(dir: impl AsFd, name: &str, other_dir: impl AsFd) -> bool {
     let Ok(target) = rustix::fs::readlinkat(&dir, name, Vec::new()) else { return true };
     let id_from = |dir| rustix::fs::statat(dir, &target, AtFlags::empty()).ok().map(|stat| (stat.st_dev, stat.st_ino));

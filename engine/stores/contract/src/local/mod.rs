@@ -1,8 +1,8 @@
 //! `file:` under-stores: a folder of this machine, or of a file system mounted on it (NFS, GlusterFS, CephFS).
 //!
 //! Names can contain any UTF-8 text. A version consists of inode, size, modification time and change time in
-//! nanoseconds, so a rename, a chmod or a new hard link also creates a new version. `version.rs` handles what these do not
-//! show, and `same_content.rs` remembers the versions that this store has made that way.
+//! nanoseconds, so a rename, a chmod or a new hard link also creates a new version. `version.rs` handles what these do
+//! not show, and `same_content.rs` remembers the versions that this store has made that way.
 //!
 //! The folder may be replaced while it is mounted. So its path is looked up again, at most every 10 ms, and before each
 //! change.
@@ -74,8 +74,8 @@ use crate::{
     fence::BlockingChange,
 };
 
-/// How often at most the path of the folder is looked up for metadata of a local file system. A `stat` of a path costs as much
-/// as the rest of an answer.
+/// How often at most the path of the folder is looked up for metadata of a local file system. A `stat` of a path costs
+/// as much as the rest of an answer.
 const LOOKUP_INTERVAL_MS: u64 = 10;
 /// Versions of growing files that are remembered.
 const GROWING_MAX: usize = 256;
@@ -126,8 +126,8 @@ impl Inner {
         self.root.read().clone().expect("every call first opens the folder")
     }
 
-    /// Returns the folder at the mounted path. Opens it if no call has done so yet, or if another one is there now. This
-    /// blocks on the file system. The last look at the path may be `interval_ms` old.
+    /// Returns the folder at the mounted path. Opens it if no call has done so yet, or if another one is there now.
+    /// This blocks on the file system. The last look at the path may be `interval_ms` old.
     ///
     /// # Errors
     /// `MissingFolder` if nothing is at the path.
@@ -227,7 +227,8 @@ impl LocalStore {
             let reason = "the path is not absolute; write file:///path/to/folder".to_owned();
             return Err(Error::InvalidUri { uri, reason });
         }
-        let (traffic, calls) = (Traffic::default(), Calls::new(timeouts));
+        let traffic = Traffic::default();
+        let calls = Calls::new(timeouts);
         let (root, looked_up_ms, growing, writes_ended, removes_folder, single_syncs) = Default::default();
         let inner = Inner {
             folder,
@@ -257,8 +258,8 @@ impl LocalStore {
         self.inner.blocking(call, path.as_str(), work).await
     }
 
-    /// Runs a change of names like [`Self::operation`]. Any of its system calls may take long, so `work` checks its fence just
-    /// before each one that changes something.
+    /// Runs a change of names like [`Self::operation`]. Any of its system calls may take long, so `work` checks its
+    /// fence just before each one that changes something.
     async fn change<T: Send + 'static>(
         &self,
         path: &StorePath,
@@ -324,22 +325,30 @@ impl UnderStore for LocalStore {
         sink: &mut dyn ReadSink,
     ) -> Result<()> {
         self.inner.traffic.count_content();
-        let (at, expected, is_empty) = (path.clone(), token.clone(), range.is_empty());
+        let at = path.clone();
+        let expected = token.clone();
+        let is_empty = range.is_empty();
         // The file is also closed on the blocking thread, because closing it may wait for a server.
         let opened = self.operation(Call::Short, path, move |inner| {
             let file = File::from(open_version(inner, &at, &expected)?);
             Ok((!is_empty).then_some(file))
         });
-        let (mut file, mut buffer, mut offset) = (opened.await?, Vec::new(), range.start);
+        let mut file = opened.await?;
+        let mut buffer = Vec::new();
+        let mut offset = range.start;
         while let Some(open) = file.take() {
             let want = usize::try_from(range.end - offset).unwrap_or(usize::MAX).min(READ_BYTES);
             buffer.resize(want, 0);
-            let (mut chunk, range, at, expected) = (buffer, range.clone(), path.clone(), token.clone());
+            let mut chunk = buffer;
+            let range = range.clone();
+            let at = path.clone();
+            let expected = token.clone();
             let read = self.inner.blocking(Call::Short, path.as_str(), move |_| {
                 let failed = |source| Error::Io { path: at.to_string(), operation: "read", source };
                 let got = open.read_at(&mut chunk, offset).map_err(failed)?;
                 if got == 0 {
-                    let (expected, got) = (range.end - range.start, offset - range.start);
+                    let expected = range.end - range.start;
+                    let got = offset - range.start;
                     return Err(Error::WrongLength { path: at.to_string(), expected, got });
                 }
                 if offset + (got as u64) < range.end {
@@ -360,7 +369,8 @@ impl UnderStore for LocalStore {
     }
 
     async fn is_behind_link(&self, top: &StorePath, path: &StorePath) -> Result<bool> {
-        let (top, at) = (top.clone(), path.clone());
+        let top = top.clone();
+        let at = path.clone();
         self.operation(Call::Short, path, move |inner| Ok(links::is_behind_link(&inner.folder, &top, &at))).await
     }
 
@@ -377,7 +387,8 @@ impl UnderStore for LocalStore {
     }
 
     async fn set_attributes(&self, path: &StorePath, change: &AttributeChange) -> Result<()> {
-        let (at, wanted) = (path.clone(), change.clone());
+        let at = path.clone();
+        let wanted = change.clone();
         self.change(path, move |inner, change| attributes::set_at(inner, &at, &wanted, change)).await
     }
 
@@ -396,7 +407,9 @@ impl UnderStore for LocalStore {
     }
 
     async fn link(&self, from: &StorePath, token: &VersionToken, to: &StorePath) -> Result<()> {
-        let (from, token, at) = (from.clone(), token.clone(), to.clone());
+        let from = from.clone();
+        let token = token.clone();
+        let at = to.clone();
         self.change(to, move |inner, change| links::hard_link(inner, (&from, &token), &at, change)).await
     }
 
@@ -453,7 +466,9 @@ impl UnderStore for LocalStore {
     }
 
     async fn rename(&self, from: &StorePath, to: &StorePath, condition: &Condition) -> Result<Stat> {
-        let (at, to, condition) = (from.clone(), to.clone(), condition.clone());
+        let at = from.clone();
+        let to = to.clone();
+        let condition = condition.clone();
         self.change(from, move |inner, change| {
             links::check_keeps_target(&inner.root(), &at, &to)?;
             rename(inner, &at, &to, &condition, change)
@@ -468,7 +483,10 @@ impl UnderStore for LocalStore {
         seen: &Seen,
         condition: &Condition,
     ) -> Result<Vec<MovedFile>> {
-        let (at, to, seen, condition) = (from.clone(), to.clone(), seen.clone(), condition.clone());
+        let at = from.clone();
+        let to = to.clone();
+        let seen = seen.clone();
+        let condition = condition.clone();
         self.change(from, move |inner, change| {
             seen.check_kind(&at, &inner.root().stat(&at)?)?;
             if !seen.is_link() {
@@ -503,7 +521,8 @@ impl UnderStore for LocalStore {
     }
 
     async fn publish(&self, record: &StagedRecord, condition: &Condition) -> Result<VersionToken> {
-        let (sealed, condition) = (record.clone(), condition.clone());
+        let sealed = record.clone();
+        let condition = condition.clone();
         let publish = move |inner: &Arc<Inner>| staging::publish_record(inner, &sealed, &condition);
         self.inner.blocking(Call::Change, record.path.as_str(), publish).await
     }
@@ -527,7 +546,8 @@ impl UnderStore for LocalStore {
         if self.inner.root.read().as_ref().is_some_and(|root| !root.is_local()) {
             return Ok(None);
         }
-        let (at, expected) = (path.clone(), token.clone());
+        let at = path.clone();
+        let expected = token.clone();
         self.operation(Call::Short, path, move |inner| {
             let (fd, stat) = inner.root().open_file(&at)?;
             if !inner.root().is_local() || !inner.root().shares_mount_with(&fd) {

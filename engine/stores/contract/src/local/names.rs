@@ -1,7 +1,7 @@
 //! The names in a local directory.
 //!
-//! The first name in byte order is known only when all were read, so two things shorten the wait for it. Several threads
-//! read a large directory of ext4, and names are sorted only as far as somebody asks for them.
+//! The first name in byte order is known only when all were read, so two things shorten the wait for it. Several
+//! threads read a large directory of ext4, and names are sorted only as far as somebody asks for them.
 //!
 //! Each name takes eight bytes of memory besides its own: 100,000 names of 20 bytes take 2.8 MB.
 
@@ -67,10 +67,12 @@ impl Names {
             let own = own.map_err(|errno| io_error(shown, "list", errno))?;
             Self::read_until(own, shown, after, Some((part + 1) * step), BYTES_MAX / parts as usize)
         };
-        let (all, next) = (Mutex::new(Self::default()), AtomicU64::new(0));
+        let all = Mutex::new(Self::default());
+        let next = AtomicU64::new(0);
         run_on_idle_cores(parts.min(THREADS_MAX), || {
             for part in std::iter::repeat_with(|| next.fetch_add(1, Relaxed)).take_while(|part| *part < parts) {
-                let (more, mut all) = (read_part(part)?, all.lock());
+                let more = read_part(part)?;
+                let mut all = all.lock();
                 more.iter().for_each(|name| all.push(name));
             }
             Ok(())
@@ -78,8 +80,8 @@ impl Names {
         Ok(all.into_inner())
     }
 
-    /// Reads up to the offset `end`. An entry tells only the offset of the next, so the first one is kept even if it lies
-    /// beyond.
+    /// Reads up to the offset `end`. An entry tells only the offset of the next, so the first one is kept even if it
+    /// lies beyond.
     fn read_until(dir: impl AsFd, shown: &str, after: &str, end: Option<u64>, bytes_max: usize) -> Result<Self> {
         let mut names = Self::default();
         let mut buffer = Vec::with_capacity(READ_BUFFER_BYTES);
@@ -134,8 +136,8 @@ impl Names {
     }
 }
 
-/// Runs `work` on this thread, and on others as far as they can be had. The caller may be pinned to the one core that has no
-/// shard, so the others use the other cores of the process, at a low priority.
+/// Runs `work` on this thread, and on others as far as they can be had. The caller may be pinned to the one core that
+/// has no shard, so the others use the other cores of the process, at a low priority.
 fn run_on_idle_cores(threads_max: u64, work: impl Fn() -> Result<()> + Sync) -> Result<()> {
     let Ok(cores) = sched_getaffinity(Some(getpid())) else { return work() };
     let mut other_cores = cores;

@@ -67,8 +67,8 @@ impl Root {
         open.map(drop)
     }
 
-    /// Whether the path of the folder still leads to the opened one. It was replaced if not: deleted and made again, moved away,
-    /// or reached by a link that leads elsewhere now.
+    /// Whether the path of the folder still leads to the opened one. It was replaced if not: deleted and made again,
+    /// moved away, or reached by a link that leads elsewhere now.
     pub(super) fn is_current(&self) -> bool {
         let id = |stat: fs::Stat| (stat.st_dev, stat.st_ino);
         match (fs::stat(&self.shown).map(id), fs::fstat(&self.dir).map(id)) {

@@ -1,7 +1,8 @@
-//! The versions that differ only because this store has changed the names or attributes of a file.
+//! Remembers which versions of a local file have the same content. Such versions arise when this store changes only a
+//! file's names or attributes.
 //!
-//! Each such change gives a file a new version, and its readers and writers must not take that for new content. This is
-//! only in the memory of the process that has made the change: without it they get an error, and nothing worse.
+//! Each such change gives the file a new version token, which readers and writers must not mistake for new content. The
+//! table is only in the memory of the process that made the change. A missing entry causes an error, never wrong data.
 
 use std::{num::NonZeroUsize, os::fd::OwnedFd};
 
@@ -15,21 +16,21 @@ use super::{
 };
 use crate::VersionToken;
 
-/// Files that are remembered, in about 20 MB.
+/// The maximum number of files in the table, which then takes about 20 MB.
 const FILES_MAX: NonZeroUsize = NonZeroUsize::new(1 << 16).expect("it is not zero");
-/// Versions of one file that are remembered.
+/// The maximum number of versions that are remembered for one file.
 const VERSIONS_MAX: usize = 64;
 
-/// By inode, the oldest version first.
+/// For each inode, the versions that have the same content, oldest first.
 #[derive(Debug)]
 pub(super) struct SameContent(RwLock<LruCache<u64, Vec<VersionToken>>>);
 
-/// A file whose content stays while this exists. Dropping it records the version that the file has then.
+/// A guard around a change that leaves a file's content alone. Dropping it records the file's new version.
 pub(super) struct Watched<'a> {
     table: &'a SameContent,
     fd: OwnedFd,
     before: fs::Stat,
-    /// The modification time that it is given, in nanoseconds since 1970.
+    /// The modification time that the change sets, in nanoseconds since 1970.
     pub(super) set_mtime_ns: Option<i64>,
 }
 
@@ -47,7 +48,7 @@ impl SameContent {
         versions.filter(|versions| versions.contains(token)).cloned().unwrap_or_default()
     }
 
-    /// `None` unless it is a regular file.
+    /// Starts watching a file for a version change. Returns `None` unless it is a regular file.
     pub(super) fn watch(&self, fd: OwnedFd) -> Option<Watched<'_>> {
         let before = fs::fstat(&fd).ok()?;
         let is_file = FileType::from_raw_mode(before.st_mode) == FileType::RegularFile;
@@ -58,7 +59,8 @@ impl SameContent {
         self.watch(open_name(dir, name).ok()?)
     }
 
-    /// Watches a file that is about to lose this name, if it has others.
+    /// Starts watching a file that is about to lose the name `name`, if it has other hard links. The unlink changes the
+    /// version that is seen through those links.
     pub(super) fn watch_other_names(&self, dir: &OwnedFd, name: &str) -> Option<Watched<'_>> {
         fs::statat(dir, name, AtFlags::SYMLINK_NOFOLLOW).ok().filter(|stat| stat.st_nlink > 1)?;
         self.watch_name(dir, name)
@@ -70,7 +72,7 @@ impl Drop for Watched<'_> {
         let Ok(after) = fs::fstat(&self.fd) else { return };
         let has_own_time = [Some(mtime_ns(&self.before)), self.set_mtime_ns].contains(&Some(mtime_ns(&after)));
         let [earlier, later] = [&self.before, &after].map(to_token);
-        // Another program may have written it meanwhile.
+        // Record nothing if the size or the time shows that another program has written the file meanwhile.
         if earlier == later || after.st_size != self.before.st_size || !has_own_time {
             return;
         }
@@ -79,7 +81,8 @@ impl Drop for Watched<'_> {
         if versions.last() != Some(&earlier) {
             *versions = vec![earlier];
         }
-        // The oldest one stays, because it is that of the longest readers.
+        // When the list is full, drop the second-oldest version. The oldest stays, because the longest-running readers
+        // use it.
         if versions.len() == VERSIONS_MAX {
             versions.remove(1);
         }

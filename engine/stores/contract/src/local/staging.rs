@@ -1,8 +1,8 @@
 //! Writes to a local under-store: a temporary file, fsync, rename, fsync of the directory.
 //!
 //! Temporary files are in the hidden folder `.citius-staging` in the mount's root. They are named by file id, so they
-//! can be found after a crash without searching the tree. The folder is removed whenever it is empty. The temporary file is
-//! beside its target instead, with the hidden name `.citius-staging-<id>`, in these cases:
+//! can be found after a crash without searching the tree. The folder is removed whenever it is empty. The temporary
+//! file is beside its target instead, with the hidden name `.citius-staging-<id>`, in these cases:
 //! - The target is in another mounted file system below the mount, into which a rename is impossible.
 //! - Its directory passes its group or a default ACL on to new files.
 //! - This process may not write to the mount's root, or acts for users.
@@ -133,8 +133,8 @@ impl LocalStaged {
         })
     }
 
-    /// Stages small files. All are written before the first is synced. Then one sync of the file system makes them durable,
-    /// or, if it cannot, the journal commits them together, and all syncs but the first find little to do.
+    /// Stages small files. All are written before the first is synced. Then one sync of the file system makes them
+    /// durable, or, if it cannot, the journal commits them together, and all syncs but the first find little to do.
     pub(super) fn create_all(inner: &Arc<Inner>, files: Vec<SmallFile>) -> Vec<Result<Self>> {
         let whole_sync = if files.len() > 1 { inner.root().whole_sync() } else { None };
         let mut parents = Parents::default();
@@ -173,7 +173,8 @@ impl LocalStaged {
         let held = std::mem::take(&mut self.held);
         let held_bytes = std::mem::take(&mut self.held_bytes) as u64;
         let mut at = self.len - held_bytes;
-        let (file, path) = (Arc::clone(&self.file), self.path.clone());
+        let file = Arc::clone(&self.file);
+        let path = self.path.clone();
         let write = move |inner: &Arc<Inner>| {
             let _claim = inner.root().claim(&file, &path, held_bytes)?;
             for bytes in held {
@@ -205,12 +206,15 @@ impl Staged for LocalStaged {
     /// files.
     async fn copy(&mut self, from: &StorePath, token: &VersionToken, len: u64) -> Result<()> {
         assert!(self.sealed.is_none() && self.len == 0, "a copy must be the whole write");
-        let (at, expected) = (from.clone(), token.clone());
+        let at = from.clone();
+        let expected = token.clone();
         let open = move |inner: &Arc<Inner>| Ok(Arc::new(File::from(open_version(inner, &at, &expected)?)));
         let source = self.inner.blocking(Call::Change, from.as_str(), open).await?;
         let mut got = 0;
         while got < len {
-            let (source, file, path) = (Arc::clone(&source), Arc::clone(&self.file), self.path.clone());
+            let source = Arc::clone(&source);
+            let file = Arc::clone(&self.file);
+            let path = self.path.clone();
             let piece = COPY_BYTES.min(len - got);
             let copy = move |inner: &Arc<Inner>| {
                 let _claim = inner.root().claim(&file, &path, piece)?;
@@ -222,7 +226,8 @@ impl Staged for LocalStaged {
             }
         }
         // Another program can change the file in place during the copy.
-        let (at, expected) = (from.clone(), token.clone());
+        let at = from.clone();
+        let expected = token.clone();
         let check = move |_: &Arc<Inner>| check_version(&source, &at, &expected);
         self.inner.blocking(Call::Short, from.as_str(), check).await?;
         self.len = len;
@@ -234,14 +239,17 @@ impl Staged for LocalStaged {
             return Ok(record.clone());
         }
         self.flush().await?;
-        let (file, path, len) = (Arc::clone(&self.file), self.path.clone(), self.len);
+        let file = Arc::clone(&self.file);
+        let path = self.path.clone();
+        let len = self.len;
         let sync = move |_: &Arc<Inner>| sync(&file, &path, len);
         let (inode, mtime_ns) = self.inner.blocking(Call::Long, self.path.as_str(), sync).await?;
         Ok(self.seal_with(inode, mtime_ns))
     }
 
     async fn set_attributes(&mut self, change: &AttributeChange) -> Result<()> {
-        let (mut record, change) = (self.seal().await?, change.clone());
+        let mut record = self.seal().await?;
+        let change = change.clone();
         let set = move |inner: &Arc<Inner>| {
             let result = set_attributes(inner, &mut record, &change);
             Ok((record, result))
@@ -273,7 +281,9 @@ impl Drop for LocalStaged {
         // A remote file system may wait for its server when a file is closed, because it then sends the remaining data.
         // Without a runtime, closing the file here delays nothing else.
         let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
-        let (inner, file, path) = (Arc::clone(&self.inner), Arc::clone(&self.file), self.path.clone());
+        let inner = Arc::clone(&self.inner);
+        let file = Arc::clone(&self.file);
+        let path = self.path.clone();
         runtime.spawn(async move {
             let close = move |inner: &Arc<Inner>| {
                 drop(file);
@@ -399,8 +409,8 @@ fn start_writeback(file: &File) {
     let _ = fs::fadvise(file, 0, None, fs::Advice::DontNeed);
 }
 
-/// Renames a sealed temporary file to its path in `parent`, which must be synced then. Returns the version if an earlier call
-/// has published the file.
+/// Renames a sealed temporary file to its path in `parent`, which must be synced then. Returns the version if an
+/// earlier call has published the file.
 fn rename_into_place(
     inner: &Inner,
     parent: &OwnedFd,
@@ -596,8 +606,8 @@ fn unlink_temp(inner: &Inner, temp: &str) -> Result<(), Errno> {
     }
 }
 
-/// Removes the staging folder once no write has ended for a while. Writes follow each other, and making the folder for each
-/// costs as much as writing a small file.
+/// Removes the staging folder once no write has ended for a while. Writes follow each other, and making the folder for
+/// each costs as much as writing a small file.
 fn remove_folder_later(inner: &Arc<Inner>) {
     inner.writes_ended.fetch_add(1, Relaxed);
     let Ok(runtime) = tokio::runtime::Handle::try_current() else { return remove_empty_folder(inner) };
@@ -662,7 +672,9 @@ mod tests {
         let open = |path: &std::path::Path| OwnedFd::from(File::open(path).unwrap());
         std::fs::create_dir(folder.path().join("d")).unwrap();
         std::fs::write(folder.path().join("a"), "a").unwrap();
-        let (dir, again, below) = (open(folder.path()), open(folder.path()), open(&folder.path().join("d")));
+        let dir = open(folder.path());
+        let again = open(folder.path());
+        let below = open(&folder.path().join("d"));
         assert!(!are_links((&dir, "a"), (&again, "a")), "the file has one name");
         for link in ["b", "d/a"] {
             std::fs::hard_link(folder.path().join("a"), folder.path().join(link)).unwrap();

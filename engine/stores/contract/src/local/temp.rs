@@ -1,4 +1,4 @@
-//! The temporary file of a sealed write: finds it by its record, and gives it its attributes before it is published.
+//! Opens the temporary file of a completed write, and sets its attributes before it is renamed into place.
 
 use std::{fs::File, io::Read, os::fd::OwnedFd};
 
@@ -15,20 +15,22 @@ use super::{
 };
 use crate::{Error, Result, StagedBody, StagedRecord, account::user_of_thread, staging_path};
 
-/// The end of the name of a symbolic link that is about to take the place of its temporary file.
+/// The name suffix of a temporary symbolic link. A link is first written as a temporary file that contains the target
+/// path. The real link is then created with this suffix, and renamed over that file.
 pub(super) const LINK_SUFFIX: &str = ".link";
 /// The longest target of a symbolic link.
 const TARGET_BYTES_MAX: u64 = 4095;
-/// How often the replaced file is looked up, if other writers keep replacing it.
+/// The maximum number of attempts to read the attributes of the file being overwritten, which other writers may keep
+/// replacing.
 const LOOKUPS_MAX: usize = 64;
 
-/// See [`crate::Staged::set_attributes`]. Updates the record.
+/// Sets attributes on a write's temporary file, and updates `record` to match. See [`crate::Staged::set_attributes`].
 pub(super) fn set_attributes(inner: &Inner, record: &mut StagedRecord, change: &AttributeChange) -> Result<()> {
     let mut temp = Temp::open(inner, record)?.ok_or_else(|| lost(record, "the temporary file is missing"))?;
     temp.inherit_attributes(&inner.root().open_parent(&record.path)?, record)?;
     let linked = if change.attributes.mode == Some(SYMLINK_MODE) { temp.make_link(record.len) } else { Ok(()) };
     let result = linked.and(attributes::set(&temp.fd, change));
-    // As on a disk, a user's new file is that user's, whatever else was asked for.
+    // A failure is ignored: as on a local disk, the new file then belongs to the user who created it.
     let _ = attributes::set_owner(&temp.fd, &change.attributes);
     let failed = |errno| io_error(record.path.as_str(), "chmod", errno);
     let stat = fs::fstat(&temp.fd).map_err(failed)?;
@@ -41,7 +43,7 @@ pub(super) fn set_attributes(inner: &Inner, record: &mut StagedRecord, change: &
     result
 }
 
-/// The temporary file of a sealed write.
+/// A temporary file that is completely written and synced, but not yet renamed into place.
 pub(super) struct Temp {
     pub(super) dir: OwnedFd,
     pub(super) name: String,
@@ -49,7 +51,7 @@ pub(super) struct Temp {
 }
 
 impl Temp {
-    /// `None` if it is missing.
+    /// Opens the temporary file of the write that `record` describes. Returns `None` if the file is missing.
     pub(super) fn open(inner: &Inner, record: &StagedRecord) -> Result<Option<Self>> {
         let StagedBody::Temp { name, .. } = &record.body else {
             return Err(Error::BadRecord { reason: "it does not belong to a write to a local file system" });
@@ -66,8 +68,8 @@ impl Temp {
         }
     }
 
-    /// Gives it the attributes of the file that it will replace in `parent`, or of a new file there, unless it has
-    /// some.
+    /// Gives the temporary file the attributes of the file that it will replace in `parent`, or the defaults for a new
+    /// file. Does nothing if its attributes are already set.
     pub(super) fn inherit_attributes(&self, parent: &OwnedFd, record: &StagedRecord) -> Result<()> {
         let StagedBody::Temp { name, has_attributes: false, .. } = &record.body else { return Ok(()) };
         let is_file = |stat: fs::Stat| FileType::from_raw_mode(stat.st_mode) == FileType::RegularFile;
@@ -77,14 +79,15 @@ impl Temp {
             _ if *name == staging_path(record.file_id) => Ok(()),
             _ => attributes::set_default_mode(&self.fd, parent),
         };
-        // The server of a network file system forgets an open file when another writer replaces it.
+        // Retry, because on a network file system an open file becomes stale when another writer replaces it.
         let inherited =
             (0..LOOKUPS_MAX).map(|_| inherit()).find(|result| !matches!(result, Err(Errno::STALE | Errno::NOENT)));
         inherited.unwrap_or(Err(Errno::STALE)).map_err(|errno| io_error(record.path.as_str(), "chmod", errno))
     }
 
-    /// Runs the rename that publishes it. If that replaces a file for a user, it then gets the owner of that file. Not
-    /// before: the user could neither repeat a failed attempt then, nor remove it.
+    /// Renames the temporary file into place. When an impersonated user overwrites someone else's file, the original
+    /// owner is restored after the rename. If the owner were changed first, the user could neither retry a failed
+    /// rename nor remove the temporary file.
     pub(super) fn keeping_owner(
         &self,
         parent: &OwnedFd,
@@ -100,7 +103,8 @@ impl Temp {
         Ok(())
     }
 
-    /// Replaces it by a symbolic link to its content, unless it is one. After a failure it is as before.
+    /// Replaces the temporary file with a symbolic link whose target is the file's content, unless it is a link
+    /// already. A failure leaves the file unchanged.
     fn make_link(&mut self, len: u64) -> Result<(), Errno> {
         if FileType::from_raw_mode(fs::fstat(&self.fd)?.st_mode) == FileType::Symlink {
             return Ok(());
@@ -123,7 +127,8 @@ pub(super) fn open_name(dir: &OwnedFd, name: &str) -> Result<OwnedFd, Errno> {
     fs::openat(dir, name, OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC, Mode::empty())
 }
 
-/// Opens the directory of a temporary file beneath the mount, like all paths, and returns it with the file's name.
+/// Opens the parent directory of a temporary file, and returns it with the file's name. Like every path, it is resolved
+/// beneath the under-store's root.
 pub(super) fn open_directory_of<'a>(inner: &Inner, temp: &'a str) -> Result<(OwnedFd, &'a str), Errno> {
     let (dir, name) = temp.rsplit_once('/').unwrap_or((".", temp));
     Ok((inner.root().resolve(dir, OFlags::PATH | OFlags::DIRECTORY, Mode::empty())?, name))

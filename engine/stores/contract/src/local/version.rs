@@ -1,12 +1,12 @@
 //! Whether an open file is still the version that a reader wants, and whether its bytes may be cached.
 //!
 //! Times alone do not tell everything:
-//! - A long `write()` and stores through a mapping change bytes after they have changed the times. While any program has
-//!   the file open for writing, its bytes are read and not cached. The kernel tells by refusing a read lease.
-//! - Two changes within one tick of the clock leave equal times. Bytes are cached only once the last change is older than
-//!   that.
-//! - A log grows while it is read. Its first bytes stay, so a reader gets the length that the file had when it was opened.
-//!   A program that truncates the file and writes it anew changes its first or last bytes, which are compared.
+//! - A long `write()` and stores through a mapping change bytes after they have changed the times. While any program
+//!   has the file open for writing, its bytes are read and not cached. The kernel tells by refusing a read lease.
+//! - Two changes within one tick of the clock leave equal times. Bytes are cached only once the last change is older
+//!   than that.
+//! - A log grows while it is read. Its first bytes stay, so a reader gets the length that the file had when it was
+//!   opened. A program that truncates the file and writes it anew changes its first or last bytes, which are compared.
 
 use std::{
     hash::{DefaultHasher, Hasher},
@@ -124,8 +124,8 @@ fn has_writer(fd: &OwnedFd) -> Option<bool> {
     static IGNORE_SIGNAL: Once = Once::new();
     // SAFETY: both calls take plain integers; the descriptor is open.
     unsafe {
-        // A program that opens the file while the lease is held waits until it is given back. Its holder gets a signal, which
-        // would end the process.
+        // A program that opens the file while the lease is held waits until it is given back. Its holder gets a signal,
+        // which would end the process.
         IGNORE_SIGNAL.call_once(|| {
             libc::signal(libc::SIGIO, libc::SIG_IGN);
         });

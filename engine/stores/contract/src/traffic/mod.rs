@@ -214,8 +214,8 @@ impl Traffic {
         *self.0.server_time.lock() = Some((now_ms, now()));
     }
 
-    /// The time by the clock of the server, in milliseconds since 1970, within about a second. The times of its files must be
-    /// compared with this. `None` if the server has never told its time.
+    /// The time by the clock of the server, in milliseconds since 1970, within about a second. The times of its files
+    /// must be compared with this. `None` if the server has never told its time.
     pub fn server_now_ms(&self) -> Option<u64> {
         let (told_ms, told_at) = (*self.0.server_time.lock())?;
         Some(told_ms + now().saturating_duration_since(told_at).as_millis() as u64)
@@ -312,7 +312,8 @@ impl Traffic {
         F: Future<Output = Result<T, E>>,
     {
         self.0.budget.lock().deposit();
-        let (lifetime, limit) = (limit, limit + time_to_send(sends));
+        let lifetime = limit;
+        let limit = limit + time_to_send(sends);
         // The end of the lifetime of the last attempt that timed out, if the call changes something.
         let mut unanswered_until = None;
         loop {

@@ -36,8 +36,8 @@ pub struct Node {
     pub mode: Option<u32>,
 }
 
-/// An etag as a [`Node::tag`]: without its weak marker and its quotes. A server may remove the marker when the file gets older,
-/// and write quotes in headers only.
+/// An etag as a [`Node::tag`]: without its weak marker and its quotes. A server may remove the marker when the file
+/// gets older, and write quotes in headers only.
 pub fn tag_text(etag: &str) -> &str {
     etag.strip_prefix("W/").unwrap_or(etag).trim_matches('"')
 }

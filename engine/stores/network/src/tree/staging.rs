@@ -2,13 +2,17 @@
 //!
 //! Temporary files are in the hidden folder `.citius-staging` in the root of the mount, and have the file id as their
 //! name, so a sweep finds them without a walk over the tree. Only the user of the writer can access the folder. A sweep
-//! that finds it empty removes it. If the user may not write to the root, the temporary file is beside its target, with the
-//! hidden name `.citius-staging-<id>`; then only its record leads to it. A rename to another file system that the server has mounted below the folder, or to
-//! another encryption zone, fails: such a folder needs its own mount.
+//! that finds it empty removes it. If the user may not write to the root, the temporary file is beside its target, with
+//! the hidden name `.citius-staging-<id>`; then only its record leads to it. A rename to another file system that the
+//! server has mounted below the folder, or to another encryption zone, fails: such a folder needs its own mount.
 //!
 //! **Whose write is at a path.** A rename keeps the length, the modification time and, on some systems, the tag; the
 //! record contains them. With a coarse clock they alone prove nothing, so they count only if the temporary file is
 //! gone: while it still exists, its write was not published, whatever is at the target path.
+//!
+//! Local folders have their own staging, in `local/staging.rs` of the contract crate. That one relies on inodes,
+//! owners, ACLs and the fsync of a directory. The network protocols do not all offer these, so the two share only the
+//! naming of their temporary files.
 
 use std::sync::Arc;
 
@@ -107,7 +111,9 @@ impl Staged for StagedTemp {
         if let Some(record) = &self.sealed {
             return Ok(record.clone());
         }
-        let (inner, temp, path) = (&self.inner, self.temp.clone(), self.path.as_str());
+        let inner = &self.inner;
+        let temp = self.temp.clone();
+        let path = self.path.as_str();
         inner.finish(path, self.len.min(UNSENT_BYTES_MAX), self.sink.finish()).await?;
         let (node, target) = try_join(inner.get_node(&temp), inner.find_node(path)).await?;
         if node.len != self.len {

@@ -65,11 +65,11 @@ struct Webdav {
     is_dav: Arc<OnceCell<bool>>,
     /// Whether MOVE keeps etags, once that is known.
     keeps_tags: Arc<OnceCell<bool>>,
-    /// The path of the mounted folder as the server names it, without a trailing slash. Behind a proxy it may differ from the
-    /// path in the URL.
+    /// The path of the mounted folder as the server names it, without a trailing slash. Behind a proxy it may differ
+    /// from the path in the URL.
     server_root: Arc<OnceCell<String>>,
-    /// Scheme, host and port by which the server knows itself, if they differ from those in the URL; empty if it takes only
-    /// paths.
+    /// Scheme, host and port by which the server knows itself, if they differ from those in the URL; empty if it takes
+    /// only paths.
     server_origin: Arc<OnceLock<String>>,
 }
 
@@ -164,9 +164,9 @@ impl Webdav {
 
     /// Moves or copies a file or directory (MOVE, COPY).
     ///
-    /// The target is named by a whole URL. A server behind a proxy refuses it if it knows itself by another scheme or port.
-    /// Apache then says which it wants; for others the path alone follows. The last form is that of nginx for directories,
-    /// with a slash at the end of both names.
+    /// The target is named by a whole URL. A server behind a proxy refuses it if it knows itself by another scheme or
+    /// port. Apache then says which it wants; for others the path alone follows. The last form is that of nginx for
+    /// directories, with a slash at the end of both names.
     async fn move_or_copy(&self, method: &'static str, from: &str, to: &str, replace: bool) -> Result<()> {
         let overwrite = ("overwrite", if replace { "T" } else { "F" });
         let is_invalid = |answer: &Response| matches!(answer.status().as_u16(), 400 | 502);
@@ -260,7 +260,8 @@ impl Webdav {
 
     /// Parses the answer to PROPFIND while it arrives.
     fn parse_responses(&self, answer: Response, path: &str) -> stream::BoxStream<'static, Result<Resource>> {
-        let (endpoint, path) = (self.dav.endpoint().to_owned(), path.to_owned());
+        let endpoint = self.dav.endpoint().to_owned();
+        let path = path.to_owned();
         let invalid = move |path: &str, reason: String| Error::Store {
             path: path.to_owned(),
             source: format!("the server's answer to PROPFIND is invalid: {reason}").into(),
@@ -288,7 +289,8 @@ impl Webdav {
         if answer.status() != StatusCode::MULTI_STATUS {
             return Err(self.dav.status_error(dir, answer).await);
         }
-        let (here, dir) = (self.server_path(dir).await?, dir.to_owned());
+        let here = self.server_path(dir).await?;
+        let dir = dir.to_owned();
         let names = self.parse_responses(answer, &dir).try_filter_map(move |found| {
             let listed = match (found.is_at(&here), found.node.kind) {
                 (true, NodeKind::Dir) => Ok(None),
@@ -332,7 +334,8 @@ impl Protocol for Webdav {
     }
 
     fn list(&self, dir: &str) -> Listing {
-        let (this, dir) = (self.clone(), dir.to_owned());
+        let this = self.clone();
+        let dir = dir.to_owned();
         stream::once(async move { this.list_all(&dir).await }).try_flatten().boxed()
     }
 
@@ -371,7 +374,8 @@ impl Protocol for Webdav {
         if is_changed {
             return Err(Error::VersionChanged { path: path.to_owned() });
         }
-        let (endpoint, path) = (http.endpoint().to_owned(), path.to_owned());
+        let endpoint = http.endpoint().to_owned();
+        let path = path.to_owned();
         let chunks = answer
             .bytes_stream()
             .map(move |chunk| chunk.map_err(|error| http::connection_error(&endpoint, &path, error)));
@@ -386,7 +390,8 @@ impl Protocol for Webdav {
             _ => return Err(Error::NotADirectory { path: path.to_owned() }),
         }
         self.keeps_tags.get_or_try_init(|| self.probe_move()).await?;
-        let (path, shown) = (path.to_owned(), shown.to_owned());
+        let path = path.to_owned();
+        let shown = shown.to_owned();
         Ok(Box::new(put::PutWriter::new(self.clone(), path, shown)))
     }
 

@@ -1,6 +1,7 @@
-//! Reads the properties of a blob, as the headers that give them to its copy.
+//! Reads the properties of a blob, and converts them to the request headers that set them on a copy.
 //!
-//! Copy Blob keeps content type and metadata by itself, but not the tier and the tags, and it takes no encryption scope.
+//! Copy Blob keeps content type and metadata by itself, but not the tier and the tags, and it takes no encryption
+//! scope.
 
 use http::Method;
 
@@ -13,7 +14,7 @@ pub(super) const ENCRYPTION_SCOPE: &str = "x-ms-encryption-scope";
 const TIER: &str = "x-ms-access-tier";
 
 impl Azure {
-    /// The headers of a version of a blob.
+    /// Sends a HEAD request for a blob. Fails with `VersionChanged` if the blob's ETag is not `version`.
     pub(super) async fn head_of(&self, key: &str, version: &str) -> Result<BufferedResponse> {
         let head = self.send_head(key).await?;
         if head.header("etag") != Some(version) {
@@ -25,7 +26,7 @@ impl Azure {
     pub(super) async fn all_properties(&self, key: &str, head: &BufferedResponse) -> Result<Properties> {
         let is_metadata = |name: &str| name.starts_with(METADATA_PREFIX) && name != FILE_ID_HEADER;
         let mut properties = Properties::select(&head.headers, |name| name == ENCRYPTION_SCOPE || is_metadata(name));
-        // Azure keeps no time of expiry.
+        // Azure does not store the `Expires` header.
         for name in CONTENT_HEADERS.into_iter().filter(|name| *name != "expires") {
             head.header(name).into_iter().for_each(|value| properties.push(format!("x-ms-blob-{name}"), value));
         }
@@ -33,7 +34,8 @@ impl Azure {
         Ok(properties)
     }
 
-    /// Refuses to rename a blob whose copy would be encrypted with another key. One request if the blob has a scope.
+    /// Refuses to rename a blob if the copy that the rename makes would get a different encryption key. Costs one
+    /// request if the blob has an encryption scope.
     pub(super) async fn check_default_scope(&self, head: &BufferedResponse) -> Result<()> {
         let Some(scope) = head.header(ENCRYPTION_SCOPE) else { return Ok(()) };
         let request = Request { query: &[("restype", "container")], ..Request::new(Operation::Stat, Method::HEAD, "") };
@@ -44,9 +46,10 @@ impl Azure {
         Err(Error::NotSupported { store: self.client.web.endpoint.clone(), operation })
     }
 
-    /// The properties that Copy Blob must be told. One request if the blob has tags.
+    /// The properties that Copy Blob does not keep by itself. Costs one request if the blob has tags.
     pub(super) async fn uncopied_properties(&self, key: &str, head: &BufferedResponse) -> Result<Properties> {
-        // An inferred tier follows the default of the account.
+        // Azure reports the access tier as "inferred" if it is only the storage account's default. Do not set such a
+        // tier on the copy.
         let has_own_tier = head.header("x-ms-access-tier-inferred") != Some("true");
         let mut properties = Properties::select(&head.headers, |name| name == TIER && has_own_tier);
         if head.header("x-ms-tag-count").is_some_and(|count| count != "0") {

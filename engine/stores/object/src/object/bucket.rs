@@ -1,4 +1,5 @@
-//! The calls of [`Bucket`]: the metadata of objects, and the tree of attributes.
+//! Implements [`Bucket`]: access to object metadata and to *attribute objects*. An attribute object is a hidden object
+//! that stores the file attributes of one directory's entries. Together they form the *attribute tree*.
 
 use std::time::Duration;
 
@@ -17,23 +18,25 @@ use citius_understore::{
     Error, ObjectMetadata, Result, Stat, StorePath, TAGS, VersionToken,
 };
 
-/// The last segment of the key of an attribute object. No directory has this name.
+/// The file name of an attribute object, the hidden object that stores the attributes of a directory's entries. The
+/// name is reserved, so it cannot collide with a user's directory.
 const OBJECT_NAME: &str = ".citius-attributes.json";
-/// How long the answer to a HEAD request stands for the metadata, which can change without a new version.
+/// How long the metadata from a HEAD response is reused. It must expire, because metadata can change without a new
+/// version.
 const METADATA_AGE_MAX: Duration = Duration::from_secs(2);
-/// Versions of an attribute object that a read tries, if it keeps being replaced.
+/// The maximum number of attempts to read a directory's attribute object while other writers keep replacing it.
 const READ_ATTEMPTS_MAX: usize = 8;
 
-/// The keys of the attribute objects of one mount.
+/// Locates a mount's attribute tree: the hidden objects that store file attributes, one per directory.
 struct Tree {
-    /// The beginning of the keys of the mount that has made the tree. It is empty or ends with a slash.
+    /// The key prefix of the mount that has created the attribute tree. It is empty or ends with a slash.
     top: String,
-    /// The rest of this mount's prefix. It is empty or ends with a slash.
+    /// This mount's key prefix relative to `top`. It is empty or ends with a slash.
     mount: String,
 }
 
 impl Tree {
-    /// The beginning of the keys for a directory and all below it.
+    /// The key prefix of the attribute objects of a directory and its subdirectories.
     fn prefix_of(&self, directory: &StorePath) -> String {
         let slash = if directory.is_root() { "" } else { "/" };
         format!("{}{ATTRIBUTES_TREE}/{}{directory}{slash}", self.top, self.mount)
@@ -45,15 +48,15 @@ impl Tree {
 }
 
 impl Inner {
-    /// The tree that the last listing has found, or else the mount's own.
+    /// Returns the location of the attribute objects, as found by `find_tree`. The default is the mount's own prefix.
     fn tree(&self) -> Tree {
         let mut top = self.prefix_key();
         let mount = top.split_off(self.tree_top_bytes.get().copied().unwrap_or(top.len()));
         Tree { top, mount }
     }
 
-    /// Looks for a tree at the mount's prefix and at each one above it, and chooses the nearest. Returns whether there
-    /// is one.
+    /// Searches the mount's key prefix and its ancestors for a tree of attribute objects, and selects the nearest one.
+    /// Returns `false` if the search finds none. A mount of a whole bucket needs no search, and gets `true`.
     async fn find_tree(&self) -> Result<bool> {
         let prefix = self.prefix_key();
         if prefix.is_empty() || self.tree_top_bytes.get().is_some() {
@@ -67,8 +70,10 @@ impl Inner {
         Ok(nearest.map(|(bytes, _)| self.tree_top_bytes.get_or_init(|| bytes)).is_some())
     }
 
-    /// Keys may be limited to other prefixes, and then find nothing. But a store that refuses all requests for a while
-    /// must not open private files. So a refusal counts only right after an answer for the mount's own prefix.
+    /// Lists keys, or returns an empty list if the credentials may not list this prefix.
+    ///
+    /// A denial is trusted only right after the mount's own prefix was listed successfully. Otherwise a store that
+    /// briefly denies all requests would seem to have no stored permissions, and private files would be exposed.
     async fn keys_if_allowed(
         &self,
         prefix: &str,
@@ -179,7 +184,7 @@ impl Bucket for Inner {
             };
             listing.directories.extend(keys.into_iter().filter_map(directory_of));
             let Some(token) = next else {
-                // The listings of such a store may lack the newest objects.
+                // An eventually consistent store may leave the newest objects out of a listing.
                 listing.is_complete = self.protocol.rules().is_consistent || listing.directories.is_empty();
                 return Ok(listing);
             };

@@ -1,14 +1,14 @@
-//! Copies with a condition on their target, as renames make them.
+//! Conditional copies for renames: the target must not exist, or must have a given version.
 //!
-//! Many stores check the condition of a write, but accept and ignore that of a copy. A look at the target before the
-//! copy would leave a gap in which another program's file is lost. On such a store the copy is therefore a write.
+//! Many stores enforce a precondition on a write, but silently ignore it on a copy. Checking the target first would
+//! leave a window in which another program's file can be overwritten. So the method depends on the store:
 //!
-//! | the store checks | the copy is | requests |
-//! |---|---|---|
-//! | copies | a copy | one |
-//! | PUTs, and the object is small | a GET and a PUT | seven, in four round trips |
-//! | completions, and the object is large | an upload, whose parts the store copies if it can | nine, and the parts |
-//! | none of these | a copy, right behind a look at the target | two |
+//! - If it enforces preconditions on copies, one server-side copy is enough.
+//! - If it enforces them on PUTs, a small object is downloaded and uploaded again. That takes seven requests in four
+//!   round trips.
+//! - If it enforces them when a multipart upload completes, a large object is copied as such an upload, with
+//!   server-side part copies if possible. That takes nine requests plus the parts.
+//! - Otherwise the target is checked right before a server-side copy, which takes two requests.
 
 use std::{
     hash::{BuildHasher, RandomState},
@@ -21,9 +21,9 @@ use tokio::sync::Semaphore;
 use super::{Inner, NewObject, Object, replaced_copy, retry_while_unavailable, write::UploadTarget};
 use citius_understore::{Condition, ConditionCheck, ConditionalRequest, ConditionalWrite, Error, FileId, Result};
 
-/// Content that all copies of a mount hold in memory at once.
+/// The maximum number of bytes that all running copies of one mount may buffer in memory.
 const BUFFERED_BYTES_MAX: usize = 256 << 20;
-/// The share of one copy, which sends a few parts at a time.
+/// The most memory that one copy reserves. A larger object needs no more, because it is sent a few parts at a time.
 const COPY_BYTES_MAX: u64 = 64 << 20;
 
 /// Limits the memory of copies whose content passes through this process.
@@ -48,7 +48,8 @@ impl Inner {
         self.protocol.probe(request, &self.prefix_key()).await
     }
 
-    /// The cheapest method whose condition the store checks.
+    /// Chooses the cheapest way to copy `object` for which the store enforces `condition` on the target. If no method
+    /// enforces it, chooses a plain server-side copy, with a separate check of the target beforehand.
     pub(super) async fn copy_method(&self, object: &Object, condition: &Condition) -> Result<CopyMethod> {
         use ConditionalRequest::*;
 
@@ -71,7 +72,8 @@ impl Inner {
         Ok(if self.probe(request).await? == ConditionCheck::Ignored { CopyMethod::Copy } else { method })
     }
 
-    /// Like [`Protocol::copy`](super::Protocol::copy), but the condition holds if the store can check it in any way.
+    /// Like [`Protocol::copy`](super::Protocol::copy), but uses an upload instead if the store enforces `condition`
+    /// only on uploads.
     pub(super) async fn copy_if(&self, from: &str, object: &Object, to: &str, condition: &Condition) -> Result<Object> {
         let method = self.copy_method(object, condition).await?;
         if method == CopyMethod::Copy {
@@ -90,7 +92,8 @@ impl Inner {
         match (written, self.protocol.head(to).await) {
             (Ok(version), Ok(target)) if target.object.version == version => Ok(target.object),
             (Ok(_), Ok(_) | Err(Error::NotFound { .. })) => Err(replaced_copy(to)),
-            // An earlier attempt, whose answer was lost, may have written the target. The caller compares the content.
+            // The target has this copy's file id, so an earlier attempt whose response was lost may have written it.
+            // Report a conflict, so that the rename compares the target with its source.
             (Err(Error::AlreadyExists { .. } | Error::StagedLost { .. }), Ok(target))
                 if target.file_id == Some(new.file_id) =>
             {
@@ -134,14 +137,15 @@ impl Inner {
         };
         let completed = completed.await;
         if completed.is_err() {
-            // If this fails too, garbage collection finds the upload.
+            // If the abort fails too, garbage collection removes the upload later.
             let _ = self.protocol.abort_upload(to, &upload.upload_id).await;
         }
         completed
     }
 }
 
-/// An id for an object that no write of Citius has made.
+/// Generates a random `FileId`. The master normally assigns one to each file that a client writes. This is for other
+/// objects, such as those that test a store's features.
 pub(crate) fn random_file_id() -> FileId {
     let random = || u128::from(RandomState::new().hash_one("file id"));
     FileId((random() << 64 | random()).to_be_bytes())

@@ -1,9 +1,10 @@
-//! Directories without any key, which a store that serves a folder can have ([`Protocol::has_empty_folders`]).
+//! Handles empty directories that have no marker object. They occur in object stores that are backed by a file system
+//! ([`Protocol::has_empty_folders`]).
 //!
 //! Only a listing with a delimiter shows such a directory, as a common prefix. Renames and deletions treat it as if it
 //! had a marker.
 //!
-//! Budget: one more listing for the stat of a missing path, and one for each directory of a tree that is renamed or
+//! This costs one more listing for the stat of a missing path, and one for each directory of a tree that is renamed or
 //! deleted. Other stores pay nothing.
 //!
 //! [`Protocol::has_empty_folders`]: super::Protocol::has_empty_folders
@@ -16,7 +17,7 @@ use super::{
 use citius_understore::Result;
 
 impl Inner {
-    /// Whether a directory exists although no key begins with `dir_key`.
+    /// Whether `dir_key` is an empty directory without a marker object. Only stores backed by a file system have those.
     pub(super) async fn is_empty_folder(&self, dir_key: &str) -> Result<bool> {
         let Some(key) = dir_key.strip_suffix('/').filter(|_| self.protocol.has_empty_folders()) else {
             return Ok(false);
@@ -24,7 +25,7 @@ impl Inner {
         Ok(self.sorted_keys(key).await?.iter().any(|found| name_of(found) == dir_key))
     }
 
-    /// Markers that stand for the empty folders at and below a directory.
+    /// Returns a made-up directory marker for each empty folder at or below a directory.
     pub(super) async fn empty_folders(&self, dir_key: &str) -> Result<Vec<Key>> {
         let mut markers = Vec::new();
         let mut unvisited = Vec::from_iter(self.protocol.has_empty_folders().then(|| dir_key.to_owned()));

@@ -1,17 +1,16 @@
-//! Escaped names: the names of those segments of keys that are no valid names.
+//! Escapes the segments of object keys (the parts between slashes) that are not valid file names.
 //!
-//! Citius writes no key with a control character. Escaped names have one, so they never collide with other names.
+//! Every escaped name contains a control character. Citius writes no key with one, so escaped names never collide with
+//! ordinary names. With `→` for a tab, the rules are:
 //!
-//! | segment | name, with `→` for a tab |
-//! |---|---|
-//! | empty, `.`, `..` | `→`, `.→`, `..→` |
-//! | with a character below the space | that character as `→` and two hexadecimal digits: `a→0Ab` |
-//! | with DEL | unchanged |
-//! | too long for a name | its head of about 224 bytes, `→~`, and a digest of the whole segment |
-//! | a directory that an object of the same name hides | the name of the object, and `→` |
+//! - The empty segment, `.` and `..` become `→`, `.→` and `..→`.
+//! - A character below 0x20 becomes `→` and two hexadecimal digits, as in `a→0Ab`. DEL stays unchanged.
+//! - A segment too long for a file name becomes its *head* (about the first 224 bytes), `→~`, and a digest of the whole
+//!   segment.
+//! - A directory that has the same name as an object gets `→` appended.
 //!
-//! Escaping keeps the order of segments, except among those with the same head. A listing can therefore still be
-//! streamed, and continued at any name.
+//! Escaping preserves the sort order, except among segments with the same head. A listing can therefore still be
+//! streamed, and resumed at any name.
 
 use std::{borrow::Cow, fmt::Write};
 
@@ -19,34 +18,35 @@ use ring::digest::{SHA256, digest};
 
 use citius_understore::COMPONENT_BYTES_MAX;
 
-/// Valid in XML, harmless on a terminal, and in front of all printable characters.
+/// The escape character. A tab is valid in XML, is harmless on a terminal, and sorts before all printable characters.
 const ESCAPE: char = '\t';
 const DIGEST_MARK: &str = "\t~";
 const DIGEST_BYTES: usize = 12;
-/// The head of a segment is its shortest beginning whose escaped form has this length.
+/// A segment that is too long is shortened to its *head*: the shortest prefix whose escaped form has at least this many
+/// bytes.
 const HEAD_BYTES_MIN: usize = 224;
 
 const _: () = assert!(HEAD_BYTES_MIN + 3 + DIGEST_MARK.len() + 2 * DIGEST_BYTES < COMPONENT_BYTES_MAX);
 
-/// The segment of a key that a name stands for.
+/// The result of unescaping a file name: one slash-separated segment of an object key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Segment {
     Whole(String),
-    /// The head of a long segment. Only a listing can show the rest.
+    /// Only the start of a segment that was too long for a file name. The rest must be found by listing its directory.
     Head(String),
 }
 
-/// Whether a name, or any name in a path, is escaped or invalid.
+/// Whether a name or path contains a control character, as every escaped name does.
 pub(super) fn is_escaped(text: &str) -> bool {
     text.bytes().any(|byte| byte.is_ascii_control())
 }
 
-/// Whether a segment would be dropped from a path, or would change its directory.
+/// Whether a key segment is empty, `.` or `..`, and so cannot be used as a file name.
 pub(super) fn is_empty_or_dots(segment: &str) -> bool {
     matches!(segment, "" | "." | "..")
 }
 
-/// The name of a segment.
+/// Converts a segment of a key to a valid file name.
 pub(super) fn escape(segment: &str) -> Cow<'_, str> {
     if is_empty_or_dots(segment) {
         return format!("{segment}{ESCAPE}").into();
@@ -60,17 +60,18 @@ pub(super) fn escape(segment: &str) -> Cow<'_, str> {
     name.into()
 }
 
-/// The name of a directory that the object of the same segment hides.
+/// The escaped name of a directory that is hidden by an object with the same name.
 pub(super) fn escape_hidden(segment: &str) -> String {
     format!("{}{ESCAPE}", escape(segment))
 }
 
-/// The name of the object that hides a directory; `None` if `name` is not that of a hidden directory.
+/// Reverses `escape_hidden`, which escapes the name of a directory if an object has the same name. Returns that
+/// object's name, or `None` if `name` was not escaped in this way.
 pub(super) fn hiding_name(name: &str) -> Option<&str> {
     name.strip_suffix(ESCAPE).filter(|rest| !is_empty_or_dots(rest))
 }
 
-/// The segment of a name that [`escape`] returns; `None` for any other name.
+/// Reverses [`escape`]. Returns `None` for a name that it cannot have produced.
 pub(super) fn unescape(name: &str) -> Option<Segment> {
     if let Some((head, digits)) = name.rsplit_once(DIGEST_MARK) {
         let segment = unescape_controls(head)?;
@@ -84,7 +85,8 @@ pub(super) fn unescape(name: &str) -> Option<Segment> {
     (escape(&segment) == name).then_some(Segment::Whole(segment))
 }
 
-/// The head of a segment; `None` if the segment is shorter. No head is the beginning of another one.
+/// Returns the *head* of a key segment: the prefix that is kept if the segment is shortened to fit a file name. `None`
+/// if the segment is shorter than a head. No head is a prefix of another head.
 pub(super) fn head_of(segment: &str) -> Option<&str> {
     let mut escaped_bytes = 0;
     segment.char_indices().find_map(|(at, character)| {
@@ -93,8 +95,8 @@ pub(super) fn head_of(segment: &str) -> Option<&str> {
     })
 }
 
-/// Where the keys begin whose names come after `name`: behind the returned segment, or at its directory. Empty if
-/// they may begin with the first key.
+/// The segment after which a listing must start to find all names that follow `name`. It is empty if the listing must
+/// start at the first key.
 pub(super) fn segment_before(name: &str) -> &str {
     let plain = name.split(|character| character < ' ').next().unwrap_or_default();
     if is_empty_or_dots(plain) { "" } else { head_of(plain).unwrap_or(plain) }
@@ -170,7 +172,7 @@ mod tests {
         }
     }
 
-    /// Users write these names into scripts.
+    /// The escaped names must not change, because users write them into scripts.
     #[test]
     fn names_are_as_documented() {
         for (segment, name) in [("", "\t"), (".", ".\t"), ("..", "..\t"), ("a\nb\t", "a\t0Ab\t09"), ("\x7f", "\x7f")] {

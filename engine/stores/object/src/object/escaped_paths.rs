@@ -1,10 +1,10 @@
-//! Finds the keys of paths with escaped names (`escape.rs`).
+//! Maps paths that contain escaped names (see `escape.rs`) back to object keys.
 //!
-//! An escaped name exists only if the store lists its key, and Citius creates none. Many servers read `a//b` as `a/b`,
-//! and some `a/../b` as `b`. A name that merely could be decoded would be a second path to such an object, past the
-//! permissions of the first one, or a path out of the mounted prefix.
+//! An escaped name is accepted only if the store lists its key, and Citius never creates such keys. Decoding alone
+//! would be unsafe, because many servers read `a//b` as `a/b`, and some read `a/../b` as `b`. A crafted name could then
+//! bypass an object's permissions, or reach outside the mounted prefix.
 //!
-//! Budget: one or two listings for each escaped name in a path, and nothing for other paths.
+//! Expected cost: one or two listing requests for each escaped name in a path, and nothing for other paths.
 
 use std::num::NonZeroUsize;
 
@@ -23,7 +23,8 @@ use citius_understore::{Error, Result, Stat, StorePath};
 
 const LONG_SEGMENTS_MAX: NonZeroUsize = NonZeroUsize::new(4096).expect("it is not 0");
 
-/// Long segments by their names. A name has the digest of its segment, so an entry is never out of date.
+/// Caches the full text of key segments that were shortened to fit a file name. The shortened name contains a digest of
+/// the segment, so an entry never becomes stale.
 pub(super) struct LongSegments(Mutex<LruCache<String, String>>);
 
 impl Default for LongSegments {
@@ -33,7 +34,7 @@ impl Default for LongSegments {
 }
 
 impl Inner {
-    /// The part of a path's key behind the mounted prefix. Its long segments must have been found.
+    /// Converts a path to its key, without the mount's prefix. `find_long_segments` must have been called for the path.
     pub(super) fn unescape_path(&self, path: &StorePath) -> Result<String> {
         let segments = path.as_str().split('/').map(|name| {
             let name = hiding_name(name).unwrap_or(name);
@@ -45,7 +46,8 @@ impl Inner {
         segments.collect::<Option<Vec<_>>>().map(|segments| segments.join("/")).ok_or_else(|| unlisted_name(path))
     }
 
-    /// Finds the long segments of a path whose version shows that it has existed.
+    /// A key segment that is too long for a file name is shown under a shortened name. This finds and caches the full
+    /// segment for each such name in `path`. The path must be known to have existed.
     pub(super) async fn find_long_segments(&self, path: &StorePath) -> Result<()> {
         for escaped in escaped_paths(path) {
             if !Box::pin(self.find_long_segment(&escaped)).await? {
@@ -55,7 +57,8 @@ impl Inner {
         Ok(())
     }
 
-    /// Checks that all escaped names of a path exist. Returns its metadata if the last name is one of them.
+    /// Checks that each escaped component of `path` exists in the store. Returns the path's metadata if its last
+    /// component is escaped.
     ///
     /// # Errors
     /// `InvalidName` if an escaped name does not exist, because it cannot be created either.
@@ -85,12 +88,13 @@ impl Inner {
         {
             return Ok(Some(Stat::dir(0)));
         }
-        // An empty object whose key ends in a slash is the marker of the directory above.
+        // An empty object whose key ends in a slash is a directory marker, not a file with an empty name.
         let file = object.filter(|_| !is_hidden && (has_content || !key.ends_with('/')));
         file.map(|object| to_stat(path.as_str(), object)).transpose()
     }
 
-    /// Returns `false` if the last name of a path is that of a long segment which its directory does not have.
+    /// If the last name of `path` is the shortened form of an overlong key segment, finds and caches the full segment.
+    /// Returns `false` if the directory has no such segment.
     async fn find_long_segment(&self, path: &StorePath) -> Result<bool> {
         let name = hiding_name(path.name()).unwrap_or(path.name());
         let (Some(Segment::Head(head)), Some(dir)) = (unescape(name), path.parent()) else { return Ok(true) };
@@ -113,7 +117,7 @@ impl Inner {
     }
 }
 
-/// The path and its ancestors whose last names are escaped, from the top down.
+/// Returns each prefix of `path` that ends in an escaped name, shortest first. This can include `path` itself.
 fn escaped_paths(path: &StorePath) -> Vec<StorePath> {
     let paths = std::iter::successors(Some(path.clone()), StorePath::parent);
     let mut escaped: Vec<_> =

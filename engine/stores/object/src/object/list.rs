@@ -4,6 +4,9 @@
 //! has no slash ([`DirectoryMarker`]). The marker of the listed directory itself is not an entry, and neither are those
 //! of other tools (`markers.rs`).
 //!
+//! In the diagram, a *segment* is the path component of a key that follows the listed directory. A name that is too
+//! long is shortened to a prefix, its *head*, plus a digest. Names with the same head must then be sorted again.
+//!
 //! ```text
 //!  keys ──▶ segments, sorted (NameOrder) ──▶ escaped names, sorted within a head (escape.rs) ──▶ pages
 //! ```
@@ -31,17 +34,19 @@ use citius_understore::{
 /// Keys requested per page.
 pub(super) const KEYS_MAX: usize = 1000;
 const REFUSALS_BUFFERED_MAX: usize = PAGE_ENTRIES_MAX;
-/// Empty pages in a row that a listing follows: enough for a hundred million delete markers.
+/// The maximum number of consecutive empty pages in a listing. S3 returns empty pages while it skips delete markers;
+/// this allows for a hundred million of them.
 const EMPTY_PAGES_MAX: usize = 100_000;
-/// Names with the same head that a listing holds to sort them.
+/// A name that is too long is shortened to a prefix plus a digest. A listing buffers the names with the same prefix to
+/// sort them again, and this is the limit on their number.
 const SAME_HEAD_NAMES_MAX: usize = 100_000;
-/// Entries of a directory that are read and sorted, in about 300 MB, if the store lists them in another order.
+/// The maximum number of entries that are sorted in memory if the store does not list in order. They take about 300 MB.
 const UNSORTED_KEYS_MAX: usize = 1_000_000;
 const REPEATED_TOKEN: &str = "the store returned the same continuation token twice, so the listing would never end";
 
 impl Inner {
-    /// The next keys that begin with `prefix`, in order, and the token of the page behind them. There are none only at
-    /// the end of the listing: a store may send empty pages first, as Amazon does while it skips delete markers.
+    /// Returns the next page of keys that begin with `prefix`, sorted, and the continuation token. The page is empty
+    /// only at the end of the listing, because this skips empty pages, which S3 sends while it passes delete markers.
     pub(super) async fn keys(
         &self,
         prefix: &str,
@@ -50,7 +55,7 @@ impl Inner {
         from: &ListStart,
     ) -> Result<(Vec<Key>, Option<String>)> {
         if prefix.len() > self.protocol.rules().key_bytes_max {
-            // No key is that long, and some stores refuse such a request.
+            // The prefix is longer than any key can be. Send no request, because some stores would reject it.
             return Ok((Vec::new(), None));
         }
         let mut page = self.page_of_keys(&ListQuery { prefix, is_delimited, count_max, from }).await?;
@@ -62,7 +67,8 @@ impl Inner {
             if empty_pages > EMPTY_PAGES_MAX {
                 return Err(Error::store(prefix, format!("the store sent {EMPTY_PAGES_MAX} empty pages in a row")));
             }
-            // A store may skip only as many deleted keys as the page could hold.
+            // Ask for the largest page size, even if the caller wants fewer keys. Some stores count the deleted keys
+            // that they skip against the page size, so small pages would take many more requests.
             let from = &ListStart::Token(token);
             page = self.page_of_keys(&ListQuery { prefix, is_delimited, count_max: KEYS_MAX, from }).await?;
         }
@@ -79,7 +85,8 @@ impl Inner {
             }
             report_progress();
         }
-        // Many servers read `a//` as `a/`. They have no keys with such a prefix, and list those of the other one.
+        // Many servers treat the prefix `a//` as `a/`, and wrongly return the keys of `a/`. Such a server has no keys
+        // under `a//`, so discard its answer and return an empty listing.
         let is_odd = query.prefix.split('/').rev().skip(1).any(is_empty_or_dots);
         if is_odd && page.keys.iter().any(|key| !name_of(key).starts_with(query.prefix)) {
             return Ok(Keys { keys: Vec::new(), next: None });
@@ -87,7 +94,8 @@ impl Inner {
         Ok(page)
     }
 
-    /// All keys and common prefixes of a directory in order, from a store that lists in no order and may repeat them.
+    /// Lists all keys and common prefixes of a directory, sorted and deduplicated in memory. This works even if the
+    /// store lists them in no order or repeats them.
     pub(super) async fn sorted_keys(&self, dir_key: &str) -> Result<Vec<Key>> {
         let mut sorted = BTreeMap::new();
         let mut tokens = HashSet::new();
@@ -125,10 +133,12 @@ struct Listing {
     prefix: String,
     /// Entries up to and including this name are left out.
     after: String,
-    /// The segment behind whose key the listing begins; empty if it begins with the first key.
+    /// The unescaped name after which the store starts listing; empty to start at the first key.
     start: String,
     order: NameOrder<Object>,
-    /// The head of the last segment if it has one, and all entries so far with that head.
+    /// The prefix that the names in `same_head` share. Very long names are shortened to a prefix plus a digest, which
+    /// changes their order, so they are buffered there and sorted again. `None` if the last listed name was not that
+    /// long.
     head: Option<String>,
     same_head: BTreeMap<String, Stat>,
     entries: VecDeque<Entry>,
@@ -138,7 +148,7 @@ struct Listing {
     has_entries: bool,
 }
 
-/// The pages of a directory behind `after`, in name order.
+/// The pages of a directory's entries that follow the name `after`, in name order.
 pub(super) fn pages(inner: Arc<Inner>, dir: StorePath, after: String) -> Pages {
     let pages = async move {
         if inner.check_escaped(&dir).await?.is_some_and(|stat| stat.is_file()) {
@@ -151,10 +161,10 @@ pub(super) fn pages(inner: Arc<Inner>, dir: StorePath, after: String) -> Pages {
     stream::once(pages).try_flatten().boxed()
 }
 
-/// The entries of a directory whose keys and common prefixes are all known; `None` if one of them cannot be served.
+/// Converts all keys and common prefixes of a directory to entries. Returns `None` if one cannot be converted.
 pub(super) async fn entries_of(inner: Arc<Inner>, dir: StorePath, mut keys: Vec<Key>) -> Option<Vec<Entry>> {
-    let (mut listing, mut entries) =
-        (Listing { next: None, ..Listing::new(inner, dir, String::new()).ok()? }, Vec::new());
+    let mut listing = Listing { next: None, ..Listing::new(inner, dir, String::new()).ok()? };
+    let mut entries = Vec::new();
     keys.sort_by(|a, b| name_of(a).cmp(name_of(b)));
     keys.into_iter().for_each(|key| listing.add(key));
     listing.order.finish();
@@ -185,7 +195,7 @@ impl Listing {
         })
     }
 
-    /// The next full page, or the last entries.
+    /// Returns the next page of entries, or `None` at the end of the listing.
     async fn page(&mut self) -> Result<Option<Page>> {
         loop {
             self.name_ordered().await?;
@@ -209,7 +219,7 @@ impl Listing {
         Ok(Some(page))
     }
 
-    /// Names the segments whose places in the order are certain.
+    /// Takes the listed names whose position in the sort order is final, escapes them, and queues them as entries.
     async fn name_ordered(&mut self) -> Result<()> {
         while let Some((segment, entry)) = self.order.pop() {
             let (name, stat) = match entry {
@@ -242,7 +252,8 @@ impl Listing {
         self.entries.extend(std::mem::take(&mut self.same_head).into_iter().map(|(name, stat)| Entry { name, stat }));
     }
 
-    /// Whether a directory is hidden by the object behind which the listing has begun.
+    /// Whether the directory `segment` is hidden by a non-empty object of the same name. A listing that resumes right
+    /// after that name does not see the object, so this asks the store with a HEAD request.
     async fn is_hidden_at_start(&self, segment: &str) -> Result<bool> {
         if self.start.is_empty() || segment != self.start {
             return Ok(false);
@@ -259,7 +270,7 @@ impl Listing {
             (page, _) if self.inner.protocol.lists_in_order() => page,
             ((keys, None), ListStart::First) => (keys, None),
             (_, ListStart::First | ListStart::After(_)) => (self.inner.sorted_keys(&self.prefix).await?, None),
-            // Earlier pages were taken for sorted.
+            // The earlier pages were treated as sorted, so this listing cannot be continued.
             (_, ListStart::Token(_)) => {
                 return Err(Error::store(&self.prefix, "the store turned out not to sort its keys; try again"));
             }
@@ -267,7 +278,8 @@ impl Listing {
         self.has_entries |= !keys.is_empty();
         let has_slash = self.inner.protocol.rules().directory_marker == DirectoryMarker::WithSlash;
         if has_slash && keys.first().is_some_and(|key| key.object.is_some() && name_of(key) == self.prefix) {
-            // A program that lists a directory may be about to empty it.
+            // Remember that this directory has a marker object. Programs often list a directory and then delete its
+            // files, and each delete would otherwise have to check for the marker.
             self.inner.markers.remember(&self.dir);
         }
         if !self.has_entries && next.is_none() && !self.dir.is_root() {
@@ -292,13 +304,14 @@ impl Listing {
 
     async fn is_directory(&self, segment: &str) -> Result<bool> {
         match self.inner.has_keys(&format!("{}{segment}/", self.prefix)).await {
-            // A store that cannot have such a key may refuse the prefix.
+            // Some stores reject a prefix with an empty or dot segment. They cannot have such a directory.
             Err(Error::InvalidName { .. } | Error::Store { .. }) if is_empty_or_dots(segment) => Ok(false),
             listed => listed,
         }
     }
 
-    /// Called if no key is under the prefix. Succeeds if the path is a directory whose marker is not under its prefix.
+    /// Checks that the listed path is a directory, after its listing has returned no keys. It can still be one, because
+    /// some directory markers have keys outside the directory's prefix.
     async fn check_is_directory(&self) -> Result<()> {
         if self.inner.stat(&self.dir).await?.is_file() {
             return Err(Error::NotADirectory { path: self.dir.to_string() });
@@ -326,7 +339,8 @@ impl Listing {
             // The marker of the listed directory.
             _ if name.is_empty() => {}
             Some(_) if name.ends_with('/') && has_marker_without_slash => self.order.push_marker(segment),
-            // A marker is listed as an object if the delimiter was not applied to it.
+            // An object whose key ends in a slash marks a subdirectory. The store may list it as an object instead of
+            // as a common prefix.
             Some(_) if name.ends_with('/') => self.order.push(segment, name_order::Entry::Dir),
             Some(object) if is_folder_marker(name, &object) => {}
             Some(object) if object.len == 0 => self.order.push(segment, name_order::Entry::Empty(object)),

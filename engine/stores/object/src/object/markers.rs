@@ -1,17 +1,18 @@
-//! Directory markers: objects that stand for a directory.
+//! Directory markers: empty objects that stand for a directory.
 //!
-//! A directory stays until it is removed. A prefix would vanish with its last key, so a directory gets a marker before an entry is
-//! removed from it. Afterwards would be too late: a crash, or a rename into the directory, could come in between.
+//! A directory must exist until it is removed, but a key prefix vanishes with its last key. So a directory gets a
+//! marker before an entry is removed from it. Afterwards would be too late: a crash, or a rename into the directory,
+//! could come in between.
 //!
-//! | key | written by | |
-//! |---|---|---|
-//! | `dir/` | Citius, S3A, the consoles | makes `dir` a directory |
-//! | `dir`, with metadata | Citius and Azure's tools, on Azure | the same |
-//! | `dir`, empty | older tools that mount buckets | is no file while there are keys under `dir/` |
-//! | `dir_$folder$`, empty | EMR, S3N | is not listed, as in S3A |
-//! | `dir/_$folder$`, empty | Citius, where `dir/` would become or replace a file | makes `dir` a directory, and is not listed |
+//! These keys are recognized as markers of the directory `dir`:
 //!
-//! All of them go when their directory is deleted or renamed.
+//! - `dir/` is written by Citius, S3A and the providers' web consoles.
+//! - `dir` with special metadata is written on Azure, by Citius and by Azure's tools.
+//! - An empty `dir` is written by older bucket-mounting tools. It counts as a file unless keys exist under `dir/`.
+//! - `dir_$folder$` is written by EMR and S3N. Citius only hides it from listings, as S3A does.
+//! - `dir/_$folder$` is written by Citius where `dir/` would become or replace a file. Listings hide it too.
+//!
+//! All of these markers are removed when their directory is deleted or renamed.
 
 use std::{
     hash::{BuildHasher, RandomState},
@@ -33,20 +34,23 @@ use super::{
 };
 use citius_understore::{Condition, Error, Result, StorePath};
 
-/// The end of the key of an empty object that listings leave out.
+/// The key suffix of an empty marker object that listings leave out.
 pub(crate) const FOLDER_SUFFIX: &str = "_$folder$";
-/// Keys that begin with the name of a directory, among which one listing looks for its own.
+/// The number of keys to list when looking for a directory's markers. The listing for `dir` also returns siblings such
+/// as `dir2`, which use up part of this limit.
 const NEIGHBOURS_MAX: usize = 100;
-/// Directories that can get a marker at the same time.
+/// The number of locks for creating directory markers, which limits how many are created concurrently.
 const MARKER_LOCKS: usize = 32;
-/// How long a series of removals from a directory relies on its marker. Short, because S3A deletes the markers above its files.
+/// How long a directory marker is assumed to still exist after it was seen. This is short, because Hadoop's S3A deletes
+/// the markers of all parent directories when it writes a file.
 const MARKER_AGE_MAX: Duration = Duration::from_secs(2);
 
-/// Lets only one of many removals from a directory look for its marker, and put it. Google allows one write of a key per second.
+/// Caches which directories have a marker object, so that a burst of deletes in one directory checks for and creates
+/// the marker only once. Google Cloud Storage allows only one write per second to a key.
 #[derive(Default)]
 pub(super) struct KnownMarkers {
     locks: [Mutex<()>; MARKER_LOCKS],
-    /// For each lock, the last directory that had a marker, and when.
+    /// For each lock in `locks`, the last directory that was seen to have a marker, and when it was seen.
     marked: parking_lot::Mutex<[Option<(StorePath, Instant)>; MARKER_LOCKS]>,
     hasher: RandomState,
 }
@@ -69,18 +73,19 @@ impl KnownMarkers {
         marked[self.slot(dir)].as_ref().is_some_and(|(known, at)| known == dir && at.elapsed() <= MARKER_AGE_MAX)
     }
 
-    /// Call this before a directory is removed.
+    /// Drops `top` and the directories below it from the cache. Call this before `top` is removed.
     pub(super) fn forget(&self, top: &StorePath) {
         self.marked.lock().iter_mut().for_each(|marked| drop(marked.take_if(|(dir, _)| top.contains(dir))));
     }
 }
 
-/// Whether an object is a marker that listings leave out.
+/// Whether an object is a `_$folder$` directory marker, which listings hide.
 pub(super) fn is_folder_marker(key: &str, object: &Object) -> bool {
     object.len == 0 && key.ends_with(FOLDER_SUFFIX)
 }
 
-/// Whether the last segment of a key is empty. A marker beside such a directory would be that of its parent.
+/// Whether the last segment of a key is empty, as in `a/`. Such a key names a child of `a` whose name is empty. The
+/// objects `a/` and `a/_$folder$` look like markers of that child, but are markers of `a`.
 fn has_empty_name(key: &str) -> bool {
     key.is_empty() || key.ends_with('/')
 }
@@ -92,7 +97,7 @@ impl Inner {
         self.protocol.put_marker(dir_key).await
     }
 
-    /// Creates the marker of a directory that is taken to be missing. Budget: one request.
+    /// Creates the marker object for a directory that the caller believes does not exist yet. Costs one request.
     pub(super) async fn put_new_marker(&self, path: &StorePath) -> Result<()> {
         let dir_key = self.dir_key(path)?;
         self.check_marker_length(&dir_key, path)?;
@@ -104,7 +109,7 @@ impl Inner {
         }
     }
 
-    /// If the key of a marker ends in a slash, the length limit applies to the key with the slash.
+    /// Checks that a directory marker's key, including any trailing slash, fits the store's key length limit.
     fn check_marker_length(&self, dir_key: &str, path: &StorePath) -> Result<()> {
         match self.protocol.rules().directory_marker {
             DirectoryMarker::WithSlash => self.check_length(dir_key, path.as_str()),
@@ -112,8 +117,8 @@ impl Inner {
         }
     }
 
-    /// Whether one listing proves that a directory consists of nothing but Citius' kind of marker. Its removal then
-    /// needs no further questions.
+    /// Checks with one listing that a directory is empty and has only the kind of marker object that Citius writes. If
+    /// so, it can be removed without further checks.
     pub(super) async fn is_only_marker(&self, dir: &StorePath) -> Result<bool> {
         let rules = self.protocol.rules();
         let is_listed = rules.is_consistent && rules.directory_marker == DirectoryMarker::WithSlash;
@@ -124,7 +129,8 @@ impl Inner {
         let keys = match self.keys(&key, false, NEIGHBOURS_MAX, &ListStart::First).await {
             Ok((keys, None)) => keys,
             Err(error @ (Error::Unreachable { .. } | Error::TimedOut { .. })) => return Err(error),
-            // A policy may allow only listings of whole directories.
+            // The listing is incomplete or was refused, so it proves nothing. A bucket policy may allow only listings
+            // of whole directories.
             Ok(_) | Err(_) => return Ok(false),
         };
         let is_own = |rest: &str| rest.is_empty() || rest.starts_with('/') || rest == FOLDER_SUFFIX;
@@ -133,7 +139,7 @@ impl Inner {
         Ok(matches!(own[..], [Key { name: Ok(name), object: Some(Object { len: 0, .. }) }] if *name == dir_key))
     }
 
-    /// Keeps the directory of an entry that is about to be deleted, or to be renamed `to` another path.
+    /// Gives the parent of `entry` a marker, so that it still exists after the entry is deleted or is renamed to `to`.
     pub(super) async fn keep_parent(&self, entry: &StorePath, to: Option<&StorePath>) -> Result<()> {
         let may_vanish = |dir: &StorePath| !dir.is_root() && !to.is_some_and(|to| dir.contains(to));
         let Some(dir) = entry.parent().filter(may_vanish) else { return Ok(()) };
@@ -145,7 +151,8 @@ impl Inner {
         Ok(())
     }
 
-    /// Budget: if the directory has Citius' kind of marker, only the request that the next removal from it then saves.
+    /// Whether a directory exists only as a key prefix, without any marker object. Citius' own kind of marker is looked
+    /// for first. Finding it takes one request, and is remembered for the next delete in the directory.
     pub(super) async fn is_only_prefix(&self, dir: &StorePath) -> Result<bool> {
         let _turn = self.markers.lock(dir).await;
         if dir.is_root() || self.has_marker(dir).await? {
@@ -161,13 +168,14 @@ impl Inner {
         Ok(markers.iter().all(Option::is_none))
     }
 
-    /// Keeps the directory of a deleted file whose key was that of the directory's marker.
+    /// Creates a directory marker if the deleted file's key ends in a slash. Such a file also served as the marker of
+    /// its directory, which could otherwise vanish.
     pub(super) async fn restore_marker(&self, deleted_key: &str) -> Result<()> {
         if deleted_key.ends_with('/') { self.protocol.put_marker(deleted_key).await } else { Ok(()) }
     }
 
-    /// Whether the marker of a directory might replace an object that hides it. SeaweedFS 4.48 keeps `a` beside `a/x`,
-    /// but a PUT of `a/` discards `a`. Budget: one request, for compatible servers only.
+    /// Whether writing the directory marker `a/` might destroy an existing object `a`. SeaweedFS 4.48 lets `a` and
+    /// `a/x` coexist, but a PUT of `a/` discards `a`. Costs one request, and only on S3-compatible servers.
     async fn may_lose_object(&self, dir: &StorePath) -> Result<bool> {
         let key = self.key(dir)?;
         if !self.protocol.needs_probes() || has_empty_name(&key) {
@@ -176,7 +184,8 @@ impl Inner {
         Ok(self.find_object(&key).await?.is_some_and(|object| object.len > 0))
     }
 
-    /// Keys that may delete but not write do without.
+    /// Adds a marker to an existing directory. If the credentials may delete but not write, the directory stays without
+    /// a marker.
     async fn add_marker(&self, dir: &StorePath) -> Result<()> {
         if self.protocol.rules().directory_marker == DirectoryMarker::WithoutSlash {
             self.delete_if_empty(&self.key(dir)?).await?;
@@ -187,7 +196,8 @@ impl Inner {
             false => self.put_marker(&dir_key, dir).await,
         };
         match put {
-            // A file of the same name hides the directory anyway, or the store has no room for the name of a marker.
+            // Go on without a marker if it may not be written, if a file of the same name hides the directory anyway,
+            // or if its key is too long.
             Err(Error::PermissionDenied { .. } | Error::AlreadyExists { .. } | Error::InvalidName { .. }) => Ok(()),
             put => put,
         }
@@ -198,13 +208,13 @@ impl Inner {
         self.protocol.put(&format!("{dir_key}{FOLDER_SUFFIX}"), Vec::new(), &new, &Condition::Any).await.map(drop)
     }
 
-    /// The caller holds the directory's lock.
+    /// Whether a directory has Citius' own kind of marker. The caller holds the directory's lock.
     async fn has_marker(&self, dir: &StorePath) -> Result<bool> {
         if self.markers.contains(dir) {
             return Ok(true);
         }
         let found = match self.protocol.rules().directory_marker {
-            // SeaweedFS 4.48 answers a HEAD request for `dir/` also if that is only a prefix.
+            // Use a listing, because SeaweedFS 4.48 answers a HEAD request for `dir/` even if it is only a prefix.
             DirectoryMarker::WithSlash => {
                 let dir_key = self.dir_key(dir)?;
                 let listed = self.keys(&dir_key, false, 1, &ListStart::First).await;
@@ -216,7 +226,7 @@ impl Inner {
             },
         };
         match found {
-            // Without permission to list, nothing shows that a marker is missing.
+            // Without permission to list, a missing marker cannot be detected, so assume that it exists.
             Ok(true) | Err(Error::IsADirectory { .. } | Error::PermissionDenied { .. }) => {
                 self.markers.remember(dir);
                 Ok(true)
@@ -226,8 +236,9 @@ impl Inner {
         }
     }
 
-    /// Deletes the markers that other tools put beside a directory. This comes before its entries are deleted, because an empty
-    /// object without them would be a file.
+    /// Deletes the directory markers that other tools write outside the directory's prefix: `dir` and `dir_$folder$`.
+    /// Call this before deleting the entries. Once no keys remain under `dir/`, the zero-byte object `dir` would appear
+    /// as a file.
     pub(super) async fn delete_markers_beside(&self, dir_key: &str) -> Result<()> {
         let key = dir_key.strip_suffix('/').unwrap_or(dir_key);
         if has_empty_name(key) {
@@ -258,7 +269,8 @@ impl Inner {
         }
     }
 
-    /// Deletes the marker of a directory, if its key has no slash so that no listing returns it.
+    /// Deletes a directory's marker on stores where its key has no trailing slash. Listing the directory does not
+    /// return such a marker, so it must be deleted separately.
     pub(super) async fn delete_marker_without_slash(&self, dir_key: &str) -> Result<()> {
         match self.protocol.rules().directory_marker {
             DirectoryMarker::WithSlash => Ok(()),

@@ -1,4 +1,4 @@
-//! Translates the metadata of objects between the names of the contract and the headers of each store.
+//! Translates object metadata between Citius' store-independent names and each store's HTTP headers.
 //!
 //! Sources: "Working with object metadata" of Amazon S3, "Setting and retrieving properties and metadata" of Azure, and
 //! the default constraints in `swift.conf`.
@@ -11,43 +11,44 @@ use http::{HeaderMap, HeaderName};
 use super::Properties;
 use citius_understore::{CONTENT_HEADERS, CONTENT_TYPE_DEFAULT, ObjectMetadata, TAGS, USER_METADATA_PREFIX};
 
-/// The headers in which a store takes and shows metadata.
+/// Describes the HTTP headers that carry object metadata in one store's requests and responses.
 #[derive(Debug, Clone, Copy)]
 pub struct MetadataHeaders {
-    /// In front of the standard headers in a request, but not in an answer.
+    /// The prefix of the standard content headers in a request. Responses do not use it.
     pub(crate) content_prefix: &'static str,
-    /// In front of the names of user metadata.
+    /// The header prefix for user metadata.
     pub(crate) user_prefix: &'static str,
-    /// Headers with that prefix that Citius or the store use themselves.
+    /// Headers with `user_prefix` that Citius or the store use for their own purposes.
     pub(crate) reserved: &'static [&'static str],
     pub(crate) names: UserNames,
-    /// The longest name or value of user metadata, and the most bytes of all together.
+    /// The longest name of user metadata. The next two fields limit each value and the total size.
     pub(crate) name_bytes_max: usize,
     pub(crate) value_bytes_max: usize,
     pub(crate) user_bytes_max: usize,
-    /// `None` if the store has no tags.
+    /// The headers for tags, or `None` if the store has no tags.
     pub(crate) tags: Option<TagHeaders>,
 }
 
 /// The names that a store allows for user metadata.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum UserNames {
-    /// All names of headers.
+    /// Any valid HTTP header name.
     Headers,
-    /// Identifiers of C#. Any other character is written as `_x2d_`, with its code.
+    /// Only C# identifiers. Other characters are escaped with their hexadecimal code, so `-` becomes `_x2d_`.
     Identifiers,
 }
 
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct TagHeaders {
-    /// The tags in a request.
+    /// The request header that sets the tags.
     pub(crate) request: &'static str,
-    /// Their number in an answer.
+    /// The response header with the number of tags.
     pub(crate) count: &'static str,
 }
 
 impl MetadataHeaders {
-    /// The metadata in the answer to a HEAD request. Tags are there with an empty value, if the answer counts any.
+    /// Extracts the metadata from a HEAD response. Such a response has only the number of tags, not the tags
+    /// themselves. If there are any, the result gets an empty `TAGS` entry as a placeholder.
     pub(crate) fn read(&self, headers: &HeaderMap) -> ObjectMetadata {
         let mut metadata = ObjectMetadata::new();
         for (name, value) in headers {
@@ -65,7 +66,7 @@ impl MetadataHeaders {
         metadata
     }
 
-    /// The headers that give a new object as much of the metadata as the store can hold.
+    /// Converts `metadata` to request headers for a new object, leaving out whatever the store cannot hold.
     pub(super) fn write(&self, metadata: &ObjectMetadata) -> Properties {
         let mut properties = Properties::default();
         let mut user_bytes = 0;
@@ -90,7 +91,7 @@ impl MetadataHeaders {
         properties
     }
 
-    /// Whether a header of a request is metadata. Others say how the object is stored.
+    /// Whether a request header carries object metadata, as opposed to a storage setting such as encryption.
     pub(super) fn is_metadata(&self, header: &str) -> bool {
         (header.starts_with(self.user_prefix) && !self.reserved.contains(&header))
             || header.strip_prefix(self.content_prefix).is_some_and(|name| CONTENT_HEADERS.contains(&name))

@@ -9,8 +9,8 @@ use url::form_urlencoded;
 use citius_store_http::STRICT;
 use citius_understore::{CONTENT_TYPE_DEFAULT, FileId};
 
-/// Content type, metadata, tags, encryption, storage class and the like, as headers of a request that creates an object. Only
-/// the [`Protocol`](super::Protocol) that has read them understands them.
+/// An object's content type, metadata, tags, encryption, storage class and so on, kept as the request headers that set
+/// them on a new object. They are specific to the [`Protocol`](super::Protocol) that has read them.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Properties(Vec<(String, String)>);
 
@@ -19,12 +19,12 @@ pub struct Properties(Vec<(String, String)>);
 pub struct NewObject {
     /// The id of the write, which is stored in the object's metadata.
     pub file_id: FileId,
-    /// Its metadata, and for a copy how its source is stored.
+    /// The object's metadata. For a copy, this includes the source's storage settings.
     pub properties: Properties,
 }
 
 impl Properties {
-    /// The headers of an answer that `is_property` selects by name.
+    /// Collects the response headers whose names `is_property` accepts.
     pub(crate) fn select(headers: &HeaderMap, is_property: impl Fn(&str) -> bool) -> Self {
         let selected = headers.iter().filter(|(name, _)| is_property(name.as_str()));
         Self(
@@ -54,19 +54,19 @@ impl Properties {
         Self(self.0.iter().filter(|(name, _)| !is_left_out(name)).cloned().collect())
     }
 
-    /// The headers.
+    /// Iterates over the properties as HTTP header names and values.
     pub(crate) fn headers(&self) -> impl Iterator<Item = (&str, &str)> {
         self.0.iter().map(|(name, value)| (name.as_str(), value.as_str()))
     }
 
-    /// The headers, with a default for the content type, whose header is `type_header`.
+    /// Returns the properties as HTTP headers. Adds the default content type if there is no header named `type_header`.
     pub(crate) fn headers_with_type<'a>(&'a self, type_header: &'a str) -> Vec<(&'a str, &'a str)> {
         let has_type = self.headers().any(|(name, _)| name == type_header);
         self.headers().chain((!has_type).then_some((type_header, CONTENT_TYPE_DEFAULT))).collect()
     }
 }
 
-/// The tags of an object, as the XML of Amazon, Alibaba and Azure has them.
+/// The tags of an object, in the XML format that Amazon, Alibaba and Azure use.
 #[derive(Debug, Default, Deserialize)]
 pub struct TagSet {
     #[serde(default, rename = "Tag")]
@@ -86,7 +86,7 @@ impl TagSet {
         pairs.join("&")
     }
 
-    /// The document of a request that sets these tags, with this root element.
+    /// Serializes the tags as an XML request body whose root element is named `root`.
     pub(crate) fn to_xml(&self, root: &str) -> String {
         let element =
             |tag: &Tag| format!("<Tag><Key>{}</Key><Value>{}</Value></Tag>", escape(&tag.key), escape(&tag.value));

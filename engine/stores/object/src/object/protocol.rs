@@ -315,8 +315,9 @@ pub trait Protocol: Send + Sync {
     /// `Conflict` if the object has another version.
     async fn delete(&self, key: &str, version: Option<&str>) -> Result<()>;
 
-    /// Deletes a key that was just seen in this version. Unlike [`Protocol::delete`], it spends no request on a check: the
-    /// version only keeps a request that arrives late from deleting a newer object, in stores that compare versions.
+    /// Deletes a key that was just seen in this version. Unlike [`Protocol::delete`], it spends no request on a check:
+    /// the version only keeps a request that arrives late from deleting a newer object, in stores that compare
+    /// versions.
     ///
     /// # Errors
     /// `Conflict` if the store has found another version.
@@ -324,7 +325,8 @@ pub trait Protocol: Send + Sync {
         self.delete(key, Some(version).filter(|_| self.rules().replace == ConditionalWrite::Atomic)).await
     }
 
-    /// Deletes keys with their versions like [`Protocol::delete_seen`], at most [`Rules::delete_keys_max`] with one request.
+    /// Deletes keys with their versions like [`Protocol::delete_seen`], at most [`Rules::delete_keys_max`] with one
+    /// request.
     async fn delete_all_seen(&self, objects: &[(String, String)]) -> Result<()> {
         for (key, version) in objects {
             self.delete_seen(key, version).await?;
@@ -332,8 +334,8 @@ pub trait Protocol: Send + Sync {
         Ok(())
     }
 
-    /// Deletes keys like [`Protocol::delete`], at most [`Rules::delete_keys_max`] with one request. Returns `false` if the store
-    /// is not known to compare their versions; they must then be deleted one by one.
+    /// Deletes keys like [`Protocol::delete`], at most [`Rules::delete_keys_max`] with one request. Returns `false` if
+    /// the store is not known to compare their versions; they must then be deleted one by one.
     async fn try_delete_all(&self, objects: &[(String, String)]) -> Result<bool> {
         let _ = objects;
         Ok(false)
@@ -349,8 +351,9 @@ pub trait Protocol: Send + Sync {
     /// returns the version that this call has made, never a later one.
     ///
     /// # Errors
-    /// `VersionChanged` if the source has another version. `AlreadyExists` or `Conflict` if the condition on the target does not
-    /// hold, as far as the store checks it. `Conflict` also if only the object at the target can show whether the copy was made.
+    /// `VersionChanged` if the source has another version. `AlreadyExists` or `Conflict` if the condition on the target
+    /// does not hold, as far as the store checks it. `Conflict` also if only the object at the target can show whether
+    /// the copy was made.
     async fn copy(&self, from: &str, object: &Object, to: &str, condition: &Condition) -> Result<Object>;
 
     /// Starts a multipart upload, and returns its id.

@@ -4,9 +4,10 @@
 //! checked, and only the copied version is deleted. A directory rename copies all objects before it deletes any, so a
 //! failure leaves the source complete, and the call can be repeated. Finished copies are remembered and not made again.
 //!
-//! Budget, behind the caller's stats: a file is renamed by one copy and one delete, and deleted by one request; an
-//! empty directory takes a listing too. In a directory, each object takes one copy, and up to 1,000 share a listing and a delete. `markers.rs`, `conditional_copy.rs`
-//! and the protocols add their own.
+//! Expected cost, apart from the caller's stats: renaming a file takes one copy and one delete. Deleting a file takes
+//! one request, and deleting an empty directory also takes a listing. Renaming a directory takes one copy per object,
+//! plus one listing and one bulk delete per 1,000 objects. `markers.rs`, `conditional_copy.rs` and the store protocols
+//! may send further requests.
 
 use std::{collections::HashMap, time::Duration};
 
@@ -23,47 +24,49 @@ use citius_understore::{
     Condition, Depth, Error, MovedFile, Result, SUCCESS_MARKER, Seen, Stat, StorePath, VersionToken,
 };
 
-/// Files of a renamed directory that are reported to the caller.
+/// The maximum number of files of a renamed directory that are reported to the caller.
 const MOVED_FILES_MAX: usize = 100_000;
-/// Bulk deletions in flight. Amazon counts each of their keys against its limit of requests.
+/// The maximum number of concurrent bulk deletes. Amazon counts each deleted key against its request rate limit.
 const BULK_DELETES_IN_FLIGHT_MAX: usize = 8;
-/// How far the servers of a store may disagree about the time.
+/// The maximum clock skew that is assumed between the servers of a store.
 const CLOCK_DIFFERENCE_MS_MAX: i64 = 60_000;
-/// Keys that a recursive deletion lists before it deletes them, in about 200 MB. Then the same listing goes on.
+/// The maximum number of keys that a recursive delete buffers (about 200 MB). At this limit it deletes them, and then
+/// resumes its listing.
 const LISTED_KEYS_MAX: usize = 1_000_000;
-/// Listings after a recursive deletion that may still show deleted keys, and the pause between them.
+/// How many times a listing is repeated while it still shows deleted keys.
 const DELETE_IDLE_ROUNDS_MAX: usize = 10;
 const DELETE_IDLE_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The state in which a rename of a directory starts.
+/// The progress that earlier attempts of a directory rename have made. The default stands for a new rename.
 #[derive(Default)]
 pub(super) struct MoveBegun {
-    /// The keys of copies that exist already, with the versions of their sources.
+    /// The objects that earlier attempts have copied. Maps each target key to the version of its source object.
     pub(super) copied: HashMap<String, String>,
     /// When the rename began, in milliseconds since 1970 by the clock of the store; `None` if it begins now.
     pub(super) at_ms: Option<u64>,
 }
 
 impl MoveBegun {
-    /// Records an object that the rename has written, and so had begun before.
+    /// Refines the rename's estimated start time. The rename itself wrote `object`, so it cannot have begun later than
+    /// that object's mtime.
     pub(super) fn record_write(&mut self, object: &Object) {
         if let Ok(mtime_ms @ 1..) = u64::try_from(object.mtime_ms) {
             self.at_ms = self.at_ms.map(|at_ms| at_ms.min(mtime_ms));
         }
     }
 
-    /// Whether an object came after the rename had begun, so that it is not part of it.
+    /// Whether an object was written after the rename began, and so must not be moved.
     pub(super) fn is_later(&self, object: &Object) -> bool {
         self.at_ms.is_some_and(|at_ms| is_newer(object, i64::try_from(at_ms).unwrap_or(i64::MAX)))
     }
 }
 
-/// Whether an object was certainly written after a time of the store.
+/// Whether an object was certainly written after `than_ms`, by the store's clock.
 pub(super) fn is_newer(object: &Object, than_ms: i64) -> bool {
     object.mtime_ms > than_ms.saturating_add(CLOCK_DIFFERENCE_MS_MAX)
 }
 
-/// An object of a directory that is renamed, with its new key.
+/// One object that a directory rename moves, with its new key.
 struct MovedKey {
     key: String,
     object: Object,
@@ -86,7 +89,8 @@ impl Inner {
         Ok(copy)
     }
 
-    /// Describes a copy, unless the store may have shown another object for it.
+    /// Describes a file's versions before and after a rename, for the caller of the rename. Returns `None` if a version
+    /// is invalid, or if an eventually consistent store may have reported an older object instead of the copy.
     fn moved_file(&self, suffix: &str, source: &Object, copy: &Object) -> Option<MovedFile> {
         let source_mtime_ms = source.mtime_ms;
         let source = token_of(suffix, &source.version).ok()?;
@@ -109,7 +113,7 @@ impl Inner {
         let key = self.object_key(path)?;
         match self.protocol.check_key(&key) {
             Ok(()) => self.protocol.delete_seen(&key, version).await?,
-            // A bulk deletion names its keys in a document.
+            // The key cannot be used in a URL, so use a bulk deletion, which has its keys in the request body.
             Err(_) => self.protocol.delete_all_seen(&[(key.clone(), version.to_owned())]).await?,
         }
         self.restore_marker(&key).await
@@ -138,13 +142,16 @@ impl Inner {
         self.protocol.delete(&dir_key, None).await
     }
 
-    /// The keys and versions of the markers that a directory hides; `None` if it has entries.
+    /// Returns `None` if a directory is not empty. Otherwise returns the keys and versions of the hidden `_$folder$`
+    /// markers in it.
     async fn list_empty(&self, dir_key: &str) -> Result<Option<Vec<(String, String)>>> {
         let is_entry = |key: &str| key.strip_prefix(dir_key).is_some_and(|name| !name.contains('/'));
-        let (mut hidden, mut next) = (Vec::new(), Some(ListStart::First));
+        let mut hidden = Vec::new();
+        let mut next = Some(ListStart::First);
         while let Some(from) = next {
-            // Only a delimiter shows empty folders. Other stores get none, because SeaweedFS would then list
-            // directories that are gone, until it has cleaned up.
+            // Avoid a delimiter where possible: with one, SeaweedFS keeps listing deleted directories for a while. It
+            // is needed if the store can have empty directories without markers, because only a delimited listing shows
+            // them.
             let is_delimited = self.protocol.has_empty_folders();
             let (keys, more) = self.keys(dir_key, is_delimited, KEYS_MAX, &from).await?;
             for Key { name, object } in keys {
@@ -174,7 +181,8 @@ impl Inner {
         };
         let source = self.seen_object(from, token).await?;
         let copy = match self.copy_file(from, &source, to, seen.target.clone()).await {
-            // Another program has changed one of the paths since. A `Conflict` is final: it may have replaced our copy.
+            // Another program has changed the source or the target since the caller's stat, so start over. Do not start
+            // over after `Conflict`: there our copy may have succeeded, and then been overwritten by the other program.
             Err(Error::VersionChanged { .. } | Error::AlreadyExists { .. }) => {
                 return self.rename_file(from, to, condition).await.map(|_| Vec::new());
             }
@@ -184,7 +192,8 @@ impl Inner {
         Ok(self.moved_file("", &source, &copy).into_iter().collect())
     }
 
-    /// Whatever the caller allows, a copy that arrives late must replace nothing newer than `replaced`.
+    /// Copies a file to a target that must be missing or have the version `replaced`. The copy is always conditional,
+    /// so that a delayed request cannot overwrite a newer file.
     async fn copy_file(
         &self,
         from: &StorePath,
@@ -192,12 +201,13 @@ impl Inner {
         to: &StorePath,
         replaced: Option<VersionToken>,
     ) -> Result<Object> {
-        let (from_key, to_key) = (self.object_key(from)?, self.object_key(to)?);
+        let from_key = self.object_key(from)?;
+        let to_key = self.object_key(to)?;
         self.keep_parent(from, Some(to)).await?;
         self.copy(&from_key, source, &to_key, &replaced.map_or(Condition::MustNotExist, Condition::Replaces)).await
     }
 
-    /// Deletes only the copied version. A newer one belongs to another writer.
+    /// Deletes the source of a rename, but only the version that was copied. A newer one belongs to another writer.
     async fn delete_source(&self, from: &StorePath, source: &Object, to: &StorePath) -> Result<()> {
         let from_key = self.object_key(from)?;
         self.protocol.delete(&from_key, Some(&source.version)).await?;
@@ -244,11 +254,11 @@ impl Inner {
         self.move_dir(from, to, &of_copies, &MoveBegun::default()).await.map(|_| Stat::dir(0))
     }
 
-    /// Copies all objects of a directory, then deletes the copied versions. A failure before the last copy leaves the
-    /// source complete.
+    /// Renames a directory: copies its objects, then deletes the copied versions. A failure before the last copy leaves
+    /// the source complete. A resumed rename leaves behind the objects that were written after it began.
     ///
-    /// `condition` is that of each copy. With `MustNotExist`, an object that another program puts into the target makes the
-    /// rename fail.
+    /// `condition` applies to the target of each copy. With `MustNotExist`, the rename fails if another program has put
+    /// different content under a target key.
     pub(super) async fn move_dir(
         &self,
         from: &StorePath,
@@ -256,14 +266,16 @@ impl Inner {
         condition: &Condition,
         begun: &MoveBegun,
     ) -> Result<Vec<MovedFile>> {
-        let (from_key, to_key) = (self.dir_key(from)?, self.dir_key(to)?);
+        let from_key = self.dir_key(from)?;
+        let to_key = self.dir_key(to)?;
         if to_key.starts_with(&from_key) {
-            // The source is a hidden directory, and the target is below the object that hides it.
+            // The source directory is shadowed by a file of the same name, and the target path leads through that file.
             return Err(Error::NotADirectory { path: to.to_string() });
         }
         let mut next = ListStart::First;
-        let (mut deletions, mut moved) = (Vec::new(), Vec::new());
-        // Readers take these for the sign that the directory is complete.
+        let mut deletions = Vec::new();
+        let mut moved = Vec::new();
+        // `_SUCCESS` files are copied last, because readers take them as the sign that the directory is complete.
         let mut copied_last = Vec::new();
         let mut is_emptied = true;
         loop {
@@ -283,19 +295,20 @@ impl Inner {
                 self.keep_parent(from, Some(to)).await?;
                 self.markers.forget(from);
                 if self.protocol.rules().directory_marker == DirectoryMarker::WithoutSlash {
-                    // Listings do not return this marker. Copying it also moves empty directories.
+                    // The listing does not include the directory's own marker, so create the target's marker
+                    // explicitly. This also makes renames of empty directories work.
                     self.put_marker(&to_key, to).await?;
                 }
             }
-            // Other programs also store content under keys that end in a slash.
-            let is_marker = |it: &MovedKey| it.key.ends_with('/') && it.object.len == 0;
+            // Only empty objects are markers, because other programs also store content under keys that end in a slash.
+            let is_marker = |moved: &MovedKey| moved.key.ends_with('/') && moved.object.len == 0;
             let (markers, objects): (Vec<_>, Vec<_>) = found.into_iter().partition(is_marker);
             self.put_markers(&markers).await?;
-            deletions.extend(markers.into_iter().map(|it| (it.key, None)));
-            deletions.extend(objects.iter().map(|it| (it.key.clone(), Some(it.object.version.clone()))));
+            deletions.extend(markers.into_iter().map(|moved| (moved.key, None)));
+            deletions.extend(objects.iter().map(|moved| (moved.key.clone(), Some(moved.object.version.clone()))));
             let mut left = objects;
-            left.retain(|it| begun.copied.get(&it.target) != Some(&it.object.version));
-            copied_last.extend(left.extract_if(.., |it| it.key.rsplit('/').next() == Some(SUCCESS_MARKER)));
+            left.retain(|moved| begun.copied.get(&moved.target) != Some(&moved.object.version));
+            copied_last.extend(left.extract_if(.., |moved| moved.key.rsplit('/').next() == Some(SUCCESS_MARKER)));
             moved.extend(self.copy_all(&from_key, &left, condition).await?);
             moved.truncate(MOVED_FILES_MAX);
             match more {
@@ -315,24 +328,32 @@ impl Inner {
 
     async fn copy_all(&self, dir_key: &str, objects: &[MovedKey], condition: &Condition) -> Result<Vec<MovedFile>> {
         if let Some(first) = objects.first() {
-            // A probe that fails would otherwise be repeated by each copy in turn.
+            // Find out once, before the copies start, which preconditions the store enforces. Otherwise, if that probe
+            // fails, every copy would repeat it.
             self.copy_method(&first.object, condition).await?;
         }
-        let copies = objects.iter().map(|it| async move {
-            Ok(self.moved_file(&it.key[dir_key.len() - 1..], &it.object, &self.copy_into_dir(it, condition).await?))
+        let copies = objects.iter().map(|moved| async move {
+            Ok(self.moved_file(
+                &moved.key[dir_key.len() - 1..],
+                &moved.object,
+                &self.copy_into_dir(moved, condition).await?,
+            ))
         });
         Ok(run_all(self.concurrency(), copies.collect::<Vec<_>>()).await?.into_iter().flatten().collect())
     }
 
     /// Copies one object of a directory. An object at the target with the same content counts as the copy.
-    async fn copy_into_dir(&self, it: &MovedKey, condition: &Condition) -> Result<Object> {
-        match self.copy(&it.key, &it.object, &it.target, condition).await {
-            Err(error @ Error::AlreadyExists { .. }) => self.confirm_copy(&it.key, &it.object, &it.target, error).await,
+    async fn copy_into_dir(&self, moved: &MovedKey, condition: &Condition) -> Result<Object> {
+        match self.copy(&moved.key, &moved.object, &moved.target, condition).await {
+            Err(error @ Error::AlreadyExists { .. }) => {
+                self.confirm_copy(&moved.key, &moved.object, &moved.target, error).await
+            }
             copied => copied,
         }
     }
 
-    /// Checks that the keys behind the first page can be moved, before anything is copied.
+    /// Checks that a directory's remaining keys can be moved, before anything is copied. The caller has checked the
+    /// first page of the listing, and `next` is the token of the second.
     async fn check_movable(&self, from_key: &str, to_key: &str, mut next: Option<String>) -> Result<()> {
         while let Some(token) = next {
             let (keys, more) = self.keys(from_key, false, KEYS_MAX, &ListStart::Token(token)).await?;
@@ -342,12 +363,12 @@ impl Inner {
         Ok(())
     }
 
-    /// The new keys of objects in a renamed directory. Fails if the store cannot hold one of them.
+    /// Computes the target key for each object of a renamed directory. Fails if a target key is invalid in this store.
     async fn plan_moves(&self, keys: Vec<Key>, from_key: &str, to_key: &str) -> Result<Vec<MovedKey>> {
         let targets = keys.into_iter().map(|found| self.plan_move(found, from_key, to_key));
         let moving = targets.collect::<Result<Vec<_>>>()?;
-        for it in &moving {
-            self.protocol.check_copy(&it.key, &it.target).await?;
+        for moved in &moving {
+            self.protocol.check_copy(&moved.key, &moved.target).await?;
         }
         Ok(moving)
     }
@@ -369,11 +390,11 @@ impl Inner {
         Ok(MovedKey { key, object, target })
     }
 
-    /// Creates directory markers, parents first. A store with real directories creates missing parents without a
-    /// marker, and two concurrent requests for the same directory may leave it so.
+    /// Creates directory markers, parents first. A store backed by real directories creates a missing parent
+    /// implicitly, without a marker. If that races with the parent's own request, the parent may stay unmarked.
     async fn put_markers(&self, markers: &[MovedKey]) -> Result<()> {
         let depth = |marker: &&str| marker.matches('/').count();
-        let mut markers: Vec<&str> = markers.iter().map(|it| it.target.as_str()).collect();
+        let mut markers: Vec<&str> = markers.iter().map(|marker| marker.target.as_str()).collect();
         markers.sort_by_key(depth);
         for level in markers.chunk_by(|a, b| depth(a) == depth(b)) {
             let puts: Vec<_> = level.iter().map(|marker| self.protocol.put_marker(marker)).collect();
@@ -382,7 +403,8 @@ impl Inner {
         Ok(())
     }
 
-    /// Deletes the sources of copies, each only in the copied version.
+    /// Deletes the source objects of a directory rename, each only if it still has the version that was copied.
+    /// Directory markers have no version in `keys`, and are deleted last, unconditionally.
     async fn delete_copied(&self, keys: Vec<(String, Option<String>)>) -> Result<()> {
         let (markers, objects): (Vec<_>, Vec<_>) = keys.into_iter().partition(|(key, _)| key.ends_with('/'));
         let objects: Vec<_> = objects.into_iter().filter_map(|(key, version)| Some((key, version?))).collect();
@@ -399,8 +421,8 @@ impl Inner {
         self.delete_markers(markers).await
     }
 
-    /// Deletes keys that end in a slash, deepest first, because a store with real directories keeps a directory that has
-    /// entries.
+    /// Deletes keys that end in a slash, deepest first, because a store with real directories keeps a directory that
+    /// has entries.
     async fn delete_markers(&self, mut markers: Vec<(String, Option<String>)>) -> Result<()> {
         let depth = |(marker, _): &(String, Option<String>)| marker.matches('/').count();
         markers.sort_by_key(depth);
@@ -413,8 +435,9 @@ impl Inner {
         Ok(())
     }
 
-    /// Deletes the objects that a directory has now. They are listed before the first is deleted, and only once, so objects
-    /// that are written meanwhile stay. A failed call can simply be repeated.
+    /// Deletes a directory recursively. Keys are listed once, and deleted in batches of about `LISTED_KEYS_MAX`. An
+    /// object that is written after the listing has passed its key stays, and the call then fails with `NotEmpty`. A
+    /// failed call can simply be repeated.
     async fn delete_tree(&self, dir_key: &str) -> Result<()> {
         let mut listed = ListedTree::default();
         listed.add(self.empty_folders(dir_key).await?)?;
@@ -433,7 +456,7 @@ impl Inner {
 
     async fn delete_listed(&self, ListedTree { objects, markers }: ListedTree) -> Result<()> {
         let keys_max = self.protocol.rules().delete_keys_max;
-        // The XML of a bulk deletion cannot contain every character.
+        // Keys with characters that XML cannot hold are deleted one by one instead of in bulk.
         let (batched, single): (Vec<_>, Vec<_>) =
             objects.into_iter().partition(|(key, _)| keys_max > 1 && key.chars().all(is_valid_in_xml));
         let in_urls = single.iter().map(|(key, _)| key).chain(markers.iter().map(|(key, _)| key));
@@ -449,10 +472,11 @@ impl Inner {
         self.delete_markers(markers).await
     }
 
-    /// Checks that a directory has no objects left. A store with real directories lists those that have just become empty, and
-    /// they are deleted too.
+    /// Removes what remains of a directory after its objects were deleted: a store backed by real directories still
+    /// lists the empty subdirectories. Fails with `NotEmpty` if keys keep appearing in the listing.
     async fn delete_emptied_tree(&self, dir_key: &str) -> Result<()> {
-        let (mut last_markers, mut idle_rounds) = (Vec::new(), 0);
+        let mut last_markers = Vec::new();
+        let mut idle_rounds = 0;
         loop {
             let (keys, _) = self.keys(dir_key, false, KEYS_MAX, &ListStart::First).await?;
             if keys.is_empty() {
@@ -476,12 +500,12 @@ impl Inner {
     }
 }
 
-/// Keys of a directory that is deleted.
+/// The keys that a recursive delete has listed, and has yet to delete.
 #[derive(Default)]
 struct ListedTree {
     /// Keys with their versions.
     objects: Vec<(String, String)>,
-    /// Keys that end in a slash. They are deleted in any version.
+    /// Directory markers, whose keys end in a slash. They are deleted without a version check.
     markers: Vec<(String, Option<String>)>,
 }
 
@@ -509,7 +533,8 @@ async fn run_all<T>(
 ) -> Result<Vec<T>> {
     let mut requests = requests.into_iter();
     let mut in_flight: FuturesUnordered<_> = requests.by_ref().take(in_flight_max).collect();
-    let (mut answers, mut result) = (Vec::new(), Ok(()));
+    let mut answers = Vec::new();
+    let mut result = Ok(());
     while let Some(answer) = in_flight.next().await {
         result = result.and(answer.map(|answer| answers.push(answer)));
         if result.is_ok() {

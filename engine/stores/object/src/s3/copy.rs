@@ -1,11 +1,11 @@
-//! Copies within a bucket: with a single request, or part by part for large objects.
+//! Server-side copies within a bucket: with a single request, or as a multipart upload for large objects.
 //!
 //! Amazon copies at most 5 GiB with a single request, and sends nothing until it is done. Parts are copied in parallel,
-//! and each answers in time. Each part names the version of the source, so the copy fails if the source is replaced
-//! meanwhile. Either way the copy gets the properties of the source (`properties.rs`).
+//! and are small enough not to time out. Each part copy is conditional on the source's version, so the copy fails if
+//! the source is replaced meanwhile. Either way the copy gets the source's properties (`properties.rs`).
 //!
-//! These copies are made for renames and keep the identity of the source. A copy that a user makes is a new write,
-//! whose parts are copied.
+//! These copies implement renames, so they keep the metadata that identifies the write which created the source. A copy
+//! that a user requests is different: it is a new write, built from part copies.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -25,17 +25,17 @@ use citius_understore::{
     COPY, Condition, ConditionalRequest, ConditionalWrite, Error, Operation, PARTS_MAX, Part, Result,
 };
 
-/// Length of a part, unless the object would have too many.
+/// The part size of a multipart copy. Larger parts are used if the object would exceed the limit on their number.
 const PART_BYTES: u64 = 128 << 20;
-/// Amazon copies a range only from a longer object than this; see the API reference of UploadPartCopy.
+/// Amazon copies a range only if the source object is longer than this; see the API reference of UploadPartCopy.
 const UNRANGED_BYTES_MAX: u64 = 5 << 20;
 const PARTS_IN_FLIGHT_MAX: usize = 4;
 /// The header with the encryption of an object.
 const ENCRYPTION: &str = "x-amz-server-side-encryption";
 
 impl S3 {
-    /// Whether the store is a gateway of Ceph, which is not asked to copy parts. It is recognized by the format of its request
-    /// ids, in the answer about any existing key.
+    /// Whether the store is a Ceph RADOS Gateway, on which Citius avoids server-side part copies. Ceph is recognized by
+    /// the format of the request id in a response. `key` can be any existing object.
     async fn is_ceph(&self, key: &str) -> Result<bool> {
         if !self.needs_probes() {
             return Ok(false);
@@ -47,7 +47,7 @@ impl S3 {
         self.is_ceph.get_or_try_init(ask).await.copied()
     }
 
-    /// Whether the store is not known to be unable to copy the parts of an existing object.
+    /// Whether the store can copy parts, as far as is known. `key` must name an existing object.
     pub(super) async fn can_copy_parts(&self, key: &str) -> Result<bool> {
         Ok(self.rules().copies_parts && !self.is_ceph(key).await?)
     }
@@ -58,7 +58,8 @@ impl S3 {
         Error::NotSupported { store: self.endpoint().to_owned(), operation: COPY }
     }
 
-    /// Copies an object if it still has the given version, and returns the last answer.
+    /// Copies an object server-side if it still has the given version. Returns the response to the request that created
+    /// the copy.
     pub(super) async fn copy_object(
         &self,
         from: &str,
@@ -72,7 +73,8 @@ impl S3 {
                 copied => return copied,
             }
         }
-        let (dialect, source) = (self.client.dialect, self.source(from));
+        let dialect = self.client.dialect;
+        let source = self.source(from);
         let mut condition_header = dialect.put_condition(condition).filter(|_| self.sends_condition(condition));
         let unchecked = if self.checks_copy_target(condition) { &Condition::Any } else { condition };
         let (properties, ()) =
@@ -87,12 +89,14 @@ impl S3 {
             match condition {
                 _ if is_header_rejected(condition_header, &answer) => {}
                 Condition::MustNotExist if dialect.is_exists_error(&failure) => {
-                    // If nothing is at the target, the condition on the source has failed.
+                    // The error does not say which precondition failed. If the target does not exist, the cause must be
+                    // that the source has changed.
                     let other = Error::VersionChanged { path: from.to_owned() };
                     return Err(self.target_exists_or(to, &answer, other).await);
                 }
-                // If the target is unchanged, the store has misread the condition or the source has changed. An attempt
-                // without it tells which.
+                // A precondition has failed, but the error does not say which. If the target still has the expected
+                // version, either the source has changed or the store mishandles preconditions on the target. To find
+                // out, retry without the target's precondition.
                 Condition::Replaces(_)
                     if condition_header.is_some() && self.is_condition_failure(&failure, condition) =>
                 {
@@ -114,24 +118,30 @@ impl S3 {
         of_puts == ConditionalWrite::Atomic && (!self.needs_probes() || self.probes.is_checked(request))
     }
 
-    /// The object that a copy of `source` has made. Costs no request if the answer has the ETag of the source, or is Amazon's.
+    /// Verifies a copy of `source` with a HEAD request, and returns the new object. After a single-request copy, the
+    /// HEAD is skipped if the response can be trusted: it has the source's ETag, or the store is Amazon S3.
     pub(super) async fn verify_copy(&self, source: &Object, to: &str, answer: &BufferedResponse) -> Result<Object> {
-        let (dialect, whole) = (self.client.dialect, answer.document::<CopyAnswer>(to).ok());
+        let dialect = self.client.dialect;
+        let whole = answer.document::<CopyAnswer>(to).ok();
         let made = match (dialect.version, &whole) {
             (Version::Generation, _) => self.version(&answer.headers),
             (Version::Etag, Some(whole)) => quoted(&whole.etag),
-            (Version::Etag, None) => answer.document::<CompleteAnswer>(to).map(|it| it.etag).unwrap_or_default(),
+            (Version::Etag, None) => {
+                answer.document::<CompleteAnswer>(to).map(|completion| completion.etag).unwrap_or_default()
+            }
         };
         let is_certain = made == source.version || (self.has_guaranteed_conditions && made.starts_with('"'));
-        if let Some(mtime_ms @ 1..) = whole.filter(|_| is_certain).map(|it| rfc3339_ms(&it.last_modified)) {
-            // A HEAD request tells whole seconds.
+        if let Some(mtime_ms @ 1..) = whole.filter(|_| is_certain).map(|copy| rfc3339_ms(&copy.last_modified)) {
+            // Round down to whole seconds, to match the time that a HEAD request would report.
             return Ok(Object { len: source.len, version: made, mtime_ms: mtime_ms / 1000 * 1000, properties: None });
         }
         let head = self.send_head(to).await?;
         let copy = self.parse_head(to, &head)?.object;
-        let (old, new, made) = (source.version.as_str(), copy.version.as_str(), made.trim_matches('"'));
+        let old = source.version.as_str();
+        let new = copy.version.as_str();
+        let made = made.trim_matches('"');
         let both_whole = !new.is_empty() && !new.contains('-') && !old.contains('-');
-        // If Amazon encrypts an object with a KMS key, its ETag is not a digest.
+        // Do not compare the ETags of objects that Amazon encrypts with a KMS key, because they are not digests.
         let is_digest = !head.header(ENCRYPTION).is_some_and(|how| how.starts_with("aws:kms"));
         if dialect.has_digest_etags && is_digest && both_whole && new != old {
             return Err(Error::WrongCopy { path: to.to_owned(), reason: "the copy has another ETag than its source" });
@@ -139,7 +149,7 @@ impl S3 {
         if new == old || made.is_empty() || new.trim_matches('"') == made { Ok(copy) } else { Err(replaced_copy(to)) }
     }
 
-    /// The error of a refused copy: the target exists, or `other` if it does not.
+    /// Chooses the error for a refused copy: one that reports an existing target if `to` exists, and `other` otherwise.
     async fn target_exists_or(&self, to: &str, refusal: &BufferedResponse, other: Error) -> Error {
         match self.head(to).await {
             Err(Error::NotFound { .. }) => other,
@@ -147,7 +157,8 @@ impl S3 {
         }
     }
 
-    /// Checks the target again. A rename checks it before all copies, and this may be the last of many.
+    /// Checks `condition` on the target just before a copy, unless the store is guaranteed to enforce it. The copy is
+    /// part of a rename, whose initial check of the target may be out of date by now.
     async fn check_copy_target(&self, to: &str, condition: &Condition) -> Result<()> {
         match *condition != Condition::Any && !self.has_guaranteed_conditions {
             true => self.check_target(to, condition).await,
@@ -162,7 +173,8 @@ impl S3 {
         to: &str,
         condition: &Condition,
     ) -> Result<BufferedResponse> {
-        let (dialect, (properties, file_id)) = (self.client.dialect, self.all_properties(from, &object.version).await?);
+        let dialect = self.client.dialect;
+        let (properties, file_id) = self.all_properties(from, &object.version).await?;
         let headers: Vec<_> = properties.headers().chain(file_id.as_deref().map(|id| (dialect.file_id, id))).collect();
         let begin = Request {
             query: &[("uploads", "")],
@@ -189,7 +201,7 @@ impl S3 {
         };
         let copied = copied.await;
         if copied.is_err() {
-            // If this fails too, garbage collection finds the upload.
+            // If the abort fails too, garbage collection removes the upload later.
             let _ = self.abort_upload(to, &upload_id).await;
         }
         copied
@@ -206,13 +218,13 @@ impl S3 {
         let part_bytes = PART_BYTES.max(object.len.div_ceil(PARTS_MAX as u64));
         let parts = (0..object.len.div_ceil(part_bytes)).map(|at| {
             let range = at * part_bytes..object.len.min((at + 1) * part_bytes);
-            // A part that is copied twice replaces itself.
+            // Retrying is safe, because a part that is copied twice replaces itself.
             retry_while_unavailable(move || {
                 self.send_part_copy(from, object, to, upload_id, at as u32 + 1, range.clone())
             })
         });
         let parts = stream::iter(parts).buffered(PARTS_IN_FLIGHT_MAX).try_collect().await?;
-        // Some stores ignore the condition of a part.
+        // Check the source's version again, because some stores ignore the condition of a part copy.
         match self.has_guaranteed_conditions || self.head(from).await?.object.version == object.version {
             true => Ok(parts),
             false => Err(Error::VersionChanged { path: from.to_owned() }),
@@ -229,7 +241,8 @@ impl S3 {
         range: std::ops::Range<u64>,
     ) -> Result<Part> {
         let dialect = self.client.dialect;
-        let (source, number_text) = (self.source(from), number.to_string());
+        let source = self.source(from);
+        let number_text = number.to_string();
         let bytes = format!("bytes={}-{}", range.start, range.end - 1);
         let mut headers =
             vec![(dialect.copy_source, source.as_str()), (dialect.copy_condition, object.version.as_str())];
@@ -246,7 +259,7 @@ impl S3 {
                 return Err(self.cannot_copy_parts());
             }
             Some(failure) => return Err(self.copy_error(from, &failure)),
-            // The store has ignored the source, and has taken the request for an empty part.
+            // The store has ignored the copy-source header, and treated the request as the upload of an empty part.
             None if answer.body.is_empty() => return Err(self.cannot_copy_parts()),
             None => {}
         }

@@ -1,6 +1,7 @@
-//! Deletions. They name the version of each object, so that a request that arrives late deletes nothing newer.
+//! Deletes objects. If the caller gives a version, it is sent as a precondition, so that a delayed request deletes
+//! nothing newer.
 //!
-//! Stores that refuse or misread such a condition get further requests without it.
+//! If a store rejects or misinterprets that precondition, later deletes are sent without it.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -20,9 +21,9 @@ use citius_understore::{Error, Operation, Result};
 /// When the version of an object is compared before it is deleted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum VersionCheck {
-    /// With a HEAD request, unless the store is known to do it.
+    /// The version is always compared: with a HEAD request, unless the store is known to check the condition.
     Always,
-    /// Only if the store does it.
+    /// The version is compared only if the store checks the condition itself.
     OnlyByStore,
 }
 
@@ -68,7 +69,8 @@ impl S3 {
 
     /// See [`Protocol::try_delete_all`].
     pub(super) async fn try_delete_versions(&self, objects: &[(String, String)]) -> Result<bool> {
-        let (probe, (key, version)) = (&self.probes.bulk_delete, &objects[0]);
+        let probe = &self.probes.bulk_delete;
+        let (key, version) = &objects[0];
         if self.client.dialect.delete_condition.is_some() && probe.claim() && self.has_version(key, version).await? {
             let failures = self.send_bulk_delete(&[(key.clone(), OTHER_ETAG.to_owned())], true).await?;
             probe.record(failures.iter().any(|(_, failure)| failure.code == "PreconditionFailed"));
@@ -76,7 +78,8 @@ impl S3 {
         Ok(probe.is_checked() && self.try_delete_with_etags(objects).await?)
     }
 
-    /// Returns `false` if the store takes no ETags.
+    /// Deletes objects in bulk, each on the condition of its ETag. Returns `false` if the store does not support such
+    /// conditions.
     async fn try_delete_with_etags(&self, objects: &[(String, String)]) -> Result<bool> {
         if self.client.dialect.delete_condition.is_none() || self.has_no_conditional_bulk_delete.load(Relaxed) {
             return Ok(false);
@@ -86,7 +89,8 @@ impl S3 {
         Ok(!is_misread)
     }
 
-    /// Deletes keys with their ETags in one request.
+    /// Deletes `(key, ETag)` pairs in bulk. The ETags are preconditions if the store supports that, and are otherwise
+    /// ignored.
     pub(super) async fn delete_objects(&self, objects: &[(String, String)]) -> Result<()> {
         if self.try_delete_with_etags(objects).await? {
             return Ok(());
@@ -97,7 +101,8 @@ impl S3 {
         }
     }
 
-    /// Whether the failures of a bulk deletion show that the store cannot compare ETags in it; `false` if all objects are gone.
+    /// Whether `failures` show that the store rejects or misinterprets ETag preconditions in bulk deletes. Returns
+    /// `false` if all objects turn out to be deleted.
     async fn are_conditions_misread(
         &self,
         objects: &[(String, String)],
@@ -115,9 +120,11 @@ impl S3 {
         Ok(false)
     }
 
-    /// Returns the keys that were not deleted, with the reasons. A failure of the whole request is given to the first key.
+    /// Sends a bulk delete. Returns the keys that were not deleted, with the reasons. If the whole request fails, the
+    /// failure is reported for the first key.
     async fn send_bulk_delete(&self, objects: &[(String, String)], has_etags: bool) -> Result<Vec<(String, Failure)>> {
-        let (first, content) = (&objects[0].0, delete_body(objects, has_etags));
+        let first = &objects[0].0;
+        let content = delete_body(objects, has_etags);
         // Amazon and Alibaba require a digest of this body in a header. MD5 is the one that both accept.
         let digest = BASE64.encode(Md5::digest(&content));
         let request = Request {

@@ -299,7 +299,8 @@ impl Protocol for S3 {
     }
 
     fn rules(&self) -> Rules {
-        let (mut rules, create_support) = (self.rules, *self.create_support.lock());
+        let mut rules = self.rules;
+        let create_support = *self.create_support.lock();
         // Unless versioning was ruled out, assume the worse for stores that overwrite objects in versioned buckets.
         let may_overwrite = self.client.dialect.has_versioned_overwrites && !create_support.is_confirmed;
         if may_overwrite || create_support.form == ConditionForm::Omitted {

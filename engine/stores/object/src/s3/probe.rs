@@ -1,10 +1,10 @@
-//! Finds out which conditions a store checks, if its service does not document that.
+//! Finds out which preconditions (such as `If-Match`) a store enforces, if its provider does not document that.
 //!
-//! A probe is a request whose condition cannot hold. If the store ignores the condition, the request takes effect, so
-//! it must not name an object that another program could write. Probes therefore use objects of their own, once for
-//! each kind of request and mount, and delete them. Listings leave these objects out, also if a crash has left them.
+//! A *probe* is a request whose precondition is false. A store that ignores the precondition executes the request, so
+//! probes use their own temporary objects. Listings hide these objects, even if a crash leaves them behind. Each kind
+//! of request is probed once per mount.
 //!
-//! Budget: three to six requests for a probe.
+//! Expected cost: three to six requests for a probe.
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
@@ -26,15 +26,16 @@ use citius_understore::{ConditionCheck, ConditionalRequest, Error, Operation, Re
 /// An ETag that no object has.
 pub(super) const OTHER_ETAG: &str = "\"00000000000000000000000000000000\"";
 
-/// The results of the probes of a mount.
+/// Records which request preconditions a mount's store was found to enforce.
 pub(super) struct Probes {
-    /// In the order of [`ConditionalRequest::ALL`].
+    /// The result for each kind of request, in the order of [`ConditionalRequest::ALL`].
     checks: [OnceCell<ConditionCheck>; ConditionalRequest::ALL.len()],
     pub(super) delete: DeleteProbe,
     pub(super) bulk_delete: DeleteProbe,
 }
 
-/// The first deletion is its own probe, because it does only what the caller wants if the store ignores its condition.
+/// Records whether the store enforces preconditions on deletes. To find out, the first real delete is sent with a wrong
+/// ETag. If the store ignores that, it only deletes an object that the caller wanted deleted.
 pub(super) struct DeleteProbe {
     is_sent: AtomicBool,
     is_checked: AtomicBool,
@@ -58,7 +59,7 @@ impl DeleteProbe {
         self.is_checked.load(Relaxed)
     }
 
-    /// Whether the caller is the one to send the probe. One without a clear answer is not repeated.
+    /// Returns true to the first caller, which must send the probe. A probe without a clear answer is not repeated.
     pub(super) fn claim(&self) -> bool {
         !self.is_sent.swap(true, Relaxed)
     }
@@ -69,7 +70,7 @@ impl DeleteProbe {
 }
 
 impl S3 {
-    /// See [`Protocol::probe`]. A probe that met a passing fault is repeated by the next call.
+    /// See [`Protocol::probe`]. A probe that hit a transient error is repeated by the next call.
     pub(super) async fn probe_once(&self, request: ConditionalRequest, prefix: &str) -> Result<ConditionCheck> {
         let known = &self.probes.checks[request as usize];
         let check = *known.get_or_try_init(|| self.probe_with_own_objects(request, prefix)).await?;
@@ -83,7 +84,7 @@ impl S3 {
         let keys: Vec<_> =
             (0..count).map(|_| format!("{prefix}.citius-probe-{}{FOLDER_SUFFIX}", random_file_id())).collect();
         let check = self.send_probe(request, &keys).await;
-        // An object that stays is hidden, and does no harm.
+        // Ignore errors: a leftover probe object does no harm, because Citius leaves it out of listings.
         join_all(keys.iter().map(|key| self.send_change(Method::DELETE, key, &[]))).await;
         match check {
             Err(
@@ -99,7 +100,8 @@ impl S3 {
         }
     }
 
-    /// The first key is the target, and the last one the source of a copy.
+    /// Sends a request whose condition cannot hold. The first key is the target, and the last key is the source of a
+    /// copy.
     async fn send_probe(&self, request: ConditionalRequest, keys: &[String]) -> Result<ConditionCheck> {
         use ConditionalRequest::*;
 
@@ -123,7 +125,7 @@ impl S3 {
         };
         let is_checked = match Failure::of(&answer) {
             None => false,
-            // A store that misreads the ETag refuses the right one too.
+            // Try the correct ETag as well, because a store that misreads ETags refuses every copy.
             Some(failure) if failure.status == 412 && request == ReplacingCopy => {
                 let headers = [source, ("if-match", versions[0].as_str())];
                 Failure::of(&self.send_change(Method::PUT, target, &headers).await?).is_none()
@@ -139,13 +141,14 @@ impl S3 {
         self.client.send(&Request { headers, ..Request::new(Operation::Change, method, key) }).await
     }
 
-    /// Returns the version of the new object.
+    /// Creates an empty object, and returns its version.
     async fn put_empty(&self, key: &str) -> Result<String> {
         let answer = self.client.send_checked(&Request::new(Operation::Change, Method::PUT, key)).await?;
         Ok(self.version(&answer.headers))
     }
 
-    /// Returns the answer to the completion. Some stores refuse an empty part.
+    /// Makes a multipart upload with `condition`, and returns the response to its completion. The upload has one byte,
+    /// because some stores refuse an empty part.
     async fn upload_one_byte(&self, key: &str, condition: Header) -> Result<BufferedResponse> {
         let new = NewObject { file_id: random_file_id(), properties: Properties::default() };
         let upload_id = self.begin_upload(key, &new).await?;
@@ -160,7 +163,7 @@ impl S3 {
             self.client.send(&complete).await
         };
         let completed = completed.await;
-        // If this fails, garbage collection finds the upload.
+        // If the abort fails, garbage collection removes the upload later.
         let _ = self.abort_upload(key, &upload_id).await;
         completed
     }

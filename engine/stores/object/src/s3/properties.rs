@@ -1,8 +1,9 @@
-//! Reads the properties of an object, as the headers that give them to its copy.
+//! Reads the properties of an object, in the form of the request headers that set them on a copy.
 //!
-//! A copy with a single request keeps content type, metadata and tags by itself. Storage class, encryption, retention and grants
-//! would become the bucket's defaults. An upload in parts keeps nothing. Sources: the references of CopyObject and
-//! CreateMultipartUpload at Amazon and Alibaba, and of `PUT Object` in Google's XML API.
+//! A CopyObject request preserves the content type, metadata and tags. It resets the storage class, encryption,
+//! retention and ACL to the bucket's defaults, unless headers set them. A multipart copy preserves no properties.
+//! Sources: the references of CopyObject and CreateMultipartUpload at Amazon and Alibaba, and of `PUT Object` in
+//! Google's XML API.
 
 use std::time::Duration;
 
@@ -26,15 +27,17 @@ const RETENTION_MODE: &str = "x-amz-object-lock-mode";
 const RETAIN_UNTIL: &str = "x-amz-object-lock-retain-until-date";
 const LEGAL_HOLD: &str = "x-amz-object-lock-legal-hold";
 const GOOGLE_KEY: &str = "x-goog-encryption-kms-key-name";
-/// How often a bucket in which objects are copied is asked whether it has ACLs.
+/// How long to cache whether a bucket has ACLs enabled. Copies need to know this to preserve an object's ACL.
 const ACL_SETTING_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Whether objects can have grants, and when that was asked. At Amazon, new buckets have had none since 2023.
+/// Whether the bucket allows object ACLs, and when that was checked. At Amazon, new buckets have had ACLs disabled
+/// since 2023.
 #[derive(Default)]
 pub(super) struct AclSetting(Mutex<Option<(bool, Instant)>>);
 
 impl S3 {
-    /// All properties of a version, and the id of the write that created it. Three requests at the same time.
+    /// Reads all properties of an object version, and the id of the write that created it. Headers, ACL and tags each
+    /// take a request, and are read concurrently.
     pub(super) async fn all_properties(&self, key: &str, version: &str) -> Result<(Properties, Option<String>)> {
         let dialect = self.client.dialect;
         let (head, grants, tags) = try_join3(self.head_of(key, version), self.grants(key), self.read_tags(key)).await?;
@@ -48,9 +51,9 @@ impl S3 {
         Ok((properties, header_of(&head, dialect.file_id).map(str::to_owned)))
     }
 
-    /// The properties of a version that a copy with a single request does not keep by itself.
+    /// Reads the properties of an object that CopyObject does not preserve, such as its storage class and ACL.
     ///
-    /// Budget: one request if the object comes from a listing, and one at the same time if the bucket has ACLs.
+    /// Cost: one request if `object` comes from a listing, plus a concurrent one if the bucket has ACLs.
     pub(super) async fn uncopied_properties(&self, key: &str, object: &Object) -> Result<Properties> {
         let of_storage = async {
             match &object.properties {
@@ -72,7 +75,7 @@ impl S3 {
     }
 
     pub(super) fn storage_properties(&self, head: &HeaderMap) -> Properties {
-        // A store refuses a retention that has ended.
+        // Leave out a retention period that has ended, because the store would refuse it.
         let now_ms =
             self.client.web.traffic.server_now_ms().map_or_else(|| Utc::now().timestamp_millis(), u64::cast_signed);
         let is_retained = header_of(head, RETAIN_UNTIL).is_some_and(|until| rfc3339_ms(until) > now_ms);
@@ -81,7 +84,7 @@ impl S3 {
             LEGAL_HOLD => header_of(head, LEGAL_HOLD) == Some("ON"),
             _ => self.client.dialect.storage_headers.contains(&name),
         });
-        // Google tells the version of the key, and takes only the key.
+        // Google reports the encryption key with its version, but accepts it only without the version.
         if let Some(name) = header_of(head, GOOGLE_KEY) {
             properties.push(GOOGLE_KEY, name.split_once("/cryptoKeyVersions/").map_or(name, |(key, _)| key));
         }
@@ -97,14 +100,16 @@ impl S3 {
         Ok(acl.map(AclAnswer::into_properties).unwrap_or_default())
     }
 
-    /// Yes, unless the bucket says otherwise.
+    /// Whether objects in the bucket can have ACLs. This is assumed unless the bucket's ownership controls say
+    /// otherwise.
     async fn has_acls(&self) -> bool {
         let mut known = self.acl_setting.0.lock().await;
         if let Some((has_acls, _)) = known.filter(|(_, at)| at.elapsed() < ACL_SETTING_INTERVAL) {
             return has_acls;
         }
         let answer = self.subresource("", "ownershipControls").await.ok().flatten();
-        // A server that ignores the query lists the bucket.
+        // A server that ignores the `?ownershipControls` query returns a bucket listing instead. Use that listing to
+        // detect `rclone serve s3`, which needs workarounds.
         if let Some(answer) = &answer
             && let Ok(page) = answer.document("")
         {
@@ -122,7 +127,8 @@ impl S3 {
     }
 
     pub(super) async fn write_tags(&self, key: &str, tags: &TagSet) -> Result<()> {
-        // A server that ignores the query would store the document in the place of the object.
+        // Check first that the server supports tags. A server that ignores `?tagging` would treat the request as a
+        // plain PUT, and overwrite the object with the tag XML.
         if self.read_tags(key).await?.is_none() {
             return Err(no_tags(self.endpoint()));
         }
@@ -141,10 +147,12 @@ impl S3 {
         }
     }
 
-    /// A document about an object; `None` if the store has no such documents, or does not show them to these keys.
+    /// Reads a subresource of an object, such as its ACL. Returns `None` if the store does not support it, or the
+    /// credentials may not read it.
     async fn document<T: Document>(&self, key: &str, name: &str) -> Result<Option<T>> {
         if self.needs_probes() {
-            // The answer to this question also shows whether the server is rclone.
+            // As a side effect, this call detects whether the server is `rclone serve s3`, which `is_rclone` reports
+            // below.
             self.has_acls().await;
         }
         let answer = if self.is_rclone() { None } else { self.subresource(key, name).await? };
@@ -157,7 +165,8 @@ impl S3 {
         match Failure::of(&answer) {
             None => Ok(Some(answer)),
             Some(failure) if matches!(failure.status.as_u16(), 400 | 403..=405 | 501) => Ok(None),
-            // The answer of moto for every object that was uploaded in parts. All retries have failed too.
+            // The moto S3 emulator returns a bare 500 for the ACL of any multipart object. Retries have already failed,
+            // so continue without the ACL.
             Some(failure)
                 if name == "acl" && failure.status == 500 && failure.code.is_empty() && self.needs_probes() =>
             {

@@ -1,16 +1,14 @@
-//! Adapts to `rclone serve s3`, which serves a folder as a bucket.
+//! Workarounds for `rclone serve s3` (1.73), which serves a local directory as a bucket.
 //!
-//! | the server (1.73) | Citius |
-//! |---|---|
-//! | stores the key `d/` as a file `d` | marks a directory with the hidden object `d/_$folder$` |
-//! | lists empty folders only as common prefixes | looks for them there (`empty_folders.rs`) |
-//! | lists objects by age, and continues only behind a key that exists | reads a whole directory, and sorts it |
-//! | answers `?acl` and `?tagging` with the content of the object | does not ask |
-//! | takes the copy of a part for an empty part | reads and sends the parts |
+//! - rclone stores the key `d/` as a file `d`, so Citius marks a directory with the hidden object `d/_$folder$`.
+//! - rclone lists empty directories only as common prefixes, so Citius looks for those (`empty_folders.rs`).
+//! - rclone lists objects by age, and resumes only after an existing key, so Citius reads and sorts whole directories.
+//! - rclone answers `?acl` and `?tagging` with the object's content, so Citius does not send these requests.
+//! - rclone treats a part copy as the upload of an empty part, so Citius downloads and uploads the parts.
 //!
-//! The server calls itself Amazon S3. It is recognized by listings whose ETags have no quotes, by empty listings that
-//! lack Amazon's count of keys, or by what has become of the first marker. Another server that is taken for it gets the
-//! other kind of marker, and its renames keep no ACLs or tags.
+//! rclone identifies itself as Amazon S3. It is detected by unquoted ETags in a listing, by an empty listing without a
+//! key count, or when the first directory marker turns into a file. A server that is mistaken for rclone gets
+//! `d/_$folder$` markers, and loses ACLs and tags in renames.
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
@@ -28,13 +26,15 @@ use citius_understore::{Condition, Error, Operation, Result};
 
 const MARKER_TYPE: (&str, &str) = ("content-type", "application/x-directory");
 
-/// The signs of this server that a mount has seen.
+/// The evidence that a mount has collected on whether its server is rclone.
 #[derive(Default)]
 pub(super) struct RcloneSigns {
     is_recognized: AtomicBool,
-    /// Other markers wait while the first one is examined.
+    /// Whether the mount's first directory marker has been checked. If the server stored it as a plain file, the server
+    /// is rclone. Writes of other markers wait on this lock until the check is done.
     is_marker_examined: Mutex<bool>,
-    /// Whether the first marker was refused when it was sent again with a condition. rclone ignores conditions.
+    /// Whether the store enforces "must not exist" on directory markers, which rclone does not. This is tested by
+    /// sending the first marker again with that precondition.
     pub(super) checks_markers: AtomicBool,
 }
 
@@ -50,8 +50,8 @@ impl S3 {
         }
     }
 
-    /// See [`Protocol::put_marker`]. Budget: the first marker of a mount costs a listing too, and the probe
-    /// of its condition.
+    /// Implements [`Protocol::put_marker`]. On an S3-compatible server, a mount's first directory marker costs extra
+    /// requests: a listing to detect rclone, and a second PUT to test whether preconditions on markers are enforced.
     pub(super) async fn mark_directory(&self, dir_key: &str) -> Result<()> {
         let mut is_examined = self.rclone.is_marker_examined.lock().await;
         if !*is_examined && self.needs_probes() && !self.is_rclone() {
@@ -73,8 +73,8 @@ impl S3 {
         }
     }
 
-    /// The server removes a folder with its last object. A DELETE of `dir_key` would remove it too, but also a file
-    /// that has taken its name meanwhile.
+    /// Deletes an empty folder by creating and deleting a marker in it. This works because rclone removes a folder when
+    /// its last object is deleted. A DELETE of `dir_key` could remove a file that has taken the name meanwhile.
     pub(super) async fn delete_empty_folder(&self, dir_key: &str) -> Result<()> {
         let marker = format!("{dir_key}{FOLDER_SUFFIX}");
         self.send_marker(&marker).await?;
@@ -100,8 +100,8 @@ impl S3 {
         self.client.send_checked(&put).await.map(drop)
     }
 
-    /// See [`Protocol::put_new_marker`]. SeaweedFS 4.48 discards the object `a` at a PUT of `a/`, unless that has this
-    /// condition.
+    /// Implements [`Protocol::put_new_marker`] as a PUT with a "must not exist" precondition. Without the precondition,
+    /// SeaweedFS 4.48 would discard an object `a` when the marker `a/` is written.
     pub(super) async fn send_new_marker(&self, key: &str) -> Result<bool> {
         let dialect = self.client.dialect;
         let headers: Vec<_> =

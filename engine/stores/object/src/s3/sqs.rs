@@ -1,4 +1,4 @@
-//! The SQS queue into which a bucket puts its change events. It is read with the keys of the mount.
+//! Reads a bucket's event notifications from an SQS queue, using the mount's AWS credentials.
 //!
 //! Source: Amazon SQS API Reference, `ReceiveMessage` and `DeleteMessageBatch`, in the JSON protocol.
 
@@ -30,20 +30,20 @@ static ADVICE: Advice = Advice { unreachable: "check events_queue and the networ
 pub(super) struct Queue {
     server: ServiceClient,
     url: String,
-    /// Of the messages that were returned, and are not deleted yet.
+    /// The receipt handles of the messages that were received but are not deleted yet.
     receipts: Mutex<Vec<Value>>,
 }
 
 impl Queue {
-    /// `signer` is the bucket's.
+    /// Opens the queue at `url`. Requests are signed with the keys of the bucket's `signer`.
     pub(super) fn new(url: &str, signer: &V4Signer, options: &ClientOptions, mount: &MountConfig) -> Result<Self> {
-        let allows_http = options.get_config_value(&ClientConfigKey::AllowHttp).is_some_and(|it| is_true(&it));
+        let allows_http = options.get_config_value(&ClientConfigKey::AllowHttp).is_some_and(|value| is_true(&value));
         mount.check_endpoint(EVENTS_QUEUE, url, allows_http, "aws_allow_http")?;
         let parsed = Url::parse(url).map_err(|error| mount.invalid(EVENTS_QUEUE, error.to_string()))?;
         let endpoint = parsed[..Position::BeforePath].to_owned();
         let region = region_of(parsed.host_str().unwrap_or_default()).unwrap_or(&signer.region).to_owned();
         let signer = V4Signer { scheme: &AWS4_SQS, region, signs_content: true, ..signer.clone() };
-        // Long polls would spoil the counters and latencies of the bucket.
+        // Use separate counters, because long polls would distort the bucket's request counts and latencies.
         let connector = mount.governor.with_own_counters();
         connector.connect(options).map_err(|error| mount.invalid(EVENTS_QUEUE, chain(&error)))?;
         let (http, traffic) = connector.last().expect("it has just connected");
@@ -71,8 +71,9 @@ impl Queue {
         if answer.status.is_success() && document.is_object() {
             return Ok(document);
         }
-        // The message of an error may quote the session token.
-        let (status, code) = (answer.status.as_u16(), document["__type"].as_str().unwrap_or("and no JSON"));
+        // Report only the status and the code, because the error message may quote the session token.
+        let status = answer.status.as_u16();
+        let code = document["__type"].as_str().unwrap_or("and no JSON");
         let advice = "check the URL, and that the keys may use sqs:ReceiveMessage and sqs:DeleteMessage";
         Err(Error::store(EVENTS_QUEUE, format!("{action} got HTTP {status} {code}: {advice}")))
     }
@@ -83,8 +84,11 @@ impl EventQueue for Queue {
     async fn receive(&self) -> Result<Vec<String>> {
         let receipts = std::mem::take(&mut *self.receipts.lock());
         for batch in receipts.chunks(MESSAGES_MAX) {
-            let entries: Vec<_> =
-                batch.iter().zip(0..).map(|(it, id)| json!({ "Id": format!("{id}"), "ReceiptHandle": it })).collect();
+            let entries: Vec<_> = batch
+                .iter()
+                .zip(0..)
+                .map(|(receipt, id)| json!({ "Id": format!("{id}"), "ReceiptHandle": receipt }))
+                .collect();
             self.call("DeleteMessageBatch", json!({ "Entries": entries })).await?;
         }
         let wait_seconds = (self.server.traffic.settings().request_timeout.as_secs() / 2).clamp(1, WAIT_SECONDS_MAX);

@@ -247,7 +247,8 @@ struct Grantee {
 impl AclAnswer {
     /// The headers that grant the same. None if only the owner has access, because buckets without ACLs refuse them.
     pub(super) fn into_properties(self) -> Properties {
-        let (mut properties, grants) = (Properties::default(), self.access_control_list.grants);
+        let mut properties = Properties::default();
+        let grants = self.access_control_list.grants;
         if matches!(&grants[..], [only] if only.grantee.uri.is_none() && only.permission == "FULL_CONTROL") {
             return properties;
         }
@@ -314,8 +315,8 @@ pub(super) fn quoted(etag: &str) -> String {
     if etag.is_empty() || etag.contains('"') { etag.to_owned() } else { format!("\"{etag}\"") }
 }
 
-/// The body of a DeleteObjects request for keys and their ETags, which are conditions if `has_etags`. The answer lists only
-/// failures.
+/// The body of a DeleteObjects request for keys and their ETags, which are conditions if `has_etags`. The answer lists
+/// only failures.
 pub(super) fn delete_body(objects: &[(String, String)], has_etags: bool) -> Bytes {
     let mut xml = String::from("<Delete xmlns=\"http://s3.amazonaws.com/doc/2006-03-01/\"><Quiet>true</Quiet>");
     for (key, etag) in objects {

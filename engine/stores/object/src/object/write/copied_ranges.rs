@@ -1,9 +1,9 @@
-//! Ranges of other objects in a write, which the store copies as parts of its upload.
+//! Appends byte ranges of existing objects to a multipart upload, using server-side part copies.
 //!
-//! Only the last part may be short. So a range is read as far as it must fill up the part before it, and a short one
-//! is read unless it ends the file.
+//! Only the last part of an upload may be short. So the start of a range is downloaded if it is needed to fill the
+//! previous part. A short range is downloaded entirely, unless it ends the file.
 //!
-//! Budget: one request for each 128 MiB, and at the end one HEAD for each source.
+//! Copying costs one request for each 128 MiB, and at the end one HEAD for each source.
 
 use std::{ops::Range, sync::Arc};
 
@@ -13,12 +13,13 @@ use super::{StagedObject, UploadTarget, retry_while_unavailable};
 use crate::object::{Inner, protocol::Object, version_text};
 use citius_understore::{Error, PARTS_MAX, Part, Result, StorePath, VersionToken};
 
-/// Fewer bytes are read and sent faster than the requests of an upload are made.
+/// A file that consists of one range of at most this size is downloaded and uploaded again, which is faster than a
+/// multipart upload with a server-side copy.
 pub(super) const COPIED_BYTES_MIN: u64 = 1 << 20;
 const COPIED_PART_BYTES: u64 = 128 << 20;
 const CHECKS_IN_FLIGHT_MAX: usize = 32;
 
-/// A version of an object.
+/// The object, in a specific version, from which ranges are copied.
 pub(super) struct Source {
     pub(super) key: String,
     pub(super) object: Object,
@@ -34,7 +35,7 @@ impl CopiedRange {
         self.range.end - self.range.start
     }
 
-    /// Splits off its first bytes, or all.
+    /// Splits off the first `count` bytes, or the whole range if it is shorter.
     fn take(&mut self, count: u64) -> Self {
         let start = self.range.start;
         self.range.start += count.min(self.len());
@@ -46,7 +47,8 @@ impl StagedObject {
     pub(super) async fn add_range(&mut self, mut rest: CopiedRange) -> Result<()> {
         while rest.len() > 0 {
             let part_bytes = self.part_sizes.part_bytes(self.next_number);
-            // Parts grow only so that their numbers last.
+            // The part size normally grows so that the upload stays within the limit on the number of parts. While half
+            // of the part numbers are unused, a part of the initial size is still acceptable.
             let has_numbers = self.next_number as usize <= PARTS_MAX / 2;
             let bytes_min = if has_numbers { self.inner.protocol.rules().part_bytes } else { part_bytes };
             let copied_bytes = COPIED_PART_BYTES.max(part_bytes);
@@ -77,7 +79,8 @@ impl StagedObject {
         }
     }
 
-    /// Call this after all parts are copied, because some stores ignore their conditions.
+    /// Checks that no source has changed. Call this after all parts are copied, because some stores ignore the
+    /// condition of a part copy.
     pub(super) async fn check_sources(&self) -> Result<()> {
         let checks: Vec<_> = self.sources.iter().map(|source| self.inner.check_source(source)).collect();
         stream::iter(checks).buffer_unordered(CHECKS_IN_FLIGHT_MAX).try_collect().await
@@ -118,7 +121,8 @@ impl Inner {
         retry_while_unavailable(|| self.read_piece(&source.key, &source.object, range)).await
     }
 
-    /// A store may turn out not to copy parts. Those that are under way are then read and sent.
+    /// Copies a range as one part. If the store turns out not to support that, the range is downloaded and sent
+    /// instead.
     async fn copy_part(&self, upload: &UploadTarget, number: u32, copied: &CopiedRange) -> Result<Part> {
         let Source { key, object } = &*copied.source;
         let copy =

@@ -2,8 +2,9 @@
 //!
 //! Every object that Citius writes has its file id in the metadata, so a HEAD request shows which write created it. A
 //! small write is buffered and sent as one PUT at publication. The parts of a larger write are sent while it is
-//! written. A copy gets the properties of its source. The store itself fills its parts if it can; otherwise, and if the copy is
-//! small, the bytes are read and sent again. Ranges of other objects become parts in the same way (`copied_ranges.rs`).
+//! written. A copy gets the properties of its source. The store itself fills its parts if it can; otherwise, and if the
+//! copy is small, the bytes are read and sent again. Ranges of other objects become parts in the same way
+//! (`copied_ranges.rs`).
 //!
 //! **Ending a write of unknown outcome.** An aborted upload can never be completed. A PUT cannot be taken back, so it
 //! has a deadline: after the record's `publish_by_ms` no PUT is sent, and none is waited for. Settling waits until that
@@ -398,7 +399,9 @@ impl Inner {
             }
         }
         let sizes = PartSizes::new(rules.part_bytes..=rules.part_bytes_max, Some(object.len));
-        let (mut parts, mut start, mut number) = (Vec::new(), 0, 0);
+        let mut parts = Vec::new();
+        let mut start = 0;
+        let mut number = 0;
         while start < object.len {
             number += 1;
             let range = start..object.len.min(start + sizes.part_bytes(number));
@@ -420,7 +423,8 @@ impl Inner {
         condition: &Condition,
         publish_by_ms: u64,
     ) -> Result<VersionToken> {
-        let (path, key) = (&record.path, &self.object_key(&record.path)?);
+        let path = &record.path;
+        let key = &self.object_key(&record.path)?;
         let put = async {
             let rules = self.protocol.rules();
             let compares = match condition {
@@ -466,7 +470,8 @@ impl Inner {
             }
             _ => return Err(Error::BadRecord { reason: "it does not describe a write to an object store" }),
         };
-        let (key, parts) = (&self.object_key(path)?, &parts);
+        let key = &self.object_key(path)?;
+        let parts = &parts;
         // Each attempt checks the condition again, because the key may have changed while the store was unavailable.
         let complete = retry_while_unavailable(|| async move {
             match self.check_condition(path, record.file_id, condition).await {
@@ -644,8 +649,8 @@ async fn publish_before<T>(
     tokio::time::timeout(limit, publication).await.map_err(late)?
 }
 
-/// Waits until no publication with this deadline can succeed any more, in a store that has just answered. Returns whether it
-/// had to wait.
+/// Waits until no publication with this deadline can succeed any more, in a store that has just answered. Returns
+/// whether it had to wait.
 async fn wait_until_expired(publish_by_ms: u64, publish_timeout: Duration, request_lifetime: Duration) -> bool {
     if publish_by_ms == 0 {
         return false;

@@ -1,4 +1,4 @@
-//! Follows `source_profile` from a profile to the source of its keys.
+//! Follows the `source_profile` links of an AWS profile until it reaches a profile that provides credentials.
 //!
 //! The chain is read once, when the mount is opened, so that a mistake in a profile is reported then.
 //!
@@ -7,17 +7,17 @@
 use super::{Process, ROLE_DURATION_S, Role, SESSION_NAME, Source, Sso};
 use crate::s3::profile::{Profile, ProfileSettings};
 
-/// Most roles in a chain. This also ends a cycle of profiles.
+/// The maximum number of roles in a `source_profile` chain. This also stops a cycle of profiles.
 const ROLES_MAX: usize = 8;
 
-/// A source of keys, and the roles that are assumed with them.
+/// A source of AWS credentials, and the IAM roles that are assumed in turn, starting with those credentials.
 pub(in crate::s3) struct Chain {
     pub(super) source: Source,
-    /// Each role is assumed with the keys of the one before it.
+    /// The roles to assume, in order. Each is assumed with the keys of the previous one.
     pub(super) roles: Vec<Role>,
 }
 
-/// Whether a profile names a source of temporary keys.
+/// Whether an AWS profile configures a source of temporary credentials, such as a role, SSO or a command.
 pub(in crate::s3) fn names_source(found: &ProfileSettings) -> bool {
     const SETTINGS: [&str; 6] = [
         "credential_process",
@@ -48,7 +48,8 @@ impl Chain {
                 return Err(failed("it does not exist; correct the source_profile that names it".to_owned()));
             }
             let has_keys = found.keys().map_err(failed)?.is_some();
-            // Keys in a profile take precedence over its role, unless the first profile is its own source.
+            // Static access keys in a profile take precedence over its role. The exception is a first profile that
+            // names itself as `source_profile`: its keys are used to assume its role.
             let is_followed = |next: &&str| !has_keys || roles.is_empty() && *next == profile.name;
             let next = found.get("source_profile").filter(is_followed);
             let (Some(next), Some(arn)) = (next, found.get("role_arn")) else {
@@ -71,7 +72,7 @@ impl Chain {
         !self.roles.is_empty() || matches!(self.source, Source::WebIdentity { .. })
     }
 
-    /// Whether the keys come from a server of this machine or container.
+    /// Whether the credentials come from the EC2 metadata service or a container credential endpoint.
     pub(in crate::s3) fn is_local(&self) -> bool {
         matches!(self.source, Source::Container { .. } | Source::Instance { .. })
     }
@@ -93,7 +94,7 @@ fn role(profile: &Profile, arn: &str, found: &ProfileSettings) -> Result<Role, S
     })
 }
 
-/// The source of a profile that has neither keys nor a role with a source profile.
+/// Determines the credential source of a profile that has neither static keys nor a role with a `source_profile`.
 fn source(profile: &Profile, found: &ProfileSettings) -> Result<Source, String> {
     let has = |name| found.get(name).is_some();
     if has("credential_source") {
@@ -103,7 +104,7 @@ fn source(profile: &Profile, found: &ProfileSettings) -> Result<Source, String> 
         let role_arn = found.get("role_arn").ok_or("it has web_identity_token_file; add role_arn")?.to_owned();
         return Ok(Source::WebIdentity { role_arn, token_file: file.into(), session: session_name(found) });
     }
-    // Ignoring the role would give the mount the rights of another identity.
+    // Refuse the profile, because ignoring its role would give the mount the rights of another identity.
     if has("role_arn") {
         return Err("it has role_arn; add source_profile".to_owned());
     }
@@ -127,7 +128,7 @@ mod tests {
 
     const KEYS: &str = "aws_access_key_id = i\naws_secret_access_key = s\n";
 
-    /// The roles of the profile `0`, in the order in which they are assumed.
+    /// Parses `text` as AWS profiles, and returns the roles that the profile named `0` assumes, in order.
     fn roles(text: &str) -> Result<Vec<String>, String> {
         let folder = tempfile::tempdir().unwrap();
         let credentials = folder.path().join("credentials");

@@ -1,16 +1,14 @@
-//! Temporary access keys from Amazon. The library `reqsign` speaks the protocols, and only this module uses it.
+//! Obtains temporary AWS credentials. The `reqsign` library implements the protocols, and only this module uses it.
 //!
-//! Keys come from one [`Source`], and are then exchanged for the keys of each role in a chain. The library's default
-//! chain is not used: it cannot assume a role with the keys of a process or a web identity, and it does not know which
-//! files may name a command. Amazon's `aws-config` was rejected because it brings eight times as much code, and does
-//! not kill a process that hangs.
+//! Credentials come from one [`Source`], and are then used to assume each IAM role of a chain. `reqsign`'s default
+//! provider chain is not used: it cannot assume a role with credentials from a process or a web identity, and it does
+//! not know which config files are trusted to run a command. Amazon's `aws-config` was rejected because it brings eight
+//! times as much code, and does not kill a `credential_process` that hangs.
 //!
-//! | file | content |
-//! |---|---|
-//! | `chain.rs` | follows `source_profile` to the source of a profile's keys |
-//! | `sso.rs` | the login that `aws sso login` has stored |
-//! | `process.rs` | runs a `credential_process` |
-//! | `transport.rs` | gives the library our HTTP client and cryptography, and keeps secrets out of errors |
+//! - `chain.rs` follows `source_profile` links to the source of a profile's credentials.
+//! - `sso.rs` uses the login that `aws sso login` has stored.
+//! - `process.rs` runs a `credential_process`.
+//! - `transport.rs` gives `reqsign` our HTTP client and cryptography, and keeps secrets out of errors.
 
 mod chain;
 mod process;
@@ -48,9 +46,9 @@ pub(super) const SESSION_NAME: &str = "citius";
 /// Requested lifetime of a role's keys, unless its profile gives one.
 const ROLE_DURATION_S: u32 = 3600;
 
-/// The source of the first keys of a chain.
+/// The source of the initial AWS credentials, before any further role is assumed.
 pub(super) enum Source {
-    /// The keys in the files of a profile. They are read for each renewal, so they can be rotated.
+    /// Static access keys in a profile's files. The files are read again at each renewal, so keys can be rotated.
     Profile(Profile),
     /// A role of IAM Identity Center.
     Sso(Box<Sso>),
@@ -63,7 +61,7 @@ pub(super) enum Source {
     /// The role of this EC2 instance, from its metadata service.
     Instance {
         server: String,
-        /// Whether to try version 1, without a session, if the service refuses to start one.
+        /// Whether to fall back to IMDSv1 if the service refuses to issue an IMDSv2 session token.
         allows_imds_v1: bool,
     },
 }
@@ -75,7 +73,7 @@ pub(super) enum ContainerAuth {
     TokenFile(PathBuf),
 }
 
-/// A role that is assumed with other keys.
+/// An IAM role to assume through STS, using the credentials from the previous step of the chain.
 struct Role {
     /// The profile that names the role.
     profile: String,
@@ -85,7 +83,7 @@ struct Role {
     duration_s: u32,
 }
 
-/// Gets the access keys at the end of a chain.
+/// Provides AWS credentials: gets them from the chain's source, then assumes each of the chain's roles.
 pub(super) struct AwsKeyProvider {
     pub(super) chain: Chain,
     pub(super) transport: Transport,
@@ -133,7 +131,9 @@ impl CredentialSource for AwsKeyProvider {
             && self.chain.roles.is_empty()
             && let Some(lifetime) = issued.lifetime
         {
-            // A command that prints the same keys until they expire would run all the time in their last minutes.
+            // A `credential_process` may return cached credentials that are about to expire. They would be due for
+            // renewal at once, and the command would run constantly. So wait for at least half of their remaining
+            // lifetime.
             issued.margin = issued.margin.min(lifetime / 2);
         }
         Ok(issued)
@@ -198,7 +198,7 @@ impl AwsKeyProvider {
 }
 
 impl Source {
-    /// Adds the next step to an error of this source.
+    /// Adds advice on what to do next to an error of this source.
     fn explain(&self, error: CredentialError) -> CredentialError {
         let advice = match self {
             Self::Profile(profile) => &format!("check the keys of the profile \"{}\"", profile.name),
@@ -215,7 +215,8 @@ impl Source {
                 "no other source of keys is configured: give the machine a role, or set access keys"
             }
         };
-        // Only the metadata service is asked without a setting that says that it exists.
+        // Only the EC2 metadata service may legitimately be absent. All other credential sources are configured
+        // explicitly, so their service is expected to answer.
         let error = if matches!(self, Self::Instance { .. }) { error } else { error.expect_service() };
         error.with_advice(advice)
     }
@@ -236,7 +237,7 @@ async fn read_keys(profile: Profile) -> Result<Credential, String> {
 mod tests {
     use super::*;
 
-    /// A token that is sent over HTTP can be read on the way.
+    /// Plain HTTP to a remote host would expose the container's token.
     #[test]
     fn container_endpoint_must_be_local_or_encrypted() {
         let at = |uri: &str| parse_container_uri(uri).map(|(server, path)| format!("{server} {path}"));

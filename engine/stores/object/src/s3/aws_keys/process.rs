@@ -1,7 +1,8 @@
-//! Runs the `credential_process` of a profile.
+//! Runs the `credential_process` of an AWS profile.
 //!
-//! Arguments and output of the command may contain secrets, so neither appears in a log or an error. The library would
-//! log the arguments and quote the output. It therefore gets only the output to parse, and its error is dropped.
+//! The command's arguments and output may contain secrets, so neither may appear in a log or an error. The `reqsign`
+//! library would leak both. So this module runs the command itself, uses `reqsign` only to parse the output, and
+//! discards its error messages.
 
 use std::{fmt, io, process::Stdio, time::Duration};
 
@@ -19,7 +20,7 @@ use citius_understore::Secret;
 
 /// Time after which the command and its children are killed.
 const PROCESS_TIMEOUT: Duration = Duration::from_secs(60);
-/// Longest output. Keys with a session token take a few kilobytes.
+/// The maximum size of the command's output. Credentials with a session token take a few kilobytes.
 const OUTPUT_BYTES_MAX: usize = 64 << 10;
 
 /// A command that prints access keys.
@@ -30,7 +31,8 @@ pub(in crate::s3) struct Process {
 }
 
 impl Process {
-    /// Splits the command as the AWS CLI does: with the quotes of a shell, but without its expansions.
+    /// Splits the command into words as the AWS CLI does: shell quoting applies, but nothing is expanded. Fails if the
+    /// profile's file is not trusted to run commands.
     pub(super) fn new(profile: &Profile, command: &str) -> Result<Self, String> {
         if !profile.can_run_commands {
             return Err(
@@ -74,12 +76,12 @@ impl Process {
     }
 }
 
-/// Kills a command and its children if nobody waits for its end any more.
+/// A guard that kills a running command and its children when it is dropped.
 struct ProcessGroup(Child);
 
 impl Drop for ProcessGroup {
     fn drop(&mut self) {
-        // A child has an id only until it is reaped, so the id cannot belong to another process.
+        // `id()` returns `None` once the child is reaped, so this never kills a process that has reused the pid.
         if let Some(leader) = self.0.id().and_then(|id| Pid::from_raw(id.cast_signed())) {
             let _ = kill_process_group(leader, Signal::KILL);
         }
@@ -135,8 +137,9 @@ mod tests {
         assert!(keys(&padded(OUTPUT_BYTES_MAX + 1)).await.unwrap_err().contains("more than"));
     }
 
-    /// The child holds a named pipe open, and writes to it if it survives. Simulated time stands still while the
-    /// blocking task waits for the child to start.
+    /// The command starts a child that holds a named pipe open, and writes to it unless it is killed. The timeout
+    /// cannot fire before that child starts: a blocking task waits for it to open the pipe, and tokio's paused clock
+    /// does not advance meanwhile.
     #[tokio::test(start_paused = true)]
     async fn hanging_command_is_killed_with_its_children() {
         let folder = tempfile::tempdir().unwrap();

@@ -1,6 +1,6 @@
-//! Keys of IAM Identity Center, for the token that `aws sso login` has stored in `~/.aws/sso/cache`.
+//! Gets credentials from IAM Identity Center, using the token that `aws sso login` has stored in `~/.aws/sso/cache`.
 //!
-//! The library refreshes the token of an `sso_session` and keeps the new one in memory. It never writes the cache.
+//! The `reqsign` library refreshes the token of an `sso_session` in memory. It never writes to that directory.
 
 use std::{collections::HashMap, path::PathBuf};
 
@@ -15,7 +15,7 @@ use crate::s3::{
 };
 use citius_store_http::CredentialError;
 
-/// The name under which the library reads the settings. No such file is opened.
+/// The name of the in-memory config file that is presented to `reqsign`. No file of this name is opened on disk.
 const CONFIG_NAME: &str = "config";
 
 /// The SSO login of a profile.
@@ -56,8 +56,9 @@ impl Sso {
         if !matches!(outcome, Err(CredentialError::Refused(_))) {
             return outcome;
         }
-        // A provider keeps a revoked token until it expires. Only a new provider sees that the user has logged in
-        // again. The old one stays until that works, because it may have the only valid refresh token.
+        // Retry with a new provider in case the user has logged in again: the old provider caches its token until
+        // expiry, even if it was revoked. Replace the old one only on success, because it may hold the only valid
+        // refresh token.
         let provider = SSOCredentialProvider::new();
         let Ok(keys) = transport.exchange().run_in(self.context.clone(), &provider).await else { return outcome };
         *self.provider.lock() = provider;
@@ -65,7 +66,8 @@ impl Sso {
     }
 }
 
-/// The region becomes part of the host that receives the token, and the library knows only one domain.
+/// Checks that the SSO region is served under `amazonaws.com`, the only domain that `reqsign` supports. The region
+/// becomes part of the host name that receives the SSO token.
 fn check_region(region: &str) -> Result<(), String> {
     let is_label = region.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');
     if is_label && service_host("oidc", region).ends_with(".amazonaws.com") {
@@ -74,8 +76,8 @@ fn check_region(region: &str) -> Result<(), String> {
     Err("sso_region is not a region of amazonaws.com; correct it, or use credential_process".to_owned())
 }
 
-/// The files that the library sees. It accepts an `sso_session` only from a file, but parses indented lines differently
-/// from Amazon's tools. So it gets the settings that `profile.rs` has read.
+/// Presents a generated config file to `reqsign`. That library reads an `sso_session` only from a file, but parses
+/// indented lines differently from Amazon's tools. So the file is built from the settings that `profile.rs` has parsed.
 #[derive(Debug)]
 struct Files {
     config: String,

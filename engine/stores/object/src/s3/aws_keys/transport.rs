@@ -1,7 +1,8 @@
-//! Sends the library's requests with the mount's HTTP client, so that its proxy, certificates and retries apply.
+//! Sends the credential requests of the `reqsign` library through the mount's HTTP client, so that the mount's proxy,
+//! certificates and retries apply.
 //!
-//! Failed requests are described here. The library's errors do not always tell an outage from a refusal, and some quote
-//! the whole response, which may repeat a token.
+//! This module also builds the error messages. `reqsign`'s own errors do not always distinguish an outage from a
+//! denial, and some quote the whole response, which may contain a token.
 
 use std::{fmt, sync::Arc};
 
@@ -17,7 +18,7 @@ use serde::Deserialize;
 use citius_store_http::{BufferedResponse, CredentialError, ServiceClient, request_credentials};
 use citius_understore::{Advice, Traffic};
 
-/// The connections to the servers that issue keys.
+/// The HTTP client for the services that issue AWS credentials.
 #[derive(Clone)]
 pub(in crate::s3) struct Transport {
     pub(in crate::s3) http: HttpClient,
@@ -25,7 +26,7 @@ pub(in crate::s3) struct Transport {
     pub(in crate::s3) advice: &'static Advice,
 }
 
-/// The requests for one set of keys.
+/// Sends the HTTP requests of one attempt to get credentials, and remembers why the last request failed.
 pub(super) struct Exchange {
     transport: Transport,
     secret_path: Option<String>,
@@ -33,7 +34,7 @@ pub(super) struct Exchange {
     failure: Mutex<Option<CredentialError>>,
 }
 
-/// A context in which the library can sign, but has no access to files, commands or the environment.
+/// Creates a `reqsign` context that can sign requests, but has no access to files, commands or the environment.
 pub(super) fn context() -> Context {
     Context::new().with_crypto(RingCrypto)
 }
@@ -45,8 +46,8 @@ impl Transport {
 }
 
 impl Exchange {
-    /// Sends requests to a path that the library does not see. It logs the URL of a container's keys, and on ECS that
-    /// URL is enough to get them.
+    /// Sets a URL path for the requests that is kept hidden from `reqsign`. That library logs the URL of the container
+    /// credential endpoint, and on ECS the full URL is enough to obtain the credentials.
     pub(super) fn with_secret_path(self, path: &str) -> Self {
         Self { secret_path: Some(path.to_owned()), ..self }
     }
@@ -67,7 +68,7 @@ impl Exchange {
         let reason = match provider.provide_credential(&context.with_http_send(Arc::clone(&exchange))).await {
             Ok(Some(keys)) if !keys.access_key_id.is_empty() && !keys.secret_access_key.is_empty() => return Ok(keys),
             Ok(_) => "the credential source returned no keys".to_owned(),
-            // The causes of the error are left out, because those of a parser quote its input.
+            // Omit the error's source chain, because a parse error quotes its input, which may contain secrets.
             Err(error) => error.to_string(),
         };
         Err(exchange.failure.lock().take().unwrap_or(CredentialError::Refused(reason)))
@@ -100,12 +101,14 @@ impl HttpSend for Exchange {
             Err(error) => Some(error.clone()),
         };
         let answer = sent.map_err(|_| Error::unexpected("the request failed"))?;
-        // The library puts answers of the metadata service into headers and URLs, where a line end is invalid.
+        // Trim the body, because `reqsign` copies responses of the EC2 metadata service into headers and URLs, where a
+        // newline is invalid.
         Ok(Response::builder().status(answer.status).body(answer.body.slice_ref(answer.body.trim_ascii()))?)
     }
 }
 
-/// Describes an error answer: XML from STS, JSON from the others, or nothing readable.
+/// Builds a message from an error response. STS sends XML, and the other credential services send JSON. A body that is
+/// neither is left out.
 fn describe_failure(endpoint: &str, answer: &BufferedResponse) -> String {
     let of_sts = quick_xml::de::from_reader::<_, ErrorAnswer>(&answer.body[..]).map(|refusal| refusal.error).ok();
     let ErrorFields { code, message } =
@@ -114,7 +117,7 @@ fn describe_failure(endpoint: &str, answer: &BufferedResponse) -> String {
     said.into_iter().filter(|word| !word.is_empty()).collect::<Vec<_>>().join(" ")
 }
 
-/// Removes the tokens in a request's headers, and the values in its JSON body, from an error.
+/// Redacts from `error` any secrets that it may quote from `request`: header tokens and values of the JSON body.
 fn redact(error: CredentialError, request: &Request<Bytes>) -> CredentialError {
     let headers =
         request.headers().iter().filter(|(name, _)| *name == AUTHORIZATION || name.as_str().ends_with("token"));
@@ -139,7 +142,8 @@ struct ErrorFields {
     message: String,
 }
 
-/// The library's digests, computed by the same cryptography as TLS. SHA-1 only names the files of the SSO cache.
+/// Computes digests for `reqsign` with the `ring` crate, which TLS uses too. SHA-1 is used only for SSO cache file
+/// names.
 #[derive(Debug)]
 struct RingCrypto;
 
