@@ -53,8 +53,8 @@ impl Alias {
         Self { name, option: "", value: AliasValue::Fixed(value) }
     }
 
-    /// Creates an alias that is accepted with any value, because it chooses between things of which Citius has only
-    /// one.
+    /// Creates an alias that is accepted with any value and has no effect. It is for settings that select among
+    /// alternatives where Citius has only one.
     pub const fn ignored(name: &'static str) -> Self {
         Self { name, option: "", value: AliasValue::Ignored }
     }
@@ -102,9 +102,11 @@ impl TranslatedOptions {
         Ok(given)
     }
 
-    /// Removes the bucket, container or account from option names that contain one. A value for this bucket takes
-    /// precedence over a general one. `plain` returns the name without the bucket, `None` for a name without one, or
-    /// the reason why the option does not apply to this mount.
+    /// Removes the bucket, container or account from option names that contain one. A value that is given for this
+    /// mount's bucket takes precedence over a value that is given for all buckets.
+    ///
+    /// `plain` is called with each name. It returns the name without the bucket, or `None` if the name contains no
+    /// bucket. Its error says why the option does not apply to this mount.
     pub fn without_bucket_names(
         mut self,
         plain: impl Fn(&str) -> std::result::Result<Option<String>, String>,
@@ -142,7 +144,7 @@ impl TranslatedOptions {
         Ok(out)
     }
 
-    /// Returns the value of an option, by any spelling of its own name.
+    /// Returns the value of an option. `name` can be any accepted spelling of Citius' own name for the option.
     pub fn get(&self, name: &str) -> Option<&str> {
         self.options.get(&(self.canonical)(name)).map(|option| option.value.expose())
     }
@@ -179,8 +181,8 @@ impl TranslatedOptions {
         }
     }
 
-    /// Sets the option `allows` if an alias has set the option `address` to an `http://` URL. Other programs need no
-    /// option for that beside the URL.
+    /// Sets the option named `allows` to true if the option named `address` was set to an `http://` URL through an
+    /// alias. Other programs accept such a URL without a separate option. A value that `allows` already has is kept.
     pub fn allow_http(&mut self, address: &str, allows: &str) -> Result<()> {
         match self.by_alias(address) {
             Some((written, url)) if strip(url.trim(), "http://").is_some() && self.get(allows).is_none() => {
@@ -213,7 +215,8 @@ pub fn strip<'a>(name: &'a str, beginning: &str) -> Option<&'a str> {
     head.eq_ignore_ascii_case(beginning).then(|| &name[beginning.len()..])
 }
 
-/// The key of an option in systems whose options have one name each.
+/// Returns the lookup key of an option, which is its name in lower case. This is the `canonical` function for systems
+/// whose options have only one spelling.
 pub fn one_name(name: &str) -> String {
     name.to_ascii_lowercase()
 }

@@ -38,7 +38,8 @@ const READ_BYTES: u64 = 4096;
 const LARGE_BYTES: usize = 9 << 20;
 /// Length of one piece of the large write in bytes.
 const PIECE_BYTES: usize = 1 << 20;
-/// Writes that try at once to replace one version, their length in bytes, and how often they do it.
+/// The number of concurrent writes that race to replace the same version of a file. The next two constants are the
+/// length of each write and the number of races.
 const RACING_WRITES: u8 = 8;
 const RACING_BYTES: usize = 256 << 10;
 const RACES: u8 = 6;
@@ -131,7 +132,8 @@ fn checked_step(error: &Error) -> usize {
         // The server of a network file system is unreachable, or a FUSE program has ended.
         Error::Io { .. } if error.is_transient() => 0,
         Error::WrongKeys { .. } | Error::MissingKeys { .. } | Error::ClockSkew { .. } => 1,
-        // Opening the mount has checked all other options. The remaining one is the identity of the server.
+        // Opening the mount has validated all other options, so this error can only be about the identity of the
+        // server.
         Error::InvalidOption { .. } => 1,
         Error::MissingBucket { .. }
         | Error::WrongRegion { .. }
@@ -177,7 +179,7 @@ async fn diagnose_store(store: &Arc<dyn UnderStore>, read_only: bool, probe: Pro
     }
     if let Err(error) = checked {
         let at = checked_step(&error);
-        // Without keys, the store itself was not contacted yet.
+        // If no keys were found, no request was sent to the store, so the earlier steps were not tested.
         let is_asked = !matches!(error, Error::MissingKeys { .. });
         for name in &CHECKED[..at] {
             if is_asked { log.passed(name, "") } else { log.skipped(name, "not checked without keys") }
@@ -228,7 +230,7 @@ impl StepLog {
         self.push(name, Outcome::Failed(error.to_string(), error.status()));
     }
 
-    /// Records that the store did not behave as it reported.
+    /// Records a step as failed because the store behaved differently from what it had reported.
     fn contradicted(&mut self, name: &'static str, what: &str) {
         self.push(name, Outcome::Failed(what.to_owned(), Status::UnderStore));
     }
@@ -369,7 +371,7 @@ impl WriteProbe<'_> {
         }
     }
 
-    /// Adds the conditions that the server itself checks to the abilities.
+    /// Probes which preconditions the server itself enforces, and adds the results to the list of abilities.
     async fn probe_server(&mut self) {
         let probes = try_join_all(ConditionalRequest::ALL.map(|request| self.store.probe(request)));
         let checks = with_timeout(self.store.uri(), probes).await;
@@ -382,8 +384,8 @@ impl WriteProbe<'_> {
         }
     }
 
-    /// Whether simultaneous writes were seen to replace the same version. A store that compares the version only when
-    /// a request begins passes every test with one request at a time.
+    /// Races concurrent writes that all replace the same version, and returns whether more than one succeeded. Only a
+    /// race exposes a store that compares the version just once, when a request begins.
     async fn has_several_winners(&self, path: &StorePath) -> bool {
         for race in 0..RACES {
             let Ok(stat) = with_timeout(path.as_str(), self.store.stat(path)).await else { return false };
@@ -482,7 +484,8 @@ impl WriteProbe<'_> {
         }
     }
 
-    /// Records a tested ability. Its answer is read again, because the adapter has learned from the writes.
+    /// Marks the ability `name` as observed in a test. Its answer becomes `instead`, if given. Otherwise the answer is
+    /// read from the store's capabilities again, because the test's writes may have taught the adapter more.
     fn seen(&mut self, name: &str, instead: Option<&'static str>) {
         let learned = declared(self.store.capabilities()).into_iter().find(|ability| ability.name == name);
         let shown = self.abilities.iter_mut().find(|ability| ability.name == name);

@@ -157,7 +157,8 @@ pub enum Error {
         /// The store's message.
         reason: String,
     },
-    /// A publication that definitely did not happen: its only request was refused, for this reason.
+    /// A write was definitely not published, because the only request to publish it was refused. The inner error is the
+    /// reason for the refusal.
     #[error(transparent)]
     Unpublished(Box<Self>),
     /// The path does not exist.
@@ -387,8 +388,8 @@ pub enum Error {
     },
 }
 
-/// The next steps for mistakes that are possible with any system, with the names of one system's options. Each system
-/// defines one of these beside its options.
+/// Advice on how to fix the mistakes that are possible with any storage system. Each system defines its own `Advice`
+/// beside its options, so that the texts can name those options.
 #[derive(Debug)]
 pub struct Advice {
     /// The system's own term for what contains its objects: bucket or container.
@@ -411,7 +412,8 @@ impl Error {
         Self::Store { path: path.to_owned(), source: source.into() }
     }
 
-    /// Converts the error to a client's failure of an action on a path, such as "reading". Its text contains no secret.
+    /// Converts the error to the `Failure` that a client gets. `action` says what was being done to `path`, such as
+    /// "reading". The message contains no secret.
     pub fn to_failure(&self, action: &str, path: impl fmt::Display) -> Failure {
         Failure::new(self.status(), self.to_message(action, path))
     }
@@ -434,12 +436,13 @@ impl Error {
         matches!(self, Self::AlreadyExists { .. } | Self::Conflict { .. } | Self::Unpublished(_))
     }
 
-    /// Marks this error of a publication as proof that it did not happen, if that `is_known`.
+    /// If `is_known` is true, marks this error as proof that the write was not published.
     pub fn unpublished_if(self, is_known: bool) -> Self {
         if is_known && !self.refuses_publication() { Self::Unpublished(Box::new(self)) } else { self }
     }
 
-    /// The status for clients. All callers classify errors by it, according to what can be done about them.
+    /// The status code that clients get. It groups errors by what can be done about them, and all callers use it to
+    /// classify errors.
     pub fn status(&self) -> Status {
         match self {
             Self::Unpublished(error) => error.status(),

@@ -103,8 +103,8 @@ fn folder_of(uri: &str, mounts: &str) -> std::result::Result<PathBuf, String> {
         let folders: Vec<_> = matching.iter().map(|mounted| mounted.folder.display().to_string()).collect();
         return Err(format!("several are mounted ({}): mount one of these folders instead", folders.join(", ")));
     }
-    // The mount with the longest matching path. Of equal ones the last, which hides the others if all are at one mount
-    // point.
+    // Choose the mount with the longest matching path. Among equally long ones choose the last, because at the same
+    // mount point a later mount hides the earlier ones.
     let best = matching.into_iter().max_by_key(|mounted| mounted.exported.len());
     let Some(best) = best else {
         let seen: Vec<_> = all.iter().map(|mounted| mounted.folder.display().to_string()).collect();

@@ -32,7 +32,7 @@ pub struct NameOrder<T> {
     ready: VecDeque<(String, Entry<T>)>,
     /// The last name returned, so that each is returned once, and whether a directory of that name was returned.
     last: Option<(String, bool)>,
-    /// Held objects that hide a directory.
+    /// The names of held objects for which a directory of the same name exists too.
     hiding: BTreeSet<String>,
 }
 
@@ -71,16 +71,15 @@ impl<T> NameOrder<T> {
             self.cursor = key;
         }
         if is_dir && self.resolved.contains(&name) {
-            // It was returned when the store resolved it. Or it was created since, and its place in the order has
-            // passed.
+            // This directory was already resolved by asking the store. If it existed then, it has been returned. If it
+            // was created since, it is too late to return it in order.
             return self.release();
         }
         self.hold(name, entry);
         self.release();
     }
 
-    /// Adds a directory marker whose key is the name itself. The directory's own key follows directly or later, or not
-    /// at all.
+    /// Adds a directory marker whose key is `name` without a slash. The key `name/` may follow next, later, or never.
     pub fn push_marker(&mut self, name: String) {
         if is_past(&self.cursor, &name) {
             return;
@@ -161,7 +160,8 @@ impl<T> NameOrder<T> {
         self.resolved.retain(|prefix| cursor.starts_with(prefix.as_str()));
     }
 
-    /// Directories that would sort before an entry or take its place, and can still follow.
+    /// Returns the names of directories that the store may still list, and that would sort before this entry or replace
+    /// it.
     fn possible_dirs_before<'a>(
         &'a self,
         name: &'a str,

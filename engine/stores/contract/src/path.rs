@@ -12,8 +12,8 @@ use crate::{Error, Result};
 pub const COMPONENT_BYTES_MAX: usize = 255;
 /// Maximum length of a path in bytes.
 pub const PATH_BYTES_MAX: usize = 4096;
-/// Name of the folder for Citius' temporary files in the root of a mounted file system. Elsewhere their names begin
-/// with it. Both are hidden from listings.
+/// The name of the folder for Citius' temporary files, in the root of a mounted file system. Temporary files outside
+/// that folder have this name as a prefix. Listings hide both.
 pub const STAGING: &str = ".citius-staging";
 
 /// A valid path, relative to the root of a mount. Cheap to clone.

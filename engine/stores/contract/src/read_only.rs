@@ -163,7 +163,8 @@ impl UnderStore for ReadOnly {
         self.inner.key_prefix()
     }
 
-    /// The master, which alone changes tags and attributes, refuses that for a read-only mount.
+    /// This also exposes the calls that change tags and attributes. Only the master makes them, and it refuses them for
+    /// a read-only mount.
     fn bucket(&self) -> Option<&dyn Bucket> {
         self.inner.bucket()
     }

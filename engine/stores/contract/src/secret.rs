@@ -110,13 +110,13 @@ pub(crate) fn shown_value(value: &str) -> String {
 
 /// Removes the user name, password, query and fragment from a URI.
 pub fn redact(uri: &str) -> String {
-    // Names in a plain path can contain these characters, and a path contains no secrets.
+    // Leave a local path unchanged. It contains no secrets, and `@`, `?` and `#` are ordinary characters in it.
     let Some((scheme, rest)) = uri.split_once("://").filter(|(scheme, _)| *scheme != "file") else {
         return uri.to_owned();
     };
     let authority = &rest[..rest.find(['/', '?', '#']).unwrap_or(rest.len())];
-    // Half of Amazon's secrets contain a slash, and Hadoop users write them into the URI unescaped. The apparent
-    // authority then ends within the secret.
+    // Half of Amazon's secret keys contain a slash, and Hadoop users write them into the URI unescaped. The authority
+    // then seems to end inside the secret, so search the whole URI for the `@`.
     let at = if holds_keys(scheme, authority) { rest.rfind('@') } else { authority.rfind('@') };
     let (before, place) = at.map_or((None, rest), |at| (Some(&rest[..at]), &rest[at + 1..]));
     let place = &place[..place.find(['?', '#']).unwrap_or(place.len())];
@@ -125,7 +125,7 @@ pub fn redact(uri: &str) -> String {
         Some(container) if CONTAINER_SCHEMES.contains(&scheme) && !container.contains(':') => {
             format!("{scheme}://{container}@{place}")
         }
-        // The last `@` may be part of a query, and the text after it the end of a secret.
+        // The last `@` may be inside a query, and the text after it may be the end of a secret. So hide everything.
         Some(keys) if keys.split_once('@').is_some_and(|(_, rest)| rest.contains(['?', '#'])) => {
             format!("{scheme}://***")
         }
@@ -133,7 +133,7 @@ pub fn redact(uri: &str) -> String {
     }
 }
 
-/// Whether an authority contains more than a user, a host and a port.
+/// Whether an authority seems to contain credentials, because it does not have the form `user@host:port`.
 fn holds_keys(scheme: &str, authority: &str) -> bool {
     let (user, host) = authority.rsplit_once('@').unwrap_or(("", authority));
     // IPv6 addresses contain colons.

@@ -93,7 +93,7 @@ pub enum StagedBody {
         inode: u64,
         /// Its modification time after the last byte, in nanoseconds. The rename keeps it.
         mtime_ns: i64,
-        /// Whether it has got its attributes. Otherwise it gets those of the file that it replaces.
+        /// Whether its attributes have been set. If not, it inherits those of the file that it replaces.
         has_attributes: bool,
     },
     /// The parts of a multipart upload.
@@ -102,10 +102,11 @@ pub enum StagedBody {
         upload_id: String,
         /// The parts; empty before the seal.
         parts: Vec<Part>,
-        /// As for a small put, on stores that cannot abort an upload reliably. Set by the seal.
+        /// The deadline for publishing, as in `Small`. It is set when the write is sealed, and only on stores that
+        /// cannot abort an upload reliably.
         publish_by_ms: Option<u64>,
     },
-    /// The memory of the process that staged it.
+    /// The bytes are in the memory of the process that staged the write.
     Small {
         /// No publish request is sent after this time (by [`steady_now_ms`]), so that `settle` can wait until then.
         /// See [`StagedRecord::not_published_since`].
@@ -173,13 +174,13 @@ pub struct SweepReport {
 /// remains until [`crate::UnderStore::settle`]. Call [`Staged::abandon`] to clean up at once.
 #[async_trait]
 pub trait Staged: Send + Sync {
-    /// The record of the write as far as it is known. If it is logged early, a crash before the seal can be cleaned up
-    /// exactly.
+    /// Returns the write's record in its current state. If the caller logs it early, it can find and remove exactly
+    /// this write's leftovers after a crash that happens before the seal.
     fn record(&self) -> StagedRecord;
 
-    /// Gives the new object metadata, in the request that creates it. A copy gets it instead of that of its source.
-    /// Call this before the first byte. What the store cannot hold is left out; a store that is no [`crate::Bucket`]
-    /// holds none.
+    /// Sets the metadata of the new object, which is sent with the request that creates the object. For a copy, it
+    /// replaces the source's metadata. Call this before writing the first byte. Metadata that the store cannot hold is
+    /// left out, and a store that is not a [`crate::Bucket`] holds none.
     fn set_metadata(&mut self, metadata: &ObjectMetadata) {
         let _ = metadata;
     }
@@ -194,20 +195,22 @@ pub trait Staged: Send + Sync {
     /// cannot copy after all, may then be reported by the seal or the publication.
     async fn copy(&mut self, from: &StorePath, token: &VersionToken, len: u64) -> Result<()>;
 
-    /// Appends a range of a version of one of the store's own files, which has `len` bytes. It need not pass through
-    /// this process if the store [copies ranges](crate::Bucket::copies_ranges). As with [`Staged::copy`], a later call
-    /// may report its failure. Only a [`crate::Bucket`] has this.
+    /// Appends a byte range of another file in the same store. `len` is the length of that whole file. If the store
+    /// [copies ranges](crate::Bucket::copies_ranges), the bytes need not pass through this process. As with
+    /// [`Staged::copy`], a failure may be reported only by a later call. Only a [`crate::Bucket`] supports this.
     async fn append_copy(&mut self, from: &StorePath, token: &VersionToken, len: u64, range: Range<u64>) -> Result<()> {
         let _ = (token, len, range);
         Err(Error::NotSupported { store: from.to_string(), operation: COPY })
     }
 
-    /// Makes every byte durable in the store (a small put: complete in memory) and returns the record to publish. A
-    /// second call returns a new record, with a new time limit if there is one.
+    /// Makes every byte durable in the store, and returns the record that is needed to publish the write. The bytes of
+    /// a small put stay in memory instead. A second call returns a new record, with a new deadline if the record has
+    /// one.
     async fn seal(&mut self) -> Result<StagedRecord>;
 
-    /// Gives a sealed write the attributes of the file that it will replace, and then these, as far as its store
-    /// [keeps](crate::UnderStore::kept_attributes) them. Seal it again for its new record, also after a failure.
+    /// Sets attributes on a sealed write. It first inherits the attributes of the file that it will replace, and then
+    /// `change` is applied, as far as the store [keeps](crate::UnderStore::kept_attributes) such attributes. Seal the
+    /// write again afterwards to get its new record, even if this call fails.
     async fn set_attributes(&mut self, change: &AttributeChange) -> Result<()> {
         let _ = change;
         Err(Error::NotSupported { store: self.record().path.to_string(), operation: "set attributes" })
@@ -222,8 +225,8 @@ pub trait Staged: Send + Sync {
     async fn abandon(&mut self) -> Result<()>;
 }
 
-/// The clock of time limits in records: milliseconds since 1970 at its first use in this process, and steady from then
-/// on, whatever happens to the clock of the machine. It also counts the time in which the machine is suspended.
+/// The clock for the deadlines in records, in milliseconds since 1970. It reads the system time once, at its first use
+/// in this process, and is monotonic from then on. It keeps counting while the machine is suspended.
 pub fn steady_now_ms() -> u64 {
     static START: LazyLock<(Duration, Duration)> =
         LazyLock::new(|| (since_boot(), SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()));
@@ -242,18 +245,21 @@ impl StagedRecord {
         Self { path, file_id, len: 0, body: StagedBody::Named }
     }
 
-    /// Lowers the time limit of the record to `since_ms` (by [`steady_now_ms`]), because no publish request was sent
-    /// after it. `settle` then waits only for requests from before. Zero if none is in flight.
+    /// Lowers the record's publication deadline to `since_ms`, a time of [`steady_now_ms`]. The caller guarantees that
+    /// no publish request was sent after that time, so `settle` has to wait only for earlier requests. Pass zero if no
+    /// request is in flight.
     pub fn not_published_since(self, since_ms: u64) -> Self {
         self.map_time_limit(|publish_by_ms| since_ms.min(publish_by_ms))
     }
 
-    /// The record after [`Staged::publish`] has failed with `error`, for a caller that will not try again.
+    /// Lowers the record's deadline after [`Staged::publish`] has failed with `error`. The caller must not try to
+    /// publish it again.
     pub fn after_failure(self, error: &Error) -> Self {
         self.not_published_since(if error.refuses_publication() { 0 } else { steady_now_ms() })
     }
 
-    /// Expresses the time limit by a clock that shows `now_ms` now, for a record that leaves this process.
+    /// Converts the record's deadline from this process's clock to another clock, whose current time is `now_ms`. Call
+    /// this before the record leaves the process.
     pub fn exported(self, now_ms: u64) -> Self {
         self.shift_time_limit(steady_now_ms(), now_ms)
     }

@@ -46,7 +46,8 @@ impl VersionToken {
         Ok(Self(Arc::from(bytes)))
     }
 
-    /// The token of a directory. In [`Seen`] it stands for a symbolic link itself, wherever that leads.
+    /// The empty token, which directories have. In [`Seen`] it means a symbolic link itself rather than the link's
+    /// target.
     pub fn empty() -> Self {
         Self(Arc::from([]))
     }
@@ -87,8 +88,8 @@ pub struct Stat {
     /// Modification time in milliseconds since 1970; zero where the store keeps none, as for directories that are only
     /// prefixes.
     pub mtime_ms: i64,
-    /// Its mode, and more that only file systems have. A symbolic link that cannot be followed counts as a file that
-    /// cannot be read.
+    /// The mode, and other attributes that only file systems have. A symbolic link that cannot be followed is reported
+    /// as a file that cannot be read.
     pub own: OwnAttributes,
 }
 
@@ -139,7 +140,8 @@ pub struct Page {
 /// The pages of a listing.
 pub type Pages = BoxStream<'static, Result<Page>>;
 
-/// For each request of [`UnderStore::list_trees_from`], the directories that it has completed, with all their entries.
+/// The results of [`UnderStore::list_trees_from`]. Each item belongs to one request, and holds the directories whose
+/// listing that request has completed, with all their entries.
 pub type TreePages = BoxStream<'static, Result<Vec<(StorePath, Vec<Entry>)>>>;
 
 /// Receives the bytes of a read.
@@ -170,25 +172,25 @@ pub enum ConditionalWrite {
     Unsupported,
 }
 
-/// A kind of request to an object store, with its condition. Stores have gained these conditions one at a time, and
-/// most accept those that they do not check.
+/// A kind of conditional request to an object store. Stores have added support for these one at a time, and most
+/// silently accept a condition that they do not enforce.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ConditionalRequest {
-    /// A PUT, if no object is at its key.
+    /// A PUT that requires that no object exists at its key.
     CreatingPut,
-    /// A PUT, if a given version is at its key.
+    /// A PUT that requires a given version at its key.
     ReplacingPut,
-    /// The completion of a multipart upload, if no object is at its key.
+    /// The completion of a multipart upload that requires that no object exists at its key.
     CreatingCompletion,
-    /// The completion of a multipart upload, if a given version is at its key.
+    /// The completion of a multipart upload that requires a given version at its key.
     ReplacingCompletion,
-    /// A copy, if no object is at its target.
+    /// A copy that requires that no object exists at its target.
     CreatingCopy,
-    /// A copy, if a given version is at its target.
+    /// A copy that requires a given version at its target.
     ReplacingCopy,
-    /// A copy, if its source has a given version.
+    /// A copy that requires a given version of its source.
     CopyOfVersion,
-    /// A deletion, if the object has a given version.
+    /// A deletion that requires a given version of the object.
     DeletionOfVersion,
 }
 
@@ -206,7 +208,7 @@ impl ConditionalRequest {
     ];
 }
 
-/// The result of a probe: a request whose condition does not hold.
+/// The result of a probe, which is a request that is deliberately sent with a false precondition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ConditionCheck {
     /// The store checks the condition.
@@ -217,8 +219,8 @@ pub enum ConditionCheck {
     Unknown,
 }
 
-/// The abilities of an adapter. The adapter and its callers plan by it, and `citius mount check` shows it. Adapters of
-/// a protocol compute it from what they know about the server.
+/// The features that an under-store supports. The adapter and its callers use them to choose how to do an operation,
+/// and `citius mount check` shows them. An adapter derives them from what it knows about its server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Capabilities {
     /// Whether the store accepts writes. If not, the fields about writes mean nothing.
@@ -233,8 +235,8 @@ pub struct Capabilities {
     pub large_writes: ConditionalWrite,
     /// Whether a directory is renamed in one step. If not, every file in it is copied.
     pub native_rename: bool,
-    /// Whether the store itself can copy files ([`Staged::copy`](crate::Staged::copy)). Some stores are known only
-    /// after the first attempt.
+    /// Whether the store itself can copy files ([`Staged::copy`](crate::Staged::copy)). For some stores this is known
+    /// only after the first attempt.
     pub native_copy: bool,
     /// Whether directories exist on their own. If not, they are key prefixes and marker objects.
     pub real_directories: bool,
@@ -242,7 +244,8 @@ pub struct Capabilities {
     pub descriptors: bool,
     /// Maximum length of a file in bytes; `None` if only the store knows.
     pub file_bytes_max: Option<u64>,
-    /// Whether new names can contain ASCII control characters. Object stores keep these for escaped names.
+    /// Whether new names can contain ASCII control characters. Object stores reserve those characters for escaping keys
+    /// that are not valid file names.
     pub control_characters: bool,
     /// Other characters that names cannot contain, besides the slash and NUL.
     pub refused_characters: &'static str,
@@ -275,17 +278,18 @@ impl Capabilities {
     }
 }
 
-/// The attributes that a store keeps on its own files. It never sets setuid or setgid, and unless this process is root,
-/// it leaves the owner the rights to read a file and to use a directory.
+/// The file attributes that a store can keep on its own files. Citius never sets setuid or setgid. Unless this process
+/// is root, the owner always keeps the permission to read a file and to use a directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum KeptAttributes {
     /// None.
     Nothing,
-    /// Modes. Its versions rest on times, so those are not set.
+    /// Only modes. Times are not set, because the store's version tokens are derived from them.
     Modes,
     /// Modes, times, ACLs, extended attributes, symbolic and hard links.
     AllButOwners,
-    /// Also owners and groups. It [acts for users](crate::act_for), and follows no link.
+    /// All of the above, plus owners and groups. Such a store [acts for users](crate::act_for), and follows no symbolic
+    /// link.
     All,
 }
 
@@ -310,8 +314,8 @@ pub enum Depth {
     Recursive,
 }
 
-/// The versions that the caller of a change has just found at its paths, so that a distant store need not be asked
-/// again.
+/// The versions that the caller has just found at the source and target of a deletion or rename. Passing them in saves
+/// the requests to look them up again.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Seen {
     /// The file to delete or rename; `None` for a directory.
@@ -321,22 +325,23 @@ pub struct Seen {
 }
 
 impl Seen {
-    /// Whether the source is a symbolic link that its caller does not follow.
+    /// Whether the source is a symbolic link, and the caller means the link itself rather than its target.
     pub fn is_link(&self) -> bool {
         self.source.as_ref().is_some_and(|token| token.as_bytes().is_empty())
     }
 
-    /// A source of the other kind counts as missing: another program has put it there, and nobody has seen it.
+    /// Fails with `NotFound` if the source is no longer of the kind (file, directory or link) that the caller saw.
+    /// Another program has then replaced it, and the caller did not mean the replacement.
     pub(crate) fn check_kind(&self, source: &StorePath, stat: &Stat) -> Result<()> {
         let is_same = if self.is_link() { stat.own.link.is_some() } else { stat.is_file() == self.source.is_some() };
         if is_same { Ok(()) } else { Err(Error::NotFound { path: source.to_string() }) }
     }
 }
 
-/// Two versions that certainly have the same content, because a rename has copied one to the other.
+/// A file that a rename has copied. Its versions before and after the rename are known to have the same content.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MovedFile {
-    /// The rest of its path behind the source or the target: empty, or with a slash in front.
+    /// The file's path relative to the renamed directory, with a leading slash. Empty if the file itself was renamed.
     pub suffix: String,
     /// Its version before the rename.
     pub source: VersionToken,
@@ -374,8 +379,8 @@ pub trait UnderStore: Send + Sync + fmt::Debug {
     /// permissions.
     async fn check(&self) -> Result<()>;
 
-    /// Whether no documentation says which conditions the server checks, as with the many that are compatible with S3.
-    /// [`Self::capabilities`] then assume the best until a write or a probe has shown otherwise.
+    /// Whether it is undocumented which preconditions the server enforces, as for many S3-compatible servers.
+    /// [`Self::capabilities`] then assumes that it enforces them, until a write or a probe shows otherwise.
     fn needs_probes(&self) -> bool {
         false
     }
@@ -390,8 +395,8 @@ pub trait UnderStore: Send + Sync + fmt::Debug {
     /// Returns the metadata of a path.
     async fn stat(&self, path: &StorePath) -> Result<Stat>;
 
-    /// The same for a path that is probably missing or a directory. An object store then needs one listing, where
-    /// [`Self::stat`] first asks for an object.
+    /// Like [`Self::stat`], for a path that is probably missing or a directory. An object store can then answer with
+    /// one listing, instead of first asking for an object.
     async fn stat_by_listing(&self, path: &StorePath) -> Result<Stat> {
         self.stat(path).await
     }
@@ -399,8 +404,9 @@ pub trait UnderStore: Send + Sync + fmt::Debug {
     /// Lists the names in a directory that come after `after` in byte order. An empty `after` lists all.
     fn list(&self, dir: &StorePath, after: &str) -> Pages;
 
-    /// Lists many directories with each request: `first`, its later siblings, and all below them. Any of them may be
-    /// left out. `None` if the store lists only one at a time.
+    /// Lists the directory `first`, the sibling directories that sort after it, and all their subdirectories, with many
+    /// directories per request. The result may omit any of them. Returns `None` if the store can list only one
+    /// directory at a time.
     fn list_trees_from(&self, first: &StorePath) -> Option<TreePages> {
         let _ = first;
         None
@@ -435,8 +441,8 @@ pub trait UnderStore: Send + Sync + fmt::Debug {
         self.mkdir(path).await
     }
 
-    /// Whether a directory exists only as the prefix of keys: no program has made a marker for it. A removal from it
-    /// makes one.
+    /// Whether a directory exists only as a key prefix, without a marker object. Removing an entry from such a
+    /// directory creates a marker.
     async fn is_only_prefix(&self, dir: &StorePath) -> Result<bool> {
         let _ = dir;
         Ok(false)
@@ -450,14 +456,14 @@ pub trait UnderStore: Send + Sync + fmt::Debug {
     }
 
     /// Whether one of the directories from `top` down to `path` is a symbolic link, so that `path` is not part of the
-    /// tree at `top`. Only folders know their links.
+    /// tree at `top`. Only local-folder stores can tell; the others return false.
     async fn is_behind_link(&self, top: &StorePath, path: &StorePath) -> Result<bool> {
         let _ = (top, path);
         Ok(false)
     }
 
-    /// Finds a symbolic link below `dir` that leads to or through that tree, and returns its path relative to `dir`.
-    /// Reads every directory of the tree. Only folders know their links.
+    /// Finds a symbolic link below `dir` that points into that same tree or passes through it, and returns the link's
+    /// path relative to `dir`. Reads every directory of the tree. Only local-folder stores can find links.
     async fn find_inner_link(&self, dir: &StorePath) -> Result<Option<PathBuf>> {
         let _ = dir;
         Ok(None)
@@ -468,27 +474,27 @@ pub trait UnderStore: Send + Sync + fmt::Debug {
         KeptAttributes::Nothing
     }
 
-    /// Sets attributes of a file or directory, durably. Of a symbolic link it sets only the times and the owner. After
-    /// a failure some may be set.
+    /// Sets attributes of a file or directory, durably. On a symbolic link, only the times and the owner are set. After
+    /// a failure, some of the attributes may have been set.
     async fn set_attributes(&self, path: &StorePath, change: &AttributeChange) -> Result<()> {
         let _ = (path, change);
         Err(Error::NotSupported { store: self.uri().to_owned(), operation: "set attributes" })
     }
 
-    /// The extended attributes of a path that [`Self::set_attributes`] could have set. A store without writes may
-    /// describe its files by them.
+    /// Returns those extended attributes of a path that [`Self::set_attributes`] could have set. A read-only store may
+    /// also return information about its files as extended attributes.
     async fn extended_attributes(&self, path: &StorePath) -> Result<Vec<(String, Vec<u8>)>> {
         let _ = path;
         Ok(Vec::new())
     }
 
-    /// The target of a symbolic link; `None` if the path is none.
+    /// The target of a symbolic link; `None` if the path is not a link.
     async fn link_target(&self, path: &StorePath) -> Result<Option<String>> {
         let _ = path;
         Err(Error::NotSupported { store: self.uri().to_owned(), operation: "read a symbolic link" })
     }
 
-    /// Gives a version of a file a second name, which must not exist.
+    /// Creates the hard link `to` to the file `from`, which must have the version `token`. `to` must not exist yet.
     ///
     /// # Errors
     /// `NotSupported` if this file can only be copied there.
@@ -497,8 +503,8 @@ pub trait UnderStore: Send + Sync + fmt::Debug {
         Err(Error::NotSupported { store: self.uri().to_owned(), operation: "make a hard link" })
     }
 
-    /// The versions that have the content of this one, oldest first, because this store has lately changed only the
-    /// names or attributes of their file. Empty if it knows no other.
+    /// Returns the versions that are known to have the same content as `token`, oldest first. Such versions arise when
+    /// this store changes only a file's names or attributes. Empty if no other version is known.
     fn versions_like(&self, token: &VersionToken) -> Vec<VersionToken> {
         let _ = token;
         Vec::new()
@@ -524,8 +530,8 @@ pub trait UnderStore: Send + Sync + fmt::Debug {
         if seen.source.is_some() { self.delete_file(path).await } else { self.delete_dir(path, depth).await }
     }
 
-    /// Like [`Self::rename`], for two paths that the caller has just seen, and has checked against `condition`. Returns
-    /// files that were copied; of a large directory only a part.
+    /// Like [`Self::rename`], when the caller has just looked up both paths and checked `condition`. Returns the files
+    /// that the rename has copied. For a large directory, only some of them are returned.
     ///
     /// # Errors
     /// `NotFound` if the source is of the other kind by now.
@@ -540,10 +546,11 @@ pub trait UnderStore: Send + Sync + fmt::Debug {
         self.rename(from, to, condition).await.map(|_| Vec::new())
     }
 
-    /// Continues a rename that an earlier call began at `began_ms` (since 1970, by the clock of the store), if the
-    /// store renames by copying ([`Capabilities::native_rename`]). Copies that exist are kept. What has changed in a
-    /// source directory since then stays there. If another program has created the target, that stays too, and the
-    /// rename fails with `AlreadyExists`.
+    /// Resumes an interrupted rename on a store that renames by copying (see [`Capabilities::native_rename`]).
+    /// `began_ms` is when the rename began, in milliseconds since 1970 by the store's clock.
+    ///
+    /// Copies that already exist are kept. Files in a source directory that have changed since the rename began are not
+    /// moved. If another program has created the target, it is left alone, and the rename fails with `AlreadyExists`.
     async fn finish_rename(&self, from: &StorePath, to: &StorePath, began_ms: u64) -> Result<Stat> {
         let _ = (from, to, began_ms);
         Err(Error::NotSupported { store: self.uri().to_owned(), operation: "continue a rename" })
@@ -595,18 +602,19 @@ pub trait UnderStore: Send + Sync + fmt::Debug {
         Ok(Vec::new())
     }
 
-    /// Whether its credentials stand for a person, who may have accepted licences. Such a mount starts closed to other
-    /// users.
+    /// Whether the store's credentials belong to a person, who may have accepted licences for its content. By default,
+    /// other users have no access to such a mount.
     fn is_personal(&self) -> bool {
         false
     }
 
-    /// The mounted prefix, without slashes at its ends, if this is an object store. Its change events name whole keys.
+    /// The mounted key prefix, without leading or trailing slashes, if this is an object store. The keys in the store's
+    /// change events include this prefix.
     fn key_prefix(&self) -> Option<&str> {
         None
     }
 
-    /// The further calls of an object store.
+    /// The additional operations of an object store; `None` for other stores.
     fn bucket(&self) -> Option<&dyn Bucket> {
         None
     }
@@ -616,20 +624,22 @@ pub trait UnderStore: Send + Sync + fmt::Debug {
         None
     }
 
-    /// The folder, if the store is one. Its path may lead to another one on each machine.
+    /// The mounted folder, if this is a local-folder store. The same path may lead to a different folder on each
+    /// machine.
     fn folder(&self) -> Option<crate::Folder> {
         None
     }
 
-    /// Access to file descriptors and metadata without a change of thread, if the store is a local file system. `None`
-    /// for file systems of a server, which may be slow or unreachable, and until a first call has found out which it
-    /// is.
+    /// Access to file descriptors and metadata on the calling thread, if the store is a local file system. Returns
+    /// `None` for a network file system, whose server may be slow or unreachable. Also returns `None` until a first
+    /// call has found out which kind of file system it is.
     fn local(&self) -> Option<&dyn LocalReads> {
         None
     }
 }
 
-/// Small files that are written at once, where each needs requests of its own.
+/// The maximum number of small files that are written concurrently, on stores that need separate requests for each
+/// file.
 const SMALL_FILES_IN_FLIGHT_MAX: usize = 32;
 
 /// A file that is written as a whole.

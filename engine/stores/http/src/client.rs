@@ -31,10 +31,10 @@ use super::{chain, reset::reset_on_close, text::is_true};
 /// The name that servers see.
 const USER_AGENT: &str = concat!("citius/", env!("CARGO_PKG_VERSION"));
 
-/// Starts a client that uses the same cryptography as every TLS connection of this process, and whose connections end
-/// with a reset.
+/// Returns a builder for an HTTP client that uses this process's TLS cryptography provider, and that closes its
+/// connections with a TCP reset.
 pub fn client_builder() -> reqwest::ClientBuilder {
-    // The provider is already installed if this fails.
+    // This fails only if a provider is already installed, which is fine.
     drop(rustls::crypto::ring::default_provider().install_default());
     Client::builder().connector_layer(MapResponseLayer::new(reset_on_close))
 }
@@ -106,7 +106,7 @@ pub fn client(
     Ok(HttpClient::new(ProxiedClient { client, proxies }))
 }
 
-/// Names the proxy in errors of connections through one.
+/// An HTTP client that adds the proxy's name to the error if a connection through a proxy fails.
 #[derive(Debug)]
 struct ProxiedClient {
     client: HttpClient,
@@ -126,8 +126,8 @@ impl HttpService for ProxiedClient {
     }
 }
 
-/// A connection that was not made through a proxy. Its cause is that of the client's error, whose own text says
-/// nothing.
+/// A failure to connect through a proxy. `source` skips the wrapped error and returns that error's cause, because the
+/// wrapped error's own message has no information.
 #[derive(Debug)]
 struct ProxyFailure {
     proxy: String,
@@ -170,7 +170,8 @@ fn parsed<T, E: Display>(
     value.map(|text| parse(&text).map_err(|error| format!("{} is {text:?}: {error}", key.as_ref()))).transpose()
 }
 
-/// Starts with a random address of a host, because large stores have many servers and each has a limited capacity.
+/// A DNS resolver that puts a random one of a host's addresses first. This spreads the load, because large stores have
+/// many servers, each with a limited capacity.
 struct RandomAddressFirst;
 
 impl Resolve for RandomAddressFirst {

@@ -68,7 +68,7 @@ struct Shared<G: CredentialSource> {
     held: Mutex<Option<Held<G::Credential>>>,
     /// Time of the last renewal because of a refusal.
     renewed: Mutex<Option<Instant>>,
-    /// Held by the one user who requests a credential for all. Contains the last result and its time.
+    /// Held by the one caller that requests a credential on behalf of all. Contains the last result and its time.
     asking: tokio::sync::Mutex<Option<(Instant, Outcome<G>)>>,
 }
 
@@ -135,9 +135,9 @@ impl<G: CredentialSource> CredentialCache<G> {
         self.0.request(Instant::now()).await
     }
 
-    /// Called after a store refused a request. The next user requests a new credential, unless the last such renewal
-    /// was a moment ago. If none is issued, the old one is used again, because the store may have refused the request
-    /// itself: the response to a HEAD does not show the difference.
+    /// Called after a store has refused a request. The next caller then requests a new credential, unless a refusal has
+    /// caused a renewal only recently. If the source issues none, the old credential is used again. It may still be
+    /// good: the response to a HEAD does not show whether the credential or the request was refused.
     pub fn mark_rejected(&self) {
         let mut renewed = self.0.renewed.lock();
         if renewed.is_none_or(|at| at.elapsed() >= RENEWAL_INTERVAL_MIN)
@@ -215,7 +215,7 @@ mod tests {
         IssuedCredential::until(name, Some(Utc::now() + TimeDelta::seconds(left_s)))
     }
 
-    /// Returns the results of a script, the last one first.
+    /// A credential source that returns prepared results, starting from the end of the list.
     struct Scripted(Mutex<Vec<Result<(&'static str, i64), CredentialError>>>);
 
     #[async_trait]

@@ -41,7 +41,7 @@ pub enum CredentialError {
         /// The error.
         reason: String,
     },
-    /// Nothing answers, and perhaps there is no such source: only machines of a cloud have a metadata server.
+    /// The source does not answer, and may not exist at all. For example, only cloud machines have a metadata server.
     NoService {
         /// The source.
         endpoint: String,
@@ -51,7 +51,7 @@ pub enum CredentialError {
 }
 
 impl CredentialError {
-    /// Adds the next step, if someone must do something.
+    /// Adds advice to the message, if the error is one that a person has to fix.
     pub fn with_advice(self, advice: &str) -> Self {
         match self {
             Self::Refused(reason) => Self::Refused(format!("{reason}; {advice}")),
@@ -67,12 +67,13 @@ impl CredentialError {
         }
     }
 
-    /// Treats a source that does not answer as unavailable, because it must exist.
+    /// Converts `NoService` to `Unavailable`. Use this for a credential source that is known to exist.
     pub fn expect_service(self) -> Self {
         self.resolve_missing_service(true)
     }
 
-    /// Decides whether a source that does not answer exists: only if it `has_given` credentials before.
+    /// Resolves `NoService`. If the source has issued credentials before (`has_given`), it exists, and the error
+    /// becomes `Unavailable`. Otherwise the error becomes `Refused`.
     fn resolve_missing_service(self, has_given: bool) -> Self {
         match self {
             Self::NoService { endpoint, reason } if has_given => Self::Unavailable { endpoint, reason },
@@ -95,7 +96,7 @@ impl CredentialError {
     }
 }
 
-/// For the many failures that mean a refusal.
+/// A plain message becomes `Refused`, which is the most common kind of failure.
 impl From<String> for CredentialError {
     fn from(reason: String) -> Self {
         Self::Refused(reason)

@@ -209,7 +209,8 @@ impl ServiceClient {
         })
     }
 
-    /// Waits for the response to a request of a check. After a timeout, returns the last error of the connection.
+    /// Waits for a request that is part of a mount check. If it times out, fails with `Unreachable`, whose reason
+    /// includes the last connection error.
     pub async fn checked<T>(&self, answer: impl Future<Output = Result<T>>) -> Result<T> {
         tokio::time::timeout(CHECK_TIMEOUT, answer).await.unwrap_or_else(|_| {
             let mut reason = format!("no successful response within {} s", CHECK_TIMEOUT.as_secs());
@@ -229,7 +230,7 @@ impl ServiceClient {
         }
     }
 
-    /// Sends a request. Also returns a time at which it was signed already.
+    /// Signs and sends a request. Also returns the time just after it was signed.
     async fn execute(&self, request: &Request<'_>, call: &Call) -> Result<(HttpResponse, Instant)> {
         let mut http = self.prepared(request).await?;
         let signed = Instant::now();
@@ -290,8 +291,8 @@ impl fmt::Debug for ServiceClient {
     }
 }
 
-/// The server to which a response redirects, without the parts of the URL that may be secret. `None` for S3, which
-/// reports a bucket in another place in its own way.
+/// The server to which a response redirects, without the parts of the URL that may be secret. Returns `None` for
+/// responses from S3, which has its own error for a bucket at another endpoint.
 fn redirect_target(head: &HttpResponse) -> Option<String> {
     let target = head.headers().get(LOCATION).filter(|_| head.status().is_redirection())?;
     if head.headers().contains_key("x-amz-request-id") {

@@ -25,8 +25,8 @@ const DIGEST_ERRORS: [&str; 6] = [
     "Md5Mismatch",
 ];
 
-/// Codes of S3-compatible stores for temporary failures that the HTTP status does not show: a success whose head was
-/// sent before the failure, or a request that arrived too slowly.
+/// Error codes of S3-compatible stores for temporary failures that the HTTP status does not show. Either the store
+/// failed after it had sent a success status, or the request arrived too slowly.
 const TRANSIENT_ERRORS: [&str; 4] = ["InternalError", "ServiceUnavailable", "SlowDown", "RequestTimeout"];
 /// Maximum length in bytes of a failure's document.
 const FAILURE_BYTES_MAX: usize = 4 << 10;
@@ -63,7 +63,7 @@ impl BufferedResponse {
         Self { status, headers, body, is_only: false }
     }
 
-    /// Marks this as the last of several responses to one request.
+    /// Marks this response as the last of several attempts, so that an earlier attempt may have taken effect.
     pub fn of_several(self) -> Self {
         Self { is_only: false, ..self }
     }
@@ -88,7 +88,7 @@ impl BufferedResponse {
         }
     }
 
-    /// Returns the failure if the request can be retried although its status does not say so.
+    /// Detects a temporary failure that the HTTP status alone does not show, so that the request can be retried.
     pub(super) fn transient_failure(&self) -> Option<Failure> {
         let says = |name: &str| match self.header("x-ms-error-code") {
             Some(code) => code == name,
@@ -110,8 +110,9 @@ impl BufferedResponse {
         std::str::from_utf8(&self.body).ok()
     }
 
-    /// Parses the XML document of a successful response. Checks its root element, because a login page, for example,
-    /// would otherwise look like an empty document. Required fields do as well, and servers differ in some names.
+    /// Parses the XML document of a successful response. The root element is checked, because otherwise a login page,
+    /// for example, would parse as an empty document. Some servers use other names for the root, so any name is
+    /// accepted if `T` has required fields that identify the document.
     pub fn document<T: Document>(&self, shown: &str) -> Result<T> {
         let text = std::str::from_utf8(&self.body).map_err(|error| Error::store(shown, error))?;
         if root_of(text).as_deref() != Some(T::ROOT) {

@@ -131,11 +131,13 @@ impl fmt::Debug for TrafficClient {
     }
 }
 
-/// Number of bytes that the server copies for a request. A request extension.
+/// A request extension with the number of bytes that the server has to copy before it answers. It lengthens the
+/// request's timeout.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct CopiedBytes(pub(crate) u64);
 
-/// Minimum speed of copies within a server, as a multiple of the slowest connection for which timeouts allow.
+/// Timeouts assume that a server copies data at least this many times faster than the slowest upload that they allow
+/// for.
 const COPY_SPEEDUP: u64 = 64;
 
 #[async_trait::async_trait]

@@ -1,9 +1,9 @@
 //! Limits the number and the duration of blocking calls for each mount.
 //!
 //! A call into a file system whose server is unreachable does not return and cannot be cancelled: it blocks its thread.
-//! So each mount has at most [`CALLS_MAX`] such threads, and callers get an error after a timeout. While any call is
-//! overdue, the other timeouts are much shorter, so that few callers wait in vain. That ends when all overdue calls
-//! have returned.
+//! So each mount has at most [`CALLS_MAX`] such threads, and callers get an error after a timeout. A call that has
+//! timed out but not returned is *overdue*. While any call is overdue, new calls get a much shorter timeout, so that
+//! their callers do not wait in vain.
 
 use std::{
     sync::{
@@ -24,11 +24,12 @@ const CALLS_MAX: usize = 32;
 /// Timeouts of blocking calls.
 #[derive(Debug, Clone, Copy)]
 pub struct CallTimeouts {
-    /// For access to a single file or name. Shorter than the timeout of clients, so that they get the reason.
+    /// The timeout for access to a single file or name. It is shorter than the clients' timeout, so that a client gets
+    /// this error instead of timing out itself.
     pub short: Duration,
-    /// For changes and whole directories: deleting a tree, syncing a terabyte.
+    /// The timeout for changes and for calls on whole directories, such as deleting a tree or syncing a terabyte.
     pub long: Duration,
-    /// For both while another call is overdue.
+    /// The timeout that replaces `short` and `long` while an earlier call has timed out and not yet returned.
     pub overdue: Duration,
 }
 
@@ -72,7 +73,7 @@ impl Calls {
         Self { permits: Arc::new(Semaphore::new(CALLS_MAX)), timeouts, overdue: Arc::default() }
     }
 
-    /// Runs `work` on a blocking thread. After an error it may still be executed at any later time.
+    /// Runs `work` on a blocking thread. Even if this returns an error, `work` may still run at any later time.
     pub(super) async fn make<T: Send + 'static>(
         &self,
         call: Call,
@@ -83,11 +84,11 @@ impl Calls {
         let late = |_| NoAnswer::TimedOut(timeout);
         let permit = timeout_at(deadline, Arc::clone(&self.permits).acquire_owned()).await.map_err(late)?;
         let permit = permit.expect("the semaphore is never closed");
-        // Set by the first of the two: the end of the call, or its timeout.
+        // Set when the call returns or when it times out, whichever happens first.
         let ended = Arc::new(AtomicBool::new(false));
         let overdue = Arc::clone(&self.overdue);
         let end = Arc::clone(&ended);
-        // Boxed, so that tokio's task is compiled for each type of result and not for each caller.
+        // Box the closure, so that tokio's task code is compiled once per result type instead of once per caller.
         let task = tokio::task::spawn_blocking(Box::new(move || {
             let _guard = FinishGuard { end, overdue };
             let _permit = permit;

@@ -17,7 +17,7 @@ use crate::{LocalStat, PATH_BYTES_MAX, Result, StorePath, check_component, is_re
 
 /// Reading this many bytes of a directory takes about as long as looking up one missing name, which is 2.7 us on ext4.
 const BYTES_PER_LOOKUP: u64 = 256;
-/// Fewer names are looked up, however small the directory is.
+/// With fewer names than this, each name is looked up on its own, even if the directory is small enough to read.
 const LOOKUPS_MIN: usize = 8;
 
 /// An open directory.
@@ -58,7 +58,8 @@ impl LocalDirectory {
         }
     }
 
-    /// How many of `names`, counted from the first, [`Self::stat_local`] would report as missing during this call.
+    /// Counts the leading elements of `names` that do not exist in the directory. A name counts if [`Self::stat_local`]
+    /// would have reported it as missing during this call.
     pub fn count_missing(&self, names: &[&str]) -> usize {
         let listed = self.lowercase_names(names.len());
         let is_unlisted = |name: &str| {
@@ -72,8 +73,9 @@ impl LocalDirectory {
             .count()
     }
 
-    /// All names, if reading them is cheaper than `lookups`. The directory may ignore case, by rules that are known
-    /// here only for ASCII.
+    /// Returns all names in the directory in lower case, if reading the directory is cheaper than `lookups` single
+    /// lookups. The directory may be case-insensitive, and this code can fold case only for ASCII. So it returns `None`
+    /// if any name is not ASCII.
     fn lowercase_names(&self, lookups: usize) -> Option<HashSet<Vec<u8>>> {
         if lookups < LOOKUPS_MIN
             || fs::fstat(&self.fd).ok()?.st_size as u64 > lookups as u64 * BYTES_PER_LOOKUP
@@ -86,8 +88,8 @@ impl LocalDirectory {
         names.iter().map(|name| name.is_ascii().then(|| name.to_ascii_lowercase())).collect()
     }
 
-    /// Whether a name is valid and not reserved. The kernel refuses paths of the full length, although it would accept
-    /// the last name.
+    /// Whether a name is valid and not reserved, and its whole path is short enough. The length is checked here,
+    /// because the kernel refuses an overlong path but would accept its last component relative to the open directory.
     fn is_plain(&self, name: &str) -> bool {
         let is_long = self.path.as_str().len() + "/".len() + name.len() >= PATH_BYTES_MAX;
         check_component(name).is_ok() && !is_long && !is_reserved(name)

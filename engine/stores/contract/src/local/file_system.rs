@@ -31,7 +31,7 @@ const ISOFS: FsWord = 0x9660;
 const UDF: FsWord = 0x1501_3346;
 const SQUASHFS: FsWord = 0x7371_7368;
 const EROFS: FsWord = 0xe0f5_e1e2;
-/// The root of containers. Its layers are in other file systems, which are almost always local.
+/// Overlayfs, which containers use as their root. It counts as local, because its layers almost always are.
 const OVERLAY: FsWord = 0x794c_7630;
 
 /// Whether file systems of this kind are local.
@@ -41,8 +41,9 @@ pub(super) fn is_local(magic: FsWord) -> bool {
         || matches!(magic, MSDOS | EXFAT | NTFS3 | ISOFS | UDF | SQUASHFS | EROFS)
 }
 
-/// Whether a lookup finds only names that a listing has too, in upper or lower case. FAT also finds short names. On
-/// Btrfs and tmpfs an entry may move when its file is replaced, so that a listing misses it.
+/// Whether a name that is missing from a listing, ignoring case, is certain not to be found by a lookup either. That is
+/// false for FAT, where a lookup also finds short names. It is also false for Btrfs and tmpfs, where an entry may move
+/// when its file is replaced, so that a listing misses it.
 pub(super) fn lists_every_name(magic: FsWord) -> bool {
     matches!(magic, EXT | XFS)
 }
@@ -58,16 +59,17 @@ pub(super) fn syncs_as_a_whole(magic: FsWord) -> bool {
     matches!(magic, EXT | XFS | BTRFS | F2FS)
 }
 
-/// One sync for many files. It must exist before they are written: the kernel reports errors from then on.
+/// A descriptor for syncing many files with one `syncfs`. It must be opened before the files are written, because the
+/// kernel reports only the write errors that occur after the open.
 pub(super) struct WholeSync(pub(super) OwnedFd);
 
 impl WholeSync {
-    /// Makes everything in the file system durable, if that is worth it for `files` small files. Returns false if
-    /// nothing is known to be durable.
+    /// Syncs the whole file system, if that is cheaper than syncing `files` small files one by one. If this returns
+    /// false, the caller must sync each file itself.
     ///
-    /// It also writes what other programs have left in memory. As long as that is more than syncs of single files have
-    /// cost since the last call that returned true, they go on. So all syncs cost at most twice as much as the cheapest
-    /// choice, whatever others write.
+    /// `syncfs` also writes the dirty pages of other programs. So it is used only once the single-file syncs since the
+    /// last `syncfs`, counted in `single_syncs`, would cost as much as writing all dirty pages. The total cost is then
+    /// at most twice that of the best choice, however much other programs write.
     pub(super) fn finish(self, files: usize, single_syncs: &AtomicU64) -> bool {
         let files = files as u64;
         let single = single_syncs.fetch_add(files, Relaxed) + files;

@@ -1,8 +1,9 @@
 //! `file:` under-stores: a folder of this machine, or of a file system mounted on it (NFS, GlusterFS, CephFS).
 //!
 //! Names can contain any UTF-8 text. A version consists of inode, size, modification time and change time in
-//! nanoseconds, so a rename, a chmod or a new hard link also creates a new version. `version.rs` handles what these do
-//! not show, and `same_content.rs` remembers the versions that this store has made that way.
+//! nanoseconds, so a rename, a chmod or a new hard link also creates a new version. `same_content.rs` remembers which
+//! versions this store has created in that way, without changing the content. `version.rs` deals with changes of
+//! content that these fields do not show.
 //!
 //! The folder may be replaced while it is mounted. So its path is looked up again, at most every 10 ms, and before each
 //! change.
@@ -74,10 +75,10 @@ use crate::{
     fence::BlockingChange,
 };
 
-/// How often at most the path of the folder is looked up for metadata of a local file system. A `stat` of a path costs
-/// as much as the rest of an answer.
+/// The minimum interval between checks that the mounted path still leads to the same folder, when metadata is read from
+/// a local file system. The check is a `stat`, which costs as much as the rest of the call.
 const LOOKUP_INTERVAL_MS: u64 = 10;
-/// Versions of growing files that are remembered.
+/// The maximum number of versions of growing files that are remembered.
 const GROWING_MAX: usize = 256;
 /// Number of bytes read by one blocking call.
 const READ_BYTES: usize = 1 << 20;
@@ -88,13 +89,13 @@ pub struct LocalStore {
     inner: Arc<Inner>,
 }
 
-/// The rights with which a folder is changed.
+/// Whose permissions are used to change files in the folder.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum FolderPermissions {
-    /// Those of this process. Links are followed within the folder.
+    /// The permissions of this process. Symbolic links are followed within the folder.
     OfProcess,
-    /// Those of [the user](crate::act_for). No link is followed: it would lead past the directories that guard its
-    /// target.
+    /// The permissions of [the user](crate::act_for). Symbolic links are not followed, because a link would bypass the
+    /// permissions of the directories above its target.
     OfUsers,
 }
 
@@ -106,12 +107,13 @@ struct Inner {
     root: RwLock<Option<Arc<Root>>>,
     /// When the folder's path was last looked up, in milliseconds since the machine started.
     looked_up_ms: AtomicU64,
-    /// Writes that have ended, and whether a task is about to remove the staging folder.
+    /// The number of writes that have ended. `removes_folder` is set while a task waits to remove the staging folder.
     writes_ended: AtomicU64,
     removes_folder: AtomicBool,
     /// Small files that were synced one by one since the last sync of the whole file system.
     single_syncs: AtomicU64,
-    /// Versions of files that grow. Readers on other threads open them later, when they have grown.
+    /// Recently opened versions of files that may be growing. They are remembered because readers on other threads may
+    /// open the same version later, when the file has already grown.
     growing: Mutex<VecDeque<LocalVersion>>,
     same_content: SameContent,
     permissions: FolderPermissions,
@@ -126,8 +128,9 @@ impl Inner {
         self.root.read().clone().expect("every call first opens the folder")
     }
 
-    /// Returns the folder at the mounted path. Opens it if no call has done so yet, or if another one is there now.
-    /// This blocks on the file system. The last look at the path may be `interval_ms` old.
+    /// Returns the folder at the mounted path. Opens the folder if no call has done so yet, or if it has been replaced.
+    /// The check for a replacement is skipped if the last one was less than `interval_ms` ago. This blocks on the file
+    /// system.
     ///
     /// # Errors
     /// `MissingFolder` if nothing is at the path.
@@ -146,7 +149,8 @@ impl Inner {
         }
         let now = Root::open(self.folder.clone(), self.permissions)?;
         match &opened {
-            // Its calls fail until it is mounted again; see `reopen_root`.
+            // The remote file system is no longer mounted. Keep the old descriptor, so that calls fail until it is
+            // mounted again; see `reopen_root`.
             Some(root) if root.is_beneath_lost_mount(&now) => return Ok(Arc::clone(root)),
             Some(_) => tracing::info!(uri = self.uri, "another folder is at this path now"),
             None => {}
@@ -165,8 +169,8 @@ impl Inner {
         }
     }
 
-    /// Opens the folder again if its file system was remounted. Called after failures that the loss of the whole file
-    /// system would explain.
+    /// Opens the folder again if its file system was remounted. Called after an error that may mean that the whole file
+    /// system was lost.
     fn reopen_root(&self) {
         let root = self.root();
         let Some(now) = root.reopened() else { return };
@@ -247,7 +251,7 @@ impl LocalStore {
         Ok(Self { inner: Arc::new(inner) })
     }
 
-    /// Counts a request and runs it on a blocking thread.
+    /// Runs `work` on a blocking thread, and counts it as one request in the mount's statistics.
     async fn operation<T: Send + 'static>(
         &self,
         call: Call,
@@ -258,8 +262,9 @@ impl LocalStore {
         self.inner.blocking(call, path.as_str(), work).await
     }
 
-    /// Runs a change of names like [`Self::operation`]. Any of its system calls may take long, so `work` checks its
-    /// fence just before each one that changes something.
+    /// Like [`Self::operation`], for a call that changes names or attributes. Any of its system calls may take long, so
+    /// `work` must check that it may still go on (`BlockingChange::check`) just before each system call that changes
+    /// something.
     async fn change<T: Send + 'static>(
         &self,
         path: &StorePath,
@@ -299,7 +304,7 @@ impl UnderStore for LocalStore {
         &self.inner.traffic
     }
 
-    /// Nothing lies between a system call and a file system of this machine.
+    /// Zero for a local file system, where no request can still be in transit after its system call has returned.
     fn request_lifetime(&self) -> Duration {
         if self.local().is_some() { Duration::ZERO } else { self.inner.traffic.settings().request_timeout }
     }
@@ -444,7 +449,7 @@ impl UnderStore for LocalStore {
         .await
     }
 
-    /// Of a link to a directory, only the link is deleted.
+    /// If `path` is a symbolic link to a directory, only the link is deleted.
     async fn delete_dir(&self, path: &StorePath, depth: Depth) -> Result<()> {
         let at = path.clone();
         self.change(path, move |inner, change| {

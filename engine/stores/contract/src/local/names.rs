@@ -1,7 +1,7 @@
 //! The names in a local directory.
 //!
-//! The first name in byte order is known only when all were read, so two things shorten the wait for it. Several
-//! threads read a large directory of ext4, and names are sorted only as far as somebody asks for them.
+//! The first name in byte order is known only after all names have been read. Two things shorten that wait: a large
+//! ext4 directory is read by several threads, and names are sorted only as far as the caller has asked for them.
 //!
 //! Each name takes eight bytes of memory besides its own: 100,000 names of 20 bytes take 2.8 MB.
 
@@ -24,23 +24,27 @@ use crate::{Error, Result, is_reserved};
 /// Maximum length of all names of one directory in bytes: some 60 million short names.
 const BYTES_MAX: usize = 1 << 30;
 const READ_BUFFER_BYTES: usize = 64 << 10;
-/// Threads take a large directory in parts of this size: about 30,000 names, or 10 ms.
+/// A large directory is split into parts of this size, which threads read in parallel. A part holds about 30,000 names,
+/// and takes about 10 ms to read.
 const PART_BYTES: u64 = 1 << 20;
 const THREADS_MAX: u64 = 4;
-/// Gives a helping thread a tenth of a busy core. With less, the caller would wait long for its last part.
+/// The niceness of helper threads. It gives a helper a tenth of a busy core. With a smaller share, the caller would
+/// wait a long time for a helper to finish its last part.
 const HELPER_NICENESS: i32 = 10;
-/// The end of a directory whose offsets are hashes.
+/// The offset that a seek to the end returns for a directory whose offsets are hashes of names.
 const HASHES_END: u64 = i64::MAX as u64;
-/// Each step of sorting passes over all unsorted names, so it sorts this many times as many as were asked for.
+/// Each sorting step has to pass over all unsorted names. To need fewer steps, it sorts this many times more names than
+/// were asked for.
 const SORT_AHEAD_FACTOR: usize = 8;
 
-/// Names, except those of Citius' temporary files. One that was created or removed while they were read may be missing.
+/// The names in a directory, except those of Citius' temporary files. A name that was created or removed while the
+/// directory was being read may be missing.
 #[derive(Default)]
 pub(super) struct Names {
     bytes: Vec<u8>,
     /// Start and length of each name in `bytes`.
     spans: Vec<(u32, u16)>,
-    /// This many spans are in their final place.
+    /// The number of leading `spans` that are already in their final sorted position.
     sorted: usize,
 }
 
@@ -54,7 +58,8 @@ impl Names {
         }
     }
 
-    /// Divides the hashes of names among threads, if the file system allows it.
+    /// Reads a directory with several threads, each taking ranges of name hashes. If the directory's offsets are not
+    /// hashes, this thread reads it alone.
     fn read_in_parts(dir: &OwnedFd, shown: &str, after: &str, parts: u64) -> Result<Self> {
         let has_hashes = fs::fstatfs(dir).is_ok_and(|statfs| orders_names_by_hash(statfs.f_type))
             && reopen(dir).and_then(|own| fs::seek(own, SeekFrom::End(0))) == Ok(HASHES_END);
@@ -80,8 +85,8 @@ impl Names {
         Ok(all.into_inner())
     }
 
-    /// Reads up to the offset `end`. An entry tells only the offset of the next, so the first one is kept even if it
-    /// lies beyond.
+    /// Reads entries up to the directory offset `end`. The kernel reports only the offset of the following entry, so
+    /// the first entry is always kept, even if it lies beyond `end`.
     fn read_until(dir: impl AsFd, shown: &str, after: &str, end: Option<u64>, bytes_max: usize) -> Result<Self> {
         let mut names = Self::default();
         let mut buffer = Vec::with_capacity(READ_BUFFER_BYTES);
@@ -108,7 +113,7 @@ impl Names {
         self.bytes.extend_from_slice(name);
     }
 
-    /// The number of positions.
+    /// The number of names. A name that was read twice counts twice.
     pub(super) fn len(&self) -> usize {
         self.spans.len()
     }
@@ -118,7 +123,7 @@ impl Names {
         self.spans.iter().map(|at| span(&self.bytes, *at))
     }
 
-    /// The names at these positions of the byte order. A name that was read twice appears only at its first position.
+    /// The names at `positions` in the sorted list. A name that was read twice is returned only for its first position.
     pub(super) fn in_order(&mut self, positions: Range<usize>) -> impl Iterator<Item = &[u8]> {
         let end = positions.end.min(self.len());
         if end > self.sorted {
@@ -136,8 +141,8 @@ impl Names {
     }
 }
 
-/// Runs `work` on this thread, and on others as far as they can be had. The caller may be pinned to the one core that
-/// has no shard, so the others use the other cores of the process, at a low priority.
+/// Runs `work` on this thread and on helper threads, at most `threads_max` in total. The caller may be pinned to the
+/// only core without a shard thread, so the helpers run on the process's other cores, at a low priority.
 fn run_on_idle_cores(threads_max: u64, work: impl Fn() -> Result<()> + Sync) -> Result<()> {
     let Ok(cores) = sched_getaffinity(Some(getpid())) else { return work() };
     let mut other_cores = cores;
@@ -154,7 +159,7 @@ fn run_on_idle_cores(threads_max: u64, work: impl Fn() -> Result<()> + Sync) -> 
     })
 }
 
-/// Opens a directory once more, for reading at an offset of its own.
+/// Opens a directory again. The new descriptor has its own read offset.
 pub(super) fn reopen(dir: &OwnedFd) -> rustix::io::Result<OwnedFd> {
     fs::openat(dir, ".", OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())
 }
@@ -169,7 +174,8 @@ mod tests {
 
     use super::*;
 
-    /// With few names most parts are empty, and read the first name of a later part.
+    /// In a small directory most hash ranges are empty. Reading such a range returns the first name of a later range,
+    /// which must not be listed twice.
     #[test]
     fn pages_have_each_name_once_however_many_parts_are_read() {
         let folder = tempfile::tempdir().unwrap();

@@ -67,8 +67,8 @@ impl Root {
         open.map(drop)
     }
 
-    /// Whether the path of the folder still leads to the opened one. It was replaced if not: deleted and made again,
-    /// moved away, or reached by a link that leads elsewhere now.
+    /// Whether the mounted path still leads to the opened folder. It does not if the folder was deleted and created
+    /// again, if it was moved away, or if a symbolic link on the path points elsewhere now.
     pub(super) fn is_current(&self) -> bool {
         let id = |stat: fs::Stat| (stat.st_dev, stat.st_ino);
         match (fs::stat(&self.shown).map(id), fs::fstat(&self.dir).map(id)) {
@@ -77,7 +77,8 @@ impl Root {
         }
     }
 
-    /// Whether `now`, at the same path, is only the folder on which this one's remote file system was mounted.
+    /// Whether this folder's remote file system has been unmounted, so that `now`, which was just opened at the same
+    /// path, is only the bare mount point.
     pub(super) fn is_beneath_lost_mount(&self, now: &Self) -> bool {
         !self.is_local() && self.magic.is_some() && now.magic != self.magic
     }
@@ -102,7 +103,8 @@ impl Root {
         }
     }
 
-    /// Opens whatever has this name, also a link itself, without access to its content.
+    /// Opens a path with `O_PATH`, which gives no access to its content. If the path is a symbolic link, opens the link
+    /// itself.
     pub(super) fn open_name(&self, path: &StorePath) -> Result<OwnedFd> {
         self.open_beneath(path, OFlags::PATH | OFlags::NOFOLLOW, Mode::empty())
     }
@@ -129,9 +131,9 @@ impl Root {
         fs::openat(&self.dir, ".", flags, Mode::empty()).ok().map(WholeSync)
     }
 
-    /// Opens the folder again, if its file system does not work any more and was remounted: a FUSE client ended, or an
-    /// NFS server does not know the handle any more. The folder beneath a lost mount is not accepted: if the kind of
-    /// the lost file system is known, the new one must be of the same kind.
+    /// Opens the folder again if its file system has stopped working and was remounted. That happens when a FUSE client
+    /// exits, or when an NFS server no longer knows the file handle. To avoid opening the bare mount point, the new
+    /// file system must be of the same kind as the old one, if that kind is known.
     pub(super) fn reopened(&self) -> Option<Self> {
         fs::fstatfs(&self.dir).err()?;
         let now = Self::open(self.shown.clone(), self.permissions).ok()?;
@@ -144,7 +146,8 @@ impl Root {
         let stat = match self.open_same_file_system(path, OFlags::PATH | OFlags::NOFOLLOW) {
             Ok(fd) => fs::fstat(&fd).map_err(|errno| io_error(path.as_str(), "stat", errno))?,
             Err(Error::NotFound { .. } | Error::NotADirectory { .. }) => return Ok(LocalStat::Missing),
-            // A link out of the mount gives the same error. [`Self::stat`] distinguishes the two.
+            // The path leads into another file system, or a link leads out of the mount. Both give this error, and only
+            // `Self::stat` tells them apart.
             Err(Error::EscapesMount { .. }) => return Ok(LocalStat::OtherFileSystem),
             Err(other) => return Err(other),
         };
@@ -246,7 +249,7 @@ fn fstat(path: &StorePath, fd: &OwnedFd) -> Result<fs::Stat> {
     fs::fstat(fd).map_err(|errno| io_error(path.as_str(), "stat", errno))
 }
 
-/// A path below a file does not exist, as on every other store.
+/// Reports a path below a file as not found, as every other kind of store does.
 fn missing_below_file(error: Error) -> Error {
     match error {
         Error::NotADirectory { path } => Error::NotFound { path },
@@ -264,7 +267,8 @@ pub(super) fn to_stat(path: &str, stat: &fs::Stat) -> Result<Stat> {
     }
 }
 
-/// The metadata of a link, given those of its target or the failure to reach that.
+/// Builds the metadata of a symbolic link. `target` is the metadata of the link's target, or the error from following
+/// the link.
 pub(super) fn stat_of_link(path: &StorePath, link: &fs::Stat, target: Result<fs::Stat>) -> Result<Stat> {
     let length = link.st_size as u64;
     let itself = || Stat::file(length, to_token(link), mtime_ms(link));

@@ -7,8 +7,8 @@
 //! - Its directory passes its group or a default ACL on to new files.
 //! - This process may not write to the mount's root, or acts for users.
 //!
-//! No other user can read a temporary file until it gets its attributes. A file that replaces another one gets those of
-//! that, as if it had been written in place.
+//! No other user can read a temporary file until it gets its attributes. A file that replaces another one inherits the
+//! old file's attributes, as if it had been overwritten in place.
 //!
 //! A published write can be recognized later, because the rename keeps the inode and modification time, and the sealed
 //! record contains both.
@@ -45,11 +45,12 @@ use crate::{
     VersionToken, staging_path, staging_path_beside,
 };
 
-/// Number of bytes to buffer before writing, so that not every small write changes the thread.
+/// The number of bytes to buffer before writing, so that small writes do not each need a switch to a blocking thread.
 const HELD_BYTES_MAX: usize = 1 << 20;
 /// How long the empty staging folder stays after the last write.
 const FOLDER_IDLE: Duration = Duration::from_millis(200);
-/// Number of bytes copied by one call. Its timeout is short while another call is overdue.
+/// The number of bytes that one blocking call copies. It must be small, because calls have a short timeout while
+/// another call is overdue.
 const COPY_BYTES: u64 = 16 << 20;
 /// Number of attempts to create a temporary file. Another process may remove the empty staging folder between its
 /// creation and its use.
@@ -73,7 +74,7 @@ pub(super) struct LocalStaged {
 /// The directory of a target.
 struct Parent {
     dir: OwnedFd,
-    /// Whether temporary files for it can be in the folder of the mount's root.
+    /// Whether temporary files for this directory can be created in the staging folder at the mount's root.
     takes_from_root: bool,
 }
 
@@ -86,7 +87,8 @@ impl Parent {
         Ok(Self { dir, takes_from_root })
     }
 
-    /// Whether there is anything else than a file at the path of a target.
+    /// Whether `target` exists but is not a file, for example because it is a directory. Returns false if nothing is
+    /// there.
     fn has_no_file_at(&self, inner: &Inner, target: &StorePath) -> bool {
         match fs::statat(&self.dir, target.name(), AtFlags::SYMLINK_NOFOLLOW) {
             Err(_) => false,
@@ -133,8 +135,9 @@ impl LocalStaged {
         })
     }
 
-    /// Stages small files. All are written before the first is synced. Then one sync of the file system makes them
-    /// durable, or, if it cannot, the journal commits them together, and all syncs but the first find little to do.
+    /// Stages small files. All of them are written before any is synced. Then one `syncfs` makes them durable, if that
+    /// is possible and worthwhile. Otherwise each file is synced. That is still cheap, because the first fsync commits
+    /// the file system's journal for all of them.
     pub(super) fn create_all(inner: &Arc<Inner>, files: Vec<SmallFile>) -> Vec<Result<Self>> {
         let whole_sync = if files.len() > 1 { inner.root().whole_sync() } else { None };
         let mut parents = Parents::default();
@@ -148,7 +151,7 @@ impl LocalStaged {
             Ok(staged)
         };
         let written: Vec<Result<Self>> = files.into_iter().map(write).collect();
-        // Other file systems may be mounted below the folder.
+        // `syncfs` covers only the folder's own file system, but others may be mounted below the folder.
         let are_in_it = written.iter().flatten().all(|staged| staged.is_local);
         let synced = are_in_it && whole_sync.is_some_and(|whole| whole.finish(written.len(), &inner.single_syncs));
         if !synced {
@@ -202,8 +205,8 @@ impl Staged for LocalStaged {
         if self.held_bytes >= HELD_BYTES_MAX { self.flush().await } else { Ok(()) }
     }
 
-    /// The kernel copies. It shares blocks between the files if the file system can, and lets a server copy its own
-    /// files.
+    /// Lets the kernel copy the bytes. It shares blocks between the two files if the file system supports that. On a
+    /// network file system it lets the server make the copy.
     async fn copy(&mut self, from: &StorePath, token: &VersionToken, len: u64) -> Result<()> {
         assert!(self.sealed.is_none() && self.len == 0, "a copy must be the whole write");
         let at = from.clone();
@@ -278,8 +281,8 @@ impl Drop for LocalStaged {
             remove_folder_later(&self.inner);
             return;
         }
-        // A remote file system may wait for its server when a file is closed, because it then sends the remaining data.
-        // Without a runtime, closing the file here delays nothing else.
+        // Closing a file on a remote file system sends the remaining data and may block, so close it on a blocking
+        // thread. If there is no runtime, closing it on this thread delays no other task.
         let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
         let inner = Arc::clone(&self.inner);
         let file = Arc::clone(&self.file);
@@ -374,7 +377,7 @@ pub(super) fn publish_all(inner: &Inner, files: &[(StagedRecord, Condition)]) ->
     renamed.into_iter().zip(files).map(&mut version).collect()
 }
 
-/// The open directories of many files. Most files share theirs.
+/// Caches open parent directories while a batch of files is processed, because most of the files have the same parent.
 struct Parents<T>(HashMap<StorePath, T>);
 
 impl<T> Default for Parents<T> {
@@ -384,7 +387,7 @@ impl<T> Default for Parents<T> {
 }
 
 impl<T> Parents<T> {
-    /// The directory of a file, which `open` opens if it is new.
+    /// Returns the parent directory of `file`. Calls `open` if the directory is not cached yet.
     fn get(&mut self, inner: &Inner, file: &StorePath, open: fn(&Inner, &StorePath) -> Result<T>) -> Result<&T> {
         match self.0.entry(inner.root().parent_of(file)?) {
             Entry::Occupied(known) => Ok(known.into_mut()),
@@ -393,7 +396,7 @@ impl<T> Parents<T> {
     }
 }
 
-/// The same error for each file of a call that failed as a whole.
+/// Returns `count` copies of an error: one for each file of a batch that has failed as a whole.
 pub(super) fn repeat_error<T>(error: &Error, count: usize) -> Vec<Result<T>> {
     let again = || match error {
         Error::Unresponsive { target, seconds } => Error::Unresponsive { target: target.clone(), seconds: *seconds },
@@ -409,8 +412,8 @@ fn start_writeback(file: &File) {
     let _ = fs::fadvise(file, 0, None, fs::Advice::DontNeed);
 }
 
-/// Renames a sealed temporary file to its path in `parent`, which must be synced then. Returns the version if an
-/// earlier call has published the file.
+/// Renames a sealed temporary file to its final name in `parent`. The caller must sync `parent` afterwards. Returns the
+/// file's version if an earlier call has already published it, and `None` if this call did.
 fn rename_into_place(
     inner: &Inner,
     parent: &OwnedFd,
@@ -419,7 +422,8 @@ fn rename_into_place(
 ) -> Result<Option<VersionToken>> {
     inner.traffic.count_request();
     let Some(temp) = Temp::open(inner, record)? else {
-        // It is missing: an earlier call renamed it and its answer was lost, or it was deleted.
+        // The temporary file is missing. Either an earlier call renamed it and that call's answer was lost, or it was
+        // deleted.
         return match published(inner, record)? {
             Some(token) => Ok(Some(token)),
             None => Err(lost(record, "the temporary file is missing")),
@@ -476,7 +480,8 @@ pub(super) fn rename_checked(
         }
     }
     if are_links((from_dir, from), (to_dir, to.name())) {
-        // The kernel's rename would leave both names.
+        // Both names are hard links to the same file. rename(2) would then do nothing and leave both, so unlink the
+        // source.
         return fs::unlinkat(from_dir, from, AtFlags::empty()).map_err(failed);
     }
     fs::renameat(from_dir, from, to_dir, to.name()).map_err(failed)
@@ -606,8 +611,8 @@ fn unlink_temp(inner: &Inner, temp: &str) -> Result<(), Errno> {
     }
 }
 
-/// Removes the staging folder once no write has ended for a while. Writes follow each other, and making the folder for
-/// each costs as much as writing a small file.
+/// Removes the staging folder once no write has ended for a while. It is not removed at once, because writes tend to
+/// come in series, and creating the folder costs as much as writing a small file.
 fn remove_folder_later(inner: &Arc<Inner>) {
     inner.writes_ended.fetch_add(1, Relaxed);
     let Ok(runtime) = tokio::runtime::Handle::try_current() else { return remove_empty_folder(inner) };
@@ -617,7 +622,7 @@ fn remove_folder_later(inner: &Arc<Inner>) {
     let inner = Arc::downgrade(inner);
     runtime.spawn(async move {
         let mut seen = 0;
-        // A store that is closed removes the folder itself.
+        // Stop if the store has been dropped. It then removes the folder itself.
         while let Some(inner) = inner.upgrade() {
             let ended = inner.writes_ended.load(Relaxed);
             if seen == ended {

@@ -353,8 +353,8 @@ async fn folder_at_the_mounted_path_is_used_after_it_was_replaced() {
     assert!(root.join("new").exists() && !outer.path().join("moved/new").exists());
 }
 
-/// A directory with setgid passes its group on, as to files that a program creates there directly. The file that is
-/// replaced keeps its owner, and loses setuid and setgid. Needs root, as do other tests.
+/// A new file in a setgid directory gets the directory's group, as if a program had created it there directly. A
+/// replaced file keeps its owner, but loses setuid and setgid. This test needs root.
 #[tokio::test]
 async fn written_files_have_the_rights_of_files_written_in_place() {
     let (outer, store) = folder();
@@ -380,7 +380,7 @@ async fn written_files_have_the_rights_of_files_written_in_place() {
     assert_eq!(fs::read_dir(root.join("team")).unwrap().count(), 1, "a temporary file is left");
 }
 
-/// `rm -r` of a link to a directory reported success and removed nothing.
+/// Regression: `rm -r` of a link to a directory reported success, but removed nothing.
 #[tokio::test]
 async fn deleting_a_link_to_a_directory_removes_the_link() {
     let (outer, store) = folder();
@@ -393,7 +393,8 @@ async fn deleting_a_link_to_a_directory_removes_the_link() {
     assert!(root.join("real/f").exists());
 }
 
-/// The rename of a relative link once replaced a file by a link that led nowhere, and then reported a missing source.
+/// Regression: renaming a relative link replaced a file with a dangling link, and then reported that the source was
+/// missing.
 #[tokio::test]
 async fn a_link_is_renamed_only_if_it_keeps_its_target() {
     let (outer, store) = folder();
@@ -456,7 +457,7 @@ fn too_long_paths_are_refused_in_open_directories() {
     let (outer, store) = folder();
     let mut names = vec!["x".repeat(239); 15];
     names.push("x".repeat(240));
-    // Created one inside the other, because the whole path is too long together with the path of the folder.
+    // Create each directory relative to its parent's descriptor, because the absolute path would be too long.
     let mut dir = File::open(outer.path().join("mounted")).unwrap();
     for name in &names {
         rustix::fs::mkdirat(&dir, name, 0o700.into()).unwrap();
@@ -472,7 +473,8 @@ fn too_long_paths_are_refused_in_open_directories() {
     }
 }
 
-/// Few names are looked up; for many the directory is read, until it has a name that is not ASCII.
+/// Covers both methods: with few names each one is looked up, and with many the whole directory is read. Once the
+/// directory contains a non-ASCII name, only lookups are used.
 #[test]
 fn counting_missing_names_agrees_with_single_lookups() {
     let (outer, store) = folder();

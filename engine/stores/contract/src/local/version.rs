@@ -23,16 +23,18 @@ use rustix::{
 use super::root::{io_error, to_token};
 use crate::{Error, Result, StorePath, VersionToken};
 
-/// Longest time between two changes with equal times: two ticks of the coarsest kernel.
+/// Two changes of a file that are at most this far apart can get the same timestamp. This is two clock ticks of the
+/// kernel with the coarsest clock.
 const TICK_NS: i128 = 20_000_000;
-/// The same for file systems that keep whole seconds (ext4 with small inodes), or every second one (FAT).
+/// Like `TICK_NS`, for file systems whose timestamps have a resolution of one second (ext4 with small inodes) or two
+/// seconds (FAT).
 const WHOLE_SECONDS_TICK_NS: i128 = 3_000_000_000;
-/// How long after its last change a file may still be written, if the kernel does not tell: the file belongs to another
-/// user, or the file system has no leases.
+/// How long after its last change a file is assumed to be still open for writing, if the kernel cannot tell us. It
+/// cannot if the file belongs to another user, or if the file system has no leases.
 const WRITER_NS: i128 = 10_000_000_000;
-/// A file that was changed more recently may be a log, so its ends are remembered.
+/// A file that was changed within this time may be a growing log, so a hash of its first and last bytes is kept.
 const GROWING_NS: i128 = 60_000_000_000;
-/// Bytes at each end of a version that are compared.
+/// The number of bytes at the start and at the end of a file that are hashed, to tell an append from a rewrite.
 const END_BYTES: usize = 4096;
 
 /// Whether bytes that were read may be cached.
@@ -61,12 +63,13 @@ impl LocalVersion {
         Ok(Self { token: token.clone(), ends })
     }
 
-    /// Whether this is the version of a token.
+    /// Whether `token` identifies this version.
     pub(super) fn is(&self, token: &VersionToken) -> bool {
         self.token == *token
     }
 
-    /// Whether other opens of the version need to know its ends.
+    /// Whether the file may be growing. If so, readers that open this version later need the hash of its first and last
+    /// bytes.
     pub(super) fn may_grow(&self) -> bool {
         self.ends.is_some()
     }
@@ -77,7 +80,8 @@ impl LocalVersion {
     /// # Errors
     /// `VersionChanged`.
     pub fn check(&self, path: &StorePath, fd: &OwnedFd) -> Result<Stability> {
-        // In this order: a program that ends its last write before the first check has changed the times by the second.
+        // Look for a writer before the stat. If a writer finishes before the first check, the stat then sees its new
+        // timestamps.
         let writer = has_writer(fd);
         let stat = stat(path, fd)?;
         if to_token(&stat) == self.token {
@@ -101,7 +105,8 @@ fn length_of(token: &VersionToken) -> u64 {
     token.as_bytes().get(8..16).map_or(0, |bytes| u64::from_le_bytes(bytes.try_into().expect("8 bytes")))
 }
 
-/// Time since the last change. A time in the future counts as old: a later change gets another one.
+/// The time since the file's last change. A timestamp in the future counts as old too, because a change made now would
+/// get a different timestamp.
 fn age_ns(stat: &fs::Stat) -> i128 {
     let now = clock_gettime(ClockId::RealtimeCoarse);
     let ns = |seconds: i64, ns: i64| i128::from(seconds) * 1_000_000_000 + i128::from(ns);
@@ -124,8 +129,8 @@ fn has_writer(fd: &OwnedFd) -> Option<bool> {
     static IGNORE_SIGNAL: Once = Once::new();
     // SAFETY: both calls take plain integers; the descriptor is open.
     unsafe {
-        // A program that opens the file while the lease is held waits until it is given back. Its holder gets a signal,
-        // which would end the process.
+        // If another program opens the file for writing while we hold the lease, it waits until we release the lease,
+        // and we get SIGIO. That signal would kill this process, so ignore it.
         IGNORE_SIGNAL.call_once(|| {
             libc::signal(libc::SIGIO, libc::SIG_IGN);
         });

@@ -1,16 +1,17 @@
 //! Limits the bandwidth of a mount, if its settings have a limit.
 //!
-//! A token bucket that can be overdrawn: bytes that have arrived are taken at once, and the following delay pays for
-//! them. Transfers of any size pass. In any period, the excess over the rate is at most [`BURST`].
+//! This is a token bucket that can go into debt: bytes are charged at once, and the caller then waits until the debt is
+//! paid off. So a transfer of any size can pass. In any period, the bytes exceed the rate by at most [`BURST`] seconds'
+//! worth.
 
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-/// Bytes that can be transferred at once after an idle period, in seconds of the rate.
+/// The burst that is allowed after an idle period: as many bytes as the rate allows in this many seconds.
 const BURST: f64 = 0.25;
 
-/// A token bucket without a clock.
+/// A token bucket. It reads no clock: callers pass in the time.
 #[derive(Debug)]
 pub(super) struct TokenBucket {
     bytes_per_second: f64,
@@ -26,7 +27,7 @@ impl TokenBucket {
         Self { bytes_per_second, tokens: bytes_per_second * BURST, filled: now }
     }
 
-    /// Takes bytes and returns the delay for them.
+    /// Takes `bytes` tokens, and returns how long the caller must wait to stay within the rate.
     pub(super) fn take(&mut self, bytes: u64, now: Instant) -> Duration {
         let idle = now.saturating_duration_since(self.filled).as_secs_f64();
         self.filled = self.filled.max(now);
@@ -47,7 +48,7 @@ impl RateLimit {
         Self(bytes_per_second.map(|rate| Mutex::new(TokenBucket::new(rate, now))))
     }
 
-    /// Takes bytes and waits for the delay.
+    /// Accounts for `bytes`, and waits as long as is needed to stay within the rate.
     pub(super) async fn take(&self, bytes: u64) {
         let Some(bucket) = &self.0 else { return };
         let pause = bucket.lock().take(bytes, tokio::time::Instant::now().into_std());

@@ -32,7 +32,8 @@ const REASON_BYTES_MAX: usize = 256;
 pub(super) enum Admission {
     /// An ordinary request.
     Ordinary,
-    /// The only request while the breaker is half-open, with its number. An older probe says nothing about the present.
+    /// The single trial request that is allowed while the breaker is half-open. Probes are numbered, so that the
+    /// outcome of an older probe is not mistaken for that of the current one.
     Probe(u64),
 }
 
@@ -45,7 +46,7 @@ pub(super) struct BreakerOpen {
     pub(super) reason: String,
 }
 
-/// The state of the breaker and its reason. Time is a parameter.
+/// The state of the circuit breaker, with the last error. It reads no clock: callers pass in the time.
 #[derive(Debug, Default)]
 pub(super) struct Breaker {
     phase: Phase,

@@ -68,10 +68,11 @@ struct SharedLatencies {
     sum_us: AtomicU64,
 }
 
-/// The counters of a mount, shared by all stores that it has one after the other. Clones are the same counters.
+/// The counters of a mount. They outlive a store: when the mount is reopened, the new store continues them. Clones
+/// share the same counters.
 ///
-/// They start with the first count, unless those of a previous store are continued. If a counter decreased, Prometheus
-/// would take that for a restart and add its whole value again.
+/// The counters are created at their first use, unless those of a previous store were taken over before. They must not
+/// start again at zero, because Prometheus takes a decrease for a restart, and adds the whole value again.
 #[derive(Debug, Clone, Default)]
 pub(super) struct SharedCounters(Arc<OnceLock<Arc<Counters>>>);
 

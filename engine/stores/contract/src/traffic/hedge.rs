@@ -12,11 +12,11 @@ use super::latency::Latencies;
 const HEDGE_QUANTILE: f64 = 0.95;
 /// Maximum number of hedged requests per read.
 const SHARE_MAX: f64 = 0.05;
-/// Maximum number of consecutive hedged requests after a period without any.
+/// The maximum number of hedged requests that the budget can save up, and so the longest burst of them.
 const HEDGES_SAVED_MAX: f64 = 10.0;
 /// Number of reads before the first hedged request. With fewer, the quantile is not reliable.
 const SAMPLES_MIN: u64 = 100;
-/// Number of reads after which the old latencies count half.
+/// The number of reads after which the recorded counts are halved, so that recent latencies weigh more.
 const SAMPLES_MAX: u64 = 2000;
 
 /// The latencies and the hedging budget of a mount. Has no clock.
@@ -58,7 +58,7 @@ mod tests {
     use super::*;
 
     proptest! {
-        /// Also if every read is slower than all before it, and would need a second request.
+        /// The limit must hold even if every read is slower than all earlier ones, so that each would be hedged.
         #[test]
         fn hedged_requests_stay_within_their_share(latencies_ms in prop::collection::vec(1_u64..60_000, 1..5000)) {
             let mut hedger = Hedger::default();
@@ -84,7 +84,7 @@ mod tests {
             hedger.record(Duration::from_millis(3));
         }
         assert_eq!(hedger.begin(), Some(Duration::from_micros(4096)));
-        // One in thirty takes a second. The delay still follows the others.
+        // One read in thirty takes a second. The hedging delay must still be based on the fast reads.
         for i in 0..3000 {
             hedger.record(if i % 30 == 0 { Duration::from_secs(1) } else { Duration::from_millis(3) });
         }

@@ -30,7 +30,7 @@ pub(super) enum Load {
     Served,
     /// The server rejected the request or was too slow.
     Overloaded,
-    /// Nothing: the request was dropped, or failed for another reason.
+    /// The request says nothing about the load: it was dropped, or it failed for another reason.
     Unknown,
 }
 

@@ -65,8 +65,8 @@ pub use self::{
 };
 use crate::fence::{UnansweredRequest, quiet_at, report_progress};
 
-/// Slowest connection for which timeouts allow, in bytes per second, in addition to the time for the answer. Concurrent
-/// requests share a connection's bandwidth.
+/// The slowest upload speed that timeouts allow for. The time to send a request's body at this speed is added to its
+/// timeout. The speed is low because concurrent requests share the bandwidth.
 const SENDING_BYTES_PER_SECOND_MIN: u64 = 128 << 10;
 
 /// The time that a slow connection needs to send `bytes`.
@@ -89,7 +89,8 @@ struct Shared {
     jitter: Jitter,
     reads: RateLimit,
     writes: RateLimit,
-    /// The time that the server has told last, in milliseconds since 1970, and when that was.
+    /// The server's time from its last response that had one, in milliseconds since 1970, and when that response
+    /// arrived.
     server_time: Mutex<Option<(u64, Instant)>>,
 }
 
@@ -165,13 +166,13 @@ impl Default for Traffic {
 }
 
 impl Traffic {
-    /// Creates the traffic of a mount.
+    /// Creates the limits and counters for a mount.
     pub fn new(settings: TrafficSettings) -> Self {
         Self::with_counters(settings, SharedCounters::default())
     }
 
-    /// Creates traffic for another server of the same mount, such as a credential source. It has its own limits and
-    /// circuit breaker, and shares the counters.
+    /// Creates a `Traffic` for another server of the same mount, such as a credential source. It has its own limits and
+    /// circuit breaker, but shares the counters.
     #[must_use]
     pub fn for_other_server(&self) -> Self {
         Self::with_counters(self.0.settings.clone(), self.0.counters.clone())
@@ -209,13 +210,14 @@ impl Traffic {
         self.0.breaker.lock().silence_reason().to_owned()
     }
 
-    /// Records the time that an answer of the server tells, in milliseconds since 1970.
+    /// Records the server's current time, as given in one of its responses, in milliseconds since 1970.
     pub fn set_server_time(&self, now_ms: u64) {
         *self.0.server_time.lock() = Some((now_ms, now()));
     }
 
-    /// The time by the clock of the server, in milliseconds since 1970, within about a second. The times of its files
-    /// must be compared with this. `None` if the server has never told its time.
+    /// Estimates the current time on the server's clock, in milliseconds since 1970, to within about a second. Compare
+    /// the times of the server's files with this, not with the local clock. `None` if the server has never sent its
+    /// time.
     pub fn server_now_ms(&self) -> Option<u64> {
         let (told_ms, told_at) = (*self.0.server_time.lock())?;
         Some(told_ms + now().saturating_duration_since(told_at).as_millis() as u64)
@@ -296,9 +298,9 @@ impl Traffic {
         Ok(answer)
     }
 
-    /// Makes a request like [`Self::run`], but returns as soon as the head of the answer has arrived. The permit lasts
-    /// until the caller has received the rest. Each attempt sends `sends` bytes; the time for them is added to `limit`,
-    /// the timeout for the head.
+    /// Makes a request like [`Self::run`], but returns as soon as the response headers have arrived. The caller holds
+    /// the returned permit until it has received the body. `limit` is the timeout for the headers. Each attempt uploads
+    /// `sends` bytes, and the time to send them is added to `limit`.
     pub async fn begin<T, E, F>(
         &self,
         call: &Call,
@@ -314,7 +316,7 @@ impl Traffic {
         self.0.budget.lock().deposit();
         let lifetime = limit;
         let limit = limit + time_to_send(sends);
-        // The end of the lifetime of the last attempt that timed out, if the call changes something.
+        // If an attempt to change something has timed out, the time until which the server may still execute it.
         let mut unanswered_until = None;
         loop {
             let permit = self.acquire_permit(call).await?;
@@ -334,7 +336,8 @@ impl Traffic {
                 (Some(request), _) => request.end(),
             }
             if let (Some(until), Verdict::Good) = (unanswered_until, verdict) {
-                // Otherwise the earlier attempt could take effect after the caller's next change of the same path.
+                // Wait until the timed-out attempt can no longer take effect. Otherwise it could be executed after the
+                // caller's next change of the same path.
                 tokio::time::sleep_until(quiet_at(until, lifetime)).await;
             }
             let pause = match verdict {

@@ -82,8 +82,8 @@ impl RetrySchedule {
     }
 }
 
-/// Sends a request, and again up to `retries_max` times while `is_contended` says that it met another request about the
-/// same file. Returns the last answer, and whether it is that of a retry.
+/// Sends a request, and retries it up to `retries_max` times while `is_contended` says that it conflicted with another
+/// request for the same file. Returns the last answer, and whether the request was retried.
 ///
 /// # Errors
 /// The first error of `request`.
@@ -96,7 +96,7 @@ pub async fn retry_while_contended<T, F: Future<Output = crate::Result<T>>>(
     let mut schedule = RetrySchedule::new(retries_max, start + BACKOFF_MAX * 2);
     loop {
         let answer = request().await?;
-        // The other request needs time to end, so no pause is shorter than half of its limit.
+        // The conflicting request needs time to finish, so always wait at least half of the maximum backoff.
         let chance = || Jitter::new().sample().midpoint(1.0);
         match is_contended(&answer).then(|| schedule.next(None, start, chance())).flatten() {
             Some(pause) => tokio::time::sleep(pause).await,

@@ -186,8 +186,8 @@ fn rate(text: &str) -> Result<Option<u64>, String> {
         .ok_or_else(|| format!("it is not a rate such as 100MB or 64MiB, at least {RATE_MIN}, or off for no limit"))
 }
 
-/// Minimum bandwidth limit in bytes per second. A block of 64 MiB then takes a minute; readers of a block give up after
-/// ten.
+/// The lowest bandwidth limit that can be set, in bytes per second. At this rate a 64 MiB block takes a minute, and
+/// readers of a block give up after ten minutes.
 const RATE_MIN: u64 = 1 << 20;
 
 fn split_unit(text: &str) -> (&str, &str) {

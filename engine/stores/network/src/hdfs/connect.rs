@@ -19,8 +19,8 @@ use citius_understore::{
 
 /// The default port of a name node.
 const DEFAULT_PORT: u16 = 8020;
-/// Failovers and the first pause between them in milliseconds, unless the settings have other values. Without a second
-/// name node, or in a mount check, the minutes that Hadoop waits are useless.
+/// Defaults for quick failover: the number of attempts, and the first pause in milliseconds. Hadoop's own defaults wait
+/// for minutes, which is useless without a second name node, and in a mount check.
 const FAST_FAILOVER: [(&str, &str); 2] =
     [("dfs.client.failover.max.attempts", "2"), ("dfs.client.failover.sleep.base.millis", "250")];
 /// A principal implies Kerberos, whatever the configuration files contain.
@@ -30,7 +30,7 @@ const SETTING_PREFIXES: &[&str] = &["dfs.…", "hadoop.…", "ipc.…", "fs.…"
 
 const USER: &str = "hadoop_user";
 const CONF_DIR: &str = "hdfs_conf_dir";
-/// Alluxio's name for the same: files, separated by colons.
+/// Alluxio's counterpart of `CONF_DIR`. Its value is a list of files, separated by colons.
 const CONF_FILES: &str = "alluxio.underfs.hdfs.configuration";
 const REPLICATION: &str = "hdfs_replication";
 const BLOCK_SIZE: &str = "hdfs_block_size";

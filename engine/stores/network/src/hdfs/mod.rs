@@ -220,7 +220,7 @@ impl Hdfs {
 
 fn to_node(status: &FileStatus) -> Node {
     let mtime_ns = i64::try_from(status.modification_time).unwrap_or(0).saturating_mul(MILLISECOND_NS);
-    // Further bits say whether it has an ACL, or is encrypted.
+    // The higher bits are flags that say whether the file has an ACL or is encrypted.
     let mode = Some(u32::from(status.permission) & 0o1777);
     if status.isdir {
         return Node { mode, ..Node::dir(mtime_ns) };
@@ -230,7 +230,8 @@ fn to_node(status: &FileStatus) -> Node {
 
 /// Writes a file. The client renews its lease until it is closed or dropped.
 struct HdfsSink {
-    /// `None` while the file is reopened, and if that failed. The write that needed it has then returned the reason.
+    /// `None` while the file is being reopened. It stays `None` if reopening fails; the write that tried has then
+    /// returned the error.
     writer: Option<FileWriter>,
     /// Bytes that were written.
     len: u64,
@@ -261,9 +262,9 @@ impl HdfsSink {
         Err(last_error.unwrap_or_else(|| self.convert_error(lease_not_recovered())))
     }
 
-    /// Appends bytes. A name node does not allocate a third block before data nodes have reported the first, which they
-    /// do with a short delay. The client does not wait for that and loses its position, so the file is then closed and
-    /// reopened at its end.
+    /// Appends bytes. A name node refuses to allocate a third block until data nodes have reported the first, which
+    /// they do after a short delay. The HDFS client library does not retry after that refusal, and loses its position
+    /// in the file. So in that case this closes the file, and reopens it for appending.
     async fn append(&mut self, bytes: &Bytes) -> Result<()> {
         let mut rest = bytes.clone();
         loop {
@@ -372,7 +373,7 @@ fn convert_error(endpoint: &str, path: &str, error: HdfsError) -> Error {
     }
 }
 
-/// Whether DNS does not know the authority, and it could be a name service.
+/// Whether the error says that DNS does not know the host, and the host name could be that of an HDFS name service.
 fn is_unknown_host(endpoint: &str, error: &io::Error) -> bool {
     let authority = endpoint.trim_start_matches("hdfs://");
     !authority.contains(['.', ':']) && error.to_string().contains("lookup address")

@@ -46,7 +46,8 @@ use citius_understore::{ConditionalWrite, Error, Result};
 
 const SECOND_NS: i64 = 1_000_000_000;
 const PRIVATE_MODE: u32 = 0o700;
-/// Without setuid and setgid, which a file must not pass on to the content that replaces it.
+/// The mode bits that are kept. Setuid and setgid are left out, because a replaced file must not pass them on to the
+/// new content.
 const MODE_BITS: u32 = 0o1777;
 
 /// A shared connection, if there is one.
@@ -59,7 +60,7 @@ struct Sftp {
     /// The mounted folder, without a trailing slash: absolute, or relative to the home of the user.
     root: Arc<str>,
     session: SharedSession,
-    /// The connection for the content of files, which would delay all other requests on a slow line.
+    /// A separate connection for file content. On a slow line, content would otherwise delay all other requests.
     data_session: SharedSession,
     /// The extensions of the server, known after the first connection.
     extensions: Arc<OnceCell<Extensions>>,
@@ -78,7 +79,7 @@ impl Sftp {
         }
     }
 
-    /// The same folder, with requests through the connection for content.
+    /// Returns a clone that sends its requests through the connection for file content.
     fn with_data_session(&self) -> Self {
         Self { session: Arc::clone(&self.data_session), ..self.clone() }
     }
@@ -175,7 +176,7 @@ impl Sftp {
             })
             .await;
         let handle = match opened {
-            // The server answers the same for a path that is a file.
+            // The server gives the same errors if the path is a file, so look at its attributes to find the cause.
             Err(error @ (Error::NotFound { .. } | Error::Store { .. })) => {
                 return match self.attributes(dir).await {
                     Ok(attributes) if !attributes.is_dir() => Err(Error::NotADirectory { path: dir.to_owned() }),

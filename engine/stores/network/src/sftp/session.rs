@@ -38,9 +38,9 @@ const PROMPT_ROUNDS_MAX: usize = 4;
 
 /// Time limit of the login after the connection is open.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(20);
-/// Bytes that may be queued on the connection before a request is sent: several files may be written concurrently.
-/// Callers have their own timeouts; the timeout that this gives is only a fallback, and the keepalives detect a dead
-/// server earlier.
+/// The number of bytes that may be queued on the connection ahead of a request, because several files may be written
+/// concurrently. The SFTP client's timeout is derived from this. That timeout is only a fallback: callers have their
+/// own, and keepalives detect a dead server earlier.
 const QUEUED_BYTES_MAX: u64 = 64 << 20;
 /// Interval of keepalive requests to a silent server, and how many may stay unanswered.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(15);
@@ -119,7 +119,7 @@ impl Session {
         let stream =
             tokio::time::timeout(target.connect_timeout, TcpStream::connect(address)).await.map_err(timed_out)?;
         let stream = stream.map_err(|error| target.unreachable(error.to_string()))?;
-        // Requests are small and wait for their answers.
+        // Disable Nagle's algorithm, because requests are small and their senders wait for the answers.
         stream.set_nodelay(true).map_err(|error| target.unreachable(error.to_string()))?;
         // A request that was given up must not be delivered after the socket is closed.
         stream.set_zero_linger().map_err(|error| target.unreachable(error.to_string()))?;
@@ -291,7 +291,8 @@ impl Target {
         Ok(Some(remaining))
     }
 
-    /// Logs in with the keys of the agent. The error is the phrase for the list of failed attempts.
+    /// Logs in with the keys of the SSH agent. On failure, returns a phrase for the error message that lists all failed
+    /// login methods.
     async fn log_in_with_agent(&self, ssh: &mut Handle<HostVerifier>, socket: &Path) -> Result<(), String> {
         let failed = |error: russh::keys::Error| format!("the agent at {}, which fails: {error}", socket.display());
         let mut agent = AgentClient::connect_uds(socket).await.map_err(failed)?;

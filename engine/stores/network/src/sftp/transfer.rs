@@ -18,9 +18,10 @@ use super::{
 use crate::tree::Sink;
 use citius_understore::{Error, Result};
 
-/// Concurrent requests for one file: with parts of 255 KiB, 4 MiB.
+/// The maximum number of concurrent requests for one file. At 255 KiB per request, about 4 MiB are in flight.
 const IN_FLIGHT_MAX: usize = 16;
-/// Bytes of one copy request: the server answers nothing else on this connection until it has finished.
+/// The maximum number of bytes that one request copies. The server answers nothing else on this connection during a
+/// copy.
 const COPY_BYTES_MAX: u64 = 8 << 20;
 
 /// An open file or directory on the server. Dropping it closes it.

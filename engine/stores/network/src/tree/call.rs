@@ -50,7 +50,7 @@ impl fmt::Display for CallError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Refused(refused) => refused.fmt(f),
-            // Only the reason, because the reader already knows the server.
+            // Print only the reason, because the surrounding message already names the server.
             Self::Failed(Error::Unreachable { reason, .. }) => f.write_str(reason),
             Self::Failed(error) => error.fmt(f),
         }
@@ -91,7 +91,7 @@ impl Inner {
         Ok(answer)
     }
 
-    /// Makes a call whose answer is a stream. The caller ends the returned turn together with the stream.
+    /// Makes a call whose answer is a stream. The caller holds the returned permit until the stream ends.
     async fn begin<T, F>(
         &self,
         call: &Call,
@@ -155,7 +155,7 @@ impl Inner {
             };
             let Verdict::Bad { failure, .. } = verdict(&error, Idempotency::Idempotent) else { return Err(error) };
             turn.fail(failure);
-            // The turn must be free for others during the backoff.
+            // Release the permit, so that other requests can use it during the backoff.
             drop(turn);
             if got == range.len || failure == Failure::Refused || !self.traffic.wait_to_retry(&call, failure).await {
                 return Err(error);
@@ -191,7 +191,8 @@ impl Inner {
     pub(super) fn list_names<'a>(&'a self, dir: &'a str) -> stream::BoxStream<'a, Result<super::protocol::DirEntry>> {
         let begun = async move {
             let call = self.traffic.call(Operation::List, Idempotency::Idempotent);
-            // The first item contains the error of the directory, if there is one.
+            // Wait for the first item as part of the call, because it carries the error if the directory cannot be
+            // listed.
             let send = || async {
                 let names: Listing = self.protocol.list(dir);
                 let mut names = names.fuse();

@@ -30,7 +30,8 @@ const ENTRY_BYTES: usize = 128;
 const DELETIONS_IN_FLIGHT_MAX: usize = 8;
 /// Names of a directory that a recursive deletion lists before it deletes them.
 const DELETE_BATCH_MAX: usize = 1000;
-/// Consecutive rounds in which a recursive deletion may find the same names, with a pause after each.
+/// The maximum number of consecutive rounds in which a recursive deletion may list the same names before it gives up.
+/// It pauses after each such round.
 const DELETE_IDLE_ROUNDS_MAX: usize = 10;
 const DELETE_IDLE_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -131,7 +132,7 @@ impl PageReader {
                 Ok(name) if is_reserved(&name) => continue,
                 Ok(name) => {
                     let reason = check_component(&name).err().or_else(|| {
-                        // Clients must be able to access the path.
+                        // Refuse a name whose whole path is too long, because clients could not access it.
                         self.dir.join(&name).is_err().then_some("the path is too long")
                     });
                     ((name, false), reason.map_or(Ok(node), Err))

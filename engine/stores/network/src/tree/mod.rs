@@ -8,8 +8,8 @@
 //! time, or the write fails with [`Error::Conflict`]. If there is no tag, a change by another program is not detected
 //! if it happens within one step of the system's clock and keeps the length.
 //!
-//! A read checks the version again when it has ended. This suffices because no file has the expected version before and
-//! after a read, and another one in between.
+//! A read checks the version again when it has ended. That is enough, because a file that has changed never returns to
+//! an earlier version.
 //!
 //! | file | contents |
 //! |---|---|
@@ -101,7 +101,7 @@ impl Inner {
         }
     }
 
-    /// The path as text; fails if users may not access it.
+    /// Returns the path as text. Fails if it contains a reserved name, or a character that the store does not allow.
     fn user_path<'a>(&self, path: &'a StorePath) -> Result<&'a str> {
         path.check_unreserved()?;
         self.capabilities().check_name(path)?;
@@ -135,8 +135,8 @@ impl Inner {
         to_stat(path, &self.get_node(path).await?)
     }
 
-    /// Sets the mode of a file or directory, if the change has one. Its owner, who is the mount's user, keeps the
-    /// rights that Citius needs.
+    /// Sets the mode of a file or directory, if `change` contains one. The owner, who is the mount's user, always keeps
+    /// the permissions that Citius needs.
     async fn set_mode(&self, path: &str, kind: NodeKind, change: &AttributeChange) -> Result<()> {
         let mode = match (change.attributes.mode, kind) {
             (Some(mode), NodeKind::File) => mode & 0o777 | 0o400,
@@ -297,7 +297,8 @@ impl UnderStore for Tree {
         let unreachable = Mutex::new(None);
         let checked = tokio::time::timeout(CHECK_TIMEOUT, self.inner.check(&unreachable)).await;
         match (checked, unreachable.into_inner()) {
-            // The timeout, or the refusal of another attempt, explains less than the error of the last attempt.
+            // Prefer the error of the last attempt. It says more than a timeout, or than the refusal to send another
+            // attempt.
             (Err(_) | Ok(Err(Error::Unreachable { .. })), Some(unreachable)) => Err(unreachable),
             (Err(_), None) => Err(timed_out()),
             (Ok(checked), _) => checked,

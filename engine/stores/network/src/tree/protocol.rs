@@ -36,8 +36,8 @@ pub struct Node {
     pub mode: Option<u32>,
 }
 
-/// An etag as a [`Node::tag`]: without its weak marker and its quotes. A server may remove the marker when the file
-/// gets older, and write quotes in headers only.
+/// Converts an etag to a [`Node::tag`] by removing its `W/` marker and its quotes. Neither is reliable: a server may
+/// drop the marker when the file gets older, and may use quotes only in headers.
 pub fn tag_text(etag: &str) -> &str {
     etag.strip_prefix("W/").unwrap_or(etag).trim_matches('"')
 }
@@ -54,7 +54,7 @@ impl Node {
     }
 }
 
-/// A name in a directory: decoded, or, if it is not UTF-8, as an error with a lossy rendering.
+/// A name in a directory. If the name is not UTF-8, this is an `Err` with a lossy conversion of it.
 pub type Name = std::result::Result<String, String>;
 
 /// The names of a directory in the order of the system, without `.` and `..`.

@@ -98,8 +98,8 @@ impl Staged for StagedTemp {
         if len > 0 {
             inner.within_write_timeout(self.path.as_str(), len, self.sink.copy(source, len)).await??;
         }
-        // The version is checked only after the copy: no file has the expected version before and after it, and another
-        // one in between.
+        // One version check after the copy is enough, because a file that has changed never returns to an earlier
+        // version.
         if inner.stat(from).await?.token != *token {
             return Err(Error::VersionChanged { path: from.to_string() });
         }
@@ -218,7 +218,8 @@ impl Inner {
         let replace = *condition != Condition::MustNotExist;
         match self.call(IDEMPOTENT_CHANGE, path, || self.protocol.rename(temp, path, replace)).await {
             Ok(()) => {}
-            // If the temporary file is gone, this rename succeeded, its answer was lost, and a retry found the result.
+            // If the temporary file is gone, an earlier attempt of this rename succeeded, but its answer was lost. The
+            // retry then found our own file at the target.
             Err(error @ Error::AlreadyExists { .. }) => {
                 return match self.find_node(temp).await? {
                     Some(_) => Err(error),
@@ -243,8 +244,8 @@ impl Inner {
         self.published_token_or(record, path, replaced).await
     }
 
-    /// The version at the path of the record if it is this write, else `error`. Call this only if the temporary file is
-    /// gone.
+    /// Returns the version of the file at `path` if this write created that file, and `error` otherwise. Call this only
+    /// if the temporary file is gone.
     async fn published_token_or(&self, record: &StagedRecord, path: &str, error: Error) -> Result<VersionToken> {
         match self.find_node(path).await? {
             Some(node) if self.matches_record(&node, record) => Ok(to_stat(path, &node)?.token),
@@ -258,7 +259,8 @@ impl Inner {
         node.is_file() && node.len == record.len && node.mtime_ns == *mtime_ns && has_same_tag
     }
 
-    /// Removes the temporary file. The path can contain this write only if the temporary file was gone already.
+    /// Determines the outcome of a write, and removes its temporary file. If that file still existed, the write was not
+    /// published. Otherwise the file at the target path is compared with the record.
     pub(super) async fn settle(&self, record: &StagedRecord) -> Result<Settled> {
         let path = self.changeable_path(&record.path)?;
         match &record.body {
@@ -309,8 +311,8 @@ impl Inner {
         for name in expired {
             swept.removed += u64::from(self.remove_temp(&format!("{STAGING}/{name}")).await?);
         }
-        // Only if the system refuses to delete a folder that is not empty: a new temporary file could have been created
-        // meanwhile.
+        // Remove the staging folder only if the system refuses to delete a non-empty folder. Otherwise a temporary file
+        // that was created meanwhile would be deleted with it.
         if swept.seen == swept.removed && self.protocol.rules().delete_dir_checks_empty {
             // Errors do not matter: the folder is in use again, or gone already.
             let _ = self.call(IDEMPOTENT_CHANGE, STAGING, || self.protocol.delete_dir(STAGING)).await;

@@ -433,7 +433,7 @@ async fn files_written_within_one_second_have_distinct_versions() {
     let stat = tree.rename(&path("d/g"), &path("d/f"), &Condition::Any).await.unwrap();
     assert!(tokens.insert(stat.token), "two files have the same version");
     assert_eq!(read(&tree, "d/f").await.unwrap(), b"54321");
-    // Of two writes that were sealed at the same time, the second is refused, because its version equals the first.
+    // Two writes that were sealed at the same time have the same version, so publishing the second is refused.
     let (_, first, _) = stage_and_seal(&tree, "d/f", 6, b"first").await;
     let (_, second, _) = stage_and_seal(&tree, "d/f", 7, b"secnd").await;
     tree.publish(&first, &Condition::Any).await.unwrap();

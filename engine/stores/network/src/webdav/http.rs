@@ -83,7 +83,7 @@ impl Http {
         self.send_to(self.url(path), method, path, headers, body).await
     }
 
-    /// Sends a request about a path to a URL that may differ from the one of the path.
+    /// Sends a request to `url`. `path` is used only in errors.
     pub(super) async fn send_to(
         &self,
         url: Url,

@@ -164,9 +164,10 @@ impl Webdav {
 
     /// Moves or copies a file or directory (MOVE, COPY).
     ///
-    /// The target is named by a whole URL. A server behind a proxy refuses it if it knows itself by another scheme or
-    /// port. Apache then says which it wants; for others the path alone follows. The last form is that of nginx for
-    /// directories, with a slash at the end of both names.
+    /// The `Destination` header is first sent as a whole URL. A server behind a proxy refuses that URL if it knows
+    /// itself by another scheme or port. The second attempt then uses the scheme and port from Apache's error page, or
+    /// only the path for other servers. The last attempt appends a slash to both names, which nginx needs for
+    /// directories.
     async fn move_or_copy(&self, method: &'static str, from: &str, to: &str, replace: bool) -> Result<()> {
         let overwrite = ("overwrite", if replace { "T" } else { "F" });
         let is_invalid = |answer: &Response| matches!(answer.status().as_u16(), 400 | 502);
@@ -230,7 +231,7 @@ impl Webdav {
         let answer = self.propfind(path, "0").await?;
         match answer.status() {
             StatusCode::MULTI_STATUS => {}
-            // The URL of the mounted folder ends in a slash. If it is a file, Apache answers either status to that.
+            // The URL of the mounted folder ends in a slash. If that path is really a file, Apache answers 400 or 404.
             StatusCode::BAD_REQUEST | StatusCode::NOT_FOUND if path.is_empty() && self.is_root_a_file().await? => {
                 return Err(Error::NotAFolder { path: self.dav.endpoint().to_owned() });
             }
@@ -396,7 +397,7 @@ impl Protocol for Webdav {
     }
 
     async fn mkdir(&self, path: &str, _is_private: bool) -> Result<()> {
-        // nginx wants the slash, and all servers take it.
+        // nginx requires the trailing slash, and all other servers accept it.
         let answer = self.change("MKCOL", &format!("{path}/"), &[]).await?;
         match answer.status() {
             status if is_done(status) => Ok(()),
@@ -421,8 +422,8 @@ impl Protocol for Webdav {
     async fn delete_tree(&self, path: &str) -> Result<bool> {
         let answer = self.change("DELETE", &format!("{path}/"), &[]).await?;
         match answer.status() {
-            // Some files could not be deleted, or the server refuses to delete a directory that is not empty. Deleting
-            // them one by one returns the reason.
+            // Some files could not be deleted, or the server refuses to delete a non-empty directory. Return false, so
+            // that the caller deletes the files one by one and gets a precise error.
             StatusCode::MULTI_STATUS | StatusCode::METHOD_NOT_ALLOWED => Ok(false),
             status if is_done(status) => Ok(true),
             _ => Err(self.dav.status_error(path, answer).await),

@@ -56,7 +56,7 @@ fn decode(url_path: &str) -> Vec<u8> {
 #[derive(Debug, Default)]
 pub(super) struct MultistatusParser {
     buffer: BytesMut,
-    /// The bytes at the beginning that contain no end of a response.
+    /// The number of leading bytes in `buffer` that are known to contain no `</response>` tag.
     searched: usize,
 }
 
@@ -86,7 +86,8 @@ impl MultistatusParser {
         self.buffer.windows(b"multistatus".len()).any(|bytes| bytes == b"multistatus")
     }
 
-    /// The end of the first `</…response>`. Element text cannot contain it, because `<` is escaped there.
+    /// Returns the offset just after the first `</response>` tag, with any namespace prefix. Element text cannot
+    /// contain such a tag, because `<` is escaped there.
     fn end_of_response(&mut self) -> Option<usize> {
         let mut from = self.searched;
         while let Some(at) = self.buffer[from..].windows(2).position(|bytes| bytes == b"</") {

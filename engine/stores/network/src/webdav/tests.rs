@@ -245,8 +245,9 @@ fn ranges_and_dates_are_parsed() {
     assert_eq!(parse_http_date("yesterday"), 0);
 }
 
-/// A server behind a proxy that ends TLS refused every write, and one that is served below another path listed a folder
-/// as its own child. Etags had quotes in headers only.
+/// Regression test for three faults with servers behind a proxy. Every write was refused if the proxy terminated TLS. A
+/// folder was listed as its own child if the proxy changed its path. Etags did not match if they had quotes only in
+/// headers.
 #[tokio::test]
 async fn server_behind_a_proxy_is_read_and_moved() {
     fn resource(href: &str, properties: &str) -> String {

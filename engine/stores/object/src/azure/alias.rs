@@ -59,11 +59,11 @@ fn same(name: &str) -> String {
     name.parse::<Key>().map_or(name, |key| key.as_ref().to_owned())
 }
 
-/// The name without container and account, if it contains them.
+/// Removes the container and the account from an option name. Returns `None` if the name contains neither.
 fn without_account(name: &str, account: Option<&str>, container: &str) -> std::result::Result<Option<String>, String> {
     let long = ALIASES.iter().find_map(|alias| Some((alias.name, strip(name, alias.name)?.strip_prefix('.')?)));
-    // No alias is another alias with a dot and more behind it, so the text behind the dot is always an account or
-    // container.
+    // No alias consists of another alias, a dot and more text. So whatever follows an alias and a dot is an account or
+    // a container.
     let (without_account, suffix) = match long {
         Some(long) => long,
         None => match strip(name, CONTAINER_SAS) {

@@ -304,8 +304,8 @@ fn is_valid_name(name: &str) -> bool {
     name.bytes().all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-')
 }
 
-/// Settings from the environment. Credentials and endpoints are each taken completely or not at all, and an account key
-/// is never used for another account.
+/// Reads settings from the environment. Its credentials are used only if the options give none, and the same holds for
+/// its endpoint, so that the two sources are never mixed. An account key is never used for another account.
 fn environment(
     settings: &Settings,
     container_uri: &ContainerUri,

@@ -100,7 +100,7 @@ const CONTENT_TYPE: &str = "x-ms-blob-content-type";
 const METADATA_PREFIX: &str = "x-ms-meta-";
 const FOLDER_HEADER: &str = "x-ms-meta-hdi_isfolder";
 const _: () = assert!(FOLDER_HEADER.len() == METADATA_PREFIX.len() + FOLDER_METADATA.len());
-/// Azure keeps no time of expiry, and ignores its header.
+/// Azure's headers for metadata. Azure does not store the `Expires` header, and ignores it in requests.
 pub(crate) static METADATA_HEADERS: MetadataHeaders = MetadataHeaders {
     content_prefix: "x-ms-blob-",
     user_prefix: METADATA_PREFIX,
@@ -217,8 +217,8 @@ impl Azure {
         self.client.send_checked(&Request::new(Operation::Stat, Method::HEAD, key)).await
     }
 
-    /// The error for a condition that does not hold: `NotFound` if there is no blob, because Azurite answers the same
-    /// in that case; otherwise `changed`.
+    /// Chooses the error for a failed precondition: `NotFound` if the blob does not exist, and `changed` otherwise.
+    /// This needs a HEAD request, because Azurite gives the same answer in both cases.
     async fn condition_error(&self, key: &str, changed: Error) -> Error {
         match self.send_head(key).await {
             Err(Error::NotFound { path }) => Error::NotFound { path },
@@ -269,8 +269,8 @@ impl Protocol for Azure {
                 let reason = format!("no storage account has this address: {reason}");
                 Err(Error::Unreachable { endpoint, reason, advice })
             }
-            // If the container does not exist, the account may not either, and then the error does not mention a
-            // container.
+            // Report a plain "not found" as a missing container. If the account is missing too, Azure's error does not
+            // mention a container.
             Err(Error::NotFound { .. }) => Err(self.client.missing_container()),
             listed => listed.map(drop),
         }
@@ -395,8 +395,8 @@ impl Protocol for Azure {
     async fn delete(&self, key: &str, version: Option<&str>) -> Result<()> {
         let mut marker_version = None;
         if let Some(marker_key) = key.strip_suffix('/') {
-            // First delete the marker beside the prefix, if it exists and is not a file. Then delete a blob that
-            // another program may have put at `key` itself.
+            // The marker of the directory `dir/` is the blob `dir`. Delete that first, unless it is an ordinary file.
+            // Then delete any blob that another program may have put at `dir/` itself.
             match self.send_head(marker_key).await {
                 Ok(answer) if is_directory_marker(&answer.headers) => {
                     marker_version = Some(parse_etag(marker_key, &answer)?)
@@ -445,8 +445,8 @@ impl Protocol for Azure {
             let answer = if was_pending { answer.of_several() } else { answer };
             let Some(failure) = Failure::of(&answer) else { break answer };
             match (failure.status.as_u16(), failure.code.as_str()) {
-                // A copy from a cancelled call is still in progress. It writes the same content, or content of another
-                // writer.
+                // Another copy to this key is still in progress, from a cancelled call of ours or from another writer.
+                // Wait for it, and then try again.
                 (409, "PendingCopyOperation") if Instant::now() < deadline => {
                     self.wait_for_copy(to, deadline).await?;
                     tokio::time::sleep(COPY_POLL_INTERVAL).await;

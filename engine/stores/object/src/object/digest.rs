@@ -128,7 +128,8 @@ impl Digest {
         self.kind == other.kind
     }
 
-    /// Starts a comparison with the next `len` bytes; `None` if that would cost too much.
+    /// Starts verifying the next `len` bytes against this digest. Returns `None` if that would cost too much, which is
+    /// the case for the MD5 of a long body.
     pub(super) fn check(self, len: u64) -> Option<DigestCheck> {
         let is_cheap = self.kind != Kind::Md5 || len <= MD5_READ_BYTES_MAX;
         is_cheap.then(|| DigestCheck { expected: self, hasher: Hasher::new(self.kind) })
@@ -215,7 +216,8 @@ mod tests {
 
     #[test]
     fn refuses_malformed_digests() {
-        // Of a multipart object, as Amazon sends it; of another length; empty.
+        // The first three are Amazon's checksum of a multipart object, a checksum of the wrong length, and an empty
+        // one.
         for text in ["4waSgw==-3", "iJh5CoYUi64=", "", "4waSgw", "!"] {
             assert_eq!(Digest::from_base64(Kind::Crc32c, text), None, "{text}");
         }

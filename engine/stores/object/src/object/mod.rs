@@ -83,7 +83,7 @@ use citius_understore::{
     Settled, Staged, StagedRecord, Stat, StorePath, SweepReport, Traffic, TreePages, UnderStore, VersionToken,
 };
 
-/// Objects whose last HEAD answer is kept for a rename, or a question about their metadata, that follows.
+/// The maximum number of cached HEAD responses. They save a request if a rename or a metadata query follows a stat.
 const SEEN_OBJECTS_MAX: NonZeroUsize = NonZeroUsize::new(1024).expect("it is not 0");
 
 /// A bucket, or a prefix of one, as an under-store.
@@ -104,9 +104,10 @@ struct Inner {
     copy_memory: CopyMemory,
     markers: KnownMarkers,
     long_segments: LongSegments,
-    /// By path, with the time of the answer.
+    /// Recent HEAD responses by path, each with the time at which it arrived.
     seen_objects: Mutex<LruCache<String, (Head, Instant)>>,
-    /// The length of the prefix that has the tree of attributes, once one was found.
+    /// The length of the key prefix under which the hidden tree of file attributes is stored. Set once that tree has
+    /// been found.
     tree_top_bytes: OnceLock<usize>,
 }
 
@@ -193,7 +194,8 @@ impl Inner {
         Err(Error::InvalidName { path: shown.to_owned(), reason })
     }
 
-    /// Refuses a rename between the two paths of a hidden object. It would delete the object as its own source.
+    /// Refuses a rename between two paths that map to the same key, which is possible with escaped names. Such a rename
+    /// would delete the object when it deletes its source.
     fn check_other_key(&self, from: &StorePath, to: &StorePath) -> Result<()> {
         if self.key(from)? != self.key(to)? {
             return Ok(());
@@ -227,7 +229,8 @@ impl Inner {
         Ok(head)
     }
 
-    /// The object that a stat has just found at a path, mostly without a request.
+    /// Returns the object that a stat has just found at a path. Uses the cached HEAD response if it has the version
+    /// `token`, and sends a new request otherwise.
     async fn seen_object(&self, path: &StorePath, token: &VersionToken) -> Result<Object> {
         let seen = self.seen_objects.lock().pop(path.as_str()).map(|(head, _)| head.object);
         match seen.filter(|object| Some(&*object.version) == version_text(token)) {
@@ -327,7 +330,8 @@ impl Inner {
             let shifted = || Error::WrongRange { path, expected, got: content.range };
             return Err(if is_shifted { shifted() } else { wrong_length(got) }.into());
         }
-        // If the connection broke, the checksum of the first answer covers its bytes and the remaining ones together.
+        // When a read resumes after a broken connection, keep the checksum from the first response. It covers the bytes
+        // already received as well as the remaining ones.
         if progress.check.is_none() {
             progress.check = content.digest.and_then(|digest| digest.check(end - start));
         }
@@ -577,7 +581,8 @@ fn check_outside(from: &StorePath, to: &StorePath) -> Result<()> {
     Ok(())
 }
 
-/// The error of [`Protocol::copy`] if the object at the target is not known to be its copy.
+/// The error that [`Protocol::copy`] returns if it cannot tell that the object now at the target is the copy that it
+/// made.
 pub(crate) fn replaced_copy(key: &str) -> Error {
     Error::Conflict { path: key.to_owned(), reason: "it was replaced right after it was copied".into() }
 }
@@ -587,7 +592,7 @@ struct ReadProgress {
     /// The whole object is requested, and no byte has arrived yet.
     is_whole: bool,
     left: Range<u64>,
-    /// Compares the received and the remaining bytes with the checksum that the store sent.
+    /// Hashes the bytes of all attempts, for comparison with the checksum that the store sent.
     check: Option<DigestCheck>,
 }
 

@@ -31,7 +31,7 @@ pub struct Object {
     pub version: String,
     /// Time of the last change in milliseconds since 1970; zero if the store records none.
     pub mtime_ms: i64,
-    /// The properties that [`Protocol::copy`] would have to ask for, if the answer had them.
+    /// The object's properties, if the response included them. They save [`Protocol::copy`] a request.
     pub properties: Option<Properties>,
 }
 
@@ -145,9 +145,9 @@ pub struct UploadsStart {
 pub enum UploadFencing {
     /// An aborted upload can never be completed.
     Abort,
-    /// The store cannot be made to refuse an upload without effects that readers or other writers of the key would see.
-    /// So no request to complete it is sent after a deadline, as with a PUT. After the deadline, aborting it removes
-    /// what can be removed.
+    /// The store cannot cancel an upload without side effects for readers or other writers of the key. So, as with a
+    /// PUT, no request to complete the upload is sent after a deadline. Once that has passed, an abort removes whatever
+    /// can be removed.
     Deadline,
 }
 
@@ -156,8 +156,8 @@ pub enum UploadFencing {
 pub enum DirectoryMarker {
     /// `dir/`: the directory's key with its slash, which is also among the keys under its prefix.
     WithSlash,
-    /// `dir`: the key without the slash, with metadata that marks it as a directory. [`Protocol::head`] reports it as
-    /// one. Requests and listings still name the marker `dir/`, in the position of `dir`.
+    /// `dir`: the key without the slash, with metadata that marks it as a directory. [`Protocol::head`] reports it as a
+    /// directory. Callers of `Protocol` still refer to the marker as `dir/`, but listings return it where `dir` sorts.
     WithoutSlash,
 }
 
@@ -211,8 +211,8 @@ pub trait Protocol: Send + Sync {
     /// Checks address, credentials, bucket and permissions by listing keys under a prefix.
     async fn check(&self, prefix: &str) -> Result<()>;
 
-    /// Whether only probes can show which conditions the store checks. If not, it checks those of copies as [`Rules`]
-    /// says of PUTs.
+    /// Whether test requests are needed to find out which preconditions the store enforces. If not, it treats the
+    /// preconditions of copies in the way that [`Rules`] states for PUTs.
     fn needs_probes(&self) -> bool {
         false
     }
@@ -299,8 +299,9 @@ pub trait Protocol: Send + Sync {
         false
     }
 
-    /// As [`Protocol::put_marker`], but replaces nothing if the store [checks](Protocol::checks_markers) that. Returns
-    /// `false` if the name is taken, perhaps by an attempt of this call whose answer was lost.
+    /// Like [`Protocol::put_marker`], but does not overwrite an existing object if the store
+    /// [enforces](Protocol::checks_markers) that precondition. Returns `false` if the name is taken, but possibly by an
+    /// earlier attempt of this call whose answer was lost.
     ///
     /// # Errors
     /// `AlreadyExists` if it was taken before this call.
@@ -315,9 +316,9 @@ pub trait Protocol: Send + Sync {
     /// `Conflict` if the object has another version.
     async fn delete(&self, key: &str, version: Option<&str>) -> Result<()>;
 
-    /// Deletes a key that was just seen in this version. Unlike [`Protocol::delete`], it spends no request on a check:
-    /// the version only keeps a request that arrives late from deleting a newer object, in stores that compare
-    /// versions.
+    /// Deletes a key that the caller has just seen with this version. Unlike [`Protocol::delete`], it sends no extra
+    /// request to check the version. The version is only a precondition, for stores that enforce one, so that a delayed
+    /// request cannot delete a newer object.
     ///
     /// # Errors
     /// `Conflict` if the store has found another version.
@@ -383,7 +384,8 @@ pub trait Protocol: Send + Sync {
         false
     }
 
-    /// Makes one part from a range of an object. Some stores copy whatever version that has by then.
+    /// Copies a range of an object as one part of an upload. Some stores ignore the source's version, and copy whatever
+    /// the key holds at that moment.
     ///
     /// # Errors
     /// As [`Protocol::copy_parts`].

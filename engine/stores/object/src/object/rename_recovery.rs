@@ -25,10 +25,12 @@ use citius_understore::{Condition, Error, Idempotency, Operation, Result, Stat, 
 const PIECE_BYTES: u64 = 4 << 20;
 /// Objects of a directory that are compared at once.
 const COMPARISONS_IN_FLIGHT_MAX: usize = 16;
-/// Copies remembered at once, which take about 30 MB. A forgotten copy is compared, or copied, again.
+/// The maximum number of remembered copies, which take about 30 MB. Forgetting a copy is harmless: it is then compared
+/// with its source, or made again.
 const COPIES_MAX: usize = 100_000;
 
-/// Copies whose sources are not yet deleted: their keys, each with the versions of source and copy.
+/// The copies that renames have made, and whose sources are not deleted yet. Maps the key of each copy to the versions
+/// of its source and of the copy.
 #[derive(Default)]
 pub(super) struct KnownCopies(Mutex<HashMap<String, [String; 2]>>);
 
@@ -36,7 +38,7 @@ impl KnownCopies {
     pub(super) fn add(&self, key: &str, source_version: &str, version: &str) {
         let mut copies = self.0.lock();
         if copies.len() >= COPIES_MAX {
-            // Most entries belong to renames that were given up.
+            // A table that gets this full consists mostly of entries from abandoned renames, so drop them all.
             copies.clear();
         }
         copies.insert(key.to_owned(), [source_version, version].map(str::to_owned));
@@ -88,8 +90,9 @@ impl Inner {
         self.move_dir(from, to, &Condition::MustNotExist, &begun).await.map(|_| Stat::dir(0))
     }
 
-    /// Finds the copies in the target directory. They also show when the rename began at the latest: `began_ms` is too
-    /// late if no master has counted the time since.
+    /// Finds the objects in the target directory that earlier attempts of the rename have copied. Their modification
+    /// times also correct `began_ms`, because the rename cannot have begun after them. `began_ms` can be too late if no
+    /// master was running to count the elapsed time.
     ///
     /// # Errors
     /// `AlreadyExists` if another object is at the key of a copy.
@@ -111,7 +114,8 @@ impl Inner {
             let compared: Vec<_> =
                 stream::iter(comparisons).buffer_unordered(COMPARISONS_IN_FLIGHT_MAX).try_collect().await?;
             for (key, copy, source) in compared.into_iter().flatten() {
-                // Some stores give a copy the time of its source.
+                // Some stores give a copy the modification time of its source. Such a time says nothing about when the
+                // rename ran.
                 if copy.mtime_ms > source.mtime_ms {
                     begun.record_write(&copy);
                 }
@@ -122,8 +126,8 @@ impl Inner {
         Ok(begun)
     }
 
-    /// The source that an object is a copy of. `None` if no source exists: it was deleted already, or
-    /// the object is not a copy and stays.
+    /// Returns the source object of which `copy` is a copy. Returns `None` if there is nothing to move, because the
+    /// source does not exist or was written later. Fails with `AlreadyExists` if the source differs from `copy`.
     async fn source_of(&self, source_key: &str, copy: VersionedKey<'_>, begun: &MoveBegun) -> Result<Option<Object>> {
         if self.check_length(source_key, source_key).is_err() {
             return Ok(None);
@@ -143,7 +147,8 @@ impl Inner {
         source.map(Some).ok_or_else(|| Error::AlreadyExists { path: copy.key.to_owned() })
     }
 
-    /// The object at the target of a copy if its content equals the source's; otherwise `error`.
+    /// Checks whether a copy has succeeded despite `error`. Returns the object at `to` if it has the source's content,
+    /// and `error` otherwise.
     pub(super) async fn confirm_copy(&self, from: &str, object: &Object, to: &str, error: Error) -> Result<Object> {
         let found = match self.protocol.head(to).await {
             Ok(found) => found.object,

@@ -103,7 +103,8 @@ fn complete_endpoint(given: &mut TranslatedOptions, bucket: &str) -> Result<()> 
     given.allow_http(ENDPOINT, ALLOW_HTTP)
 }
 
-/// Providers are named by their Java classes. The providers that use the keys in the options, or search for keys, match
+/// Converts a list of Hadoop credential providers, which are Java class names, to whether requests are sent unsigned.
+/// Only the anonymous provider gives `true`. Providers that use the keys in the options, or that search for keys, match
 /// our default behaviour.
 fn skips_signature(classes: &str) -> std::result::Result<String, String> {
     const PACKAGE: &str = "org.apache.hadoop.fs.s3a.";

@@ -214,8 +214,8 @@ pub(super) fn is_address(endpoint: &str) -> bool {
     url.is_some_and(|url| matches!(url.host(), Some(Host::Ipv4(_) | Host::Ipv6(_))))
 }
 
-/// Refuses role options that have no effect without another option. Without access keys, the user must have expected an
-/// effect.
+/// Refuses a role option that has no effect because an option that it needs is missing. If no access keys are given,
+/// the user must have meant the role to be used, so ignoring the option would hide a mistake.
 fn check_companions(own: &[Key], settings: &Settings, mount: &MountConfig) -> Result<()> {
     const TOKEN: &str =
         "it needs aws_web_identity_token_file, which is not set: a role can only be assumed with a token";
@@ -281,7 +281,8 @@ fn temporary_keys(
     region: &str,
     mount: &MountConfig,
 ) -> Result<Arc<dyn AccessKeySource>> {
-    /// A local server answers immediately or does not exist.
+    /// The connect timeout for credential servers close to this machine. Such a server either answers at once or does
+    /// not exist.
     const NEAR_CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
     let setting = |key: Key| settings.get(&key).map(Secret::expose);
     let of_region = || format!("https://{}", service_host("sts", region));
@@ -335,8 +336,9 @@ fn builder(settings: &Settings, mount: &MountConfig) -> AmazonS3Builder {
     others.fold(builder, |builder, (key, value)| builder.with_config(*key, value.expose()))
 }
 
-/// Settings from the environment. Access keys and endpoints are each taken completely or not at all: a session token
-/// from the environment would not match the keys in the options, and neither would another program's endpoint.
+/// Reads settings from the environment. Its access keys are used only if the options name no keys or profile, and its
+/// endpoint only if the options name none. Mixing the two sources would fail: a session token from the environment
+/// would not match the keys in the options, and neither would another program's endpoint.
 fn from_environment(
     settings: &Settings,
     has_profile: bool,
@@ -352,8 +354,9 @@ fn from_environment(
         .collect()
 }
 
-/// The profile with the access keys, if any: the one that an option names; or, if no other source has keys, the one
-/// that the environment names, or an existing default profile. `options` has the name of the profile and its two files.
+/// Finds the AWS profile to take access keys from, if any. A profile that an option names is always used. Otherwise a
+/// profile is used only if no other source has keys: the one that the environment names, or else `default` if it
+/// exists. `options` holds the mount's options for the profile name, the credentials file and the config file.
 fn profile(
     options: [Option<Secret>; 3],
     settings: &Settings,
@@ -453,7 +456,7 @@ fn is_credential(key: &Key) -> bool {
     )
 }
 
-/// Settings that belong to an endpoint, and are taken only together with it.
+/// Whether a setting describes the endpoint. These settings are taken from the environment all together or not at all.
 fn is_endpoint(key: &Key) -> bool {
     matches!(
         key,

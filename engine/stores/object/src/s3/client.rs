@@ -18,7 +18,7 @@ const ADVICE_ARCHIVED: &str = "restore it from the archive first, with the store
 const ADVICE_ENCRYPTED: &str =
     "it is encrypted with a customer-provided key (SSE-C), which Citius does not support; store it without one";
 
-/// An encoded slash that the signature covers as it is sent.
+/// A percent-encoded slash that stays encoded when the signature is computed. Compare `SLASH_SIGNED_DECODED`.
 const SLASH_SIGNED_ENCODED: &str = "%2F";
 
 /// A bucket, with its dialect and connection.
@@ -171,7 +171,8 @@ impl Client {
         request.headers.iter().copied().chain(payer).collect()
     }
 
-    /// HTTP clients remove `.` and `..` from between slashes, so a key with these gets `encoded_slash` for its slashes.
+    /// Builds the HTTP request. HTTP clients remove `.` and `..` segments from a URL. To prevent that, the slashes of a
+    /// key with such segments are sent as `encoded_slash`.
     fn to_web<'a>(
         &'a self,
         request: &Request<'a>,
@@ -239,7 +240,7 @@ impl Client {
                 let reason = format!("{reason}; remove the option oss_addressing_style");
                 Error::PermissionDenied { path: shown.to_owned(), reason }
             }
-            // The second is the answer to a copy.
+            // The object is archived. A copy reports that as `ObjectNotInActiveTierError`.
             (_, "InvalidObjectState" | "ObjectNotInActiveTierError") => {
                 Error::Unreadable { path: shown.to_owned(), reason, advice: ADVICE_ARCHIVED }
             }
@@ -253,7 +254,8 @@ impl Client {
             }
             (403, _) => {
                 let right = self.dialect.list_permission;
-                // Requests for the bucket itself only list its keys.
+                // A denied request for the bucket itself was a listing. Name the permission for that, unless the
+                // store's message already does.
                 let is_explained = shown != self.bucket || reason.contains(right);
                 let reason = if is_explained {
                     reason

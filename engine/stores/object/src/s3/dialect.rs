@@ -25,7 +25,8 @@ pub(super) struct Dialect {
     pub(super) metadata: MetadataHeaders,
     /// Header with the id of the Citius write that created the object.
     pub(super) file_id: &'static str,
-    /// Headers that tell how an object is stored, and that make its copy be stored so.
+    /// The headers with an object's storage settings, such as storage class and encryption. Sending them with a copy
+    /// gives it the same settings.
     pub(super) storage_headers: &'static [&'static str],
     /// Whether objects can have access control lists in Amazon's format.
     pub(super) has_grants: bool,
@@ -113,7 +114,7 @@ pub(super) static S3: Dialect = Dialect {
         names: UserNames::Headers,
         name_bytes_max: usize::MAX,
         value_bytes_max: usize::MAX,
-        // Of 2 KiB, the id of the write takes the rest.
+        // The limit is 2 KiB, of which the rest is needed for Citius' file id.
         user_bytes_max: 2000,
         tags: Some(TagHeaders { request: "x-amz-tagging", count: "x-amz-tagging-count" }),
     },

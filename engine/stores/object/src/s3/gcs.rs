@@ -168,7 +168,8 @@ fn builder(settings: &Settings, mount: &MountConfig) -> GoogleCloudStorageBuilde
     settings.iter().fold(builder, |builder, (key, value)| builder.with_config(*key, value.expose()))
 }
 
-/// Settings from the environment. Credentials and endpoint are each taken completely or not at all.
+/// Reads settings from the environment. Its credentials are used only if the options give none, and the same holds for
+/// its endpoint.
 fn from_environment(
     settings: &Settings,
     has_keys: bool,
@@ -253,8 +254,8 @@ mod tests {
         assert!(refused(&plain).1.contains("google_allow_http=true"));
     }
 
-    /// As for Amazon, an option that allows `http://` names no endpoint, and one that enables signatures names no
-    /// credentials.
+    /// As for Amazon, an option that only allows `http://` must not count as an endpoint, and one that only enables
+    /// signatures must not count as credentials. So neither hides the environment's settings.
     #[test]
     fn options_replace_keys_and_endpoint_of_environment() {
         let count = |key: Key, value: &str| {

@@ -301,7 +301,8 @@ impl Protocol for S3 {
     fn rules(&self) -> Rules {
         let mut rules = self.rules;
         let create_support = *self.create_support.lock();
-        // Unless versioning was ruled out, assume the worse for stores that overwrite objects in versioned buckets.
+        // Some stores ignore "must not exist" in a versioned bucket. Assume that this bucket is versioned until that
+        // has been ruled out.
         let may_overwrite = self.client.dialect.has_versioned_overwrites && !create_support.is_confirmed;
         if may_overwrite || create_support.form == ConditionForm::Omitted {
             rules.create = ConditionalWrite::Racy;
@@ -340,7 +341,8 @@ impl Protocol for S3 {
         self.probe_once(request, prefix).await
     }
 
-    /// Dots are sent between encoded slashes, which needs a slash.
+    /// A `.` or `..` segment is protected in the URL by percent-encoding the slashes around it. That is impossible if
+    /// the whole key is `.` or `..`.
     fn check_key(&self, key: &str) -> Result<()> {
         match key {
             "." | ".." => Err(Error::InvalidName { path: key.to_owned(), reason: DOT_SEGMENTS.to_owned() }),
@@ -428,7 +430,8 @@ impl Protocol for S3 {
             return Err(Error::NotSupported { store: self.endpoint().to_owned(), operation });
         }
         if self.is_rclone() && listing.prefix.starts_with('/') {
-            // It lists all of its keys once more, behind the slash.
+            // For a prefix that begins with a slash, rclone wrongly lists its ordinary keys again, with the slash in
+            // front.
             return Ok(Keys { keys: Vec::new(), next: None });
         }
         Ok(page.into_keys(self.client.dialect))

@@ -384,7 +384,8 @@ mod tests {
         assert!(refused(&[(ENDPOINT, "http://127.0.0.1:1"), region]).1.contains("oss_allow_http=true"));
     }
 
-    /// As for Amazon, an option that allows `http://` names no endpoint.
+    /// As for Amazon, an option that only allows `http://` must not count as an endpoint, and so must not hide the
+    /// environment's endpoint.
     #[test]
     fn options_replace_keys_and_endpoint_of_environment() {
         let variables = [("oss_endpoint", "http://h"), ("oss_access_key_id", "id")];

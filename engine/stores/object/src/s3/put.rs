@@ -70,8 +70,8 @@ impl S3 {
         self.condition_support(condition).lock().form != ConditionForm::Omitted
     }
 
-    /// Makes the result of a probe agree with what PUTs have shown. A store that ignores a condition in either case
-    /// is not sent it again.
+    /// Combines the result of a probe with what ordinary PUTs have shown. If either shows that the store ignores the
+    /// precondition, it counts as ignored, and is not sent again.
     pub(super) fn merge_put_support(&self, request: ConditionalRequest, check: ConditionCheck) -> ConditionCheck {
         let mut support = match request {
             ConditionalRequest::CreatingPut => self.create_support.lock(),
@@ -166,8 +166,9 @@ impl S3 {
         }
     }
 
-    /// Probes how the store handles the condition of a PUT that has just succeeded, by sending it again. Returns the
-    /// answer that counts. A result that another PUT has stored since `known` was read is not overwritten.
+    /// Tests whether the store enforces the precondition of a PUT that has just succeeded, by sending the same PUT
+    /// again. Returns the response that describes the stored object. If the store ignores the precondition, that is
+    /// always recorded. Any other finding is recorded only if no other PUT has recorded one since `known` was read.
     async fn probe_support(
         &self,
         put: &Put<'_>,

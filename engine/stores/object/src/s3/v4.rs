@@ -21,7 +21,8 @@ use zeroize::Zeroizing;
 
 use citius_understore::{Error, Result, Secret};
 
-/// An encoded slash that the signature covers as a plain one. All other encoded bytes have digits in upper case.
+/// A percent-encoded slash that is decoded to `/` when the signature is computed. The lower-case `f` identifies it,
+/// because all other encoded bytes use upper case.
 pub(super) const SLASH_SIGNED_DECODED: &str = "%2f";
 
 /// Access keys that sign requests.
@@ -61,7 +62,7 @@ enum CanonicalForm {
 /// AWS Signature Version 4.
 pub static AWS4: Scheme = aws4("s3");
 
-/// The same for Amazon's queues.
+/// AWS Signature Version 4 for Amazon SQS.
 pub(super) static AWS4_SQS: Scheme = aws4("sqs");
 
 /// AWS Signature Version 4 for a service.

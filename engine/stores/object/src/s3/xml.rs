@@ -245,7 +245,8 @@ struct Grantee {
 }
 
 impl AclAnswer {
-    /// The headers that grant the same. None if only the owner has access, because buckets without ACLs refuse them.
+    /// Converts the ACL to the `x-amz-grant-*` headers that set it on a copy. Returns no headers if only the owner has
+    /// access, because buckets with ACLs disabled refuse such headers.
     pub(super) fn into_properties(self) -> Properties {
         let mut properties = Properties::default();
         let grants = self.access_control_list.grants;

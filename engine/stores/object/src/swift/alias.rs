@@ -15,7 +15,8 @@ const TENANT: &str = "fs.swift.tenant";
 const PASSWORD: &str = "fs.swift.password";
 const REGION: &str = "fs.swift.region";
 
-/// The entries whose meaning depends on the method have the names for version 1 logins.
+/// Alluxio's option names. Some of them map to different options for each login method. For those, this table shows the
+/// option for version 1 logins, and `translate` picks the right one.
 pub(crate) const ALIASES: &[Alias] = &[
     Alias::same(URL, "swift_auth_url"),
     Alias::same(USER, "swift_user"),

@@ -55,8 +55,8 @@ impl<'a> Request<'a> {
         Self { container_kind: ContainerKind::Segments, ..Self::new(operation, method, key) }
     }
 
-    /// Whether a proxy checks account and container first, and answers 404 if it cannot reach them. That applies to all
-    /// requests except reads of objects.
+    /// Whether Swift's proxy looks up the account and the container before it handles this request. It then answers 404
+    /// if it cannot reach their servers. That applies to all requests except reads of objects.
     fn needs_container(&self) -> bool {
         self.key.is_empty() || !matches!(self.method, Method::GET | Method::HEAD)
     }
@@ -120,10 +120,11 @@ impl Client {
         Ok(answer)
     }
 
-    /// Whether the account and container of a request exist, after an answer that they do not. A proxy also answers 404
-    /// if no account or container server responds (`account_info` and `container_info` in Swift's
-    /// `proxy/controllers/base.py`), but not to requests for the account or container themselves. It caches the result
-    /// of those, so the original request succeeds when it is sent again.
+    /// Checks whether the account and the container of a request really exist, after the request got a 404.
+    ///
+    /// A proxy also answers 404 if no account or container server responds (`account_info` and `container_info` in
+    /// Swift's `proxy/controllers/base.py`). Direct requests for the account or the container do not have this fault.
+    /// The proxy caches their results, so the original request succeeds when it is sent again.
     async fn has_container_for(&self, request: &Request<'_>) -> Result<bool> {
         // A user of another account's container may have no permission to read that account.
         let has_account = self.is_found(self.login.storage_url().await?).await?;

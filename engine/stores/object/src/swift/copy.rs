@@ -19,11 +19,11 @@ use crate::object::{Digest, DigestKind, NewObject, Object, Protocol, retry_while
 use citius_store_http::encode_path;
 use citius_understore::{Condition, Error, FileId, Operation, PARTS_MAX, Part, Result};
 
-/// The store does not return the manifest of a large object that Citius did not write.
+/// The error text for a large object whose segments cannot be found, because the store does not return its manifest.
 const RENAME_WITHOUT_MANIFEST: &str =
     "rename this large object, because the store does not list its segments; copy it through Citius and delete it";
 
-/// The segments are in a container that belongs to neither this mount nor its segments.
+/// The error text for a large object with segments outside the mounted container and its segment container.
 const COPY_FOREIGN_SEGMENTS: &str =
     "copy segments from another container; copy the object through Citius and delete it";
 
@@ -37,7 +37,7 @@ impl Swift {
         condition: &Condition,
     ) -> Result<Object> {
         let source = self.info_of(from, &object.version).await?;
-        // Swift would apply a condition on the copy to its source.
+        // Check the target with a separate request, because Swift would apply a precondition on a copy to the source.
         let replaced = self.find_info(to).await?;
         if *condition == Condition::MustNotExist && replaced.is_some() {
             return Err(Error::AlreadyExists { path: to.to_owned() });
@@ -59,7 +59,7 @@ impl Swift {
             return match self.find_info(to).await {
                 Ok(Some(copy)) if !was_copy => match is_copy(&source, &copy) {
                     Some(true) => Ok(copy.head.object),
-                    // Only the content could tell.
+                    // The lengths match, but only comparing the content could show whether this is the copy.
                     None => Err(miscopied(to)),
                     Some(false) => Err(error),
                 },
@@ -177,8 +177,8 @@ impl Swift {
         let parts = match self.copy_each_segment(data_segments, to, upload_id).await {
             Ok(parts) => parts,
             Err(error) => {
-                // Nobody else would delete them: garbage collection keeps segments whose names match the object at the
-                // key, which a repeated copy may put there.
+                // Delete the copied segments now, because garbage collection might never do so. It keeps segments whose
+                // names match the object at the key, and a repeated copy may put such an object there.
                 if let Err(error) = self.delete_segments(&format!("{to}/{upload_id}/")).await {
                     tracing::warn!(to, %error, "the segments of a copy that failed stay");
                 }
@@ -215,8 +215,8 @@ impl Swift {
         data_segments.is_some_and(|data_segments| data_segments.iter().any(|segment| segment.is_below(&segments)))
     }
 
-    /// The segments of a large object, including those of nested manifests; `None` if the store does not return
-    /// manifests. Segments that are partial, or nested more than once, remain lines of their own.
+    /// Returns the segments of a large object, with nested manifests expanded by one level. An entry that uses only a
+    /// range of its segment is not expanded. Returns `None` if the store does not return manifests.
     pub(super) async fn flat_manifest(&self, key: &str) -> Result<Option<Vec<ManifestLine>>> {
         let Some(lines) = self.manifest_of(&self.client.container, key).await? else { return Ok(None) };
         let mut data_segments = Vec::new();
@@ -270,8 +270,9 @@ impl Swift {
         Ok(segments)
     }
 
-    /// The segments of an object that Citius wrote, by their names. Segments of an interrupted write may be beside
-    /// them. The length tells which to use, and the digest of the copy confirms it.
+    /// Finds the segments of a large object that Citius wrote, by listing the names that contain its key and file id.
+    /// The listing may include segments of an interrupted upload, so this picks the upload whose total length is `len`.
+    /// The digest of the copy later confirms the choice.
     async fn segments_of(&self, key: &str, file_id: FileId, len: u64) -> Result<Vec<ManifestLine>> {
         let prefix = format!("{key}/{file_id}-");
         let limit = SEGMENTS_PAGE.to_string();

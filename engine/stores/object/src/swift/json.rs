@@ -37,10 +37,12 @@ impl ListingLine {
         }
     }
 
-    /// Whether this entry may describe a manifest instead of the object. Such entries have the MD5 of empty content:
-    /// large objects in Ceph, which are listed with the length of their manifests; dynamic large objects, which are
-    /// empty themselves; and empty files, which cannot be distinguished from them. Directory markers need no HEAD
-    /// request.
+    /// Whether this listing entry may describe a manifest instead of the object's content, so that a HEAD request is
+    /// needed.
+    ///
+    /// Such entries have the MD5 of empty content. Ceph lists large objects that way, with the length of the manifest,
+    /// and a dynamic large object is itself empty. Files that are really empty look the same. Directory markers are
+    /// excluded.
     pub(super) fn may_be_manifest(&self) -> bool {
         self.hash == EMPTY_DIGEST && self.slo_etag.is_none() && !self.name.ends_with('/')
     }
@@ -63,7 +65,7 @@ impl From<ListingLine> for Key {
     }
 }
 
-/// An ETag without quotes, which only those of large objects have.
+/// Removes the quotes from an ETag. In Swift, only the ETags of large objects have quotes.
 pub(super) fn unquoted(etag: &str) -> &str {
     etag.trim_matches('"')
 }
@@ -118,8 +120,8 @@ impl ManifestLine {
     }
 }
 
-/// The result of deleting a large object with its segments. Even an answer with a success status reports failures only
-/// here.
+/// The response body after deleting a large object with its segments. Failures are reported only in this body, even if
+/// the HTTP status is a success.
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub(super) struct Deleted {

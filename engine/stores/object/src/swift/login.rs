@@ -366,7 +366,8 @@ impl Signer for Login {
         let age = refused.map_or(LOGIN_INTERVAL_MIN, |since| since.elapsed());
         tokio::time::sleep(if is_keystone { REVOCATION_RESOLUTION } else { LOGIN_INTERVAL_MIN.saturating_sub(age) })
             .await;
-        // Other requests were refused too, and one of them may have logged in already.
+        // Discard only the refused session. Other requests were refused too, and one of them may already have logged in
+        // again.
         self.sessions.discard(refused);
         self.session().await.map(|_| true)
     }

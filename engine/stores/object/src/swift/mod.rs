@@ -75,12 +75,13 @@ use crate::object::{
 use citius_store_http::{BufferedResponse, StreamedResponse, header_of, http_time_ms};
 use citius_understore::{CONTENT_HEADERS, Call, Condition, ConditionalWrite, Error, FileId, Operation, Part, Result};
 
-/// Readers of the dynamic large object would also read the new segments.
+/// The error text for a write whose new segments would lie under the prefix of the dynamic large object that it
+/// replaces. Readers of that object would see the new segments as part of its content.
 const REPLACE_DYNAMIC_OBJECT: &str =
     "replace a dynamic large object with a large file, because its prefix includes the new segments; delete it first";
 /// The header with the id of the Citius write that created the object.
 const FILE_ID_HEADER: &str = "x-object-meta-citius-file";
-/// The limits are Swift's defaults, less the id of the write.
+/// Swift's headers for metadata. The limits are Swift's defaults, minus the space for Citius' file id.
 pub(crate) static METADATA_HEADERS: MetadataHeaders = MetadataHeaders {
     content_prefix: "",
     user_prefix: "x-object-meta-",
@@ -103,7 +104,8 @@ const SEGMENTS_PAGE: usize = 1000;
 const STATS_IN_FLIGHT_MAX: usize = 8;
 /// Deletions of segments in flight.
 const DELETIONS_IN_FLIGHT_MAX: usize = 8;
-/// Rounds of deleting an upload's segments, for those that were still being sent.
+/// The maximum number of rounds in which an abort deletes an upload's segments. It repeats because segments that were
+/// still in flight can appear later.
 const ABORT_ROUNDS_MAX: usize = 10;
 const ABORT_INTERVAL: Duration = Duration::from_millis(500);
 /// Longest name of an object: the default limit of Swift and Ceph.
@@ -137,8 +139,8 @@ pub(crate) struct Swift {
     /// Whether the store compares conditions on reads with another value than the ETag that it returns, as Ceph does
     /// for large objects. Then no condition is sent, and the ETag of each answer is compared.
     has_broken_read_conditions: AtomicBool,
-    /// Dynamic large objects that were copied and will be deleted, with their modification times. Their ETags change
-    /// while their segments are deleted.
+    /// The dynamic large objects that a rename has copied and will delete, with their modification times. They are
+    /// recognized by that time, because their ETags change as their segments are deleted.
     copied_dynamic_objects: Mutex<HashMap<String, i64>>,
 }
 
@@ -215,7 +217,8 @@ impl Swift {
         if *condition == Condition::MustNotExist {
             headers.push(("if-none-match", "*"));
         }
-        // For a manifest, the store would compare this ETag with that of the large object.
+        // Send no checksum with a manifest. The store would compare it with the ETag of the whole large object, not
+        // with the request body.
         let digest = if query.is_empty() { Some(sent_digest(&content).await) } else { None };
         headers.extend(digest.as_deref().map(|digest| ("etag", digest)));
         // A retry is safe even with a condition: the caller recognizes its own object if the store refuses the retry.
@@ -287,8 +290,9 @@ impl Swift {
         }
     }
 
-    /// Whether the segments of an object belong to it alone, and are deleted with it: those that are named after it.
-    /// Others may be files of their own, or belong to another object with the same manifest.
+    /// Whether an object's segments belong to it alone, and so can be deleted with it. That is assumed if they are
+    /// named after its key. Other segments may be ordinary files, or may be shared with another object that has the
+    /// same manifest.
     async fn has_own_segments(&self, key: &str, info: &ObjectInfo) -> Result<bool> {
         if !info.is_large {
             return Ok(false);
@@ -307,8 +311,9 @@ impl Swift {
         }
     }
 
-    /// Marks the first segment of an upload before its manifest is put. If the object later disappears from its key,
-    /// another client may have moved it: that copies the manifest, and leaves the segments.
+    /// Marks the first segment of an upload as published, just before the manifest is stored. The mark makes garbage
+    /// collection keep the segments if the object later disappears from its key. Another client may have moved the
+    /// object, which copies only the manifest and leaves the segments in place.
     async fn mark_published(&self, key: &str, upload_id: &str, parts: &[Part]) -> Result<()> {
         let Some(first) = parts.iter().map(|part| part.number).min() else { return Ok(()) };
         let name = format!("{key}/{upload_id}/{first:06}");
@@ -430,8 +435,8 @@ impl Swift {
         }
     }
 
-    /// The uploads that a page of segments belongs to, without those that are the object at their key. `seen` was
-    /// returned with the previous page.
+    /// Returns the unfinished uploads to which a page of segments belongs. Leaves out uploads that are published or may
+    /// have been moved, and the upload `seen`, which the previous page has already returned.
     async fn uploads_of(&self, listed: Vec<ListingLine>, seen: &str) -> Result<Vec<Upload>> {
         let mut uploads = Vec::new();
         let mut known = BTreeSet::from([seen.to_owned()]);
@@ -465,7 +470,8 @@ impl Protocol for Swift {
 
     async fn check(&self, prefix: &str) -> Result<()> {
         let web = &self.client.web;
-        // Credentials come from the Swift installation itself. If it issues none, it is unavailable.
+        // Swift itself issues the tokens. So a login that times out means that the store is unavailable, not that keys
+        // are missing.
         web.checked(web.find_keys()).await?;
         let query = [("limit", "1"), ("prefix", prefix)];
         let listing = self.list(ContainerKind::Objects, &query, &self.client.container);
@@ -566,7 +572,8 @@ impl Protocol for Swift {
     async fn delete(&self, key: &str, version: Option<&str>) -> Result<()> {
         let Some(info) = self.find_info(key).await? else { return Ok(()) };
         let is_other = version.is_some_and(|version| version != info.head.object.version);
-        // The segments of a dynamic large object may be files of the same directory, which are deleted with it.
+        // Accept another ETag if a rename has copied this dynamic large object. Its segments may be files in the
+        // renamed directory, and deleting them changes its ETag.
         if is_other && self.copied_dynamic_objects.lock().get(key) != Some(&info.head.object.mtime_ms) {
             return Err(Error::Conflict { path: key.to_owned(), reason: "it was replaced by another program".into() });
         }

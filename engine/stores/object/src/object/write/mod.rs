@@ -43,8 +43,8 @@ use citius_understore::{
     steady_now_ms, time_to_send,
 };
 
-/// A publication that is fenced only by a deadline must be answered within this time after its seal, plus the time to
-/// send its bytes.
+/// The time after its seal within which a write must be published, if only a deadline can stop it. That applies to
+/// single PUTs, and to uploads that cannot be aborted. The time to send the bytes is added.
 const PUBLISH_TIMEOUT: Duration = Duration::from_secs(30);
 /// Time for which a request in the middle of a write is retried while its server is unavailable. A restart takes less.
 const UNAVAILABLE_TIMEOUT: Duration = Duration::from_secs(20);
@@ -66,7 +66,8 @@ pub(super) struct StagedObject {
     part_sizes: PartSizes,
     buffered: Vec<Bytes>,
     buffered_bytes: u64,
-    /// A range that is too short for a part, unless it turns out to be the last. Nothing is buffered beside it.
+    /// A range to copy that is too short for any part but the last. It is held back until it is known whether more
+    /// bytes follow. The buffer is empty while this is set.
     short_range: Option<CopiedRange>,
     /// The objects of which the store has copied ranges.
     sources: Vec<Arc<Source>>,
@@ -126,8 +127,8 @@ impl StagedObject {
         self.new = Arc::new(NewObject { file_id: self.new.file_id, properties });
     }
 
-    /// Drops the caller's tags if they may be why a request was refused, and returns whether it did. Some servers have
-    /// no tags, and some keys may not set them; that must not keep the content out of the store.
+    /// Drops the caller's tags if they may be the reason why a request was refused, and returns whether it did. Some
+    /// servers do not support tags, and some credentials may not set them. The content must be stored anyway.
     fn drop_tags_after(&mut self, error: &Error) -> bool {
         let tags = self.inner.protocol.metadata_headers().and_then(|headers| headers.tags);
         let rest = self.new.properties.without(|name| tags.is_some_and(|tags| tags.request == name));
@@ -165,7 +166,8 @@ impl StagedObject {
         Ok(())
     }
 
-    /// Parts are cut exactly, without a copy. Bytes that fit into a small PUT are buffered until more arrive.
+    /// Adds bytes to the buffer, and sends each full part once more bytes follow it. The bytes are split at the exact
+    /// part size, without being copied.
     async fn buffer(&mut self, mut bytes: Bytes) -> Result<()> {
         loop {
             let part_bytes = self.part_sizes.part_bytes(self.next_number);
@@ -182,7 +184,8 @@ impl StagedObject {
         Ok(())
     }
 
-    /// Counts bytes that are about to be added.
+    /// Prepares for appending `count` bytes: checks the new length against the store's limit, and downloads a short
+    /// range that was held back.
     async fn grow(&mut self, count: u64) -> Result<()> {
         assert!(self.sealed.is_none(), "a sealed write takes no bytes");
         self.len += count;
@@ -323,7 +326,8 @@ impl Staged for StagedObject {
         if !self.drop_tags_after(&error) {
             return Err(error);
         }
-        // The second refusal proves nothing about the first request.
+        // Retry without the tags. If the first request may still take effect, report its error, because a refusal of
+        // the retry would wrongly say that nothing was published.
         self.publish(condition).await.map_err(|second| if error.refuses_publication() { second } else { error })
     }
 
@@ -333,7 +337,8 @@ impl Staged for StagedObject {
         }
         let Some(upload_id) = self.upload_id.take() else { return Ok(()) };
         match &self.sealed {
-            // The parts may be the content of a publication that still succeeds.
+            // Do not simply abort the upload: an earlier request to publish it may still succeed, and would need its
+            // parts.
             Some(record)
                 if self.may_be_published && self.inner.protocol.rules().upload_fencing == UploadFencing::Deadline =>
             {
@@ -445,8 +450,8 @@ impl Inner {
         };
         match publish_before(path, publish_by_ms, publish_timeout(record.len), put).await {
             Ok(token) => Ok(token),
-            // If an answer was lost, the request was repeated, and the store may have refused it because of our own
-            // object.
+            // If an answer was lost, the request was retried, and the store may have refused the retry because our own
+            // first attempt had created the object.
             Err(error) => self.published_or(record, error).await,
         }
     }
