@@ -64,11 +64,7 @@ impl SuiteResult {
             server: server.to_owned(),
             passed: report.passed(),
             skipped: skipped.collect(),
-            abilities: report
-                .abilities
-                .iter()
-                .map(|ability| (ability.name.to_owned(), ability.answer.to_string()))
-                .collect(),
+            abilities: report.abilities.iter().map(|it| (it.name.to_owned(), it.answer.to_string())).collect(),
             credentials: Vec::new(),
         }
     }
@@ -79,11 +75,8 @@ impl SuiteResult {
     }
 
     fn new(system: &str, suite: Suite, server: &str, passed: usize) -> Self {
-        let system = system.to_owned();
-        let server = server.to_owned();
-        let skipped = Vec::new();
-        let abilities = Vec::new();
-        let credentials = Vec::new();
+        let (system, server) = (system.to_owned(), server.to_owned());
+        let (skipped, abilities, credentials) = (Vec::new(), Vec::new(), Vec::new());
         Self { system, suite, server, passed, skipped, abilities, credentials }
     }
 

@@ -122,8 +122,7 @@ impl Mounted {
     fn of(line: &str, system: &System) -> Option<Self> {
         let (place, what) = line.split_once(" - ")?;
         let mut place = place.split(' ').skip(3);
-        let root = unescape(place.next()?);
-        let folder = unescape(place.next()?);
+        let (root, folder) = (unescape(place.next()?), unescape(place.next()?));
         let mut what = what.split(' ');
         let kind = what.next()?;
         if !system.types.contains(&kind) {
@@ -161,8 +160,7 @@ fn is_same(a: &str, b: &str) -> bool {
         }
         _ => (name.to_ascii_lowercase(), None),
     };
-    let (a, a_port) = split(a);
-    let (b, b_port) = split(b);
+    let ((a, a_port), (b, b_port)) = (split(a), split(b));
     a == b && (a_port == b_port || a_port.is_none() || b_port.is_none())
 }
 
