@@ -325,9 +325,8 @@ fn output_of_a_job_is_uploaded_once_under_its_last_name_and_stays_cached() {
     client.mkdir("/data/d/_temporary/0", true).unwrap();
     bucket.requests();
     (0..9).for_each(|part| write(&client, &format!("_temporary/0/{part}"), WriteType::AsyncThrough).unwrap());
-    // Check that the files in `_temporary` are held back from upload. To do so, write a newer file and wait for its
-    // upload. Uploads run oldest first, so any file that is not held back is in the bucket by then. Although the newer
-    // file is named `_SUCCESS`, its upload does not wait for files in `_temporary`.
+    // Check that the files in `_temporary` are held back from upload. To do so, persist a `_SUCCESS` file. It is
+    // uploaded after all older files of its directory tree, except for those that are held back.
     write(&client, "_SUCCESS", WriteType::AsyncThrough).unwrap();
     client.persist("/data/d/_SUCCESS").unwrap();
     assert_eq!(bucket.prefix.entries("d/_temporary/0"), []);

@@ -110,9 +110,9 @@ impl State {
 
     /// Checks a further rename of a file whose earlier rename has not reached the bucket.
     ///
-    /// The rename is refused if another deferred rename has yet to copy the object at `to`, because the two copies
-    /// could wait for each other. It is also refused if `to` is private or a `_SUCCESS` file. If the copy failed, the
-    /// replaced object at `to` would reappear, and that must not happen to such a file.
+    /// The rename is refused in two cases. First, another deferred rename has yet to copy the object at `to`: the two
+    /// copies could wait for each other. Second, `to` is private or a `_SUCCESS` file: if this rename failed later, the
+    /// old object at `to` would reappear, which is not acceptable for those files.
     pub(crate) fn check_rename_of_moved(&self, from: &NamespacePath, to: &NamespacePath) -> Result<(), Failure> {
         let Some(file) = self.file_at(from).filter(|file| self.source_of(file.key).is_some()) else { return Ok(()) };
         let hides_source = self.moved_from(to.as_str()).is_some_and(|other| other.key != file.key);

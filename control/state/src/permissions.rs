@@ -323,8 +323,8 @@ impl Rights<'_> {
         self.state.walk(mount.id, last).try_for_each(|(end, found)| check(end, found))
     }
 
-    /// As [`Self::check_rights`], but ownership counts as permission: the user needs no rights on a path or an ancestor
-    /// directory that the user owns.
+    /// As [`Self::check_rights`], but skips the check of each component of the path that the user owns. The other
+    /// components are checked as usual.
     ///
     /// # Errors
     /// `PermissionDenied`.

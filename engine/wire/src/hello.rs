@@ -212,8 +212,9 @@ impl ClientHandshake {
         Self { binding, ..self }
     }
 
-    /// Takes a frame from `input` if one has arrived, and appends the next one to `output`. Returns the welcome and its
-    /// payload once the server has proven the token. Until then `input` accepts only short frames.
+    /// Takes the server's next frame from `input` if one has arrived, and appends the client's answer to `output`.
+    /// Returns the welcome and its payload once the server has proven that it knows the token. Until then `input`
+    /// accepts only short frames.
     ///
     /// # Errors
     /// `Unauthenticated` if the two sides have different tokens; `Protocol` if the server speaks another protocol or

@@ -1,7 +1,7 @@
 //! The files of the audit log.
 //!
 //! ```text
-//!  audit.jsonl, audit.jsonl.1 …      shared by all users; each may fill a quarter of a file per day
+//!  audit.jsonl, audit.jsonl.1 …      shared by all users; a user may fill a quarter of a file per day
 //!  audit-overflow/ada.17.jsonl …     the lines of the user ada beyond that budget
 //! ```
 //! This keeps one user from rotating the lines of others out of the shared files. If the overflow directory is full,

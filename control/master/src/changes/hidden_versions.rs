@@ -81,8 +81,8 @@ impl Intents {
     }
 
     /// Call this before renaming a directory. Each unpersisted file below the directory may record a version in the
-    /// under-store that it expects to overwrite. If the store no longer has that version, this function clears the
-    /// record. Otherwise, after the rename, [`Self::follow_hidden_versions`] would record whatever is at the file's new
+    /// under-store that it expects to overwrite. This function clears that record if the store no longer has the
+    /// version. Without this step, [`Self::follow_hidden_versions`] would later record whatever is at the file's new
     /// path as the version to overwrite, even another program's file.
     pub(super) async fn drop_outdated_conditions(
         &self,

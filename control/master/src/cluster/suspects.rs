@@ -25,8 +25,8 @@ impl Cluster {
         mounts.chain(self.worker_targets(|_| true)).collect()
     }
 
-    /// Returns the targets that the leader should probe: workers that have missed heartbeats, and mounts that were used
-    /// since the last call, are not open, or are in `failing`.
+    /// Returns the workers and mounts that the leader should probe. A worker is included if it has missed heartbeats. A
+    /// mount is included if it was used since the last call, is not open, or is in `failing`.
     pub(crate) fn suspects(&self, failing: &Targets) -> Targets {
         let mounts = self.leader.stores.all().into_iter().filter_map(|mounted| {
             let target = ProbeTarget::Mount(mounted.id);

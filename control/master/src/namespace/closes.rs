@@ -63,8 +63,8 @@ impl Reader {
         path: &NamespacePath,
         is_closing: bool,
     ) -> Result<Outcome, Failure> {
-        // Recall the metadata leases on the path, and grant none until the announcement is recorded. Otherwise a client
-        // could keep opening the file from its own cache.
+        // Recall the metadata leases on the path, and grant none until the file is recorded as closing. Otherwise a
+        // client could keep opening the previous version from its own cache.
         let _recalled = if is_closing { Some(self.leader.recall_for_path(path).await) } else { None };
         let now_ms = self.leader.now_ms();
         if is_closing

@@ -77,8 +77,8 @@ pub(crate) struct Entry {
 /// Whether a delete or a rename affects the entry of one path or the entries of a whole tree.
 #[derive(Clone, Copy)]
 enum Extent {
-    /// Only the path itself. A bucket can hold both `a` and `a/b`. When the file `a` is deleted or renamed, `a/b`
-    /// stays, and must keep its permissions.
+    /// Only the entry of the path itself is affected, and none below it. A bucket can hold both `a` and `a/b`. When the
+    /// file `a` is deleted or renamed, `a/b` stays, and must keep its permissions.
     File,
     Tree,
 }

@@ -240,10 +240,10 @@ impl State {
         children.filter_map(|(path, entry)| Some((split(path).1.to_owned(), StoredEntry::of(entry)?))).collect()
     }
 
-    /// Returns the entries to write to a directory's attribute object. These are the `stored_entries`, plus those of
-    /// the private (access-restricted) paths that renames in progress are moving into the directory. The permissions of
-    /// such a path must reach the bucket before its content does. If the directory already has an entry of the same
-    /// name, the arriving one replaces it unless that entry is private too.
+    /// Returns the entries to write to a directory's attribute object. These are the `stored_entries`, plus the entry
+    /// of each private (access-restricted) path that is being renamed into the directory. The permissions of such a
+    /// path must reach the bucket before its content does. An arriving entry replaces an existing one of the same name,
+    /// unless the existing one is private too.
     pub fn entries_to_store(&self, mount: MountId, directory: &str) -> BTreeMap<String, StoredEntry> {
         let mut entries = self.stored_entries(mount, directory);
         for intent in self.intents().filter(|intent| intent.mount == mount && !intent.store_path_to.is_empty()) {

@@ -51,8 +51,8 @@ impl TlsMode {
         matches!((self, route), (Self::Auto, Route::Remote) | (Self::Always, Route::Local | Route::Remote))
     }
 
-    /// Chooses `http` or `https` for the URL of a server at `HOST:PORT` or `HOST`. The URL may be used on any machine,
-    /// so only a loopback address counts as local.
+    /// Chooses `http` or `https` for the URL of a server at `HOST:PORT` or `HOST`. Any address other than loopback is
+    /// treated as a remote server, because the URL may be opened on another machine.
     pub fn http_scheme(self, address: &str) -> &'static str {
         let host = address.rsplit_once(':').filter(|_| !address.ends_with(']')).map_or(address, |(host, _)| host);
         let is_loopback =

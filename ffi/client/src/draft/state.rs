@@ -236,8 +236,8 @@ impl State {
         matches!(self.step, Step::PublishingInterim)
     }
 
-    /// Marks the draft as needing another publication. This is used after an interim publication with a less durable
-    /// write type than the draft's own.
+    /// Marks the draft as needing another publication. This is used when its content was just published, but with a
+    /// weaker promise of durability than the draft must give at close.
     pub(super) fn stay_dirty(&mut self) {
         self.advance(Phase::Appending);
     }

@@ -193,8 +193,8 @@ impl Editor<'_> {
         if self.has_left().await? { Ok(Standing::Gone) } else { self.switch_to_newest(occasion).await }
     }
 
-    /// Opens the newest version of the file. If an older one is already open, [`Response`] determines whether its
-    /// handles switch.
+    /// Opens the newest version of the file. If programs have an older version open, a [`Response`] decides whether
+    /// their handles switch to the new one.
     pub(super) async fn switch_to_newest(&mut self, occasion: Occasion) -> Result<Standing> {
         let vfs = self.vfs;
         let Some(path) = vfs.last_path(self.id) else { return Ok(Standing::Gone) };
