@@ -130,7 +130,9 @@ impl Tree {
             modified_ns: chance(50).then(|| random(0..1 << 60)),
             ..MetadataChange::default()
         };
-        match random(0..if self.files.is_empty() { 3 } else { 19 }) {
+        // A tree lasts only a few changes, and an exchange needs two files. So a small tree usually gets another file.
+        let must_create = self.files.is_empty() || (self.files.len() == 1 && chance(70));
+        match random(0..if must_create { 3 } else { 19 }) {
             0 if is_calm => Change::Replace { path: other, text: String::new(), attributes },
             0..3 => Change::Replace { path: other, text, attributes },
             3 => Change::Append { path, text },
