@@ -87,8 +87,8 @@ fn check_histories(scenario: Scenario, seeds: Range<u64>, expected_events: &[&st
 
 /// Without `--all`, `ci/test` runs this instead of the next two. So few histories may lack a rare event.
 #[test]
-fn histories_0_to_99_are_correct() {
-    correct_histories(Scenario::Random, 0..100).for_each(drop);
+fn histories_0_to_49_are_correct() {
+    correct_histories(Scenario::Random, 0..50).for_each(drop);
 }
 
 #[test]
@@ -124,8 +124,8 @@ fn a_scratch_directory_keeps_its_size_and_never_has_a_wrong_page() {
 
 #[test]
 fn a_seed_gives_the_same_run_again_with_and_without_a_trace() {
-    for (scenario, few_seeds) in [(Scenario::Random, 4), (Scenario::Mounts, 2), (Scenario::Endpoints, 2)] {
-        let seeds = if IS_FULL_SIZE { 5 * few_seeds } else { few_seeds };
+    for (scenario, few_seeds) in [(Scenario::Random, 2), (Scenario::Mounts, 1), (Scenario::Endpoints, 1)] {
+        let seeds = if IS_FULL_SIZE { 10 * few_seeds } else { few_seeds };
         let options = Options { scenario, ..Options::default() };
         let fingerprints = (0..).zip(simulate_all(0..seeds, options)).map(|(seed, untraced)| {
             let [first, second] = [(); 2].map(|()| simulate(seed, Options { trace: true, ..options }));

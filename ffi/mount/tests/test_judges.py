@@ -16,7 +16,9 @@ PERMISSION_PATTERNS, PERMISSION_CASES = ["chmod::", "chown::", "perm", "uid_gid"
 DIFFERENCES = {line for line in (HERE / "pjdfstest-differences.txt").read_text().splitlines() if line and not line.startswith("#")}
 # A million operations are 100 runs, because fsx 0.3.2 gets slower and slower, and aborts before the end of a single long one.
 FSX_OPERATIONS, FSX_RUNS = (10_000, 100) if os.environ.get("CITIUS_FULL_SIZE") else (3_000, 1)
-each_promise = pytest.mark.parametrize("promise", ["--write-type=cache-through", "--write-type=async-through", "--write-back"])
+PROMISES = ["--write-type=cache-through", "--write-type=async-through", "--write-back"]
+# A run of pjdfstest can take minutes, so only `ci/test --all` runs it with every promise.
+PJDFSTEST_PROMISES = PROMISES if os.environ.get("CITIUS_FULL_SIZE") else PROMISES[:1]
 
 
 def pjdfstest(folder, *patterns):
@@ -29,7 +31,7 @@ def pjdfstest(folder, *patterns):
 
 
 @on_a_folder
-@each_promise
+@pytest.mark.parametrize("promise", PJDFSTEST_PROMISES)
 def test_pjdfstest_passes_as_on_tmpfs_but_for_the_listed_cases(fuse, public, promise):
     differences = pjdfstest(public) - pjdfstest(fuse("--allow-other", promise).path)
     # Some of them show only once a file is in its under-store.
@@ -45,7 +47,7 @@ def test_the_permission_cases_of_pjdfstest_pass_when_the_mount_acts_for_each_use
     assert expected - pjdfstest(fuse("--multi-user").path, *PERMISSION_PATTERNS) == set()
 
 
-@each_promise
+@pytest.mark.parametrize("promise", PROMISES)
 def test_fsx(fuse, tmp_path, promise):
     here = fuse(promise)
     for seed in range(1, FSX_RUNS + 1):

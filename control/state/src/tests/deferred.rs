@@ -150,7 +150,8 @@ fn the_removal_of_a_private_file_or_a_marker_is_not_deferred_nor_continued_by_a_
 #[test]
 fn commands_in_any_order_keep_the_invariants_and_the_bucket_can_always_catch_up() {
     const PATHS: [&str; 6] = ["/data/a", "/data/b", "/data/a/a", "/data/a/b", "/data/b/a", "/data/a/a/a"];
-    for seed in 0..200 {
+    const SEEDS: u8 = if option_env!("CITIUS_FULL_SIZE").is_some() { 200 } else { 60 };
+    for seed in 0..SEEDS {
         let mut fixture = with_bucket();
         let mut intents = Vec::new();
         for step in 1..60 {
