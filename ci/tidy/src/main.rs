@@ -7,7 +7,7 @@
 //! | module | rule |
 //! |---|---|
 //! | [`arrows`] | a room depends only on the rooms allowed for it, and the wire crate on no I/O crate |
-//! | [`manifests`] | some dependencies are pinned to exact versions, every crate uses the lints of the workspace, `dist` optimises all, and no optimised crate reuses unoptimised generic code |
+//! | [`manifests`] | exact versions, the workspace's lints and the optimisation levels are set as required |
 //! | [`wrapped_crates`] | glommio, io-uring and openraft are each used by one module only |
 //! | [`purity`] | pure rooms use no clock, randomness, I/O or threads |
 //! | [`unsafe_list`] | only listed files contain unsafe code, each for a stated reason |
