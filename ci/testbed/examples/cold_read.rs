@@ -37,7 +37,8 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         .with_secret_access_key(server.s3().keys().1)
         .with_allow_http(true)
         .build()?;
-    let (key, mut buffer) = (Path::parse("object")?, vec![1_u8; LEN]);
+    let key = Path::parse("object")?;
+    let mut buffer = vec![1_u8; LEN];
     let mut rates = [const { Vec::new() }; 3];
     for _ in 0..ROUNDS {
         let start = Instant::now();
@@ -84,7 +85,9 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     }
     for (name, rates) in ["plain GET", "read, copy", "read, copy, crc32"].iter().zip(&mut rates) {
         rates.sort_by(f64::total_cmp);
-        let (low, median, high) = (rates[0], rates[ROUNDS / 2], rates[ROUNDS - 1]);
+        let low = rates[0];
+        let median = rates[ROUNDS / 2];
+        let high = rates[ROUNDS - 1];
         println!("{name:18} median {median:6.0} MiB/s  (lowest {low:.0}, highest {high:.0}, {ROUNDS} rounds)");
     }
     Ok(())

@@ -229,7 +229,8 @@ impl Bucket {
 
     /// The under-store at a prefix of the bucket. The prefix has no slash at either end.
     pub fn mount(&self, prefix: &str) -> Arc<dyn UnderStore> {
-        let (uri, traffic) = (format!("bucket://memory/{prefix}"), Traffic::default());
+        let uri = format!("bucket://memory/{prefix}");
+        let traffic = Traffic::default();
         let protocol = Self { traffic: traffic.clone(), ..self.clone() };
         Arc::new(ObjectStore::new(uri, prefix.to_owned(), traffic, Box::new(protocol)))
     }
@@ -307,11 +308,13 @@ impl Bucket {
         match (self.hook)(request, key) {
             RequestFault::Fail => Err(Error::store(key, "HTTP 500, injected by a test")),
             RequestFault::Throttled => {
-                let (endpoint, reason) = ("memory".into(), "503 SlowDown, injected by a test".into());
+                let endpoint = "memory".into();
+                let reason = "503 SlowDown, injected by a test".into();
                 Err(Error::Throttled { endpoint, reason, retry_after: None })
             }
             RequestFault::Expired => {
-                let (endpoint, reason) = ("memory".into(), "the token has expired, injected by a test".into());
+                let endpoint = "memory".into();
+                let reason = "the token has expired, injected by a test".into();
                 Err(Error::WrongKeys { endpoint, reason, advice: "wait" })
             }
             RequestFault::Slow => {
@@ -513,7 +516,9 @@ impl Protocol for Bucket {
             ListStart::After(key) | ListStart::Token(key) => Bound::Excluded(key.as_str()),
         };
         let mut keys: Vec<Key> = Vec::new();
-        let (mut last, mut folded, mut next) = (None, None::<String>, None);
+        let mut last = None;
+        let mut folded = None::<String>;
+        let mut next = None;
         let stale = state
             .deleted
             .clone()
@@ -568,7 +573,8 @@ impl Protocol for Bucket {
 
     async fn put_marker(&self, key: &str) -> Result<()> {
         let fault = self.apply_fault(Request::PutMarker, key).await?;
-        let (mut state, at) = (self.state.lock(), self.stored_key(key));
+        let mut state = self.state.lock();
+        let at = self.stored_key(key);
         state.put(at, Bytes::new(), None);
         state.objects.get_mut(at).expect("the marker was just inserted").is_marker = at != key;
         unless_lost(fault, key, ())
@@ -576,7 +582,8 @@ impl Protocol for Bucket {
 
     async fn delete(&self, key: &str, version: Option<&str>) -> Result<()> {
         let fault = self.apply_fault(Request::Delete, key).await?;
-        let (mut state, stored_key) = (self.state.lock(), self.stored_key(key));
+        let mut state = self.state.lock();
+        let stored_key = self.stored_key(key);
         if stored_key != key && !state.objects.get(stored_key).is_some_and(|stored| stored.is_marker) {
             return unless_lost(fault, key, ());
         }

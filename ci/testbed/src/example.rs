@@ -33,7 +33,8 @@ pub(crate) fn open(spec: &MountSpec) -> Result<Tree> {
     let name =
         name.ok_or_else(|| Error::InvalidUri { uri: spec.redacted_uri(), reason: "write example://name".into() })?;
     if let Some(option) = spec.options.keys().next() {
-        let (uri, advice) = (spec.redacted_uri(), "there are none".to_owned());
+        let uri = spec.redacted_uri();
+        let advice = "there are none".to_owned();
         return Err(Error::UnknownOption { uri, option: option.clone(), advice });
     }
     let blank = || {

@@ -189,7 +189,8 @@ impl FuseServer {
         const TIME: u64 = 1_700_000_000;
         let (mode, length) = if node == ROOT { (DIRECTORY, 0) } else { (FILE, self.content(node)?.len() as u64) };
         let wide = [node, length, length.div_ceil(512), TIME, TIME, TIME];
-        let (nanoseconds, links) = (1, 1);
+        let nanoseconds = 1;
+        let links = 1;
         let narrow = [nanoseconds, nanoseconds, nanoseconds, mode, links, 0, 0, 0, 4096, 0];
         Ok([wide.map(u64::to_ne_bytes).concat(), narrow.map(u32::to_ne_bytes).concat()].concat())
     }

@@ -219,13 +219,15 @@ impl UnderStore for MemoryStore {
             return Err(Error::VersionChanged { path: path.to_string() });
         }
         if range.end > object.len {
-            let (expected, got) = (range.end - range.start, object.len.saturating_sub(range.start));
+            let expected = range.end - range.start;
+            let got = object.len.saturating_sub(range.start);
             return Err(Error::WrongLength { path: path.to_string(), expected, got });
         }
         let mut start = 0;
         for bytes in &object.content {
             let end = start + bytes.len() as u64;
-            let (from, to) = (range.start.max(start), range.end.min(end));
+            let from = range.start.max(start);
+            let to = range.end.min(end);
             if from < to {
                 let wanted = &bytes[(from - start) as usize..(to - start) as usize];
                 let mut offset = from;
@@ -329,7 +331,8 @@ impl UnderStore for MemoryStore {
         state.staged.remove(&record.file_id);
         state.serial += 1;
         let mtime_ms = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as i64);
-        let (len, serial) = (length(&content), state.serial);
+        let len = length(&content);
+        let serial = state.serial;
         let object = Object { content, len, serial, file_id: Some(record.file_id), mtime_ms };
         let token = to_stat(&object).token;
         state.nodes.insert(record.path.to_string(), Node::File(object));
@@ -356,7 +359,8 @@ impl UnderStore for MemoryStore {
 }
 
 fn lost(record: &StagedRecord) -> Error {
-    let (path, file_id) = (record.path.to_string(), record.file_id.to_string());
+    let path = record.path.to_string();
+    let file_id = record.file_id.to_string();
     Error::StagedLost { path, file_id, reason: "no bytes are staged under this id".into() }
 }
 
@@ -380,7 +384,8 @@ impl MemoryStaged {
         shared.traffic.count_request();
         let mut state = shared.state.lock();
         let Some(parts) = state.staged.get_mut(&self.file_id) else { return Err(lost(&self.record())) };
-        let (number, len) = (self.parts.len() as u32 + 1, length(&bytes));
+        let number = self.parts.len() as u32 + 1;
+        let len = length(&bytes);
         shared.traffic.count_written(len);
         parts.insert(number, bytes);
         self.parts.push(Part { number, len, tag: format!("part-{number}") });

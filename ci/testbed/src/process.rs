@@ -32,6 +32,7 @@ pub fn run_in_subprocess<V: AsRef<OsStr>>(test: &str, variables: &[(&str, V)]) {
     // Without the child's summary line: `ci/test` would count its test a second time.
     let stdout: Vec<_> = stdout.lines().filter(|line| !line.starts_with("test result: ")).collect();
     let passed = output.status.success() && stdout.contains(&"running 1 test");
-    let (stdout, stderr) = (stdout.join("\n"), String::from_utf8_lossy(&output.stderr));
+    let stdout = stdout.join("\n");
+    let stderr = String::from_utf8_lossy(&output.stderr);
     assert!(passed, "{test} failed in its own process ({}):\n{stdout}\n{stderr}", output.status);
 }

@@ -64,7 +64,11 @@ impl SuiteResult {
             server: server.to_owned(),
             passed: report.passed(),
             skipped: skipped.collect(),
-            abilities: report.abilities.iter().map(|it| (it.name.to_owned(), it.answer.to_string())).collect(),
+            abilities: report
+                .abilities
+                .iter()
+                .map(|ability| (ability.name.to_owned(), ability.answer.to_string()))
+                .collect(),
             credentials: Vec::new(),
         }
     }
@@ -75,8 +79,11 @@ impl SuiteResult {
     }
 
     fn new(system: &str, suite: Suite, server: &str, passed: usize) -> Self {
-        let (system, server) = (system.to_owned(), server.to_owned());
-        let (skipped, abilities, credentials) = (Vec::new(), Vec::new(), Vec::new());
+        let system = system.to_owned();
+        let server = server.to_owned();
+        let skipped = Vec::new();
+        let abilities = Vec::new();
+        let credentials = Vec::new();
         Self { system, suite, server, passed, skipped, abilities, credentials }
     }
 

@@ -42,8 +42,9 @@ impl UnderStore for SplitStore {
 
     fn traffic(&self) -> &Traffic {
         let _updating = self.updating.lock();
-        let (reads, writes, counted) =
-            (self.reads.traffic().totals(), self.writes.traffic().totals(), self.traffic.totals());
+        let reads = self.reads.traffic().totals();
+        let writes = self.writes.traffic().totals();
+        let counted = self.traffic.totals();
         self.traffic.count_read(reads.read_bytes + writes.read_bytes - counted.read_bytes);
         self.traffic.count_written(reads.write_bytes + writes.write_bytes - counted.write_bytes);
         (counted.requests()..reads.requests() + writes.requests()).for_each(|_| self.traffic.count_request());

@@ -60,7 +60,8 @@ fn bucket(quirk: Quirk) -> (Arc<dyn UnderStore>, Objects) {
     const ETAG: &str = "\"9e107d9d372bb6826bd81d3542a419d6\"";
     const OTHER: &str = "\"e4d909c290d0fb1ca068ffaddf22cbd0\"";
     let stored = Objects::new(Mutex::new([("/b/from".to_owned(), ("content", ETAG))].into()));
-    let (objects, mut seen) = (Arc::clone(&stored), HashSet::new());
+    let objects = Arc::clone(&stored);
+    let mut seen = HashSet::new();
     let respond = move |head: &str| {
         if let Some(answer) = answer_probe(head) {
             return answer;
@@ -159,7 +160,8 @@ async fn rename_happens_once_on_ambiguous_answers() {
 #[tokio::test(flavor = "multi_thread")]
 async fn large_write_survives_transient_failures() {
     const BUSY: usize = 4;
-    let (requests, mut count) = (Arc::new(Mutex::new(Vec::new())), HashMap::new());
+    let requests = Arc::new(Mutex::new(Vec::new()));
+    let mut count = HashMap::new();
     let tells = Arc::clone(&requests);
     let endpoint = servers::scripted(64, move |head| {
         let request = head.split(" HTTP/").next().unwrap().to_owned();

@@ -242,7 +242,8 @@ mod on_azurite {
         let mut next = store.stage(&path("f"), FileId([2; 16]), None).await.unwrap();
         next.write(Bytes::from(vec![2; 9 << 20])).await.unwrap();
         let settling = {
-            let (store, sealed) = (Arc::clone(&store), sealed.clone());
+            let store = Arc::clone(&store);
+            let sealed = sealed.clone();
             tokio::spawn(async move { store.settle(&sealed).await.unwrap() })
         };
         tokio::time::sleep(Duration::from_millis(300)).await;

@@ -549,7 +549,8 @@ async fn every_request_names_the_bucket_and_the_payer() {
     ];
     for (spec, bucket_url, (name, payer)) in rows {
         let store = open(&proxy.route(spec).option("retries_max", "0")).unwrap();
-        let (f, g) = (path("f"), path("g"));
+        let f = path("f");
+        let g = path("g");
         let token = store.stat(&f).await.unwrap().token;
         store.read(&f, &token, 0..7, &mut |_: u64, _: &[u8]| {}).await.unwrap();
         let pages: Vec<_> = store.list(&StorePath::root(), "").try_collect().await.unwrap();
@@ -557,9 +558,11 @@ async fn every_request_names_the_bucket_and_the_payer() {
         put(&store, 3, &Condition::Any).await.unwrap();
         store.rename(&f, &g, &Condition::Any).await.unwrap();
         store.delete_file(&g).await.unwrap();
-        let (mut kinds, mut places) = (BTreeSet::new(), BTreeSet::new());
+        let mut kinds = BTreeSet::new();
+        let mut places = BTreeSet::new();
         for request in requests.try_iter() {
-            let (url, headers) = (request.uri().to_string(), request.headers());
+            let url = request.uri().to_string();
+            let headers = request.headers();
             let is_copy = headers.keys().any(|name| name.as_str().ends_with("-copy-source"));
             kinds.insert(if is_copy { "COPY".to_owned() } else { request.method().to_string() });
             places.insert(url.split('?').next().unwrap().trim_end_matches('/').to_owned());

@@ -251,7 +251,8 @@ async fn check_corruption_handling(system: &str, spec: MountSpec, address: &str,
     let proxy = CorruptingProxy::start(address).unwrap();
     let store = open(&proxy.mount(spec.option("retries_max", "3"))).unwrap();
     store.check().await.unwrap();
-    let (small, large) = (body(SMALL_BYTES, 1), body(LARGE_BYTES, 2));
+    let small = body(SMALL_BYTES, 1);
+    let large = body(LARGE_BYTES, 2);
     for (at, content, id) in [("small", &small, 1), ("large", &large, 2)] {
         let before = proxy.corrupted(Direction::Request);
         proxy.corrupt_next(Direction::Request, 1);
@@ -282,7 +283,8 @@ async fn check_corruption_handling(system: &str, spec: MountSpec, address: &str,
         }
     }
     put(&store, "clean", &small, 5).await.unwrap();
-    let (len, before) = (SMALL_BYTES as u64, proxy.corrupted(Direction::Response));
+    let len = SMALL_BYTES as u64;
+    let before = proxy.corrupted(Direction::Response);
     proxy.corrupt_next(Direction::Response, 1);
     let read_once = read(&store, "clean", 0..len, len).await.unwrap();
     assert_eq!(proxy.corrupted(Direction::Response), before + 1, "{system}");

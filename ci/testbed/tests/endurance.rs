@@ -258,7 +258,8 @@ impl Workload {
                 if is_published { "settled as published" } else { "settled as absent" }
             }
             Written::Renaming { from, to, len, seed } => {
-                let (is_here, is_there) = (self.is_whole(&from, len, seed).await, self.is_whole(&to, len, seed).await);
+                let is_here = self.is_whole(&from, len, seed).await;
+                let is_there = self.is_whole(&to, len, seed).await;
                 assert!(is_here || is_there, "{from} was lost when it was renamed to {to}");
                 "renamed"
             }

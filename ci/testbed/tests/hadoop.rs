@@ -95,7 +95,8 @@ async fn wait_for_ranges(seen: &Seen, count: usize) {
 
 /// Kills the active name node while one file is read and another is written, and activates the other one.
 async fn check_failover(pair: &mut HdfsPair, active: NameNode, store: &Arc<dyn UnderStore>, id: u8) {
-    let (at, content) = (path(&format!("read-{id}")), body(LARGE_BYTES, id));
+    let at = path(&format!("read-{id}"));
+    let content = body(LARGE_BYTES, id);
     let token = put(&**store, &at, id, &content).await.unwrap();
     let seen = Arc::new(Seen::default());
     let reader =
@@ -144,7 +145,8 @@ async fn reads_and_writes_survive_name_node_failover() {
     let mut pair = HdfsPair::start(NameNode::Second).await.unwrap();
     let store = citius_testbed::open(&pair_spec(&pair)).unwrap();
     store.check().await.unwrap();
-    let (at, content) = (path("acknowledged"), body(LARGE_BYTES, 9));
+    let at = path("acknowledged");
+    let content = body(LARGE_BYTES, 9);
     let token = put(&*store, &at, 9, &content).await.unwrap();
     check_failover(&mut pair, NameNode::Second, &store, 1).await;
     pair.restart_name_node(NameNode::Second).await.unwrap();
@@ -170,7 +172,8 @@ async fn write_waits_for_late_block_reports() {
         .option("hadoop_user", hdfs.user())
         .option("hdfs_block_size", BLOCK_BYTES.to_string());
     let store = citius_testbed::open(&spec).unwrap();
-    let (at, content) = (path("late"), body(5 * BLOCK_BYTES + 1, 1));
+    let at = path("late");
+    let content = body(5 * BLOCK_BYTES + 1, 1);
     let token = put(&*store, &at, 1, &content).await.unwrap();
     assert_eq!(get(&*store, &at, &token, content.len()).await.unwrap(), content);
     hdfs.stop().unwrap();
@@ -185,7 +188,8 @@ fn settings_and_user_come_from_the_environment() {
         return runtime.block_on(async {
             let store = citius_testbed::open(&MountSpec::new("hdfs://citius-pair/citius-test")).unwrap();
             store.check().await.unwrap();
-            let (at, content) = (path("file"), body(BLOCK_BYTES, 1));
+            let at = path("file");
+            let content = body(BLOCK_BYTES, 1);
             let token = put(&*store, &at, 1, &content).await.unwrap();
             assert_eq!(get(&*store, &at, &token, BLOCK_BYTES).await.unwrap(), content);
             // The default name service comes from the settings.
@@ -194,7 +198,8 @@ fn settings_and_user_come_from_the_environment() {
         });
     }
     let pair = runtime.block_on(HdfsPair::start(NameNode::First)).unwrap();
-    let (conf_dir, user) = (pair.conf_dir().display().to_string(), pair.user().to_owned());
+    let conf_dir = pair.conf_dir().display().to_string();
+    let user = pair.user().to_owned();
     run_in_subprocess(THIS, &[("HADOOP_CONF_DIR", conf_dir), ("HADOOP_USER_NAME", user)]);
     pair.stop().unwrap();
 }
@@ -217,7 +222,8 @@ impl SecureCluster {
         let kdc = Kdc::start().await.unwrap();
         println!("krb5 {}", kdc.version());
         let hdfs = Hdfs::start_with_kerberos(&kdc, protection).await.unwrap();
-        let (keytab, other) = (kdc.keytab(USER).unwrap(), kdc.keytab("other").unwrap());
+        let keytab = kdc.keytab(USER).unwrap();
+        let other = kdc.keytab("other").unwrap();
         let cache = kdc.ticket_cache(USER, &keytab).unwrap();
         let variables = vec![
             ("KRB5_CONFIG", kdc.config().display().to_string()),
@@ -251,7 +257,8 @@ fn keytab_spec() -> MountSpec {
 async fn check_write_and_read(spec: &MountSpec) {
     let store = citius_testbed::open(spec).unwrap();
     store.check().await.unwrap();
-    let (at, content) = (path("file"), body(3 * BLOCK_BYTES + 1, 5));
+    let at = path("file");
+    let content = body(3 * BLOCK_BYTES + 1, 5);
     let token = put(&*store, &at, 5, &content).await.unwrap();
     assert!(get(&*store, &at, &token, content.len()).await.unwrap() == content);
     let pages: Vec<_> = store.list(&StorePath::root(), "").try_collect().await.unwrap();
@@ -354,14 +361,16 @@ fn missing_kerberos_library_is_reported() {
 /// side, and counts these cases.
 async fn drop_last_answers(pair: &HdfsPair) -> Arc<AtomicUsize> {
     let listener = TcpListener::bind(pair.data_node_by_name()).await.unwrap();
-    let (data_node, dropped) = (pair.data_node(), Arc::new(AtomicUsize::new(0)));
+    let data_node = pair.data_node();
+    let dropped = Arc::new(AtomicUsize::new(0));
     let count = Arc::clone(&dropped);
     tokio::spawn(async move {
         while let Ok((client, _)) = listener.accept().await {
-            let (server, count) = (TcpStream::connect(&data_node).await.unwrap(), Arc::clone(&count));
+            let server = TcpStream::connect(&data_node).await.unwrap();
+            let count = Arc::clone(&count);
             tokio::spawn(async move {
-                let ((mut client_reader, mut client_writer), (mut server_reader, mut server_writer)) =
-                    (client.into_split(), server.into_split());
+                let (mut client_reader, mut client_writer) = client.into_split();
+                let (mut server_reader, mut server_writer) = server.into_split();
                 let answers = async {
                     let mut buffer = vec![0; 64 << 10];
                     while let Ok(len @ 1..) = server_reader.read(&mut buffer).await {
@@ -392,7 +401,8 @@ async fn name_node_closes_a_file_whose_last_answer_was_lost() {
     let pair = HdfsPair::start(NameNode::First).await.unwrap();
     let dropped = drop_last_answers(&pair).await;
     let writer = citius_testbed::open(&pair_spec(&pair).option("dfs.client.use.datanode.hostname", "true")).unwrap();
-    let (at, content) = (path("forgotten"), body(100_000, 1));
+    let at = path("forgotten");
+    let content = body(100_000, 1);
     let token = put(&*writer, &at, 1, &content).await.unwrap();
     assert_eq!(dropped.load(Ordering::Relaxed), 1, "the data node's last response was not dropped");
     let reader = citius_testbed::open(&pair_spec(&pair)).unwrap();

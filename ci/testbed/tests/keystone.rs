@@ -43,7 +43,8 @@ async fn list_root(store: &Arc<dyn UnderStore>) -> Result<(), Error> {
 async fn check_mount(way: &str, spec: &MountSpec) {
     let store = open(spec).unwrap();
     list_root(&store).await.unwrap_or_else(|error| panic!("{way}: {error}"));
-    let (name, content) = (path(&way.replace(' ', "-")), Bytes::from(way.to_owned()));
+    let name = path(&way.replace(' ', "-"));
+    let content = Bytes::from(way.to_owned());
     let mut staged = store.stage(&name, FileId([1; 16]), None).await.unwrap();
     staged.write(content.clone()).await.unwrap();
     staged.publish(&Condition::Any).await.unwrap();
@@ -215,7 +216,8 @@ fn login_from_environment_variables() {
     let (id, secret) = runtime.block_on(application_credential(&server, login, "citius"));
     let clouds = Clouds::new();
     clouds.write(&json!({ "ours": cloud_entry(&server, login) }));
-    let (auth_url, file) = (server.auth_url(), clouds.file().display().to_string());
+    let auth_url = server.auth_url();
+    let file = clouds.file().display().to_string();
     let (tls, safe_url) = behind_tls(&server);
     let authority = tls.ca_file().display().to_string();
     let ways: [&[(&str, &str)]; 3] = [
@@ -324,8 +326,8 @@ async fn check_insufficient_role(server: &Keystone) {
     let domain_id = server.find("domain", domain).await.unwrap();
     let user = json!({ "name": reader.name, "password": reader.password, "domain_id": domain_id });
     let user = server.create("user", user).await.unwrap();
-    let (project, role) =
-        (server.find("project", &reader.project).await.unwrap(), server.find("role", "reader").await.unwrap());
+    let project = server.find("project", &reader.project).await.unwrap();
+    let role = server.find("role", "reader").await.unwrap();
     let path = format!("/projects/{project}/users/{user}/roles/{role}");
     server.call_api(server.admin(), Method::PUT, &path, &Value::Null).await.unwrap();
     let spec = server.mount("p").option("os_username", &reader.name).option("os_password", &reader.password);

@@ -61,7 +61,8 @@ async fn hung_file_system_times_out() {
 async fn file_system_mounted_below_a_local_folder_is_not_used_on_the_calling_thread() {
     let Some(fuse) = fuse_folder(&[("f", b"content")]) else { return };
     // The mount point lies in the temporary folder, which is local.
-    let (above, name) = (fuse.path().parent().unwrap(), fuse.path().file_name().unwrap().to_str().unwrap());
+    let above = fuse.path().parent().unwrap();
+    let name = fuse.path().file_name().unwrap().to_str().unwrap();
     let store = LocalStore::new(above.to_owned()).unwrap();
     store.check().await.unwrap();
     let file = path(name).join("f").unwrap();

@@ -131,7 +131,8 @@ async fn sftp() {
     let mut server = Sftp::start().await.unwrap();
     println!("openssh {}", server.version());
     let scratch = tempfile::tempdir().unwrap();
-    let (mine, theirs) = (scratch.path().join("mine"), scratch.path().join("theirs"));
+    let mine = scratch.path().join("mine");
+    let theirs = scratch.path().join("theirs");
     std::fs::write(&mine, CONTENT).unwrap();
     let on_server = server.folder().join("file");
     let sftp = |server: &Sftp, batch: String| {

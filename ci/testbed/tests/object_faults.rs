@@ -168,9 +168,11 @@ impl Client {
     fn new(seed: u64, number: usize, bucket: &Bucket, run: &FaultRun) -> Self {
         let persistent = PERSISTENT_GET_FAULTS.get(seed as usize % (2 * PERSISTENT_GET_FAULTS.len())).copied();
         let seed = seed * CLIENTS as u64 + number as u64;
-        let (is_faulty, tally) = (Arc::clone(&run.is_faulty), Arc::clone(&run.tally));
+        let is_faulty = Arc::clone(&run.is_faulty);
+        let tally = Arc::clone(&run.tally);
         let injected: Arc<Mutex<Vec<_>>> = Arc::default();
-        let (meeting, random) = (Arc::clone(&injected), Mutex::new(Random(seed ^ 0xfa17)));
+        let meeting = Arc::clone(&injected);
+        let random = Mutex::new(Random(seed ^ 0xfa17));
         let bucket = bucket.client_with_faults(move |request, _| {
             let fault = match is_faulty.load(Relaxed) {
                 true => fault_of(request, persistent, &mut random.lock().unwrap()),
@@ -245,7 +247,8 @@ impl Client {
     /// Writes, publishes and, after an error, settles a file, as the master does. The result decides what must exist
     /// afterwards.
     async fn write(&mut self) {
-        let (name, mut content) = (self.name(), self.content());
+        let name = self.name();
+        let mut content = self.content();
         let source = match self.random.below(4) {
             0 => self.expected.keys().nth(self.random.below(4) as usize).cloned(),
             _ => None,
@@ -338,7 +341,8 @@ impl Client {
     /// Reads a file of this client. Another program may replace it between stat and read.
     async fn read_own(&mut self) {
         // Sometimes the name of a file that does not exist.
-        let (name, there) = (self.name(), self.random.below(8) as usize);
+        let name = self.name();
+        let there = self.random.below(8) as usize;
         let name = self.expected.keys().nth(there).cloned().unwrap_or(name);
         let stat = match self.store.stat(&path(&name)).await {
             Ok(stat) => stat,
@@ -440,7 +444,8 @@ impl Client {
 
     /// Repeats the rename until it succeeds, as the master does for its intents.
     async fn rename(&mut self) {
-        let (from, to) = (self.name(), self.name());
+        let from = self.name();
+        let to = self.name();
         let Some(moved) = self.expected.get(&from).cloned().filter(|_| from != to) else { return };
         self.histories.add(&to, Some(moved.clone()), false);
         self.histories.add(&from, None, false);
@@ -546,7 +551,8 @@ impl FaultRun {
             assert_eq!(bucket.pending_uploads(), 0);
         }
         let seconds = begun.elapsed().as_secs_f64();
-        let (mut retries, mut damaged) = (0, (0, 0));
+        let mut retries = 0;
+        let mut damaged = (0, 0);
         for client in &clients {
             client.check();
             let totals = client.store.traffic().totals();
@@ -569,7 +575,9 @@ async fn acknowledged_writes_survive_ten_thousand_faults() {
     /// Kinds of faults, without `None`.
     const KINDS: usize = 15;
     let tally = Arc::new(Tally::default());
-    let (mut seed, mut retries, mut damaged) = (0, 0, (0, 0));
+    let mut seed = 0;
+    let mut retries = 0;
+    let mut damaged = (0, 0);
     while tally.injected.lock().unwrap().values().sum::<u64>() < FAULTS {
         seed += 1;
         let emulated = if seed % 2 == 0 { EmulatedStore::Azure } else { EmulatedStore::Amazon };

@@ -241,7 +241,8 @@ async fn million_names_are_listed_page_by_page() {
     let mut pages = store.list(&StorePath::root(), "");
     let first = pages.next().await.unwrap().unwrap();
     assert_eq!((requests(), first.entries.len()), (3, PAGE_ENTRIES_MAX));
-    let (mut next, mut longest) = (0, 0);
+    let mut next = 0;
+    let mut longest = 0;
     let mut rest = futures::stream::iter([Ok(first)]).chain(pages);
     while let Some(page) = rest.try_next().await.unwrap() {
         longest = longest.max(page.entries.len());

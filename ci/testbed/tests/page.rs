@@ -292,7 +292,7 @@ fn record(path: &Path) -> Record {
     };
     let kept = if env::var_os("CITIUS_WRITE_DOCS").is_some_and(|how| how == "add") { recorded() } else { Vec::new() };
     let paths = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
-    let of_suites = paths.filter(|path| path.extension().is_some_and(|it| it == "json"));
+    let of_suites = paths.filter(|path| path.extension().is_some_and(|extension| extension == "json"));
     let files = of_suites.map(|path| fs::read_to_string(path).unwrap());
     index_results(kept.into_iter().chain(files.map(|text| serde_json::from_str(&text).unwrap())))
 }
@@ -366,7 +366,8 @@ fn row_name(system: &str) -> &str {
 
 #[test]
 fn page_matches_the_record() {
-    let (record_path, page_path) = (project_path("ci/record/under-stores.json"), project_path("docs/under-stores.md"));
+    let record_path = project_path("ci/record/under-stores.json");
+    let page_path = project_path("docs/under-stores.md");
     let record = record(&record_path);
     let made = page(&record);
     if is_update() {

@@ -48,7 +48,8 @@ async fn a_real_server_keeps_them_through_a_copy_and_renames() {
         ("x-amz-storage-class", "STANDARD_IA"),
     ];
     let server = SeaweedFs::start().await.unwrap();
-    let (bucket, store) = (server.s3(), open(&server.s3().mount("")).unwrap());
+    let bucket = server.s3();
+    let store = open(&server.s3().mount("")).unwrap();
     for len in [0, 7, 9 << 20] {
         let headers = [KEPT, &[("x-amz-tagging", "team=payroll")]].concat();
         bucket.send(Method::PUT, &format!("/{len}/first"), &headers, vec![1; len].into()).await.unwrap();
@@ -58,7 +59,11 @@ async fn a_real_server_keeps_them_through_a_copy_and_renames() {
         let key = format!("/moved-{len}/third");
         let head = bucket.send(Method::HEAD, &key, &[], "".into()).await.unwrap();
         for (name, value) in KEPT {
-            assert_eq!(head.headers().get(*name).map(|it| it.to_str().unwrap()), Some(*value), "{name}, {len} bytes");
+            assert_eq!(
+                head.headers().get(*name).map(|header| header.to_str().unwrap()),
+                Some(*value),
+                "{name}, {len} bytes"
+            );
         }
         let tags = bucket.send(Method::GET, &format!("{key}?tagging="), &[], "".into()).await.unwrap();
         assert!(String::from_utf8_lossy(tags.body()).contains("<Value>payroll</Value>"), "{tags:?}, {len} bytes");

@@ -78,7 +78,8 @@ async fn copy_is_made_and_compared_once() {
     const LEN: u64 = 9 << 20;
     for (emulated, read_by_others) in [(EmulatedStore::Amazon, 0), (EmulatedStore::Azure, 2 * LEN)] {
         let copies = Arc::new(AtomicU64::new(0));
-        let (count, refusals) = (Arc::clone(&copies), AtomicU64::new(4));
+        let count = Arc::clone(&copies);
+        let refusals = AtomicU64::new(4);
         let hook = Arc::new(move |request: Request| match request {
             Request::Copy => {
                 count.fetch_add(1, Relaxed);
@@ -92,7 +93,8 @@ async fn copy_is_made_and_compared_once() {
         let ask = Arc::clone(&hook);
         let bucket = Bucket::with_faults(move |request, _| ask(request)).emulating(emulated);
         bucket.put_object("d/f", vec![7; LEN as usize]);
-        let (first, other) = (bucket.mount(""), bucket.client_with_faults(move |request, _| hook(request)).mount(""));
+        let first = bucket.mount("");
+        let other = bucket.client_with_faults(move |request, _| hook(request)).mount("");
         first.rename(&path("d/f"), &path("d/g"), &Condition::MustNotExist).await.unwrap_err();
         for (store, read) in [(&first, 0), (&other, read_by_others), (&other, read_by_others)] {
             let refused = store.finish_rename(&path("d/f"), &path("d/g"), NOW_MS).await.unwrap_err();
@@ -185,7 +187,8 @@ async fn deletions_spare_what_is_written_after_they_have_looked() {
     for (target, written) in [("d", "d/new"), ("d", "d/old"), ("d/old", "d/old")] {
         let bucket = Bucket::default();
         bucket.put_object("d/old", "old");
-        let (other, is_first) = (bucket.clone(), AtomicU64::new(1));
+        let other = bucket.clone();
+        let is_first = AtomicU64::new(1);
         let hook = move |request, _: &str| {
             if request == Request::Delete && is_first.swap(0, Relaxed) == 1 {
                 other.put_object(written, "new");

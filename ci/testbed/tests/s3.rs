@@ -89,7 +89,8 @@ async fn check_longest_keys(server: &SeaweedFs) {
     let store = open(&server.s3().mount("keys")).unwrap();
     let below = ["d", "e", "f"].map(|letter| letter.repeat(255)).join("/");
     let at = |bytes: usize, last: &str| format!("{below}/{}", last.repeat(bytes - "keys/".len() - below.len() - 1));
-    let (longest, moved) = (at(KEY_BYTES, "g"), at(KEY_BYTES, "h"));
+    let longest = at(KEY_BYTES, "g");
+    let moved = at(KEY_BYTES, "h");
     put(&store, &longest, b"content", 1).await;
     let pages: Vec<_> = store.list(&path(&below), "").try_collect().await.unwrap();
     let names: Vec<_> = pages.iter().flat_map(|page| &page.entries).map(|entry| entry.name.as_str()).collect();
@@ -144,7 +145,8 @@ async fn check_large_rename(server: &SeaweedFs) {
     assert!(matches!(taken, Err(Error::AlreadyExists { .. })), "{taken:?}");
     let moved = store.rename(&path("from"), &path("to"), &Condition::MustNotExist).await.unwrap();
     assert!(store.stat(&path("from")).await.is_err_and(|error| error.is_not_found()));
-    let (mut seen, mut right) = (0_u64, true);
+    let mut seen = 0_u64;
+    let mut right = true;
     let mut sink = |offset: u64, bytes: &[u8]| {
         seen += bytes.len() as u64;
         right &= bytes.iter().zip(offset..).all(|(byte, at)| *byte == (at >> 22) as u8);
@@ -203,7 +205,8 @@ async fn check_read_only_mount(server: &SeaweedFs) {
     let writable = open(&server.s3().mount("ro")).unwrap();
     let token = put(&writable, "f", b"content", 1).await;
     let store = open(&MountSpec { read_only: true, ..server.s3().mount("ro") }).unwrap();
-    let (f, g) = (path("f"), path("g"));
+    let f = path("f");
+    let g = path("g");
     let refusals = [
         store.mkdir(&g).await.err(),
         store.delete_file(&f).await.err(),
@@ -259,7 +262,8 @@ async fn check_settle_waits_for_a_pending_small_put(server: &SeaweedFs) {
     );
     // The publisher is alive: its PUT arrives while another process settles, which must find it.
     let settling = {
-        let (store, record) = (Arc::clone(&store), record.clone());
+        let store = Arc::clone(&store);
+        let record = record.clone();
         // The deadline passes in a moment, as if the seal were old.
         let record = StagedRecord { body: StagedBody::Small { publish_by_ms: now_ms() }, ..record };
         tokio::spawn(async move { store.settle(&record).await.unwrap() })
@@ -552,8 +556,10 @@ async fn rejected_only_put_is_known_to_be_unpublished() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn servers_are_independent_and_end_with_their_owner() {
-    let (one, two) = (SeaweedFs::start().await.unwrap(), SeaweedFs::start().await.unwrap());
-    let (first, second) = (open(&one.s3().mount("")).unwrap(), open(&two.s3().mount("")).unwrap());
+    let one = SeaweedFs::start().await.unwrap();
+    let two = SeaweedFs::start().await.unwrap();
+    let first = open(&one.s3().mount("")).unwrap();
+    let second = open(&two.s3().mount("")).unwrap();
     let token = put(&first, "f", b"first", 1).await;
     assert!(matches!(second.stat(&path("f")).await, Err(Error::NotFound { .. })));
 
@@ -607,7 +613,8 @@ async fn sweep_lists_own_prefix_and_removes_only_selected_uploads() {
 
 /// Writes credential files of AWS tools, and returns a mount that uses only these.
 fn profile_mount(folder: &std::path::Path, credentials: &str, config: &str, name: &str) -> MountSpec {
-    let (credentials_file, config_file) = (folder.join("credentials"), folder.join("config"));
+    let credentials_file = folder.join("credentials");
+    let config_file = folder.join("config");
     std::fs::write(&credentials_file, credentials).unwrap();
     std::fs::write(&config_file, config).unwrap();
     MountSpec::new("s3://b")

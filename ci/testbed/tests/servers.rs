@@ -247,7 +247,8 @@ async fn gcs_stand_in() {
         .build()
         .unwrap();
     check_put_and_get(&store).await;
-    let (path, copy) = (Path::from("folder/object"), Path::from("copy"));
+    let path = Path::from("folder/object");
+    let copy = Path::from("copy");
     store.copy(&path, &copy).await.unwrap();
     assert_eq!(store.get(&copy).await.unwrap().bytes().await.unwrap(), CONTENT);
 
@@ -273,7 +274,8 @@ async fn oss_stand_in() {
     let server = Emulator::start(Dialect::Oss).await.unwrap();
     println!("oss: seaweedfs {}", server.version());
     let store = open(&server.mount("")).unwrap();
-    let (path, copy) = (StorePath::parse("object").unwrap(), StorePath::parse("copy").unwrap());
+    let path = StorePath::parse("object").unwrap();
+    let copy = StorePath::parse("copy").unwrap();
     let put = async |content: &'static [u8], condition: &Condition| {
         let mut staged = store.stage(&path, FileId([1; 16]), None).await.unwrap();
         staged.write(Bytes::from_static(content)).await.unwrap();

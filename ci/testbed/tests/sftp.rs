@@ -177,7 +177,8 @@ async fn encrypted_key_file_needs_its_passphrase() {
 async fn replaced_key_file_is_used_by_the_next_connection() {
     let mut server = Sftp::start().await.unwrap();
     let folder = tempfile::tempdir().unwrap();
-    let (file, next) = (folder.path().join("key"), folder.path().join("next"));
+    let file = folder.path().join("key");
+    let next = folder.path().join("next");
     make_key(&file, "ed25519", "");
     authorize_key(&server, &file);
     let store = open(&mount_without_credentials(&server).option("sftp_key_file", file.display().to_string())).unwrap();
@@ -195,7 +196,8 @@ async fn replaced_key_file_is_used_by_the_next_connection() {
 async fn mount_through_slow_proxy(server: &Sftp, bytes_per_second: usize, last_byte: usize) -> MountSpec {
     const STEPS_PER_SECOND: usize = 20;
     let passed = Arc::new(AtomicUsize::new(0));
-    let (listener, address) = (TcpListener::bind(("127.0.0.1", 0)).await.unwrap(), server.address());
+    let listener = TcpListener::bind(("127.0.0.1", 0)).await.unwrap();
+    let address = server.address();
     let port = listener.local_addr().unwrap().port();
     tokio::spawn(async move {
         while let Ok((client, _)) = listener.accept().await {
@@ -331,7 +333,8 @@ impl SubprocessMount<'_> {
     /// The subprocess: a mount with nothing but its URI.
     fn try_mount() {
         let subprocess = |name: &str| std::env::var(name).unwrap();
-        let (spec, expected) = (MountSpec::new(subprocess("TEST_URI")), subprocess("TEST_EXPECTED"));
+        let spec = MountSpec::new(subprocess("TEST_URI"));
+        let expected = subprocess("TEST_EXPECTED");
         Runtime::new().unwrap().block_on(async {
             if expected.starts_with("works") {
                 return check_mount(&expected, &spec).await;

@@ -207,7 +207,8 @@ async fn directory_rename_checks_segment_names_first() {
     let storage = citius_testbed::servers::scripted(100, respond).unwrap();
     let (auth, _logins) = scripted(vec![login_to(&storage, "one", "86400")]);
     let store = open(&v1(&auth)).unwrap();
-    let (from, to) = (StorePath::parse("d").unwrap(), StorePath::parse(&vec!["n".repeat(199); 5].join("/")).unwrap());
+    let from = StorePath::parse("d").unwrap();
+    let to = StorePath::parse(&vec!["n".repeat(199); 5].join("/")).unwrap();
     let refused = store.rename(&from, &to, &Condition::MustNotExist).await.unwrap_err();
     assert!(matches!(refused, Error::InvalidName { .. }), "{refused:?}");
     assert!(refused.to_string().contains("segments named after it"), "{refused}");
@@ -219,7 +220,8 @@ async fn directory_rename_checks_segment_names_first() {
 /// object are not reported.
 #[tokio::test(flavor = "multi_thread")]
 async fn orphaned_segments_are_reported_with_their_file() {
-    let (now, before) = (FileId([1; 16]), FileId([2; 16]));
+    let now = FileId([1; 16]);
+    let before = FileId([2; 16]);
     let respond = move |head: &str| {
         let line = |id: FileId, number: u32| {
             let name = format!("p/f/{id}-00000007/{number:06}");
@@ -252,7 +254,8 @@ async fn orphaned_segments_are_reported_with_their_file() {
 /// segments of that file.
 #[tokio::test(flavor = "multi_thread")]
 async fn segments_of_a_manifest_are_never_swept() {
-    let (now, before) = (FileId([1; 16]), FileId([2; 16]));
+    let now = FileId([1; 16]);
+    let before = FileId([2; 16]);
     let (sender, deleted) = channel();
     let mut is_there = true;
     let respond = move |head: &str| {
@@ -352,7 +355,8 @@ async fn dynamic_large_object_is_listed_with_its_real_length() {
 /// ever. On Ceph, the copy was a second manifest of the same segments, which then moved with their folder.
 #[tokio::test(flavor = "multi_thread")]
 async fn dynamic_large_object_is_renamed_once() {
-    let (from, to) = (StorePath::parse("large").unwrap(), StorePath::parse("moved").unwrap());
+    let from = StorePath::parse("large").unwrap();
+    let to = StorePath::parse("moved").unwrap();
     let (store, requests) = with_dynamic(10);
     assert_eq!(store.rename(&from, &to, &Condition::Any).await.unwrap().len, 10);
     let changes: Vec<_> =
@@ -400,7 +404,8 @@ async fn copy_with_a_lost_answer_is_recognized() {
         };
         let storage = citius_testbed::servers::scripted(100, respond).unwrap();
         let store = open(&given(&storage).option("retries_max", "1")).unwrap();
-        let (from, to) = (StorePath::parse("from").unwrap(), StorePath::parse("to").unwrap());
+        let from = StorePath::parse("from").unwrap();
+        let to = StorePath::parse("to").unwrap();
         let renamed = store.rename(&from, &to, &Condition::MustNotExist).await;
         assert!(renamed.is_ok(), "{kind}: {renamed:?}");
     }
@@ -450,7 +455,8 @@ fn catalog(storage: &str) -> String {
             "{{\"id\":\"1\",\"interface\":\"{interface}\",\"region\":\"{region}\",\"region_id\":\"{region}\",\"url\":\"{url}\"}}"
         )
     };
-    let (here, there) = (format!("{storage}/v1/AUTH_a"), "http://127.0.0.1:1/other");
+    let here = format!("{storage}/v1/AUTH_a");
+    let there = "http://127.0.0.1:1/other";
     let endpoints =
         [endpoint("public", "Here", &here), endpoint("admin", "Here", there), endpoint("public", "There", there)];
     format!(

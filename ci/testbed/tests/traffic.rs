@@ -71,7 +71,9 @@ async fn connections_are_reused() {
         let by_one_reader = bucket.connections();
         let mut readers = JoinSet::new();
         for _ in 0..READERS {
-            let (store, token, content) = (Arc::clone(&store), token.clone(), content.clone());
+            let store = Arc::clone(&store);
+            let token = token.clone();
+            let content = content.clone();
             readers.spawn(async move {
                 for _ in 0..READS / READERS {
                     assert!(read(&store, &token, BYTES).await == content);

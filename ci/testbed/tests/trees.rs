@@ -72,7 +72,8 @@ async fn names(store: &dyn UnderStore) -> Vec<String> {
 /// Replaces the file after the first bytes of a read have arrived.
 async fn check_file_replaced_during_read(store: &Arc<dyn UnderStore>) {
     let at = path("replaced");
-    let (old, new) = (body(LARGE_BYTES, 1), body(LARGE_BYTES, 2));
+    let old = body(LARGE_BYTES, 1);
+    let new = body(LARGE_BYTES, 2);
     let token = put(&**store, &at, 1, &old).await.unwrap();
     let mut out = Vec::new();
     let mut replacement = Some((Arc::clone(store), at.clone(), new.clone()));
@@ -108,7 +109,9 @@ async fn get_with_retries(store: &dyn UnderStore, at: &StorePath, token: &Versio
 
 /// Kills the server in the middle of one write and after the seal of another.
 async fn check_server_killed_in_a_write(server: &mut impl Server, store: &Arc<dyn UnderStore>) {
-    let (torn, whole, content) = (path("torn"), path("whole"), body(LARGE_BYTES, 4));
+    let torn = path("torn");
+    let whole = path("whole");
+    let content = body(LARGE_BYTES, 4);
     let mut sealed = store.stage(&whole, FileId([4; 16]), None).await.unwrap();
     sealed.write(content.clone()).await.unwrap();
     let sealed_record = StagedRecord::decode(&sealed.seal().await.unwrap().encode()).unwrap();
@@ -188,7 +191,8 @@ async fn sftp_errors_are_classified() {
     assert!(matches!(file, Error::NotAFolder { .. }), "{file}");
     // An unknown server, and a known one with another key.
     let scratch = tempfile::tempdir().unwrap();
-    let (empty, changed) = (scratch.path().join("empty"), scratch.path().join("changed"));
+    let empty = scratch.path().join("empty");
+    let changed = scratch.path().join("changed");
     std::fs::write(&empty, "").unwrap();
     let user_key = std::fs::read_to_string(server.key_file().with_extension("pub")).unwrap();
     let port = server.port();
@@ -243,7 +247,10 @@ async fn webdav_errors_are_classified() {
     let (user, password) = server.keys();
     let header = BASE64_STANDARD.encode(format!("{user}:{password}"));
     let text = log.text();
-    assert!(!text.is_empty() && !["hidden", password, &header].into_iter().any(|it| text.contains(it)), "{text}");
+    assert!(
+        !text.is_empty() && !["hidden", password, &header].into_iter().any(|secret| text.contains(secret)),
+        "{text}"
+    );
     server.stop().unwrap();
     let unavailable = store.check().await.unwrap_err();
     assert!(matches!(unavailable, Error::Unreachable { .. }) && unavailable.is_transient(), "{unavailable}");
@@ -253,7 +260,8 @@ async fn webdav_errors_are_classified() {
 #[tokio::test(flavor = "multi_thread")]
 async fn hdfs_errors_are_classified() {
     let server = Hdfs::start().await.unwrap();
-    let (name_node, user) = (server.name_node(), server.user());
+    let name_node = server.name_node();
+    let user = server.user();
     let open = |folder: &str, user: &str| {
         citius_testbed::open(&MountSpec::new(format!("{name_node}{folder}")).option("hadoop_user", user)).unwrap()
     };

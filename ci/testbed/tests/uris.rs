@@ -36,7 +36,8 @@ async fn check_same_store(specs: &[MountSpec]) {
 #[tokio::test(flavor = "multi_thread")]
 async fn azure() {
     let server = Azurite::start().await.unwrap();
-    let (container, account) = (server.container(), server.account());
+    let container = server.container();
+    let account = server.account();
     let short =
         ["az", "azure"].map(|scheme| MountSpec { uri: format!("{scheme}://{container}/p"), ..server.mount("") });
     let long = [("abfs", "dfs"), ("abfss", "dfs"), ("wasb", "blob"), ("wasbs", "blob")].map(|(scheme, service)| {

@@ -15,7 +15,8 @@ pub(super) async fn empty_file(fixture: &Fixture) -> PointResult {
 
 pub(super) async fn bodies_of_many_sizes(fixture: &Fixture) -> PointResult {
     for len in [1, 4095, 4096, 1 << 20, (2 << 20) - 1, (8 << 20) - 1, 8 << 20, (8 << 20) + 1, 17 << 20] {
-        let (path, content) = (fixture.path(&format!("of-{len}")), body(len, len as u64));
+        let path = fixture.path(&format!("of-{len}"));
+        let content = body(len, len as u64);
         let token = fixture.put(&path, &content).await?;
         let stat = fixture.store.stat(&path).await?;
         ensure!(stat.token == token, "published {token:?} with {len} bytes, but stat returned {:?}", stat.token);
@@ -27,7 +28,8 @@ pub(super) async fn bodies_of_many_sizes(fixture: &Fixture) -> PointResult {
 }
 
 pub(super) async fn ranges(fixture: &Fixture) -> PointResult {
-    let (path, content) = (fixture.path("f"), body(3 << 20, 1));
+    let path = fixture.path("f");
+    let content = body(3 << 20, 1);
     let token = fixture.put(&path, &content).await?;
     let end = content.len() as u64;
     for range in [0..1, 0..end, end - 1..end, 4096..8192, (1 << 20) - 1..(1 << 20) + 1, 12345..end - 1] {
@@ -56,7 +58,9 @@ pub(super) async fn range_past_the_end_is_an_error(fixture: &Fixture) -> PointRe
 }
 
 pub(super) async fn replaced_file_is_never_mixed(fixture: &Fixture) -> PointResult {
-    let (path, old, new) = (fixture.path("f"), body(1 << 20, 1), body(1 << 20, 2));
+    let path = fixture.path("f");
+    let old = body(1 << 20, 1);
+    let new = body(1 << 20, 2);
     let token = fixture.put(&path, &old).await?;
     ensure!(fixture.read(&path, &token, 0..4096).await? == old[..4096], "wrong bytes before the replacement");
     fixture.put(&path, &new).await?;
@@ -83,10 +87,12 @@ pub(super) async fn equal_length_is_another_version(fixture: &Fixture) -> PointR
 }
 
 pub(super) async fn many_readers_at_once(fixture: &Fixture) -> PointResult {
-    let (path, content) = (fixture.path("f"), body(4 << 20, 4));
+    let path = fixture.path("f");
+    let content = body(4 << 20, 4);
     let token = fixture.put(&path, &content).await?;
     let reads = (0..64_u64).map(|reader| {
-        let (path, token) = (&path, &token);
+        let path = &path;
+        let token = &token;
         async move {
             let range = reader * 60_000..reader * 60_000 + 123_456;
             Ok::<_, Error>((range.clone(), fixture.read(path, token, range).await?))
@@ -113,7 +119,8 @@ pub(super) async fn traffic_is_counted(fixture: &Fixture) -> PointResult {
 }
 
 pub(super) async fn descriptors_show_one_version(fixture: &Fixture) -> PointResult {
-    let (path, content) = (fixture.path("f"), body(10_000, 1));
+    let path = fixture.path("f");
+    let content = body(10_000, 1);
     let token = fixture.put(&path, &content).await?;
     let Some(local) = fixture.store.local() else {
         return Err(NotPassed::Skip("the store is not a near file system"));

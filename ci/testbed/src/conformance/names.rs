@@ -186,8 +186,10 @@ async fn directory_is_whole(fixture: &Fixture, path: &str, name: &str, seed: u64
 
 /// Renames a file within the directory and back, then the directory with all its content.
 async fn move_directory(fixture: &Fixture, name: &str, seed: u64) -> PointResult {
-    let (from, to) = (fixture.path(name), format!("to/{name}"));
-    let (file, other) = (fixture.path(&format!("{name}/f")), fixture.path(&format!("{name}/{name}/g")));
+    let from = fixture.path(name);
+    let to = format!("to/{name}");
+    let file = fixture.path(&format!("{name}/f"));
+    let other = fixture.path(&format!("{name}/{name}/g"));
     fixture.store.rename(&file, &other, &Condition::MustNotExist).await?;
     ensure_err!(fixture.store.stat(&file).await, Error::NotFound { .. });
     ensure!(fixture.get(&other).await? == body(50, seed), "the file in {name:?} has other content");
@@ -269,10 +271,12 @@ fn path_of(fixture: &Fixture, bytes: usize, letter: &str) -> StorePath {
 /// Uses the longest path that the store declares, which on object stores depends on the mounted prefix. One more byte
 /// must be rejected by an error and never truncated.
 pub(super) async fn paths_of_the_greatest_length(fixture: &Fixture) -> PointResult {
-    let (store, bytes_max) = (&fixture.store, fixture.store.capabilities().path_bytes_max);
+    let store = &fixture.store;
+    let bytes_max = fixture.store.capabilities().path_bytes_max;
     let bytes = bytes_max.min(LONG_PATH_BYTES);
-    let (longest, moved, dir) =
-        (path_of(fixture, bytes, "l"), path_of(fixture, bytes, "m"), path_of(fixture, bytes, "n"));
+    let longest = path_of(fixture, bytes, "l");
+    let moved = path_of(fixture, bytes, "m");
+    let dir = path_of(fixture, bytes, "n");
     let parent = longest.parent().expect("the path has a parent");
     if store.capabilities().real_directories {
         for (at, _) in parent.as_str().match_indices('/').skip_while(|(at, _)| *at <= fixture.dir.as_str().len()) {
@@ -314,14 +318,16 @@ pub(super) async fn paths_of_the_greatest_length(fixture: &Fixture) -> PointResu
 
 /// Longer paths must be rejected, and a rename that would produce one must change nothing.
 async fn longer_paths_are_refused(fixture: &Fixture, existing: &StorePath, bytes: usize) -> PointResult {
-    let (store, long) = (&fixture.store, path_of(fixture, bytes + 1, "l"));
+    let store = &fixture.store;
+    let long = path_of(fixture, bytes + 1, "l");
     ensure_err!(store.stat(&long).await, Error::InvalidName { .. });
     ensure_err!(fixture.names(&long).await, Error::InvalidName { .. });
     ensure_err!(fixture.put(&long, &body(1, 1)).await, Error::InvalidName { .. });
     ensure_err!(store.mkdir(&long).await, Error::InvalidName { .. });
     ensure_err!(store.rename(existing, &long, &Condition::MustNotExist).await, Error::InvalidName { .. });
     let first = &existing.as_str()[..fixture.dir.as_str().len() + 1 + 100];
-    let (from, to) = (StorePath::parse(first)?, StorePath::parse(&format!("{first}d"))?);
+    let from = StorePath::parse(first)?;
+    let to = StorePath::parse(&format!("{first}d"))?;
     ensure_err!(store.rename(&from, &to, &Condition::MustNotExist).await, Error::InvalidName { .. });
     ensure!(fixture.get(existing).await? == body(10, 1), "the rejected rename changed the content");
     Ok(())

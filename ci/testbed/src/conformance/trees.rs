@@ -20,7 +20,8 @@ pub(super) async fn mkdir_and_empty_directories(fixture: &Fixture) -> PointResul
 
 /// Other programs write files without making their directories.
 async fn emptied_prefixes_stay(fixture: &Fixture) -> PointResult {
-    let (store, path) = (&fixture.store, |name| fixture.path(name));
+    let store = &fixture.store;
+    let path = |name| fixture.path(name);
     for name in ["p/a/f", "p/b/f", "p/c/sub/f", "p/d/sub/f"] {
         fixture.put(&path(name), &body(1, 1)).await?;
     }
@@ -84,7 +85,8 @@ pub(super) async fn delete_dir_recursively(fixture: &Fixture) -> PointResult {
 
 pub(super) async fn rename_file(fixture: &Fixture) -> PointResult {
     for (seed, len) in [0, 1, LARGE_BYTES].into_iter().enumerate() {
-        let (from, to) = (fixture.path(&format!("from-{len}")), fixture.path(&format!("to-{len}")));
+        let from = fixture.path(&format!("from-{len}"));
+        let to = fixture.path(&format!("to-{len}"));
         let content = body(len, seed as u64);
         fixture.put(&from, &content).await?;
         let stat = fixture.store.rename(&from, &to, &Condition::MustNotExist).await?;
@@ -97,7 +99,8 @@ pub(super) async fn rename_file(fixture: &Fixture) -> PointResult {
 }
 
 pub(super) async fn rename_conditions(fixture: &Fixture) -> PointResult {
-    let (a, b) = (fixture.path("a"), fixture.path("b"));
+    let a = fixture.path("a");
+    let b = fixture.path("b");
     fixture.put(&a, &body(10, 1)).await?;
     let old = fixture.put(&b, &body(10, 2)).await?;
     let now = fixture.put(&b, &body(10, 3)).await?;
@@ -131,7 +134,8 @@ pub(super) async fn rename_directory(fixture: &Fixture) -> PointResult {
     }
     fixture.put(&fixture.path("d/e/large"), &body(LARGE_BYTES, 3)).await?;
     fixture.put(&fixture.path("taken/t"), &body(1, 1)).await?;
-    let (d, n) = (fixture.path("d"), fixture.path("n"));
+    let d = fixture.path("d");
+    let n = fixture.path("n");
     ensure_err!(
         fixture.store.rename(&d, &fixture.path("taken"), &Condition::MustNotExist).await,
         Error::AlreadyExists { .. }
@@ -154,11 +158,11 @@ async fn flat_listings_agree(fixture: &Fixture) -> PointResult {
     let store = &fixture.store;
     store.mkdir(&fixture.path("n/e-2")).await?;
     fixture.put(&fixture.path("n/e.tmp"), &body(0, 0)).await?;
-    for path in
-        ["d", "n", "n/e", "n/e.tmp", "n/em", "n/empty", "n/f", "n/e/large", "moved/1", "mo"].map(|it| fixture.path(it))
+    for path in ["d", "n", "n/e", "n/e.tmp", "n/em", "n/empty", "n/f", "n/e/large", "moved/1", "mo"]
+        .map(|name| fixture.path(name))
     {
         let [listed, asked] = [store.stat_by_listing(&path).await, store.stat(&path).await]
-            .map(|it| it.ok().map(|it| (it.kind, it.token)));
+            .map(|result| result.ok().map(|stat| (stat.kind, stat.token)));
         ensure!(listed == asked, "{path}: a listing shows {listed:?}, and a stat {asked:?}");
     }
     let Some(pages) = store.list_trees_from(&fixture.path("n")) else { return Ok(()) };
@@ -172,7 +176,8 @@ async fn flat_listings_agree(fixture: &Fixture) -> PointResult {
 }
 
 async fn seen_paths_are_changed(fixture: &Fixture) -> PointResult {
-    let (store, [n, m, f, g]) = (&fixture.store, ["n", "m", "m/f", "m/e/g"].map(|name| fixture.path(name)));
+    let store = &fixture.store;
+    let [n, m, f, g] = ["n", "m", "m/f", "m/e/g"].map(|name| fixture.path(name));
     for file in store.rename_seen(&n, &m, &Seen::default(), &Condition::MustNotExist).await? {
         let now = store.stat(&fixture.path(&format!("m{}", file.suffix))).await?;
         ensure!(now.token == file.copy.token, "{file:?} has become {now:?}");

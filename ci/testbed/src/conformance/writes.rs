@@ -4,7 +4,8 @@ use super::*;
 
 pub(super) async fn copy_within_the_store(fixture: &Fixture) -> PointResult {
     const NOT_NATIVE: NotPassed = NotPassed::Skip("the store does not copy these files by itself");
-    let (from, to) = (fixture.path("from"), fixture.path("to"));
+    let from = fixture.path("from");
+    let to = fixture.path("to");
     if fixture.store.bucket().is_some() {
         copy_ranges(fixture, &from, &to).await?;
     }
@@ -208,7 +209,8 @@ pub(super) async fn settle_after_being_overwritten(fixture: &Fixture) -> PointRe
 }
 
 pub(super) async fn settle_what_was_only_begun(fixture: &Fixture) -> PointResult {
-    let (path, file_id) = (fixture.path("f"), fresh_id());
+    let path = fixture.path("f");
+    let file_id = fresh_id();
     let mut staged = fixture.store.stage(&path, file_id, Some(LARGE_BYTES as u64)).await?;
     staged.write(body(LARGE_BYTES, 1)).await?;
     let begun = StagedRecord::decode(&staged.record().encode())?;
@@ -228,7 +230,8 @@ pub(super) async fn settle_what_was_only_begun(fixture: &Fixture) -> PointResult
 
 pub(super) async fn abandon_leaves_nothing(fixture: &Fixture) -> PointResult {
     for len in [10, LARGE_BYTES] {
-        let (path, file_id) = (fixture.path("f"), fresh_id());
+        let path = fixture.path("f");
+        let file_id = fresh_id();
         let mut staged = fixture.store.stage(&path, file_id, Some(len as u64)).await?;
         staged.write(body(len, 1)).await?;
         staged.seal().await?;
@@ -261,7 +264,8 @@ async fn modes_are_kept(fixture: &Fixture) -> PointResult {
     if store.kept_attributes() == KeptAttributes::Nothing {
         return Ok(());
     }
-    let (file, dir) = (fixture.path("f"), fixture.path("d"));
+    let file = fixture.path("f");
+    let dir = fixture.path("d");
     let chmod = |mode| AttributeChange { attributes: Attributes::of_mode(Some(mode)), ..AttributeChange::default() };
     let mode_of = async |path| store.stat(path).await.map(|stat| stat.own.mode);
     let (mut staged, _) = sealed(fixture, &file, 6).await?;
@@ -280,7 +284,8 @@ async fn modes_are_kept(fixture: &Fixture) -> PointResult {
 }
 
 pub(super) async fn many_small_writes(fixture: &Fixture) -> PointResult {
-    let (path, content) = (fixture.path("f"), body(LARGE_BYTES, 8));
+    let path = fixture.path("f");
+    let content = body(LARGE_BYTES, 8);
     let mut staged = fixture.store.stage(&path, fresh_id(), None).await?;
     let mut at = 0;
     for step in (1..).map(|step: usize| step * 977 % 65_536 + 1) {
@@ -307,7 +312,8 @@ pub(super) async fn sweep_takes_the_dead_only(fixture: &Fixture) -> PointResult 
     if fixture.store.capabilities().expires_uploads {
         return Err(NotPassed::Skip("the store drops by itself what was never published"));
     }
-    let (dead, live) = (fixture.path("dead"), fixture.path("live"));
+    let dead = fixture.path("dead");
+    let live = fixture.path("live");
     let (staged, record) = sealed(fixture, &dead, 1).await?;
     std::mem::forget(staged);
     let (mut living, _) = sealed(fixture, &live, 2).await?;

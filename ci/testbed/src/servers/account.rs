@@ -127,11 +127,13 @@ mod tests {
     /// Tests that use this verifier prove nothing if it accepts everything.
     #[test]
     fn accepts_only_valid_tokens_signed_by_this_key() {
-        let (account, other) = (ServiceAccount::generate().unwrap(), ServiceAccount::generate().unwrap());
+        let account = ServiceAccount::generate().unwrap();
+        let other = ServiceAccount::generate().unwrap();
         let now = Utc::now().timestamp();
         let header = |key: &str| serde_json::json!({"alg": "RS256", "typ": "JWT", "kid": key});
         let claims = |issuer: &str, scope: &str, from: i64, to: i64| {
-            let (from, to) = (now + from, now + to);
+            let from = now + from;
+            let to = now + to;
             serde_json::json!({"iss": issuer, "sub": issuer, "scope": scope, "iat": from, "exp": to})
         };
         let good = token(&account, &header(&account.key_id), &claims(EMAIL, SCOPE, 0, 3600));

@@ -50,7 +50,8 @@ enum CredentialKind {
 impl Credential {
     /// Signatures with these keys. Temporary keys need their session token.
     pub fn keys(id: &str, secret: &str, token: Option<&str>) -> Self {
-        let (id, secret) = (Secret::new(id), Secret::new(secret));
+        let id = Secret::new(id);
+        let secret = Secret::new(secret);
         Self(CredentialKind::Keys(AccessKeys { id, secret, token: token.map(Secret::new) }))
     }
 

@@ -107,7 +107,9 @@ impl CephGateway {
     /// If it cannot be installed or does not become ready. The error shows the end of its log.
     pub async fn start(store: CephStore) -> io::Result<Self> {
         let installed = install("ceph").await?;
-        let (key, secret, swift_key) = (setup::random_key()?, setup::random_key()?, setup::random_key()?);
+        let key = setup::random_key()?;
+        let secret = setup::random_key()?;
+        let swift_key = setup::random_key()?;
         let keys = [
             ("CITIUS_TEST_S3_KEY", key.as_str()),
             ("CITIUS_TEST_S3_SECRET", &secret),

@@ -64,9 +64,11 @@ impl CorruptingProxy {
     /// If no port can be bound or no thread can be started.
     pub fn start(upstream: &str) -> io::Result<Self> {
         let counts: Arc<[Counts; 2]> = Arc::default();
-        let (serving, to) = (Arc::clone(&counts), upstream.to_owned());
+        let serving = Arc::clone(&counts);
+        let to = upstream.to_owned();
         let proxy = HttpServer::start(move |request| {
-            let (counts, to) = (Arc::clone(&serving), to.clone());
+            let counts = Arc::clone(&serving);
+            let to = to.clone();
             async move { forward(&counts, &to, request).await.unwrap_or_else(|error| bad_gateway(&error)) }
         })?;
         Ok(Self { proxy, upstream: upstream.to_owned(), counts })

@@ -57,9 +57,11 @@ impl CountingProxy {
     /// If no port can be bound or no thread can be started.
     pub fn start(upstream: &str) -> io::Result<Self> {
         let counters: Arc<Counters> = Arc::default();
-        let (serving, to) = (Arc::clone(&counters), upstream.to_owned());
+        let serving = Arc::clone(&counters);
+        let to = upstream.to_owned();
         let proxy = HttpServer::start(move |request| {
-            let (counters, to) = (Arc::clone(&serving), to.clone());
+            let counters = Arc::clone(&serving);
+            let to = to.clone();
             async move {
                 counters.requests.fetch_add(1, Relaxed);
                 match counters.refuses(&request) {

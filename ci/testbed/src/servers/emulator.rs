@@ -126,7 +126,8 @@ impl Emulator {
 
     /// A mount of the bucket or of a prefix in it, without credentials.
     pub fn mount_without_keys(&self, prefix: &str) -> MountSpec {
-        let (bucket, slash) = (self.bucket(), if prefix.is_empty() { "" } else { "/" });
+        let bucket = self.bucket();
+        let slash = if prefix.is_empty() { "" } else { "/" };
         match self.translator.dialect {
             Dialect::Gcs => MountSpec::new(format!("gs://{bucket}{slash}{prefix}"))
                 .option("google_base_url", self.endpoint())

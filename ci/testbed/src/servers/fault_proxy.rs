@@ -135,7 +135,8 @@ struct RequestKind {
 
 impl RequestKind {
     fn of(parts: &Parts) -> Self {
-        let (query, is_get) = (parts.uri.query().unwrap_or_default(), parts.method == Method::GET);
+        let query = parts.uri.query().unwrap_or_default();
+        let is_get = parts.method == Method::GET;
         let is_list = is_get && query.contains("list-type=2");
         Self {
             is_content: is_get && query.is_empty(),
@@ -345,7 +346,8 @@ fn streamed_body(pieces: Vec<Result<Bytes, Box<dyn Error + Send + Sync>>>) -> Bo
 
 /// Applies the fault to a successful response. `number` makes each invented version unique.
 fn alter_response(fault: HttpFault, number: u64, mut answer: Response<()>, content: Bytes) -> Response<Body> {
-    let (len, headers) = (content.len(), answer.headers_mut());
+    let len = content.len();
+    let headers = answer.headers_mut();
     match fault {
         HttpFault::CutOff => {
             let broken = Err("the connection is reset, injected by a test".into());

@@ -38,7 +38,8 @@ impl GeneratedBucket {
         let state = Arc::new(State { objects, pages: AtomicU64::new(0), pages_max: watch::Sender::new(u64::MAX) });
         let serving = Arc::clone(&state);
         let server = HttpServer::start(move |request| {
-            let (state, request) = (Arc::clone(&serving), request.map(drop));
+            let state = Arc::clone(&serving);
+            let request = request.map(drop);
             async move { state.answer(&request).await }
         })?;
         Ok(Self { server, state })
@@ -120,7 +121,8 @@ impl State {
         let end = (first + count_max).min(self.objects);
         let mut text = String::from("<ListBucketResult><EncodingType>url</EncodingType>");
         for number in first..end {
-            let (key, len) = (GeneratedBucket::key(number), CONTENT.len());
+            let key = GeneratedBucket::key(number);
+            let len = CONTENT.len();
             let _ = write!(
                 text,
                 "<Contents><Key>{key}</Key><Size>{len}</Size><ETag>\"x\"</ETag>\
@@ -144,7 +146,8 @@ impl State {
 
     /// The lowest number whose key sorts after `after`.
     fn first_after(&self, after: &str) -> u64 {
-        let (mut low, mut high) = (0, self.objects);
+        let mut low = 0;
+        let mut high = self.objects;
         while low < high {
             let middle = low + (high - low) / 2;
             if GeneratedBucket::key(middle).as_str() > after {

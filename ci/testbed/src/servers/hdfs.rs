@@ -79,7 +79,8 @@ impl Hdfs {
     pub async fn start_with_kerberos(kdc: &Kdc, protection: Protection) -> io::Result<Self> {
         let installed = install("hdfs").await?;
         let folder = setup::temp_folder("hdfs")?;
-        let (server, keytab) = (kdc.principal(SERVICE), kdc.keytab(SERVICE)?.display().to_string());
+        let server = kdc.principal(SERVICE);
+        let keytab = kdc.keytab(SERVICE)?.display().to_string();
         let (protection, ciphers) = match protection {
             Protection::Authentication => ("authentication", ""),
             Protection::Integrity => ("integrity", ""),

@@ -86,7 +86,8 @@ impl Interceptor {
         let Ok(upgraded) = upgrade.await else { return };
         let Ok(stream) = self.tls.accept(TokioIo::new(upgraded)).await else { return };
         let service = service_fn(|request| {
-            let (interceptor, base) = (Arc::clone(&self), base.clone());
+            let interceptor = Arc::clone(&self);
+            let base = base.clone();
             async move { Ok::<_, Infallible>(interceptor.respond(&base, request).await) }
         });
         let _ = http1::Builder::new().serve_connection(TokioIo::new(stream), service).await;
@@ -109,7 +110,8 @@ impl Interceptor {
 fn tls() -> io::Result<TlsAcceptor> {
     let folder = setup::temp_folder("internet")?;
     let file = |name| folder.path().join(name).to_string_lossy().into_owned();
-    let (key, certificate) = (file("key.pem"), file("certificate.pem"));
+    let key = file("key.pem");
+    let certificate = file("certificate.pem");
     let curve = ["-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1", "-nodes", "-days", "2"];
     let files = ["-subj", "/CN=citius-test", "-keyout", &key, "-out", &certificate];
     setup::openssl(&[&["req", "-x509"][..], &curve, &files].concat())?;

@@ -70,7 +70,8 @@ impl Keystone {
             let [domain, name] = [domain, name].map(str::to_owned);
             Ok::<_, io::Error>(Login { domain, project: name.clone(), name, password: setup::random_key()? })
         };
-        let (admin, member) = (login("Default", "admin")?, login("Citius", "data")?);
+        let admin = login("Default", "admin")?;
+        let member = login("Citius", "data")?;
         let (token_seconds, cache_seconds) = match tokens {
             Tokens::Revocable => (DAY_SECONDS, "-1".to_owned()),
             Tokens::Expiring(seconds) => (seconds, seconds.to_string()),
@@ -198,7 +199,8 @@ impl Keystone {
             Err(_) => self.create("project", json!({ "name": project, "domain_id": domain })).await?,
         };
         let user = json!({ "name": name, "domain_id": domain, "password": password });
-        let (user, role) = (self.create("user", user).await?, self.find("role", "member").await?);
+        let user = self.create("user", user).await?;
+        let role = self.find("role", "member").await?;
         let path = format!("/projects/{project}/users/{user}/roles/{role}");
         self.call_api(&self.admin, Method::PUT, &path, &Value::Null).await.map(drop)
     }
@@ -254,7 +256,9 @@ impl Keystone {
     }
 
     async fn wait_for_swift(&mut self) -> io::Result<()> {
-        let (auth_url, member, accounts) = (self.auth_url(), &self.member, self.swift.url("/v1/AUTH_"));
+        let auth_url = self.auth_url();
+        let member = &self.member;
+        let accounts = self.swift.url("/v1/AUTH_");
         self.swift
             .wait(async || {
                 let login = log_in(&auth_url, member).await?;

@@ -152,7 +152,8 @@ impl SeaweedFs {
     }
 
     async fn wait(&mut self) -> io::Result<()> {
-        let (s3, webdav) = (self.bucket.endpoint(), self.webdav());
+        let s3 = self.bucket.endpoint();
+        let webdav = self.webdav();
         self.process
             .wait_until_ready(async || {
                 get(s3).await?;

@@ -158,7 +158,8 @@ impl Swift {
     }
 
     async fn wait(&mut self) -> io::Result<()> {
-        let (auth_url, key) = (self.auth_url(), &self.key);
+        let auth_url = self.auth_url();
+        let key = &self.key;
         self.daemons
             .wait(async || {
                 let login = Request::get(&auth_url).header("x-auth-user", USER).header("x-auth-key", key);

@@ -101,7 +101,8 @@ impl TlsProxy {
     /// Redirects a mount of the server through the proxy. It does not add the authority to the mount's options.
     #[must_use]
     pub fn mount(&self, mut spec: MountSpec) -> MountSpec {
-        let (plain, proxy_address) = (format!("://{}", self.upstream), format!("://{}", self.address));
+        let plain = format!("://{}", self.upstream);
+        let proxy_address = format!("://{}", self.address);
         let through = |text: &str| match text.split_once(&plain) {
             // The schemes with TLS are `https` and `webdavs`.
             Some((scheme, rest)) => format!("{scheme}s{proxy_address}{rest}"),
@@ -157,7 +158,8 @@ async fn serve(listener: TcpListener, acceptor: TlsAcceptor, upstream: &str) {
         tokio::select! {
             accepted = listener.accept(), if connections.len() < CONNECTIONS_MAX => {
                 let Ok((stream, _)) = accepted else { return };
-                let (acceptor, upstream) = (acceptor.clone(), upstream.to_owned());
+                let acceptor = acceptor.clone();
+                let upstream = upstream.to_owned();
                 // A failed handshake or a broken connection ends only this connection.
                 connections.spawn(async move {
                     let mut encrypted = timeout(HANDSHAKE_TIMEOUT, acceptor.accept(stream)).await.ok()?.ok()?;

@@ -110,7 +110,8 @@ impl Server for Webdav {
 }
 
 fn configure(folder: &Path, port: u16, password: &str) -> io::Result<()> {
-    let (served, locks) = (folder.join("served"), folder.join("locks"));
+    let served = folder.join("served");
+    let locks = folder.join("locks");
     std::fs::create_dir(&served)?;
     std::fs::create_dir(&locks)?;
     // Apache cannot disable WebDAV below a path that has it, so the folder needs a second path.

@@ -91,7 +91,9 @@ pub(crate) fn assumed(keys: &Keys) -> String {
 }
 
 fn profile(number: u8) -> (String, Credential) {
-    let (id, secret, token) = (format!("hidden-{number}"), format!("hidden-s{number}"), format!("hidden-t{number}"));
+    let id = format!("hidden-{number}");
+    let secret = format!("hidden-s{number}");
+    let token = format!("hidden-t{number}");
     let text =
         format!("[work]\naws_access_key_id = {id}\naws_secret_access_key = {secret}\naws_session_token = {token}\n");
     (text, Credential::keys(&id, &secret, Some(&token)))

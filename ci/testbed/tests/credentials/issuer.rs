@@ -136,7 +136,8 @@ impl CredentialIssuer {
     }
 
     fn check_renewed(&self, kind: &str) {
-        let (issued, used) = (self.issued.load(Relaxed), self.proxy.used().len());
+        let issued = self.issued.load(Relaxed);
+        let used = self.proxy.used().len();
         assert!(issued >= 2 && used >= 2, "{kind}: {issued} logins, of which {used} were used");
         self.record_kind(kind, &format!("{used} times"));
     }

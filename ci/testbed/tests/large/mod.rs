@@ -68,7 +68,9 @@ impl OtherClient<'_> {
 async fn on_ceph() {
     let server = CephGateway::start(CephStore::Memory).await.unwrap();
     let store = open(&server.swift_mount("p")).unwrap();
-    let (auth_url, keys, container) = (server.swift_auth_url(), server.swift_keys(), server.container());
+    let auth_url = server.swift_auth_url();
+    let keys = server.swift_keys();
+    let container = server.container();
     let other = OtherClient { auth_url, keys, container };
     check_segments_are_deleted_with_their_object(&other, &store).await;
     check_directory_rename_with_large_files(&other, &store).await;
@@ -155,7 +157,8 @@ async fn mount_errors_are_classified(server: &Swift) {
 async fn check_more_parts_than_one_manifest_holds(other: &OtherClient<'_>, store: &Arc<dyn UnderStore>) {
     const PARTS: u32 = 1003;
     // Upload 4-byte parts by hand, because a real write with this many parts would need 8 GB.
-    let (file_id, text) = (FileId([5; 16]), |number: u32| format!("{number:04}"));
+    let file_id = FileId([5; 16]);
+    let text = |number: u32| format!("{number:04}");
     let upload_id = format!("{file_id}-00000000");
     let numbers: Vec<u32> = (1..=PARTS).collect();
     let mut parts = Vec::new();

@@ -12,7 +12,8 @@ pub(crate) type Requests = Receiver<String>;
 /// Starts a server that answers one request per connection, each with the next response.
 pub(crate) fn scripted(answers: Vec<Vec<u8>>) -> (String, Requests) {
     let (sender, requests) = channel();
-    let (count, mut answers) = (answers.len(), answers.into_iter());
+    let count = answers.len();
+    let mut answers = answers.into_iter();
     let endpoint = servers::scripted(count, move |head| {
         sender.send(head.to_ascii_lowercase()).unwrap();
         answers.next().unwrap()

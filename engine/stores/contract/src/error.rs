@@ -420,7 +420,8 @@ impl Error {
 
     /// Formats the action, the path and the cause, without repeating the path.
     pub fn to_message(&self, action: &str, path: impl fmt::Display) -> String {
-        let (path, words) = (path.to_string(), self.to_string());
+        let path = path.to_string();
+        let words = self.to_string();
         let cause = words.strip_prefix(&path).and_then(|rest| rest.strip_prefix(": ")).unwrap_or(&words);
         format!("{action} {path}: {cause}")
     }
@@ -538,7 +539,8 @@ mod tests {
         assert!(!Error::Conflict { path: path(), reason: String::new() }.is_transient());
         assert!(Error::NotFound { path: path() }.is_not_found());
         let io = |kind: io::ErrorKind| Error::Io { path: path(), operation: "read", source: kind.into() };
-        let (away, broken) = (io(io::ErrorKind::NotConnected), io(io::ErrorKind::InvalidInput));
+        let away = io(io::ErrorKind::NotConnected);
+        let broken = io(io::ErrorKind::InvalidInput);
         assert!(away.is_transient() && away.status() == Status::Unavailable);
         assert!(!broken.is_transient() && broken.status() == Status::UnderStore);
     }

@@ -196,7 +196,8 @@ pub(crate) struct AbandonOnDrop(Arc<AtomicBool>);
 
 impl BlockingChange {
     pub(crate) fn new() -> (Self, AbandonOnDrop) {
-        let (fence, is_abandoned) = (Fence::current(), Arc::<AtomicBool>::default());
+        let fence = Fence::current();
+        let is_abandoned = Arc::<AtomicBool>::default();
         if let Some(fence) = &fence {
             fence.0.calls.fetch_add(1, SeqCst);
         }
@@ -276,7 +277,8 @@ mod tests {
         let count = move || std::fs::read_dir(&tree).unwrap().count();
         let left = count.clone();
         let fence = Fence::new(move || if left() > FILES / 2 { Lease::Held } else { Lease::Ended });
-        let (store, path) = (LocalStore::new(folder.path().to_owned()).unwrap(), StorePath::parse("tree").unwrap());
+        let store = LocalStore::new(folder.path().to_owned()).unwrap();
+        let path = StorePath::parse("tree").unwrap();
         let deleted = fence.run(store.delete_dir(&path, Depth::Recursive)).await;
         assert!(!matches!(deleted, Some(Ok(()))));
         fence.wait_until_quiet(&store).await.unwrap();

@@ -122,7 +122,8 @@ impl Mounted {
     fn of(line: &str, system: &System) -> Option<Self> {
         let (place, what) = line.split_once(" - ")?;
         let mut place = place.split(' ').skip(3);
-        let (root, folder) = (unescape(place.next()?), unescape(place.next()?));
+        let root = unescape(place.next()?);
+        let folder = unescape(place.next()?);
         let mut what = what.split(' ');
         let kind = what.next()?;
         if !system.types.contains(&kind) {
@@ -160,7 +161,8 @@ fn is_same(a: &str, b: &str) -> bool {
         }
         _ => (name.to_ascii_lowercase(), None),
     };
-    let ((a, a_port), (b, b_port)) = (split(a), split(b));
+    let (a, a_port) = split(a);
+    let (b, b_port) = split(b);
     a == b && (a_port == b_port || a_port.is_none() || b_port.is_none())
 }
 

@@ -153,7 +153,8 @@ pub fn proxy_of_environment(url: &str) -> Option<String> {
 
 /// Host and port of a proxy, without its password.
 fn shown(proxy: &Intercept) -> String {
-    let (host, port) = (proxy.uri().host().unwrap_or_default(), proxy.uri().port_u16());
+    let host = proxy.uri().host().unwrap_or_default();
+    let port = proxy.uri().port_u16();
     port.map_or_else(|| host.to_owned(), |port| format!("{host}:{port}"))
 }
 

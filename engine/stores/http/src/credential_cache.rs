@@ -123,7 +123,8 @@ impl<G: CredentialSource> CredentialCache<G> {
     pub async fn get(&self) -> Outcome<G> {
         let Some((credential, is_due)) = self.0.usable() else { return self.refresh().await };
         if is_due {
-            let (source, waiting_since) = (Arc::clone(&self.0), Instant::now());
+            let source = Arc::clone(&self.0);
+            let waiting_since = Instant::now();
             tokio::spawn(async move { source.request(waiting_since).await.map(drop) });
         }
         Ok(credential)

@@ -152,7 +152,8 @@ impl ServiceClient {
                         && let Some(failure) = answer.transient_failure()
                         && self.traffic.wait_to_retry(&call, failure).await =>
                 {
-                    let (status, text) = (answer.status.as_u16(), answer.text().unwrap_or_default());
+                    let status = answer.status.as_u16();
+                    let text = answer.text().unwrap_or_default();
                     tracing::warn!(
                         shown = request.shown,
                         status,

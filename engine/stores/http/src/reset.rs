@@ -27,7 +27,8 @@ pub(crate) fn reset_on_close<C: Connection>(connection: C) -> C {
     connection.connected().get_extras(&mut extras);
     // A connection that has no addresses is closed already.
     let Some(info) = extras.get::<HttpInfo>() else { return connection };
-    let is_address = |found: Option<_>, wanted| found.and_then(|it| SocketAddr::try_from(it).ok()) == Some(wanted);
+    let is_address =
+        |found: Option<_>, wanted| found.and_then(|address| SocketAddr::try_from(address).ok()) == Some(wanted);
     let count = getrlimit(Resource::Nofile).current.map_or(DESCRIPTORS_MAX, |limit| limit.min(DESCRIPTORS_MAX));
     for number in 0..count as RawFd {
         // SAFETY: The descriptor may be closed or belong to other code, but then it is only queried, which changes

@@ -67,9 +67,9 @@ impl http_body::Body for Pieces {
     }
 }
 
-fn limited_client(it: &Traffic, answers: Vec<(u16, Vec<Piece>)>) -> HttpClient {
+fn limited_client(traffic: &Traffic, answers: Vec<(u16, Vec<Piece>)>) -> HttpClient {
     let scripted = Scripted { answers: Mutex::new(answers.into()), asked: AtomicU32::new(0) };
-    HttpClient::new(TrafficClient::new(HttpClient::new(scripted), it.clone()))
+    HttpClient::new(TrafficClient::new(HttpClient::new(scripted), traffic.clone()))
 }
 
 fn ranged() -> HttpRequest {
@@ -78,16 +78,18 @@ fn ranged() -> HttpRequest {
 
 #[tokio::test(start_paused = true)]
 async fn permit_lasts_until_the_body_ends() {
-    let it = Traffic::new(TrafficSettings::default());
-    let client =
-        limited_client(&it, vec![(206, vec![Piece::Bytes(b"ab"), Piece::Bytes(b"c")]), (404, vec![]), (206, vec![])]);
+    let traffic = Traffic::new(TrafficSettings::default());
+    let client = limited_client(
+        &traffic,
+        vec![(206, vec![Piece::Bytes(b"ab"), Piece::Bytes(b"c")]), (404, vec![]), (206, vec![])],
+    );
     let response = client.execute(ranged()).await.unwrap();
-    assert_eq!(it.totals().in_flight, 1);
+    assert_eq!(traffic.totals().in_flight, 1);
     assert_eq!(&response.into_body().bytes().await.unwrap()[..], b"abc");
-    assert_eq!(it.totals().in_flight, 0);
+    assert_eq!(traffic.totals().in_flight, 0);
     assert_eq!(client.execute(ranged()).await.unwrap().status(), 404);
     drop(client.execute(ranged()).await.unwrap());
-    let totals = it.totals();
+    let totals = traffic.totals();
     assert_eq!((totals.in_flight, totals.requests(), totals.read_requests, totals.failures), (0, 3, 3, [0; 6]));
     assert_eq!(totals.latencies[Operation::Read as usize].count(), 3);
 }
@@ -108,14 +110,15 @@ async fn proxy_that_is_down_is_named() {
 
 #[tokio::test(start_paused = true)]
 async fn waits_as_long_as_the_server_asks() {
-    let it = Traffic::new(TrafficSettings::default());
-    let client = limited_client(&it, vec![(503, vec![]), (206, vec![])]);
+    let traffic = Traffic::new(TrafficSettings::default());
+    let client = limited_client(&traffic, vec![(503, vec![]), (206, vec![])]);
     let start = TokioInstant::now();
     assert_eq!(client.execute(ranged()).await.unwrap().status(), 206);
     assert!((30..32).contains(&start.elapsed().as_secs()), "{:?}", start.elapsed());
     // The server asks for a longer delay than the call has left. The response is returned at once.
-    let it = Traffic::new(TrafficSettings { retry_timeout: Duration::from_secs(10), ..TrafficSettings::default() });
-    let client = limited_client(&it, vec![(503, vec![]), (206, vec![])]);
+    let traffic =
+        Traffic::new(TrafficSettings { retry_timeout: Duration::from_secs(10), ..TrafficSettings::default() });
+    let client = limited_client(&traffic, vec![(503, vec![]), (206, vec![])]);
     let start = TokioInstant::now();
     assert_eq!(client.execute(ranged()).await.unwrap().status(), 503);
     assert_eq!(start.elapsed(), Duration::ZERO);
@@ -123,9 +126,10 @@ async fn waits_as_long_as_the_server_asks() {
 
 #[tokio::test(start_paused = true)]
 async fn incomplete_and_stalled_bodies_fail() {
-    let it = Traffic::new(TrafficSettings { request_timeout: Duration::from_secs(4), ..TrafficSettings::default() });
+    let traffic =
+        Traffic::new(TrafficSettings { request_timeout: Duration::from_secs(4), ..TrafficSettings::default() });
     let broken = vec![(206, vec![Piece::Bytes(b"ab"), Piece::Break]), (206, vec![Piece::Bytes(b"ab"), Piece::Silence])];
-    let client = limited_client(&it, broken);
+    let client = limited_client(&traffic, broken);
     let error = client.execute(ranged()).await.unwrap().into_body().bytes().await.unwrap_err();
     assert_eq!(error.kind(), HttpErrorKind::Interrupted);
     let response = client.execute(ranged()).await.unwrap();
@@ -134,7 +138,7 @@ async fn incomplete_and_stalled_bodies_fail() {
     sleep(Duration::from_secs(60)).await;
     let error = response.into_body().bytes().await.unwrap_err();
     assert_eq!((error.kind(), start.elapsed().as_secs()), (HttpErrorKind::Timeout, 64));
-    let totals = it.totals();
+    let totals = traffic.totals();
     assert_eq!((totals.failures, totals.in_flight), ([0, 1, 1, 0, 0, 0], 0));
 }
 
@@ -142,13 +146,13 @@ async fn incomplete_and_stalled_bodies_fail() {
 #[tokio::test(start_paused = true)]
 async fn conditional_put_is_not_retried() {
     for (condition, tries) in [(None, 2), (Some("*"), 1)] {
-        let it = Traffic::new(TrafficSettings { retries_max: 1, ..TrafficSettings::default() });
-        let client = limited_client(&it, vec![(500, vec![]), (200, vec![])]);
+        let traffic = Traffic::new(TrafficSettings { retries_max: 1, ..TrafficSettings::default() });
+        let client = limited_client(&traffic, vec![(500, vec![]), (200, vec![])]);
         let mut put = http::Request::put("http://x/y");
         if let Some(condition) = condition {
             put = put.header("if-none-match", condition);
         }
         client.execute(put.body(Bytes::from_static(b"x").into()).unwrap()).await.unwrap();
-        assert_eq!(it.totals().requests(), tries, "{condition:?}");
+        assert_eq!(traffic.totals().requests(), tries, "{condition:?}");
     }
 }

@@ -86,7 +86,8 @@ pub(super) fn open_readable(fd: &OwnedFd) -> Result<OwnedFd, Errno> {
 /// Sets all attributes except owner and group. It continues after a failure, so that a restrictive mode is set in any
 /// case.
 pub(super) fn set(fd: &OwnedFd, wanted: &AttributeChange) -> Result<(), Errno> {
-    let (path, stat) = (path_of(fd), fs::fstat(fd)?);
+    let path = path_of(fd);
+    let stat = fs::fstat(fd)?;
     let Attributes { mode, modified, accessed, .. } = wanted.attributes;
     let kind = FileType::from_raw_mode(stat.st_mode);
     let mut result = Ok(());
@@ -209,7 +210,8 @@ pub(super) fn inherit(new: &OwnedFd, replaced: &OwnedFd) -> Result<(), Errno> {
     // Read everything before the first change, because the replaced file can vanish.
     let old = Rights::of(replaced)?;
     let old_extended = extended(replaced)?;
-    let (own, path) = (fs::fstat(new)?, path_of(new));
+    let own = fs::fstat(new)?;
+    let path = path_of(new);
     for (name, value) in old_extended {
         set_extended(&path, &name, Some(&value))?;
     }

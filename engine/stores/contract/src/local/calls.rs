@@ -85,13 +85,15 @@ impl Calls {
         let permit = timeout_at(deadline, Arc::clone(&self.permits).acquire_owned()).await.map_err(late)?;
         let permit = permit.expect("the semaphore is never closed");
         // Set when the call returns or when it times out, whichever happens first.
-        let (ended, overdue) = (Arc::new(AtomicBool::new(false)), Arc::clone(&self.overdue));
+        let ended = Arc::new(AtomicBool::new(false));
+        let overdue = Arc::clone(&self.overdue);
         let end = Arc::clone(&ended);
-        let task = tokio::task::spawn_blocking(move || {
+        // Box the closure, so that tokio's task code is compiled once per result type instead of once per caller.
+        let task = tokio::task::spawn_blocking(Box::new(move || {
             let _guard = FinishGuard { end, overdue };
             let _permit = permit;
             work()
-        });
+        }) as Box<dyn FnOnce() -> T + Send>);
         match timeout_at(deadline, task).await {
             Ok(Ok(answer)) => Ok(answer),
             Ok(Err(error)) => match error.try_into_panic() {

@@ -95,8 +95,13 @@ mod tests {
 
     #[test]
     fn file_systems_of_servers_and_programs_are_remote() {
-        let (nfs, fuse, ceph, plan9, smb) = (0x6969, 0x6573_5546, 0x00c3_6400, 0x0102_1997, 0xfe53_4d42);
-        let (unknown, lustre) = (0x1234_5678, 0x0bd0_0bd0);
+        let nfs = 0x6969;
+        let fuse = 0x6573_5546;
+        let ceph = 0x00c3_6400;
+        let plan9 = 0x0102_1997;
+        let smb = 0xfe53_4d42;
+        let unknown = 0x1234_5678;
+        let lustre = 0x0bd0_0bd0;
         for magic in [nfs, fuse, ceph, plan9, smb, lustre, unknown] {
             assert!(!is_local(magic) && !lists_every_name(magic), "{magic:x}");
         }

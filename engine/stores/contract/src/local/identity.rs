@@ -53,7 +53,8 @@ impl Folder {
     /// Pass the result to [`Folder::remove_sample`] afterwards.
     pub async fn take_sample(&self, may_write: bool) -> Result<FolderSample> {
         let take = move |inner: &Arc<Inner>| {
-            let (root, name) = (inner.root(), format!("{STAGING}-{}", random_id()));
+            let root = inner.root();
+            let name = format!("{STAGING}-{}", random_id());
             let flags = OFlags::CREATE | OFlags::EXCL | OFlags::WRONLY;
             let sample = match may_write && root.resolve(&name, flags, Mode::RUSR).is_ok() {
                 true => entry(&root, &name),
@@ -128,7 +129,9 @@ mod tests {
     async fn a_sample_is_found_only_in_its_own_folder_and_leaves_nothing() {
         let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
         let open = |at: usize| LocalStore::new(dirs[at].path().to_owned()).unwrap().folder().unwrap();
-        let (one, same, other) = (open(0), open(0), open(1));
+        let one = open(0);
+        let same = open(0);
+        let other = open(1);
         assert_eq!(one.id().await.unwrap(), same.id().await.unwrap());
         assert_ne!(one.id().await.unwrap(), other.id().await.unwrap());
         assert_eq!(one.take_sample(false).await.unwrap(), FolderSample::Empty);
@@ -138,7 +141,8 @@ mod tests {
             let sample = one.take_sample(may_write).await.unwrap();
             assert!(same.has(sample.clone()).await.unwrap() && !other.has(sample.clone()).await.unwrap());
             one.remove_sample(sample).await.unwrap();
-            let names: Vec<_> = std::fs::read_dir(dirs[0].path()).unwrap().map(|it| it.unwrap().file_name()).collect();
+            let names: Vec<_> =
+                std::fs::read_dir(dirs[0].path()).unwrap().map(|entry| entry.unwrap().file_name()).collect();
             assert_eq!(names, ["file"]);
         }
     }

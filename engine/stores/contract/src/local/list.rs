@@ -108,7 +108,9 @@ fn ancestors_of(inner: &Inner, dir: &StorePath) -> Vec<(u64, u64)> {
 /// Returns the pages of a directory. The names are read for the first page.
 pub(super) fn pages(inner: Arc<Inner>, dir: StorePath, after: String) -> Pages {
     stream::try_unfold(None::<Listing>, move |listing| {
-        let (inner, dir, after) = (Arc::clone(&inner), dir.clone(), after.clone());
+        let inner = Arc::clone(&inner);
+        let dir = dir.clone();
+        let after = after.clone();
         async move {
             let mut listing = match listing {
                 Some(listing) => listing,

@@ -231,7 +231,8 @@ impl LocalStore {
             let reason = "the path is not absolute; write file:///path/to/folder".to_owned();
             return Err(Error::InvalidUri { uri, reason });
         }
-        let (traffic, calls) = (Traffic::default(), Calls::new(timeouts));
+        let traffic = Traffic::default();
+        let calls = Calls::new(timeouts);
         let (root, looked_up_ms, growing, writes_ended, removes_folder, single_syncs) = Default::default();
         let inner = Inner {
             folder,
@@ -329,22 +330,30 @@ impl UnderStore for LocalStore {
         sink: &mut dyn ReadSink,
     ) -> Result<()> {
         self.inner.traffic.count_content();
-        let (at, expected, is_empty) = (path.clone(), token.clone(), range.is_empty());
+        let at = path.clone();
+        let expected = token.clone();
+        let is_empty = range.is_empty();
         // The file is also closed on the blocking thread, because closing it may wait for a server.
         let opened = self.operation(Call::Short, path, move |inner| {
             let file = File::from(open_version(inner, &at, &expected)?);
             Ok((!is_empty).then_some(file))
         });
-        let (mut file, mut buffer, mut offset) = (opened.await?, Vec::new(), range.start);
+        let mut file = opened.await?;
+        let mut buffer = Vec::new();
+        let mut offset = range.start;
         while let Some(open) = file.take() {
             let want = usize::try_from(range.end - offset).unwrap_or(usize::MAX).min(READ_BYTES);
             buffer.resize(want, 0);
-            let (mut chunk, range, at, expected) = (buffer, range.clone(), path.clone(), token.clone());
+            let mut chunk = buffer;
+            let range = range.clone();
+            let at = path.clone();
+            let expected = token.clone();
             let read = self.inner.blocking(Call::Short, path.as_str(), move |_| {
                 let failed = |source| Error::Io { path: at.to_string(), operation: "read", source };
                 let got = open.read_at(&mut chunk, offset).map_err(failed)?;
                 if got == 0 {
-                    let (expected, got) = (range.end - range.start, offset - range.start);
+                    let expected = range.end - range.start;
+                    let got = offset - range.start;
                     return Err(Error::WrongLength { path: at.to_string(), expected, got });
                 }
                 if offset + (got as u64) < range.end {
@@ -365,7 +374,8 @@ impl UnderStore for LocalStore {
     }
 
     async fn is_behind_link(&self, top: &StorePath, path: &StorePath) -> Result<bool> {
-        let (top, at) = (top.clone(), path.clone());
+        let top = top.clone();
+        let at = path.clone();
         self.operation(Call::Short, path, move |inner| Ok(links::is_behind_link(&inner.folder, &top, &at))).await
     }
 
@@ -382,7 +392,8 @@ impl UnderStore for LocalStore {
     }
 
     async fn set_attributes(&self, path: &StorePath, change: &AttributeChange) -> Result<()> {
-        let (at, wanted) = (path.clone(), change.clone());
+        let at = path.clone();
+        let wanted = change.clone();
         self.change(path, move |inner, change| attributes::set_at(inner, &at, &wanted, change)).await
     }
 
@@ -401,7 +412,9 @@ impl UnderStore for LocalStore {
     }
 
     async fn link(&self, from: &StorePath, token: &VersionToken, to: &StorePath) -> Result<()> {
-        let (from, token, at) = (from.clone(), token.clone(), to.clone());
+        let from = from.clone();
+        let token = token.clone();
+        let at = to.clone();
         self.change(to, move |inner, change| links::hard_link(inner, (&from, &token), &at, change)).await
     }
 
@@ -458,7 +471,9 @@ impl UnderStore for LocalStore {
     }
 
     async fn rename(&self, from: &StorePath, to: &StorePath, condition: &Condition) -> Result<Stat> {
-        let (at, to, condition) = (from.clone(), to.clone(), condition.clone());
+        let at = from.clone();
+        let to = to.clone();
+        let condition = condition.clone();
         self.change(from, move |inner, change| {
             links::check_keeps_target(&inner.root(), &at, &to)?;
             rename(inner, &at, &to, &condition, change)
@@ -473,7 +488,10 @@ impl UnderStore for LocalStore {
         seen: &Seen,
         condition: &Condition,
     ) -> Result<Vec<MovedFile>> {
-        let (at, to, seen, condition) = (from.clone(), to.clone(), seen.clone(), condition.clone());
+        let at = from.clone();
+        let to = to.clone();
+        let seen = seen.clone();
+        let condition = condition.clone();
         self.change(from, move |inner, change| {
             seen.check_kind(&at, &inner.root().stat(&at)?)?;
             if !seen.is_link() {
@@ -508,7 +526,8 @@ impl UnderStore for LocalStore {
     }
 
     async fn publish(&self, record: &StagedRecord, condition: &Condition) -> Result<VersionToken> {
-        let (sealed, condition) = (record.clone(), condition.clone());
+        let sealed = record.clone();
+        let condition = condition.clone();
         let publish = move |inner: &Arc<Inner>| staging::publish_record(inner, &sealed, &condition);
         self.inner.blocking(Call::Change, record.path.as_str(), publish).await
     }
@@ -532,7 +551,8 @@ impl UnderStore for LocalStore {
         if self.inner.root.read().as_ref().is_some_and(|root| !root.is_local()) {
             return Ok(None);
         }
-        let (at, expected) = (path.clone(), token.clone());
+        let at = path.clone();
+        let expected = token.clone();
         self.operation(Call::Short, path, move |inner| {
             let (fd, stat) = inner.root().open_file(&at)?;
             if !inner.root().is_local() || !inner.root().shares_mount_with(&fd) {

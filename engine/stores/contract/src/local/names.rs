@@ -72,10 +72,12 @@ impl Names {
             let own = own.map_err(|errno| io_error(shown, "list", errno))?;
             Self::read_until(own, shown, after, Some((part + 1) * step), BYTES_MAX / parts as usize)
         };
-        let (all, next) = (Mutex::new(Self::default()), AtomicU64::new(0));
+        let all = Mutex::new(Self::default());
+        let next = AtomicU64::new(0);
         run_on_idle_cores(parts.min(THREADS_MAX), || {
             for part in std::iter::repeat_with(|| next.fetch_add(1, Relaxed)).take_while(|part| *part < parts) {
-                let (more, mut all) = (read_part(part)?, all.lock());
+                let more = read_part(part)?;
+                let mut all = all.lock();
                 more.iter().for_each(|name| all.push(name));
             }
             Ok(())

@@ -176,7 +176,8 @@ impl LocalStaged {
         let held = std::mem::take(&mut self.held);
         let held_bytes = std::mem::take(&mut self.held_bytes) as u64;
         let mut at = self.len - held_bytes;
-        let (file, path) = (Arc::clone(&self.file), self.path.clone());
+        let file = Arc::clone(&self.file);
+        let path = self.path.clone();
         let write = move |inner: &Arc<Inner>| {
             let _claim = inner.root().claim(&file, &path, held_bytes)?;
             for bytes in held {
@@ -208,12 +209,15 @@ impl Staged for LocalStaged {
     /// network file system it lets the server make the copy.
     async fn copy(&mut self, from: &StorePath, token: &VersionToken, len: u64) -> Result<()> {
         assert!(self.sealed.is_none() && self.len == 0, "a copy must be the whole write");
-        let (at, expected) = (from.clone(), token.clone());
+        let at = from.clone();
+        let expected = token.clone();
         let open = move |inner: &Arc<Inner>| Ok(Arc::new(File::from(open_version(inner, &at, &expected)?)));
         let source = self.inner.blocking(Call::Change, from.as_str(), open).await?;
         let mut got = 0;
         while got < len {
-            let (source, file, path) = (Arc::clone(&source), Arc::clone(&self.file), self.path.clone());
+            let source = Arc::clone(&source);
+            let file = Arc::clone(&self.file);
+            let path = self.path.clone();
             let piece = COPY_BYTES.min(len - got);
             let copy = move |inner: &Arc<Inner>| {
                 let _claim = inner.root().claim(&file, &path, piece)?;
@@ -225,7 +229,8 @@ impl Staged for LocalStaged {
             }
         }
         // Another program can change the file in place during the copy.
-        let (at, expected) = (from.clone(), token.clone());
+        let at = from.clone();
+        let expected = token.clone();
         let check = move |_: &Arc<Inner>| check_version(&source, &at, &expected);
         self.inner.blocking(Call::Short, from.as_str(), check).await?;
         self.len = len;
@@ -237,14 +242,17 @@ impl Staged for LocalStaged {
             return Ok(record.clone());
         }
         self.flush().await?;
-        let (file, path, len) = (Arc::clone(&self.file), self.path.clone(), self.len);
+        let file = Arc::clone(&self.file);
+        let path = self.path.clone();
+        let len = self.len;
         let sync = move |_: &Arc<Inner>| sync(&file, &path, len);
         let (inode, mtime_ns) = self.inner.blocking(Call::Long, self.path.as_str(), sync).await?;
         Ok(self.seal_with(inode, mtime_ns))
     }
 
     async fn set_attributes(&mut self, change: &AttributeChange) -> Result<()> {
-        let (mut record, change) = (self.seal().await?, change.clone());
+        let mut record = self.seal().await?;
+        let change = change.clone();
         let set = move |inner: &Arc<Inner>| {
             let result = set_attributes(inner, &mut record, &change);
             Ok((record, result))
@@ -276,7 +284,9 @@ impl Drop for LocalStaged {
         // Closing a file on a remote file system sends the remaining data and may block, so close it on a blocking
         // thread. If there is no runtime, closing it on this thread delays no other task.
         let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
-        let (inner, file, path) = (Arc::clone(&self.inner), Arc::clone(&self.file), self.path.clone());
+        let inner = Arc::clone(&self.inner);
+        let file = Arc::clone(&self.file);
+        let path = self.path.clone();
         runtime.spawn(async move {
             let close = move |inner: &Arc<Inner>| {
                 drop(file);
@@ -667,7 +677,9 @@ mod tests {
         let open = |path: &std::path::Path| OwnedFd::from(File::open(path).unwrap());
         std::fs::create_dir(folder.path().join("d")).unwrap();
         std::fs::write(folder.path().join("a"), "a").unwrap();
-        let (dir, again, below) = (open(folder.path()), open(folder.path()), open(&folder.path().join("d")));
+        let dir = open(folder.path());
+        let again = open(folder.path());
+        let below = open(&folder.path().join("d"));
         assert!(!are_links((&dir, "a"), (&again, "a")), "the file has one name");
         for link in ["b", "d/a"] {
             std::fs::hard_link(folder.path().join("a"), folder.path().join(link)).unwrap();

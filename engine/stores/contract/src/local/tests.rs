@@ -370,7 +370,11 @@ async fn written_files_have_the_rights_of_files_written_in_place() {
         staged.write("new".into()).await.unwrap();
         staged.publish(&Condition::Any).await.unwrap();
     }
-    let rights = |name: &str| fs::metadata(root.join(name)).map(|it| (it.uid(), it.gid(), it.mode() & 0o7777)).unwrap();
+    let rights = |name: &str| {
+        fs::metadata(root.join(name))
+            .map(|metadata| (metadata.uid(), metadata.gid(), metadata.mode() & 0o7777))
+            .unwrap()
+    };
     assert_eq!(rights("team/new").1, 100);
     assert_eq!(rights("theirs"), (1000, 1000, 0o710));
     assert_eq!(fs::read_dir(root.join("team")).unwrap().count(), 1, "a temporary file is left");

@@ -72,11 +72,13 @@ mod tests {
             pieces in prop::collection::vec(1_u64..10_000_000, 1..100),
         ) {
             let start = Instant::now();
-            let (mut bucket, mut now) = (TokenBucket::new(rate, start), start);
+            let mut bucket = TokenBucket::new(rate, start);
+            let mut now = start;
             for bytes in &pieces {
                 now += bucket.take(*bytes, now);
             }
-            let (sent, seconds) = (pieces.iter().sum::<u64>() as f64, (now - start).as_secs_f64());
+            let sent = pieces.iter().sum::<u64>() as f64;
+            let seconds = (now - start).as_secs_f64();
             let most = rate as f64 * (seconds + BURST);
             prop_assert!(sent <= most * 1.000_001 + 1.0, "{sent} bytes in {seconds} s at {rate}");
             prop_assert!(seconds == 0.0 || sent >= most * 0.999_999 - 1.0, "{sent} bytes in {seconds} s at {rate}");

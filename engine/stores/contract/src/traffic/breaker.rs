@@ -119,7 +119,8 @@ impl Breaker {
                 Phase::Open { until: now + timeout, timeout }
             }
             (Phase::Closed { failures, silent_since }, _) => {
-                let (failures, since) = (failures.saturating_add(1), silent_since.unwrap_or(now));
+                let failures = failures.saturating_add(1);
+                let since = silent_since.unwrap_or(now);
                 if failures >= FAILURES_MIN && now.saturating_duration_since(since) >= SILENCE_MIN {
                     Phase::Open { until: now + OPEN_TIMEOUT_FIRST, timeout: OPEN_TIMEOUT_FIRST }
                 } else {
@@ -161,7 +162,8 @@ mod tests {
 
     #[test]
     fn failures_at_one_moment_do_not_open_it() {
-        let (mut breaker, start) = (Breaker::default(), Instant::now());
+        let mut breaker = Breaker::default();
+        let start = Instant::now();
         (0..1000).for_each(|_| breaker.record_silence(Admission::Ordinary, "x", start));
         assert_eq!(breaker.state(), BreakerState::Closed);
         breaker.record_silence(Admission::Ordinary, "x", start + SILENCE_MIN);

@@ -105,7 +105,8 @@ impl Counters {
 
     /// Returns the counters, without the gauges and the mount's id.
     pub(super) fn snapshot(&self) -> MountTraffic {
-        let (requests, reads) = (self.requests.load(Relaxed), self.reads.load(Relaxed));
+        let requests = self.requests.load(Relaxed);
+        let reads = self.reads.load(Relaxed);
         MountTraffic {
             read_requests: reads,
             other_requests: requests.saturating_sub(reads),
@@ -152,7 +153,8 @@ mod tests {
     /// replaced.
     #[test]
     fn counters_continue_those_of_another_store() {
-        let (old, new) = (SharedCounters::default(), SharedCounters::default());
+        let old = SharedCounters::default();
+        let new = SharedCounters::default();
         let beside = new.clone();
         old.requests.fetch_add(5, Relaxed);
         new.continue_from(&old);

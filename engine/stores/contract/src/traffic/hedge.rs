@@ -62,7 +62,8 @@ mod tests {
         #[test]
         fn hedged_requests_stay_within_their_share(latencies_ms in prop::collection::vec(1_u64..60_000, 1..5000)) {
             let mut hedger = Hedger::default();
-            let (mut reads, mut hedges) = (0, 0);
+            let mut reads = 0;
+            let mut hedges = 0;
             for ms in latencies_ms {
                 reads += 1;
                 let latency = Duration::from_millis(ms);

@@ -314,7 +314,8 @@ impl Traffic {
         F: Future<Output = Result<T, E>>,
     {
         self.0.budget.lock().deposit();
-        let (lifetime, limit) = (limit, limit + time_to_send(sends));
+        let lifetime = limit;
+        let limit = limit + time_to_send(sends);
         // If an attempt to change something has timed out, the time until which the server may still execute it.
         let mut unanswered_until = None;
         loop {

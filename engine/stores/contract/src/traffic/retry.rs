@@ -190,7 +190,9 @@ mod tests {
         ) {
             let start = Instant::now();
             let deadline = start + Duration::from_millis(timeout_ms);
-            let (mut schedule, mut now, mut retries) = (RetrySchedule::new(retries_max, deadline), start, 0);
+            let mut schedule = RetrySchedule::new(retries_max, deadline);
+            let mut now = start;
+            let mut retries = 0;
             for (chance, after) in steps {
                 let after = after.map(Duration::from_millis);
                 let Some(pause) = schedule.next(after, now, chance) else { break };
@@ -210,7 +212,9 @@ mod tests {
         fn budget_limits_retries_of_a_failing_server(gap_ms in 0_u64..20) {
             const REQUESTS: u64 = 10_000;
             let start = Instant::now();
-            let (mut budget, mut now, mut retries) = (RetryBudget::new(start), start, 0);
+            let mut budget = RetryBudget::new(start);
+            let mut now = start;
+            let mut retries = 0;
             for _ in 0..REQUESTS {
                 budget.deposit();
                 now += Duration::from_millis(gap_ms);

@@ -65,14 +65,23 @@ struct Setting {
 }
 
 const SETTINGS: [Setting; 8] = [
-    Setting { name: "max_concurrency", set: |it, text| set(&mut it.max_concurrency, number(text, 1, CONCURRENCY_MAX)) },
-    Setting { name: "retries_max", set: |it, text| set(&mut it.retries_max, number(text, 0, RETRIES_MAX)) },
-    Setting { name: "retry_timeout", set: |it, text| set(&mut it.retry_timeout, time(text)) },
-    Setting { name: "hedge", set: |it, text| set(&mut it.hedge, boolean(text)) },
-    Setting { name: "read_bytes_per_second", set: |it, text| set(&mut it.read_bytes_per_second, rate(text)) },
-    Setting { name: "write_bytes_per_second", set: |it, text| set(&mut it.write_bytes_per_second, rate(text)) },
-    Setting { name: "connect_timeout", set: |it, text| set(&mut it.connect_timeout, time(text)) },
-    Setting { name: "request_timeout", set: |it, text| set(&mut it.request_timeout, time(text)) },
+    Setting {
+        name: "max_concurrency",
+        set: |settings, text| set(&mut settings.max_concurrency, number(text, 1, CONCURRENCY_MAX)),
+    },
+    Setting { name: "retries_max", set: |settings, text| set(&mut settings.retries_max, number(text, 0, RETRIES_MAX)) },
+    Setting { name: "retry_timeout", set: |settings, text| set(&mut settings.retry_timeout, time(text)) },
+    Setting { name: "hedge", set: |settings, text| set(&mut settings.hedge, boolean(text)) },
+    Setting {
+        name: "read_bytes_per_second",
+        set: |settings, text| set(&mut settings.read_bytes_per_second, rate(text)),
+    },
+    Setting {
+        name: "write_bytes_per_second",
+        set: |settings, text| set(&mut settings.write_bytes_per_second, rate(text)),
+    },
+    Setting { name: "connect_timeout", set: |settings, text| set(&mut settings.connect_timeout, time(text)) },
+    Setting { name: "request_timeout", set: |settings, text| set(&mut settings.request_timeout, time(text)) },
 ];
 
 impl TrafficSettings {
@@ -89,7 +98,8 @@ impl TrafficSettings {
 
     /// Parses the options in this table and returns the others. `uri` is for errors and must be redacted.
     pub fn split(options: &BTreeMap<String, Secret>, uri: &str) -> Result<(Self, BTreeMap<String, Secret>)> {
-        let (mut settings, mut others) = (Self::default(), BTreeMap::new());
+        let mut settings = Self::default();
+        let mut others = BTreeMap::new();
         for (name, value) in options {
             let Some(setting) = SETTINGS.iter().find(|setting| setting.name.eq_ignore_ascii_case(name)) else {
                 others.insert(name.clone(), value.clone());

@@ -61,13 +61,18 @@ async fn retries_until_answered_or_not_allowed() {
     use Failure::*;
 
     let settings = TrafficSettings { retries_max: 3, ..TrafficSettings::default() };
-    let it = Traffic::new(settings);
-    let (harmless, harmful) = (Idempotency::Idempotent, Idempotency::NotIdempotent);
-    assert_eq!(ask(&it, harmless, &[Err(Server), Err(Broken), Err(Throttled), Ok(7)]).await, (Ok(7), 4));
-    assert_eq!(ask(&it, harmless, &[Err(Server); 4]).await, (Err(TestError::Failed(Server)), 4), "no retries are left");
-    assert_eq!(ask(&it, harmful, &[Err(Throttled), Err(Broken)]).await, (Err(TestError::Failed(Broken)), 2));
-    assert_eq!(ask(&it, harmless, &[Err(Refused)]).await, (Err(TestError::Failed(Refused)), 1));
-    let totals = it.totals();
+    let traffic = Traffic::new(settings);
+    let harmless = Idempotency::Idempotent;
+    let harmful = Idempotency::NotIdempotent;
+    assert_eq!(ask(&traffic, harmless, &[Err(Server), Err(Broken), Err(Throttled), Ok(7)]).await, (Ok(7), 4));
+    assert_eq!(
+        ask(&traffic, harmless, &[Err(Server); 4]).await,
+        (Err(TestError::Failed(Server)), 4),
+        "no retries are left"
+    );
+    assert_eq!(ask(&traffic, harmful, &[Err(Throttled), Err(Broken)]).await, (Err(TestError::Failed(Broken)), 2));
+    assert_eq!(ask(&traffic, harmless, &[Err(Refused)]).await, (Err(TestError::Failed(Refused)), 1));
+    let totals = traffic.totals();
     assert_eq!((totals.requests(), totals.retries, totals.in_flight), (11, 7, 0));
     assert_eq!(totals.failures, [0, 0, 2, 2, 5, 1]);
 }
@@ -76,21 +81,21 @@ async fn retries_until_answered_or_not_allowed() {
 #[tokio::test(start_paused = true)]
 async fn failing_server_gets_few_retries() {
     const CALLS: u64 = 10_000;
-    let it = Traffic::new(TrafficSettings { retries_max: 100, ..TrafficSettings::default() });
+    let traffic = Traffic::new(TrafficSettings { retries_max: 100, ..TrafficSettings::default() });
     let start = TokioInstant::now();
     let calls = futures::stream::iter(0..CALLS).for_each_concurrent(500, |_| {
-        let it = it.clone();
+        let traffic = traffic.clone();
         async move {
-            let call = it.call(Operation::Read, Idempotency::Idempotent);
+            let call = traffic.call(Operation::Read, Idempotency::Idempotent);
             let send = || async {
                 sleep(Duration::from_millis(5)).await;
                 Err::<(), _>(TestError::Failed(Failure::Server))
             };
-            it.run(&call, send, judge).await.unwrap_err();
+            traffic.run(&call, send, judge).await.unwrap_err();
         }
     });
     calls.await;
-    let totals = it.totals();
+    let totals = traffic.totals();
     let most = CALLS / 5 + 100 + start.elapsed().as_secs() + 1;
     assert!(totals.retries <= most, "{} retries in {:?}, at most {most}", totals.retries, start.elapsed());
     assert_eq!(totals.requests(), CALLS + totals.retries);
@@ -102,14 +107,15 @@ async fn failing_server_gets_few_retries() {
 #[tokio::test(start_paused = true)]
 async fn limit_adapts_to_a_saturated_server() {
     const CAPACITY: usize = 20;
-    let it = Traffic::new(TrafficSettings {
+    let traffic = Traffic::new(TrafficSettings {
         retries_max: 100,
         retry_timeout: Duration::from_secs(600),
         ..TrafficSettings::default()
     });
-    let (busy, served) = (AtomicUsize::new(0), AtomicUsize::new(0));
+    let busy = AtomicUsize::new(0);
+    let served = AtomicUsize::new(0);
     let calls = futures::stream::iter(0..20_000).for_each_concurrent(200, |_| async {
-        let call = it.call(Operation::Read, Idempotency::Idempotent);
+        let call = traffic.call(Operation::Read, Idempotency::Idempotent);
         let send = || async {
             let answer = if busy.fetch_add(1, Relaxed) < CAPACITY {
                 sleep(Duration::from_millis(10)).await;
@@ -123,10 +129,10 @@ async fn limit_adapts_to_a_saturated_server() {
             answer
         };
         // Errors that the budget does not retry are returned to the caller.
-        let _ = it.run(&call, send, judge).await;
+        let _ = traffic.run(&call, send, judge).await;
     });
     calls.await;
-    let totals = it.totals();
+    let totals = traffic.totals();
     assert!(
         (CAPACITY / 2..=CAPACITY + 1).contains(&(totals.concurrency_limit as usize)),
         "{}",
@@ -138,21 +144,21 @@ async fn limit_adapts_to_a_saturated_server() {
 
 #[tokio::test(start_paused = true)]
 async fn silence_opens_the_breaker_and_one_probe_closes_it() {
-    let it = Traffic::new(TrafficSettings {
+    let traffic = Traffic::new(TrafficSettings {
         retries_max: 0,
         request_timeout: Duration::from_secs(1),
         ..TrafficSettings::default()
     });
-    let call = || it.call(Operation::Stat, Idempotency::Idempotent);
+    let call = || traffic.call(Operation::Stat, Idempotency::Idempotent);
     let never = || std::future::pending::<Result<(), TestError>>();
     for _ in 0..5 {
         let timed_out = TrafficError::TimedOut { limit: Duration::from_secs(1) };
-        assert_eq!(it.run(&call(), never, judge).await, Err(TestError::Refused(timed_out)));
+        assert_eq!(traffic.run(&call(), never, judge).await, Err(TestError::Refused(timed_out)));
     }
-    let totals = it.totals();
+    let totals = traffic.totals();
     assert_eq!((totals.breaker, totals.requests()), (BreakerState::Open, 5));
     assert!(totals.breaker_reason.contains("TimedOut"), "{}", totals.breaker_reason);
-    let refused = it.run(&call(), never, judge).await.unwrap_err();
+    let refused = traffic.run(&call(), never, judge).await.unwrap_err();
     assert!(matches!(refused, TestError::Refused(TrafficError::BreakerOpen { .. })), "{refused:?}");
     sleep(Duration::from_secs(2)).await;
     // Of a hundred requests after the timeout, one is sent as the probe. It is dropped, and the next hundred also send
@@ -164,13 +170,13 @@ async fn silence_opens_the_breaker_and_one_probe_closes_it() {
             sleep(Duration::from_millis(900)).await;
             Ok(())
         };
-        let calls: FuturesUnordered<_> = (0..100).map(|_| async { it.run(&call(), send, judge).await }).collect();
+        let calls: FuturesUnordered<_> = (0..100).map(|_| async { traffic.run(&call(), send, judge).await }).collect();
         let all = calls.collect::<Vec<_>>();
         assert!(tokio::time::timeout(Duration::from_millis(500), all).await.is_err(), "the probe is still under way");
-        assert_eq!((asked.into_inner(), it.totals().breaker), (1, BreakerState::Open));
+        assert_eq!((asked.into_inner(), traffic.totals().breaker), (1, BreakerState::Open));
     }
-    it.run(&call(), || async { Ok(()) }, judge).await.unwrap();
-    let totals = it.totals();
+    traffic.run(&call(), || async { Ok(()) }, judge).await.unwrap();
+    let totals = traffic.totals();
     assert_eq!((totals.breaker, totals.barred, totals.in_flight), (BreakerState::Closed, 1 + 2 * 99, 0));
     assert_eq!(totals.breaker_reason, "");
 }
@@ -179,22 +185,24 @@ async fn silence_opens_the_breaker_and_one_probe_closes_it() {
 async fn waiting_for_a_permit_times_out() {
     let settings =
         TrafficSettings { max_concurrency: 1, retry_timeout: Duration::from_secs(3), ..TrafficSettings::default() };
-    let it = Traffic::new(settings);
-    let call = || it.call(Operation::Write, Idempotency::Idempotent);
-    let (slow, other) = (call(), call());
-    let slow = it.run(&slow, || after(Duration::from_secs(10)), judge);
-    let other = it.run(&other, || async { Ok::<_, TestError>(()) }, judge);
+    let traffic = Traffic::new(settings);
+    let call = || traffic.call(Operation::Write, Idempotency::Idempotent);
+    let slow = call();
+    let other = call();
+    let slow = traffic.run(&slow, || after(Duration::from_secs(10)), judge);
+    let other = traffic.run(&other, || async { Ok::<_, TestError>(()) }, judge);
     let (slow, other) = tokio::join!(slow, other);
     assert_eq!((slow, other), (Ok(()), Err(TestError::Refused(TrafficError::PermitTimeout { in_flight: 1 }))));
 }
 
 #[tokio::test(start_paused = true)]
 async fn slow_reads_are_hedged_within_the_budget() {
-    let it = Traffic::new(TrafficSettings { hedge: true, ..TrafficSettings::default() });
+    let traffic = Traffic::new(TrafficSettings { hedge: true, ..TrafficSettings::default() });
     let asked = AtomicU32::new(0);
     let mut slowest = Duration::ZERO;
     for i in 0..4000 {
-        let (call, first) = (it.call(Operation::Read, Idempotency::Idempotent), AtomicU32::new(0));
+        let call = traffic.call(Operation::Read, Idempotency::Idempotent);
+        let first = AtomicU32::new(0);
         let send = || {
             asked.fetch_add(1, Relaxed);
             // One first request in fifty hangs.
@@ -202,17 +210,18 @@ async fn slow_reads_are_hedged_within_the_budget() {
             after(Duration::from_millis(if stuck { 2000 } else { 3 }))
         };
         let start = TokioInstant::now();
-        it.run(&call, send, judge).await.unwrap();
+        traffic.run(&call, send, judge).await.unwrap();
         if i > 1000 {
             slowest = slowest.max(start.elapsed());
         }
     }
     assert!(slowest < Duration::from_millis(20), "{slowest:?}");
-    let totals = it.totals();
+    let totals = traffic.totals();
     assert_eq!(u64::from(asked.into_inner()), 4000 + totals.hedges);
     assert!((60..=200).contains(&totals.hedges) && totals.in_flight == 0, "{}", totals.hedges);
     // The server rejects all hedged requests. Then the first request's answer counts.
-    let (call, first) = (it.call(Operation::Read, Idempotency::Idempotent), AtomicU32::new(0));
+    let call = traffic.call(Operation::Read, Idempotency::Idempotent);
+    let first = AtomicU32::new(0);
     let send = || {
         let first = first.fetch_add(1, Relaxed) == 0;
         async move {
@@ -220,7 +229,7 @@ async fn slow_reads_are_hedged_within_the_budget() {
             if first { Ok(1) } else { Err(TestError::Failed(Failure::Throttled)) }
         }
     };
-    assert_eq!(it.run(&call, send, judge).await, Ok(1));
+    assert_eq!(traffic.run(&call, send, judge).await, Ok(1));
 }
 
 #[tokio::test(start_paused = true)]
@@ -230,14 +239,14 @@ async fn bandwidth_stays_within_the_limit() {
         write_bytes_per_second: Some(2 << 20),
         ..TrafficSettings::default()
     };
-    let it = Traffic::new(settings);
+    let traffic = Traffic::new(settings);
     let start = TokioInstant::now();
     for _ in 0..10 {
-        it.pace_read(1 << 20).await;
+        traffic.pace_read(1 << 20).await;
     }
     assert!((9.5..=10.0).contains(&start.elapsed().as_secs_f64()), "{:?}", start.elapsed());
     let start = TokioInstant::now();
-    it.pace_write(8 << 20).await;
+    traffic.pace_write(8 << 20).await;
     assert!((3.5..=4.0).contains(&start.elapsed().as_secs_f64()), "{:?}", start.elapsed());
 }
 
@@ -245,13 +254,14 @@ async fn bandwidth_stays_within_the_limit() {
 /// change.
 #[tokio::test(start_paused = true)]
 async fn change_that_succeeds_after_a_timeout_waits_for_its_first_attempt() {
-    let it = Traffic::default();
+    let traffic = Traffic::default();
     for (operation, waits) in [(Operation::Change, true), (Operation::Stat, false)] {
-        let (start, asked) = (TokioInstant::now(), AtomicU32::new(0));
+        let start = TokioInstant::now();
+        let asked = AtomicU32::new(0);
         let send = || async {
             if asked.fetch_add(1, Relaxed) == 0 { Err(TestError::Failed(Failure::TimedOut)) } else { Ok(()) }
         };
-        it.run(&it.call(operation, Idempotency::Idempotent), send, judge).await.unwrap();
-        assert_eq!(start.elapsed() >= it.settings().request_timeout, waits);
+        traffic.run(&traffic.call(operation, Idempotency::Idempotent), send, judge).await.unwrap();
+        assert_eq!(start.elapsed() >= traffic.settings().request_timeout, waits);
     }
 }

@@ -126,7 +126,9 @@ impl Protocol for Hdfs {
     }
 
     fn list(&self, dir: &str) -> Listing {
-        let (remote_path, endpoint, dir) = (self.remote_path(dir), self.endpoint.clone(), dir.to_owned());
+        let remote_path = self.remote_path(dir);
+        let endpoint = self.endpoint.clone();
+        let dir = dir.to_owned();
         let prefix = if remote_path == "/" { remote_path.clone() } else { format!("{remote_path}/") };
         // The client panics on names that are not UTF-8, but a name node never returns one.
         self.client
@@ -149,8 +151,10 @@ impl Protocol for Hdfs {
         if reader.file_length() as u64 != range.version.len {
             return Err(Error::VersionChanged { path: path.to_owned() });
         }
-        let (offset, len) = (range.offset as usize, range.len as usize);
-        let (endpoint, path) = (self.endpoint.clone(), path.to_owned());
+        let offset = range.offset as usize;
+        let len = range.len as usize;
+        let endpoint = self.endpoint.clone();
+        let path = path.to_owned();
         let chunks = reader.read_range_stream(offset, len).boxed();
         // This reads the blocks that the file had when it was opened, even if the path changes meanwhile. The client
         // does not report their version.
@@ -161,7 +165,8 @@ impl Protocol for Hdfs {
         let remote_path = self.remote_path(path);
         let created = self.client.create(&remote_path, &self.options).await;
         let writer = created.map_err(|error| self.convert_error(path, error))?;
-        let (client, endpoint) = (self.client.clone(), self.endpoint.clone());
+        let client = self.client.clone();
+        let endpoint = self.endpoint.clone();
         Ok(Box::new(HdfsSink { writer: Some(writer), len: 0, client, remote_path, endpoint, path: shown.to_owned() }))
     }
 
@@ -376,7 +381,8 @@ fn is_unknown_host(endpoint: &str, error: &io::Error) -> bool {
 
 /// Converts an exception of the name node.
 fn convert_exception(endpoint: &str, path: &str, class: &str, message: &str) -> Error {
-    let (path, reason) = (path.to_owned(), message.to_owned());
+    let path = path.to_owned();
+    let reason = message.to_owned();
     match class.rsplit(['.', '$']).next().unwrap_or(class) {
         "FileNotFoundException" | "ParentNotDirectoryException" => Error::NotFound { path },
         // The name node answers this for a path below a file.

@@ -97,14 +97,16 @@ impl OpenDal {
         let remote_path = self.remote_path(dir);
         let remote_path = if remote_path.ends_with('/') { remote_path } else { format!("{remote_path}/") };
         let lister = self.operator.lister(&remote_path).await.map_err(|error| self.convert_error(dir, &error))?;
-        let (this, dir) = (self.clone(), dir.to_owned());
+        let this = self.clone();
+        let dir = dir.to_owned();
         let here = remote_path.trim_start_matches('/').to_owned();
         let entries = lister.try_filter(move |entry| {
             let path = entry.path().trim_start_matches('/');
             std::future::ready(!path.is_empty() && path != here)
         });
         let nodes = entries.map(move |entry| {
-            let (this, dir) = (this.clone(), dir.clone());
+            let this = this.clone();
+            let dir = dir.clone();
             async move {
                 let entry = entry.map_err(|error| this.convert_error(&dir, &error))?;
                 let name = entry.name().trim_end_matches('/').to_owned();
@@ -129,7 +131,8 @@ impl OpenDal {
 
     /// Converts an error of OpenDAL.
     fn convert_error(&self, path: &str, error: &opendal::Error) -> Error {
-        let (shown, reason) = (path.to_owned(), self.error_message(error));
+        let shown = path.to_owned();
+        let reason = self.error_message(error);
         match error.kind() {
             ErrorKind::NotFound => Error::NotFound { path: shown },
             _ if is_below_a_file(error) => Error::NotFound { path: shown },
@@ -243,7 +246,8 @@ impl Protocol for OpenDal {
     }
 
     fn list(&self, dir: &str) -> Listing {
-        let (this, dir) = (self.clone(), dir.to_owned());
+        let this = self.clone();
+        let dir = dir.to_owned();
         stream::once(async move { this.list_all(&dir).await }).try_flatten().boxed()
     }
 
@@ -255,7 +259,8 @@ impl Protocol for OpenDal {
         let reader = self.operator.reader(&remote_path).await.map_err(|error| self.convert_error(path, &error))?;
         let chunks = reader.into_stream(range.offset..range.offset + range.len).await;
         let chunks = chunks.map_err(|error| self.convert_error(path, &error))?;
-        let (this, path) = (self.clone(), path.to_owned());
+        let this = self.clone();
+        let path = path.to_owned();
         let chunks = chunks.map(move |chunk| chunk.map_err(|error| this.convert_error(&path, &error)));
         Ok(chunks.map_ok(|buffer| stream::iter(Iterator::map(buffer, Ok))).try_flatten().boxed())
     }

@@ -56,7 +56,8 @@ impl KeyFiles {
     }
 
     fn key_in(&self, file: &Path) -> Result<PrivateKey, String> {
-        let (passphrase, shown) = (self.passphrase.as_ref().map(Secret::expose), file.display());
+        let passphrase = self.passphrase.as_ref().map(Secret::expose);
+        let shown = file.display();
         let is_encrypted = || load_secret_key(file, None).is_err_and(|error| matches!(error, Error::KeyIsEncrypted));
         match load_secret_key(file, passphrase) {
             Ok(key) if key.algorithm().is_rsa() => Err(format!(

@@ -116,7 +116,9 @@ fn applies_to(hosts: &HostPatterns, name: &str) -> bool {
 /// Whether a name matches a pattern with `*` and `?`.
 fn matches(pattern: &[u8], name: &[u8]) -> bool {
     // After a mismatch, the last star takes one more byte.
-    let (mut at, mut in_name, mut star) = (0, 0, None);
+    let mut at = 0;
+    let mut in_name = 0;
+    let mut star = None;
     while in_name < name.len() {
         match pattern.get(at) {
             Some(b'*') => {

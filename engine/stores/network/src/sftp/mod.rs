@@ -68,7 +68,8 @@ struct Sftp {
 
 impl Sftp {
     fn new(target: Target, root: String) -> Self {
-        let (target, root) = (Arc::new(target), root.into());
+        let target = Arc::new(target);
+        let root = root.into();
         Self {
             target,
             root,
@@ -185,7 +186,8 @@ impl Sftp {
             }
             other => other?,
         };
-        let (this, dir) = (self.clone(), dir.to_owned());
+        let this = self.clone();
+        let dir = dir.to_owned();
         let batches = stream::try_unfold((this, dir, handle), |(this, dir, handle)| async move {
             match handle.session().sftp.readdir(handle.name()).await {
                 Ok(batch) => Ok(Some((batch.files, (this, dir, handle)))),
@@ -287,7 +289,8 @@ impl Protocol for Sftp {
     }
 
     fn list(&self, dir: &str) -> Listing {
-        let (this, dir) = (self.clone(), dir.to_owned());
+        let this = self.clone();
+        let dir = dir.to_owned();
         stream::once(async move { this.list_all(&dir).await }).try_flatten().boxed()
     }
 
@@ -307,7 +310,8 @@ impl Protocol for Sftp {
         if node.len != range.version.len || node.mtime_ns != range.version.mtime_ns {
             return Err(Error::VersionChanged { path: path.to_owned() });
         }
-        let (target, path) = (Arc::clone(&self.target), path.to_owned());
+        let target = Arc::clone(&self.target);
+        let path = path.to_owned();
         let chunks = transfer::read(handle, range.offset, range.len);
         Ok(chunks.map_err(move |error| convert_error(&target, &path, error)).boxed())
     }
@@ -338,7 +342,8 @@ impl Protocol for Sftp {
 
     async fn rename(&self, from: &str, to: &str, replace: bool) -> Result<()> {
         let session = self.session().await?;
-        let (old, new) = (self.remote_path(from), self.remote_path(to));
+        let old = self.remote_path(from);
+        let new = self.remote_path(to);
         if replace && session.extensions.has_posix_rename {
             // The client has no type for this extension. Its request has the same form as the one for hard links: two
             // paths.

@@ -150,7 +150,8 @@ impl Session {
             |error: SftpError| target.unreachable(format!("it does not offer SFTP to {}: {error}", target.user));
         let version = sftp.init().await.map_err(failed)?;
         let has = |extension: &str| version.extensions.contains_key(extension);
-        let (mut read_bytes, mut write_bytes) = (TRANSFER_BYTES_DEFAULT, TRANSFER_BYTES_DEFAULT);
+        let mut read_bytes = TRANSFER_BYTES_DEFAULT;
+        let mut write_bytes = TRANSFER_BYTES_DEFAULT;
         if has(extensions::LIMITS) {
             let limits = Limits::from(sftp.limits().await.map_err(failed)?);
             let bytes = |limit: Option<u64>| {

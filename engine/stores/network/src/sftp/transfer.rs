@@ -58,7 +58,8 @@ impl Drop for OpenHandle {
         }
         // If the runtime has ended, the connection is closed too, and the server closes its handles.
         let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
-        let (session, name) = (Arc::clone(&self.session), std::mem::take(&mut self.name));
+        let session = Arc::clone(&self.session);
+        let name = std::mem::take(&mut self.name);
         runtime.spawn(async move { session.sftp.close(name).await });
     }
 }
@@ -69,7 +70,8 @@ pub(super) fn read(handle: OpenHandle, offset: u64, len: u64) -> impl Stream<Ite
     let part_bytes = u64::from(handle.session.read_bytes);
     let starts = (0..len.div_ceil(part_bytes)).map(move |part| part * part_bytes);
     let parts = starts.map(move |start| {
-        let (handle, wanted) = (Arc::clone(&handle), part_bytes.min(len - start));
+        let handle = Arc::clone(&handle);
+        let wanted = part_bytes.min(len - start);
         async move { read_part(&handle, offset + start, wanted as u32).await }
     });
     stream::iter(parts).buffered(IN_FLIGHT_MAX)
@@ -79,7 +81,8 @@ pub(super) fn read(handle: OpenHandle, offset: u64, len: u64) -> impl Stream<Ite
 async fn read_part(handle: &OpenHandle, offset: u64, len: u32) -> Result<Bytes, SftpError> {
     let mut part = BytesMut::new();
     while part.len() < len as usize {
-        let (position, left) = (offset + part.len() as u64, len - part.len() as u32);
+        let position = offset + part.len() as u64;
+        let left = len - part.len() as u32;
         match handle.session.sftp.read(handle.name(), position, left).await {
             Ok(data) if data.data.len() > left as usize => return Err(SftpError::UnexpectedPacket),
             Ok(data) if part.is_empty() && data.data.len() == len as usize => return Ok(data.data.into()),
@@ -114,7 +117,9 @@ impl Writer {
         while self.in_flight.len() >= IN_FLIGHT_MAX {
             self.join_one().await?;
         }
-        let (session, handle, offset) = (Arc::clone(self.handle.session()), self.handle.name(), self.offset);
+        let session = Arc::clone(self.handle.session());
+        let handle = self.handle.name();
+        let offset = self.offset;
         self.offset += part.len() as u64;
         self.in_flight.spawn(async move { session.sftp.write(handle, offset, part).await.map(drop) });
         Ok(())

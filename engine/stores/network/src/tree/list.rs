@@ -161,7 +161,8 @@ impl Inner {
     /// a failed call can simply be repeated.
     pub(super) async fn delete_recursively(&self, dir: &str) -> Result<()> {
         let mut stack = vec![dir.to_owned()];
-        let (mut previous_paths, mut idle_rounds) = (BTreeSet::new(), 0);
+        let mut previous_paths = BTreeSet::new();
+        let mut idle_rounds = 0;
         while let Some(top) = stack.last().cloned() {
             let batch: Vec<_> = match self.list_names(&top).take(DELETE_BATCH_MAX).try_collect().await {
                 // Another client deleted it meanwhile.
@@ -183,7 +184,8 @@ impl Inner {
                 };
                 continue;
             }
-            let (mut files, mut dirs) = (Vec::new(), Vec::new());
+            let mut files = Vec::new();
+            let mut dirs = Vec::new();
             for (name, node) in batch {
                 let name = name.map_err(|lossy| Error::InvalidName {
                     path: format!("{top}/{lossy}"),
@@ -226,7 +228,9 @@ mod tests {
 
     /// All names after `after`, in as many passes as necessary, and the largest number of names in memory.
     fn passes(names: &[String], after: &str, entries_max: usize) -> (Vec<String>, usize) {
-        let (mut out, mut most, mut after) = (Vec::new(), 0, after.to_owned());
+        let mut out = Vec::new();
+        let mut most = 0;
+        let mut after = after.to_owned();
         loop {
             let mut buffer = NameBuffer::new(after, entries_max * (ENTRY_BYTES + 4));
             for name in names {

@@ -67,7 +67,8 @@ struct Inner {
 /// Not derived, because the clients of the protocols could print secrets.
 impl fmt::Debug for Inner {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (endpoint, traffic) = (self.protocol.endpoint(), self.traffic.totals());
+        let endpoint = self.protocol.endpoint();
+        let traffic = self.traffic.totals();
         f.debug_struct("Tree").field("uri", &self.uri).field("endpoint", &endpoint).field("traffic", &traffic).finish()
     }
 }
@@ -153,7 +154,8 @@ impl Inner {
             (Condition::MustNotExist, Some(_)) => Err(Error::AlreadyExists { path: path.to_owned() }),
             (_, Some(node)) if node.kind == NodeKind::Dir => Err(Error::IsADirectory { path: path.to_owned() }),
             (_, Some(_)) if !self.protocol.rules().replaces => {
-                let (store, operation) = (self.uri.clone(), "replace a file in one step; delete it first");
+                let store = self.uri.clone();
+                let operation = "replace a file in one step; delete it first";
                 Err(Error::NotSupported { store, operation })
             }
             (Condition::Replaces(token), Some(node)) => match to_stat(path, node) {
@@ -205,7 +207,8 @@ impl Inner {
             let reason = "a directory cannot be moved into itself".to_owned();
             return Err(Error::InvalidName { path: to.to_string(), reason });
         }
-        let (source_path, target_path) = (self.changeable_path(from)?, self.changeable_path(to)?);
+        let source_path = self.changeable_path(from)?;
+        let target_path = self.changeable_path(to)?;
         let source = self.get_node(source_path).await?;
         if from == to {
             return to_stat(target_path, &source);

@@ -111,7 +111,9 @@ impl Staged for StagedTemp {
         if let Some(record) = &self.sealed {
             return Ok(record.clone());
         }
-        let (inner, temp, path) = (&self.inner, self.temp.clone(), self.path.as_str());
+        let inner = &self.inner;
+        let temp = self.temp.clone();
+        let path = self.path.as_str();
         inner.finish(path, self.len.min(UNSENT_BYTES_MAX), self.sink.finish()).await?;
         let (node, target) = try_join(inner.get_node(&temp), inner.find_node(path)).await?;
         if node.len != self.len {

@@ -52,7 +52,8 @@ impl Fake {
     fn new(sets_times: bool) -> Self {
         let disk =
             BTreeMap::from([(String::new(), (Node::dir(0), Vec::new())), (DIR.to_owned(), (Node::dir(0), Vec::new()))]);
-        let (clock_s, calls) = (Arc::new(AtomicI64::new(1000)), Arc::default());
+        let clock_s = Arc::new(AtomicI64::new(1000));
+        let calls = Arc::default();
         Self {
             disk: Arc::new(Mutex::new(disk)),
             clock_s,
@@ -237,7 +238,8 @@ impl Sink for FakeSink {
     }
 
     async fn finish(&mut self) -> Result<()> {
-        let (now_ns, content) = (self.fake.now_ns(), std::mem::take(&mut self.content));
+        let now_ns = self.fake.now_ns();
+        let content = std::mem::take(&mut self.content);
         self.fake.call(|disk| {
             let (node, held) = disk.get_mut(&self.path).map_or(missing(&self.path), Ok)?;
             (node.len, node.mtime_ns, *held) = (content.len() as u64, now_ns, content);
@@ -354,7 +356,8 @@ async fn bandwidth_caps_limit_reads_and_writes() {
     let seconds = |start: tokio::time::Instant| start.elapsed().as_secs_f64();
     let fake = Fake::new(true);
     let capped = TrafficSettings { write_bytes_per_second: Some(MIB), ..TrafficSettings::default() };
-    let (tree, start) = (fake.tree_with(capped), tokio::time::Instant::now());
+    let tree = fake.tree_with(capped);
+    let start = tokio::time::Instant::now();
     let mut staged = tree.stage(&path("d/f"), id(1), None).await.unwrap();
     for _ in 0..10 {
         staged.write(Bytes::from_static(PIECE)).await.unwrap();
@@ -535,7 +538,8 @@ async fn circuit_breaker_opens_and_closes_again() {
         assert!(fake.calls.load(Ordering::Relaxed) < 20, "{:?}", tree.traffic().totals());
         let _ = tree.stat(&path("d")).await;
     }
-    let (totals, calls) = (tree.traffic().totals(), fake.calls.load(Ordering::Relaxed));
+    let totals = tree.traffic().totals();
+    let calls = fake.calls.load(Ordering::Relaxed);
     assert_eq!((totals.breaker_reason.as_str(), totals.requests()), ("the call was lost", calls));
     assert!(totals.retries > 0 && totals.failures.iter().sum::<u64>() == calls, "{totals:?}");
     let refused = tree.stat(&path("d")).await.unwrap_err().to_string();

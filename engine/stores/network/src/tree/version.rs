@@ -35,7 +35,8 @@ pub(super) fn version_in(token: &VersionToken) -> Option<Node> {
     let (mtime, rest) = token.as_bytes().split_first_chunk()?;
     let (len, tag) = rest.split_first_chunk()?;
     let tag = std::str::from_utf8(tag).ok()?.to_owned();
-    let (len, mtime_ns) = (u64::from_le_bytes(*len), i64::from_le_bytes(*mtime));
+    let len = u64::from_le_bytes(*len);
+    let mtime_ns = i64::from_le_bytes(*mtime);
     Some(Node { kind: NodeKind::File, len, mtime_ns, tag, mode: None })
 }
 

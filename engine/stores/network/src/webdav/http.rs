@@ -109,7 +109,8 @@ impl Http {
 
     /// Converts the status of an answer to an error, if the caller has no more specific one.
     pub(super) async fn status_error(&self, path: &str, answer: Response) -> Error {
-        let (status, headers) = (answer.status(), answer.headers().clone());
+        let status = answer.status();
+        let headers = answer.headers().clone();
         let text = answer.text().await.unwrap_or_default();
         error_of_status(self.endpoint(), path, status, &headers, &text)
     }
@@ -140,7 +141,8 @@ fn wants_digest(headers: &HeaderMap) -> bool {
 }
 
 fn error_of_status(endpoint: &str, path: &str, status: StatusCode, headers: &HeaderMap, text: &str) -> Error {
-    let (shown, endpoint) = (path.to_owned(), endpoint.to_owned());
+    let shown = path.to_owned();
+    let endpoint = endpoint.to_owned();
     let reason = format!("HTTP {}", status.as_u16());
     match status.as_u16() {
         401 if wants_digest(headers) => Error::WrongKeys { endpoint, reason, advice: ADVICE_DIGEST },

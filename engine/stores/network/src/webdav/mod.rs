@@ -261,7 +261,8 @@ impl Webdav {
 
     /// Parses the answer to PROPFIND while it arrives.
     fn parse_responses(&self, answer: Response, path: &str) -> stream::BoxStream<'static, Result<Resource>> {
-        let (endpoint, path) = (self.dav.endpoint().to_owned(), path.to_owned());
+        let endpoint = self.dav.endpoint().to_owned();
+        let path = path.to_owned();
         let invalid = move |path: &str, reason: String| Error::Store {
             path: path.to_owned(),
             source: format!("the server's answer to PROPFIND is invalid: {reason}").into(),
@@ -289,7 +290,8 @@ impl Webdav {
         if answer.status() != StatusCode::MULTI_STATUS {
             return Err(self.dav.status_error(dir, answer).await);
         }
-        let (here, dir) = (self.server_path(dir).await?, dir.to_owned());
+        let here = self.server_path(dir).await?;
+        let dir = dir.to_owned();
         let names = self.parse_responses(answer, &dir).try_filter_map(move |found| {
             let listed = match (found.is_at(&here), found.node.kind) {
                 (true, NodeKind::Dir) => Ok(None),
@@ -333,7 +335,8 @@ impl Protocol for Webdav {
     }
 
     fn list(&self, dir: &str) -> Listing {
-        let (this, dir) = (self.clone(), dir.to_owned());
+        let this = self.clone();
+        let dir = dir.to_owned();
         stream::once(async move { this.list_all(&dir).await }).try_flatten().boxed()
     }
 
@@ -372,7 +375,8 @@ impl Protocol for Webdav {
         if is_changed {
             return Err(Error::VersionChanged { path: path.to_owned() });
         }
-        let (endpoint, path) = (http.endpoint().to_owned(), path.to_owned());
+        let endpoint = http.endpoint().to_owned();
+        let path = path.to_owned();
         let chunks = answer
             .bytes_stream()
             .map(move |chunk| chunk.map_err(|error| http::connection_error(&endpoint, &path, error)));
@@ -387,7 +391,8 @@ impl Protocol for Webdav {
             _ => return Err(Error::NotADirectory { path: path.to_owned() }),
         }
         self.keeps_tags.get_or_try_init(|| self.probe_move()).await?;
-        let (path, shown) = (path.to_owned(), shown.to_owned());
+        let path = path.to_owned();
+        let shown = shown.to_owned();
         Ok(Box::new(put::PutWriter::new(self.clone(), path, shown)))
     }
 

@@ -122,8 +122,12 @@ fn parse_response(xml: &[u8]) -> Result<Option<Resource>, String> {
     let start = xml.windows(RESPONSE.len()).position(|bytes| bytes == RESPONSE).unwrap_or(0);
     let start = xml[..start].iter().rposition(|byte| *byte == b'<').unwrap_or(0);
     let mut reader = Reader::from_reader(&xml[start..]);
-    let (mut href, mut found, mut properties) = (String::new(), None, Properties::default());
-    let (mut text, mut is_good, mut in_propstat) = (String::new(), true, false);
+    let mut href = String::new();
+    let mut found = None;
+    let mut properties = Properties::default();
+    let mut text = String::new();
+    let mut is_good = true;
+    let mut in_propstat = false;
     loop {
         match reader.read_event().map_err(|error| error.to_string())? {
             Event::Start(element) => {
@@ -214,7 +218,8 @@ mod tests {
 </D:multistatus>"#;
 
     fn all(chunks: &[&str]) -> Result<Vec<Resource>, String> {
-        let (mut parser, mut out) = (MultistatusParser::default(), Vec::new());
+        let mut parser = MultistatusParser::default();
+        let mut out = Vec::new();
         for chunk in chunks {
             parser.push(&Bytes::copy_from_slice(chunk.as_bytes()));
             while let Some(found) = parser.next()? {

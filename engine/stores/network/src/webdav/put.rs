@@ -63,7 +63,9 @@ impl PutWriter {
             }
         });
         let body = Body::wrap_stream(futures::StreamExt::chain(stream::iter(buffered.into_iter().map(Ok)), receiver));
-        let (webdav, path, shown) = (self.webdav.clone(), self.path.clone(), self.shown.clone());
+        let webdav = self.webdav.clone();
+        let path = self.path.clone();
+        let shown = self.shown.clone();
         let answer = tokio::spawn(async move {
             let answer = webdav.dav.send(Method::PUT, &path, &[], body).await?;
             if is_done(answer.status()) { Ok(()) } else { Err(webdav.dav.status_error(&shown, answer).await) }

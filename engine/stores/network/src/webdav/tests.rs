@@ -141,7 +141,8 @@ async fn wrong_answers_fail_the_read() {
 #[tokio::test]
 async fn busy_server_is_retried_and_redirect_is_reported() {
     let requests = Arc::new(AtomicUsize::new(0));
-    let (count, answer) = (Arc::clone(&requests), plain(true));
+    let count = Arc::clone(&requests);
+    let answer = plain(true);
     let busy = move |request: &str| match count.fetch_add(1, Ordering::Relaxed) {
         0 | 1 => response("503 Service Unavailable", "", ""),
         _ => answer(request),
@@ -164,7 +165,8 @@ async fn busy_server_is_retried_and_redirect_is_reported() {
 async fn token_is_sent_but_not_printed() {
     const TOKEN: &str = "hidden-token";
     let requests = Arc::new(AtomicUsize::new(0));
-    let (count, answer) = (Arc::clone(&requests), plain(true));
+    let count = Arc::clone(&requests);
+    let answer = plain(true);
     let guarded = move |request: &str| {
         count.fetch_add(1, Ordering::Relaxed);
         let is_known = request.lines().any(|line| line == format!("authorization: bearer {TOKEN}"));

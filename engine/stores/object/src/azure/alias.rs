@@ -40,7 +40,8 @@ pub(crate) fn translate(spec: &MountSpec) -> Result<MountSpec> {
         container_uri.account.as_deref().or_else(|| given.get("azure_storage_account_name")).map(str::to_owned);
     let mut given =
         given.without_bucket_names(|name| without_account(name, account.as_deref(), &container_uri.container))?;
-    let (of_type, of_provider) = (given.get(AUTH_TYPE), given.get(PROVIDER));
+    let of_type = given.get(AUTH_TYPE);
+    let of_provider = given.get(PROVIDER);
     // `AUTH_TYPE` only says that OAuth is used; `PROVIDER` says how.
     if of_type.is_some_and(|text| text.trim().eq_ignore_ascii_case("OAuth")) && of_provider.is_some() {
         given.take(AUTH_TYPE);

@@ -319,7 +319,8 @@ fn environment(
     let has = |group: fn(&Key) -> bool| {
         settings.iter().any(|(key, value)| group(key) && !says_how(key) && !is_false(value.expose()))
     };
-    let (own_keys, own_endpoint) = (has(is_credential), has(is_endpoint) || container_uri.host.is_some());
+    let own_keys = has(is_credential);
+    let own_endpoint = has(is_endpoint) || container_uri.host.is_some();
     let found: Settings = variables
         .filter_map(|(name, value)| Some((name.into_string().ok()?, Secret::new(value.into_string().ok()?))))
         .filter_map(|(name, value)| {

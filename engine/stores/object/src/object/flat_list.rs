@@ -35,7 +35,8 @@ impl Inner {
         if path.is_root() || is_escaped(path.as_str()) || !self.protocol.rules().is_consistent {
             return self.stat(path).await;
         }
-        let (key, dir_key) = (self.key(path)?, self.dir_key(path)?);
+        let key = self.key(path)?;
+        let dir_key = self.dir_key(path)?;
         let (keys, more) = match self.keys(&key, false, STAT_KEYS_MAX, &ListStart::First).await {
             Err(error @ (Error::Unreachable { .. } | Error::TimedOut { .. })) => return Err(error),
             // Fall back to a plain stat. The bucket policy may forbid listings, or allow them only for whole
@@ -47,9 +48,9 @@ impl Inner {
         // show that.
         self.seen_objects.lock().pop(path.as_str());
         let is_past = keys.iter().any(|found| !can_follow(&key, name_of(found)));
-        match keys.iter().find(|it| it.name.as_ref() == Ok(&key)).and_then(|it| it.object.as_ref()) {
+        match keys.iter().find(|found| found.name.as_ref() == Ok(&key)).and_then(|found| found.object.as_ref()) {
             Some(object) if object.len > 0 => to_stat(path.as_str(), object),
-            _ if keys.iter().any(|it| name_of(it).starts_with(&dir_key)) => Ok(Stat::dir(0)),
+            _ if keys.iter().any(|found| name_of(found).starts_with(&dir_key)) => Ok(Stat::dir(0)),
             None if self.protocol.has_empty_folders() => self.stat(path).await,
             None if more.is_none() || is_past && self.protocol.lists_in_order() => {
                 Err(Error::NotFound { path: path.to_string() })
@@ -74,7 +75,8 @@ pub(super) fn trees_from(inner: Arc<Inner>, first: &StorePath) -> Option<TreePag
     if is_escaped(first.as_str()) || !inner.protocol.rules().is_consistent || !inner.protocol.lists_in_order() {
         return None;
     }
-    let (prefix, start) = (inner.dir_key(&first.parent()?).ok()?, ListStart::After(inner.key(first).ok()?));
+    let prefix = inner.dir_key(&first.parent()?).ok()?;
+    let start = ListStart::After(inner.key(first).ok()?);
     let listing = TreeListing { inner, prefix, incomplete: BTreeMap::new() };
     let pages = stream::try_unfold((listing, Some(start)), |(mut listing, from)| async move {
         let Some(from) = from else { return Ok(None) };
@@ -98,7 +100,8 @@ impl TreeListing {
         keys.into_iter().for_each(|key| self.add(key));
         let is_complete = |dir: &str| is_last || last.as_ref().is_some_and(|last| !can_follow(dir, last));
         let complete: Vec<_> = self.incomplete.extract_if(.., |dir, _| is_complete(dir)).collect();
-        let (mut directories, mount_bytes) = (Vec::new(), self.inner.prefix_key().len());
+        let mut directories = Vec::new();
+        let mount_bytes = self.inner.prefix_key().len();
         for (dir, keys) in complete {
             if let Ok(path) = StorePath::parse(&dir[mount_bytes..])
                 && path.as_str() == &dir[mount_bytes..]
@@ -115,7 +118,8 @@ impl TreeListing {
     /// Records a listed key as an entry of its directory. A directory that is seen for the first time is in turn
     /// recorded as an entry of its parent.
     fn add(&mut self, mut key: Key) {
-        let (name, is_text) = (name_of(&key).to_owned(), key.name.is_ok());
+        let name = name_of(&key).to_owned();
+        let is_text = key.name.is_ok();
         let mut rest = name.as_str();
         while let Some((dir, _)) = rest.rsplit_once('/').filter(|(dir, _)| dir.starts_with(&self.prefix)) {
             if let Some(keys) = self.incomplete.get_mut(dir) {

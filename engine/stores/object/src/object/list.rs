@@ -163,8 +163,8 @@ pub(super) fn pages(inner: Arc<Inner>, dir: StorePath, after: String) -> Pages {
 
 /// Converts all keys and common prefixes of a directory to entries. Returns `None` if one cannot be converted.
 pub(super) async fn entries_of(inner: Arc<Inner>, dir: StorePath, mut keys: Vec<Key>) -> Option<Vec<Entry>> {
-    let (mut listing, mut entries) =
-        (Listing { next: None, ..Listing::new(inner, dir, String::new()).ok()? }, Vec::new());
+    let mut listing = Listing { next: None, ..Listing::new(inner, dir, String::new()).ok()? };
+    let mut entries = Vec::new();
     keys.sort_by(|a, b| name_of(a).cmp(name_of(b)));
     keys.into_iter().for_each(|key| listing.add(key));
     listing.order.finish();

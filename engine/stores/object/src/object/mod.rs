@@ -114,7 +114,8 @@ struct Inner {
 /// Written by hand, because the derived output of the clients would contain key ids, proxies and more.
 impl fmt::Debug for Inner {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (endpoint, traffic) = (self.protocol.endpoint(), self.traffic.totals());
+        let endpoint = self.protocol.endpoint();
+        let traffic = self.traffic.totals();
         f.debug_struct("Objects")
             .field("uri", &self.uri)
             .field("endpoint", &endpoint)
@@ -324,7 +325,8 @@ impl Inner {
         if content.range != progress.left {
             let got = content.range.end.saturating_sub(content.range.start);
             let is_shifted = got == end - start;
-            let (path, expected) = (path.to_owned(), start..end);
+            let path = path.to_owned();
+            let expected = start..end;
             let shifted = || Error::WrongRange { path, expected, got: content.range };
             return Err(if is_shifted { shifted() } else { wrong_length(got) }.into());
         }
@@ -525,7 +527,8 @@ impl UnderStore for ObjectStore {
     }
 
     async fn finish_rename(&self, from: &StorePath, to: &StorePath, began_ms: u64) -> Result<Stat> {
-        let (source, target) = (self.inner.stat(from).await?, self.inner.stat(to).await);
+        let source = self.inner.stat(from).await?;
+        let target = self.inner.stat(to).await;
         match target.map(|target| (source.kind, target.kind)) {
             Ok((Kind::File, Kind::File)) if self.inner.key(from)? != self.inner.key(to)? => {
                 self.inner.finish_rename_file(from, to).await

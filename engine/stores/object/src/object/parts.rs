@@ -78,7 +78,8 @@ mod tests {
         let at_once = [1, 2001, 3001, 4001, 5001, 10_000].map(|number| sizes.in_flight_max(number));
         assert_eq!(at_once, [8, 8, 4, 2, 1, 1]);
         for number in 1..=PARTS_MAX as u32 {
-            let (bytes, count) = (sizes.part_bytes(number), sizes.in_flight_max(number) as u64);
+            let bytes = sizes.part_bytes(number);
+            let count = sizes.in_flight_max(number) as u64;
             assert!(bytes * count <= IN_FLIGHT_BYTES_MAX.max(bytes));
         }
     }

@@ -72,7 +72,8 @@ impl Inner {
     /// Renames a file onto a file that may already be its copy.
     pub(super) async fn finish_rename_file(&self, from: &StorePath, to: &StorePath) -> Result<Stat> {
         let (source, copy) = try_join(self.head(from), self.head(to)).await?;
-        let (from_key, to_key) = (self.object_key(from)?, self.object_key(to)?);
+        let from_key = self.object_key(from)?;
+        let to_key = self.object_key(to)?;
         let source = VersionedKey { key: &from_key, object: &source.object };
         let copy = VersionedKey { key: &to_key, object: &copy.object };
         let condition = match self.is_copy(source, copy).await? {
@@ -162,7 +163,8 @@ impl Inner {
 
     /// Whether both objects have the same content, so that one counts as a copy of the other.
     async fn is_copy(&self, source: VersionedKey<'_>, copy: VersionedKey<'_>) -> Result<bool> {
-        let (len, versions) = (source.object.len, [&source.object.version, &copy.object.version]);
+        let len = source.object.len;
+        let versions = [&source.object.version, &copy.object.version];
         if len != copy.object.len {
             return Ok(false);
         }

@@ -146,7 +146,8 @@ impl Inner {
     /// markers in it.
     async fn list_empty(&self, dir_key: &str) -> Result<Option<Vec<(String, String)>>> {
         let is_entry = |key: &str| key.strip_prefix(dir_key).is_some_and(|name| !name.contains('/'));
-        let (mut hidden, mut next) = (Vec::new(), Some(ListStart::First));
+        let mut hidden = Vec::new();
+        let mut next = Some(ListStart::First);
         while let Some(from) = next {
             // Avoid a delimiter where possible: with one, SeaweedFS keeps listing deleted directories for a while. It
             // is needed if the store can have empty directories without markers, because only a delimited listing shows
@@ -200,7 +201,8 @@ impl Inner {
         to: &StorePath,
         replaced: Option<VersionToken>,
     ) -> Result<Object> {
-        let (from_key, to_key) = (self.object_key(from)?, self.object_key(to)?);
+        let from_key = self.object_key(from)?;
+        let to_key = self.object_key(to)?;
         self.keep_parent(from, Some(to)).await?;
         self.copy(&from_key, source, &to_key, &replaced.map_or(Condition::MustNotExist, Condition::Replaces)).await
     }
@@ -264,13 +266,15 @@ impl Inner {
         condition: &Condition,
         begun: &MoveBegun,
     ) -> Result<Vec<MovedFile>> {
-        let (from_key, to_key) = (self.dir_key(from)?, self.dir_key(to)?);
+        let from_key = self.dir_key(from)?;
+        let to_key = self.dir_key(to)?;
         if to_key.starts_with(&from_key) {
             // The source directory is shadowed by a file of the same name, and the target path leads through that file.
             return Err(Error::NotADirectory { path: to.to_string() });
         }
         let mut next = ListStart::First;
-        let (mut deletions, mut moved) = (Vec::new(), Vec::new());
+        let mut deletions = Vec::new();
+        let mut moved = Vec::new();
         // `_SUCCESS` files are copied last, because readers take them as the sign that the directory is complete.
         let mut copied_last = Vec::new();
         let mut is_emptied = true;
@@ -297,14 +301,14 @@ impl Inner {
                 }
             }
             // Only empty objects are markers, because other programs also store content under keys that end in a slash.
-            let is_marker = |it: &MovedKey| it.key.ends_with('/') && it.object.len == 0;
+            let is_marker = |moved: &MovedKey| moved.key.ends_with('/') && moved.object.len == 0;
             let (markers, objects): (Vec<_>, Vec<_>) = found.into_iter().partition(is_marker);
             self.put_markers(&markers).await?;
-            deletions.extend(markers.into_iter().map(|it| (it.key, None)));
-            deletions.extend(objects.iter().map(|it| (it.key.clone(), Some(it.object.version.clone()))));
+            deletions.extend(markers.into_iter().map(|moved| (moved.key, None)));
+            deletions.extend(objects.iter().map(|moved| (moved.key.clone(), Some(moved.object.version.clone()))));
             let mut left = objects;
-            left.retain(|it| begun.copied.get(&it.target) != Some(&it.object.version));
-            copied_last.extend(left.extract_if(.., |it| it.key.rsplit('/').next() == Some(SUCCESS_MARKER)));
+            left.retain(|moved| begun.copied.get(&moved.target) != Some(&moved.object.version));
+            copied_last.extend(left.extract_if(.., |moved| moved.key.rsplit('/').next() == Some(SUCCESS_MARKER)));
             moved.extend(self.copy_all(&from_key, &left, condition).await?);
             moved.truncate(MOVED_FILES_MAX);
             match more {
@@ -328,16 +332,22 @@ impl Inner {
             // fails, every copy would repeat it.
             self.copy_method(&first.object, condition).await?;
         }
-        let copies = objects.iter().map(|it| async move {
-            Ok(self.moved_file(&it.key[dir_key.len() - 1..], &it.object, &self.copy_into_dir(it, condition).await?))
+        let copies = objects.iter().map(|moved| async move {
+            Ok(self.moved_file(
+                &moved.key[dir_key.len() - 1..],
+                &moved.object,
+                &self.copy_into_dir(moved, condition).await?,
+            ))
         });
         Ok(run_all(self.concurrency(), copies.collect::<Vec<_>>()).await?.into_iter().flatten().collect())
     }
 
     /// Copies one object of a directory. An object at the target with the same content counts as the copy.
-    async fn copy_into_dir(&self, it: &MovedKey, condition: &Condition) -> Result<Object> {
-        match self.copy(&it.key, &it.object, &it.target, condition).await {
-            Err(error @ Error::AlreadyExists { .. }) => self.confirm_copy(&it.key, &it.object, &it.target, error).await,
+    async fn copy_into_dir(&self, moved: &MovedKey, condition: &Condition) -> Result<Object> {
+        match self.copy(&moved.key, &moved.object, &moved.target, condition).await {
+            Err(error @ Error::AlreadyExists { .. }) => {
+                self.confirm_copy(&moved.key, &moved.object, &moved.target, error).await
+            }
             copied => copied,
         }
     }
@@ -357,8 +367,8 @@ impl Inner {
     async fn plan_moves(&self, keys: Vec<Key>, from_key: &str, to_key: &str) -> Result<Vec<MovedKey>> {
         let targets = keys.into_iter().map(|found| self.plan_move(found, from_key, to_key));
         let moving = targets.collect::<Result<Vec<_>>>()?;
-        for it in &moving {
-            self.protocol.check_copy(&it.key, &it.target).await?;
+        for moved in &moving {
+            self.protocol.check_copy(&moved.key, &moved.target).await?;
         }
         Ok(moving)
     }
@@ -384,7 +394,7 @@ impl Inner {
     /// implicitly, without a marker. If that races with the parent's own request, the parent may stay unmarked.
     async fn put_markers(&self, markers: &[MovedKey]) -> Result<()> {
         let depth = |marker: &&str| marker.matches('/').count();
-        let mut markers: Vec<&str> = markers.iter().map(|it| it.target.as_str()).collect();
+        let mut markers: Vec<&str> = markers.iter().map(|marker| marker.target.as_str()).collect();
         markers.sort_by_key(depth);
         for level in markers.chunk_by(|a, b| depth(a) == depth(b)) {
             let puts: Vec<_> = level.iter().map(|marker| self.protocol.put_marker(marker)).collect();
@@ -465,7 +475,8 @@ impl Inner {
     /// Removes what remains of a directory after its objects were deleted: a store backed by real directories still
     /// lists the empty subdirectories. Fails with `NotEmpty` if keys keep appearing in the listing.
     async fn delete_emptied_tree(&self, dir_key: &str) -> Result<()> {
-        let (mut last_markers, mut idle_rounds) = (Vec::new(), 0);
+        let mut last_markers = Vec::new();
+        let mut idle_rounds = 0;
         loop {
             let (keys, _) = self.keys(dir_key, false, KEYS_MAX, &ListStart::First).await?;
             if keys.is_empty() {
@@ -522,7 +533,8 @@ async fn run_all<T>(
 ) -> Result<Vec<T>> {
     let mut requests = requests.into_iter();
     let mut in_flight: FuturesUnordered<_> = requests.by_ref().take(in_flight_max).collect();
-    let (mut answers, mut result) = (Vec::new(), Ok(()));
+    let mut answers = Vec::new();
+    let mut result = Ok(());
     while let Some(answer) = in_flight.next().await {
         result = result.and(answer.map(|answer| answers.push(answer)));
         if result.is_ok() {

@@ -79,7 +79,8 @@ fn same(name: &str) -> String {
 /// Converts an endpoint of these programs to ours.
 fn complete_endpoint(given: &mut TranslatedOptions, bucket: &str) -> Result<()> {
     let Some((written, endpoint)) = given.by_alias(ENDPOINT) else { return Ok(()) };
-    let (written, endpoint) = (written.to_owned(), endpoint.trim().trim_end_matches('/').to_owned());
+    let written = written.to_owned();
+    let endpoint = endpoint.trim().trim_end_matches('/').to_owned();
     given.take(ENDPOINT);
     let plain_http = given.by_alias(ALLOW_HTTP).is_some_and(|(_, value)| is_true(value));
     let scheme = if plain_http { "http" } else { "https" };
@@ -139,7 +140,8 @@ mod tests {
     }
 
     fn is_the_same(by_alias: &[(&str, &str)], by_own: &[(&str, &str)]) {
-        let (by_alias, by_own) = (translate(&spec(by_alias)).unwrap(), spec(by_own));
+        let by_alias = translate(&spec(by_alias)).unwrap();
+        let by_own = spec(by_own);
         let exposed = |spec: &MountSpec| -> Vec<(String, String)> {
             spec.options.iter().map(|(name, value)| (name.clone(), value.expose().to_owned())).collect()
         };

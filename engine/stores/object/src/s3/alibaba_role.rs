@@ -60,7 +60,8 @@ impl CredentialSource for AlibabaRoleProvider {
             }
         };
         let credentials = credentials.map_err(|none| none.with_advice(advice))?;
-        let (id, secret) = (Secret::new(credentials.access_key_id), Secret::new(credentials.access_key_secret));
+        let id = Secret::new(credentials.access_key_id);
+        let secret = Secret::new(credentials.access_key_secret);
         let keys = AccessKeys { id, secret, token: Some(Secret::new(credentials.security_token)) };
         Ok(IssuedCredential::until(keys, credentials.expiration))
     }

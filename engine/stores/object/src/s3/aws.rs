@@ -382,7 +382,8 @@ fn profile(
     let found = profile.read().map_err(|reason| mount.invalid(PROFILE, reason))?;
     if !found.is_there && is_named {
         let Profile { name, credentials, config, .. } = &profile;
-        let (credentials, config) = (credentials.display(), config.display());
+        let credentials = credentials.display();
+        let config = config.display();
         let reason = format!("neither {credentials} nor {config} has a profile \"{name}\"; name an existing one");
         return Err(mount.invalid(PROFILE, reason));
     }
@@ -515,7 +516,8 @@ mod tests {
             file.display().to_string()
         };
         let config = format!("[profile pod]\nrole_arn = {}\nweb_identity_token_file = /token\n", role.1);
-        let (config, none) = (file("config", &config), file("credentials", ""));
+        let config = file("config", &config);
+        let none = file("credentials", "");
         let pod = [("aws_profile", "pod"), ("aws_config_file", &*config), ("aws_shared_credentials_file", &*none)];
         for other in [role, session] {
             open("s3://b", &options(&[keys[0], keys[1], other])).unwrap();

@@ -211,7 +211,9 @@ impl Client {
 
     /// Maps a store's failure to an error, if the caller has no more precise one.
     pub(super) fn to_error(&self, shown: &str, failure: &Failure) -> Error {
-        let (endpoint, advice, reason) = (self.web.endpoint.clone(), self.web.advice, failure.text());
+        let endpoint = self.web.endpoint.clone();
+        let advice = self.web.advice;
+        let reason = failure.text();
         match (failure.status.as_u16(), failure.code.as_str()) {
             (_, "NoSuchBucket" | "InvalidBucketName") => self.missing_bucket(),
             (_, "RequestTimeTooSkewed" | "RequestExpired") => Error::ClockSkew { endpoint, reason },
@@ -220,7 +222,8 @@ impl Client {
                     Some(location) => format!("the bucket is in {location}"),
                     None => reason,
                 };
-                let (bucket, region) = (self.bucket.clone(), self.region.clone());
+                let bucket = self.bucket.clone();
+                let region = self.region.clone();
                 Error::WrongRegion { bucket, region, reason, advice: advice.wrong_region }
             }
             (_, "ExpiredToken" | "SecurityTokenExpired" | "TokenRefreshRequired") => {

@@ -73,7 +73,8 @@ impl S3 {
                 copied => return copied,
             }
         }
-        let (dialect, source) = (self.client.dialect, self.source(from));
+        let dialect = self.client.dialect;
+        let source = self.source(from);
         let mut condition_header = dialect.put_condition(condition).filter(|_| self.sends_condition(condition));
         let unchecked = if self.checks_copy_target(condition) { &Condition::Any } else { condition };
         let (properties, ()) =
@@ -120,20 +121,25 @@ impl S3 {
     /// Verifies a copy of `source` with a HEAD request, and returns the new object. After a single-request copy, the
     /// HEAD is skipped if the response can be trusted: it has the source's ETag, or the store is Amazon S3.
     pub(super) async fn verify_copy(&self, source: &Object, to: &str, answer: &BufferedResponse) -> Result<Object> {
-        let (dialect, whole) = (self.client.dialect, answer.document::<CopyAnswer>(to).ok());
+        let dialect = self.client.dialect;
+        let whole = answer.document::<CopyAnswer>(to).ok();
         let made = match (dialect.version, &whole) {
             (Version::Generation, _) => self.version(&answer.headers),
             (Version::Etag, Some(whole)) => quoted(&whole.etag),
-            (Version::Etag, None) => answer.document::<CompleteAnswer>(to).map(|it| it.etag).unwrap_or_default(),
+            (Version::Etag, None) => {
+                answer.document::<CompleteAnswer>(to).map(|completion| completion.etag).unwrap_or_default()
+            }
         };
         let is_certain = made == source.version || (self.has_guaranteed_conditions && made.starts_with('"'));
-        if let Some(mtime_ms @ 1..) = whole.filter(|_| is_certain).map(|it| rfc3339_ms(&it.last_modified)) {
+        if let Some(mtime_ms @ 1..) = whole.filter(|_| is_certain).map(|copy| rfc3339_ms(&copy.last_modified)) {
             // Round down to whole seconds, to match the time that a HEAD request would report.
             return Ok(Object { len: source.len, version: made, mtime_ms: mtime_ms / 1000 * 1000, properties: None });
         }
         let head = self.send_head(to).await?;
         let copy = self.parse_head(to, &head)?.object;
-        let (old, new, made) = (source.version.as_str(), copy.version.as_str(), made.trim_matches('"'));
+        let old = source.version.as_str();
+        let new = copy.version.as_str();
+        let made = made.trim_matches('"');
         let both_whole = !new.is_empty() && !new.contains('-') && !old.contains('-');
         // Do not compare the ETags of objects that Amazon encrypts with a KMS key, because they are not digests.
         let is_digest = !head.header(ENCRYPTION).is_some_and(|how| how.starts_with("aws:kms"));
@@ -167,7 +173,8 @@ impl S3 {
         to: &str,
         condition: &Condition,
     ) -> Result<BufferedResponse> {
-        let (dialect, (properties, file_id)) = (self.client.dialect, self.all_properties(from, &object.version).await?);
+        let dialect = self.client.dialect;
+        let (properties, file_id) = self.all_properties(from, &object.version).await?;
         let headers: Vec<_> = properties.headers().chain(file_id.as_deref().map(|id| (dialect.file_id, id))).collect();
         let begin = Request {
             query: &[("uploads", "")],
@@ -234,7 +241,8 @@ impl S3 {
         range: std::ops::Range<u64>,
     ) -> Result<Part> {
         let dialect = self.client.dialect;
-        let (source, number_text) = (self.source(from), number.to_string());
+        let source = self.source(from);
+        let number_text = number.to_string();
         let bytes = format!("bytes={}-{}", range.start, range.end - 1);
         let mut headers =
             vec![(dialect.copy_source, source.as_str()), (dialect.copy_condition, object.version.as_str())];

@@ -69,7 +69,8 @@ impl S3 {
 
     /// See [`Protocol::try_delete_all`].
     pub(super) async fn try_delete_versions(&self, objects: &[(String, String)]) -> Result<bool> {
-        let (probe, (key, version)) = (&self.probes.bulk_delete, &objects[0]);
+        let probe = &self.probes.bulk_delete;
+        let (key, version) = &objects[0];
         if self.client.dialect.delete_condition.is_some() && probe.claim() && self.has_version(key, version).await? {
             let failures = self.send_bulk_delete(&[(key.clone(), OTHER_ETAG.to_owned())], true).await?;
             probe.record(failures.iter().any(|(_, failure)| failure.code == "PreconditionFailed"));
@@ -122,7 +123,8 @@ impl S3 {
     /// Sends a bulk delete. Returns the keys that were not deleted, with the reasons. If the whole request fails, the
     /// failure is reported for the first key.
     async fn send_bulk_delete(&self, objects: &[(String, String)], has_etags: bool) -> Result<Vec<(String, Failure)>> {
-        let (first, content) = (&objects[0].0, delete_body(objects, has_etags));
+        let first = &objects[0].0;
+        let content = delete_body(objects, has_etags);
         // Amazon and Alibaba require a digest of this body in a header. MD5 is the one that both accept.
         let digest = BASE64.encode(Md5::digest(&content));
         let request = Request {

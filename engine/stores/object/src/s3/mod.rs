@@ -299,7 +299,8 @@ impl Protocol for S3 {
     }
 
     fn rules(&self) -> Rules {
-        let (mut rules, create_support) = (self.rules, *self.create_support.lock());
+        let mut rules = self.rules;
+        let create_support = *self.create_support.lock();
         // Some stores ignore "must not exist" in a versioned bucket. Assume that this bucket is versioned until that
         // has been ruled out.
         let may_overwrite = self.client.dialect.has_versioned_overwrites && !create_support.is_confirmed;

@@ -150,7 +150,8 @@ pub(crate) fn open(uri: &str, options: &BTreeMap<String, Secret>) -> Result<Obje
     let (http, traffic) = open_connection(&mount, &client_options)?;
     let endpoint = location.endpoint.as_str().trim_end_matches('/').to_owned();
     let signer = source.map(|source| {
-        let (region, root) = (location.region.clone(), location.root.clone());
+        let region = location.region.clone();
+        let root = location.root.clone();
         let endpoint = endpoint.clone();
         let signer = V4Signer {
             source: source.into(),
@@ -181,7 +182,8 @@ pub(crate) fn open(uri: &str, options: &BTreeMap<String, Secret>) -> Result<Obje
 
 /// Separates our options from those of connections.
 fn split(mount: &MountConfig) -> Result<(Settings, Vec<(ClientConfigKey, Secret)>)> {
-    let (mut own, mut others) = (Settings::new(), Vec::new());
+    let mut own = Settings::new();
+    let mut others = Vec::new();
     for (name, value) in &mount.options {
         let bare = name.strip_prefix("oss_").unwrap_or(name);
         if let Some(setting) = SETTINGS.iter().find(|setting| setting.name.strip_prefix("oss_") == Some(bare)) {

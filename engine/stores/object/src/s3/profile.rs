@@ -118,7 +118,9 @@ impl Profile {
 /// Calls `take` for each setting of these sections. For a nested setting, the first argument is the setting that
 /// contains it. Returns whether any of the sections exists.
 fn read_sections(text: &str, sections: &[String], mut take: impl FnMut(Option<&str>, String, &str)) -> bool {
-    let (mut is_there, mut is_wanted, mut last) = (false, false, String::new());
+    let mut is_there = false;
+    let mut is_wanted = false;
+    let mut last = String::new();
     // Indentation of the section's settings. Nested settings have more.
     let mut indented = None;
     for line in text.lines() {
@@ -197,7 +199,8 @@ impl ProfileKeys {
 
     /// Reads the files if they have changed or if `is_forced`, and stores their keys.
     async fn reload(&self, is_forced: bool) {
-        let (profile, old) = (self.profile.clone(), self.cached.lock().stamp);
+        let profile = self.profile.clone();
+        let old = self.cached.lock().stamp;
         let read = tokio::task::spawn_blocking(move || {
             let stamp = profile.stamp();
             (is_forced || stamp != old).then(|| (stamp, profile.read().and_then(|found| found.keys())))
@@ -263,7 +266,8 @@ mod tests {
         }
 
         fn profile(&self, name: &str) -> Profile {
-            let (credentials, config) = (self.0.path().join("credentials"), self.0.path().join("config"));
+            let credentials = self.0.path().join("credentials");
+            let config = self.0.path().join("config");
             Profile { name: name.to_owned(), credentials, config, can_run_commands: false }
         }
     }

@@ -132,7 +132,8 @@ impl S3 {
     }
 
     async fn try_put(&self, put: &Put<'_>, form: ConditionForm, repeat: Idempotency) -> Result<BufferedResponse> {
-        let (dialect, id) = (self.client.dialect, put.new.file_id.to_string());
+        let dialect = self.client.dialect;
+        let id = put.new.file_id.to_string();
         let mut headers = put.new.properties.headers_with_type("content-type");
         headers.push((dialect.file_id, id.as_str()));
         match (dialect.put_condition(put.condition), form) {

@@ -37,7 +37,7 @@ pub(super) struct Queue {
 impl Queue {
     /// Opens the queue at `url`. Requests are signed with the keys of the bucket's `signer`.
     pub(super) fn new(url: &str, signer: &V4Signer, options: &ClientOptions, mount: &MountConfig) -> Result<Self> {
-        let allows_http = options.get_config_value(&ClientConfigKey::AllowHttp).is_some_and(|it| is_true(&it));
+        let allows_http = options.get_config_value(&ClientConfigKey::AllowHttp).is_some_and(|value| is_true(&value));
         mount.check_endpoint(EVENTS_QUEUE, url, allows_http, "aws_allow_http")?;
         let parsed = Url::parse(url).map_err(|error| mount.invalid(EVENTS_QUEUE, error.to_string()))?;
         let endpoint = parsed[..Position::BeforePath].to_owned();
@@ -72,7 +72,8 @@ impl Queue {
             return Ok(document);
         }
         // Report only the status and the code, because the error message may quote the session token.
-        let (status, code) = (answer.status.as_u16(), document["__type"].as_str().unwrap_or("and no JSON"));
+        let status = answer.status.as_u16();
+        let code = document["__type"].as_str().unwrap_or("and no JSON");
         let advice = "check the URL, and that the keys may use sqs:ReceiveMessage and sqs:DeleteMessage";
         Err(Error::store(EVENTS_QUEUE, format!("{action} got HTTP {status} {code}: {advice}")))
     }
@@ -83,8 +84,11 @@ impl EventQueue for Queue {
     async fn receive(&self) -> Result<Vec<String>> {
         let receipts = std::mem::take(&mut *self.receipts.lock());
         for batch in receipts.chunks(MESSAGES_MAX) {
-            let entries: Vec<_> =
-                batch.iter().zip(0..).map(|(it, id)| json!({ "Id": format!("{id}"), "ReceiptHandle": it })).collect();
+            let entries: Vec<_> = batch
+                .iter()
+                .zip(0..)
+                .map(|(receipt, id)| json!({ "Id": format!("{id}"), "ReceiptHandle": receipt }))
+                .collect();
             self.call("DeleteMessageBatch", json!({ "Entries": entries })).await?;
         }
         let wait_seconds = (self.server.traffic.settings().request_timeout.as_secs() / 2).clamp(1, WAIT_SECONDS_MAX);

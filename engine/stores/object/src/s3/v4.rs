@@ -355,9 +355,11 @@ mod tests {
             let scope = Scope { scheme: &OSS4, region: "cn-hangzhou", root };
             signed(scope, request("GET", uri, &[]), &keys("ak", "sk", None), 1_702_743_657, None)
         };
-        let (virtual_hosted, path) = ("https://b.oss-cn-hangzhou.aliyuncs.com", "http://127.0.0.1:80/b");
+        let virtual_hosted = "https://b.oss-cn-hangzhou.aliyuncs.com";
+        let path = "http://127.0.0.1:80/b";
         for rest in ["?list-type=2", "/a%20b?uploads="] {
-            let (one, other) = (sign("/b", &format!("{virtual_hosted}{rest}")), sign("", &format!("{path}{rest}")));
+            let one = sign("/b", &format!("{virtual_hosted}{rest}"));
+            let other = sign("", &format!("{path}{rest}"));
             assert_eq!(one, other, "{rest}");
         }
     }

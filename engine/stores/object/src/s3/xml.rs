@@ -248,7 +248,8 @@ impl AclAnswer {
     /// Converts the ACL to the `x-amz-grant-*` headers that set it on a copy. Returns no headers if only the owner has
     /// access, because buckets with ACLs disabled refuse such headers.
     pub(super) fn into_properties(self) -> Properties {
-        let (mut properties, grants) = (Properties::default(), self.access_control_list.grants);
+        let mut properties = Properties::default();
+        let grants = self.access_control_list.grants;
         if matches!(&grants[..], [only] if only.grantee.uri.is_none() && only.permission == "FULL_CONTROL") {
             return properties;
         }

@@ -45,7 +45,8 @@ pub(super) struct Request<'a> {
 impl<'a> Request<'a> {
     /// A request for an object without query, headers and body.
     pub(super) fn new(operation: Operation, method: Method, key: &'a str) -> Self {
-        let (container_kind, content) = (ContainerKind::Objects, Vec::new());
+        let container_kind = ContainerKind::Objects;
+        let content = Vec::new();
         Self { operation, method, container_kind, key, query: &[], headers: &[], content, copies: 0 }
     }
 
@@ -207,7 +208,8 @@ impl Client {
 
     /// The error for an object that exists although the proxy reported it as missing.
     pub(super) fn missing_servers_error(&self) -> Error {
-        let (endpoint, advice) = (self.web.endpoint.clone(), self.web.advice.unreachable);
+        let endpoint = self.web.endpoint.clone();
+        let advice = self.web.advice.unreachable;
         Error::Unreachable { endpoint, reason: "its account or container servers do not respond".into(), advice }
     }
 
@@ -218,7 +220,8 @@ impl Client {
 
     /// Maps a failure to an error, if the caller has no more precise one.
     pub(super) fn to_error(&self, shown: &str, failure: &Failure) -> Error {
-        let (path, reason) = (shown.to_owned(), failure.text());
+        let path = shown.to_owned();
+        let reason = failure.text();
         match failure.status.as_u16() {
             // The request was repeated after a successful login, so the keys are right. A proxy takes a token for
             // invalid when its memcached does not answer in time (`MemcacheRing.get` in Swift 2.30).
@@ -228,7 +231,8 @@ impl Client {
                 advice: "if this lasts, have its operator check the proxy's memcached and authentication settings",
             },
             401 => {
-                let (endpoint, advice) = (self.web.endpoint.clone(), self.web.advice.wrong_keys);
+                let endpoint = self.web.endpoint.clone();
+                let advice = self.web.advice.wrong_keys;
                 Error::WrongKeys { endpoint, reason: format!("the token was refused: {reason}"), advice }
             }
             403 => Error::PermissionDenied { path, reason },
@@ -238,7 +242,8 @@ impl Client {
             // 429 is the status of Swift's rate limits today, 498 that of older versions.
             429 | 498 => Error::Throttled { endpoint: self.web.endpoint.clone(), reason, retry_after: None },
             500 | 502..=504 => {
-                let (endpoint, advice) = (self.web.endpoint.clone(), self.web.advice.unreachable);
+                let endpoint = self.web.endpoint.clone();
+                let advice = self.web.advice.unreachable;
                 Error::Unreachable { endpoint, reason, advice }
             }
             _ => Error::store(shown, reason),

@@ -188,7 +188,8 @@ impl Swift {
         let completed = self.complete_upload(to, upload_id, &parts, &new, condition).await;
         // Swift accepts a manifest only if each segment has the length and digest in it. The ETag of a large object is
         // computed from its segments, and does not depend on nested manifests.
-        let (len, version) = (source.head.object.len, &source.head.object.version);
+        let len = source.head.object.len;
+        let version = &source.head.object.version;
         let is_copy = |copy: &ObjectInfo| copy.is_large && copy.head.object.len == len;
         match (completed, self.find_info(to).await?) {
             (Ok(_), Some(copy)) if is_copy(&copy) => Ok(copy.head.object),
@@ -255,7 +256,9 @@ impl Swift {
         if container != self.client.container_name(container_kind) {
             return Err(self.copy_not_supported(COPY_FOREIGN_SEGMENTS));
         }
-        let (limit, mut marker, mut segments) = (SEGMENTS_PAGE.to_string(), String::new(), Vec::new());
+        let limit = SEGMENTS_PAGE.to_string();
+        let mut marker = String::new();
+        let mut segments = Vec::new();
         while segments.len() <= PARTS_MAX {
             let query = [("prefix", prefix), ("limit", limit.as_str()), ("marker", marker.as_str())];
             let page = self.list(container_kind, &query, at).await?;
@@ -271,7 +274,8 @@ impl Swift {
     /// The listing may include segments of an interrupted upload, so this picks the upload whose total length is `len`.
     /// The digest of the copy later confirms the choice.
     async fn segments_of(&self, key: &str, file_id: FileId, len: u64) -> Result<Vec<ManifestLine>> {
-        let (prefix, limit) = (format!("{key}/{file_id}-"), SEGMENTS_PAGE.to_string());
+        let prefix = format!("{key}/{file_id}-");
+        let limit = SEGMENTS_PAGE.to_string();
         let mut uploads: BTreeMap<String, Vec<ManifestLine>> = BTreeMap::new();
         let mut marker = String::new();
         loop {
@@ -283,7 +287,8 @@ impl Swift {
                 if let Some((upload, number)) = listed.name.rsplit_once('/')
                     && !number.starts_with('m')
                 {
-                    let (upload, container) = (upload.to_owned(), self.client.container_name(ContainerKind::Segments));
+                    let upload = upload.to_owned();
+                    let container = self.client.container_name(ContainerKind::Segments);
                     uploads.entry(upload).or_default().push(listed.into_line(&container));
                 }
             }

@@ -104,7 +104,8 @@ pub(super) struct ManifestLine {
 impl ManifestLine {
     /// A line for a whole object that is not a large object.
     pub(super) fn of_object(container: &str, key: &str, object: &Object) -> Self {
-        let (name, hash) = (format!("/{container}/{key}"), object.version.clone());
+        let name = format!("/{container}/{key}");
+        let hash = object.version.clone();
         Self { name, hash, bytes: object.len, sub_slo: false, range: None }
     }
 

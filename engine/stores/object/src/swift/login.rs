@@ -211,7 +211,8 @@ impl CredentialSource for LoginClient {
 impl LoginClient {
     /// A copy of a login's error, because all callers that waited for the login get one.
     fn to_error(&self, error: &Error) -> Error {
-        let (endpoint, web) = (self.web.endpoint.clone(), self.web.advice);
+        let endpoint = self.web.endpoint.clone();
+        let web = self.web.advice;
         match error {
             Error::Unreachable { reason, .. } => {
                 Error::Unreachable { endpoint, reason: reason.clone(), advice: web.unreachable }
@@ -224,7 +225,9 @@ impl LoginClient {
                 Error::Throttled { endpoint, reason: reason.clone(), retry_after: *retry_after }
             }
             Error::WrongRegion { bucket, region, reason, advice } => {
-                let (bucket, region, reason) = (bucket.clone(), region.clone(), reason.clone());
+                let bucket = bucket.clone();
+                let region = region.clone();
+                let reason = reason.clone();
                 Error::WrongRegion { bucket, region, reason, advice }
             }
             Error::Store { source, .. } => Error::store(&endpoint, source.to_string()),
@@ -327,7 +330,8 @@ impl LoginClient {
     }
 
     fn wrong_keys(&self, answer: &BufferedResponse) -> Error {
-        let (endpoint, advice) = (self.web.endpoint.clone(), self.web.advice.wrong_keys);
+        let endpoint = self.web.endpoint.clone();
+        let advice = self.web.advice.wrong_keys;
         Error::WrongKeys { endpoint, reason: describe_answer(answer), advice }
     }
 }

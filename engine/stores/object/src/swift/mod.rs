@@ -337,7 +337,9 @@ impl Swift {
 
     /// Deletes all segments with this name prefix. Returns whether there were any.
     async fn delete_segments(&self, prefix: &str) -> Result<bool> {
-        let (limit, mut marker, mut any) = (SEGMENTS_PAGE.to_string(), String::new(), false);
+        let limit = SEGMENTS_PAGE.to_string();
+        let mut marker = String::new();
+        let mut any = false;
         loop {
             let query = [("prefix", prefix), ("limit", limit.as_str()), ("marker", marker.as_str())];
             let names: Vec<String> = self
@@ -446,7 +448,9 @@ impl Swift {
                 continue;
             }
             if !self.is_published(key, id).await? && !self.may_have_moved(key, &listed.name).await? {
-                let (key, id, begun_ms) = (Some(key.to_owned()), id.to_owned(), listed.mtime_ms());
+                let key = Some(key.to_owned());
+                let id = id.to_owned();
+                let begun_ms = listed.mtime_ms();
                 uploads.push(Upload { key, id, file_id: Some(file_id), begun_ms });
             }
         }
@@ -618,7 +622,8 @@ impl Protocol for Swift {
         let upload_id = format!("{file_id}-{:08x}", RandomState::new().hash_one(file_id) as u32);
         let replaced = self.find_info(key).await?.and_then(|info| info.segment_prefix);
         if replaced.is_some_and(|at| self.segments_of_upload(key, &upload_id).starts_with(&at)) {
-            let (store, operation) = (self.client.web.endpoint.clone(), REPLACE_DYNAMIC_OBJECT);
+            let store = self.client.web.endpoint.clone();
+            let operation = REPLACE_DYNAMIC_OBJECT;
             return Err(Error::NotSupported { store, operation });
         }
         Ok(upload_id)

@@ -404,7 +404,9 @@ impl Inner {
             }
         }
         let sizes = PartSizes::new(rules.part_bytes..=rules.part_bytes_max, Some(object.len));
-        let (mut parts, mut start, mut number) = (Vec::new(), 0, 0);
+        let mut parts = Vec::new();
+        let mut start = 0;
+        let mut number = 0;
         while start < object.len {
             number += 1;
             let range = start..object.len.min(start + sizes.part_bytes(number));
@@ -426,7 +428,8 @@ impl Inner {
         condition: &Condition,
         publish_by_ms: u64,
     ) -> Result<VersionToken> {
-        let (path, key) = (&record.path, &self.object_key(&record.path)?);
+        let path = &record.path;
+        let key = &self.object_key(&record.path)?;
         let put = async {
             let rules = self.protocol.rules();
             let compares = match condition {
@@ -472,7 +475,8 @@ impl Inner {
             }
             _ => return Err(Error::BadRecord { reason: "it does not describe a write to an object store" }),
         };
-        let (key, parts) = (&self.object_key(path)?, &parts);
+        let key = &self.object_key(path)?;
+        let parts = &parts;
         // Each attempt checks the condition again, because the key may have changed while the store was unavailable.
         let complete = retry_while_unavailable(|| async move {
             match self.check_condition(path, record.file_id, condition).await {
