@@ -1,7 +1,6 @@
 //! Errors of the command line, with their exit codes.
 
 use crate::output::{eprint_line, escape_unprintable};
-use citius_client::raw::wire::Failure;
 use citius_client::{ExitCode, Status};
 use serde_json::json;
 
@@ -9,11 +8,7 @@ use serde_json::json;
 const INTERRUPTED: u8 = 130;
 
 /// Tells how to give a command another token.
-pub(crate) const TOKEN_HINT: &str = "name the file with the token in --token-file FILE or in CITIUS_TOKEN_FILE";
-/// Identifies the error of an S3 store that has found no keys. Its status is the same as that of wrong keys.
-const MISSING_AWS_KEYS: &str = "set aws_access_key_id and aws_secret_access_key";
-const AWS_KEYS_HINT: &str = "pass each as --option NAME=VALUE, or export AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY \
-                             before you start Citius";
+const TOKEN_HINT: &str = "name the file with the token in --token-file FILE or in CITIUS_TOKEN_FILE";
 
 /// A failed command: its message, and the exit code of the process.
 #[derive(Debug)]
@@ -110,31 +105,20 @@ impl CliError {
     /// Prints the earlier errors and this one to standard error, each on a line, as text or JSON.
     pub(crate) fn report(&self, json: bool) {
         self.previous.iter().for_each(|error| error.report(json));
-        let message = with_hint(&self.message);
+        let message = &self.message;
         if json {
             let status = self.status.map(|status| format!("{status:?}"));
             eprint_line!("{}", json!({ "error": { "message": message, "status": status, "exit_code": self.code() } }));
         } else {
-            eprint_line!("error: {}", escape_unprintable(&message));
+            eprint_line!("error: {}", escape_unprintable(message));
         }
-    }
-}
-
-/// Adds flags and variables to the errors of layers that serve every interface, and so cannot name them. It looks at
-/// the text, because these errors reach the command line in many ways, some of them without a status.
-fn with_hint(message: &str) -> String {
-    if message.contains(&Failure::invalid_token().message) {
-        format!("{message}; {TOKEN_HINT}")
-    } else if message.contains(MISSING_AWS_KEYS) {
-        format!("{message}; {AWS_KEYS_HINT}")
-    } else {
-        message.to_owned()
     }
 }
 
 impl From<citius_client::Error> for CliError {
     fn from(error: citius_client::Error) -> Self {
-        Self::from_status(error.status(), error.to_string())
+        let converted = Self::from_status(error.status(), error.to_string());
+        if error.is_about_token() { converted.with_advice(TOKEN_HINT) } else { converted }
     }
 }
 

@@ -50,13 +50,10 @@ fn main() -> ExitCode {
             return ExitCode::from(error.code());
         }
     };
+    let filter = EnvFilter::try_from_env("CITIUS_LOG").unwrap_or_else(|_| EnvFilter::new(LOG_FILTER_DEFAULT));
     tracing_subscriber::fmt()
-        .with_env_filter(
-            EnvFilter::try_from_env("CITIUS_LOG")
-                .unwrap_or_else(|_| EnvFilter::new(LOG_FILTER_DEFAULT))
-// It logs whole requests, with their signatures.
-.add_directive("s3s=off".parse().expect("it is a directive")),
-        )
+        // The S3 library logs whole requests, with their signatures.
+        .with_env_filter(filter.add_directive("s3s=off".parse().expect("it is a directive")))
         .with_writer(std::io::stderr)
         .with_ansi(std::io::stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty()))
         .with_target(false)
@@ -124,12 +121,7 @@ fn endpoint(global: &args::GlobalArgs) -> Result<Endpoint, CliError> {
     }
     // The options include the environment.
     let home = if token_file.is_some() { home_dir(global).ok() } else { Some(home_dir(global)?) };
-    let token_path = token_file.clone().or_else(|| Some(home.as_ref()?.join("token")));
-    Location { home, master, token_file, token: None }.endpoint().map_err(|failure| {
-        let is_about_token = token_path.is_some_and(|path| failure.message().contains(&path.display().to_string()));
-        let failure = CliError::from(failure);
-        if is_about_token && !failure.is_unavailable() { failure.with_advice(error::TOKEN_HINT) } else { failure }
-    })
+    Ok(Location { home, master, token_file, token: None }.endpoint()?)
 }
 
 /// Rejects text that is not an address, so that it is a usage error rather than a failed connection.

@@ -148,6 +148,11 @@ impl Failure {
         Self::new(Status::Unauthenticated, message)
     }
 
+    /// Whether this is [`Failure::invalid_token`].
+    pub fn is_invalid_token(&self) -> bool {
+        self.status == Status::Unauthenticated && *self == Self::invalid_token()
+    }
+
     /// The refusal of an undamaged request whose kind, operation or value this release does not know. Nothing of it was
     /// executed, and the connection goes on.
     pub fn unknown_request(kind: Kind) -> Self {

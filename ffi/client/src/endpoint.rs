@@ -171,12 +171,11 @@ impl Endpoint {
     /// `NotFound`, `PermissionDenied` or `Unavailable` if the file cannot be read; `Unauthenticated` if it contains no
     /// token.
     pub fn token_from_file(path: &Path) -> Result<Token, Error> {
-        Token::from_hex(&read_text(path)?).ok_or_else(|| {
-            Error::new(
-                Status::Unauthenticated,
-                format!("{} contains no token: expected 64 hexadecimal digits", path.display()),
-            )
-        })
+        let malformed = || {
+            let message = format!("{} contains no token: expected 64 hexadecimal digits", path.display());
+            Error::new(Status::Unauthenticated, message)
+        };
+        read_text(path).and_then(|text| Token::from_hex(&text).ok_or_else(malformed)).map_err(Error::about_token)
     }
 }
 
@@ -233,8 +232,10 @@ mod tests {
         assert_eq!(status(), Status::Unavailable);
         std::fs::write(home.join("endpoint"), "nonsense\n").unwrap();
         assert_eq!(status(), Status::InvalidArgument);
+        assert!(!Endpoint::from_home(&home).unwrap_err().is_about_token());
         std::fs::write(home.join("endpoint"), "127.0.0.1:19998\n").unwrap();
         assert_eq!(status(), Status::NotFound);
+        assert!(Endpoint::from_home(&home).unwrap_err().is_about_token());
         let with_token = Location { home: Some(home.clone()), token: Some(Token([1; 32])), ..Location::default() };
         assert_eq!(with_token.endpoint().unwrap().master, "127.0.0.1:19998", "the home then needs no token");
         std::fs::write(home.join("token"), "short").unwrap();

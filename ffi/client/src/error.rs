@@ -17,6 +17,7 @@ pub struct Error(Arc<Detail>);
 #[derive(Clone)]
 struct Detail {
     status: Status,
+    is_about_token: bool,
     message: String,
     path: Option<String>,
     address: Option<String>,
@@ -38,7 +39,8 @@ impl Error {
 
     /// An error of a layer above the client.
     pub fn new(status: Status, message: impl Into<String>) -> Self {
-        Self(Arc::new(Detail { status, message: message.into(), path: None, address: None, source: None }))
+        let message = message.into();
+        Self(Arc::new(Detail { status, is_about_token: false, message, path: None, address: None, source: None }))
     }
 
     /// The error for a failure on the connection to `address`.
@@ -47,11 +49,18 @@ impl Error {
         let message = fault.describe(address);
         Self(Arc::new(Detail {
             status,
+            is_about_token: matches!(&fault, Fault::Failed(failure) if failure.is_invalid_token()),
             message,
             path: None,
             address: Some(address.to_owned()),
             source: Some(Arc::new(fault)),
         }))
+    }
+
+    /// Marks this as a failure to read the token.
+    pub(crate) fn about_token(mut self) -> Self {
+        Arc::make_mut(&mut self.0).is_about_token = true;
+        self
     }
 
     /// Adds the path concerned, unless the error already names one.
@@ -81,6 +90,12 @@ impl Error {
     /// The class of the failure.
     pub fn status(&self) -> Status {
         self.0.status
+    }
+
+    /// Whether the token cannot be read, or the cluster has refused it. A program can then tell its user how to give it
+    /// another one.
+    pub fn is_about_token(&self) -> bool {
+        self.0.is_about_token
     }
 
     /// The failed action, the reason and what to do, without the path.
@@ -198,7 +213,9 @@ impl std::error::Error for Error {
 
 impl From<Failure> for Error {
     fn from(failure: Failure) -> Self {
-        Self::new(failure.status, failure.message)
+        let is_about_token = failure.is_invalid_token();
+        let error = Self::new(failure.status, failure.message);
+        if is_about_token { error.about_token() } else { error }
     }
 }
 

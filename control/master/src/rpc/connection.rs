@@ -247,7 +247,7 @@ async fn check_user(
     });
     if let Err(refusal @ Failure { status: Status::Unauthenticated, .. }) = &checked {
         audit_refusal(shared, (&peer, None), &Rule::of_login(), refusal);
-        if *refusal == Failure::invalid_token() {
+        if refusal.is_invalid_token() {
             tokio::time::sleep(shared.refusals.count(address, Instant::now())).await;
         }
     }

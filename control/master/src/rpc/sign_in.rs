@@ -54,7 +54,7 @@ pub(super) async fn serve(
     }
     // Only replies to invalid tokens are delayed, to slow down guessing. A verified identity that matches no Citius
     // user is not a guess, and a delay would hold up the other sign-ins that the same worker forwards.
-    if reply.as_ref().is_err_and(|failure| *failure == Failure::invalid_token()) {
+    if reply.as_ref().is_err_and(Failure::is_invalid_token) {
         let address = peer.login.forwarded_for.filter(|_| peer.role == Role::Administrator).unwrap_or(peer.address);
         tokio::time::sleep(shared.refusals.count(address, Instant::now())).await;
     }
