@@ -12,7 +12,8 @@ const VERIFY_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Runs a subcommand of `citius masters`.
 pub(crate) fn run(global: &GlobalArgs, command: &MastersCommand) -> Result<(), CliError> {
-    let client = || crate::connect(global, Config { timeout: global.timeout, ..Config::default() });
+    let client =
+        || crate::connect(global, Config { timeout: global.timeout, stays_connected: false, ..Config::default() });
     match command {
         MastersCommand::Ls => Ok(print_list(global, &citius_api::masters(&client()?)?, as_table)?),
         MastersCommand::Rm { member } => Ok(citius_api::remove_master(&client()?, member)?),

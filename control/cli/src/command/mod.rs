@@ -80,10 +80,11 @@ fn run_connected(cli: &mut Cli) -> Result<(), CliError> {
         Command::Ls(args) => args.recursive,
         other => matches!(other, Command::Find(_) | Command::Du(_)),
     };
-    let client = connect(
-        global,
-        Config { timeout, wait_timeout, on_wait, read_type, cached_listings, ..Config::without_leases() },
-    )?;
+    // A transfer can last for hours without a call to a master. The other commands end soon, or keep calling.
+    let stays_connected = matches!(cli.command, Command::Cat(_) | Command::Cp(_));
+    let defaults = Config::without_leases();
+    let config = Config { timeout, wait_timeout, on_wait, read_type, cached_listings, stays_connected, ..defaults };
+    let client = connect(global, config)?;
     url::check_addresses(&client, global, &addresses)?;
     dispatch(&client, global, &cli.command).map_err(|error| hub::explain_missing(&client, error))
 }
