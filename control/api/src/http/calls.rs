@@ -52,33 +52,31 @@ impl Calls {
         WaitObserver::new(|_, _| MUST_END.with_borrow(|must_end| !must_end.load(Relaxed)))
     }
 
-    /// Runs a blocking call on a thread. Returns `None` if it panics.
-    pub(super) async fn run<T: Send + 'static>(&self, call: impl FnOnce() -> T + Send + 'static) -> Option<T> {
-        let mut permit = Arc::clone(&self.running).acquire_owned().await.ok()?;
+    /// Runs a blocking call on a thread. Returns when the call has ended or panicked.
+    pub(super) async fn run(&self, call: Box<dyn FnOnce() + Send>) {
+        let mut permit = Arc::clone(&self.running).acquire_owned().await.expect("it is never closed");
         let request = EndOnDrop(Arc::default());
         let slow = Arc::clone(&self.slow);
         let must_end = Arc::clone(&request.0);
         let of_thread = Arc::clone(&request.0);
         let mut thread = tokio::task::spawn_blocking(move || {
             MUST_END.set(of_thread);
-            let result = call();
+            call();
             MUST_END.take();
-            result
         });
         // A separate task holds the permit, because the thread keeps running if the request is dropped.
         let supervised = tokio::spawn(async move {
-            if let Ok(ended) = tokio::time::timeout(SLOW_MIN, &mut thread).await {
-                return ended;
+            if tokio::time::timeout(SLOW_MIN, &mut thread).await.is_ok() {
+                return;
             }
             match slow.try_acquire_owned() {
                 Ok(slow) => drop(std::mem::replace(&mut permit, slow)),
                 Err(_) => must_end.store(true, Relaxed),
             }
-            let ended = thread.await;
+            drop(thread.await);
             drop(permit);
-            ended
         });
-        supervised.await.ok()?.ok()
+        drop(supervised.await);
     }
 }
 
@@ -99,11 +97,13 @@ mod tests {
             }
         };
         let mut waiting: futures::stream::FuturesUnordered<_> =
-            (0..CALLS_MAX + 5).map(|_| calls.run(wait.clone())).collect();
+            (0..CALLS_MAX + 5).map(|_| calls.run(Box::new(wait.clone()))).collect();
         while waiting.len() > SLOW_MAX {
-            waiting.next().await.unwrap().unwrap();
+            waiting.next().await.unwrap();
         }
-        assert_eq!((calls.run(|| 7).await, calls.slow.available_permits()), (Some(7), 0));
+        let (sender, result) = std::sync::mpsc::channel();
+        calls.run(Box::new(move || sender.send(7).unwrap())).await;
+        assert_eq!((result.try_recv(), calls.slow.available_permits()), (Ok(7), 0));
         drop(waiting);
         let all_ended = tokio::time::timeout(Duration::from_secs(60), calls.slow.acquire_many(SLOW_MAX as u32));
         assert!(all_ended.await.is_ok());
