@@ -18,7 +18,7 @@ use super::table::Table;
 use super::{Entry, Handle, Metadata};
 use crate::error::{Error, Result};
 use citius_client::{SavedDraft, SpoolSpace, Time};
-use citius_wire::{FileInfo, FileKey, Permissions, stable_hash};
+use citius_wire::{FileInfo, FileKey, MountId, Permissions, stable_hash};
 use core::time::Duration;
 use rkyv::{Archive, Deserialize, Serialize};
 use rustix::io::Errno;
@@ -94,6 +94,8 @@ pub(super) struct Node {
     /// any. The timestamps are refreshed only when one of these two values changes. Otherwise they would flip back and
     /// forth, because a listing and a stat can report different times for the same object.
     pub(super) source_of_times: Option<(FileKey, Option<u64>)>,
+    /// The under-store mount that contains the entry, once the cluster has reported the entry.
+    pub(super) mount: Option<MountId>,
     /// The handles through which the file is being executed.
     pub(super) executions: Vec<Handle>,
     /// For a directory: whether its under-store mount has default permissions, and when the master was asked about
@@ -183,6 +185,7 @@ impl Node {
 
     /// Updates the node with the cluster's metadata. An open file keeps the length of its own version.
     pub(super) fn observe(&mut self, info: &FileInfo, mut new: Metadata) {
+        self.mount = Some(info.mount);
         let old = self.record.metadata;
         let set = info.attributes.as_deref();
         self.link.take_if(|link| link.version != info.version);
