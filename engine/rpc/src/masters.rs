@@ -66,6 +66,11 @@ impl Masters {
         self.known.lock().addresses().to_vec()
     }
 
+    /// As [`Masters::addresses`], but returns `None` instead of waiting for another thread.
+    pub fn try_addresses(&self) -> Option<Vec<String>> {
+        Some(self.known.try_lock()?.addresses().to_vec())
+    }
+
     /// Shares the master addresses of `other`, including those that it learns later. A search for the leader then tries
     /// them too. Further calls of this method have no effect.
     pub fn fall_back_on(&self, other: &Self) {
@@ -89,12 +94,17 @@ impl Masters {
             loop {
                 runtime.sleep(backoff.next_pause(runtime)).await;
                 let Some(masters) = masters.upgrade() else { return };
-                let deadline = Deadline::on(runtime, masters.dialer.connect_timeout);
-                if masters.leader().is_connected() || masters.checkout(Usage::Small, deadline).await.is_ok() {
+                if masters.leader().is_connected() || masters.reconnect().await.is_ok() {
                     backoff = CHECK_BACKOFF;
                 }
             }
         }))
+    }
+
+    async fn reconnect(&self) -> Result<(), Fault> {
+        self.leader().close_idle();
+        let deadline = Deadline::on(self.dialer.runtime, self.dialer.connect_timeout);
+        self.checkout(Usage::Small, deadline).await.map(drop)
     }
 
     /// Switches later calls to another token of the same user. Calls in flight keep their connections.

@@ -184,18 +184,14 @@ impl Peer {
         (Seat { peer: Arc::clone(self), entry: entry.id }, entry.connection.clone())
     }
 
-    /// Whether a call is in flight, or an idle connection is still open. If not, closes all idle connections. Exclusive
-    /// channels do not count, because a paused listing does not notice that its connection was closed.
+    /// Whether a call is in flight, or an idle connection is still open. Exclusive channels do not count, because a
+    /// paused listing does not notice that its connection was closed.
     ///
     /// The check holds the pool's lock instead of checking a connection out, so it never makes a call open another one.
     pub(crate) fn is_connected(&self) -> bool {
-        let entries = &mut self.pool.lock().entries;
+        let entries = &self.pool.lock().entries;
         let has_call = entries.iter().any(|entry| entry.users > 0 && entry.usage != Usage::Exclusive);
-        let is_connected = has_call || entries.iter().find(|entry| entry.users == 0).is_some_and(Entry::is_open);
-        if !is_connected {
-            entries.retain(|entry| entry.users > 0);
-        }
-        is_connected
+        has_call || entries.iter().find(|entry| entry.users == 0).is_some_and(Entry::is_open)
     }
 
     /// Closes all idle connections. Called when one of them was found broken, since the others are likely to be broken

@@ -147,6 +147,12 @@ impl AsyncClient {
         Endpoint { master: self.0.masters.addresses().join(","), token: self.0.dialer.token(), renewal }
     }
 
+    /// The masters that this client has learnt of, in the form of [`Endpoint::master`]. This is the only method that a
+    /// forked process may call on a client of its parent. Returns `None` if another thread was using the addresses.
+    pub fn masters_after_fork(&self) -> Option<String> {
+        Some(self.0.masters.try_addresses()?.join(","))
+    }
+
     /// Lets this client also try the masters that `other` knows, whenever it has lost the leader. In a server with a
     /// client for each user, only the server's own client then has to [stay connected](Config::stays_connected).
     #[must_use]

@@ -32,7 +32,12 @@ impl Connection {
         if let Some(client) = self.client.lock().get() {
             return Ok(client.clone());
         }
-        let client = call(py, || Client::connect(self.endpoint.clone(), self.config.clone()))?;
+        let mut endpoint = self.endpoint.clone();
+        // The configured masters may be gone by now.
+        if let Some(masters) = self.client.lock().inherited().and_then(Client::masters_after_fork) {
+            endpoint.master = masters;
+        }
+        let client = call(py, || Client::connect(endpoint.clone(), self.config.clone()))?;
         let mut current = self.client.lock();
         if let Some(earlier) = current.get() {
             // Another thread has connected meanwhile.

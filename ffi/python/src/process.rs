@@ -6,7 +6,7 @@
 
 use std::process;
 
-/// A value that is inaccessible in forked processes, which leak it instead of dropping it.
+/// A value that belongs to one process. Forked processes leak it instead of dropping it.
 pub(crate) struct ProcessOwned<T> {
     process: u32,
     /// `None` only while it is dropped.
@@ -22,6 +22,11 @@ impl<T> ProcessOwned<T> {
     /// The value; `None` in a forked process.
     pub(crate) fn get(&self) -> Option<&T> {
         self.value.as_ref().filter(|_| self.process == process::id())
+    }
+
+    /// The value, even in a forked process, which must not wait for any of its locks.
+    pub(crate) fn inherited(&self) -> Option<&T> {
+        self.value.as_ref()
     }
 }
 

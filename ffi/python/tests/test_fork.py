@@ -4,13 +4,19 @@ import errno
 import io
 import multiprocessing
 import os
+import signal
+import sys
 import threading
 import traceback
+from pathlib import Path
 
 import fsspec
 import pytest
 
 import citius
+
+sys.path.append(str(Path(__file__).resolve().parents[3] / "perf/python"))
+import servers
 
 
 def in_fork(action):
@@ -117,6 +123,20 @@ def test_file_being_written_belongs_to_the_parent(client, folder):
     in_fork(child)
     file.close()
     assert client.open(f"{folder}/x").read() == b"parent"
+
+
+def test_forked_process_knows_the_masters_that_its_parent_has_learnt_of(tmp_path_factory, monkeypatch):
+    """It once knew only the configured master, and could not connect after that one had died."""
+    monkeypatch.setenv("CITIUS_HOME", "")
+    with servers.citius_master(tmp_path_factory.mktemp("first")) as first:
+        address = (first.home / "endpoint").read_text().strip()
+        client = citius.connect(address, (first.home / "token").read_text().strip())
+        joining = [f"--join={address}", f"--token-file={first.home}/token"]
+        with servers.citius_master(tmp_path_factory.mktemp("second"), *joining):
+            with servers.citius_master(tmp_path_factory.mktemp("third"), *joining):
+                client.mkdir("/before")
+                os.kill(first.pid, signal.SIGKILL)
+                in_fork(lambda: client.mkdir("/after"))
 
 
 def _size(arguments):

@@ -42,6 +42,7 @@ impl Client {
         fn master() -> String;
         fn config() -> &Config;
         fn endpoint() -> Endpoint;
+        fn masters_after_fork() -> Option<String>;
 
         async fn stat(path: &str) -> FileInfo;
         async fn read_file(path: &str) -> Vec<u8>;
