@@ -81,8 +81,7 @@ impl Access {
         if directory.name().and_then(hiding_name).is_none() {
             return Ok(None);
         }
-        let mount = self.leader.state(|state| state.resolve(directory).map(|resolution| resolution.mount.id))?;
-        if self.leader.stores.find(mount)?.store()?.capabilities().control_characters {
+        if self.leader.find_mount(directory)?.store()?.capabilities().control_characters {
             return Ok(None);
         }
         directory.as_str().strip_suffix(ESCAPE).map(NamespacePath::parse).transpose()

@@ -59,8 +59,7 @@ impl Settings {
     /// A refusal by the store is normally ignored, because the masters keep the attributes. It is an error if the mount
     /// has `permissions=folder`, or if the change removes an extended attribute.
     pub(crate) async fn set_on_file(&self, path: &NamespacePath, operation: &Operation) -> Result<(), Failure> {
-        let mounted =
-            self.leader.stores.find(self.leader.state(|state| state.resolve(path).map(|found| found.mount.id))?)?;
+        let mounted = self.leader.find_mount(path)?;
         let change = self.change_of_file(&mounted, path, operation);
         if change.is_empty() {
             return Ok(());

@@ -49,18 +49,17 @@ impl Masters {
     /// still reach the under-store. The recovered state has no record of those requests, so they may affect any path of
     /// the mount.
     pub(crate) fn check_no_former_requests(&self, change: &Change) -> Result<(), Failure> {
-        let mount = match change {
-            Change::Create(create) if self.began_recovering => create.mount,
-            Change::IntentBegin { mount, .. } if self.began_recovering => *mount,
+        let mounted = match change {
+            Change::Create(create) if self.began_recovering => self.leader.stores.find(create.mount)?,
+            Change::IntentBegin { mount, .. } if self.began_recovering => self.leader.stores.find(*mount)?,
             Change::Exchange(change)
                 if self.began_recovering
                     && let ExchangeChange::Begin([path, _]) = &**change =>
             {
-                self.leader.state(|state| state.resolve(&NamespacePath::parse(path)?).map(|found| found.mount.id))?
+                self.leader.find_mount(&NamespacePath::parse(path)?)?
             }
             _ => return Ok(()),
         };
-        let mounted = self.leader.stores.find(mount)?;
         let Some(left) = mounted.store()?.request_lifetime().checked_sub(self.leader.started.elapsed()) else {
             return Ok(());
         };

@@ -25,7 +25,7 @@ use crate::fault::{FaultHook, FaultPoint};
 use crate::raft::Raft;
 use crate::state::{Applied, Caller, Change, Command, Effect, Reply, SHARES_FORMAT, State};
 use crate::state_machine::StateMachine;
-use crate::stores::table::MountTable;
+use crate::stores::table::{MountTable, Mounted};
 use leases::Leases;
 use registry::WorkerRegistry;
 use scratch::Scratch;
@@ -292,16 +292,22 @@ impl Leader {
         drop(tokio::time::timeout(MOUNT_OPEN_TIMEOUT, futures::future::join_all(tasks.collect::<Vec<_>>())).await);
     }
 
+    /// Returns the mount that contains `path`.
+    ///
+    /// # Errors
+    /// Those of [`State::resolve`] and [`MountTable::find`].
+    pub(crate) fn find_mount(&self, path: &NamespacePath) -> Result<Arc<Mounted>, Failure> {
+        self.stores.find(self.state(|state| state.resolve(path).map(|found| found.mount.id))?)
+    }
+
     /// Returns the failure that a client gets for a read of `path`. Clients retry `Unavailable` until their time limit,
     /// so it becomes a final error if the path's under-store keeps refusing to open. Changes must not use this: they
     /// may be half done, and the master goes on retrying them.
     pub(crate) fn failure_of_read(&self, path: &str, failure: Failure) -> Failure {
-        let is_refused = || {
-            let path = NamespacePath::parse(path).ok()?;
-            let mount = self.state(|state| state.resolve(&path).map(|found| found.mount.id)).ok()?;
-            Some(self.stores.get(mount)?.is_refused())
-        };
-        if failure.status == Status::Unavailable && is_refused() == Some(true) {
+        if failure.status == Status::Unavailable
+            && let Ok(path) = NamespacePath::parse(path)
+            && self.find_mount(&path).is_ok_and(|mounted| mounted.is_refused())
+        {
             return Failure { status: Status::UnderStore, ..failure };
         }
         failure

@@ -102,8 +102,7 @@ impl Mounts {
     /// mount's cached metadata. This is for stores such as the Hugging Face Hub. See [`Operation::UpdateRevisions`].
     pub(crate) async fn update_revisions(&self, path: &str) -> Result<Outcome, Failure> {
         let path = NamespacePath::parse(path)?;
-        let mounted =
-            self.leader.stores.find(self.leader.state(|state| state.resolve(&path).map(|found| found.mount.id))?)?;
+        let mounted = self.leader.find_mount(&path)?;
         let updated = mounted.store()?.update_revisions(&parse_store_path(&mounted, &path)?).await;
         // Clear the mount's cached metadata even if the update failed, because some repositories may already show their
         // new revisions.

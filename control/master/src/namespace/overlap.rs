@@ -127,8 +127,7 @@ impl Resolver {
     /// Returns the target of the symbolic link at `path`, as the under-store reports it. See
     /// [`citius_wire::Operation::LinkTarget`].
     pub(crate) async fn link_target(&self, path: &NamespacePath) -> Result<Outcome, Failure> {
-        let mounted =
-            self.leader.stores.find(self.leader.state(|state| state.resolve(path).map(|found| found.mount.id))?)?;
+        let mounted = self.leader.find_mount(path)?;
         let target = mounted.store()?.link_target(&parse_store_path(&mounted, path)?).await;
         target.map(Outcome::LinkTarget).map_err(|error| crate::failure::of_store("looking at", &error, path))
     }
@@ -185,8 +184,7 @@ impl Resolver {
     }
 
     fn side<'a>(&self, path: &'a NamespacePath) -> Result<Side<'a>, Failure> {
-        let mounted =
-            self.leader.stores.find(self.leader.state(|state| state.resolve(path).map(|found| found.mount.id))?)?;
+        let mounted = self.leader.find_mount(path)?;
         Ok(Side { path, store: Arc::clone(mounted.store()?), mounted })
     }
 }
