@@ -19,8 +19,13 @@ impl Service {
         self.authorize_and_read(principal, caller, operation).await.map_err(|failure| match operation {
             Operation::Stat { path }
             | Operation::Open { path, .. }
+            | Operation::OpenIfCached(path)
             | Operation::LinkTarget { path }
             | Operation::ExtendedAttributes { path } => self.leader.failure_of_read(path, failure),
+            Operation::OpenMoved(open) => self.leader.failure_of_read(&open.path, failure),
+            Operation::Object(operation) if let ObjectOperation::StoredMetadata(path, ..) = &**operation => {
+                self.leader.failure_of_read(path, failure)
+            }
             _ => failure,
         })
     }

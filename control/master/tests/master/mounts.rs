@@ -3,7 +3,7 @@
 use crate::client::status;
 use crate::rig::{Rig, eventually, register};
 use citius_testbed::servers::scripted;
-use citius_wire::{Operation, Outcome, Status, WriteType};
+use citius_wire::{FileKey, ObjectOperation, OpenVersion, Operation, Outcome, Place, Status, TagLookup, WriteType};
 use std::fs;
 use std::sync::{Arc, Mutex};
 
@@ -143,6 +143,11 @@ fn unreachable_mount_is_degraded_until_it_opens() {
     let mut client = rig.client();
     eventually("reads get an error that clients do not retry", || status(client.stat("/away/f")) == Status::UnderStore);
     assert_eq!(status(client.list("/away")), Status::UnderStore);
+    let version = FileKey([2; 16]);
+    let moved = OpenVersion { path: "/away/f".into(), version, place: Place(3) };
+    assert_eq!(status(client.one(Operation::OpenMoved(Box::new(moved)))), Status::UnderStore);
+    let metadata = ObjectOperation::StoredMetadata("/away/f".into(), version, TagLookup::Always);
+    assert_eq!(status(client.one(Operation::Object(Box::new(metadata)))), Status::UnderStore);
     let Outcome::Cluster(cluster) = client.one(Operation::Cluster).unwrap() else { panic!() };
     assert!(
         cluster.warnings.iter().any(|warning| warning.contains("/away") && warning.contains("does not exist")),
