@@ -89,6 +89,14 @@ impl Prefix {
         assert!(answer.status().is_success(), "{answer:?}");
     }
 
+    /// Creates (`PUT`) or deletes (`DELETE`) another bucket of the server, and returns its URI. Its name is that of the
+    /// shared bucket followed by `suffix`.
+    pub(crate) fn send_to_other_bucket(&self, method: &str, suffix: &str) -> String {
+        let SharedServer { server, runtime } = &*self.shared;
+        runtime.block_on(server.s3().send(method.parse().unwrap(), suffix, &[], "".into())).unwrap();
+        format!("s3://{}{suffix}", server.s3().name())
+    }
+
     /// Keys of a user without write permission.
     pub(crate) fn guest(&self) -> (&str, &str) {
         self.shared.server.read_only_keys()

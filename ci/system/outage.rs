@@ -4,7 +4,7 @@ use crate::async_through;
 use crate::bucket::Prefix;
 use crate::full_disk::get;
 use crate::support::{Process, noise, poll, put};
-use citius_client::Config;
+use citius_client::{Config, Status};
 use citius_testbed::servers::{Ports, SeaweedFs};
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
@@ -278,6 +278,23 @@ fn command_says_that_it_waits_for_a_mount_that_is_not_open() {
         "{said}"
     );
     assert_eq!((output.status.code(), &output.stdout[..]), (Some(0), &b"f\n"[..]));
+}
+
+/// Waiting does not bring a deleted bucket back, so reads get a final error long before their time limit.
+#[test]
+fn read_of_a_deleted_bucket_fails_with_a_final_error() {
+    let prefix = Prefix::new("away/deleted");
+    let uri = prefix.send_to_other_bucket("PUT", "-deleted");
+    let options = prefix.options();
+    let options: Vec<&str> = options.iter().map(String::as_str).collect();
+    let mut local = Process::local(&[]);
+    local.run(&[&["mount", "add", "/gone", uri.as_str()], options.as_slice()].concat());
+    local.kill();
+    prefix.send_to_other_bucket("DELETE", "-deleted");
+    local.restart();
+    let error = local.client().stat("/gone/f").unwrap_err();
+    assert_eq!(error.status(), Status::UnderStore, "{error}");
+    assert!(error.to_string().contains("does not exist"), "{error}");
 }
 
 /// The server of a WebDAV mount dies. The breaker then opens: requests fail immediately with the reason, until the

@@ -628,4 +628,32 @@ mod tests {
         assert!(Arc::ptr_eq(&current_store(), &opened.1));
         assert!(update(6).is_empty());
     }
+
+    /// A folder may appear a moment after the master has started, so reads give up only after the second refusal in a
+    /// row.
+    #[tokio::test]
+    async fn first_refusal_is_retryable_and_the_second_is_final() {
+        let parent = tempfile::tempdir().unwrap();
+        let folder = parent.path().join("missing");
+        let table = MountTable::new(Registry::new(&[citius_understore::FOLDERS]), String::new(), None);
+        let missing = Mount { uri: format!("file://{}", folder.display()), ..mount(0) };
+        let mounted = table.update([missing].iter(), None).remove(0);
+
+        assert!(!mounted.try_open().await);
+        assert!(mounted.store().is_err_and(|failure| failure.status == Status::Unavailable));
+        assert!(!mounted.is_refused(), "after one refusal");
+        assert!(!mounted.try_open().await);
+        assert!(mounted.is_refused(), "after two refusals");
+
+        mounted.record_open_error(Failure::new(Status::TimedOut, "the store did not answer"));
+        assert!(!mounted.is_refused(), "a timeout is no refusal");
+        assert!(!mounted.try_open().await);
+        assert!(!mounted.is_refused(), "a timeout restarts the count");
+        assert!(!mounted.try_open().await);
+        assert!(mounted.is_refused());
+
+        std::fs::create_dir(&folder).unwrap();
+        assert!(mounted.try_open().await);
+        assert!(!mounted.is_refused(), "after the store has opened");
+    }
 }
