@@ -86,8 +86,9 @@ pub(crate) fn run_local(
         };
         let mut stop = announce_ready(&home, &endpoint)?;
         if !global.quiet {
-            let shown = BannerMounts { given: &mounts, client: Some(&client) };
-            print_ready(&home, global, &master, Some(&worker), s3.as_ref(), &shown, started);
+            let mount_lines = mounts::banner_lines(Some(&client), &mounts, &home);
+            let ready = describe_ready(&home, global, &master, Some(&worker), s3.as_ref(), mount_lines, started);
+            print_together(&[ready, next_commands(global, &mounts)].concat());
             web::print_link(&client, &token, &mounts, true);
         }
         let is_released = master.run_until(fuse::keep_until(&mut mount, wait_for_stop(&worker, &mut stop))).await;
@@ -152,8 +153,9 @@ pub(crate) fn run_master(
         };
         let mut stop = announce_ready(&home, &endpoint)?;
         if !global.quiet {
-            let shown = BannerMounts { given: &mounts, client: client.as_ref() };
-            print_ready(&home, global, &master, None, None, &shown, started);
+            let mount_lines = mounts::banner_lines(client.as_ref(), &mounts, &home);
+            let ready = describe_ready(&home, global, &master, None, None, mount_lines, started);
+            print_together(&[ready, next_commands(global, &mounts)].concat());
             client.inspect(|client| web::print_link(client, &token, &mounts, false));
         }
         master.run_until(stop.next()).await;
@@ -539,23 +541,16 @@ fn print_together(lines: &[String]) {
     eprint_line!("{}", lines.join("\n"));
 }
 
-/// Where the start banner finds its mounts.
-struct BannerMounts<'a> {
-    /// The mounts of the command line.
-    given: &'a [StartupMount],
-    /// Lists the mounts of earlier runs. A master that has no leader yet has no client.
-    client: Option<&'a Client>,
-}
-
-fn print_ready(
+/// Returns the first part of the start banner, which describes the running process.
+fn describe_ready(
     home: &Home,
     global: &GlobalArgs,
     master: &Master,
     worker: Option<&Worker>,
     s3: Option<&citius_s3::Server>,
-    mounts: &BannerMounts<'_>,
+    mount_lines: Vec<String>,
     started: Instant,
-) {
+) -> Vec<String> {
     let name = if worker.is_some() { "citius" } else { "citius master" };
     let mut lines = vec![format!("{name} is ready after {} ms", started.elapsed().as_millis())];
     let scheme = global.tls.http_scheme(&master.http_address().to_string());
@@ -569,25 +564,29 @@ fn print_ready(
         home.dir().display(),
         if home.is_ephemeral() { " (ephemeral: state is removed at exit)" } else { "" }
     ));
-    lines.extend(mounts::banner_lines(mounts.client, mounts.given, home));
+    lines.extend(mount_lines);
     if let Some(worker) = worker {
         lines.extend(describe_tiers(worker));
     }
+    lines
+}
+
+/// Returns the last part of the start banner. `mounts` are those of the command line.
+fn next_commands(global: &GlobalArgs, mounts: &[StartupMount]) -> Vec<String> {
     let home_flag = match &global.home {
         Some(dir) if std::env::var_os("CITIUS_HOME").is_none() => format!(" --home {}", dir.display()),
         _ => String::new(),
     };
-    let path = mounts::first_path(mounts.given).unwrap_or("/");
-    lines.push("Next commands:".to_owned());
-    lines.push(format!("  citius{home_flag} ls {path}"));
-    if mounts.given.iter().any(|mount| mount.path == path && mount.uri.starts_with(citius_hub::URI_PREFIX)) {
+    let path = mounts::first_path(mounts).unwrap_or("/");
+    let mut lines = vec!["Next commands:".to_owned(), format!("  citius{home_flag} ls {path}")];
+    if mounts.iter().any(|mount| mount.path == path && mount.uri.starts_with(citius_hub::URI_PREFIX)) {
         lines.push(format!("  citius{home_flag} hub env"));
     } else {
         lines.push(format!("  citius{home_flag} cp ./file {}/file", path.trim_end_matches('/')));
     }
     lines.push(format!("  citius{home_flag} cluster"));
     lines.push(format!("  citius{home_flag} ui"));
-    print_together(&lines);
+    lines
 }
 
 #[cfg(test)]
