@@ -1,6 +1,6 @@
 //! A new user's first steps with a local folder: start, list, read, copy, stat, stop, start again.
 
-use crate::support::{Process, noise, put};
+use crate::support::{Process, noise, poll, put};
 
 const NAMES: [&str; 8] = ["plain", "with space", "ünïcödé-文字", "per%cent", "ha#sh", "pl+us", "q?mark*", "-dash"];
 
@@ -62,4 +62,29 @@ fn written_files_are_in_the_folder_and_survive_a_restart() {
     assert!(local.run(&["cat", "/data/d/f"]) == noise(5 << 20, 1));
     let mounts = local.text(&["--json", "mount", "ls"]);
     assert!(mounts.contains("\"/data\""), "{mounts}");
+}
+
+/// Regression: the banner and `mount ls` showed a mount whose folder was gone like any other.
+#[test]
+fn degraded_mount_is_shown_with_its_reason() {
+    let data = tempfile::tempdir().unwrap();
+    let folder = data.path().join("away");
+    std::fs::create_dir(&folder).unwrap();
+    let mut local = Process::local(&[]);
+    local.run(&["mount", "add", "/away", folder.to_str().unwrap()]);
+    assert_eq!(local.terminate(), Some(0));
+    std::fs::remove_dir(&folder).unwrap();
+    local.restart();
+    let log = local.log();
+    assert!(log.contains(&format!("  mount   /away -> {} (degraded: ", folder.display())), "{log}");
+
+    let reason = format!("folder {} does not exist; create it, or check the path", folder.display());
+    let table = poll("the reason is listed", || {
+        let table = local.text(&["mount", "ls"]);
+        if table.ends_with(&format!("\n/away is degraded: {reason}\n")) { Ok(table) } else { Err(table) }
+    });
+    assert_eq!(table.matches(" (degraded) ").count(), 1, "{table}");
+    let json = local.text(&["--json", "mount", "ls"]);
+    assert!(json.contains(&format!("\"degraded_reason\":\"{reason}\"")), "{json}");
+    assert_eq!(json.matches("degraded_reason").count(), 1, "{json}");
 }

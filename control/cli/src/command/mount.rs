@@ -25,7 +25,7 @@ pub(crate) fn run(client: &Client, global: &GlobalArgs, command: &MountCommand) 
             crate::hub_login::check_token_stays(&options, &args.unset)?;
             print_mount(&mut out, global, &client.mount_set(&args.path, options, args.unset.clone())?.into())?;
         }
-        MountCommand::Ls => print_list(global, &citius_api::mounts(client)?, as_table)?,
+        MountCommand::Ls => print_list(global, &citius_api::mounts(client)?, as_table_with_reasons)?,
         MountCommand::Check(_) => unreachable!("it needs no connection and ran before"),
         MountCommand::Webhook { path } => {
             // Fails unless the path takes events.
@@ -62,6 +62,15 @@ fn print_mount(out: &mut impl Write, global: &GlobalArgs, mount: &Mount) -> io::
     }
 }
 
+/// Formats mounts as a table, followed by the reason for each degraded mount.
+fn as_table_with_reasons(mounts: &[Mount]) -> String {
+    let reasons = mounts.iter().filter_map(|mount| {
+        let line = format!("{} is degraded: {}", mount.path, mount.degraded_reason.as_ref()?);
+        Some(escape_unprintable(&line) + "\n")
+    });
+    std::iter::once(as_table(mounts)).chain(reasons).collect()
+}
+
 /// Formats mounts as a table.
 pub(crate) fn as_table(mounts: &[Mount]) -> String {
     table(
@@ -74,6 +83,7 @@ pub(crate) fn as_table(mounts: &[Mount]) -> String {
                     Some(usage) => {
                         format!("{} {} of {}", mount.uri, human_bytes(usage.used_bytes), human_bytes(usage.size_bytes))
                     }
+                    None if mount.degraded_reason.is_some() => escape_unprintable(&mount.uri) + " (degraded)",
                     None => escape_unprintable(&mount.uri),
                 },
                 if mount.read_only { "read-only" } else { "read-write" }.to_owned(),

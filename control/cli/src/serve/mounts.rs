@@ -59,19 +59,26 @@ pub(super) fn first_path(mounts: &[StartupMount]) -> Option<&str> {
 }
 
 /// Returns the start banner's lines about mounts: first the mounts of the command line, then those that the cluster has
-/// from earlier runs. The default root, a folder in the home, is left out. The master asks no under-store for its list.
+/// from earlier runs. The default root, a folder in the home, is left out. The master asks no under-store for its list:
+/// a mount is shown as degraded if the master has not opened it so far.
 pub(super) fn banner_lines(client: Option<&Client>, given: &[StartupMount], home: &Home) -> Vec<String> {
-    let is_given = |path: &str| {
-        given.iter().any(|mount| NamespacePath::parse(&mount.path).is_ok_and(|parsed| parsed.as_str() == path))
+    let is_at = |mount: &StartupMount, path: &str| {
+        NamespacePath::parse(&mount.path).is_ok_and(|parsed| parsed.as_str() == path)
     };
     let is_in_home = |uri: &str| Path::new(without_file_scheme(uri)).starts_with(home.state());
-    let describe =
-        |path: &str, uri: &str| escape_unprintable(&format!("  mount   {path} -> {}", citius_control::redact(uri)));
-    let mut earlier: Vec<MountInfo> = client.and_then(|client| client.mounts().ok()).unwrap_or_default();
-    earlier.retain(|mount| !is_given(&mount.path) && !is_in_home(&mount.uri));
-    earlier.sort_by(|one, other| one.path.cmp(&other.path));
-    let mut lines: Vec<String> = given.iter().map(|mount| describe(&mount.path, &mount.uri)).collect();
-    lines.extend(earlier.iter().map(|mount| describe(&mount.path, &mount.uri)));
+    let describe = |path: &str, uri: &str, degraded_reason: Option<&str>| {
+        let note = degraded_reason.map(|reason| format!(" (degraded: {reason})")).unwrap_or_default();
+        escape_unprintable(&format!("  mount   {path} -> {}{note}", citius_control::redact(uri)))
+    };
+    let mut known = client.and_then(|client| citius_api::mounts(client).ok()).unwrap_or_default();
+    known.sort_by(|one, other| one.path.cmp(&other.path));
+    let mut lines = Vec::new();
+    for mount in given {
+        let listed = known.iter().find(|listed| is_at(mount, &listed.path));
+        lines.push(describe(&mount.path, &mount.uri, listed.and_then(|listed| listed.degraded_reason.as_deref())));
+    }
+    known.retain(|listed| !given.iter().any(|mount| is_at(mount, &listed.path)) && !is_in_home(&listed.uri));
+    lines.extend(known.iter().map(|mount| describe(&mount.path, &mount.uri, mount.degraded_reason.as_deref())));
     if lines.len() > BANNER_MOUNTS_MAX {
         let hidden = lines.len() - BANNER_MOUNTS_MAX;
         lines.truncate(BANNER_MOUNTS_MAX);

@@ -133,6 +133,7 @@ impl Cluster {
         for mounted in self.leader.stores.all() {
             if mounted.open().is_none() {
                 let reason = mounted.open_error().unwrap_or_else(|| "it is being opened".to_owned());
+                // `Mount::with_health` in `citius_api` takes the reason from this text.
                 warnings.push(format!(
                     "the mount at {0} is degraded, retrying: {reason}; run `citius mount check {0}`",
                     mounted.path
