@@ -52,6 +52,7 @@ fn written_files_are_in_the_folder_and_survive_a_restart() {
     for number in 0..10 {
         local.run(&["mount", "add", &format!("/kv{number}"), "scratch:", "--size", "1MiB"]);
     }
+    assert_eq!(local.text(&["mount", "set", "/kv0", "--size", "8MiB"]), "/kv0 -> scratch: 8.0 MiB\n");
     assert_eq!(local.terminate(), Some(0));
     local.restart();
     // The banner once listed only the mounts of the command line.

@@ -56,7 +56,8 @@ fn print_mount(out: &mut impl Write, global: &GlobalArgs, mount: &Mount) -> io::
     if global.json {
         json_line(out, mount)
     } else if !global.quiet {
-        writeln!(out, "{} -> {}", escape_unprintable(&mount.path), escape_unprintable(&mount.uri))
+        let size = mount.scratch.map(|usage| format!(" {}", human_bytes(usage.size_bytes))).unwrap_or_default();
+        writeln!(out, "{} -> {}{size}", escape_unprintable(&mount.path), escape_unprintable(&mount.uri))
     } else {
         Ok(())
     }
