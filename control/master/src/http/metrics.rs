@@ -199,7 +199,7 @@ impl MetricsPage {
                 mounted.events.lock().count
             ));
         }
-        self.head(lag, "Time from the last change with an event until all clients could see it", "gauge");
+        self.head(lag, "Time from the oldest change in the last event message until all clients could see it", "gauge");
         for mounted in service.leader.stores.all() {
             let seconds = mounted.events.lock().lag_ms as f64 / 1000.0;
             self.line(format_args!("{lag}{{mount=\"{}\"}} {seconds}", escaped(mounted.path.as_str())));
