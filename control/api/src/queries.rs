@@ -26,11 +26,9 @@ pub fn remove_master(client: &Client, name: &str) -> Result<(), Error> {
     client.remove_master(found.ok_or_else(unknown)?.id).map(drop)
 }
 
-/// All mounts, with their health.
+/// All mounts.
 pub fn mounts(client: &Client) -> Result<Vec<Mount>, Error> {
-    let mounts = client.mounts()?;
-    let warnings = client.cluster()?.warnings;
-    Ok(mounts.into_iter().map(|mount| Mount::with_health(mount, &warnings)).collect())
+    Ok(client.mounts()?.into_iter().map(Mount::from).collect())
 }
 
 /// All pins, by path.

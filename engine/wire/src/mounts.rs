@@ -44,6 +44,9 @@ pub struct MountInfo {
     /// The space usage, if the mount is a scratch directory: a cache-only mount without an under-store.
     #[rkyv(with = Added<71>)]
     pub scratch: Option<crate::ScratchUsage>,
+    /// Why the master has not opened the under-store, if the mount is degraded.
+    #[rkyv(with = Added<76>)]
+    pub degraded_reason: Option<String>,
 }
 
 impl MountInfo {

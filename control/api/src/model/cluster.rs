@@ -220,7 +220,7 @@ impl Cluster {
             interfaces: info.interfaces.into_iter().map(Interface::from).collect(),
             masters,
             workers,
-            mounts: info.mounts.into_iter().map(|mount| Mount::with_health(mount, &info.warnings)).collect(),
+            mounts: info.mounts.into_iter().map(Mount::from).collect(),
             warnings: info.warnings,
         }
     }

@@ -134,17 +134,6 @@ pub struct Ability {
     pub seen: bool,
 }
 
-impl Mount {
-    /// Converts a mount, and finds its health in the cluster's warnings: the master reports it nowhere else.
-    pub(crate) fn with_health(info: MountInfo, warnings: &[String]) -> Self {
-        let start = format!("the mount at {} is degraded, retrying: ", info.path);
-        let advice = format!("; run `citius mount check {}`", info.path);
-        let reason = warnings.iter().find_map(|warning| warning.strip_prefix(start.as_str()));
-        let reason = reason.map(|reason| reason.strip_suffix(advice.as_str()).unwrap_or(reason));
-        Self { degraded_reason: reason.map(str::to_owned), ..Self::from(info) }
-    }
-}
-
 impl From<MountInfo> for Mount {
     fn from(info: MountInfo) -> Self {
         Self {
@@ -156,7 +145,7 @@ impl From<MountInfo> for Mount {
             sync_interval_ms: info.sync_interval_ms,
             under_store: (*info.traffic).into(),
             scratch: info.scratch.map(Into::into),
-            degraded_reason: None,
+            degraded_reason: info.degraded_reason,
         }
     }
 }

@@ -130,16 +130,10 @@ impl Cluster {
         warnings.extend(workers.iter().filter(|worker| worker.live).flat_map(device_warnings));
         warnings.extend(self.leader.state(|state| loss_warning(state, viewer)));
         warnings.extend(self.writes.copy_warnings(viewer));
-        for mounted in self.leader.stores.all() {
-            if mounted.open().is_none() {
-                let reason = mounted.open_error().unwrap_or_else(|| "it is being opened".to_owned());
-                // `Mount::with_health` in `citius_api` takes the reason from this text.
-                warnings.push(format!(
-                    "the mount at {0} is degraded, retrying: {reason}; run `citius mount check {0}`",
-                    mounted.path
-                ));
-            }
-        }
+        warnings.extend(mounts.iter().filter_map(|MountInfo { path, degraded_reason, .. }| {
+            let reason = degraded_reason.as_ref()?;
+            Some(format!("the mount at {path} is degraded, retrying: {reason}; run `citius mount check {path}`"))
+        }));
         for MountInfo { mount, path, uri, traffic, .. } in mounts {
             // If the master can reach the store, the problem lies with some workers, so the warning names their faults.
             let reached = self.leader.stores.get(*mount).filter(|mounted| {
@@ -238,8 +232,10 @@ impl Cluster {
         if let Some(worker_traffic) = worker_traffic {
             traffic.add(worker_traffic);
         }
+        let open_error = || mounted.open_error().unwrap_or_else(|| "it is being opened".to_owned());
         MountInfo {
             mount: mounted.id,
+            degraded_reason: mounted.open().is_none().then(open_error),
             path: mounted.path.as_str().to_owned(),
             uri: mounted.uri_shown.clone(),
             options: mounted.options_shown.clone(),

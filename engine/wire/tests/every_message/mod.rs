@@ -503,6 +503,7 @@ fn mount_info() -> MountInfo {
         holds_back: false,
         inherits_permissions: false,
         scratch: None,
+        degraded_reason: None,
     }
 }
 
