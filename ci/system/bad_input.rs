@@ -81,15 +81,32 @@ fn invalid_mounts_are_rejected_with_a_reason() {
     assert_eq!((&json["error"]["exit_code"], &json["error"]["status"]), (&3.into(), &"NotFound".into()));
 }
 
-#[test]
-fn missing_aws_keys_are_reported_with_the_flag_and_the_variables() {
+/// Checks a bucket with no AWS settings in the environment other than `variables`, and returns the standard error.
+fn check_bucket_with(variables: &[(&str, &str)]) -> String {
     // Nothing listens on this port, so the machine has no role either.
     let options =
         ["aws_metadata_endpoint=http://127.0.0.1:1", "aws_endpoint=http://127.0.0.1:1", "aws_allow_http=true"];
     let options = options.map(|option| format!("--option={option}"));
-    let output = citius().env_clear().args(["mount", "check", "s3://bucket"]).args(options).output().unwrap();
-    let said = String::from_utf8_lossy(&output.stderr);
-    for words in ["no keys", "--option NAME=VALUE", "export AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY"] {
+    let mut command = citius();
+    for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("AWS_")) {
+        command.env_remove(name);
+    }
+    for name in ["AWS_CONFIG_FILE", "AWS_SHARED_CREDENTIALS_FILE"] {
+        command.env(name, "/nonexistent/citius-tests/aws");
+    }
+    command.envs(variables.iter().copied());
+    let output = command.args(["mount", "check", "s3://bucket"]).args(options).output().unwrap();
+    String::from_utf8_lossy(&output.stderr).into_owned()
+}
+
+#[test]
+fn missing_aws_keys_are_reported_with_the_options_and_the_variables() {
+    let said = check_bucket_with(&[]);
+    for words in [
+        "no keys",
+        "mount options aws_access_key_id and aws_secret_access_key",
+        "environment variables AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY",
+    ] {
         assert!(said.contains(words), "no {words:?} in: {said}");
     }
 }
