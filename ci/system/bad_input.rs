@@ -111,6 +111,15 @@ fn missing_aws_keys_are_reported_with_the_options_and_the_variables() {
     }
 }
 
+/// Regression test: the variable was ignored, and the metadata service was asked for keys.
+#[test]
+fn variable_disables_the_metadata_service() {
+    let said = check_bucket_with(&[("AWS_EC2_METADATA_DISABLED", "TRUE")]);
+    for words in ["no keys", "metadata service is disabled by AWS_EC2_METADATA_DISABLED"] {
+        assert!(said.contains(words), "no {words:?} in: {said}");
+    }
+}
+
 #[test]
 fn object_store_errors_name_the_cause_and_never_the_secret() {
     let runtime = tokio::runtime::Runtime::new().unwrap();

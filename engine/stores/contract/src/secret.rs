@@ -27,6 +27,7 @@ const SHOWN: &[&str] = &[
     "aws_conditional_put",
     "conditional_put",
     "aws_role_arn",
+    "aws_ec2_metadata_disabled",
     "events_queue",
     "aws_request_payer",
     "request_payer",

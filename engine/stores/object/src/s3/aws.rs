@@ -8,7 +8,7 @@
 //! 2. the profile that an option names
 //! 3. the environment: access keys, a web identity or the role of a container
 //! 4. the profile that the environment names, or `default`
-//! 5. the role of the EC2 instance
+//! 5. the role of the EC2 instance, unless its metadata service is disabled
 //!
 //! `aws_keys/` gets temporary keys. A profile with access keys also sets region and endpoint, if nothing else does.
 //! Opening a store sends no request; [`citius_understore::UnderStore::check`] does.
@@ -63,6 +63,7 @@ const COMMON_OPTIONS: &[&str] = &[
     "aws_request_payer",
     "aws_web_identity_token_file",
     "aws_role_arn",
+    METADATA_DISABLED,
     EVENTS_QUEUE,
     CA_FILE,
     "allow_invalid_certificates",
@@ -73,6 +74,7 @@ const COMMON_OPTIONS: &[&str] = &[
 const PROFILE: &str = "aws_profile";
 const CREDENTIALS_FILE: &str = "aws_shared_credentials_file";
 const CONFIG_FILE: &str = "aws_config_file";
+const METADATA_DISABLED: &str = "aws_ec2_metadata_disabled";
 /// The variable with a file of certificate authorities for Amazon's tools, and its name in a profile.
 const CA_BUNDLE: &str = "AWS_CA_BUNDLE";
 const PROFILE_CA_BUNDLE: &str = "ca_bundle";
@@ -123,6 +125,7 @@ pub(crate) fn connect(uri: &str, options: &BTreeMap<String, Secret>) -> Result<(
     let mut mount = MountConfig::read(uri, options)?;
     let profile_options = [PROFILE, CREDENTIALS_FILE, CONFIG_FILE].map(|name| mount.options.remove(name));
     let queue_url = mount.options.remove(EVENTS_QUEUE);
+    let metadata_disabled = mount.options.remove(METADATA_DISABLED);
     let own: Settings = mount
         .options
         .iter()
@@ -180,7 +183,8 @@ pub(crate) fn connect(uri: &str, options: &BTreeMap<String, Secret>) -> Result<(
                 if !is_set(Key::SkipSignature) {
                     check_companions(&own_keys, &settings, &mount)?;
                 }
-                temporary_keys(role_source(&settings, &mount)?.into(), &settings, &region, &mount)?
+                let source = role_source(&settings, metadata_disabled.as_ref(), &mount)?;
+                temporary_keys(source.into(), &settings, &region, &mount)?
             }
         },
         scheme: &AWS4,
@@ -255,8 +259,8 @@ fn static_keys(settings: &Settings, mount: &MountConfig) -> Result<Option<Access
     }
 }
 
-/// The role of a pod, a container or an EC2 instance.
-fn role_source(settings: &Settings, mount: &MountConfig) -> Result<Source> {
+/// The role of a pod, a container or an EC2 instance. `metadata_disabled` is the value of [`METADATA_DISABLED`].
+fn role_source(settings: &Settings, metadata_disabled: Option<&Secret>, mount: &MountConfig) -> Result<Source> {
     let setting = |key: Key| settings.get(&key).map(|value| value.expose().to_owned());
     if let Some(file) = setting(Key::WebIdentityTokenFile) {
         let missing = || mount.invalid("aws_role_arn", "it is not set, but aws_web_identity_token_file is; set both");
@@ -269,9 +273,20 @@ fn role_source(settings: &Settings, mount: &MountConfig) -> Result<Source> {
         let invalid = |reason: String| mount.invalid("aws_container_credentials_full_uri", reason);
         let (server, path) = parse_container_uri(&uri).map_err(invalid)?;
         Ok(Source::Container { server, path, auth: container_auth(settings) })
+    } else if let Some(by) = metadata_disabled_by(metadata_disabled) {
+        Ok(Source::MetadataDisabled { by })
     } else {
         let server = setting(Key::MetadataEndpoint).unwrap_or_else(|| IMDS_ENDPOINT.to_owned());
         Ok(Source::Instance { server, allows_imds_v1: setting(Key::ImdsV1Fallback).as_deref().is_some_and(is_true) })
+    }
+}
+
+/// The name of the setting that disables the EC2 metadata service, if any. The option overrides the variable.
+fn metadata_disabled_by(option: Option<&Secret>) -> Option<&'static str> {
+    const VARIABLE: &str = "AWS_EC2_METADATA_DISABLED";
+    match option {
+        Some(value) => is_true(value.expose()).then_some(METADATA_DISABLED),
+        None => env_var(VARIABLE).is_some_and(|value| is_true(value.trim())).then_some(VARIABLE),
     }
 }
 
@@ -527,6 +542,25 @@ mod tests {
         }
         let error = open("s3://b", &options(&[role])).unwrap_err();
         assert!(error.to_string().contains("aws_web_identity_token_file"), "{error}");
+    }
+
+    #[tokio::test]
+    async fn disabled_metadata_service_gets_no_request() {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        listener.set_nonblocking(true).unwrap();
+        let server = format!("http://{}", listener.local_addr().unwrap());
+        let given = [
+            (METADATA_DISABLED, "True"),
+            ("aws_metadata_endpoint", server.as_str()),
+            (CONFIG_FILE, "/nonexistent/config"),
+            (CREDENTIALS_FILE, "/nonexistent/credentials"),
+        ];
+        let (s3, _) = connect("s3://b", &options(&given)).unwrap();
+        let error = s3.client.web.check_keys().await.unwrap_err();
+        assert!(matches!(error, Error::MissingKeys { .. }), "{error}");
+        assert!(error.to_string().contains("metadata service is disabled by aws_ec2_metadata_disabled"), "{error}");
+        assert_eq!(listener.accept().unwrap_err().kind(), std::io::ErrorKind::WouldBlock);
+        assert_eq!(metadata_disabled_by(Some(&Secret::new("false"))), None);
     }
 
     fn bucket_url(pairs: &[(&str, &str)]) -> String {

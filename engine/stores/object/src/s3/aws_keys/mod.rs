@@ -64,6 +64,8 @@ pub(super) enum Source {
         /// Whether to fall back to IMDSv1 if the service refuses to issue an IMDSv2 session token.
         allows_imds_v1: bool,
     },
+    /// No source: only the metadata service is left, and the option or variable named `by` forbids asking it.
+    MetadataDisabled { by: &'static str },
 }
 
 /// Authorization of a container at the credential endpoint.
@@ -170,6 +172,9 @@ impl AwsKeyProvider {
                 let provider = if *allows_imds_v1 { provider.with_imdsv1_fallback() } else { provider };
                 self.transport.exchange().run(&provider).await
             }
+            Source::MetadataDisabled { by } => {
+                Err(CredentialError::Refused(format!("the EC2 metadata service is disabled by {by}")))
+            }
         }
     }
 
@@ -214,6 +219,7 @@ impl Source {
             Self::Instance { .. } => {
                 "no other source of keys is configured: give the machine a role, or set access keys"
             }
+            Self::MetadataDisabled { .. } => "no other source of keys is configured",
         };
         // Only the EC2 metadata service may legitimately be absent. All other credential sources are configured
         // explicitly, so their service is expected to answer.
