@@ -83,8 +83,9 @@ pub(super) static ADVICE: Advice = Advice {
     bucket: "bucket",
     missing_bucket: "create it, or check its name and aws_endpoint",
     unreachable: "check that it runs, aws_endpoint and the network",
-    wrong_keys: "check aws_access_key_id, aws_secret_access_key and, for temporary keys, aws_session_token, or the keys in \
-                 the profile",
+    wrong_keys: "check aws_access_key_id, aws_secret_access_key and, for temporary keys, aws_session_token; without \
+                 these options, check the environment variables AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and \
+                 AWS_SESSION_TOKEN, or the keys in the profile",
     missing_keys: "set the mount options aws_access_key_id and aws_secret_access_key, or aws_profile; or start the \
                    servers with the environment variables AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY; or set \
                    aws_skip_signature=true for a public bucket",
@@ -172,7 +173,7 @@ pub(crate) fn connect(uri: &str, options: &BTreeMap<String, Secret>) -> Result<(
         (None, false) => format!("https://{amazon}/{bucket}"),
     };
     let endpoint = custom.map_or_else(|| format!("https://{amazon}"), str::to_owned);
-    let static_keys = static_keys(&settings, &mount)?;
+    let static_keys = static_keys(&own_keys, &settings, &mount)?;
     builder(&settings, &mount).build().map_err(|error| mount.invalid("one of the aws_* options", chain(&error)))?;
     let (http, traffic) = mount.governor.last().expect("the builder connects before it returns");
     let signer = V4Signer {
@@ -243,18 +244,27 @@ fn check_companions(own: &[Key], settings: &Settings, mount: &MountConfig) -> Re
     Ok(())
 }
 
-/// The access keys in the settings. They are not passed to `object_store`.
-fn static_keys(settings: &Settings, mount: &MountConfig) -> Result<Option<AccessKeys>> {
-    let half = |missing| {
-        Err(mount.invalid(missing, "it is not set, but the option that belongs to it is; set both or neither"))
+/// The access keys in the settings. They are not passed to `object_store`. `own` lists the settings that are options;
+/// other access keys come from the environment.
+fn static_keys(own: &[Key], settings: &Settings, mount: &MountConfig) -> Result<Option<AccessKeys>> {
+    let half = |given: Key, missing: Key| {
+        let given_name: &str = given.as_ref();
+        let missing_name: &str = missing.as_ref();
+        let mistake = if own.contains(&given) {
+            format!("it is not set, but the option {given_name} is")
+        } else {
+            let [set, unset] = [given_name, missing_name].map(str::to_ascii_uppercase);
+            format!("the environment variable {set} is set, but {unset} is not")
+        };
+        Err(mount.invalid(missing_name, format!("{mistake}; set both or neither")))
     };
     match (settings.get(&Key::AccessKeyId), settings.get(&Key::SecretAccessKey)) {
         (Some(id), Some(secret)) => {
             let token = settings.get(&Key::Token).cloned();
             Ok(Some(AccessKeys { id: id.clone(), secret: secret.clone(), token }))
         }
-        (None, Some(_)) => half("aws_access_key_id"),
-        (Some(_), None) => half("aws_secret_access_key"),
+        (None, Some(_)) => half(Key::SecretAccessKey, Key::AccessKeyId),
+        (Some(_), None) => half(Key::AccessKeyId, Key::SecretAccessKey),
         (None, None) => Ok(None),
     }
 }
@@ -515,6 +525,21 @@ mod tests {
         for address in ["https://10.0.0.1:9000", "https://[::1]"] {
             let error = refused(&[("aws_endpoint", address), (in_host, "true")]);
             assert!(matches!(&error, Error::InvalidOption { option, .. } if option == in_host), "{error}");
+        }
+    }
+
+    /// Regression test: these errors named only options, even if the keys came from the environment.
+    #[test]
+    fn errors_about_keys_name_options_or_variables() {
+        let mount = MountConfig::read("s3://b", &options(&[])).unwrap();
+        let settings = Settings::from([(Key::AccessKeyId, Secret::new("id"))]);
+        let refused = |own: &[Key]| static_keys(own, &settings, &mount).unwrap_err().to_string();
+        let error = refused(&[]);
+        assert!(error.contains("variable AWS_ACCESS_KEY_ID is set, but AWS_SECRET_ACCESS_KEY is not"), "{error}");
+        let error = refused(&[Key::AccessKeyId]);
+        assert!(error.contains("the option aws_access_key_id is") && !error.contains("AWS_"), "{error}");
+        for name in ["aws_access_key_id", "aws_secret_access_key", "AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"] {
+            assert!(ADVICE.wrong_keys.contains(name), "{name}");
         }
     }
 
