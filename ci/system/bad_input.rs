@@ -120,6 +120,20 @@ fn variable_disables_the_metadata_service() {
     }
 }
 
+/// Regression test: the query became a part of the prefix, and listings of mounts did not show it.
+#[test]
+fn uri_with_a_query_is_refused_without_showing_it() {
+    let uri = format!("s3://bucket/prefix?key={SECRET}");
+    let options = ["aws_endpoint=http://127.0.0.1:1", "aws_allow_http=true", "aws_skip_signature=true"];
+    let options = options.map(|option| format!("--option={option}"));
+    let options: Vec<&str> = options.iter().map(String::as_str).collect();
+    let local = Process::local(&[]);
+    for command in [vec!["mount", "add", "/x", uri.as_str()], vec!["mount", "check", uri.as_str()]] {
+        let said = local.fails(2, &[command.as_slice(), options.as_slice()].concat());
+        assert!(said.contains("must not contain a query") && !said.contains(SECRET), "{said}");
+    }
+}
+
 #[test]
 fn object_store_errors_name_the_cause_and_never_the_secret() {
     let runtime = tokio::runtime::Runtime::new().unwrap();

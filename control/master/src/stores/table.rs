@@ -559,13 +559,14 @@ fn check_size(uri: &str, size: Option<&str>) -> Result<(), String> {
 /// The specification to log for a mount that a client adds.
 ///
 /// # Errors
-/// `InvalidArgument` for a duplicate option or an invalid sync interval.
+/// `InvalidArgument` for a URI with a query, a duplicate option or an invalid sync interval.
 pub(crate) fn mount_spec(
     uri: &str,
     options: Vec<(String, Secret)>,
     read_only: bool,
     sync_interval_ms: Option<i64>,
 ) -> Result<MountSpec, Failure> {
+    citius_understore::check_no_query(uri).map_err(|error| crate::failure::of_mount(&error))?;
     check_options(uri, &options)?;
     let uri = citius_understore::with_lowercase_scheme(uri).into_owned();
     let sync_interval_ms = sync_interval_ms.unwrap_or_else(|| SyncInterval::default_ms(&uri));

@@ -27,6 +27,7 @@ fn invalid_mounts_are_refused_with_the_store_error() {
     let file = file.to_str().unwrap();
     for (uri, expected, words) in [
         ("gopher://x", Status::InvalidArgument, "unknown"),
+        ("memory://query/prefix?x=y", Status::InvalidArgument, "must not contain a query"),
         ("relative/path", Status::InvalidArgument, "neither an absolute path"),
         ("/no/such/folder", Status::InvalidArgument, "does not exist"),
         (file, Status::InvalidArgument, "not a folder"),

@@ -3,7 +3,7 @@
 use std::{borrow::Cow, collections::BTreeMap, fmt};
 
 use crate::{
-    Secret, redact,
+    Error, Result, Secret, redact,
     secret::{is_shown, shown_value},
 };
 
@@ -68,5 +68,46 @@ pub fn with_lowercase_scheme(uri: &str) -> Cow<'_, str> {
             format!("{}:{rest}", scheme.to_ascii_lowercase()).into()
         }
         _ => uri.into(),
+    }
+}
+
+/// Refuses a query or a fragment in the URI of a new mount. Stores would take it for a part of the path, and [`redact`]
+/// would hide it, so the mount would serve another place than the one that listings show. In the path of a local
+/// folder, `?` and `#` are ordinary characters.
+///
+/// Opening a store does not check this, because mounts in existing journals may have such URIs.
+///
+/// # Errors
+/// `InvalidUri`, without the query, which may contain a secret.
+pub fn check_no_query(uri: &str) -> Result<()> {
+    let is_folder = uri.starts_with('/') || with_lowercase_scheme(uri).starts_with("file:");
+    if is_folder || !uri.contains("://") || !uri.contains(['?', '#']) {
+        return Ok(());
+    }
+    let advice = if uri.contains("sig=") {
+        "give a SAS token as the option azure_storage_sas_key"
+    } else {
+        "give keys and other settings as options"
+    };
+    let reason = format!("it must not contain a query (?) or a fragment (#); {advice}");
+    Err(Error::InvalidUri { uri: redact(uri), reason })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_local_folders_may_contain_query_characters() {
+        for scheme in ["s3", "gs", "oss", "az", "swift", "webdav", "hdfs", "sftp", "hf", "nfs", "opendal+webdav"] {
+            check_no_query(&format!("{scheme}://place/path")).unwrap();
+            for end in ["?key=hidden", "/path?key=hidden", "/path#hidden", "/path?sig=hidden"] {
+                let error = check_no_query(&format!("{scheme}://place{end}")).unwrap_err().to_string();
+                assert!(error.contains("must not contain a query") && !error.contains("hidden"), "{error}");
+            }
+        }
+        for folder in ["/a?b#c", "/a://b?c", "file:/a?b", "file:///a#b", "FILE:///a?b"] {
+            check_no_query(folder).unwrap();
+        }
     }
 }
