@@ -141,7 +141,7 @@ const CAUSES: [&str; 15] = [
     "refused the keys (ExpiredToken",
     "denies access (HTTP 403",
     "does not answer (",
-    "has not answered for a while",
+    "requests to it are paused",
     "under-store sent",
     "does not match the digest (CRC64/NVME)",
     "changed in the under-store",

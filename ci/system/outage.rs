@@ -346,7 +346,7 @@ fn breaker_opens_for_a_dead_server_and_closes_when_it_is_back() {
         let is_refused = grew("barred") && !grew("other_requests") && !said.contains("did not answer within");
         if is_refused { Ok(said) } else { Err(format!("{before} {after} {said}")) }
     });
-    for words in ["/data", "has not answered for a while", "refused", "it is asked again in", "check that it runs"] {
+    for words in ["/data", "does not answer (", "refused", "so requests to it are paused for", "check that it runs"] {
         assert!(said.contains(words), "{words}: {said}");
     }
 

@@ -200,7 +200,7 @@ async fn check_reports_the_error_of_its_tries() {
         let words = error.to_string();
         // Either the time limit ends between two attempts, or the circuit breaker opens first. The random backoff
         // decides.
-        let has_ended = words.contains("within 5 s") || words.contains("has not answered for a while");
+        let has_ended = words.contains("within 5 s") || words.contains("requests to it are paused");
         assert!(has_ended && words.contains("refused"), "{words}");
     }
 }

@@ -231,9 +231,10 @@ impl From<TrafficError> for Failed {
     }
 }
 
+/// Omits the prefix "HTTP error", because the circuit breaker quotes this text inside another message.
 impl fmt::Display for Failed {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.fmt(f)
+        f.write_str(&self.0.source().map_or_else(|| self.0.to_string(), chain))
     }
 }
 
@@ -358,6 +359,17 @@ mod tests {
                 .into_iter()
                 .all(|status| failure(status) == Some(Failure::Refused))
         );
+    }
+
+    /// Regression test: the last error was nested in the error of the circuit breaker with a prefix and parentheses.
+    #[test]
+    fn open_breaker_reads_as_one_sentence() {
+        let last = Failed(HttpError::new(HttpErrorKind::Connect, std::io::Error::other("connection refused")));
+        for (wait_ms, seconds) in [(0, 1), (1500, 2)] {
+            let open = TrafficError::BreakerOpen { reason: last.to_string(), wait: Duration::from_millis(wait_ms) };
+            let expected = format!("connection refused, so requests to it are paused for {seconds} s");
+            assert_eq!(Failed::from(open).to_string(), expected);
+        }
     }
 
     /// Regression test: these errors were retried like an unreachable server.

@@ -98,8 +98,9 @@ struct Shared {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum TrafficError {
-    /// The circuit breaker is open, because the server does not answer.
-    #[error("it has not answered for a while (last error: {reason}); it is asked again in {} s", wait.as_secs_f32().ceil())]
+    /// The circuit breaker is open, because the server does not answer. Users see this text inside "ENDPOINT does not
+    /// answer (…); ADVICE", so it repeats neither.
+    #[error("{reason}, so requests to it are paused for {} s", wait.as_secs_f32().ceil().max(1.0))]
     BreakerOpen {
         /// The error of the last request.
         reason: String,

@@ -50,8 +50,9 @@ impl fmt::Display for CallError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Refused(refused) => refused.fmt(f),
-            // Print only the reason, because the surrounding message already names the server.
+            // Print only the reason, because the surrounding message already names the server and gives advice.
             Self::Failed(Error::Unreachable { reason, .. }) => f.write_str(reason),
+            Self::Failed(Error::TimedOut { seconds, .. }) => write!(f, "no answer came within {seconds} s"),
             Self::Failed(error) => error.fmt(f),
         }
     }

@@ -544,7 +544,8 @@ async fn circuit_breaker_opens_and_closes_again() {
     assert!(totals.retries > 0 && totals.failures.iter().sum::<u64>() == calls, "{totals:?}");
     let refused = tree.stat(&path("d")).await.unwrap_err().to_string();
     assert!(
-        refused.contains("has not answered for a while") && fake.calls.load(Ordering::Relaxed) == calls,
+        refused.contains("fake does not answer (the call was lost, so requests to it are paused for ")
+            && fake.calls.load(Ordering::Relaxed) == calls,
         "{refused}"
     );
     fake.is_down.store(false, Ordering::Relaxed);
