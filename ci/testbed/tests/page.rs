@@ -261,6 +261,8 @@ can do; [mount-options.md](mount-options.md) has the options, and
 Every system that Citius reaches over a network has the options of traffic, and those over HTTPS that of certificates; what this
 machine has mounted takes none.
 
+The Hugging Face Hub can be mounted too, as `hf://`. It is not in the record; [models.md](models.md) is its guide.
+
 | system | URI | options | credentials | |
 |---|---|---|---|---|
 ";
