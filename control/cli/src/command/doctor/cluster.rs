@@ -157,6 +157,7 @@ mod tests {
                 sync_interval_ms: 0,
                 under_store: citius_api::Traffic { latencies, ..traffic.into() },
                 scratch: None,
+                degraded_reason: None,
             }))
         };
         assert_eq!(advise(REQUESTS_MIN - 1, 50, None), "");
