@@ -1,6 +1,7 @@
 // Signing in, changing mounts, and following a cluster that changes.
 
 import assert from "node:assert/strict";
+import { rmSync } from "node:fs";
 import { browserTests, eventually } from "./browser.js";
 import { Server } from "./server.js";
 
@@ -95,6 +96,19 @@ test("the overview follows reads, also over a restart", { failures: /net::ERR_|5
   await user.sees("Everything is working");
   await server.run("cat", "/data/hello.txt");
   await user.sees("5 B fetched");
+});
+
+test("a mount whose folder is gone is shown as degraded", { failures: /net::ERR_|503/ }, async (user) => {
+  server.write("away/file", "");
+  await server.run("mount", "add", "/away", server.path("away"));
+  await server.stop();
+  rmSync(server.path("away"), { recursive: true });
+  await server.start();
+  await user.follow("Mounts");
+  const row = user.find("row", /^\/away/);
+  await user.sees("Degraded", row);
+  await user.sees("does not exist", row);
+  await server.run("mount", "rm", "/away");
 });
 
 test("a worker that joins and dies shows up, with a warning", {}, async (user, page) => {

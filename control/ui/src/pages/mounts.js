@@ -13,9 +13,10 @@ import { addMount, changeMount, checkMount, removeMount } from "./mount-dialogs.
 const latencies = (mount) => Object.entries(mount.under_store.latencies);
 const failures = (mount) => Object.entries(mount.under_store.failures).filter(([, number]) => number > 0);
 
-const STATE_TONES = { Mounted: "good", "Read-only": "neutral", Failing: "danger" };
+const STATE_TONES = { Mounted: "good", "Read-only": "neutral", Failing: "danger", Degraded: "danger" };
 
 function state(mount) {
+  if (mount.degraded_reason) return "Degraded";
   if (mount.under_store.breaker !== "closed") return "Failing";
   return mount.read_only ? "Read-only" : "Mounted";
 }
@@ -33,7 +34,8 @@ const COLUMNS = [
     title: "State",
     value: state,
     show: (name, mount) => html`
-      <${Badge} tone=${STATE_TONES[name]}>${name}<//><small>${mount.under_store.breaker_reason}</small>`,
+      <${Badge} tone=${STATE_TONES[name]}>${name}<//>
+      <small>${mount.degraded_reason ?? mount.under_store.breaker_reason}</small>`,
   },
   {
     title: "Latency p50 / p99",
