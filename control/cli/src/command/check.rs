@@ -44,7 +44,8 @@ fn check_mount(global: &GlobalArgs, args: &MountCheckArgs) -> Result<MountChecku
             args.target
         )));
     }
-    let client = connect(global, Config { timeout: global.timeout.max(CHECK_TIMEOUT_MIN), ..Config::default() })?;
+    let timeout = global.timeout.max(CHECK_TIMEOUT_MIN);
+    let client = connect(global, Config { timeout, stays_connected: false, ..Config::default() })?;
     Ok(client.mount_check(&args.target, args.write)?)
 }
 

@@ -81,7 +81,7 @@ fn run_connected(cli: &mut Cli) -> Result<(), CliError> {
         other => matches!(other, Command::Find(_) | Command::Du(_)),
     };
     // A transfer can last for hours without a call to a master. The other commands end soon, or keep calling.
-    let stays_connected = matches!(cli.command, Command::Cat(_) | Command::Cp(_));
+    let stays_connected = matches!(cli.command, Command::Cat(_) | Command::Head(_) | Command::Tail(_) | Command::Cp(_));
     let defaults = Config::without_leases();
     let config = Config { timeout, wait_timeout, on_wait, read_type, cached_listings, stays_connected, ..defaults };
     let client = connect(global, config)?;

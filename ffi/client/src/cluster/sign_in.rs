@@ -58,7 +58,7 @@ impl Identity {
             return Ok(Some(Self::Socket(file)));
         }
         // Inspect only regular files. A pipe can be read only once, and the caller still has to read it.
-        if !metadata.is_file() || SignIn::with_id_token(&read_text(path)?).is_none() {
+        if !metadata.is_file() || SignIn::with_id_token(&read_text(path).map_err(Error::about_token)?).is_none() {
             return Ok(None);
         }
         let ca_file = std::env::var_os("CITIUS_CA_FILE")
@@ -78,7 +78,8 @@ impl Identity {
         let signed_in = match &self {
             Self::IdToken { file, ca_file } => {
                 let invalid = || Error::new(Status::Unauthenticated, format!("{} has no ID token", file.display()));
-                let request = SignIn::with_id_token(&read_text(file)?).ok_or_else(invalid)?;
+                let request = read_text(file).and_then(|text| SignIn::with_id_token(&text).ok_or_else(invalid));
+                let request = request.map_err(Error::about_token)?;
                 let mut dialer = config.dialer(SIGN_IN_TOKEN, ClientId([0; 16]));
                 dialer.authorities = Some(read_text(ca_file)?.into_bytes());
                 ask_leader(&dialer, master, &request, config.timeout).await?
