@@ -247,23 +247,24 @@ const ROWS: &[Row] = &[
 
 const BEFORE: &str = "# Under-stores
 
-What can be mounted, and how that is known. This page is made of a record of the suites
-(`ci/record/under-stores.json`): what is not in it is not claimed. `citius mount check URI` says what a store of yours
-can do; [mount-options.md](mount-options.md) has the options, and
-[adding-an-under-store.md](adding-an-under-store.md) says how to add what is missing.
+You want to know whether Citius can mount your storage system, and with which URI. Find it in the table below.
+[Options of a mount](mount-options.md) has its settings, and `citius mount check URI` tests your own server. If your
+system is missing, you can [add it](adding-an-under-store.md).
 
-- **contract**: every promise that Citius builds on, point by point, on a real server
-  (`ci/testbed/src/conformance`). Points that a system cannot keep are named below; where one is, Citius knows
-  it, and says so.
-- **day**: mount, cold read, second read (without a request; a folder of this machine is looked at again, and not read), change
-  underneath, write, rename, delete, `kill -9`, unmount, by the command line (`ci/system/systems.rs`). Where nothing can be written, that every change is refused.
+The last column comes from recorded test runs (`ci/record/under-stores.json`). It names two suites:
 
-Every system that Citius reaches over a network has the options of traffic, and those over HTTPS that of certificates; what this
-machine has mounted takes none.
+- **contract** checks each promise that Citius relies on, against a real server (`ci/testbed/src/conformance`). If a
+  system cannot keep one, this page names it, and Citius reports it.
+- **day** is a day's use from the command line (`ci/system/systems.rs`). It mounts the system, reads a file twice,
+  changes it behind Citius' back, writes, renames, deletes, survives `kill -9` and unmounts. On a read-only system, it
+  checks that every change is refused.
+
+All systems that Citius reaches over a network also take the options for traffic, and those with HTTPS take the options
+for certificates. A file system that the machine itself has mounted takes neither.
 
 The Hugging Face Hub can be mounted too, as `hf://`. It is not in the record; [models.md](models.md) is its guide.
 
-| system | URI | options | credentials | |
+| system | URI | options | credentials | how it was tested |
 |---|---|---|---|---|
 ";
 

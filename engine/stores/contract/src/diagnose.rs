@@ -577,7 +577,7 @@ pub fn declared(capabilities: Capabilities) -> Vec<Ability> {
     let answers = [
         (CREATE_ONLY, condition(create_only)),
         (REPLACE, condition(replace)),
-        ("both, for writes of many parts", condition(large_writes)),
+        ("conditional writes of many parts", condition(large_writes)),
         (
             "rename a directory",
             if native_rename { "in one step" } else { "each file is copied, checked, then deleted" },
