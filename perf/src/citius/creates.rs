@@ -56,7 +56,7 @@ pub(crate) struct Creates {
     workload: Workload,
     group: SyncGroup,
     serial_next: u64,
-    /// Of the master that replies, in the last round.
+    /// The CPU time that the replying master used in the last round.
     cpu_seconds: f64,
     citius: Citius,
 }

@@ -177,7 +177,7 @@ pub(crate) struct EchoClient {
     metric: Metric,
     /// Also keeps the server alive.
     server_time: CpuTime,
-    /// Of the server, in the last round.
+    /// The CPU time that the server used in the last round.
     cpu_time: Duration,
 }
 

@@ -6,7 +6,7 @@ use super::pattern::{Matches, expand};
 use crate::args::{GlobalArgs, PersistArgs};
 use crate::error::CliError;
 use crate::output::{counted, eprint_line, escape_unprintable, human_bytes, json_line};
-use citius_client::raw::wire::PATH_BYTES_MAX;
+use citius_client::raw::wire::{PATH_BYTES_MAX, without_file_scheme};
 use citius_client::{Client, JobKind, JobSpec};
 use serde_json::json;
 
@@ -66,7 +66,7 @@ pub(crate) fn run(client: &Client, global: &GlobalArgs, args: &PersistArgs) -> R
 /// The path in the namespace of a file or directory in a POSIX mount of this machine; `None` for any other argument.
 fn path_in_mount(client: &Client, argument: &str) -> Result<Option<String>, CliError> {
     let mut location = vec![0; 2 * PATH_BYTES_MAX];
-    let local = argument.strip_prefix("file:").unwrap_or(argument);
+    let local = without_file_scheme(argument);
     let Ok(length) = rustix::fs::getxattr(local, LOCATION_ATTRIBUTE, &mut location[..]) else { return Ok(None) };
     let location = String::from_utf8_lossy(&location[..length]);
     let Some((cluster, path)) = location.split_once(' ') else { return Ok(None) };

@@ -153,6 +153,8 @@ impl Names {
     }
 }
 
+/// Returns the name of a uid, or its number if it has no account. The POSIX mount makes the same call of `nix`.
+/// Sharing it would make a common crate, and so every client, depend on that library.
 fn user_name(known: &mut HashMap<u32, String>, id: u32) -> String {
     let find = || User::from_uid(id.into()).ok().flatten().map_or_else(|| id.to_string(), |user| user.name);
     known.entry(id).or_insert_with(find).clone()

@@ -134,7 +134,7 @@ pub struct Compaction {
     pages: BTreeSet<PageId>,
     /// Keep the copies out of these pages.
     fillers: Vec<Rc<SlabObject>>,
-    /// Of the whole slab, at the beginning.
+    /// The number of pages that the whole slab had at the beginning.
     page_count: usize,
 }
 

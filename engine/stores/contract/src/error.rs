@@ -394,15 +394,15 @@ pub enum Error {
 pub struct Advice {
     /// The system's own term for what contains its objects: bucket or container.
     pub bucket: &'static str,
-    /// For [`Error::MissingBucket`].
+    /// The advice that is shown with [`Error::MissingBucket`].
     pub missing_bucket: &'static str,
-    /// For [`Error::Unreachable`].
+    /// The advice that is shown with [`Error::Unreachable`].
     pub unreachable: &'static str,
-    /// For [`Error::WrongKeys`].
+    /// The advice that is shown with [`Error::WrongKeys`].
     pub wrong_keys: &'static str,
-    /// For [`Error::MissingKeys`].
+    /// The advice that is shown with [`Error::MissingKeys`].
     pub missing_keys: &'static str,
-    /// For [`Error::WrongRegion`].
+    /// The advice that is shown with [`Error::WrongRegion`].
     pub wrong_region: &'static str,
 }
 

@@ -203,6 +203,7 @@ fn scheme_of(spec: &MountSpec) -> Result<&str> {
 /// because folder names can contain them.
 fn open_local(spec: &MountSpec) -> Result<Arc<dyn UnderStore>> {
     let invalid = |reason: &str| Error::InvalidUri { uri: spec.redacted_uri(), reason: reason.to_owned() };
+    // `without_file_scheme` is not enough here, because a URI with a host needs its own error.
     let rest = spec.uri.strip_prefix("file:").unwrap_or(&spec.uri);
     let folder = match rest.strip_prefix("//") {
         Some(authority) if !authority.starts_with('/') => {
