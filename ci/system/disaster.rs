@@ -3,6 +3,7 @@
 use crate::async_through::{wait_for_empty_journal, write};
 use crate::bucket::Prefix;
 use crate::support::{Process, citius, files_below, noise, poll, put};
+use citius_client::{Persistence, Status};
 use citius_testbed::servers::Ports;
 use citius_understore::STAGING;
 use std::os::unix::fs::PermissionsExt;
@@ -113,6 +114,48 @@ fn a_restored_state_destroys_nothing_newer_and_retires_the_old_master() {
     poll("its retirement", || old.log().contains("recovered without this master").then_some(()).ok_or(old.log()));
     old.kill();
     assert!(old.fails(1, &["master", "--listen=127.0.0.1:0"]).contains("recovered without this master"));
+}
+
+/// Regression: until the master had looked into the under-store, a reader was told that the file was lost, and to
+/// delete it.
+#[test]
+fn a_restored_file_is_lost_only_if_its_under_store_lacks_it() {
+    let dir = tempfile::tempdir().unwrap();
+    let ports = Ports::<1>::take().unwrap();
+    let address = format!("127.0.0.1:{}", ports[0]);
+    let mut master = Process::start(&["master", "--listen", &address]);
+    let worker = start_worker(&address, &text(master.home.join("token")));
+    std::fs::create_dir_all(dir.path().join("data/d")).unwrap();
+    mount_refusing(&master, dir.path(), "data");
+    ["/data/d/kept", "/data/deleted"].iter().for_each(|path| write(&master.client(), path, b"text"));
+    let backup = text(dir.path().join("backup"));
+    master.run(&["masters", "backup", &backup]);
+    let in_folder = |name: &str| dir.path().join("data").join(name);
+    std::fs::remove_file(in_folder(STAGING)).unwrap();
+    master.run(&["persist", "/data"]);
+    master.run(&["rm", "/data/deleted"]);
+    wait_for_empty_journal(&worker);
+    master.kill();
+    std::fs::remove_dir_all(master.home.join("raft")).unwrap();
+    master.run(&["masters", "restore", &backup]);
+
+    // A link to itself makes the lookup fail for as long as the test needs.
+    std::fs::rename(in_folder("d"), in_folder("aside")).unwrap();
+    std::os::unix::fs::symlink("d", in_folder("d")).unwrap();
+    master.restart();
+    let client = master.client();
+    for path in ["/data/d/kept", "/data/deleted"] {
+        poll("no worker has it", || {
+            let persistence = client.stat(path).unwrap().persistence;
+            (persistence == Persistence::Lost).then_some(()).ok_or(format!("{persistence:?}"))
+        });
+    }
+    assert_eq!(client.open("/data/deleted").err().map(|error| error.status()), Some(Status::DataLost));
+    // Exit code 5 means "try again later", and 6 would mean "lost".
+    master.fails(5, &["cat", "--timeout=1s", "/data/d/kept"]);
+    std::fs::remove_file(in_folder("d")).unwrap();
+    std::fs::rename(in_folder("aside"), in_folder("d")).unwrap();
+    assert_eq!(master.text(&["cat", "/data/d/kept"]), "text");
 }
 
 /// After a disaster recovery, the master must wait before it changes a bucket. A delayed delete from the lost masters

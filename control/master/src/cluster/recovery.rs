@@ -4,7 +4,7 @@
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 
-use citius_wire::{Failure, FileKey, Heartbeat, NamespacePath, Status, Work, WorkerId};
+use citius_wire::{Failure, Heartbeat, NamespacePath, Status, Work, WorkerId};
 use futures::{StreamExt, stream};
 use hashbrown::HashMap;
 use parking_lot::Mutex;
@@ -95,11 +95,12 @@ impl Masters {
 
     /// Cleans up *outdated* files: those that restored metadata lists as unpersisted, but that no worker has any more.
     /// If the under-store has a file at the same path, the outdated one is removed so that the stored one shows;
-    /// otherwise it stays, marked as lost. `checked` holds the files that were already looked up in this term.
-    pub(crate) async fn forget_outdated_files(&self, checked: &mut hashbrown::HashSet<FileKey>) {
+    /// otherwise it stays, marked as lost. Each file is looked up once in a term.
+    pub(crate) async fn forget_outdated_files(&self) {
+        let missing = self.leader.missing_outdated.lock().clone();
         let outdated: Vec<_> = self.leader.state(|state| {
             let files = state.is_recovering().then(|| state.backlog().iter()).into_iter().flatten();
-            let files = files.filter(|(key, _)| !checked.contains(key)).filter_map(|(key, _)| state.file(key));
+            let files = files.filter(|(key, _)| !missing.contains(key)).filter_map(|(key, _)| state.file(key));
             files.filter(|file| state.is_outdated(*file)).map(|file| (file, state.path_of(file))).collect()
         });
         let lookups = outdated.into_iter().map(|(file, path)| async move {
@@ -107,10 +108,11 @@ impl Masters {
             if let Found::File(_) = self.resolver.stat_uncached(&mounted, &path).await.ok()? {
                 self.leader.propose(None, Change::ForgetOutdated { file: file.key }).await.ok()?;
                 tracing::warn!(%path, "no worker has this file of the recovered state; showing that of the under-store");
+                return None;
             }
             Some(file.key)
         });
         let ended: Vec<_> = stream::iter(lookups.collect::<Vec<_>>()).buffer_unordered(LOOKUPS_MAX).collect().await;
-        checked.extend(ended.into_iter().flatten());
+        self.leader.missing_outdated.lock().extend(ended.into_iter().flatten());
     }
 }

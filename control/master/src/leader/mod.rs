@@ -16,7 +16,9 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 use bytes::Bytes;
 use citius_shares::SharedPool;
 use citius_understore::{Fence, Lease, Registry, UnderStore};
-use citius_wire::{Claims, Failure, MacKey, MountId, NamespacePath, Ring, Status, Work};
+use citius_wire::{Claims, Failure, FileKey, MacKey, MountId, NamespacePath, Ring, Status, Work};
+use hashbrown::HashSet;
+use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
 
@@ -98,6 +100,8 @@ pub(crate) struct Leader {
     pub(crate) recovery_needed: Notify,
     /// Notified when a task may be due, or a job may have ended.
     pub(crate) jobs_changed: Notify,
+    /// The [outdated](State::is_outdated) files that their under-stores do not have either, as found in this term.
+    pub(crate) missing_outdated: Mutex<HashSet<FileKey>>,
 }
 
 impl Leader {
@@ -115,6 +119,7 @@ impl Leader {
             scratch: Arc::default(),
             recovery_needed: Notify::new(),
             jobs_changed: Notify::new(),
+            missing_outdated: Mutex::default(),
             config,
         }
     }
@@ -290,6 +295,14 @@ impl Leader {
             })
         });
         drop(tokio::time::timeout(MOUNT_OPEN_TIMEOUT, futures::future::join_all(tasks.collect::<Vec<_>>())).await);
+    }
+
+    /// Whether a file that no worker has may still turn up in its under-store, because it was persisted after the
+    /// backup that the cluster was restored from.
+    pub(crate) fn may_be_in_store(&self, key: FileKey) -> bool {
+        // A file that has left the state since the caller saw it may just have been found.
+        let is_outdated = self.state(|state| state.file(key).is_none_or(|file| state.is_outdated(file)));
+        is_outdated && !self.missing_outdated.lock().contains(&key)
     }
 
     /// Returns the mount that contains `path`.

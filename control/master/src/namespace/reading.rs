@@ -282,6 +282,15 @@ impl Reader {
                 );
                 return Err(Failure::new(Status::Unavailable, message));
             }
+            PathEntry::MemoryFile(MemoryFile { presence: Presence::Lost, key, .. })
+                if self.leader.may_be_in_store(*key) =>
+            {
+                let message = format!(
+                    "no worker has {path}, which may have been persisted after the backup: the master is looking for \
+                     it in the under-store"
+                );
+                return Err(Failure::new(Status::Unavailable, message));
+            }
             PathEntry::MemoryFile(MemoryFile { presence: Presence::Lost, .. }) => {
                 let message = format!(
                     "{path} is lost: it was not persisted, and a part of it is in no worker's memory or journal. If a worker \

@@ -162,10 +162,9 @@ async fn run_recovery(service: Arc<Service>) {
 }
 
 async fn forget_outdated_files(service: Arc<Service>) {
-    let mut checked = hashbrown::HashSet::new();
     while service.leader.state(|state| state.is_recovering()) {
         tokio::time::sleep(EXPIRY_INTERVAL).await;
-        service.masters.forget_outdated_files(&mut checked).await;
+        service.masters.forget_outdated_files().await;
     }
 }
 
