@@ -41,8 +41,17 @@ pub(crate) async fn run() {
     faults::inject().await;
     IS_OVER.store(true, Relaxed);
     programs.await;
-    wait_until_quiet().await;
-    check_recovery().await.unwrap_or_else(|error| fail(Violation::DataLost(format!("after the faults: {error}"))));
+    // The removal of a master can take effect after the other faults have ended. A new leader has no scratch files, so
+    // the check then begins again.
+    loop {
+        wait_until_quiet().await;
+        let leader = cluster().leader();
+        let Err(error) = check_recovery().await else { return };
+        if cluster().leader() == leader {
+            fail(Violation::DataLost(format!("after the faults: {error}")));
+            return;
+        }
+    }
 }
 
 async fn use_pages() {
@@ -94,7 +103,7 @@ async fn check_recovery() -> Result<(), Error> {
     }
     let names: Vec<_> = client.list(DIRECTORY)?.into_stream().try_collect().await?;
     if names.len() as u64 > FITTING_PAGES || !load(&client, PAGES.end - 1).await? {
-        fail(Violation::DataLost(format!("{} files are left, or not the newest", names.len())));
+        return Err(Error::new(Status::DataLost, format!("{} files are left, or not the newest", names.len())));
     }
     let blocks = || {
         cluster().workers.lock().iter().flat_map(|host| &host.worker).map(|worker| worker.block_count()).sum::<usize>()
