@@ -102,8 +102,12 @@ async fn check_recovery() -> Result<(), Error> {
         store(&client, page).await?;
     }
     let names: Vec<_> = client.list(DIRECTORY)?.into_stream().try_collect().await?;
-    if names.len() as u64 > FITTING_PAGES || !load(&client, PAGES.end - 1).await? {
-        return Err(Error::new(Status::DataLost, format!("{} files are left, or not the newest", names.len())));
+    // A change of the leader can explain a missing file, but never too many.
+    if names.len() as u64 > FITTING_PAGES {
+        fail(Violation::DataLost(format!("{} files are left", names.len())));
+    }
+    if !load(&client, PAGES.end - 1).await? {
+        return Err(Error::new(Status::NotFound, "the newest page is gone"));
     }
     let blocks = || {
         cluster().workers.lock().iter().flat_map(|host| &host.worker).map(|worker| worker.block_count()).sum::<usize>()

@@ -91,15 +91,19 @@ mod tests {
     async fn waiting_calls_are_limited_let_others_run_and_end_with_their_requests() {
         let calls = Calls::default();
         let config = Config { on_wait: Some(Calls::observer()), ..Config::default() };
+        let (ended, ends) = std::sync::mpsc::channel();
         let wait = move || {
             while config.may_wait(&crate::error(Status::Busy, "full"), Duration::ZERO) {
                 std::thread::sleep(Duration::from_millis(50));
             }
+            // The calls that outlast the test find no receiver.
+            let _ = ended.send(());
         };
         let mut waiting: futures::stream::FuturesUnordered<_> =
             (0..CALLS_MAX + 5).map(|_| calls.run(Box::new(wait.clone()))).collect();
         while waiting.len() > SLOW_MAX {
             waiting.next().await.unwrap();
+            assert_eq!(ends.try_recv(), Ok(()), "the call has panicked");
         }
         let (sender, result) = std::sync::mpsc::channel();
         calls.run(Box::new(move || sender.send(7).unwrap())).await;
