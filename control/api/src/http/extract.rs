@@ -93,19 +93,23 @@ impl Caller {
         &self,
         call: impl FnOnce(&Client) -> Result<T, Error> + Send + 'static,
     ) -> Reply<T> {
+        let (sender, mut result) = oneshot::channel();
+        self.run_boxed(Box::new(move |client| drop(sender.send(client.and_then(|client| call(&client)))))).await;
+        let stopped = |_| ApiError::new(Status::Internal, "the request was interrupted: see the log of the master");
+        Ok(result.try_recv().map_err(stopped)??)
+    }
+
+    /// The part of `run` that is not generic, so that it is compiled only once.
+    async fn run_boxed(&self, call: Box<dyn FnOnce(Result<Client, Error>) + Send>) {
         let _turn = match &self.limited_user {
             Some(user) => Some(self.api.turns.take(user).await),
             None => None,
         };
-        let (sender, mut result) = oneshot::channel();
-        let caller = self.clone();
-        // The box keeps `Calls::run` and its tasks from being compiled again for each kind of call.
-        let call = Box::new(move || {
-            drop(sender.send(caller.api.client(&caller.token, caller.address).and_then(|client| call(&client))));
-        });
-        self.api.calls[usize::from(self.token.matches(&self.api.config.token))].run(call).await;
-        let stopped = |_| ApiError::new(Status::Internal, "the request was interrupted: see the log of the master");
-        Ok(result.try_recv().map_err(stopped)??)
+        let calls = &self.api.calls[usize::from(self.token.matches(&self.api.config.token))];
+        let api = Arc::clone(&self.api);
+        let token = self.token.clone();
+        let address = self.address;
+        calls.run(Box::new(move || call(api.client(&token, address)))).await;
     }
 
     /// Like [`Caller::run`], and answers with the result.

@@ -70,7 +70,7 @@ pub(super) fn banner_lines(client: Option<&Client>, given: &[StartupMount], home
         let note = degraded_reason.map(|reason| format!(" (degraded: {reason})")).unwrap_or_default();
         escape_unprintable(&format!("  mount   {path} -> {}{note}", citius_control::redact(uri)))
     };
-    let mut known = client.and_then(|client| citius_api::mounts(client).ok()).unwrap_or_default();
+    let mut known = client.and_then(|client| client.mounts().ok()).unwrap_or_default();
     known.sort_by(|one, other| one.path.cmp(&other.path));
     let mut lines = Vec::new();
     for mount in given {
