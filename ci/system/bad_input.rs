@@ -104,6 +104,7 @@ fn missing_aws_keys_are_reported_with_the_options_and_the_variables() {
     let said = check_bucket_with(&[]);
     for words in [
         "no keys",
+        "--option NAME=VALUE",
         "mount options aws_access_key_id and aws_secret_access_key",
         "environment variables AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY",
     ] {

@@ -86,9 +86,9 @@ pub(super) static ADVICE: Advice = Advice {
     wrong_keys: "check aws_access_key_id, aws_secret_access_key and, for temporary keys, aws_session_token; without \
                  these options, check the environment variables AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and \
                  AWS_SESSION_TOKEN, or the keys in the profile",
-    missing_keys: "set the mount options aws_access_key_id and aws_secret_access_key, or aws_profile; or start the \
-                   servers with the environment variables AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY; or set \
-                   aws_skip_signature=true for a public bucket",
+    missing_keys: "set the mount options aws_access_key_id and aws_secret_access_key, or aws_profile, with \
+                   --option NAME=VALUE; or start the servers with the environment variables AWS_ACCESS_KEY_ID and \
+                   AWS_SECRET_ACCESS_KEY; or set aws_skip_signature=true for a public bucket",
     wrong_region: "set aws_region",
 };
 

@@ -75,8 +75,10 @@ static ADVICE: Advice = Advice {
     missing_bucket: "create it, or check its name and google_base_url",
     unreachable: "check the network and google_base_url",
     wrong_keys: "check google_service_account (or the other credentials that you set), and that the account is not disabled",
-    missing_keys: "set google_service_account to the key file of a service account, \
-                   or google_application_credentials to that of gcloud, or google_skip_signature=true for a public bucket",
+    missing_keys: "set the mount option google_service_account to the key file of a service account, or \
+                   google_application_credentials to that of gcloud, with --option NAME=VALUE; or start the servers \
+                   with the environment variable GOOGLE_APPLICATION_CREDENTIALS; or set google_skip_signature=true \
+                   for a public bucket",
     wrong_region: "check google_base_url",
 };
 

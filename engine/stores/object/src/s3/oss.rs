@@ -111,7 +111,9 @@ static ADVICE: Advice = Advice {
     missing_bucket: "create it, or check its name and oss_endpoint",
     unreachable: "check oss_endpoint and the network",
     wrong_keys: "check oss_access_key_id, oss_access_key_secret and, for temporary keys, oss_security_token",
-    missing_keys: "set oss_access_key_id and oss_access_key_secret, or oss_skip_signature=true for a public bucket",
+    missing_keys: "set the mount options oss_access_key_id and oss_access_key_secret, with --option NAME=VALUE; or \
+                   start the servers with the environment variables OSS_ACCESS_KEY_ID and OSS_ACCESS_KEY_SECRET; or \
+                   set oss_skip_signature=true for a public bucket",
     wrong_region: "set oss_endpoint and oss_region to those of the bucket",
 };
 
