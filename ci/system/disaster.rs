@@ -144,13 +144,16 @@ fn a_restored_file_is_lost_only_if_its_under_store_lacks_it() {
     std::os::unix::fs::symlink("d", in_folder("d")).unwrap();
     master.restart();
     let client = master.client();
-    for path in ["/data/d/kept", "/data/deleted"] {
-        poll("no worker has it", || {
-            let persistence = client.stat(path).unwrap().persistence;
-            (persistence == Persistence::Lost).then_some(()).ok_or(format!("{persistence:?}"))
-        });
-    }
+    poll("the deleted file is lost", || {
+        let persistence = client.stat("/data/deleted").unwrap().persistence;
+        (persistence == Persistence::Lost).then_some(()).ok_or(format!("{persistence:?}"))
+    });
     assert_eq!(client.open("/data/deleted").err().map(|error| error.status()), Some(Status::DataLost));
+    poll("no worker has the other file", || {
+        let said = String::from_utf8(master.try_run(&["cat", "--timeout=1s", "/data/d/kept"]).stderr).unwrap();
+        said.contains("the master is looking for it").then_some(()).ok_or(said)
+    });
+    assert_eq!(client.stat("/data/d/kept").unwrap().persistence, Persistence::Pending);
     // Exit code 5 means "try again later", and 6 would mean "lost".
     master.fails(5, &["cat", "--timeout=1s", "/data/d/kept"]);
     std::fs::remove_file(in_folder("d")).unwrap();

@@ -606,7 +606,6 @@ pub(crate) async fn bootstrap(service: &Service, config: &MasterConfig, root: Mo
             _ => Ok(()),
         };
     }
-    citius_understore::check_no_query(&root.uri).map_err(|error| Error::Root { reason: error.to_string() })?;
     let store = store_spec(resolve_home_root(&root.uri, home_root), &root.options.0, root.read_only);
     open_checked(config.under_stores, &store, None).await.map_err(|failure| Error::Root { reason: failure.message })?;
     let mut cluster = [0; 16];

@@ -39,6 +39,8 @@ pub enum Presence {
     Present,
     /// This worker holds a part of a `must-cache` file and has left the ring, but may return with its memory.
     Away(WorkerId),
+    /// No worker has this file of a restored backup, but its under-store may have it: see [`State::is_outdated`].
+    Outdated,
     /// A part is gone. Only lineage can bring it back.
     Lost,
 }
@@ -174,15 +176,18 @@ impl State {
         self.namespace.path(file.inode)
     }
 
-    /// The presence of a file, as users are told. A file that can be recomputed does not wait for its worker.
+    /// The presence of a file. A file that can be recomputed does not wait for its worker.
     pub fn presence(&self, file: WrittenFile) -> Presence {
         if !self.is_lost(file) {
             return Presence::Present;
         }
         let may_wait = file.write_type == WriteType::MustCache && !self.is_recoverable(file);
         let blocks = file.block_count(file.length).filter(|_| may_wait);
-        let away = blocks.and_then(|blocks| self.workers.away_owner(file.epoch, file.place, blocks));
-        away.map_or(Presence::Lost, Presence::Away)
+        match blocks.and_then(|blocks| self.workers.away_owner(file.epoch, file.place, blocks)) {
+            Some(worker) => Presence::Away(worker),
+            None if self.is_outdated(file) => Presence::Outdated,
+            None => Presence::Lost,
+        }
     }
 
     /// Whether a complete file lacks a block, because a worker that held it is gone. [`State::presence`] tells whether

@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 
 use super::Masters;
 use crate::metadata_cache::Found;
-use crate::state::{Change, ExchangeChange};
+use crate::state::{Change, ExchangeChange, Presence};
 
 /// The most concurrent under-store lookups for files that restored metadata lists as unpersisted, but that no worker
 /// has any more.
@@ -97,11 +97,13 @@ impl Masters {
     /// If the under-store has a file at the same path, the outdated one is removed so that the stored one shows;
     /// otherwise it stays, marked as lost. Each file is looked up once in a term.
     pub(crate) async fn forget_outdated_files(&self) {
-        let missing = self.leader.missing_outdated.lock().clone();
         let outdated: Vec<_> = self.leader.state(|state| {
             let files = state.is_recovering().then(|| state.backlog().iter()).into_iter().flatten();
-            let files = files.filter(|(key, _)| !missing.contains(key)).filter_map(|(key, _)| state.file(key));
-            files.filter(|file| state.is_outdated(*file)).map(|file| (file, state.path_of(file))).collect()
+            files
+                .filter_map(|(key, _)| state.file(key))
+                .filter(|file| self.leader.presence(state, *file) == Presence::Outdated)
+                .map(|file| (file, state.path_of(file)))
+                .collect()
         });
         let lookups = outdated.into_iter().map(|(file, path)| async move {
             let mounted = self.leader.stores.get(file.mount)?;

@@ -10,7 +10,7 @@ use citius_wire::{
 use super::Cluster;
 use crate::callers::Viewer;
 use crate::leader::registry::LastSeen;
-use crate::leader::{RELEASE, wall_ms};
+use crate::leader::{Leader, RELEASE, wall_ms};
 use crate::metadata_cache::CacheFigures;
 use crate::state::{Presence, State};
 use crate::stores::table::Mounted;
@@ -128,7 +128,7 @@ impl Cluster {
             warnings.push("no worker is in the ring: nothing can be read or written; start `citius worker`".to_owned());
         }
         warnings.extend(workers.iter().filter(|worker| worker.live).flat_map(device_warnings));
-        warnings.extend(self.leader.state(|state| loss_warning(state, viewer)));
+        warnings.extend(self.leader.state(|state| loss_warning(&self.leader, state, viewer)));
         warnings.extend(self.writes.copy_warnings(viewer));
         warnings.extend(mounts.iter().filter_map(|MountInfo { path, degraded_reason, .. }| {
             let reason = degraded_reason.as_ref()?;
@@ -232,10 +232,9 @@ impl Cluster {
         if let Some(worker_traffic) = worker_traffic {
             traffic.add(worker_traffic);
         }
-        let open_error = || mounted.open_error().unwrap_or_else(|| "it is being opened".to_owned());
         MountInfo {
             mount: mounted.id,
-            degraded_reason: mounted.open().is_none().then(open_error),
+            degraded_reason: mounted.open().is_none().then(|| mounted.reason_not_open()),
             path: mounted.path.as_str().to_owned(),
             uri: mounted.uri_shown.clone(),
             options: mounted.options_shown.clone(),
@@ -285,14 +284,18 @@ fn some_of(names: &[&str]) -> String {
     }
 }
 
-fn loss_warning(state: &State, viewer: Viewer<'_>) -> Option<String> {
+fn loss_warning(leader: &Leader, state: &State, viewer: Viewer<'_>) -> Option<String> {
     let file = state.any_lost(LOST_SEARCH_FILES_MAX)?;
     let path = state.path_of(file);
     let path = if viewer.sees(state, &path) { path.as_str() } else { Viewer::HIDDEN };
-    Some(match state.presence(file) {
+    Some(match leader.presence(state, file) {
         Presence::Away(worker) => format!(
             "files that were not persisted cannot be read while worker {worker} is away, such as {path}; if that \
              worker has ended, give it up with `citius workers rm {worker}`"
+        ),
+        Presence::Outdated => format!(
+            "no worker has some files of the restored backup, such as {path}; the master is looking for them in their \
+             under-stores"
         ),
         Presence::Present | Presence::Lost => format!(
             "files that were not persisted are lost with their worker, such as {path}; `citius ls -lR` marks them: \

@@ -25,7 +25,7 @@ use tokio::sync::Notify;
 use crate::failure;
 use crate::fault::{FaultHook, FaultPoint};
 use crate::raft::Raft;
-use crate::state::{Applied, Caller, Change, Command, Effect, Reply, SHARES_FORMAT, State};
+use crate::state::{Applied, Caller, Change, Command, Effect, Presence, Reply, SHARES_FORMAT, State, WrittenFile};
 use crate::state_machine::StateMachine;
 use crate::stores::table::{MountTable, Mounted};
 use leases::Leases;
@@ -297,12 +297,13 @@ impl Leader {
         drop(tokio::time::timeout(MOUNT_OPEN_TIMEOUT, futures::future::join_all(tasks.collect::<Vec<_>>())).await);
     }
 
-    /// Whether a file that no worker has may still turn up in its under-store, because it was persisted after the
-    /// backup that the cluster was restored from.
-    pub(crate) fn may_be_in_store(&self, key: FileKey) -> bool {
-        // A file that has left the state since the caller saw it may just have been found.
-        let is_outdated = self.state(|state| state.file(key).is_none_or(|file| state.is_outdated(file)));
-        is_outdated && !self.missing_outdated.lock().contains(&key)
+    /// The presence of a file, as users are told. An outdated file is lost once the leader has looked for it in its
+    /// under-store without success.
+    pub(crate) fn presence(&self, state: &State, file: WrittenFile) -> Presence {
+        match state.presence(file) {
+            Presence::Outdated if self.missing_outdated.lock().contains(&file.key) => Presence::Lost,
+            presence => presence,
+        }
     }
 
     /// Returns the mount that contains `path`.

@@ -1,8 +1,6 @@
 //! Diagnoses the under-store of a mount, for `citius mount check`.
 
-use citius_understore::{
-    Diagnosis, Evidence, MountSpec, Outcome, Probe, Registry, diagnose, diagnose_new, diagnose_open,
-};
+use citius_understore::{Diagnosis, Evidence, MountSpec, Outcome, Probe, Registry, diagnose, diagnose_open};
 use citius_wire::{CheckedAbility, CheckedStep, Failure, MountCheckup, NamespacePath, Secret, Status, StepResult};
 
 use super::Mounts;
@@ -19,7 +17,7 @@ pub async fn check_under_store(
     may_write: bool,
 ) -> MountCheckup {
     let spec: MountSpec = store_spec(uri, options, read_only);
-    to_checkup(diagnose_new(&under_stores, &spec, probe(may_write)).await)
+    to_checkup(diagnose(&under_stores, &spec, probe(may_write)).await)
 }
 
 impl Mounts {

@@ -25,7 +25,7 @@ use super::store_listing::StoreListing;
 use super::{Reader, Resolver};
 use crate::callers::{Links, Parts};
 use crate::leader::leases::is_unsettled;
-use crate::leader::wall_ms;
+use crate::leader::{Leader, wall_ms};
 use crate::metadata_cache::{Found, SyncInterval, Trust};
 use crate::state::{Intent, Overlay, State};
 use crate::stores::table::Mounted;
@@ -183,7 +183,7 @@ impl Reader {
     fn refill_from_state(&self, path: &NamespacePath, state_cursor: &mut StateCursor) {
         state_cursor.chunk = self.leader.state(|state| {
             let children = state.children(path, &state_cursor.after).take(LIST_PAGE_ENTRIES_MAX);
-            children.map(|(name, overlay)| state_entry(state, name, overlay)).collect()
+            children.map(|(name, overlay)| state_entry(&self.leader, state, name, overlay)).collect()
         });
         state_cursor.is_finished = state_cursor.chunk.len() < LIST_PAGE_ENTRIES_MAX;
         if let Some(last) = state_cursor.chunk.back() {
@@ -232,10 +232,10 @@ impl Reader {
     }
 }
 
-fn state_entry(state: &State, name: &str, overlay: Overlay<'_>) -> StateEntry {
+fn state_entry(leader: &Leader, state: &State, name: &str, overlay: Overlay<'_>) -> StateEntry {
     let entry = match overlay {
         Overlay::None | Overlay::Hidden => PathEntry::Missing,
-        Overlay::File(file) => PathEntry::MemoryFile(MemoryFile::from_state(state, file)),
+        Overlay::File(file) => PathEntry::MemoryFile(MemoryFile::from_state(leader, state, file)),
         Overlay::Implied => PathEntry::directory(false),
         Overlay::Mount(_) => PathEntry::directory(true),
     };

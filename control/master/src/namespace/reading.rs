@@ -179,7 +179,7 @@ impl Reader {
         now_ms: u64,
     ) -> Result<Cached, Failure> {
         let mount = resolution.mount.id;
-        let info = match state_answer(state, resolution) {
+        let info = match state_answer(&self.leader, state, resolution) {
             implied if matches!(resolution.overlay, Overlay::Implied) => return Ok(Cached::Unknown(mount, implied)),
             StateAnswer::Entry(entry) => entry_info(mount, &entry),
             StateAnswer::AskStore if resolution.is_changing => {
@@ -282,9 +282,7 @@ impl Reader {
                 );
                 return Err(Failure::new(Status::Unavailable, message));
             }
-            PathEntry::MemoryFile(MemoryFile { presence: Presence::Lost, key, .. })
-                if self.leader.may_be_in_store(*key) =>
-            {
+            PathEntry::MemoryFile(MemoryFile { presence: Presence::Outdated, .. }) => {
                 let message = format!(
                     "no worker has {path}, which may have been persisted after the backup: the master is looking for \
                      it in the under-store"

@@ -21,6 +21,7 @@ use super::assumptions::Reliance;
 use super::batch_cache::{BatchCache, Directory};
 use crate::callers::{Links, Principal};
 use crate::failure;
+use crate::leader::Leader;
 use crate::metadata_cache::{Found, FoundFile, ListingStamp, MetadataCache, SyncInterval};
 use crate::state::{Overlay, Presence, Resolution, State, WrittenFile};
 use crate::stores::table::Mounted;
@@ -65,7 +66,7 @@ pub(crate) enum StateAnswer {
 }
 
 impl MemoryFile {
-    pub(crate) fn from_state(state: &State, file: WrittenFile) -> Self {
+    pub(crate) fn from_state(leader: &Leader, state: &State, file: WrittenFile) -> Self {
         Self {
             key: file.key,
             place: file.place,
@@ -74,7 +75,7 @@ impl MemoryFile {
             modified_ms: file.modified_ms,
             block_bytes: file.block_bytes,
             write_type: file.write_type,
-            presence: state.presence(file),
+            presence: leader.presence(state, file),
         }
     }
 }
@@ -143,18 +144,18 @@ pub(crate) fn parse_store_path(mounted: &Mounted, path: &NamespacePath) -> Resul
 }
 
 /// Looks up a path in the replicated state only.
-fn query_state(state: &State, path: &NamespacePath) -> Result<(MountId, StateAnswer), Failure> {
+fn query_state(leader: &Leader, state: &State, path: &NamespacePath) -> Result<(MountId, StateAnswer), Failure> {
     let resolution = state.resolve(path)?;
-    Ok((resolution.mount.id, state_answer(state, &resolution)))
+    Ok((resolution.mount.id, state_answer(leader, state, &resolution)))
 }
 
 /// Converts the replicated state's resolution of a path into an entry, or into `AskStore` if the state has none.
 #[inline]
-pub(crate) fn state_answer(state: &State, resolution: &Resolution<'_>) -> StateAnswer {
+pub(crate) fn state_answer(leader: &Leader, state: &State, resolution: &Resolution<'_>) -> StateAnswer {
     match resolution.overlay {
         Overlay::None => StateAnswer::AskStore,
         Overlay::Hidden => StateAnswer::Entry(PathEntry::Missing),
-        Overlay::File(file) => StateAnswer::Entry(PathEntry::MemoryFile(MemoryFile::from_state(state, file))),
+        Overlay::File(file) => StateAnswer::Entry(PathEntry::MemoryFile(MemoryFile::from_state(leader, state, file))),
         Overlay::Implied => StateAnswer::Entry(PathEntry::directory(false)),
         Overlay::Mount(_) => StateAnswer::Entry(PathEntry::directory(true)),
     }
@@ -266,7 +267,7 @@ impl Resolver {
         }
         self.leader.state(|state| {
             let resolution = state.resolve(path)?;
-            Ok((!resolution.is_changing).then(|| (resolution.mount.id, state_answer(state, &resolution))))
+            Ok((!resolution.is_changing).then(|| (resolution.mount.id, state_answer(&self.leader, state, &resolution))))
         })
     }
 
@@ -313,7 +314,9 @@ impl Resolver {
     ) -> Result<ResolvedPath, Failure> {
         self.wait_for_locks(path, self.locks.wait_until_readable(path.as_str())).await?;
         let (id, answer, is_changing) = self.leader.state(|state| {
-            state.resolve(path).map(|found| (found.mount.id, state_answer(state, &found), found.is_changing))
+            state
+                .resolve(path)
+                .map(|found| (found.mount.id, state_answer(&self.leader, state, &found), found.is_changing))
         })?;
         let mounted = self.leader.stores.find(id)?;
         if let StateAnswer::Entry(entry) = answer {
@@ -342,7 +345,7 @@ impl Resolver {
     /// Looks up a path in the replicated state, in preparation for changing it. A name that the under-store would
     /// reject is rejected now, even if its parent directory does not exist in the store yet.
     async fn answer_for_change(&self, path: &NamespacePath) -> Result<(Arc<Mounted>, StateAnswer), Failure> {
-        let (id, answer) = self.leader.state(|state| query_state(state, path))?;
+        let (id, answer) = self.leader.state(|state| query_state(&self.leader, state, path))?;
         let mounted = self.leader.stores.find(id)?;
         if matches!(answer, StateAnswer::Entry(PathEntry::Missing))
             && mounted.open().is_some_and(|store| !is_valid_name(&**store, relative_to_mount(&mounted, path)))
@@ -457,7 +460,7 @@ impl Resolver {
 
     pub(crate) async fn load_directory(&self, path: &NamespacePath) -> Directory {
         let load = async {
-            let (id, answer) = self.leader.state(|state| query_state(state, path))?;
+            let (id, answer) = self.leader.state(|state| query_state(&self.leader, state, path))?;
             let mounted = self.leader.stores.find(id)?;
             let opened = match (&answer, mounted.open().and_then(|store| store.local())) {
                 (StateAnswer::AskStore | StateAnswer::Entry(PathEntry::Directory { .. }), Some(local)) => {

@@ -334,7 +334,7 @@ impl Mounted {
             self.was_used.store(true, Relaxed);
         }
         self.open().ok_or_else(|| {
-            let reason = self.open_error().unwrap_or_else(|| "it is being opened".to_owned());
+            let reason = self.reason_not_open();
             let message = format!("the mount at {} ({}) is not open: {reason}", self.path, self.uri_shown);
             Failure::new(Status::Unavailable, message)
         })
@@ -348,6 +348,11 @@ impl Mounted {
             return Some(reason.to_owned());
         }
         self.open_error.lock().as_ref().map(|error| error.message.clone())
+    }
+
+    /// Tells users why the store is not open, also while the first attempt to open it is under way.
+    pub(crate) fn reason_not_open(&self) -> String {
+        self.open_error().unwrap_or_else(|| "its under-store has not answered yet".to_owned())
     }
 
     /// Whether the store keeps refusing to open, so that waiting for it is unlikely to help.
@@ -559,14 +564,13 @@ fn check_size(uri: &str, size: Option<&str>) -> Result<(), String> {
 /// The specification to log for a mount that a client adds.
 ///
 /// # Errors
-/// `InvalidArgument` for a URI with a query, a duplicate option or an invalid sync interval.
+/// `InvalidArgument` for a duplicate option or an invalid sync interval.
 pub(crate) fn mount_spec(
     uri: &str,
     options: Vec<(String, Secret)>,
     read_only: bool,
     sync_interval_ms: Option<i64>,
 ) -> Result<MountSpec, Failure> {
-    citius_understore::check_no_query(uri).map_err(|error| crate::failure::of_mount(&error))?;
     check_options(uri, &options)?;
     let uri = citius_understore::with_lowercase_scheme(uri).into_owned();
     let sync_interval_ms = sync_interval_ms.unwrap_or_else(|| SyncInterval::default_ms(&uri));

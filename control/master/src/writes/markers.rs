@@ -41,7 +41,7 @@ impl Writes {
                     format!("{marker} waits until {path} has left its bucket: `citius cluster` shows the backlog");
                 return Err(Failure::new(Status::Busy, message));
             }
-            let is_lost = |file| state.presence(file) == Presence::Lost && !state.is_recoverable(file);
+            let is_lost = |file| self.leader.presence(state, file) == Presence::Lost && !state.is_recoverable(file);
             let Some(file) = state.files_before(&marker, asked_ms).max_by_key(|file| is_lost(*file)) else {
                 return Ok(());
             };

@@ -162,16 +162,6 @@ pub async fn diagnose(registry: &Registry, spec: &MountSpec, probe: Probe) -> Di
     Diagnosis { uri, steps: log.steps, abilities }
 }
 
-/// Checks a store that is not mounted yet, like [`diagnose`]. It also refuses the URIs that a new mount must not have.
-pub async fn diagnose_new(registry: &Registry, spec: &MountSpec, probe: Probe) -> Diagnosis {
-    if let Err(error) = crate::check_no_query(&spec.uri) {
-        let mut log = StepLog { steps: Vec::new(), last: Instant::now() };
-        log.failed("settings", &error);
-        return Diagnosis { uri: spec.redacted_uri(), steps: log.steps, abilities: Vec::new() };
-    }
-    diagnose(registry, spec, probe).await
-}
-
 /// Checks a store that is open already, like [`diagnose`].
 pub async fn diagnose_open(store: &Arc<dyn UnderStore>, read_only: bool, probe: Probe) -> Diagnosis {
     let mut log = StepLog { steps: Vec::new(), last: Instant::now() };

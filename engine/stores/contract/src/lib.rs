@@ -61,14 +61,12 @@ pub use bucket::{
 };
 pub use catalog::Catalog;
 pub use citius_wire::{AttributeChange, Attributes, SUCCESS_MARKER, Secret, Status};
-pub use diagnose::{
-    Ability, Diagnosis, Evidence, Outcome, Probe, Step, declared, diagnose, diagnose_new, diagnose_open,
-};
+pub use diagnose::{Ability, Diagnosis, Evidence, Outcome, Probe, Step, declared, diagnose, diagnose_open};
 pub use disk_claim::DiskClaim;
 pub use error::{Advice, Error, Result, Source};
 pub use fence::{Fence, Lease, catch_up_time, report_progress};
 pub use local::{CallTimeouts, Folder, LocalDirectory, LocalStore, LocalVersion, Stability};
-pub use mount::{MountSpec, check_no_query, with_lowercase_scheme};
+pub use mount::{MountSpec, with_lowercase_scheme};
 pub use path::{COMPONENT_BYTES_MAX, PATH_BYTES_MAX, STAGING, StorePath, check_component, is_reserved};
 pub use registry::{Backend, FOLDERS, Open, Registry};
 pub use secret::{is_shown, redact};

@@ -71,15 +71,13 @@ pub fn with_lowercase_scheme(uri: &str) -> Cow<'_, str> {
     }
 }
 
-/// Refuses a query or a fragment in the URI of a new mount. Stores would take it for a part of the path, and [`redact`]
+/// Refuses a query or a fragment in the URI of a mount. Stores would take it for a part of the path, and [`redact`]
 /// would hide it, so the mount would serve another place than the one that listings show. In the path of a local
 /// folder, `?` and `#` are ordinary characters.
 ///
-/// Opening a store does not check this, because mounts in existing journals may have such URIs.
-///
 /// # Errors
 /// `InvalidUri`, without the query, which may contain a secret.
-pub fn check_no_query(uri: &str) -> Result<()> {
+pub(crate) fn check_no_query(uri: &str) -> Result<()> {
     let is_folder = uri.starts_with('/') || with_lowercase_scheme(uri).starts_with("file:");
     if is_folder || !uri.contains("://") || !uri.contains(['?', '#']) {
         return Ok(());
@@ -104,6 +102,7 @@ mod tests {
             for end in ["?key=hidden", "/path?key=hidden", "/path#hidden", "/path?sig=hidden"] {
                 let error = check_no_query(&format!("{scheme}://place{end}")).unwrap_err().to_string();
                 assert!(error.contains("must not contain a query") && !error.contains("hidden"), "{error}");
+                assert_eq!(error.contains("azure_storage_sas_key"), end.contains("sig="), "{error}");
             }
         }
         for folder in ["/a?b#c", "/a://b?c", "file:/a?b", "file:///a#b", "FILE:///a?b"] {

@@ -10,6 +10,7 @@ use crate::{
     CallTimeouts, Error, LocalStore, MountSpec, Result, Traffic, UnderStore,
     alias::Alias,
     local::FolderPermissions,
+    mount::check_no_query,
     mounted,
     read_only::ReadOnly,
     secret::is_shown,
@@ -146,6 +147,7 @@ impl Registry {
             let advice = format!("this build does not include it; build citius with `--features {feature}`");
             return Err(unknown(advice));
         }
+        check_no_query(&spec.uri)?;
         let store = backend.open(spec)?;
         Ok(if spec.read_only { Arc::new(ReadOnly::new(store)) } else { store })
     }

@@ -259,9 +259,6 @@ impl ContainerUri {
     pub(super) fn parse(uri: &str, shown: &str) -> Result<Self> {
         let refuse = |reason: &str| Error::InvalidUri { uri: shown.to_owned(), reason: reason.to_owned() };
         let rest = uri.split_once("://").map_or("", |(_, rest)| rest);
-        if rest.split_once('?').is_some_and(|(_, query)| query.contains("sig=")) {
-            return Err(refuse("it must not contain a SAS token; set the option azure_storage_sas_key"));
-        }
         let (authority, prefix) = rest.split_once('/').unwrap_or((rest, ""));
         let (container, account, host) = match authority.split_once('@') {
             None => (authority, None, None),
@@ -481,11 +478,6 @@ mod tests {
         ] {
             assert!(matches!(ContainerUri::parse(bad, bad), Err(Error::InvalidUri { .. })), "{bad}");
         }
-        let error = open("az://con/p?sv=1&sig=hidden-value", &options(&[])).unwrap_err();
-        assert!(
-            error.to_string().contains("azure_storage_sas_key") && !error.to_string().contains("hidden"),
-            "{error}"
-        );
     }
 
     #[test]

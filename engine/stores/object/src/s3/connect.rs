@@ -92,8 +92,8 @@ fn split_uri(uri: &str, shown: &str) -> Result<(String, String)> {
     if bucket.is_empty() {
         return refuse(format!("it names no bucket; write {scheme}://bucket or {scheme}://bucket/prefix"));
     }
-    if bucket.contains(['@', ':', '?', '#']) {
-        return refuse("it must not contain keys, ports or queries; give them as options".to_owned());
+    if bucket.contains(['@', ':']) {
+        return refuse("it must not contain keys or a port; give them as options".to_owned());
     }
     let prefix = prefix.trim_end_matches('/');
     if prefix.starts_with('/') {

@@ -203,8 +203,8 @@ fn split_uri(uri: &str, shown: &str) -> Result<(String, String)> {
     if container.is_empty() {
         return refuse("it names no container; write swift://container or swift://container/prefix");
     }
-    if container.contains(['@', ':', '?', '#']) {
-        return refuse("it must not contain keys, ports or queries; give them as options");
+    if container.contains(['@', ':']) {
+        return refuse("it must not contain keys or a port; give them as options");
     }
     Ok((container.to_owned(), check_prefix(prefix, shown)?))
 }
