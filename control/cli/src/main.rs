@@ -108,6 +108,11 @@ fn parse(
     Ok((cli, matches, settings))
 }
 
+/// The settings of a command's client. Most commands end soon or keep calling, so they need no idle connection.
+fn command_config(global: &args::GlobalArgs) -> Config {
+    Config { timeout: global.timeout, stays_connected: false, ..Config::without_leases() }
+}
+
 /// Connects to the cluster that the global options name.
 fn connect(global: &args::GlobalArgs, config: Config) -> Result<Client, CliError> {
     Ok(Client::connect(endpoint(global)?, Config { acts_for: global.act_for.clone(), interface: "cli", ..config })?)

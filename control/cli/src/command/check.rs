@@ -45,7 +45,7 @@ fn check_mount(global: &GlobalArgs, args: &MountCheckArgs) -> Result<MountChecku
         )));
     }
     let timeout = global.timeout.max(CHECK_TIMEOUT_MIN);
-    let client = connect(global, Config { timeout, stays_connected: false, ..Config::default() })?;
+    let client = connect(global, Config { timeout, ..crate::command_config(global) })?;
     Ok(client.mount_check(&args.target, args.write)?)
 }
 

@@ -5,15 +5,14 @@ use crate::args::{GlobalArgs, MastersCommand};
 use crate::error::CliError;
 use crate::output::{counted, eprint_line, escape_unprintable, json_line, print_list, table};
 use citius_api::Master;
-use citius_client::{Client, Config, Status};
+use citius_client::{Client, Status};
 use std::time::{Duration, Instant};
 
 const VERIFY_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Runs a subcommand of `citius masters`.
 pub(crate) fn run(global: &GlobalArgs, command: &MastersCommand) -> Result<(), CliError> {
-    let client =
-        || crate::connect(global, Config { timeout: global.timeout, stays_connected: false, ..Config::default() });
+    let client = || crate::connect(global, crate::command_config(global));
     match command {
         MastersCommand::Ls => Ok(print_list(global, &citius_api::masters(&client()?)?, as_table)?),
         MastersCommand::Rm { member } => Ok(citius_api::remove_master(&client()?, member)?),

@@ -80,9 +80,9 @@ fn run_connected(cli: &mut Cli) -> Result<(), CliError> {
         Command::Ls(args) => args.recursive,
         other => matches!(other, Command::Find(_) | Command::Du(_)),
     };
-    // A transfer can last for hours without a call to a master. The other commands end soon, or keep calling.
+    // A transfer can last for hours without a call to a master.
     let stays_connected = matches!(cli.command, Command::Cat(_) | Command::Head(_) | Command::Tail(_) | Command::Cp(_));
-    let defaults = Config::without_leases();
+    let defaults = crate::command_config(global);
     let config = Config { timeout, wait_timeout, on_wait, read_type, cached_listings, stays_connected, ..defaults };
     let client = connect(global, config)?;
     url::check_addresses(&client, global, &addresses)?;

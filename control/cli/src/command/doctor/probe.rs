@@ -84,7 +84,7 @@ pub(super) fn cluster(global: &GlobalArgs, home: Option<&Path>) -> Contact {
 
 fn contact(global: &GlobalArgs) -> Result<Contact, CliError> {
     let timeout = global.timeout.min(CONTACT_TIMEOUT);
-    let client = crate::connect(global, Config { timeout, stays_connected: false, ..Config::without_leases() })?;
+    let client = crate::connect(global, Config { timeout, ..crate::command_config(global) })?;
     let cluster = citius_api::status(&client)?;
     let list =
         |path: &String| Some((path.clone(), client.list_from(path, "", Some(1)).ok()?.next()?.err()?.to_string()));

@@ -70,6 +70,7 @@ impl State {
                 })))
             }
             Operation::OpenMoved(_) => Err(Failure::new(Status::NotFound, "nothing is renamed")),
+            Operation::PersistedKey { .. } => Err(Failure::new(Status::NotFound, "no file changes its key")),
             other => panic!("unexpected {other:?}"),
         }
     }
