@@ -95,7 +95,9 @@ impl Cluster {
         let cluster = Cluster {
             options,
             has_broken_clocks: options.scenario == Scenario::Random && chance(10),
-            has_single_puts: options.scenario.has_random_faults() && chance(50) && has_all_clocks,
+            has_single_puts: (options.scenario == Scenario::RepeatedPut
+                || options.scenario.has_random_faults() && chance(50))
+                && has_all_clocks,
             has_large_files: options.scenario == Scenario::Random && chance(15),
             folder,
             snapshot_log_bytes: if is_scale { u64::MAX } else { choose(&[1000, 3000, u64::MAX]) },

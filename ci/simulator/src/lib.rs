@@ -94,6 +94,8 @@ pub enum Scenario {
     InterruptedDelete,
     /// A worker dies while the completion of its upload is in transit
     InterruptedUpload,
+    /// A worker misses the answer to its PUT, and is paused before it can repeat it
+    RepeatedPut,
     /// A leader is replaced during a pause, and is then asked for a new file
     PausedLeader,
     /// A write is aborted while the reply to its create is in transit

@@ -5,7 +5,7 @@ use futures::future::join;
 
 use crate::client::Client;
 use crate::cluster::cluster;
-use crate::executor::{chance, measure, now_us, sleep_ms};
+use crate::executor::{chance, choose, measure, now_us, sleep_ms};
 use crate::faults::pause_for;
 use crate::model::{Name, PATHS};
 use crate::network::{Link, Machine};
@@ -39,6 +39,22 @@ pub(crate) async fn interrupted_upload() {
     client.write(NAME, true, WriteType::Through).await;
     client.delete(NAME).await;
     drop(client.stat(NAME).await);
+}
+
+/// A worker misses the answer to its PUT, and is paused until the master has given it up. The file is deleted as soon
+/// as the master allows it. The pause ends before or after the deadline for repeating the PUT.
+pub(crate) async fn repeated_put() {
+    let client = form(Size { masters: 1, workers: 1 }).await;
+    let pause = async {
+        let worker = next_change(Some(Fault::AnswerLost)).await.expect("nothing else watches the store");
+        sleep_ms(0..40).await;
+        pause_for(worker, choose(&[10_000, 40_000])).await;
+    };
+    let change = async {
+        client.write(NAME, false, WriteType::Through).await;
+        client.delete(NAME).await;
+    };
+    join(pause, change).await;
 }
 
 /// A paused leader resumes after its successor has acknowledged a write, and a client still queries the old leader.

@@ -37,6 +37,7 @@ pub(crate) async fn run(options: Options, surroundings: Surroundings) {
         Scenario::Scale => return scale::run().await,
         Scenario::InterruptedDelete => races::interrupted_delete().await,
         Scenario::InterruptedUpload => races::interrupted_upload().await,
+        Scenario::RepeatedPut => races::repeated_put().await,
         Scenario::PausedLeader => races::paused_leader().await,
         Scenario::CachedName => races::cached_name().await,
         Scenario::ListedRename => races::listed_rename().await,

@@ -156,6 +156,13 @@ fn races_with_a_deposed_leader_or_a_dead_worker_do_no_harm() {
     }
 }
 
+/// Regression: the master released the path as soon as it had found the object, and the retry brought a deleted file
+/// back.
+#[test]
+fn a_paused_worker_that_repeats_its_put_undoes_no_later_change() {
+    check_histories(Scenario::RepeatedPut, RACE_SEEDS, &["single put", "store answer lost"]);
+}
+
 #[test]
 fn a_cached_name_is_not_stale_even_if_its_client_is_cut_off() {
     correct_histories(Scenario::CachedName, RACE_SEEDS).for_each(drop);

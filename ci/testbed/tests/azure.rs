@@ -263,8 +263,11 @@ mod on_azurite {
         staged.write(Bytes::from(vec![3; 9 << 20])).await.unwrap();
         let record = StagedRecord::decode(&staged.seal().await.unwrap().encode()).unwrap();
         let token = store.publish(&record, &Condition::MustNotExist).await.unwrap();
-        // `settle` returns at once, and publishing again gives the same version.
-        assert_eq!(store.settle(&record).await.unwrap(), Settled::Published(token.clone()));
+        // `settle` finds the write, and publishing again gives the same version.
+        assert_eq!(
+            store.settle(&record.clone().not_published_since(0)).await.unwrap(),
+            Settled::Published(token.clone())
+        );
         assert_eq!(staged.publish(&Condition::MustNotExist).await.unwrap(), token);
         assert_eq!(store.publish(&record, &Condition::Any).await.unwrap(), token);
         assert_eq!(get(&store, "f").await, vec![3; 9 << 20]);

@@ -272,7 +272,10 @@ async fn check_settle_waits_for_a_pending_small_put(server: &SeaweedFs) {
     assert!(!settling.is_finished(), "settle returned while the PUT could still arrive");
     let token = staged.publish(&Condition::MustNotExist).await.unwrap();
     assert_eq!(settling.await.unwrap(), Settled::Published(token.clone()));
-    // From now on, `settle` finds it at once.
+    // The publisher could still repeat its PUT, so finding the object is not enough.
+    let early = tokio::time::timeout(Duration::from_secs(1), store.settle(&record)).await;
+    assert!(early.is_err(), "settle returned while the PUT could be repeated: {early:?}");
+    let record = record.not_published_since(0);
     assert_eq!(store.settle(&record).await.unwrap(), Settled::Published(token));
     // The deadline passed long ago, so `settle` does not wait.
     let dead = StagedRecord { path: path("g"), body: StagedBody::Small { publish_by_ms: 1 }, ..record };

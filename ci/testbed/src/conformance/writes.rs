@@ -187,6 +187,7 @@ pub(super) async fn settle_after_publishing(fixture: &Fixture) -> PointResult {
         let record = staged.seal().await?;
         let token = staged.publish(&Condition::MustNotExist).await?;
         drop(staged);
+        let record = record.not_published_since(0);
         for _ in 0..2 {
             let settled = fixture.store.settle(&record).await?;
             ensure!(settled == Settled::Published(token.clone()), "settle returned {settled:?} instead of {token:?}");

@@ -23,6 +23,8 @@ use crate::state::{Change, OrphanedUpload, Phase, WrittenFile};
 
 /// Largest number of writes of one mount that are handled in one round. The others follow in the next round.
 const WRITES_PER_ROUND_MAX: usize = 256;
+/// Largest number of writes of one mount that are handled at once. In an object store, each waits for seconds.
+const WRITES_IN_FLIGHT_MAX: usize = 16;
 /// The minimum age at which a multipart upload is deleted if the replicated state does not know its file. A younger
 /// upload may belong to a rename that is copying a persisted file, and the state does not know persisted files.
 const UPLOAD_AGE_MIN: Duration = Duration::from_secs(24 * 60 * 60);
@@ -142,8 +144,7 @@ async fn clean_aborted_write(service: &Arc<Service>, write: UnfinishedWrite) -> 
     ControlFlow::Continue(())
 }
 
-/// Calls `handle` for each write. Mounts are handled concurrently, and the writes of one mount in sequence. If `handle`
-/// returns `Break`, the remaining writes of that mount are skipped.
+/// Calls `handle` for each write, concurrently. If `handle` returns `Break`, no further write of that mount is begun.
 async fn for_each_by_mount<Handled: Future<Output = ControlFlow<()>>>(
     mut writes: Vec<UnfinishedWrite>,
     handle: impl Fn(UnfinishedWrite) -> Handled,
@@ -151,8 +152,8 @@ async fn for_each_by_mount<Handled: Future<Output = ControlFlow<()>>>(
     writes.sort_by_key(|write| write.mount);
     let handle = &handle;
     let mounts = writes.chunk_by(|first, next| first.mount == next.mount).map(|writes| async move {
-        for write in writes.iter().take(WRITES_PER_ROUND_MAX) {
-            if handle(write.clone()).await.is_break() {
+        for group in writes.chunks(WRITES_IN_FLIGHT_MAX).take(WRITES_PER_ROUND_MAX / WRITES_IN_FLIGHT_MAX) {
+            if join_all(group.iter().cloned().map(handle)).await.iter().any(ControlFlow::is_break) {
                 break;
             }
         }

@@ -8,10 +8,10 @@
 //!
 //! **Ending a write of unknown outcome.** An aborted upload can never be completed. A PUT cannot be taken back, so it
 //! has a deadline: after the record's `publish_by_ms` no PUT is sent, and none is waited for. Settling waits until that
-//! time and the lifetime of a request are over before it returns `Absent`. If the object is found and is ours, it does
-//! not wait. If a store cannot be made to refuse an upload ([`UploadFencing::Deadline`]), its completion has the same
-//! deadline. Its parts are removed only after the upload is known to be unpublished, because they may be the published
-//! content.
+//! time and the lifetime of a request are over. It waits even if the object is there already: a publisher that missed
+//! the answer repeats its PUT, which would undo any later change of the path. If a store cannot be made to refuse an
+//! upload ([`UploadFencing::Deadline`]), its completion has the same deadline. Its parts are removed only after the
+//! upload is known to be unpublished, because they may be the published content.
 //!
 //! **Leftovers of a crash.** An upload that was started but not yet logged remains. [`Inner::sweep`] lists all uploads
 //! under the prefix. Most stores show neither the metadata nor the creator of an unfinished upload, so the caller must
@@ -19,7 +19,7 @@
 
 mod copied_ranges;
 
-use std::{ops::Range, sync::Arc, time::Duration};
+use std::{future::poll_fn, ops::Range, pin::pin, sync::Arc, task::Poll, time::Duration};
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -448,7 +448,7 @@ impl Inner {
             self.traffic.count_written(record.len);
             token_of(path.as_str(), &version)
         };
-        match publish_before(path, publish_by_ms, publish_timeout(record.len), put).await {
+        match publish_before(path, publish_by_ms, publish_timeout(record.len), put).await? {
             Ok(token) => Ok(token),
             // If an answer was lost, the request was retried, and the store may have refused the retry because our own
             // first attempt had created the object.
@@ -491,7 +491,7 @@ impl Inner {
         let completed = match (self.protocol.rules().upload_fencing, publish_by_ms) {
             (UploadFencing::Abort, _) => complete.await,
             (UploadFencing::Deadline, Some(publish_by_ms)) => {
-                publish_before(path, publish_by_ms, publish_timeout(0), complete).await
+                publish_before(path, publish_by_ms, publish_timeout(0), complete).await?
             }
             (UploadFencing::Deadline, None) => {
                 return Err(Error::BadRecord { reason: "it describes an upload that was not sealed" });
@@ -575,10 +575,10 @@ impl Inner {
         }
         let timeout = publish_timeout(if upload_id.is_some() { 0 } else { record.len });
         let mut settled = self.published(record).await?;
-        if let (None, Some(publish_by_ms)) = (&settled, publish_by_ms)
+        if let Some(publish_by_ms) = publish_by_ms
             && wait_until_expired(publish_by_ms, timeout, self.traffic.settings().request_timeout).await
         {
-            settled = self.published(record).await?;
+            settled = self.published(record).await?.or(settled);
         }
         if let Some(token) = settled {
             return Ok(Settled::Published(token));
@@ -639,19 +639,26 @@ fn publish_timeout(bytes_to_send: u64) -> Duration {
 }
 
 /// Runs a publication, and stops waiting at the record's deadline or after `publish_timeout`.
+///
+/// The outer error means that it was cut off. A request may then be in transit, so the write must be settled even if
+/// its object exists.
 async fn publish_before<T>(
     path: &StorePath,
     publish_by_ms: u64,
     publish_timeout: Duration,
     publication: impl Future<Output = Result<T>>,
-) -> Result<T> {
+) -> Result<Result<T>> {
     let left_ms = publish_by_ms.saturating_sub(steady_now_ms());
     if left_ms == 0 {
-        return Err(Error::Expired { path: path.to_string() });
+        return Ok(Err(Error::Expired { path: path.to_string() }));
     }
     let limit = Duration::from_millis(left_ms).min(publish_timeout);
     let late = |_| Error::TimedOut { path: path.to_string(), seconds: limit.as_secs() };
-    tokio::time::timeout(limit, publication).await.map_err(late)?
+    // `timeout` polls its future before its timer, so a process that was frozen past the deadline could send a retry.
+    let mut publication = pin!(publication);
+    let in_time =
+        poll_fn(|cx| if steady_now_ms() < publish_by_ms { publication.as_mut().poll(cx) } else { Poll::Pending });
+    tokio::time::timeout(limit, in_time).await.map_err(late)
 }
 
 /// Waits until no publication with this deadline can succeed any more, in a store that has just answered. Returns
