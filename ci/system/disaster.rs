@@ -1,9 +1,9 @@
 //! `citius masters backup`, `restore` and `recover`: a cluster goes on after the loss of most or all of its masters.
 
-use crate::async_through::{wait_for_empty_journal, write};
+use crate::async_through::{wait_for_empty_journal, write, write_as};
 use crate::bucket::Prefix;
 use crate::support::{Process, citius, files_below, noise, poll, put};
-use citius_client::{Persistence, Status};
+use citius_client::{Persistence, Status, WriteType};
 use citius_testbed::servers::Ports;
 use citius_understore::STAGING;
 use std::os::unix::fs::PermissionsExt;
@@ -82,6 +82,7 @@ fn a_restored_state_destroys_nothing_newer_and_retires_the_old_master() {
     ["early", "late"].iter().for_each(|name| mount_refusing(&old, dir.path(), name));
     write(&client, "/early/file", b"persisted after the backup");
     old.run(&["ttl", "set", "/early/file", "1h", "--action", "delete"]);
+    write_as(WriteType::MustCache, &client, "/early/in-memory", b"also persisted later").unwrap();
     let backup = text(dir.path().join("backup"));
     old.run(&["masters", "backup", &backup]);
 
@@ -96,11 +97,17 @@ fn a_restored_state_destroys_nothing_newer_and_retires_the_old_master() {
     assert_eq!(new.json(&["masters", "restore", &backup])["removed_ttls"][0]["path"], "/early/file");
     new.restart();
 
-    poll("the file of the under-store shows", || {
-        let info = new.json(&["stat", "/early/file"]);
-        (info["persisted"] == true).then_some(()).ok_or(info.to_string())
-    });
-    assert_eq!(new.text(&["cat", "/early/file"]), "persisted after the backup");
+    let wait_for_stored = |path, content| {
+        poll("the file of the under-store shows", || {
+            let info = new.json(&["stat", path]);
+            (info["persisted"] == true).then_some(()).ok_or(info.to_string())
+        });
+        assert_eq!(new.text(&["cat", path]), content);
+    };
+    wait_for_stored("/early/file", "persisted after the backup");
+    // This starts the lookup. The command fails if it sees that no worker has the file before the lookup has ended.
+    new.try_run(&["persist", "/early/in-memory"]);
+    wait_for_stored("/early/in-memory", "also persisted later");
     assert_eq!(new.text(&["--json", "ttl", "ls"]), "");
     wait_for_warning(&new, "(1 reported)");
     let rescued = dir.path().join("rescued");

@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 
 use super::Masters;
 use crate::metadata_cache::Found;
-use crate::state::{Change, ExchangeChange, Presence};
+use crate::state::{Change, ExchangeChange};
 
 /// The most concurrent under-store lookups for files that restored metadata lists as unpersisted, but that no worker
 /// has any more.
@@ -101,7 +101,7 @@ impl Masters {
             let files = state.is_recovering().then(|| state.backlog().iter()).into_iter().flatten();
             files
                 .filter_map(|(key, _)| state.file(key))
-                .filter(|file| self.leader.presence(state, *file) == Presence::Outdated)
+                .filter(|file| state.is_outdated(*file) && !self.leader.missing_outdated.lock().contains(&file.key))
                 .map(|file| (file, state.path_of(file)))
                 .collect()
         });
