@@ -42,6 +42,8 @@ const COPIES_INTERVAL: Duration = Duration::from_secs(1);
 const SCRATCH_STEP_INTERVAL: Duration = Duration::from_millis(10);
 /// How often interrupted writes are cleaned up if no notification triggers the cleanup sooner.
 const RECOVERY_INTERVAL: Duration = Duration::from_secs(5);
+/// How many rounds of that cleanup may overlap. In an object store, one round can wait for most of a minute.
+const RECOVERY_ROUNDS_MAX: usize = 16;
 /// How many interrupted under-store changes a new leader resolves concurrently. The limit is high because the work is
 /// mostly waiting: an outcome is certain only once the old leader's requests can no longer reach the store.
 const CONCURRENT_INTENTS_MAX: usize = 256;
@@ -139,26 +141,14 @@ async fn keep_time(service: Arc<Service>) {
 }
 
 async fn run_recovery(service: Arc<Service>) {
-    let mut swept_epoch = None;
-    let mut uploads = write_recovery::UploadAges::default();
-    loop {
-        if service.leader.check_read_lease().is_ok() {
-            write_recovery::settle_publications(&service).await;
-            write_recovery::clean_aborted_writes(&service).await;
-            // Search for orphaned temporary files whenever the set of workers has changed, which a new `epoch` shows. A
-            // departed worker may have left files that the master does not know of.
-            let epoch = service.leader.state(|state| state.ring().epoch);
-            let is_due = swept_epoch != Some(epoch) || uploads.is_any_old(service.leader.now_ms());
-            if is_due && !service.leader.state(|state| state.is_recovering()) {
-                write_recovery::sweep_orphans(&service, &mut uploads).await;
-                swept_epoch = Some(epoch);
-            }
-        }
+    let recovery = write_recovery::Recovery::default();
+    let triggers = stream::repeat(()).then(|()| async {
         tokio::select! {
             () = service.leader.recovery_needed.notified() => {}
             () = tokio::time::sleep(RECOVERY_INTERVAL) => {}
         }
-    }
+    });
+    stream::iter([()]).chain(triggers).for_each_concurrent(RECOVERY_ROUNDS_MAX, |()| recovery.round(&service)).await;
 }
 
 async fn forget_outdated_files(service: Arc<Service>) {

@@ -7,15 +7,16 @@
 //!   reported them.
 //!
 //! Mounts are handled concurrently. A mount whose under-store does not answer is skipped until the next round.
+//! Rounds overlap, so that a write that has to wait does not delay those that are interrupted later.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
 use citius_understore::{FileId, OrphanedWrite, Settled, StagedRecord, UnderStore};
-use citius_wire::{FileKey, MountId, Status};
+use citius_wire::{Epoch, FileKey, MountId, Status};
 use futures::future::join_all;
-use hashbrown::HashMap;
+use hashbrown::{HashMap, HashSet};
 use parking_lot::Mutex;
 
 use crate::service::Service;
@@ -23,7 +24,7 @@ use crate::state::{Change, OrphanedUpload, Phase, WrittenFile};
 
 /// Largest number of writes of one mount that are handled in one round. The others follow in the next round.
 const WRITES_PER_ROUND_MAX: usize = 256;
-/// Largest number of writes of one mount that are handled at once. In an object store, each waits for seconds.
+/// Largest number of writes of one mount that a round handles at once. In an object store, each waits for seconds.
 const WRITES_IN_FLIGHT_MAX: usize = 16;
 /// The minimum age at which a multipart upload is deleted if the replicated state does not know its file. A younger
 /// upload may belong to a rename that is copying a persisted file, and the state does not know persisted files.
@@ -31,10 +32,47 @@ const UPLOAD_AGE_MIN: Duration = Duration::from_secs(24 * 60 * 60);
 /// The most multipart uploads whose age is tracked. Any further uploads are tracked only after some of these are gone.
 const UPLOADS_WATCHED_MAX: usize = 1 << 16;
 
+/// What the rounds of recovery share.
+#[derive(Default)]
+pub(super) struct Recovery {
+    claimed: Claimed,
+    /// Locked by the round that sweeps.
+    sweeps: tokio::sync::Mutex<Sweeps>,
+}
+
+/// The writes that a round is handling. Other rounds skip them.
+type Claimed = Mutex<HashSet<FileKey>>;
+
+#[derive(Default)]
+struct Sweeps {
+    /// The epoch of the ring at the last sweep.
+    epoch: Option<Epoch>,
+    uploads: UploadAges,
+}
+
+impl Recovery {
+    pub(super) async fn round(&self, service: &Arc<Service>) {
+        if service.leader.check_read_lease().is_err() {
+            return;
+        }
+        settle_publications(service, &self.claimed).await;
+        clean_aborted_writes(service, &self.claimed).await;
+        let Ok(mut sweeps) = self.sweeps.try_lock() else { return };
+        // Search for orphaned temporary files whenever the set of workers has changed, which a new `epoch` shows. A
+        // departed worker may have left files that the master does not know of.
+        let epoch = service.leader.state(|state| state.ring().epoch);
+        let is_due = sweeps.epoch != Some(epoch) || sweeps.uploads.is_any_old(service.leader.now_ms());
+        if is_due && !service.leader.state(|state| state.is_recovering()) {
+            sweep_orphans(service, &mut sweeps.uploads).await;
+            sweeps.epoch = Some(epoch);
+        }
+    }
+}
+
 /// Measures the age of each unfinished multipart upload from the first sweep that found it. The start time that the
 /// store reports is not used, because the store's clock may be wrong.
 #[derive(Default)]
-pub(super) struct UploadAges {
+struct UploadAges {
     /// For each upload that the last sweep has kept, the time at which it was first found, by the Raft log's clock.
     known: HashMap<(MountId, String), u64>,
     /// Like `known`, for the sweep in progress. It replaces `known` when that sweep ends.
@@ -43,7 +81,7 @@ pub(super) struct UploadAges {
 
 impl UploadAges {
     /// Whether a sweep would find an old upload.
-    pub(super) fn is_any_old(&self, now_ms: u64) -> bool {
+    fn is_any_old(&self, now_ms: u64) -> bool {
         self.known.values().any(|found_ms| is_old(*found_ms, now_ms))
     }
 
@@ -76,7 +114,7 @@ struct UnfinishedWrite {
 }
 
 /// Settles publications whose worker is gone or has given up.
-pub(super) async fn settle_publications(service: &Arc<Service>) {
+async fn settle_publications(service: &Arc<Service>, claimed: &Claimed) {
     let publications: Vec<UnfinishedWrite> = service.leader.state(|state| {
         let publication = |file: WrittenFile| match &state.write_of(file)?.phase {
             Phase::Intent(intended) if !state.is_live(intended.publisher) => {
@@ -90,7 +128,7 @@ pub(super) async fn settle_publications(service: &Arc<Service>) {
         });
         state.unsettled().filter_map(publication).chain(given_up).collect()
     });
-    for_each_by_mount(publications, |write| settle_publication(service, write)).await;
+    for_each_by_mount(publications, claimed, |write| settle_publication(service, write)).await;
 }
 
 async fn settle_publication(service: &Arc<Service>, write: UnfinishedWrite) -> ControlFlow<()> {
@@ -117,7 +155,7 @@ async fn settle_publication(service: &Arc<Service>, write: UnfinishedWrite) -> C
 
 /// Deletes the staged data of aborted writes. None of this data is visible in the under-store: a worker publishes a
 /// file only after its intent to do so is logged, and `settle_publications` handles such writes.
-pub(super) async fn clean_aborted_writes(service: &Arc<Service>) {
+async fn clean_aborted_writes(service: &Arc<Service>, claimed: &Claimed) {
     let aborted: Vec<UnfinishedWrite> = service.leader.state(|state| {
         let write = |(file, remains): (FileKey, &OrphanedUpload)| UnfinishedWrite {
             file,
@@ -126,7 +164,7 @@ pub(super) async fn clean_aborted_writes(service: &Arc<Service>) {
         };
         state.orphaned_uploads().map(write).collect()
     });
-    for_each_by_mount(aborted, |write| clean_aborted_write(service, write)).await;
+    for_each_by_mount(aborted, claimed, |write| clean_aborted_write(service, write)).await;
 }
 
 async fn clean_aborted_write(service: &Arc<Service>, write: UnfinishedWrite) -> ControlFlow<()> {
@@ -144,11 +182,14 @@ async fn clean_aborted_write(service: &Arc<Service>, write: UnfinishedWrite) -> 
     ControlFlow::Continue(())
 }
 
-/// Calls `handle` for each write, concurrently. If `handle` returns `Break`, no further write of that mount is begun.
+/// Calls `handle` concurrently for each write that no other round has claimed. If `handle` returns `Break`, no further
+/// write of that mount is begun.
 async fn for_each_by_mount<Handled: Future<Output = ControlFlow<()>>>(
     mut writes: Vec<UnfinishedWrite>,
+    claimed: &Claimed,
     handle: impl Fn(UnfinishedWrite) -> Handled,
 ) {
+    writes.retain(|write| claimed.lock().insert(write.file));
     writes.sort_by_key(|write| write.mount);
     let handle = &handle;
     let mounts = writes.chunk_by(|first, next| first.mount == next.mount).map(|writes| async move {
@@ -156,6 +197,9 @@ async fn for_each_by_mount<Handled: Future<Output = ControlFlow<()>>>(
             if join_all(group.iter().cloned().map(handle)).await.iter().any(ControlFlow::is_break) {
                 break;
             }
+        }
+        for write in writes {
+            claimed.lock().remove(&write.file);
         }
     });
     join_all(mounts).await;
@@ -191,7 +235,7 @@ fn store_of(service: &Service, mount: MountId) -> Option<Arc<dyn UnderStore>> {
 }
 
 /// Deletes temporary files and uploads of this cluster's files that the state does not know.
-pub(super) async fn sweep_orphans(service: &Arc<Service>, uploads: &mut UploadAges) {
+async fn sweep_orphans(service: &Arc<Service>, uploads: &mut UploadAges) {
     let ages = &*uploads;
     join_all(service.leader.stores.all().into_iter().map(|mounted| async move {
         let Some(store) = mounted.open().cloned().filter(|store| store.capabilities().writes) else { return };

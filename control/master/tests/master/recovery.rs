@@ -2,13 +2,16 @@
 
 use crate::client::{Client, status};
 use crate::rig::{Rig, eventually, heartbeat, register, store_path};
-use crate::writes::log_publish_intent;
+use crate::writes::{log_publish_intent, log_publish_intent_as};
 use citius_control::{FaultHook, FaultPoint};
-use citius_understore::FileId;
-use citius_wire::{Failure, FileKey, Operation, Outcome, Status, WriteType};
+use citius_testbed::{Bucket, Fault, FaultyStore};
+use citius_understore::{Backend, FOLDERS, FileId, Registry};
+use citius_wire::{Failure, FileKey, Incarnation, Operation, Outcome, Status, WriteType};
 use std::fs;
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::time::Duration;
 
 /// The master crashes before an intent is carried out, or before its result is logged. For each kind of intent, a
 /// client that retries gets the result of one execution.
@@ -235,6 +238,37 @@ fn settles_publications_of_gone_workers() {
             assert_eq!(client.stat("/f").unwrap().version, file);
         }
     }
+}
+
+/// Regression: while the master waited for the deadline of one PUT, it settled nothing else, in any mount.
+#[test]
+fn a_publication_that_is_slow_to_settle_delays_no_later_one() {
+    static SLOW_CALLS: AtomicUsize = AtomicUsize::new(0);
+    const SLOW: &[Backend] = &[Backend::new(&["slow"], |_| {
+        Ok(Arc::new(FaultyStore::new(Bucket::default().mount(""), |operation, _| match operation {
+            citius_testbed::Operation::Settle => {
+                SLOW_CALLS.fetch_add(1, Relaxed);
+                Fault::Delay(Duration::from_secs(3_600))
+            }
+            _ => Fault::None,
+        })))
+    })];
+    let rig = Rig::with(|config| config.under_stores = Registry::new(&[FOLDERS, SLOW]));
+    let mut client = rig.client();
+    client.mount("/slow", "slow://bucket", None).unwrap();
+    register(&mut client, 1, 1);
+    let slow = client.create("/slow/f", WriteType::CacheThrough).unwrap();
+    log_publish_intent(&rig, &mut client, "/f", &slow, b"content").unwrap();
+    register(&mut client, 1, 2);
+    eventually("the master waits for the store", || SLOW_CALLS.load(Relaxed) > 0);
+
+    let later = client.create("/g", WriteType::CacheThrough).unwrap();
+    log_publish_intent_as(Incarnation(2), &rig, &mut client, "/g", &later, b"content").unwrap();
+    register(&mut client, 1, 3);
+    eventually("the later one is settled", || {
+        client.done(Operation::Renew { file: later.file }).is_err_and(|failure| failure.status == Status::Aborted)
+    });
+    assert_eq!(SLOW_CALLS.load(Relaxed), 1);
 }
 
 /// Temporary files of unknown writes are deleted at the next start. Those of a write in progress are kept, as are those

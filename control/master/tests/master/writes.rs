@@ -34,6 +34,17 @@ pub(crate) fn log_publish_intent(
     created: &Created,
     content: &'static [u8],
 ) -> Result<(StagedRecord, Condition), Failure> {
+    log_publish_intent_as(Incarnation(1), rig, client, path, created, content)
+}
+
+pub(crate) fn log_publish_intent_as(
+    incarnation: Incarnation,
+    rig: &Rig,
+    client: &mut Client,
+    path: &str,
+    created: &Created,
+    content: &'static [u8],
+) -> Result<(StagedRecord, Condition), Failure> {
     let record = rig.runtime.as_ref().unwrap().block_on(async {
         let store = rig.root_store();
         let mut staged = store.stage(&store_path(path), FileId(created.file.0), None).await.unwrap();
@@ -45,7 +56,7 @@ pub(crate) fn log_publish_intent(
         length: content.len() as u64,
         record: record.encode(),
         worker: WorkerId(1),
-        incarnation: Incarnation(1),
+        incarnation,
         attributes: None,
         staged_attributes: None,
     };
