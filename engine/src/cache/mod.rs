@@ -217,7 +217,11 @@ impl Cache {
             }
             Event::Loaded(id, file) => self.finish_load(id, &file),
             Event::Read(id) => self.touch(id),
-            Event::Held(id, is_held) => self.entries.update(id, |entry| entry.is_held = is_held),
+            Event::Held(id, true) => self.entries.update(id, |entry| entry.is_held = true),
+            Event::Held(id, false) => {
+                self.entries.update(id, |entry| entry.is_held = false);
+                self.unpin_if_load_failed(id);
+            }
             Event::Retained(id, retention) => self.entries.update(id, |entry| entry.retention = retention),
             Event::Extra(id, is_extra) => self.set_extra(id, is_extra),
             Event::Spared(id) => self.entries.update(id, |entry| entry.state = State::Resident),

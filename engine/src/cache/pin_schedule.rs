@@ -7,8 +7,8 @@ use super::event::PinState;
 const ROUND_INTERVAL_MS: u64 = 60_000;
 /// The minimum delay between a change and the scan of pinned files that it triggers, so that one scan covers a burst.
 const DELAY_MS: u64 = 1_000;
-/// The pause after a scan of the pinned files is this many times as long as the scan, up to `PAUSE_MS_MAX`. This bounds
-/// the scanning load.
+/// The pause after a scan is this many times as long as it took to list the pinned files, up to `PAUSE_MS_MAX`. This
+/// bounds the load on the master. The time for loading files does not count, because the next scan does not repeat it.
 const PAUSE_FACTOR: u64 = 10;
 const PAUSE_MS_MAX: u64 = 300_000;
 
@@ -26,7 +26,8 @@ pub struct PinSchedule {
     /// The version of the cluster view, and the cache's pin counters, at the start of the last scan.
     seen: Option<(u64, PinState)>,
     changed_ms: Option<u64>,
-    begun_ms: u64,
+    /// How long the last scan took to list the pinned files.
+    listing_ms: u64,
     ended_ms: u64,
     /// The pause before an incomplete scan is retried. It doubles with each incomplete scan, up to `ROUND_INTERVAL_MS`,
     /// and is 0 after a complete one.
@@ -45,17 +46,17 @@ impl PinSchedule {
             false => self.ended_ms + ROUND_INTERVAL_MS,
         };
         // Skip the pause between scans if the cluster view is new, because the pins or the workers may have changed.
-        let pause_ms = ((self.ended_ms - self.begun_ms) * PAUSE_FACTOR).min(PAUSE_MS_MAX).max(self.retry_ms);
+        let pause_ms = (self.listing_ms * PAUSE_FACTOR).min(PAUSE_MS_MAX).max(self.retry_ms);
         if now_ms < changed_ms || !is_new_view && now_ms < self.ended_ms + pause_ms {
             return None;
         }
-        (self.seen, self.changed_ms, self.begun_ms) = (Some((view, state)), None, now_ms);
+        (self.seen, self.changed_ms) = (Some((view, state)), None);
         Some(PinRound { may_have_lost })
     }
 
     /// Records the end of a scan. One that has not loaded all missing blocks is retried after a pause.
-    pub fn end(&mut self, is_complete: bool, now_ms: u64) {
-        self.ended_ms = now_ms;
+    pub fn end(&mut self, listing_ms: u64, is_complete: bool, now_ms: u64) {
+        (self.listing_ms, self.ended_ms) = (listing_ms, now_ms);
         self.retry_ms = if is_complete { 0 } else { (2 * self.retry_ms).clamp(DELAY_MS, ROUND_INTERVAL_MS) };
     }
 }
@@ -64,19 +65,13 @@ impl PinSchedule {
 mod tests {
     use super::*;
 
-    /// Simulates the next scan, which takes `duration_ms`. Returns the wait before it began, and whether pinned blocks
-    /// may have been lost since the previous scan.
-    fn next(
-        schedule: &mut PinSchedule,
-        view: u64,
-        state: PinState,
-        duration_ms: u64,
-        is_complete: bool,
-    ) -> (u64, bool) {
+    /// Simulates the next scan, which lists files for `listing_ms` and loads them for a minute. Returns the wait before
+    /// it began, and whether pinned blocks may have been lost since the previous scan.
+    fn next(schedule: &mut PinSchedule, view: u64, state: PinState, listing_ms: u64, is_complete: bool) -> (u64, bool) {
         let from_ms = schedule.ended_ms;
         let mut times = (from_ms..).step_by(100);
         let (now_ms, round) = times.find_map(|now_ms| Some((now_ms, schedule.begin(view, state, now_ms)?))).unwrap();
-        schedule.end(is_complete, now_ms + duration_ms);
+        schedule.end(listing_ms, is_complete, now_ms + listing_ms + 60_000);
         (now_ms - from_ms, round.may_have_lost)
     }
 

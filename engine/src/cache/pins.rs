@@ -5,8 +5,8 @@
 //! version's blocks are then unpinned, and are evicted first.
 
 use super::Cache;
-use super::entries::Class;
-use super::event::{EntryId, FilePath, PinListing, PinState, Refusal};
+use super::entries::{Class, FirstVictim};
+use super::event::{EntryId, FilePath, Key, PinListing, PinState, Refusal};
 use citius_wire::units::BLOCK_BYTES_DEFAULT;
 use citius_wire::{Failure, FairShare, SharedLimit};
 
@@ -78,6 +78,18 @@ impl Cache {
             self.entries.update(id, |entry| (entry.is_pinned, entry.is_over_pin_limit) = (false, true));
         }
         is_over
+    }
+
+    /// Unpins a block that was released before any byte of its file version had arrived, and evicts it first. The cache
+    /// records a version only with its first bytes, so no listing would ever find this block obsolete.
+    pub(super) fn unpin_if_load_failed(&mut self, id: EntryId) {
+        let Some(entry) = self.entries.get(id).filter(|entry| entry.is_pinned && entry.key == Key::Final) else {
+            return;
+        };
+        if !entry.has_unstored_bytes && self.entries.version_at(&entry.file) != Some(entry.block.file) {
+            self.entries.set_pinned(id, false);
+            self.entries.evict_first(id, FirstVictim { unless_used_after: u64::MAX, is_obsolete: true });
+        }
     }
 
     /// Marks the cached file versions at or below a path as obsolete. Pinned blocks that are not in use are dropped at

@@ -93,6 +93,12 @@ impl Rig {
     /// Loads a file of one block.
     fn load(&mut self, key: u8, path: &str) {
         let is_stored = self.cache.stored(block(key)).is_some();
+        let id = self.begin_load(key, path);
+        self.send((!is_stored).then_some(Event::Filled(id)).into_iter().chain([Event::Held(id, false)]));
+    }
+
+    /// Adds a block that is held and still empty.
+    fn begin_load(&mut self, key: u8, path: &str) -> EntryId {
         assert_eq!(self.request(BLOCK, Purpose::Load(None)), Some(Ok(())));
         let id = EntryId(self.numbers);
         let file = FilePath::new(MountId(1), path);
@@ -105,7 +111,7 @@ impl Rig {
             size,
             arrival: Arrival::Fetched(Key::Final),
         }]);
-        self.send((!is_stored).then_some(Event::Filled(id)).into_iter().chain([Event::Held(id, false)]));
+        id
     }
 
     /// Adds a file of one block as a writer does.
@@ -292,6 +298,20 @@ fn a_listing_leaves_the_pin_to_the_blocks_that_exist_and_are_owned() {
     let listing = PinListing { mount: MountId(1), path: "hot".into(), serial, files: files.into() };
     rig.send([Event::Listed(Box::new(listing))]);
     assert_eq!([1, 2, 3, 4, 5].map(|key| rig.cache.is_pinned(block(key).file)), [true, false, false, true, true]);
+}
+
+/// Regression: if a pinned file was deleted while it was being loaded, its empty block stayed pinned.
+#[test]
+fn a_block_whose_load_failed_has_no_pin_until_it_is_filled() {
+    let mut rig = Rig::new(3 * 64 + 32, &[]);
+    rig.send([rule("hot", true, None)]);
+    rig.load(1, "cold");
+    let [retried, deleted] = [(2, "hot/retried"), (3, "hot/deleted")].map(|(key, path)| rig.begin_load(key, path));
+    rig.send([Event::Held(retried, false), Event::Held(deleted, false)]);
+    rig.send([Event::Held(retried, true), Event::Filled(retried), Event::Held(retried, false)]);
+    assert_eq!([2, 3].map(|key| rig.cache.is_pinned(block(key).file)), [true, false]);
+    rig.scan(10..11);
+    assert_eq!([1, 2, 3].map(|key| rig.locations(key)), [vec![MEMORY], vec![MEMORY], vec![]]);
 }
 
 #[test]

@@ -63,8 +63,8 @@ impl Rounds {
                 if round.may_have_lost {
                     self.loaded.clear();
                 }
-                let failure = self.round().err();
-                schedule.end(failure.is_none(), now_ms());
+                let (listing_time, failure) = self.round().unwrap_or_else(|error| (Duration::ZERO, Some(error)));
+                schedule.end(listing_time.as_millis() as u64, failure.is_none(), now_ms());
                 let status = failure.as_ref().map(Error::status);
                 if let Some(error) = failure.filter(|_| status != warned && !self.is_stopped.load(Relaxed)) {
                     tracing::warn!(%error, "cannot load all pinned files; will retry");
@@ -76,12 +76,14 @@ impl Rounds {
     }
 
     /// Runs one round. All pins are listed before any is loaded, because unpinning the stale blocks of one may make
-    /// room for another.
-    fn round(&mut self) -> Result<(), Error> {
+    /// room for another. Returns how long the listings took, and the first error of a listing or a load. Fails if the
+    /// master cannot be asked for the pins.
+    fn round(&mut self) -> Result<(Duration, Option<Error>), Error> {
         let view = self.pins.view_version();
         let client = Client::connect(self.endpoint.clone(), Config::without_leases())?;
         let rules = client.cache_rules()?;
         let mounts = client.mounts()?;
+        let started = Instant::now();
         let mut files = Vec::new();
         let mut result = Ok(());
         for pin in rules.iter().filter(|rule| is_outermost_pin(rule, &rules)) {
@@ -92,7 +94,8 @@ impl Rounds {
         let listed: HashSet<_> = files.iter().map(|(_, version)| *version).collect();
         self.loaded.retain(|version| listed.contains(version));
         files.retain(|(_, version)| !self.loaded.contains(version));
-        result.and(self.load(&client, view, files))
+        let listing_time = started.elapsed();
+        Ok((listing_time, result.and(self.load(&client, view, files)).err()))
     }
 
     /// Lists the persisted files under a pinned path, and gives the list to the worker's cache, which unpins the blocks
