@@ -496,7 +496,8 @@ mod more {
 
         let server = Keystone::start(Tokens::Expiring(30)).await.unwrap();
         let name = format!("OpenStack Keystone {}", server.version());
-        let store = citius_testbed::open(&server.mount("deep/pre fix%")).unwrap();
+        // Swift and Keystone run with one process each here. On a busy machine, they need over 20 s for 64 requests.
+        let store = citius_testbed::open(&server.mount("deep/pre fix%").option("max_concurrency", "16")).unwrap();
         check_patiently(&*store).await.unwrap();
         let skips = ["one_creator_wins", "one_replacer_wins", "descriptors_show_one_version"];
         check_contract("swift-keystone", &name, store, &skips).await;

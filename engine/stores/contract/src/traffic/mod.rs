@@ -206,6 +206,12 @@ impl Traffic {
         &self.0.settings
     }
 
+    /// How many requests may run at once now; at least 1. A caller with many requests should start no more than this,
+    /// because the others would use up their retry timeout while they wait for their turn.
+    pub fn concurrency_limit(&self) -> usize {
+        self.0.limiter.usage().0
+    }
+
     /// The error of the last request if the server has not answered since; empty otherwise.
     pub fn silence_reason(&self) -> String {
         self.0.breaker.lock().silence_reason().to_owned()

@@ -103,10 +103,6 @@ impl Inner {
         })
     }
 
-    fn concurrency(&self) -> usize {
-        self.traffic.settings().max_concurrency
-    }
-
     pub(super) async fn delete_file(&self, path: &StorePath, token: &VersionToken) -> Result<()> {
         let version = version_text(token).ok_or_else(|| Error::VersionChanged { path: path.to_string() })?;
         self.keep_parent(path, None).await?;
@@ -339,7 +335,11 @@ impl Inner {
                 &self.copy_into_dir(moved, condition).await?,
             ))
         });
-        Ok(run_all(self.concurrency(), copies.collect::<Vec<_>>()).await?.into_iter().flatten().collect())
+        Ok(run_all(|| self.traffic.concurrency_limit(), copies.collect::<Vec<_>>())
+            .await?
+            .into_iter()
+            .flatten()
+            .collect())
     }
 
     /// Copies one object of a directory. An object at the target with the same content counts as the copy.
@@ -398,7 +398,7 @@ impl Inner {
         markers.sort_by_key(depth);
         for level in markers.chunk_by(|a, b| depth(a) == depth(b)) {
             let puts: Vec<_> = level.iter().map(|marker| self.protocol.put_marker(marker)).collect();
-            run_all(self.concurrency(), puts).await?;
+            run_all(|| self.traffic.concurrency_limit(), puts).await?;
         }
         Ok(())
     }
@@ -417,7 +417,7 @@ impl Inner {
         }
         let deletes =
             single.into_iter().map(|(key, version)| async move { self.protocol.delete(&key, Some(&version)).await });
-        run_all(self.concurrency(), deletes).await?;
+        run_all(|| self.traffic.concurrency_limit(), deletes).await?;
         self.delete_markers(markers).await
     }
 
@@ -430,7 +430,7 @@ impl Inner {
         for level in levels {
             let deletes: Vec<_> =
                 level.iter().map(|(marker, version)| self.protocol.delete(marker, version.as_deref())).collect();
-            run_all(self.concurrency(), deletes).await?;
+            run_all(|| self.traffic.concurrency_limit(), deletes).await?;
         }
         Ok(())
     }
@@ -463,9 +463,9 @@ impl Inner {
         in_urls.map(String::as_str).try_for_each(|key| self.protocol.check_key(key))?;
         let batches: Vec<_> =
             batched.chunks(keys_max.max(1)).map(|batch| self.protocol.delete_all_seen(batch)).collect();
-        run_all(BULK_DELETES_IN_FLIGHT_MAX, batches).await?;
+        run_all(|| BULK_DELETES_IN_FLIGHT_MAX, batches).await?;
         run_all(
-            self.concurrency(),
+            || self.traffic.concurrency_limit(),
             single.into_iter().map(|(key, version)| async move { self.protocol.delete_seen(&key, &version).await }),
         )
         .await?;
@@ -526,19 +526,19 @@ impl ListedTree {
 }
 
 /// Runs requests, `in_flight_max` at a time. After an error no further one begins, but those in flight are awaited:
-/// a dropped request could still take effect.
+/// a dropped request could still take effect. The limit is asked again after each answer, and must be at least 1.
 async fn run_all<T>(
-    in_flight_max: usize,
+    in_flight_max: impl Fn() -> usize,
     requests: impl IntoIterator<Item = impl Future<Output = Result<T>>>,
 ) -> Result<Vec<T>> {
     let mut requests = requests.into_iter();
-    let mut in_flight: FuturesUnordered<_> = requests.by_ref().take(in_flight_max).collect();
+    let mut in_flight: FuturesUnordered<_> = requests.by_ref().take(in_flight_max()).collect();
     let mut answers = Vec::new();
     let mut result = Ok(());
     while let Some(answer) = in_flight.next().await {
         result = result.and(answer.map(|answer| answers.push(answer)));
         if result.is_ok() {
-            in_flight.extend(requests.next());
+            in_flight.extend(requests.by_ref().take(in_flight_max().saturating_sub(in_flight.len())));
         }
     }
     result.map(|()| answers)
