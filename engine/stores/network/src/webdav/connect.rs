@@ -82,9 +82,6 @@ fn base_of(uri: &str, shown: &str) -> Result<(Url, bool)> {
     if authority.contains('@') {
         return refuse("user and password do not belong in the URI; give webdav_user and webdav_password as options");
     }
-    if rest.contains(['?', '#']) {
-        return refuse("it must not contain a query; write https://host/folder");
-    }
     let path = path.trim_end_matches('/');
     if let Err(Error::InvalidName { reason, .. }) = citius_understore::StorePath::parse(path) {
         return refuse(&format!("the path cannot be used: {reason}"));
@@ -176,15 +173,7 @@ mod tests {
         assert_eq!(base("webdav://h:1/a b/"), ("http://h:1/a%20b".into(), true));
         assert_eq!(base("davs://h/a%20b"), ("https://h/a%20b".into(), true));
         assert_eq!(base("https://h"), ("https://h/".into(), false));
-        for bad in [
-            "http:/h",
-            "http://me:pw@h/",
-            "http://h:port/",
-            "http://h//x",
-            "http://h/a/../b",
-            "http://h?x",
-            "webdav://",
-        ] {
+        for bad in ["http:/h", "http://me:pw@h/", "http://h:port/", "http://h//x", "http://h/a/../b", "webdav://"] {
             assert!(matches!(base_of(bad, bad), Err(Error::InvalidUri { .. })), "{bad}");
         }
     }

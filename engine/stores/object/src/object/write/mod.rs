@@ -24,7 +24,7 @@ use std::{future::poll_fn, ops::Range, pin::pin, sync::Arc, task::Poll, time::Du
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::{
-    StreamExt, TryStreamExt,
+    StreamExt, TryFutureExt, TryStreamExt,
     stream::{self, FuturesUnordered},
 };
 use tokio::task::JoinHandle;
@@ -448,12 +448,7 @@ impl Inner {
             self.traffic.count_written(record.len);
             token_of(path.as_str(), &version)
         };
-        match publish_before(path, publish_by_ms, publish_timeout(record.len), put).await? {
-            Ok(token) => Ok(token),
-            // If an answer was lost, the request was retried, and the store may have refused the retry because our own
-            // first attempt had created the object.
-            Err(error) => self.published_or(record, error).await,
-        }
+        self.publish_before(record, publish_by_ms, publish_timeout(record.len), put).await
     }
 
     /// Completes an upload. Any process may do this.
@@ -488,18 +483,41 @@ impl Inner {
             let version = self.protocol.complete_upload(key, upload_id, parts, new, condition).await?;
             token_of(path.as_str(), &version)
         });
-        let completed = match (self.protocol.rules().upload_fencing, publish_by_ms) {
-            (UploadFencing::Abort, _) => complete.await,
+        match (self.protocol.rules().upload_fencing, publish_by_ms) {
+            (UploadFencing::Abort, _) => complete.or_else(|error| self.published_or(record, error)).await,
             (UploadFencing::Deadline, Some(publish_by_ms)) => {
-                publish_before(path, publish_by_ms, publish_timeout(0), complete).await?
+                self.publish_before(record, publish_by_ms, publish_timeout(0), complete).await
             }
             (UploadFencing::Deadline, None) => {
-                return Err(Error::BadRecord { reason: "it describes an upload that was not sealed" });
+                Err(Error::BadRecord { reason: "it describes an upload that was not sealed" })
             }
-        };
-        match completed {
-            Ok(token) => Ok(token),
-            Err(error) => self.published_or(record, error).await,
+        }
+    }
+
+    /// Runs a publication, and stops waiting at the record's deadline or after `publish_timeout`.
+    async fn publish_before(
+        &self,
+        record: &StagedRecord,
+        publish_by_ms: u64,
+        publish_timeout: Duration,
+        publication: impl Future<Output = Result<VersionToken>>,
+    ) -> Result<VersionToken> {
+        let left_ms = publish_by_ms.saturating_sub(steady_now_ms());
+        if left_ms == 0 {
+            return self.published_or(record, Error::Expired { path: record.path.to_string() }).await;
+        }
+        let limit = Duration::from_millis(left_ms).min(publish_timeout);
+        // `timeout` polls its future before its timer, so a process frozen past the deadline could send a retry.
+        let mut publication = pin!(publication);
+        let in_time =
+            poll_fn(|cx| if steady_now_ms() < publish_by_ms { publication.as_mut().poll(cx) } else { Poll::Pending });
+        match tokio::time::timeout(limit, in_time).await {
+            Ok(Ok(token)) => Ok(token),
+            // If an answer was lost, the request was retried, and the store may have refused the retry because our own
+            // first attempt had created the object.
+            Ok(Err(error)) => self.published_or(record, error).await,
+            // A request may be in transit, so the write must be settled even if its object exists.
+            Err(_) => Err(Error::TimedOut { path: record.path.to_string(), seconds: limit.as_secs() }),
         }
     }
 
@@ -636,29 +654,6 @@ fn upload_body(upload_id: &str, parts: Vec<Part>, publish_by_ms: Option<u64>) ->
 /// Time limit of a publication that sends this many bytes.
 fn publish_timeout(bytes_to_send: u64) -> Duration {
     PUBLISH_TIMEOUT + time_to_send(bytes_to_send)
-}
-
-/// Runs a publication, and stops waiting at the record's deadline or after `publish_timeout`.
-///
-/// The outer error means that it was cut off. A request may then be in transit, so the write must be settled even if
-/// its object exists.
-async fn publish_before<T>(
-    path: &StorePath,
-    publish_by_ms: u64,
-    publish_timeout: Duration,
-    publication: impl Future<Output = Result<T>>,
-) -> Result<Result<T>> {
-    let left_ms = publish_by_ms.saturating_sub(steady_now_ms());
-    if left_ms == 0 {
-        return Ok(Err(Error::Expired { path: path.to_string() }));
-    }
-    let limit = Duration::from_millis(left_ms).min(publish_timeout);
-    let late = |_| Error::TimedOut { path: path.to_string(), seconds: limit.as_secs() };
-    // `timeout` polls its future before its timer, so a process that was frozen past the deadline could send a retry.
-    let mut publication = pin!(publication);
-    let in_time =
-        poll_fn(|cx| if steady_now_ms() < publish_by_ms { publication.as_mut().poll(cx) } else { Poll::Pending });
-    tokio::time::timeout(limit, in_time).await.map_err(late)
 }
 
 /// Waits until no publication with this deadline can succeed any more, in a store that has just answered. Returns
