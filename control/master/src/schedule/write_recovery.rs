@@ -32,7 +32,7 @@ const UPLOAD_AGE_MIN: Duration = Duration::from_secs(24 * 60 * 60);
 /// The most multipart uploads whose age is tracked. Any further uploads are tracked only after some of these are gone.
 const UPLOADS_WATCHED_MAX: usize = 1 << 16;
 
-/// What the rounds of recovery share.
+/// The state that the rounds of recovery share.
 #[derive(Default)]
 pub(super) struct Recovery {
     claimed: Claimed,
