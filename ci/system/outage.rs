@@ -558,7 +558,8 @@ fn interrupt_at_every_request(local: &Process, change: &Change) {
         if reported == Reported::Partial && counts[reported as usize] == 1 && change.mount == "/rm" {
             // A second change of the path waits for the interrupted one. Use a timeout that is longer than that wait,
             // so that the master's error arrives. Regression: that error mentioned only "other operations".
-            let said = local.fails(5, &["--timeout", "40s", "mkdir", &in_mount(change.path)]);
+            // The client's last attempt stays queued and runs when the store is back, so it must create nothing.
+            let said = local.fails(5, &["--timeout", "40s", "rm", &in_mount(change.path)]);
             for words in ["was being changed", "deleting /rm", "does not answer", "it may have happened"] {
                 assert!(said.contains(words), "{words}: {said}");
             }
