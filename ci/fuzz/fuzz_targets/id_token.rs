@@ -13,7 +13,7 @@ use serde_json::json;
 /// Seed ID tokens. Each has three lines: header, claims and signature.
 const SAMPLES: [&str; 2] = [
     "{\"alg\":\"RS256\",\"kid\":\"1\"}\n{\"iss\":\"i\",\"aud\":[\"a\"],\"sub\":\"system:serviceaccount:n:a\",\"exp\":2000,\"nbf\":1}\nx",
-    "{\"alg\":\"ES256\"}\n{\"iss\":\"i\",\"aud\":\"a\",\"email\":\"a@b\",\"email_verified\":true,\"exp\":2e3}\nx",
+    "{\"alg\":\"ES256\"}\n{\"iss\":\"i\",\"aud\":\"a\",\"email\":\"a@b\",\"email_verified\":true,\"groups\":[\"/g\"],\"exp\":2e3}\nx",
 ];
 
 libfuzzer_sys::fuzz_target!(init: corpus::seed(SAMPLES), |input: &[u8]| {
@@ -25,6 +25,7 @@ fn check(text: &str) {
     drop(citius_wire::SignIn::with_id_token(text));
     let Some(token) = id_token::IdToken::decode(text).filter(|token| token.is_from("i", "a")) else { return };
     drop(["sub", "email"].map(|claim| token.subject(claim, std::time::Duration::from_secs(1000))));
+    assert!(token.groups("groups").all(|name| !name.starts_with('/')));
     let modulus = BASE64.encode([0xc5; 256]);
     let coordinate = BASE64.encode([0xc5; 32]);
     assert!(!token.is_signed_by(&json!({ "kty": "RSA", "kid": "1", "n": modulus, "e": "AQAB" })));
