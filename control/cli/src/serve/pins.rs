@@ -63,7 +63,8 @@ impl Rounds {
                 if round.may_have_lost {
                     self.loaded.clear();
                 }
-                let (listing_time, failure) = self.round().unwrap_or_else(|error| (Duration::ZERO, Some(error)));
+                let mut listing_time = Duration::ZERO;
+                let failure = self.round(&mut listing_time).err();
                 schedule.end(listing_time.as_millis() as u64, failure.is_none(), now_ms());
                 let status = failure.as_ref().map(Error::status);
                 if let Some(error) = failure.filter(|_| status != warned && !self.is_stopped.load(Relaxed)) {
@@ -76,9 +77,8 @@ impl Rounds {
     }
 
     /// Runs one round. All pins are listed before any is loaded, because unpinning the stale blocks of one may make
-    /// room for another. Returns how long the listings took, and the first error of a listing or a load. Fails if the
-    /// master cannot be asked for the pins.
-    fn round(&mut self) -> Result<(Duration, Option<Error>), Error> {
+    /// room for another. Sets `listing_time` to how long the listings took, even if one of them or a load fails.
+    fn round(&mut self, listing_time: &mut Duration) -> Result<(), Error> {
         let view = self.pins.view_version();
         let client = Client::connect(self.endpoint.clone(), Config::without_leases())?;
         let rules = client.cache_rules()?;
@@ -94,8 +94,8 @@ impl Rounds {
         let listed: HashSet<_> = files.iter().map(|(_, version)| *version).collect();
         self.loaded.retain(|version| listed.contains(version));
         files.retain(|(_, version)| !self.loaded.contains(version));
-        let listing_time = started.elapsed();
-        Ok((listing_time, result.and(self.load(&client, view, files)).err()))
+        *listing_time = started.elapsed();
+        result.and(self.load(&client, view, files))
     }
 
     /// Lists the persisted files under a pinned path, and gives the list to the worker's cache, which unpins the blocks
