@@ -155,11 +155,16 @@ impl State {
         let file = self.find_unpublished(key)?;
         // A worker that is persisting the file still uses the old condition, so its attempt is cancelled.
         self.cancel_attempt(key, effects);
-        self.put_condition(key, PersistCondition::replacing(token));
+        self.expect_version(file, token);
+        Ok(())
+    }
+
+    /// Sets the stored version that a closed file may overwrite, also for a write that is about to replace that file.
+    pub(super) fn expect_version(&mut self, file: WrittenFile, token: Option<&[u8]>) {
+        self.put_condition(file.key, PersistCondition::replacing(token));
         if let Some(writer) = self.namespace.links(file.inode).writer {
             self.files.change(writer, |_, write| write.replaces = token.map(Box::from));
         }
-        Ok(())
     }
 
     fn forget_conflict(&mut self, path: &NamespacePath) -> Result<(), Failure> {

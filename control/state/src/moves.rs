@@ -213,7 +213,7 @@ impl State {
         self.check_not_persisting(file.inode)?;
         self.take_removed_version(&source.path);
         if let Some(hiding) = self.file_at(&NamespacePath::parse(&source.path)?) {
-            self.put_condition(hiding.key, PersistCondition::Absent);
+            self.expect_version(hiding, None);
         }
         self.forget_content(file.mount, self.store_path(file.mount, &path));
         self.remove_complete_file(slot, effects);

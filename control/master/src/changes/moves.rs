@@ -18,7 +18,8 @@ use crate::namespace::batch_cache::BatchCache;
 use crate::namespace::resolve::{PathEntry, is_valid_name, relative_to_mount};
 use crate::namespace::revalidation::is_listed_object_store;
 use crate::namespace::store_listing::StoreListing;
-use crate::state::{Action, Change, DeferredChange, Move, MovedObject, Overlay, Source};
+use crate::path_locks::{LockRequest, LockScope};
+use crate::state::{Action, Change, DeferredChange, Move, MovedObject, Overlay, Source, State};
 use crate::stored_attributes::SeenFile;
 use crate::stores::table::Mounted;
 
@@ -99,16 +100,25 @@ impl Intents {
 
     /// Undoes the deferred rename of a file if copying its object to the new key has failed permanently.
     pub(crate) async fn check_failed_copy(&self, file: FileKey, failure: &Failure) -> Result<(), Failure> {
-        let find = || self.leader.state(|state| Some((state.file(file)?.mount, state.source_of(file)?.clone())));
-        let Some((mount, Source { path, token })) = find() else { return Ok(()) };
-        let found =
-            self.resolver.stat_uncached(&self.leader.stores.find(mount)?, &NamespacePath::parse(&path)?).await?;
-        // The copy is retried if the source is unchanged, unless the store cannot copy it at all, as with an archived
-        // object.
-        if failure.status != Status::Unsupported && found.file().is_some_and(|found| found.token.as_bytes() == token) {
+        let find = |state: &State| Some((state.path_of(state.file(file)?), state.source_of(file)?.clone()));
+        let Some((to, source)) = self.leader.state(find) else { return Ok(()) };
+        let from = NamespacePath::parse(&source.path)?;
+        // The old path is locked too, because undoing the rename forbids a new file there to overwrite the object.
+        let mut requests =
+            Vec::from([&from, &to].map(|path| LockRequest { path: path.clone(), scope: LockScope::Name }));
+        requests.dedup();
+        let _guard = self.resolver.wait_for_locks(&to, self.resolver.locks.lock(&requests)).await?;
+        if self.leader.state(find).is_none_or(|(path, _)| path != to) {
             return Ok(());
         }
-        tracing::warn!(path, %failure, "a rename is undone, because its source cannot be copied");
+        let found = self.resolver.stat_uncached(&self.leader.find_mount(&from)?, &from).await?;
+        // The copy is retried if the source is unchanged, unless the store cannot copy it at all, as with an archived
+        // object.
+        let is_unchanged = found.file().is_some_and(|found| found.token.as_bytes() == source.token);
+        if is_unchanged && failure.status != Status::Unsupported {
+            return Ok(());
+        }
+        tracing::warn!(path = source.path, %failure, "a rename is undone, because its source cannot be copied");
         self.leader.propose(None, Change::Deferred(Box::new(DeferredChange::ForgetMoved(file)))).await.map(drop)
     }
 

@@ -236,7 +236,6 @@ impl Writes {
                 let writes = Arc::clone(self);
                 let failure = failure.clone();
                 self.leader.runtime.spawn(async move {
-                    let Ok(Some(_guard)) = writes.lock_file(file, Turn::InLine).await else { return };
                     if let Err(failure) = writes.intents.check_failed_copy(file, &failure).await {
                         tracing::warn!(%file, %failure, "cannot look at the source of a renamed file; retrying");
                     }

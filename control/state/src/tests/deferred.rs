@@ -232,6 +232,18 @@ fn the_source_of_a_moved_file_stays_in_the_bucket_until_that_file_ends() {
     assert!(fixture.can_persist(key(2)));
 }
 
+/// The rename may have been undone because its source is archived. That object must then not be overwritten.
+#[test]
+fn a_rename_that_is_undone_keeps_its_source_from_an_open_writer() {
+    let mut fixture = with_bucket();
+    fixture.done(moved("/data/log", "/data/log.1", &[("/data/log", key(1))], &[]));
+    fixture.pending_file(key(2), "/data/log");
+    fixture.done(Change::Create(overwrite(key(3), "/data/log", WriteType::AsyncThrough, Some(TOKEN))));
+    fixture.done(Change::Deferred(Box::new(DeferredChange::ForgetMoved(key(1)))));
+    fixture.done(Change::Complete { file: key(3), length: 5, attributes: None });
+    assert_eq!(*fixture.state.persist_condition(key(3)), PersistCondition::Absent);
+}
+
 #[test]
 fn moved_files_never_wait_for_each_other() {
     let mut fixture = with_bucket();
