@@ -73,8 +73,7 @@ pub enum DeferredChange {
     /// [`Change::IntentBegin`](crate::Change::IntentBegin).
     Begin(MountId, Action, PriorVersions),
     /// Begins to apply the deferred change at this path to the bucket, and returns [`Reply::Intent`]. The command is
-    /// refused if a new file has just superseded the change, which can happen because closing a file takes no path
-    /// lock.
+    /// refused if a new file has superseded the change.
     CatchUp(String),
     /// Drops the deferred removal at this path. Either the object is already gone, or the removal would delete another
     /// program's data.

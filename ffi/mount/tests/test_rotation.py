@@ -4,7 +4,9 @@ import concurrent.futures
 import errno
 import fcntl
 import os
+import random
 import struct
+import time
 
 import pytest
 from conftest import on_a_folder, raises, shell
@@ -110,3 +112,24 @@ def test_no_open_for_appending_fails_while_the_log_is_rotated(fuse, there, store
                 os.rename(there / "f", there / f"f.{rotations}")
         [appender.result() for appender in appenders]
     assert sorted(map(int, shell("cat f.1; tail -qn+1 $(ls | grep -vx f.1)", stored()).split())) == sorted([1, *range(60)])
+
+
+@pytest.mark.parametrize("store", ["s3"])
+def test_a_rotated_log_leaves_no_copy_in_the_bucket(fuse, cluster, directory, stored):
+    """Two hosts began the next log at once. The master then forgot that the bucket still had the old one under that name."""
+    mounts, rounds = [fuse("--write-type=async-through") for _ in range(2)], 10
+
+    def append(mount, line):
+        time.sleep(random.random() / 100)
+        with open(mount / "f", "a") as log:
+            log.write(f"{line}\n")
+
+    with concurrent.futures.ThreadPoolExecutor() as threads:
+        for number in range(0, 3 * rounds, 3):
+            append(mounts[1], number)
+            cluster.run("persist", directory)
+            os.rename(mounts[0] / "f", mounts[0] / f"f.{number}")
+            list(threads.map(append, mounts, [number + 1, number + 2]))
+            os.rename(mounts[0] / "f", mounts[0] / f"f.{number + 1}")
+    cluster.run("persist", directory)
+    assert sorted(map(int, shell("cat f*", stored()).split())) == list(range(3 * rounds))

@@ -45,7 +45,7 @@ impl Intents {
     /// still has that version.
     async fn hidden_version(&self, mounted: &Arc<Mounted>, path: &NamespacePath) -> Result<Option<Vec<u8>>, Failure> {
         // Look up the expected version by path, not by file id. A writer may have replaced the file meanwhile, because
-        // closing a file takes no path lock. The replacement expects the same stored version.
+        // such a close takes no path lock. The replacement expects the same stored version.
         let condition = self.leader.state(|state| state.condition_at(path).cloned());
         let Some(condition) = condition.filter(|condition| *condition != PersistCondition::Absent) else {
             return Ok(None);

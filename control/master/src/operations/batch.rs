@@ -70,7 +70,8 @@ impl<'a> Item<'a> {
             other => (other, None),
         };
         let caller = Caller { client: principal.client, serial };
-        let description = Description::of(&operation, |file| writes.is_attempt(file));
+        let description =
+            Description::of(&operation, |file| writes.is_attempt(file), |file| writes.deleted_path_of(file));
         Self { principal, caller, operation, description, holder, deferrable }
     }
 
@@ -580,7 +581,7 @@ mod tests {
     use super::*;
 
     fn lock_requests_of(operation: &Operation) -> Result<Vec<LockRequest>, Failure> {
-        Description::of(operation, |_| false).locks
+        Description::of(operation, |_| false, |_| None).locks
     }
 
     #[test]

@@ -241,6 +241,15 @@ impl Writes {
         self.access.claim_name(user, new, batch_cache).await
     }
 
+    /// Returns the path of a write if the bucket has yet to delete an earlier file there. No such delete can appear
+    /// later, because deleting or renaming the path aborts the write.
+    pub(crate) fn deleted_path_of(&self, file: FileKey) -> Option<NamespacePath> {
+        self.leader.state(|state| {
+            let path = state.path_of(state.file(file).filter(|_| state.deferred_count() > 0)?);
+            state.deferred_at(path.as_str()).map(|_| path)
+        })
+    }
+
     /// Converts an operation on a file that is being written, such as a lease renewal or a close, into the change to
     /// propose to Raft.
     pub(crate) fn prepare_file(&self, operation: &Operation) -> Result<Change, Failure> {

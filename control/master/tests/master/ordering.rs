@@ -2,12 +2,13 @@
 //! persisted after its data.
 
 use crate::client::{Client, status};
-use crate::rig::{Rig, TOKEN, eventually, register};
+use crate::rig::{Rig, TOKEN, eventually, mount_bucket, register, with_buckets};
 use crate::writes::{log_publish_intent, publish};
 use citius_control::{FaultHook, FaultPoint};
+use citius_testbed::Bucket;
 use citius_wire::{
-    AccessOperation, Attributes, ClientId, Failure, FileKey, Incarnation, Operation, Outcome, PersistJob,
-    PersistReport, Status, User, UserRole, WorkerId, WriteType,
+    AccessOperation, Attributes, ClientId, DeferrableChange, Failure, FileKey, Incarnation, Operation, Outcome,
+    PersistJob, PersistReport, Status, User, UserRole, WorkerId, WriteType,
 };
 use std::collections::VecDeque;
 use std::fs;
@@ -41,21 +42,26 @@ impl Race {
             }
             false
         });
-        let rig = Rig::with(|config| config.fault = Some(hook));
+        let rig = Rig::with(|config| {
+            with_buckets(config);
+            config.fault = Some(hook);
+        });
         register(&mut rig.client(), 1, 1);
         Self { rig, holds }
     }
 
     /// Runs `rival` while `operation` is paused just before being logged. Returns whether each succeeded.
     fn run(&self, operation: Operation, rival: impl FnOnce() -> bool) -> (bool, bool) {
-        self.run_as(self.rig.client_as(2), operation, rival)
+        let mut client = self.rig.client_as(2);
+        self.run_with(move || client.one(operation).is_ok(), rival)
     }
 
-    fn run_as(&self, mut client: Client, operation: Operation, rival: impl FnOnce() -> bool) -> (bool, bool) {
+    /// Like `run`, for a function whose first change is paused.
+    fn run_with(&self, paused: impl FnOnce() -> bool + Send + 'static, rival: impl FnOnce() -> bool) -> (bool, bool) {
         let (held, is_held) = mpsc::channel();
         let (release, released) = mpsc::channel();
         self.holds.lock().unwrap().push_back(Some((held, released)));
-        let held = std::thread::spawn(move || client.one(operation).is_ok());
+        let held = std::thread::spawn(paused);
         is_held.recv_timeout(Duration::from_secs(60)).unwrap();
         let has_rival_won = rival();
         drop(release);
@@ -121,13 +127,41 @@ fn a_create_that_waits_for_that_of_a_dead_client_gets_the_path() {
     let attributes = Box::new(Attributes { mode: Some(0o777), ..Attributes::default() });
     race.rig.client().done(Operation::Access(Box::new(add_user))).unwrap();
     race.rig.client().done(Operation::SetAttributes { path: "/".into(), attributes }).unwrap();
-    let [dead, mut successor] =
+    let [mut dead, mut successor] =
         [2, 3].map(|id| Client::connect_for("pod", race.rig.master().rpc_address(), &TOKEN, id));
-    let winners = race.run_as(dead, create_through("/f"), || {
-        successor.done(Operation::AbortWrites(ClientId([2; 16]))).unwrap();
-        successor.one(create_through("/f")).is_ok()
-    });
+    let winners = race.run_with(
+        move || dead.one(create_through("/f")).is_ok(),
+        || {
+            successor.done(Operation::AbortWrites(ClientId([2; 16]))).unwrap();
+            successor.one(create_through("/f")).is_ok()
+        },
+    );
     assert_eq!(winners, (true, true));
+}
+
+/// Regression test: a new file takes over the deferred delete of the object at its path. A create that had been checked
+/// just before that file's close knew of neither, so the deleted object stayed, and a rotated log had its lines twice.
+#[test]
+fn a_deleted_object_does_not_survive_a_race_of_two_new_files() {
+    fn close(client: &mut Client, file: FileKey) -> bool {
+        client.done(Operation::Complete { file, length: 0, attributes: None }).is_ok()
+    }
+    let race = Race::new();
+    let [mut first, mut second] = [1, 2].map(|id| race.rig.client_as(id));
+    let bucket = Bucket::default();
+    bucket.put_object("log", "old");
+    mount_bucket(&mut first, "rotated", &bucket);
+    let delete = Operation::Deferrable(Box::new(DeferrableChange::Delete("/b/log".into())));
+    first.done(delete.clone()).unwrap();
+    let file = first.create("/b/log", WriteType::AsyncThrough).unwrap().file;
+    let overwrite = move || {
+        let created = second.create_as("/b/log", WriteType::AsyncThrough, true, false);
+        created.is_ok_and(|created| close(&mut second, created.file))
+    };
+    let (_, is_closed) = race.run_with(overwrite, || close(&mut first, file));
+    assert!(is_closed);
+    first.done(delete).unwrap();
+    eventually("the object is deleted", || bucket.object("log").is_none());
 }
 
 /// Regression test: an exchange swaps two paths through a temporary name, which it must lock. A background upload of

@@ -2,10 +2,12 @@
 
 use crate::client::Client;
 use citius_control::{Error, Master, MasterConfig};
-use citius_understore::{MountSpec, StorePath, UnderStore};
+use citius_testbed::Bucket;
+use citius_understore::{Backend, FOLDERS, MountSpec, Registry, StorePath, UnderStore};
 use citius_wire::{Heartbeat, Incarnation, Member, Register, Registered, Token, WorkerId};
+use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
 use tokio::runtime::Runtime;
@@ -112,6 +114,21 @@ impl Drop for Rig {
             self.crash();
         }
     }
+}
+
+/// The fake buckets, keyed by URI because several tests may share a process.
+static BUCKETS: Mutex<BTreeMap<String, Bucket>> = Mutex::new(BTreeMap::new());
+const BACKENDS: &[Backend] = &[Backend::new(&["bucket"], |spec| Ok(BUCKETS.lock().unwrap()[&spec.uri].mount("")))];
+
+pub(crate) fn with_buckets(config: &mut MasterConfig) {
+    config.under_stores = Registry::new(&[FOLDERS, BACKENDS]);
+}
+
+/// Mounts a fake bucket at `/b`. The master must have been configured by `with_buckets`.
+pub(crate) fn mount_bucket(client: &mut Client, name: &str, bucket: &Bucket) {
+    let uri = format!("bucket://{name}");
+    BUCKETS.lock().unwrap().insert(uri.clone(), bucket.clone());
+    client.mount("/b", &uri, None).unwrap();
 }
 
 pub(crate) fn member(worker: u64, incarnation: u64) -> Member {

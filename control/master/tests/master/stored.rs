@@ -2,28 +2,14 @@
 //! bucket denies requests or is down.
 
 use crate::client::{Client, status};
-use crate::rig::{Rig, eventually};
+use crate::rig::{Rig, eventually, mount_bucket, with_buckets};
 use citius_control::MasterConfig;
 use citius_testbed::{Bucket, Request, RequestFault};
-use citius_understore::{ATTRIBUTES_TREE, Backend, FOLDERS, Registry};
+use citius_understore::ATTRIBUTES_TREE;
 use citius_wire::{Attributes, ExtendedChange, Operation, Status, Time};
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
-use std::sync::{Arc, Mutex};
-
-/// The fake buckets, keyed by URI because several tests may share a process.
-static BUCKETS: Mutex<BTreeMap<String, Bucket>> = Mutex::new(BTreeMap::new());
-const BACKENDS: &[Backend] = &[Backend::new(&["bucket"], |spec| Ok(BUCKETS.lock().unwrap()[&spec.uri].mount("")))];
-
-fn with_buckets(config: &mut MasterConfig) {
-    config.under_stores = Registry::new(&[FOLDERS, BACKENDS]);
-}
-
-fn mount(client: &mut Client, name: &str, bucket: &Bucket) {
-    let uri = format!("bucket://{name}");
-    BUCKETS.lock().unwrap().insert(uri.clone(), bucket.clone());
-    client.mount("/b", &uri, None).unwrap();
-}
 
 fn chmod(path: &str, mode: u32) -> Operation {
     Operation::SetAttributes {
@@ -58,7 +44,7 @@ fn evicted_modes_come_back_for_a_stat_a_listing_and_a_rename() {
     };
     let mut rig = Rig::with(small);
     let mut client = rig.client();
-    mount(&mut client, "evicted", &bucket);
+    mount_bucket(&mut client, "evicted", &bucket);
     assert!(
         client.batch(files.iter().map(|key| chmod(&format!("/b/{key}"), 0o600)).collect()).iter().all(Result::is_ok)
     );
@@ -96,7 +82,7 @@ fn the_log_keeps_a_bounded_number_of_paths_however_many_have_attributes() {
         }
     });
     let mut client = rig.client();
-    mount(&mut client, "many", &bucket);
+    mount_bucket(&mut client, "many", &bucket);
     let attributes =
         |number| Attributes { modified: Some(Time::from_ns(number as u64)), ..Attributes::of_mode(Some(0o750)) };
     let set = |number| Operation::SetAttributes {
@@ -169,12 +155,12 @@ fn a_bucket_that_refuses_closes_its_files_but_not_the_mounts_below_it() {
     std::fs::write(folder.path().join("f"), "x").unwrap();
     let mut rig = Rig::with(with_buckets);
     let mut client = rig.client();
-    mount(&mut client, "refusing", &bucket);
+    mount_bucket(&mut client, "refusing", &bucket);
     client.mount("/b/inner", folder.path().to_str().unwrap(), None).unwrap();
     rig.stop();
 
     let other = Rig::with(with_buckets);
-    mount(&mut other.client(), "refusing", &bucket);
+    mount_bucket(&mut other.client(), "refusing", &bucket);
     other.client().done(chmod("/b/d/f", 0o600)).unwrap();
     eventually("the mode is stored", || attribute_objects(&bucket) == 1);
 
