@@ -167,8 +167,12 @@ impl Cache {
         self.budget.capacity_bytes.saturating_sub(totals.of(Class::Kept) + pinned)
     }
 
+    /// Whether pinned blocks can leave memory for a device. A block that waits for its first bytes has nothing to store
+    /// yet, but it will, so it counts only if a device has room for it.
     pub(super) fn can_move_pins(&self) -> bool {
-        self.entries.movable_pins().next().is_some_and(|(_, entry)| self.can_leave_memory(entry))
+        let has_bytes = |entry: &Entry| entry.has_unstored_bytes || self.entries.stored(entry.block).is_some();
+        let mut pins = self.entries.movable_pins().map(|(_, entry)| entry);
+        pins.find(|entry| has_bytes(entry) || self.fits_below(entry)).is_some_and(|entry| self.can_leave_memory(entry))
     }
 
     /// The memory that can be had by waiting.

@@ -236,6 +236,19 @@ fn pins_leave_room_for_writers() {
     assert_eq!(rig.cache.pin_state().losses, losses + 1);
 }
 
+/// Regression: a block without bytes counted as one that could move to a disk, which lifted the limit. `citius pin`
+/// then succeeded for files that did not fit.
+#[test]
+fn a_load_that_waits_for_its_first_bytes_does_not_lift_the_limit_of_pins() {
+    for (devices, is_refused) in [(&[][..], true), (&[512], false)] {
+        let mut rig = Rig::new(256, devices);
+        rig.send([rule("hot", true, None)]);
+        let ids = [1, 2, 3, 4].map(|key| rig.begin_load(key, &format!("hot/{key}")));
+        rig.send([Event::Filled(ids[3]), Event::Loaded(ids[3], FilePath::new(MountId(1), "hot/4"))]);
+        assert_eq!(rig.cache.pin_refusal(ids[3]).is_some(), is_refused);
+    }
+}
+
 #[test]
 fn pins_in_a_small_memory_yield_to_a_large_block() {
     let mut rig = Rig::new(96, &[]);
