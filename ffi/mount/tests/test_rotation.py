@@ -121,15 +121,15 @@ def test_a_rotated_log_leaves_no_copy_in_the_bucket(fuse, cluster, directory, st
 
     def append(mount, line):
         time.sleep(random.random() / 100)
-        with open(mount / "f", "a") as log:
+        with open(mount / "log", "a") as log:
             log.write(f"{line}\n")
 
     with concurrent.futures.ThreadPoolExecutor() as threads:
         for number in range(0, 3 * rounds, 3):
             append(mounts[1], number)
             cluster.run("persist", directory)
-            os.rename(mounts[0] / "f", mounts[0] / f"f.{number}")
+            os.rename(mounts[0] / "log", mounts[0] / f"log.{number}")
             list(threads.map(append, mounts, [number + 1, number + 2]))
-            os.rename(mounts[0] / "f", mounts[0] / f"f.{number + 1}")
+            os.rename(mounts[0] / "log", mounts[0] / f"log.{number + 1}")
     cluster.run("persist", directory)
-    assert sorted(map(int, shell("cat f*", stored()).split())) == list(range(3 * rounds))
+    assert sorted(map(int, shell("cat log*", stored()).split())) == list(range(3 * rounds))
