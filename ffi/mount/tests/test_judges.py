@@ -15,7 +15,11 @@ PJDFSTEST_CASES = 398
 PERMISSION_PATTERNS, PERMISSION_CASES = ["chmod::", "chown::", "perm", "uid_gid", "nobody", "owner", "_fail"], 49
 DIFFERENCES = {line for line in (HERE / "pjdfstest-differences.txt").read_text().splitlines() if line and not line.startswith("#")}
 # A million operations are 100 runs, because fsx 0.3.2 gets slower and slower, and aborts before the end of a single long one.
-FSX_OPERATIONS, FSX_RUNS = (10_000, 100) if os.environ.get("CITIUS_FULL_SIZE") else (3_000, 1)
+# They take hours on two cores, so only `ci/test --long` runs them.
+if os.environ.get("CITIUS_LONG"):
+    FSX_OPERATIONS, FSX_RUNS = 10_000, 100
+else:
+    FSX_OPERATIONS, FSX_RUNS = (10_000, 3) if os.environ.get("CITIUS_FULL_SIZE") else (3_000, 1)
 PROMISES = ["--write-type=cache-through", "--write-type=async-through", "--write-back"]
 # A run of pjdfstest can take minutes, so only `ci/test --all` runs it with every promise.
 PJDFSTEST_PROMISES = PROMISES if os.environ.get("CITIUS_FULL_SIZE") else PROMISES[:1]
@@ -48,6 +52,7 @@ def test_the_permission_cases_of_pjdfstest_pass_when_the_mount_acts_for_each_use
 
 
 @pytest.mark.parametrize("promise", PROMISES)
+@pytest.mark.timeout(600 * FSX_RUNS)
 def test_fsx(fuse, tmp_path, promise):
     here = fuse(promise)
     for seed in range(1, FSX_RUNS + 1):
