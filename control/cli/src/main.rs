@@ -10,7 +10,7 @@
 //! | `command/` | the other commands, one file for each or for a few related ones |
 //! | `memory` | the allocator, and the memory that this process may use |
 //! | `mode` | permission bits, as `chmod` changes and `ls` shows them |
-//! | `signals` | SIGINT and SIGTERM |
+//! | `signals` | SIGINT, SIGTERM and SIGHUP |
 //! | `under_stores` | the kinds of under-stores that this build can mount |
 //! | `output`, `error` | tables and JSON, errors and exit codes |
 

@@ -2,8 +2,8 @@
 //! them down.
 //!
 //! Each locks its home, starts its services on a tokio runtime that does not use the shards' cores, and prints their
-//! addresses and the next commands to standard error. SIGINT or SIGTERM ends it: a worker is drained, requests in
-//! progress are finished, and the exit code is 0.
+//! addresses and the next commands to standard error. SIGINT, SIGTERM or SIGHUP ends it: a worker is drained, requests
+//! in progress are finished, and the exit code is 0.
 
 mod cores;
 pub(crate) mod csi;
@@ -80,7 +80,7 @@ fn run_on(cores: &Cores, services: impl Future<Output = Result<(), CliError>>) -
 /// Tells clients and systemd that the service has started. Whoever learns that may stop it at once, so signals are
 /// handled first.
 fn announce_ready(home: &Home, endpoint: &str) -> Result<StopSignals, CliError> {
-    let stop = StopSignals::listen()?;
+    let stop = StopSignals::listen()?.with_hangup()?;
     home.write_endpoint(endpoint)?;
     notify_ready();
     Ok(stop)
