@@ -18,8 +18,8 @@ use crate::namespace::batch_cache::BatchCache;
 use crate::namespace::resolve::{PathEntry, is_valid_name, relative_to_mount};
 use crate::namespace::revalidation::is_listed_object_store;
 use crate::namespace::store_listing::StoreListing;
-use crate::path_locks::{LockRequest, LockScope};
-use crate::state::{Action, Change, DeferredChange, Move, MovedObject, Overlay, Source, State};
+use crate::namespace::waits::Turn;
+use crate::state::{Action, Change, DeferredChange, Move, MovedObject, Overlay, Source};
 use crate::stored_attributes::SeenFile;
 use crate::stores::table::Mounted;
 
@@ -100,15 +100,12 @@ impl Intents {
 
     /// Undoes the deferred rename of a file if copying its object to the new key has failed permanently.
     pub(crate) async fn check_failed_copy(&self, file: FileKey, failure: &Failure) -> Result<(), Failure> {
-        let find = |state: &State| Some((state.path_of(state.file(file)?), state.source_of(file)?.clone()));
-        let Some((to, source)) = self.leader.state(find) else { return Ok(()) };
+        let find_source = || self.leader.state(|state| state.source_of(file).cloned());
+        let Some(source) = find_source() else { return Ok(()) };
         let from = NamespacePath::parse(&source.path)?;
         // The old path is locked too, because undoing the rename forbids a new file there to overwrite the object.
-        let mut requests =
-            Vec::from([&from, &to].map(|path| LockRequest { path: path.clone(), scope: LockScope::Name }));
-        requests.dedup();
-        let _guard = self.resolver.wait_for_locks(&to, self.resolver.locks.lock(&requests)).await?;
-        if self.leader.state(find).is_none_or(|(path, _)| path != to) {
+        let guard = self.resolver.lock_file(file, Some(&from), Turn::InLine).await?;
+        if guard.is_none() || find_source().is_none() {
             return Ok(());
         }
         let found = self.resolver.stat_uncached(&self.leader.find_mount(&from)?, &from).await?;

@@ -13,7 +13,7 @@
 //! | `staging` | saves requests in the staging directories of Hadoop and Spark jobs |
 //! | `overlap` | refuses to copy or move data into itself, by whichever paths |
 //! | `batch_cache` | shares parent directory lookups and new file ids among batched operations |
-//! | `waits`, `pending_intents` | track slow operations and stalled under-store changes, to explain delays |
+//! | `waits`, `pending_intents` | wait for path locks; track slow operations and stalled changes, to explain delays |
 //! | `reading` | `stat`, `open` and `ring` |
 //! | `pipelined_stats` | a shortcut for stats that arrive together |
 //! | `recent_mkdirs` | remembers the directories whose creation may still be in progress |
@@ -43,7 +43,7 @@ pub(crate) mod resolve;
 pub(crate) mod revalidation;
 mod staging;
 pub(crate) mod store_listing;
-mod waits;
+pub(crate) mod waits;
 mod walks;
 
 use std::sync::{Arc, Weak};

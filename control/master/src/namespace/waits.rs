@@ -1,15 +1,16 @@
-//! Tracks slow operations, so that a client can ask why its request is taking long. An operation waits either for path
-//! locks or for its under-store.
+//! Waits for path locks, and tracks slow operations, so that a client can ask why its request is taking long. An
+//! operation waits either for path locks or for its under-store.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use citius_understore::Fence;
-use citius_wire::{Failure, NamespacePath, Outcome, Status};
+use citius_wire::{Failure, FileKey, NamespacePath, Outcome, Status};
 use parking_lot::Mutex;
 use tokio::time::timeout;
 
 use super::Resolver;
+use crate::path_locks::{LockGuard, LockRequest, LockScope};
 use crate::state::{Caller, Intent, IntentId};
 
 /// How long an operation waits for the locks on its paths.
@@ -62,7 +63,35 @@ impl Drop for Waiting<'_> {
     }
 }
 
+/// Whether a request for a path lock queues behind deletes and renames that are waiting to lock an ancestor directory.
+#[derive(Clone, Copy)]
+pub(crate) enum Turn {
+    InLine,
+    /// Skips the queue. This is needed to finish publishing a file to its under-store, because the queued changes would
+    /// be refused until then.
+    Ahead,
+}
+
 impl Resolver {
+    /// Locks the path of a file together with `other_path`, and returns the file's path. Returns `None` if the file is
+    /// gone, or was renamed during the wait.
+    pub(crate) async fn lock_file(
+        &self,
+        file: FileKey,
+        other_path: Option<&NamespacePath>,
+        turn: Turn,
+    ) -> Result<Option<(NamespacePath, LockGuard)>, Failure> {
+        let current_path = || self.leader.state(|state| state.file(file).map(|file| state.path_of(file)));
+        let Some(path) = current_path() else { return Ok(None) };
+        let paths = other_path.filter(|other| **other != path).into_iter().chain([&path]);
+        let requests: Vec<_> = paths.map(|path| LockRequest { path: path.clone(), scope: LockScope::Name }).collect();
+        let guard = match turn {
+            Turn::InLine => self.wait_for_locks(&path, self.locks.lock(&requests)).await?,
+            Turn::Ahead => self.wait_for_locks(&path, self.locks.lock_ahead(&requests)).await?,
+        };
+        Ok((current_path().as_ref() == Some(&path)).then_some((path, guard)))
+    }
+
     /// Waits at most [`LOCK_TIMEOUT`] to acquire path locks. `path` is the first of the paths to lock.
     pub(crate) async fn wait_for_locks<T>(
         &self,

@@ -29,7 +29,8 @@ use crate::metadata_cache::Found;
 use crate::namespace::batch_cache::BatchCache;
 use crate::namespace::reading::{CAPABILITY_USER, stored_source, unpersisted_origin};
 use crate::namespace::resolve::{PathEntry, not_found, parse_store_path};
-use crate::path_locks::{LockGuard, LockRequest, LockScope};
+use crate::namespace::waits::Turn;
+use crate::path_locks::LockGuard;
 use crate::state::{Change, Command, Overlay, Reply, State, WorkerIncarnation, WriteOutcome, WrittenFile};
 use crate::stores::table::Mounted;
 
@@ -71,15 +72,6 @@ impl Persisting {
     fn urgency_of(&self, worker: WorkerId) -> Arc<Notify> {
         Arc::clone(self.urgencies.lock().entry(worker).or_default())
     }
-}
-
-/// Whether a request for a path lock queues behind deletes and renames that are waiting to lock an ancestor directory.
-#[derive(Clone, Copy)]
-pub(crate) enum Turn {
-    InLine,
-    /// Skips the queue. This is needed to finish publishing a file to its under-store, because the queued changes would
-    /// be refused until then.
-    Ahead,
 }
 
 impl Writes {
@@ -152,7 +144,7 @@ impl Writes {
         }
         let file = self.leader.state(|state| state.backlog().attempt(id).map_or(id, |(file, _)| file));
         let turn = if matches!(step, Change::PublishDone { .. }) { Turn::Ahead } else { Turn::InLine };
-        Ok(self.lock_file(file, turn).await?.map(|(_, guard)| guard))
+        Ok(self.resolver.lock_file(file, None, turn).await?.map(|(_, guard)| guard))
     }
 
     /// Logs that a background upload is about to make its file visible in the under-store, or that any kind of write
@@ -193,22 +185,6 @@ impl Writes {
         self.leader.state(|state| {
             locks.retain(|id, _| state.backlog().attempt(*id).is_some_and(|(_, attempt)| attempt.has_intent))
         });
-    }
-
-    /// Locks the path of a file. `None` if the file is gone, or was renamed meanwhile.
-    pub(super) async fn lock_file(
-        &self,
-        file: FileKey,
-        turn: Turn,
-    ) -> Result<Option<(NamespacePath, LockGuard)>, Failure> {
-        let current_path = || self.leader.state(|state| state.file(file).map(|file| state.path_of(file)));
-        let Some(path) = current_path() else { return Ok(None) };
-        let request = [LockRequest { path: path.clone(), scope: LockScope::Name }];
-        let guard = match turn {
-            Turn::InLine => self.resolver.wait_for_locks(&path, self.resolver.locks.lock(&request)).await?,
-            Turn::Ahead => self.resolver.wait_for_locks(&path, self.resolver.locks.lock_ahead(&request)).await?,
-        };
-        Ok((current_path().as_ref() == Some(&path)).then_some((path, guard)))
     }
 
     /// Ends the persist attempts that a worker no longer reports as running. They have failed, or the worker never
@@ -262,7 +238,7 @@ impl Writes {
     /// the under-store. A worker must not do this: without the path lock it could bring back a directory that a user
     /// has just deleted.
     async fn restore_parent(&self, file: FileKey) -> Result<(), Failure> {
-        let Some((path, _guard)) = self.lock_file(file, Turn::InLine).await? else { return Ok(()) };
+        let Some((path, _guard)) = self.resolver.lock_file(file, None, Turn::InLine).await? else { return Ok(()) };
         let mounted = self.resolver.resolve_uncached(&path).await?.mounted;
         let Some(parent) = parse_store_path(&mounted, &path)?.parent().filter(|parent| !parent.is_root()) else {
             return Ok(());

@@ -5,11 +5,11 @@ use citius_understore::VersionToken;
 use citius_wire::{Failure, FileKey, NamespacePath, Outcome, Status, conflict_name};
 
 use super::Writes;
-use super::backlog::Turn;
 use crate::callers::Viewer;
 use crate::changes::hidden_versions::path_room;
 use crate::metadata_cache::Found;
 use crate::namespace::resolve::{PathEntry, relative_to_mount};
+use crate::namespace::waits::Turn;
 use crate::state::{ConditionChange, Conflict, PersistCondition};
 
 impl Writes {
@@ -45,7 +45,7 @@ impl Writes {
     /// This first takes the lock on the path, which is not free until the outcome of the failed upload is known. So a
     /// file found at the path cannot be a late result of that upload.
     pub(super) async fn resolve_conflict(&self, file: FileKey) -> Result<(), Failure> {
-        let Some((path, _guard)) = self.lock_file(file, Turn::InLine).await? else { return Ok(()) };
+        let Some((path, _guard)) = self.resolver.lock_file(file, None, Turn::InLine).await? else { return Ok(()) };
         let mounted = self.resolver.resolve_uncached(&path).await?.mounted;
         let condition = self.leader.state(|state| state.persist_condition(file).clone());
         match self.resolver.stat_uncached(&mounted, &path).await? {
