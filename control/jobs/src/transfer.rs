@@ -124,16 +124,16 @@ fn create_directory(attempt: &Attempt, dir: &Entry) -> Result<(), Error> {
     if attempt.job.kind == JobKind::Move { copy_attributes(attempt, dir, &to) } else { Ok(()) }
 }
 
-/// Like mv(1), it leaves out an owner or a group that the user cannot give.
+/// Copies the attributes of a moved entry. Like mv(1), it skips an owner or a group that the user may not assign.
 fn copy_attributes(attempt: &Attempt, from: &Entry, to: &str) -> Result<(), Error> {
     // Other copies get their final mode when they are created. A move sets it afterwards, because it also keeps the
     // extended attributes and the ACL, which have to be set before the mode.
     let client = &attempt.client;
-    // Before the mode, which may take away the right to set them.
+    // The new mode may take away the right to set extended attributes.
     client.copy_extended_attributes(&from.path, to)?;
     let mut attributes = from.info.attributes.as_deref().cloned().unwrap_or_default();
     if from.info.kind == EntryKind::File {
-        // Its times have come with its content.
+        // A file's times were already copied with its content.
         attributes = attributes.take_rights();
     }
     if attributes.is_empty() {
@@ -144,7 +144,7 @@ fn copy_attributes(attempt: &Attempt, from: &Entry, to: &str) -> Result<(), Erro
     if !user.is_superuser() {
         attributes.owner = None;
         if attributes.group.take_if(|group| !user.is_in(group)).is_some() {
-            // The members of its new group have been others so far.
+            // The copy gets a different group. Limit that group to the rights that the source gives to "other".
             let of_others = source.access.get(&AclTag::Other).unwrap_or(0);
             source
                 .access
@@ -156,7 +156,7 @@ fn copy_attributes(attempt: &Attempt, from: &Entry, to: &str) -> Result<(), Erro
                 attributes.mode.map(|mode| if mode == SYMLINK_MODE { mode } else { mode & (source.mode() | !0o070) });
         }
     }
-    // First: without its ACL, a mode would give the rights of the mask to the group.
+    // Set the ACL before the mode. The mode's group bits hold the ACL's mask, and would otherwise apply to the group.
     if attributes.mode.is_some() && (source.access.is_extended() || !source.default.0.is_empty()) {
         let replace = |acl: Acl| AclEdit { strip: true, set: acl.0, remove: Vec::new() };
         client.change_acl(to, AclChange { access: replace(source.access), default: replace(source.default) })?;
