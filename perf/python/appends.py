@@ -40,16 +40,28 @@ def main() -> None:
         citius.mount("/s3", bucket, sync_interval=None)
         (folder / "log").write_bytes(os.urandom(arguments.mib * MIB))
         citius.run("cp", f"file:{folder}/log", "/s3/log")
-        citius.run("fuse", folder / "mount", "--path=/s3", "--write-type=async-through", "--background", f"--log-file={folder}/fuse.log")
+        citius.run(
+            "fuse",
+            folder / "mount",
+            "--path=/s3",
+            "--write-type=async-through",
+            "--background",
+            f"--log-file={folder}/fuse.log",
+        )
         stack.callback(subprocess.run, ["umount", "--lazy", folder / "mount"])
         os.sync()
         sent.value = 0
-        pairs = [[append(folder / name, b"%99d\n" % number) for name in ("log", "mount/log")] for number in range(arguments.appends)]
+        pairs = [
+            [append(folder / name, b"%99d\n" % number) for name in ("log", "mount/log")]
+            for number in range(arguments.appends)
+        ]
         citius.run("persist", "/s3")
         citius.run("free", "/s3")
         assert subprocess.check_output([citius.program, "cat", "/s3/log"]) == (folder / "log").read_bytes()
         disk_ms, mount_ms = (sum(seconds) * 1000 / len(pairs) for seconds in zip(*pairs))
-        print(f"{sent.value / MIB:.0f} MiB sent to the store; {mount_ms:.2f} ms for each append, {disk_ms:.2f} ms on the local disk")
+        print(
+            f"{sent.value / MIB:.0f} MiB sent to the store; {mount_ms:.2f} ms for each append, {disk_ms:.2f} ms on the local disk"
+        )
 
 
 if __name__ == "__main__":

@@ -79,7 +79,9 @@ def main() -> None:
             server.mount("/s3", proxied)
             paths = ["/s3/cached", *(f"/s3/cold/{number}" for number in range(arguments.reads))]
             fsspec.filesystem("citius").pipe(dict.fromkeys(paths, bytes(FILE_BYTES)))
-            print("| cold reads in flight | threads | cached read alone, µs | beside them, µs | ratio |\n|--:|--:|--:|--:|--:|")
+            print(
+                "| cold reads in flight | threads | cached read alone, µs | beside them, µs | ratio |\n|--:|--:|--:|--:|--:|"
+            )
             for _ in range(arguments.rounds):
                 server.run("free", "/s3/cold")
                 asyncio.run(read_beside_cold_reads(multiprocessing.active_children()[0].pid))

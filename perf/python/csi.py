@@ -73,18 +73,42 @@ def keeper(program, home, duration="1h", **options):
 class Driver(Service):
     def __init__(self, cluster, folder, *flags, node=socket.gethostname()):
         self.folder, self.targets = folder, []
-        command = [cluster.program, "csi", f"--home={cluster.home}", f"--socket={folder}/socket", f"--state-dir={folder}/state"]
+        command = [
+            cluster.program,
+            "csi",
+            f"--home={cluster.home}",
+            f"--socket={folder}/socket",
+            f"--state-dir={folder}/state",
+        ]
         super().__init__([*command, f"--node={node}", f"--spool-dir={folder}", *flags], folder / "socket")
 
     def __exit__(self, *_):
-        subprocess.run(["umount", "--force", "--lazy", "--no-canonicalize", *self.targets], capture_output=True, check=False)
+        subprocess.run(
+            ["umount", "--force", "--lazy", "--no-canonicalize", *self.targets], capture_output=True, check=False
+        )
         self.stop()
 
     def call(self, method, fields):
         """Returns the bytes of the reply, with its headers."""
         body = encode(fields)
-        command = ["curl", "--silent", "--http2-prior-knowledge", "--noproxy", "*", "--unix-socket", self.socket, "--dump-header", "-"]
-        command += ["--header", "content-type: application/grpc", "--data-binary", "@-", f"http://localhost/csi.v1.{method}"]
+        command = [
+            "curl",
+            "--silent",
+            "--http2-prior-knowledge",
+            "--noproxy",
+            "*",
+            "--unix-socket",
+            self.socket,
+            "--dump-header",
+            "-",
+        ]
+        command += [
+            "--header",
+            "content-type: application/grpc",
+            "--data-binary",
+            "@-",
+            f"http://localhost/csi.v1.{method}",
+        ]
         reply = subprocess.check_output(command, input=len(body).to_bytes(5) + body, timeout=START_TIMEOUT)
         if code := int(re.search(rb"grpc-status: (\d+)", reply)[1]):
             raise Refused(f"{code}: " + urllib.parse.unquote(re.search(rb"grpc-message: (.*)\r", reply)[1]))
@@ -96,12 +120,25 @@ class Driver(Service):
         reply = self.call("Controller/CreateVolume", {1: name, 2: {1: capacity}, 3: {2: {}}, 4: pairs(parameters)})
         return re.search(rb"(keep|delete):[\w/-]+", reply)[0].decode()
 
-    def publish(self, account="train@ml", options=(), access=READ_WRITE_MANY, read_only=False, inline=False, secrets={}, target=None, **attributes):
+    def publish(
+        self,
+        account="train@ml",
+        options=(),
+        access=READ_WRITE_MANY,
+        read_only=False,
+        inline=False,
+        secrets={},
+        target=None,
+        **attributes,
+    ):
         self.targets.append(target := target or self.folder / f"volume-{len(self.targets)}")
         facts = zip(["serviceAccount.name", "pod.namespace", "ephemeral"], [*account.split("@"), str(inline).lower()])
         attributes |= {f"csi.storage.k8s.io/{key}": value for key, value in facts}
         capability = {2: {2: list(options)}, 3: {1: access}}
-        self.call("Node/NodePublishVolume", {1: "id", 4: target, 5: capability, 6: read_only, 7: pairs(secrets), 8: pairs(attributes)})
+        self.call(
+            "Node/NodePublishVolume",
+            {1: "id", 4: target, 5: capability, 6: read_only, 7: pairs(secrets), 8: pairs(attributes)},
+        )
         return target
 
     def unpublish(self, target):

@@ -49,7 +49,11 @@ def main() -> None:
     parser.add_argument("--mib", type=int, default=64, help="default: %(default)s")
     parser.add_argument("--step-kib", type=int, default=64, help="default: %(default)s")
     options, program, sent = parser.parse_args(), os.environ["CITIUS_BIN"], multiprocessing.Value("q")
-    with tempfile.TemporaryDirectory() as folder, seaweedfs(Path(folder)) as direct, delayed(direct, STORE_DELAY, sent=sent) as bucket:
+    with (
+        tempfile.TemporaryDirectory() as folder,
+        seaweedfs(Path(folder)) as direct,
+        delayed(direct, STORE_DELAY, sent=sent) as bucket,
+    ):
         with by_citius(program, "--write-type=async-through", Path(folder), bucket) as top:
             print("| database | seconds | sent to the bucket, for each byte written |\n|---|--:|--:|")
             for name, write in {"LMDB": by_lmdb, "RocksDB": by_rocksdb, "TileDB": by_tiledb}.items():

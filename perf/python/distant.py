@@ -50,9 +50,13 @@ class Rig:
 
     def __init__(self, stack: ExitStack, options: argparse.Namespace):
         self.options, self.requests, self.copies = options, multiprocessing.Value("q"), multiprocessing.Value("q")
-        self.folder, self.tmpfs = [Path(stack.enter_context(tempfile.TemporaryDirectory(dir=top))) for top in (None, "/dev/shm")]
+        self.folder, self.tmpfs = [
+            Path(stack.enter_context(tempfile.TemporaryDirectory(dir=top))) for top in (None, "/dev/shm")
+        ]
         self.near = stack.enter_context(seaweedfs(self.folder))
-        self.bucket = stack.enter_context(delayed(self.near, STORE_DELAY, CONNECTION_BYTES_PER_SECOND, requests=self.requests, copies=self.copies))
+        self.bucket = stack.enter_context(
+            delayed(self.near, STORE_DELAY, CONNECTION_BYTES_PER_SECOND, requests=self.requests, copies=self.copies)
+        )
         self.boto3, self.stack = client(self.bucket, RANGES_IN_FLIGHT), stack.enter_context(ExitStack())
         # No ACLs, as in every new bucket at Amazon. With them, each copy takes a request more.
         ownership = {"Rules": [{"ObjectOwnership": "BucketOwnerEnforced"}]}
@@ -86,13 +90,21 @@ class Rig:
         bucket, commands = self.bucket, {"citius fuse": '"$CITIUS_BIN" --quiet fuse --path=/far "$DIR"'}
         if self.options.rclone:
             remote = ":s3,provider=Other,env_auth,endpoint='$AWS_ENDPOINT_URL':$BUCKET"
-            commands["rclone mount"] = f'{self.options.rclone} mount -q --vfs-cache-mode=full --cache-dir="$DIR.cache" "{remote}" "$DIR"'
+            commands["rclone mount"] = (
+                f'{self.options.rclone} mount -q --vfs-cache-mode=full --cache-dir="$DIR.cache" "{remote}" "$DIR"'
+            )
         for name, command in {**commands, **dict(peer.split("=", 1) for peer in self.options.peer)}.items():
             self.restart()
             (top := self.scratch / "mount").mkdir()
-            variables = {"AWS_ENDPOINT_URL": bucket.endpoint, "AWS_ACCESS_KEY_ID": bucket.key, "AWS_SECRET_ACCESS_KEY": bucket.secret}
+            variables = {
+                "AWS_ENDPOINT_URL": bucket.endpoint,
+                "AWS_ACCESS_KEY_ID": bucket.key,
+                "AWS_SECRET_ACCESS_KEY": bucket.secret,
+            }
             variables |= {"BUCKET": bucket.name, "DIR": str(top)}
-            process = self.stack.enter_context(subprocess.Popen(f"exec {command}", shell=True, env=os.environ | variables))
+            process = self.stack.enter_context(
+                subprocess.Popen(f"exec {command}", shell=True, env=os.environ | variables)
+            )
             self.stack.callback(process.terminate)
             deadline = time.monotonic() + START_TIMEOUT
             while not top.is_mount():
@@ -109,7 +121,12 @@ class Rig:
             done += files_per_item
             if not side.startswith("citius") and time.perf_counter() - began > self.options.seconds:
                 break
-        row(workload, side, f"{done / (time.perf_counter() - began):,.0f} files/s", f"{self.requests.value - before:,} for {done:,} files")
+        row(
+            workload,
+            side,
+            f"{done / (time.perf_counter() - began):,.0f} files/s",
+            f"{self.requests.value - before:,} for {done:,} files",
+        )
 
     def read(self, name: str) -> None:
         with self.client.open(f"/far/{name}") as file:
@@ -146,7 +163,13 @@ def walk(rig: Rig) -> None:
     for side, top in rig.mounts():
         for state in "cold", "again":
             rig.measure(f"walk, {state}", side, lambda path: list(os.walk(path)), [top / "tree"], count)
-    rig.measure("walk, cold", "boto3", list, [rig.boto3.get_paginator("list_objects_v2").paginate(Bucket=rig.bucket.name, Prefix="tree/")], count)
+    rig.measure(
+        "walk, cold",
+        "boto3",
+        list,
+        [rig.boto3.get_paginator("list_objects_v2").paginate(Bucket=rig.bucket.name, Prefix="tree/")],
+        count,
+    )
     for state in "cold", "again":
         rig.measure(f"walk, {state}", "citius", by_citius, ["/far/tree"], count)
 
@@ -162,7 +185,12 @@ def write(rig: Rig) -> None:
     for side, top in rig.mounts():
         (top / side).mkdir()
         rig.measure(workload, side, lambda name: (top / side / name).write_bytes(content), names)
-    rig.measure(workload, "boto3", lambda name: rig.boto3.put_object(Bucket=rig.bucket.name, Key=f"boto3/{name}", Body=content), names)
+    rig.measure(
+        workload,
+        "boto3",
+        lambda name: rig.boto3.put_object(Bucket=rig.bucket.name, Key=f"boto3/{name}", Body=content),
+        names,
+    )
     for write_type in "cache-through", "async-through":
         rig.citius.run("mkdir", f"/far/{write_type}")
         rig.measure(workload, f"citius, {write_type}", partial(by_citius, write_type), names)
@@ -194,11 +222,16 @@ def spark(rig: Rig) -> None:
     for side, arguments in {**sides, "citius, upload at commit": "citius:///far/uploaded true"}.items():
         rig.restart()
         requests, copies = rig.requests.value, rig.copies.value
-        taken = float(submit(rig.scratch, Path(rig.citius.program), rig.bucket, SPARK_3, "Write", arguments.split()).split()[-1])
+        taken = float(
+            submit(rig.scratch, Path(rig.citius.program), rig.bucket, SPARK_3, "Write", arguments.split()).split()[-1]
+        )
         counts = f"{rig.requests.value - requests}, with {rig.copies.value - copies} copies"
         row("Spark writes 8 files", side, f"{taken * 1000:,.0f} ms", counts)
         if side != "S3A":
-            parts = [entry.path.removeprefix("/far/") for entry in rig.client.list(arguments.split()[0].removeprefix("citius://"))]
+            parts = [
+                entry.path.removeprefix("/far/")
+                for entry in rig.client.list(arguments.split()[0].removeprefix("citius://"))
+            ]
             rig.measure("reading its output", side, rig.read, parts)
 
 
@@ -237,8 +270,16 @@ def sequential(rig: Rig) -> None:
     (rig.tmpfs / "large").mkdir()
     write_in_order(open, rig.tmpfs / "large/0", mib := rig.options.large_mib)
     rig.upload("large")
-    sides = {"citius, on its host": partial(by_citius, os.uname().nodename), "citius, on another": partial(by_citius, "other")}
-    medians(rig, "cold sequential read", {**sides, f"boto3, {RANGES_IN_FLIGHT} ranges": by_boto3}, lambda taken: f"{mib / taken:,.0f} MiB/s")
+    sides = {
+        "citius, on its host": partial(by_citius, os.uname().nodename),
+        "citius, on another": partial(by_citius, "other"),
+    }
+    medians(
+        rig,
+        "cold sequential read",
+        {**sides, f"boto3, {RANGES_IN_FLIGHT} ranges": by_boto3},
+        lambda taken: f"{mib / taken:,.0f} MiB/s",
+    )
 
 
 def medians(rig: Rig, workload: str, sides: dict[str, Callable[[], float]], show: Callable[[float], str]) -> None:
@@ -259,7 +300,9 @@ def scan(rig: Rig) -> None:
     from citius.filesystem import CitiusFileSystem
 
     def timed(top: str, system) -> float:
-        return seconds(lambda: pyarrow.parquet.read_table(f"{top}/table", columns=["c2", "c9", "c15"], filesystem=system))
+        return seconds(
+            lambda: pyarrow.parquet.read_table(f"{top}/table", columns=["c2", "c9", "c15"], filesystem=system)
+        )
 
     def cold() -> float:
         rig.citius.run("free", "/far/table")
@@ -269,12 +312,25 @@ def scan(rig: Rig) -> None:
     (rig.tmpfs / "table").mkdir()
     table = pyarrow.table({f"c{column}": pyarrow.compute.random(400_000) for column in range(20)})
     for number in range(8):
-        pyarrow.parquet.write_table(table, rig.tmpfs / f"table/{number}.parquet", row_group_size=50_000, use_dictionary=False)
+        pyarrow.parquet.write_table(
+            table, rig.tmpfs / f"table/{number}.parquet", row_group_size=50_000, use_dictionary=False
+        )
     rig.upload("table")
     bucket, own = rig.bucket, CitiusFileSystem(skip_instance_cache=True)
-    s3 = pyarrow.fs.S3FileSystem(endpoint_override=bucket.endpoint, access_key=bucket.key, secret_key=bucket.secret, region=bucket.region)
-    sides = {"citius, cold": cold, "straight from S3": partial(timed, bucket.name, s3), "citius, cached": partial(timed, "/far", own)}
-    medians(rig, "pyarrow scans 3 of 20 columns", {**sides, "tmpfs": partial(timed, str(rig.tmpfs), None)}, lambda taken: f"{taken * 1000:.0f} ms")
+    s3 = pyarrow.fs.S3FileSystem(
+        endpoint_override=bucket.endpoint, access_key=bucket.key, secret_key=bucket.secret, region=bucket.region
+    )
+    sides = {
+        "citius, cold": cold,
+        "straight from S3": partial(timed, bucket.name, s3),
+        "citius, cached": partial(timed, "/far", own),
+    }
+    medians(
+        rig,
+        "pyarrow scans 3 of 20 columns",
+        {**sides, "tmpfs": partial(timed, str(rig.tmpfs), None)},
+        lambda taken: f"{taken * 1000:.0f} ms",
+    )
 
 
 def epochs(rig: Rig) -> None:
@@ -302,14 +358,26 @@ def sizes(rig: Rig) -> None:
 
 
 def main() -> None:
-    parts = {part.__name__: part for part in [read, walk, write, trees, rename, spark, sequential, scan, epochs, sizes, events]}
-    parser = argparse.ArgumentParser("citius-perf distant", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parts = {
+        part.__name__: part
+        for part in [read, walk, write, trees, rename, spark, sequential, scan, epochs, sizes, events]
+    }
+    parser = argparse.ArgumentParser(
+        "citius-perf distant", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
     parser.add_argument("--only", default=",".join(parts), metavar="PARTS", help="default: %(default)s")
     parser.add_argument("--rclone", metavar="PROGRAM", help="also measure `rclone mount --vfs-cache-mode full`")
     about = "also measure a command that shows $BUCKET of $AWS_ENDPOINT_URL at $DIR until it gets SIGTERM"
     parser.add_argument("--peer", action="append", default=[], metavar="NAME=COMMAND", help=about)
     parser.add_argument("--before", metavar="PROGRAM", help="also measure the mounts of this build in the part `trees`")
-    for name, default in {"rounds": 3, "source-files": 2000, "seconds": 4, "small-files": 5000, "listed-files": 20_000, "large-mib": 1024}.items():
+    for name, default in {
+        "rounds": 3,
+        "source-files": 2000,
+        "seconds": 4,
+        "small-files": 5000,
+        "listed-files": 20_000,
+        "large-mib": 1024,
+    }.items():
         parser.add_argument(f"--{name}", type=int, default=default, metavar="N", help="default: %(default)s")
     options = parser.parse_args()
     chosen = [parts.get(name) or parser.error(f"there is no part {name}") for name in options.only.split(",")]

@@ -28,10 +28,23 @@ def main() -> None:
         rig, length = Rig(stack, options, 2 * options.files * options.file_mb, STORE_DELAY), options.file_mb * 1_000_000
 
         def run(top: Path, *more: str) -> None:
-            data = [f"data_folder={top}", f"num_files_train={options.files}", f"record_length={length}", f"record_length_stdev={length // 2}"]
-            settings = [*(f"dataset.{it}" for it in data), "reader.read_threads=2", "train.epochs=2", "workflow.checkpoint=False", *more]
+            data = [
+                f"data_folder={top}",
+                f"num_files_train={options.files}",
+                f"record_length={length}",
+                f"record_length_stdev={length // 2}",
+            ]
+            settings = [
+                *(f"dataset.{it}" for it in data),
+                "reader.read_threads=2",
+                "train.epochs=2",
+                "workflow.checkpoint=False",
+                *more,
+            ]
             flags = [f"++workload.{it}" for it in [*settings, f"output.folder={rig.folder}/dlio"]]
-            done = subprocess.run([options.program, "workload=unet3d_a100", *flags], cwd=rig.folder, capture_output=True, text=True)
+            done = subprocess.run(
+                [options.program, "workload=unet3d_a100", *flags], cwd=rig.folder, capture_output=True, text=True
+            )
             assert done.returncode == 0, done.stderr
 
         def utilisation(top: Path) -> float:

@@ -20,7 +20,19 @@ from pathlib import Path
 
 import numpy
 import safetensors.numpy
-from mount import FILE_BYTES, MIB, QUIET_INTERVAL, STORE_DELAY, ratio, read_files, read_in_order, row, seconds, write_files, write_in_order
+from mount import (
+    FILE_BYTES,
+    MIB,
+    QUIET_INTERVAL,
+    STORE_DELAY,
+    ratio,
+    read_files,
+    read_in_order,
+    row,
+    seconds,
+    write_files,
+    write_in_order,
+)
 from servers import Bucket, citius_local, citius_worker, delayed, seaweedfs
 
 TENSOR_MIB, SHARD_MIB, RECORD_THREADS, SMALL_FILES = 16, 256, 16, 2000
@@ -43,7 +55,9 @@ class Build:
     def mounted(self) -> Iterator[Path]:
         """A new mount, which has seen no file."""
         top = self.folder / "mount"
-        with subprocess.Popen([self.citius.program, f"--home={self.citius.home}", "--quiet", "fuse", "--path=/s3", top]) as self.supervisor:
+        with subprocess.Popen(
+            [self.citius.program, f"--home={self.citius.home}", "--quiet", "fuse", "--path=/s3", top]
+        ) as self.supervisor:
             try:
                 while not top.is_mount():
                     assert self.supervisor.poll() is None
@@ -56,13 +70,24 @@ class Build:
 class Run:
     """The clusters of both builds, and the files of their bucket on tmpfs."""
 
-    def __init__(self, stack: ExitStack, options: argparse.Namespace, write: Callable[[Path], object], hosts: int = 1, delay: float = 0):
-        folder, self.tmpfs = [Path(stack.enter_context(tempfile.TemporaryDirectory(dir=top))) for top in (None, "/dev/shm")]
+    def __init__(
+        self,
+        stack: ExitStack,
+        options: argparse.Namespace,
+        write: Callable[[Path], object],
+        hosts: int = 1,
+        delay: float = 0,
+    ):
+        folder, self.tmpfs = [
+            Path(stack.enter_context(tempfile.TemporaryDirectory(dir=top))) for top in (None, "/dev/shm")
+        ]
         self.rounds = options.rounds
         self.fetches = multiprocessing.Value("q")
         bucket = stack.enter_context(seaweedfs(folder))
         bucket = stack.enter_context(delayed(bucket, delay, fetches=self.fetches)) if delay else bucket
-        self.builds = [Build(stack, name, getattr(options, name), bucket, 3 * options.mib, hosts) for name in ("after", "before")]
+        self.builds = [
+            Build(stack, name, getattr(options, name), bucket, 3 * options.mib, hosts) for name in ("after", "before")
+        ]
         self.written = write(self.tmpfs)
         self.builds[0].citius.run("cp", "--recursive", f"file:{self.tmpfs}/.", "/s3")
         os.sync()
@@ -100,7 +125,10 @@ def cached(stack: ExitStack, options: argparse.Namespace, hosts: int = 1) -> Non
 
     for title, work in ("reads of 1 MiB", read_in_order), ("safetensors", load_model):
         for name, rounds in run.alternate(partial(measure, work)).items():
-            ratio(f"{title}, {'first time' if hosts == 1 else f'second time on one of {hosts} hosts'}: {name} to tmpfs", rounds)
+            ratio(
+                f"{title}, {'first time' if hosts == 1 else f'second time on one of {hosts} hosts'}: {name} to tmpfs",
+                rounds,
+            )
 
 
 def cold(stack: ExitStack, options: argparse.Namespace) -> None:
@@ -136,12 +164,19 @@ def records(stack: ExitStack, options: argparse.Namespace) -> None:
         build.citius.run("free", "/s3/shard")
         run.fetches.value = 0
         with build.mounted() as top, open(top / "shard", "rb") as file, ThreadPoolExecutor(RECORD_THREADS) as threads:
-            took = seconds(lambda: list(threads.map(partial(os.pread, file.fileno(), FILE_BYTES), random.sample(offsets, len(offsets)))))
+            took = seconds(
+                lambda: list(
+                    threads.map(partial(os.pread, file.fileno(), FILE_BYTES), random.sample(offsets, len(offsets)))
+                )
+            )
         return run.fetches.value, took
 
     for name, rounds in run.alternate(measure).items():
         requests, took = map(statistics.median, zip(*rounds))
-        row(f"shuffled records of 100 KB, a cold shard of {SHARD_MIB} MiB: {name}", f"{requests:.0f} requests, {took:.1f} s")
+        row(
+            f"shuffled records of 100 KB, a cold shard of {SHARD_MIB} MiB: {name}",
+            f"{requests:.0f} requests, {took:.1f} s",
+        )
 
 
 def small(stack: ExitStack, options: argparse.Namespace) -> None:
@@ -170,7 +205,9 @@ def main() -> None:
     parser.add_argument("after", help="the program to measure")
     parser.add_argument("--only", nargs="+", choices=parts, default=list(parts), help="the parts to run; default: all")
     parser.add_argument("--rounds", type=int, default=5, metavar="N", help="default: %(default)s")
-    parser.add_argument("--mib", type=int, default=1024, metavar="N", help="size of the large file; default: %(default)s")
+    parser.add_argument(
+        "--mib", type=int, default=1024, metavar="N", help="size of the large file; default: %(default)s"
+    )
     options = parser.parse_args()
     print("| measurement | speed (range); median times |\n|---|---|")
     for name in options.only:

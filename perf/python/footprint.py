@@ -22,7 +22,9 @@ from mount import MIB, drop_caches, list_tree, row, seconds
 from servers import Bucket, citius_local
 
 NAMES, FLAT_NAMES, PAGE_ENTRIES, SETTLING_SECONDS = 1_000_000, 200_000, 1000, 7
-KEYS = [f"flat/{number:08}.jpg" for number in range(FLAT_NAMES)] + [f"tree/{number // 1000:04}/{number:08}.jpg" for number in range(NAMES)]
+KEYS = [f"flat/{number:08}.jpg" for number in range(FLAT_NAMES)] + [
+    f"tree/{number // 1000:04}/{number:08}.jpg" for number in range(NAMES)
+]
 REQUESTS = multiprocessing.Value("q")
 
 
@@ -40,7 +42,9 @@ def list_page(query: dict[str, str]) -> str:
             position = f"{prefix}{name}/~"
             body.append(f"<CommonPrefixes><Prefix>{prefix}{name}/</Prefix></CommonPrefixes>")
         else:
-            body.append(f"<Contents><Key>{position}</Key><Size>100000</Size><ETag>&quot;{index:032x}&quot;</ETag><LastModified>2026-01-01T00:00:01Z</LastModified></Contents>")
+            body.append(
+                f"<Contents><Key>{position}</Key><Size>100000</Size><ETag>&quot;{index:032x}&quot;</ETag><LastModified>2026-01-01T00:00:01Z</LastModified></Contents>"
+            )
     return f"<ListBucketResult>{''.join(body)}</ListBucketResult>"
 
 
@@ -62,7 +66,9 @@ class Listings(BaseHTTPRequestHandler):
 
 
 def family(pid: int) -> list[int]:
-    children = [int(child) for listed in Path(f"/proc/{pid}/task").glob("*/children") for child in listed.read_text().split()]
+    children = [
+        int(child) for listed in Path(f"/proc/{pid}/task").glob("*/children") for child in listed.read_text().split()
+    ]
     return [pid, *(member for child in children for member in family(child))]
 
 
@@ -70,16 +76,25 @@ def memory_of(pid: int, field: str) -> int:
     """Bytes of a process and its descendants. The file in which a mount saves its nodes counts too."""
     time.sleep(SETTLING_SECONDS)
     processes = [Path(f"/proc/{member}") for member in family(pid)]
-    kib = sum(int(re.search(rf"^{field}: +(\d+)", (process / "smaps_rollup").read_text(), re.MULTILINE)[1]) for process in processes)
+    kib = sum(
+        int(re.search(rf"^{field}: +(\d+)", (process / "smaps_rollup").read_text(), re.MULTILINE)[1])
+        for process in processes
+    )
     saved = [file.stat().st_blocks * 512 for file in (processes[0] / "fd").iterdir() if "memfd:" in os.readlink(file)]
     return (kib << 10) + sum(saved)
 
 
 def measure(stack: ExitStack, program: str, bucket: Bucket) -> None:
     os.environ["CITIUS_BIN"] = program
-    with tempfile.TemporaryDirectory() as folder, citius_local(Path(folder), 4096, f"--fuse={folder}/mount", keep_memory="1s") as local:
+    with (
+        tempfile.TemporaryDirectory() as folder,
+        citius_local(Path(folder), 4096, f"--fuse={folder}/mount", keep_memory="1s") as local,
+    ):
         os.listdir(f"{folder}/mount")
-        row("idle `citius local --fuse`", ", ".join(f"{field} {memory_of(local.pid, field) / MIB:.0f} MiB" for field in ("Pss", "Rss")))
+        row(
+            "idle `citius local --fuse`",
+            ", ".join(f"{field} {memory_of(local.pid, field) / MIB:.0f} MiB" for field in ("Pss", "Rss")),
+        )
         subprocess.run(["umount", f"{folder}/mount"], check=True)
     build = Build(stack, program, program, bucket, 256)
     top = stack.enter_context(build.mounted())

@@ -64,10 +64,26 @@ def measure(program: str, bucket: servers.Bucket, model: Path, hosts: int, kills
         master = start(stack, [program, "-q", "master", f"--home={top}/m", *listen], (top / "m/endpoint").exists)
         workers, names = [], [f"h{host}" for host in range(hosts)]
         for host, name in enumerate(names):
-            on_host = ["nsenter", f"--net=/run/netns/{name}", "unshare", "--uts", "sh", "-c", 'hostname "$0"; exec "$@"', name]
+            on_host = [
+                "nsenter",
+                f"--net=/run/netns/{name}",
+                "unshare",
+                "--uts",
+                "sh",
+                "-c",
+                'hostname "$0"; exec "$@"',
+                name,
+            ]
             citius = [*on_host, program, "-q", f"--master={HUB}:7700", f"--token-file={top}/m/token"]
-            flags = [f"--data-listen={address_of(host)}:7701", f"--memory={6 * options.mib}MiB", "--shards=1", "--keep-memory=0"]
-            workers.append(start(stack, [*citius, "worker", f"--home={top}/w{host}", *flags], (top / f"w{host}/endpoint").exists))
+            flags = [
+                f"--data-listen={address_of(host)}:7701",
+                f"--memory={6 * options.mib}MiB",
+                "--shards=1",
+                "--keep-memory=0",
+            ]
+            workers.append(
+                start(stack, [*citius, "worker", f"--home={top}/w{host}", *flags], (top / f"w{host}/endpoint").exists)
+            )
             start(stack, [*citius, "fuse", top / name], (top / name).is_mount)
             stack.callback(shell, f"umount --lazy {top / name}")
         servers.Citius(program, top / "m", master.pid).mount("/lake", bucket)
@@ -80,7 +96,9 @@ def measure(program: str, bucket: servers.Bucket, model: Path, hosts: int, kills
             [worker.kill() for worker in random.sample(workers, kills)]
         assert [reader.wait() for reader in readers] == [0] * hosts, "a host has got wrong bytes, or an error"
         seconds = time.monotonic() - began
-        *of_hosts, of_bucket = [(now - then) / (options.mib << 20) for now, then in zip(sent_bytes([*names, "hub"]), before)]
+        *of_hosts, of_bucket = [
+            (now - then) / (options.mib << 20) for now, then in zip(sent_bytes([*names, "hub"]), before)
+        ]
         return [seconds, max(of_hosts), of_bucket]
 
 
@@ -99,11 +117,15 @@ def main() -> None:
         (model := Path(folder) / "model").write_bytes(os.urandom(options.mib << 20))
         keys = {"aws_access_key_id": near.key, "aws_secret_access_key": near.secret, "region_name": near.region}
         boto3.client("s3", endpoint_url=near.endpoint, **keys).upload_file(model, near.name, "model")
-        rows = {(program, *shape): [] for program in options.programs for shape in [(1, 0), (options.hosts, options.kill)]}
+        rows = {
+            (program, *shape): [] for program in options.programs for shape in [(1, 0), (options.hosts, options.kill)]
+        }
         with servers.delayed(near, STORE_DELAY, address=HUB) as bucket:
             for program, hosts, kills in list(rows) * options.rounds:
                 rows[program, hosts, kills].append(measure(program, bucket, model, hosts, kills, options))
-    print("| program | hosts | killed | seconds | most sent by a host | sent by the bucket |\n|---|--:|--:|--:|--:|--:|")
+    print(
+        "| program | hosts | killed | seconds | most sent by a host | sent by the bucket |\n|---|--:|--:|--:|--:|--:|"
+    )
     for (program, hosts, kills), rounds in rows.items():
         seconds, of_host, of_bucket = map(statistics.median, zip(*rounds))
         print(f"| {Path(program).name} | {hosts} | {kills} | {seconds:.1f} | {of_host:.2f}x | {of_bucket:.2f}x |")

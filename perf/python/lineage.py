@@ -77,7 +77,9 @@ def main() -> None:
                 recovery, reruns = recover(citius, worst["outputs"][0], content)
                 citius.run("rm", *(record["outputs"][0] for record in records(citius)[-JOBS:]))
             speedup, estimate = baseline / seconds, worst["recovery_ms"] / 1000
-            print(f"| must-cache, bound {bound} s | {seconds:.1f} | {speedup:.1f}x | {estimate:.1f} | {recovery:.1f} | {reruns} |")
+            print(
+                f"| must-cache, bound {bound} s | {seconds:.1f} | {speedup:.1f}x | {estimate:.1f} | {recovery:.1f} | {reruns} |"
+            )
             is_met &= speedup >= speedup_min and recovery <= bound
     sys.exit(0 if is_met else 1)
 

@@ -29,7 +29,10 @@ def main() -> None:
     parser.add_argument("model", help="a text model, such as distilbert/distilgpt2")
     model = parser.parse_args().model
     transformers.logging.disable_progress_bar()
-    with tempfile.TemporaryDirectory(dir="/dev/shm") as top, citius_local(Path(top), 2048, "--mount=/hub=hf://") as cluster:
+    with (
+        tempfile.TemporaryDirectory(dir="/dev/shm") as top,
+        citius_local(Path(top), 2048, "--mount=/hub=hf://") as cluster,
+    ):
         mount = subprocess.Popen([cluster.program, "fuse", f"{top}/mount"])
         try:
             while mount.poll() is None and not os.path.ismount(f"{top}/mount"):

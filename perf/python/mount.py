@@ -37,10 +37,14 @@ class Rig:
 
     def __init__(self, stack: ExitStack, options: argparse.Namespace, memory_mib: int, delay: float = 0):
         self.stack, self.options, self.supervisors = stack, options, {}
-        self.folder, self.tmpfs = [Path(stack.enter_context(tempfile.TemporaryDirectory(dir=top))) for top in (None, "/dev/shm")]
+        self.folder, self.tmpfs = [
+            Path(stack.enter_context(tempfile.TemporaryDirectory(dir=top))) for top in (None, "/dev/shm")
+        ]
         self.bucket = stack.enter_context(seaweedfs(self.folder))
         self.citius = stack.enter_context(citius_local(self.folder, memory_mib, "--hugepage-pool=false"))
-        self.citius.mount("/s3", stack.enter_context(delayed(self.bucket, delay)) if delay else self.bucket, options.sync_interval)
+        self.citius.mount(
+            "/s3", stack.enter_context(delayed(self.bucket, delay)) if delay else self.bucket, options.sync_interval
+        )
 
     def upload(self) -> None:
         self.citius.run("cp", "--recursive", f"file:{self.tmpfs}/.", "/s3")
@@ -50,10 +54,24 @@ class Rig:
 
     def mount(self, name: str, *flags: str) -> Path:
         top, bucket = self.folder / name, self.bucket
-        command = [self.citius.program, "--quiet", "fuse", "--path=/s3", f"--passthrough={str(name != 'plain').lower()}", *flags]
+        command = [
+            self.citius.program,
+            "--quiet",
+            "fuse",
+            "--path=/s3",
+            f"--passthrough={str(name != 'plain').lower()}",
+            *flags,
+        ]
         if name == "rclone":
             remote = f":s3,provider=Other,endpoint='{bucket.endpoint}',access_key_id={bucket.key},secret_access_key={bucket.secret}:{bucket.name}"
-            command = [self.options.rclone, "mount", "-q", "--vfs-cache-mode=full", f"--cache-dir={self.folder}/cache", remote]
+            command = [
+                self.options.rclone,
+                "mount",
+                "-q",
+                "--vfs-cache-mode=full",
+                f"--cache-dir={self.folder}/cache",
+                remote,
+            ]
         top.mkdir()
         log = self.stack.enter_context(open(self.folder / f"{name}.log", "w"))
         process = self.supervisors[name] = self.stack.enter_context(subprocess.Popen([*command, top], stderr=log))
@@ -76,10 +94,15 @@ class Rig:
             for top in times:
                 drop_caches()
                 times[top].append([seconds(work, top), seconds(work, top)])
-        pairs = [(top, self.tmpfs, "tmpfs") for top in mounts] + [(mounts[0], mounts[-1], "rclone")] * bool(self.options.rclone)
+        pairs = [(top, self.tmpfs, "tmpfs") for top in mounts] + [(mounts[0], mounts[-1], "rclone")] * bool(
+            self.options.rclone
+        )
         for index, state in enumerate(["first", "again"]):
             for top, base, name in pairs:
-                ratio(f"{title}, {state}: {top.name} to {name}", [(own[index], other[index]) for own, other in zip(times[top], times[base])])
+                ratio(
+                    f"{title}, {state}: {top.name} to {name}",
+                    [(own[index], other[index]) for own, other in zip(times[top], times[base])],
+                )
 
     def store_requests(self) -> int:
         """Workers report theirs with a heartbeat."""
@@ -100,8 +123,14 @@ def row(title: str, result: str) -> None:
 
 def ratio(title: str, rounds: list[tuple[float, float]]) -> None:
     """Each round has the time of the mount, and that of its baseline."""
-    speeds, (own, base) = [base / own for own, base in rounds], [statistics.median(side) * 1000 for side in zip(*rounds)]
-    row(title, f"{statistics.median(speeds):.2f}x ({min(speeds):.2f} to {max(speeds):.2f}); {own:.0f} ms and {base:.0f} ms")
+    speeds, (own, base) = (
+        [base / own for own, base in rounds],
+        [statistics.median(side) * 1000 for side in zip(*rounds)],
+    )
+    row(
+        title,
+        f"{statistics.median(speeds):.2f}x ({min(speeds):.2f} to {max(speeds):.2f}); {own:.0f} ms and {base:.0f} ms",
+    )
 
 
 def drop_caches() -> None:
@@ -154,13 +183,26 @@ def map_and_touch(top: Path, while_mapped: Callable[[], object] = lambda: None) 
 
 def memory_bytes() -> int:
     """Page cache, shared and private memory, and page tables of the whole machine."""
-    return sum(map(int, re.findall(r"^(?:Cached|AnonPages|PageTables): +(\d+)", Path("/proc/meminfo").read_text(), re.MULTILINE))) << 10
+    return (
+        sum(
+            map(
+                int,
+                re.findall(
+                    r"^(?:Cached|AnonPages|PageTables): +(\d+)", Path("/proc/meminfo").read_text(), re.MULTILINE
+                ),
+            )
+        )
+        << 10
+    )
 
 
 def bytes_added_by_mappers(top: Path) -> int:
     context = multiprocessing.get_context("fork")
     barrier = context.Barrier(MAPPERS + 1, timeout=600)
-    mappers = [context.Process(target=map_and_touch, args=(top, lambda: (barrier.wait(), barrier.wait()))) for _ in range(MAPPERS)]
+    mappers = [
+        context.Process(target=map_and_touch, args=(top, lambda: (barrier.wait(), barrier.wait())))
+        for _ in range(MAPPERS)
+    ]
     drop_caches()
     before = memory_bytes()
     [mapper.start() for mapper in mappers]
@@ -183,7 +225,11 @@ def large(stack: ExitStack, options: argparse.Namespace) -> None:
         assert os.getxattr(file.fileno(), "user.citius.passthrough") == b"1", "no passthrough: see `citius doctor`"
     [read_in_order(top) for top in mounts]
     os.sync()
-    for title, work in ("reads of 1 MiB", read_in_order), ("random 4 KiB", partial(read_at, offsets)), ("map and touch", map_and_touch):
+    for title, work in (
+        ("reads of 1 MiB", read_in_order),
+        ("random 4 KiB", partial(read_at, offsets)),
+        ("map and touch", map_and_touch),
+    ):
         rig.compare(title, work, mounts)
     for top in mounts:
         row(f"memory that {MAPPERS} mappers add: {top.name}", f"{bytes_added_by_mappers(top) / length:.1%} of one copy")
@@ -202,7 +248,9 @@ def cold(stack: ExitStack, options: argparse.Namespace) -> None:
         return seconds(*work)
 
     for top in rig.mount("citius"), rig.mount("plain"):
-        rounds = [(uncached(read_in_order, top), uncached(rig.citius.run, "cat", "/s3/large")) for _ in range(options.rounds)]
+        rounds = [
+            (uncached(read_in_order, top), uncached(rig.citius.run, "cat", "/s3/large")) for _ in range(options.rounds)
+        ]
         ratio(f"uncached, {STORE_DELAY * 1000:.0f} ms away: {top.name} to `citius cat`", rounds)
 
 
@@ -224,7 +272,10 @@ def find(stack: ExitStack, options: argparse.Namespace) -> None:
     rig.upload()
     mounts = rig.mounts("citius")
     counts = [rig.store_requests()] + [list_tree(mounts[0]) or rig.store_requests() for _ in range(2)]
-    row("requests to the store by a first and a second `find -ls`", f"{counts[1] - counts[0]} and {counts[2] - counts[1]}")
+    row(
+        "requests to the store by a first and a second `find -ls`",
+        f"{counts[1] - counts[0]} and {counts[2] - counts[1]}",
+    )
     rig.compare(f"`find -ls` of {options.listed_files} files", list_tree, mounts)
 
 
@@ -262,8 +313,15 @@ def drafts(stack: ExitStack, options: argparse.Namespace) -> None:
             with open(top / f"{top.name}-{number}", "wb", buffering=0) as file:
                 [file.write(data) for _ in range(writes)]
 
-    for title, *work in ("200 files of 4 KiB", 200, 1, piece), ("64 MiB by 4 KiB", 1, 16384, piece), ("128 MiB by 1 MiB", 1, 128, piece * 256):
-        ratio(f"{title}: saved to unsaved", [(seconds(write, saved, *work), seconds(write, unsaved, *work)) for _ in range(options.rounds)])
+    for title, *work in (
+        ("200 files of 4 KiB", 200, 1, piece),
+        ("64 MiB by 4 KiB", 1, 16384, piece),
+        ("128 MiB by 1 MiB", 1, 128, piece * 256),
+    ):
+        ratio(
+            f"{title}: saved to unsaved",
+            [(seconds(write, saved, *work), seconds(write, unsaved, *work)) for _ in range(options.rounds)],
+        )
 
 
 def kill(stack: ExitStack, options: argparse.Namespace) -> None:
@@ -276,7 +334,10 @@ def kill(stack: ExitStack, options: argparse.Namespace) -> None:
     for name in random.Random(1).choices(names, k=options.kills):
         os.kill(int(Path(f"/proc/{pid}/task/{pid}/children").read_text().split()[-1]), signal.SIGKILL)
         pauses.append(seconds((top / name).read_bytes) * 1000)
-    row(f"pause of a reader after each of {options.kills} kills", f"{statistics.median(pauses):.0f} ms, at most {max(pauses):.0f} ms")
+    row(
+        f"pause of a reader after each of {options.kills} kills",
+        f"{statistics.median(pauses):.0f} ms, at most {max(pauses):.0f} ms",
+    )
 
 
 def main() -> None:
@@ -285,7 +346,14 @@ def main() -> None:
     parser.add_argument("--only", default=",".join(parts), metavar="PARTS", help="default: %(default)s")
     parser.add_argument("--rclone", metavar="PROGRAM", help="also measure `rclone mount --vfs-cache-mode full`")
     parser.add_argument("--sync-interval", metavar="TIME", help="that of the bucket, instead of the default")
-    sizes = {"rounds": 5, "large-mib": 4096, "random-reads": 50_000, "cold-mib": 512, "small-files": 20_000, "listed-files": 100_000}
+    sizes = {
+        "rounds": 5,
+        "large-mib": 4096,
+        "random-reads": 50_000,
+        "cold-mib": 512,
+        "small-files": 20_000,
+        "listed-files": 100_000,
+    }
     for name, default in {**sizes, "written-mib": 4096, "kills": 100}.items():
         parser.add_argument(f"--{name}", type=int, default=default, metavar="N", help="default: %(default)s")
     options = parser.parse_args()

@@ -11,7 +11,20 @@ from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
 
-from mount import FILE_BYTES, MIB, Rig, drop_caches, list_tree, ratio, read_at, read_files, read_in_order, seconds, write_files, write_in_order
+from mount import (
+    FILE_BYTES,
+    MIB,
+    Rig,
+    drop_caches,
+    list_tree,
+    ratio,
+    read_at,
+    read_files,
+    read_in_order,
+    seconds,
+    write_files,
+    write_in_order,
+)
 
 SMALL_FILES, LISTED_FILES, LARGE_MIB, RANDOM_READS = 300, 1000, 128, 1000
 NAMES = [f"small/0/{number}" for number in random.Random(1).sample(range(SMALL_FILES), SMALL_FILES)]

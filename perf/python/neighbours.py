@@ -67,7 +67,9 @@ def flood(folder: Path, address: str) -> Iterator[None]:
     commands = [[sys.executable, "-c", OPENS]] * FLOOD_PROCESSES
     commands.append(["wrk", "-t1", f"-c{FLOOD_CONNECTIONS}", "-d1h", f"-s{folder}/puts.lua", f"http://{address}"])
     environment = os.environ | {"CITIUS_TOKEN_FILE": str(folder / "eve")}
-    programs = [subprocess.Popen(["nice", "-n19", *words], env=environment, stdout=subprocess.DEVNULL) for words in commands]
+    programs = [
+        subprocess.Popen(["nice", "-n19", *words], env=environment, stdout=subprocess.DEVNULL) for words in commands
+    ]
     try:
         time.sleep(SECONDS)
         yield

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Draws the table of distant.py, each speed as a multiple of going straight to the bucket. Needs matplotlib.
 
-    perf/python/plot_distant.py RECORD.md      # writes RECORD.svg
+perf/python/plot_distant.py RECORD.md      # writes RECORD.svg
 """
 
 import re
@@ -24,7 +24,9 @@ def ratios(table: str) -> dict[str, dict[str, float]]:
             baselines[workload] = speed
         else:
             speeds[workload][side] = speed
-    return {name: {side: speed / baseline for side, speed in speeds[name].items()} for name, baseline in baselines.items()}
+    return {
+        name: {side: speed / baseline for side, speed in speeds[name].items()} for name, baseline in baselines.items()
+    }
 
 
 def main() -> None:

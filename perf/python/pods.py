@@ -1,6 +1,6 @@
 """A pod reads a cached file of 1 GiB from its volume, in turns with `citius fuse` and tmpfs on its node.
 
-    CITIUS_BIN=target/release/citius control/deploy/tests/run speed
+CITIUS_BIN=target/release/citius control/deploy/tests/run speed
 """
 
 import os

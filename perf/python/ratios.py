@@ -62,8 +62,13 @@ def interleave(sides: dict[str, Callable[[], Figures]], rounds: int) -> list[dic
 
 def report(name: str, results: list[dict[str, Figures]], ours: str, baseline: str, figure: str = "seconds") -> None:
     ratios = [result[baseline][figure] / result[ours][figure] for result in results]
-    seconds = [f"{side} {statistics.median(result[side][figure] for result in results):.3f} s" for side in [ours, baseline]]
-    print(f"| {name} | {' | '.join(seconds)} | {statistics.median(ratios):.2f} | {min(ratios):.2f} to {max(ratios):.2f} |", flush=True)
+    seconds = [
+        f"{side} {statistics.median(result[side][figure] for result in results):.3f} s" for side in [ours, baseline]
+    ]
+    print(
+        f"| {name} | {' | '.join(seconds)} | {statistics.median(ratios):.2f} | {min(ratios):.2f} to {max(ratios):.2f} |",
+        flush=True,
+    )
 
 
 def s3(bucket: Bucket) -> s3fs.S3FileSystem:
@@ -101,7 +106,9 @@ def sum_array(path: str | Path) -> Figures:
 def measure_map(server: Citius, bucket: Bucket, folder: Path, rounds: int, scale: float) -> None:
     numpy.random.default_rng(1).integers(0, 1 << 30, int(ARRAY_BYTES * scale) // 8).tofile(folder / "array")
     upload_and_load(server, folder / "array")
-    results = interleave({"citius": partial(sum_array, "/s3/array"), "local": partial(sum_array, folder / "array")}, rounds)
+    results = interleave(
+        {"citius": partial(sum_array, "/s3/array"), "local": partial(sum_array, folder / "array")}, rounds
+    )
     report("python.map", results, "citius", "local")
     report("python.map, with the time to map", results, "citius", "local", "with_map")
     mib = [f"{side} {max(result[side]['kib'] for result in results) / 1024:.1f} MiB" for side in ["citius", "local"]]
@@ -123,7 +130,9 @@ def load_checkpoint(bucket: Bucket | None) -> Figures:
 def measure_safetensors(server: Citius, bucket: Bucket, folder: Path, rounds: int, scale: float) -> None:
     weights = numpy.random.default_rng(1).integers(0, 1 << 30, TENSOR_BYTES // 4, dtype=numpy.int32)
     numbers = range(int(TENSORS * scale))
-    safetensors.torch.save_file({f"layer.{number}": torch.from_numpy(weights + number) for number in numbers}, folder / "model")
+    safetensors.torch.save_file(
+        {f"layer.{number}": torch.from_numpy(weights + number) for number in numbers}, folder / "model"
+    )
     upload_and_load(server, folder / "model")
     (folder / "model").unlink()
     results = interleave({"citius": partial(load_checkpoint, None), "s3fs": partial(load_checkpoint, bucket)}, rounds)

@@ -3,7 +3,7 @@
 
     perf/python/s3.py --constant PROGRAM [--only large,small,put,scan] [--rounds 3]
 
-Needs wrk, nginx, the packages boto3 and polars, and `cargo build --release -p citius-s3 --example constant`.
+Needs wrk, nginx, the packages boto3 and polars, and `cargo build --release -p citius-benches --example constant`.
 
 The objects lie in a bucket of SeaweedFS that is mounted with the default settings, and are in Citius' cache unless a row says "cold".
 A CPU-second is user and system time of all processes of the server that is asked; its client and its under-store do not count.
@@ -76,7 +76,9 @@ class Rig:
 
     def __init__(self, stack: ExitStack, options: argparse.Namespace, memory_mib: int, delay: float = 0):
         self.stack, self.options = stack, options
-        self.folder, self.tmpfs = [Path(stack.enter_context(tempfile.TemporaryDirectory(dir=top))) for top in (None, "/dev/shm")]
+        self.folder, self.tmpfs = [
+            Path(stack.enter_context(tempfile.TemporaryDirectory(dir=top))) for top in (None, "/dev/shm")
+        ]
         others, bucket = children(os.getpid()), stack.enter_context(seaweedfs(self.folder))
         [pid] = children(os.getpid()) - others
         self.store = Server(stack.enter_context(delayed(bucket, delay)) if delay else bucket, pid)
@@ -123,11 +125,21 @@ class Rig:
             headers = "".join(f"{name}: {value}\r\n" for name, value in request.header_items())
             texts.append(json.dumps(f"GET {request.selector} HTTP/1.1\r\n{headers}\r\n"))
         script.write_text(WRK_SCRIPT % ",".join(texts))
-        flags = ["--threads=1", f"--connections={connections}", f"--duration={self.options.seconds}", "--timeout=30", f"--script={script}"]
+        flags = [
+            "--threads=1",
+            f"--connections={connections}",
+            f"--duration={self.options.seconds}",
+            "--timeout=30",
+            f"--script={script}",
+        ]
         before, began = cpu_seconds(server.pid), time.perf_counter()
         report = subprocess.check_output([self.options.wrk, *flags, server.bucket.endpoint], text=True)
         assert "Non-2xx" not in report and "Socket errors" not in report, report
-        return Sample(int(re.search(r"(\d+) requests in", report)[1]), time.perf_counter() - began, cpu_seconds(server.pid) - before)
+        return Sample(
+            int(re.search(r"(\d+) requests in", report)[1]),
+            time.perf_counter() - began,
+            cpu_seconds(server.pid) - before,
+        )
 
 
 def children(pid: int) -> set[int]:
@@ -167,8 +179,14 @@ def large(stack: ExitStack, options: argparse.Namespace) -> None:
     write_in_order(open, rig.tmpfs / "large", options.large_mib)
     rig.upload()
     ends = range(RANGE_BYTES, options.large_mib * MIB + 1, RANGE_BYTES)
-    gets, servers = [("large", {"Range": f"bytes={end - RANGE_BYTES}-{end - 1}"}) for end in ends], [rig.endpoint, rig.nginx()]
-    rounds = [[rig.get(server, gets, RANGE_BYTES, options.large_connections) for server in servers] for _ in range(options.rounds)]
+    gets, servers = (
+        [("large", {"Range": f"bytes={end - RANGE_BYTES}-{end - 1}"}) for end in ends],
+        [rig.endpoint, rig.nginx()],
+    )
+    rounds = [
+        [rig.get(server, gets, RANGE_BYTES, options.large_connections) for server in servers]
+        for _ in range(options.rounds)
+    ]
     compare("GET of 8 MiB ranges: citius to nginx", "requests", *zip(*rounds))
 
 
@@ -178,7 +196,10 @@ def small(stack: ExitStack, options: argparse.Namespace) -> None:
         (rig.tmpfs / key).write_bytes(os.urandom(SMALL_BYTES))
     rig.upload()
     servers = [rig.endpoint, rig.store, rig.constant()]
-    rounds = [[rig.get(server, gets, SMALL_BYTES, options.small_connections) for server in servers] for _ in range(options.rounds)]
+    rounds = [
+        [rig.get(server, gets, SMALL_BYTES, options.small_connections) for server in servers]
+        for _ in range(options.rounds)
+    ]
     own, store, constant = zip(*rounds)
     compare("signed GET of 4 KiB: citius to SeaweedFS", "requests", own, store)
     compare("signed GET of 4 KiB: citius to s3s with a constant", "requests", own, constant)
@@ -242,7 +263,10 @@ def scan(stack: ExitStack, options: argparse.Namespace) -> None:
     def speed(bucket: Bucket) -> float:
         keys = {"aws_access_key_id": bucket.key, "aws_secret_access_key": bucket.secret, "aws_region": bucket.region}
         began = time.perf_counter()
-        assert query(f"s3://{bucket.name}", {"aws_endpoint_url": bucket.endpoint, "aws_allow_http": "true", **keys}) == expected
+        assert (
+            query(f"s3://{bucket.name}", {"aws_endpoint_url": bucket.endpoint, "aws_allow_http": "true", **keys})
+            == expected
+        )
         return options.table_mib / (time.perf_counter() - began)
 
     def once() -> list[float]:
@@ -260,12 +284,22 @@ def scan(stack: ExitStack, options: argparse.Namespace) -> None:
 
 
 def main() -> None:
-    parts, programs = {part.__name__: part for part in [large, small, put, scan]}, {"wrk": [large, small], "nginx": [large], "constant": [small]}
+    parts, programs = (
+        {part.__name__: part for part in [large, small, put, scan]},
+        {"wrk": [large, small], "nginx": [large], "constant": [small]},
+    )
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--only", default=",".join(parts), metavar="PARTS", help="default: %(default)s")
     for name in programs:
         parser.add_argument(f"--{name}", default=name, metavar="PROGRAM", help="default: %(default)s, from PATH")
-    sizes = {"rounds": 3, "seconds": 3, "large-mib": 512, "large-connections": 8, "small-objects": 500, "small-connections": 32}
+    sizes = {
+        "rounds": 3,
+        "seconds": 3,
+        "large-mib": 512,
+        "large-connections": 8,
+        "small-objects": 500,
+        "small-connections": 32,
+    }
     for name, default in {**sizes, "put-mib": 1024, "table-mib": 256, "table-files": 64}.items():
         parser.add_argument(f"--{name}", type=int, default=default, metavar="N", help="default: %(default)s")
     options = parser.parse_args()

@@ -41,7 +41,9 @@ class Citius:
 
     def run(self, *arguments: str | Path) -> None:
         """Runs a command of the `citius` program."""
-        subprocess.run([self.program, "--home", self.home, "--quiet", *arguments], check=True, stdout=subprocess.DEVNULL)
+        subprocess.run(
+            [self.program, "--home", self.home, "--quiet", *arguments], check=True, stdout=subprocess.DEVNULL
+        )
 
     def json(self, *arguments: str | Path) -> dict:
         """Runs a command that prints one object."""
@@ -62,18 +64,36 @@ class Citius:
         self.run("mount", "add", path, f"s3://{bucket.name}", *flags)
 
 
-def citius_local(folder: Path, memory_mib: int, *flags: str, address: str = "127.0.0.1:0", keep_memory: str = "0") -> contextlib.AbstractContextManager[Citius]:
-    return _citius(folder, "local", f"--listen={address}", f"--memory={memory_mib}MiB", f"--keep-memory={keep_memory}", *flags)
+def citius_local(
+    folder: Path, memory_mib: int, *flags: str, address: str = "127.0.0.1:0", keep_memory: str = "0"
+) -> contextlib.AbstractContextManager[Citius]:
+    return _citius(
+        folder, "local", f"--listen={address}", f"--memory={memory_mib}MiB", f"--keep-memory={keep_memory}", *flags
+    )
 
 
 def citius_master(folder: Path, *flags: str, address: str = "127.0.0.1:0") -> contextlib.AbstractContextManager[Citius]:
     return _citius(folder, "master", f"--listen={address}", "--http-listen=127.0.0.1:0", *flags)
 
 
-def citius_worker(cluster: Citius, folder: Path, memory_mib: int, *flags: str) -> contextlib.AbstractContextManager[int]:
+def citius_worker(
+    cluster: Citius, folder: Path, memory_mib: int, *flags: str
+) -> contextlib.AbstractContextManager[int]:
     """One more worker, with its home and its log in `folder`."""
-    joining = [f"--master={cluster.json('cluster')['endpoints']['rpc']}", f"--token-file={cluster.home}/token", "--data-listen=127.0.0.1:0"]
-    command = [cluster.program, "worker", f"--home={folder}/home", *joining, f"--memory={memory_mib}MiB", "--keep-memory=0", *flags]
+    joining = [
+        f"--master={cluster.json('cluster')['endpoints']['rpc']}",
+        f"--token-file={cluster.home}/token",
+        "--data-listen=127.0.0.1:0",
+    ]
+    command = [
+        cluster.program,
+        "worker",
+        f"--home={folder}/home",
+        *joining,
+        f"--memory={memory_mib}MiB",
+        "--keep-memory=0",
+        *flags,
+    ]
     return _running(command, folder / "citius.log", (folder / "home/endpoint").exists)
 
 
@@ -90,17 +110,27 @@ def _citius(folder: Path, *arguments: str) -> Iterator[Citius]:
 @contextlib.contextmanager
 def seaweedfs(folder: Path) -> Iterator[Bucket]:
     """Runs SeaweedFS, which is installed first if it is missing."""
-    installed = subprocess.check_output([PROJECT / "ci/servers/install", "seaweedfs"], text=True).split(maxsplit=2)[2].strip()
+    installed = (
+        subprocess.check_output([PROJECT / "ci/servers/install", "seaweedfs"], text=True).split(maxsplit=2)[2].strip()
+    )
     data = folder / "seaweedfs"
     data.mkdir()
     names = [f"{part}.{port}" for part in ["s3", "master", "volume", "filer"] for port in ["port", "port.grpc"]]
     ports = dict(zip(names, free_ports(len(names))))
     bucket = Bucket(f"http://127.0.0.1:{ports['s3.port']}", os.urandom(10).hex(), os.urandom(20).hex())
     credentials = f'[{{"accessKey": "{bucket.key}", "secretKey": "{bucket.secret}"}}]'
-    (data / "s3.json").write_text(f'{{"identities": [{{"name": "perf", "credentials": {credentials}, "actions": ["Admin"]}}]}}')
+    (data / "s3.json").write_text(
+        f'{{"identities": [{{"name": "perf", "credentials": {credentials}, "actions": ["Admin"]}}]}}'
+    )
     command = [
         *[f"{installed}/weed", "-logdir=.", "server", "-dir=.", "-ip=127.0.0.1", "-ip.bind=127.0.0.1", "-filer", "-s3"],
-        *["-s3.config=s3.json", "-s3.port.iceberg=0", "-s3.port.lance=0", "-s3.localSocket=s3.sock", "-filer.localSocket=filer.sock"],
+        *[
+            "-s3.config=s3.json",
+            "-s3.port.iceberg=0",
+            "-s3.port.lance=0",
+            "-s3.localSocket=s3.sock",
+            "-filer.localSocket=filer.sock",
+        ],
         *["-master.telemetry=false", "-master.electionTimeout=1s", "-master.volumeSizeLimitMB=1024", "-volume.max=50"],
         *[f"-{name}={port}" for name, port in ports.items()],
     ]
@@ -130,12 +160,16 @@ class Watch:
     attribute_fetches: object = None
     refuses: object = None  # While it is set, each request gets 403.
     hangs: object = None  # While it is set, no request is answered.
-    later_pages_left: object = None  # Counts down the pages of listings after their first. They wait while it is negative.
+    later_pages_left: object = (
+        None  # Counts down the pages of listings after their first. They wait while it is negative.
+    )
     hangs_after_puts: object = None  # The store executes the puts of files and directories, but their answers wait.
 
 
 @contextlib.contextmanager
-def delayed(bucket: Bucket, seconds: float, bytes_per_second: float = math.inf, address: str = "127.0.0.1", **watched) -> Iterator[Bucket]:
+def delayed(
+    bucket: Bucket, seconds: float, bytes_per_second: float = math.inf, address: str = "127.0.0.1", **watched
+) -> Iterator[Bucket]:
     """The bucket behind a proxy that delays the start of each response, and limits the speed of each connection.
 
     Further arguments are the fields of `Watch`.
@@ -151,13 +185,18 @@ def delayed(bucket: Bucket, seconds: float, bytes_per_second: float = math.inf, 
                 counter.value += amount
 
     def relay(client: socket.socket, *_: object) -> None:
-        with contextlib.suppress(OSError), socket.create_connection(("127.0.0.1", int(bucket.endpoint.split(":")[2]))) as store:
+        with (
+            contextlib.suppress(OSError),
+            socket.create_connection(("127.0.0.1", int(bucket.endpoint.split(":")[2]))) as store,
+        ):
             for end in client, store:
                 end.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             previous, due, is_put = None, 0.0, False
             while data := (source := select.select([client, store], [], [])[0][0]).recv(1 << 20):
                 if source is client and is_set(watch.refuses):
-                    return client.sendall(b"HTTP/1.1 403 Forbidden\r\nConnection: close\r\n\r\n<Error><Code>AccessDenied</Code></Error>")
+                    return client.sendall(
+                        b"HTTP/1.1 403 Forbidden\r\nConnection: close\r\n\r\n<Error><Code>AccessDenied</Code></Error>"
+                    )
                 is_later_page = watch.later_pages_left is not None and b"continuation-token=" in data[:4096]
                 count(watch.later_pages_left, -is_later_page)
                 while is_set(watch.hangs) or is_later_page and watch.later_pages_left.value < 0:

@@ -66,7 +66,9 @@ def main() -> None:
                 (folder / "data" / name / str(number)).write_bytes(os.urandom(length))
         bucket, builds = stack.enter_context(seaweedfs(folder)), []
         for python, os.environ["CITIUS_BIN"] in arguments.build:
-            server = stack.enter_context(citius_local(Path(tempfile.mkdtemp(dir=folder)), 1024, f"--mount=/folder={folder}/data"))
+            server = stack.enter_context(
+                citius_local(Path(tempfile.mkdtemp(dir=folder)), 1024, f"--mount=/folder={folder}/data")
+            )
             server.mount("/s3", bucket)
             if not builds:
                 server.run("cp", "--recursive", f"file:{folder}/data/files", "/s3")
@@ -75,7 +77,9 @@ def main() -> None:
         os.sync()
 
         def run(build, *words) -> str:
-            return subprocess.check_output([build[0], __file__, *words], env=os.environ | {"CITIUS_HOME": str(build[1].home)}, text=True)
+            return subprocess.check_output(
+                [build[0], __file__, *words], env=os.environ | {"CITIUS_HOME": str(build[1].home)}, text=True
+            )
 
         def once(build, kind: str, mount: str) -> float:
             directory = f"{mount}/{'files' if kind in ('stat', 'read') else time.time_ns()}"
@@ -89,8 +93,14 @@ def main() -> None:
             if not re.search(arguments.only, f"{kind} {mount}"):
                 continue
             rounds = [[once(build, kind, mount) for build in builds] for _ in range(arguments.rounds)]
-            rates, ratios = "; ".join(f"{statistics.median(side):,.0f}" for side in zip(*rounds)), [it[-1] / it[0] for it in rounds]
-            print(f"| {kind} {mount} | {rates} | {statistics.median(ratios):.2f} | {min(ratios):.2f} to {max(ratios):.2f} |", flush=True)
+            rates, ratios = (
+                "; ".join(f"{statistics.median(side):,.0f}" for side in zip(*rounds)),
+                [it[-1] / it[0] for it in rounds],
+            )
+            print(
+                f"| {kind} {mount} | {rates} | {statistics.median(ratios):.2f} | {min(ratios):.2f} to {max(ratios):.2f} |",
+                flush=True,
+            )
 
 
 if __name__ == "__main__":

@@ -17,12 +17,16 @@ def libraries(pom: str) -> Path:
     return Path(line.split(maxsplit=2)[2].strip(), "jars")
 
 
-def submit(folder: Path, program: Path, bucket: Bucket, release: tuple[str, str], main: str, arguments: list[str]) -> str:
+def submit(
+    folder: Path, program: Path, bucket: Bucket, release: tuple[str, str], main: str, arguments: list[str]
+) -> str:
     """Builds and runs the class `main`, and returns what it prints."""
     spark, s3a = map(libraries, release)
     jar, job, classes = folder / "citius-hadoop.jar", folder / "job.jar", folder / "classes"
     subprocess.run([PROJECT / "ffi/java/build", "--built", program.parent, jar], check=True)
-    subprocess.run(["javac", "-proc:none", "-cp", spark / "*", "-d", classes, PROJECT / f"perf/spark/{main}.java"], check=True)
+    subprocess.run(
+        ["javac", "-proc:none", "-cp", spark / "*", "-d", classes, PROJECT / f"perf/spark/{main}.java"], check=True
+    )
     subprocess.run(["jar", "--create", "--file", job, f"--main-class={main}", "-C", classes, "."], check=True)
     settings = {
         "endpoint": bucket.endpoint,

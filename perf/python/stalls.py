@@ -25,15 +25,26 @@ def measure(folder: Path, engine: str) -> list[float]:
         write_in_order(open, folder / "data" / name, mib)
     os.sync()
     time.sleep(QUIET_INTERVAL)
-    with citius_local(folder, 1024, f"--mount=/data={folder}/data", "--shards=1", "--host-name=elsewhere", f"--io-engine={engine}") as local:
-        threads = [name.parent for name in Path(f"/proc/{local.pid}/task").glob("*/comm") if name.read_text().startswith("citius-shard")]
+    with citius_local(
+        folder, 1024, f"--mount=/data={folder}/data", "--shards=1", "--host-name=elsewhere", f"--io-engine={engine}"
+    ) as local:
+        threads = [
+            name.parent
+            for name in Path(f"/proc/{local.pid}/task").glob("*/comm")
+            if name.read_text().startswith("citius-shard")
+        ]
         shard = min(threads, key=lambda thread: int(thread.name))
         clock = os.open(shard / "schedstat", os.O_RDONLY)
         reader = citius.Client().open_reader("/data/small")
         reader.read_into(bytearray(MIB), 0)
         commands = ["$0 -q free /data/large; $0 -q load /data/large"]
-        commands += [f"$0 -q cp --write-type=must-cache file:{folder}/data/written /{number}; $0 -q rm /{number}" for number in range(WRITERS)]
-        loops = [["bash", "-ec", f"while ((SECONDS < {SECONDS})); do {command}; done", local.program] for command in commands]
+        commands += [
+            f"$0 -q cp --write-type=must-cache file:{folder}/data/written /{number}; $0 -q rm /{number}"
+            for number in range(WRITERS)
+        ]
+        loops = [
+            ["bash", "-ec", f"while ((SECONDS < {SECONDS})); do {command}; done", local.program] for command in commands
+        ]
         others = [subprocess.Popen(loop, stdout=subprocess.DEVNULL) for loop in loops]
         cores = os.sched_getaffinity(0)
         os.sched_setaffinity(0, os.sched_getaffinity(int(shard.name)))
@@ -61,7 +72,10 @@ def main() -> None:
             with tempfile.TemporaryDirectory() as folder:
                 spent_ms = measure(Path(folder), engine)
             figures = " | ".join(f"{spent_ms[int((len(spent_ms) - 1) * part)]:.1f}" for part in (0.99, 0.999, 1))
-            print(f"| {Path(program).name} | {engine} | {len(spent_ms)} | {figures} | {sum(ms > 2 for ms in spent_ms)} |", flush=True)
+            print(
+                f"| {Path(program).name} | {engine} | {len(spent_ms)} | {figures} | {sum(ms > 2 for ms in spent_ms)} |",
+                flush=True,
+            )
 
 
 if __name__ == "__main__":

@@ -1,6 +1,6 @@
 """The cost of 100 volumes on a node, beside a `citius fuse` for each. The bucket is 20 ms away. Needs root.
 
-    CITIUS_BIN=target/release/citius unshare --mount python3 perf/python/volumes.py
+CITIUS_BIN=target/release/citius unshare --mount python3 perf/python/volumes.py
 """
 
 import contextlib
@@ -33,11 +33,18 @@ def time_until_listed(mount):
 def main(stack):
     enter = stack.enter_context
     top = Path(enter(tempfile.TemporaryDirectory()))
-    bucket, cluster = enter(servers.delayed(enter(servers.seaweedfs(top)), 0.02)), enter(servers.citius_local(top, 1024, "--shards=1"))
+    bucket, cluster = (
+        enter(servers.delayed(enter(servers.seaweedfs(top)), 0.02)),
+        enter(servers.citius_local(top, 1024, "--shards=1")),
+    )
     cluster.mount("/volumes", bucket, sync_interval=None)
     cluster.run("chmod", "755", "/volumes")
     keeper, driver = enter(csi.keeper(cluster.program, top / "state")), enter(csi.Driver(cluster, top))
-    pids, supervisors, seconds = [keeper.process.pid, driver.process.pid], [], {"create, mount, list": [], "citius fuse, list": []}
+    pids, supervisors, seconds = (
+        [keeper.process.pid, driver.process.pid],
+        [],
+        {"create, mount, list": [], "citius fuse, list": []},
+    )
     before = private_mib(*pids)
 
     def volume(name):
@@ -45,7 +52,9 @@ def main(stack):
         return driver.publish(f"{name}@ml", path=f"/volumes/{name}")
 
     def baseline(name):
-        supervisors.append(enter(subprocess.Popen([cluster.program, "--quiet", "fuse", top / name, f"--path=/volumes/{name}"])))
+        supervisors.append(
+            enter(subprocess.Popen([cluster.program, "--quiet", "fuse", top / name, f"--path=/volumes/{name}"]))
+        )
         stack.callback(supervisors[-1].terminate)
         while not os.path.ismount(top / name) and supervisors[-1].poll() is None:
             time.sleep(0.002)
@@ -58,7 +67,9 @@ def main(stack):
             seconds["citius fuse, list"].append(time_until_listed(lambda: baseline(f"v{number}")))
     for name, all_seconds in seconds.items():
         print(f"{name}: median {statistics.median(all_seconds):.3f} s, at most {max(all_seconds):.3f} s")
-    others = [pid for it in supervisors for pid in [it.pid, int(Path(f"/proc/{it.pid}/task/{it.pid}/children").read_text())]]
+    others = [
+        pid for it in supervisors for pid in [it.pid, int(Path(f"/proc/{it.pid}/task/{it.pid}/children").read_text())]
+    ]
     print(f"driver and keeper: {before:.1f} MiB; one citius fuse: {private_mib(*others) / len(supervisors):.1f} MiB")
     print(f"{VOLUMES} volumes add {private_mib(*pids) - before:.1f} MiB")
     for size in 4 << 10, 400 << 10, 3 << 20:

@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
-from mount import FILE_BYTES, MIB, write_in_order
+from mount import FILE_BYTES, write_in_order
 from s3 import client
 from servers import START_TIMEOUT, Bucket, citius_local
 
@@ -42,7 +42,10 @@ class Sources:
                 (top / name).write_bytes(self.files[name])
         self.directories = sum(1 for _ in os.walk(folder / "sources"))
         run(f"tar cf {self.archive} -C {folder} sources", folder)
-        run("git init -q && git add . && git -c user.name=perf -c user.email=perf@example.org commit -qm sources && git gc -q", self.repository)
+        run(
+            "git init -q && git add . && git -c user.name=perf -c user.email=perf@example.org commit -qm sources && git gc -q",
+            self.repository,
+        )
 
 
 def run(script: str, folder: Path) -> None:
@@ -52,7 +55,9 @@ def run(script: str, folder: Path) -> None:
 @contextmanager
 def mounted(command: list[str], top: Path, bucket: Bucket) -> Iterator[Path]:
     top.mkdir()
-    with subprocess.Popen(command, env=os.environ | {"AWS_ACCESS_KEY_ID": bucket.key, "AWS_SECRET_ACCESS_KEY": bucket.secret}) as process:
+    with subprocess.Popen(
+        command, env=os.environ | {"AWS_ACCESS_KEY_ID": bucket.key, "AWS_SECRET_ACCESS_KEY": bucket.secret}
+    ) as process:
         try:
             deadline = time.monotonic() + START_TIMEOUT
             while not top.is_mount():
@@ -76,7 +81,16 @@ def by_citius(program: str, flag: str, folder: Path, bucket: Bucket) -> Iterator
 
 def by_rclone(program: str, folder: Path, bucket: Bucket):
     remote = f":s3,provider=Other,env_auth,endpoint='{bucket.endpoint}':{bucket.name}"
-    command = [program, "mount", "-q", "--vfs-cache-mode=full", f"--cache-dir={folder}/cache", "--transfers=32", remote, str(folder / "mount")]
+    command = [
+        program,
+        "mount",
+        "-q",
+        "--vfs-cache-mode=full",
+        f"--cache-dir={folder}/cache",
+        "--transfers=32",
+        remote,
+        str(folder / "mount"),
+    ]
     return mounted(command, folder / "mount", bucket)
 
 
@@ -128,8 +142,13 @@ def on_other_interfaces(folder: Path, bucket: Bucket, checkpoint: Path) -> Itera
         cluster.mount("/far", bucket, sync_interval=None)
         python = citius.connect()
         variables = cluster.json("s3", "env")
-        endpoint = Bucket(*(variables[f"AWS_{name}"] for name in ["ENDPOINT_URL", "ACCESS_KEY_ID", "SECRET_ACCESS_KEY"]), "far")
-        yield [on_boto3("endpoint", endpoint, checkpoint), Side("Python", write, lambda name: python.mkdir(f"/far/python/{name}", parents=True))]
+        endpoint = Bucket(
+            *(variables[f"AWS_{name}"] for name in ["ENDPOINT_URL", "ACCESS_KEY_ID", "SECRET_ACCESS_KEY"]), "far"
+        )
+        yield [
+            on_boto3("endpoint", endpoint, checkpoint),
+            Side("Python", write, lambda name: python.mkdir(f"/far/python/{name}", parents=True)),
+        ]
 
 
 def measure(side: Side, requests, sources: Sources, options) -> None:
@@ -156,32 +175,62 @@ def measure(side: Side, requests, sources: Sources, options) -> None:
 
     count, rounds = len(sources.files), range(options.rounds)
     if side.top:
-        row(f"untar of {count:,} files in {sources.directories} directories", count, [script(f"tar xf {sources.archive} --no-same-owner")])
+        row(
+            f"untar of {count:,} files in {sources.directories} directories",
+            count,
+            [script(f"tar xf {sources.archive} --no-same-owner")],
+        )
         row("`rm -rf` of that tree", count, [script("rm -rf sources")])
-        row(f"`git clone` of {CLONED_FILES} files", CLONED_FILES, [script(f"git clone -q --no-hardlinks {sources.repository} clone")])
+        row(
+            f"`git clone` of {CLONED_FILES} files",
+            CLONED_FILES,
+            [script(f"git clone -q --no-hardlinks {sources.repository} clone")],
+        )
     elif side.name == "boto3":
-        row("the files of the archive, in a row", count, [once(lambda: [side.write(*file) for file in sources.files.items()])])
+        row(
+            "the files of the archive, in a row",
+            count,
+            [once(lambda: [side.write(*file) for file in sources.files.items()])],
+        )
     [side.make_directory(f"{name}-{round}") for name in ["few", "threads"] for round in rounds]
     time.sleep(PAUSE)
-    row(f"{FEW_FILES} files, after a pause", FEW_FILES, [write_files(f"few-{round}", map, FEW_FILES, 4096) for round in rounds])
+    row(
+        f"{FEW_FILES} files, after a pause",
+        FEW_FILES,
+        [write_files(f"few-{round}", map, FEW_FILES, 4096) for round in rounds],
+    )
     with ThreadPoolExecutor(THREADS) as threads:
         samples = [write_files(f"threads-{round}", threads.map, THREAD_FILES, FILE_BYTES) for round in rounds]
     row(f"{THREADS} threads, files of 100 KB", THREAD_FILES, samples)
     if side.write_checkpoint:
-        row("a checkpoint, until `close`", options.large_mib, [once(partial(side.write_checkpoint, "checkpoint"))], "MiB")
+        row(
+            "a checkpoint, until `close`",
+            options.large_mib,
+            [once(partial(side.write_checkpoint, "checkpoint"))],
+            "MiB",
+        )
         side.remove("checkpoint")
     # The next side must not pay for the pages that this one has left to the kernel.
     os.sync()
 
 
 def compare(bucket: Bucket, requests, options) -> None:
-    builds = {"citius": os.path.abspath(os.environ["CITIUS_BIN"])} | ({"before": options.before} if options.before else {})
-    mounts = {f"{name}, {kind}": partial(by_citius, builds[name], f"--write-type={kind}") for kind in ["cache-through", "async-through"] for name in builds}
+    builds = {"citius": os.path.abspath(os.environ["CITIUS_BIN"])} | (
+        {"before": options.before} if options.before else {}
+    )
+    mounts = {
+        f"{name}, {kind}": partial(by_citius, builds[name], f"--write-type={kind}")
+        for kind in ["cache-through", "async-through"]
+        for name in builds
+    }
     mounts["citius, write-back"] = partial(by_citius, builds["citius"], "--write-back")
     mounts |= {"rclone mount": partial(by_rclone, options.rclone)} if options.rclone else {}
     with ExitStack() as stack:
         folder, memory = [Path(stack.enter_context(tempfile.TemporaryDirectory(dir=top))) for top in (None, "/dev/shm")]
-        sources, fewer = Sources(folder / "all", options.source_files), Sources(folder / "fewer", options.source_files // BEFORE_SHARE)
+        sources, fewer = (
+            Sources(folder / "all", options.source_files),
+            Sources(folder / "fewer", options.source_files // BEFORE_SHARE),
+        )
         write_in_order(open, checkpoint := memory / "checkpoint", options.large_mib)
         with on_other_interfaces(folder, bucket, checkpoint) as sides:
             for side in sides:
@@ -189,5 +238,10 @@ def compare(bucket: Bucket, requests, options) -> None:
         measure(on_boto3("boto3", bucket, checkpoint), requests, sources, options)
         for number, (name, mount) in enumerate(mounts.items()):
             with tempfile.TemporaryDirectory() as scratch, mount(Path(scratch), bucket) as top:
-                measure(on_mount(name, top / f"side-{number}", options.large_mib), requests, fewer if name.startswith("before") else sources, options)
+                measure(
+                    on_mount(name, top / f"side-{number}", options.large_mib),
+                    requests,
+                    fewer if name.startswith("before") else sources,
+                    options,
+                )
         measure(on_mount("tmpfs", memory / "top", options.large_mib), requests, sources, options)

@@ -28,7 +28,9 @@ def report(printed: str, warm_up: int) -> None:
     scans = [line.split() for line in printed.splitlines() if re.match(r"\d+ (citius|s3a|file) ", line)]
     seconds: dict[str, list[float]] = {"citius": [], "s3a": [], "file": []}
     for number, scheme, time, *sums in scans:
-        assert all(math.isclose(float(a), float(b), rel_tol=1e-12) for a, b in zip(sums, scans[0][3:])), "the sums differ"
+        assert all(math.isclose(float(a), float(b), rel_tol=1e-12) for a, b in zip(sums, scans[0][3:])), (
+            "the sums differ"
+        )
         if int(number) >= warm_up:
             seconds[scheme].append(float(time))
     print("| spark.scan | median | fastest | slowest | speed of Citius, median of the rounds | goal |")
@@ -36,7 +38,9 @@ def report(printed: str, warm_up: int) -> None:
     for scheme, times in seconds.items():
         ratio = statistics.median(other / citius for other, citius in zip(times, seconds["citius"]))
         comparison = f"{ratio:.2f} | {GOALS[scheme]}" if scheme in GOALS else "|"
-        print(f"| {scheme} | {statistics.median(times):.3f} s | {min(times):.3f} s | {max(times):.3f} s | {comparison} |")
+        print(
+            f"| {scheme} | {statistics.median(times):.3f} s | {min(times):.3f} s | {max(times):.3f} s | {comparison} |"
+        )
 
 
 def main() -> None:

@@ -40,7 +40,9 @@ def crates(flags: list[str]) -> Iterator[Dependency]:
     # `cargo metadata` alone would list the dependencies of the whole workspace and its tests.
     tree = output_of("cargo", "tree", *flags, "--edges=normal,no-proc-macro", "--prefix=none")
     shipped = set(re.findall(r"^(\S+) v(\S+)", tree, re.MULTILINE))
-    metadata = output_of("cargo", "metadata", "--locked", "--all-features", "--filter-platform=host-tuple", "--format-version=1")
+    metadata = output_of(
+        "cargo", "metadata", "--locked", "--all-features", "--filter-platform=host-tuple", "--format-version=1"
+    )
     packages = {(package["name"], package["version"]): package for package in json.loads(metadata)["packages"]}
     for name, version in sorted(shipped):
         if (package := packages[name, version])["source"]:

@@ -57,14 +57,21 @@ def pack(folder: Path, built: Path, version: str, platform: str, licenses: list[
     tag = f"cp3{int(PROJECT['requires-python'].removeprefix('>=3.'))}-abi3-{platform}"
     info, sources = f"{stem}.dist-info", PACKAGE / "python"
 
-    paths = {str(path.relative_to(sources)): path for path in sorted(sources.rglob("*")) if path.suffix in {".py", ".pyi", ".typed"}}
+    paths = {
+        str(path.relative_to(sources)): path
+        for path in sorted(sources.rglob("*"))
+        if path.suffix in {".py", ".pyi", ".typed"}
+    }
     paths["citius/_citius.abi3.so"] = built / "lib_citius.so"
     # Installers copy this file to bin/ unchanged, so the command starts no interpreter.
     paths[f"{stem}.data/scripts/citius"] = built / "citius"
     paths |= {f"{info}/licenses/{path.name}": path for path in licenses}
 
     files = {name: path.read_bytes() for name, path in paths.items()}
-    files |= {f"{info}/{name}": "\n".join([*lines, ""]).encode() for name, lines in metadata_files(version, tag, licenses).items()}
+    files |= {
+        f"{info}/{name}": "\n".join([*lines, ""]).encode()
+        for name, lines in metadata_files(version, tag, licenses).items()
+    }
     files[f"{info}/RECORD"] = ("".join(record_line(*file) for file in files.items()) + f"{info}/RECORD,,\n").encode()
     with zipfile.ZipFile(folder / f"{stem}-{tag}.whl", "w") as wheel:
         for name, contents in files.items():

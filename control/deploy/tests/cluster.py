@@ -50,7 +50,9 @@ def control_plane(folder, controllers):
     token = secrets.token_hex()
     (folder / "users").write_text(f"{token},test,1,system:masters")
     config = {
-        "clusters": [{"name": "test", "cluster": {"server": "https://localhost:6443", "certificate-authority": "apiserver.crt"}}],
+        "clusters": [
+            {"name": "test", "cluster": {"server": "https://localhost:6443", "certificate-authority": "apiserver.crt"}}
+        ],
         "users": [{"name": "test", "user": {"token": token}}],
         "contexts": [{"name": "test", "context": {"cluster": "test", "user": "test"}}],
         "current-context": "test",
@@ -75,11 +77,19 @@ def control_plane(folder, controllers):
 
 def create_pod_network():
     """A bridge. In the place of kube-proxy, one rule leads to the API server."""
-    links = ["link add pods address 02:00:00:00:00:02 up type bridge", f"address add {NODE_ADDRESS}/24 dev pods", f"address add {API_ADDRESS} dev lo"]
+    links = [
+        "link add pods address 02:00:00:00:00:02 up type bridge",
+        f"address add {NODE_ADDRESS}/24 dev pods",
+        f"address add {API_ADDRESS} dev lo",
+    ]
     run("ip", "-batch", "-", input="\n".join(links))
     run("nft", "table ip api { chain in { type nat hook prerouting priority -100; tcp dport 443 redirect to 6443; }; }")
     ipam = {"type": "host-local", "subnet": "10.78.0.0/24", "routes": [{"dst": "0.0.0.0/0"}]}
-    network = {"cniVersion": "0.4.0", "name": "pods", "plugins": [{"type": "bridge", "bridge": "pods", "isGateway": True, "ipam": ipam}]}
+    network = {
+        "cniVersion": "0.4.0",
+        "name": "pods",
+        "plugins": [{"type": "bridge", "bridge": "pods", "isGateway": True, "ipam": ipam}],
+    }
     os.mkdir("/run/cni")
     Path("/run/cni/pods.conflist").write_text(json.dumps(network))
 
@@ -122,7 +132,9 @@ def node(images):
         "volumePluginDir": "/run/flex",
     }
     Path("kubelet.yaml").write_text(yaml.dump(kubelet))
-    Path("Corefile").write_text(f". {{\n bind {NODE_ADDRESS}\n kubernetes cluster.local {{\n kubeconfig config test\n }}\n}}\n")
+    Path("Corefile").write_text(
+        f". {{\n bind {NODE_ADDRESS}\n kubernetes cluster.local {{\n kubeconfig config test\n }}\n}}\n"
+    )
     Path("resolv.conf").write_text(f"nameserver {NODE_ADDRESS}\nsearch cluster.local\noptions ndots:5\n")
     run("mount", "--bind", "resolv.conf", "/etc/resolv.conf")
     run(*BUILD, "--tag=localhost/pause", "-", input='FROM localhost/base\nENTRYPOINT ["sleep", "infinity"]')
@@ -133,7 +145,9 @@ def node(images):
         run("ctr", "--namespace=k8s.io", "images", "import", "images.tar")
         stack.enter_context(service("kube-scheduler --kubeconfig=config --leader-elect=false --secure-port=0"))
         stack.enter_context(service("coredns"))
-        command = f"kubelet --config=kubelet.yaml --kubeconfig=config --hostname-override={NODE} --node-ip={NODE_ADDRESS}"
+        command = (
+            f"kubelet --config=kubelet.yaml --kubeconfig=config --hostname-override={NODE} --node-ip={NODE_ADDRESS}"
+        )
         wait_until(lambda: " Ready " in run("kubectl", "get", "nodes"), stack.enter_context(service(command)))
         # Anti-affinity ignores a node without this label, so all three masters run on it.
         run("kubectl", "label", "node", NODE, "kubernetes.io/hostname-")

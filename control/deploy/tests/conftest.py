@@ -28,7 +28,12 @@ def pytest_configure():
 @pytest.fixture(scope="session")
 def new_host():
     """A function that connects another host to the bridge."""
-    run("ip", "-batch", "-", input=f"link add lan address 02:00:00:00:00:01 up type bridge\naddress add {GATEWAY}/24 dev lan")
+    run(
+        "ip",
+        "-batch",
+        "-",
+        input=f"link add lan address 02:00:00:00:00:01 up type bridge\naddress add {GATEWAY}/24 dev lan",
+    )
     numbers = itertools.count(2)
 
     def connect():

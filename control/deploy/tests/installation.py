@@ -32,7 +32,11 @@ def kubectl(*arguments, **options):
 
 
 def apply(kind, name, **fields):
-    kubectl("apply", "--filename=-", input=json.dumps({"apiVersion": "v1", "kind": kind, "metadata": {"name": name}, **fields}))
+    kubectl(
+        "apply",
+        "--filename=-",
+        input=json.dumps({"apiVersion": "v1", "kind": kind, "metadata": {"name": name}, **fields}),
+    )
 
 
 def citius(*arguments):
@@ -41,10 +45,27 @@ def citius(*arguments):
 
 def create_pod(name, claim, script="sleep infinity", **more):
     """Its volume is at /data."""
-    container = {"name": "main", "image": cluster.IMAGE, "command": ["bash", "-ec", script], "securityContext": RESTRICTED}
+    container = {
+        "name": "main",
+        "image": cluster.IMAGE,
+        "command": ["bash", "-ec", script],
+        "securityContext": RESTRICTED,
+    }
     container["volumeMounts"] = [{"name": "data", "mountPath": "/data"}]
-    volumes = [{"name": "data", **({"persistentVolumeClaim": {"claimName": claim}} if isinstance(claim, str) else claim)}]
-    apply("Pod", name, spec={"containers": [container], "volumes": volumes, "restartPolicy": "Never", "terminationGracePeriodSeconds": 1, **more})
+    volumes = [
+        {"name": "data", **({"persistentVolumeClaim": {"claimName": claim}} if isinstance(claim, str) else claim)}
+    ]
+    apply(
+        "Pod",
+        name,
+        spec={
+            "containers": [container],
+            "volumes": volumes,
+            "restartPolicy": "Never",
+            "terminationGracePeriodSeconds": 1,
+            **more,
+        },
+    )
 
 
 def start_pod(name, *arguments):
@@ -57,24 +78,52 @@ def in_pod(name, script):
 
 
 def upgrade(image):
-    run("helm", "upgrade", "--install", "citius", DEPLOY / "kubernetes/chart", "--namespace=citius", "--values=values.yaml", f"--set=image={image}")
-    for name in "daemonset/citius-csi", "statefulset/citius-master", "statefulset/citius-worker", "deployment/citius-csi-controller":
+    run(
+        "helm",
+        "upgrade",
+        "--install",
+        "citius",
+        DEPLOY / "kubernetes/chart",
+        "--namespace=citius",
+        "--values=values.yaml",
+        f"--set=image={image}",
+    )
+    for name in (
+        "daemonset/citius-csi",
+        "statefulset/citius-master",
+        "statefulset/citius-worker",
+        "deployment/citius-csi-controller",
+    ):
         kubectl("rollout", "status", "--namespace", "citius" if "stateful" in name else "kube-system", name)
 
 
 def options_of(bucket):
-    return {"aws_endpoint": bucket.endpoint, "aws_allow_http": "true", "aws_access_key_id": bucket.key, "aws_secret_access_key": bucket.secret}
+    return {
+        "aws_endpoint": bucket.endpoint,
+        "aws_allow_http": "true",
+        "aws_access_key_id": bucket.key,
+        "aws_secret_access_key": bucket.secret,
+    }
 
 
 def install(root, lake):
     kubectl("create", "namespace", "citius")
     kubectl("label", "namespace", "citius", "default", "pod-security.kubernetes.io/enforce=restricted")
-    anywhere = {"required": {"nodeSelectorTerms": [{"matchExpressions": [{"key": "kubernetes.io/os", "operator": "Exists"}]}]}}
+    anywhere = {
+        "required": {"nodeSelectorTerms": [{"matchExpressions": [{"key": "kubernetes.io/os", "operator": "Exists"}]}]}
+    }
     for number in range(4):
         os.mkdir(path := f"/var/lib/disk{number}")
-        disk = {"capacity": {"storage": "20Gi"}, "accessModes": ["ReadWriteOnce"], "local": {"path": path}, "nodeAffinity": anywhere}
+        disk = {
+            "capacity": {"storage": "20Gi"},
+            "accessModes": ["ReadWriteOnce"],
+            "local": {"path": path},
+            "nodeAffinity": anywhere,
+        }
         apply("PersistentVolume", f"disk{number}", spec=disk)
-    run(*"openssl req -x509 -noenc -subj /CN=test -addext subjectAltName=DNS:*.citius.svc -keyout tls.key -out tls.crt".split())
+    run(
+        *"openssl req -x509 -noenc -subj /CN=test -addext subjectAltName=DNS:*.citius.svc -keyout tls.key -out tls.crt".split()
+    )
     kubectl("create", "secret", "tls", "own", "--namespace=citius", "--cert=tls.crt", "--key=tls.key")
     values = {
         "tls": {"secret": "own"},
@@ -87,11 +136,15 @@ def install(root, lake):
     }
     Path("values.yaml").write_text(yaml.dump(values))
     upgrade(cluster.IMAGE)
-    Path("token").write_text(kubectl("get", "--namespace=citius", "secret/citius-token", "--output=go-template={{base64decode .data.token}}"))
+    Path("token").write_text(
+        kubectl("get", "--namespace=citius", "secret/citius-token", "--output=go-template={{base64decode .data.token}}")
+    )
     run("bash", "-ec", examples("volumes", "Users")[0])
     apply("Secret", "lake-keys", stringData=options_of(lake))
     for heading in "A new volume", "A directory or a bucket that exists":
-        kubectl("apply", "--filename=-", input=examples("volumes", heading)[0].replace("s3://bucket", f"s3://{lake.name}"))
+        kubectl(
+            "apply", "--filename=-", input=examples("volumes", heading)[0].replace("s3://bucket", f"s3://{lake.name}")
+        )
 
 
 @contextmanager
@@ -103,7 +156,9 @@ def installed(folder):
     with ExitStack() as stack:
         enter = stack.enter_context
         bucket = enter(servers.seaweedfs(folder))
-        root, lake = [enter(servers.delayed(bucket, 0.02, fetches=it, address=cluster.NODE_ADDRESS)) for it in (None, fetches)]
+        root, lake = [
+            enter(servers.delayed(bucket, 0.02, fetches=it, address=cluster.NODE_ADDRESS)) for it in (None, fetches)
+        ]
         enter(cluster.built_image(context))
         shutil.copy(shutil.which("csi-provisioner"), context)
         (context / "Dockerfile").write_text('FROM scratch\nCOPY csi-provisioner /\nENTRYPOINT ["/csi-provisioner"]')

@@ -90,7 +90,9 @@ def folder_cluster(top, *flags):
     for name in ["CITIUS_MASTER", "CITIUS_TOKEN_FILE"]:
         os.environ.pop(name, None)
     os.umask(0o022)
-    return servers.citius_local(top, 512, "--shards=1", "--hugepage-pool=false", f"--mount=/folder={top}/folder", *flags)
+    return servers.citius_local(
+        top, 512, "--shards=1", "--hugepage-pool=false", f"--mount=/folder={top}/folder", *flags
+    )
 
 
 @pytest.fixture(scope="session")

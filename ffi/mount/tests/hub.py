@@ -13,7 +13,9 @@ from urllib.parse import parse_qs, quote, unquote, urlsplit
 TOKEN = "hf_of_the_stand_in"
 LFS_BYTES_MIN = 1 << 20
 PAGE_ENTRIES = 3
-API = re.compile(r"/api/(?P<kind>models|datasets)/(?P<id>.+?)(/(?P<call>revision|tree|auth-check)(/(?P<revision>[^/]+)/?(?P<path>.*))?)?")
+API = re.compile(
+    r"/api/(?P<kind>models|datasets)/(?P<id>.+?)(/(?P<call>revision|tree|auth-check)(/(?P<revision>[^/]+)/?(?P<path>.*))?)?"
+)
 FILE = re.compile(r"/((?P<kind>datasets)/)?(?P<id>.+?)/(?P<call>resolve)/(?P<revision>[^/]+)/(?P<path>.+)")
 
 
@@ -118,7 +120,9 @@ class Handler(http.server.BaseHTTPRequestHandler):
             return self.send_tree(repository.commits[commit], unquote(asked["path"]))
         if asked["call"] == "resolve":
             return self.resolve(name, commit, unquote(asked["path"]))
-        self.reply(200, {}, json.dumps({"id": asked["id"], "sha": commit, "lastModified": "2026-01-02T03:04:05.000Z"}).encode())
+        self.reply(
+            200, {}, json.dumps({"id": asked["id"], "sha": commit, "lastModified": "2026-01-02T03:04:05.000Z"}).encode()
+        )
 
     def resolve(self, name, commit, path):
         content = self.hub.repositories[name].commits[commit].get(path)
@@ -127,8 +131,18 @@ class Handler(http.server.BaseHTTPRequestHandler):
         entry = entry_of(path, content)
         if "lfs" not in entry:
             return self.send_file(content, {"X-Repo-Commit": commit, "ETag": entry["oid"]})
-        location = f"{self.hub.storage_url}/?name={name}&commit={commit}&path={quote(path)}&signature={self.hub.signature}"
-        self.reply(302, {"X-Repo-Commit": commit, "X-Linked-Etag": entry["lfs"]["oid"], "X-Linked-Size": len(content), "Location": location})
+        location = (
+            f"{self.hub.storage_url}/?name={name}&commit={commit}&path={quote(path)}&signature={self.hub.signature}"
+        )
+        self.reply(
+            302,
+            {
+                "X-Repo-Commit": commit,
+                "X-Linked-Etag": entry["lfs"]["oid"],
+                "X-Linked-Size": len(content),
+                "Location": location,
+            },
+        )
 
     def send_tree(self, files, directory):
         paths = {*files, *(path[: slash.start()] for path in files for slash in re.finditer("/", path))}

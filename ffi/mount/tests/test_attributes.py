@@ -48,7 +48,9 @@ def entries_in(bucket, directory):
 
 def attempt(citius, user, *arguments):
     """Runs a command with the rights of a user."""
-    return subprocess.run([citius.program, "--home", citius.home, "--act-for", user, *arguments], capture_output=True, text=True)
+    return subprocess.run(
+        [citius.program, "--home", citius.home, "--act-for", user, *arguments], capture_output=True, text=True
+    )
 
 
 def test_rsync_finds_nothing_to_change_in_a_new_cluster(bucket, directory, here, other, tmp_path):
@@ -60,12 +62,21 @@ def test_rsync_finds_nothing_to_change_in_a_new_cluster(bucket, directory, here,
         tmp_path,
     )
     shell(f"rsync -aAX tree {here.path}", tmp_path)
-    for path, name in ("", "tree"), ("/tree", "bin"), ("/tree", "secret"), ("/tree", "link"), ("/tree/bin", "run"), ("/tree/secret", "key"):
+    for path, name in (
+        ("", "tree"),
+        ("/tree", "bin"),
+        ("/tree", "secret"),
+        ("/tree", "link"),
+        ("/tree/bin", "run"),
+        ("/tree/secret", "key"),
+    ):
         wait_until(lambda: "mtime_ms" in entries_in(bucket, directory + path).get(name, {}))
     wait_until(lambda: "mode" in entries_in(bucket, directory + "/tree/bin")["run"])
     other.mount("/s3", bucket.direct, sync_interval="0")
     with mounted(other, directory, tmp_path / "second") as second:
-        wait_until(lambda: shell(f"rsync -aAX --modify-window=-1 --dry-run --itemize-changes tree {second}", tmp_path) == "")
+        wait_until(
+            lambda: shell(f"rsync -aAX --modify-window=-1 --dry-run --itemize-changes tree {second}", tmp_path) == ""
+        )
         assert shell("./link", second / "tree") == "ran\n"
     prefix = directory.removeprefix("/s3/") + "/tree/bin/"
     assert {summary.key for summary in bucket.objects.filter(Prefix=prefix)} <= {prefix, prefix + "run"}
@@ -93,7 +104,13 @@ pyarrow.parquet.write_to_dataset(rows, "plain", ["day"]); deltalake.write_deltal
     for path in "plain", "plain/day=1", "delta", "delta/_delta_log":
         wait_until(lambda: entries_in(bucket, f"{directory}/{path}"))
     direct = bucket.direct
-    arguments = [direct.endpoint, direct.key, direct.secret, direct.region, f"{bucket.name}{directory.removeprefix('/s3')}"]
+    arguments = [
+        direct.endpoint,
+        direct.key,
+        direct.secret,
+        direct.region,
+        f"{bucket.name}{directory.removeprefix('/s3')}",
+    ]
     assert subprocess.check_output([sys.executable, "-c", TABLES, *arguments], text=True).split() == ["3"] * 4
 
 
@@ -137,14 +154,23 @@ def test_a_part_of_a_bucket_and_the_whole_follow_each_others_rights(bucket, clus
     wait_until(lambda: entries_in(bucket, directory).get("ours", {}).get("mode") == "700")
     other.run("user", "add", "eve")
     for name in "ours", "theirs":
-        other.mount(f"/{name}", dataclasses.replace(bucket.direct, name=f"{bucket.name}{directory.removeprefix('/s3')}/{name}"), sync_interval="0")
+        other.mount(
+            f"/{name}",
+            dataclasses.replace(bucket.direct, name=f"{bucket.name}{directory.removeprefix('/s3')}/{name}"),
+            sync_interval="0",
+        )
     assert "eve lacks the right" in attempt(other, "eve", "cat", "/ours/f").stderr
     other.run("chmod", "644", "/ours/f")
     wait_until(lambda: "f" in entries_in(bucket, f"{directory}/ours"))
     cluster.run("chmod", "755", f"{directory}/ours")
     wait_until(lambda: attempt(other, "eve", "cat", "/ours/f").stdout == "text\n")
     other.run("chmod", "700", "/theirs")
-    wait_until(lambda: cluster.run("ls", f"{directory}/theirs") or entries_in(bucket, directory).get("theirs", {}).get("mode") == "700")
+    wait_until(
+        lambda: (
+            cluster.run("ls", f"{directory}/theirs")
+            or entries_in(bucket, directory).get("theirs", {}).get("mode") == "700"
+        )
+    )
 
 
 def test_a_bucket_that_refuses_for_a_while_opens_no_file(bucket, directory, here, other):
@@ -178,7 +204,9 @@ def test_two_clusters_keep_each_others_modes(bucket, cluster, directory, here, o
     other.mount("/s3", bucket.direct)
     for number, name in enumerate(names):
         [cluster, other][number % 2].run("chmod", "640", f"{directory}/{name}")
-    wait_until(lambda: [entries_in(bucket, directory).get(name, {}).get("mode") for name in names] == ["640"] * len(names))
+    wait_until(
+        lambda: [entries_in(bucket, directory).get(name, {}).get("mode") for name in names] == ["640"] * len(names)
+    )
 
 
 def test_the_attribute_objects_of_a_deleted_directory_go(bucket, cluster, directory, here):
@@ -193,7 +221,9 @@ def test_with_attributes_in_the_masters_the_bucket_has_only_files(bucket, direct
     other.mount("/s3", bucket.direct, attributes="masters")
     with mounted(other, directory, tmp_path / "second") as second:
         assert shell("mkdir d; umask 077; echo secret >d/f; mv d/f d/g; stat -c %a d/g", second) == "600\n"
-    removed = subprocess.run([other.program, "--home", other.home, "mount", "rm", "/s3"], capture_output=True, text=True, check=True)
+    removed = subprocess.run(
+        [other.program, "--home", other.home, "mount", "rm", "/s3"], capture_output=True, text=True, check=True
+    )
     assert "owners, modes" in removed.stderr
     assert not list(bucket.objects.filter(Prefix=key_of(directory).rpartition("/")[0] + "/"))
 
@@ -236,12 +266,23 @@ def test_an_object_that_replaces_a_link_is_a_file(bucket, cluster, directory, he
 
 def test_objects_keep_their_metadata_through_appends_edits_and_renames(bucket, directory, here):
     prefix = directory.removeprefix("/s3/")
-    bucket.put_object(Key=f"{prefix}/theirs", Body=b"one", ContentType="text/x-own", Metadata={"key": "abc"}, Tagging="team=a")
-    shell("printf ' two' >>theirs; printf O | dd of=theirs conv=notrunc status=none; mv theirs moved; echo >page.html; ln moved linked", here.path)
+    bucket.put_object(
+        Key=f"{prefix}/theirs", Body=b"one", ContentType="text/x-own", Metadata={"key": "abc"}, Tagging="team=a"
+    )
+    shell(
+        "printf ' two' >>theirs; printf O | dd of=theirs conv=notrunc status=none; mv theirs moved; echo >page.html; ln moved linked",
+        here.path,
+    )
     for name in "moved", "linked":
         found = bucket.Object(f"{prefix}/{name}").get()
-        assert (found["Body"].read(), found["ContentType"], found["Metadata"]["key"]) == (b"One two", "text/x-own", "abc")
-        assert bucket.meta.client.get_object_tagging(Bucket=bucket.name, Key=f"{prefix}/{name}")["TagSet"] == [{"Key": "team", "Value": "a"}]
+        assert (found["Body"].read(), found["ContentType"], found["Metadata"]["key"]) == (
+            b"One two",
+            "text/x-own",
+            "abc",
+        )
+        assert bucket.meta.client.get_object_tagging(Bucket=bucket.name, Key=f"{prefix}/{name}")["TagSet"] == [
+            {"Key": "team", "Value": "a"}
+        ]
     assert bucket.Object(f"{prefix}/page.html").content_type == "text/html"
 
 

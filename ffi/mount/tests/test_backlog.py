@@ -41,10 +41,16 @@ class Far:
         self.bucket.put_object(Key=f"{self.name}/{name}", Body=content)
 
     def names(self):
-        return {found.key.removeprefix(f"{self.name}/") for found in self.bucket.objects.filter(Prefix=f"{self.name}/")} - {""}
+        return {
+            found.key.removeprefix(f"{self.name}/") for found in self.bucket.objects.filter(Prefix=f"{self.name}/")
+        } - {""}
 
     def files(self):
-        return {name: self.bucket.Object(f"{self.name}/{name}").get()["Body"].read() for name in self.names() if not name.endswith("/")}
+        return {
+            name: self.bucket.Object(f"{self.name}/{name}").get()["Body"].read()
+            for name in self.names()
+            if not name.endswith("/")
+        }
 
 
 @contextlib.contextmanager
@@ -60,7 +66,9 @@ def while_set(flag):
 def far(cluster, bucket):
     far = Far(bucket)
     faults = {"refuses": far.refuses, "hangs": far.hangs, "hangs_after_puts": far.hangs_after_puts}
-    with servers.delayed(bucket.direct, 0.002, requests=far.requests, copies=far.copies, sent=far.sent, **faults) as proxy:
+    with servers.delayed(
+        bucket.direct, 0.002, requests=far.requests, copies=far.copies, sent=far.sent, **faults
+    ) as proxy:
         cluster.mount(f"/{far.name}", proxy, sync_interval=None)
         yield far
         cluster.run("persist", f"/{far.name}")
@@ -96,7 +104,9 @@ def test_the_default_takes_one_request_for_each_new_or_deleted_file(far, here):
     assert requests_of(lambda: write_tree(here)) <= DIRECTORIES * (FILES + 2)
     assert len(far.files()) == DIRECTORIES * FILES + 1
     # The directory above them counts twice.
-    assert requests_of(lambda: [shutil.rmtree(here / str(directory)) for directory in range(DIRECTORIES)]) <= DIRECTORIES * FILES + 3 * (DIRECTORIES + 2)
+    assert requests_of(
+        lambda: [shutil.rmtree(here / str(directory)) for directory in range(DIRECTORIES)]
+    ) <= DIRECTORIES * FILES + 3 * (DIRECTORIES + 2)
     assert far.names() == {"probe"}
 
 
@@ -285,7 +295,9 @@ def test_a_name_that_the_bucket_would_refuse_is_refused_below_a_deferred_directo
 
 
 def test_async_through_renames_what_is_in_the_bucket_without_waiting_for_it(cluster, directory, far, later, there):
-    old = {name: name.encode() for name in ["log", "log.1", "tree/a", "tree/sub/b", "tree/gone", "back"]} | {"large": os.urandom(9 * MIB)}
+    old = {name: name.encode() for name in ["log", "log.1", "tree/a", "tree/sub/b", "tree/gone", "back"]} | {
+        "large": os.urandom(9 * MIB)
+    }
     for name, content in old.items():
         far.bucket.put_object(Key=f"{far.name}/{name}~", Body=content, Metadata={"of": name})
     assert sum(len(files) for _, _, files in os.walk(later.path)) == len(old)
@@ -307,7 +319,13 @@ def test_async_through_renames_what_is_in_the_bucket_without_waiting_for_it(clus
 
     with open(there / "large", "rb") as reader:
         with while_set(far.hangs):
-            for source, target in ("log.1", "log.2"), ("log", "log.1"), ("large", "big"), ("back", "away"), ("away", "back"):
+            for source, target in (
+                ("log.1", "log.2"),
+                ("log", "log.1"),
+                ("large", "big"),
+                ("back", "away"),
+                ("away", "back"),
+            ):
                 os.rename(later / source, later / target)
             (later / "log").write_bytes(b"new")
             (later / "tree/gone").unlink()
@@ -318,8 +336,19 @@ def test_async_through_renames_what_is_in_the_bucket_without_waiting_for_it(clus
         before = far.sent.value
         cluster.run("persist", directory)
         assert far.sent.value - before < MIB and reader.read() == old["large"]
-    sources = {"log.1": "log", "log.2": "log.1", "moved/a": "tree/a", "moved/sub/b": "tree/sub/b", "big": "large", "back": "back"}
-    assert far.files() == {name: old[source] for name, source in sources.items()} | {"log": b"new", "moved/new": b"new", "moved/link": b"a"}
+    sources = {
+        "log.1": "log",
+        "log.2": "log.1",
+        "moved/a": "tree/a",
+        "moved/sub/b": "tree/sub/b",
+        "big": "large",
+        "back": "back",
+    }
+    assert far.files() == {name: old[source] for name, source in sources.items()} | {
+        "log": b"new",
+        "moved/new": b"new",
+        "moved/link": b"a",
+    }
     assert {name: far.bucket.Object(f"{far.name}/{name}").metadata["of"] for name in sources} == sources
     assert "moved/empty/" in far.names() and not any(name.startswith("tree") for name in far.names())
     check(there.path)
@@ -354,8 +383,13 @@ def test_a_listing_during_an_upload_leaves_a_directory_its_time(cluster, directo
 
 
 def test_git_copies_nothing_in_the_bucket_and_leaves_a_whole_repository(far, here):
-    shell("git init -q --template=; echo one >file; git add .; git -c user.name=a -c user.email=a@example.org commit -qm one", here.path)
-    assert far.files() == {str(path.relative_to(here.path)): path.read_bytes() for path in here.path.rglob("*") if path.is_file()}
+    shell(
+        "git init -q --template=; echo one >file; git add .; git -c user.name=a -c user.email=a@example.org commit -qm one",
+        here.path,
+    )
+    assert far.files() == {
+        str(path.relative_to(here.path)): path.read_bytes() for path in here.path.rglob("*") if path.is_file()
+    }
     assert far.copies.value == 0 and shell("git fsck; git status --short", here.path) == ""
 
 

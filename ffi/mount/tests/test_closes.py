@@ -15,7 +15,7 @@ import threading
 import time
 
 import pytest
-from conftest import NUMBERS, TIMEOUT, on_a_folder, raises, shell, wait_until
+from conftest import NUMBERS, TIMEOUT, on_a_folder, shell, wait_until
 
 MIB = 1 << 20
 on_s3 = pytest.mark.parametrize("store", ["s3"])
@@ -33,7 +33,9 @@ class Gate(http.server.ThreadingHTTPServer):
         self.bodies = collections.defaultdict(set)
 
     def names(self):
-        return {found.key.removeprefix(f"{self.name}/") for found in self.bucket.objects.filter(Prefix=f"{self.name}/")} - {""}
+        return {
+            found.key.removeprefix(f"{self.name}/") for found in self.bucket.objects.filter(Prefix=f"{self.name}/")
+        } - {""}
 
     def stored(self, name):
         return self.bucket.Object(f"{self.name}/{name}").get()["Body"].read()
@@ -50,7 +52,11 @@ class GateRequest(http.server.BaseHTTPRequestHandler):
         store = http.client.HTTPConnection(self.server.bucket.direct.endpoint.removeprefix("http://"))
         store.request(self.command, self.path, body, dict(self.headers))
         response = store.getresponse()
-        self.answer(response.status, [header for header in response.getheaders() if header[0].lower() != "transfer-encoding"], response.read())
+        self.answer(
+            response.status,
+            [header for header in response.getheaders() if header[0].lower() != "transfer-encoding"],
+            response.read(),
+        )
 
     def answer(self, status, headers, body):
         self.send_response_only(status)
@@ -67,7 +73,11 @@ def gate(bucket, cluster, directory, fuse):
     """The gate, with `here` and `there`: a directory behind it on two hosts."""
     with Gate(bucket) as gate:
         threading.Thread(target=gate.serve_forever, daemon=True).start()
-        cluster.mount(f"{directory}/gate", dataclasses.replace(bucket.direct, endpoint=f"http://127.0.0.1:{gate.server_port}"), sync_interval=None)
+        cluster.mount(
+            f"{directory}/gate",
+            dataclasses.replace(bucket.direct, endpoint=f"http://127.0.0.1:{gate.server_port}"),
+            sync_interval=None,
+        )
         gate.here, gate.there = [fuse() / "gate" / gate.name for _ in range(2)]
         gate.here.mkdir()
         yield gate
@@ -78,7 +88,12 @@ def gate(bucket, cluster, directory, fuse):
 @on_a_folder
 @pytest.mark.parametrize(
     ("flags", "flags_of_write"),
-    [(os.O_WRONLY | os.O_DSYNC, 0), (os.O_WRONLY | os.O_SYNC | os.O_APPEND, 0), (os.O_RDWR | os.O_DSYNC, 0), (os.O_WRONLY, os.RWF_DSYNC)],
+    [
+        (os.O_WRONLY | os.O_DSYNC, 0),
+        (os.O_WRONLY | os.O_SYNC | os.O_APPEND, 0),
+        (os.O_RDWR | os.O_DSYNC, 0),
+        (os.O_WRONLY, os.RWF_DSYNC),
+    ],
 )
 def test_a_synchronous_write_is_stored_when_it_returns(here, stored, flags, flags_of_write):
     with open(os.open(here / "f", flags | os.O_CREAT), "wb", buffering=0) as file:
@@ -117,7 +132,9 @@ if os.fork():
     os.close(file); print("closed", flush=True)
 os.read(0, 1)"""
     gate.before_request = lambda method: method == "PUT" and time.sleep(0.3)
-    with subprocess.Popen([*wrapper, sys.executable, "-c", script], cwd=gate.here, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as program:
+    with subprocess.Popen(
+        [*wrapper, sys.executable, "-c", script], cwd=gate.here, stdin=subprocess.PIPE, stdout=subprocess.PIPE
+    ) as program:
         assert program.stdout.readline() == b"closed\n"
         assert gate.stored("tokens") == b"array" * 10
     assert gate.bodies["tokens"] == {b"array" * 10}
@@ -157,18 +174,31 @@ os.read(0, 1)"""
 def test_a_standard_output_arrives_and_outlasts_what_other_hosts_do_to_it(gate):
     def program(name, stream):
         with open(gate.here / name, "wb") as file:
-            command = ["cat"] if stream == "stdout" else [sys.executable, "-c", "import os\nwhile text := os.read(0, 9): os.write(2, text)"]
-            return stack.enter_context(subprocess.Popen(command, stdin=subprocess.PIPE, bufsize=0, **{stream: file})).stdin
+            command = (
+                ["cat"]
+                if stream == "stdout"
+                else [sys.executable, "-c", "import os\nwhile text := os.read(0, 9): os.write(2, text)"]
+            )
+            return stack.enter_context(
+                subprocess.Popen(command, stdin=subprocess.PIPE, bufsize=0, **{stream: file})
+            ).stdin
 
     names = ["added", "emptied", "plain", "rotated"]
     with contextlib.ExitStack() as stack:
         inputs = [program(name, "stderr" if name == "plain" else "stdout") for name in names]
         [pipe.write(b"12") for pipe in inputs]
-        wait_until(lambda: time.sleep(0.5) or gate.names() == set(names) and all(gate.stored(name) == b"12" for name in names))
+        wait_until(
+            lambda: time.sleep(0.5) or gate.names() == set(names) and all(gate.stored(name) == b"12" for name in names)
+        )
         shell("mv rotated old; printf +++ >>added; : >emptied", gate.there)
         [pipe.write(b"3") for pipe in inputs]
     # As on a disk.
-    assert {name: gate.stored(name) for name in gate.names()} == {"added": b"123++", "emptied": b"\0\x003", "plain": b"123", "old": b"123"}
+    assert {name: gate.stored(name) for name in gate.names()} == {
+        "added": b"123++",
+        "emptied": b"\0\x003",
+        "plain": b"123",
+        "old": b"123",
+    }
 
 
 @on_s3
@@ -184,7 +214,13 @@ def test_open_logs_arrive_also_while_the_bucket_is_away_but_other_files_wait(gat
         for file in *busy, idle:
             file.write(b"1")
         shell(": 1<>opened", gate.here)
-        wait_until(lambda: time.sleep(0.5) or sorted(os.listdir(gate.there)) == sorted(logs) and (gate.there / "opened").read_bytes() != b"0")
+        wait_until(
+            lambda: (
+                time.sleep(0.5)
+                or sorted(os.listdir(gate.there)) == sorted(logs)
+                and (gate.there / "opened").read_bytes() != b"0"
+            )
+        )
         assert [(gate.there / name).read_bytes() for name in logs] == [b"01", b"1", b"1", b"1"]
         # Nothing was added to this one, but its close must still wait for the bucket.
         threading.Timer(1, lambda: setattr(gate, "before_request", lambda _: False)).start()
@@ -238,7 +274,9 @@ with open("checkpoint", "wb") as file:
         file.write(bytes({MIB}))"""
     (gate.here / "checkpoint").write_bytes(b"old")
     asked, interrupted = threading.Event(), threading.Event()
-    with subprocess.Popen([sys.executable, "-c", script], cwd=gate.here, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as program:
+    with subprocess.Popen(
+        [sys.executable, "-c", script], cwd=gate.here, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
+    ) as program:
         program.stdout.readline()
         gate.before_request = lambda _: asked.set() or not interrupted.wait(TIMEOUT)
         print(file=program.stdin, flush=True)

@@ -24,12 +24,16 @@ for _ in sys.stdin:
         print(sum(value == bytes(10_000) for _, value in view.cursor()), flush=True)"""
     python(add.format(1000), stored())
     cluster.run("load", directory)
-    with subprocess.Popen([sys.executable, "-c", count], cwd=here.path, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as reader:
+    with subprocess.Popen(
+        [sys.executable, "-c", count], cwd=here.path, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
+    ) as reader:
         for expected in 1000, 1005, 1010:
             print(file=reader.stdin, flush=True)
             assert reader.stdout.readline() == f"{expected}\n"
             python(add.format(5), here.path)
-    assert python("import lmdb; print(lmdb.open('db', readonly=True, lock=False).stat()['entries'])", stored()) == "1015\n"
+    assert (
+        python("import lmdb; print(lmdb.open('db', readonly=True, lock=False).stat()['entries'])", stored()) == "1015\n"
+    )
 
 
 def test_another_host_searches_a_faiss_index_with_lists_on_disk_as_soon_as_it_is_built(here, there):

@@ -64,7 +64,10 @@ def test_random_calls_on_two_mounts_match_a_local_folder(fuse, cluster, director
             return errno.errorcode[error.errno]
 
     for step in range(600):
-        call, names = chance.choice(list(calls)), ["/".join(chance.choices("abc", k=chance.randint(1, 2))) for _ in range(2)]
+        call, names = (
+            chance.choice(list(calls)),
+            ["/".join(chance.choices("abc", k=chance.randint(1, 2))) for _ in range(2)],
+        )
         data, offset = chance.randbytes(chance.randint(1, 9000)), chance.randrange(9000)
         assert outcome(chance.choice(mounts)) == outcome(model), (step, call, names)
     cluster.run("persist", directory)
@@ -112,7 +115,12 @@ def test_one_host_wins_an_exclusive_create_or_a_link(here, there):
 def test_open_files_outlive_their_names(fuse, stored):
     here = fuse("--write-type=through")
     shell("mkdir d; echo deleted >d/a; echo replaced >d/b; echo moved >d/c", here.path)
-    with open(here / "d/a", "r+") as a, open(here / "d/b") as b, open(here / "d/c") as c, open(here / "d/new", "w") as new:
+    with (
+        open(here / "d/a", "r+") as a,
+        open(here / "d/b") as b,
+        open(here / "d/c") as c,
+        open(here / "d/new", "w") as new,
+    ):
         print("one", file=new, flush=True)
         shell("rm d/a; mv d/new d/b; mv d e", here.path)
         print("two", file=new)
@@ -172,7 +180,9 @@ def test_links_modes_times_and_extended_attributes_reach_other_hosts(here, there
     os.setxattr(here / "f", "user.origin", b"\0here")
     os.rename(here / "f", here / "g")
     assert shell("stat -Lc '%a %U %g %Y' link; readlink link", there.path) == "640 nobody 4242 86400\ng\n"
-    assert [(name, os.getxattr(there / "g", name)) for name in os.listxattr(there / "g")] == [("user.origin", b"\0here")]
+    assert [(name, os.getxattr(there / "g", name)) for name in os.listxattr(there / "g")] == [
+        ("user.origin", b"\0here")
+    ]
     os.removexattr(there / "g", "user.origin")
     with raises(errno.ENODATA):
         os.getxattr(here / "g", "user.origin")

@@ -20,7 +20,9 @@ def cluster(tmp_path_factory):
 
 
 @pytest.mark.parametrize("write_type", ["cache-through", "async-through"])
-def test_a_second_rsync_finds_nothing_to_change_in_the_folder(fuse, there, cluster, directory, stored, tmp_path, write_type):
+def test_a_second_rsync_finds_nothing_to_change_in_the_folder(
+    fuse, there, cluster, directory, stored, tmp_path, write_type
+):
     shell(
         """mkdir -p source/{bin,private,shared}; cd source; echo run >bin/run; echo secret >private/key; echo text >shared/text
         chmod 755 bin/run; chmod 700 private; chmod 400 private/key; setfacl -m u:daemon:rw shared/text; setfacl -dm g:daemon:rx shared
@@ -69,7 +71,10 @@ def test_nothing_becomes_setuid_and_owners_stay(here, stored):
 
 
 def test_links_are_real_and_can_be_moved_and_replaced(here, there, stored):
-    shell("mkdir v1 v2 sub; echo text >v1/f; ln -s v1 current; ln -s v2 next; mv -T next current; ln -s v1/f link; ln v1/f hard", here.path)
+    shell(
+        "mkdir v1 v2 sub; echo text >v1/f; ln -s v1 current; ln -s v2 next; mv -T next current; ln -s v1/f link; ln v1/f hard",
+        here.path,
+    )
     os.rename(here / "link", here / "sub/link")
     for top in stored(), there.path:
         assert [os.readlink(top / name) for name in ("current", "sub/link")] == ["v2", "v1/f"]

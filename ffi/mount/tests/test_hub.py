@@ -17,7 +17,14 @@ from hub import TOKEN, stand_in
 from huggingface_hub import HfApi, errors
 
 WEIGHTS = random.Random(1).randbytes(20 << 20)
-MODEL = {"config.json": b"{}", "empty": b"", "a b/c+d%.txt": b"odd", "a b/e/f": b"deep", "vocabulary": WEIGHTS[: 3 << 20], "weights": WEIGHTS}
+MODEL = {
+    "config.json": b"{}",
+    "empty": b"",
+    "a b/c+d%.txt": b"odd",
+    "a b/e/f": b"deep",
+    "vocabulary": WEIGHTS[: 3 << 20],
+    "weights": WEIGHTS,
+}
 
 
 @pytest.fixture
@@ -68,7 +75,9 @@ def client_of(cluster, *flags):
 @pytest.fixture
 def download(tmp_path):
     """Returns the files that a new host gets."""
-    return lambda client, name, **options: files_in(client.snapshot_download(name, cache_dir=tmp_path / str(next(NUMBERS)), **options))
+    return lambda client, name, **options: files_in(
+        client.snapshot_download(name, cache_dir=tmp_path / str(next(NUMBERS)), **options)
+    )
 
 
 def test_the_mount_shows_models_and_data_sets_and_takes_no_writes(hub, here):
@@ -76,12 +85,22 @@ def test_the_mount_shows_models_and_data_sets_and_takes_no_writes(hub, here):
     hub.add("datasets/acme/text", {"train/0.csv": b"1,2"})
     assert os.listdir(here.path) == []
     assert files_in(here / "acme/model") == MODEL and files_in(here / "datasets/acme/text") == {"train/0.csv": b"1,2"}
-    assert sorted(os.listdir(here.path)) == ["acme", "datasets"] and sorted(os.listdir(here / "acme")) == ["model", "unused"]
+    assert sorted(os.listdir(here.path)) == ["acme", "datasets"] and sorted(os.listdir(here / "acme")) == [
+        "model",
+        "unused",
+    ]
     assert os.getxattr(here / "acme/model", "user.hub.commit").decode() == hub.model.branches["main"]
     hub.requests.clear()
-    assert not any((here / path).exists() for path in [".git", "acme/model/missing", "acme/model/no/such"]) and not hub.requests
+    assert (
+        not any((here / path).exists() for path in [".git", "acme/model/missing", "acme/model/no/such"])
+        and not hub.requests
+    )
     assert not (here / "acme/typo").exists()
-    for change in (here / "acme/model/new").touch, (here / "acme/model/weights").unlink, lambda: open(here / "acme/model/empty", "a"):
+    for change in (
+        (here / "acme/model/new").touch,
+        (here / "acme/model/weights").unlink,
+        lambda: open(here / "acme/model/empty", "a"),
+    ):
         with raises(errno.EROFS):
             change()
 
@@ -95,7 +114,10 @@ def test_an_owner_a_repository_or_a_directory_can_be_mounted(hub, cluster, downl
         download(client, "acme/unmounted")
     cluster.run("mount", "add", "/owner", "hf://acme")
     cluster.run("mount", "add", "/part", "hf://acme/model/a b")
-    assert output_of(cluster, "cat", "/pull/config.json", f"/owner/model@{commit}/config.json", "/part/e/f") == b"otherotherdeep"
+    assert (
+        output_of(cluster, "cat", "/pull/config.json", f"/owner/model@{commit}/config.json", "/part/e/f")
+        == b"otherotherdeep"
+    )
     assert download(client, "acme/model") == MODEL
     cluster.run("mount", "check", "/owner")
 
@@ -109,8 +131,17 @@ def test_the_endpoint_answers_as_the_hub_does(hub, cluster, directory, download,
         assert download(client, "acme/model") == MODEL
         assert download(client, "old", revision="v2") == {"config.json": b"other"}
         assert download(client, "acme/text", repo_type="dataset") == {"train/0.csv": b"1,2"}
-        trees.append([{entry.path: entry for entry in client.list_repo_tree("acme/model", **options)} for options in ({"recursive": True}, {"path_in_repo": "a b"})])
-        for error, name, revision in (errors.RepositoryNotFoundError, "typo", None), (errors.RevisionNotFoundError, "model", "v3"), (errors.RemoteEntryNotFoundError, "model", None):
+        trees.append(
+            [
+                {entry.path: entry for entry in client.list_repo_tree("acme/model", **options)}
+                for options in ({"recursive": True}, {"path_in_repo": "a b"})
+            ]
+        )
+        for error, name, revision in (
+            (errors.RepositoryNotFoundError, "typo", None),
+            (errors.RevisionNotFoundError, "model", "v3"),
+            (errors.RemoteEntryNotFoundError, "model", None),
+        ):
             with pytest.raises(error):
                 client.hf_hub_download(f"acme/{name}", "missing", revision=revision, cache_dir=tmp_path / "errors")
     assert trees[0] == trees[1]
@@ -123,12 +154,22 @@ def test_the_endpoint_answers_as_the_hub_does(hub, cluster, directory, download,
 
 def test_a_cluster_downloads_each_file_once(hub, cluster, here, download, tmp_path):
     (tmp_path / "second").mkdir()
-    with servers.citius_worker(cluster, tmp_path / "second", 256, "--shards=1", "--hugepage-pool=false"), ThreadPoolExecutor() as hosts:
+    with (
+        servers.citius_worker(cluster, tmp_path / "second", 256, "--shards=1", "--hugepage-pool=false"),
+        ThreadPoolExecutor() as hosts,
+    ):
         assert all(files == MODEL for files in hosts.map(download, [client_of(cluster)] * 3, ["acme/model"] * 3))
-        assert sum(hub.sent) == sum(map(len, MODEL.values())) and hub.requests.count("/api/models/acme/model/revision/main") == 1
+        assert (
+            sum(hub.sent) == sum(map(len, MODEL.values()))
+            and hub.requests.count("/api/models/acme/model/revision/main") == 1
+        )
         hub.turn_off()
-        script = f'eval "$({cluster.program} hub env)" && {Path(sys.executable).with_name("hf")} download --quiet acme/model'
-        printed = subprocess.check_output(script, shell=True, text=True, env=os.environ | {"HF_HUB_DISABLE_UPDATE_CHECK": "1"})
+        script = (
+            f'eval "$({cluster.program} hub env)" && {Path(sys.executable).with_name("hf")} download --quiet acme/model'
+        )
+        printed = subprocess.check_output(
+            script, shell=True, text=True, env=os.environ | {"HF_HUB_DISABLE_UPDATE_CHECK": "1"}
+        )
         assert files_in(printed.strip()) == files_in(here / "acme/model") == MODEL
 
 
@@ -199,7 +240,9 @@ def test_a_stranger_gets_no_gated_file_and_the_token_stays_with_the_hub(hub, clu
         download(eve, "acme/model")
 
     def status_with(token):
-        return httpx2.get(f"{eve.endpoint}/acme/model/resolve/main/config.json", headers={"Authorization": f"Bearer {token}"}).status_code
+        return httpx2.get(
+            f"{eve.endpoint}/acme/model/resolve/main/config.json", headers={"Authorization": f"Bearer {token}"}
+        ).status_code
 
     cluster.run("setfacl", "-m", "user:eve:rx", "/hub")
     assert [status_with(token) for token in (eve.token, eve.token[:-1], TOKEN)] == [200, 401, 401]
@@ -225,10 +268,15 @@ def test_errors_say_what_is_wrong(hub, cluster, directory, monkeypatch):
         assert words in error_of(cluster, "mount", "add", "/new", *arguments)
     # The token of a login is not for the server that an option names.
     monkeypatch.setenv("HF_TOKEN", TOKEN)
-    assert "needs a token" in error_of(cluster, "mount", "add", "/new", "hf://acme/gated", f"--option=hf_endpoint={hub.url}")
+    assert "needs a token" in error_of(
+        cluster, "mount", "add", "/new", "hf://acme/gated", f"--option=hf_endpoint={hub.url}"
+    )
     hub.status = 429
     hub.requests.clear()
-    assert "rate limit is reached: try again in 240 s" in error_of(cluster, "ls", "/hub/acme/model") and len(hub.requests) == 1
+    assert (
+        "rate limit is reached: try again in 240 s" in error_of(cluster, "ls", "/hub/acme/model")
+        and len(hub.requests) == 1
+    )
 
 
 def test_a_missing_repository_may_be_mistyped_or_private(cluster, directory):
@@ -243,7 +291,11 @@ def test_wrong_bytes_are_refused(hub, cluster, directory):
     client = client_of(cluster)
     for resumed in {}, {"Range": f"bytes={len(WEIGHTS) - 1}-"}:
         with pytest.raises(httpx2.TransportError):
-            httpx2.get(f"{client.endpoint}/acme/model/resolve/main/weights", headers={"Authorization": f"Bearer {client.token}"} | resumed, timeout=None)
+            httpx2.get(
+                f"{client.endpoint}/acme/model/resolve/main/weights",
+                headers={"Authorization": f"Bearer {client.token}"} | resumed,
+                timeout=None,
+            )
     hub.sends_wrong_bytes = False
     assert output_of(cluster, "cat", "/hub/acme/model/config.json") == b"{}"
 

@@ -13,7 +13,9 @@ HERE = Path(__file__).parent
 PJDFSTEST_CASES = 398
 # Parts of the names of the cases about permissions, and how many of these need no special file and no hard link.
 PERMISSION_PATTERNS, PERMISSION_CASES = ["chmod::", "chown::", "perm", "uid_gid", "nobody", "owner", "_fail"], 49
-DIFFERENCES = {line for line in (HERE / "pjdfstest-differences.txt").read_text().splitlines() if line and not line.startswith("#")}
+DIFFERENCES = {
+    line for line in (HERE / "pjdfstest-differences.txt").read_text().splitlines() if line and not line.startswith("#")
+}
 # A million operations are 100 runs, because fsx 0.3.2 gets slower and slower, and aborts before the end of a single long one.
 # They take hours on two cores, so only `ci/test --long` runs them.
 if os.environ.get("CITIUS_LONG"):
@@ -27,7 +29,12 @@ PJDFSTEST_PROMISES = PROMISES if os.environ.get("CITIUS_FULL_SIZE") else PROMISE
 
 def pjdfstest(folder, *patterns):
     """The cases that pass."""
-    said = subprocess.run(["env", "RUST_BACKTRACE=0", "pjdfstest", "-c", HERE / "pjdfstest.toml", "-p", folder, *patterns], cwd="/", capture_output=True, text=True).stdout
+    said = subprocess.run(
+        ["env", "RUST_BACKTRACE=0", "pjdfstest", "-c", HERE / "pjdfstest.toml", "-p", folder, *patterns],
+        cwd="/",
+        capture_output=True,
+        text=True,
+    ).stdout
     print(said)
     results = dict(re.findall(r"^(\S+::\S+?) *(ok|FAILED|skipped)$", said, re.MULTILINE))
     assert patterns or len(results) == PJDFSTEST_CASES
@@ -56,5 +63,16 @@ def test_the_permission_cases_of_pjdfstest_pass_when_the_mount_acts_for_each_use
 def test_fsx(fuse, tmp_path, promise):
     here = fuse(promise)
     for seed in range(1, FSX_RUNS + 1):
-        command = ["fsx", "-f", HERE / "fsx.toml", "-N", f"{FSX_OPERATIONS}", "-S", f"{seed}", "-P", tmp_path, here / "f"]
+        command = [
+            "fsx",
+            "-f",
+            HERE / "fsx.toml",
+            "-N",
+            f"{FSX_OPERATIONS}",
+            "-S",
+            f"{seed}",
+            "-P",
+            tmp_path,
+            here / "f",
+        ]
         assert "All operations completed A-OK" in subprocess.check_output(command, text=True)

@@ -31,7 +31,9 @@ def test_an_upgrade_passes_drafts_on_and_a_stop_waits_for_them(here, stored):
 
 
 @pytest.mark.parametrize("installed", ["exit 1", "ulimit -c 0; kill -ILL $$", None])
-def test_a_mount_and_its_drafts_outlast_an_upgrade_to_a_program_that_cannot_take_them_over(fuse, cluster, stored, tmp_path, installed):
+def test_a_mount_and_its_drafts_outlast_an_upgrade_to_a_program_that_cannot_take_them_over(
+    fuse, cluster, stored, tmp_path, installed
+):
     """A release with another format of the saved nodes ended the mount."""
     program = tmp_path / "citius"
     shutil.copy(cluster.program, program)
@@ -98,7 +100,9 @@ def test_fstab_and_a_user_without_root(cluster, directory, stored):
         {user} sh -ec 'echo hello >own/f; fusermount3 -u own'
         echo citius://{master}{directory} $PWD/listed fuse.citius ro,_netdev,token_file=$PWD/token,log_file=$PWD/log 0 0 >fstab
         mount --fstab fstab $PWD/listed; cat listed/f; touch listed/g 2>&1 || true"""
-    said = subprocess.check_output(["unshare", "--mount", "bash", "-ec", script], text=True, env={**os.environ, "LC_ALL": "C"})
+    said = subprocess.check_output(
+        ["unshare", "--mount", "bash", "-ec", script], text=True, env={**os.environ, "LC_ALL": "C"}
+    )
     assert said.startswith("hello\n") and "Read-only file system" in said and os.listdir(stored()) == ["f"]
 
 
@@ -122,7 +126,9 @@ def test_open_files_outlive_a_restart_of_the_cluster(store, tmp_path, monkeypatc
         with servers.citius_local(tmp_path, 256, *flags, address=address) as local:
             local.run("fuse", tmp_path / "mount", "--background", f"--log-file={tmp_path}/log")
             stack.callback(shell, "umount --lazy mount", tmp_path)
-            small, large = [stack.enter_context(open(tmp_path / "mount" / name, "wb", buffering=0)) for name in ["small", "large"]]
+            small, large = [
+                stack.enter_context(open(tmp_path / "mount" / name, "wb", buffering=0)) for name in ["small", "large"]
+            ]
             small.write(b"abc"), large.write(data)
         (local.home / "endpoint").unlink()
         with servers.citius_local(tmp_path, 256, *flags, address=address):

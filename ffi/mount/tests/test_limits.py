@@ -22,7 +22,12 @@ def create(folder, names):
 def test_the_first_entries_come_before_the_last_page(fuse, cluster, bucket, directory):
     prefix = f"pages-{os.getpid()}"
     with ThreadPoolExecutor(4) as threads:
-        list(threads.map(lambda number: bucket.meta.client.put_object(Bucket=bucket.name, Key=f"{prefix}/{number:04}"), range(3100)))
+        list(
+            threads.map(
+                lambda number: bucket.meta.client.put_object(Bucket=bucket.name, Key=f"{prefix}/{number:04}"),
+                range(3100),
+            )
+        )
     # The master looks ahead, to sort names and to tell whether more follow.
     pages = multiprocessing.Value("i", 2)
     with servers.delayed(bucket.direct, 0, later_pages_left=pages) as slow:

@@ -92,7 +92,12 @@ def test_a_descriptor_of_an_older_version_locks_the_same_file(here, there):
 @on_a_folder
 def test_an_unlock_publishes_mapped_writes(here, there):
     (here / "f").write_bytes(b"\0")
-    with open(here / "f", "r+") as a, open(there / "f", "r+") as b, mmap.mmap(a.fileno(), 1) as x, mmap.mmap(b.fileno(), 1) as y:
+    with (
+        open(here / "f", "r+") as a,
+        open(there / "f", "r+") as b,
+        mmap.mmap(a.fileno(), 1) as x,
+        mmap.mmap(b.fileno(), 1) as y,
+    ):
         for file, memory in [(a, x), (b, y)] * 3:
             fcntl.flock(file, TRY)
             memory[0] += 1
@@ -157,7 +162,10 @@ def test_a_read_under_a_lock_has_the_new_length_when_a_recall_overtakes_it(fuse,
     here, there = fuse(), fuse()
     server = here.server()
     for name in "012":
-        with open(there / f"leased/{name}/f", "r+b", buffering=0) as theirs, open(here / f"leased/{name}/f", "r+b", buffering=0) as ours:
+        with (
+            open(there / f"leased/{name}/f", "r+b", buffering=0) as theirs,
+            open(here / f"leased/{name}/f", "r+b", buffering=0) as ours,
+        ):
             fcntl.flock(theirs, TRY)
             theirs.write(written), theirs.truncate()
             fcntl.flock(theirs, fcntl.LOCK_UN), fcntl.flock(ours, TRY)

@@ -11,7 +11,10 @@ from conftest import shell
 LIBRARIES = {
     "numpy": ("numpy.save(p, a)", "numpy.load(p + '.npy', mmap_mode='r')"),
     "numpy savez": ("numpy.savez(p, a=a, large=numpy.zeros(1 << 20))", "numpy.load(p + '.npz')['a']"),
-    "numpy memmap": ("m = numpy.lib.format.open_memmap(p, 'w+', a.dtype, a.shape); m[:] = a; m.flush()", "numpy.load(p)"),
+    "numpy memmap": (
+        "m = numpy.lib.format.open_memmap(p, 'w+', a.dtype, a.shape); m[:] = a; m.flush()",
+        "numpy.load(p)",
+    ),
     "pyarrow.parquet": ("pyarrow.parquet.write_table(t, p)", "pyarrow.parquet.read_table(p)['a']"),
     "polars": ("polars.DataFrame(t).write_parquet(p)", "polars.read_parquet(p)['a']"),
     "duckdb": (
@@ -27,7 +30,10 @@ LIBRARIES = {
         "[deltalake.write_deltalake(p, part, mode='overwrite') for part in (t[:1], t)]",
         "pyarrow.table(deltalake.QueryBuilder().register('t', deltalake.DeltaTable(p)).execute('select a from t order by a'))['a']",
     ),
-    "lance": ("lance.write_dataset(t[:1], p); lance.write_dataset(t[1:], p, mode='append')", "lance.dataset(p).to_table()['a']"),
+    "lance": (
+        "lance.write_dataset(t[:1], p); lance.write_dataset(t[1:], p, mode='append')",
+        "lance.dataset(p).to_table()['a']",
+    ),
     "zarr": ("zarr.create_array(p, name='group/a', data=a, chunks=(20_000,))", "zarr.open(p, mode='r')['group/a'][:]"),
     "icechunk,zarr": (
         "s = icechunk.Repository.create(icechunk.local_filesystem_storage(p)).writable_session('main')\n"
@@ -70,7 +76,9 @@ print("written", flush=True)
 for p in sys.stdin.read().splitlines():
     assert numpy.array_equal({read}, a), p
     print("read", flush=True)"""
-    with subprocess.Popen([sys.executable, "-c", script, here / "x"], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as program:
+    with subprocess.Popen(
+        [sys.executable, "-c", script, here / "x"], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
+    ) as program:
         assert "written\n" in program.stdout
         said, _ = program.communicate("\n".join(f"{top / 'x'}" for top in (here, there, stored())))
     assert (program.returncode, said.splitlines().count("read")) == (0, 3)
@@ -78,7 +86,10 @@ for p in sys.stdin.read().splitlines():
 
 @pytest.fixture
 def tree(tmp_path):
-    shell("mkdir -p tree/d/empty; cd tree; seq 99999 >d/f; : >none; echo true >run; chmod 700 run; ln -s d/f link", tmp_path)
+    shell(
+        "mkdir -p tree/d/empty; cd tree; seq 99999 >d/f; : >none; echo true >run; chmod 700 run; ln -s d/f link",
+        tmp_path,
+    )
     shell("find tree -exec touch -hd 2020-02-02 {} +", tmp_path)
     return tmp_path / "tree"
 
@@ -98,7 +109,13 @@ def test_archive_copy(copy, write_type, fuse, there, tree, cluster, directory):
     cluster.run("persist", directory)
     # A file that is persisted later changes the time of its directory.
     flags = "--omit-dir-times" if write_type == "async-through" else ""
-    assert shell(f"rsync -a --checksum --dry-run --itemize-changes {flags} {tree} .; tar -c tree | cat >/dev/null", there.path) == ""
+    assert (
+        shell(
+            f"rsync -a --checksum --dry-run --itemize-changes {flags} {tree} .; tar -c tree | cat >/dev/null",
+            there.path,
+        )
+        == ""
+    )
 
 
 def test_pip_install(here, there, tmp_path):

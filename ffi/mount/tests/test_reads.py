@@ -157,11 +157,16 @@ def test_a_file_of_several_shards_stays_joined_through_a_restart(tmp_path, monke
     inodes, flags = [], ["--shards=2", "--hugepage-pool=false"]
     try:
         for is_first in True, False:
-            with servers.citius_local(tmp_path, 512, *flags, keep_memory="10m") as local, contextlib.ExitStack() as stack:
+            with (
+                servers.citius_local(tmp_path, 512, *flags, keep_memory="10m") as local,
+                contextlib.ExitStack() as stack,
+            ):
                 if is_first:
                     local.run("cp", f"file:{tmp_path}/f", "/f"), local.run("load", "/f")
                 for name, flag in ("passed", "true"), ("plain", "false"):
-                    local.run("fuse", tmp_path / name, "--background", f"--passthrough={flag}", f"--log-file={tmp_path}/log")
+                    local.run(
+                        "fuse", tmp_path / name, "--background", f"--passthrough={flag}", f"--log-file={tmp_path}/log"
+                    )
                     stack.callback(shell, f"umount --lazy {name}", tmp_path)
                     shell(f"cmp f {name}/f", tmp_path)
                 local.run("load", "/f")
@@ -187,7 +192,10 @@ def test_a_cold_file_is_fetched_ahead_of_reads_that_overtake_each_other(here, bu
 @pytest.mark.parametrize("store", ["s3"])
 def test_the_first_open_after_a_foreign_overwrite_gets_the_new_content(here, bucket, directory):
     """The master still knew the listed version, whose bytes were nowhere, so the first `cat` failed with ESTALE."""
-    lengths, prefix = {"same": (9, 9), "longer": (9, MIB), "shorter": (MIB, 9), "gone": (9, 0)}, directory.removeprefix("/s3/")
+    lengths, prefix = (
+        {"same": (9, 9), "longer": (9, MIB), "shorter": (MIB, 9), "gone": (9, 0)},
+        directory.removeprefix("/s3/"),
+    )
     for name, (old, _) in lengths.items():
         bucket.put_object(Key=f"{prefix}/{name}", Body=b"o" * old)
     wait_until(lambda: len(os.listdir(here.path)) == len(lengths))
@@ -212,7 +220,9 @@ def test_a_mapped_model_that_another_host_replaces_never_has_bytes_of_two_versio
 file = open("model", "rb"); memory = mmap.mmap(file.fileno(), 0, prot=mmap.PROT_READ)
 print(memory[:1].decode(), flush=True); input()
 print(*{chr(memory[offset]) for offset in range(0, len(memory), 4096)})"""
-    with subprocess.Popen([sys.executable, "-c", script], cwd=here.path, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as reader:
+    with subprocess.Popen(
+        [sys.executable, "-c", script], cwd=here.path, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
+    ) as reader:
         assert reader.stdout.readline() == "1\n"
         (there / "model").write_bytes(b"2" * 2 * len(DATA))
         assert (here / "model").read_bytes() == b"2" * 2 * len(DATA)

@@ -30,7 +30,9 @@ def test_removing_the_new_file_does_not_end_the_old_one(here, there, stored, rem
 
 
 @pytest.mark.parametrize("mode", ["r+b", "wb"])
-@pytest.mark.parametrize("prepare", [lambda file: file.truncate(0), lambda file: fcntl.flock(file, TRY)], ids=["truncate", "lock"])
+@pytest.mark.parametrize(
+    "prepare", [lambda file: file.truncate(0), lambda file: fcntl.flock(file, TRY)], ids=["truncate", "lock"]
+)
 def test_an_edit_goes_to_the_old_file(here, there, stored, mode, prepare):
     with open(here / "f", mode, buffering=0) as file:
         if mode == "wb":
@@ -111,7 +113,9 @@ def test_no_open_for_appending_fails_while_the_log_is_rotated(fuse, there, store
                 rotations += 1
                 os.rename(there / "f", there / f"f.{rotations}")
         [appender.result() for appender in appenders]
-    assert sorted(map(int, shell("cat f.1; tail -qn+1 $(ls | grep -vx f.1)", stored()).split())) == sorted([1, *range(60)])
+    assert sorted(map(int, shell("cat f.1; tail -qn+1 $(ls | grep -vx f.1)", stored()).split())) == sorted(
+        [1, *range(60)]
+    )
 
 
 @pytest.mark.parametrize("store", ["s3"])

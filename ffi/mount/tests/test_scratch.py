@@ -140,7 +140,9 @@ def test_eight_processes_write_ten_times_the_size_while_others_read(cluster, her
     forks = multiprocessing.get_context("fork")
     is_over, hits = forks.Event(), forks.Value("i")
     writers = [forks.Process(target=keep_storing, args=[mount], daemon=True) for mount in [here, there] * 4]
-    readers = [forks.Process(target=keep_loading, args=[mount, is_over, hits], daemon=True) for mount in [here, there] * 2]
+    readers = [
+        forks.Process(target=keep_loading, args=[mount, is_over, hits], daemon=True) for mount in [here, there] * 2
+    ]
     try:
         for process in writers + readers:
             process.start()

@@ -44,7 +44,11 @@ def kill_under(mount, *steps, kills=KILLS):
         try:
             for kill in range(kills):
                 before = list(counts)
-                wait_until(lambda: kill % 10 or all(map(int.__gt__, counts, before)) or any(program.done() for program in programs))
+                wait_until(
+                    lambda: (
+                        kill % 10 or all(map(int.__gt__, counts, before)) or any(program.done() for program in programs)
+                    )
+                )
                 time.sleep(random.random() / 20)
                 mount.kill_server()
         finally:
@@ -57,7 +61,15 @@ def test_every_kind_of_draft_goes_on_unseen(here, there, stored):
     data = random.randbytes(6 * MIB)
     for name in "replaced", "appended", "edited", "deleted":
         (here / name).write_bytes(b"0123")
-    modes = {"new": "xb", "empty": "xb", "large": "wb", "replaced": "wb", "appended": "ab", "edited": "r+b", "deleted": "r+b"}
+    modes = {
+        "new": "xb",
+        "empty": "xb",
+        "large": "wb",
+        "replaced": "wb",
+        "appended": "ab",
+        "edited": "r+b",
+        "deleted": "r+b",
+    }
     with contextlib.ExitStack() as stack:
         files = {name: stack.enter_context(open(here / name, mode, buffering=0)) for name, mode in modes.items()}
         os.unlink(here / "deleted"), os.fchmod(files["new"].fileno(), 0o640)
@@ -72,7 +84,14 @@ def test_every_kind_of_draft_goes_on_unseen(here, there, stored):
             open(there / "new", "x")
         assert os.pread(files["deleted"].fileno(), 9, 0) == b"ab23"
         os.pwrite(files["large"].fileno(), b"!", 0)
-    expected = {"new": b"ab", "empty": b"", "large": b"!" + data[1:] + data, "replaced": b"ab", "appended": b"0123ab", "edited": b"ab23"}
+    expected = {
+        "new": b"ab",
+        "empty": b"",
+        "large": b"!" + data[1:] + data,
+        "replaced": b"ab",
+        "appended": b"0123ab",
+        "edited": b"ab23",
+    }
     wait_until((there / "empty").exists)
     assert {path.name: path.read_bytes() for path in stored().iterdir()} == expected
     assert (there / "new").stat().st_mode & 0o777 == 0o640
@@ -104,18 +123,31 @@ def test_kills_fail_no_call_and_repeat_none(fuse, cluster, directory, stored, wr
 
     def replace_an_open_file(number):
         with open(here / "replaced", "wb", buffering=0) as victim:
-            victim.write(b"victim"), (here / "next").write_text(f"{number}"), os.rename(here / "next", here / "replaced")
+            (
+                victim.write(b"victim"),
+                (here / "next").write_text(f"{number}"),
+                os.rename(here / "next", here / "replaced"),
+            )
         assert (here / "replaced").read_text() == f"{number}"
 
     with open(here / "open", "a", buffering=1) as log:
-        steps = [create, append_and_close, lambda number: log.write(f"{number}\n"), replace_an_open_file, use_and_delete, read]
+        steps = [
+            create,
+            append_and_close,
+            lambda number: log.write(f"{number}\n"),
+            replace_an_open_file,
+            use_and_delete,
+            read,
+        ]
         created, *appended, replaced, _, _ = kill_under(here, *steps)
     cluster.run("persist", directory)
     files = {path.name: path.read_bytes() for path in stored().iterdir()}
     assert int(files.pop("replaced")) == replaced - 1
     for name, count in zip(["closed", "open"], appended):
         assert files.pop(name).split() == [b"%d" % number for number in range(count)]
-    assert {name: content == data for name, content in files.items()} == dict.fromkeys(["input", *map(str, range(created))], True)
+    assert {name: content == data for name, content in files.items()} == dict.fromkeys(
+        ["input", *map(str, range(created))], True
+    )
 
 
 @pytest.mark.parametrize("write_type", ["cache-through", "async-through"])
@@ -135,13 +167,21 @@ def test_two_hosts_append_to_a_log_that_is_rotated_under_kills(fuse, cluster, di
 
     counts = kill_under(here, appender(here, "a"), appender(there, "b"), rotate)
     cluster.run("persist", directory)
-    assert sorted(shell("cat log*", stored()).split()) == sorted(f"{name}{number}" for name, count in zip("ab", counts) for number in range(count))
+    assert sorted(shell("cat log*", stored()).split()) == sorted(
+        f"{name}{number}" for name, count in zip("ab", counts) for number in range(count)
+    )
 
 
 @pytest.mark.parametrize("store", ["s3"])
 @pytest.mark.parametrize(
     ("call", "result"),
-    [("mv f g", "f:new g:old"), ("rm f", "f:new"), ("mkdir g", "f:new"), ("ln f g", "f:new g:old"), ("ln -s f g", "f:new g:new")],
+    [
+        ("mv f g", "f:new g:old"),
+        ("rm f", "f:new"),
+        ("mkdir g", "f:new"),
+        ("ln f g", "f:new g:old"),
+        ("ln -s f g", "f:new g:new"),
+    ],
 )
 def test_a_change_of_a_name_that_got_no_answer_is_not_repeated(fuse, bucket, cluster, directory, call, result):
     """The bucket answers late, so the server is stopped after the change, and before its answer."""
@@ -157,7 +197,9 @@ def test_a_change_of_a_name_that_got_no_answer_is_not_repeated(fuse, bucket, clu
         shell("printf new >f", there / top)
         os.kill(server, signal.SIGKILL)
         assert caller.wait(TIMEOUT) == 0
-        assert " ".join(f"{it.name}:{it.read_text()}" for it in sorted((fuse() / top).iterdir()) if it.is_file()) == result
+        assert (
+            " ".join(f"{it.name}:{it.read_text()}" for it in sorted((fuse() / top).iterdir()) if it.is_file()) == result
+        )
         cluster.run("mount", "rm", f"{directory}/slow")
 
 
@@ -210,7 +252,9 @@ def test_a_file_whose_lock_was_taken_meanwhile_is_not_published(here, there):
         for file in before, after:
             with raises(errno.EIO):
                 file.close()
-    assert shell("cat before after", there.path) == "newnew" and "another host has taken its locks" in here.log.read_text()
+    assert (
+        shell("cat before after", there.path) == "newnew" and "another host has taken its locks" in here.log.read_text()
+    )
 
 
 @on_a_folder
@@ -255,7 +299,11 @@ def test_a_draft_that_is_not_saved_fails_for_good_and_its_path_is_free_at_once(f
     here = fuse(f"--spool-dir={tmp_path}", "--spool-size=16")
     (here / "d").mkdir(), (here / "d/old").write_text("old")
     descriptors = [os.open(here / name, os.O_WRONLY | os.O_CREAT | os.O_TRUNC) for name in ["d/old", "d/new"]]
-    [os.write(descriptor, b"half" * count) for descriptor in descriptors for count in ([1, 4] if cause == "full" else [1])]
+    [
+        os.write(descriptor, b"half" * count)
+        for descriptor in descriptors
+        for count in ([1, 4] if cause == "full" else [1])
+    ]
     if cause == "removed":
         shell("rm -r citius-drafts-*", tmp_path)
     here.kill_server()

@@ -14,8 +14,21 @@ def local_in_terminal(top, *wrapper):
     """Yields the process, and the terminal's end of its pty. The cluster has a file that is only in memory."""
     (top / "folder").mkdir()
     (top / "source").write_text("only in memory")
-    citius = ["env", "--unset=CITIUS_MASTER", "--unset=CITIUS_TOKEN_FILE", os.environ["CITIUS_BIN"], f"--home={top}/home"]
-    flags = ["--listen=127.0.0.1:0", "--memory=128MiB", "--shards=1", "--keep-memory=0", "--mount=/data=./folder", "--fuse=mount"]
+    citius = [
+        "env",
+        "--unset=CITIUS_MASTER",
+        "--unset=CITIUS_TOKEN_FILE",
+        os.environ["CITIUS_BIN"],
+        f"--home={top}/home",
+    ]
+    flags = [
+        "--listen=127.0.0.1:0",
+        "--memory=128MiB",
+        "--shards=1",
+        "--keep-memory=0",
+        "--mount=/data=./folder",
+        "--fuse=mount",
+    ]
     # The tests themselves may run under nohup.
     command = ["setsid", "--ctty", "env", "--default-signal=HUP", *wrapper, *citius, "local", *flags]
     terminal, tty = [open(end, "r+b", buffering=0) for end in os.openpty()]

@@ -40,9 +40,14 @@ def test_a_file_of_tar_costs_three_log_entries_and_four_requests(cluster, here, 
     # As tar has made it, until all its files are there.
     (here / "tree").mkdir(0o700)
     measure = cost_meter(cluster)
-    costs = [measure(lambda: subprocess.run(["tar", "xf", tmp_path / "files.tar", name], cwd=here / "tree", check=True)) for name in names]
+    costs = [
+        measure(lambda: subprocess.run(["tar", "xf", tmp_path / "files.tar", name], cwd=here / "tree", check=True))
+        for name in names
+    ]
     assert [min(counts) for counts in zip(*costs)] == [3, 4], costs
-    assert {(found.st_mode & 0o777, found.st_mtime_ns) for found in map(os.stat, (fuse() / "tree").iterdir())} == {(mode, TIME_NS)}
+    assert {(found.st_mode & 0o777, found.st_mtime_ns) for found in map(os.stat, (fuse() / "tree").iterdir())} == {
+        (mode, TIME_NS)
+    }
 
 
 @pytest.mark.parametrize("write_type", ["cache-through", "async-through"])

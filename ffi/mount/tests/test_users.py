@@ -22,10 +22,18 @@ def test_a_mount_has_the_rights_of_its_user(cluster, directory, fuse, tmp_path):
     cluster.run("chown", ada, directory)
     cluster.run("chmod", "755", directory)
     own, other = fuse("--token-file", tmp_path / "token"), fuse("--act-for", eve)
-    shell("mkdir d; echo a > d/open; echo b >> d/open; (umask 077; echo c > private); cp -a d e; mv e f; rm -r f", own.path)
+    shell(
+        "mkdir d; echo a > d/open; echo b >> d/open; (umask 077; echo c > private); cp -a d e; mv e f; rm -r f",
+        own.path,
+    )
     assert (other / "d/open").read_text() == "a\nb\n" and (own / "private").read_text() == "c\n"
     assert [cluster.json("getfacl", f"{directory}/private")[it] for it in ("owner", "mode")] == [ada, 0o600]
-    for call in (other / "private").read_text, (other / "d/open").unlink, (other / "d/new").touch, lambda: (other / "d").chmod(0o777):
+    for call in (
+        (other / "private").read_text,
+        (other / "d/open").unlink,
+        (other / "d/new").touch,
+        lambda: (other / "d").chmod(0o777),
+    ):
         with raises(errno.EACCES):
             call()
 
@@ -57,7 +65,9 @@ def start(uid, script, folder):
     """For the kernel, every user is in the team."""
     command = ["bash", "-euo", "pipefail", "-c", f"cd {folder}; {script}"]
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
-    return subprocess.Popen(command, user=uid, group=TEAM, extra_groups=[], cwd="/", env={"PATH": "/usr/bin:/bin"}, text=True, **pipes)
+    return subprocess.Popen(
+        command, user=uid, group=TEAM, extra_groups=[], cwd="/", env={"PATH": "/usr/bin:/bin"}, text=True, **pipes
+    )
 
 
 def run(uid, script, folder, is_refused=False):
@@ -96,15 +106,35 @@ def shared(cluster, directory, fuse, tmp_path):
 @on_a_folder
 def test_files_belong_to_their_caller_whom_the_audit_log_names(cluster, directory, shared, users):
     ada, bo, eve = users
-    run(ada, "umask 007; mkdir d; echo a >d/f; ln -s f d/l; cp -a d e; chmod 444 e/f; cp -p e/f d/g; cp -p e/f d/f; chmod 660 d/f", shared.path)
-    run(bo, "echo b >>d/l; ln d/f d/linked; git init -q r; cd r; echo >f; git add f; git -c user.name=b -c user.email=b commit -qm m", shared.path)
+    run(
+        ada,
+        "umask 007; mkdir d; echo a >d/f; ln -s f d/l; cp -a d e; chmod 444 e/f; cp -p e/f d/g; cp -p e/f d/f; chmod 660 d/f",
+        shared.path,
+    )
+    run(
+        bo,
+        "echo b >>d/l; ln d/f d/linked; git init -q r; cd r; echo >f; git add f; git -c user.name=b -c user.email=b commit -qm m",
+        shared.path,
+    )
     run(eve, "echo e >own", shared.path)
-    for name, owner, group, mode in ("d", ada, TEAM, 0o770), ("d/f", ada, TEAM, 0o660), ("d/linked", bo, TEAM, 0o660), ("own", eve, "guests", 0o644):
+    for name, owner, group, mode in (
+        ("d", ada, TEAM, 0o770),
+        ("d/f", ada, TEAM, 0o660),
+        ("d/linked", bo, TEAM, 0o660),
+        ("own", eve, "guests", 0o644),
+    ):
         found = cluster.json("getfacl", f"{directory}/{name}")
         assert [found["owner"], found["group"], found["mode"]] == [f"{owner}", f"{group}", mode]
     assert run(bo, "stat -c %u:%g d/f; cat d/f", shared.path) == f"{ada}:{TEAM}\na\nb\n"
     for uid in ada, bo:
-        wait_for_audit(cluster, user=f"{uid}", by=f"host-{os.path.basename(directory)}", action="create", path=f"{directory}/d/f", result="Ok")
+        wait_for_audit(
+            cluster,
+            user=f"{uid}",
+            by=f"host-{os.path.basename(directory)}",
+            action="create",
+            path=f"{directory}/d/f",
+            result="Ok",
+        )
 
 
 @on_a_folder
@@ -143,7 +173,11 @@ def test_several_users_follow_the_appends_to_a_file(shared, there, users):
 
 def test_the_master_refuses_what_the_kernel_allows_and_another_user_has_cached(cluster, directory, shared, users):
     ada, bo, eve = users
-    run(ada, "umask 007; mkdir d; mkdir -m 775 open; echo a | tee d/f closed held open/f; chmod 664 d/f open/f; head -c 9M /dev/zero >large", shared.path)
+    run(
+        ada,
+        "umask 007; mkdir d; mkdir -m 775 open; echo a | tee d/f closed held open/f; chmod 664 d/f open/f; head -c 9M /dev/zero >large",
+        shared.path,
+    )
     cluster.run("load", f"{directory}/large")
     holding = "umask 007; exec 3<held 4<large 5>new 6>>log 7>>open/f 8>>open/log; python3 -c 'import os; print(os.getxattr(4, \"user.citius.passthrough\"))'; read"
     with start(ada, holding, shared.path) as holder:
@@ -152,7 +186,16 @@ def test_the_master_refuses_what_the_kernel_allows_and_another_user_has_cached(c
             run(ada, script, shared.path)
             # Root has the rights of the token.
             [run(uid, script, shared.path, is_refused=uid != bo) for uid in (eve, bo, eve, 0)]
-        for script in ": >>open/f", ": >open/f", "touch -c open/f", "rm open/f", "rm open/log", "mv open/f open/g", "mkdir open/d", ": >open/g":
+        for script in (
+            ": >>open/f",
+            ": >open/f",
+            "touch -c open/f",
+            "rm open/f",
+            "rm open/log",
+            "mv open/f open/g",
+            "mkdir open/d",
+            ": >open/g",
+        ):
             run(eve, script, shared.path, is_refused=True)
         assert run(eve, "cat open/f", shared.path) == "a\n"
     for action, name in ("open", "large"), ("open", "new"), ("list", "d"), ("stat", "d/f"), ("delete", "open/f"):
@@ -181,7 +224,11 @@ def test_a_token_that_may_not_impersonate_shares_no_mount(cluster, tmp_path):
 def test_the_next_server_acts_for_the_same_users(cluster, directory, shared, there, users):
     ada, bo, eve = users
     run(ada, "umask 007; mkdir d; echo a >d/f", shared.path)
-    with start(ada, "exec 3<d/f 4>>d/f 5>d/new; echo c >&5; flock -s 3; echo; read; echo b >&4; echo d >&5; cat <&3; flock -u 3", shared.path) as holder:
+    with start(
+        ada,
+        "exec 3<d/f 4>>d/f 5>d/new; echo c >&5; flock -s 3; echo; read; echo b >&4; echo d >&5; cat <&3; flock -u 3",
+        shared.path,
+    ) as holder:
         assert holder.stdout.readline() == "\n"
         shared.kill_server()
         run(bo, "flock -sn d/f true", shared.path)
@@ -211,7 +258,9 @@ def test_idle_users_make_room_for_others(cluster, directory, fuse, users):
 
 
 @pytest.mark.parametrize("store, is_multi_user", [("s3", False), ("folder", True)])
-def test_acls_and_the_umask_work_as_on_tmpfs_and_agree_with_the_cluster(cluster, directory, fuse, public, users, is_multi_user):
+def test_acls_and_the_umask_work_as_on_tmpfs_and_agree_with_the_cluster(
+    cluster, directory, fuse, public, users, is_multi_user
+):
     ada, bo, eve = users
     cluster.run("chmod", "777", directory)
     mount = fuse("--multi-user" if is_multi_user else "--allow-other")
@@ -235,7 +284,9 @@ def test_acls_and_the_umask_work_as_on_tmpfs_and_agree_with_the_cluster(cluster,
     wait_until(lambda: start(eve, "cat named", mount.path).communicate()[0] == "a\n")
     run(ada, f"setfacl -x u:{eve} named", mount.path)
     run(eve, "cat named", mount.path, is_refused=True)
-    assert "user:elsewhere:r--" in subprocess.check_output([cluster.program, "getfacl", f"{directory}/named"], text=True)
+    assert "user:elsewhere:r--" in subprocess.check_output(
+        [cluster.program, "getfacl", f"{directory}/named"], text=True
+    )
 
 
 def entries(text):
@@ -247,7 +298,11 @@ def test_a_file_without_an_acl_is_checked_without_the_master(cluster, stored, sh
     shell("mkdir d; touch d/f", stored())
     run(users[0], "stat d/f", shared.path)
     with stopped(int((cluster.home / "lock").read_text())):
-        assert entries(run(users[0], "test -r d/f; getfacl d/f", shared.path)) == ["user::rw-", "group::r--", "other::r--"]
+        assert entries(run(users[0], "test -r d/f; getfacl d/f", shared.path)) == [
+            "user::rw-",
+            "group::r--",
+            "other::r--",
+        ]
 
 
 @on_a_folder

@@ -15,7 +15,10 @@ from conftest import on_a_folder, raises, shell, wait_until
 def tail(mount, option, tmp_path):
     """Follows the file `log`. Returns a function that waits for a line, and then returns all lines so far."""
     seen = tmp_path / "seen"
-    with open(seen, "w") as output, subprocess.Popen(["tail", "-s0.1", "-n+1", option, "log"], cwd=mount.path, stdout=output) as program:
+    with (
+        open(seen, "w") as output,
+        subprocess.Popen(["tail", "-s0.1", "-n+1", option, "log"], cwd=mount.path, stdout=output) as program,
+    ):
         try:
             yield lambda line: wait_until(lambda: line in (lines := seen.read_text().split()) and lines)
         finally:
@@ -102,7 +105,12 @@ def test_a_name_keeps_its_inode_number_and_a_descriptor_follows_only_appends(her
     (there / "f").write_text("1")
     number = (here / "f").stat().st_ino
     with open(here / "f", "rb", buffering=0) as old:
-        for change, content in [("printf 2 >>f", "12"), ("printf abc 1<>f", "abc"), ("printf d >>f", "abcd"), ("printf x >f", "x")]:
+        for change, content in [
+            ("printf 2 >>f", "12"),
+            ("printf abc 1<>f", "abc"),
+            ("printf d >>f", "abcd"),
+            ("printf x >f", "x"),
+        ]:
             shell(change, there.path)
             assert ((here / "f").read_text(), (here / "f").stat().st_ino) == (content, number)
             assert [entry.inode() for entry in os.scandir(here.path)] == [number]
@@ -188,7 +196,9 @@ def test_a_bind_mounted_file_goes_on(here, there, tmp_path):
 def test_a_working_directory_that_comes_back_works_again(here, there, removal):
     shell("mkdir -p d/work; echo old >d/work/f", there.path)
     script = "echo ready; read; cat f; echo ours >g; ls; /bin/pwd"
-    with subprocess.Popen(["bash", "-ec", script], cwd=here / "d/work", stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as program:
+    with subprocess.Popen(
+        ["bash", "-ec", script], cwd=here / "d/work", stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
+    ) as program:
         program.stdout.readline()
         shell(removal, there.path)
         wait_until(lambda: not (here / "d").exists())

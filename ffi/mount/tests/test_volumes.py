@@ -31,12 +31,16 @@ def keeper(cluster, public):
 
 @pytest.fixture
 def driver(cluster, accounts, keeper, public):
-    with csi.Driver(cluster, public, "--stop-timeout=1s", f"--worker-dir={public}/worker", "--worker-account=w@citius.svc") as driver:
+    with csi.Driver(
+        cluster, public, "--stop-timeout=1s", f"--worker-dir={public}/worker", "--worker-account=w@citius.svc"
+    ) as driver:
         yield driver
 
 
 def held(keeper, name="/dev/fuse"):
-    return subprocess.run(["ls", "-l", f"/proc/{keeper.process.pid}/fd"], capture_output=True, text=True).stdout.count(name)
+    return subprocess.run(["ls", "-l", f"/proc/{keeper.process.pid}/fd"], capture_output=True, text=True).stdout.count(
+        name
+    )
 
 
 def test_nobody_can_replace_the_volume_of_another(driver, cluster, tmp_path):
@@ -56,7 +60,10 @@ def test_nobody_can_replace_the_volume_of_another(driver, cluster, tmp_path):
 
 def test_any_uid_has_the_rights_of_its_service_account(driver, cluster, directory, stored):
     driver.create("v", 1 << 30, parent=directory, mode="777")
-    own, other = driver.publish(path=f"{directory}/v", options=["uid=4321"]), driver.publish("serve@ml", path=f"{directory}/v")
+    own, other = (
+        driver.publish(path=f"{directory}/v", options=["uid=4321"]),
+        driver.publish("serve@ml", path=f"{directory}/v"),
+    )
     script = "mkdir d; echo one >d/f; ln -s f d/l; cp -a d e; tar c d | tar x -C e; (umask 077; echo two >secret); cat secret e/d/l; stat -c %u d"
     assert shell(f"{POD} sh -ec '{script}'", own) == "two\none\n4321\n"
     os.chown(own / "d/f", 5, 5)
@@ -112,7 +119,10 @@ def test_calls_can_be_repeated(driver, directory, keeper, public):
 
 
 def test_data_is_deleted_only_if_the_class_says_so(driver, cluster, directory, stored):
-    ids = [driver.create(name, 1 << 30, parent=directory, mode="777", **more) for name, more in [("kept", {}), ("scratch", {"onDelete": "delete"})]]
+    ids = [
+        driver.create(name, 1 << 30, parent=directory, mode="777", **more)
+        for name, more in [("kept", {}), ("scratch", {"onDelete": "delete"})]
+    ]
     for name in "kept", "scratch":
         (driver.publish(path=f"{directory}/{name}") / "f").write_text(name)
     assert shell(f"{cluster.program} quota ls", "/").count(f"{directory}/") == 2
@@ -122,7 +132,9 @@ def test_data_is_deleted_only_if_the_class_says_so(driver, cluster, directory, s
     assert f"{directory}/" not in shell(f"{cluster.program} quota ls", "/")
 
 
-@pytest.mark.parametrize(("end", "spool"), [(signal.SIGTERM, "1MiB"), (signal.SIGTERM, "1GiB"), (signal.SIGKILL, "1GiB")])
+@pytest.mark.parametrize(
+    ("end", "spool"), [(signal.SIGTERM, "1MiB"), (signal.SIGTERM, "1GiB"), (signal.SIGKILL, "1GiB")]
+)
 def test_open_files_go_on_after_an_upgrade_or_a_crash(driver, directory, stored, public, end, spool):
     driver.command.append(f"--spool-size={spool}"), driver.restart()
     volume, data = driver.publish(path=directory), random.randbytes(6 << 20)
@@ -159,12 +171,16 @@ def test_a_driver_that_waits_for_an_open_file_lets_the_next_worker_start(driver,
 @pytest.mark.parametrize("store", ["s3"])
 def test_a_volume_that_is_never_idle_does_not_hold_up_an_upgrade(driver, directory, stored, public):
     volume = driver.publish(path=directory)
-    script = f"until [ -e end -o ! -e state ]; do echo whole | dd status=none of={volume}/$$-$((++n)); touch begun; done"
+    script = (
+        f"until [ -e end -o ! -e state ]; do echo whole | dd status=none of={volume}/$$-$((++n)); touch begun; done"
+    )
     writers = [subprocess.Popen(["bash", "-ec", script], cwd=public) for _ in range(8)]
     wait_until((public / "begun").exists)
     driver.restart(signal.SIGTERM)
     (public / "end").touch()
-    assert {writer.wait() for writer in writers} == {0} and {path.read_text() for path in stored().iterdir()} == {"whole\n"}
+    assert {writer.wait() for writer in writers} == {0} and {path.read_text() for path in stored().iterdir()} == {
+        "whole\n"
+    }
 
 
 def test_the_refusal_of_the_leader_counts_although_a_follower_admits(tmp_path, public, monkeypatch):
@@ -183,8 +199,14 @@ def test_the_refusal_of_the_leader_counts_although_a_follower_admits(tmp_path, p
 def test_kills_disturb_no_reader_and_no_writer(driver, keeper, directory, stored, public):
     reading, writing, data = driver.publish(path=directory), driver.publish(path=directory), random.randbytes(1 << 20)
     (public / "data").write_bytes(data), (writing / "input").write_bytes(data), (public / "closed").touch()
-    steps = [f"dd if={reading}/input iflag=direct bs=1M status=none | cmp - data", f"cp data {writing}/$((++n)); echo $n >>closed"]
-    programs = [subprocess.Popen(["bash", "-ec", f"while [ -e data -a ! -e end ]; do {step}; done"], cwd=public) for step in steps]
+    steps = [
+        f"dd if={reading}/input iflag=direct bs=1M status=none | cmp - data",
+        f"cp data {writing}/$((++n)); echo $n >>closed",
+    ]
+    programs = [
+        subprocess.Popen(["bash", "-ec", f"while [ -e data -a ! -e end ]; do {step}; done"], cwd=public)
+        for step in steps
+    ]
     for number in range(12):
         before = (public / "closed").read_text()
         driver.restart(signal.SIGKILL if number % 4 else signal.SIGTERM)
@@ -223,7 +245,11 @@ def test_kills_of_the_worker_fail_no_writer(bucket, tmp_path, public, monkeypatc
         (public / "home/endpoint").unlink(missing_ok=True)
         return servers.citius_worker(master, public, 256, "--shards=1", "--hugepage-pool=false")
 
-    with servers.delayed(bucket.direct, 0.1) as slow, servers.citius_master(tmp_path) as master, csi.Driver(master, public) as driver:
+    with (
+        servers.delayed(bucket.direct, 0.1) as slow,
+        servers.citius_master(tmp_path) as master,
+        csi.Driver(master, public) as driver,
+    ):
         master.mount("/slow", slow), master.run("user", "add", "train@ml.svc"), master.run("mkdir", "/slow/worker")
         volume = driver.publish(path="/slow/worker")
         with worker():
@@ -270,10 +296,20 @@ def test_a_bucket_is_read_from_the_memory_of_a_worker_that_restarts(tmp_path, pu
     data, fetches = random.randbytes(9 << 20), multiprocessing.Value("q")
     with contextlib.ExitStack() as stack:
         enter = stack.enter_context
-        bucket, master = enter(servers.delayed(enter(servers.seaweedfs(tmp_path)), 0.02, fetches=fetches)), enter(servers.citius_master(tmp_path))
-        keeper, driver = enter(csi.keeper(master.program, public / "memory")), enter(csi.Driver(master, public, node="node1"))
+        bucket, master = (
+            enter(servers.delayed(enter(servers.seaweedfs(tmp_path)), 0.02, fetches=fetches)),
+            enter(servers.citius_master(tmp_path)),
+        )
+        keeper, driver = (
+            enter(csi.keeper(master.program, public / "memory")),
+            enter(csi.Driver(master, public, node="node1")),
+        )
         master.run("user", "add", "train@ml.svc", "--groups=ml.svc"), master.run("user", "add", "train@other.svc")
-        options = {"option.aws_endpoint": bucket.endpoint, "option.aws_region": bucket.region, "option.aws_allow_http": "true"}
+        options = {
+            "option.aws_endpoint": bucket.endpoint,
+            "option.aws_region": bucket.region,
+            "option.aws_allow_http": "true",
+        }
         settings = {"path": "/buckets/lake", "uri": f"s3://{bucket.name}", **options}
         with pytest.raises(csi.Refused) as refusal:
             driver.publish(**settings, secrets={"aws_access_key_id": bucket.key, "aws_secret_access_key": "hunter2"})
@@ -284,7 +320,15 @@ def test_a_bucket_is_read_from_the_memory_of_a_worker_that_restarts(tmp_path, pu
             driver.publish("train@other", **settings)
         for run in range(3):
             (public / "home/endpoint").unlink(missing_ok=True)
-            with servers.citius_worker(master, public, 256, "--shards=1", "--hugepage-pool=false", "--host-name=node1", f"--keeper={public}/memory"):
+            with servers.citius_worker(
+                master,
+                public,
+                256,
+                "--shards=1",
+                "--hugepage-pool=false",
+                "--host-name=node1",
+                f"--keeper={public}/memory",
+            ):
                 if run == 0:
                     (volume / "f").write_bytes(data)
                     fetches.value = 0

@@ -65,7 +65,10 @@ def test_another_host_sees_each_change_at_once(fast, there):
         written = write_tree(fast / f"{round}")
         os.utime(fast / f"{round}/0", (1_000_000, 1_000_000))
         assert files(there / f"{round}") == written
-        assert [(there / f"{round}").stat().st_mode & 0o777, (there / f"{round}/0").stat().st_mtime] == [0o700, 1_000_000]
+        assert [(there / f"{round}").stat().st_mode & 0o777, (there / f"{round}/0").stat().st_mtime] == [
+            0o700,
+            1_000_000,
+        ]
         shutil.rmtree(fast / f"{round}/1")
         assert sorted(os.listdir(there / f"{round}")) == ["0", "2", "3"]
         (there / f"{round}/0/theirs").write_text("theirs")
@@ -142,7 +145,9 @@ def test_the_late_changes_of_a_silent_host_replace_and_delete_nothing_newer(clus
         sync_directory(fast.path)
     assert (there / "theirs").stat().st_mode & 0o777 == 0o700
     found = {name.split(".conflict-")[0]: text for name, text in files(there.path).items()}
-    assert found == dict.fromkeys(["both", "rewritten", "in-the-way"], "newer") | dict.fromkeys(["_both", "only-late", "_file"], "late")
+    assert found == dict.fromkeys(["both", "rewritten", "in-the-way"], "newer") | dict.fromkeys(
+        ["_both", "only-late", "_file"], "late"
+    )
 
 
 @on_a_folder
@@ -156,7 +161,10 @@ def test_a_file_that_the_spool_has_no_room_for_goes_to_the_cluster(fuse, there):
 def test_tar_git_and_rm_do_what_they_do_on_a_disk(fast, there, tmp_path):
     (tmp_path / "source").mkdir()
     written = write_tree(tmp_path / "source")
-    shell("ln -s 0/0 link; git init -q; git add .; git -c user.name=a -c user.email=a@example.org commit -qm all", tmp_path / "source")
+    shell(
+        "ln -s 0/0 link; git init -q; git add .; git -c user.name=a -c user.email=a@example.org commit -qm all",
+        tmp_path / "source",
+    )
     shell(f"tar c -C {tmp_path} source | tar x; git clone -q --no-hardlinks source clone; cp -a clone copy", fast.path)
     assert shell("cd copy; git status --short; git fsck", fast.path) == ""
     assert shell(f"tar c -C {tmp_path} source | tar d; diff -r -x .git clone copy", there.path) == ""
@@ -167,7 +175,9 @@ def test_tar_git_and_rm_do_what_they_do_on_a_disk(fast, there, tmp_path):
 @on_a_folder
 def test_a_mount_that_would_gain_says_so_once_and_so_does_doctor(cluster, here):
     def advice():
-        return subprocess.run([cluster.program, "doctor"], capture_output=True, text=True).stdout.count(f"many files at {here.path}")
+        return subprocess.run([cluster.program, "doctor"], capture_output=True, text=True).stdout.count(
+            f"many files at {here.path}"
+        )
 
     assert advice() == 0
     for _ in range(320):
@@ -265,4 +275,7 @@ def test_a_queued_file_that_no_journal_has_room_for_goes_to_its_store(directory,
         sync_directory(fast.path)
         fast.supervisor.terminate()
         assert fast.supervisor.wait() == 0
-    assert {path.name: path.read_bytes() for path in (tmp_path / directory[1:]).iterdir()} == {"large": content, "later": b"later"}
+    assert {path.name: path.read_bytes() for path in (tmp_path / directory[1:]).iterdir()} == {
+        "large": content,
+        "later": b"later",
+    }

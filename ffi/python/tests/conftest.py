@@ -23,13 +23,27 @@ class Server:
         self.process = None
 
     def start(self, address="127.0.0.1:0", *flags):
-        arguments = ["--listen", address, "--memory", "512MiB", "--shards", "1", "--keep-memory", "0", "--home", self.home]
+        arguments = [
+            "--listen",
+            address,
+            "--memory",
+            "512MiB",
+            "--shards",
+            "1",
+            "--keep-memory",
+            "0",
+            "--home",
+            self.home,
+        ]
         # Beside a fixed port, these would take their default ports.
         arguments += ["--data-listen", "127.0.0.1:0", "--http-listen", "127.0.0.1:0", "--mount", f"/other={self.other}"]
         arguments += ["--mount", f"/alias={self.other}"]
         with open(self.log, "ab") as log:
             self.process = subprocess.Popen(
-                [os.environ["CITIUS_BIN"], "local", "--runner=local", *arguments, *flags], stdin=subprocess.DEVNULL, stdout=log, stderr=log
+                [os.environ["CITIUS_BIN"], "local", "--runner=local", *arguments, *flags],
+                stdin=subprocess.DEVNULL,
+                stdout=log,
+                stderr=log,
             )
         deadline = time.monotonic() + START_TIMEOUT
         while not self._is_ready():

@@ -33,7 +33,9 @@ def test_ranges_are_slices_in_any_loop(fs, folder):
     fs.pipe_file(path, content)
     fs = pickle.loads(pickle.dumps(fs))
     for start in limits:
-        assert asyncio.run(fs._cat_ranges([path] * len(limits), start, limits)) == [content[start:end] for end in limits]
+        assert asyncio.run(fs._cat_ranges([path] * len(limits), start, limits)) == [
+            content[start:end] for end in limits
+        ]
 
 
 def test_failures_and_names_are_those_of_the_blocking_methods(fs, folder):
@@ -45,7 +47,11 @@ def test_failures_and_names_are_those_of_the_blocking_methods(fs, folder):
         with pytest.raises(FileNotFoundError):
             await fs._cat_file(f"{folder}/x[1]")
         assert await fs._cat(f"{folder}/*") == {f"{folder}/x1": b"1"}
-        assert [await fs._isdir(folder), await fs._isfile(folder), await fs._exists(f"{folder}/x1/y")] == [True, False, False]
+        assert [await fs._isdir(folder), await fs._isfile(folder), await fs._exists(f"{folder}/x1/y")] == [
+            True,
+            False,
+            False,
+        ]
 
     asyncio.run(main())
 

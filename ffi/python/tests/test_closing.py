@@ -25,7 +25,10 @@ OPENERS = {
 BLOCKS = {
     **OPENERS,
     "fsspec.open": (lambda fs, path: fsspec.open(f"citius://{path}", "wb"), b"new"),
-    "fsspec.open of compressed text": (lambda fs, path: fsspec.open(f"citius://{path}", "w", compression="gzip"), "new"),
+    "fsspec.open of compressed text": (
+        lambda fs, path: fsspec.open(f"citius://{path}", "w", compression="gzip"),
+        "new",
+    ),
 }
 
 pytestmark = pytest.mark.filterwarnings("error")
@@ -211,7 +214,9 @@ def test_end_of_the_interpreter_discards(fs, path, end):
     fs.pipe_file(path, b"the path is free")
 
 
-@pytest.mark.parametrize("options", [{"buffer_size": 100}, {"compression": "gzip"}, {"buffer_size": 100, "compression": "gzip"}], ids=str)
+@pytest.mark.parametrize(
+    "options", [{"buffer_size": 100}, {"compression": "gzip"}, {"buffer_size": 100, "compression": "gzip"}], ids=str
+)
 def test_collected_stream_of_arrow_is_discarded(fs, path, options):
     """Its C++ destructor closes the file, which once published a part of it."""
     arrow = pyarrow.fs.PyFileSystem(pyarrow.fs.FSSpecHandler(fs))

@@ -224,7 +224,11 @@ def test_changes_anywhere_match_a_local_file(client, folder, tmp_path, mode):
         steps = [("write", chance.randbytes(5 << 20))]
         for _ in range(100):
             size = chance.randrange(1, 1 << chance.randrange(1, 24))
-            steps.append(chance.choice([("seek", size), ("read", size), ("truncate", size), ("write", chance.randbytes(size % 99_999 + 1))]))
+            steps.append(
+                chance.choice(
+                    [("seek", size), ("read", size), ("truncate", size), ("write", chance.randbytes(size % 99_999 + 1))]
+                )
+            )
         for name, argument in steps:
             assert getattr(file, name)(argument) == getattr(local, name)(argument), name
         assert client.open(path).read() == old

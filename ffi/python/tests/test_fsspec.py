@@ -3,7 +3,7 @@
 import os
 import pathlib
 import posixpath
-from datetime import datetime, timedelta, timezone
+from datetime import datetime, timedelta, UTC
 
 import fsspec
 import pytest
@@ -67,7 +67,9 @@ def test_urls(server, fs, folder):
 @pytest.mark.parametrize("url", ["citius://localhost/x", "citius:/localhost/x", pathlib.Path("citius:///localhost/x")])
 def test_host_without_port_could_be_a_directory(fs, url):
     fs.makedirs("/localhost", exist_ok=True)
-    with pytest.raises(ValueError, match="citius://localhost:7700/x if localhost is the server, or citius:///localhost/x if it"):
+    with pytest.raises(
+        ValueError, match="citius://localhost:7700/x if localhost is the server, or citius:///localhost/x if it"
+    ):
         fs.pipe_file(url, b"")
     with pytest.raises(ValueError, match="ambiguous"):
         fsspec.open("citius://localhost/x", "wb")
@@ -130,7 +132,7 @@ def test_metadata(fs, folder):
     assert fs.ls(folder, detail=False) == [f"{folder}/a"]
     assert (fs.isdir(f"{folder}/a"), fs.isfile(f"{folder}/a")) == (True, False)
     assert (fs.exists(f"{folder}/b"), fs.exists(f"{folder}/a/x/y"), fs.exists("")) == (False, False, True)
-    assert abs(fs.modified(f"{folder}/a/x") - datetime.now(timezone.utc)) < timedelta(hours=1)
+    assert abs(fs.modified(f"{folder}/a/x") - datetime.now(UTC)) < timedelta(hours=1)
     assert fs.created(f"{folder}/a/x") == fs.modified(f"{folder}/a/x")
     before = fs.checksum(f"{folder}/a/x")
     assert fs.checksum(f"{folder}/a/x") == before

@@ -51,10 +51,14 @@ def test_a_writer_that_waits_logs_why(tmp_path, caplog):
     (server.other / ".citius-staging").touch()
     server.start("127.0.0.1:0", "--backlog-limit=5")
     try:
-        with citius.connect(server.address, server.token).open("/other/first", "wb", write_type="async-through") as file:
+        with citius.connect(server.address, server.token).open(
+            "/other/first", "wb", write_type="async-through"
+        ) as file:
             file.write(b"first")
         with pytest.raises(OSError, match="backlog"):
-            citius.connect(server.address, server.token, timeout=6).open("/other/second", "wb", write_type="async-through")
+            citius.connect(server.address, server.token, timeout=6).open(
+                "/other/second", "wb", write_type="async-through"
+            )
     finally:
         server.kill()
     assert "waiting: cannot write /other/second yet: the backlog of /other is full" in caplog.text

@@ -87,7 +87,9 @@ def test_duckdb_queries_and_writes(url, frame):
         query = f"SELECT sum(key) FROM 'citius://{path}/*.parquet' WHERE \"group\" = 'a'"
         assert database.execute(query).fetchall()[0][0] == frame.key[frame.group == "a"].sum()
         for limit in [10, 20]:
-            database.execute(f"COPY (SELECT * FROM frame LIMIT {limit}) TO 'citius://{path}/y.parquet' (FORMAT parquet)")
+            database.execute(
+                f"COPY (SELECT * FROM frame LIMIT {limit}) TO 'citius://{path}/y.parquet' (FORMAT parquet)"
+            )
             assert pandas.read_parquet(f"{url}/y.parquet").equals(frame[:limit])
 
 

@@ -131,7 +131,8 @@ def ways(server, folder):
 
 
 @pytest.mark.parametrize(
-    "method, source, target", [("mv", "mount", "alias"), ("copy", "mount", "alias"), ("put", "local", "mount"), ("get", "mount", "local")]
+    "method, source, target",
+    [("mv", "mount", "alias"), ("copy", "mount", "alias"), ("put", "local", "mount"), ("get", "mount", "local")],
 )
 def test_another_way_to_the_sources_is_refused(fs, ways, method, source, target):
     create(fs, ways["mount"], "a b")

@@ -12,7 +12,9 @@ import citius
 
 
 def run(*arguments):
-    return subprocess.run([os.environ["CITIUS_BIN"], *arguments], check=True, capture_output=True, text=True).stdout.strip()
+    return subprocess.run(
+        [os.environ["CITIUS_BIN"], *arguments], check=True, capture_output=True, text=True
+    ).stdout.strip()
 
 
 @pytest.fixture(scope="module")

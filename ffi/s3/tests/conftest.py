@@ -45,7 +45,9 @@ def connect(variables, verify=None, **config):
     """A client that does not retry."""
     config = botocore.config.Config(retries={"total_max_attempts": 1}, **config)
     keys = {name.lower(): variables[name] for name in ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"]}
-    return boto3.client("s3", "us-east-1", endpoint_url=variables["AWS_ENDPOINT_URL"], verify=verify, config=config, **keys)
+    return boto3.client(
+        "s3", "us-east-1", endpoint_url=variables["AWS_ENDPOINT_URL"], verify=verify, config=config, **keys
+    )
 
 
 @dataclass
@@ -81,8 +83,12 @@ class Place:
     def begin(self, method, path, headers={}):
         """Sends the signed head of a request, and returns its connection."""
         url = self.variables["AWS_ENDPOINT_URL"]
-        request = botocore.awsrequest.AWSRequest(method, url + path, {"x-amz-content-sha256": "UNSIGNED-PAYLOAD", **headers})
-        keys = botocore.credentials.Credentials(self.variables["AWS_ACCESS_KEY_ID"], self.variables["AWS_SECRET_ACCESS_KEY"])
+        request = botocore.awsrequest.AWSRequest(
+            method, url + path, {"x-amz-content-sha256": "UNSIGNED-PAYLOAD", **headers}
+        )
+        keys = botocore.credentials.Credentials(
+            self.variables["AWS_ACCESS_KEY_ID"], self.variables["AWS_SECRET_ACCESS_KEY"]
+        )
         botocore.auth.SigV4Auth(keys, "s3", "us-east-1").add_auth(request)
         connection = http.client.HTTPConnection(urllib.parse.urlsplit(url).netloc, timeout=TIMEOUT)
         connection.request(method, path, headers=dict(request.headers))
@@ -98,7 +104,9 @@ class Place:
 def clean_environment():
     for name in [name for name in os.environ if name.startswith(("AWS_", "CITIUS_MASTER", "CITIUS_TOKEN"))]:
         del os.environ[name]
-    os.environ.update(AWS_CONFIG_FILE=os.devnull, AWS_SHARED_CREDENTIALS_FILE=os.devnull, AWS_EC2_METADATA_DISABLED="true")
+    os.environ.update(
+        AWS_CONFIG_FILE=os.devnull, AWS_SHARED_CREDENTIALS_FILE=os.devnull, AWS_EC2_METADATA_DISABLED="true"
+    )
 
 
 @pytest.fixture(scope="session")
@@ -106,7 +114,9 @@ def cluster(tmp_path_factory):
     top = tmp_path_factory.mktemp("cluster")
     (top / "folder").mkdir()
     with servers.citius_local(top, 512, *WORKER_FLAGS, f"--mount=/folder={top}/folder") as citius:
-        with servers.citius_worker(citius, tmp_path_factory.mktemp("worker"), 512, *WORKER_FLAGS, "--s3-listen=127.0.0.1:0"):
+        with servers.citius_worker(
+            citius, tmp_path_factory.mktemp("worker"), 512, *WORKER_FLAGS, "--s3-listen=127.0.0.1:0"
+        ):
             yield citius
 
 
@@ -146,7 +156,11 @@ def there(endpoints, here):
 @pytest.fixture
 def direct(remote, here):
     """The same prefix in the under-store of `remote`."""
-    return Place({"AWS_ENDPOINT_URL": remote.endpoint, "AWS_ACCESS_KEY_ID": remote.key, "AWS_SECRET_ACCESS_KEY": remote.secret}, remote.name, here.prefix)
+    return Place(
+        {"AWS_ENDPOINT_URL": remote.endpoint, "AWS_ACCESS_KEY_ID": remote.key, "AWS_SECRET_ACCESS_KEY": remote.secret},
+        remote.name,
+        here.prefix,
+    )
 
 
 @pytest.fixture

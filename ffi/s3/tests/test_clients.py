@@ -129,7 +129,9 @@ def read():
 
 @contextlib.contextmanager
 def started(place, command, **options):
-    with subprocess.Popen(command, env=os.environ | place.variables, stdout=subprocess.PIPE, text=True, **options) as program:
+    with subprocess.Popen(
+        command, env=os.environ | place.variables, stdout=subprocess.PIPE, text=True, **options
+    ) as program:
         try:
             yield program
         finally:
@@ -161,7 +163,10 @@ def test_library(name, here, there, tmp_path):
 def test_two_writers_lose_no_commit(name, here, there):
     """Both writers start each commit from the same version, so one of them must be refused and rebase."""
     command = python(here, TRANSACTIONAL_LIBRARIES[name], "for line in sys.stdin: exec(line); print('done')")
-    with started(here, command, stdin=subprocess.PIPE) as first, started(there, command, stdin=subprocess.PIPE) as second:
+    with (
+        started(here, command, stdin=subprocess.PIPE) as first,
+        started(there, command, stdin=subprocess.PIPE) as second,
+    ):
 
         def at_once(*statements):
             for writer, statement in zip((first, second), statements):
@@ -207,7 +212,9 @@ def synchronise(sync, remote, tree, here, there):
 
 def test_aws_sync(here, there, tree):
     def sync(place, *paths):
-        return run(place, [sys.executable, "-m", "awscli", "s3", "sync", "--delete", "--no-progress", "--page-size=3", *paths]).count("\n")
+        return run(
+            place, [sys.executable, "-m", "awscli", "s3", "sync", "--delete", "--no-progress", "--page-size=3", *paths]
+        ).count("\n")
 
     synchronise(sync, f"s3:/{here.path}", tree, here, there)
 
@@ -215,7 +222,14 @@ def test_aws_sync(here, there, tree):
 def test_rclone_sync(here, there, tree):
     def sync(place, *paths):
         setup = ["--s3-provider=Other", "--s3-env-auth", f"--s3-endpoint={place.variables['AWS_ENDPOINT_URL']}"]
-        flags = ["--config=", "--retries=1", "--low-level-retries=1", "--s3-upload-cutoff=5M", "--s3-list-chunk=3", "--verbose"]
+        flags = [
+            "--config=",
+            "--retries=1",
+            "--low-level-retries=1",
+            "--s3-upload-cutoff=5M",
+            "--s3-list-chunk=3",
+            "--verbose",
+        ]
         log = run(place, ["rclone", "sync", *setup, *flags, *paths], stderr=subprocess.STDOUT)
         return sum(log.count(f": {action}") for action in ("Copied", "Updated", "Deleted"))
 

@@ -50,17 +50,33 @@ def test_rule_1_all_calls_agree_on_the_etag(here, there):
 def test_rules_2_and_5_listings_match_a_sorted_list(here):
     dice, names = random.Random(1), ["a", "a b", "a-b", "a-b.c", "a.b", "a0", "b", "é+"]
     paths = {"/".join(dice.choices(names, k=dice.randint(1, 3))) for _ in range(30)}
-    keys = sorted([path for path in paths if not any(other.startswith(path + "/") for other in paths)] + ["a!", "a.b.c", "a.d/", "b0/", "b0/x"])
+    keys = sorted(
+        [path for path in paths if not any(other.startswith(path + "/") for other in paths)]
+        + ["a!", "a.b.c", "a.d/", "b0/", "b0/x"]
+    )
     [here.put(key) for key in keys]
     assert here.names() == keys
     for _ in range(60):
         prefix, after = dice.choice(keys)[: dice.choice([0, 0, 1, 2, 4, 9])], dice.choice(keys)[: dice.randrange(9)]
-        delimiter, (call, marker) = dice.choice(["", "/", "/", "-", "/a"]), dice.choice([("list_objects", "Marker"), ("list_objects_v2", "StartAfter")])
+        delimiter, (call, marker) = (
+            dice.choice(["", "/", "/", "-", "/a"]),
+            dice.choice([("list_objects", "Marker"), ("list_objects_v2", "StartAfter")]),
+        )
         rests = [key.removeprefix(prefix) for key in keys if key.startswith(prefix)]
         entries = {prefix + ("".join(rest.partition(delimiter)[:2]) if delimiter else rest) for rest in rests}
-        query, found = {"Prefix": here.prefix + prefix, "Delimiter": delimiter, marker: here.prefix + after, "MaxKeys": dice.choice([1, 3, 1000])}, []
+        query, found = (
+            {
+                "Prefix": here.prefix + prefix,
+                "Delimiter": delimiter,
+                marker: here.prefix + after,
+                "MaxKeys": dice.choice([1, 3, 1000]),
+            },
+            [],
+        )
         for page in here.s3.get_paginator(call).paginate(Bucket=here.bucket, **query):
-            own = [it["Key"] for it in page.get("Contents", [])] + [it["Prefix"] for it in page.get("CommonPrefixes", [])]
+            own = [it["Key"] for it in page.get("Contents", [])] + [
+                it["Prefix"] for it in page.get("CommonPrefixes", [])
+            ]
             assert own or not (found or page["IsTruncated"])
             assert call == "list_objects" or page["KeyCount"] == len(own)
             found += sorted(own)
@@ -80,7 +96,9 @@ def test_rule_3_directories_vanish_unless_they_were_made_on_purpose(here, there,
     [here.put(key) for key in [*files, "marked/"]]
     cluster.run("pin", here.path + "pinned")
     assert [here.send("PUT", key).status for key in ("c/0", "c/0/0/0")] == [400, 400]
-    here.s3.delete_objects(Bucket=here.bucket, Delete={"Objects": [{"Key": here.prefix + key} for key in [*files, "missing"]]})
+    here.s3.delete_objects(
+        Bucket=here.bucket, Delete={"Objects": [{"Key": here.prefix + key} for key in [*files, "missing"]]}
+    )
     there.put("c")
     here.delete("marked"), here.delete("c/")
     assert error_of(here.delete, "marked/", IfMatch='"other"') == "PreconditionFailed"
@@ -117,21 +135,37 @@ def test_deleting_a_prefix_spares_the_target_of_a_link_in_it(here, cluster):
     top = cluster.home.parent / here.path[1:]
     here.put("keep/f"), here.put("scratch/sh.txt")
     (top / "scratch/link").symlink_to("../keep"), (top / "scratch/sh").symlink_to("/bin/sh")
-    assert here.s3.list_objects_v2(Bucket=here.bucket, Prefix=here.prefix, StartAfter=here.prefix + "scratch/sh.txt")["KeyCount"] == 0
+    assert (
+        here.s3.list_objects_v2(Bucket=here.bucket, Prefix=here.prefix, StartAfter=here.prefix + "scratch/sh.txt")[
+            "KeyCount"
+        ]
+        == 0
+    )
     assert [error_of(here.delete, key) for key in here.names()[1:]] == ["AccessDenied", None]
     assert here.names() == ["keep/f", "scratch/link/f"] and error_of(here.delete, "keep//f") == "InvalidArgument"
 
 
 def test_rule_4_a_directory_is_no_object(here):
     here.put("d/f")
-    assert {error_of(here.head, key, **condition) for key in ("d", "d/f/", "d/f/x", "d//f", "e") for condition in ({}, {"IfMatch": '""'})} == {"404"}
-    assert {error_of(call, Bucket="missing", Key="f") for call in (here.s3.get_object, here.s3.put_object, here.s3.delete_object)} == {"NoSuchBucket"}
+    assert {
+        error_of(here.head, key, **condition)
+        for key in ("d", "d/f/", "d/f/x", "d//f", "e")
+        for condition in ({}, {"IfMatch": '""'})
+    } == {"404"}
+    assert {
+        error_of(call, Bucket="missing", Key="f")
+        for call in (here.s3.get_object, here.s3.put_object, here.s3.delete_object)
+    } == {"NoSuchBucket"}
 
 
 def test_rule_6_metadata_and_tags_belong_to_their_version(here, there, cluster, tmp_path):
     def seen(name):
         head = there.head(name)
-        return head["Metadata"], head["ContentType"], [tag["Key"] for tag in there.s3.get_object_tagging(**there.at(name))["TagSet"]]
+        return (
+            head["Metadata"],
+            head["ContentType"],
+            [tag["Key"] for tag in there.s3.get_object_tagging(**there.at(name))["TagSet"]],
+        )
 
     here.put("f", b"x", Metadata={"m": "1"}, ContentType="text/csv", Tagging="t=1")
     here.s3.copy_object(**here.at("d/copy"), CopySource=here.at("f"))
@@ -148,7 +182,11 @@ def test_rule_6_metadata_and_tags_belong_to_their_version(here, there, cluster, 
 def test_rule_8_every_worker_answers_every_range_itself(here, there):
     here.put("f", content := os.urandom(66 * MIB))
     for place in here, there:
-        for text, expected in ("-5", content[-5:]), ("4095-4097", content[4095:4098]), (f"{61 * MIB + 1}-{99 * MIB}", content[61 * MIB + 1 :]):
+        for text, expected in (
+            ("-5", content[-5:]),
+            ("4095-4097", content[4095:4098]),
+            (f"{61 * MIB + 1}-{99 * MIB}", content[61 * MIB + 1 :]),
+        ):
             response = place.send("GET", "f", headers={"range": f"bytes={text}"})
             assert (response.status, crc32(response.read())) == (206, crc32(expected))
 
@@ -181,14 +219,32 @@ def test_rule_11_parts_come_in_any_order_and_size_and_the_completion_can_be_repe
     upload, large = begin_upload(here, "d/f", Metadata={"m": "1"}), os.urandom(6 * MIB)
     last, replaced, first = part(there, upload, 900, large), part(here, upload, 1, b"old"), part(there, upload, 1, b"a")
     assert part(here, upload, 1, b"a") == first, "a late attempt must not spoil its retry"
-    copied = here.s3.upload_part_copy(**upload, PartNumber=5, CopySource=here.at("source"), CopySourceRange="bytes=2-4")["CopyPartResult"]
+    copied = here.s3.upload_part_copy(
+        **upload, PartNumber=5, CopySource=here.at("source"), CopySourceRange="bytes=2-4"
+    )["CopyPartResult"]
     parts, content = [first, {"PartNumber": 5, "ETag": copied["ETag"]}, last], b"a234" + large
-    assert [it["Size"] for it in there.s3.list_parts(**upload)["Parts"]] == [1, 3, 6 * MIB] and here.names() == ["source"]
-    assert [error_of(complete, here, upload, wrong) for wrong in ([replaced], [last, first])] == ["InvalidPart", "InvalidPartOrder"]
-    assert error_of(complete, here, upload, parts, ChecksumCRC32=crc32(b"other")) == "BadDigest" and here.names() == ["source"]
+    assert [it["Size"] for it in there.s3.list_parts(**upload)["Parts"]] == [1, 3, 6 * MIB] and here.names() == [
+        "source"
+    ]
+    assert [error_of(complete, here, upload, wrong) for wrong in ([replaced], [last, first])] == [
+        "InvalidPart",
+        "InvalidPartOrder",
+    ]
+    assert error_of(complete, here, upload, parts, ChecksumCRC32=crc32(b"other")) == "BadDigest" and here.names() == [
+        "source"
+    ]
     files = files_of_uploads(cluster)
-    etags = set(ThreadPoolExecutor(2).map(lambda place: complete(place, upload, parts, IfNoneMatch="*", ChecksumCRC32=crc32(content)), [here, there] * 2))
-    assert etags == {there.head("d/f")["ETag"]} and crc32(there.get("d/f")) == crc32(content) and there.get("d/f", PartNumber=2) == b"234"
+    etags = set(
+        ThreadPoolExecutor(2).map(
+            lambda place: complete(place, upload, parts, IfNoneMatch="*", ChecksumCRC32=crc32(content)),
+            [here, there] * 2,
+        )
+    )
+    assert (
+        etags == {there.head("d/f")["ETag"]}
+        and crc32(there.get("d/f")) == crc32(content)
+        and there.get("d/f", PartNumber=2) == b"234"
+    )
     assert there.head("d/f")["Metadata"] == {"m": "1"} and files_of_uploads(cluster) <= files - 3
     here.put("d/f", b"newer")
     assert {complete(here, upload, parts)} == etags and here.get("d/f") == b"newer"
@@ -206,7 +262,10 @@ def test_a_repeated_completion_does_not_fail_its_condition_on_its_own_object(her
         for number in range(25):
             upload = begin_upload(here, f"f{number}")
             parts = [part(here, upload, 1, b"a")]
-            assert len(set(threads.map(complete_after, [here, there], [upload] * 2, [parts] * 2, [0, number * 0.005]))) == 1
+            assert (
+                len(set(threads.map(complete_after, [here, there], [upload] * 2, [parts] * 2, [0, number * 0.005])))
+                == 1
+            )
 
 
 def test_uploads_survive_a_crash_and_abandoned_ones_expire(alone, tmp_path):
@@ -217,7 +276,11 @@ def test_uploads_survive_a_crash_and_abandoned_ones_expire(alone, tmp_path):
         pages = place.s3.get_paginator("list_multipart_uploads").paginate(Bucket="folder", MaxUploads=1)
         assert [page["Uploads"][0]["UploadId"] for page in pages] == [upload["UploadId"] for upload in uploads]
         complete(place, uploads[0], [parts[3]])
-        assert [error_of(place.s3.abort_multipart_upload, **uploads[index]) for index in (1, 1, 0)] == [None, None, "NoSuchUpload"]
+        assert [error_of(place.s3.abort_multipart_upload, **uploads[index]) for index in (1, 1, 0)] == [
+            None,
+            None,
+            "NoSuchUpload",
+        ]
         assert (place.get("a"), place.names(), files_of_uploads(citius)) == (b"new", ["a"], 4)
         assert not error_of(place.put, "_SUCCESS"), "it does not wait for parts"
         citius.run("persist", "/folder")
@@ -230,7 +293,10 @@ def test_uploads_survive_a_crash_and_abandoned_ones_expire(alone, tmp_path):
 
 def test_no_other_interface_shows_or_deletes_a_part(alone, tmp_path):
     with alone() as (citius, place):
-        run = lambda *words: subprocess.run([citius.program, "--home", citius.home, *words], capture_output=True, text=True)
+
+        def run(*words):
+            return subprocess.run([citius.program, "--home", citius.home, *words], capture_output=True, text=True)
+
         upload = begin_upload(place, "f")
         parts = [part(place, upload, 1, b"stored ")]
         citius.run("persist", "/folder")
@@ -238,7 +304,14 @@ def test_no_other_interface_shows_or_deletes_a_part(alone, tmp_path):
         [stored] = [f"/folder/{path.name}" for path in tmp_path.glob("folder/.citius-upload-*")]
         citius.run("mkdir", "/folder/z")
         assert run("ls", "/folder").stdout.split() == ["z/"]
-        for words in [("stat", stored), ("cat", stored), ("rm", stored), ("rm", stored + "/"), ("mv", stored, "/folder/g"), ("mv", "/folder/z", stored)]:
+        for words in [
+            ("stat", stored),
+            ("cat", stored),
+            ("rm", stored),
+            ("rm", stored + "/"),
+            ("mv", stored, "/folder/g"),
+            ("mv", "/folder/z", stored),
+        ]:
             assert "only S3 endpoints may use" in run(*words).stderr, words
         complete(place, upload, parts)
         assert place.get("f") == b"stored pending" and not list(tmp_path.glob("folder/.citius-upload-*"))
@@ -265,7 +338,10 @@ def test_conditions_are_atomic_across_workers_and_against_a_mount(here, there, c
         finally:
             mount.terminate()
     assert bytes(sorted(here.get("count"))) == b"m" * 8 + b"s" * 12
-    assert [error_of(here.delete, "count", IfMatch=etag) for etag in ('"other"', here.head("count")["ETag"])] == ["PreconditionFailed", None]
+    assert [error_of(here.delete, "count", IfMatch=etag) for etag in ('"other"', here.head("count")["ETag"])] == [
+        "PreconditionFailed",
+        None,
+    ]
     assert error_of(here.put, "count", IfMatch="*") == "NoSuchKey"
 
 
@@ -274,7 +350,11 @@ def test_a_condition_sees_a_change_in_the_store_at_once(here, direct):
     etag = here.put("f", b"ours", ContentEncoding="gzip")["ETag"]
     assert here.get("f") == direct.get("f") == b"ours"
     direct.put("f", b"theirs")
-    assert error_of(here.put, "f", IfMatch=etag) == error_of(here.put, "f", bytes(9 * MIB), IfNoneMatch="*") == "PreconditionFailed"
+    assert (
+        error_of(here.put, "f", IfMatch=etag)
+        == error_of(here.put, "f", bytes(9 * MIB), IfNoneMatch="*")
+        == "PreconditionFailed"
+    )
     assert here.get("f") == b"theirs" and "ContentEncoding" not in here.head("f")
 
 
@@ -292,17 +372,42 @@ def test_a_download_goes_on_when_its_file_is_persisted(here, cluster, tmp_path):
 def test_a_wrong_checksum_leaves_nothing(here, length):
     def with_trailer(name, checksum, announced=length):
         body = b"%x\r\n%s\r\n0\r\nx-amz-checksum-crc32:%s\r\n\r\n" % (length, content, checksum.encode())
-        headers = {"x-amz-content-sha256": "STREAMING-UNSIGNED-PAYLOAD-TRAILER", "x-amz-trailer": "x-amz-checksum-crc32"}
-        return here.send("PUT", name, body, {**headers, "content-encoding": "aws-chunked", "x-amz-decoded-content-length": f"{announced}"})
+        headers = {
+            "x-amz-content-sha256": "STREAMING-UNSIGNED-PAYLOAD-TRAILER",
+            "x-amz-trailer": "x-amz-checksum-crc32",
+        }
+        return here.send(
+            "PUT",
+            name,
+            body,
+            {**headers, "content-encoding": "aws-chunked", "x-amz-decoded-content-length": f"{announced}"},
+        )
 
     content = os.urandom(length)
     assert with_trailer("good", crc32(content)).status == 200 and "ContentEncoding" not in here.head("good")
-    assert b"BadDigest" in with_trailer("d/f", crc32(b"")).read() and b"IncompleteBody" in with_trailer("d/f", crc32(content), length + 1).read()
-    for option, size in {"ContentMD5": 16, "ChecksumCRC32": 4, "ChecksumCRC32C": 4, "ChecksumCRC64NVME": 8, "ChecksumSHA1": 20, "ChecksumSHA256": 32}.items():
-        assert error_of(here.put, "good", bytes(length), **{option: base64.b64encode(b"x" * size).decode()}) == "BadDigest", option
-    assert b"XAmzContentSHA256Mismatch" in here.send("PUT", "d/f", content, {"x-amz-content-sha256": hashlib.sha256().hexdigest()}).read()
+    assert (
+        b"BadDigest" in with_trailer("d/f", crc32(b"")).read()
+        and b"IncompleteBody" in with_trailer("d/f", crc32(content), length + 1).read()
+    )
+    for option, size in {
+        "ContentMD5": 16,
+        "ChecksumCRC32": 4,
+        "ChecksumCRC32C": 4,
+        "ChecksumCRC64NVME": 8,
+        "ChecksumSHA1": 20,
+        "ChecksumSHA256": 32,
+    }.items():
+        assert (
+            error_of(here.put, "good", bytes(length), **{option: base64.b64encode(b"x" * size).decode()}) == "BadDigest"
+        ), option
+    assert (
+        b"XAmzContentSHA256Mismatch"
+        in here.send("PUT", "d/f", content, {"x-amz-content-sha256": hashlib.sha256().hexdigest()}).read()
+    )
     document = f"<Delete><Object><Key>{here.prefix}good</Key></Object></Delete>".encode()
-    delete = here.begin("POST", f"/{here.bucket}?delete=", {"content-length": f"{len(document)}", "x-amz-checksum-crc32": crc32(b"")})
+    delete = here.begin(
+        "POST", f"/{here.bucket}?delete=", {"content-length": f"{len(document)}", "x-amz-checksum-crc32": crc32(b"")}
+    )
     delete.send(document)
     assert b"BadDigest" in delete.getresponse().read()
     assert here.names() == ["good"] and crc32(here.get("good")) == crc32(content)
@@ -322,7 +427,10 @@ def test_downloads_with_full_sockets_get_only_their_own_bytes(here, there):
     """Mapped blocks reach their sockets through a shared pipe."""
     content = os.urandom(32 * MIB)
     here.put("f", content)
-    bodies = {start: place.s3.get_object(**here.at("f"), Range=f"bytes={start}-")["Body"] for start, place in enumerate([here, there] * 3)}
+    bodies = {
+        start: place.s3.get_object(**here.at("f"), Range=f"bytes={start}-")["Body"]
+        for start, place in enumerate([here, there] * 3)
+    }
     for offset in range(0, len(content), MIB):
         assert all(body.read(MIB) == content[start + offset : start + offset + MIB] for start, body in bodies.items())
 
@@ -330,12 +438,20 @@ def test_downloads_with_full_sockets_get_only_their_own_bytes(here, there):
 @on_a_remote_store
 @pytest.mark.parametrize("length", [3, 9 * MIB])
 def test_metadata_passes_through_in_both_directions(here, there, direct, length):
-    headers = {"ContentType": "text/html", "ContentEncoding": "br", "ContentLanguage": "de", "CacheControl": "max-age=60", "ContentDisposition": "attachment"}
+    headers = {
+        "ContentType": "text/html",
+        "ContentEncoding": "br",
+        "ContentLanguage": "de",
+        "CacheControl": "max-age=60",
+        "ContentDisposition": "attachment",
+    }
     tags = [{"Key": "team", "Value": "pay roll"}]
 
     def check(place, name, expected=headers, expected_tags=tags):
         for answer in place.head(name), place.s3.get_object(**place.at(name), Range="bytes=0-0"):
-            assert {field: answer.get(field) for field in expected} == expected and answer["Metadata"]["wrapped-key"] == "abc"
+            assert {field: answer.get(field) for field in expected} == expected and answer["Metadata"][
+                "wrapped-key"
+            ] == "abc"
         assert place.s3.get_object_tagging(**place.at(name))["TagSet"] == expected_tags
 
     for writer, reader, name in (here, direct, "ours"), (direct, here, "theirs"):
@@ -345,7 +461,13 @@ def test_metadata_passes_through_in_both_directions(here, there, direct, length)
     here.s3.copy_object(**here.at("copy"), CopySource=here.at("theirs"))
     check(direct, "copy")
     replaced = {"ContentType": "text/plain", "CacheControl": None}
-    here.s3.copy_object(**here.at("theirs"), CopySource=here.at("theirs"), MetadataDirective="REPLACE", ContentType="text/plain", Metadata={"wrapped-key": "abc"})
+    here.s3.copy_object(
+        **here.at("theirs"),
+        CopySource=here.at("theirs"),
+        MetadataDirective="REPLACE",
+        ContentType="text/plain",
+        Metadata={"wrapped-key": "abc"},
+    )
     there.s3.delete_object_tagging(**there.at("theirs"))
     for place in here, there, direct:
         check(place, "theirs", replaced, [])

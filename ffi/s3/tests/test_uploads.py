@@ -58,7 +58,10 @@ def test_a_head_start_that_does_not_fit_changes_nothing(far, direct, event):
         parts, content = parts[:1], content[:PART]
     elif event.startswith("put"):
         (direct if event == "put in the store" else far.there).put("f", b"theirs")
-        assert error_of(complete, far.here, upload, parts, IfNoneMatch="*") == "PreconditionFailed" and direct.get("f") == b"theirs"
+        assert (
+            error_of(complete, far.here, upload, parts, IfNoneMatch="*") == "PreconditionFailed"
+            and direct.get("f") == b"theirs"
+        )
     complete(far.there if event == "other endpoint" else far.here, upload, parts)
     assert direct.get("f") == content
     wait_until(lambda: time.sleep(0.2) or not unfinished(direct))
@@ -84,12 +87,17 @@ def test_a_copy_downloads_nothing_and_its_parts_outlast_their_source(far, direct
     direct.put("source", content := os.urandom(20 * MIB))
     direct.put("small", content[: 2 * MIB])
     far.here.s3.copy_object(**far.here.at("copy"), CopySource=far.here.at("small"))
-    far.here.s3.copy_object(**far.here.at("source"), CopySource=far.here.at("source"), Metadata={"m": "1"}, MetadataDirective="REPLACE")
+    far.here.s3.copy_object(
+        **far.here.at("source"), CopySource=far.here.at("source"), Metadata={"m": "1"}, MetadataDirective="REPLACE"
+    )
     upload = begin_upload(far.here, "parts")
 
     def copy_part(number, first, last):
         options = {"CopySource": far.here.at("source"), "CopySourceRange": f"bytes={first * MIB}-{last * MIB - 1}"}
-        return {"PartNumber": number, "ETag": far.here.s3.upload_part_copy(**upload, PartNumber=number, **options)["CopyPartResult"]["ETag"]}
+        return {
+            "PartNumber": number,
+            "ETag": far.here.s3.upload_part_copy(**upload, PartNumber=number, **options)["CopyPartResult"]["ETag"],
+        }
 
     parts = [copy_part(1, 8, 16), copy_part(2, 0, 8), copy_part(3, 16, 20)]
     assert direct.get("source") == content and direct.head("source")["Metadata"]["m"] == "1"

@@ -14,12 +14,20 @@ def place_of(cluster, here, tmp_path, name, *flags):
 
 def upload(place, name):
     at = {**place.at(name), "UploadId": place.s3.create_multipart_upload(**place.at(name))["UploadId"]}
-    parts = [{"PartNumber": number, "ETag": place.s3.upload_part(**at, PartNumber=number, Body=bytes(5 * MIB))["ETag"]} for number in (1, 2)]
+    parts = [
+        {"PartNumber": number, "ETag": place.s3.upload_part(**at, PartNumber=number, Body=bytes(5 * MIB))["ETag"]}
+        for number in (1, 2)
+    ]
     place.s3.complete_multipart_upload(**at, MultipartUpload={"Parts": parts})
 
 
 def test_each_call_is_allowed_to_exactly_its_callers(cluster, here, tmp_path):
-    flags = {"owner": ["--groups=ml"], "member": ["--groups=ml"], "reader": ["--groups=ml", "--role=reader"], "stranger": []}
+    flags = {
+        "owner": ["--groups=ml"],
+        "member": ["--groups=ml"],
+        "reader": ["--groups=ml", "--role=reader"],
+        "stranger": [],
+    }
     callers, (token, *_) = zip(*[place_of(cluster, here, tmp_path, name, *more) for name, more in flags.items()])
     owner = callers[0]
     owner.put("f", b"secret")
@@ -41,7 +49,11 @@ def test_each_call_is_allowed_to_exactly_its_callers(cluster, here, tmp_path):
     assert cluster.json("getfacl", here.path + "large")["owner"].startswith("owner-")
     stolen = {"Bucket": here.bucket, "Key": "stolen-" + here.prefix.strip("/")}
     assert error_of(callers[3].s3.copy_object, **stolen, CopySource=here.at("f")) == "AccessDenied"
-    forged = Place({**owner.variables, "AWS_SECRET_ACCESS_KEY": callers[3].variables["AWS_SECRET_ACCESS_KEY"]}, here.bucket, here.prefix)
+    forged = Place(
+        {**owner.variables, "AWS_SECRET_ACCESS_KEY": callers[3].variables["AWS_SECRET_ACCESS_KEY"]},
+        here.bucket,
+        here.prefix,
+    )
     assert error_of(forged.get, "f") == "SignatureDoesNotMatch"
     cluster.run("token", "rm", token)
     wait_until(lambda: error_of(owner.get, "f") == "AccessDenied")
@@ -51,7 +63,9 @@ def test_an_upload_belongs_to_the_user_who_has_begun_it(cluster, here, tmp_path)
     (owner, _), (other, _) = [place_of(cluster, here, tmp_path, name) for name in ("owner", "other")]
     at = {**owner.at("f"), "UploadId": owner.s3.create_multipart_upload(**owner.at("f"))["UploadId"]}
     parts = {"Parts": [{"PartNumber": 1, "ETag": owner.s3.upload_part(**at, PartNumber=1, Body=b"secret")["ETag"]}]}
-    listed = [it.s3.list_multipart_uploads(Bucket=it.bucket, Prefix=it.prefix).get("Uploads", []) for it in (owner, other)]
+    listed = [
+        it.s3.list_multipart_uploads(Bucket=it.bucket, Prefix=it.prefix).get("Uploads", []) for it in (owner, other)
+    ]
     assert list(map(len, listed)) == [1, 0]
     assert error_of(other.s3.list_parts, **at) == "AccessDenied"
     assert error_of(other.s3.upload_part, **at, PartNumber=1, Body=b"forged") == "AccessDenied"

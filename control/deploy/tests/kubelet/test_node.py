@@ -37,10 +37,15 @@ def pid_of(pattern):
 def test_csi_sanity():
     citius("user", "add", "sanity")
     Path("class.yaml").write_text("{user: sanity, parent: /sanity, onDelete: delete}")
-    flags = ["--csi.endpoint=/var/lib/kubelet/plugins_registry/citius@localhost", "--csi.testvolumeparameters=class.yaml"]
+    flags = [
+        "--csi.endpoint=/var/lib/kubelet/plugins_registry/citius@localhost",
+        "--csi.testvolumeparameters=class.yaml",
+    ]
     # The driver sees only this folder, from which the kubelet removes all that is no pod.
     pod = next(Path("/var/lib/kubelet/pods").iterdir())
-    output = run("csi-sanity", *flags, f"--csi.mountdir={pod}/mount", f"--csi.stagingdir={pod}/staging", "--ginkgo.no-color")
+    output = run(
+        "csi-sanity", *flags, f"--csi.mountdir={pod}/mount", f"--csi.stagingdir={pod}/staging", "--ginkgo.no-color"
+    )
     assert f"SUCCESS! -- {SANITY_TESTS} Passed | 0 Failed" in output[-300:]
 
 
@@ -48,7 +53,11 @@ def test_metrics_and_s3_have_the_certificate_of_the_secret():
     citius("user", "add", "prometheus", "--role=monitor")
     curl, token = ["curl", "--silent", "--cacert", "tls.crt"], citius("token", "add", "prometheus")
     # A follower knows the token once it has applied the entry.
-    wait_until(lambda: "# TYPE citius_" in run(*curl, "--oauth2-bearer", token, "https://citius-master.citius.svc:7702/metrics"))
+    wait_until(
+        lambda: (
+            "# TYPE citius_" in run(*curl, "--oauth2-bearer", token, "https://citius-master.citius.svc:7702/metrics")
+        )
+    )
     address = kubectl("get", "--namespace=citius", "endpoints/citius-s3", "--output=jsonpath={..ip}")
     assert "AccessDenied" in run(*curl, "--connect-to", f"::{address}:", "https://citius-s3.citius.svc:7703")
 
@@ -72,7 +81,12 @@ def test_events_say_what_is_wrong():
     kubectl("apply", "--filename=-", input=static.replace("lake", "missing"))
     citius("user", "add", "stranger@default.svc")
     kubectl("create", "serviceaccount", "unknown"), kubectl("create", "serviceaccount", "stranger")
-    claims = {"path": "/", "user": "admin", "csi.storage.k8s.io/ephemeral": "false", "csi.storage.k8s.io/pod.namespace": "citius"}
+    claims = {
+        "path": "/",
+        "user": "admin",
+        "csi.storage.k8s.io/ephemeral": "false",
+        "csi.storage.k8s.io/pod.namespace": "citius",
+    }
     # One by one: the kubelet backs off for a volume, not for a pod.
     for claim, account, reason in [
         ("missing", "default", "NotFound desc = default@default.svc cannot use /missing"),
@@ -91,7 +105,9 @@ def test_pods_go_on_through_an_upgrade_and_kills(fetches):
             lines = len(kubectl("logs", pod).split())
             wait_until(lambda: len(kubectl("logs", pod).split()) > lines + 2 or "Error" in kubectl("get", "pod", pod))
             assert "Running" in kubectl("get", "pod", pod), kubectl("logs", pod)
-        assert set(kubectl("logs", "reader").split()) == {"read"} and kubectl("logs", "writer").replace("\n", "").isdigit()
+        assert (
+            set(kubectl("logs", "reader").split()) == {"read"} and kubectl("logs", "writer").replace("\n", "").isdigit()
+        )
         assert fetches.value == 0
 
     start_pod("loader", "lake")

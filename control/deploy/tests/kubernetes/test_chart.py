@@ -17,7 +17,12 @@ OPTIONAL = {
     "rootOptions": {"flag": True, "number": 100_000_000, "text": 'a: "b"'},
     "tokenSecret": "mine",
     "tls": {"secret": "certificate"},
-    "csi": {"provisionerImage": "provisioner", "nodeTokenSecret": "less", "nodeSelector": {"pool": "cache"}, "args": ["--spool-size=1GiB"]},
+    "csi": {
+        "provisionerImage": "provisioner",
+        "nodeTokenSecret": "less",
+        "nodeSelector": {"pool": "cache"},
+        "args": ["--spool-size=1GiB"],
+    },
     "serviceAccountName": "citius",
     "envFrom": [{"secretRef": {"name": "keys"}}],
     "volumes": [{"name": "data", "nfs": {"server": "nas", "path": "/"}}],
@@ -34,7 +39,9 @@ def test_lint_and_version():
 
 @pytest.mark.parametrize("name", REQUIRED)
 def test_missing_value_is_named(name):
-    assert f"set {name} to" in run("helm", "template", CHART, "--values", "-", input=yaml.dump(REQUIRED | {name: ""}), status=1)
+    assert f"set {name} to" in run(
+        "helm", "template", CHART, "--values", "-", input=yaml.dump(REQUIRED | {name: ""}), status=1
+    )
 
 
 @pytest.mark.parametrize("version", ["1.33", "1.37"])
@@ -52,7 +59,12 @@ def test_values_keep_their_form():
     """Helm reads numbers as floats, and would print large ones with an exponent."""
     objects = render(OPTIONAL)
     (master,), (worker,) = pod_of(objects, "master")["containers"], pod_of(objects, "worker")["containers"]
-    assert master["args"][-5:-1] == ["--root=/shared", "--option=flag=true", "--option=number=100000000", '--option=text=a: "b"']
+    assert master["args"][-5:-1] == [
+        "--root=/shared",
+        "--option=flag=true",
+        "--option=number=100000000",
+        '--option=text=a: "b"',
+    ]
     assert "--memory=2000000MiB" in worker["args"]
     assert worker["resources"]["limits"] == {"cpu": 2, "memory": "2001024Mi"}
     assert "Secret" not in [kind for kind, _ in objects]
@@ -65,7 +77,9 @@ def test_monitoring_selects_the_masters_as_the_job_of_the_alerts():
     assert monitor["spec"]["selector"]["matchLabels"] == labels
     assert f'up{{job="{labels[monitor["spec"]["jobLabel"]]}"}}' in str(rules["spec"]["groups"])
     assert monitor["metadata"]["labels"]["release"] == rules["metadata"]["labels"]["release"] == "prometheus"
-    assert objects["ConfigMap", "citius-dashboard"]["data"]["citius.json"] == (CHART / "files/dashboard.json").read_text()
+    assert (
+        objects["ConfigMap", "citius-dashboard"]["data"]["citius.json"] == (CHART / "files/dashboard.json").read_text()
+    )
 
 
 def test_install_creates_the_pods_and_an_upgrade_keeps_the_token(control_plane, tmp_path):

@@ -58,7 +58,10 @@ class Release:
             f"--cap-drop={','.join(security['capabilities']['drop'])}",
             *([] if security["allowPrivilegeEscalation"] else ["--security-opt=no-new-privileges"]),
             *[f"--env={variable['name']}={variable.get('value', name)}" for variable in container["env"]],
-            *[f"--volume={self.volume(pod, name, mount['name'])}:{mount['mountPath']}" for mount in container["volumeMounts"]],
+            *[
+                f"--volume={self.volume(pod, name, mount['name'])}:{mount['mountPath']}"
+                for mount in container["volumeMounts"]
+            ],
             container["image"],
             *[argument.replace("$(POD_NAME)", name) for argument in container["args"]],
         ]
@@ -78,11 +81,18 @@ class Release:
         for probe in "startupProbe", "livenessProbe", "readinessProbe":
             request = container[probe]["httpGet"]
             url = f"http://{host.address}:{ports[request['port']]}{request['path']}"
-            wait_until(lambda: run("curl", "--silent", "--output", os.devnull, "-w", "%{http_code}", url, status=None) == "200", master)
+            wait_until(
+                lambda: (
+                    run("curl", "--silent", "--output", os.devnull, "-w", "%{http_code}", url, status=None) == "200"
+                ),
+                master,
+            )
 
 
 def test_pods_form_a_cluster_and_come_back_at_other_addresses(new_host, shared, tmp_path):
-    release = Release({"args": ["--tier=ssd=/var/lib/citius/ssd:1GiB"]}, [new_host() for _ in range(3)], shared, tmp_path)
+    release = Release(
+        {"args": ["--tier=ssd=/var/lib/citius/ssd:1GiB"]}, [new_host() for _ in range(3)], shared, tmp_path
+    )
     identities = []
     for name in "first", "second":
         hosts = [new_host(), new_host()]
@@ -90,14 +100,28 @@ def test_pods_form_a_cluster_and_come_back_at_other_addresses(new_host, shared, 
             masters = release.start_masters(pods)
             for ordinal, host in enumerate(hosts):
                 pods.enter_context(background(*release.command("worker", ordinal, host)))
-            wait_until(lambda: {worker["data"] for worker in release.client.workers()} == {f"{host.address}:7701" for host in hosts})
+            wait_until(
+                lambda: (
+                    {worker["data"] for worker in release.client.workers()}
+                    == {f"{host.address}:7701" for host in hosts}
+                )
+            )
             release.client.check_round_trip(shared, name)
             identities.append({worker["id"] for worker in release.client.workers()})
             assert hosts[0].address in run(*PODMAN, "exec", "citius-master-0", "citius", "cluster")
             (tmp_path / "ca.pem").write_text(release.client("tls", "ca"))
-            s3 = ["--cacert", tmp_path / "ca.pem", "--connect-to", f"::{hosts[0].address}:", "https://citius-s3.default.svc:7703"]
+            s3 = [
+                "--cacert",
+                tmp_path / "ca.pem",
+                "--connect-to",
+                f"::{hosts[0].address}:",
+                "https://citius-s3.default.svc:7703",
+            ]
             assert "AccessDenied" in run("curl", "--silent", *s3)
-            links = [run(*PODMAN, "exec", f"citius-master-{it}", "citius", "--master", "127.0.0.1:7700", "ui") for it in range(3)]
+            links = [
+                run(*PODMAN, "exec", f"citius-master-{it}", "citius", "--master", "127.0.0.1:7700", "ui")
+                for it in range(3)
+            ]
             assert any(link.startswith("http://127.0.0.1:7702/") for link in links)
         assert [master.returncode for master in masters] == [0] * 3
     assert identities[0] == identities[1]
@@ -111,10 +135,15 @@ def test_the_first_master_founds_no_second_cluster_when_it_loses_its_volume(new_
         for master in masters:
             master.terminate(), master.wait()
         shutil.rmtree(tmp_path / "citius-master-0/state")
-        with (tmp_path / "log").open("w") as log, background(*release.command("master", 0, release.master_hosts[0]), stderr=log) as first:
+        with (
+            (tmp_path / "log").open("w") as log,
+            background(*release.command("master", 0, release.master_hosts[0]), stderr=log) as first,
+        ):
             wait_until(lambda: "may hold a cluster already" in (tmp_path / "log").read_text(), first)
             run(*PODMAN, "kill", "citius-master-0")
-        for master, host in zip([release.start_master(pods, 1), release.start_master(pods, 2)], release.master_hosts[1:]):
+        for master, host in zip(
+            [release.start_master(pods, 1), release.start_master(pods, 2)], release.master_hosts[1:]
+        ):
             release.wait_for_probes(master, host)
         release.client("masters", "rm", f"{release.masters[0]}:7700")
         release.wait_for_probes(release.start_master(pods, 0), release.master_hosts[0])
@@ -123,9 +152,30 @@ def test_the_first_master_founds_no_second_cluster_when_it_loses_its_volume(new_
 
 def test_local_serves_a_file_under_the_default_seccomp_profile(new_host, shared, tmp_path):
     (shared / "file").write_text(content := "0123456789" * 500_000)
-    limits = ["--ulimit=memlock=65536", "--ulimit=nofile=1024", "--ulimit=nproc=1024", "--cap-drop=ALL", "--security-opt=no-new-privileges"]
-    options = ["--rm", "--cgroups=disabled", "--log-driver=none", "--name=local", f"--network=ns:{new_host().namespace}"]
-    command = [*PODMAN, "run", *options, *limits, f"--volume={shared}:/shared", REQUIRED["image"], "local", "--mount=/data=/shared"]
+    limits = [
+        "--ulimit=memlock=65536",
+        "--ulimit=nofile=1024",
+        "--ulimit=nproc=1024",
+        "--cap-drop=ALL",
+        "--security-opt=no-new-privileges",
+    ]
+    options = [
+        "--rm",
+        "--cgroups=disabled",
+        "--log-driver=none",
+        "--name=local",
+        f"--network=ns:{new_host().namespace}",
+    ]
+    command = [
+        *PODMAN,
+        "run",
+        *options,
+        *limits,
+        f"--volume={shared}:/shared",
+        REQUIRED["image"],
+        "local",
+        "--mount=/data=/shared",
+    ]
     with (tmp_path / "log").open("w") as log, background(*command, stderr=log) as server:
         wait_until(lambda: "shards use epoll, because" in (tmp_path / "log").read_text(), server)
         assert run(*PODMAN, "exec", "local", "citius", "cat", "/data/file") == content

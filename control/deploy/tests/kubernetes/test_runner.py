@@ -12,7 +12,15 @@ def get(*arguments):
 def end_pod(phase, action=lambda container: None):
     (pod,) = wait_until(lambda: get("pods", "--field-selector=status.phase=Pending"))
     action(pod["spec"]["containers"][0])
-    run("kubectl", "patch", "pod", pod["metadata"]["name"], "--subresource=status", "--patch", json.dumps({"status": {"phase": phase}}))
+    run(
+        "kubectl",
+        "patch",
+        "pod",
+        pod["metadata"]["name"],
+        "--subresource=status",
+        "--patch",
+        json.dumps({"status": {"phase": phase}}),
+    )
 
 
 def test_jobs_are_attached_to_repeated_failed_and_deleted(control_plane, tmp_path):
@@ -25,7 +33,14 @@ def test_jobs_are_attached_to_repeated_failed_and_deleted(control_plane, tmp_pat
     runner = f"kubernetes={tmp_path}/job.json --namespace default"
     create = ["lineage", "create", "--detach", "--runner=kubernetes", "--checkpoint-delay=1h"]
     with local_with_runner(tmp_path, runner) as client:
-        client(*create, "--output=/out", "--", "sh", "-c", f"echo made | {CITIUS} cp --write-type must-cache file:/dev/stdin $CITIUS_OUTPUT")
+        client(
+            *create,
+            "--output=/out",
+            "--",
+            "sh",
+            "-c",
+            f"echo made | {CITIUS} cp --write-type must-cache file:/dev/stdin $CITIUS_OUTPUT",
+        )
         wait_until(lambda: get("jobs"))
     # The first restart finds the Job, and the second has lost its output.
     for jobs in [1, 2]:

@@ -22,7 +22,9 @@ EC2_METADATA = {
         {"AccessKeyId": "id", "SecretAccessKey": "key", "Token": CREDENTIAL, "Expiration": "2100-01-01T00:00:00Z"}
     ),
 }
-GOOGLE_METADATA = {"/computeMetadata/v1/instance/service-accounts/default/token": json.dumps({"access_token": CREDENTIAL})}
+GOOGLE_METADATA = {
+    "/computeMetadata/v1/instance/service-accounts/default/token": json.dumps({"access_token": CREDENTIAL})
+}
 
 
 class Handler(BaseHTTPRequestHandler):
@@ -63,7 +65,9 @@ def serve(objects, folder):
     """Yields the certificate that machines must trust."""
     key, certificate = folder / "key.pem", folder / "certificate.pem"
     names = "subjectAltName=" + ",".join(f"DNS:{name}" for name in NAMES)
-    run("openssl", "req", "-x509", "-nodes", "-subj", "/CN=cloud", "-addext", names, "-keyout", key, "-out", certificate)
+    run(
+        "openssl", "req", "-x509", "-nodes", "-subj", "/CN=cloud", "-addext", names, "-keyout", key, "-out", certificate
+    )
     tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     tls.load_cert_chain(certificate, key)
     run("ip", "address", "replace", ADDRESS, "dev", "lo")

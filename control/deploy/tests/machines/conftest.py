@@ -39,15 +39,23 @@ class Machine:
         cgroup.mkdir()
         nspawn = ["systemd-nspawn", "--quiet", "--boot", "--register=no", "--keep-unit", "--console=passive"]
         nspawn += ["--link-journal=no", "--resolv-conf=off", "--kill-signal=SIGKILL", f"--machine={self.name}"]
-        nspawn += [f"--directory={self.root}", f"--bind={self.shared}:/shared", f"--network-namespace-path={self.host.namespace}"]
+        nspawn += [
+            f"--directory={self.root}",
+            f"--bind={self.shared}:/shared",
+            f"--network-namespace-path={self.host.namespace}",
+        ]
         # Even root may be unable to raise hard limits, so nspawn must not lower them.
         nspawn.append(f"--rlimit=NOFILE={resource.getrlimit(resource.RLIMIT_NOFILE)[1]}")
         nspawn.append("--rlimit=MEMLOCK=8M")
         nspawn += ["systemd.show_status=no", *(f"systemd.mask={unit}" for unit in MASKED_UNITS)]
-        process = self.cleanup.enter_context(background("sh", "-c", f'echo $$ >{cgroup}/cgroup.procs && exec "$@"', "-", *nspawn))
+        process = self.cleanup.enter_context(
+            background("sh", "-c", f'echo $$ >{cgroup}/cgroup.procs && exec "$@"', "-", *nspawn)
+        )
         init = cgroup / "payload/init.scope/cgroup.procs"
         self.pid = min(wait_until(lambda: init.exists() and init.read_text().split(), process), key=int)
-        self.cleanup.callback(lambda: print(self("journalctl --unit 'citius-*' --unit cloud-final --lines 60", status=None)))
+        self.cleanup.callback(
+            lambda: print(self("journalctl --unit 'citius-*' --unit cloud-final --lines 60", status=None))
+        )
         wait_until(lambda: self("systemctl is-system-running --wait", status=None) in ("running", "degraded"), process)
         return self
 

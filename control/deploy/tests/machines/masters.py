@@ -21,7 +21,9 @@ class MastersClient(Client):
         """Waits until exactly these machines vote, and returns their ids by address."""
 
         def voters():
-            ids = {master["address"]: master["id"] for master in self.masters() if master["role"] in ("leader", "follower")}
+            ids = {
+                master["address"]: master["id"] for master in self.masters() if master["role"] in ("leader", "follower")
+            }
             return ids.keys() == self.machines.keys() and ids
 
         return wait_until(voters)

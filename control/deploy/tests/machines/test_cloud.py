@@ -37,7 +37,9 @@ def launch(machine, user_data, certificate):
     machine.write(f"{SEED}/user-data", text)
     machine.write(f"{SEED}/meta-data", f"instance-id: {machine.name}")
     machine.write("/etc/cloud/cloud.cfg.d/99-test.cfg", IMAGE_SETTINGS)
-    machine.write("/etc/hosts", f"127.0.0.1 localhost {machine.name}\n{cloud_stand_in.ADDRESS} {' '.join(cloud_stand_in.NAMES)}\n")
+    machine.write(
+        "/etc/hosts", f"127.0.0.1 localhost {machine.name}\n{cloud_stand_in.ADDRESS} {' '.join(cloud_stand_in.NAMES)}\n"
+    )
     machine.write("/etc/ssl/certs/ca-certificates.crt", certificate)
     trust = "[Service]\nEnvironment=AWS_CA_BUNDLE=/etc/ssl/certs/ca-certificates.crt\n"
     machine.write("/etc/systemd/system/cloud-final.service.d/trust.conf", trust)
@@ -47,7 +49,9 @@ def launch(machine, user_data, certificate):
 def launch_and_check(machine, user_data, certificate):
     launch(machine, user_data, certificate)
     assert "Valid" in machine(f"cloud-init schema --config-file {SEED}/user-data")
-    machine(f"systemctl is-active cloud-final; systemctl is-enabled citius-{user_data.stem.replace('founder', 'master')}")
+    machine(
+        f"systemctl is-active cloud-final; systemctl is-enabled citius-{user_data.stem.replace('founder', 'master')}"
+    )
     assert TOKEN not in machine("cat /var/log/cloud-init*.log; journalctl")
 
 

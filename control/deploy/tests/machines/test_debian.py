@@ -80,7 +80,9 @@ def test_purge_ends_all_processes_and_keeps_the_files(machine):
 def test_installation_starts_nothing_and_wrong_settings_fail_once(new_machine, package):
     machine = install(new_machine(), package)
     machine("pgrep -u citius", status=1)
-    machine("test -s /usr/share/man/man1/citius-worker.1.gz; . /usr/share/bash-completion/completions/citius; complete -p citius")
+    machine(
+        "test -s /usr/share/man/man1/citius-worker.1.gz; . /usr/share/bash-completion/completions/citius; complete -p citius"
+    )
     assert machine("stat -c '%U %a %s' /etc/citius/token") == "root 600 65"
     assert machine("systemd-analyze verify citius-master.service citius-worker.service 2>&1") == ""
     machine("echo 'lisen = \"0.0.0.0:7700\"' >>/etc/citius/master.toml; systemctl start citius-master", status=1)

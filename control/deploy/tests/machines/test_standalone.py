@@ -138,9 +138,7 @@ def test_one_master_grows_to_three_and_no_second_cluster_is_founded(new_machine,
 def test_failures_are_reported_and_do_not_stop_other_workers(cluster):
     first, second = cluster.machines
     second("systemctl stop ssh")
-    workers = (
-        f"worker ada@{second.address}\nworker ada@{first.address}:7801 --memory 1KiB\nworker ada@{first.address} --shards 1\n"
-    )
+    workers = f"worker ada@{second.address}\nworker ada@{first.address}:7801 --memory 1KiB\nworker ada@{first.address} --shards 1\n"
     cluster.hosts.write_text(f"master ada@{first.address} --root /missing\n{workers}")
     assert "no worker was started" in cluster("start", status=1)
 

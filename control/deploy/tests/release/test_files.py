@@ -100,14 +100,21 @@ def test_wheel_is_a_whole_installation_without_rust_or_root(podman):
 
 
 def test_debian_package_installs(podman):
-    script = f"dpkg --install /release/*.deb >&2; cmp /release/{NOTICES} /usr/share/doc/citius/{NOTICES}; citius --version"
+    script = (
+        f"dpkg --install /release/*.deb >&2; cmp /release/{NOTICES} /usr/share/doc/citius/{NOTICES}; citius --version"
+    )
     assert in_debian(script).split()[:2] == ["citius", VERSION]
 
 
 def test_hadoop_reads_through_the_jar(server, tmp_path):
     (tmp_path / "core-site.xml").write_text("<configuration/>")
     run(CITIUS, "cp", f"file:{artifact('DEPENDENCIES.tsv')}", "/file")
-    shell = ["java", "-cp", f"{tmp_path}:{artifact('*.jar')}:{os.environ['HADOOP_LIBRARIES']}/jars/*", "org.apache.hadoop.fs.FsShell"]
+    shell = [
+        "java",
+        "-cp",
+        f"{tmp_path}:{artifact('*.jar')}:{os.environ['HADOOP_LIBRARIES']}/jars/*",
+        "org.apache.hadoop.fs.FsShell",
+    ]
     assert run(*shell, "-cat", "citius:///file") == artifact("DEPENDENCIES.tsv").read_text().strip()
 
 

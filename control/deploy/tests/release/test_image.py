@@ -12,7 +12,9 @@ from commands import PROJECT, background, examples, run, wait_until
 SOCKET = Path("/run/podman.sock")
 DOCKER = f"""docker() {{ if [ "$1" = compose ]; then DOCKER_HOST=unix://{SOCKET} "{TOOLS}/bin/docker-compose" "${{@:2}}"; else podman "$@"; fi; }}"""
 # Podman leaves health checks to timers of systemd, which the sandbox lacks.
-HEALTH_CHECKS = "while sleep 2; do podman ps --quiet --filter=health=starting | xargs -r -n 1 podman healthcheck run; done"
+HEALTH_CHECKS = (
+    "while sleep 2; do podman ps --quiet --filter=health=starting | xargs -r -n 1 podman healthcheck run; done"
+)
 
 
 def shell(script):
@@ -36,7 +38,10 @@ def bucket_image(tmp_path):
 
 @pytest.fixture
 def engine():
-    with background("podman", "system", "service", "--time=0", f"unix://{SOCKET}") as service, background("bash", "-c", HEALTH_CHECKS):
+    with (
+        background("podman", "system", "service", "--time=0", f"unix://{SOCKET}") as service,
+        background("bash", "-c", HEALTH_CHECKS),
+    ):
         wait_until(SOCKET.exists, service)
         yield
         print(shell("docker compose logs --tail=40; docker compose down --timeout=0"))

@@ -22,7 +22,12 @@ rule:
 @pytest.fixture(autouse=True)
 def environment(monkeypatch, tmp_path):
     monkeypatch.setenv("PATH", f"{Path(sys.executable).parent}:{os.environ['PATH']}")
-    for name, value in {"HOME": tmp_path, "DVC_NO_ANALYTICS": 1, "DVC_SITE_CACHE_DIR": tmp_path / "dvc", "RESTIC_PASSWORD": "test"}.items():
+    for name, value in {
+        "HOME": tmp_path,
+        "DVC_NO_ANALYTICS": 1,
+        "DVC_SITE_CACHE_DIR": tmp_path / "dvc",
+        "RESTIC_PASSWORD": "test",
+    }.items():
         monkeypatch.setenv(name, str(value))
 
 
@@ -50,7 +55,10 @@ def test_transformers_keeps_the_newest_checkpoints_from_another_host(here, there
     for step in 1100, 900, 1000:
         shell(f"mkdir checkpoint-{step}; echo weights >checkpoint-{step}/model", here.path)
         wait_until(lambda: time.time() > (here / f"checkpoint-{step}").stat().st_mtime + 1.1)
-    python("from transformers.trainer_utils import rotate_checkpoints\nrotate_checkpoints('.', save_total_limit=2, use_mtime=True)", there.path)
+    python(
+        "from transformers.trainer_utils import rotate_checkpoints\nrotate_checkpoints('.', save_total_limit=2, use_mtime=True)",
+        there.path,
+    )
     assert sorted(os.listdir(here.path)) == ["checkpoint-1000", "checkpoint-900"]
 
 
@@ -66,7 +74,9 @@ def test_restic_sees_no_change_after_a_restart(bucket, cluster, directory, tmp_p
     restic = f"restic --repo {tmp_path}/repository --quiet"
     write = f"mkdir -p data/d; echo a >data/a; echo b >data/tmp; mv data/tmp data/d/b; {restic} init"
     backup = f"{restic} backup --json data"
-    summary = json.loads(after_each_start(bucket, cluster, directory, tmp_path, [write, backup, backup])[2].splitlines()[-1])
+    summary = json.loads(
+        after_each_start(bucket, cluster, directory, tmp_path, [write, backup, backup])[2].splitlines()[-1]
+    )
     assert (summary["files_unmodified"], summary["files_changed"]) == (2, 0)
 
 
@@ -78,5 +88,8 @@ def test_clickhouse_replaces_a_table(here, there):
 
 
 def test_dvc_takes_its_hard_link_lock(here, there):
-    shell("dvc init --quiet --no-scm; dvc config core.hardlink_lock true; echo data >f; dvc add --quiet f; rm f", here.path)
+    shell(
+        "dvc init --quiet --no-scm; dvc config core.hardlink_lock true; echo data >f; dvc add --quiet f; rm f",
+        here.path,
+    )
     assert shell("dvc checkout --quiet; cat f", there.path) == "data\n"

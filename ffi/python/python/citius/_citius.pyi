@@ -14,7 +14,12 @@ class Client:
     """A connection to a Citius cluster, for any number of threads. A forked process connects by itself."""
 
     def __new__(
-        cls, address: str | None = None, token: str | None = None, *, timeout: float | None = None, acts_for: str | None = None
+        cls,
+        address: str | None = None,
+        token: str | None = None,
+        *,
+        timeout: float | None = None,
+        acts_for: str | None = None,
     ) -> Client: ...
     @property
     def address(self) -> str:
@@ -92,7 +97,9 @@ class Client:
     def read_files(self, paths: Sequence[StrPath]) -> builtins.list[bytes]:
         """The contents of whole files, in the order of the paths. For small files this is faster than opening each."""
 
-    def write_files(self, files: Sequence[tuple[StrPath, Buffer]], *, overwrite: bool = True, write_type: str | None = None) -> None:
+    def write_files(
+        self, files: Sequence[tuple[StrPath, Buffer]], *, overwrite: bool = True, write_type: str | None = None
+    ) -> None:
         """Writes whole files together, each a path and its content. Raises the first failure, after all have been tried."""
 
     def open_reader(self, path: StrPath) -> Reader:

@@ -25,7 +25,14 @@ class Client(_citius.Client):
 
     _arguments: tuple[str | None, str | None, float | None, str | None]
 
-    def __new__(cls, address: str | None = None, token: str | None = None, *, timeout: float | None = None, acts_for: str | None = None):
+    def __new__(
+        cls,
+        address: str | None = None,
+        token: str | None = None,
+        *,
+        timeout: float | None = None,
+        acts_for: str | None = None,
+    ):
         acts_for = user_or_environment(acts_for)
         host = split_url(address)[0] if address and address.startswith(SCHEME) else address
         client = super().__new__(cls, host, token, timeout=timeout, acts_for=acts_for)
@@ -48,7 +55,9 @@ class Client(_citius.Client):
         return File(self, path, mode, write_type=write_type)
 
 
-def connect(address: str | None = None, token: str | None = None, *, timeout: float | None = None, acts_for: str | None = None) -> Client:
+def connect(
+    address: str | None = None, token: str | None = None, *, timeout: float | None = None, acts_for: str | None = None
+) -> Client:
     """Connects to a cluster; see `Client`."""
     return Client(address, token, timeout=timeout, acts_for=acts_for)
 
@@ -58,5 +67,7 @@ def user_or_environment(acts_for: str | None) -> str | None:
     return (os.environ.get("CITIUS_ACT_FOR") or None) if acts_for is None else acts_for
 
 
-def _connect(cls: type[Client], address: str | None, token: str | None, timeout: float | None, acts_for: str | None) -> Client:
+def _connect(
+    cls: type[Client], address: str | None, token: str | None, timeout: float | None, acts_for: str | None
+) -> Client:
     return cls(address, token, timeout=timeout, acts_for=acts_for)

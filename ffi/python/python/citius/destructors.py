@@ -21,7 +21,12 @@ SYMBOLS = (b"CloseFromDestructor", b"PyObject_CallFinalizer")
 class _SymbolInfo(ctypes.Structure):
     """`Dl_info` of dladdr(3)."""
 
-    _fields_ = [("file", ctypes.c_char_p), ("base", ctypes.c_void_p), ("name", ctypes.c_char_p), ("address", ctypes.c_void_p)]
+    _fields_ = [
+        ("file", ctypes.c_char_p),
+        ("base", ctypes.c_void_p),
+        ("name", ctypes.c_char_p),
+        ("address", ctypes.c_void_p),
+    ]
 
 
 _libc = ctypes.CDLL(None)
@@ -46,4 +51,6 @@ def is_in_arrow_destructor() -> bool:
 @functools.lru_cache(maxsize=4096)
 def _is_destructor(address: int) -> bool:
     info = _SymbolInfo()
-    return bool(_libc.dladdr(ctypes.c_void_p(address), ctypes.byref(info))) and any(it in (info.name or b"") for it in SYMBOLS)
+    return bool(_libc.dladdr(ctypes.c_void_p(address), ctypes.byref(info))) and any(
+        it in (info.name or b"") for it in SYMBOLS
+    )

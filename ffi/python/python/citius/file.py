@@ -68,7 +68,9 @@ class File(io.RawIOBase):
             self._writer = client.open_writer(path, mode, write_type)
             self._position = self._writer.size() if "a" in mode else 0
         else:
-            raise ValueError(f"cannot open {path} in mode {mode!r}: use 'rb', 'wb', 'xb' or 'ab', with '+' to read and write")
+            raise ValueError(
+                f"cannot open {path} in mode {mode!r}: use 'rb', 'wb', 'xb' or 'ab', with '+' to read and write"
+            )
 
     def __repr__(self) -> str:
         return f"<citius.File {self.name} in mode {self.mode!r}>"

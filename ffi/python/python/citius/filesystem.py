@@ -13,7 +13,7 @@ import time
 import uuid
 from collections import defaultdict
 from contextlib import contextmanager, suppress
-from datetime import datetime, timezone
+from datetime import datetime, UTC
 
 from fsspec import AbstractFileSystem
 from fsspec.callbacks import DEFAULT_CALLBACK
@@ -60,7 +60,17 @@ class CitiusFileSystem(AbstractFileSystem, metaclass=_CachedByUser):
             return super().__new__(AsyncCitiusFileSystem)
         return super().__new__(cls)
 
-    def __init__(self, address=None, token=None, timeout=None, write_type=None, *, acts_for=None, _directory=None, **storage_options):
+    def __init__(
+        self,
+        address=None,
+        token=None,
+        timeout=None,
+        write_type=None,
+        *,
+        acts_for=None,
+        _directory=None,
+        **storage_options,
+    ):
         super().__init__(**storage_options)
         self.address = address
         self.write_type = write_type
@@ -143,7 +153,7 @@ class CitiusFileSystem(AbstractFileSystem, metaclass=_CachedByUser):
         return selection.expand(self, path, recursive, maxdepth)
 
     def modified(self, path):
-        return datetime.fromtimestamp(self.info(path)["mtime"], timezone.utc)
+        return datetime.fromtimestamp(self.info(path)["mtime"], UTC)
 
     def created(self, path):
         """The time at which the current content was written, because files are replaced and never changed."""
@@ -296,7 +306,9 @@ class CitiusFileSystem(AbstractFileSystem, metaclass=_CachedByUser):
             selected = set(paths)
             for each in selection.expand(self, path, True, maxdepth + 1, removes=True):
                 if each not in selected and self._parent(each) in selected:
-                    raise OSError(errno.ENOTEMPTY, f"{self._parent(each)} cannot be removed, because {each} is below maxdepth")
+                    raise OSError(
+                        errno.ENOTEMPTY, f"{self._parent(each)} cannot be removed, because {each} is below maxdepth"
+                    )
         # The master removes whole trees. Unlike a listing, it follows no links.
         for each in selection.outermost(paths) if recursive else reversed(paths):
             self.client.delete(each, recursive=bool(recursive))
@@ -449,7 +461,9 @@ def _local_file_system(paths) -> LocalFileSystem:
     """The file system of the local side of `get` and `put`, which would take a URL for a directory."""
     for path in paths if selection.is_list(paths) else [paths]:
         if os.fspath(path).startswith("citius:/"):
-            raise ValueError(f"{path} is not a local path: use copy() within Citius, or write ./{path} for a local file")
+            raise ValueError(
+                f"{path} is not a local path: use copy() within Citius, or write ./{path} for a local file"
+            )
     return LocalFileSystem()
 
 

@@ -28,7 +28,9 @@ def check(source_fs, target_fs, pairs: list[tuple[str, str]]) -> None:
             suspects[target_directory].setdefault(source_directory, problem)
     for directory, problems in suspects.items():
         if same := _find_same(target_fs, directory, source_fs, problems):
-            raise ValueError(f"{problems[same]}, because {directory} and {same} are one directory: choose another target")
+            raise ValueError(
+                f"{problems[same]}, because {directory} and {same} are one directory: choose another target"
+            )
 
 
 def _later_sources(source_fs, target_fs, pairs):
@@ -41,7 +43,11 @@ def _later_sources(source_fs, target_fs, pairs):
             for path in unseen.pop(name, []):
                 later[name][_looks(source_fs, path)].append(path)
             for path in later[name][looks]:
-                yield posixpath.dirname(target), posixpath.dirname(path), f"{source} would replace {path}, which is a source too"
+                yield (
+                    posixpath.dirname(target),
+                    posixpath.dirname(path),
+                    f"{source} would replace {path}, which is a source too",
+                )
         unseen[posixpath.basename(source)].append(source)
 
 
@@ -54,7 +60,9 @@ def _own_trees(source_fs, target_fs, pairs):
     directories = {posixpath.dirname(source) for source, _ in pairs}
     for source, target in [pair for pair in pairs if pair[0] in directories]:
         for above in ancestors(os.path.realpath(target) if isinstance(target_fs, LocalFileSystem) else target):
-            if looks(target_fs, above) == looks(source_fs, source) and names(target_fs, above) == names(source_fs, source):
+            if looks(target_fs, above) == looks(source_fs, source) and names(target_fs, above) == names(
+                source_fs, source
+            ):
                 yield above, source, f"{source} cannot go to {target}, which is inside it"
 
 

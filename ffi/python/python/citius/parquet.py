@@ -38,7 +38,9 @@ class Scan:
     @classmethod
     def running_in(cls, directory: str) -> "Scan | None":
         scan = cls.last
-        return scan if scan and scan.directory == directory and time.monotonic() < scan.waited_at + SCAN_TIMEOUT else None
+        return (
+            scan if scan and scan.directory == directory and time.monotonic() < scan.waited_at + SCAN_TIMEOUT else None
+        )
 
 
 class ArrowReader:
@@ -83,7 +85,9 @@ class ArrowReader:
                 room -= end - start
                 if start not in self._requested:
                     self._requested.add(start)
-                    ranges.append((ranges.pop()[0] if ranges and start - ranges[-1][1] <= HOLE_BYTES_MAX else start, end))
+                    ranges.append(
+                        (ranges.pop()[0] if ranges and start - ranges[-1][1] <= HOLE_BYTES_MAX else start, end)
+                    )
         self._reader.read_ahead(ranges)
 
     def _read_footer(self) -> list[tuple[int, int, int, int]]:

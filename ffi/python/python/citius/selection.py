@@ -81,7 +81,9 @@ def pair(source_fs, source, paths, target_fs, target) -> list[tuple[str, str]]:
     else:
         is_directory = os.fspath(target).endswith("/") or target_fs.isdir(target)
         keeps_name = is_directory and not os.fspath(source).endswith("/")
-    return list(zip(paths, other_paths(paths, target_fs._strip_protocol(target), exists=keeps_name, flatten=is_list(source))))
+    return list(
+        zip(paths, other_paths(paths, target_fs._strip_protocol(target), exists=keeps_name, flatten=is_list(source)))
+    )
 
 
 def check_collisions(source_fs, pairs: list[tuple[str, str]]) -> None:

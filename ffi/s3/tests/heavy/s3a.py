@@ -47,18 +47,28 @@ def classpath(tmp_path_factory):
         name, version, folder = installed.strip().split(maxsplit=2)
         print(name, version)
         paths += [folder, *sorted(Path(folder).glob("jars/*.jar"))]
-    properties = "".join(f"<property><name>{name}</name><value>{value}</value></property>" for name, value in SETTINGS.items())
+    properties = "".join(
+        f"<property><name>{name}</name><value>{value}</value></property>" for name, value in SETTINGS.items()
+    )
     (classes / "core-site.xml").write_text(f"<configuration>{properties}</configuration>")
     classpath = ":".join(map(str, paths))
     flags = [*(f"-J{flag}" for flag in JAVA_FLAGS), "-proc:none", "-Xlint:all,-classfile,-path", "-Werror"]
-    subprocess.run(["javac", *flags, "-cp", classpath, "-d", classes, Path(__file__).with_name("S3aContract.java")], check=True)
+    subprocess.run(
+        ["javac", *flags, "-cp", classpath, "-d", classes, Path(__file__).with_name("S3aContract.java")], check=True
+    )
     return classpath
 
 
 def test_contract(here, classpath, tmp_path):
     command = [
         *["java", *JAVA_FLAGS, f"-Djava.io.tmpdir={tmp_path}", f"-Dcontract.path=s3a:/{here.path}", "-cp", classpath],
-        *["org.junit.platform.console.ConsoleLauncher", "execute", "--disable-banner", "--disable-ansi-colors", "--details-theme=ascii"],
+        *[
+            "org.junit.platform.console.ConsoleLauncher",
+            "execute",
+            "--disable-banner",
+            "--disable-ansi-colors",
+            "--details-theme=ascii",
+        ],
         *["--include-engine=junit-jupiter", f"--scan-classpath={classpath.split(':')[0]}", "--include-classname=.*"],
         *[rf"--exclude-methodname=S3aContract\${case}" for case in EXCLUDED],
     ]
