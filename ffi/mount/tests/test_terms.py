@@ -29,7 +29,7 @@ def cost_meter(cluster):
 
 
 @pytest.mark.parametrize("mode", [0o755, 0o600], ids=oct)
-def test_a_file_of_tar_costs_three_log_entries_and_four_requests(cluster, here, fuse, tmp_path, mode):
+def test_a_file_of_tar_costs_three_log_entries_and_four_requests(cluster, fuse, tmp_path, mode):
     """Heartbeats and the background add to some of the counts, so the least one is taken."""
     names = [f"{number}.txt" for number in range(FILES)]
     for name in names:
@@ -37,13 +37,18 @@ def test_a_file_of_tar_costs_three_log_entries_and_four_requests(cluster, here, 
         os.chmod(tmp_path / name, mode)
         os.utime(tmp_path / name, ns=(0, TIME_NS))
     shell("tar cf files.tar --format=posix *.txt", tmp_path)
+    tree = fuse("--attribute-timeout=1h") / "tree"
     # As tar has made it, until all its files are there.
-    (here / "tree").mkdir(0o700)
+    tree.mkdir(0o700)
     measure = cost_meter(cluster)
-    costs = [
-        measure(lambda: subprocess.run(["tar", "xf", tmp_path / "files.tar", name], cwd=here / "tree", check=True))
-        for name in names
-    ]
+
+    def cost_of(name):
+        # After a create, Linux 6 forgets the mode of the directory, and asks for it at the next lookup. Linux 7.3 keeps
+        # it. So that request, a stat of the directory, is made before the count starts.
+        os.stat(tree)
+        return measure(lambda: subprocess.run(["tar", "xf", tmp_path / "files.tar", name], cwd=tree, check=True))
+
+    costs = [cost_of(name) for name in names]
     assert [min(counts) for counts in zip(*costs)] == [3, 4], costs
     assert {(found.st_mode & 0o777, found.st_mtime_ns) for found in map(os.stat, (fuse() / "tree").iterdir())} == {
         (mode, TIME_NS)
