@@ -13,6 +13,7 @@ cd "$folder"
 mkdir packages brick mount
 version=10.3-5
 missing="$(apt-get install --simulate --no-install-recommends "glusterfs-client=$version" | awk '/^Inst/ && $2 !~ /gluster|libgf/ { print $2 }')"
+# shellcheck disable=SC2086 # Each word is a package.
 apt-get download -qq {glusterfs-client,glusterfs-common,libglusterfs0,libgfrpc0,libgfxdr0}="$version" $missing 2>/dev/null
 for package in *.deb; do dpkg-deb --extract "$package" packages; done
 

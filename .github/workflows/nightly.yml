@@ -22,7 +22,7 @@ jobs:
       - id: list
         shell: bash
         run: |
-          stages="$(bash ci/test --list | jq --raw-input --null-input --compact-output '[inputs | split(" ")[0]] - ["tools"]')"
+          stages="$(bash ci/test --list | jq --raw-input --null-input --compact-output '[inputs | split(" ")[0]]')"
           echo "stages=$stages" >>"$GITHUB_OUTPUT"
 
   stage:
@@ -40,11 +40,9 @@ jobs:
           # The stage `upgrade` builds an earlier commit.
           fetch-depth: 0
           persist-credentials: false
-      - run: .github/container/run "./ci/test $SERVERS tools && ./ci/test --all $STAGE"
+      - run: .github/container/run "./ci/test --all $STAGE"
         env:
           STAGE: ${{ matrix.stage }}
-          # Only these stages need the servers of all under-stores.
-          SERVERS: ${{ (matrix.stage == 'test' || matrix.stage == 'stores') && '--servers' || '' }}
       - name: Keep the input on which a fuzz target has failed
         if: failure() && matrix.stage == 'fuzz'
         uses: actions/upload-artifact@v6

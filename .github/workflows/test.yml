@@ -1,4 +1,4 @@
-# Runs ci/test for each change.
+# Runs the stages of ci/test --full for each change, in parallel jobs.
 name: Test
 
 on:
@@ -15,10 +15,28 @@ concurrency:
 
 jobs:
   test:
+    name: ${{ matrix.name }}
     runs-on: ubuntu-24.04
-    timeout-minutes: 90
+    timeout-minutes: 60
+    strategy:
+      fail-fast: false
+      matrix:
+        include:
+          - { name: system, arguments: system stores }
+          - { name: interfaces, arguments: mount s3 python }
+          - { name: workflows, arguments: workflows }
+          # A new stage needs no change here.
+          - name: rest
+            arguments: --full --without=system --without=stores --without=mount --without=s3 --without=python
     steps:
       - uses: actions/checkout@v6
         with:
           persist-credentials: false
-      - run: .github/container/run './ci/test workflows && ./ci/test'
+      # Compiled dependencies, tools and Python packages. The crates of a new checkout are always compiled again.
+      - uses: actions/cache@v5
+        with:
+          path: ${{ runner.temp }}/cache
+          key: ${{ matrix.name }}-${{ hashFiles('Cargo.*', 'rust-toolchain.toml', 'ci/stages/**', '**/requirements.txt') }}
+      - run: .github/container/run "./ci/test $ARGUMENTS && cargo clean --workspace"
+        env:
+          ARGUMENTS: ${{ matrix.arguments }}

@@ -1,7 +1,7 @@
 //! A prefix in the bucket of an S3 server. Tests mount it, and read and write it without Citius.
 
 use crate::support::Process;
-use citius_testbed::servers::{AuthProxy, Credential, SeaweedFs};
+use citius_testbed::servers::{AuthProxy, Credential, S3Bucket, SeaweedFs};
 use citius_understore::{Condition, FileId, OrphanedWrite, StorePath, UnderStore};
 use futures::{TryStreamExt, stream};
 use std::sync::{Arc, Mutex, Weak};
@@ -10,43 +10,61 @@ use tokio::runtime::Runtime;
 /// Maximum number of parallel uploads.
 const PUTS_IN_FLIGHT_MAX: usize = 64;
 
-/// A server shared by all tests that run at the same time.
-struct SharedServer {
-    server: SeaweedFs,
+struct Server {
+    bucket: S3Bucket,
+    /// `None` if a parent process runs the server.
+    process: Option<SeaweedFs>,
     runtime: Runtime,
 }
 
-/// A prefix of the shared server's bucket.
+/// A prefix of a server's bucket.
 pub(crate) struct Prefix {
-    shared: Arc<SharedServer>,
+    server: Arc<Server>,
     name: String,
     store: Arc<dyn UnderStore>,
 }
 
-impl SharedServer {
-    fn get() -> Arc<Self> {
+impl Server {
+    fn start() -> Self {
+        let runtime = Runtime::new().unwrap();
+        let process = runtime.block_on(SeaweedFs::start()).unwrap();
+        Self { bucket: process.s3().clone(), process: Some(process), runtime }
+    }
+
+    /// The server of the whole run, or else that of the tests in this process.
+    fn shared() -> Arc<Self> {
         // Weak, because a static is never dropped: the server must stop when the last test ends.
-        static CURRENT: Mutex<Weak<SharedServer>> = Mutex::new(Weak::new());
+        static CURRENT: Mutex<Weak<Server>> = Mutex::new(Weak::new());
         let mut current = CURRENT.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
         current.upgrade().unwrap_or_else(|| {
-            let runtime = Runtime::new().unwrap();
-            let server = runtime.block_on(SeaweedFs::start()).unwrap();
-            let shared = Arc::new(Self { server, runtime });
-            *current = Arc::downgrade(&shared);
-            shared
+            let of_parent = |bucket| Self { bucket, process: None, runtime: Runtime::new().unwrap() };
+            let server = Arc::new(S3Bucket::shared().map_or_else(Self::start, of_parent));
+            *current = Arc::downgrade(&server);
+            server
         })
     }
 }
 
 impl Prefix {
+    /// A prefix on a server that other tests use too.
     pub(crate) fn new(name: &str) -> Self {
-        let shared = SharedServer::get();
-        let store = citius_testbed::open(&shared.server.s3().mount(name)).unwrap();
-        Self { shared, name: name.to_owned(), store }
+        let server = Server::shared();
+        let name = if server.process.is_some() { name.to_owned() } else { format!("{}/{name}", std::process::id()) };
+        Self::on(server, name)
+    }
+
+    /// A prefix on a new server, for a test that needs more of the server than its objects.
+    pub(crate) fn alone(name: &str) -> Self {
+        Self::on(Arc::new(Server::start()), name.to_owned())
+    }
+
+    fn on(server: Arc<Server>, name: String) -> Self {
+        let store = citius_testbed::open(&server.bucket.mount(&name)).unwrap();
+        Self { server, name, store }
     }
 
     pub(crate) fn uri(&self) -> String {
-        format!("s3://{}/{}", self.shared.server.s3().name(), self.name)
+        format!("s3://{}/{}", self.server.bucket.name(), self.name)
     }
 
     pub(crate) fn options(&self) -> Vec<String> {
@@ -55,11 +73,11 @@ impl Prefix {
 
     /// Address of the server.
     pub(crate) fn endpoint(&self) -> &str {
-        self.shared.server.s3().endpoint()
+        self.server.bucket.endpoint()
     }
 
     fn options_at(&self, endpoint: &str) -> Vec<String> {
-        let (key, secret) = self.shared.server.s3().keys();
+        let (key, secret) = self.server.bucket.keys();
         [
             format!("aws_endpoint={endpoint}"),
             format!("aws_access_key_id={key}"),
@@ -74,32 +92,32 @@ impl Prefix {
 
     /// Starts a proxy that checks credentials. At first it accepts only the server's own keys.
     pub(crate) fn gate(&self) -> AuthProxy {
-        let bucket = self.shared.server.s3();
+        let bucket = &self.server.bucket;
         let (id, secret) = bucket.keys();
         let gate = AuthProxy::for_s3(bucket).unwrap();
         gate.accept(Credential::keys(id, secret, None));
         gate
     }
 
-    /// Sets a part of the bucket's configuration, such as `ownershipControls`. This affects all prefixes.
+    /// Sets a part of the bucket's configuration, such as `ownershipControls`. Use it only with [`Prefix::alone`].
     pub(crate) fn configure(&self, name: &str, xml: &'static str) {
-        let SharedServer { server, runtime } = &*self.shared;
+        let Server { bucket, runtime, .. } = &*self.server;
         let query = format!("?{name}=");
-        let answer = runtime.block_on(server.s3().send("PUT".parse().unwrap(), &query, &[], xml.into())).unwrap();
+        let answer = runtime.block_on(bucket.send("PUT".parse().unwrap(), &query, &[], xml.into())).unwrap();
         assert!(answer.status().is_success(), "{answer:?}");
     }
 
     /// Creates (`PUT`) or deletes (`DELETE`) another bucket of the server, and returns its URI. Its name is that of the
     /// shared bucket followed by `suffix`.
     pub(crate) fn send_to_other_bucket(&self, method: &str, suffix: &str) -> String {
-        let SharedServer { server, runtime } = &*self.shared;
-        runtime.block_on(server.s3().send(method.parse().unwrap(), suffix, &[], "".into())).unwrap();
-        format!("s3://{}{suffix}", server.s3().name())
+        let Server { bucket, runtime, .. } = &*self.server;
+        runtime.block_on(bucket.send(method.parse().unwrap(), suffix, &[], "".into())).unwrap();
+        format!("s3://{}{suffix}", bucket.name())
     }
 
     /// Keys of a user without write permission.
     pub(crate) fn guest(&self) -> (&str, &str) {
-        self.shared.server.read_only_keys()
+        self.server.process.as_ref().expect("use Prefix::alone").read_only_keys()
     }
 
     /// Starts `citius local` with this prefix at `/data`.
@@ -135,7 +153,7 @@ impl Prefix {
 
     /// Writes an object of `length` bytes in pieces, so that it is never in memory as a whole.
     pub(crate) fn put_pieces(&self, name: &str, length: u64, pieces: impl IntoIterator<Item = Vec<u8>>) {
-        self.shared.runtime.block_on(put(&*self.store, name, length, pieces)).unwrap();
+        self.server.runtime.block_on(put(&*self.store, name, length, pieces)).unwrap();
     }
 
     /// Writes many small objects, given by name and content.
@@ -148,7 +166,7 @@ impl Prefix {
                 put.await.unwrap()
             }
         });
-        self.shared.runtime.block_on(puts).unwrap();
+        self.server.runtime.block_on(puts).unwrap();
     }
 
     /// Returns the paths of incomplete multipart uploads.
@@ -160,7 +178,7 @@ impl Prefix {
             }
             false
         };
-        self.shared.runtime.block_on(self.store.sweep(&collect)).unwrap();
+        self.server.runtime.block_on(self.store.sweep(&collect)).unwrap();
         found.into_inner().unwrap()
     }
 
@@ -172,7 +190,7 @@ impl Prefix {
     /// Like [`Prefix::get`], for an object that may be replaced during the read.
     pub(crate) fn try_get(&self, name: &str) -> citius_understore::Result<Option<Vec<u8>>> {
         let path = StorePath::parse(name).unwrap();
-        self.shared.runtime.block_on(async {
+        self.server.runtime.block_on(async {
             let stat = match self.store.stat(&path).await {
                 Ok(stat) => stat,
                 Err(error) if error.is_not_found() => return Ok(None),
@@ -190,7 +208,7 @@ impl Prefix {
     /// Whether a file or directory exists.
     pub(crate) fn has(&self, name: &str) -> bool {
         let path = StorePath::parse(name).unwrap();
-        match self.shared.runtime.block_on(self.store.stat(&path)) {
+        match self.server.runtime.block_on(self.store.stat(&path)) {
             Err(error) if error.is_not_found() => false,
             found => found.map(|_| true).unwrap(),
         }
@@ -199,7 +217,7 @@ impl Prefix {
     /// Returns the names in a directory, and whether each is a directory.
     pub(crate) fn entries(&self, dir: &str) -> Vec<(String, bool)> {
         let dir = StorePath::parse(dir).unwrap();
-        let listed = self.shared.runtime.block_on(self.store.list(&dir, "").try_collect::<Vec<_>>());
+        let listed = self.server.runtime.block_on(self.store.list(&dir, "").try_collect::<Vec<_>>());
         let pages = match listed {
             Err(error) if error.is_not_found() => Vec::new(),
             listed => listed.unwrap(),

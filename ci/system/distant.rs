@@ -29,7 +29,10 @@ struct Requests {
 impl Distant {
     /// Starts a cluster on a bucket whose directory `d` has `files` files of `length` bytes.
     fn new(name: &str, (files, length): (usize, usize), flags: &[&str]) -> Self {
-        let prefix = Prefix::new(name);
+        Self::on(Prefix::new(name), (files, length), flags)
+    }
+
+    fn on(prefix: Prefix, (files, length): (usize, usize), flags: &[&str]) -> Self {
         let local = Process::start(&["local", "--listen=127.0.0.1:0", "--memory=512MiB", "--shards=2"]);
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         prefix.put_all((0..files).map(|number| (format!("d/{number:03}"), noise(length, number as u64))));
@@ -269,7 +272,7 @@ fn a_cold_walk_lists_many_directories_with_each_request() {
 #[test]
 fn renames_and_deletes_keep_their_budgets_and_the_cache() {
     const FILES: usize = 60;
-    let bucket = Distant::new("far-rename", (FILES, 5000), &[HOUR, "--option=prefetch=false"]);
+    let bucket = Distant::on(Prefix::alone("far-rename"), (FILES, 5000), &[HOUR, "--option=prefetch=false"]);
     bucket.disable_acls();
     let client = bucket.local.client();
     (0..FILES).for_each(|number| read(&client, number));
@@ -350,7 +353,7 @@ fn output_of_a_job_is_uploaded_once_under_its_last_name_and_stays_cached() {
 /// Makes the calls that Hadoop's committer makes for each task.
 #[test]
 fn a_task_of_a_job_costs_few_requests_and_replaces_no_foreign_file() {
-    let bucket = Distant::new("far-tasks", (1, 10), &[HOUR]);
+    let bucket = Distant::on(Prefix::alone("far-tasks"), (1, 10), &[HOUR]);
     bucket.disable_acls();
     let client = bucket.local.client();
     let staging = "/data/d/_temporary/0";

@@ -1,4 +1,5 @@
-//! Black-box tests of `citius` processes, through the command line and the client.
+//! Black-box tests of `citius` processes, through the command line and the client. They need root, servers and
+//! tools, so `ci/test --full` runs them. Those of `quick/` need nothing.
 
 #![allow(clippy::unwrap_used, clippy::print_stdout)]
 
@@ -42,11 +43,9 @@ mod open_files;
 mod outage;
 mod paths;
 mod previous_clients;
-mod quick_start;
 mod refusals;
 mod s3;
 mod secrecy;
-mod semantics;
 mod settings;
 mod shares;
 mod sign_in;

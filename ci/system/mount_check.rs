@@ -124,7 +124,7 @@ fn each_cause_has_its_own_message() {
 
 #[test]
 fn missing_write_permission_is_reported_at_the_first_write() {
-    let bucket = Prefix::new("guest");
+    let bucket = Prefix::alone("guest");
     bucket.put("f", b"content".to_vec());
     let (key, secret) = bucket.guest();
     let options = with(&bucket.options(), "aws_access_key_id", key);

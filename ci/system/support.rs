@@ -12,6 +12,8 @@ use std::process::{Child, Command, Output, Stdio};
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
+pub(crate) use citius_testbed::noise;
+
 /// Timeout for start, shutdown and polled conditions: far more than they need on any machine.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 /// Memory tier of a test process: small enough for several on any machine.
@@ -220,7 +222,8 @@ impl Process {
 
     /// Sends a signal, such as `STOP`.
     pub(crate) fn signal(&self, name: &str) {
-        let status = Command::new("kill").arg(format!("-{name}")).arg(self.id().to_string()).status().unwrap();
+        // Small containers have `kill` only as a command of the shell.
+        let status = Command::new("sh").arg("-c").arg(format!("kill -{name} {}", self.id())).status().unwrap();
         assert!(status.success());
     }
 
@@ -364,14 +367,6 @@ impl Drop for Process {
         }
         drop(self.dir.take());
     }
-}
-
-/// Returns pseudo-random bytes, which do not compress and are the same in every run.
-pub(crate) fn noise(length: usize, seed: u64) -> Vec<u8> {
-    // BLAKE3 is optimised in every profile. A generator in this crate would take longer than most tests.
-    let mut bytes = vec![0; length];
-    blake3::Hasher::new().update(&seed.to_le_bytes()).finalize_xof().fill(&mut bytes);
-    bytes
 }
 
 /// Writes a file, and creates missing parent directories.

@@ -2,7 +2,7 @@
 """Measures the Python package beside what Python programs do without Citius, in one run, interleaved.
 
     pip install ./ffi/python numpy pillow s3fs safetensors torch
-    cargo build --release
+    cargo build --release -p citius
     CITIUS_BIN=target/release/citius perf/python/ratios.py [--only NAME] [--rounds 5] [--scale 1]
 
 map          The sum of a NumPy array of 2 GiB over file.map(), and over np.memmap of the same file in the page cache.

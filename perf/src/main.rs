@@ -1,4 +1,4 @@
-//! Measures how fast Citius is compared with the bare machine: `cargo build --release && cargo run --release -p
+//! Measures how fast Citius is compared with the bare machine: `cargo build --release -p citius && cargo run --release -p
 //! citius-perf -- ratios`. The first command builds the `citius` program to measure, which is expected beside this
 //! program.
 //!
@@ -146,7 +146,7 @@ fn citius_to_measure(given: Option<PathBuf>) -> Result<PathBuf> {
     };
     ensure!(
         program.is_file(),
-        "{} does not exist: build it with `cargo build --release`, or measure only the baselines with --baselines",
+        "{} does not exist: build it with `cargo build --release -p citius`, or measure only the baselines with --baselines",
         program.display()
     );
     Ok(program)

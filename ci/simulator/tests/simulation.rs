@@ -1,4 +1,4 @@
-//! The histories that `ci/test` checks, and tests of the simulator itself. All times here are simulated.
+//! The histories that `ci/test --full` checks, and tests of the simulator itself. All times here are simulated.
 #![allow(clippy::unwrap_used)]
 
 use std::collections::BTreeSet;
@@ -85,7 +85,7 @@ fn check_histories(scenario: Scenario, seeds: Range<u64>, expected_events: &[&st
     }
 }
 
-/// Without `--all`, `ci/test` runs this instead of the next two. So few histories may lack a rare event.
+/// `ci/test --full` runs this instead of the next two. So few histories may lack a rare event.
 #[test]
 fn histories_0_to_49_are_correct() {
     correct_histories(Scenario::Random, 0..50).for_each(drop);

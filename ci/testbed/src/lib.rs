@@ -12,6 +12,7 @@
 //! | `split.rs` | [`SplitStore`]: writes through one store and reads through another |
 //! | `fuse.rs` | [`FuseFolder`]: a mounted file system that can stop answering |
 //! | `process.rs` | runs a test in its own process |
+//! | `with_bucket.rs` | the program that shares one S3 server among test processes |
 //! | `record.rs` | records suite results for docs/under-stores.md |
 
 #![allow(clippy::missing_panics_doc)]
@@ -50,6 +51,14 @@ const IN_MEMORY: &[Backend] = &[
     Backend::new(&["example"], |spec| Ok(Arc::new(example::open(spec)?))),
     Backend::new(&["memory"], |spec| Ok(MemoryStore::named(&spec.uri))),
 ];
+
+/// Returns pseudo-random bytes, which do not compress and are the same in every run.
+pub fn noise(length: usize, seed: u64) -> Vec<u8> {
+    // BLAKE3 is optimised in every profile. A generator in this crate would take longer than most tests.
+    let mut bytes = vec![0; length];
+    blake3::Hasher::new().update(&seed.to_le_bytes()).finalize_xof().fill(&mut bytes);
+    bytes
+}
 
 /// Installs the TLS implementation of the process. Clients of the crate `object_store` need it before they are created;
 /// [`open`] installs it, too.

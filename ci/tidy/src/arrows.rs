@@ -8,7 +8,7 @@
 //!             c, java, python ──► client ──► wire         client, engine, control ──► rpc ──► wire
 //!             cli, engine, control, s3 ──► tls ──► rpc, wire
 //!             object-store ──► client, rpc, wire
-//!   perf, benches, ci ──► any room; nothing ──► them, but tests ──► ci/testbed
+//!   perf, benches, ci ──► any room; nothing ──► them, but tests ──► ci/testbed, ci/features
 //! ```
 
 use crate::finding::Finding;
@@ -96,8 +96,8 @@ const ARROWS: &[(&str, &[&str])] = &[
 /// Folders of crates that only measure and check. They may depend on every room, and no room may depend on them.
 const OBSERVERS: &[&str] = &["perf/", "benches/", "ci/"];
 
-/// Tests and measurements may depend on this crate, to start real under-stores.
-const FOR_TESTS: &str = "citius-testbed";
+/// Tests and measurements may depend on these crates, to start real under-stores and to share one build.
+const FOR_TESTS: &[&str] = &["citius-testbed", "citius-features"];
 
 /// The composition root. Its tests run the whole system, so they may depend on every room.
 const COMPOSITION_ROOT: &str = "citius";
@@ -139,7 +139,7 @@ pub(crate) fn check(metadata: &Metadata) -> Vec<Finding> {
             if used.id == package.id {
                 continue;
             }
-            if used.name == FOR_TESTS && (dependency.is_dev() || is_observer(package)) {
+            if FOR_TESTS.contains(&used.name.as_str()) && (dependency.is_dev() || is_observer(package)) {
                 continue;
             }
             if is_observer(used) {

@@ -29,9 +29,11 @@ impl IoEngine {
         checked.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
     }
 
-    /// The engine that `CITIUS_IO_ENGINE` names, or else io_uring. This lets the tests run on both engines.
+    /// The engine that `CITIUS_IO_ENGINE` names, or else the one that a worker would choose. This lets the tests run on
+    /// both engines, and where io_uring is forbidden.
     pub fn of_environment() -> Self {
-        std::env::var("CITIUS_IO_ENGINE").ok().and_then(|name| name.parse().ok()).unwrap_or(Self::IoUring)
+        let named = std::env::var("CITIUS_IO_ENGINE").ok().and_then(|name| name.parse().ok());
+        named.unwrap_or_else(|| if Self::check_io_uring().is_ok() { Self::IoUring } else { Self::Epoll })
     }
 }
 

@@ -7,6 +7,7 @@
 
 mod cluster;
 mod disks;
+mod executor;
 mod hostile;
 mod joins;
 mod maps;

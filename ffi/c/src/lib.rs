@@ -1,7 +1,7 @@
 //! The C library of Citius, over the Rust client.
 //!
 //! `include/citius.h` is generated from this crate: the comments of public items are its documentation, without their
-//! sections on safety. After a change, run `CITIUS_WRITE_HEADER=1 cargo test -p citius-c --test header`.
+//! sections on safety. After a change, run `CITIUS_WRITE_HEADER=1 cargo test -p citius-c header`.
 //!
 //! | file | contents |
 //! |---|---|
@@ -22,6 +22,8 @@ mod arguments;
 mod client;
 mod error;
 mod file;
+#[cfg(test)]
+mod header;
 mod namespace;
 mod queue;
 mod writer;

@@ -46,6 +46,11 @@ class TestPipe(abstract.AbstractPipeTests, Fixtures):
     pass
 
 
+def test_the_suites_of_fsspec_have_all_their_tests():
+    suites = [TestCopy, TestGet, TestPut, TestOpen, TestPipe]
+    assert [sum(name.startswith("test_") for name in dir(suite)) for suite in suites] == []
+
+
 @pytest.fixture
 def fs(server):
     return fsspec.filesystem("citius")

@@ -219,14 +219,7 @@ struct Fixture {
 
 /// Content that differs at every offset and for every seed.
 fn body(len: usize, seed: u64) -> Bytes {
-    let mut state = seed.wrapping_mul(0x9E37_79B9_7F4A_7C15) | 1;
-    (0..len)
-        .map(|_| {
-            state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-            (state >> 56) as u8
-        })
-        .collect::<Vec<u8>>()
-        .into()
+    crate::noise(len, seed).into()
 }
 
 /// A file id that no other write of this run has.

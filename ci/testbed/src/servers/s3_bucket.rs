@@ -2,6 +2,7 @@
 
 use std::{
     io,
+    process::Command,
     time::{Duration, Instant},
 };
 
@@ -15,6 +16,8 @@ use http::{Method, Request, Response};
 use super::http::call;
 
 const NAME: &str = "citius-test";
+/// Holds `ENDPOINT KEY SECRET` of the bucket that a parent process shares.
+const SHARED_VARIABLE: &str = "CITIUS_TEST_BUCKET";
 /// The S3 port of a server may accept connections before its backend is ready.
 const READY_TIMEOUT: Duration = Duration::from_secs(240);
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
@@ -23,7 +26,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 pub(super) const REGION: &str = "us-east-1";
 
 /// The address and keys of a bucket.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct S3Bucket {
     pub(super) endpoint: String,
     pub(super) region: &'static str,
@@ -32,6 +35,18 @@ pub struct S3Bucket {
 }
 
 impl S3Bucket {
+    /// Makes this bucket the [`S3Bucket::shared`] one of a command and its children.
+    pub fn share_with(&self, command: &mut Command) {
+        command.env(SHARED_VARIABLE, format!("{} {} {}", self.endpoint, self.key, self.secret));
+    }
+
+    /// The bucket of a parent process, such as the program `with-bucket`. Other tests use it at the same time.
+    pub fn shared() -> Option<Self> {
+        let text = std::env::var(SHARED_VARIABLE).ok()?;
+        let mut words = text.split(' ').map(str::to_owned);
+        Some(Self { endpoint: words.next()?, key: words.next()?, secret: words.next()?, region: REGION })
+    }
+
     /// The URL of the server.
     pub fn endpoint(&self) -> &str {
         &self.endpoint

@@ -23,7 +23,7 @@ use super::{
 /// Soft limit: Go's garbage collector works harder as the heap approaches it. All volumes share it.
 const HEAP_MIB_TARGET: u32 = 512;
 const PORTS: usize = 9;
-const VOLUMES_MAX: u32 = 50;
+const VOLUMES_MAX: u32 = 100;
 const VOLUME_MIB_MAX: u32 = 64;
 const RECLAIM_TIMEOUT: Duration = Duration::from_secs(60);
 const RECLAIM_INTERVAL: Duration = Duration::from_millis(500);

@@ -5,7 +5,8 @@
 
 #![no_main]
 
-#[path = "../../tests/every_message/mod.rs"]
+#[allow(dead_code, reason = "the tests use the rest")]
+#[path = "../../tests/messages/every_message/mod.rs"]
 mod every_message;
 
 use citius_wire::{

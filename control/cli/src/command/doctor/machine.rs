@@ -104,7 +104,7 @@ impl Machine {
 fn build(machine: &Machine) -> Finding {
     let fact = Finding::new("build", concat!("citius ", env!("CARGO_PKG_VERSION")));
     if machine.is_debug_build {
-        return fact.problem(Warning, "a debug build is several times slower", "`cargo build --release`");
+        return fact.problem(Warning, "a debug build is several times slower", "`cargo build --release -p citius`");
     }
     fact
 }

@@ -1,0 +1,13 @@
+# The Debian package, citius-cluster and cloud-init, on Debian systems that boot in containers.
+
+needs() {
+    need_network_tools
+    need_package mmdebstrap
+    need_package systemd-nspawn systemd-container
+    need_package dpkg-shlibdeps dpkg-dev
+    need_package ssh openssh-client
+}
+
+run() {
+    run_deploy_tests machines
+}

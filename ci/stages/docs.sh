@@ -1,0 +1,5 @@
+# rustdoc without warnings.
+
+run() {
+    RUSTDOCFLAGS="-D warnings" cargo doc --quiet --locked --workspace --no-deps
+}

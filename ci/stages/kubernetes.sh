@@ -1,0 +1,10 @@
+# The Helm chart against schemas and an API server, and its pods in Podman.
+
+needs() {
+    need_network_tools
+    need_container_tools
+}
+
+run() {
+    run_deploy_tests kubernetes
+}

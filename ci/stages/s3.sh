@@ -1,0 +1,14 @@
+# The S3 endpoint on a folder and on S3: boto3, aws, rclone, s3fs, pyarrow, polars, and formats of arrays and tables.
+
+needs() {
+    need_package fusermount3 fuse3
+    need_package openssl
+    need_package rclone
+    need_servers seaweedfs
+    need_environment s3 ffi/s3/tests/requirements.txt
+}
+
+run() {
+    say "$(rclone version | sed -n 1p) $(grep -v '^#' ffi/s3/tests/requirements.txt | paste -sd ' ')"
+    run_mounting_tests s3 --numprocesses 3 ffi/s3/tests
+}

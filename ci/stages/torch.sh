@@ -1,0 +1,9 @@
+# The Python package with PyTorch and Hugging Face datasets.
+
+needs() {
+    need_torch ffi/python/tests/slow/requirements.txt
+}
+
+run() {
+    run_package_tests ffi/python/tests/slow/*.py
+}

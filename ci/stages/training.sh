@@ -1,0 +1,9 @@
+# The POSIX mount with PyTorch, transformers, datasets, huggingface_hub, litdata, Mosaic's streaming, Orbax, and a model from the Hub.
+
+needs() {
+    need_training_environment
+}
+
+run() {
+    run_mounting_tests mount ffi/mount/tests/training/{programs,real_hub}.py
+}
