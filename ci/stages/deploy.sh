@@ -1,7 +1,7 @@
 # The Debian package, citius-cluster and cloud-init, on Debian systems that boot in containers.
 
 needs() {
-    need_network_tools
+    need_deploy_tools
     need_package mmdebstrap
     need_package systemd-nspawn systemd-container
     need_package dpkg-shlibdeps dpkg-dev

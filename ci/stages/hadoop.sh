@@ -1,5 +1,10 @@
 # Hadoop's suites and programs, Flink, Spark, Hive, Delta Lake, Iceberg and Paimon on citius-hadoop.jar.
 
+needs() {
+    need_java
+    need_servers seaweedfs
+}
+
 run() {
     local log="$scratch/hadoop.log" status=0
     build_crates -p citius-java

@@ -1,7 +1,7 @@
 # The Helm chart against schemas and an API server, and its pods in Podman.
 
 needs() {
-    need_network_tools
+    need_deploy_tools
     need_container_tools
 }
 

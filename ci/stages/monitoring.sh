@@ -3,6 +3,7 @@
 prometheus="$tools/prometheus"
 
 needs() {
+    need_root
     [ -x "$prometheus/usr/bin/promtool" ] || provide "Prometheus, from Debian, into the cache" unpack_prometheus
 }
 

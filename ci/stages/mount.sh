@@ -1,6 +1,7 @@
 # The POSIX mount on a folder and on S3: programs, locks, crashes, volumes, the Hub, pjdfstest and fsx.
 
 needs() {
+    need_root
     need_package fusermount3 fuse3
     need_package rsync
     need_package curl
@@ -12,5 +13,5 @@ needs() {
 }
 
 run() {
-    run_mounting_tests mount --numprocesses "$(test_threads)" ffi/mount/tests
+    run_mounting_tests mount --numprocesses 3 ffi/mount/tests
 }

@@ -1,6 +1,7 @@
 # A real cluster, mounts and endpoints under random faults of networks, processes, disks and clocks.
 
 needs() {
+    need_root
     need_package ip iproute2
     need_package nft nftables
     need_package strace

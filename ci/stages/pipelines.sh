@@ -1,6 +1,7 @@
 # The POSIX mount with transformers' checkpoints, Snakemake, restic, ClickHouse and DVC.
 
 needs() {
+    need_root
     need_package restic
     need_servers seaweedfs
     need_environment pipelines ffi/mount/tests/pipelines/requirements.txt

@@ -1,7 +1,9 @@
 # Run ci/release; install and use each of its files, also on glibc 2.28; the Compose file on Podman.
 
 needs() {
-    need_network_tools
+    need_java
+    need_servers seaweedfs
+    need_deploy_tools
     need_package dpkg-shlibdeps dpkg-dev
     need_package mmdebstrap
     need_package crun

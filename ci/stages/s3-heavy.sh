@@ -1,6 +1,7 @@
 # The S3 endpoint with ClickHouse and s3torchconnector.
 
 needs() {
+    need_root
     need_servers seaweedfs
     need_further_packages s3-heavy ffi/s3/tests/heavy/requirements.txt
 }

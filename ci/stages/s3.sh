@@ -1,6 +1,7 @@
 # The S3 endpoint on a folder and on S3: boto3, aws, rclone, s3fs, pyarrow, polars, and formats of arrays and tables.
 
 needs() {
+    need_root
     need_package fusermount3 fuse3
     need_package openssl
     need_package rclone

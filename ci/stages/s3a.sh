@@ -1,6 +1,8 @@
 # The S3 endpoint with Hadoop's contract tests through S3A.
 
 needs() {
+    need_root
+    need_java
     need_servers seaweedfs
     need_environment s3 ffi/s3/tests/requirements.txt
 }

@@ -1,6 +1,8 @@
 # The POSIX mount with PyTorch, transformers, datasets, huggingface_hub, litdata, Mosaic's streaming, Orbax, and a model from the Hub.
 
 needs() {
+    need_root
+    need_servers seaweedfs
     need_training_environment
 }
 

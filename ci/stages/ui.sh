@@ -1,6 +1,7 @@
 # The web UI in Chromium: every page and action, accessibility, formatting, and that its bundle is up to date.
 
 needs() {
+    need_downloads "the npm packages of control/ui"
     need_command npm "Node 20.11 or later"
     [ -n "${CHROMIUM:-}" ] || need_package chromium
     need_servers seaweedfs

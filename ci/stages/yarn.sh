@@ -1,7 +1,8 @@
 # Workers as a service on Hadoop's mini cluster.
 
 needs() {
-    need_network_tools
+    need_java
+    need_deploy_tools
     need_package pgrep procps
 }
 

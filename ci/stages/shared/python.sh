@@ -6,6 +6,7 @@ count_pytest() {
     build_binary
     "$@" 2>&1 | tee "$log" || status=$?
     count_summaries < <(tail -n 1 "$log")
+    if is_at_least all && tail -n 1 "$log" | grep -q deselected; then die "tests were left out"; fi
     return "$status"
 }
 

@@ -48,7 +48,7 @@ class TestPipe(abstract.AbstractPipeTests, Fixtures):
 
 def test_the_suites_of_fsspec_have_all_their_tests():
     suites = [TestCopy, TestGet, TestPut, TestOpen, TestPipe]
-    assert [sum(name.startswith("test_") for name in dir(suite)) for suite in suites] == []
+    assert [sum(name.startswith("test_") for name in dir(suite)) for suite in suites] == [14, 14, 14, 1, 1]
 
 
 @pytest.fixture

@@ -362,7 +362,7 @@ mod more {
     fn hdfs_with_kerberos() {
         use citius_testbed::servers::{Protection, run_with_kerberos};
 
-        run_with_kerberos("more::hdfs_with_kerberos", Protection::Privacy, |mount, server| {
+        run_with_kerberos("conformance::more::hdfs_with_kerberos", Protection::Privacy, |mount, server| {
             tokio::runtime::Runtime::new().unwrap().block_on(async {
                 let parent = citius_testbed::open(&mount("")).unwrap();
                 parent.mkdir(&StorePath::parse("pre fix%").unwrap()).await.unwrap();
