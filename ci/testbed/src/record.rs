@@ -1,7 +1,7 @@
 //! Records which suite passed on which server. docs/under-stores.md is generated from these records and claims nothing
 //! else.
 //!
-//! If `CITIUS_RECORD_DIR` names a folder, each suite writes one file per system there. tests/page.rs generates the page
+//! If `CITIUS_RECORD_DIR` names a folder, each suite writes one file per system there. tests/stores/page.rs generates the page
 //! from them. Counts and times of single tests are saved in the same folder; only the report of the whole run
 //! (`ci/test`) uses them.
 
