@@ -3,7 +3,7 @@
 run() {
     local crate others
     features_of --workspace >"$scratch/features"
-    for crate in $(cargo tree --locked --workspace --depth 0 | cut -d ' ' -f 1); do
+    for crate in $(cargo tree --locked --workspace --edges normal --depth 0 | cut -d ' ' -f 1); do
         others="$(features_of --package "$crate" | comm -23 - "$scratch/features")"
         [ -z "$others" ] || die "cargo test -p $crate would compile these again: $others" \
             "- make citius-features its dev-dependency, and add the features that they lack to ci/features/Cargo.toml."
