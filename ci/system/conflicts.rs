@@ -90,7 +90,8 @@ fn unpersisted_file_is_renamed_and_deleted_without_what_others_put_at_its_path()
 
 #[test]
 fn bucket_keeps_the_commits_of_others_and_takes_no_own_copy_for_one() {
-    let prefix = Prefix::new("conflicts/bucket");
+    // A shared server would lengthen the prefix, which `long_directory` counts.
+    let prefix = Prefix::alone("conflicts/bucket");
     let local = prefix.local();
     let client = local.client();
     // Use an object that is large enough for a multipart upload. The copy that a rename makes of it has a different
