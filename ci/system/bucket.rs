@@ -205,6 +205,11 @@ impl Prefix {
         })
     }
 
+    /// Deletes an object.
+    pub(crate) fn delete(&self, name: &str) {
+        self.server.runtime.block_on(self.store.delete_file(&StorePath::parse(name).unwrap())).unwrap();
+    }
+
     /// Whether a file or directory exists.
     pub(crate) fn has(&self, name: &str) -> bool {
         let path = StorePath::parse(name).unwrap();

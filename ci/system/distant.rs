@@ -2,7 +2,7 @@
 
 use crate::bucket::Prefix;
 use crate::support::{Process, noise, poll};
-use citius_client::{Client, Config, CreateOptions, Error, Local, Status, WriteType};
+use citius_client::{Client, Config, Consistency, CreateOptions, Error, Local, Status, WriteType};
 use citius_understore::ATTRIBUTES_TREE;
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
@@ -138,10 +138,10 @@ const HOUR: &str = "--sync-interval=1h";
 fn a_second_walk_and_missing_names_cost_no_request_and_show_own_changes() {
     let bucket = Distant::new("far-walk", (3, 10), &[HOUR]);
     let walk = || bucket.local.text(&["find", "/data"]);
-    walk();
+    assert!(bucket.count(|| drop(walk())) > 0);
     write(&bucket.local.client(), "ours", WriteType::CacheThrough).unwrap();
     bucket.prefix.put("d/theirs", vec![1]);
-    assert!(bucket.requests().lists > 0);
+    bucket.requests();
     assert!(walk().contains("/d/ours") && !walk().contains("theirs"));
     assert_eq!(bucket.local.client().stat("/data/d/missing").unwrap_err().status(), Status::NotFound);
     assert_eq!(bucket.requests(), Requests::default());
@@ -150,6 +150,118 @@ fn a_second_walk_and_missing_names_cost_no_request_and_show_own_changes() {
     assert!(bucket.local.text(&["ls", "/data/d"]).contains("theirs") && walk().contains("theirs"));
     bucket.local.run(&["mv", "/data/d/ours", "/data/d/moved"]);
     assert!(walk().contains("/d/moved") && !walk().contains("/d/ours"));
+}
+
+fn asking_the_store(immutable: &str) -> Config {
+    let consistency = Consistency { asks_store: true, immutable: immutable.parse().unwrap() };
+    Config { consistency, ..Config::default() }
+}
+
+/// A job on a shared table must see a commit that another program has made a moment ago.
+#[test]
+fn a_client_that_asks_the_store_sees_and_replaces_foreign_changes_at_once() {
+    let bucket = Distant::new("far-asking", (3, 10), &[HOUR]);
+    let (cached, asking) = (bucket.local.client(), bucket.local.client_with(asking_the_store("")));
+    let names = |client: &Client| client.list("/data/d").unwrap().map(|entry| entry.unwrap().path).collect::<Vec<_>>();
+    for client in [&asking, &cached] {
+        assert_eq!(names(client), ["000", "001", "002"]);
+        (0..3).for_each(|number| read(client, number));
+        assert_eq!(client.stat("/data/d/003").unwrap_err().status(), Status::NotFound);
+    }
+    bucket.prefix.put("d/000", vec![1]);
+    bucket.prefix.delete("d/001");
+    bucket.prefix.put_all(["d/003", "d/004"].map(|name| (name.to_owned(), vec![1])));
+    assert_eq!(cached.stat("/data/d/000").unwrap().length, 10);
+    assert_eq!(asking.open("/data/d/000").unwrap().len(), 1);
+    assert_eq!(asking.open("/data/d/001").unwrap_err().status(), Status::NotFound);
+    assert_eq!(asking.stat("/data/d/003").unwrap().length, 1);
+    assert_eq!(asking.create("/data/d/004", CreateOptions::default()).unwrap_err().status(), Status::AlreadyExists);
+    bucket.prefix.put("d/005", vec![1]);
+    write(&asking, "005", WriteType::CacheThrough).unwrap();
+    assert_eq!(bucket.prefix.get("d/005").unwrap(), b"ours");
+    bucket.prefix.put("d/006", vec![1]);
+    assert_eq!(names(&asking), ["000", "002", "003", "004", "005", "006"]);
+    bucket.requests();
+    read(&asking, 2);
+    assert_eq!(bucket.requests(), Requests { heads: 1, ..Requests::default() });
+}
+
+#[test]
+fn fetching_ahead_costs_a_client_that_asks_the_store_no_second_stat() {
+    let bucket = Distant::new("far-asking-ahead", (40, 10), &[HOUR]);
+    let client = bucket.local.client_with(asking_the_store(""));
+    (0..40).for_each(|number| read(&client, number));
+    let Requests { lists, heads, gets, .. } = bucket.requests();
+    assert!(gets == 40 && (41..=44).contains(&(lists + heads)), "{lists} listings, {heads} stats, {gets} reads");
+}
+
+#[test]
+fn cached_files_that_a_job_or_a_mount_declares_immutable_cost_no_request() {
+    let by_mount = ["--sync-interval=0", "--option=immutable=*1,*2"];
+    for (name, flags, config) in [
+        ("far-immutable-job", &["--sync-interval=1ms"][..], asking_the_store("*1,*2")),
+        ("far-immutable-mount", &by_mount, Config::default()),
+    ] {
+        let bucket = Distant::new(name, (2, 10), &[flags, &["--option=prefetch=false"]].concat());
+        let client = bucket.local.client_with(config);
+        assert_eq!(client.stat("/data/d/002").unwrap_err().status(), Status::NotFound);
+        bucket.prefix.put("d/002", noise(10, 2));
+        (0..3).for_each(|number| read(&client, number));
+        bucket.requests();
+        (0..3).for_each(|number| read(&client, number));
+        client.stat("/data/d/001").unwrap();
+        assert_eq!(bucket.requests(), Requests { heads: 1, ..Requests::default() }, "{name}");
+        // Such a file is still replaced through Citius, and a listing shows when another program has deleted it.
+        write(&client, "001", WriteType::CacheThrough).unwrap();
+        assert_eq!(client.open("/data/d/001").unwrap().len(), 4);
+        bucket.prefix.delete("d/002");
+        assert_eq!(client.list("/data/d").unwrap().count(), 2);
+        assert_eq!(client.stat("/data/d/002").unwrap_err().status(), Status::NotFound);
+    }
+}
+
+#[test]
+fn a_mount_in_use_gets_another_sync_interval_and_becomes_read_only() {
+    let bucket = Distant::new("far-mount-set", (1, 10), &[HOUR]);
+    let client = bucket.local.client();
+    read(&client, 0);
+    bucket.local.run(&["mount", "set", "/data", "--sync-interval=0"]);
+    read(&client, 0);
+    bucket.prefix.put("d/000", vec![1]);
+    assert_eq!(client.stat("/data/d/000").unwrap().length, 1);
+    write(&client, "kept", WriteType::MustCache).unwrap();
+    assert!(bucket.local.fails(1, &["mount", "set", "/data", "--read-only"]).contains("citius persist /data"));
+    bucket.local.run(&["persist", "/data"]);
+    bucket.local.run(&["mount", "set", "/data", "--read-only"]);
+    assert_eq!(write(&client, "new", WriteType::CacheThrough).unwrap_err().status(), Status::ReadOnly);
+    bucket.local.run(&["mount", "set", "/data", "--read-only=false"]);
+    write(&client, "new", WriteType::CacheThrough).unwrap();
+    assert!(["d/kept", "d/new"].iter().all(|name| bucket.prefix.get(name).unwrap() == b"ours"));
+}
+
+/// Each worker used to list each pinned directory every minute, past the master's cache.
+#[test]
+fn pins_cost_one_recursive_listing_for_all_workers() {
+    let bucket = Distant::new("far-pins", (0, 0), &["--sync-interval=never", "--read-only"]);
+    bucket.prefix.put_all((0..30).map(|number| (format!("d/{number:03}/part/f"), vec![1])));
+    let client = bucket.local.client();
+    let pinned_bytes = || client.cluster().unwrap().workers[0].counters.memory_pinned_bytes;
+    // Only a worker's round loads the files, because `Client::pin` does not.
+    let listings_of_a_round = || {
+        client.pin("/data/d").unwrap();
+        poll("a file is pinned", || if pinned_bytes() > 0 { Ok(()) } else { Err("none yet".to_owned()) });
+        bucket.requests().lists
+    };
+    let first = listings_of_a_round();
+    assert!((1..=4).contains(&first), "{first} listings for 61 directories");
+    client.unpin("/data/d").unwrap();
+    poll("the pin has ended", || {
+        bucket.local.run(&["free", "/data/d"]);
+        let du = bucket.local.json(&["du", "--cached", "/data/d"]);
+        if du["cached_bytes"] == 0 && pinned_bytes() == 0 { Ok(()) } else { Err(du.to_string()) }
+    });
+    bucket.requests();
+    assert_eq!(listings_of_a_round(), 1, "the call that pins checks that the path exists, and the round asks nothing");
 }
 
 #[test]

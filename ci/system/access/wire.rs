@@ -31,7 +31,7 @@ type Build = fn(&Scene<'_>) -> Frame;
 #[rustfmt::skip]
 const CASES: &[(&str, Build)] = &[
     ("monitor", |_| access(A::WhoAmI)),
-    ("reader dir:r", |s| Frame::List(List { path: s.get("dir"), after: String::new(), limit: 0, may_be_cached: true })),
+    ("reader dir:r", |s| Frame::List(List { path: s.get("dir"), after: String::new(), limit: 0, may_be_cached: true, begins_walk: false })),
     ("reader dir:x", |s| op(O::Stat { path: s.get("file") })),
     ("reader dir:x | NotFound", |s| op(O::Stat { path: s.get("new") })),
     ("reader file:r", |s| op(O::Open { path: s.get("file"), stale: None })),
@@ -92,7 +92,7 @@ const CASES: &[(&str, Build)] = &[
     ("administrator", |s| op(O::MountAdd { path: s.fill("/{name}"), uri: s.get("folder"), options: vec![], read_only: false, sync_interval_ms: None, permissions: None })),
     ("administrator", |s| op(O::UpdateRevisions(s.get("mount")))),
 ("reader", |_| op(O::UpdateHolds(Vec::new()))),
-    ("administrator", |s| op(O::MountSet { path: s.get("mount"), options: vec![], unset: vec![] })),
+    ("administrator", |s| op(O::MountSet { path: s.get("mount"), options: vec![], unset: vec![], read_only: None, sync_interval_ms: None })),
     ("administrator", |s| op(O::MountRemove { path: s.get("mount") })),
     ("administrator", |s| op(O::SetQuota { path: s.get("dir"), quota_bytes: Some(1 << 30) })),
     ("server", |s| Frame::Register(Register { member: s.owner().workers().unwrap().remove(0).member, backing: String::new(), memory_bytes: 0 }.into())),

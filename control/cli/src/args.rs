@@ -603,9 +603,9 @@ pub(crate) enum MountCommand {
   citius mount ls
   citius mount ls --json | jq .options")]
     Ls,
-    /// Change options of a mount, such as its credentials, while it is in use.
+    /// Change settings of a mount, such as its credentials, while it is in use.
     ///
-    /// Options that do not work are rejected, and the mount keeps the previous ones.
+    /// Settings that do not work are rejected, and the mount keeps the previous ones.
     Set(MountSetArgs),
     /// Print the URL to which an object store can send its change events.
     ///
@@ -649,7 +649,8 @@ pub(crate) struct MountAddArgs {
     /// Option of the under-store, such as aws_region=eu-central-1. Can be repeated.
     ///
     /// A value of @FILE is read from that file. docs/mount-options.md lists all options.
-    /// Every mount takes read_type=cache, cache-promote or no-cache.
+    /// Every mount takes read_type=cache, cache-promote or no-cache, and immutable=*.parquet,*.avro for files that
+    /// never change.
     #[arg(long = "option", value_name = "KEY=VALUE")]
     pub(crate) options: Vec<String>,
     /// Size of a scratch directory, such as 200GiB. Its least recently used files are evicted to stay within it.
@@ -673,8 +674,9 @@ pub(crate) struct MountAddArgs {
 #[derive(Args, Debug)]
 #[command(before_help = "Examples:
   citius mount set /lake --option aws_access_key_id=AKIA... --option aws_secret_access_key=@key-file
-  citius mount set /lake --unset aws_session_token")]
-#[command(group = clap::ArgGroup::new("change").args(["options", "unset", "size"]).multiple(true).required(true))]
+  citius mount set /lake --unset aws_session_token
+  citius mount set /lake --read-only=false --sync-interval 0")]
+#[command(group = clap::ArgGroup::new("change").args(["options", "unset", "size", "read_only", "sync_interval"]).multiple(true).required(true))]
 pub(crate) struct MountSetArgs {
     /// Path of the mount to change.
     #[arg(value_name = "PATH")]
@@ -688,6 +690,14 @@ pub(crate) struct MountSetArgs {
     /// Option to remove. Can be repeated.
     #[arg(long, value_name = "KEY")]
     pub(crate) unset: Vec<String>,
+    /// Refuse writes from now on, or allow them with --read-only=false.
+    ///
+    /// This fails while files in the mount are being written, or if some are not persisted.
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    pub(crate) read_only: Option<bool>,
+    /// Time until cached metadata is checked again: a duration, 0 (check every time) or never.
+    #[arg(long, value_name = "DURATION")]
+    pub(crate) sync_interval: Option<String>,
 }
 
 #[derive(Args, Debug)]

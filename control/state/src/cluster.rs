@@ -96,14 +96,43 @@ impl State {
         &mut self,
         path: &str,
         options: &MountOptions,
+        read_only: Option<bool>,
+        sync_interval_ms: Option<i64>,
         effects: &mut Vec<Effect>,
     ) -> Result<Reply, Failure> {
-        let (_, id) = self.find_mount(&NamespacePath::parse(path)?)?;
+        let path = NamespacePath::parse(path)?;
+        let (inode, id) = self.find_mount(&path)?;
+        if read_only == Some(true)
+            && let Some(reason) = self.unfinished_change(&path, inode, id)
+        {
+            return Err(Failure::new(Status::FileBusy, format!("cannot make {path} read-only: {reason}")));
+        }
         self.bump_view_version(effects);
         let mount = self.mounts.by_id.get_mut(&id).expect("a linked mount is in the table");
         mount.options = options.clone();
+        mount.read_only = read_only.unwrap_or(mount.read_only);
+        mount.sync_interval_ms = sync_interval_ms.unwrap_or(mount.sync_interval_ms);
         mount.generation = self.view_version;
         Ok(Reply::Mount(id))
+    }
+
+    /// Describes a change that the under-store of a mount has yet to get, and would never get once it is read-only.
+    fn unfinished_change(&self, top: &NamespacePath, inode: Inode, id: MountId) -> Option<String> {
+        let is_own = |path: &NamespacePath| self.mount_of(path).is_some_and(|mount| mount.id == id);
+        let in_namespace = self.namespace.subtree(inode).filter_map(|(below, _)| {
+            let links = self.namespace.links(below);
+            (links.file.is_some() || links.writer.is_some() || links.claim.is_some())
+                .then(|| self.namespace.path(below))
+        });
+        if let Some(path) = in_namespace.chain(self.deferred_around(top).map(|(path, _)| path)).find(is_own) {
+            return Some(format!(
+                "its under-store lacks a change of {path}: stop its writers, and run `citius persist {top}`"
+            ));
+        }
+        let is_busy = self.exchanges().any(|exchange| exchange.mount == id)
+            || self.orphaned_uploads.values().any(|upload| upload.mount == id)
+            || self.write_leases_around(top.as_str()).next().is_some();
+        is_busy.then(|| "it is still being changed: stop its writers, and try again".to_owned())
     }
 
     fn find_mount(&self, path: &NamespacePath) -> Result<(Inode, MountId), Failure> {

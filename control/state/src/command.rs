@@ -179,12 +179,18 @@ pub enum Change {
         /// The reply to the client.
         result: Result<(), Failure>,
     },
-    /// Replaces the options of a mount. Returns [`Reply::Mount`].
+    /// Changes the settings of a mount. Returns [`Reply::Mount`].
     MountSet {
         /// The path of the mount.
         path: String,
         /// The new options, complete.
         options: MountOptions,
+        /// Whether writes are refused from now on; `None` for no change.
+        #[rkyv(with = Added<80>)]
+        read_only: Option<bool>,
+        /// The new sync interval; `None` for no change.
+        #[rkyv(with = Added<81>)]
+        sync_interval_ms: Option<i64>,
     },
     /// Sets owner, mode or times. Returns [`Reply::Done`].
     SetAttributes {

@@ -143,8 +143,10 @@ use workers::Workers;
 /// The newest format of the log. A leader uses its commands only when all masters know them, because a master stops at
 /// an unknown one. Format 2 keeps attributes in buckets, exchanges paths, and has commands with added fields.
 /// Format 3 defers changes of names, and has write leases.
-/// Format 4 is [`SHARES_FORMAT`], 5 is [`CATALOG_FORMAT`], and 6 is [`SCRATCH_FORMAT`].
-pub const LOG_FORMAT: u32 = 6;
+/// Format 4 is [`SHARES_FORMAT`], 5 is [`CATALOG_FORMAT`], 6 is [`SCRATCH_FORMAT`], and 7 is [`MOUNT_SETTINGS_FORMAT`].
+pub const LOG_FORMAT: u32 = 7;
+/// The format of the log from which on a mount's sync interval can change, and whether it is read-only.
+pub const MOUNT_SETTINGS_FORMAT: u32 = 7;
 /// The format of the log from which on mounts can be scratch directories.
 pub const SCRATCH_FORMAT: u32 = 6;
 /// The format of the log from which on users have shares, and paths inherit the permissions of their directories.
@@ -286,7 +288,9 @@ impl State {
             Change::Init { cluster, keys, root } => self.init(*cluster, keys, root, out)?,
             Change::MountAdd { path, spec, permissions } => self.mount_add(path, spec, permissions.as_deref(), out)?,
             Change::MountRemove { path } => self.mount_remove(path, now_ms, out)?,
-            Change::MountSet { path, options } => self.mount_set(path, options, out)?,
+            Change::MountSet { path, options, read_only, sync_interval_ms } => {
+                self.mount_set(path, options, *read_only, *sync_interval_ms, out)?
+            }
             Change::Register { member, backing, memory_bytes } => {
                 let member = member.clone();
                 let backing = backing.clone();

@@ -38,6 +38,8 @@ pub struct Dialer {
     pub key_name: Option<String>,
     /// Whether all of the client's changes are persisted in the background. See [`Login::is_async_through`].
     pub is_async_through: bool,
+    /// Limits the answers that the master may give from its metadata cache.
+    pub consistency: citius_wire::Consistency,
     /// Whether a worker may redirect the client's reads to another worker. See [`Login::follows_redirections`].
     pub follows_redirections: bool,
     /// The trusted CA certificates in PEM, for verifying the server. A caller with a secret token needs none, because
@@ -71,6 +73,7 @@ impl Dialer {
             forwarded_for: None,
             key_name: None,
             is_async_through: false,
+            consistency: Default::default(),
             follows_redirections: false,
             authorities: None,
             connect_timeout,
@@ -151,6 +154,7 @@ impl Dialer {
             key_name: self.key_name.clone(),
             is_async_through: self.is_async_through,
             follows_redirections: self.follows_redirections,
+            consistency: self.consistency.clone(),
         });
         let mut input = FrameBuffer::new(HELLO_FRAME_BYTES_MAX);
         let mut output = Vec::new();

@@ -124,6 +124,9 @@ pub struct Login {
     /// for the audit log, and is not verified.
     #[rkyv(with = crate::Added<60>)]
     pub key_name: Option<String>,
+    /// Limits the answers that the master may give from its metadata cache.
+    #[rkyv(with = crate::Added<77>)]
+    pub consistency: crate::Consistency,
 }
 
 /// Answers [`Hello`].

@@ -27,6 +27,7 @@
 //! | `ring` | live workers, and the owner of each block by weighted rendezvous hashing |
 //! | `data` | messages between a client and a shard |
 //! | `meta`, `listing` | messages between a client and a master |
+//! | `consistency` | what a client lets the master answer from its cache |
 //! | `leases` | metadata leases, under which clients cache |
 //! | `write_leases` | write leases, under which a mount changes trees by itself |
 //! | `deferrable` | changes of names that a bucket may get later |
@@ -62,6 +63,7 @@ mod capability;
 mod checkup;
 mod cluster;
 mod codec;
+mod consistency;
 mod data;
 mod deferrable;
 mod frame;
@@ -122,6 +124,7 @@ pub use cluster::{
     Task, Work,
 };
 pub use codec::{Encoder, FrameBuffer, Head, Request};
+pub use consistency::{Consistency, NamePatterns};
 pub use data::{
     Attach, Attached, COPIED_RANGES_MAX, Commit, CopiedRange, CountersRequest, Detach, Done, FindSource, FoundSource,
     Free, Freed, Get, JoinFiles, Load, LoadReason, Map, MapFile, MapMode, MapWrite, Mapped, PATCH_BYTES_MAX,

@@ -22,6 +22,10 @@ pub struct List {
     /// mount's sync interval.
     #[rkyv(with = Added<6>)]
     pub may_be_cached: bool,
+    /// Whether the client will also list all directories below this one. With `may_be_cached`, the master then fetches
+    /// them with one recursive listing.
+    #[rkyv(with = Added<105>)]
+    pub begins_walk: bool,
 }
 
 /// One page of a listing, in name order. [`crate::Flags::MORE`] on its frame means that another page follows.

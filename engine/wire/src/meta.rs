@@ -219,7 +219,7 @@ pub enum Operation {
         /// Whether the check may create a directory in the under-store, write to it, and delete it.
         may_write: bool,
     },
-    /// Changes options of a mount, but not its under-store. Returns [`Outcome::Mount`].
+    /// Changes the settings of a mount, but not its under-store. Returns [`Outcome::Mount`].
     MountSet {
         /// The mount point.
         path: String,
@@ -227,6 +227,12 @@ pub enum Operation {
         options: Vec<(String, Secret)>,
         /// Options to remove.
         unset: Vec<String>,
+        /// Whether writes are refused from now on; `None` for no change.
+        #[rkyv(with = Added<78>)]
+        read_only: Option<bool>,
+        /// The new sync interval, as in [`Operation::MountAdd`]; `None` for no change.
+        #[rkyv(with = Added<79>)]
+        sync_interval_ms: Option<i64>,
     },
     /// Sets owner, mode or times of a file or directory. Returns [`Outcome::Done`].
     SetAttributes {
@@ -704,6 +710,12 @@ pub struct Opened {
     pub expires_ms: u64,
     /// The read type of its mount.
     pub read_type: ReadType,
+    /// Whether its mount refuses writes.
+    #[rkyv(with = Added<106>)]
+    pub is_read_only: bool,
+    /// Whether its mount has a sync interval, so that the under-store may have another version already.
+    #[rkyv(with = Added<107>)]
+    pub may_be_outdated: bool,
     /// Those of this version.
     #[rkyv(with = Added<3>)]
     pub properties: Properties,

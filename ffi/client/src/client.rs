@@ -82,8 +82,11 @@ impl AsyncClient {
     pub(crate) async fn connect_as(
         dead: Option<ClientId>,
         mut endpoint: Endpoint,
-        config: Config,
+        mut config: Config,
     ) -> Result<Self, Error> {
+        if config.consistency.asks_store {
+            (config.cached_names_max, config.cached_listings) = (0, false);
+        }
         endpoint.renew(&config).await;
         let mut id = [0; 16];
         config.runtime.fill_random(&mut id).map_err(|error| Error::new(Status::Internal, error.to_string()))?;

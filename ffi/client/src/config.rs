@@ -2,7 +2,7 @@
 
 use crate::cluster::wait::WaitObserver;
 use citius_rpc::{Dialer, Runtime, System, TlsMode};
-use citius_wire::{ClientId, ReadType, Token, WriteType};
+use citius_wire::{ClientId, Consistency, ReadType, Token, WriteType};
 use core::net::IpAddr;
 use core::time::Duration;
 
@@ -96,6 +96,9 @@ pub struct Config {
     pub cached_names_max: usize,
     /// Whether the master may answer listings from its cache, within the sync interval of their mount. Default: true.
     pub cached_listings: bool,
+    /// Whether to be as consistent as the under-store, and which files never change. Default: as each mount is set. A
+    /// client that asks the store caches no metadata itself, whatever the two settings above say.
+    pub consistency: Consistency,
     /// Number of blocks that are fetched and mapped beyond the one that a sequential reader is in. Default: 3.
     pub readahead_blocks: u32,
     /// Number of connections that concurrent calls may use to each shard and to the master; further calls share
@@ -137,6 +140,7 @@ impl Config {
         dialer.forwarded_for = self.forwarded_for;
         dialer.key_name.clone_from(&self.key_name);
         dialer.is_async_through = self.is_async_through;
+        dialer.consistency.clone_from(&self.consistency);
         dialer.follows_redirections = true;
         dialer
     }
@@ -163,6 +167,7 @@ impl Default for Config {
             mapped_blocks_max: 256,
             cached_names_max: 128 << 10,
             cached_listings: true,
+            consistency: Consistency::default(),
             readahead_blocks: 3,
             connections_max: 64,
             shares_master_connection: false,

@@ -66,10 +66,10 @@ pub use endpoint::{Endpoint, Location};
 pub use error::{Error, none_if_missing};
 pub use mapped::file_map::FileMap;
 pub use mapped::view::{ReadBytes, View};
-pub use namespace::MountOptions;
 pub use namespace::listing::AsyncListing;
 pub use namespace::posix::PathChange;
 pub use namespace::watch::Lease;
+pub use namespace::{MountChange, MountOptions};
 pub use read::file::{AsyncFile, BlockLocation, BlockResidence};
 pub use stats::ClientStats;
 pub use transfer::copy::CopyTarget;
@@ -81,12 +81,12 @@ pub use write::writer::{AsyncWriter, CreateOptions, Written};
 /// Types of the wire protocol that appear in this crate's interface.
 pub use citius_wire::{
     Acl, AclChange, AclEdit, AclEntry, AclTag, Attributes, BacklogInfo, CacheRuleInfo, CheckedAbility, CheckedStep,
-    ClusterInfo, DeviceUsage, EntryKind, ExitCode, Expected, FileInfo, FileKey, JobId, JobInfo, JobKind, JobSpec,
-    JobState, LimitUse, LineageId, LineageInfo, LineageSpec, LineageState, MEMORY_TIER, MasterHealth, MasterInfo,
-    MountCheckup, MountInfo, MountTraffic, NamespacePath, Operation, Outcome, PUT_BYTES_MAX, Permissions, Persistence,
-    ReadType, ResidentBlock, RunInfo, SCRATCH_SIZE_OPTION, Secret, SharedLimit, StableId, StateDigest, Status,
-    StepResult, Tally, TierUsage, Time, Token, TokenId, TokenInfo, Ttl, TtlAction, TtlInfo, User, UserRole, WorkerInfo,
-    WorkerState, WorkerStatus, WriteTerms, WriteType, WriterInfo,
+    ClusterInfo, Consistency, DeviceUsage, EntryKind, ExitCode, Expected, FileInfo, FileKey, JobId, JobInfo, JobKind,
+    JobSpec, JobState, LimitUse, LineageId, LineageInfo, LineageSpec, LineageState, MEMORY_TIER, MasterHealth,
+    MasterInfo, MountCheckup, MountInfo, MountTraffic, NamePatterns, NamespacePath, Operation, Outcome, PUT_BYTES_MAX,
+    Permissions, Persistence, ReadType, ResidentBlock, RunInfo, SCRATCH_SIZE_OPTION, Secret, SharedLimit, StableId,
+    StateDigest, Status, StepResult, Tally, TierUsage, Time, Token, TokenId, TokenInfo, Ttl, TtlAction, TtlInfo, User,
+    UserRole, WorkerInfo, WorkerState, WorkerStatus, WriteTerms, WriteType, WriterInfo,
     units::{block_count, block_length, parse_size},
 };
 

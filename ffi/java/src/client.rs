@@ -3,14 +3,14 @@
 use crate::error::{Failure, call};
 use crate::handles;
 use citius_client::raw::wire::{ADMIN_USER, CLIENT_USER};
-use citius_client::{Client, Config, Location, WaitObserver};
+use citius_client::{Client, Config, Consistency, Error, Location, WaitObserver};
 use core::time::Duration;
 use jni::objects::{JClass, JLongArray, JString};
 use jni::{Env, EnvUnowned, jni_mangle};
 use std::io::Write;
 
 /// The version of the native methods. `Native.VERSION` in Java has the same number.
-const VERSION: i32 = 6;
+const VERSION: i32 = 7;
 
 #[jni_mangle("org.citius.hadoop.Native")]
 pub fn version<'local>(_env: EnvUnowned<'local>, _class: JClass<'local>) -> i32 {
@@ -26,6 +26,8 @@ pub fn connect<'local>(
     token_file: JString<'local>,
     acts_for: JString<'local>,
     timeouts_ms: JLongArray<'local>,
+    asks_store: bool,
+    immutable: JString<'local>,
 ) -> i64 {
     call(env, &class, |env| {
         let location = Location {
@@ -39,10 +41,12 @@ pub fn connect<'local>(
         timeouts_ms.get_region(env, 0, &mut given_ms)?;
         let [timeout, transfer_timeout, connect_timeout] =
             given_ms.map(|ms| u64::try_from(ms).ok().map(Duration::from_millis));
+        let immutable = optional_text(env, &immutable)?.unwrap_or_default().parse().map_err(Error::from)?;
         let default = Config::default();
         let config = Config {
             acts_for: optional_text(env, &acts_for)?,
             interface: "hadoop",
+            consistency: Consistency { asks_store, immutable },
             timeout: timeout.unwrap_or(default.timeout),
             transfer_timeout: transfer_timeout.unwrap_or(default.transfer_timeout),
             connect_timeout: connect_timeout.unwrap_or(default.connect_timeout),

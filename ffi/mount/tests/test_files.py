@@ -169,6 +169,14 @@ def test_a_full_store_fails_the_close_and_a_read_only_one_the_open(here, cluster
             (here / "small/f").write_bytes(bytes(2 * MIB))
         with raises(errno.EROFS):
             open(here / "fixed/f", "a")
+        with open(here / "fixed/f"):
+            cluster.run("mount", "set", f"{directory}/fixed", "--read-only=false")
+            with open(here / "fixed/f", "a") as file:
+                file.write("new\n")
+            cluster.run("mount", "set", f"{directory}/fixed", "--read-only")
+            with raises(errno.EROFS):
+                open(here / "fixed/f", "a")
+        assert (tmp_path / "fixed/f").read_text() == "old\nnew\n"
         assert (here / "small/f").read_text() == "old\n"
         cluster.run("mount", "rm", f"{directory}/small")
     finally:

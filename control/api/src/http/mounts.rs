@@ -44,7 +44,7 @@ struct NewMount {
     mode: Option<String>,
 }
 
-/// Changes to the options of a mount.
+/// Changes to the settings of a mount.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 struct MountChange {
@@ -56,6 +56,10 @@ struct MountChange {
     /// Options to remove.
     #[serde(default)]
     unset: Vec<String>,
+    /// Whether to refuse writes from now on.
+    read_only: Option<bool>,
+    /// How long cached metadata is used from now on; -1 for ever.
+    sync_interval_ms: Option<i64>,
 }
 
 /// A mount to check.
@@ -84,11 +88,13 @@ async fn add_mount(caller: Caller, Body(mount): Body<NewMount>) -> Reply<Json<Mo
     caller.query(move |client| Ok(client.mount_add(&path, &uri, options)?.into())).await
 }
 
-/// Changes options of a mount, if the under-store works with them. For administrators.
+/// Changes settings of a mount, if the under-store works with them. For administrators.
 #[utoipa::path(patch, path = "/mounts", tag = "mounts", request_body = MountChange,
     responses((status = OK, body = Mount)))]
 async fn change_mount(caller: Caller, Body(change): Body<MountChange>) -> Reply<Json<Mount>> {
-    caller.query(move |client| Ok(client.mount_set(&change.path, secrets(change.options), change.unset)?.into())).await
+    let MountChange { path, options, unset, read_only, sync_interval_ms } = change;
+    let change = citius_client::MountChange { options: secrets(options), unset, read_only, sync_interval_ms };
+    caller.query(move |client| Ok(client.mount_set(&path, change)?.into())).await
 }
 
 /// Removes a mount. The files stay in the under-store. For administrators.

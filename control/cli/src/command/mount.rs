@@ -3,9 +3,9 @@
 use crate::args::{GlobalArgs, MountCommand};
 use crate::error::CliError;
 use crate::output::{escape_unprintable, human_bytes, json_line, print_list, print_warnings, table};
-use crate::serve::mounts::{parse_add_args, parse_options, with_size};
+use crate::serve::mounts::{parse_add_args, parse_options, parse_sync_interval, with_size};
 use citius_api::Mount;
-use citius_client::{Client, Error, NamespacePath};
+use citius_client::{Client, Error, MountChange, NamespacePath};
 use citius_jobs::settings_below;
 use std::io::{self, Write};
 
@@ -23,7 +23,10 @@ pub(crate) fn run(client: &Client, global: &GlobalArgs, command: &MountCommand) 
         MountCommand::Set(args) => {
             let options = parse_options(&with_size(&args.options, args.size.as_deref()))?;
             crate::hub_login::check_token_stays(&options, &args.unset)?;
-            print_mount(&mut out, global, &client.mount_set(&args.path, options, args.unset.clone())?.into())?;
+            let sync_interval_ms = args.sync_interval.as_deref().map(parse_sync_interval).transpose()?;
+            let change =
+                MountChange { options, unset: args.unset.clone(), read_only: args.read_only, sync_interval_ms };
+            print_mount(&mut out, global, &client.mount_set(&args.path, change)?.into())?;
         }
         MountCommand::Ls => print_list(global, &citius_api::mounts(client)?, as_table_with_reasons)?,
         MountCommand::Check(_) => unreachable!("it needs no connection and ran before"),

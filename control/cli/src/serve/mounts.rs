@@ -9,7 +9,9 @@ use crate::home::Home;
 use crate::hub_login::with_hub_login;
 use crate::output::{eprint_line, escape_unprintable};
 use citius_client::raw::wire::without_file_scheme;
-use citius_client::{Attributes, Client, EntryKind, MountInfo, MountOptions, NamespacePath, Secret, Token};
+use citius_client::{
+    Attributes, Client, EntryKind, MountChange, MountInfo, MountOptions, NamespacePath, Secret, Token,
+};
 use clap::ArgMatches;
 use std::path::{Path, PathBuf};
 
@@ -194,7 +196,9 @@ pub(crate) fn ensure(client: &Client, mounts: &[StartupMount], given: &GivenOpti
                 let is_given = |name: &str| mount.options.iter().any(|(given, _)| given.eq_ignore_ascii_case(name));
                 let unset = existing.options.iter().map(|(name, _)| name).filter(|name| !is_given(name));
                 let unset: Vec<String> = unset.cloned().collect();
-                client.mount_set(path.as_str(), mount.options.clone(), unset.clone())?;
+                let change =
+                    MountChange { options: mount.options.clone(), unset: unset.clone(), ..MountChange::default() };
+                client.mount_set(path.as_str(), change)?;
                 for name in unset {
                     eprint_line!(
                         "warning: removed the option {name} from the mount at {path}, because the options of this start \
@@ -235,19 +239,19 @@ pub(crate) fn with_size(options: &[String], size: Option<&str>) -> Vec<String> {
     options.iter().cloned().chain(size.map(|size| format!("{}={size}", citius_client::SCRATCH_SIZE_OPTION))).collect()
 }
 
+/// Parses the value of `--sync-interval` into milliseconds, of which -1 means never.
+pub(crate) fn parse_sync_interval(text: &str) -> Result<i64, CliError> {
+    if text == "never" {
+        return Ok(-1);
+    }
+    let invalid =
+        |error| CliError::usage(format!("invalid --sync-interval {text:?}: {error}; 0 and never are also valid"));
+    Ok(parse_duration(text).map_err(invalid)?.as_millis() as i64)
+}
+
 /// Parses the arguments of `citius mount add` into path, URI and options.
 pub(crate) fn parse_add_args(args: &MountAddArgs) -> Result<(String, String, MountOptions), CliError> {
-    let sync_interval_ms = match args.sync_interval.as_deref() {
-        None => None,
-        Some("never") => Some(-1),
-        Some(text) => Some(
-            parse_duration(text)
-                .map_err(|error| {
-                    CliError::usage(format!("invalid --sync-interval {text:?}: {error}; 0 and never are also valid"))
-                })?
-                .as_millis() as i64,
-        ),
-    };
+    let sync_interval_ms = args.sync_interval.as_deref().map(parse_sync_interval).transpose()?;
     let mode = args.mode.as_ref().map(|mode| mode.apply(0, EntryKind::Directory));
     let permissions = Attributes { mode, ..args.owner.clone().unwrap_or_default() };
     let uri = absolute_uri(&args.uri)?;

@@ -3,6 +3,9 @@
 //! In each round, the worker lists the files under each pinned path, as an ordinary client. It unpins the cached blocks
 //! of files that were deleted or replaced. Then it loads the missing blocks of each file of which it owns at least one
 //! block.
+//!
+//! Budget: the master answers these listings from its cache. So all workers together cost a bucket one listing of the
+//! pinned directory and one recursive listing in each sync interval, as long as the tree fits into that cache.
 
 use citius_client::raw::wire::{Place, Ring, WorkerId};
 use citius_client::{
@@ -80,7 +83,7 @@ impl Rounds {
     /// room for another. Sets `listing_time` to how long the listings took, even if one of them or a load fails.
     fn round(&mut self, listing_time: &mut Duration) -> Result<(), Error> {
         let view = self.pins.view_version();
-        let client = Client::connect(self.endpoint.clone(), Config::without_leases())?;
+        let client = Client::connect(self.endpoint.clone(), Config { cached_names_max: 0, ..Config::default() })?;
         let rules = client.cache_rules()?;
         let mounts = client.mounts()?;
         let started = Instant::now();

@@ -106,6 +106,11 @@ impl Principal {
         self.peer.login.interface == Interface::S3.name()
     }
 
+    /// Whether the caller wants to be as consistent as the under-store, whatever the sync interval.
+    pub(crate) fn asks_store(&self) -> bool {
+        self.peer.login.consistency.asks_store
+    }
+
     /// Whether the caller is `citius fuse` or a CSI volume.
     pub(crate) fn is_posix_mount(&self) -> bool {
         [citius_wire::MOUNT_INTERFACE, "csi"].contains(&self.peer.login.interface.as_str())

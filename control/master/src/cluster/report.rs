@@ -238,7 +238,7 @@ impl Cluster {
             path: mounted.path.as_str().to_owned(),
             uri: mounted.uri_shown.clone(),
             options: mounted.options_shown.clone(),
-            read_only: mounted.check_writable(&mounted.path).is_err(),
+            read_only: !mounted.is_writable(),
             sync_interval_ms: mounted.sync_interval_ms,
             traffic: Box::new(traffic),
             inherits_permissions: self.leader.state(State::inherits_permissions),

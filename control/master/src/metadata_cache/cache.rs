@@ -195,6 +195,19 @@ impl MetadataCache {
         Some(read(&entry.found))
     }
 
+    /// The cached metadata of a file that never changes, however old. Such a file can still be deleted, so this returns
+    /// `None` if a later listing has lacked it.
+    pub(crate) fn immutable_file(&self, mount: MountId, path: &str) -> Option<Found> {
+        let (parent, name) = split(path);
+        let missing_ms = self.directories.lock().get(mount, parent).and_then(|listed| listed.missing_since(name));
+        let (key, mut shard) = self.locate(mount, path);
+        let is_current = |entry: &&Entry| entry.found.file().is_some() && missing_ms < Some(entry.requested_ms);
+        let found = shard.entries.get(&key as &dyn KeyParts).filter(is_current)?.found.clone();
+        shard.hits += 1;
+        shard.saved_requests.count(mount);
+        Some(found)
+    }
+
     /// Returns the greatest age that the metadata of a path can have if it is looked up now.
     pub(crate) fn age_ms(&self, mount: MountId, path: &str, interval: SyncInterval, now_ms: u64) -> u64 {
         let (key, shard) = self.locate(mount, path);

@@ -226,6 +226,16 @@ impl<T: Clone + Default> Walks<T> {
         })
     }
 
+    /// Records that a program has announced a walk of the whole tree below `top`, so that it need not be detected. A
+    /// recursive listing that is under way goes on, and serves both programs.
+    pub(crate) fn on_announced(&mut self, top: &str, period_ms: Range<u64>) {
+        let walk = self.0.get_or_insert_mut_ref(top, Walk::default);
+        if period_ms.start >= walk.until_ms {
+            *walk = Walk::default();
+        }
+        walk.begin_shuffled(top, |_| Some(0), PAGES_MAX as u32, period_ms.end);
+    }
+
     /// Records that a directory listing was served from the cache. That suggests that prefetching pays off, so each
     /// tree walk that covers the directory may prefetch a little more.
     pub(crate) fn on_hit(&mut self, directory: &str) {

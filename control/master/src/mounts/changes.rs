@@ -3,7 +3,6 @@
 use std::path::Path;
 use std::time::Duration;
 
-use citius_understore::MountSpec as StoreSpec;
 use citius_wire::{Failure, MountId, NamespacePath, Operation, Outcome, SCRATCH_URI, Secret, Status};
 use tokio::sync::RwLockWriteGuard;
 use tokio::time::timeout;
@@ -12,9 +11,9 @@ use super::Mounts;
 use crate::failure;
 use crate::namespace::resolve::{PathEntry, parse_store_path};
 use crate::path_locks::{LockRequest, LockScope};
-use crate::state::{Caller, Change, MountOptions, Overlay, Reply, SCRATCH_FORMAT};
+use crate::state::{Caller, Change, MOUNT_SETTINGS_FORMAT, Mount, MountOptions, Overlay, Reply, SCRATCH_FORMAT};
 use crate::stored_attributes::Use;
-use crate::stores::table::{check_options, folder_of, mount_spec, open_checked, store_spec};
+use crate::stores::table::{folder_of, mount_spec, open_checked, store_spec};
 
 /// How long an unmount waits for the mount's file attributes to be written to its bucket.
 const STORE_ATTRIBUTES_TIMEOUT: Duration = Duration::from_secs(10);
@@ -61,21 +60,9 @@ impl Mounts {
                 drop(self.resolver.stored.load(&[path.as_str()], Use::Name).await);
                 Ok(reply)
             }
-            Operation::MountSet { options, unset, .. } => {
-                let (spec, options) = self.spec_with(&path, options, &unset)?;
-                let previous_traffic =
-                    self.mount_at(&path).and_then(|id| self.leader.stores.get(id)?.traffic().cloned());
-                let store = open_checked(self.leader.config.under_stores, &spec, previous_traffic).await?;
-                if store.is_personal() {
-                    self.check_has_mode(&path)?;
-                }
-                let path = path.as_str().to_owned();
-                let reply = self.leader.propose_mount(caller, Change::MountSet { path, options }, store).await?;
-                if let Reply::Mount(id) = reply {
-                    // The new options may point to another endpoint or account, so cached metadata may be wrong.
-                    self.resolver.cache.changed_under(id, "");
-                }
-                Ok(reply)
+            Operation::MountSet { options, unset, read_only, sync_interval_ms, .. } => {
+                let mount = self.mount_with(&path, options, &unset)?;
+                self.set_mount(caller, mount, read_only, sync_interval_ms).await
             }
             _ => {
                 let id = self.mount_at(&path);
@@ -96,6 +83,40 @@ impl Mounts {
                 Ok(reply)
             }
         }
+    }
+
+    /// Logs the new options of `mount` and the other changes, if its under-store works with them.
+    async fn set_mount(
+        &self,
+        caller: Caller,
+        mount: Mount,
+        read_only: Option<bool>,
+        sync_interval_ms: Option<i64>,
+    ) -> Result<Reply, Failure> {
+        let spec = mount_spec(
+            self.leader.stores.uri(&mount),
+            mount.options.0.clone(),
+            read_only.unwrap_or(mount.read_only),
+            sync_interval_ms.or(Some(mount.sync_interval_ms)),
+        )?;
+        if read_only.is_some() || sync_interval_ms.is_some() {
+            self.leader.require_format(MOUNT_SETTINGS_FORMAT)?;
+        }
+        let previous_traffic = self.leader.stores.get(mount.id).and_then(|mounted| mounted.traffic().cloned());
+        let store_spec = store_spec(&spec.uri, &spec.options.0, spec.read_only);
+        let store = open_checked(self.leader.config.under_stores, &store_spec, previous_traffic).await?;
+        if store.is_personal() {
+            self.check_has_mode(&mount.path)?;
+        }
+        if spec.read_only && !mount.read_only {
+            self.store_attributes(&mount.path).await;
+        }
+        let change =
+            Change::MountSet { path: mount.path.into_string(), options: spec.options, read_only, sync_interval_ms };
+        let reply = self.leader.propose_mount(caller, change, store).await?;
+        // The new options may point to another endpoint or account, so cached metadata may be wrong.
+        self.resolver.cache.changed_under(mount.id, "");
+        Ok(reply)
     }
 
     /// Updates the repositories at, above or below `path` to the newest commits of their branches, and invalidates the
@@ -125,12 +146,12 @@ impl Mounts {
         Err(Failure::new(Status::InvalidArgument, message))
     }
 
-    /// Writes the unsaved file attributes (such as owners and modes) of a mount to its bucket before an unmount. The
-    /// bucket may be gone for good, so a failure does not prevent the unmount.
+    /// Writes the unsaved file attributes (such as owners and modes) of a mount to its bucket, before it is removed or
+    /// becomes read-only. The bucket may be gone for good, so a failure prevents neither.
     async fn store_attributes(&self, mount: &NamespacePath) {
         let stored = timeout(STORE_ATTRIBUTES_TIMEOUT, self.resolver.stored.store_all(mount, |_| true)).await;
         if !matches!(stored, Ok(Ok(()))) {
-            tracing::warn!(%mount, "cannot store the last changes of attributes in the bucket; they end with the mount");
+            tracing::warn!(%mount, "cannot store the last changes of attributes in the bucket; only the masters have them");
         }
     }
 
@@ -182,20 +203,19 @@ impl Mounts {
         }
     }
 
-    /// The specification of a mount after setting `options` and removing `unset`.
-    fn spec_with(
+    /// A copy of a mount, after setting `options` and removing `unset`.
+    fn mount_with(
         &self,
         path: &NamespacePath,
         options: Vec<(String, Secret)>,
         unset: &[String],
-    ) -> Result<(StoreSpec, MountOptions), Failure> {
+    ) -> Result<Mount, Failure> {
         let mount = self.mount_at(path).and_then(|id| self.leader.state(|state| state.mount(id).cloned()));
         let mount = mount.ok_or_else(|| {
             let message = format!("nothing is mounted at {path}: `citius mount ls` shows what is mounted where");
             Failure::new(Status::NotFound, message)
         })?;
         let is_same = |one: &str, other: &str| one.eq_ignore_ascii_case(other);
-        let uri = self.leader.stores.uri(&mount).to_owned();
         let mut merged = mount.options.0;
         for name in unset {
             let Some(at) = merged.iter().position(|(known, _)| is_same(known, name)) else {
@@ -211,8 +231,7 @@ impl Mounts {
                 None => merged.push((name, value)),
             }
         }
-        check_options(&uri, &merged)?;
-        Ok((store_spec(&uri, &merged, mount.read_only), MountOptions(merged)))
+        Ok(Mount { options: MountOptions(merged), ..mount })
     }
 
     /// Refuses to mount at an existing mount point, before the under-store is contacted. The replicated state machine

@@ -47,6 +47,7 @@ impl Reliance {
     /// made, and would not notice the time saved.
     pub(crate) fn of(principal: &Principal, serial: Serial, waits_for_store: bool) -> Self {
         match principal.peer.login.interface.as_str() {
+            _ if principal.asks_store() => Self::Never,
             "http" => Self::Never,
             "cli" if serial < COMMAND_REQUESTS_MAX => Self::Never,
             _ if waits_for_store => Self::Recent,

@@ -170,6 +170,9 @@ impl Reader {
             && mounted.interval != SyncInterval::Zero
             && !self.leader.state(|state| is_unsettled(state, path));
         let age_max = if may_be_cached { mounted.interval } else { SyncInterval::Zero };
+        if may_be_cached && list.begins_walk {
+            self.resolver.expect_walk(mounted, path);
+        }
         let listing = Some(StoreListing::new(mounted, path, &list.after, age_max, Trust::Replaces));
         let mut cursor = StoreCursor { listing, entries: VecDeque::new(), unnameable: 0 };
         match cursor.refill(&self.resolver).await {

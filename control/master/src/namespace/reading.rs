@@ -56,6 +56,7 @@ impl Reader {
         let links = Links::of(principal);
         if batch.operations.len() > INLINE_OPERATIONS_MAX
             || user.role < UserRole::Reader
+            || principal.asks_store()
             || self.leader.check_read_lease().is_err()
         {
             return false;
@@ -121,7 +122,7 @@ impl Reader {
     pub(crate) async fn stat(&self, principal: &Principal, path: &str, now_ms: u64) -> Result<Outcome, Failure> {
         let path = NamespacePath::parse(path)?;
         let resolved = self.resolver.resolve_for(Some(principal), &path, now_ms).await?;
-        if matches!(resolved.entry, PathEntry::StoredFile(_) | PathEntry::Missing) {
+        if matches!(resolved.entry, PathEntry::StoredFile(_) | PathEntry::Missing) && !principal.asks_store() {
             self.resolver.note_reader(&resolved.mounted, &path, now_ms);
         }
         Ok(Outcome::Info(self.resolved_info(&resolved, &path)?))
@@ -141,6 +142,9 @@ impl Reader {
         let mut resolved = self.resolver.resolve_for(Some(principal), &path, now_ms).await?;
         if matches!(&resolved.entry, PathEntry::StoredFile(file) if Some(file.version) == stale) {
             resolved.entry = self.resolver.stat_uncached(&resolved.mounted, &path).await?.into();
+        }
+        if !principal.asks_store() {
+            self.note_open(&resolved, &path, now_ms);
         }
         Ok(Outcome::Opened(Box::new(self.grant_read(&resolved, &path, now_ms)?)))
     }
@@ -218,9 +222,16 @@ impl Reader {
             }
             let Some(answer) = self.resolver.try_query_state(&path)? else { return Ok(None) };
             let Some(resolved) = self.resolver.try_resolve(&path, answer, now_ms)? else { return Ok(None) };
+            self.note_open(&resolved, &path, now_ms);
             self.grant_read(&resolved, &path, now_ms).map(|opened| Some(Outcome::Opened(Box::new(opened))))
         };
         answer().transpose()
+    }
+
+    fn note_open(&self, resolved: &ResolvedPath, path: &NamespacePath, now_ms: u64) {
+        if matches!(resolved.entry, PathEntry::StoredFile(_)) {
+            self.resolver.note_reader(&resolved.mounted, path, now_ms);
+        }
     }
 
     pub(crate) fn open_if_cached(&self, path: &str, now_ms: u64) -> Result<Outcome, Failure> {
@@ -271,7 +282,6 @@ impl Reader {
             PathEntry::StoredFile(file) => {
                 check_followed(&info)?;
                 self.note_earlier_versions(&resolved.mounted, store_path, file);
-                self.resolver.note_reader(&resolved.mounted, path, now_ms);
                 let origin = Origin::UnderStore { token: file.token.as_bytes().to_vec() };
                 (origin, self.blocks_of(mount, store_path, file.version), self.leader.state(|state| state.ring().epoch))
             }
@@ -330,6 +340,8 @@ impl Reader {
             is_in_bucket: (source.is_some() || matches!(resolved.entry, PathEntry::StoredFile(_)))
                 && resolved.mounted.open().is_some_and(|store| store.bucket().is_some()),
             read_type: resolved.mounted.read_type,
+            is_read_only: !resolved.mounted.is_writable(),
+            may_be_outdated: resolved.mounted.interval != SyncInterval::Zero,
             may_prefetch: resolved.mounted.may_prefetch && resolved.mounted.is_remote(),
             hold: None,
         })

@@ -182,6 +182,12 @@ pub(super) fn listed_as_missing(
     false
 }
 
+/// Whether the reader or the mount has declared that a file of this name never changes once it is written.
+fn is_immutable(reader: &Principal, mounted: &Mounted, path: &NamespacePath) -> bool {
+    let declared = [&reader.peer.login.consistency.immutable, &mounted.immutable];
+    path.name().is_some_and(|name| declared.iter().any(|patterns| patterns.matches(name)))
+}
+
 /// Whether the under-store accepts this path as the name of a file or directory.
 pub(crate) fn is_valid_name(store: &dyn UnderStore, store_path: &str) -> bool {
     let capabilities = store.capabilities();
@@ -306,6 +312,9 @@ impl Resolver {
     /// Like `resolve`, but may save a stat by reporting a path as missing if a cached listing of its parent lacks it.
     /// This is done only if `reader` is a client that caches metadata itself. CLI commands and jobs are excluded,
     /// because they are often given a path that another program has just created.
+    ///
+    /// Budget: no request for a cached immutable file. Otherwise one if the reader asks the store, or the cached
+    /// metadata has expired.
     pub(crate) async fn resolve_for(
         &self,
         reader: Option<&Principal>,
@@ -326,6 +335,18 @@ impl Resolver {
         let previous = self.cache.last(id, store_path);
         let parsed = parse_store_path(&mounted, path)?;
         let interval = if is_changing { SyncInterval::Zero } else { mounted.interval };
+        if !is_changing
+            && reader.is_some_and(|reader| is_immutable(reader, &mounted, path))
+            && let Some(found) = self.cache.immutable_file(id, store_path)
+        {
+            return Ok(ResolvedPath { mounted, entry: found.into() });
+        }
+        let is_file_likely = previous.is_none() && self.cache.has_found_file_beside(id, store_path);
+        let likely = if is_file_likely { Likely::File } else { Likely::DirectoryOrNothing };
+        if reader.is_some_and(Principal::asks_store) {
+            let found = Box::pin(self.stat_likely(&mounted, path, likely)).await?;
+            return Ok(ResolvedPath { mounted, entry: found.into() });
+        }
         // Cached metadata is served until it expires, also while the store is unavailable.
         if let Some(found) = self.cache.fresh(id, store_path, interval, now_ms) {
             return Ok(ResolvedPath { mounted, entry: found.into() });
@@ -335,8 +356,6 @@ impl Resolver {
         {
             return Ok(ResolvedPath { mounted, entry: PathEntry::Missing });
         }
-        let is_file_likely = previous.is_none() && self.cache.has_found_file_beside(id, store_path);
-        let likely = if is_file_likely { Likely::File } else { Likely::DirectoryOrNothing };
         let answer = stat_store(Arc::clone(mounted.store()?), id, parsed, path.clone(), previous, likely);
         let found = self.cache.get(id, store_path, interval, now_ms, answer).await?;
         Ok(ResolvedPath { mounted, entry: found.into() })

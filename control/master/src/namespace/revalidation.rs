@@ -91,6 +91,7 @@ impl Resolver {
     pub(crate) fn note_reader(&self, mounted: &Mounted, path: &NamespacePath, now_ms: u64) {
         if is_worth_listing(mounted)
             && let (Some(directory), Some(name)) = (path.parent_str(), path.name())
+            && !mounted.immutable.matches(name)
             && let Some(task) = self.revalidations.readers.lock().on_use(directory, name, now_ms)
             && let Some(directory) = path.parent()
         {

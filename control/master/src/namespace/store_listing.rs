@@ -88,8 +88,8 @@ impl StoreListing {
         let directory = relative_to_mount(&self.mounted, &self.path);
         if self.request.is_none() {
             let at_ms = resolver.leader.now_ms();
-            let stamp =
-                (*interval != SyncInterval::Zero).then(|| cache.begin_listing(*id, directory, *interval, at_ms));
+            let is_kept = *interval != SyncInterval::Zero || !self.mounted.immutable.is_empty();
+            let stamp = is_kept.then(|| cache.begin_listing(*id, directory, *interval, at_ms));
             let pages = self.mounted.store()?.list(&parse_store_path(&self.mounted, &self.path)?, &self.after);
             self.request = Some(Request { pages, at_ms, stamp });
         }

@@ -7,6 +7,7 @@
 //! program that lists its directories. `revalidation` lists one directory again and again for programs that only open
 //! its files. `staging` lists the directory of a job for tasks that create names in it.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use citius_understore::TreePages;
@@ -35,7 +36,18 @@ pub(super) enum TreeListing {
     Ended,
 }
 
+/// The time during which a tree walk that begins now may fetch pages.
+fn period_ms(mounted: &Mounted, now_ms: u64) -> Range<u64> {
+    now_ms..now_ms + WALK_MS_MAX.min(mounted.interval.as_ms() / 2)
+}
+
 impl Resolver {
+    /// Notes that a client is about to list all directories below `top`. Costs no request until one of them misses the
+    /// cache.
+    pub(super) fn expect_walk(&self, mounted: &Mounted, top: &NamespacePath) {
+        self.walks.lock().on_announced(top.as_str().trim_end_matches('/'), period_ms(mounted, self.leader.now_ms()));
+    }
+
     /// Returns the first page of a directory from `cached_page`. On a miss during a tree walk, it fetches the walk's
     /// next pages and tries again.
     pub(super) async fn first_cached_page(
@@ -48,13 +60,12 @@ impl Resolver {
         let now_ms = self.leader.now_ms();
         let mut page = cached_page();
         if page.is_none() && is_worth_listing(mounted) && *directory != mounted.path {
-            let period_ms = now_ms..now_ms + WALK_MS_MAX.min(mounted.interval.as_ms() / 2);
             let size = |top: &str| {
                 let top = NamespacePath::parse(if top.is_empty() { "/" } else { top }).ok()?;
                 self.cache.tree_pages((mounted.id, top.relative_to(&mounted.path)?), mounted.interval, now_ms)
             };
             let WalkStep { top, first, listing, pages_max } =
-                walks.lock().on_miss(directory.as_str(), period_ms, size)?;
+                walks.lock().on_miss(directory.as_str(), period_ms(mounted, now_ms), size)?;
             // Give up if the walk began in a mount above this one, because a listing covers only one mount.
             let first = NamespacePath::parse(&first).ok().filter(|first| first.is_under(&mounted.path))?;
             let mut listing = listing.lock().await;

@@ -397,8 +397,9 @@ impl<'a> Dispatcher<'a> {
                 now_ms,
             )
         };
-        let mut requests =
-            self.principal.iter().find(|principal| Links::of(principal) == Links::Followed).map_or(0, answer_stats);
+        let takes_cached_stats =
+            |principal: &&Principal| Links::of(principal) == Links::Followed && !principal.asks_store();
+        let mut requests = self.principal.iter().find(takes_cached_stats).map_or(0, answer_stats);
         let next_step = loop {
             if self.out.len() >= REPLY_BYTES_TARGET {
                 break NextStep::SendReplies;

@@ -14,7 +14,9 @@ use std::time::Duration;
 
 use citius_understore::{Folder, KeptAttributes, MountSpec as StoreSpec, Registry, Traffic, UnderStore, redact};
 use citius_wire::units::{SECTOR_BYTES, parse_size};
-use citius_wire::{Failure, MountId, NamespacePath, ReadType, SCRATCH_SIZE_OPTION, SCRATCH_URI, Secret, Status};
+use citius_wire::{
+    Failure, MountId, NamePatterns, NamespacePath, ReadType, SCRATCH_SIZE_OPTION, SCRATCH_URI, Secret, Status,
+};
 use hashbrown::HashMap;
 use parking_lot::{Mutex, RwLock};
 
@@ -60,6 +62,8 @@ pub(crate) struct Mounted {
     pub(crate) folder_permissions: Option<Arc<FolderPermissions>>,
     pub(crate) interval: SyncInterval,
     pub(crate) sync_interval_ms: i64,
+    /// The files that never change once they are written.
+    pub(crate) immutable: NamePatterns,
     /// The URI without secrets.
     pub(crate) uri_shown: String,
     /// The options without secrets.
@@ -134,18 +138,19 @@ struct OwnOptions {
     permissions: Option<String>,
     attributes: Option<String>,
     size: Option<String>,
+    immutable: Option<NamePatterns>,
 }
 
 impl OwnOptions {
-    const NAMES: [&str; 5] =
-        [ReadType::MOUNT_OPTION, "prefetch", Mount::PERMISSIONS_OPTION, "attributes", SCRATCH_SIZE_OPTION];
+    const NAMES: [&str; 6] =
+        [ReadType::MOUNT_OPTION, "prefetch", Mount::PERMISSIONS_OPTION, "attributes", SCRATCH_SIZE_OPTION, "immutable"];
 
     /// # Errors
     /// `InvalidArgument` for an unknown value.
     fn of(options: &[(String, Secret)]) -> Result<Self, Failure> {
         let find =
             |own| options.iter().find(|(name, _)| name.eq_ignore_ascii_case(own)).map(|(_, value)| value.expose());
-        let [read_type, prefetch, permissions, attributes, size] = Self::NAMES.map(find);
+        let [read_type, prefetch, permissions, attributes, size, immutable] = Self::NAMES.map(find);
         let invalid = |text: String| Failure::new(Status::InvalidArgument, text);
         let no_boolean = |_| invalid("the option prefetch must be true or false".to_owned());
         if !matches!(permissions, None | Some("mount" | "folder")) {
@@ -157,6 +162,7 @@ impl OwnOptions {
         Ok(Self {
             attributes: attributes.map(str::to_owned),
             size: size.map(str::to_owned),
+            immutable: immutable.map(str::parse).transpose()?,
             permissions: permissions.map(str::to_owned),
             read_type: read_type.map(str::parse).transpose().map_err(invalid)?,
             may_prefetch: prefetch.map(str::parse).transpose().map_err(no_boolean)?,
@@ -170,6 +176,7 @@ impl OwnOptions {
             self.permissions.clone(),
             self.attributes.clone(),
             self.size.clone(),
+            self.immutable.as_ref().map(|patterns| patterns.as_str().to_owned()),
         ];
         Self::NAMES.into_iter().zip(values).filter_map(|(name, value)| Some((name.to_owned(), value?)))
     }
@@ -242,6 +249,7 @@ impl Mounted {
             folder_permissions: mount.has_folder_permissions().then(|| FolderPermissions::new(folder_of(uri))),
             interval: SyncInterval::from_ms(mount.sync_interval_ms)?,
             sync_interval_ms: mount.sync_interval_ms,
+            immutable: own.immutable.unwrap_or_default(),
             uri_shown: redact(uri),
             options_shown: options_shown.into_iter().collect(),
             under_stores,
@@ -306,6 +314,10 @@ impl Mounted {
         self.store.get().map(|store| store.traffic()).or(self.previous_traffic.as_ref())
     }
 
+    pub(crate) fn is_writable(&self) -> bool {
+        !self.read_only && self.open().is_none_or(|store| store.capabilities().writes)
+    }
+
     /// Refuses changes if the mount is read-only or its under-store supports no writes, before anything is logged or
     /// sent.
     ///
@@ -314,7 +326,7 @@ impl Mounted {
     pub(crate) fn check_writable(&self, path: &NamespacePath) -> Result<(), Failure> {
         let message = if self.read_only {
             format!("{path} lies in the mount at {}, which is read-only", self.path)
-        } else if self.open().is_some_and(|store| !store.capabilities().writes) {
+        } else if !self.is_writable() {
             let at = &self.path;
             let uri = &self.uri_shown;
             format!("{path} lies in the mount at {at}, whose under-store {uri} takes no writes: write to another mount")

@@ -86,13 +86,23 @@ fn read_type_of_a_mount_reaches_readers_but_not_under_stores() {
         path: "/".into(),
         options: vec![("read_type".into(), value.into())],
         unset: vec![],
+        read_only: None,
+        sync_interval_ms: None,
     };
     let Ok(Outcome::Mount(mount)) = client.one(set("NO_CACHE")) else { panic!("refused") };
     assert_eq!(mount.options, [("read_type".to_owned(), "no-cache".to_owned())]);
     assert_eq!(status(client.one(set("never"))), Status::InvalidArgument);
     assert_eq!(client.open("/f").unwrap().read_type, ReadType::NoCache);
     assert!(register(&mut client, 1, 1).view.mounts[0].options.is_empty());
-    client.one(Operation::MountSet { path: "/".into(), options: vec![], unset: vec!["read_type".into()] }).unwrap();
+    client
+        .one(Operation::MountSet {
+            path: "/".into(),
+            options: vec![],
+            unset: vec!["read_type".into()],
+            read_only: None,
+            sync_interval_ms: None,
+        })
+        .unwrap();
     assert_eq!(client.open("/f").unwrap().read_type, ReadType::Cache);
 }
 

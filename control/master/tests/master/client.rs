@@ -206,7 +206,13 @@ impl Client {
 
     /// All pages of a listing.
     pub(crate) fn pages(&mut self, path: &str, after: &str, limit: u64) -> Result<Vec<ListPage>, Failure> {
-        let id = self.send(&List { path: path.into(), after: after.into(), limit, may_be_cached: false });
+        let id = self.send(&List {
+            path: path.into(),
+            after: after.into(),
+            limit,
+            may_be_cached: false,
+            begins_walk: false,
+        });
         let mut pages = Vec::new();
         loop {
             let (answered, more, page) = self.receive::<List>().expect("the connection is open");

@@ -123,7 +123,13 @@ fn setting_options_clears_the_cache_and_keeps_traffic_totals() {
     };
     let before = counted();
     assert!(before.0 > 0 && before.1 > 0, "{before:?}");
-    let set = Operation::MountSet { path: "/m".into(), options: vec![], unset: vec![] };
+    let set = Operation::MountSet {
+        path: "/m".into(),
+        options: vec![],
+        unset: vec![],
+        read_only: None,
+        sync_interval_ms: None,
+    };
     assert!(matches!(rig.client_as(2).one(set).unwrap(), Outcome::Mount(_)));
     let after = counted();
     assert!(after.0 >= before.0 && after.1 >= before.1, "{before:?}, then {after:?}");

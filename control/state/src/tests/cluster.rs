@@ -114,6 +114,31 @@ fn mount_options_can_be_replaced() {
     assert!(fixture.state.mount(DATA).unwrap().generation > generation, "equal options count as a change too");
 }
 
+/// A file that was acknowledged could never be persisted in a read-only mount.
+#[test]
+fn a_mount_becomes_read_only_when_its_store_has_all_changes() {
+    let set = |path: &str, read_only| Change::MountSet {
+        path: path.to_owned(),
+        options: MountOptions(Vec::new()),
+        read_only: Some(read_only),
+        sync_interval_ms: Some(-1),
+    };
+    let mut unpersisted = Fixture::new();
+    unpersisted.file(key(1), "/a/file");
+    let mut written = Fixture::new();
+    written.done(Change::Create(create(key(1), "/a/file", WriteType::CacheThrough)));
+    let mut deleted = Fixture::new();
+    deleted.begun(delete("/a/file", false));
+    for mut fixture in [unpersisted, written, deleted] {
+        assert_eq!(fixture.refused(set("/", true)), Status::FileBusy);
+        for read_only in [true, false] {
+            fixture.done(set("/data", read_only));
+            let mount = fixture.state.mount(DATA).unwrap();
+            assert_eq!((mount.read_only, mount.sync_interval_ms), (read_only, -1));
+        }
+    }
+}
+
 #[test]
 fn secrets_never_print() {
     let mut fixture = Fixture::new();

@@ -92,7 +92,7 @@ fn mount_add(path: &str) -> Change {
 
 fn mount_set(path: &str, region: &str) -> Change {
     let options = MountOptions(vec![("aws_region".to_owned(), region.into())]);
-    Change::MountSet { path: path.to_owned(), options }
+    Change::MountSet { path: path.to_owned(), options, read_only: None, sync_interval_ms: None }
 }
 
 fn mount_of(path: &str) -> MountId {

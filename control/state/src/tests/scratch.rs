@@ -96,7 +96,7 @@ fn the_least_recently_used_files_go_but_no_open_one() {
     assert_eq!(scratch.write(8, 4), Err(Status::NoSpace));
     assert_eq!(scratch.names(), ["1", "2", "5"], "a refused file evicts nothing");
 
-    scratch.log(Change::MountSet { path: "/kv".to_owned(), options: size(1) });
+    scratch.log(Change::MountSet { path: "/kv".to_owned(), options: size(1), read_only: None, sync_interval_ms: None });
     assert_eq!(scratch.after(0), [2, 5]);
 }
 

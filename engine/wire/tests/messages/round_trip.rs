@@ -92,7 +92,7 @@ fn operation() -> impl Strategy<Value = Operation> {
         ),
         (name(), vec((name(), name()), 0..4), vec(name(), 0..4)).prop_map(|(path, options, unset)| {
             let options = options.into_iter().map(|(name, value)| (name, value.into())).collect();
-            Operation::MountSet { path, options, unset }
+            Operation::MountSet { path, options, unset, read_only: None, sync_interval_ms: None }
         }),
         Just(Operation::MountList),
         (file_key(), bytes()).prop_map(|(file, record)| Operation::StageStarted { file, record }),

@@ -2,13 +2,14 @@
 
 use super::{File, Writer, forward, wait};
 use crate::{
-    AsyncClient, AsyncListing, Cached, Config, CreateOptions, Endpoint, Error, EvictionMark, MountOptions, Written,
+    AsyncClient, AsyncListing, Cached, Config, CreateOptions, Endpoint, Error, EvictionMark, MountChange, MountOptions,
+    Written,
 };
 use citius_rpc::{STOP_CHECK_INTERVAL, race};
 use citius_wire::{
     Attributes, BacklogInfo, CacheRuleInfo, ClientId, ClusterInfo, FileInfo, JobId, JobInfo, JobOperation, JobOutcome,
     JobSpec, LineageId, LineageInfo, LineageSpec, MasterHealth, MasterInfo, MountCheckup, MountInfo, Operation,
-    Outcome, ReadType, RunReport, Secret, StateDigest, Ttl, TtlInfo, WorkerStatus, WriterInfo,
+    Outcome, ReadType, RunReport, StateDigest, Ttl, TtlInfo, WorkerStatus, WriterInfo,
 };
 use core::cell::Cell;
 use core::task::{Poll, ready};
@@ -55,7 +56,7 @@ impl Client {
         async fn writers(path: &str) -> Vec<WriterInfo>;
 
         async fn mount_add(path: &str, uri: &str, options: MountOptions) -> MountInfo;
-        async fn mount_set(path: &str, options: Vec<(String, Secret)>, unset: Vec<String>) -> MountInfo;
+        async fn mount_set(path: &str, change: MountChange) -> MountInfo;
         async fn mount_remove(path: &str) -> ();
         async fn mount_check(path: &str, may_write: bool) -> MountCheckup;
         async fn report_events(path: &str, message: &str) -> ();
@@ -305,7 +306,7 @@ impl core::fmt::Debug for Client {
 /// An [`AsyncListing`] as an iterator, which blocks while it fetches a page.
 #[derive(Debug)]
 pub struct Listing {
-    listing: AsyncListing,
+    pub(super) listing: AsyncListing,
     is_interrupted: bool,
 }
 

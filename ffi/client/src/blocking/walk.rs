@@ -93,7 +93,9 @@ impl<'a> Walk<'a> {
 
     fn enter(&mut self, entry: &WalkEntry) -> Result<(), Error> {
         if entry.info.kind == EntryKind::Directory {
-            self.open.push((entry.path.clone(), self.client.list(&entry.path)?));
+            let mut entries = self.client.list(&entry.path)?;
+            entries.listing.begins_walk = self.open.is_empty();
+            self.open.push((entry.path.clone(), entries));
         }
         Ok(())
     }

@@ -429,6 +429,8 @@ mod tests {
             read_type: ReadType::Cache,
             properties: Properties::default(),
             may_prefetch: false,
+            is_read_only: false,
+            may_be_outdated: false,
             is_in_bucket: false,
             hold: None,
         };

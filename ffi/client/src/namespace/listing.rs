@@ -27,6 +27,8 @@ pub struct AsyncListing {
     page: std::vec::IntoIter<FileInfo>,
     stream: PageStream,
     unnameable: u64,
+    /// See [`List::begins_walk`].
+    pub(crate) begins_walk: bool,
     /// The directory's lease and the entries received so far, collected for the metadata cache. `None` if the listing
     /// will not be cached.
     leased: Option<(Ticket, LeaseGrant, Vec<FileInfo>)>,
@@ -57,6 +59,7 @@ impl AsyncListing {
             page: Vec::new().into_iter(),
             stream,
             unnameable: 0,
+            begins_walk: false,
             leased: None,
         }
     }
@@ -171,6 +174,7 @@ impl AsyncListing {
             after: self.after.clone(),
             limit: self.remaining.unwrap_or(0),
             may_be_cached: self.client.config.cached_listings,
+            begins_walk: self.begins_walk,
         });
         Ok(Box::new(leader))
     }

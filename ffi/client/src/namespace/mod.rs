@@ -40,6 +40,19 @@ pub struct MountOptions {
     pub permissions: Attributes,
 }
 
+/// Changes of the settings of a mount. The default changes nothing.
+#[derive(Clone, Debug, Default)]
+pub struct MountChange {
+    /// Options to set, such as access keys.
+    pub options: Vec<(String, Secret)>,
+    /// The names of options to remove.
+    pub unset: Vec<String>,
+    /// Whether to reject writes from now on.
+    pub read_only: Option<bool>,
+    /// The new [`MountOptions::sync_interval_ms`].
+    pub sync_interval_ms: Option<i64>,
+}
+
 impl core::fmt::Debug for MountOptions {
     fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
         let names: Vec<_> = self.options.iter().map(|(name, _)| name).collect();
@@ -166,23 +179,24 @@ impl AsyncClient {
         }
     }
 
-    /// Changes options of a mount, such as its access keys: sets `options`, and removes those named in `unset`. The
-    /// under-store stays the same, and cached data remains valid. If the under-store does not work with the new
-    /// options, nothing is changed.
+    /// Changes the settings of a mount. The under-store stays the same, and cached data remains valid. If the
+    /// under-store does not work with the new settings, nothing is changed.
     ///
     /// # Errors
-    /// `NotFound`, `InvalidArgument`, or another status that the master returns.
-    pub async fn mount_set(
-        &self,
-        path: &str,
-        options: Vec<(String, Secret)>,
-        unset: Vec<String>,
-    ) -> Result<MountInfo, Error> {
+    /// `FileBusy` if the mount is to become read-only while its under-store lacks a change; `NotFound`,
+    /// `InvalidArgument`, or another status that the master returns.
+    pub async fn mount_set(&self, path: &str, change: MountChange) -> Result<MountInfo, Error> {
         let path = parse_path(path)?;
-        match self.execute(Operation::MountSet { path: path.to_string(), options, unset }, &path).await? {
-            Outcome::Mount(mount) => Ok(*mount),
-            _ => Err(self.unexpected_outcome()),
+        let MountChange { options, unset, read_only, sync_interval_ms } = change;
+        let operation = Operation::MountSet { path: path.to_string(), options, unset, read_only, sync_interval_ms };
+        let Outcome::Mount(mount) = self.execute(operation, &path).await? else {
+            return Err(self.unexpected_outcome());
+        };
+        if read_only == Some(false) {
+            // A worker refuses writes until a heartbeat has told it of the change.
+            self.wait_for_workers().await?;
         }
+        Ok(*mount)
     }
 
     /// Removes a mount. The files remain in the under-store.
@@ -427,7 +441,7 @@ fn operation_bytes(operation: &Operation) -> usize {
             from.len() + to.len()
         }
         Operation::MountAdd { path, uri, options, .. } => path.len() + uri.len() + options_bytes(options),
-        Operation::MountSet { path, options, unset } => {
+        Operation::MountSet { path, options, unset, .. } => {
             path.len() + options_bytes(options) + unset.iter().map(|name| name.len() + 16).sum::<usize>()
         }
         Operation::StageStarted { record, .. } | Operation::PublishIntent { record, .. } => record.len(),

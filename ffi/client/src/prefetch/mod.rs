@@ -141,6 +141,6 @@ impl ClientInner {
                 prefetcher.siblings(directory).into_iter().for_each(Siblings::on_refused);
             }
         };
-        join_all(Version::open_all(self, paths).await.into_iter().map(load)).await;
+        join_all(Version::open_listed(self, paths).await.into_iter().map(load)).await;
     }
 }

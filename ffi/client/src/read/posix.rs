@@ -32,6 +32,16 @@ impl AsyncClient {
 }
 
 impl AsyncFile {
+    /// Whether the file's mount refused writes when the file was opened.
+    pub fn is_read_only(&self) -> bool {
+        self.0.current().is_read_only
+    }
+
+    /// Whether the file's mount has a sync interval, so that its under-store may have another version already.
+    pub fn may_be_outdated(&self) -> bool {
+        self.0.current().may_be_outdated
+    }
+
     /// Returns a read-only descriptor of a sealed memory file with this file's verified content. The memory belongs to
     /// the worker on this host, which cannot reuse it while the descriptor is open or mapped.
     ///

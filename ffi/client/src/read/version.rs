@@ -29,6 +29,8 @@ pub(crate) struct Version {
     /// the mount's.
     pub(crate) read_type: ReadType,
     pub(crate) may_prefetch: bool,
+    pub(crate) is_read_only: bool,
+    pub(crate) may_be_outdated: bool,
     pub(crate) is_in_bucket: bool,
     /// Protects the file from eviction while it is open. Set only for files in scratch directories, which exist only in
     /// the cache.
@@ -57,6 +59,9 @@ pub(crate) struct ReadAccess {
     generation: u64,
 }
 
+/// Makes the operation that opens a path.
+type OpenOperation = fn(&ClientInner, &NamespacePath) -> Operation;
+
 impl Version {
     /// Opens a path, using a cached result instead of asking the master if a metadata lease covers the path.
     pub(crate) async fn open_leased(client: &ClientInner, path: &NamespacePath) -> Result<Self, Error> {
@@ -74,12 +79,31 @@ impl Version {
     }
 
     /// Opens many paths with batched calls to the master. Returns the results in the order of `paths`.
-    #[boxed]
     pub(crate) async fn open_all(
         client: &ClientInner,
         paths: Vec<Result<NamespacePath, Error>>,
     ) -> Vec<Result<Self, Error>> {
-        let operations: Vec<_> = paths.iter().flatten().map(|path| open_operation(client, path)).collect();
+        Self::open_all_by(client, paths, open_operation).await
+    }
+
+    /// Like [`Self::open_all`], for files that were just listed and are only to be prefetched. A client that asks the
+    /// store does so when it reads such a file, so this open must not cost a second request.
+    pub(crate) async fn open_listed(
+        client: &ClientInner,
+        paths: Vec<Result<NamespacePath, Error>>,
+    ) -> Vec<Result<Self, Error>> {
+        let if_cached = |_: &ClientInner, path: &NamespacePath| Operation::OpenIfCached(path.to_string());
+        Self::open_all_by(client, paths, if client.config.consistency.asks_store { if_cached } else { open_operation })
+            .await
+    }
+
+    #[boxed]
+    async fn open_all_by(
+        client: &ClientInner,
+        paths: Vec<Result<NamespacePath, Error>>,
+        operation: OpenOperation,
+    ) -> Vec<Result<Self, Error>> {
+        let operations: Vec<_> = paths.iter().flatten().map(|path| operation(client, path)).collect();
         let mut outcomes = client.execute_batch(&operations).await.into_iter();
         let mut open = |path: NamespacePath| {
             let outcome = outcomes.next().expect("each operation has an outcome");
@@ -107,6 +131,8 @@ impl Version {
             properties: opened.properties,
             read_type: client.config.read_type.unwrap_or(opened.read_type),
             may_prefetch: opened.may_prefetch,
+            is_read_only: opened.is_read_only,
+            may_be_outdated: opened.may_be_outdated,
             is_in_bucket: opened.is_in_bucket,
             hold: opened.hold.map(|id| client.holds.adopt(id, client.config.runtime)),
             is_pinned: AtomicBool::new(false),

@@ -10,7 +10,7 @@ use super::saved::Usage;
 use super::versions::{Occasion, Standing};
 use super::{Attempt, Call, Entry, Handle, Metadata, NewNode, NodeId, OpenFlags, Opened, Vfs};
 use crate::error::{Error, Result};
-use citius_client::{Attributes, Draft, FILE_BYTES_MAX, Status, Time, TrackedFile};
+use citius_client::{AsyncFile, Attributes, Draft, FILE_BYTES_MAX, Status, Time, TrackedFile};
 use rustix::fs::FileType;
 use rustix::io::Errno;
 
@@ -56,7 +56,7 @@ impl Vfs {
             return Err(error);
         }
         if let Some(path) = self.last_path(id).filter(|_| flags.may_change()) {
-            file.check_writable().await?;
+            file.check_writable(&path).await?;
             if !self.config.kernel_checks_modes {
                 if file.record()?.metadata.mode & WRITE_RIGHTS == 0 {
                     return Err(Errno::ACCESS.into());
@@ -212,9 +212,16 @@ impl Editor<'_> {
 
     /// Fails with `EROFS` if the file's under-store is read-only. Programs expect that from `open`, but the cluster
     /// would report it only later, when the written data is committed.
-    async fn check_writable(&mut self) -> Result<()> {
-        let Some(mount) = self.tracked()?.content().await?.map(|file| file.info().mount) else { return Ok(()) };
-        let is_read_only = self.vfs.store_mount(mount).await?.is_some_and(|mount| mount.is_read_only);
+    async fn check_writable(&mut self, path: &str) -> Result<()> {
+        let Some(mut is_read_only) = self.tracked()?.content().await?.map(AsyncFile::is_read_only) else {
+            return Ok(());
+        };
+        // Another handle may have kept this version open since before `citius mount set`.
+        if self.record()?.handles > 0
+            && let Ok(newest) = self.vfs.client().open(path).await
+        {
+            is_read_only = newest.is_read_only();
+        }
         if is_read_only { Err(Errno::ROFS.into()) } else { Ok(()) }
     }
 

@@ -70,7 +70,7 @@ pub use versions::StatPurpose;
 use crate::error::Result;
 use callers::{Caller, Callers, ROOT_UID};
 use citius_client::{AsyncClient, CreateOptions, Draft, NamespacePath, SpoolSpace, TrackedFile, WriteType};
-use citius_wire::{ClientId, MountId};
+use citius_wire::ClientId;
 use core::time::Duration;
 use nodes::{Node, Nodes};
 use parking_lot::Mutex;
@@ -78,7 +78,6 @@ use path_locks::{Access, PathGuard, PathLocks};
 use queue::Queue;
 use rustix::io::Errno;
 use saved::{SavedNodes, UserClient};
-use std::collections::HashMap;
 use std::fs::File;
 use std::io;
 use std::sync::Arc;
@@ -196,15 +195,7 @@ pub struct Shared {
     leases: leases::Leases,
     write_back: write_back::WriteBack,
     left_in_backlog: Mutex<backlog::LeftInBacklog>,
-    store_mounts: Mutex<HashMap<MountId, StoreMount>>,
     scratch_usages: Mutex<space::ScratchUsages>,
-}
-
-/// The settings of an under-store mount that never change, and so can be cached.
-#[derive(Clone, Copy)]
-struct StoreMount {
-    sync_interval_ms: i64,
-    is_read_only: bool,
 }
 
 /// Names the target of a call: a node itself if the name is `None`, and otherwise the entry with that name in the
@@ -232,7 +223,6 @@ impl Vfs {
             leases: leases::Leases::default(),
             write_back: write_back::WriteBack::new(queue),
             left_in_backlog: Mutex::default(),
-            store_mounts: Mutex::default(),
             scratch_usages: Mutex::default(),
             callers: Mutex::default(),
             root: Caller::new(ROOT_UID, client),
@@ -305,18 +295,6 @@ impl Vfs {
             draft.hold_back_temporary();
         }
         draft
-    }
-
-    /// Returns the cached settings of an under-store mount, and fetches them at first use. `None` if the mount has been
-    /// removed.
-    async fn store_mount(&self, mount: MountId) -> Result<Option<StoreMount>> {
-        if !self.store_mounts.lock().contains_key(&mount) {
-            let mounts = self.client().mounts().await?.into_iter().map(|info| {
-                (info.mount, StoreMount { sync_interval_ms: info.sync_interval_ms, is_read_only: info.read_only })
-            });
-            *self.store_mounts.lock() = mounts.collect();
-        }
-        Ok(self.store_mounts.lock().get(&mount).copied())
     }
 
     /// Returns the paths of all scratch directories (cache-only mounts without an under-store). The list is empty if

@@ -118,11 +118,7 @@ impl Editor<'_> {
     pub(super) async fn is_replaced_in_store(&mut self) -> Result<bool> {
         let Some(file) = self.opened()?.published().await?.cloned() else { return Ok(false) };
         let info = file.info();
-        // Skip the check if the file is not in the under-store yet. Also skip it if the under-store's sync interval is
-        // 0, because the master has then just asked the under-store for the current version.
-        if info.persistence != Persistence::Persisted
-            || self.vfs.store_mount(info.mount).await?.is_none_or(|mount| mount.sync_interval_ms == 0)
-        {
+        if info.persistence != Persistence::Persisted || !file.may_be_outdated() {
             return Ok(false);
         }
         let mut bytes = vec![0; if info.length <= WHOLE_FILE_BYTES_MAX { info.length as usize } else { 1 }];

@@ -190,7 +190,11 @@ fn master_samples(s: &mut Samples) {
     users::samples(s);
     s.ask("batch.lineage", &lineage::batch(), &[]);
     s.answer::<Batch>("batch.lineage", Ok(lineage::reply()), &[]);
-    s.ask("list", &List { path: "/data".into(), after: "a b".into(), limit: 10, may_be_cached: false }, &[]);
+    s.ask(
+        "list",
+        &List { path: "/data".into(), after: "a b".into(), limit: 10, may_be_cached: false, begins_walk: false },
+        &[],
+    );
     s.answer::<List>("list", Ok(ListPage { entries: vec![file_info(), directory_info()], unnameable: 1 }), &[]);
     s.ask("register", &Register { member: member(1), backing: "hugetlb".into(), memory_bytes: 1 << 30 }, &[]);
     s.answer::<Register>("register", Ok(Registered { view: view(), heartbeat_ms: 1_000, now_ms: NOW_MS }), &[]);
@@ -651,6 +655,8 @@ pub(crate) fn operations() -> Vec<Operation> {
             path: "/data".into(),
             options: vec![("aws_region".into(), "y".into())],
             unset: vec!["aws_endpoint".into()],
+            read_only: None,
+            sync_interval_ms: None,
         },
     ]
 }
@@ -676,6 +682,8 @@ pub(crate) fn outcomes() -> Vec<Outcome> {
         Outcome::Info(file_info()),
         Outcome::Opened(Box::new(Opened {
             may_prefetch: false,
+            is_read_only: false,
+            may_be_outdated: false,
             is_in_bucket: false,
             properties: Vec::new(),
             info: file_info(),
@@ -736,7 +744,21 @@ fn leases(s: &mut Samples) {
         Operation::Lease { path: "/a/b".into(), is_listing: true },
         Operation::PollRecalls(RecallPoll { session, acknowledged: 2, is_renewal: true, can_wait: false }),
     ];
-    s.ask("list.cached", &List { path: "/a".into(), after: String::new(), limit: 0, may_be_cached: true }, &[]);
+    s.ask(
+        "list.cached",
+        &List { path: "/a".into(), after: String::new(), limit: 0, may_be_cached: true, begins_walk: false },
+        &[],
+    );
+    let walk = List { path: "/a".into(), after: String::new(), limit: 0, may_be_cached: true, begins_walk: true };
+    s.ask("list.walk", &walk, &[]);
+    let set = Operation::MountSet {
+        path: "/a".into(),
+        options: vec![],
+        unset: vec![],
+        read_only: Some(true),
+        sync_interval_ms: Some(-1),
+    };
+    s.ask("batch.mount-settings", &Batch { first: Serial(1), operations: vec![set] }, &[]);
     s.ask(
         "load.speculative",
         &Load { capability: vec![7], index: 0, reason: citius_wire::LoadReason::Speculative },

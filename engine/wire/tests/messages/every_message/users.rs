@@ -11,6 +11,8 @@ pub(super) fn samples(s: &mut Samples) {
     s.ask("hello.user", &Hello { login: login(), ..hello() }, &[]);
     let login = Login { forwarded_for: Some([10, 0, 0, 7].into()), ..Login::default() };
     s.ask("hello.sign_in", &Hello { login, target: Target::SignIn, ..hello() }, &[]);
+    let consistency = citius_wire::Consistency { asks_store: true, immutable: "*.parquet".parse().unwrap() };
+    s.ask("hello.consistency", &Hello { login: Login { consistency, ..Login::default() }, ..hello() }, &[]);
     s.ask("sign_in", &SignIn::IdToken("a.b.c".into()), &[]);
     s.ask("sign_in.account", &SignIn::Account { name: "ada".into(), host: "node1".into() }, &[]);
     shares(s);

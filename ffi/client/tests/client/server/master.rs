@@ -58,6 +58,8 @@ impl State {
                 let claims = self.claims(path, &stored, origin, Access::Read);
                 Ok(Outcome::Opened(Box::new(Opened {
                     may_prefetch: false,
+                    is_read_only: false,
+                    may_be_outdated: false,
                     is_in_bucket: false,
                     properties: Vec::new(),
                     info: info(path, &stored),

@@ -24,7 +24,7 @@ final class Cluster {
     private static final Map<String, Long> UNIT_MS =
             Map.of("ms", 1L, "s", 1000L, "m", 60_000L, "min", 60_000L, "h", 3_600_000L, "d", 86_400_000L);
 
-    private static final Map<List<String>, Long> SHARED_CLIENTS = new ConcurrentHashMap<>();
+    private static final Map<List<Object>, Long> SHARED_CLIENTS = new ConcurrentHashMap<>();
 
     private final String master;
     private final String home;
@@ -32,6 +32,9 @@ final class Cluster {
     private final long[] timeoutsMs;
     /** Null for the user of the token. */
     private String actsFor;
+    /** Patterns of the names of files that never change, or null. */
+    private final String immutable;
+    private boolean asksStore;
 
     /** The settings map a name to its value, or to null. */
     Cluster(URI uri, UnaryOperator<String> settings) throws IOException {
@@ -46,6 +49,7 @@ final class Cluster {
         tokenFile = setting(settings, "fs.citius.token.file");
         String user = setting(settings, "fs.citius.act.for");
         actsFor = user != null ? user : setting(System::getenv, "CITIUS_ACT_FOR");
+        immutable = setting(settings, "fs.citius.immutable");
         timeoutsMs = new long[] {
             durationMs(settings, "fs.citius.timeout"),
             durationMs(settings, "fs.citius.transfer.timeout"),
@@ -63,6 +67,11 @@ final class Cluster {
         }
     }
 
+    /** Makes later clients as consistent as the under-store, whatever the sync interval of a mount. */
+    void askStore() {
+        asksStore = true;
+    }
+
     /** Does not use the shared client, whose token may have been replaced in its file. */
     private boolean ignoresProxyUsers() throws IOException {
         long client = connect();
@@ -75,12 +84,12 @@ final class Cluster {
 
     /** Returns a new client, which the caller releases. */
     long connect() throws IOException {
-        return Native.connect(master, home, tokenFile, actsFor, timeoutsMs);
+        return Native.connect(master, home, tokenFile, actsFor, timeoutsMs, asksStore, immutable);
     }
 
     /** Returns a client that lives as long as the process, for file systems that are never closed. */
     long sharedClient() throws IOException {
-        List<String> key = Arrays.asList(master, home, tokenFile, actsFor, Arrays.toString(timeoutsMs));
+        List<Object> key = Arrays.asList(master, home, tokenFile, actsFor, Arrays.toString(timeoutsMs), asksStore, immutable);
         if (!SHARED_CLIENTS.containsKey(key)) {
             long client = connect();
             if (SHARED_CLIENTS.putIfAbsent(key, client) != null) {

@@ -14,7 +14,7 @@ import java.nio.file.StandardCopyOption;
  */
 final class Native {
     /** Changes with the native functions. */
-    private static final int VERSION = 6;
+    private static final int VERSION = 7;
     /** System property with the path of a library to load instead of the one in this jar. */
     private static final String LIBRARY_PROPERTY = "citius.library";
     private static final Cleaner CLEANER = Cleaner.create();
@@ -71,10 +71,11 @@ final class Native {
 
     /**
      * Connects to a cluster. What is null comes from the environment, as for the {@code citius} command. The time limits are
-     * those of calls, of transfers and of connecting; a negative one stands for the default.
+     * those of calls, of transfers and of connecting; a negative one stands for the default. A client that asks
+     * the store is as consistent as the under-store, except for the files whose names match the immutable patterns.
      */
-    static native long connect(String master, String home, String tokenFile, String actsFor, long[] timeoutsMs)
-            throws IOException;
+    static native long connect(String master, String home, String tokenFile, String actsFor, long[] timeoutsMs,
+            boolean asksStore, String immutable) throws IOException;
 
     /** Whether the user of a client is built in, and was not given {@code --impersonate}. */
     static native boolean ignoresProxyUsers(long client) throws IOException;

@@ -1,0 +1,92 @@
+//! How closely a client's view must follow the changes that other programs make in an under-store.
+
+use crate::status::{Failure, Status};
+use core::str::FromStr;
+use rkyv::{Archive, Deserialize, Serialize};
+
+/// The longest list of patterns in bytes. It must fit into a hello.
+const PATTERNS_BYTES_MAX: usize = 1024;
+
+/// A client's limits on the answers that the master may give from its metadata cache. The default follows the settings
+/// of each mount.
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
+pub struct Consistency {
+    /// Whether listings, stats, opens and changes ask the under-store, whatever the sync interval of their mount.
+    pub asks_store: bool,
+    /// The files that never change once they are written, besides those that their mount declares. Once such a file is
+    /// cached, its stats and opens ask nothing.
+    pub immutable: NamePatterns,
+}
+
+/// Patterns of file names, separated by commas, such as `*.parquet,snap-*.avro`. A `*` stands for any text.
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
+pub struct NamePatterns(String);
+
+impl NamePatterns {
+    /// Whether there is no pattern, so that no name matches.
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// The patterns with commas between them.
+    pub fn as_str(&self) -> &str {
+        &self.0
+    }
+
+    /// Whether any pattern matches the whole name.
+    pub fn matches(&self, name: &str) -> bool {
+        self.0.split_terminator(',').any(|pattern| matches(pattern, name))
+    }
+}
+
+impl FromStr for NamePatterns {
+    type Err = Failure;
+
+    /// Refuses the syntax of other globs, because such a pattern would match nothing without a word.
+    fn from_str(text: &str) -> Result<Self, Failure> {
+        let invalid = |message: String| Err(Failure::new(Status::InvalidArgument, message));
+        if text.len() > PATTERNS_BYTES_MAX {
+            return invalid(format!("the patterns of immutable files are longer than {PATTERNS_BYTES_MAX} bytes"));
+        }
+        let patterns: Vec<_> = text.split(',').map(str::trim).filter(|pattern| !pattern.is_empty()).collect();
+        match patterns.iter().find(|pattern| pattern.contains(['/', '?', '[', '{'])) {
+            Some(pattern) => invalid(format!(
+                "{pattern:?} is no pattern of immutable files: write names without directories, in which only * is \
+                 special, such as *.parquet,*.avro"
+            )),
+            None => Ok(Self(patterns.join(","))),
+        }
+    }
+}
+
+fn matches(pattern: &str, name: &str) -> bool {
+    let Some((start, rest)) = pattern.split_once('*') else { return pattern == name };
+    let (middle, end) = rest.rsplit_once('*').unwrap_or(("", rest));
+    let between = name.strip_prefix(start).and_then(|name| name.strip_suffix(end));
+    // The first occurrence of each piece leaves the most room for the later ones.
+    between.and_then(|text| middle.split('*').try_fold(text, |text, piece| Some(text.split_once(piece)?.1))).is_some()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_pattern_matches_whole_names() {
+        let patterns: NamePatterns = " *.parquet, snap-*-*.avro,ab*ba,exact,".parse().unwrap();
+        for name in ["a.parquet", ".parquet", "snap-1-2.avro", "snap--.avro", "abba", "exact"] {
+            assert!(patterns.matches(name), "{name}");
+        }
+        for name in ["", "a.parquet.crc", "snap-1.avro", "aba", "exactly", "version-hint.text"] {
+            assert!(!patterns.matches(name), "{name}");
+        }
+        assert!(!NamePatterns::default().matches(""));
+    }
+
+    #[test]
+    fn other_globs_and_long_lists_are_refused() {
+        for text in ["data/*.parquet", "*.{orc,parquet}", "part-?", "[ab]", &"*".repeat(PATTERNS_BYTES_MAX + 1)] {
+            assert_eq!(text.parse::<NamePatterns>().unwrap_err().status, Status::InvalidArgument);
+        }
+    }
+}
