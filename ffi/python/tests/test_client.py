@@ -121,6 +121,13 @@ def test_environment_names_the_server(server, monkeypatch, tmp_path):
     assert citius.connect().address == server.address
 
 
+def test_url_of_a_dead_master_uses_the_others_of_its_cluster(server, monkeypatch):
+    monkeypatch.setenv("CITIUS_MASTER", f"{server.address},127.0.0.1:1")
+    assert citius.connect("citius://127.0.0.1:1/").stat("/").is_directory
+    with pytest.raises(ConnectionRefusedError, match="127.0.0.1:2"):
+        citius.connect("citius://127.0.0.1:2/")
+
+
 def test_failed_connections_say_why(server, monkeypatch, tmp_path):
     with pytest.raises(PermissionError):
         citius.connect(server.address, "00" * 32)

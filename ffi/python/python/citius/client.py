@@ -4,7 +4,7 @@ import os
 
 from citius import _citius
 from citius.file import File
-from citius.url import SCHEME, split_url
+from citius.url import SCHEME, split_url, with_other_masters
 
 
 class Client(_citius.Client):
@@ -15,7 +15,7 @@ class Client(_citius.Client):
 
     `address` is `HOST:PORT` or a `citius://` URL, and `token` the content of a token file. What is not given is found as the
     `citius` command finds it: by the environment variables CITIUS_MASTER, CITIUS_TOKEN_FILE and CITIUS_HOME, and then in the
-    user's data directory. `timeout` limits each call, in seconds.
+    user's data directory. If CITIUS_MASTER lists `address`, its other masters are used too. `timeout` limits each call, in seconds.
 
     With `acts_for`, or else CITIUS_ACT_FOR, all calls have the rights of that user. The token must be allowed to impersonate.
 
@@ -35,7 +35,7 @@ class Client(_citius.Client):
     ):
         acts_for = user_or_environment(acts_for)
         host = split_url(address)[0] if address and address.startswith(SCHEME) else address
-        client = super().__new__(cls, host, token, timeout=timeout, acts_for=acts_for)
+        client = super().__new__(cls, with_other_masters(host), token, timeout=timeout, acts_for=acts_for)
         client._arguments = (address, token, timeout, acts_for)
         return client
 

@@ -1,6 +1,7 @@
 """URLs such as `citius://127.0.0.1:7700/data/x`."""
 
 import functools
+import os
 import re
 import socket
 
@@ -47,6 +48,14 @@ def ambiguous(text: str) -> ValueError:
     return ValueError(
         f"{text} is ambiguous: write {SCHEME}{address}{slash}{path} if {host} is the server, or {SCHEME}/{rest} if it is a directory"
     )
+
+
+def with_other_masters(address: str | None) -> str | None:
+    """Adds the other masters in CITIUS_MASTER to an address that is one of them, so that a URL outlives the master that it names."""
+    masters = os.environ.get("CITIUS_MASTER", "").split(",")
+    if not address or address not in masters:
+        return address
+    return ",".join([address, *(master for master in masters if master != address)])
 
 
 def check_address(address: str | None, path: str, connected: str) -> None:

@@ -15,6 +15,7 @@ import org.apache.hadoop.fs.CreateFlag;
 import org.apache.hadoop.fs.FSDataInputStream;
 import org.apache.hadoop.fs.FSDataOutputStream;
 import org.apache.hadoop.fs.FileAlreadyExistsException;
+import org.apache.hadoop.fs.FileChecksum;
 import org.apache.hadoop.fs.FileStatus;
 import org.apache.hadoop.fs.FileSystem;
 import org.apache.hadoop.fs.LocatedFileStatus;
@@ -54,6 +55,7 @@ public class CitiusFileSystem extends FileSystem {
 
     private URI uri;
     private long client;
+    private TableGuard tables;
     private String user;
     private String writeType;
     private boolean uploadsAtCommit;
@@ -77,6 +79,7 @@ public class CitiusFileSystem extends FileSystem {
             cluster.actForProxyUser(user);
         }
         client = connect(cluster);
+        tables = new TableGuard(client, uri);
     }
 
     /** Returns the client that {@link #close} releases. */
@@ -106,6 +109,12 @@ public class CitiusFileSystem extends FileSystem {
     @Override
     protected int getDefaultPort() {
         return Cluster.DEFAULT_PORT;
+    }
+
+    /** There are no delegation tokens. The inherited method would look up the name of a cluster as a host. */
+    @Override
+    public String getCanonicalServiceName() {
+        return null;
     }
 
     @Override
@@ -146,6 +155,7 @@ public class CitiusFileSystem extends FileSystem {
     @Override
     public FSDataInputStream open(Path path, int bufferSize) throws IOException {
         String name = nameOf(path);
+        tables.checkOpen(name);
         long file = Native.open(client, name);
         statistics.incrementReadOps(1);
         return new FSDataInputStream(new CitiusInputStream(file, name, statistics));
@@ -170,7 +180,7 @@ public class CitiusFileSystem extends FileSystem {
             throws IOException {
         String type = uploadsAtCommit && isUncommitted(makeQualified(path).getParent()) ? "async-through" : writeType;
         int mode = isChosen(permission, FILE_PERMISSION) ? initialMode(path, false, permission) : Native.NO_MODE;
-        CitiusOutputStream out = CitiusOutputStream.create(client, nameOf(path), overwrite, parents, mode, type);
+        CitiusOutputStream out = CitiusOutputStream.create(client, nameToChange(path), overwrite, parents, mode, type);
         statistics.incrementWriteOps(1);
         return new HadoopOutputStream(out, statistics, 0, getConf().getBoolean("fs.citius.syncable", false));
     }
@@ -179,7 +189,7 @@ public class CitiusFileSystem extends FileSystem {
     public FSDataOutputStream append(Path path, int bufferSize, Progressable progress) throws IOException {
         long length = getFileStatus(path).getLen();
         statistics.incrementWriteOps(1);
-        return new HadoopOutputStream(CitiusOutputStream.append(client, nameOf(path), writeType), statistics, length, true);
+        return new HadoopOutputStream(CitiusOutputStream.append(client, nameToChange(path), writeType), statistics, length, true);
     }
 
     @Override
@@ -189,7 +199,7 @@ public class CitiusFileSystem extends FileSystem {
             throw new IllegalArgumentException("cannot truncate " + path + " of " + before + " bytes to " + length);
         }
         statistics.incrementWriteOps(1);
-        long writer = Native.edit(client, nameOf(path), writeType);
+        long writer = Native.edit(client, nameToChange(path), writeType);
         try {
             Native.truncate(writer, length);
             Native.complete(writer);
@@ -197,6 +207,16 @@ public class CitiusFileSystem extends FileSystem {
             Native.release(writer);
         }
         return true;
+    }
+
+    @Override
+    public FileChecksum getFileChecksum(Path path) throws IOException {
+        return Checksums.ofWhole(client, nameOf(path));
+    }
+
+    @Override
+    public FileChecksum getFileChecksum(Path path, long length) throws IOException {
+        return Checksums.ofStart(client, nameOf(path), length, getConf());
     }
 
     // --- namespace
@@ -207,8 +227,8 @@ public class CitiusFileSystem extends FileSystem {
      */
     @Override
     public boolean rename(Path from, Path to) throws IOException {
-        String source = nameOf(from);
-        String target = nameOf(to);
+        String source = nameToChange(from);
+        String target = nameToChange(to);
         statistics.incrementWriteOps(1);
         if (target.startsWith(source + "/")) {
             return false;
@@ -227,7 +247,7 @@ public class CitiusFileSystem extends FileSystem {
                 return false;
             }
         }
-        String inside = nameOf(child(to, from.getName()));
+        String inside = nameToChange(child(to, from.getName()));
         try {
             if (!source.equals(inside)) {
                 Native.rename(client, source, inside, false);
@@ -248,8 +268,8 @@ public class CitiusFileSystem extends FileSystem {
     @SuppressWarnings("deprecation")
     public void rename(Path from, Path to, Rename... options) throws IOException {
         boolean overwrite = Arrays.asList(options).contains(Rename.OVERWRITE);
-        String source = nameOf(from);
-        String target = nameOf(to);
+        String source = nameToChange(from);
+        String target = nameToChange(to);
         statistics.incrementWriteOps(1);
         if (source.equals(target)) {
             getFileStatus(from);
@@ -272,7 +292,7 @@ public class CitiusFileSystem extends FileSystem {
 
     @Override
     public boolean delete(Path path, boolean recursive) throws IOException {
-        String name = nameOf(path);
+        String name = nameToChange(path);
         if (name.equals("/")) {
             if (!recursive && listStatus(path).length > 0) {
                 throw new IOException("the root directory is not empty");
@@ -517,6 +537,12 @@ public class CitiusFileSystem extends FileSystem {
     /** Hadoop would take the start of a name with a colon for a scheme. */
     private static Path child(Path directory, String name) {
         return new Path(directory, new Path(null, null, name));
+    }
+
+    private String nameToChange(Path path) throws IOException {
+        String name = nameOf(path);
+        tables.checkChange(name);
+        return name;
     }
 
     /** The path within Citius. */

@@ -2,6 +2,7 @@ package org.citius.hadoop;
 
 import java.io.IOException;
 import java.net.URI;
+import java.util.ArrayList;
 import java.util.Arrays;
 import java.util.List;
 import java.util.Map;
@@ -13,6 +14,8 @@ import java.util.regex.Pattern;
 /**
  * Finds the cluster of a URI. The URI comes before the settings, the settings come before the environment, and the
  * environment before the default home, as for the {@code citius} command.
+ *
+ * <p>The host of a URI is the name of a cluster if {@code fs.citius.cluster.NAME.master} is set, and otherwise a master.
  */
 final class Cluster {
     static final String SCHEME = "citius";
@@ -38,15 +41,20 @@ final class Cluster {
 
     /** The settings map a name to its value, or to null. */
     Cluster(URI uri, UnaryOperator<String> settings) throws IOException {
-        if (uri.getHost() != null) {
-            master = addressOf(uri);
+        String named = prefixOfNamedCluster(uri, settings);
+        if (named != null) {
+            master = setting(settings, named + "master");
+        } else if (uri.getHost() != null) {
+            master = withOtherMasters(addressOf(uri), settings);
         } else if (uri.getAuthority() != null) {
-            throw new IOException(uri + " does not name a master: write citius://HOST:PORT/PATH, or citius:///PATH");
+            throw new IOException(uri + " names neither a master nor a cluster: write citius://HOST:PORT/PATH, citius:///PATH,"
+                    + " or citius://NAME/PATH with a name of letters, digits and hyphens");
         } else {
             master = setting(settings, "fs.citius.master");
         }
         home = setting(settings, "fs.citius.home");
-        tokenFile = setting(settings, "fs.citius.token.file");
+        String ownTokenFile = named == null ? null : setting(settings, named + "token.file");
+        tokenFile = ownTokenFile != null ? ownTokenFile : setting(settings, "fs.citius.token.file");
         String user = setting(settings, "fs.citius.act.for");
         actsFor = user != null ? user : setting(System::getenv, "CITIUS_ACT_FOR");
         immutable = setting(settings, "fs.citius.immutable");
@@ -55,6 +63,30 @@ final class Cluster {
             durationMs(settings, "fs.citius.transfer.timeout"),
             durationMs(settings, "fs.citius.connect.timeout"),
         };
+    }
+
+    /** The prefix of the settings of the cluster that a URI names, or null. Hadoop adds the default port to some URIs. */
+    private static String prefixOfNamedCluster(URI uri, UnaryOperator<String> settings) {
+        if (uri.getHost() == null || uri.getPort() != -1 && uri.getPort() != DEFAULT_PORT) {
+            return null;
+        }
+        String prefix = "fs.citius.cluster." + uri.getHost() + ".";
+        return setting(settings, prefix + "master") == null ? null : prefix;
+    }
+
+    /**
+     * Adds the other masters of the default cluster to an address, if it is one of them. Tables record paths for good, so a path
+     * must outlive the master that it names. Any other address may be that of another cluster, and stays alone.
+     */
+    private static String withOtherMasters(String address, UnaryOperator<String> settings) {
+        String given = setting(settings, "fs.citius.master");
+        String all = given != null ? given : setting(System::getenv, "CITIUS_MASTER");
+        List<String> masters = new ArrayList<>(all == null ? List.of() : List.of(all.split(" *, *")));
+        if (!masters.removeIf(address::equalsIgnoreCase)) {
+            return address;
+        }
+        masters.add(0, address);
+        return String.join(",", masters);
     }
 
     /**

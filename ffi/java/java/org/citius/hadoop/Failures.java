@@ -50,6 +50,11 @@ final class Failures {
         return HAS_HADOOP ? Hadoop.isAlreadyExists(error) : error instanceof FileAlreadyExistsException;
     }
 
+    static boolean isMissingOrForbidden(IOException error) {
+        return error instanceof FileNotFoundException || (HAS_HADOOP ? Hadoop.isBelowFileOrForbidden(error)
+                : error instanceof NotDirectoryException || error instanceof AccessDeniedException);
+    }
+
     private static boolean hasHadoop() {
         try {
             Class.forName("org.apache.hadoop.fs.FileAlreadyExistsException");
@@ -76,6 +81,10 @@ final class Failures {
 
         static boolean isAlreadyExists(IOException error) {
             return error instanceof org.apache.hadoop.fs.FileAlreadyExistsException;
+        }
+
+        static boolean isBelowFileOrForbidden(IOException error) {
+            return error instanceof ParentNotDirectoryException || error instanceof AccessControlException;
         }
 
         static IOException parentNotDirectory(String message) {

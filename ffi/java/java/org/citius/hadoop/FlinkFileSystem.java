@@ -18,11 +18,13 @@ final class FlinkFileSystem extends FileSystem {
     /** Null if settings or environment name the cluster. */
     private final String authority;
     private final URI uri;
+    private final TableGuard tables;
 
     FlinkFileSystem(long client, String authority) {
         this.client = client;
         this.authority = authority;
         this.uri = pathOf("/").toUri();
+        this.tables = new TableGuard(client, uri);
     }
 
     @Override
@@ -58,7 +60,7 @@ final class FlinkFileSystem extends FileSystem {
     @Override
     public FlinkOutputStream create(Path path, WriteMode mode) throws IOException {
         boolean overwrite = mode == WriteMode.OVERWRITE;
-        return new FlinkOutputStream(CitiusOutputStream.create(client, nameOf(path), overwrite, true, Native.NO_MODE, null));
+        return new FlinkOutputStream(CitiusOutputStream.create(client, nameToChange(path), overwrite, true, Native.NO_MODE, null));
     }
 
     @Override
@@ -74,7 +76,7 @@ final class FlinkFileSystem extends FileSystem {
 
     @Override
     public boolean delete(Path path, boolean recursive) throws IOException {
-        return Native.delete(client, nameOf(path), recursive);
+        return Native.delete(client, nameToChange(path), recursive);
     }
 
     /** Renames atomically. Returns false if the source is missing or the target exists. */
@@ -92,7 +94,7 @@ final class FlinkFileSystem extends FileSystem {
     }
 
     void renameOrThrow(Path from, Path to) throws IOException {
-        Native.rename(client, nameOf(from), nameOf(to), false);
+        Native.rename(client, nameToChange(from), nameToChange(to), false);
     }
 
     @Override
@@ -147,6 +149,12 @@ final class FlinkFileSystem extends FileSystem {
     /** The URI of a path within Citius. */
     Path pathOf(String name) {
         return new Path(Cluster.SCHEME, authority, name);
+    }
+
+    private String nameToChange(Path path) throws IOException {
+        String name = nameOf(path);
+        tables.checkChange(name);
+        return name;
     }
 
     /** The path within Citius. */

@@ -27,6 +27,7 @@ import org.apache.flink.core.fs.RecoverableWriter;
 import org.apache.flink.core.fs.RecoverableWriter.CommitRecoverable;
 import org.apache.flink.core.fs.RecoverableWriter.ResumeRecoverable;
 import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.function.Executable;
 
 /** What Flink's suites leave open: crashes within writes and commits, the format of the state, renames, and reads at random. */
 final class FileTests {
@@ -65,6 +66,21 @@ final class FileTests {
             FileSystemSafetyNet.closeSafetyNetAndGuardedResourcesForThread();
         }
         assertOnlyTarget("whole");
+    }
+
+    @Test
+    void tableThatRecordsAnotherPathCannotBeChanged() throws Exception {
+        Path staging = Installation.newPath();
+        write(new Path(staging, "metadata/v1.metadata.json"), "{\"location\":\"s3://bucket" + folder.getPath() + "\"}");
+        write(new Path(staging, "data/old"), "rows");
+        assertTrue(fs().rename(staging, folder));
+        Path old = new Path(folder, "data/old");
+        for (Executable change : List.<Executable>of(() -> write(old, "other"), () -> fs().delete(old, false),
+                () -> fs().rename(old, staging), () -> writer.open(new Path(folder, "data/new")))) {
+            String message = assertThrows(IOException.class, change).getMessage();
+            assertTrue(message.contains("fs.s3.impl="), message);
+        }
+        assertEquals("rows", read(old));
     }
 
     /** Scheme and address used to be dropped. */

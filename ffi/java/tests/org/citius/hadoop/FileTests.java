@@ -26,11 +26,13 @@ import org.apache.hadoop.conf.Configuration;
 import org.apache.hadoop.fs.FSDataInputStream;
 import org.apache.hadoop.fs.FSDataOutputStream;
 import org.apache.hadoop.fs.FileAlreadyExistsException;
+import org.apache.hadoop.fs.FileContext;
 import org.apache.hadoop.fs.FileRange;
 import org.apache.hadoop.fs.FileStatus;
 import org.apache.hadoop.fs.FileSystem;
 import org.apache.hadoop.fs.Path;
 import org.apache.hadoop.fs.permission.FsPermission;
+import org.apache.hadoop.security.Credentials;
 import org.junit.jupiter.api.BeforeEach;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.function.Executable;
@@ -254,6 +256,41 @@ final class FileTests {
         FileNotFoundException missing = assertThrows(FileNotFoundException.class,
                 () -> FileSystem.newInstance(URI.create("citius:///"), elsewhere));
         assertTrue(missing.getMessage().contains("citius local --home /does/not/exist"), missing.getMessage());
+    }
+
+    /** A table that had recorded the address of one master used to be lost with that master. */
+    @Test
+    void pathOfADeadMasterUsesTheOthersOfItsCluster() throws Exception {
+        Configuration conf = new Configuration();
+        conf.set("fs.citius.master", URI.create(System.getenv("CITIUS_URI")).getAuthority() + ",127.0.0.1:1");
+        try (FileSystem dead = FileSystem.newInstance(URI.create("citius://127.0.0.1:1/"), conf)) {
+            assertEquals("citius://127.0.0.1:1/files", dead.getFileStatus(new Path("/files")).getPath().toString());
+        }
+        assertFailsWith("cannot connect to 127.0.0.1:2", () -> FileSystem.newInstance(URI.create("citius://127.0.0.1:2/"), conf));
+    }
+
+    @Test
+    void uriNamesACluster() throws Exception {
+        Configuration conf = new Configuration();
+        conf.set("fs.citius.master", "127.0.0.1:2");
+        conf.set("fs.citius.token.file", "/does/not/exist");
+        conf.set("fs.citius.cluster.prod.master", "127.0.0.1:1," + URI.create(System.getenv("CITIUS_URI")).getAuthority());
+        conf.set("fs.citius.cluster.prod.token.file", System.getenv("CITIUS_HOME") + "/token");
+        Path path = new Path("citius://prod/files/x");
+        try (FileSystem named = FileSystem.newInstance(path.toUri(), conf)) {
+            named.create(path).close();
+            assertEquals(path, named.listStatus(path.getParent())[0].getPath());
+            assertEquals(0, named.addDelegationTokens("renewer", new Credentials()).length);
+            assertThrows(IllegalArgumentException.class, () -> named.exists(new Path("citius://test/files/x")));
+        }
+        FileContext context = FileContext.getFileContext(path.toUri(), conf);
+        assertEquals(path, context.getFileStatus(path).getPath());
+        assertTrue(context.delete(new Path("/files/x"), false));
+
+        conf.unset("fs.citius.token.file");
+        conf.set("fs.citius.cluster.localhost.master", "127.0.0.1:3");
+        assertFailsWith("cannot connect to 127.0.0.1:3", () -> FileSystem.newInstance(URI.create("citius://localhost/"), conf));
+        assertFailsWith("cannot connect to localhost:1", () -> FileSystem.newInstance(URI.create("citius://localhost:1/"), conf));
     }
 
     /** The address of a path without a scheme used to be dropped. */

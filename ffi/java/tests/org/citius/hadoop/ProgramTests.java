@@ -60,6 +60,16 @@ final class ProgramTests {
         return printed.toString();
     }
 
+    /** Runs {@code hadoop distcp} in this process. */
+    static void distCp(String... arguments) throws Exception {
+        Configuration conf = new Configuration();
+        conf.set("mapreduce.framework.name", "local");
+        conf.set("hadoop.tmp.dir", "${user.dir}/tmp");
+        conf.set("mapreduce.client.completion.pollinterval", "100");
+        conf.set("mapreduce.client.progressmonitor.pollinterval", "100");
+        assertEquals(0, ToolRunner.run(conf, new DistCp(conf, null), arguments));
+    }
+
     @Test
     void shell() throws Exception {
         java.nio.file.Path source = Files.writeString(local.resolve("source"), "one");
@@ -105,19 +115,17 @@ final class ProgramTests {
     }
 
     @Test
-    void distCp() throws Exception {
+    void distCpFromLocalFiles() throws Exception {
         Files.createDirectories(local.resolve("tree/inner"));
         Files.writeString(local.resolve("tree/a"), "first");
         Files.writeString(local.resolve("tree/inner/b"), "second");
-        conf.set("mapreduce.framework.name", "local");
-        conf.set("hadoop.tmp.dir", local.resolve("tmp").toString());
         String[] arguments = {"-update", "file://" + local.resolve("tree"), FOLDER + "/tree"};
-        assertEquals(0, ToolRunner.run(conf, new DistCp(conf, null), arguments));
+        distCp(arguments);
         assertEquals("second", shell(0, "-cat", FOLDER + "/tree/inner/b"));
 
         long before = fs.getFileStatus(new Path(FOLDER, "tree/a")).getModificationTime();
         Files.writeString(local.resolve("tree/a"), "changed");
-        assertEquals(0, ToolRunner.run(conf, new DistCp(conf, null), arguments));
+        distCp(arguments);
         assertEquals("changed", shell(0, "-cat", FOLDER + "/tree/a"));
         assertNotEquals(before, fs.getFileStatus(new Path(FOLDER, "tree/a")).getModificationTime());
     }

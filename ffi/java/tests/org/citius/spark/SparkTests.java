@@ -2,6 +2,7 @@ package org.citius.spark;
 
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertFalse;
+import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import java.io.IOException;
@@ -10,6 +11,7 @@ import java.nio.charset.StandardCharsets;
 import java.util.List;
 import java.util.UUID;
 import java.util.stream.Collectors;
+import org.apache.commons.lang3.exception.ExceptionUtils;
 import org.apache.hadoop.fs.FileSystem;
 import org.apache.hadoop.fs.Path;
 import org.apache.spark.sql.Dataset;
@@ -20,6 +22,7 @@ import org.apache.spark.sql.streaming.Trigger;
 import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.BeforeEach;
 import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.function.Executable;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.ValueSource;
 
@@ -98,10 +101,29 @@ final class SparkTests {
         assertRows("[200,200]", spark.read().parquet(folder + "/out").selectExpr("count(*)", "count(DISTINCT id)"));
     }
 
+    /** Under another form of its path, the output used to have no rows, and the stream went on with that form. */
+    @Test
+    void outputOfAStreamIsRefusedUnderAnotherFormOfItsPath() throws Exception {
+        addAndDeduplicate(0, 10);
+        spark.range(10, 20).write().mode("append").json(folder + "/in");
+        String other = "citius://" + new Path(folder).toUri().getPath() + "/out";
+        for (Executable use : List.<Executable>of(() -> spark.read().schema("id LONG").parquet(other).count(),
+                () -> deduplicate(other))) {
+            String trace = ExceptionUtils.getStackTrace(assertThrows(Exception.class, use));
+            assertTrue(trace.contains("Use the path " + folder + "/out"), trace);
+        }
+        deduplicate(folder + "/out");
+        assertEquals(20, spark.read().parquet(folder + "/out").count());
+    }
+
     private void addAndDeduplicate(long start, long end) throws Exception {
         spark.range(start, end).write().mode("append").json(folder + "/in");
+        deduplicate(folder + "/out");
+    }
+
+    private void deduplicate(String output) throws Exception {
         StreamingQuery query = spark.readStream().schema("id LONG").json(folder + "/in").dropDuplicates().writeStream()
-                .option("checkpointLocation", folder + "/checkpoint").trigger(Trigger.AvailableNow()).start(folder + "/out");
+                .option("checkpointLocation", folder + "/checkpoint").trigger(Trigger.AvailableNow()).start(output);
         assertTrue(query.awaitTermination(180_000));
     }
 
