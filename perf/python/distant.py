@@ -30,10 +30,10 @@ import citius
 import writes
 from mount import FILE_BYTES, MIB, QUIET_INTERVAL, STORE_DELAY, seconds, write_in_order
 from s3 import client
-from servers import START_TIMEOUT, citius_local, delayed, seaweedfs
+from servers import CONNECTION_BYTES_PER_SECOND, START_TIMEOUT, citius_local, delayed, seaweedfs
 from spark_jobs import SPARK_3, submit
 
-CONNECTION_BYTES_PER_SECOND, RANGES_IN_FLIGHT, RANGE_BYTES, WRITTEN_FILES = 90e6, 12, 16 * MIB, 1000
+RANGES_IN_FLIGHT, RANGE_BYTES, WRITTEN_FILES = 12, 16 * MIB, 1000
 REMOTE_READER = """
 import citius, socket, sys, time
 socket.sethostname(sys.argv[1])

@@ -18,6 +18,8 @@ from pathlib import Path
 
 PROJECT = Path(__file__).resolve().parents[2]
 START_TIMEOUT = 60
+# About what one connection to Amazon S3 carries.
+CONNECTION_BYTES_PER_SECOND = 90e6
 
 
 @dataclass(frozen=True)

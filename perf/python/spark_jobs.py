@@ -18,10 +18,19 @@ def libraries(pom: str) -> Path:
 
 
 def submit(
-    folder: Path, program: Path, bucket: Bucket, release: tuple[str, str], main: str, arguments: list[str]
+    folder: Path, program: Path, bucket: Bucket, release: tuple[str, ...], main: str, arguments: list[str]
 ) -> str:
     """Builds and runs the class `main`, and returns what it prints."""
-    spark, s3a = map(libraries, release)
+    with start(folder, program, bucket, release, main, arguments, stderr=subprocess.PIPE) as job:
+        printed, errors = job.communicate()
+    return printed if job.returncode == 0 else sys.exit(errors)
+
+
+def start(
+    folder: Path, program: Path, bucket: Bucket, release: tuple[str, ...], main: str, arguments: list[str], **streams
+) -> subprocess.Popen[str]:
+    """Builds and starts the class `main`, with a pipe from its output. `release` can end with further libraries."""
+    spark, *others = map(libraries, release)
     jar, job, classes = folder / "citius-hadoop.jar", folder / "job.jar", folder / "classes"
     subprocess.run([PROJECT / "ffi/java/build", "--built", program.parent, jar], check=True)
     subprocess.run(
@@ -41,9 +50,8 @@ def submit(
         **os.environ,
         "CITIUS_BIN": str(program),
         "LIBRARIES": str(spark),
-        "SPARK_DIST_CLASSPATH": f"{jar}:{s3a}/*",
+        "SPARK_DIST_CLASSPATH": ":".join([str(jar), *(f"{other}/*" for other in others)]),
         "JDK_JAVA_OPTIONS": f"-Xms4g -Xmx4g {os.environ.get('JDK_JAVA_OPTIONS', '')}",
     }
     command = [PROJECT / "ffi/java/tests/bin/spark-submit", "--master=local[*]", *flags, job, *arguments]
-    result = subprocess.run(command, cwd=folder, env=environment, text=True, capture_output=True, check=False)
-    return result.stdout if result.returncode == 0 else sys.exit(result.stderr)
+    return subprocess.Popen(command, cwd=folder, env=environment, text=True, stdout=subprocess.PIPE, **streams)
