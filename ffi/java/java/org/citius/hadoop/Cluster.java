@@ -1,7 +1,9 @@
 package org.citius.hadoop;
 
 import java.io.IOException;
+import java.net.InetAddress;
 import java.net.URI;
+import java.net.UnknownHostException;
 import java.util.ArrayList;
 import java.util.Arrays;
 import java.util.List;
@@ -46,6 +48,9 @@ final class Cluster {
             master = setting(settings, named + "master");
         } else if (uri.getHost() != null) {
             master = withOtherMasters(addressOf(uri), settings);
+            if (uri.getPort() == -1 && master.equals(addressOf(uri))) {
+                checkIsHost(uri.getHost());
+            }
         } else if (uri.getAuthority() != null) {
             throw new IOException(uri + " names neither a master nor a cluster: write citius://HOST:PORT/PATH, citius:///PATH,"
                     + " or citius://NAME/PATH with a name of letters, digits and hyphens");
@@ -72,6 +77,16 @@ final class Cluster {
         }
         String prefix = "fs.citius.cluster." + uri.getHost() + ".";
         return setting(settings, prefix + "master") == null ? null : prefix;
+    }
+
+    /** A name without a port is more likely that of a cluster whose setting is missing. */
+    private static void checkIsHost(String name) throws IOException {
+        try {
+            InetAddress.getByName(name);
+        } catch (UnknownHostException error) {
+            throw new IOException(name + " is neither a known host nor the name of a cluster: set fs.citius.cluster." + name
+                    + ".master to the HOST:PORT of its masters, or write citius:///" + name + " if it is a directory", error);
+        }
     }
 
     /**

@@ -291,6 +291,9 @@ final class FileTests {
         conf.set("fs.citius.cluster.localhost.master", "127.0.0.1:3");
         assertFailsWith("cannot connect to 127.0.0.1:3", () -> FileSystem.newInstance(URI.create("citius://localhost/"), conf));
         assertFailsWith("cannot connect to localhost:1", () -> FileSystem.newInstance(URI.create("citius://localhost:1/"), conf));
+        // A label of more than 63 characters is invalid, so no name server is asked.
+        String unknown = "x".repeat(64);
+        assertFailsWith("set fs.citius.cluster." + unknown, () -> FileSystem.newInstance(URI.create("citius://" + unknown), conf));
     }
 
     /** The address of a path without a scheme used to be dropped. */

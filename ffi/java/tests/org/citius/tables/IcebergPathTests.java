@@ -4,6 +4,7 @@ import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
+import java.nio.file.Paths;
 import java.util.UUID;
 import org.apache.hadoop.conf.Configuration;
 import org.apache.iceberg.Schema;
@@ -43,7 +44,7 @@ final class IcebergPathTests {
     /** The removal of orphans would delete through the store's own file system, so only the load can be refused. */
     @Test
     void tableIsNotLoadedUnderAnotherDirectory() {
-        String location = "file:" + System.getenv("CITIUS_HOME") + "/root" + name;
+        String location = "file:" + Paths.get(System.getenv("CITIUS_HOME"), "root", name);
         tables.create(SCHEMA, location);
         assertRefused(location, () -> tables.load(other));
     }
