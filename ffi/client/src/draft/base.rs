@@ -119,6 +119,12 @@ pub(crate) async fn lasting_metadata(file: &AsyncFile) -> Result<Properties, Err
     Ok(metadata)
 }
 
+/// Whether a property is a setting of the store that holds the file, such as its encryption key or storage class. These
+/// are named after the store's own headers.
+pub(super) fn is_storage_setting(name: &str) -> bool {
+    name.starts_with("x-") && !name.starts_with("x-amz-meta-")
+}
+
 /// Opens a file; `None` if nothing is at its path.
 ///
 /// # Errors

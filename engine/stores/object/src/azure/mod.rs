@@ -110,6 +110,8 @@ pub(crate) static METADATA_HEADERS: MetadataHeaders = MetadataHeaders {
     value_bytes_max: usize::MAX,
     user_bytes_max: 8000,
     tags: Some(TagHeaders { request: "x-ms-tags", count: "x-ms-tag-count" }),
+    encryption: &[ENCRYPTION_SCOPE],
+    storage_class: Some("x-ms-access-tier"),
 };
 
 /// Time limit for a copy that Azure makes in the background.

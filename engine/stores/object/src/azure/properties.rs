@@ -5,13 +5,12 @@
 
 use http::Method;
 
-use super::{Azure, FILE_ID_HEADER, METADATA_PREFIX, client::Request, xml::TagsAnswer};
+use super::{Azure, FILE_ID_HEADER, METADATA_HEADERS, METADATA_PREFIX, client::Request, xml::TagsAnswer};
 use crate::object::{Properties, TagSet};
 use citius_store_http::{BufferedResponse, Document};
 use citius_understore::{CONTENT_HEADERS, Error, Operation, Result};
 
 pub(super) const ENCRYPTION_SCOPE: &str = "x-ms-encryption-scope";
-const TIER: &str = "x-ms-access-tier";
 
 impl Azure {
     /// Sends a HEAD request for a blob. Fails with `VersionChanged` if the blob's ETag is not `version`.
@@ -48,10 +47,7 @@ impl Azure {
 
     /// The properties that Copy Blob does not keep by itself. Costs one request if the blob has tags.
     pub(super) async fn uncopied_properties(&self, key: &str, head: &BufferedResponse) -> Result<Properties> {
-        // Azure reports the access tier as "inferred" if it is only the storage account's default. Do not set such a
-        // tier on the copy.
-        let has_own_tier = head.header("x-ms-access-tier-inferred") != Some("true");
-        let mut properties = Properties::select(&head.headers, |name| name == TIER && has_own_tier);
+        let mut properties = METADATA_HEADERS.storage_settings(&head.headers).without(|name| name == ENCRYPTION_SCOPE);
         if head.header("x-ms-tag-count").is_some_and(|count| count != "0") {
             properties.push_tags("x-ms-tags", &self.read_tags(key).await?);
         }

@@ -9,7 +9,12 @@ use base64::{Engine, engine::general_purpose::STANDARD as BASE64};
 use http::{HeaderMap, HeaderName};
 
 use super::Properties;
+use crate::s3::{S3_ENCRYPTION, S3_STORAGE_CLASS};
+use citius_store_http::header_of;
 use citius_understore::{CONTENT_HEADERS, CONTENT_TYPE_DEFAULT, ObjectMetadata, TAGS, USER_METADATA_PREFIX};
+
+/// The storage class of an object that was given none.
+const STORAGE_CLASS_DEFAULT: &str = "STANDARD";
 
 /// Describes the HTTP headers that carry object metadata in one store's requests and responses.
 #[derive(Debug, Clone, Copy)]
@@ -27,6 +32,10 @@ pub struct MetadataHeaders {
     pub(crate) user_bytes_max: usize,
     /// The headers for tags, or `None` if the store has no tags.
     pub(crate) tags: Option<TagHeaders>,
+    /// The headers that set an object's encryption. The first one names the method, and the others refine it. These
+    /// headers and `storage_class` are the *storage settings*, which keep the store's own names in metadata.
+    pub(crate) encryption: &'static [&'static str],
+    pub(crate) storage_class: Option<&'static str>,
 }
 
 /// The names that a store allows for user metadata.
@@ -62,8 +71,54 @@ impl MetadataHeaders {
                 metadata.push((TAGS.to_owned(), String::new()));
             }
         }
+        let settings = self.storage_settings(headers);
+        let settings = settings.headers().filter(|(_, value)| !value.eq_ignore_ascii_case(STORAGE_CLASS_DEFAULT));
+        metadata.extend(settings.map(|(name, value)| (name.to_owned(), value.to_owned())));
         metadata.sort();
         metadata
+    }
+
+    /// Extracts the encryption and storage class from a response, as the request headers that set them.
+    pub(crate) fn storage_settings(&self, headers: &HeaderMap) -> Properties {
+        // Azure reports the access tier as "inferred" if it is only the storage account's default.
+        let has_own_class = header_of(headers, "x-ms-access-tier-inferred") != Some("true");
+        let mut settings = Properties::default();
+        for name in self.encryption.iter().copied().chain(self.storage_class.filter(|_| has_own_class)) {
+            if let Some(value) = header_of(headers, name) {
+                // Google reports the encryption key with its version, but accepts it only without the version.
+                settings.push(name, value.split_once("/cryptoKeyVersions/").map_or(value, |(key, _)| key));
+            }
+        }
+        settings
+    }
+
+    fn is_storage_setting(&self, name: &str) -> bool {
+        self.encryption.contains(&name) || self.storage_class == Some(name)
+    }
+
+    /// Describes an S3 storage setting in `metadata` that this store does not have, as an operation for an error.
+    pub(super) fn unsupported_setting(&self, metadata: &ObjectMetadata) -> Option<&'static str> {
+        metadata.iter().filter(|(name, _)| !self.is_storage_setting(name)).find_map(|(name, value)| {
+            if name.starts_with(S3_ENCRYPTION) {
+                Some("encrypt an object as the write asks; write it without S3's headers for encryption")
+            } else if name == S3_STORAGE_CLASS && value != STORAGE_CLASS_DEFAULT {
+                Some("give an object one of S3's storage classes; write it without a storage class")
+            } else {
+                None
+            }
+        })
+    }
+
+    /// The properties of a copy that was given `own` metadata. It keeps the encryption and the storage class of its
+    /// source, unless `own` names others.
+    pub(super) fn of_copy(&self, source: &Properties, own: &Properties) -> Properties {
+        let is_own = |wanted: &str| own.headers().any(|(name, _)| name == wanted);
+        let has_encryption = self.encryption.first().is_some_and(|method| is_own(method));
+        let mut properties = source.without(|name| {
+            self.is_metadata(name) || is_own(name) || has_encryption && self.encryption.contains(&name)
+        });
+        properties.append(own.clone());
+        properties
     }
 
     /// Converts `metadata` to request headers for a new object, leaving out whatever the store cannot hold.
@@ -86,13 +141,15 @@ impl MetadataHeaders {
                 properties.push(format!("{}{name}", self.content_prefix), value);
             } else if let Some(tags) = self.tags.filter(|_| name == TAGS) {
                 properties.push(tags.request, value);
+            } else if self.is_storage_setting(name) {
+                properties.push(name, value);
             }
         }
         properties
     }
 
     /// Whether a request header carries object metadata, as opposed to a storage setting such as encryption.
-    pub(super) fn is_metadata(&self, header: &str) -> bool {
+    fn is_metadata(&self, header: &str) -> bool {
         (header.starts_with(self.user_prefix) && !self.reserved.contains(&header))
             || header.strip_prefix(self.content_prefix).is_some_and(|name| CONTENT_HEADERS.contains(&name))
             || self.tags.is_some_and(|tags| tags.request == header)

@@ -37,6 +37,7 @@ use super::{
     client::Client,
     connect::{MountConfig, environment, payer},
     dialect,
+    encryption::{self, Encryption},
     profile::{Profile, ProfileKeys, ProfileSettings},
     signers::{AccessKeySource, V4Signer},
     sqs::{EVENTS_QUEUE, Queue},
@@ -61,6 +62,9 @@ const COMMON_OPTIONS: &[&str] = &[
     "aws_skip_signature",
     "aws_unsigned_payload",
     "aws_request_payer",
+    encryption::ALGORITHM_OPTION,
+    encryption::KEY_OPTION,
+    encryption::BUCKET_KEY_OPTION,
     "aws_web_identity_token_file",
     "aws_role_arn",
     METADATA_DISABLED,
@@ -127,6 +131,7 @@ pub(crate) fn connect(uri: &str, options: &BTreeMap<String, Secret>) -> Result<(
     let profile_options = [PROFILE, CREDENTIALS_FILE, CONFIG_FILE].map(|name| mount.options.remove(name));
     let queue_url = mount.options.remove(EVENTS_QUEUE);
     let metadata_disabled = mount.options.remove(METADATA_DISABLED);
+    let encryption = Encryption::take(&mut mount)?;
     let own: Settings = mount
         .options
         .iter()
@@ -147,32 +152,9 @@ pub(crate) fn connect(uri: &str, options: &BTreeMap<String, Secret>) -> Result<(
     let is_set = |key: Key| setting(key).is_some_and(is_true);
     let region = setting(Key::Region).or(setting(Key::DefaultRegion)).unwrap_or("us-east-1").to_owned();
     let custom = setting(Key::S3Endpoint).or(setting(Key::Endpoint)).map(|endpoint| endpoint.trim_end_matches('/'));
-    let mut is_virtual_hosted = is_set(Key::VirtualHostedStyleRequest);
-    let is_own_endpoint = own_keys.iter().any(|key| matches!(key, Key::S3Endpoint | Key::Endpoint));
-    if let Some(endpoint) = custom {
-        let allow_http = is_set(Key::Client(ClientConfigKey::AllowHttp));
-        mount.check_endpoint("aws_endpoint", endpoint, allow_http, "aws_allow_http")?;
-        if is_virtual_hosted && is_address(endpoint) {
-            if is_own_endpoint {
-                let reason =
-                    "aws_endpoint is an IP address, which cannot be prefixed with a bucket; leave this option out";
-                return Err(mount.invalid("aws_virtual_hosted_style_request", reason));
-            }
-            is_virtual_hosted = false;
-        }
-    }
     let bucket = mount.bucket.clone();
-    let amazon = service_host("s3", &region);
-    let bucket_url = match (custom, is_virtual_hosted) {
-        // Other programs put the bucket before the host of an endpoint in the environment or a profile, so we do as
-        // well.
-        (Some(endpoint), true) if !is_own_endpoint => with_bucket(endpoint, &bucket),
-        (Some(endpoint), true) => endpoint.to_owned(),
-        (Some(endpoint), false) => format!("{endpoint}/{bucket}"),
-        (None, true) => format!("https://{bucket}.{amazon}"),
-        (None, false) => format!("https://{amazon}/{bucket}"),
-    };
-    let endpoint = custom.map_or_else(|| format!("https://{amazon}"), str::to_owned);
+    let bucket_url = url_of_bucket(custom, &region, &own_keys, &settings, &mount)?;
+    let endpoint = custom.map_or_else(|| format!("https://{}", service_host("s3", &region)), str::to_owned);
     let static_keys = static_keys(&own_keys, &settings, &mount)?;
     builder(&settings, &mount).build().map_err(|error| mount.invalid("one of the aws_* options", chain(&error)))?;
     let (http, traffic) = mount.governor.last().expect("the builder connects before it returns");
@@ -199,11 +181,47 @@ pub(crate) fn connect(uri: &str, options: &BTreeMap<String, Secret>) -> Result<(
     let signer = (!is_set(Key::SkipSignature)).then(|| Arc::new(signer) as Arc<dyn Signer>);
     let web = ServiceClient::new(http, traffic, endpoint, &ADVICE, signer);
     let payer = payer(setting(Key::RequestPayer));
-    let client =
-        Client { web, dialect: &dialect::S3, region, bucket, bucket_url, payer, needs_md5: AtomicBool::new(false) };
+    let needs_md5 = AtomicBool::new(false);
+    let client = Client { web, dialect: &dialect::S3, region, bucket, bucket_url, payer, needs_md5, encryption };
     // Only Amazon guarantees atomic conditions when an upload is completed.
     let complete = if custom.is_none() { ConditionalWrite::Atomic } else { dialect::S3.rules.complete };
     Ok((S3 { queue: queue.transpose()?, ..S3::new(client, Rules { complete, ..dialect::S3.rules }) }, mount.prefix))
+}
+
+/// The URL of the bucket, at the `custom` endpoint or else at Amazon. `own` lists the settings that are options.
+fn url_of_bucket(
+    custom: Option<&str>,
+    region: &str,
+    own: &[Key],
+    settings: &Settings,
+    mount: &MountConfig,
+) -> Result<String> {
+    let is_set = |key: Key| settings.get(&key).is_some_and(|value| is_true(value.expose()));
+    let mut is_virtual_hosted = is_set(Key::VirtualHostedStyleRequest);
+    let is_own_endpoint = own.iter().any(|key| matches!(key, Key::S3Endpoint | Key::Endpoint));
+    if let Some(endpoint) = custom {
+        let allow_http = is_set(Key::Client(ClientConfigKey::AllowHttp));
+        mount.check_endpoint("aws_endpoint", endpoint, allow_http, "aws_allow_http")?;
+        if is_virtual_hosted && is_address(endpoint) {
+            if is_own_endpoint {
+                let reason =
+                    "aws_endpoint is an IP address, which cannot be prefixed with a bucket; leave this option out";
+                return Err(mount.invalid("aws_virtual_hosted_style_request", reason));
+            }
+            is_virtual_hosted = false;
+        }
+    }
+    let bucket = &mount.bucket;
+    let amazon = service_host("s3", region);
+    Ok(match (custom, is_virtual_hosted) {
+        // Other programs put the bucket before the host of an endpoint in the environment or a profile, so we do as
+        // well.
+        (Some(endpoint), true) if !is_own_endpoint => with_bucket(endpoint, bucket),
+        (Some(endpoint), true) => endpoint.to_owned(),
+        (Some(endpoint), false) => format!("{endpoint}/{bucket}"),
+        (None, true) => format!("https://{bucket}.{amazon}"),
+        (None, false) => format!("https://{amazon}/{bucket}"),
+    })
 }
 
 /// Adds the bucket to the host of an endpoint, unless it is there already.
@@ -458,7 +476,8 @@ fn profile_keys(
     }
 }
 
-/// Settings that would need additional headers on each of our requests, which we do not send.
+/// Settings that would need additional headers on each of our requests, which we do not send. Encryption is taken only
+/// from options, so that all servers write alike.
 fn is_unsupported(key: &Key) -> bool {
     matches!(key, Key::S3Express | Key::Checksum | Key::Encryption(_))
 }
@@ -494,10 +513,9 @@ fn option_key(name: &str, mount: &MountConfig) -> Result<Key> {
     let key = name.parse().map_err(|_| TrafficSettings::unknown_option(name, COMMON_OPTIONS, &mount.shown))?;
     match key {
         Key::Bucket => Err(mount.invalid(name, "the URI names the bucket; leave this option out")),
-        key if is_unsupported(&key) => Err(mount.invalid(
-            name,
-            "this is not supported; use a general purpose bucket, its default encryption and its own checksums",
-        )),
+        key if is_unsupported(&key) => {
+            Err(mount.invalid(name, "this is not supported; use a general purpose bucket and its own checksums"))
+        }
         key => Ok(key),
     }
 }

@@ -6,7 +6,7 @@ use percent_encoding::{percent_decode_str, utf8_percent_encode};
 use serde::Deserialize;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
-use super::{dialect::Dialect, v4::SLASH_SIGNED_DECODED};
+use super::{dialect::Dialect, encryption::Encryption, v4::SLASH_SIGNED_DECODED};
 use crate::object::DigestKind;
 use citius_store_http::{
     self as web, BufferedResponse, STRICT, ServiceClient, StreamedResponse, encode_path, has_dot_segments,
@@ -34,11 +34,12 @@ pub(super) struct Client {
     pub(super) needs_md5: AtomicBool,
     /// Value of the header that names who pays for requests, if it is sent.
     pub(super) payer: Option<String>,
+    pub(super) encryption: Encryption,
 }
 
 /// A request for a key, or for the bucket if `key` is empty. By default it is sent again if its answer is lost, so the
 /// caller must handle the effects of two requests.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(super) struct Request<'a> {
     pub(super) operation: Operation,
     pub(super) method: Method,
@@ -120,6 +121,18 @@ struct ErrorDocument {
 impl Client {
     /// Sends a request, and returns the whole answer with any status.
     pub(super) async fn send(&self, request: &Request<'_>) -> Result<BufferedResponse> {
+        let answer = self.send_with_digest(request).await?;
+        match self.encryption.upgrade(request) {
+            // After a lost answer, the first attempt may have succeeded, and only this answer tells the caller so.
+            Some(headers) if answer.status == 403 && answer.is_final_refusal() => {
+                Box::pin(self.send_with_digest(&Request { headers: &headers, ..request.clone() })).await
+            }
+            _ => Ok(answer),
+        }
+    }
+
+    /// Sends a request, and again with an MD5 digest if the bucket turns out to need one.
+    async fn send_with_digest(&self, request: &Request<'_>) -> Result<BufferedResponse> {
         let answer = self.send_once(request).await?;
         let is_md5_missing = |failure: Failure| failure.status == 400 && failure.message.contains("Content-MD5");
         if request.method == Method::PUT
@@ -168,7 +181,7 @@ impl Client {
 
     fn headers<'a>(&'a self, request: &Request<'a>) -> Vec<(&'a str, &'a str)> {
         let payer = self.payer.as_deref().map(|payer| (self.dialect.payer, payer));
-        request.headers.iter().copied().chain(payer).collect()
+        request.headers.iter().copied().chain(payer).chain(self.encryption.headers(request)).collect()
     }
 
     /// Builds the HTTP request. HTTP clients remove `.` and `..` segments from a URL. To prevent that, the slashes of a

@@ -16,6 +16,7 @@ use super::{
     S3,
     client::{Failure, Request},
     dialect::Version,
+    encryption,
     put::is_header_rejected,
     xml::{CompleteAnswer, CopyAnswer, CopyPartAnswer, InitiateAnswer, quoted},
 };
@@ -30,8 +31,6 @@ const PART_BYTES: u64 = 128 << 20;
 /// Amazon copies a range only if the source object is longer than this; see the API reference of UploadPartCopy.
 const UNRANGED_BYTES_MAX: u64 = 5 << 20;
 const PARTS_IN_FLIGHT_MAX: usize = 4;
-/// The header with the encryption of an object.
-const ENCRYPTION: &str = "x-amz-server-side-encryption";
 
 impl S3 {
     /// Whether the store is a Ceph RADOS Gateway, on which Citius avoids server-side part copies. Ceph is recognized by
@@ -142,7 +141,7 @@ impl S3 {
         let made = made.trim_matches('"');
         let both_whole = !new.is_empty() && !new.contains('-') && !old.contains('-');
         // Do not compare the ETags of objects that Amazon encrypts with a KMS key, because they are not digests.
-        let is_digest = !head.header(ENCRYPTION).is_some_and(|how| how.starts_with("aws:kms"));
+        let is_digest = !head.header(encryption::ALGORITHM).is_some_and(encryption::is_kms);
         if dialect.has_digest_etags && is_digest && both_whole && new != old {
             return Err(Error::WrongCopy { path: to.to_owned(), reason: "the copy has another ETag than its source" });
         }

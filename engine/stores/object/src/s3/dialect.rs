@@ -6,12 +6,14 @@
 use bytes::Bytes;
 use http::HeaderMap;
 
-use super::client::Failure;
+use super::{client::Failure, encryption};
 use crate::object::{
     Digest, DigestKind, DirectoryMarker, MetadataHeaders, Rules, TagHeaders, UploadFencing, UserNames, version_text,
 };
 use citius_store_http::header_of;
 use citius_understore::{Condition, ConditionalWrite};
+
+pub(crate) const STORAGE_CLASS: &str = "x-amz-storage-class";
 
 /// A header with a fixed value.
 pub(super) type Header = (&'static str, &'static str);
@@ -25,9 +27,8 @@ pub(super) struct Dialect {
     pub(super) metadata: MetadataHeaders,
     /// Header with the id of the Citius write that created the object.
     pub(super) file_id: &'static str,
-    /// The headers with an object's storage settings, such as storage class and encryption. Sending them with a copy
-    /// gives it the same settings.
-    pub(super) storage_headers: &'static [&'static str],
+    /// Headers besides encryption and storage class that a copy gets only if its request repeats them.
+    pub(super) uncopied_headers: &'static [&'static str],
     /// Whether objects can have access control lists in Amazon's format.
     pub(super) has_grants: bool,
     /// Header with the source of a copy: `copy_root`, the bucket and the key.
@@ -117,15 +118,11 @@ pub(super) static S3: Dialect = Dialect {
         // The limit is 2 KiB, of which the rest is needed for Citius' file id.
         user_bytes_max: 2000,
         tags: Some(TagHeaders { request: "x-amz-tagging", count: "x-amz-tagging-count" }),
+        encryption: encryption::HEADERS,
+        storage_class: Some(STORAGE_CLASS),
     },
     file_id: "x-amz-meta-citius-file",
-    storage_headers: &[
-        "x-amz-storage-class",
-        "x-amz-server-side-encryption",
-        "x-amz-server-side-encryption-aws-kms-key-id",
-        "x-amz-server-side-encryption-bucket-key-enabled",
-        "x-amz-website-redirect-location",
-    ],
+    uncopied_headers: &["x-amz-website-redirect-location"],
     has_grants: true,
     copy_source: "x-amz-copy-source",
     copy_range: "x-amz-copy-source-range",
@@ -175,10 +172,12 @@ pub(super) static GCS: Dialect = Dialect {
         user_prefix: "x-goog-meta-",
         reserved: &["x-goog-meta-citius-file"],
         tags: None,
+        encryption: &["x-goog-encryption-kms-key-name"],
+        storage_class: Some("x-goog-storage-class"),
         ..S3.metadata
     },
     file_id: "x-goog-meta-citius-file",
-    storage_headers: &["x-goog-storage-class", "x-goog-custom-time"],
+    uncopied_headers: &["x-goog-custom-time"],
     has_grants: false,
     copy_source: "x-goog-copy-source",
     copy_range: "x-goog-copy-source-range",
@@ -213,15 +212,16 @@ pub(super) static OSS: Dialect = Dialect {
         user_prefix: "x-oss-meta-",
         reserved: &["x-oss-meta-citius-file"],
         tags: Some(TagHeaders { request: "x-oss-tagging", count: "x-oss-tagging-count" }),
+        encryption: &[
+            "x-oss-server-side-encryption",
+            "x-oss-server-side-encryption-key-id",
+            "x-oss-server-side-data-encryption",
+        ],
+        storage_class: Some("x-oss-storage-class"),
         ..S3.metadata
     },
     file_id: "x-oss-meta-citius-file",
-    storage_headers: &[
-        "x-oss-storage-class",
-        "x-oss-server-side-encryption",
-        "x-oss-server-side-encryption-key-id",
-        "x-oss-server-side-data-encryption",
-    ],
+    uncopied_headers: &[],
     has_grants: false,
     copy_source: "x-oss-copy-source",
     copy_range: "x-oss-copy-source-range",

@@ -22,6 +22,7 @@ use super::{
     client::Client,
     connect::{MountConfig, environment},
     dialect::GCS,
+    encryption::Encryption,
     signers::{BearerSigner, V4Signer},
     v4::{AccessKeys, GOOG4},
 };
@@ -144,6 +145,7 @@ pub(crate) fn open(uri: &str, options: &BTreeMap<String, Secret>) -> Result<Obje
         bucket_url,
         payer,
         needs_md5: AtomicBool::new(false),
+        encryption: Encryption::default(),
     };
     Ok(ObjectStore::new(redact(uri), mount.prefix, traffic, Box::new(S3::new(client, GCS.rules))))
 }

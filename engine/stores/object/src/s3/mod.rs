@@ -35,6 +35,7 @@
 //! | `put.rs` | conditional PUTs, and detection of stores that ignore conditions |
 //! | `copy.rs` | copies; large objects are copied in parts |
 //! | `properties.rs` | what a copy must keep |
+//! | `encryption.rs` | the server-side encryption that a mount asks for |
 //! | `delete.rs` | deletions, with versions as conditions |
 //! | `probe.rs` | which conditions a store checks |
 //! | `rclone.rs` | adapts to `rclone serve s3` |
@@ -54,6 +55,7 @@ mod connect;
 mod copy;
 mod delete;
 mod dialect;
+mod encryption;
 mod gcs;
 mod oss;
 mod probe;
@@ -79,6 +81,8 @@ use tokio::sync::OnceCell;
 pub(crate) use self::{
     alias::{ALIASES as AWS_ALIASES, translate as translate_aws},
     aws::open as open_aws,
+    dialect::STORAGE_CLASS as S3_STORAGE_CLASS,
+    encryption::ALGORITHM as S3_ENCRYPTION,
     gcs::{ALIASES as GCS_ALIASES, open as open_gcs, translate as translate_gcs},
     oss::{ALIASES as OSS_ALIASES, open as open_oss, translate as translate_oss},
 };

@@ -25,6 +25,7 @@ use super::{
     client::Client,
     connect::{MountConfig, environment, payer},
     dialect,
+    encryption::Encryption,
     signers::{AccessKeySource, V4Signer},
     v4::{AccessKeys, OSS4},
 };
@@ -177,6 +178,7 @@ pub(crate) fn open(uri: &str, options: &BTreeMap<String, Secret>) -> Result<Obje
         bucket_url,
         payer,
         needs_md5: AtomicBool::new(false),
+        encryption: Encryption::default(),
     };
     let s3 = S3::new(client, dialect::OSS.rules);
     Ok(ObjectStore::new(redact(uri), mount.prefix, traffic, Box::new(s3)))

@@ -26,7 +26,6 @@ use citius_understore::{CONTENT_HEADERS, Error, Operation, Result};
 const RETENTION_MODE: &str = "x-amz-object-lock-mode";
 const RETAIN_UNTIL: &str = "x-amz-object-lock-retain-until-date";
 const LEGAL_HOLD: &str = "x-amz-object-lock-legal-hold";
-const GOOGLE_KEY: &str = "x-goog-encryption-kms-key-name";
 /// How long to cache whether a bucket has ACLs enabled. Copies need to know this to preserve an object's ACL.
 const ACL_SETTING_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -82,12 +81,9 @@ impl S3 {
         let mut properties = Properties::select(head, |name| match name {
             RETENTION_MODE | RETAIN_UNTIL => is_retained,
             LEGAL_HOLD => header_of(head, LEGAL_HOLD) == Some("ON"),
-            _ => self.client.dialect.storage_headers.contains(&name),
+            _ => self.client.dialect.uncopied_headers.contains(&name),
         });
-        // Google reports the encryption key with its version, but accepts it only without the version.
-        if let Some(name) = header_of(head, GOOGLE_KEY) {
-            properties.push(GOOGLE_KEY, name.split_once("/cryptoKeyVersions/").map_or(name, |(key, _)| key));
-        }
+        properties.append(self.client.dialect.metadata.storage_settings(head));
         properties
     }
 

@@ -8,7 +8,7 @@ use http::Response;
 use object_store::client::{HttpClient, HttpError, HttpRequest, HttpResponse, HttpService};
 use parking_lot::Mutex;
 
-use super::*;
+use super::{encryption::Encryption, *};
 use crate::object::ObjectStore;
 use citius_store_http::{ServiceClient, TrafficClient};
 use citius_understore::{StorePath, Traffic, TrafficSettings, UnderStore};
@@ -64,6 +64,7 @@ fn mounted(service: impl HttpService, settings: TrafficSettings, complete: Condi
         bucket_url: "http://memory/b".into(),
         payer: None,
         needs_md5: AtomicBool::new(false),
+        encryption: Encryption::default(),
     };
     let rules = Rules { complete, ..dialect::S3.rules };
     ObjectStore::new("s3://b".into(), String::new(), traffic, Box::new(S3::new(client, rules)))

@@ -91,6 +91,8 @@ pub(crate) static METADATA_HEADERS: MetadataHeaders = MetadataHeaders {
     value_bytes_max: 256,
     user_bytes_max: 4000,
     tags: None,
+    encryption: &[],
+    storage_class: None,
 };
 /// The header on the first segment of an upload that was published.
 const PUBLISHED_HEADER: &str = "x-object-meta-citius-published";

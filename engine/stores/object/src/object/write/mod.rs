@@ -63,6 +63,8 @@ pub(super) struct StagedObject {
     new: Arc<NewObject>,
     /// Whether the caller has set the metadata in `new`.
     has_own_metadata: bool,
+    /// A storage setting that the caller has asked for, and that the store does not have. It fails the write.
+    unsupported_setting: Option<&'static str>,
     part_sizes: PartSizes,
     buffered: Vec<Bytes>,
     buffered_bytes: u64,
@@ -93,6 +95,7 @@ impl StagedObject {
             key,
             new: Arc::new(NewObject { file_id, properties: Properties::default() }),
             has_own_metadata: false,
+            unsupported_setting: None,
             part_sizes: PartSizes::new(rules.part_bytes..=rules.part_bytes_max, len_hint),
             buffered: Vec::new(),
             buffered_bytes: 0,
@@ -112,7 +115,13 @@ impl StagedObject {
         StagedRecord { path: self.path.clone(), file_id: self.new.file_id, len: self.len, body }
     }
 
+    fn check_settings(&self) -> Result<()> {
+        let Some(operation) = self.unsupported_setting else { return Ok(()) };
+        Err(Error::NotSupported { store: self.inner.uri.clone(), operation })
+    }
+
     async fn upload_id(&mut self) -> Result<String> {
+        self.check_settings()?;
         while self.upload_id.is_none() {
             let begin = || self.inner.protocol.begin_upload(&self.key, &self.new);
             match retry_while_unavailable(begin).await {
@@ -199,6 +208,7 @@ impl StagedObject {
 
     /// Sends everything except the publication itself. Returns the upload and its parts, or `None` for a small PUT.
     async fn complete(&mut self) -> Result<Option<(String, Vec<Part>)>> {
+        self.check_settings()?;
         self.copy_last_range().await?;
         if self.upload_id.is_none() && self.buffered_bytes <= self.inner.protocol.rules().small_bytes_max {
             self.inner.traffic.pace_write(self.buffered_bytes).await;
@@ -244,6 +254,7 @@ impl Staged for StagedObject {
         if let Some(headers) = self.inner.protocol.metadata_headers() {
             self.set_properties(headers.write(metadata));
             self.has_own_metadata = true;
+            self.unsupported_setting = headers.unsupported_setting(metadata);
         }
     }
 
@@ -264,8 +275,7 @@ impl Staged for StagedObject {
         let Source { key: from_key, object } = self.inner.source(from, token, len).await?;
         let mut properties = self.inner.protocol.properties(&from_key, &object.version).await?;
         if let Some(headers) = self.inner.protocol.metadata_headers().filter(|_| self.has_own_metadata) {
-            properties = properties.without(|name| headers.is_metadata(name));
-            properties.append(self.new.properties.clone());
+            properties = headers.of_copy(&properties, &self.new.properties);
         }
         self.set_properties(properties);
         if len == 0 {
