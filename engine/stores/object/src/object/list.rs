@@ -275,6 +275,7 @@ impl Listing {
                 return Err(Error::store(&self.prefix, "the store turned out not to sort its keys; try again"));
             }
         };
+        let keys = self.inner.without_deleted_prefixes(&self.prefix, keys).await?;
         self.has_entries |= !keys.is_empty();
         let has_slash = self.inner.protocol.rules().directory_marker == DirectoryMarker::WithSlash;
         if has_slash && keys.first().is_some_and(|key| key.object.is_some() && name_of(key) == self.prefix) {

@@ -18,6 +18,7 @@
 //! | `flat_list.rs` | listings without a delimiter: of many directories at once, and in place of a stat |
 //! | `markers.rs` | keeps directories, and knows the markers of other tools |
 //! | `empty_folders.rs` | directories without any key |
+//! | `deleted_prefixes.rs` | prefixes that a bucket with versioning lists although they have no keys |
 //! | `properties.rs` | what an object has besides its content |
 //! | `metadata.rs` | the headers of that metadata in each store |
 //! | `bucket.rs` | reads metadata and sets tags; keeps the attribute objects of directories |
@@ -29,6 +30,7 @@
 
 mod bucket;
 mod conditional_copy;
+mod deleted_prefixes;
 mod digest;
 mod empty_folders;
 mod escape;

@@ -281,6 +281,11 @@ pub trait Protocol: Send + Sync {
         false
     }
 
+    /// Whether a listing may show a common prefix whose keys are all deleted, as far as the answers so far show.
+    fn lists_deleted_prefixes(&self) -> bool {
+        false
+    }
+
     /// Lists a page of keys.
     async fn keys(&self, listing: &ListQuery<'_>) -> Result<Keys>;
 

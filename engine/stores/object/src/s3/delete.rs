@@ -64,7 +64,9 @@ impl S3 {
 
     pub(super) async fn send_delete(&self, key: &str, condition: Option<(&str, &str)>) -> Result<Option<Failure>> {
         let delete = Request { headers: condition.as_slice(), ..Request::new(Operation::Change, Method::DELETE, key) };
-        Ok(Failure::of(&self.client.send(&delete).await?))
+        let answer = self.client.send(&delete).await?;
+        self.versioning.examine(&answer);
+        Ok(Failure::of(&answer))
     }
 
     /// See [`Protocol::try_delete_all`].

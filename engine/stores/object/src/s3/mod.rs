@@ -38,6 +38,7 @@
 //! | `encryption.rs` | the server-side encryption that a mount asks for |
 //! | `delete.rs` | deletions, with versions as conditions |
 //! | `probe.rs` | which conditions a store checks |
+//! | `versioning.rs` | whether a bucket has versioning |
 //! | `rclone.rs` | adapts to `rclone serve s3` |
 //! | `sqs.rs` | the queue with a bucket's change events |
 //! | `aws.rs`, `gcs.rs`, `oss.rs` | URI and options of each store |
@@ -68,6 +69,7 @@ mod sqs;
 #[cfg(test)]
 mod tests;
 pub(crate) mod v4;
+mod versioning;
 mod xml;
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -95,7 +97,8 @@ use self::{
     put::{ConditionForm, ConditionSupport, Put, is_header_rejected},
     rclone::RcloneSigns,
     sqs::Queue,
-    xml::{CompleteAnswer, InitiateAnswer, ListAnswer, UploadsAnswer, VersioningAnswer, complete_body, quoted},
+    versioning::Versioning,
+    xml::{CompleteAnswer, InitiateAnswer, ListAnswer, UploadsAnswer, complete_body, quoted},
 };
 use crate::object::{
     Content, Head, Keys, ListQuery, ListStart, MetadataHeaders, NewObject, Object, Properties, Protocol, ReadRange,
@@ -135,6 +138,7 @@ pub(crate) struct S3 {
     probes: Probes,
     rclone: RcloneSigns,
     acl_setting: AclSetting,
+    versioning: Versioning,
     queue: Option<Queue>,
 }
 
@@ -159,6 +163,7 @@ impl S3 {
             probes: Probes::new(has_guaranteed_conditions),
             rclone: RcloneSigns::default(),
             acl_setting: AclSetting::default(),
+            versioning: Versioning::default(),
             queue: None,
         }
     }
@@ -183,7 +188,7 @@ impl S3 {
     async fn send_head(&self, key: &str) -> Result<BufferedResponse> {
         let also = self.client.dialect.read_header;
         let head = Request { headers: also.as_slice(), ..Request::new(Operation::Stat, Method::HEAD, key) };
-        self.client.send_checked(&head).await
+        self.client.send_checked(&head).await.inspect(|answer| self.versioning.examine(answer))
     }
 
     fn parse_head(&self, key: &str, answer: &BufferedResponse) -> Result<Head> {
@@ -274,13 +279,10 @@ impl S3 {
         }
     }
 
-    /// Detects whether the bucket has versioning. Missing permission to read that is no error.
-    async fn detect_versioning(&self) -> Result<()> {
-        let ask = Request { query: &[("versioning", "")], ..Request::new(Operation::List, Method::GET, "") };
-        let answer = self.client.send(&ask).await?;
-        if Failure::of(&answer).is_none() {
-            let VersioningAnswer { status } = answer.document(&self.client.bucket)?;
-            let form = if status.is_empty() { ConditionForm::Quoted } else { ConditionForm::Omitted };
+    /// Detects whether versioning makes the store ignore "must not exist". Missing permission to read that is no error.
+    async fn detect_overwrites(&self) -> Result<()> {
+        if let Some(is_versioned) = self.read_versioning().await? {
+            let form = if is_versioned { ConditionForm::Omitted } else { ConditionForm::Quoted };
             *self.create_support.lock() = ConditionSupport { form, is_confirmed: true };
         }
         Ok(())
@@ -330,7 +332,8 @@ impl Protocol for S3 {
             None => {
                 // A server that gets a request without a bucket name answers with a list of buckets.
                 self.examine_listing(&answer, &answer.document(&self.client.bucket)?);
-                if self.client.dialect.has_versioned_overwrites { self.detect_versioning().await } else { Ok(()) }
+                self.learn_versioning().await;
+                if self.client.dialect.has_versioned_overwrites { self.detect_overwrites().await } else { Ok(()) }
             }
             Some(failure) if failure.status == 404 => Err(self.client.missing_bucket()),
             Some(failure) => Err(self.client.to_error(&self.client.bucket, &failure)),
@@ -412,6 +415,10 @@ impl Protocol for S3 {
 
     fn has_empty_folders(&self) -> bool {
         self.is_rclone()
+    }
+
+    fn lists_deleted_prefixes(&self) -> bool {
+        self.may_list_deleted_prefixes()
     }
 
     async fn keys(&self, listing: &ListQuery<'_>) -> Result<Keys> {
