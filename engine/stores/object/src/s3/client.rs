@@ -6,7 +6,7 @@ use percent_encoding::{percent_decode_str, utf8_percent_encode};
 use serde::Deserialize;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
-use super::{dialect::Dialect, encryption::Encryption, v4::SLASH_SIGNED_DECODED};
+use super::{denials::Action, dialect::Dialect, encryption::Encryption, v4::SLASH_SIGNED_DECODED};
 use crate::object::DigestKind;
 use citius_store_http::{
     self as web, BufferedResponse, STRICT, ServiceClient, StreamedResponse, encode_path, has_dot_segments,
@@ -159,12 +159,13 @@ impl Client {
         }
     }
 
-    /// Sends a request, and turns an error status into an [`Error`].
+    /// Sends a request that reads or writes an object, and turns an error status into an [`Error`].
     pub(super) async fn send_checked(&self, request: &Request<'_>) -> Result<BufferedResponse> {
         let answer = self.send(request).await?;
+        let action = if request.method.is_safe() { Action::Read } else { Action::Write };
         match Failure::of(&answer) {
             None => Ok(answer),
-            Some(failure) => Err(self.to_error(request.key, &failure)),
+            Some(failure) => Err(self.error_of(action, request.key, &failure)),
         }
     }
 
@@ -265,18 +266,7 @@ impl Client {
                 let may_be = "the object may be encrypted with a customer-provided key (SSE-C), or the session token may have expired";
                 Error::store(shown, format!("{reason}; {may_be}"))
             }
-            (403, _) => {
-                let right = self.dialect.list_permission;
-                // A denied request for the bucket itself was a listing. Name the permission for that, unless the
-                // store's message already does.
-                let is_explained = shown != self.bucket || reason.contains(right);
-                let reason = if is_explained {
-                    reason
-                } else {
-                    format!("{reason}; listing the bucket needs the permission {right}")
-                };
-                Error::PermissionDenied { path: shown.to_owned(), reason }
-            }
+            (403, _) => Error::PermissionDenied { path: shown.to_owned(), reason },
             (404, _) => Error::NotFound { path: shown.to_owned() },
             (_, "KeyTooLongError" | "KeyTooLong" | "InvalidObjectName" | "XMinioInvalidObjectName") => {
                 Error::InvalidName { path: shown.to_owned(), reason }
@@ -356,7 +346,7 @@ mod tests {
         let error_for = |shown: &str, status: u16, code: &str, message: &str| {
             let body = format!("<Error><Code>{code}</Code><Message>{message}</Message></Error>");
             let body = if code.is_empty() { "" } else { &body };
-            client.to_error(shown, &failure(status, body).unwrap())
+            client.error_of(Action::List, shown, &failure(status, body).unwrap())
         };
         let ended = error_for("k", 400, "ExpiredToken", "The provided token has expired.");
         assert!(matches!(ended, Error::WrongKeys { .. }) && ended.to_string().contains("new session token"), "{ended}");
@@ -374,8 +364,9 @@ mod tests {
         for error in [encrypted, error_for("k", 400, "", "")] {
             assert!(error.to_string().contains("customer-provided key"), "{error}");
         }
-        let denied = |shown| error_for(shown, 403, "AccessDenied", "Access Denied.").to_string();
-        assert!(denied("b").contains("s3:ListBucket") && !denied("k").contains("s3:ListBucket"), "{}", denied("b"));
+        let denied = |message| error_for("b", 403, "AccessDenied", message).to_string();
+        assert!(denied("Access Denied.").contains("s3:ListBucket"));
+        assert!(!denied("because no identity-based policy allows the kms:Decrypt action").contains("s3:ListBucket"));
     }
 
     #[test]

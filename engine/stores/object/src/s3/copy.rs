@@ -15,6 +15,7 @@ use http::{Method, StatusCode};
 use super::{
     S3,
     client::{Failure, Request},
+    denials::Action,
     dialect::Version,
     encryption,
     put::is_header_rejected,
@@ -277,7 +278,7 @@ impl S3 {
     fn copy_error(&self, from: &str, failure: &Failure) -> Error {
         match failure.status {
             StatusCode::PRECONDITION_FAILED => Error::VersionChanged { path: from.to_owned() },
-            _ => self.client.to_error(from, failure),
+            _ => self.client.error_of(Action::Copy, from, failure),
         }
     }
 }

@@ -12,6 +12,7 @@ use md5::{Digest, Md5};
 use super::{
     S3,
     client::{Failure, Request},
+    denials::Action,
     probe::OTHER_ETAG,
     xml::{DeleteAnswer, DeleteError, delete_body},
 };
@@ -57,7 +58,7 @@ impl S3 {
                 (_, Some((name, _))) if failure.rejects_header(name) => {
                     self.has_no_conditional_delete.store(true, Relaxed)
                 }
-                _ => return Err(self.client.to_error(key, &failure)),
+                _ => return Err(self.client.error_of(Action::Delete, key, &failure)),
             }
         }
     }
@@ -98,7 +99,7 @@ impl S3 {
             return Ok(());
         }
         match self.send_bulk_delete(objects, false).await?.first() {
-            Some((key, failure)) => Err(self.client.to_error(key, failure)),
+            Some((key, failure)) => Err(self.client.error_of(Action::Delete, key, failure)),
             None => Ok(()),
         }
     }
@@ -116,7 +117,7 @@ impl S3 {
                 ("MalformedXML" | "NotImplemented" | "InvalidArgument" | "InvalidRequest", _) => return Ok(true),
                 ("PreconditionFailed", Some(etag)) if self.has_version(&key, etag).await? => return Ok(true),
                 ("PreconditionFailed", Some(_)) => {}
-                _ => return Err(self.client.to_error(&key, &failure)),
+                _ => return Err(self.client.error_of(Action::Delete, &key, &failure)),
             }
         }
         Ok(false)

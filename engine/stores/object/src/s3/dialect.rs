@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use http::HeaderMap;
 
-use super::{client::Failure, encryption};
+use super::{client::Failure, denials::Permissions, encryption};
 use crate::object::{
     Digest, DigestKind, DirectoryMarker, MetadataHeaders, Rules, TagHeaders, UploadFencing, UserNames, version_text,
 };
@@ -72,8 +72,7 @@ pub(super) struct Dialect {
     pub(super) has_digest_etags: bool,
     /// Whether `encoding-type=url` also applies to continuation tokens.
     pub(super) has_encoded_tokens: bool,
-    /// The store's name for the permission to list a bucket.
-    pub(super) list_permission: &'static str,
+    pub(super) permissions: Permissions,
     pub(super) rules: Rules,
 }
 
@@ -144,7 +143,14 @@ pub(super) static S3: Dialect = Dialect {
     payer: "x-amz-request-payer",
     has_digest_etags: true,
     has_encoded_tokens: false,
-    list_permission: "s3:ListBucket",
+    permissions: Permissions {
+        list: "s3:ListBucket",
+        read: "s3:GetObject",
+        write: "s3:PutObject",
+        delete: "s3:DeleteObject",
+        list_uploads: "s3:ListBucketMultipartUploads",
+        abort_upload: "s3:AbortMultipartUpload",
+    },
     rules: Rules {
         key_bytes_max: 1024,
         small_bytes_max: 8 << 20,
@@ -199,7 +205,14 @@ pub(super) static GCS: Dialect = Dialect {
     payer: "x-goog-user-project",
     has_digest_etags: false,
     has_encoded_tokens: false,
-    list_permission: "storage.objects.list",
+    permissions: Permissions {
+        list: "storage.objects.list",
+        read: "storage.objects.get",
+        write: "storage.objects.create",
+        delete: "storage.objects.delete",
+        list_uploads: "storage.multipartUploads.list",
+        abort_upload: "storage.multipartUploads.abort",
+    },
     rules: Rules { file_bytes_max: Some(5 << 40), delete_keys_max: 1, copies_parts: false, ..S3.rules },
 };
 
@@ -243,7 +256,14 @@ pub(super) static OSS: Dialect = Dialect {
     payer: "x-oss-request-payer",
     has_digest_etags: false,
     has_encoded_tokens: true,
-    list_permission: "oss:ListObjects",
+    permissions: Permissions {
+        list: "oss:ListObjects",
+        read: "oss:GetObject",
+        write: "oss:PutObject",
+        delete: "oss:DeleteObject",
+        list_uploads: "oss:ListMultipartUploads",
+        abort_upload: "oss:AbortMultipartUpload",
+    },
     rules: Rules { key_bytes_max: 1023, replace: ConditionalWrite::Racy, complete: ConditionalWrite::Racy, ..S3.rules },
 };
 

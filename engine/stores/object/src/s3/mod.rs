@@ -39,6 +39,7 @@
 //! | `delete.rs` | deletions, with versions as conditions |
 //! | `probe.rs` | which conditions a store checks |
 //! | `versioning.rs` | whether a bucket has versioning |
+//! | `denials.rs` | the permission or option that a refused request needs |
 //! | `rclone.rs` | adapts to `rclone serve s3` |
 //! | `sqs.rs` | the queue with a bucket's change events |
 //! | `aws.rs`, `gcs.rs`, `oss.rs` | URI and options of each store |
@@ -55,6 +56,7 @@ mod client;
 mod connect;
 mod copy;
 mod delete;
+mod denials;
 mod dialect;
 mod encryption;
 mod gcs;
@@ -91,6 +93,7 @@ pub(crate) use self::{
 use self::{
     client::{Client, Failure, Request},
     delete::VersionCheck,
+    denials::Action,
     dialect::Version,
     probe::Probes,
     properties::AclSetting,
@@ -223,7 +226,7 @@ impl S3 {
         if let Some(from) = from {
             query.extend([("key-marker", from.key.as_str()), ("upload-id-marker", from.id.as_str())]);
         }
-        self.query_bucket(prefix, &query).await?.document(prefix)
+        self.query_bucket(Action::ListUploads, prefix, &query).await?.document(prefix)
     }
 
     /// Whether the store refused a publication because its condition does not hold. If the object to replace was
@@ -266,7 +269,7 @@ impl S3 {
     fn complete_error(&self, key: &str, condition: &Condition, failure: &Failure) -> Error {
         match self.is_condition_failure(failure, condition) {
             true => self.condition_error(key, condition, failure),
-            false => self.client.to_error(key, failure),
+            false => self.client.error_of(Action::Write, key, failure),
         }
     }
 
@@ -289,11 +292,11 @@ impl S3 {
     }
 
     /// Sends a GET request for the bucket, to list keys under a prefix.
-    async fn query_bucket(&self, prefix: &str, query: &[(&str, &str)]) -> Result<BufferedResponse> {
+    async fn query_bucket(&self, action: Action, prefix: &str, query: &[(&str, &str)]) -> Result<BufferedResponse> {
         let answer = self.client.send(&Request { query, ..Request::new(Operation::List, Method::GET, "") }).await?;
         match Failure::of(&answer) {
             None => Ok(answer),
-            Some(failure) => Err(self.client.to_error(prefix, &failure)),
+            Some(failure) => Err(self.client.error_of(action, prefix, &failure)),
         }
     }
 }
@@ -336,7 +339,7 @@ impl Protocol for S3 {
                 if self.client.dialect.has_versioned_overwrites { self.detect_overwrites().await } else { Ok(()) }
             }
             Some(failure) if failure.status == 404 => Err(self.client.missing_bucket()),
-            Some(failure) => Err(self.client.to_error(&self.client.bucket, &failure)),
+            Some(failure) => Err(self.client.error_of(Action::List, &self.client.bucket, &failure)),
         }
     }
 
@@ -387,7 +390,7 @@ impl Protocol for S3 {
                 Some(failure) if matches!(failure.status.as_u16(), 412 | 416) => {
                     Error::VersionChanged { path: key.to_owned() }
                 }
-                Some(failure) => self.client.to_error(key, &failure),
+                Some(failure) => self.client.error_of(Action::Read, key, &failure),
                 None => Error::store(key, "the store sent neither content nor an error"),
             });
         }
@@ -433,7 +436,7 @@ impl Protocol for S3 {
             ListStart::After(key) => query.push(("start-after", key)),
             ListStart::Token(token) => query.push(("continuation-token", token)),
         }
-        let answer = self.query_bucket(listing.prefix, &query).await?;
+        let answer = self.query_bucket(Action::List, listing.prefix, &query).await?;
         let page: ListAnswer = answer.document(listing.prefix)?;
         self.examine_listing(&answer, &page);
         if page.lacks_token() && listing.count_max > 1 {
@@ -577,7 +580,7 @@ impl Protocol for S3 {
         let query = [("uploadId", upload_id)];
         let abort = Request { query: &query, ..Request::new(Operation::Change, Method::DELETE, key) };
         match Failure::of(&self.client.send(&abort).await?) {
-            Some(failure) if failure.status != 404 => Err(self.client.to_error(key, &failure)),
+            Some(failure) if failure.status != 404 => Err(self.client.error_of(Action::AbortUpload, key, &failure)),
             _ => Ok(()),
         }
     }

@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 use super::{
     S3,
     client::{Failure, Request},
+    denials::Action,
     dialect::Version,
 };
 use crate::object::{NewObject, Protocol, version_text};
@@ -114,7 +115,7 @@ impl S3 {
             }
             if !self.is_condition_failure(&failure, condition) {
                 let is_final = answer.is_final_refusal() && form == known.form;
-                return Err(self.client.to_error(key, &failure).unpublished_if(is_final));
+                return Err(self.client.error_of(Action::Write, key, &failure).unpublished_if(is_final));
             }
             // The target has exactly the version that was to be replaced, so the store did not understand the
             // condition.

@@ -18,6 +18,7 @@ use tokio::sync::Mutex;
 use super::{
     S3,
     client::{Failure, Request},
+    denials::Action,
     xml::ListAnswer,
 };
 use crate::object::{FOLDER_SUFFIX, ListQuery, ListStart, Protocol};
@@ -79,7 +80,7 @@ impl S3 {
         let marker = format!("{dir_key}{FOLDER_SUFFIX}");
         self.send_marker(&marker).await?;
         let failure = self.send_delete(&marker, None).await?;
-        failure.map_or(Ok(()), |failure| Err(self.client.to_error(dir_key, &failure)))
+        failure.map_or(Ok(()), |failure| Err(self.client.error_of(Action::Delete, dir_key, &failure)))
     }
 
     async fn has_become_file(&self, dir_key: &str) -> Result<bool> {
@@ -110,7 +111,9 @@ impl S3 {
         let answer = self.send_conditional(&put).await?;
         match Failure::of(&answer) {
             None => Ok(true),
-            Some(failure) if !dialect.is_exists_error(&failure) => Err(self.client.to_error(key, &failure)),
+            Some(failure) if !dialect.is_exists_error(&failure) => {
+                Err(self.client.error_of(Action::Write, key, &failure))
+            }
             Some(_) if answer.is_final_refusal() => Err(Error::AlreadyExists { path: key.to_owned() }),
             Some(_) => Ok(false),
         }
