@@ -14,11 +14,13 @@
 //! | `s3/` | `s3://`, `gs://`, `oss://` |
 //! | `azure/` | `abfs://`, `wasb://`, `az://` |
 //! | `swift/` | `swift://`: logins and requests |
+//! | `given_options.rs` | refuses options for credentials that would have no effect |
 //! | `key_file.rs` | credential files, which are read again when they change |
 
 mod azure;
 #[cfg(test)]
 mod document;
+mod given_options;
 mod key_file;
 pub mod object;
 mod s3;

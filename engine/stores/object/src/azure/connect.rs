@@ -23,7 +23,10 @@ use super::{
     client::Client,
     sign::{EntraTokens, Sas, SharedKey},
 };
-use crate::object::{ObjectStore, check_prefix};
+use crate::{
+    given_options::{GivenOptions, NO_EFFECT},
+    object::{ObjectStore, check_prefix},
+};
 use citius_store_http::{
     CA_FILE, ObjectStoreCredentials, ServiceClient, Signer, TrafficConnector, chain, client_options, is_false, is_true,
 };
@@ -95,14 +98,11 @@ fn connect(uri: &str, options: &BTreeMap<String, Secret>) -> Result<(Azure, Stri
     // Disables the retries of `object_store`, because [`Traffic`] retries.
     let retry = RetryConfig { max_retries: 0, ..RetryConfig::default() };
     let mut governor = TrafficConnector::new(Traffic::new(rules));
-    let mut settings = Vec::new();
-    for (name, value) in &options {
-        if name.eq_ignore_ascii_case(CA_FILE) {
-            governor.trust(value.expose()).map_err(|reason| invalid(CA_FILE, &reason))?;
-        } else {
-            settings.push((option_key(name, &shown)?, value.clone()));
-        }
+    let (ca_files, others): (Vec<_>, Vec<_>) = options.iter().partition(|(name, _)| name.eq_ignore_ascii_case(CA_FILE));
+    for (_, file) in ca_files {
+        governor.trust(file.expose()).map_err(|reason| invalid(CA_FILE, &reason))?;
     }
+    let settings = own_settings(&others, &container_uri, &shown)?;
     let settings: Settings =
         environment(&settings, &container_uri, std::env::vars_os()).into_iter().chain(settings).collect();
     // A later setting replaces an earlier one.
@@ -176,6 +176,49 @@ fn connect(uri: &str, options: &BTreeMap<String, Secret>) -> Result<(Azure, Stri
     let web = ServiceClient::new(http, traffic, endpoint, &ADVICE, signer);
     let client = Client { web, container: container_uri.container, container_url, sas: own_sas };
     Ok((Azure { client, digests, has_no_start_from: Default::default() }, container_uri.prefix))
+}
+
+/// Parses the options, and refuses those that would have no effect beside the others or the URI.
+fn own_settings(options: &[(&String, &Secret)], container_uri: &ContainerUri, shown: &str) -> Result<Settings> {
+    const SECRET: &str = "azure_storage_client_secret";
+    const TOKEN_FILE: &str = "azure_federated_token_file";
+    const CLI: &str = "azure_use_azure_cli";
+    const UNSIGNED: &str = "azure_skip_signature";
+    const IDENTITY: &[&str] = &["azure_msi_endpoint", "azure_object_id", "azure_msi_resource_id"];
+    const KINDS: [&[&str]; 7] = [
+        &["azure_storage_account_key"],
+        &["azure_storage_sas_key"],
+        &["azure_storage_token"],
+        &[SECRET],
+        &[TOKEN_FILE],
+        &[CLI],
+        IDENTITY,
+    ];
+    let parse = |(name, value): &(&String, &Secret)| Ok((option_key(name, shown)?, (*value).clone()));
+    let settings = options.iter().map(parse).collect::<Result<Settings>>()?;
+    let setting = |wanted| settings.iter().find(|(key, _)| *key == wanted).map(|(_, value)| value.expose().trim());
+    if let (Some(option), Some(account)) = (setting(AzureConfigKey::AccountName), &container_uri.account)
+        && option != account
+    {
+        let reason = "the URI names another account; leave this option out".to_owned();
+        return Err(Error::InvalidOption {
+            uri: shown.to_owned(),
+            option: "azure_storage_account_name".into(),
+            reason,
+        });
+    }
+    let options = settings.iter().map(|(key, value)| (key.as_ref(), value));
+    let given = GivenOptions::new(shown, options).with_switches(&[CLI, UNSIGNED])?;
+    given.check_exclusive(&[&KINDS.concat(), &[UNSIGNED]])?;
+    // With a type, the administrator has said which of several kinds to use.
+    if setting(AzureConfigKey::CredentialType).is_none_or(|kind| kind == "auto") {
+        given.check_exclusive(&KINDS)?;
+        for option in [SECRET, TOKEN_FILE] {
+            given.check_needs(option, &["azure_storage_client_id"])?;
+            given.check_needs(option, &["azure_storage_tenant_id"])?;
+        }
+    }
+    Ok(settings)
 }
 
 /// Passes the settings to the builder, which opens connections and may get tokens. Account key and SAS token are left
@@ -396,6 +439,9 @@ fn option_key(name: &str, shown: &str) -> Result<AzureConfigKey> {
         AzureConfigKey::ContainerName => Err(invalid("the URI names the container; leave this option out")),
         key if is_unsupported(&key) => {
             Err(invalid("this is not supported; use a storage account with its configured encryption"))
+        }
+        AzureConfigKey::DisableTagging | AzureConfigKey::Client(ClientConfigKey::DefaultContentType) => {
+            Err(invalid(NO_EFFECT))
         }
         key => Ok(key),
     }

@@ -10,6 +10,7 @@
 //! 4. the profile that the environment names, or `default`
 //! 5. the role of the EC2 instance, unless its metadata service is disabled
 //!
+//! If an option names a role, these keys serve only to assume it.
 //! `aws_keys/` gets temporary keys. A profile with access keys also sets region and endpoint, if nothing else does.
 //! Opening a store sends no request; [`citius_understore::UnderStore::check`] does.
 
@@ -43,7 +44,10 @@ use super::{
     sqs::{EVENTS_QUEUE, Queue},
     v4::{AWS4, AccessKeys},
 };
-use crate::object::{ObjectStore, Rules};
+use crate::{
+    given_options::{GivenOptions, NO_EFFECT},
+    object::{ObjectStore, Rules},
+};
 use citius_store_http::{CA_FILE, CredentialCache, ServiceClient, Signer, chain, is_false, is_true};
 use citius_understore::{Advice, ConditionalWrite, Result, Secret, TrafficSettings, redact};
 
@@ -131,12 +135,15 @@ pub(crate) fn connect(uri: &str, options: &BTreeMap<String, Secret>) -> Result<(
     let profile_options = [PROFILE, CREDENTIALS_FILE, CONFIG_FILE].map(|name| mount.options.remove(name));
     let queue_url = mount.options.remove(EVENTS_QUEUE);
     let metadata_disabled = mount.options.remove(METADATA_DISABLED);
+    GivenOptions::new(&mount.shown, metadata_disabled.iter().map(|value| (METADATA_DISABLED, value)))
+        .with_switches(&[METADATA_DISABLED])?;
     let encryption = Encryption::take(&mut mount)?;
     let own: Settings = mount
         .options
         .iter()
-        .map(|(name, value)| Ok((option_key(name, &mount)?, value.clone())))
+        .map(|(name, value)| Ok((option_key(name, value, &mount)?, value.clone())))
         .collect::<Result<_>>()?;
+    check_options(&own, profile_options[0].is_some(), &mount)?;
     let own_keys: Vec<Key> = own.keys().copied().collect();
     let from_environment = from_environment(&own, profile_options[0].is_some(), environment());
     let mut settings: Settings = from_environment.into_iter().chain(own).collect();
@@ -155,21 +162,10 @@ pub(crate) fn connect(uri: &str, options: &BTreeMap<String, Secret>) -> Result<(
     let bucket = mount.bucket.clone();
     let bucket_url = url_of_bucket(custom, &region, &own_keys, &settings, &mount)?;
     let endpoint = custom.map_or_else(|| format!("https://{}", service_host("s3", &region)), str::to_owned);
-    let static_keys = static_keys(&own_keys, &settings, &mount)?;
     builder(&settings, &mount).build().map_err(|error| mount.invalid("one of the aws_* options", chain(&error)))?;
     let (http, traffic) = mount.governor.last().expect("the builder connects before it returns");
     let signer = V4Signer {
-        source: match (static_keys, profile.filter(|_| !has_credentials(&settings))) {
-            (Some(keys), _) => Arc::new(Arc::new(keys)),
-            (None, Some((profile, found))) => profile_keys(profile, &found, &settings, &region, &mount)?,
-            (None, None) => {
-                if !is_set(Key::SkipSignature) {
-                    check_companions(&own_keys, &settings, &mount)?;
-                }
-                let source = role_source(&settings, metadata_disabled.as_ref(), &mount)?;
-                temporary_keys(source.into(), &settings, &region, &mount)?
-            }
-        },
+        source: access_key_source(profile, &own_keys, &settings, metadata_disabled.as_ref(), &region, &mount)?,
         scheme: &AWS4,
         region: region.clone(),
         root: String::new(),
@@ -180,7 +176,7 @@ pub(crate) fn connect(uri: &str, options: &BTreeMap<String, Secret>) -> Result<(
     let queue = queue_url.map(|url| Queue::new(url.expose(), &signer, &client_options(&settings, &mount), &mount));
     let signer = (!is_set(Key::SkipSignature)).then(|| Arc::new(signer) as Arc<dyn Signer>);
     let web = ServiceClient::new(http, traffic, endpoint, &ADVICE, signer);
-    let payer = payer(setting(Key::RequestPayer));
+    let payer = payer(setting(Key::RequestPayer)).map_err(|reason| mount.invalid("aws_request_payer", reason))?;
     let needs_md5 = AtomicBool::new(false);
     let client = Client { web, dialect: &dialect::S3, region, bucket, bucket_url, payer, needs_md5, encryption };
     // Only Amazon guarantees atomic conditions when an upload is completed.
@@ -238,28 +234,82 @@ pub(super) fn is_address(endpoint: &str) -> bool {
     url.is_some_and(|url| matches!(url.host(), Some(Host::Ipv4(_) | Host::Ipv6(_))))
 }
 
-/// Refuses a role option that has no effect because an option that it needs is missing. If no access keys are given,
-/// the user must have meant the role to be used, so ignoring the option would hide a mistake.
-fn check_companions(own: &[Key], settings: &Settings, mount: &MountConfig) -> Result<()> {
-    const TOKEN: &str =
-        "it needs aws_web_identity_token_file, which is not set: a role can only be assumed with a token";
-    const CONTAINER: &str = "it needs aws_container_credentials_relative_uri or aws_container_credentials_full_uri";
-    let needs: [(Key, &str, &[Key], &str); 3] = [
-        (Key::RoleArn, "aws_role_arn", &[Key::WebIdentityTokenFile], TOKEN),
-        (Key::RoleSessionName, "aws_role_session_name", &[Key::WebIdentityTokenFile], TOKEN),
-        (
-            Key::ContainerAuthorizationTokenFile,
-            "aws_container_authorization_token_file",
-            &[Key::ContainerCredentialsRelativeUri, Key::ContainerCredentialsFullUri],
-            CONTAINER,
-        ),
-    ];
-    for (key, name, others, reason) in needs {
-        if own.contains(&key) && !others.iter().any(|other| settings.contains_key(other)) {
-            return Err(mount.invalid(name, reason));
-        }
+/// Refuses options that would have no effect beside the others. `has_profile` tells whether an option names a profile.
+fn check_options(own: &Settings, has_profile: bool, mount: &MountConfig) -> Result<()> {
+    const KEYS: &str = "aws_access_key_id";
+    const TOKEN_FILE: &str = "aws_web_identity_token_file";
+    const RELATIVE_URI: &str = "aws_container_credentials_relative_uri";
+    const FULL_URI: &str = "aws_container_credentials_full_uri";
+    const UNSIGNED: &str = "aws_skip_signature";
+    let options = own.iter().map(|(key, value)| (key.as_ref(), value));
+    let given = GivenOptions::new(&mount.shown, options).with_switches(&[UNSIGNED])?;
+    given.check_exclusive(&[&[KEYS], &[TOKEN_FILE], &[RELATIVE_URI], &[FULL_URI], &[UNSIGNED]])?;
+    given.check_exclusive(&[&[UNSIGNED], &["aws_role_arn", "aws_role_session_name"]])?;
+    given.check_needs("aws_session_token", &[KEYS, "aws_secret_access_key"])?;
+    if !has_profile {
+        given.check_needs("aws_role_arn", &[KEYS, PROFILE, TOKEN_FILE, RELATIVE_URI, FULL_URI])?;
     }
-    Ok(())
+    match (own.get(&Key::Endpoint), own.get(&Key::S3Endpoint)) {
+        (Some(one), Some(other)) if one.expose() != other.expose() => {
+            Err(mount.invalid("aws_endpoint", "aws_endpoint_url_s3 names another server; remove one of them"))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Refuses an option that needs another setting, which the environment or a profile could have supplied.
+fn check_companions(own: &[Key], settings: &Settings, mount: &MountConfig) -> Result<()> {
+    const ROLE: &str = "it needs aws_role_arn, which is not set";
+    const CONTAINER: &str = "it needs aws_container_credentials_relative_uri or aws_container_credentials_full_uri";
+    let has = |key: Key| settings.contains_key(&key);
+    // A role in the environment is assumed only with a token, and only if there are no keys.
+    let has_role = own.contains(&Key::RoleArn) || has(Key::WebIdentityTokenFile) && !has(Key::AccessKeyId);
+    let has_container = has(Key::ContainerCredentialsRelativeUri) || has(Key::ContainerCredentialsFullUri);
+    let needs =
+        [(Key::RoleSessionName, has_role, ROLE), (Key::ContainerAuthorizationTokenFile, has_container, CONTAINER)];
+    match needs.into_iter().find(|(key, is_met, _)| own.contains(key) && !is_met) {
+        Some((key, _, reason)) => Err(mount.invalid(key.as_ref(), reason)),
+        None => Ok(()),
+    }
+}
+
+/// The source of the keys that sign requests. `own` lists the settings that are options. If one of them names a role,
+/// the other credentials serve only to assume it.
+fn access_key_source(
+    profile: Option<(Profile, ProfileSettings)>,
+    own: &[Key],
+    settings: &Settings,
+    metadata_disabled: Option<&Secret>,
+    region: &str,
+    mount: &MountConfig,
+) -> Result<Arc<dyn AccessKeySource>> {
+    check_companions(own, settings, mount)?;
+    let setting = |key: Key| settings.get(&key).map(|value| value.expose().to_owned());
+    let role = setting(Key::RoleArn).filter(|arn| own.contains(&Key::RoleArn) && !arn.is_empty());
+    let mut others = settings.clone();
+    others.remove(&Key::RoleArn);
+    let mut chain: Chain = match (static_keys(own, settings, mount)?, profile.filter(|_| !has_credentials(&others))) {
+        (Some(keys), _) if role.is_none() => return Ok(Arc::new(Arc::new(keys))),
+        (Some(keys), _) => Source::Keys(keys).into(),
+        (None, Some((profile, found))) => {
+            let chain = Chain::read(&profile).map_err(|reason| mount.invalid(PROFILE, reason))?;
+            match found.keys() {
+                Ok(Some(keys)) if role.is_none() && !chain.needs_sts() => {
+                    return Ok(Arc::new(ProfileKeys::new(profile, keys)));
+                }
+                _ => chain,
+            }
+        }
+        (None, None) => match role_source(settings, metadata_disabled, mount)? {
+            // This source assumes the role itself.
+            source @ Source::WebIdentity { .. } => return temporary_keys(source.into(), settings, region, mount),
+            source => source.into(),
+        },
+    };
+    if let Some(arn) = role {
+        chain.assume(arn, setting(Key::RoleSessionName).unwrap_or_else(|| SESSION_NAME.to_owned()));
+    }
+    temporary_keys(chain, settings, region, mount)
 }
 
 /// The access keys in the settings. They are not passed to `object_store`. `own` lists the settings that are options;
@@ -394,6 +444,7 @@ fn from_environment(
         .filter(|(name, _)| name.starts_with("aws_"))
         .filter_map(|(name, value)| Some((name.parse().ok()?, value)))
         .filter(|(key, _)| !matches!(key, Key::Bucket) && !is_unsupported(key))
+        .filter(|(key, _)| !(*key == Key::Region && settings.contains_key(&Key::DefaultRegion)))
         .filter(|(key, _)| !(own_keys && is_credential(key) || own_endpoint && is_endpoint(key)))
         .collect()
 }
@@ -462,20 +513,6 @@ fn env_var(name: &str) -> Option<String> {
     std::env::var(name).ok().filter(|value| !value.is_empty())
 }
 
-fn profile_keys(
-    profile: Profile,
-    found: &ProfileSettings,
-    settings: &Settings,
-    region: &str,
-    mount: &MountConfig,
-) -> Result<Arc<dyn AccessKeySource>> {
-    let chain = Chain::read(&profile).map_err(|reason| mount.invalid(PROFILE, reason))?;
-    match found.keys() {
-        Ok(Some(keys)) if !chain.needs_sts() => Ok(Arc::new(ProfileKeys::new(profile, keys))),
-        _ => temporary_keys(chain, settings, region, mount),
-    }
-}
-
 /// Settings that would need additional headers on each of our requests, which we do not send. Encryption is taken only
 /// from options, so that all servers write alike.
 fn is_unsupported(key: &Key) -> bool {
@@ -509,13 +546,20 @@ fn is_endpoint(key: &Key) -> bool {
     )
 }
 
-fn option_key(name: &str, mount: &MountConfig) -> Result<Key> {
+fn option_key(name: &str, value: &Secret, mount: &MountConfig) -> Result<Key> {
     let key = name.parse().map_err(|_| TrafficSettings::unknown_option(name, COMMON_OPTIONS, &mount.shown))?;
     match key {
         Key::Bucket => Err(mount.invalid(name, "the URI names the bucket; leave this option out")),
         key if is_unsupported(&key) => {
             Err(mount.invalid(name, "this is not supported; use a general purpose bucket and its own checksums"))
         }
+        // Citius sends conditions in this way anyway.
+        Key::ConditionalPut if value.expose() == "etag" => Ok(key),
+        Key::ConditionalPut
+        | Key::CopyIfNotExists
+        | Key::DisableTagging
+        | Key::DisableBulkDelete
+        | Key::Client(ClientConfigKey::DefaultContentType) => Err(mount.invalid(name, NO_EFFECT)),
         key => Ok(key),
     }
 }
@@ -561,13 +605,11 @@ mod tests {
         }
     }
 
-    /// Regression test: mounts with both access keys and a role had worked, and no longer opened. If the token file was
-    /// named in the profile, the error said that none was set.
+    /// Regression test: if the token file was named in the profile, the error said that none was set.
     #[test]
-    fn role_needs_token_file_only_without_other_credentials() {
+    fn role_takes_token_file_from_profile() {
         let role = ("aws_role_arn", "arn:aws:iam::123456789012:role/storage");
         let session = ("aws_role_session_name", "x");
-        let keys = [("aws_access_key_id", "id"), ("aws_secret_access_key", "secret")];
         let folder = tempfile::tempdir().unwrap();
         let file = |name: &str, text: &str| {
             let file = folder.path().join(name);
@@ -579,8 +621,6 @@ mod tests {
         let none = file("credentials", "");
         let pod = [("aws_profile", "pod"), ("aws_config_file", &*config), ("aws_shared_credentials_file", &*none)];
         for other in [role, session] {
-            open("s3://b", &options(&[keys[0], keys[1], other])).unwrap();
-            open("s3://b", &options(&[("aws_skip_signature", "true"), other])).unwrap();
             open("s3://b", &options(&[pod[0], pod[1], pod[2], other])).unwrap();
         }
         let error = open("s3://b", &options(&[role])).unwrap_err();

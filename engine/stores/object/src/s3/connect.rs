@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use object_store::{ClientOptions, RetryConfig};
 use url::Url;
 
-use citius_store_http::{CA_FILE, TrafficConnector, client_options, is_true};
+use citius_store_http::{CA_FILE, TrafficConnector, client_options, is_false, is_true};
 use citius_understore::{Error, Result, Secret, Traffic, TrafficSettings, redact};
 
 /// URI and options of a mount, before those of its dialect are read.
@@ -78,10 +78,13 @@ impl MountConfig {
 
 /// The value of the request payer header, if the option says that the requester pays: `true`, or `requester` as in
 /// other tools.
-pub(super) fn payer(option: Option<&str>) -> Option<String> {
+pub(super) fn payer(option: Option<&str>) -> Result<Option<String>, &'static str> {
     const REQUESTER: &str = "requester";
-    let is_requester = option.is_some_and(|value| is_true(value) || value.eq_ignore_ascii_case(REQUESTER));
-    is_requester.then(|| REQUESTER.to_owned())
+    match option {
+        Some(value) if is_true(value) || value.eq_ignore_ascii_case(REQUESTER) => Ok(Some(REQUESTER.to_owned())),
+        Some(value) if !value.is_empty() && !is_false(value) => Err("it must be true, false or requester"),
+        _ => Ok(None),
+    }
 }
 
 /// Splits a URI into bucket and prefix.

@@ -26,7 +26,10 @@ use super::{
     signers::{BearerSigner, V4Signer},
     v4::{AccessKeys, GOOG4},
 };
-use crate::object::ObjectStore;
+use crate::{
+    given_options::{GivenOptions, NO_EFFECT},
+    object::ObjectStore,
+};
 use citius_store_http::{CA_FILE, ObjectStoreCredentials, ServiceClient, Signer, chain, is_false, is_true};
 use citius_understore::{
     Advice, Error, MountSpec, Result, Secret, TrafficSettings,
@@ -104,6 +107,7 @@ pub(crate) fn open(uri: &str, options: &BTreeMap<String, Secret>) -> Result<Obje
         .iter()
         .map(|(name, value)| Ok((option_key(name, &mount)?, value.clone())))
         .collect::<Result<_>>()?;
+    check_options(&own, hmac.as_ref(), &mount)?;
     let settings: Settings = from_environment(&own, hmac.is_some(), environment()).into_iter().chain(own).collect();
     let is_set = |key: Key| settings.get(&key).is_some_and(|value| is_true(value.expose()));
     let endpoint = settings.get(&Key::BaseUrl).map_or(BASE_URL, Secret::expose).trim_end_matches('/').to_owned();
@@ -148,6 +152,20 @@ pub(crate) fn open(uri: &str, options: &BTreeMap<String, Secret>) -> Result<Obje
         encryption: Encryption::default(),
     };
     Ok(ObjectStore::new(redact(uri), mount.prefix, traffic, Box::new(S3::new(client, GCS.rules))))
+}
+
+/// Refuses options for several kinds of credentials, of which only one would be used.
+fn check_options(own: &Settings, hmac: Option<&AccessKeys>, mount: &MountConfig) -> Result<()> {
+    const UNSIGNED: &str = "google_skip_signature";
+    let options = own.iter().map(|(key, value)| (key.as_ref(), value)).chain(hmac.map(|keys| (HMAC_ID, &keys.id)));
+    GivenOptions::new(&mount.shown, options).with_switches(&[UNSIGNED])?.check_exclusive(&[
+        &["google_service_account"],
+        &["google_service_account_key"],
+        &["google_application_credentials"],
+        &["google_bearer_token"],
+        &[HMAC_ID],
+        &[UNSIGNED],
+    ])
 }
 
 /// Removes the HMAC keys from the options.
@@ -207,6 +225,7 @@ fn is_endpoint(key: &Key) -> bool {
 fn option_key(name: &str, mount: &MountConfig) -> Result<Key> {
     match name.parse() {
         Ok(Key::Bucket) => Err(mount.invalid(name, "the URI names the bucket; leave this option out")),
+        Ok(Key::Client(ClientConfigKey::DefaultContentType)) => Err(mount.invalid(name, NO_EFFECT)),
         Ok(key) => Ok(key),
         Err(_) => Err(TrafficSettings::unknown_option(name, COMMON_OPTIONS, &mount.shown)),
     }

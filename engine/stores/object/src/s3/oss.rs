@@ -29,7 +29,7 @@ use super::{
     signers::{AccessKeySource, V4Signer},
     v4::{AccessKeys, OSS4},
 };
-use crate::object::ObjectStore;
+use crate::{given_options::GivenOptions, object::ObjectStore};
 use citius_store_http::{CA_FILE, CredentialCache, ServiceClient, Signer, chain, is_false, is_true};
 use citius_understore::{
     Advice, MountSpec, Result, Secret, TrafficSettings,
@@ -139,6 +139,7 @@ pub(crate) fn translate(spec: &MountSpec) -> Result<MountSpec> {
 pub(crate) fn open(uri: &str, options: &BTreeMap<String, Secret>) -> Result<ObjectStore> {
     let mut mount = MountConfig::read(uri, options)?;
     let (mut own, others) = split(&mount)?;
+    check_options(&own, &mount)?;
     if let Some((bucket, endpoint)) = mount.bucket.clone().split_once('.') {
         mount.bucket = bucket.to_owned();
         own.entry(ENDPOINT).or_insert_with(|| Secret::new(endpoint));
@@ -168,7 +169,8 @@ pub(crate) fn open(uri: &str, options: &BTreeMap<String, Secret>) -> Result<Obje
         Arc::new(signer) as Arc<dyn Signer>
     });
     let web = ServiceClient::new(http, traffic.clone(), endpoint, &ADVICE, signer);
-    let payer = payer(settings.get(REQUEST_PAYER).map(Secret::expose));
+    let payer = payer(settings.get(REQUEST_PAYER).map(Secret::expose))
+        .map_err(|reason| mount.invalid(REQUEST_PAYER, reason))?;
     let BucketLocation { region, bucket_url, .. } = location;
     let client = Client {
         web,
@@ -200,6 +202,18 @@ fn split(mount: &MountConfig) -> Result<(Settings, Vec<(ClientConfigKey, Secret)
         }
     }
     Ok((own, others))
+}
+
+/// Refuses options that would have no effect beside the others.
+fn check_options(own: &Settings, mount: &MountConfig) -> Result<()> {
+    const OIDC: [&str; 3] = [ROLE_ARN, PROVIDER_ARN, TOKEN_FILE];
+    let options = own.iter().map(|(name, value)| (*name, value));
+    let given = GivenOptions::new(&mount.shown, options).with_switches(&[SKIP_SIGNATURE])?;
+    given.check_exclusive(&[&[ID, SECRET], &OIDC, &[INSTANCE_ROLE], &[SKIP_SIGNATURE]])?;
+    given.check_needs(TOKEN, &[ID, SECRET])?;
+    given.check_needs(ROLE_ARN, &[TOKEN_FILE])?;
+    given.check_needs(TOKEN_FILE, &[PROVIDER_ARN])?;
+    given.check_needs(PROVIDER_ARN, &[ROLE_ARN])
 }
 
 fn from_environment(own: &Settings, variables: &HashMap<String, Secret>) -> Settings {

@@ -18,7 +18,10 @@ use super::{
     clouds::Cloud,
     login::{KeystoneAuth, KeystoneRef, Login, LoginMethod},
 };
-use crate::object::{ObjectStore, check_prefix};
+use crate::{
+    given_options::GivenOptions,
+    object::{ObjectStore, check_prefix},
+};
 use citius_store_http::{CA_FILE, ServiceClient, TrafficConnector, chain, client_options, is_true};
 use citius_understore::{Advice, Error, Result, Secret, Traffic, TrafficSettings, alias::strip, redact};
 
@@ -118,6 +121,7 @@ fn connect(
             return Err(TrafficSettings::unknown_option(&name, &usual, &shown));
         }
     }
+    check_options(&own, &shown)?;
     let settings = Settings::new(own, environment, shown);
     let allow_http = settings.get("swift_allow_http").is_some_and(is_true);
     let (login_method, cloud) = match settings.get("os_cloud") {
@@ -125,7 +129,9 @@ fn connect(
         Some(name) => {
             let cloud = Cloud::find(name, settings.get("os_client_config_file"), settings.clone())?;
             let (file, verifies) = cloud.certificates()?;
-            client_options = client_options.with_allow_invalid_certificates(!verifies);
+            if !verifies {
+                client_options = client_options.with_allow_invalid_certificates(true);
+            }
             if let Some(file) = file {
                 let invalid = |reason| settings.invalid("os_cloud", format!("its cacert {reason}"));
                 governor.trust(&file).map_err(invalid)?;
@@ -151,6 +157,19 @@ fn connect(
     let client = Client { web, login, container };
     let (has_segments, has_broken_read_conditions, copied_dynamic_objects) = Default::default();
     Ok((Swift { client, has_segments, has_broken_read_conditions, copied_dynamic_objects }, prefix))
+}
+
+/// Refuses options for several kinds of login, of which only one would be used.
+fn check_options(own: &BTreeMap<String, Secret>, shown: &str) -> Result<()> {
+    const PASSWORD: &str = "os_password";
+    const APPLICATION: &str = "os_application_credential_secret";
+    let given = GivenOptions::new(shown, own.iter().map(|(name, value)| (name.as_str(), value)));
+    given.check_exclusive(&[
+        &["swift_storage_url", "swift_token"],
+        &["swift_auth_url", "swift_user", "swift_key"],
+        &["os_auth_url", PASSWORD, APPLICATION],
+    ])?;
+    given.check_exclusive(&[&[PASSWORD], &[APPLICATION]])
 }
 
 /// Separates the provider from the container, and translates Hadoop's settings for it.

@@ -67,6 +67,11 @@ impl Chain {
         }
     }
 
+    /// Adds the role that a mount option names to the end of the chain.
+    pub(in crate::s3) fn assume(&mut self, arn: String, session: String) {
+        self.roles.push(Role { profile: None, arn, session, external_id: None, duration_s: ROLE_DURATION_S });
+    }
+
     /// Whether the chain sends requests to STS.
     pub(in crate::s3) fn needs_sts(&self) -> bool {
         !self.roles.is_empty() || matches!(self.source, Source::WebIdentity { .. })
@@ -86,7 +91,7 @@ fn role(profile: &Profile, arn: &str, found: &ProfileSettings) -> Result<Role, S
     }
     let duration_s = found.get("duration_seconds").map_or(Ok(ROLE_DURATION_S), str::parse);
     Ok(Role {
-        profile: profile.name.clone(),
+        profile: Some(profile.name.clone()),
         arn: arn.to_owned(),
         session: session_name(found),
         external_id: found.get("external_id").map(str::to_owned),

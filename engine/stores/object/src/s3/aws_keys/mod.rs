@@ -48,6 +48,8 @@ const ROLE_DURATION_S: u32 = 3600;
 
 /// The source of the initial AWS credentials, before any further role is assumed.
 pub(super) enum Source {
+    /// Access keys in the options or the environment.
+    Keys(AccessKeys),
     /// Static access keys in a profile's files. The files are read again at each renewal, so keys can be rotated.
     Profile(Profile),
     /// A role of IAM Identity Center.
@@ -77,8 +79,8 @@ pub(super) enum ContainerAuth {
 
 /// An IAM role to assume through STS, using the credentials from the previous step of the chain.
 struct Role {
-    /// The profile that names the role.
-    profile: String,
+    /// The profile that names the role; `None` if an option does.
+    profile: Option<String>,
     arn: String,
     session: String,
     external_id: Option<String>,
@@ -145,6 +147,7 @@ impl CredentialSource for AwsKeyProvider {
 impl AwsKeyProvider {
     async fn source_keys(&self) -> Result<Credential, CredentialError> {
         match &self.chain.source {
+            Source::Keys(keys) => Ok(to_credential(keys)),
             Source::Profile(profile) => Ok(read_keys(profile.clone()).await?),
             Source::Sso(sso) => sso.keys(&self.transport).await,
             Source::Process(process) => Ok(process.keys().await?),
@@ -193,10 +196,14 @@ impl AwsKeyProvider {
             provider = provider.with_external_id(id.clone());
         }
         self.transport.exchange().run(&provider).await.map_err(|error| {
-            let advice = format!(
-                "check role_arn of the profile \"{}\", and that its source_profile may assume it",
-                role.profile
-            );
+            let advice = match &role.profile {
+                Some(name) => {
+                    format!("check role_arn of the profile \"{name}\", and that its source_profile may assume it")
+                }
+                None => {
+                    "check aws_role_arn, and that the mount's other credentials may assume it (sts:AssumeRole)".into()
+                }
+            };
             error.expect_service().redact(&keys.access_key_id).with_advice(&advice)
         })
     }
@@ -206,6 +213,7 @@ impl Source {
     /// Adds advice on what to do next to an error of this source.
     fn explain(&self, error: CredentialError) -> CredentialError {
         let advice = match self {
+            Self::Keys(_) => "check aws_access_key_id and aws_secret_access_key",
             Self::Profile(profile) => &format!("check the keys of the profile \"{}\"", profile.name),
             Self::Sso(sso) => &format!("run `aws sso login --profile {}` as the user of this server", sso.profile),
             Self::Process(process) => {
@@ -231,12 +239,16 @@ impl Source {
 async fn read_keys(profile: Profile) -> Result<Credential, String> {
     let found = tokio::task::spawn_blocking(move || profile.read()).await.map_err(|error| error.to_string())??;
     let keys = found.keys()?.ok_or("the source profile has no keys any more")?;
-    Ok(Credential {
+    Ok(to_credential(&keys))
+}
+
+fn to_credential(keys: &AccessKeys) -> Credential {
+    Credential {
         access_key_id: keys.id.expose().to_owned(),
         secret_access_key: keys.secret.expose().to_owned(),
-        session_token: keys.token.map(|token| token.expose().to_owned()),
+        session_token: keys.token.as_ref().map(|token| token.expose().to_owned()),
         expires_in: None,
-    })
+    }
 }
 
 #[cfg(test)]
