@@ -121,8 +121,14 @@ pub(crate) async fn lasting_metadata(file: &AsyncFile) -> Result<Properties, Err
 
 /// Whether a property is a setting of the store that holds the file, such as its encryption key or storage class. These
 /// are named after the store's own headers.
-pub(super) fn is_storage_setting(name: &str) -> bool {
+pub(crate) fn is_storage_setting(name: &str) -> bool {
     name.starts_with("x-") && !name.starts_with("x-amz-meta-")
+}
+
+/// Whether a file has a storage setting that a new object may not get by default. SSE-S3 does not count, because Amazon
+/// gives every object at least that.
+pub(crate) fn has_own_settings(metadata: &Properties) -> bool {
+    metadata.iter().any(|(name, value)| is_storage_setting(name) && value != "AES256")
 }
 
 /// Opens a file; `None` if nothing is at its path.

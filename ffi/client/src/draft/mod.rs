@@ -45,8 +45,8 @@ mod streaming;
 mod tracked;
 mod write_back;
 
-pub(crate) use base::lasting_metadata;
 pub use base::{FileVersion, open_if_there};
+pub(crate) use base::{has_own_settings, is_storage_setting, lasting_metadata};
 pub use saved::SavedDraft;
 pub use spool::SpoolSpace;
 pub use state::FILE_BYTES_MAX;

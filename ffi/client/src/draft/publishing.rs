@@ -3,7 +3,7 @@
 //! the spool, the local copy of the changes.
 
 use super::attempts::Attempts;
-use super::base::{Base, FileVersion, Series, is_storage_setting, lasting_metadata};
+use super::base::{Base, FileVersion, Series, has_own_settings, lasting_metadata};
 use super::state::{Found, Phase, State, Step, Verdict};
 use super::streaming::End;
 use super::{Draft, Owner, open_if_there};
@@ -335,12 +335,10 @@ impl Draft {
         if self.metadata.is_empty() {
             return Ok(());
         }
-        // Amazon encrypts every object with at least AES256, so that setting cannot be lost.
-        let has_settings = self.metadata.iter().any(|(name, value)| is_storage_setting(name) && value != "AES256");
         match writer.set_properties(self.metadata.clone()).await {
             // If the master's limit on stored metadata is reached, publish the content without the metadata, but never
             // without its encryption key.
-            Err(error) if error.status() == Status::NoSpace && !has_settings => Ok(()),
+            Err(error) if error.status() == Status::NoSpace && !has_own_settings(&self.metadata) => Ok(()),
             set => set,
         }
     }

@@ -68,12 +68,18 @@ impl AsyncClient {
 
     /// As [`AsyncClient::copy_to`], but this client reads and writes the content and metadata itself, instead of asking
     /// the under-store to copy them. A cached source needs no download. The target's write type decides whether the
-    /// copy is cached.
+    /// copy is cached. An object with an encryption key or a storage class is still copied by its store.
     ///
     /// # Errors
     /// As [`AsyncClient::copy_by_reading`].
     pub async fn copy_from_cache(&self, from: &AsyncFile, target: CopyTarget<'_>) -> Result<Written, Error> {
-        let terms = &WriteTerms { properties: crate::draft::lasting_metadata(from).await?, ..target.terms.clone() };
+        let mut properties = crate::draft::lasting_metadata(from).await?;
+        // The target may be in another store, where the source's key or storage class means nothing.
+        if crate::draft::has_own_settings(&properties) {
+            return self.copy_to(from, target, |_| true).await;
+        }
+        properties.retain(|(name, _)| !crate::draft::is_storage_setting(name));
+        let terms = &WriteTerms { properties, ..target.terms.clone() };
         write_copy(self.create_target(CopyTarget { terms, ..target }).await?, from, |_| true).await
     }
 
