@@ -13,6 +13,7 @@
 //! | `fuse.rs` | [`FuseFolder`]: a mounted file system that can stop answering |
 //! | `process.rs` | runs a test in its own process |
 //! | `with_bucket.rs` | the program that shares one S3 server among test processes |
+//! | `run_conformance.rs` | the program that runs the conformance suite on a user's own store |
 //! | `record.rs` | records suite results for docs/under-stores.md |
 
 #![allow(clippy::missing_panics_doc)]
@@ -36,7 +37,7 @@ use citius_object_stores::OBJECT_STORES;
 use citius_understore::{Backend, Error, FOLDERS, MountSpec, Registry, Result, UnderStore};
 
 pub use bucket::{Bucket, EmulatedStore, Request, RequestFault};
-pub use conformance::{Outcome, Point, Report, conformance, conformance_except, points};
+pub use conformance::{Outcome, OwnDirectory, Point, Report, conformance, conformance_except, points};
 pub use fault::{Fault, FaultyStore, Operation};
 pub use fuse::FuseFolder;
 pub use memory::MemoryStore;

@@ -36,9 +36,11 @@ macro_rules! ensure_err {
 
 mod content;
 mod names;
+mod own_directory;
 mod trees;
 mod writes;
 
+pub use self::own_directory::OwnDirectory;
 use self::{content::*, names::*, trees::*, writes::*};
 
 /// Bytes of a write that is too large for a single small put on any store.

@@ -321,6 +321,9 @@ pub(super) async fn sweep_takes_the_dead_only(fixture: &Fixture) -> PointResult 
     let id = record.file_id;
     let swept = fixture.store.sweep(&|remnant| belongs_to(remnant, &dead, id)).await?;
     if swept.seen == 0 {
+        // No later sweep would find these uploads either.
+        living.abandon().await?;
+        fixture.store.settle(&record).await?;
         return Err(NotPassed::Skip("the server lists no uploads below a prefix"));
     }
     ensure!(swept.removed == 1, "{swept:?}");

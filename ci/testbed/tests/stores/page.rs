@@ -260,6 +260,16 @@ The last column comes from recorded test runs (`ci/record/under-stores.json`). I
 All systems that Citius reaches over a network also take the options for traffic, and those with HTTPS take the options
 for certificates. A file system that the machine itself has mounted takes neither.
 
+To run the contract suite on your own bucket, run this in a clone of the repository, with the options of your mount:
+
+```
+cargo run -p citius-testbed --bin conformance -- s3://bucket/prefix --option aws_region=eu-west-1
+```
+
+It creates one directory `citius-conformance-…` under the prefix, changes nothing outside it, and deletes it at the end,
+also after Ctrl-C. It writes some thousand objects and some hundred megabytes. With versioning, their old versions stay
+until a lifecycle rule removes them. The exit code is 0 if no point fails, 1 if one does, and 2 after any other error.
+
 The Hugging Face Hub can be mounted too, as `hf://`. It is not in the record; [models.md](models.md) is its guide.
 
 | system | URI | options | credentials | how it was tested |
