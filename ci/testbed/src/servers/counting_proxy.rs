@@ -8,13 +8,13 @@ use std::{
     },
 };
 
-use http::{Method, Request, Response, StatusCode};
+use http::{Method, Request, Response, StatusCode, request::Parts};
 use hyper::body::Incoming;
 use parking_lot::Mutex;
 
 use super::{
     http::{rebase, send},
-    http_server::{Body, HttpServer, bad_gateway, forwarded_body, response},
+    http_server::{Body, HttpServer, bad_gateway, error_response, forwarded_body, response},
 };
 
 /// A running proxy in front of an HTTP server.
@@ -56,14 +56,33 @@ impl CountingProxy {
     /// # Errors
     /// If no port can be bound or no thread can be started.
     pub fn start(upstream: &str) -> io::Result<Self> {
+        Self::start_with_policy(upstream, |_| false)
+    }
+
+    /// Like [`Self::start`], but denies the requests that `is_denied` selects, as the policy of an S3 bucket would.
+    ///
+    /// # Errors
+    /// As [`Self::start`].
+    pub fn start_with_policy(
+        upstream: &str,
+        is_denied: impl Fn(&Parts) -> bool + Send + Sync + 'static,
+    ) -> io::Result<Self> {
+        let is_denied = Arc::new(is_denied);
         let counters: Arc<Counters> = Arc::default();
         let serving = Arc::clone(&counters);
         let to = upstream.to_owned();
-        let proxy = HttpServer::start(move |request| {
+        let proxy = HttpServer::start(move |request: Request<Incoming>| {
+            let (head, body) = request.into_parts();
+            let is_denied = is_denied(&head);
+            let request = Request::from_parts(head, body);
             let counters = Arc::clone(&serving);
             let to = to.clone();
             async move {
                 counters.requests.fetch_add(1, Relaxed);
+                if is_denied {
+                    counters.refused.fetch_add(1, Relaxed);
+                    return error_response(StatusCode::FORBIDDEN, "AccessDenied", "Access Denied");
+                }
                 match counters.refuses(&request) {
                     Some(status) => response(status, ""),
                     None => forward(&to, request).await.unwrap_or_else(|error| bad_gateway(&error)),

@@ -2,6 +2,7 @@
 
 use std::{io, process::Command};
 
+use base64::{Engine, prelude::BASE64_STANDARD as BASE64};
 use tempfile::TempDir;
 
 use super::{
@@ -28,6 +29,9 @@ pub struct Minio {
 }
 
 impl Minio {
+    /// The name of the server's only key for SSE-KMS.
+    pub const KMS_KEY: &str = "citius-test";
+
     /// Starts the server.
     ///
     /// # Errors
@@ -103,6 +107,7 @@ fn launch(installed: &Installed, folder: &TempDir, ports: &Ports<1>, bucket: &S3
         .env("MINIO_ROOT_USER", key)
         .env("MINIO_ROOT_PASSWORD", secret)
         .env("MINIO_SITE_REGION", bucket.region)
+        .env("MINIO_KMS_SECRET_KEY", format!("{}:{}", Minio::KMS_KEY, BASE64.encode(blake3::hash(secret.as_bytes()).as_bytes())))
         // Disables the web console and the check for updates.
         .env("MINIO_BROWSER", "off")
         .env("MINIO_UPDATE", "off")

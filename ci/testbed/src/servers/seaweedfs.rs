@@ -234,6 +234,8 @@ fn launch(installed: &Installed, folder: &TempDir, ports: &Ports<PORTS>) -> io::
         .arg(format!("-dir={}", data_of(folder).display()))
         .arg(format!("-s3.config={}", keys_of(folder).display()))
         .args(FLAGS.iter().zip(ports.numbers()).map(|(flag, port)| format!("-{flag}={port}")))
+        // Without a key, the server fails writes with SSE-S3.
+        .env("WEED_S3_SSE_KEY", "citius-test")
         .env("GOMEMLIMIT", format!("{HEAP_MIB_TARGET}MiB"));
     ServerProcess::start(folder.path(), "seaweedfs", Isolation::PROCESSES, &command)
 }

@@ -6,13 +6,17 @@ use crate::escaped;
 use std::sync::Arc;
 
 use citius_testbed::{
-    MemoryStore, Report, SuiteResult, check_patiently, conformance,
+    MemoryStore, OwnDirectory, Report, SuiteResult, check_patiently, conformance,
     servers::{S3Bucket, SeaweedFs},
 };
 use citius_understore::{LocalStore, MountSpec, Probe, StorePath, UnderStore, diagnose_open};
 
 /// Number of points in the suite. This detects points that were dropped by mistake.
 const POINTS: usize = 46;
+
+/// The points that MinIO skips in a mount of a prefix.
+pub(crate) const MINIO_PREFIX_SKIPS: [&str; 3] =
+    ["names_of_the_greatest_length", "sweep_takes_the_dead_only", "descriptors_show_one_version"];
 
 /// Runs the suite on a store and records the result. `system` is its name in docs/under-stores.md.
 async fn check_contract(system: &str, server: &str, store: Arc<dyn UnderStore>, skips: &[&str]) {
@@ -21,11 +25,40 @@ async fn check_contract(system: &str, server: &str, store: Arc<dyn UnderStore>, 
 
 fn check_report(system: &str, server: &str, report: &Report, skips: &[&str]) {
     println!("{system}: {server}\n{report}");
+    check_points(report, skips);
+    SuiteResult::contract(system, server, report).save();
+}
+
+fn check_points(report: &Report, skips: &[&str]) {
     assert_eq!(report.failures().count(), 0, "{report}");
     let skipped: Vec<_> = report.skipped().map(|point| point.name).collect();
     assert_eq!(skipped, skips, "{report}");
     assert_eq!(report.passed() + skips.len(), POINTS);
-    SuiteResult::contract(system, server, report).save();
+}
+
+/// Runs the suite as the program `conformance` does, on a mount of the prefix `p`. Checks that the bucket has the same
+/// objects afterwards.
+pub(crate) async fn check_in_own_directory(bucket: &S3Bucket, spec: &MountSpec, skips: &[&str]) {
+    bucket.send(http::Method::PUT, "/p/theirs", &[], "content".into()).await.unwrap();
+    // Versions and encryption slow a server down. On a busy machine, it could not answer hundreds of requests in 20 s.
+    let spec = spec.clone().option("max_concurrency", "16");
+    let directory = OwnDirectory::create(&spec).await.unwrap();
+    check_points(&conformance(directory.store()).await, skips);
+    directory.remove().await.unwrap();
+    let left = bucket.send(http::Method::GET, "?list-type=2", &[], "".into()).await.unwrap();
+    let left = String::from_utf8_lossy(left.body());
+    assert!(left.matches("<Key>").count() == 1 && left.contains("<Key>p/theirs</Key>"), "{left}");
+}
+
+#[test]
+fn program_tests_a_folder_and_leaves_it_as_it_was() {
+    let folder = tempfile::tempdir().unwrap();
+    std::fs::write(folder.path().join("theirs"), "content").unwrap();
+    let output = std::process::Command::new(env!("CARGO_BIN_EXE_conformance")).arg(folder.path()).output().unwrap();
+    let expected = format!("{} of {POINTS} points hold", POINTS - 1);
+    assert!(output.status.success() && String::from_utf8_lossy(&output.stdout).contains(&expected), "{output:?}");
+    let left: Vec<_> = std::fs::read_dir(folder.path()).unwrap().map(|entry| entry.unwrap().file_name()).collect();
+    assert_eq!(left, ["theirs"]);
 }
 
 /// Checks the conditions that `mount check --write` finds the server itself to check, and that it leaves no object.
@@ -171,10 +204,7 @@ mod more {
         // if it is a whole key, and drops uploads by itself after a day.
         let skips: [(&str, &[&str]); 2] = [
             ("", &["names_of_the_greatest_length", "descriptors_show_one_version"]),
-            (
-                "deep/pre fix%",
-                &["names_of_the_greatest_length", "sweep_takes_the_dead_only", "descriptors_show_one_version"],
-            ),
+            ("deep/pre fix%", &MINIO_PREFIX_SKIPS),
         ];
         for (prefix, skips) in skips {
             let store = citius_testbed::open(&server.s3().mount(prefix)).unwrap();

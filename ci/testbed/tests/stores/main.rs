@@ -35,6 +35,7 @@ mod objects;
 mod opendal;
 mod owners;
 mod page;
+mod policies;
 mod properties;
 mod redirects;
 mod renames;
@@ -54,3 +55,4 @@ mod traffic;
 mod trees;
 #[cfg(feature = "all-servers")]
 mod uris;
+mod versioning;

@@ -154,3 +154,36 @@ fn tuning_options_of_other_programs_are_rejected_briefly() {
         assert!(error.contains("leave it out") && error.len() < 250, "{name}: {error}");
     }
 }
+
+/// Regression: each of these mounts opened, and ignored an option without a word.
+#[tokio::test]
+async fn options_without_effect_are_refused() {
+    const AWS_KEYS: &str = "aws_access_key_id=i aws_secret_access_key=hidden";
+    const OSS_KEYS: &str = "oss_access_key_id=i oss_access_key_secret=hidden";
+    const AZURE: &str = "abfs://c@a.dfs.core.windows.net";
+    for (uri, others, refused) in [
+        ("s3://b", AWS_KEYS, "aws_skip_signature=true"),
+        ("s3://b", AWS_KEYS, "aws_web_identity_token_file=/f"),
+        ("s3://b", AWS_KEYS, "aws_role_session_name=s"),
+        ("s3://b", AWS_KEYS, "aws_copy_if_not_exists=multipart"),
+        ("s3://b", AWS_KEYS, "aws_sse_customer_key_base64=hidden"),
+        ("s3://b", "aws_skip_signature=true", "aws_role_arn=r"),
+        ("s3://b", "", "aws_session_token=hidden"),
+        ("s3://b", "", "aws_skip_signature=ture"),
+        ("gs://b", "google_bearer_token=hidden", "google_skip_signature=true"),
+        ("gs://b", "google_application_credentials=/f", "google_bearer_token=hidden"),
+        ("oss://b.oss-r.aliyuncs.com", OSS_KEYS, "oss_role_arn=r"),
+        ("oss://b.oss-r.aliyuncs.com", OSS_KEYS, "oss_request_payer=me"),
+        ("oss://b.oss-r.aliyuncs.com", "", "oss_role_arn=r"),
+        (AZURE, "azure_storage_account_key=a2V5", "azure_storage_token=hidden"),
+        (AZURE, "azure_storage_client_id=c", "azure_storage_client_secret=hidden"),
+        (AZURE, "", "azure_storage_account_name=other"),
+        ("swift://c", "swift_storage_url=https://h swift_token=hidden", "os_password=hidden"),
+    ] {
+        let options = others.split_whitespace().chain([refused]).map(|option| option.split_once('=').unwrap());
+        let error =
+            open(&options.fold(MountSpec::new(uri), |spec, (name, value)| spec.option(name, value))).unwrap_err();
+        let is_named = matches!(&error, Error::InvalidOption { option, .. } if refused.starts_with(option.as_str()));
+        assert!(is_named && !error.to_string().contains("hidden"), "{refused}: {error}");
+    }
+}

@@ -632,6 +632,7 @@ async fn keys_rotate_in_the_profile_file() {
     let expired = || refusal(400, "ExpiredToken", "The provided token has expired.");
     let (endpoint, requests) = scripted(vec![
         answer(200, &[], nothing),
+        answer(200, &[], "<VersioningConfiguration/>"),
         expired(),
         answer(200, &[], nothing),
         expired(),
@@ -648,10 +649,10 @@ async fn keys_rotate_in_the_profile_file() {
     std::fs::write(folder.path().join("credentials"), keys("two")).unwrap();
     store.check().await.unwrap();
     let token = citius_understore::VersionToken::new(b"\"v\"").unwrap();
-    let heads: Vec<String> = requests.iter().take(3).collect();
+    let heads: Vec<String> = requests.iter().take(4).collect();
     assert_eq!(header(&heads[0], "x-amz-security-token"), Some("t-one"));
     assert!(header(&heads[0], "authorization").unwrap().contains("/eu-south-1/s3/aws4_request"));
-    assert_eq!(header(&heads[2], "x-amz-security-token"), Some("t-two"));
+    assert_eq!(header(&heads[3], "x-amz-security-token"), Some("t-two"));
     let mut received = Vec::new();
     std::fs::write(folder.path().join("credentials"), keys("three")).unwrap();
     let failed = store.check().await.unwrap_err();
