@@ -235,10 +235,13 @@ pub(super) async fn names_of_the_greatest_length(fixture: &Fixture) -> PointResu
         made => made.map(|()| true)?,
     };
     fixture.put(&fixture.path(&format!("{name}/f")), &body(10, 2)).await?;
-    ensure!(
-        fixture.names(&fixture.dir).await? == [format!("{name}/")],
-        "the listing has another directory name than was created"
-    );
+    let listed = fixture.names(&fixture.dir).await?;
+    if listed.is_empty() {
+        // No recursive delete would find this file.
+        fixture.store.delete_file(&fixture.path(&format!("{name}/f"))).await?;
+        return Err(NotPassed::Fail("a directory with the name of a deleted file is not listed".to_owned()));
+    }
+    ensure!(listed == [format!("{name}/")], "the listing has another directory name than was created");
     ensure!(fixture.names(&fixture.path(&name)).await? == ["f"], "the directory does not list its file");
     ensure!(
         fixture.get(&fixture.path(&format!("{name}/f"))).await? == body(10, 2),

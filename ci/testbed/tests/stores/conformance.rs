@@ -6,7 +6,7 @@ use crate::escaped;
 use std::sync::Arc;
 
 use citius_testbed::{
-    MemoryStore, OwnDirectory, Report, SuiteResult, check_patiently, conformance,
+    MemoryStore, OwnDirectory, Report, SuiteResult, check_patiently, conformance, conformance_except,
     servers::{S3Bucket, SeaweedFs},
 };
 use citius_understore::{LocalStore, MountSpec, Probe, StorePath, UnderStore, diagnose_open};
@@ -37,13 +37,18 @@ fn check_points(report: &Report, skips: &[&str]) {
 }
 
 /// Runs the suite as the program `conformance` does, on a mount of the prefix `p`. Checks that the bucket has the same
-/// objects afterwards.
-pub(crate) async fn check_in_own_directory(bucket: &S3Bucket, spec: &MountSpec, skips: &[&str]) {
+/// objects afterwards. `faults` are known faults of the server, as for [`conformance_except`].
+pub(crate) async fn check_in_own_directory(
+    bucket: &S3Bucket,
+    spec: &MountSpec,
+    faults: &[(&str, &'static str)],
+    skips: &[&str],
+) {
     bucket.send(http::Method::PUT, "/p/theirs", &[], "content".into()).await.unwrap();
     // Versions and encryption slow a server down. On a busy machine, it could not answer hundreds of requests in 20 s.
     let spec = spec.clone().option("max_concurrency", "16");
     let directory = OwnDirectory::create(&spec).await.unwrap();
-    check_points(&conformance(directory.store()).await, skips);
+    check_points(&conformance_except(directory.store(), faults).await, skips);
     directory.remove().await.unwrap();
     let left = bucket.send(http::Method::GET, "?list-type=2", &[], "".into()).await.unwrap();
     let left = String::from_utf8_lossy(left.body());
@@ -148,7 +153,7 @@ async fn webdav_of_seaweedfs() {
 mod more {
     use bytes::Bytes;
     use citius_testbed::{
-        SplitStore, conformance_except,
+        SplitStore,
         servers::{Azurite, CephGateway, CephStore, Dialect, Emulator, Gluster, Hdfs, S3Server},
     };
     use citius_understore::{Capabilities, Condition, ConditionalWrite, Depth, Error, FileId, VersionToken, declared};

@@ -82,7 +82,7 @@ async fn seaweedfs_conforms_behind_a_policy_that_demands_sse_s3() {
     let server = SeaweedFs::start().await.unwrap();
     let (proxy, spec) = behind_policy(server.s3(), demanding("AES256"));
     let skips = ["backslashes_in_names", "descriptors_show_one_version"];
-    check_in_own_directory(server.s3(), &spec.option(OPTION, "AES256"), &skips).await;
+    check_in_own_directory(server.s3(), &spec.option(OPTION, "AES256"), &[], &skips).await;
     assert_eq!(proxy.refused(), 0);
 }
 
@@ -95,7 +95,7 @@ async fn minio_conforms_behind_a_policy_that_demands_sse_kms() {
     let server = Minio::start().await.unwrap();
     let (proxy, spec) = behind_policy(server.s3(), demanding("aws:kms"));
     let spec = spec.option(OPTION, "aws:kms").option("aws_sse_kms_key_id", Minio::KMS_KEY);
-    check_in_own_directory(server.s3(), &spec, &crate::conformance::MINIO_PREFIX_SKIPS).await;
+    check_in_own_directory(server.s3(), &spec, &[], &crate::conformance::MINIO_PREFIX_SKIPS).await;
     assert_eq!(proxy.refused(), 0);
     server.stop().unwrap();
 }

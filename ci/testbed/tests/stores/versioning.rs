@@ -78,7 +78,7 @@ async fn seaweedfs_conforms_with_versioning() {
     let server = SeaweedFs::start().await.unwrap();
     server.s3().enable_versioning().await.unwrap();
     let skips = ["backslashes_in_names", "descriptors_show_one_version"];
-    check_in_own_directory(server.s3(), &server.s3().mount("p"), &skips).await;
+    check_in_own_directory(server.s3(), &server.s3().mount("p"), &[], &skips).await;
 }
 
 #[cfg(feature = "all-servers")]
@@ -86,6 +86,8 @@ async fn seaweedfs_conforms_with_versioning() {
 async fn minio_conforms_with_versioning() {
     let server = servers::Minio::start().await.unwrap();
     server.s3().enable_versioning().await.unwrap();
-    check_in_own_directory(server.s3(), &server.s3().mount("p"), &crate::conformance::MINIO_PREFIX_SKIPS).await;
+    let fault = ("names_of_the_greatest_length", "the server lists no keys under the name of a deleted object");
+    check_in_own_directory(server.s3(), &server.s3().mount("p"), &[fault], &crate::conformance::MINIO_PREFIX_SKIPS)
+        .await;
     server.stop().unwrap();
 }
