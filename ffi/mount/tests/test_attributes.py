@@ -267,7 +267,12 @@ def test_an_object_that_replaces_a_link_is_a_file(bucket, cluster, directory, he
 def test_objects_keep_their_metadata_through_appends_edits_and_renames(bucket, directory, here):
     prefix = directory.removeprefix("/s3/")
     bucket.put_object(
-        Key=f"{prefix}/theirs", Body=b"one", ContentType="text/x-own", Metadata={"key": "abc"}, Tagging="team=a"
+        Key=f"{prefix}/theirs",
+        Body=b"one",
+        ContentType="text/x-own",
+        Metadata={"key": "abc"},
+        Tagging="team=a",
+        StorageClass="STANDARD_IA",
     )
     shell(
         "printf ' two' >>theirs; printf O | dd of=theirs conv=notrunc status=none; mv theirs moved; echo >page.html; ln moved linked",
@@ -280,6 +285,7 @@ def test_objects_keep_their_metadata_through_appends_edits_and_renames(bucket, d
             "text/x-own",
             "abc",
         )
+        assert found["StorageClass"] == "STANDARD_IA"
         assert bucket.meta.client.get_object_tagging(Bucket=bucket.name, Key=f"{prefix}/{name}")["TagSet"] == [
             {"Key": "team", "Value": "a"}
         ]
