@@ -189,14 +189,10 @@ impl AsyncClient {
         let path = parse_path(path)?;
         let MountChange { options, unset, read_only, sync_interval_ms } = change;
         let operation = Operation::MountSet { path: path.to_string(), options, unset, read_only, sync_interval_ms };
-        let Outcome::Mount(mount) = self.execute(operation, &path).await? else {
-            return Err(self.unexpected_outcome());
-        };
-        if read_only == Some(false) {
-            // A worker refuses writes until a heartbeat has told it of the change.
-            self.wait_for_workers().await?;
+        match self.execute(operation, &path).await? {
+            Outcome::Mount(mount) => Ok(*mount),
+            _ => Err(self.unexpected_outcome()),
         }
-        Ok(*mount)
     }
 
     /// Removes a mount. The files remain in the under-store.
