@@ -30,6 +30,8 @@ use std::sync::Arc;
 
 use citius_understore::Backend;
 
+pub use s3::{ListedBucket, list_buckets};
+
 /// The backends of this crate.
 pub const OBJECT_STORES: &[Backend] = &[
     Backend::new(&["s3", "s3a"], |spec| Ok(Arc::new(s3::open_aws(&spec.uri, &spec.options)?)))

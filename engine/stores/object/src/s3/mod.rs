@@ -40,6 +40,7 @@
 //! | `probe.rs` | which conditions a store checks |
 //! | `versioning.rs` | whether a bucket has versioning |
 //! | `denials.rs` | the permission or option that a refused request needs |
+//! | `buckets.rs` | lists the buckets of a key |
 //! | `rclone.rs` | adapts to `rclone serve s3` |
 //! | `sqs.rs` | the queue with a bucket's change events |
 //! | `aws.rs`, `gcs.rs`, `oss.rs` | URI and options of each store |
@@ -52,6 +53,7 @@ mod alias;
 mod alibaba_role;
 mod aws;
 mod aws_keys;
+mod buckets;
 mod client;
 mod connect;
 mod copy;
@@ -82,6 +84,7 @@ use http::{HeaderMap, Method};
 use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 
+pub use self::buckets::{ListedBucket, list_buckets};
 pub(crate) use self::{
     alias::{ALIASES as AWS_ALIASES, translate as translate_aws},
     aws::open as open_aws,
