@@ -88,7 +88,10 @@ fn secrets_on_the_wire(settings: &[(&'static str, &'static str)], scheme: &str) 
     let _follower = start(&["master", "--listen=10.77.0.3:7700", "--join=10.77.0.2:7700", &token_file]);
     let worker = ["worker", "--master=10.77.0.2:7700", &token_file, "--memory=256MiB", "--shards=1"];
     let _workers = [
-        start(&[&worker[..], &["--data-listen=10.77.0.4:7701", "--s3-listen=10.77.0.4:7703"]].concat()),
+        start(
+            &[&worker[..], &["--data-listen=10.77.0.4:7701", "--s3-listen=10.77.0.4:7703", "--s3-root-buckets"]]
+                .concat(),
+        ),
         start(&[&worker[..], &["--data-listen=10.77.0.5:7701"]].concat()),
     ];
     assert_eq!(master.log().contains("TLS is off"), scheme == "http");

@@ -51,7 +51,7 @@ trait Interface: Sync {
 }
 
 fn start() -> Team {
-    let team = Team::start(&["--runner=local"]);
+    let team = Team::start(&["--runner=local", "--s3-root-buckets"]);
     team.local.run(&["user", "add", "su", "--role=superuser"]);
     team.local.run(&["user", "add", "chief", "--role=administrator"]);
     team

@@ -152,8 +152,8 @@ pub(crate) enum Command {
     Csi(CsiArgs),
     /// Point S3 clients at Citius, and manage their keys.
     ///
-    /// `citius local` serves the S3 API, and so does each worker with --s3-listen. The directories below / are its
-    /// buckets. These commands need the cluster's token.
+    /// `citius local` serves the S3 API, and so does each worker with --s3-listen. Mounted buckets have their real
+    /// names there, and each mount below / is a bucket too. These commands need the cluster's token.
     #[command(subcommand)]
     #[command(before_help = "Examples:
   citius s3 env

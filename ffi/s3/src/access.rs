@@ -9,14 +9,13 @@
 use crate::callers::{Callers, Connection};
 use crate::decoder::Exchange;
 use crate::error::{Error, Result, refusal};
-use crate::limits::IDLE_TIMEOUT;
+use crate::fetched::Fetched;
 use crate::names::owner;
 use crate::payload::ALGORITHMS;
 use crate::properties::USER_PREFIX;
 use citius_client::{AsyncClient, Config, Secret, Status, Token, TokenId, UserRole};
 use citius_wire::{AccessKey, SignIn};
 use http::{StatusCode, header};
-use parking_lot::RwLock;
 use s3s::S3Result;
 use s3s::access::{S3Access, S3AccessContext};
 use s3s::auth::{S3Auth, SecretKey};
@@ -25,13 +24,9 @@ use std::collections::HashMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::time::{Duration, Instant};
-use tokio::sync::{Mutex, Semaphore};
+use std::time::Duration;
+use tokio::sync::Semaphore;
 
-/// How long the access keys fetched from the master are cached. A revoked key works for at most this long.
-const KEYS_TIMEOUT: Duration = Duration::from_secs(2);
-/// The shortest interval at which requests with unknown access keys make the endpoint refetch the keys from the master.
-const FETCH_INTERVAL: Duration = Duration::from_millis(50);
 /// The prefix of the access key id for a user's token. The token's id follows it.
 const USER_KEY_PREFIX: &str = "CU";
 /// The maximum number of failed authentications that are being reported to the master at once. Each report counts
@@ -107,9 +102,8 @@ pub(crate) struct Access(Arc<Shared>);
 struct Shared {
     client: AsyncClient,
     public_buckets: Vec<String>,
-    /// The cached access keys by id, and when they were requested from the master.
-    keys: RwLock<Option<(Instant, HashMap<String, AccessKey>)>>,
-    fetching: Mutex<()>,
+    /// The access keys by id.
+    keys: Fetched<HashMap<String, AccessKey>>,
     callers: Callers,
     reports: Semaphore,
     /// The number of failed authentications that could not be reported one by one. The master gets only their count.
@@ -133,8 +127,7 @@ impl Access {
             callers: Callers::new(client.clone(), connections_max),
             client,
             public_buckets,
-            keys: RwLock::default(),
-            fetching: Mutex::default(),
+            keys: Fetched::default(),
             reports: Semaphore::new(REPORTS_MAX),
             unreported: AtomicU64::new(0),
         }))
@@ -181,22 +174,11 @@ impl Access {
     }
 
     async fn read_key<T>(&self, id: &str, read: fn(&AccessKey) -> T) -> Result<T> {
-        let now = Instant::now();
-        let cached = || self.0.keys.read().as_ref().filter(|(at, _)| now < *at + KEYS_TIMEOUT)?.1.get(id).map(read);
-        if let Some(found) = cached() {
-            return Ok(found);
-        }
-        let _fetching = tokio::time::timeout(IDLE_TIMEOUT, self.0.fetching.lock())
-            .await
-            .map_err(|_| refusal!(ServiceUnavailable, "no master answers"))?;
-        let asked_at = self.0.keys.read().as_ref().map(|(at, _)| *at);
-        if asked_at.is_none_or(|at| at < now) && cached().is_none() {
-            tokio::time::sleep_until(asked_at.map_or(now, |at| at + FETCH_INTERVAL).into()).await;
-            let asked_at = Instant::now();
-            let keys = self.0.client.access_keys().await?;
-            *self.0.keys.write() = Some((asked_at, keys.into_iter().map(|key| (key.id.clone(), key)).collect()));
-        }
-        cached()
+        let fetch =
+            async { Ok(self.0.client.access_keys().await?.into_iter().map(|key| (key.id.clone(), key)).collect()) };
+        let keys = self.0.keys.get(|keys| keys.contains_key(id), fetch).await?;
+        keys.get(id)
+            .map(read)
             .ok_or_else(|| refusal!(InvalidAccessKeyId, "Citius has no such access key: `citius s3 env` prints one"))
     }
 

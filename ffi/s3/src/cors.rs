@@ -2,7 +2,6 @@
 //! protocol".
 
 use crate::error::{Result, refusal};
-use crate::names::bucket_path;
 use crate::properties::{CORS, find};
 use citius_client::AsyncClient;
 use http::{HeaderMap, Method, header};
@@ -22,8 +21,9 @@ pub(crate) fn encode_rules(rules: &[CORSRule]) -> Result<String> {
     })
 }
 
-pub(crate) async fn rules_of(client: &AsyncClient, bucket: &str) -> Result<Option<Vec<CORSRule>>> {
-    let properties = client.directory_properties(bucket_path(bucket)?.as_str()).await?;
+/// Returns the rules of the bucket that this directory stands for.
+pub(crate) async fn rules_of(client: &AsyncClient, directory: &str) -> Result<Option<Vec<CORSRule>>> {
+    let properties = client.directory_properties(directory).await?;
     Ok(find(&properties, CORS).and_then(|text| serde_json::from_str(text).ok()))
 }
 

@@ -1,4 +1,5 @@
-//! The S3 endpoint. A bucket is a directory below the root, and a key is a path in it. `docs/s3.md` is the guide.
+//! The S3 endpoint. A bucket is a mounted bucket or a directory below the root, and a key is a path in it.
+//! `docs/s3.md` is the guide.
 //!
 //! ```text
 //!  server ──▶ cors ──▶ decoder ──▶ s3s: parses, checks signatures ──▶ access ──▶ calls/ ──▶ objects/, client
@@ -13,6 +14,7 @@
 //! - `calls/` implements the S3 operations.
 //! - `hub/` serves the Hugging Face Hub API, on the same port and with the same access keys.
 //! - `objects/` lists a directory tree in key order, and streams byte ranges of files.
+//! - `routes` decides which mount serves a key. `fetched` keeps the master's tables of mounts and access keys.
 //! - `names` converts keys to paths and versions to ETags. `properties` stores metadata and tags.
 //! - `payload` reads the bodies of uploads, and verifies their checksums.
 //! - `limits` defines memory limits and timeouts. `error` converts Citius errors to S3 errors.
@@ -25,12 +27,14 @@ mod calls;
 mod cors;
 mod decoder;
 mod error;
+mod fetched;
 mod hub;
 mod limits;
 mod names;
 mod objects;
 mod payload;
 mod properties;
+mod routes;
 mod server;
 mod socket;
 
@@ -38,6 +42,7 @@ pub use access::{key_of_user, new_key};
 pub use calls::calls_only;
 pub use decoder::decode_only;
 pub use hub::{HUB_PATH, HUB_TOKEN_PREFIX, hub_token};
+pub use routes::real_name;
 pub use server::{Config, Server};
 
 /// The region of all buckets. Requests may be signed for any other too.

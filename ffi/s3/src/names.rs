@@ -1,6 +1,7 @@
 //! Converts between S3 keys and Citius paths, between ETags and file versions, and from Citius times to S3 timestamps.
 
 use crate::error::Result;
+use crate::routes::Route;
 use citius_client::{EntryKind, FileInfo, FileKey, NamespacePath, Status};
 use citius_wire::{Expected, Failure, UPLOAD_FILE_PREFIX};
 use s3s::dto::{ETag, ETagCondition, Owner, Timestamp};
@@ -18,12 +19,13 @@ pub(crate) struct Key {
     pub(crate) path: NamespacePath,
     /// Whether the key ends with a slash.
     pub(crate) is_directory: bool,
+    pub(crate) route: Route,
 }
 
 impl Key {
     /// Converts a key to a path. Keys that would need normalizing are refused, so no two keys name the same file, and
     /// none escapes its bucket.
-    pub(crate) fn parse(bucket: &str, key: &str) -> Result<Self> {
+    pub(crate) fn parse(route: Route, key: &str) -> Result<Self> {
         let relative = key.strip_suffix('/').unwrap_or(key);
         if relative.split('/').any(|name| matches!(name, "" | "." | "..") || name.starts_with(UPLOAD_FILE_PREFIX)) {
             let text = format!(
@@ -31,8 +33,8 @@ impl Key {
             );
             return Err(Failure::new(Status::InvalidName, text).into());
         }
-        let path = NamespacePath::parse(&format!("{}/{relative}", bucket_path(bucket)?))?;
-        Ok(Self { path, is_directory: key.ends_with('/') })
+        let path = NamespacePath::parse(&route.path_of(key))?;
+        Ok(Self { path, is_directory: key.ends_with('/'), route })
     }
 }
 
@@ -89,14 +91,24 @@ pub(crate) fn owner() -> Owner {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::routes::Anchor;
+    use citius_wire::MountId;
 
     #[test]
     fn a_key_that_would_be_normalized_is_refused() {
+        let directory = bucket_path("b").unwrap();
+        let anchor = Anchor { directory: directory.clone(), mount: MountId(1) };
+        let route = || Route {
+            prefix: String::new(),
+            directory: directory.clone(),
+            anchor: anchor.clone(),
+            is_read_only: false,
+        };
         for key in ["", "/", "/a", "a//b", "a//", "./a", "a/../b", ".citius-upload-1"] {
-            assert!(Key::parse("b", key).is_err_and(|error| error.is_absent()), "{key}");
+            assert!(Key::parse(route(), key).is_err_and(|error| error.is_absent()), "{key}");
         }
-        assert!(Key::parse("..", "a").is_err());
-        assert!(Key::parse("b", "a/.../").is_ok_and(|key| key.is_directory && key.path.as_str() == "/b/a/..."));
+        assert!(bucket_path("..").is_err());
+        assert!(Key::parse(route(), "a/.../").is_ok_and(|key| key.is_directory && key.path.as_str() == "/b/a/..."));
     }
 
     #[test]

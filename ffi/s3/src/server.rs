@@ -37,6 +37,10 @@ const ACCEPT_QUEUE_MAX: i32 = 4096;
 const ACCEPT_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a stopping endpoint waits for the requests in progress.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
+/// The path of the health check. It cannot collide with a valid S3 bucket name.
+const HEALTH_PATH: &str = "/.health";
+/// How long a health check waits for a master. The probes of Kubernetes give up after a second.
+const HEALTH_TIMEOUT: Duration = Duration::from_millis(800);
 
 /// The settings of an endpoint.
 pub struct Config {
@@ -48,6 +52,8 @@ pub struct Config {
     pub domains: Vec<String>,
     /// The buckets that can be read without a key.
     pub public_buckets: Vec<String>,
+    /// Whether clients may create buckets in the mount at `/`, and use its directories even if it is the default root.
+    pub has_root_buckets: bool,
     /// A multipart upload is aborted when it has got no part for this long.
     pub upload_timeout: Duration,
 }
@@ -77,7 +83,7 @@ impl Server {
     /// # Errors
     /// If the listener cannot be used, or no thread can be started.
     pub fn start(listener: std::net::TcpListener, client: AsyncClient, config: Config) -> io::Result<Self> {
-        let Config { host, tls, domains, public_buckets, upload_timeout } = config;
+        let Config { host, tls, domains, public_buckets, has_root_buckets, upload_timeout } = config;
         let address = listener.local_addr()?;
         let scheme = tls.mode.http_scheme(&address.to_string());
         let url = format!("{scheme}://{host}:{}", address.port());
@@ -88,7 +94,7 @@ impl Server {
         set_tcp_nodelay(&listener, true)?;
         let access = Access::new(client.clone(), public_buckets, connections_max());
         let threads = std::thread::available_parallelism().map_or(1, |cores| cores.get().min(THREADS_MAX));
-        let calls = Calls::new(client, threads, TrafficMeter::new(Interface::S3, Some(url.clone())));
+        let calls = Calls::new(client, threads, TrafficMeter::new(Interface::S3, Some(url.clone())), has_root_buckets);
         let decoder = Decoder::new(calls.clone(), access.clone(), access.clone(), domains.clone());
         let buffers = decoder.unparsed_budget.clone();
         let endpoint = Arc::new(Endpoint { calls: calls.clone(), access: access.clone(), decoder, domains, tls });
@@ -164,7 +170,7 @@ impl Endpoint {
                 match accepted {
                     Ok(Ok(HttpStream::Plain(stream))) => endpoint.serve(Socket(stream), connection, stopping).await,
                     Ok(Ok(HttpStream::Tls(stream))) => endpoint.serve(stream, connection, stopping).await,
-                    Ok(Ok(HttpStream::Refused(stream))) => refuse_plain(stream).await,
+                    Ok(Ok(HttpStream::Refused(stream))) => endpoint.refuse_plain(stream).await,
                     Ok(Err(_)) | Err(_) => {}
                 }
             };
@@ -197,6 +203,9 @@ impl Endpoint {
         connection: Arc<Connection>,
         running: Arc<watch::Receiver<()>>,
     ) -> HttpResponse {
+        if self.is_health_check(&request) {
+            return self.health().await;
+        }
         if let Some(path) = request.uri().path().strip_prefix(HUB_PATH).and_then(|path| path.strip_prefix('/')) {
             let response = hub::answer(&self.calls, &self.access, &connection, &request, path).await;
             self.calls.meter.count_request(response.status().is_server_error());
@@ -238,17 +247,40 @@ impl Endpoint {
     async fn permission(&self, request: &Request<Incoming>) -> Option<HeaderMap> {
         let host = request.headers().get(header::HOST)?.to_str().ok()?;
         let bucket = bucket_of_host(host, &self.domains).or_else(|| request.uri().path().split('/').nth(1))?;
-        cors::permission(&cors::rules_of(&self.calls.client, bucket).await.ok()??, request.method(), request.headers())
+        let directory = self.calls.find_bucket(bucket).await.ok()?.path;
+        let rules = cors::rules_of(&self.calls.client, &directory).await.ok()??;
+        cors::permission(&rules, request.method(), request.headers())
+    }
+
+    fn is_health_check(&self, request: &Request<Incoming>) -> bool {
+        let host = || request.headers().get(header::HOST).and_then(|host| host.to_str().ok());
+        request.uri().path() == HEALTH_PATH
+            && request.method().is_safe()
+            && host().and_then(|host| bucket_of_host(host, &self.domains)).is_none()
+    }
+
+    /// Answers a health check. It needs no key, so it tells nothing but its status.
+    async fn health(&self) -> HttpResponse {
+        match timeout(HEALTH_TIMEOUT, self.calls.check_health()).await {
+            Ok(Ok(())) => HttpResponse::new("ok\n".to_owned().into()),
+            Ok(Err(_)) | Err(_) => error_response(refusal!(ServiceUnavailable, "no master answers")),
+        }
+    }
+
+    /// Answers a plain HTTP request with an error that asks for HTTPS, and closes the connection. A health check is
+    /// exempt, because load balancers seldom trust the cluster's certificate.
+    async fn refuse_plain(&self, stream: TcpStream) {
+        let answer = |request: Request<Incoming>| async move {
+            if self.is_health_check(&request) {
+                return self.health().await;
+            }
+            error_response(refusal!(InvalidRequest, "{HTTPS_REQUIRED}"))
+        };
+        let service = hyper::service::service_fn(|request| answer(request).map(Ok::<_, Infallible>).boxed());
+        drop(http().keep_alive(false).serve_connection(TokioIo::new(stream), service).await);
     }
 }
 
 fn connections_max() -> usize {
     CONNECTIONS_MAX.min(getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX) as usize / 2)
-}
-
-/// Answers a plain HTTP request with an error that asks for HTTPS, and closes the connection.
-async fn refuse_plain(stream: TcpStream) {
-    let refuse =
-        |_| core::future::ready(Ok::<_, Infallible>(error_response(refusal!(InvalidRequest, "{HTTPS_REQUIRED}"))));
-    drop(http().keep_alive(false).serve_connection(TokioIo::new(stream), hyper::service::service_fn(refuse)).await);
 }

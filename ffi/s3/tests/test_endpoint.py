@@ -4,6 +4,7 @@ import contextlib
 import os
 import re
 import resource
+import signal
 import socket
 import subprocess
 import urllib.error
@@ -13,7 +14,7 @@ from pathlib import Path
 import botocore
 import pytest
 import servers
-from conftest import MIB, Place, connect, error_of, on_a_folder, on_a_remote_store, wait_until
+from conftest import MIB, WORKER_FLAGS, Place, connect, error_of, on_a_folder, on_a_remote_store, wait_until
 
 # For 10,000 connections, of which 100 are hostile.
 ADDED_MEMORY_BYTES_MAX = 768 * MIB
@@ -26,24 +27,38 @@ def fetch(url, method="GET", body=None, headers={}):
         return response
 
 
-def test_buckets_are_directories(endpoints):
-    place = Place(endpoints[0], "made", "")
-    assert [error_of(place.s3.create_bucket, Bucket=name) for name in ("made", "made", "No")] == [
-        None,
-        None,
-        "InvalidBucketName",
-    ]
-    assert {"folder", "made"} <= {it["Name"] for it in place.s3.list_buckets()["Buckets"]}
-    assert place.s3.get_bucket_location(Bucket="made")["LocationConstraint"] is None
-    place.put("d/f", b"x")
-    assert place.begin("GET", "/d/f", {"host": "made.localhost"}).getresponse().read() == b"x"
-    assert [error_of(place.s3.delete_bucket, Bucket=name) for name in ("made", "folder")] == [
-        "BucketNotEmpty",
-        "AccessDenied",
-    ]
-    place.delete("d/f")
-    place.s3.delete_bucket(Bucket="made")
-    assert error_of(place.s3.head_bucket, Bucket="made") == "404"
+def test_buckets_are_directories_of_the_root_if_that_is_allowed(alone):
+    with alone("--s3-root-buckets") as (_, folder):
+        place = Place(folder.variables, "made", "")
+        assert [error_of(place.s3.create_bucket, Bucket=name) for name in ("made", "made", "No")] == [
+            None,
+            None,
+            "InvalidBucketName",
+        ]
+        assert {"folder", "made"} <= {it["Name"] for it in place.s3.list_buckets()["Buckets"]}
+        assert place.s3.get_bucket_location(Bucket="made")["LocationConstraint"] is None
+        place.put("d/f", b"x")
+        assert place.begin("GET", "/d/f", {"host": "made.localhost"}).getresponse().read() == b"x"
+        assert [error_of(place.s3.delete_bucket, Bucket=name) for name in ("made", "folder")] == [
+            "BucketNotEmpty",
+            "AccessDenied",
+        ]
+        place.delete("d/f")
+        place.s3.delete_bucket(Bucket="made")
+        assert error_of(place.s3.head_bucket, Bucket="made") == "404"
+
+
+def test_the_health_check_needs_no_key_and_fails_without_a_master(tmp_path):
+    (tmp_path / "worker").mkdir()
+    with (
+        servers.citius_master(tmp_path) as citius,
+        servers.citius_worker(citius, tmp_path / "worker", 256, *WORKER_FLAGS, "--s3-listen=127.0.0.1:0"),
+    ):
+        url = citius.json("s3", "env")["AWS_ENDPOINT_URL"] + "/.health"
+        assert fetch(url).status == fetch(url, "HEAD").status == 200
+        assert fetch(url, headers={"host": "bucket.localhost"}).status == 403
+        os.kill(citius.pid, signal.SIGKILL)
+        wait_until(lambda: fetch(url).status == 503)
 
 
 def test_an_object_that_is_put_without_a_bucket_is_refused_with_advice(endpoints):
@@ -169,6 +184,7 @@ def test_tls_a_public_bucket_and_the_counters(alone, tmp_path, monkeypatch):
         assert re.search(
             r"interface .*\n *s3 ", subprocess.check_output([citius.program, "top", "--count=1"], text=True)
         )
+        assert fetch(signed.meta.endpoint_url.replace("https:", "http:") + "/.health").status == 200
     assert signed.meta.endpoint_url.startswith("https:")
     assert not re.search(
         f"Signature=|{place.variables['AWS_SECRET_ACCESS_KEY']}", (tmp_path / "citius.log").read_text()

@@ -155,7 +155,7 @@ def test_rule_4_a_directory_is_no_object(here):
     assert {
         error_of(call, Bucket="missing", Key="f")
         for call in (here.s3.get_object, here.s3.put_object, here.s3.delete_object)
-    } == {"NoSuchBucket"}
+    } == {"AccessDenied"}
 
 
 def test_rule_6_metadata_and_tags_belong_to_their_version(here, there, cluster, tmp_path):

@@ -20,9 +20,14 @@ pub(crate) struct S3Flags {
     /// works.
     #[arg(long, value_name = "NAME")]
     pub(crate) s3_domain: Vec<String>,
-    /// Bucket that everybody may read and list through this S3 endpoint, without a key. Can be repeated.
+    /// Directory below / that everybody may read and list through this S3 endpoint, without a key. Can be repeated.
     #[arg(long, value_name = "BUCKET")]
     pub(crate) s3_public: Vec<String>,
+    /// Let S3 clients create buckets as directories below /, and use the directories of the default root as buckets.
+    ///
+    /// Output for a real bucket that nobody has mounted can then end up in the root of Citius.
+    #[arg(long, env = "CITIUS_S3_ROOT_BUCKETS")]
+    pub(crate) s3_root_buckets: bool,
     /// How long a multipart upload may go without a new part before it is aborted. If workers have different values,
     /// the shortest applies.
     #[arg(long, env = "CITIUS_S3_UPLOAD_TIMEOUT", value_name = "DURATION", default_value = "168h", value_parser = parse_duration)]

@@ -63,6 +63,7 @@ pub(super) fn prepare(
         tls,
         domains: flags.s3_domain.iter().cloned().chain(["localhost".to_owned()]).collect(),
         public_buckets: flags.s3_public.iter().map(|bucket| bucket.trim_matches('/').to_owned()).collect(),
+        has_root_buckets: flags.s3_root_buckets,
         upload_timeout: flags.s3_upload_timeout,
     };
     Ok(Some(Prepared(listener, config)))

@@ -1,45 +1,40 @@
-//! Handles the S3 calls on buckets. Each top-level directory of the namespace is a bucket.
+//! Handles the S3 calls on buckets.
 
 use super::Calls;
 use crate::REGION;
 use crate::error::{Error, Result, refusal};
 use crate::names::{bucket_path, owner, timestamp};
 use citius_client::{EntryKind, FileInfo, Status};
+use s3s::S3ErrorCode;
 use s3s::dto::{
     Bucket, CreateBucketInput, CreateBucketOutput, DeleteBucketInput, DeleteBucketOutput, HeadBucketInput,
     HeadBucketOutput, ListBucketsInput, ListBucketsOutput,
 };
+use std::collections::BTreeMap;
 
 /// The most buckets in one response, as in S3.
 const BUCKETS_MAX: i32 = 10_000;
 
 impl Calls {
-    pub(super) async fn find_bucket(&self, name: &str) -> Result<FileInfo> {
-        match self.client.stat(bucket_path(name)?.as_str()).await.map_err(Error::from) {
-            Ok(info) if info.kind == EntryKind::Directory => Ok(info),
-            Err(error) if !error.is_absent() => Err(error),
-            _ => Err(refusal!(
-                NoSuchBucket,
-                "there is no bucket {name:?}: buckets are the directories that `citius ls /` shows"
-            )),
-        }
-    }
-
     pub(super) async fn list_buckets(&self, input: ListBucketsInput) -> Result<ListBucketsOutput> {
-        let mut listing = self.client.list_from("/", input.continuation_token.as_deref().unwrap_or_default(), None)?;
+        let routes = self.mounts.current().await?;
+        let after = input.continuation_token.as_deref().unwrap_or_default();
+        let is_wanted = |name: &str| name > after && name.starts_with(input.prefix.as_deref().unwrap_or_default());
+        let mut listing = self.client.list_from("/", after, None)?;
         let count_max = input.max_buckets.unwrap_or(BUCKETS_MAX).clamp(1, BUCKETS_MAX) as usize;
-        let mut buckets = Vec::new();
-        while buckets.len() <= count_max
+        let mut times = BTreeMap::new();
+        while times.len() <= count_max
             && let Some(info) = listing.next().await.transpose()?
         {
-            if info.kind == EntryKind::Directory && info.path.starts_with(input.prefix.as_deref().unwrap_or_default()) {
-                buckets.push(Bucket {
-                    name: Some(info.path),
-                    creation_date: Some(timestamp(info.modified_ms)),
-                    bucket_region: None,
-                });
+            if info.kind == EntryKind::Directory && is_wanted(&info.path) && routes.of_bucket(&info.path).is_ok() {
+                times.insert(info.path, info.modified_ms);
             }
         }
+        for name in routes.real_names().filter(|name| is_wanted(name)) {
+            times.entry(name.to_owned()).or_insert(0);
+        }
+        let bucket = |(name, ms)| Bucket { name: Some(name), creation_date: Some(timestamp(ms)), bucket_region: None };
+        let mut buckets = Vec::from_iter(times.into_iter().map(bucket));
         let continuation_token = buckets.get(count_max).and_then(|_| buckets[count_max - 1].name.clone());
         buckets.truncate(count_max);
         Ok(ListBucketsOutput { buckets: Some(buckets), continuation_token, owner: Some(owner()), prefix: input.prefix })
@@ -50,11 +45,15 @@ impl Calls {
         Ok(HeadBucketOutput { bucket_region: Some(REGION.to_owned()), ..Default::default() })
     }
 
-    /// Creates a bucket. As in us-east-1, this succeeds if the bucket exists. rclone sends this call before its
+    /// Creates a bucket, if the administrator allows that. As in us-east-1, this succeeds if the bucket exists. rclone sends this call before its
     /// uploads.
     pub(super) async fn create_bucket(&self, input: CreateBucketInput) -> Result<CreateBucketOutput> {
         let path = bucket_path(&input.bucket)?;
-        if self.find_bucket(&input.bucket).await.is_err() {
+        if let Err(error) = self.find_bucket(&input.bucket).await {
+            let is_missing = matches!(&error, Error::Refused(error) if *error.code() == S3ErrorCode::NoSuchBucket);
+            if !is_missing || !self.mounts.has_root_buckets {
+                return Err(error);
+            }
             if !s3s::path::check_bucket_name(&input.bucket)
                 || input.bucket.contains(".-")
                 || input.bucket.contains("-.")

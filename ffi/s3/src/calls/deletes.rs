@@ -39,7 +39,6 @@ impl Calls {
             last_modified_time,
             e_tag: input.if_match.and_then(ETagCondition::into_etag),
         };
-        self.find_bucket(&bucket).await?;
         self.prune(self.delete(&bucket, &object).await?).await;
         Ok(DeleteObjectOutput::default())
     }
@@ -91,7 +90,7 @@ impl Calls {
     /// Deletes one key, and returns its parent directory if something was deleted. A missing key is not an error.
     async fn delete(&self, bucket: &str, object: &ObjectIdentifier) -> Result<Option<NamespacePath>> {
         check_version(object.version_id.as_deref())?;
-        let key = Key::parse(bucket, &object.key)?;
+        let key = self.key_to_change(bucket, &object.key).await?;
         let deleted = if key.is_directory {
             self.delete_marker(&key, object).await
         } else {
@@ -130,6 +129,10 @@ impl Calls {
         let Object { info, properties, .. } = self.open_if_matching(key, object).await?;
         if !properties.is_empty() {
             self.set_properties(info.clone(), replacing(&properties, Vec::new())).await?;
+        }
+        // A mount point stays, like a directory that still has entries.
+        if info.is_mount {
+            return Ok(());
         }
         match self.client.delete_directory(key.path.as_str()).await {
             Err(error) if error.status() == Status::NotEmpty => {

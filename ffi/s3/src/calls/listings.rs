@@ -4,7 +4,7 @@
 use super::Calls;
 use crate::error::{Result, refusal};
 use crate::limits::ANSWER_TIMEOUT;
-use crate::names::{bucket_path, etag_of, owner, timestamp};
+use crate::names::{etag_of, owner, timestamp};
 use crate::objects::{KeyListing, KeyQuery, Listed};
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine as _};
 use citius_wire::{UploadId, UploadName};
@@ -66,7 +66,10 @@ impl PageRequest {
 
 impl Calls {
     async fn page(&self, bucket: &str, request: &PageRequest, with_owner: bool) -> Result<Page> {
-        let mut listing = KeyListing::new(self.client.clone(), bucket_path(bucket)?, request.query.clone());
+        // A prefix above the mounted ones is refused, because a client would take a partial listing for the whole.
+        let (router, _) = self.route(bucket, parent_of(&request.query.prefix)).await?;
+        let path_of = move |key: &str| router.route(key).map(|route| route.path_of(key));
+        let mut listing = KeyListing::new(self.client.clone(), Box::new(path_of), request.query.clone());
         let mut page = Page::default();
         let mut last = None;
         let mut room = request.entries_max;
@@ -95,9 +98,6 @@ impl Calls {
                 }),
             }
             (last, room) = (Some(key), room - 1);
-        }
-        if last.is_none() {
-            self.find_bucket(bucket).await?;
         }
         Ok(page)
     }
@@ -195,17 +195,20 @@ impl Calls {
         &self,
         input: dto::ListMultipartUploadsInput,
     ) -> Result<dto::ListMultipartUploadsOutput> {
-        let top = self.find_bucket(&input.bucket).await?.path + "/";
         let request = PageRequest::new(
             [input.prefix, input.delimiter, input.key_marker],
             input.max_uploads,
             input.encoding_type.as_ref(),
         )?;
         let query = &request.query;
+        let (_, route) = self.route(&input.bucket, parent_of(&query.prefix)).await?;
+        let top = route.path_of(&route.prefix);
         let mut room = request.entries_max;
         let mut last = request.query.after.clone();
         let id = input.upload_id_marker.as_deref().and_then(UploadId::from_hex).unwrap_or(LAST_UPLOAD);
-        let mut after = UploadName { path: format!("{top}{last}"), id };
+        let is_past = last > route.prefix && !last.starts_with(&route.prefix);
+        let mut after =
+            UploadName { path: if is_past { format!("{top}{}", char::MAX) } else { route.path_of(&last) }, id };
         let mut output = dto::ListMultipartUploadsOutput {
             bucket: Some(input.bucket),
             prefix: request.show(&query.prefix),
@@ -218,9 +221,9 @@ impl Calls {
             ..Default::default()
         };
         loop {
-            let uploads = self.client.open_uploads(format!("{top}{}", query.prefix), after).await?;
+            let uploads = self.client.open_uploads(route.path_of(&query.prefix), after).await?;
             for upload in &uploads {
-                let key = &upload.name.path[top.len()..];
+                let key = &[&route.prefix, &upload.name.path[top.len()..]].concat();
                 let upload_id = Some(upload.name.id.to_string());
                 let group = query.group_of(key);
                 match group {

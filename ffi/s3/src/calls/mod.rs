@@ -1,5 +1,6 @@
 //! Implements the S3 operations. Those not listed here answer `NotImplemented`.
 //!
+//! - `routing` finds the path of a key, or refuses it as not mounted.
 //! - `buckets` lists, checks, creates and deletes buckets.
 //! - `settings` handles tags, CORS rules and ACLs.
 //! - `listings` lists objects and multipart uploads.
@@ -14,6 +15,7 @@ mod deletes;
 mod head_starts;
 mod listings;
 mod reads;
+mod routing;
 mod settings;
 mod uploads;
 mod writes;
@@ -27,6 +29,7 @@ use citius_shares::Pacer;
 use citius_wire::Account;
 use head_starts::HeadStarts;
 use http::StatusCode;
+use routing::Mounts;
 use s3s::{S3Request, S3Response, S3Result, dto};
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -46,11 +49,14 @@ pub(crate) struct Calls {
     head_starts: Arc<HeadStarts>,
     pub(crate) pacer: Arc<Pacer>,
     account: Account,
+    is_signed: bool,
+    mounts: Arc<Mounts>,
 }
 
 impl Calls {
-    pub(crate) fn new(client: AsyncClient, threads: usize, meter: TrafficMeter) -> Self {
+    pub(crate) fn new(client: AsyncClient, threads: usize, meter: TrafficMeter, has_root_buckets: bool) -> Self {
         Self {
+            mounts: Arc::new(Mounts::new(client.clone(), has_root_buckets)),
             parts: client.clone(),
             client,
             meter: Arc::new(meter),
@@ -59,13 +65,19 @@ impl Calls {
             head_starts: Arc::default(),
             pacer: Arc::new(Pacer::new(threads)),
             account: Account::CLUSTER,
+            is_signed: false,
         }
     }
 
     /// Returns the handlers with the permissions of the user who has signed a request.
     fn of<T>(&self, request: &S3Request<T>) -> Cow<'_, Self> {
         match request.extensions.get::<Arc<Caller>>() {
-            Some(caller) => Cow::Owned(Self { client: caller.client.clone(), account: caller.account, ..self.clone() }),
+            Some(caller) => Cow::Owned(Self {
+                client: caller.client.clone(),
+                account: caller.account,
+                is_signed: true,
+                ..self.clone()
+            }),
             None => Cow::Borrowed(self),
         }
     }
@@ -74,7 +86,7 @@ impl Calls {
 /// Returns the S3 handlers alone, without HTTP, signature checks or threads, for use in the simulator. They have the
 /// permissions of `client`, and need a tokio runtime.
 pub fn calls_only(client: AsyncClient) -> Arc<dyn s3s::S3> {
-    Arc::new(Calls::new(client, 1, TrafficMeter::new(citius_wire::Interface::S3, None)))
+    Arc::new(Calls::new(client, 1, TrafficMeter::new(citius_wire::Interface::S3, None), true))
 }
 
 /// Implements `s3s::S3` by forwarding each call to the method of the same name. Methods in the `plain` group get the

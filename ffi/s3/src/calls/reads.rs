@@ -187,10 +187,20 @@ impl Object {
 
 impl Calls {
     pub(super) async fn open(&self, bucket: &str, key: &str) -> Result<Object> {
-        match async { self.open_key(&Key::parse(bucket, key)?).await }.await {
-            Err(error) if error.is_absent() => {
-                self.find_bucket(bucket).await.and(Err(refusal!(NoSuchKey, "there is no object {key:?}")))
-            }
+        let assumed = match self.assumed_key(bucket, key) {
+            Some(assumed) => match self.open_key(&assumed).await {
+                Ok(object) if object.info.mount == assumed.route.anchor.mount => return Ok(object),
+                opened => opened.err().map(|error| (assumed, error)),
+            },
+            None => None,
+        };
+        let opened = match (Box::pin(self.key(bucket, key)).await, assumed) {
+            (Ok(confirmed), Some((assumed, error))) if confirmed == assumed => Err(error),
+            (Ok(confirmed), _) => Box::pin(self.open_key(&confirmed)).await,
+            (Err(error), _) => Err(error),
+        };
+        match opened {
+            Err(error) if error.is_absent() => Err(refusal!(NoSuchKey, "there is no object {key:?}")),
             opened => opened,
         }
     }

@@ -23,8 +23,7 @@ impl Calls {
     }
 
     pub(super) async fn get_bucket_cors(&self, input: dto::GetBucketCorsInput) -> Result<dto::GetBucketCorsOutput> {
-        self.find_bucket(&input.bucket).await?;
-        let rules = cors::rules_of(&self.client, &input.bucket)
+        let rules = cors::rules_of(&self.client, &self.find_bucket(&input.bucket).await?.path)
             .await?
             .ok_or_else(|| not_configured("NoSuchCORSConfiguration"))?;
         Ok(dto::GetBucketCorsOutput { cors_rules: Some(rules) })

@@ -14,7 +14,7 @@ use super::writes::{Shortcuts, Target, append, append_file, close, open_source, 
 use crate::decoder::Exchange;
 use crate::error::{Error, Result, refusal};
 use crate::limits::PIECE_BYTES;
-use crate::names::{Key, etag, now_ms, owner, timestamp};
+use crate::names::{etag, now_ms, owner, timestamp};
 use crate::objects::RangeReader;
 use crate::payload::{ALGORITHMS, Algorithm, Payload};
 use crate::properties::{PARTS, encode_parts, properties_of};
@@ -39,12 +39,11 @@ impl Calls {
         mut input: dto::CreateMultipartUploadInput,
     ) -> Result<dto::CreateMultipartUploadOutput> {
         let properties = properties_of!(input)?;
-        let key = Key::parse(&input.bucket, &input.key)?;
+        let key = self.key_to_change(&input.bucket, &input.key).await?;
         let id = new_id()?;
         if key.is_directory {
             return Err(refusal!(InvalidRequest, "a key that ends with a slash is a directory, which has no parts"));
         }
-        self.find_bucket(&input.bucket).await?;
         self.client
             .change_objects(ObjectChange::BeginUpload(UploadName { path: key.path.into_string(), id }, properties))
             .await?;
@@ -65,7 +64,8 @@ impl Calls {
         let mut payload = Payload::receive(request.input.body.take(), &request).await?;
         let input = &request.input;
         let stored = async {
-            let (upload, _) = self.open_upload(name_of(&input.bucket, &input.key, &input.upload_id)?, false).await?;
+            let (upload, _) =
+                self.open_upload(self.name_of(&input.bucket, &input.key, &input.upload_id).await?, false).await?;
             let (part, writer) = self.begin_part(&upload, input.part_number, WriteType::AsyncThrough).await?;
             let mut crc = Crc64Nvme::new();
             self.receive(writer, &mut payload, |bytes| crc.update(bytes)).await?;
@@ -98,7 +98,8 @@ impl Calls {
             }
             Some(_) => return Err(refusal!(InvalidArgument, "the range of the source must be bytes=FIRST-LAST")),
         };
-        let (upload, _) = self.open_upload(name_of(&input.bucket, &input.key, &input.upload_id)?, false).await?;
+        let (upload, _) =
+            self.open_upload(self.name_of(&input.bucket, &input.key, &input.upload_id).await?, false).await?;
         for source in
             self.client.sources_of_copy(&file).await?.into_iter().filter(|source| !upload.sources.contains(source))
         {
@@ -170,7 +171,7 @@ impl Calls {
         let chosen =
             request.input.multipart_upload.take().and_then(|upload| upload.parts).filter(|parts| !parts.is_empty());
         let chosen = chosen.ok_or_else(|| refusal!(MalformedXML, "an upload needs at least one part"))?;
-        let name = name_of(&request.input.bucket, &request.input.key, &request.input.upload_id)?;
+        let name = self.name_of(&request.input.bucket, &request.input.key, &request.input.upload_id).await?;
         let etag = match self.complete(name.clone(), &chosen, &request).await {
             Ok(etag) => etag,
             // An earlier attempt to complete this upload may have succeeded, even while this attempt was waiting to
@@ -300,7 +301,7 @@ impl Calls {
         &self,
         input: dto::AbortMultipartUploadInput,
     ) -> Result<dto::AbortMultipartUploadOutput> {
-        self.abort(name_of(&input.bucket, &input.key, &input.upload_id)?).await.map(|()| Default::default())
+        self.abort(self.name_of(&input.bucket, &input.key, &input.upload_id).await?).await.map(|()| Default::default())
     }
 
     pub(super) async fn abort_uploads_below(&self, directory: &str) -> Result<()> {
@@ -324,7 +325,8 @@ impl Calls {
     }
 
     pub(super) async fn list_parts(&self, input: dto::ListPartsInput) -> Result<dto::ListPartsOutput> {
-        let (_, parts) = self.open_upload(name_of(&input.bucket, &input.key, &input.upload_id)?, true).await?;
+        let (_, parts) =
+            self.open_upload(self.name_of(&input.bucket, &input.key, &input.upload_id).await?, true).await?;
         let after = input.part_number_marker.unwrap_or(0);
         let count_max = entries_max(input.max_parts)?;
         let mut later = parts.iter().filter(|part| i32::from(part.number) > after).map(|part| dto::Part {
@@ -348,6 +350,15 @@ impl Calls {
             parts: Some(page),
             ..Default::default()
         })
+    }
+
+    async fn name_of(&self, bucket: &str, key: &str, id: &str) -> Result<UploadName> {
+        let key = match self.key_to_change(bucket, key).await {
+            Err(error) if error.is_absent() => None,
+            key => Some(key?).filter(|key| !key.is_directory),
+        };
+        let found = key.zip(UploadId::from_hex(id));
+        found.map(|(key, id)| UploadName { path: key.path.into_string(), id }).ok_or_else(no_such_upload)
     }
 
     async fn open_upload(&self, name: UploadName, with_parts: bool) -> Result<(Upload, Vec<Part>)> {
@@ -427,11 +438,6 @@ fn new_id() -> Result<UploadId> {
 /// Retries must get the same ETag, because an abandoned attempt may arrive after its retry and replace it.
 fn etag_of(part: &Part) -> ETag {
     etag(format_args!("{:016x}{:016x}", u64::from_be_bytes(part.digest), part.length))
-}
-
-fn name_of(bucket: &str, key: &str, id: &str) -> Result<UploadName> {
-    let found = Key::parse(bucket, key).ok().filter(|key| !key.is_directory).zip(UploadId::from_hex(id));
-    found.map(|(key, id)| UploadName { path: key.path.into_string(), id }).ok_or_else(no_such_upload)
 }
 
 fn no_such_upload() -> Error {

@@ -73,9 +73,8 @@ impl Calls {
         if if_none_match.as_ref().is_some_and(|condition| !condition.is_any()) {
             return Err(refusal!(NotImplemented, "as in S3, If-None-Match of a write must be *"));
         }
-        self.find_bucket(bucket).await?;
         Ok(Target {
-            key: Key::parse(bucket, key)?,
+            key: self.key_to_change(bucket, key).await?,
             terms: WriteTerms { replaces: expected(if_match.as_ref()), properties, ..WriteTerms::default() },
             options: CreateOptions {
                 overwrite: if_none_match.is_none(),
@@ -92,7 +91,16 @@ impl Calls {
         // A write with `If-Match` expects an existing object, so it gets `NotFound` unchanged. Other writes create
         // their parent directories. For them, `NotFound` can only come from a race, so it becomes an error that the
         // client retries.
-        created.map_err(|error| if options.parents { retry_if_missing(error.into()) } else { error.into() })
+        let writer =
+            created.map_err(|error| if options.parents { retry_if_missing(error.into()) } else { error.into() })?;
+        // If the mount was removed just before, the file would go to the mount above. From now on the writer keeps it.
+        let error = match self.confirm(&key.route.anchor).await {
+            Ok(Some(_)) => return Ok(writer),
+            Ok(None) => refusal!(ServiceUnavailable, "the mount of {} has just been removed", key.path),
+            Err(error) => error,
+        };
+        writer.abort().await;
+        Err(error)
     }
 
     /// Turns the result of a write into an ETag or an S3 error. After most kinds of failure, it also removes the empty

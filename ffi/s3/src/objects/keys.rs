@@ -7,8 +7,8 @@
 //! A listing costs one request per 1,000 entries of each directory. Starting in the middle of a directory also costs a
 //! few stats.
 
-use citius_client::{AsyncClient, EntryKind, Error, FileInfo, NamespacePath, Status};
-use citius_wire::{LIST_PAGE_ENTRIES_MAX, UPLOAD_FILE_PREFIX};
+use citius_client::{AsyncClient, EntryKind, Error, FileInfo, Status};
+use citius_wire::{Failure, LIST_PAGE_ENTRIES_MAX, UPLOAD_FILE_PREFIX};
 use futures::future::{join, join_all};
 use futures::{StreamExt as _, TryStreamExt as _};
 use std::collections::VecDeque;
@@ -38,11 +38,14 @@ pub(crate) struct Listed {
     pub(crate) info: Option<FileInfo>,
 }
 
-/// A listing of the keys below a directory. It holds a few pages of names for each level of the tree, and no
+/// Returns the path of a key, or the reason why the key is not served.
+type PathOf = Box<dyn Fn(&str) -> Result<String, Failure> + Send + Sync>;
+
+/// A listing of the keys of a bucket. It holds a few pages of names for each level of the tree, and no
 /// connection.
 pub(crate) struct KeyListing {
     client: AsyncClient,
-    top: NamespacePath,
+    path_of: PathOf,
     /// The query. Its `after` field advances to the last entry that was returned.
     query: KeyQuery,
     stack: Vec<Directory>,
@@ -77,9 +80,9 @@ impl KeyQuery {
 }
 
 impl KeyListing {
-    /// Starts a listing below `top`. If that directory does not exist, the listing is empty.
-    pub(crate) fn new(client: AsyncClient, top: NamespacePath, query: KeyQuery) -> Self {
-        Self { client, top, query, stack: Vec::new(), is_started: false }
+    /// Starts a listing. If the directory of its prefix does not exist, the listing is empty.
+    pub(crate) fn new(client: AsyncClient, path_of: PathOf, query: KeyQuery) -> Self {
+        Self { client, path_of, query, stack: Vec::new(), is_started: false }
     }
 
     /// The next entry; `None` at the end. After an error or a cancellation, begin a new listing.
@@ -175,7 +178,7 @@ impl KeyListing {
         for info in found.into_iter().rev().filter_map(Result::transpose) {
             directory.page.push_front(info?);
         }
-        let path = format!("{}/{key}", self.top);
+        let path = (self.path_of)(key)?;
         directory.is_key = exists?
             && name.is_empty()
             && !key.is_empty()
@@ -188,7 +191,7 @@ impl KeyListing {
         let Some(after) = directory.more_after.take() else { return Ok(true) };
         // Ask for the first page without an entry limit, because the client library caches only unlimited listings.
         let limit = (!after.is_empty()).then_some(LIST_PAGE_ENTRIES_MAX as u64);
-        let listing = self.client.list_from(&format!("{}/{}", self.top, directory.key), &after, limit)?;
+        let listing = self.client.list_from(&(self.path_of)(&directory.key)?, &after, limit)?;
         let Some(page) =
             self.unless_hidden(&directory.key, listing.into_stream().take(LIST_PAGE_ENTRIES_MAX).try_collect().await)?
         else {
@@ -213,16 +216,17 @@ impl KeyListing {
 
     /// Looks up the metadata of one key. As in a listing, the result's `path` holds only the last component.
     async fn find(&self, key: &str) -> Result<Option<FileInfo>, Error> {
-        let Ok(path) = key.split_terminator('/').try_fold(self.top.clone(), |path, name| path.join(name)) else {
+        if key.split_terminator('/').any(|name| matches!(name, "" | "." | "..")) {
             return Ok(None);
-        };
-        let info = match self.client.stat(path.as_str()).await {
+        }
+        let info = match self.client.stat(&(self.path_of)(key)?).await {
             // Treat special files, and symbolic links that point outside a local-folder under-store, as absent.
             // Directory listings omit them, and this stat stands in for a listing entry.
             Err(error) if matches!(error.status(), Status::EscapesMount | Status::Unsupported) => None,
             found => self.unless_hidden(key, found)?,
         };
-        Ok(info.map(|info| FileInfo { path: path.name().unwrap_or_default().to_owned(), ..info }))
+        let name = key.split_terminator('/').next_back().unwrap_or_default();
+        Ok(info.map(|info| FileInfo { path: name.to_owned(), ..info }))
     }
 }
 

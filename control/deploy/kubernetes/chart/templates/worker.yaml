@@ -48,4 +48,4 @@ spec:
               cpu: {{ add1 .Values.worker.shards }}
               memory: {{ add .Values.worker.cacheMiB .Values.worker.overheadMiB }}Mi
           readinessProbe:
-            tcpSocket: { port: data }
+            httpGet: { path: /.health, port: s3 }
