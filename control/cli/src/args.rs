@@ -635,7 +635,8 @@ pub(crate) enum MountCommand {
 #[command(before_help = "Examples:
   citius mount add /data ./some/folder
   citius mount add /lake s3://bucket/prefix --option aws_region=eu-central-1 --read-only
-  citius mount add /kv scratch: --size 200GiB")]
+  citius mount add /kv scratch: --size 200GiB
+  citius mount add /s3 s3:// --all-buckets --option aws_profile=lake")]
 pub(crate) struct MountAddArgs {
     /// Path of the new mount in the namespace.
     #[arg(value_name = "PATH")]
@@ -659,6 +660,14 @@ pub(crate) struct MountAddArgs {
     /// Refuse writes to this mount.
     #[arg(long)]
     pub(crate) read_only: bool,
+    /// With the URI s3://, mount each bucket that the key may list at PATH/BUCKET, read-only.
+    ///
+    /// This machine lists the buckets. Run the command again to add new ones.
+    #[arg(long)]
+    pub(crate) all_buckets: bool,
+    /// Allow writes to the mounts of --all-buckets.
+    #[arg(long, requires = "all_buckets", conflicts_with = "read_only")]
+    pub(crate) writable: bool,
     /// Time until cached metadata is checked again: a duration, 0 (check every time) or never
     /// [default: 0 for folders, 30s for object stores].
     #[arg(long, value_name = "DURATION")]

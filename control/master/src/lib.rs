@@ -82,3 +82,4 @@ pub use http::{HttpApplication, HttpApplicationFactory, ListenAddresses};
 pub use master::{Master, MasterConfig, RootSpec};
 pub use mounts::checkup::check_under_store;
 pub use stores::directories::SCRATCH;
+pub use stores::table::store_spec;

@@ -1,6 +1,7 @@
 //! The commands that use a running cluster. Each connects, does one thing, and prints the result.
 
 mod acl;
+mod all_buckets;
 mod attributes;
 mod backup;
 mod bench;

@@ -5,20 +5,20 @@ use crate::error::CliError;
 use crate::output::{escape_unprintable, human_bytes, json_line, print_list, print_warnings, table};
 use crate::serve::mounts::{parse_add_args, parse_options, parse_sync_interval, with_size};
 use citius_api::Mount;
-use citius_client::{Client, Error, MountChange, NamespacePath};
+use citius_client::{Client, Error, MountChange, MountInfo, MountOptions, NamespacePath};
 use citius_jobs::settings_below;
+use citius_s3::real_name;
+use std::collections::BTreeSet;
 use std::io::{self, Write};
 
 /// Runs a subcommand of `citius mount`.
 pub(crate) fn run(client: &Client, global: &GlobalArgs, command: &MountCommand) -> Result<(), CliError> {
     let mut out = io::stdout().lock();
     match command {
+        MountCommand::Add(args) if args.all_buckets => super::all_buckets::run(client, global, args)?,
         MountCommand::Add(args) => {
             let (path, uri, options) = parse_add_args(args)?;
-            if args.owner.is_some() {
-                client.check_names(&path, options.permissions.names())?;
-            }
-            print_mount(&mut out, global, &client.mount_add(&path, &uri, options)?.into())?;
+            warn_of_clashes(client, global, &[add(client, global, &path, &uri, options)?]);
         }
         MountCommand::Set(args) => {
             let options = parse_options(&with_size(&args.options, args.size.as_deref()))?;
@@ -52,6 +52,39 @@ pub(crate) fn run(client: &Client, global: &GlobalArgs, command: &MountCommand) 
         }
     }
     Ok(())
+}
+
+/// Adds a mount, and prints it.
+pub(super) fn add(
+    client: &Client,
+    global: &GlobalArgs,
+    path: &str,
+    uri: &str,
+    options: MountOptions,
+) -> Result<MountInfo, CliError> {
+    if !options.permissions.names().is_empty() {
+        client.check_names(path, options.permissions.names())?;
+    }
+    let mount = client.mount_add(path, uri, options)?;
+    print_mount(&mut io::stdout().lock(), global, &mount.clone().into())?;
+    Ok(mount)
+}
+
+/// Warns where new mounts make a name stand both for a real bucket and for a directory below `/` with other content.
+pub(super) fn warn_of_clashes(client: &Client, global: &GlobalArgs, added: &[MountInfo]) {
+    let mounts = client.mounts().unwrap_or_default();
+    let real_names = |mounts: &[MountInfo]| {
+        BTreeSet::from_iter(mounts.iter().filter_map(|mount| real_name(&mount.uri).map(str::to_owned)))
+    };
+    let (all, new) = (real_names(&mounts), real_names(added));
+    let warning = |mount: &MountInfo| {
+        let name = &mount.path[1..];
+        let is_new = new.contains(name) || all.contains(name) && added.iter().any(|added| added.mount == mount.mount);
+        let is_at_own_name = mount.uri.trim_end_matches('/').ends_with(&format!(":/{}", mount.path));
+        (is_new && !is_at_own_name)
+            .then(|| format!("at the S3 endpoint, s3://{name} means the real bucket, and not the mount at /{name}"))
+    };
+    print_warnings(global, &Vec::from_iter(mounts.iter().filter_map(warning)));
 }
 
 /// Prints a mount that was added or changed.

@@ -112,7 +112,7 @@ pub(crate) struct MountTable {
 }
 
 /// The mount specification that the under-store crate takes.
-pub(crate) fn store_spec(uri: &str, options: &[(String, Secret)], read_only: bool) -> StoreSpec {
+pub fn store_spec(uri: &str, options: &[(String, Secret)], read_only: bool) -> StoreSpec {
     StoreSpec { uri: uri.to_owned(), options: store_options(options, read_only).collect(), read_only }
 }
 
