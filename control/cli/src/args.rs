@@ -26,7 +26,7 @@ pub(crate) use jobs::{FreeArgs, JobCommand, JobFlags, LoadArgs, PersistArgs, Ttl
 pub(crate) use lineage::{LineageCommand, LineageCreateArgs, SuperviseArgs};
 pub(crate) use masters::{BackupLocation, MastersCommand, PlaygroundArgs};
 pub(crate) use operate::{CompletionArgs, DoctorArgs, LogFlags, ManArgs, TopArgs};
-pub(crate) use s3::{KeyCommand, S3Command, S3Flags};
+pub(crate) use s3::{KeyCommand, S3Client, S3Command, S3Flags};
 pub(crate) use serve::{KeeperArgs, LocalArgs, MasterArgs, MasterFlags, MountArgs, WorkerArgs, WorkerFlags};
 pub(crate) use tls::{TlsCommand, TlsFlags};
 pub(crate) use tree::{DuArgs, FindArgs, KindFlag};

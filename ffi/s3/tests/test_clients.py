@@ -6,7 +6,7 @@ import subprocess
 import sys
 
 import pytest
-from conftest import MIB
+from conftest import MIB, on_a_folder
 
 COMMITS_PER_WRITER = 4
 
@@ -180,6 +180,46 @@ def test_two_writers_lose_no_commit(name, here, there):
             at_once("commit()", "commit()")
         check = f"numbers, commits = read(); same(numpy.sort(numbers), range({count})); same(commits, {count})"
         at_once(check, check)
+
+
+# The environment of a job that has an identity at AWS, and another store. Nothing listens on port 9.
+JOB = {
+    **dict.fromkeys(["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT"], "http://127.0.0.1:9"),
+    **dict.fromkeys(["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN"], "job"),
+    "AWS_REGION": "eu-west-1",
+}
+
+
+def printed_for(cluster, client):
+    return subprocess.check_output([cluster.program, "--home", cluster.home, "s3", "env", "--for", client], text=True)
+
+
+@on_a_folder
+def test_the_variables_win_over_older_ones_with_a_warning(cluster, here):
+    """boto3 prefers AWS_ENDPOINT_URL_S3, and polars may take AWS_ENDPOINT."""
+    script = f"""
+import boto3, polars
+polars.DataFrame({{"a": [7]}}).write_parquet("s3:/{here.path}f")
+boto3.client("s3").head_object(**{here.at("f")})
+assert boto3.Session().get_credentials().token is None"""
+    evaluate = f'eval "$({cluster.program} --home {cluster.home} s3 env)"'
+    command = ["bash", "-ec", f'{evaluate}; {evaluate}; "$0" -c "$1"', sys.executable, script]
+    done = subprocess.run(command, env=os.environ | JOB, stderr=subprocess.PIPE, text=True)
+    assert done.returncode == 0 and done.stderr.count("replace the AWS identity from AWS_ACCESS_KEY_ID") == 1, done
+
+
+@on_a_folder
+@pytest.mark.parametrize("client", ["boto3", "pyiceberg"])
+def test_the_settings_for_one_client_need_no_variables(cluster, here, client):
+    uses = {
+        "boto3": f"s3.put_object(**{here.at('f')}, Body=b'x')",
+        "pyiceberg": f"""
+import pyiceberg.io
+with pyiceberg.io.load_file_io(properties, "s3://").new_output("s3:/{here.path}f").create() as file: file.write(b"x")""",
+    }
+    script = printed_for(cluster, client) + uses[client]
+    subprocess.run([sys.executable, "-c", script], env=os.environ | JOB, check=True)
+    assert here.get("f") == b"x"
 
 
 def files_in(folder):

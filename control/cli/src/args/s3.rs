@@ -1,7 +1,7 @@
 //! Arguments of the S3 endpoint and its commands.
 
 use super::parse_duration;
-use clap::{Args, Subcommand};
+use clap::{Args, Subcommand, ValueEnum};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -39,14 +39,19 @@ pub(crate) enum S3Command {
     /// Print the environment variables that point S3 clients at Citius.
     ///
     /// They contain the URL of an S3 endpoint, and an access key with its secret. The key named `default` is created if
-    /// it is missing.
+    /// it is missing. The variables replace the shell's identity for all services of AWS; --for prints settings that
+    /// affect only S3.
     #[command(before_help = "Examples:
   citius s3 env
-  citius s3 env --key trino --json")]
+  citius s3 env --key trino --json
+  citius s3 env --for duckdb")]
     Env {
         /// Name of the key.
         #[arg(long, value_name = "NAME")]
         key: Option<String>,
+        /// Print the settings of one client instead.
+        #[arg(long = "for", value_name = "CLIENT")]
+        client: Option<S3Client>,
     },
     /// Make, list and revoke access keys.
     ///
@@ -55,6 +60,22 @@ pub(crate) enum S3Command {
     #[command(before_help = "Example:
   citius s3 key ls")]
     Key(KeyCommand),
+}
+
+#[derive(ValueEnum, Clone, Copy, Debug)]
+pub(crate) enum S3Client {
+    /// Python code that makes the client `s3`.
+    Boto3,
+    /// Python code that makes the `properties` of a catalog.
+    Pyiceberg,
+    /// An SQL statement that creates a secret.
+    Duckdb,
+    /// A shell function that runs s5cmd.
+    S5cmd,
+    /// Properties for Hadoop's core-site.xml.
+    S3a,
+    /// Properties of an Iceberg catalog that uses S3FileIO.
+    S3fileio,
 }
 
 #[derive(Subcommand, Debug)]

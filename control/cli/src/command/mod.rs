@@ -30,6 +30,7 @@ mod print;
 mod progress;
 mod quota;
 mod s3;
+mod s3_clients;
 mod stat;
 mod tls;
 mod top;

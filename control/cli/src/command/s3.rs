@@ -1,14 +1,35 @@
 //! `citius s3`: prints the environment variables that S3 clients need, and manages access keys.
 
-use crate::args::{GlobalArgs, KeyCommand, S3Command};
+use super::s3_clients::{self, quoted_for_shell};
+use crate::args::{GlobalArgs, KeyCommand, S3Client, S3Command};
 use crate::error::CliError;
-use crate::output::{eprint_line, json_line, print_list, table};
+use crate::output::{eprint_line, json_line, print_list, print_warnings, table};
 use citius_client::raw::wire::{AccessKey, Interface, ObjectChange};
 use citius_client::{Client, Status, wait};
 use std::collections::BTreeMap;
 use std::io::Write;
+use std::path::Path;
 
 const KEY_DEFAULT: &str = "default";
+/// Variables that outrank those of `citius s3 env` in some client, or that belong to the key which it replaces. They are
+/// unset and not replaced, because in Delta, Lance and polars `AWS_ENDPOINT_URL_S3` even beats an endpoint in the code.
+const RIVAL_VARIABLES: [&str; 7] = [
+    "AWS_ENDPOINT_URL_S3",
+    "AWS_ENDPOINT",
+    "AWS_S3_ENDPOINT",
+    "AWS_IGNORE_CONFIGURED_ENDPOINT_URLS",
+    "AWS_SESSION_TOKEN",
+    "AWS_SECURITY_TOKEN",
+    "AWS_CREDENTIAL_EXPIRATION",
+];
+/// Variables that give a job an identity at AWS.
+const IDENTITY_VARIABLES: [&str; 5] = [
+    "AWS_ACCESS_KEY_ID",
+    "AWS_PROFILE",
+    "AWS_WEB_IDENTITY_TOKEN_FILE",
+    "AWS_CONTAINER_CREDENTIALS_RELATIVE_URI",
+    "AWS_CONTAINER_CREDENTIALS_FULL_URI",
+];
 
 #[derive(serde::Serialize)]
 struct ListedKey {
@@ -19,7 +40,8 @@ struct ListedKey {
 
 pub(crate) fn run(client: &Client, global: &GlobalArgs, command: &S3Command) -> Result<(), CliError> {
     match command {
-        S3Command::Env { key } => print_environment(client, global, key.as_deref()),
+        S3Command::Env { key, client: None } => print_environment(client, global, key.as_deref()),
+        S3Command::Env { key, client: Some(s3_client) } => print_settings(client, global, key.as_deref(), *s3_client),
         S3Command::Key(KeyCommand::Add { name, administrator }) => {
             let key = citius_s3::new_key(name.clone(), *administrator)?;
             change(client, ObjectChange::AddKey(key.clone()))?;
@@ -71,6 +93,8 @@ fn print_environment(client: &Client, global: &GlobalArgs, name: Option<&str>) -
     let (url, key) = endpoint_and_key(client, name)?;
     let mut variables = vec![
         ("AWS_ENDPOINT_URL", url.as_str()),
+        // s5cmd reads only this one.
+        ("S3_ENDPOINT_URL", url.as_str()),
         ("AWS_REGION", citius_s3::REGION),
         ("AWS_DEFAULT_REGION", citius_s3::REGION),
     ];
@@ -79,7 +103,53 @@ fn print_environment(client: &Client, global: &GlobalArgs, name: Option<&str>) -
     if url.starts_with("https:") && !global.quiet && !global.json {
         eprint_line!("unless the endpoint has its own certificate, set AWS_CA_BUNDLE to a file from `citius tls ca`");
     }
+    if let Some(source) = replaced_identity(&key) {
+        let warning = format!(
+            "these variables replace the AWS identity from {source}, also for Glue, STS and all other services; \
+             `citius s3 env --for CLIENT` prints settings that affect only S3"
+        );
+        print_warnings(global, &[warning]);
+    }
+    if !global.json {
+        writeln!(std::io::stdout().lock(), "unset {}", RIVAL_VARIABLES.join(" "))?;
+    }
     print_variables(global, &key, &variables)
+}
+
+/// Names the source of this shell's AWS identity, unless that is `key` already. The role of an EC2 instance is not
+/// detected, because that takes a request.
+fn replaced_identity(key: &AccessKey) -> Option<String> {
+    let variable = |name: &str| std::env::var_os(name).filter(|value| !value.is_empty());
+    if variable("AWS_ACCESS_KEY_ID").is_some_and(|id| id == *key.id) {
+        return None;
+    }
+    if let Some(name) = IDENTITY_VARIABLES.into_iter().find(|name| variable(name).is_some()) {
+        return Some(name.to_owned());
+    }
+    let files = [("AWS_SHARED_CREDENTIALS_FILE", ".aws/credentials"), ("AWS_CONFIG_FILE", ".aws/config")];
+    let mut paths = files.into_iter().filter_map(|(name, usual)| match variable(name) {
+        Some(path) => Some(path.into()),
+        None => Some(Path::new(&variable("HOME")?).join(usual)),
+    });
+    paths.find(|path| path.is_file()).map(|path| path.display().to_string())
+}
+
+fn print_settings(
+    client: &Client,
+    global: &GlobalArgs,
+    name: Option<&str>,
+    s3_client: S3Client,
+) -> Result<(), CliError> {
+    let (url, key) = endpoint_and_key(client, name)?;
+    let settings = s3_clients::settings(s3_client, &url, &key);
+    let mut out = std::io::stdout().lock();
+    if global.json {
+        return Ok(json_line(&mut out, &BTreeMap::from_iter(settings))?);
+    }
+    if url.starts_with("https:") && !global.quiet {
+        eprint_line!("unless the endpoint has its own certificate, the client must trust the one from `citius tls ca`");
+    }
+    Ok(write!(out, "{}", s3_clients::to_text(s3_client, &settings))?)
 }
 
 fn print_variables(global: &GlobalArgs, key: &AccessKey, others: &[(&str, &str)]) -> Result<(), CliError> {
@@ -93,7 +163,5 @@ pub(super) fn print_exports(global: &GlobalArgs, variables: Vec<(&str, &str)>) -
     if global.json {
         return Ok(json_line(&mut out, &BTreeMap::from_iter(variables))?);
     }
-    Ok(variables
-        .iter()
-        .try_for_each(|(name, value)| writeln!(out, "export {name}='{}'", value.replace('\'', "'\\''")))?)
+    Ok(variables.iter().try_for_each(|(name, value)| writeln!(out, "export {name}={}", quoted_for_shell(value)))?)
 }

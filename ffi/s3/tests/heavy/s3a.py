@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 from servers import PROJECT
-from test_clients import run
+from test_clients import printed_for, run
 
 CASES_PER_BUCKET = 217
 # S3A cannot pass these cases with any server.
@@ -20,10 +20,8 @@ EXCLUDED = {
     "Rename#testRenameDirIntoExistingDir": "S3A refuses to rename onto a directory with entries",
     "RootDirectory#testRmNonEmptyRootDirNonRecursive": "S3A returns false for a delete of the root, and does not throw",
 }
+# Besides those of `citius s3 env --for s3a`.
 SETTINGS = {
-    "fs.s3a.path.style.access": "true",
-    "fs.s3a.endpoint": "${env.AWS_ENDPOINT_URL}",
-    "fs.s3a.endpoint.region": "${env.AWS_REGION}",
     # The default needs further parts of the SDK.
     "fs.s3a.input.stream.type": "classic",
     # A retry would hide a fault.
@@ -38,7 +36,7 @@ JAVA_FLAGS = ["-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-Xmx2g"]
 
 
 @pytest.fixture(scope="module")
-def classpath(tmp_path_factory):
+def classpath(cluster, tmp_path_factory):
     """The compiled tests with their settings come first."""
     classes = tmp_path_factory.mktemp("classes")
     paths = [classes]
@@ -50,7 +48,7 @@ def classpath(tmp_path_factory):
     properties = "".join(
         f"<property><name>{name}</name><value>{value}</value></property>" for name, value in SETTINGS.items()
     )
-    (classes / "core-site.xml").write_text(f"<configuration>{properties}</configuration>")
+    (classes / "core-site.xml").write_text(f"<configuration>{printed_for(cluster, 's3a')}{properties}</configuration>")
     classpath = ":".join(map(str, paths))
     flags = [*(f"-J{flag}" for flag in JAVA_FLAGS), "-proc:none", "-Xlint:all,-classfile,-path", "-Werror"]
     subprocess.run(
