@@ -97,14 +97,22 @@ impl Inner {
         self.protocol.put_marker(dir_key).await
     }
 
-    /// Creates the marker object for a directory that the caller believes does not exist yet. Costs one request.
+    /// Creates the marker object for a directory that the caller believes does not exist yet. Costs one request,
+    /// unless the store says that the name is taken.
     pub(super) async fn put_new_marker(&self, path: &StorePath) -> Result<()> {
         let dir_key = self.dir_key(path)?;
         self.check_marker_length(&dir_key, path)?;
-        match self.protocol.put_new_marker(&dir_key).await {
-            Ok(true) => Ok(()),
-            Ok(false) if !self.stat(path).await?.is_file() => Ok(()),
-            Ok(false) | Err(Error::AlreadyExists { .. }) => Err(Error::AlreadyExists { path: path.to_string() }),
+        let may_be_own = match self.protocol.put_new_marker(&dir_key).await {
+            Ok(true) => return Ok(()),
+            Ok(false) => true,
+            Err(Error::AlreadyExists { .. }) => false,
+            Err(other) => return Err(other),
+        };
+        match self.stat(path).await {
+            Ok(stat) if may_be_own && !stat.is_file() => Ok(()),
+            Ok(_) => Err(Error::AlreadyExists { path: path.to_string() }),
+            // SeaweedFS keeps a folder for a while after its last key is deleted, and refuses a new marker for it.
+            Err(Error::NotFound { .. }) => self.protocol.put_marker(&dir_key).await,
             Err(other) => Err(other),
         }
     }
