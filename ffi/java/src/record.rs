@@ -5,7 +5,7 @@
 //!           | accessed i64, 0 if unset | mode i32, -1 if unset | name of owner | name of group, both empty if unset
 //!           | version, 16 bytes, zeros if there is none | has an ACL u8
 //! location  offset i64 | length i64 | name HOST | name HOST:PORT
-//! mount     name of the mount point | read-only u8
+//! mount     name of the mount point | read-only u8 | URI of the under-store, without secrets, as a name
 //! permissions  mode i32 | name of owner | name of group | ACL and default ACL, as text in the form of names
 //! name      bytes u16 | UTF-8
 //! ```
@@ -35,6 +35,7 @@ pub(crate) fn put_entry(out: &mut Vec<u8>, info: &FileInfo) {
 pub(crate) fn put_mount(out: &mut Vec<u8>, mount: &MountInfo) {
     put_name(out, &mount.path);
     out.push(mount.read_only.into());
+    put_name(out, &mount.uri);
 }
 
 pub(crate) fn put_permissions(out: &mut Vec<u8>, permissions: &Permissions) {

@@ -1,5 +1,5 @@
 <!-- The Java libraries of Delta Lake, Iceberg and Paimon. The version is that of Hadoop. Iceberg needs a newer Parquet
-     and Jackson than Delta Lake brings. -->
+     and Jackson than Delta Lake brings. Delta Lake needs Guava to commit to S3. -->
 <project xmlns="http://maven.apache.org/POM/4.0.0">
     <modelVersion>4.0.0</modelVersion>
     <groupId>org.citius.tests</groupId>
@@ -55,6 +55,11 @@
             <groupId>com.fasterxml.jackson.core</groupId>
             <artifactId>jackson-annotations</artifactId>
             <version>2.22</version>
+        </dependency>
+        <dependency>
+            <groupId>com.google.guava</groupId>
+            <artifactId>guava</artifactId>
+            <version>33.4.8-jre</version>
         </dependency>
         <dependency>
             <groupId>org.slf4j</groupId>

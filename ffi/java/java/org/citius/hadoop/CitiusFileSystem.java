@@ -6,11 +6,14 @@ import java.net.URI;
 import java.util.ArrayList;
 import java.util.Arrays;
 import java.util.Collection;
+import java.util.Comparator;
 import java.util.EnumSet;
 import java.util.List;
+import java.util.Map;
 import org.apache.hadoop.conf.Configuration;
 import org.apache.hadoop.fs.BlockLocation;
 import org.apache.hadoop.fs.CommonPathCapabilities;
+import org.apache.hadoop.fs.ContentSummary;
 import org.apache.hadoop.fs.CreateFlag;
 import org.apache.hadoop.fs.FSDataInputStream;
 import org.apache.hadoop.fs.FSDataOutputStream;
@@ -18,18 +21,21 @@ import org.apache.hadoop.fs.FileAlreadyExistsException;
 import org.apache.hadoop.fs.FileChecksum;
 import org.apache.hadoop.fs.FileStatus;
 import org.apache.hadoop.fs.FileSystem;
+import org.apache.hadoop.fs.FutureDataInputStreamBuilder;
 import org.apache.hadoop.fs.LocatedFileStatus;
 import org.apache.hadoop.fs.Options.Rename;
 import org.apache.hadoop.fs.ParentNotDirectoryException;
 import org.apache.hadoop.fs.Path;
 import org.apache.hadoop.fs.PathFilter;
 import org.apache.hadoop.fs.RemoteIterator;
+import org.apache.hadoop.fs.XAttrSetFlag;
 import org.apache.hadoop.fs.permission.AclEntry;
 import org.apache.hadoop.fs.permission.AclEntryScope;
 import org.apache.hadoop.fs.permission.AclStatus;
 import org.apache.hadoop.fs.permission.FsAction;
 import org.apache.hadoop.fs.permission.FsPermission;
 import org.apache.hadoop.security.UserGroupInformation;
+import org.apache.hadoop.security.token.DelegationTokenIssuer;
 import org.apache.hadoop.util.Progressable;
 import org.apache.hadoop.util.functional.RemoteIterators;
 import org.slf4j.Logger;
@@ -38,6 +44,9 @@ import org.slf4j.LoggerFactory;
 /**
  * The file system {@code citius://HOST:PORT/PATH}. Without a host, settings and environment name the cluster, as
  * {@link Cluster} describes.
+ *
+ * <p>Named in {@code fs.s3a.impl} or its like, it serves that store's own URIs through the store's mounts, as {@link Namespace}
+ * describes. It is then as consistent as the store: reads ask the store, and each close waits for it.
  *
  * <p>The master enforces owners and permissions for the user of the token, or for the user that it acts for. Until they are set,
  * paths are shown to belong to the current user and are open to everyone.
@@ -48,38 +57,92 @@ public class CitiusFileSystem extends FileSystem {
     /** Hides the inherited logger, whose type differs between releases of Hadoop. */
     private static final Logger LOG = LoggerFactory.getLogger(CitiusFileSystem.class);
     private static final long BLOCK_BYTES = 64 << 20;
+    // The defaults of the client of HDFS.
+    private static final long HDFS_BLOCK_BYTES = 128 << 20;
+    private static final int HDFS_REPLICATION = 3;
     private static final FsPermission FILE_PERMISSION = new FsPermission((short) 0666);
     private static final FsPermission DIRECTORY_PERMISSION = new FsPermission((short) 0777);
     /** The umask that the master applies. */
     private static final int MASTER_UMASK = 022;
 
+    private String scheme;
     private URI uri;
     private long client;
+    private Namespace namespace;
     private TableGuard tables;
+    private UserGroupInformation caller;
     private String user;
     private String writeType;
     private boolean uploadsAtCommit;
     private Path workingDirectory;
     /** Null until it is needed. */
     private volatile Boolean isSuperuser;
+    /** Null until a path is not mounted, so that other jobs need neither its classes nor its keys. */
+    private OriginalFileSystem original;
+
+    /** Called by Hadoop. */
+    public CitiusFileSystem() {
+        this(SCHEME);
+    }
+
+    CitiusFileSystem(String scheme) {
+        this.scheme = scheme;
+    }
 
     @Override
     public void initialize(URI name, Configuration conf) throws IOException {
         super.initialize(name, conf);
         setConf(conf);
+        if (name.getScheme() != null && !name.getScheme().equalsIgnoreCase(SCHEME)) {
+            scheme = name.getScheme();
+        }
         String authority = name.getAuthority();
-        uri = URI.create(SCHEME + "://" + (authority == null ? "/" : authority));
-        UserGroupInformation caller = UserGroupInformation.getCurrentUser();
+        uri = URI.create(scheme + "://" + (authority == null ? "/" : authority));
+        caller = UserGroupInformation.getCurrentUser();
         user = caller.getShortUserName();
         workingDirectory = getHomeDirectory();
-        writeType = Cluster.setting(conf::get, "fs.citius.write.type");
-        uploadsAtCommit = conf.getBoolean("fs.citius.upload.at.commit", false);
-        Cluster cluster = new Cluster(name, conf::get);
+        if (isStore()) {
+            writeType = Namespace.STORE_WRITE_TYPE;
+            Cluster cluster = cluster(Namespace.CLUSTER_OF_SETTINGS);
+            cluster.askStore();
+            client = connect(cluster);
+            namespace = new Namespace(client, uri, cluster(Namespace.CLUSTER_OF_SETTINGS));
+            Committers.replaceDefault(scheme);
+        } else {
+            writeType = Cluster.setting(conf::get, "fs.citius.write.type");
+            uploadsAtCommit = conf.getBoolean("fs.citius.upload.at.commit", false);
+            client = connect(cluster(name));
+            namespace = new Namespace(client);
+        }
+        tables = new TableGuard(client, uri);
+    }
+
+    private Cluster cluster(URI name) throws IOException {
+        Cluster cluster = new Cluster(name, getConf()::get);
         if (caller.getRealUser() != null) {
             cluster.actForProxyUser(user);
         }
-        client = connect(cluster);
-        tables = new TableGuard(client, uri);
+        return cluster;
+    }
+
+    private boolean isStore() {
+        return !scheme.equals(SCHEME);
+    }
+
+    private boolean isHdfs() {
+        return scheme.equals(Route.HDFS);
+    }
+
+    /** Whether the paths are those of a bucket. Its own file system stores no modes, owners, ACLs or times, so neither does this. */
+    private boolean isBucket() {
+        return isStore() && !isHdfs();
+    }
+
+    private synchronized OriginalFileSystem original() throws IOException {
+        if (original == null) {
+            original = OriginalFileSystem.open(uri, getConf(), caller);
+        }
+        return original;
     }
 
     /** Returns the client that {@link #close} releases. */
@@ -93,12 +156,19 @@ public class CitiusFileSystem extends FileSystem {
             super.close();
         } finally {
             Native.release(client);
+            closeOriginal();
+        }
+    }
+
+    private synchronized void closeOriginal() throws IOException {
+        if (original != null) {
+            original.close();
         }
     }
 
     @Override
     public String getScheme() {
-        return SCHEME;
+        return scheme;
     }
 
     @Override
@@ -108,13 +178,25 @@ public class CitiusFileSystem extends FileSystem {
 
     @Override
     protected int getDefaultPort() {
+        if (isStore()) {
+            return isHdfs() ? Route.HDFS_PORT : super.getDefaultPort();
+        }
         return Cluster.DEFAULT_PORT;
     }
 
-    /** There are no delegation tokens. The inherited method would look up the name of a cluster as a host. */
+    /** Citius has no delegation tokens. The inherited method would look up the name of a cluster as a host. */
     @Override
     public String getCanonicalServiceName() {
         return null;
+    }
+
+    /** With Kerberos, tasks need the store's delegation tokens for the paths that are not mounted. */
+    @Override
+    public DelegationTokenIssuer[] getAdditionalTokenIssuers() throws IOException {
+        if (isStore() && UserGroupInformation.isSecurityEnabled()) {
+            return new DelegationTokenIssuer[] {original().getRawFileSystem()};
+        }
+        return super.getAdditionalTokenIssuers();
     }
 
     @Override
@@ -130,19 +212,28 @@ public class CitiusFileSystem extends FileSystem {
     @Override
     @SuppressWarnings("deprecation")
     public long getDefaultBlockSize() {
-        return BLOCK_BYTES;
+        return isHdfs() ? getConf().getLongBytes("dfs.blocksize", HDFS_BLOCK_BYTES) : BLOCK_BYTES;
+    }
+
+    /** Hadoop passes this to create, and so it decides how many copies HDFS keeps of a file that is not mounted. */
+    @Override
+    @SuppressWarnings("deprecation")
+    public short getDefaultReplication() {
+        return isHdfs() ? (short) getConf().getInt("dfs.replication", HDFS_REPLICATION) : super.getDefaultReplication();
     }
 
     @Override
     public boolean hasPathCapability(Path path, String capability) throws IOException {
         // The inherited method also checks the arguments.
-        return super.hasPathCapability(path, capability)
+        boolean isInherited = super.hasPathCapability(path, capability);
+        return read(path, route -> isInherited
                 || capability.equalsIgnoreCase(CommonPathCapabilities.ETAGS_AVAILABLE)
                 || capability.equalsIgnoreCase(CommonPathCapabilities.FS_APPEND)
-                || capability.equalsIgnoreCase(CommonPathCapabilities.FS_ACLS)
-                || capability.equalsIgnoreCase(CommonPathCapabilities.FS_PERMISSIONS)
+                || capability.equalsIgnoreCase(CommonPathCapabilities.FS_ACLS) && !isBucket()
+                || capability.equalsIgnoreCase(CommonPathCapabilities.FS_PERMISSIONS) && !isBucket()
                 || capability.equalsIgnoreCase(CommonPathCapabilities.FS_TRUNCATE)
-                || capability.equalsIgnoreCase(CommonPathCapabilities.ABORTABLE_STREAM);
+                || capability.equalsIgnoreCase(CommonPathCapabilities.ABORTABLE_STREAM),
+                (fs, at) -> fs.hasPathCapability(at, capability));
     }
 
     /** The commands of this cluster whose outputs are recomputed when they are lost. */
@@ -154,17 +245,24 @@ public class CitiusFileSystem extends FileSystem {
 
     @Override
     public FSDataInputStream open(Path path, int bufferSize) throws IOException {
-        String name = nameOf(path);
-        tables.checkOpen(name);
-        long file = Native.open(client, name);
-        statistics.incrementReadOps(1);
-        return new FSDataInputStream(new CitiusInputStream(file, name, statistics));
+        return read(path, route -> {
+            tables.checkOpen(route.name);
+            long file = Native.open(client, route.name);
+            statistics.incrementReadOps(1);
+            return new FSDataInputStream(new CitiusInputStream(file, route.name, statistics));
+        }, (fs, at) -> fs.open(at, bufferSize));
+    }
+
+    @Override
+    public FutureDataInputStreamBuilder openFile(Path path) throws IOException {
+        return read(path, route -> super.openFile(path), (fs, at) -> fs.openFile(at));
     }
 
     @Override
     public FSDataOutputStream create(Path path, FsPermission permission, boolean overwrite, int bufferSize,
             short replication, long blockSize, Progressable progress) throws IOException {
-        return create(path, permission, overwrite, true);
+        return change(path, route -> create(path, route.name, permission, overwrite, true),
+                (fs, at) -> fs.create(at, permission, overwrite, bufferSize, replication, blockSize, progress));
     }
 
     @Override
@@ -173,50 +271,67 @@ public class CitiusFileSystem extends FileSystem {
         if (flags.contains(CreateFlag.APPEND) && (!flags.contains(CreateFlag.CREATE) || exists(path))) {
             return append(path, bufferSize, progress);
         }
-        return create(path, permission, flags.contains(CreateFlag.OVERWRITE), false);
+        return change(path, route -> create(path, route.name, permission, flags.contains(CreateFlag.OVERWRITE), false),
+                (fs, at) -> fs.createNonRecursive(at, permission, flags, bufferSize, replication, blockSize, progress));
     }
 
-    private FSDataOutputStream create(Path path, FsPermission permission, boolean overwrite, boolean parents)
+    private FSDataOutputStream create(Path path, String name, FsPermission permission, boolean overwrite, boolean parents)
             throws IOException {
         String type = uploadsAtCommit && isUncommitted(makeQualified(path).getParent()) ? "async-through" : writeType;
-        int mode = isChosen(permission, FILE_PERMISSION) ? initialMode(path, false, permission) : Native.NO_MODE;
-        CitiusOutputStream out = CitiusOutputStream.create(client, nameToChange(path), overwrite, parents, mode, type);
+        int mode = isChosen(permission, FILE_PERMISSION) ? initialMode(name, false, permission) : Native.NO_MODE;
+        CitiusOutputStream out = CitiusOutputStream.create(client, toChange(name), overwrite, parents, mode, type);
         statistics.incrementWriteOps(1);
         return new HadoopOutputStream(out, statistics, 0, getConf().getBoolean("fs.citius.syncable", false));
     }
 
     @Override
     public FSDataOutputStream append(Path path, int bufferSize, Progressable progress) throws IOException {
-        long length = getFileStatus(path).getLen();
-        statistics.incrementWriteOps(1);
-        return new HadoopOutputStream(CitiusOutputStream.append(client, nameToChange(path), writeType), statistics, length, true);
+        return change(path, route -> {
+            long length = getFileStatus(path).getLen();
+            statistics.incrementWriteOps(1);
+            return new HadoopOutputStream(CitiusOutputStream.append(client, toChange(route.name), writeType), statistics, length, true);
+        }, (fs, at) -> fs.append(at, bufferSize, progress));
     }
 
     @Override
     public boolean truncate(Path path, long length) throws IOException {
-        long before = getFileStatus(path).getLen();
-        if (length < 0 || length > before) {
-            throw new IllegalArgumentException("cannot truncate " + path + " of " + before + " bytes to " + length);
-        }
-        statistics.incrementWriteOps(1);
-        long writer = Native.edit(client, nameToChange(path), writeType);
-        try {
-            Native.truncate(writer, length);
-            Native.complete(writer);
-        } finally {
-            Native.release(writer);
-        }
-        return true;
+        return change(path, route -> {
+            long before = getFileStatus(path).getLen();
+            if (length < 0 || length > before) {
+                throw new IllegalArgumentException("cannot truncate " + path + " of " + before + " bytes to " + length);
+            }
+            statistics.incrementWriteOps(1);
+            long writer = Native.edit(client, toChange(route.name), writeType);
+            try {
+                Native.truncate(writer, length);
+                Native.complete(writer);
+            } finally {
+                Native.release(writer);
+            }
+            return true;
+        }, (fs, at) -> fs.truncate(at, length));
     }
 
     @Override
     public FileChecksum getFileChecksum(Path path) throws IOException {
-        return Checksums.ofWhole(client, nameOf(path));
+        OriginalCall<FileChecksum> ofOriginal = (fs, at) -> fs.getFileChecksum(at);
+        return read(path, route -> isStore() ? checksumInStore(path, ofOriginal) : Checksums.ofWhole(client, route.name), ofOriginal);
     }
 
     @Override
     public FileChecksum getFileChecksum(Path path, long length) throws IOException {
-        return Checksums.ofStart(client, nameOf(path), length, getConf());
+        OriginalCall<FileChecksum> ofOriginal = (fs, at) -> fs.getFileChecksum(at, length);
+        return read(path, route -> isStore() ? checksumInStore(path, ofOriginal)
+                : Checksums.ofStart(client, route.name, length, getConf()), ofOriginal);
+    }
+
+    /** DistCp compares it with the checksums of files that are not mounted. Only HDFS can compute its own, and buckets have none. */
+    private FileChecksum checksumInStore(Path path, OriginalCall<FileChecksum> ofOriginal) throws IOException {
+        if (isBucket()) {
+            return null;
+        }
+        access(path, FsAction.READ);
+        return ofOriginal.call(original(), makeQualified(path));
     }
 
     // --- namespace
@@ -227,9 +342,23 @@ public class CitiusFileSystem extends FileSystem {
      */
     @Override
     public boolean rename(Path from, Path to) throws IOException {
-        String source = nameToChange(from);
-        String target = nameToChange(to);
-        statistics.incrementWriteOps(1);
+        Route given = namespace.route(pathOf(to));
+        Route inside = namespace.route(Route.childOf(given.path, from.getName()));
+        boolean isAtEdge = isStore() && (given.isMountPoint() || !given.edges().isEmpty());
+        Route target = isAtEdge ? inside : given;
+        return change(from, source -> {
+            namespace.checkRename(source, target);
+            statistics.incrementWriteOps(1);
+            return isAtEdge ? renameInto(source.name, inside.name) : rename(source.name, given.name, inside.name);
+        }, (fs, at) -> {
+            namespace.checkRename(namespace.route(pathOf(from)), target);
+            return fs.rename(at, makeQualified(to));
+        });
+    }
+
+    private boolean rename(String source, String target, String inside) throws IOException {
+        tables.checkChange(source);
+        tables.checkChange(target);
         if (target.startsWith(source + "/")) {
             return false;
         }
@@ -237,23 +366,23 @@ public class CitiusFileSystem extends FileSystem {
             return isFile(source);
         }
         try {
-            Native.rename(client, source, target, false);
+            namespace.rename(source, target);
             return true;
         } catch (FileNotFoundException error) {
             LOG.debug("rename returns false", error);
             return false;
         } catch (FileAlreadyExistsException error) {
-            if (isFile(target)) {
-                return false;
-            }
+            return !isFile(target) && renameInto(source, inside);
         }
-        String inside = nameToChange(child(to, from.getName()));
+    }
+
+    private boolean renameInto(String source, String inside) throws IOException {
         try {
             if (!source.equals(inside)) {
-                Native.rename(client, source, inside, false);
+                namespace.rename(source, toChange(inside));
             }
             return true;
-        } catch (FileAlreadyExistsException error) {
+        } catch (FileAlreadyExistsException | FileNotFoundException error) {
             return false;
         }
     }
@@ -267,12 +396,20 @@ public class CitiusFileSystem extends FileSystem {
     @Override
     @SuppressWarnings("deprecation")
     public void rename(Path from, Path to, Rename... options) throws IOException {
-        boolean overwrite = Arrays.asList(options).contains(Rename.OVERWRITE);
-        String source = nameToChange(from);
-        String target = nameToChange(to);
+        Route target = namespace.route(pathOf(to));
+        update(from, source -> {
+            namespace.checkRename(source, target);
+            rename(toChange(source.name), toChange(target.name), Arrays.asList(options).contains(Rename.OVERWRITE));
+        }, (fs, at) -> {
+            namespace.checkRename(namespace.route(pathOf(from)), target);
+            fs.rename(at, makeQualified(to), options);
+        });
+    }
+
+    private void rename(String source, String target, boolean overwrite) throws IOException {
         statistics.incrementWriteOps(1);
         if (source.equals(target)) {
-            getFileStatus(from);
+            Native.stat(client, source);
             throw new FileAlreadyExistsException(source + " cannot be renamed to itself");
         }
         try {
@@ -292,21 +429,21 @@ public class CitiusFileSystem extends FileSystem {
 
     @Override
     public boolean delete(Path path, boolean recursive) throws IOException {
-        String name = nameToChange(path);
-        if (name.equals("/")) {
-            if (!recursive && listStatus(path).length > 0) {
-                throw new IOException("the root directory is not empty");
+        Committers.checkDelete(makeQualified(path), getConf());
+        return change(path, route -> {
+            statistics.incrementWriteOps(1);
+            tables.checkChange(route.name);
+            boolean existed = namespace.delete(route, recursive);
+            Path deleted = makeQualified(path);
+            // A commit ends by deleting its staging directory, whichever process has renamed the files out of it.
+            if (uploadsAtCommit && existed && isUncommitted(deleted) && !isUncommitted(deleted.getParent())) {
+                Native.waitForCommit(client, Route.parentOf(route.name));
             }
-            return false;
-        }
-        statistics.incrementWriteOps(1);
-        boolean existed = Native.delete(client, name, recursive);
-        Path deleted = makeQualified(path);
-        // A commit ends by deleting its staging directory, whichever process has renamed the files out of it.
-        if (uploadsAtCommit && existed && isUncommitted(deleted) && !isUncommitted(deleted.getParent())) {
-            Native.waitForCommit(client, nameOf(deleted.getParent()));
-        }
-        return existed;
+            return existed;
+        }, (fs, at) -> {
+            namespace.route(pathOf(path)).checkNoEdges("delete");
+            return fs.delete(at, recursive);
+        });
     }
 
     /** Whether a directory is, or is in, one where a job collects its output. The masters hold back uploads from there. */
@@ -317,19 +454,21 @@ public class CitiusFileSystem extends FileSystem {
 
     @Override
     public boolean mkdirs(Path path, FsPermission permission) throws IOException {
-        statistics.incrementWriteOps(1);
-        try {
-            int mode = isChosen(permission, DIRECTORY_PERMISSION) ? initialMode(path, true, permission) : Native.NO_MODE;
-            Native.mkdirs(client, nameOf(path), mode);
-        } catch (ParentNotDirectoryException error) {
-            // Hadoop allows both, but the trash of 3.3 chooses another name only after this one.
-            throw new FileAlreadyExistsException(error.getMessage());
-        }
-        return true;
+        return change(path, route -> {
+            statistics.incrementWriteOps(1);
+            try {
+                int mode = isChosen(permission, DIRECTORY_PERMISSION) ? initialMode(route.name, true, permission) : Native.NO_MODE;
+                Native.mkdirs(client, route.name, mode);
+            } catch (ParentNotDirectoryException error) {
+                // Hadoop allows both, but the trash of 3.3 chooses another name only after this one.
+                throw new FileAlreadyExistsException(error.getMessage());
+            }
+            return true;
+        }, (fs, at) -> fs.mkdirs(at, permission));
     }
 
-    private int initialMode(Path path, boolean isDirectory, FsPermission permission) throws IOException {
-        return Native.initialMode(client, nameOf(path), isDirectory, masked(permission), unmasked(permission));
+    private int initialMode(String name, boolean isDirectory, FsPermission permission) throws IOException {
+        return Native.initialMode(client, name, isDirectory, masked(permission), unmasked(permission));
     }
 
     /**
@@ -337,8 +476,11 @@ public class CitiusFileSystem extends FileSystem {
      * files would otherwise all stay in the log.
      */
     private boolean isChosen(FsPermission permission, FsPermission byDefault) throws IOException {
-        return permission != null && (unmasked(permission) != byDefault.toShort() || masked(permission) != masked(byDefault)
-                || masked(permission) != (byDefault.toShort() & ~MASTER_UMASK) && !isSuperuser());
+        if (permission == null || isBucket()) {
+            return false;
+        }
+        return unmasked(permission) != byDefault.toShort() || masked(permission) != masked(byDefault)
+                || masked(permission) != (byDefault.toShort() & ~MASTER_UMASK) && !isSuperuser();
     }
 
     private boolean isSuperuser() throws IOException {
@@ -359,57 +501,96 @@ public class CitiusFileSystem extends FileSystem {
 
     @Override
     public void setTimes(Path path, long modified, long accessed) throws IOException {
-        statistics.incrementWriteOps(1);
-        Native.setTimes(client, nameOf(path), modified, accessed);
+        setAttribute(path, route -> Native.setTimes(client, route.name, modified, accessed),
+                (fs, at) -> fs.setTimes(at, modified, accessed));
     }
 
     @Override
     public void setPermission(Path path, FsPermission permission) throws IOException {
-        statistics.incrementWriteOps(1);
-        Native.setMode(client, nameOf(path), permission.toShort());
+        setAttribute(path, route -> Native.setMode(client, route.name, permission.toShort()),
+                (fs, at) -> fs.setPermission(at, permission));
     }
 
     @Override
     public void setOwner(Path path, String owner, String group) throws IOException {
-        statistics.incrementWriteOps(1);
-        Native.setOwner(client, nameOf(path), owner, group);
+        setAttribute(path, route -> Native.setOwner(client, route.name, owner, group), (fs, at) -> fs.setOwner(at, owner, group));
+    }
+
+    private void setAttribute(Path path, MountedUpdate mounted, OriginalUpdate unmounted) throws IOException {
+        update(path, route -> {
+            if (!isBucket()) {
+                statistics.incrementWriteOps(1);
+                mounted.call(route);
+            }
+        }, unmounted);
     }
 
     @Override
     public FileStatus getFileStatus(Path path) throws IOException {
-        statistics.incrementReadOps(1);
-        return status(new Record(Native.stat(client, nameOf(path))).nextEntry(), makeQualified(path));
+        return read(path, route -> {
+            statistics.incrementReadOps(1);
+            return status(new Record(Native.stat(client, route.name)).nextEntry(), makeQualified(path));
+        }, (fs, at) -> fs.getFileStatus(at));
     }
 
     @Override
     public FileStatus[] listStatus(Path path) throws IOException {
-        FileStatus status = getFileStatus(path);
-        if (!status.isDirectory()) {
-            return new FileStatus[] {status};
-        }
+        return read(path, route -> list(makeQualified(path), route), (fs, at) -> fs.listStatus(at));
+    }
+
+    /** Lists before it looks at the path, since each of the two may be a request to the store. */
+    private FileStatus[] list(Path directory, Route route) throws IOException {
+        statistics.incrementReadOps(1);
         List<FileStatus> entries = new ArrayList<>();
-        long listing = Native.list(client, nameOf(path));
         try {
-            for (;;) {
-                Record page = new Record(Native.nextPage(listing));
-                if (!page.hasNext()) {
-                    return entries.toArray(new FileStatus[0]);
-                }
-                while (page.hasNext()) {
-                    Record.Entry entry = page.nextEntry();
-                    entries.add(status(entry, child(status.getPath(), entry.name)));
-                }
+            for (Record.Entry entry : namespace.list(route)) {
+                entries.add(status(entry, child(directory, entry.name)));
             }
-        } finally {
-            Native.release(listing);
+        } catch (ParentNotDirectoryException error) {
+            return new FileStatus[] {getFileStatus(directory)};
         }
+        for (String edge : Namespace.edgesIn(route)) {
+            try {
+                entries.add(getFileStatus(new Path(directory, new Path(null, null, edge))));
+                entries.sort(Comparator.comparing(status -> status.getPath().getName()));
+            } catch (FileNotFoundException error) {
+                LOG.debug("The store has nothing at {}", edge);
+            }
+        }
+        return entries.toArray(new FileStatus[0]);
     }
 
     @Override
     protected RemoteIterator<LocatedFileStatus> listLocatedStatus(Path path, PathFilter filter) throws IOException {
-        return RemoteIterators.mappingRemoteIterator(RemoteIterators.remoteIteratorFromArray(listStatus(path, filter)),
-                status -> new CitiusFileStatus.Located((CitiusFileStatus) status,
-                        status.isFile() ? getFileBlockLocations(status, 0, status.getLen()) : null));
+        return read(path, route -> RemoteIterators.mappingRemoteIterator(
+                RemoteIterators.remoteIteratorFromArray(listStatus(path, filter)), this::located),
+                (fs, at) -> fs.listLocatedStatus(at, filter));
+    }
+
+    private LocatedFileStatus located(FileStatus status) throws IOException {
+        BlockLocation[] locations = status.isFile() ? getFileBlockLocations(status, 0, status.getLen()) : null;
+        if (status instanceof CitiusFileStatus) {
+            return new CitiusFileStatus.Located((CitiusFileStatus) status, locations);
+        }
+        return new LocatedFileStatus(status, locations);
+    }
+
+    /** The original file system may list a tree with fewer requests than the inherited method. */
+    @Override
+    public RemoteIterator<LocatedFileStatus> listFiles(Path path, boolean recursive) throws IOException {
+        return isOutsideMounts(path) ? original().getRawFileSystem().listFiles(makeQualified(path), recursive)
+                : super.listFiles(path, recursive);
+    }
+
+    @Override
+    public ContentSummary getContentSummary(Path path) throws IOException {
+        return isOutsideMounts(path) ? original().getRawFileSystem().getContentSummary(makeQualified(path))
+                : super.getContentSummary(path);
+    }
+
+    private boolean isOutsideMounts(Path tree) throws IOException {
+        Route route = namespace.route(pathOf(tree));
+        return route.mount == null && route.edges().isEmpty();
     }
 
     @Override
@@ -423,19 +604,9 @@ public class CitiusFileSystem extends FileSystem {
         if (start >= status.getLen()) {
             return new BlockLocation[0];
         }
-        long file = Native.open(client, nameOf(status.getPath()));
-        try {
-            List<BlockLocation> locations = new ArrayList<>();
-            Record record = new Record(Native.locations(file, start, length));
-            while (record.hasNext()) {
-                Record.Location block = record.nextLocation();
-                String[] address = {block.address};
-                locations.add(new BlockLocation(address, new String[] {block.host}, block.offset, block.length));
-            }
-            return locations.toArray(new BlockLocation[0]);
-        } finally {
-            Native.release(file);
-        }
+        return read(status.getPath(), route -> namespace.locations(route.name, status.getLen(), start, length).stream()
+                .map(block -> new BlockLocation(new String[] {block.address}, new String[] {block.host}, block.offset, block.length))
+                .toArray(BlockLocation[]::new), (fs, at) -> fs.getFileBlockLocations(status, start, length));
     }
 
     private FileStatus status(Record.Entry entry, Path path) {
@@ -448,58 +619,88 @@ public class CitiusFileSystem extends FileSystem {
 
     @Override
     public AclStatus getAclStatus(Path path) throws IOException {
-        statistics.incrementReadOps(1);
-        return Acls.status(new Record(Native.permissions(client, nameOf(path))).nextPermissions(), user);
+        return read(path, route -> {
+            statistics.incrementReadOps(1);
+            return Acls.status(new Record(Native.permissions(client, route.name)).nextPermissions(), user);
+        }, (fs, at) -> fs.getAclStatus(at));
     }
 
     /** As in HDFS, the access or the default ACL stays if there is no entry for it. */
     @Override
     public void setAcl(Path path, List<AclEntry> entries) throws IOException {
-        changeAcl(path, Acls.REPLACE, entries);
+        update(path, route -> changeAcl(route, Acls.REPLACE, entries), (fs, at) -> fs.setAcl(at, entries));
     }
 
     @Override
     public void modifyAclEntries(Path path, List<AclEntry> entries) throws IOException {
-        changeAcl(path, Acls.MODIFY, entries);
+        update(path, route -> changeAcl(route, Acls.MODIFY, entries), (fs, at) -> fs.modifyAclEntries(at, entries));
     }
 
     @Override
     public void removeAclEntries(Path path, List<AclEntry> entries) throws IOException {
-        changeAcl(path, Acls.REMOVE, entries);
+        update(path, route -> changeAcl(route, Acls.REMOVE, entries), (fs, at) -> fs.removeAclEntries(at, entries));
     }
 
     @Override
     public void removeDefaultAcl(Path path) throws IOException {
-        statistics.incrementWriteOps(1);
-        Native.changeAcl(client, nameOf(path), Acls.REPLACE, null, "");
+        update(path, route -> changeAcl(route, Acls.REPLACE, null, ""), (fs, at) -> fs.removeDefaultAcl(at));
     }
 
     @Override
     public void removeAcl(Path path) throws IOException {
-        statistics.incrementWriteOps(1);
-        Native.changeAcl(client, nameOf(path), Acls.REPLACE, "", "");
+        update(path, route -> changeAcl(route, Acls.REPLACE, "", ""), (fs, at) -> fs.removeAcl(at));
     }
 
     /** The inherited method knows neither ACLs nor the cluster's users and groups. */
     @Override
     public void access(Path path, FsAction rights) throws IOException {
-        statistics.incrementReadOps(1);
-        Native.access(client, nameOf(path), rights.ordinal());
+        update(path, route -> {
+            statistics.incrementReadOps(1);
+            Native.access(client, route.name, rights.ordinal());
+        }, (fs, at) -> fs.access(at, rights));
     }
 
-    private void changeAcl(Path path, int kind, List<AclEntry> entries) throws IOException {
+    private void changeAcl(Route route, int kind, List<AclEntry> entries) throws IOException {
+        changeAcl(route, kind, Acls.text(entries, AclEntryScope.ACCESS), Acls.text(entries, AclEntryScope.DEFAULT));
+    }
+
+    private void changeAcl(Route route, int kind, String access, String defaults) throws IOException {
+        if (isBucket()) {
+            throw new UnsupportedOperationException(uri + " has no ACLs: set those of Citius with `citius setfacl`");
+        }
         statistics.incrementWriteOps(1);
-        Native.changeAcl(client, nameOf(path), kind, Acls.text(entries, AclEntryScope.ACCESS),
-                Acls.text(entries, AclEntryScope.DEFAULT));
+        Native.changeAcl(client, route.name, kind, access, defaults);
     }
 
-    // --- trash
+    // --- what only the original file system can do
+
+    @Override
+    public boolean setReplication(Path path, short replication) throws IOException {
+        return read(path, route -> super.setReplication(path, replication), (fs, at) -> fs.setReplication(at, replication));
+    }
+
+    @Override
+    public void setXAttr(Path path, String name, byte[] value, EnumSet<XAttrSetFlag> flags) throws IOException {
+        update(path, route -> super.setXAttr(path, name, value, flags), (fs, at) -> fs.setXAttr(at, name, value, flags));
+    }
+
+    @Override
+    public byte[] getXAttr(Path path, String name) throws IOException {
+        return read(path, route -> super.getXAttr(path, name), (fs, at) -> fs.getXAttr(at, name));
+    }
+
+    @Override
+    public Map<String, byte[]> getXAttrs(Path path) throws IOException {
+        return read(path, route -> super.getXAttrs(path), (fs, at) -> fs.getXAttrs(at));
+    }
+
+    // --- trash. In a store it stays where it is without Citius.
 
     @Override
     public Path getTrashRoot(Path path) {
-        if (path != null) {
+        if (path != null && !isStore()) {
             try {
-                return trashRoots().of(nameOf(path));
+                return trashRoots().of(pathOf(path));
             } catch (IOException error) {
                 // This method cannot fail. The move to the wrong trash will, and then nothing is deleted.
                 LOG.warn("Cannot find the mount of {}; using the trash in the home directory", path, error);
@@ -512,7 +713,7 @@ public class CitiusFileSystem extends FileSystem {
     public Collection<FileStatus> getTrashRoots(boolean allUsers) {
         List<FileStatus> roots = new ArrayList<>(super.getTrashRoots(allUsers));
         try {
-            roots.addAll(trashRoots().inMounts(allUsers));
+            roots.addAll(isStore() ? List.of() : trashRoots().inMounts(allUsers));
         } catch (IOException error) {
             LOG.warn("Cannot list the mounts; leaving out their trash", error);
         }
@@ -539,14 +740,47 @@ public class CitiusFileSystem extends FileSystem {
         return new Path(directory, new Path(null, null, name));
     }
 
-    private String nameToChange(Path path) throws IOException {
-        String name = nameOf(path);
+    private String toChange(String name) throws IOException {
         tables.checkChange(name);
         return name;
     }
 
-    /** The path within Citius. */
-    private String nameOf(Path path) {
-        return makeQualified(path).toUri().getPath();
+    /** The absolute path within this file system. */
+    private String pathOf(Path path) {
+        String absolute = makeQualified(path).toUri().getPath();
+        // The URI of a bucket alone has an empty path, and Hadoop keeps the last slash of some others.
+        return absolute.length() > 1 && absolute.endsWith("/") ? absolute.substring(0, absolute.length() - 1)
+                : absolute.isEmpty() ? "/" : absolute;
+    }
+
+    private <T> T read(Path path, Namespace.Mounted<T> mounted, OriginalCall<T> unmounted) throws IOException {
+        return namespace.read(pathOf(path), mounted, () -> unmounted.call(original(), makeQualified(path)));
+    }
+
+    private <T> T change(Path path, Namespace.Mounted<T> mounted, OriginalCall<T> unmounted) throws IOException {
+        return namespace.change(pathOf(path), mounted, () -> unmounted.call(original(), makeQualified(path)));
+    }
+
+    /** A change without a result. */
+    private void update(Path path, MountedUpdate mounted, OriginalUpdate unmounted) throws IOException {
+        change(path, route -> {
+            mounted.call(route);
+            return null;
+        }, (fs, at) -> {
+            unmounted.call(fs, at);
+            return null;
+        });
+    }
+
+    private interface OriginalCall<T> {
+        T call(OriginalFileSystem fs, Path qualified) throws IOException;
+    }
+
+    private interface OriginalUpdate {
+        void call(OriginalFileSystem fs, Path qualified) throws IOException;
+    }
+
+    private interface MountedUpdate {
+        void call(Route route) throws IOException;
     }
 }

@@ -18,13 +18,13 @@ import org.apache.hadoop.fs.permission.FsAction;
 public class CitiusFs extends DelegateToFileSystem {
     /** Called by Hadoop. */
     public CitiusFs(URI uri, Configuration conf) throws IOException, URISyntaxException {
-        super(uri, new Delegate(), conf, CitiusFileSystem.SCHEME, false);
+        super(uri, new Delegate(uri.getScheme()), conf, uri.getScheme(), false);
     }
 
     @Override
     public int getUriDefaultPort() {
         // Hadoop compares this with the port of the URI, which has none if it has no host.
-        return getUri().getHost() == null ? -1 : Cluster.DEFAULT_PORT;
+        return getUri().getHost() == null ? -1 : super.getUriDefaultPort();
     }
 
     /** Renames in one step. The inherited method first looks at what is at the new path, and deletes it. */
@@ -77,6 +77,11 @@ public class CitiusFs extends DelegateToFileSystem {
 
     /** Hadoop neither caches nor closes a FileContext, and Delta Lake makes a new one for each commit. */
     private static final class Delegate extends CitiusFileSystem {
+        /** Hadoop asks for the default port of the scheme before it initializes the file system. */
+        Delegate(String scheme) {
+            super(scheme);
+        }
+
         @Override
         long connect(Cluster cluster) throws IOException {
             return cluster.sharedClient();

@@ -5,26 +5,37 @@ import java.io.IOException;
 import java.net.URI;
 import java.util.ArrayList;
 import java.util.List;
+import java.util.Objects;
 import org.apache.flink.core.fs.BlockLocation;
 import org.apache.flink.core.fs.FSDataInputStream;
+import org.apache.flink.core.fs.FSDataOutputStream;
 import org.apache.flink.core.fs.FileStatus;
 import org.apache.flink.core.fs.FileSystem;
 import org.apache.flink.core.fs.Path;
 import org.apache.flink.core.fs.RecoverableWriter;
 
-/** Citius as a file system of Flink. */
+/** Citius as a file system of Flink, or a store under its own URIs; see {@link Namespace}. */
 final class FlinkFileSystem extends FileSystem {
+    private static final int WRITE_AND_EXECUTE = 3;
+
     private final long client;
+    private final Namespace namespace;
+    private final String scheme;
     /** Null if settings or environment name the cluster. */
     private final String authority;
     private final URI uri;
     private final TableGuard tables;
+    /** Null for the paths of Citius. */
+    private final FlinkOriginal original;
 
-    FlinkFileSystem(long client, String authority) {
+    FlinkFileSystem(long client, Namespace namespace, URI name, FlinkOriginal original) {
         this.client = client;
-        this.authority = authority;
+        this.namespace = namespace;
+        this.scheme = name.getScheme();
+        this.authority = name.getAuthority();
         this.uri = pathOf("/").toUri();
         this.tables = new TableGuard(client, uri);
+        this.original = original;
     }
 
     @Override
@@ -49,7 +60,8 @@ final class FlinkFileSystem extends FileSystem {
 
     @Override
     public FSDataInputStream open(Path path) throws IOException {
-        return new FlinkInputStream(Native.open(client, nameOf(path)), nameOf(path));
+        return namespace.read(nameOf(path), route -> new FlinkInputStream(Native.open(client, route.name), route.name),
+                () -> original.get().open(path));
     }
 
     @Override
@@ -58,33 +70,75 @@ final class FlinkFileSystem extends FileSystem {
     }
 
     @Override
-    public FlinkOutputStream create(Path path, WriteMode mode) throws IOException {
+    public FSDataOutputStream create(Path path, WriteMode mode) throws IOException {
+        return namespace.change(nameOf(path), route -> create(route, mode), () -> original.get().create(path, mode));
+    }
+
+    /** Creates a file that can be discarded, which only Citius can do. */
+    FlinkOutputStream createInCitius(Path path, WriteMode mode) throws IOException {
+        return namespace.change(nameOf(path), route -> create(route, mode), () -> {
+            throw FlinkOriginal.missing(path.toUri());
+        });
+    }
+
+    private FlinkOutputStream create(Route route, WriteMode mode) throws IOException {
+        tables.checkChange(route.name);
         boolean overwrite = mode == WriteMode.OVERWRITE;
-        return new FlinkOutputStream(CitiusOutputStream.create(client, nameToChange(path), overwrite, true, Native.NO_MODE, null));
+        String type = namespace.isStore() ? Namespace.STORE_WRITE_TYPE : null;
+        return new FlinkOutputStream(CitiusOutputStream.create(client, route.name, overwrite, true, Native.NO_MODE, type));
     }
 
     @Override
-    public RecoverableWriter createRecoverableWriter() {
+    public RecoverableWriter createRecoverableWriter() throws IOException {
+        if (namespace.isStore() && original.isInstalled()) {
+            return new FlinkStoreWriter(this, original.get().createRecoverableWriter());
+        }
         return new FlinkRecoverableWriter(this);
+    }
+
+    /** Returns whether a new file is mounted, and throws if Citius would refuse to write it. */
+    boolean checkWritable(Path file) throws IOException {
+        return namespace.read(nameOf(file), route -> {
+            if (route.mount.isReadOnly) {
+                throw new IOException("cannot write " + file + ": its mount " + route.mount.path + " in Citius is read-only");
+            }
+            for (String directory = Route.parentOf(route.name);; directory = Route.parentOf(directory)) {
+                try {
+                    Native.access(client, directory, WRITE_AND_EXECUTE);
+                    return true;
+                } catch (FileNotFoundException error) {
+                    if (directory.equals("/")) {
+                        throw error;
+                    }
+                }
+            }
+        }, () -> false);
     }
 
     @Override
     public boolean mkdirs(Path path) throws IOException {
-        Native.mkdirs(client, nameOf(path), Native.NO_MODE);
-        return true;
+        return namespace.change(nameOf(path), route -> {
+            Native.mkdirs(client, route.name, Native.NO_MODE);
+            return true;
+        }, () -> original.get().mkdirs(path));
     }
 
     @Override
     public boolean delete(Path path, boolean recursive) throws IOException {
-        return Native.delete(client, nameToChange(path), recursive);
+        return namespace.change(nameOf(path), route -> {
+            tables.checkChange(route.name);
+            return namespace.delete(route, recursive);
+        }, () -> {
+            namespace.route(nameOf(path)).checkNoEdges("delete");
+            return original.get().delete(path, recursive);
+        });
     }
 
     /** Renames atomically. Returns false if the source is missing or the target exists. */
     @Override
     public boolean rename(Path from, Path to) throws IOException {
         try {
-            renameOrThrow(from, to);
-            return true;
+            return renameOrThrow(from, to);
         } catch (IOException error) {
             if (error instanceof FileNotFoundException || Failures.isAlreadyExists(error)) {
                 return false;
@@ -93,39 +147,46 @@ final class FlinkFileSystem extends FileSystem {
         }
     }
 
-    void renameOrThrow(Path from, Path to) throws IOException {
-        Native.rename(client, nameToChange(from), nameToChange(to), false);
+    /** Only the original file system returns false. */
+    boolean renameOrThrow(Path from, Path to) throws IOException {
+        Route target = namespace.route(nameOf(to));
+        return namespace.change(nameOf(from), source -> {
+            namespace.checkRename(source, target);
+            tables.checkChange(source.name);
+            tables.checkChange(target.name);
+            namespace.rename(source.name, target.name);
+            return true;
+        }, () -> {
+            namespace.checkRename(namespace.route(nameOf(from)), target);
+            return original.get().rename(from, to);
+        });
     }
 
     @Override
     public FileStatus getFileStatus(Path path) throws IOException {
-        String name = nameOf(path);
-        return new Status(new Record(Native.stat(client, name)).nextEntry(), pathOf(name));
+        return namespace.read(nameOf(path),
+                route -> new Status(new Record(Native.stat(client, route.name)).nextEntry(), pathOf(route.path)),
+                () -> original.get().getFileStatus(path));
     }
 
     @Override
     public FileStatus[] listStatus(Path path) throws IOException {
-        FileStatus status = getFileStatus(path);
-        if (!status.isDir()) {
-            return new FileStatus[] {status};
-        }
-        String name = nameOf(path);
-        List<FileStatus> entries = new ArrayList<>();
-        long listing = Native.list(client, name);
-        try {
-            for (;;) {
-                Record page = new Record(Native.nextPage(listing));
-                if (!page.hasNext()) {
-                    return entries.toArray(new FileStatus[0]);
-                }
-                while (page.hasNext()) {
-                    Record.Entry entry = page.nextEntry();
-                    entries.add(new Status(entry, pathOf(name + "/" + entry.name)));
+        return namespace.read(nameOf(path), route -> {
+            FileStatus status = getFileStatus(path);
+            if (!status.isDir()) {
+                return new FileStatus[] {status};
+            }
+            List<FileStatus> entries = new ArrayList<>();
+            for (Record.Entry entry : namespace.list(route)) {
+                entries.add(new Status(entry, pathOf(Route.childOf(route.path, entry.name))));
+            }
+            for (String edge : Namespace.edgesIn(route)) {
+                if (exists(pathOf(edge))) {
+                    entries.add(getFileStatus(pathOf(edge)));
                 }
             }
-        } finally {
-            Native.release(listing);
-        }
+            return entries.toArray(new FileStatus[0]);
+        }, () -> original.get().listStatus(path));
     }
 
     @Override
@@ -133,33 +194,27 @@ final class FlinkFileSystem extends FileSystem {
         if (start >= status.getLen()) {
             return new BlockLocation[0];
         }
-        long file = Native.open(client, nameOf(status.getPath()));
-        try {
-            List<BlockLocation> blocks = new ArrayList<>();
-            Record record = new Record(Native.locations(file, start, length));
-            while (record.hasNext()) {
-                blocks.add(new Block(record.nextLocation()));
-            }
-            return blocks.toArray(new BlockLocation[0]);
-        } finally {
-            Native.release(file);
-        }
+        // The original file system accepts only its own statuses, and the mount may have gone since this one was made.
+        return namespace.read(nameOf(status.getPath()),
+                route -> namespace.locations(route.name, status.getLen(), start, length).stream().map(Block::new)
+                        .toArray(BlockLocation[]::new),
+                () -> original.get().getFileBlockLocations(
+                        status instanceof Status ? original.get().getFileStatus(status.getPath()) : status, start, length));
     }
 
-    /** The URI of a path within Citius. */
+    /** The URI of an absolute path within this file system. */
     Path pathOf(String name) {
-        return new Path(Cluster.SCHEME, authority, name);
+        return new Path(scheme, authority, name);
     }
 
-    private String nameToChange(Path path) throws IOException {
-        String name = nameOf(path);
-        tables.checkChange(name);
-        return name;
-    }
-
-    /** The path within Citius. */
+    /** The absolute path within this file system. */
     String nameOf(Path path) {
-        Cluster.checkPath(uri, path.toUri());
+        URI given = path.toUri();
+        if (!namespace.isStore()) {
+            Cluster.checkPath(uri, given);
+        } else if (given.getScheme() != null && !(given.getScheme().equals(scheme) && Objects.equals(given.getAuthority(), authority))) {
+            throw new IllegalArgumentException("Wrong FS: " + path + " is not in " + uri + ": get the file system from the path");
+        }
         String name = path.getPath();
         return name.startsWith("/") ? name : "/" + name;
     }

@@ -28,6 +28,6 @@ public final class FlinkFileSystemFactory implements FileSystemFactory {
     @Override
     public FileSystem create(URI uri) throws IOException {
         long client = new Cluster(uri, name -> settings.getString(name, null)).sharedClient();
-        return new FlinkFileSystem(client, uri.getAuthority());
+        return new FlinkFileSystem(client, new Namespace(client), uri, null);
     }
 }

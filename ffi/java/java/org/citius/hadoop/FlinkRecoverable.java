@@ -18,7 +18,7 @@ final class FlinkRecoverable implements RecoverableWriter.ResumeRecoverable {
     private static final int VERSION = 1;
     private static final int HEADER_BYTES = 25;
 
-    /** The path within Citius. It has no host, so that a savepoint stays valid if the master moves. */
+    /** The path within its file system. It has no host, so that a savepoint stays valid if the master moves. */
     final String target;
     /** Tells the segments of this file from those of other files with the same target. */
     final UUID id;

@@ -27,7 +27,7 @@ final class FlinkSegments {
 
     private final FlinkFileSystem fs;
     private final Path target;
-    /** The path of a segment within Citius, without the offset. */
+    /** The path of a segment within the file system, without the offset. */
     private final String prefix;
 
     FlinkSegments(FlinkFileSystem fs, FlinkRecoverable state) {
@@ -39,12 +39,12 @@ final class FlinkSegments {
 
     /** Never overwrites, so that a task that Flink has given up cannot replace the data of its successor. */
     FlinkOutputStream create(long offset) throws IOException {
-        return fs.create(segment(offset), WriteMode.NO_OVERWRITE);
+        return fs.createInCitius(segment(offset), WriteMode.NO_OVERWRITE);
     }
 
     /** Creates the first segment again, after a checkpoint of the empty file has left an empty one. */
     FlinkOutputStream replaceEmptyFirst() throws IOException {
-        FlinkOutputStream out = fs.create(segment(0), WriteMode.OVERWRITE);
+        FlinkOutputStream out = fs.createInCitius(segment(0), WriteMode.OVERWRITE);
         // Checked after the create, which keeps other writers out.
         if (lengthAt(0) != 0) {
             out.discard();
@@ -91,16 +91,18 @@ final class FlinkSegments {
         for (long length = lengthAt(0); length > 0; length = fs.exists(segment(end)) ? lengthAt(end) : 0) {
             end += length;
         }
-        fs.create(segment(end), WriteMode.OVERWRITE).close();
+        fs.createInCitius(segment(end), WriteMode.OVERWRITE).close();
     }
 
     /** Renames the single segment to the target, which must not exist. */
     void publish() throws IOException {
-        fs.renameOrThrow(segment(0), target);
+        if (!fs.renameOrThrow(segment(0), target)) {
+            throw new IOException("cannot rename " + segment(0) + " to " + target);
+        }
     }
 
     private void replaceFirst(long length) throws IOException {
-        FlinkOutputStream out = fs.create(segment(0), WriteMode.OVERWRITE);
+        FlinkOutputStream out = fs.createInCitius(segment(0), WriteMode.OVERWRITE);
         try {
             byte[] buffer = new byte[(int) Math.min(COPY_BYTES, length)];
             while (out.getPos() < length) {

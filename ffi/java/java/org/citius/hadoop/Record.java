@@ -2,6 +2,9 @@ package org.citius.hadoop;
 
 import java.nio.ByteBuffer;
 import java.nio.charset.StandardCharsets;
+import java.util.ArrayList;
+import java.util.List;
+import java.util.Objects;
 
 /** Decodes the metadata that native functions return. {@code src/record.rs} describes the format. */
 final class Record {
@@ -23,8 +26,12 @@ final class Record {
         return new Location(bytes.getLong(), bytes.getLong(), nextName(), nextName());
     }
 
-    Mount nextMount() {
-        return new Mount(nextName(), bytes.get() != 0);
+    List<Mount> allMounts() {
+        List<Mount> mounts = new ArrayList<>();
+        while (hasNext()) {
+            mounts.add(new Mount(nextName(), bytes.get() != 0, nextName()));
+        }
+        return mounts;
     }
 
     Permissions nextPermissions() {
@@ -92,10 +99,24 @@ final class Record {
     static final class Mount {
         final String path;
         final boolean isReadOnly;
+        /** The URI of the store, without secrets. */
+        final String uri;
 
-        Mount(String path, boolean isReadOnly) {
+        Mount(String path, boolean isReadOnly, String uri) {
             this.path = path;
             this.isReadOnly = isReadOnly;
+            this.uri = uri;
+        }
+
+        /** Whether both show the same store at the same path. */
+        @Override
+        public boolean equals(Object other) {
+            return other instanceof Mount && path.equals(((Mount) other).path) && uri.equals(((Mount) other).uri);
+        }
+
+        @Override
+        public int hashCode() {
+            return Objects.hash(path, uri);
         }
     }
 

@@ -144,10 +144,9 @@ final class TableGuard {
 
     private String withinMount(String name) throws IOException {
         int mountLength = 0;
-        for (Record mounts = new Record(Native.mounts(client)); mounts.hasNext();) {
-            String mount = mounts.nextMount().path;
-            if ((name + "/").startsWith(mount + "/")) {
-                mountLength = Math.max(mountLength, mount.length());
+        for (Record.Mount mount : new Record(Native.mounts(client)).allMounts()) {
+            if ((name + "/").startsWith(mount.path + "/")) {
+                mountLength = Math.max(mountLength, mount.path.length());
             }
         }
         return name.substring(mountLength);

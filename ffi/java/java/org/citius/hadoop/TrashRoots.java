@@ -21,15 +21,13 @@ final class TrashRoots {
     private final FileSystem fs;
     private final Path homeTrash;
     private final String user;
-    private final List<Record.Mount> mounts = new ArrayList<>();
+    private final List<Record.Mount> mounts;
 
     TrashRoots(FileSystem fs, Path homeTrash, Record mounts) {
         this.fs = fs;
         this.homeTrash = homeTrash;
         this.user = homeTrash.getParent().getName();
-        while (mounts.hasNext()) {
-            this.mounts.add(mounts.nextMount());
-        }
+        this.mounts = mounts.allMounts();
     }
 
     /** The user's trash for a path within Citius. */

@@ -1,6 +1,7 @@
 package org.citius.contract;
 
 import java.io.IOException;
+import java.net.URI;
 import org.apache.hadoop.conf.Configuration;
 import org.apache.hadoop.fs.FileSystem;
 import org.apache.hadoop.fs.Path;
@@ -12,7 +13,10 @@ import org.citius.stores.Mount;
 public class CitiusContract extends AbstractFSContract {
     /** The suites work inside this table, which another program has written: S3A, if the store is a bucket. */
     private static final Mount TABLE = new Mount("/table");
-    private static final Path FOLDER = new Path(TABLE.path, "month=12/contract");
+    /** The root of Citius, or of a bucket that is mounted as a whole. S3A has no keys here, so it cannot stand in for Citius. */
+    static final URI ROOT = URI.create(System.getenv().getOrDefault("CONTRACT_ROOT", "citius:///"));
+    private static final boolean IS_S3A = ROOT.getScheme().equals("s3a");
+    private static final Path FOLDER = new Path(IS_S3A ? TABLE.direct : TABLE.path, "month=12/contract");
 
     private static final String[] PROMISES = {
         ContractOptions.CREATE_VISIBILITY_DELAYED,
@@ -42,6 +46,7 @@ public class CitiusContract extends AbstractFSContract {
         for (String promise : PROMISES) {
             conf.setBoolean(getConfKey(promise), true);
         }
+        conf.setBoolean(getConfKey(ContractOptions.RENAME_CREATES_DEST_DIRS), IS_S3A);
         conf.setInt(getConfKey(ContractOptions.TEST_RANDOM_SEEK_COUNT), 1000);
     }
 
@@ -65,12 +70,12 @@ public class CitiusContract extends AbstractFSContract {
 
     @Override
     public FileSystem getTestFileSystem() throws IOException {
-        return FOLDER.getFileSystem(getConf());
+        return getTestPath().getFileSystem(getConf());
     }
 
     @Override
     public String getScheme() {
-        return "citius";
+        return ROOT.getScheme();
     }
 
     @Override
@@ -91,7 +96,7 @@ public class CitiusContract extends AbstractFSContract {
 
         @Override
         public Path getTestPath() {
-            return new Path("citius:///contract");
+            return new Path(ROOT.resolve("/contract"));
         }
     }
 }

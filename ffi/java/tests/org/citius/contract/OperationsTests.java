@@ -18,7 +18,7 @@ import org.junit.jupiter.api.Test;
 
 /** Hadoop's older suites, which all file systems of Hadoop run as well. JUnit 4 and 5 both understand how tests are left out here. */
 public final class OperationsTests {
-    private static final URI ROOT = URI.create("citius:///");
+    private static final URI ROOT = CitiusContract.ROOT;
 
     private static final String NO_PERMISSIONS = "the suite runs as a superuser, to whom permissions do not apply";
     private static final String NO_DEFAULT_PERMISSIONS = "Citius does not store default permissions";
@@ -29,7 +29,7 @@ public final class OperationsTests {
     private static FileContext context() throws IOException {
         CitiusContract.mountTable();
         Configuration conf = new Configuration();
-        conf.set("fs.AbstractFileSystem.citius.impl", CitiusFs.class.getName());
+        conf.set("fs.AbstractFileSystem." + ROOT.getScheme() + ".impl", CitiusFs.class.getName());
         return FileContext.getFileContext(ROOT, conf);
     }
 

@@ -112,7 +112,7 @@ final class JobTests {
         assertEachRecordOnce();
     }
 
-    private static Configuration settings() {
+    static Configuration settings() {
         Configuration settings = new Configuration(Installation.SETTINGS);
         Map.of("rest.bind-address", "127.0.0.1",
                 "rest.bind-port", "0",
@@ -153,7 +153,7 @@ final class JobTests {
     }
 
     /** Flink refuses a checkpoint before that. */
-    private static boolean areAllTasksRunning(MiniCluster cluster, JobID job) throws Exception {
+    static boolean areAllTasksRunning(MiniCluster cluster, JobID job) throws Exception {
         for (var task : cluster.getExecutionGraph(job).get().getAllExecutionVertices()) {
             if (task.getExecutionState() != ExecutionState.RUNNING) {
                 return false;

@@ -14,7 +14,9 @@ import org.apache.hadoop.fs.Path;
 import org.apache.hadoop.hive.conf.HiveConf;
 import org.apache.hadoop.hive.ql.DriverFactory;
 import org.apache.hadoop.hive.ql.IDriver;
+import org.apache.hadoop.hive.ql.metadata.Hive;
 import org.apache.hadoop.hive.ql.session.SessionState;
+import org.junit.jupiter.api.AfterAll;
 import org.junit.jupiter.api.BeforeAll;
 import org.junit.jupiter.api.Test;
 
@@ -27,8 +29,19 @@ final class HiveTests {
 
     @BeforeAll
     static void start() throws IOException {
+        startSession(new Configuration(false));
+    }
+
+    @AfterAll
+    static void stopSession() throws IOException {
+        driver.close();
+        SessionState.get().close();
+        Hive.closeCurrent();
+    }
+
+    /** The metastore outlives its sessions. */
+    static void startSession(Configuration conf) throws IOException {
         String local = System.getProperty("user.dir");
-        Configuration conf = new Configuration(false);
         conf.set("javax.jdo.option.ConnectionURL", "jdbc:derby:memory:metastore;create=true");
         conf.set("datanucleus.schema.autoCreateAll", "true");
         conf.set("hive.metastore.schema.verification", "false");
@@ -53,7 +66,7 @@ final class HiveTests {
     }
 
     /** Runs statements, and returns the rows of the last one. */
-    private static List<String> run(String script) throws Exception {
+    static List<String> run(String script) throws Exception {
         for (String statement : script.strip().split(";")) {
             driver.run(statement);
         }

@@ -1,11 +1,14 @@
 package org.citius.spark;
 
 import static org.citius.spark.SparkTests.assertRows;
+import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTimeoutPreemptively;
+import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import java.io.IOException;
 import java.time.Duration;
 import java.util.List;
+import java.util.Map;
 import org.apache.hadoop.fs.FileStatus;
 import org.apache.hadoop.fs.FileSystem;
 import org.apache.hadoop.fs.Path;
@@ -100,6 +103,19 @@ final class BucketTests {
         });
         assertRows("[1,11,30][2,12,1]", spark.read().parquet(direct));
         assertRows("[1][2]", spark.read().option("recursiveFileLookup", true).parquet(direct));
+    }
+
+    @Test
+    void committerOfS3aIsRefusedBeforeAnOverwriteDeletes() throws IOException {
+        writeWithS3a();
+        lake.add();
+        Map<String, String> options = Map.of("fs.s3a.impl", Mount.settingsOfGuide().get("fs.s3a.impl"),
+                "fs.s3a.impl.disable.cache", "true", "fs.s3a.committer.name", "magic");
+        for (String mode : List.of("overwrite", "append")) {
+            Exception refusal = assertThrows(Exception.class, () -> spark.range(1).write().options(options).mode(mode).json(direct));
+            assertTrue(refusal.getMessage().contains("fs.s3a.committer.name=file"), refusal.toString());
+        }
+        assertRows("[1,11,30][2,12,1]", spark.read().parquet(direct));
     }
 
     /** The month used to vanish with the old partition, and the new one was then deleted with the staging directory. */

@@ -1,9 +1,12 @@
 package org.citius.stores;
 
+import java.io.ByteArrayInputStream;
 import java.io.IOException;
 import java.net.HttpURLConnection;
 import java.net.URI;
 import java.nio.charset.StandardCharsets;
+import java.nio.file.Files;
+import java.nio.file.Paths;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.UUID;
@@ -11,26 +14,51 @@ import org.apache.hadoop.conf.Configuration;
 import org.apache.hadoop.fs.FileSystem;
 import org.apache.hadoop.fs.Path;
 import org.apache.hadoop.fs.RawLocalFileSystem;
+import org.citius.tap.Tap;
 
 /** A new directory in the store of the suite, a folder or a bucket. Other programs can fill it before it is mounted. */
 public final class Mount implements AutoCloseable {
     private static final String STORE = System.getenv("STORE");
     private static final String S3_ENDPOINT = System.getenv("S3_ENDPOINT");
+    /** Null until it is needed. */
+    private static FileSystem bucket;
 
     /** The mount point. */
     public final Path path;
     /** The directory without Citius: through S3A, or in the local file system. */
     public final Path direct;
 
-    private final String uri = STORE + "/" + UUID.randomUUID();
+    private final String uri;
     private boolean isAdded;
+    /** Null unless a test has asked for it. */
+    private Tap tap;
 
     public Mount(String mountPoint) {
+        this(mountPoint, STORE + "/" + UUID.randomUUID());
+    }
+
+    /** A directory within another one. */
+    public Mount(String mountPoint, Mount outer, String name) {
+        this(mountPoint, outer.uri + "/" + name);
+    }
+
+    private Mount(String mountPoint, String uri) {
+        this.uri = uri;
         path = new Path("citius://" + mountPoint);
         direct = new Path(uri.replace("s3://", "s3a://"));
     }
 
+    /** The setting that puts Citius in front of a bucket. */
+    public static Configuration settingsOfGuide() throws IOException {
+        String properties = Files.readString(Paths.get(System.getenv("GUIDE"), "keep-your-paths.xml"));
+        Configuration conf = new Configuration(false);
+        conf.addResource(new ByteArrayInputStream(("<configuration>" + properties + "</configuration>").getBytes(StandardCharsets.UTF_8)));
+        return conf;
+    }
+
+    /** Sets up the real S3A. */
     public static Configuration withS3a(Configuration conf) {
+        conf.set("fs.s3a.impl", "org.apache.hadoop.fs.s3a.S3AFileSystem");
         conf.set("fs.s3a.endpoint", S3_ENDPOINT);
         conf.set("fs.s3a.endpoint.region", "us-east-1");
         conf.set("fs.s3a.path.style.access", "true");
@@ -45,7 +73,13 @@ public final class Mount implements AutoCloseable {
     /** The file system of {@link #direct}. */
     public FileSystem store() throws IOException {
         if (uri.startsWith("s3:")) {
-            return direct.getFileSystem(withS3a(new Configuration()));
+            if (bucket == null) {
+                // Hadoop's cache may have Citius for this bucket, and tests close what is in that cache.
+                Configuration conf = withS3a(new Configuration());
+                conf.setBoolean("fs.s3a.impl.disable.cache", true);
+                bucket = direct.getFileSystem(conf);
+            }
+            return bucket;
         }
         FileSystem local = new RawLocalFileSystem();
         local.initialize(direct.toUri(), new Configuration());
@@ -72,17 +106,24 @@ public final class Mount implements AutoCloseable {
         request.getInputStream().close();
     }
 
+    /** Records the requests of Citius to the bucket. Call it before {@link #add}. */
+    public Tap tap() throws IOException {
+        tap = new Tap();
+        return tap;
+    }
+
     /** Mounts the directory, unless it is mounted. */
-    public void add() throws IOException {
+    public void add(String... flags) throws IOException {
         if (isAdded) {
             return;
         }
         List<String> arguments = new ArrayList<>(List.of("add", path.toUri().getPath(), uri));
         if (uri.startsWith("s3:")) {
-            arguments.addAll(List.of(System.getenv("S3_OPTIONS").split(" ")));
+            arguments.addAll(tap != null ? tap.mountOptions() : List.of(System.getenv("S3_OPTIONS").split(" ")));
         } else {
             store().mkdirs(direct);
         }
+        arguments.addAll(List.of(flags));
         run(arguments);
         isAdded = true;
     }
@@ -96,7 +137,8 @@ public final class Mount implements AutoCloseable {
         }
     }
 
-    private static void run(List<String> arguments) throws IOException {
+    /** Runs {@code citius mount}. */
+    public static void run(List<String> arguments) throws IOException {
         ProcessBuilder command = new ProcessBuilder("citius", "mount").redirectErrorStream(true);
         command.command().addAll(arguments);
         Process process = command.start();

@@ -23,13 +23,12 @@ import java.util.List;
 import java.util.Map;
 import java.util.Optional;
 import java.util.concurrent.Callable;
-import org.apache.hadoop.conf.Configuration;
 
 /** Delta Lake commits by a rename of FileContext. */
 final class DeltaTests extends TwoWriters {
     private static final StructType SCHEMA = new StructType().add("id", LongType.LONG);
 
-    private final Engine engine = DefaultEngine.create(new Configuration());
+    private final Engine engine = DefaultEngine.create(conf);
 
     private Table table() {
         return Table.forPath(engine, location);
@@ -75,5 +74,17 @@ final class DeltaTests extends TwoWriters {
     @Override
     long commitCount() {
         return table().getLatestSnapshot(engine).getVersion();
+    }
+
+    static final class InAndOutTests extends TableInAndOut<DeltaTests> {
+        InAndOutTests() {
+            super(new DeltaTests());
+        }
+
+        /** Writes a checkpoint, and replaces the file that points to the last one. */
+        @Override
+        protected void maintain() throws IOException {
+            format.table().checkpoint(format.engine, format.commitCount());
+        }
     }
 }

@@ -1,13 +1,19 @@
 package org.citius.tables;
 
+import static org.junit.jupiter.api.Assertions.assertEquals;
+
 import java.io.IOException;
 import java.util.ArrayList;
+import java.util.HashSet;
 import java.util.List;
 import java.util.Map;
+import java.util.Set;
 import java.util.concurrent.Callable;
 import java.util.concurrent.Executors;
-import org.apache.hadoop.conf.Configuration;
+import org.apache.hadoop.fs.FileSystem;
+import org.apache.hadoop.fs.Path;
 import org.apache.iceberg.LockManager;
+import org.apache.iceberg.ReachableFileUtil;
 import org.apache.iceberg.Schema;
 import org.apache.iceberg.Table;
 import org.apache.iceberg.catalog.TableIdentifier;
@@ -25,18 +31,21 @@ final class IcebergTests extends TwoWriters {
     private static final Schema SCHEMA = new Schema(Types.NestedField.required(1, "id", Types.LongType.get()));
     private static final TableIdentifier NAME = TableIdentifier.of("numbers");
 
-    private final HadoopCatalog catalog = new HadoopCatalog();
+    private HadoopCatalog catalog() {
+        HadoopCatalog catalog = new HadoopCatalog();
+        catalog.setConf(conf);
+        catalog.initialize("test", Map.of("warehouse", location, "lock-impl", NoLock.class.getName()));
+        return catalog;
+    }
 
     @Override
     void create() {
-        catalog.setConf(new Configuration());
-        catalog.initialize("test", Map.of("warehouse", location, "lock-impl", NoLock.class.getName()));
-        catalog.createTable(NAME, SCHEMA);
+        catalog().createTable(NAME, SCHEMA);
     }
 
     @Override
     Callable<?> prepare(long id) throws IOException {
-        Table table = catalog.loadTable(NAME);
+        Table table = catalog().loadTable(NAME);
         DataWriter<Record> writer = Parquet.writeData(table.io().newOutputFile(table.location() + "/data/" + id + ".parquet"))
                 .forTable(table).createWriterFunc(GenericParquetWriter::create).build();
         try (writer) {
@@ -48,7 +57,7 @@ final class IcebergTests extends TwoWriters {
     @Override
     List<Long> read() throws IOException {
         List<Long> ids = new ArrayList<>();
-        try (var rows = IcebergGenerics.read(catalog.loadTable(NAME)).build()) {
+        try (var rows = IcebergGenerics.read(catalog().loadTable(NAME)).build()) {
             rows.forEach(row -> ids.add(row.get(0, Long.class)));
         }
         return ids;
@@ -56,7 +65,39 @@ final class IcebergTests extends TwoWriters {
 
     @Override
     long commitCount() {
-        return catalog.loadTable(NAME).history().size();
+        return catalog().loadTable(NAME).history().size();
+    }
+
+    static final class InAndOutTests extends TableInAndOut<IcebergTests> {
+        InAndOutTests() {
+            super(new IcebergTests());
+        }
+
+        /** Expires snapshots, and removes orphans as Spark's action does: every listed path that the table does not record. */
+        @Override
+        protected void maintain() throws IOException {
+            Table table = format.catalog().loadTable(NAME);
+            table.rewriteManifests().clusterBy(file -> 0).commit();
+            table.expireSnapshots().expireOlderThan(Long.MAX_VALUE).commit();
+            Set<String> recorded = new HashSet<>(ReachableFileUtil.metadataFileLocations(table, false));
+            recorded.add(ReachableFileUtil.versionHintLocation(table));
+            recorded.addAll(ReachableFileUtil.manifestListLocations(table));
+            table.currentSnapshot().allManifests(table.io()).forEach(manifest -> recorded.add(manifest.path()));
+            try (var tasks = table.newScan().planFiles()) {
+                tasks.forEach(task -> recorded.add(task.file().location()));
+            }
+            Path orphan = new Path(table.location(), "data/orphan.parquet");
+            FileSystem fs = orphan.getFileSystem(format.conf);
+            fs.create(orphan).close();
+            List<Path> removed = new ArrayList<>();
+            for (var files = fs.listFiles(new Path(table.location()), true); files.hasNext();) {
+                Path file = files.next().getPath();
+                if (!recorded.contains(file.toString()) && fs.delete(file, false)) {
+                    removed.add(file);
+                }
+            }
+            assertEquals(List.of(orphan), removed);
+        }
     }
 
     /** By default a lock keeps the writers of one process apart. Without it they depend on the rename, as two processes do. */

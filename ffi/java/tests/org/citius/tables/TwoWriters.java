@@ -12,6 +12,7 @@ import java.util.concurrent.Executors;
 import java.util.concurrent.Future;
 import java.util.concurrent.TimeUnit;
 import java.util.stream.LongStream;
+import org.apache.hadoop.conf.Configuration;
 import org.junit.jupiter.api.Test;
 
 /** Two writers append to a table and start each commit at the same moment. No row may be lost or doubled. */
@@ -20,7 +21,8 @@ abstract class TwoWriters {
     private static final int ROUNDS = 15;
     private static final int ROUND_SECONDS_MAX = 120;
 
-    final String location = System.getenv("CITIUS_URI") + "/tables/" + UUID.randomUUID();
+    final Configuration conf = new Configuration();
+    String location = System.getenv("CITIUS_URI") + "/tables/" + UUID.randomUUID();
 
     /** Creates a table with one column of longs, {@code id}. */
     abstract void create() throws Exception;

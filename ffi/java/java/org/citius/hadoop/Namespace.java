@@ -1,0 +1,191 @@
+package org.citius.hadoop;
+
+import java.io.FileNotFoundException;
+import java.io.IOException;
+import java.net.URI;
+import java.util.ArrayList;
+import java.util.List;
+import org.slf4j.Logger;
+import org.slf4j.LoggerFactory;
+
+/**
+ * The paths of one file system, for Hadoop and Flink alike: all of Citius, or a store under its own URIs. It sends each call
+ * on a store to the {@link Route} of its path, or to the original file system if the path is not mounted.
+ *
+ * <p>The mounts are never cached: after a mount is removed, its paths in Citius belong to the mount above, where a write would
+ * succeed and be lost. So a call on a store costs one more request to the master, and two if it changes something or fails.
+ */
+final class Namespace {
+    /** The URI of the cluster that serves a store: the settings name it. */
+    static final URI CLUSTER_OF_SETTINGS = URI.create(Cluster.SCHEME + ":///");
+    /** The write type for stores, whose other users must see a file once it is closed. */
+    static final String STORE_WRITE_TYPE = "cache-through";
+
+    private static final Logger LOG = LoggerFactory.getLogger(Namespace.class);
+    private static final List<Record.Mount> ALL_OF_CITIUS = List.of(new Record.Mount("/", false, Cluster.SCHEME + "://"));
+
+    private final long client;
+    private final String store;
+    /** Its clients do not ask the store. Null for the paths of Citius. */
+    private final Cluster forLocations;
+
+    /** The paths of Citius. */
+    Namespace(long client) {
+        this.client = client;
+        this.store = Route.storeOf(Cluster.SCHEME, null);
+        this.forLocations = null;
+    }
+
+    /** The paths of a store. The client asks the store, and those of the cluster do not. */
+    Namespace(long client, URI store, Cluster forLocations) {
+        this.client = client;
+        this.store = Route.storeOf(store.getScheme(), store.getAuthority());
+        this.forLocations = forLocations;
+    }
+
+    interface Mounted<T> {
+        T call(Route route) throws IOException;
+    }
+
+    interface Unmounted<T> {
+        T call() throws IOException;
+    }
+
+    boolean isStore() {
+        return forLocations != null;
+    }
+
+    Route route(String path) throws IOException {
+        return new Route(store, isStore() ? new Record(Native.mounts(client)).allMounts() : ALL_OF_CITIUS, path);
+    }
+
+    /** Makes a call that changes nothing. */
+    <T> T read(String path, Mounted<T> mounted, Unmounted<T> unmounted) throws IOException {
+        Route route = route(path);
+        if (route.mount == null) {
+            return unmounted.call();
+        }
+        try {
+            return mounted.call(route);
+        } catch (FileNotFoundException error) {
+            checkStillMounted(route);
+            throw error;
+        }
+    }
+
+    /** Makes a call that changes something. */
+    <T> T change(String path, Mounted<T> mounted, Unmounted<T> unmounted) throws IOException {
+        return read(path, route -> {
+            T result = mounted.call(route);
+            checkStillMounted(route);
+            return result;
+        }, unmounted);
+    }
+
+    private void checkStillMounted(Route route) throws IOException {
+        if (isStore() && !new Record(Native.mounts(client)).allMounts().contains(route.mount)) {
+            throw new IOException(store + route.path + ": its mount " + route.mount.path
+                    + " was removed during the call, which may not have reached the store: repeat it");
+        }
+    }
+
+    /** The entries of a directory. Those that are edges are left out, and {@link #edgesIn} has them. */
+    List<Record.Entry> list(Route directory) throws IOException {
+        List<Record.Entry> entries = new ArrayList<>();
+        long listing = Native.list(client, directory.name);
+        try {
+            for (Record page; (page = new Record(Native.nextPage(listing))).hasNext();) {
+                while (page.hasNext()) {
+                    entries.add(page.nextEntry());
+                }
+            }
+        } finally {
+            Native.release(listing);
+        }
+        for (String edge : edgesIn(directory)) {
+            entries.removeIf(entry -> Route.childOf(directory.path, entry.name).equals(edge));
+        }
+        return entries;
+    }
+
+    /** The paths in a directory that have another route than the directory. They need not exist. */
+    static List<String> edgesIn(Route directory) {
+        List<String> edges = new ArrayList<>(directory.edges());
+        edges.removeIf(edge -> !Route.parentOf(edge).equals(directory.path));
+        return edges;
+    }
+
+    /** Returns false if there is nothing at the path, and for the root. A mount point is only emptied. */
+    boolean delete(Route route, boolean recursive) throws IOException {
+        if (!route.path.equals("/")) {
+            route.checkNoEdges("delete");
+        }
+        if (!route.isMountPoint()) {
+            return Native.delete(client, route.name, recursive);
+        }
+        List<Record.Entry> entries = list(route);
+        if (!recursive && !entries.isEmpty()) {
+            throw new IOException("the directory " + route.path + " is not empty");
+        }
+        if (route.path.equals("/")) {
+            return false;
+        }
+        for (Record.Entry entry : entries) {
+            Native.delete(client, Route.childOf(route.name, entry.name), true);
+        }
+        return true;
+    }
+
+    /** Throws if a rename to exactly this target would cross an edge. Between the paths of Citius, the master checks that. */
+    void checkRename(Route source, Route target) throws IOException {
+        if (isStore()) {
+            source.checkRename(target);
+        }
+    }
+
+    /** Renames to a path that must be free. In S3 its directory need not exist, as with S3A. */
+    void rename(String source, String target) throws IOException {
+        try {
+            Native.rename(client, source, target, false);
+        } catch (FileNotFoundException error) {
+            if (!store.startsWith(Route.S3 + ":")) {
+                throw error;
+            }
+            Native.stat(client, source);
+            Native.mkdirs(client, Route.parentOf(target), Native.NO_MODE);
+            Native.rename(client, source, target, false);
+        }
+    }
+
+    /**
+     * The locations of a range of a file. Schedulers want them for each file of a listing, and they are only hints. So the store
+     * is not asked again as long as the master knows a file of the listed length.
+     */
+    List<Record.Location> locations(String name, long listedLength, long start, long length) throws IOException {
+        if (isStore()) {
+            try {
+                long file = Native.open(forLocations.sharedClient(), name);
+                if (Native.length(file) == listedLength) {
+                    return takeLocations(file, start, length);
+                }
+                Native.release(file);
+            } catch (IOException error) {
+                LOG.debug("Asking the store for {}", name, error);
+            }
+        }
+        return takeLocations(Native.open(client, name), start, length);
+    }
+
+    /** Releases the file. */
+    private static List<Record.Location> takeLocations(long file, long start, long length) throws IOException {
+        try {
+            List<Record.Location> locations = new ArrayList<>();
+            for (Record record = new Record(Native.locations(file, start, length)); record.hasNext();) {
+                locations.add(record.nextLocation());
+            }
+            return locations;
+        } finally {
+            Native.release(file);
+        }
+    }
+}

@@ -1,0 +1,160 @@
+package org.citius.hadoop;
+
+import java.io.IOException;
+import java.util.ArrayList;
+import java.util.Comparator;
+import java.util.List;
+import java.util.Locale;
+import java.util.Map;
+import java.util.Objects;
+import java.util.Set;
+import java.util.TreeSet;
+
+/**
+ * Where a path of a store is in Citius, according to one list of mounts. This class does no I/O.
+ *
+ * <pre>
+ * /lake        s3://bucket        s3a://bucket/a        /lake/a
+ * /team        s3://bucket/team   s3a://bucket/team/a   /team/a      the longest prefix wins
+ * /lake/logs   gs://logs          s3a://bucket/logs/a   not mounted  another store hides it in /lake
+ * </pre>
+ *
+ * <p>An <em>edge</em> is a path that has another mount than its parent, as {@code /team} and {@code /logs} above. Paths are
+ * absolute, and only the root ends with a slash.
+ */
+final class Route {
+    static final String S3 = "s3";
+    static final String HDFS = "hdfs";
+    static final int HDFS_PORT = 8020;
+    private static final String AZURE = "az";
+    /** Schemes that name the same stores as another one. */
+    private static final Map<String, String> SYNONYMS = Map.of("s3a", S3, "s3n", S3, "gcs", "gs",
+            "abfs", AZURE, "abfss", AZURE, "wasb", AZURE, "wasbs", AZURE, "azure", AZURE);
+    /** Between mounts of one prefix, the choice must be the same in every process. */
+    private static final Comparator<Record.Mount> BEST_FIRST = Comparator.<Record.Mount>comparingInt(mount -> -prefixOf(mount).length())
+            .thenComparing(mount -> mount.isReadOnly).thenComparing(mount -> mount.path);
+
+    /** The path within the store. */
+    final String path;
+    /** Null if the path is not mounted, as is the name. */
+    final Record.Mount mount;
+    /** The path within Citius. */
+    final String name;
+
+    private final String store;
+    private final List<Record.Mount> mounts;
+    private final List<Record.Mount> mountsOfStore = new ArrayList<>();
+
+    /** The store is as of {@link #storeOf}. */
+    Route(String store, List<Record.Mount> mounts, String path) {
+        this.store = store;
+        this.mounts = mounts;
+        this.path = path;
+        for (Record.Mount candidate : mounts) {
+            String[] parts = candidate.uri.split("://|/", 3);
+            if (candidate.uri.contains("://") && storeOf(parts[0], parts[1]).equals(store)) {
+                mountsOfStore.add(candidate);
+            }
+        }
+        mountsOfStore.sort(BEST_FIRST);
+        mount = mountOf(path);
+        name = mount == null ? null : move(path, prefixOf(mount), mount.path);
+    }
+
+    /** The one scheme that stands for all schemes of a kind of store. */
+    static String kindOf(String scheme) {
+        String lowerCase = scheme.toLowerCase(Locale.ROOT);
+        return SYNONYMS.getOrDefault(lowerCase, lowerCase);
+    }
+
+    /** A text that is equal for all ways to write the URI of a bucket, a container or a name node. */
+    static String storeOf(String scheme, String authority) {
+        String kind = kindOf(scheme);
+        String place = authority == null ? "" : authority.toLowerCase(Locale.ROOT);
+        if (kind.equals(AZURE)) {
+            place = place.replace(".blob.", ".dfs.");
+        } else {
+            place = place.substring(place.lastIndexOf('@') + 1);
+        }
+        if (kind.equals(HDFS) && !place.matches(".*:[0-9]+")) {
+            place += ":" + HDFS_PORT;
+        }
+        return kind + "://" + place;
+    }
+
+    boolean isMountPoint() {
+        return mount != null && name.equals(mount.path);
+    }
+
+    boolean hasMountOf(Route other) {
+        return Objects.equals(mount, other.mount);
+    }
+
+    /** The edges below this path, at any depth. */
+    Set<String> edges() {
+        Set<String> edges = new TreeSet<>();
+        for (Record.Mount outer : mountsOfStore) {
+            edges.add(prefixOf(outer));
+            for (Record.Mount inner : mounts) {
+                if (contains(outer.path, inner.path)) {
+                    edges.add(move(inner.path, outer.path, prefixOf(outer)));
+                }
+            }
+        }
+        edges.removeIf(edge -> edge.equals(path) || !contains(path, edge) || mountOf(edge) == mountOf(parentOf(edge)));
+        return edges;
+    }
+
+    /** Throws unless the path and all below it have one mount, or none. */
+    void checkNoEdges(String action) throws IOException {
+        for (String edge : edges()) {
+            throw new IOException("cannot " + action + " " + store + path + ", because a mount of Citius begins or ends at "
+                    + edge + ": see `citius mount ls`, and " + action + " the parts on each side by themselves");
+        }
+    }
+
+    /** Throws unless a rename to exactly this target stays within one mount, or outside of all. */
+    void checkRename(Route target) throws IOException {
+        if (!hasMountOf(target) || isMountPoint() || target.isMountPoint()) {
+            throw new IOException("cannot rename " + store + path + " to " + target.path + " across the edge of a mount of"
+                    + " Citius: copy and delete it, or mount a directory above both; see `citius mount ls`");
+        }
+        checkNoEdges("rename");
+        target.checkNoEdges("replace");
+    }
+
+    static String parentOf(String path) {
+        return path.substring(0, Math.max(1, path.lastIndexOf('/')));
+    }
+
+    static String childOf(String directory, String name) {
+        return directory.equals("/") ? "/" + name : directory + "/" + name;
+    }
+
+    private Record.Mount mountOf(String storePath) {
+        for (Record.Mount candidate : mountsOfStore) {
+            if (contains(prefixOf(candidate), storePath)) {
+                String inCitius = move(storePath, prefixOf(candidate), candidate.path);
+                if (mounts.stream().noneMatch(inner -> inner.path.length() > candidate.path.length() && contains(inner.path, inCitius))) {
+                    return candidate;
+                }
+            }
+        }
+        return null;
+    }
+
+    private static String prefixOf(Record.Mount mount) {
+        String[] parts = mount.uri.split("://|/", 3);
+        return parts.length < 3 ? "/" : "/" + parts[2].replaceAll("^/+|/+$", "");
+    }
+
+    private static boolean contains(String directory, String path) {
+        return path.startsWith(directory)
+                && (directory.length() == 1 || path.length() == directory.length() || path.charAt(directory.length()) == '/');
+    }
+
+    /** The path that one at or below a directory has if that directory is somewhere else. */
+    private static String move(String path, String from, String to) {
+        return path.equals(from) ? to : childOf(to, path.substring(childOf(from, "").length()));
+    }
+}

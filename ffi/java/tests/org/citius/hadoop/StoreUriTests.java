@@ -1,0 +1,42 @@
+package org.citius.hadoop;
+
+import static org.junit.jupiter.api.Assertions.assertEquals;
+
+import java.net.URI;
+import java.util.List;
+import org.junit.jupiter.api.Test;
+
+/** The URIs of every kind of store find their mounts. The suite uris has the stores that tests can run. */
+final class StoreUriTests {
+    private static final List<Record.Mount> MOUNTS = List.of(
+            new Record.Mount("/", false, "s3://root/"),
+            new Record.Mount("/folder", false, "/data/bucket"),
+            new Record.Mount("/a-copy", true, "s3://bucket/team"),
+            new Record.Mount("/team", false, "s3a://***@bucket/team/"),
+            new Record.Mount("/google", false, "gcs://bucket"),
+            new Record.Mount("/alibaba", false, "oss://bucket/x"),
+            new Record.Mount("/azure", false, "wasbs://box@one.blob.core.windows.net"),
+            new Record.Mount("/hdfs", false, "hdfs://Node/data"));
+
+    private static void assertName(String expected, String path) {
+        URI uri = URI.create(path);
+        assertEquals(expected, new Route(Route.storeOf(uri.getScheme(), uri.getAuthority()), MOUNTS, uri.getPath()).name, path);
+    }
+
+    @Test
+    void eachUriHasTheMountOfItsOwnStore() {
+        assertName("/", "s3a://root/");
+        assertName("/teams", "s3a://root/teams");
+        assertName(null, "s3a://root/team/a");
+        assertName("/team", "s3://bucket/team");
+        assertName("/team/a", "s3n://bucket/team/a");
+        assertName(null, "s3a://bucket/teams");
+        assertName("/google/team/a", "gs://bucket/team/a");
+        assertName("/alibaba/a", "oss://bucket/x/a");
+        assertName("/azure/a", "abfs://box@one.dfs.core.windows.net/a");
+        assertName(null, "abfs://box@two.dfs.core.windows.net/a");
+        assertName(null, "abfs://other@one.dfs.core.windows.net/a");
+        assertName("/hdfs/a", "hdfs://node:8020/data/a");
+        assertName(null, "hdfs://node:9000/data/a");
+    }
+}
