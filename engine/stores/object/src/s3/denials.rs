@@ -10,7 +10,7 @@ use super::{
 };
 use citius_understore::Error;
 
-/// What a request needs permission for.
+/// The action for which a request needs permission.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Action {
     List,

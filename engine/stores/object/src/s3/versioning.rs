@@ -25,7 +25,7 @@ use citius_understore::{Operation, Result};
 /// How long a check waits for the bucket's setting. The mount works without it.
 const SETTING_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// What a mount knows about the versioning of its bucket.
+/// A mount's knowledge of the versioning of its bucket.
 #[derive(Default)]
 pub(super) struct Versioning {
     is_asked: AtomicBool,
