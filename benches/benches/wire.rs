@@ -109,6 +109,7 @@ fn stat_batch(c: &mut Criterion) {
         is_mount: false,
         attributes: None,
         has_acl: false,
+        etag: None,
         own: Default::default(),
     };
     let reply: Result<BatchReply, _> =

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use citius_rpc::Runtime;
 use citius_understore::{Registry, StorePath, UnderStore, VersionToken};
 use citius_wire::units::PAGE_BYTES;
-use citius_wire::{Claims, Closing, Epoch, Failure, FileKey, MacKey, Member, MountId, Status, Token};
+use citius_wire::{Claims, Closing, Epoch, Failure, FileKey, MacKey, Member, MountId, Published, Status, Token};
 use futures::future::BoxFuture;
 use std::ops::Range;
 use std::path::PathBuf;
@@ -108,8 +108,8 @@ impl HostedAgent {
     }
 
     /// Makes a file visible in the under-store. Its blocks must have been uploaded, except that a small file's only
-    /// block may still be in memory. Returns the cache key of the published version.
-    pub async fn publish(&self, claims: &Arc<Claims>, length: u64, closing: Closing) -> Result<FileKey, Failure> {
+    /// block may still be in memory.
+    pub async fn publish(&self, claims: &Arc<Claims>, length: u64, closing: Closing) -> Result<Published, Failure> {
         self.step(claims, |done| Step::Publish { length, closing: closing.into(), done }).await
     }
 
@@ -123,10 +123,9 @@ impl HostedAgent {
         answer.await.map_err(|_| Failure::new(Status::Unavailable, "the worker is stopping"))?
     }
 
-    /// Maps the key under which a file was written to the key of its published version, if this worker published it
-    /// recently.
-    pub fn published_key(&self, file: FileKey) -> Option<FileKey> {
-        self.0.publisher.published_key(file)
+    /// Returns the result of a write, if this worker published it recently.
+    pub fn published(&self, file: FileKey) -> Option<Published> {
+        self.0.publisher.published(file)
     }
 
     /// Reads a file that is in no under-store, from any worker that has a copy.

@@ -1,17 +1,19 @@
 #!/usr/bin/env python3
 """Measures the S3 endpoint beside other servers, in one run, interleaved. CITIUS_BIN names the program.
 
-    perf/python/s3.py --constant PROGRAM [--only large,small,put,scan] [--rounds 3]
+    perf/python/s3.py --constant PROGRAM [--only large,small,put,scan,files,download,columns,upload] [--rounds 3]
 
 Needs wrk, nginx, the packages boto3 and polars, and `cargo build --release -p citius-benches --example constant`.
 
 The objects lie in a bucket of SeaweedFS that is mounted with the default settings, and are in Citius' cache unless a row says "cold".
 A CPU-second is user and system time of all processes of the server that is asked; its client and its under-store do not count.
+The last four parts compare the endpoint with the same client on the store, 20 ms away, and need neither wrk, nginx nor --constant.
 Each part has a cluster of its own. The part `put` needs about six times --put-mib of disk.
 """
 
 import argparse
 import json
+import multiprocessing
 import os
 import re
 import shutil
@@ -22,6 +24,7 @@ import tempfile
 import time
 import urllib.request
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass, replace
 from functools import partial
@@ -35,7 +38,7 @@ from botocore.credentials import Credentials
 from mount import MIB, QUIET_INTERVAL, STORE_DELAY, row, seconds, write_in_order
 from servers import START_TIMEOUT, Bucket, citius_local, delayed, free_ports, seaweedfs
 
-RANGE_BYTES, SMALL_BYTES, TABLE_COLUMNS = 8 * MIB, 4096, 8
+RANGE_BYTES, SMALL_BYTES, FILE_BYTES, TABLE_COLUMNS = 8 * MIB, 4096, 100_000, 8
 # A server's CPU time includes the clean-up that it does within this time after an upload.
 CLEANUP_INTERVAL = 1
 
@@ -79,9 +82,12 @@ class Rig:
         self.folder, self.tmpfs = [
             Path(stack.enter_context(tempfile.TemporaryDirectory(dir=top))) for top in (None, "/dev/shm")
         ]
+        self.requests = multiprocessing.Value("q")
         others, bucket = children(os.getpid()), stack.enter_context(seaweedfs(self.folder))
         [pid] = children(os.getpid()) - others
-        self.store = Server(stack.enter_context(delayed(bucket, delay)) if delay else bucket, pid)
+        self.store = Server(
+            stack.enter_context(delayed(bucket, delay, requests=self.requests)) if delay else bucket, pid
+        )
         self.citius = stack.enter_context(citius_local(self.folder, memory_mib, "--hugepage-pool=false"))
         self.citius.mount("/cached", self.store.bucket, sync_interval=None)
         variables = self.citius.json("s3", "env")
@@ -244,6 +250,11 @@ def put(stack: ExitStack, options: argparse.Namespace) -> None:
         compare(f"PUT of {options.put_mib} MiB in {name} parts of 8 MiB: boto3 to `citius cp`", "MiB", own, base)
 
 
+def polars_options(bucket: Bucket) -> dict:
+    keys = {"aws_access_key_id": bucket.key, "aws_secret_access_key": bucket.secret, "aws_region": bucket.region}
+    return {"aws_endpoint_url": bucket.endpoint, "aws_allow_http": "true", **keys}
+
+
 def scan(stack: ExitStack, options: argparse.Namespace) -> None:
     rig = Rig(stack, options, 2 * options.table_mib + 512, STORE_DELAY)
     # It starts threads, so it is imported after the proxy has forked.
@@ -261,12 +272,8 @@ def scan(stack: ExitStack, options: argparse.Namespace) -> None:
         return table.select(polars.all().bitwise_xor()).collect(engine="streaming").rows()
 
     def speed(bucket: Bucket) -> float:
-        keys = {"aws_access_key_id": bucket.key, "aws_secret_access_key": bucket.secret, "aws_region": bucket.region}
         began = time.perf_counter()
-        assert (
-            query(f"s3://{bucket.name}", {"aws_endpoint_url": bucket.endpoint, "aws_allow_http": "true", **keys})
-            == expected
-        )
+        assert query(f"s3://{bucket.name}", polars_options(bucket)) == expected
         return options.table_mib / (time.perf_counter() - began)
 
     def once() -> list[float]:
@@ -283,9 +290,84 @@ def scan(stack: ExitStack, options: argparse.Namespace) -> None:
         ratio(f"{title}, {state}: citius to the store, {STORE_DELAY * 1000:.0f} ms away", "MiB/s", own, straight)
 
 
+def beside_the_store(rig: Rig, title: str, unit: str, amount: float, work: Callable[[Bucket], object]) -> None:
+    """Runs the same client on the endpoint, with an empty cache, and on the store."""
+
+    def once(server: Server) -> tuple[float, int]:
+        rig.citius.run("free", "/cached")
+        time.sleep(QUIET_INTERVAL)
+        before = rig.requests.value
+        return amount / seconds(partial(work, server.bucket)), rig.requests.value - before
+
+    rounds = [[once(server) for server in (rig.endpoint, rig.store)] for _ in range(rig.options.rounds)]
+    (own, own_requests), (base, base_requests) = [zip(*side) for side in zip(*rounds)]
+    ratio(f"{title}: citius to the store, {STORE_DELAY * 1000:.0f} ms away", unit, own, base)
+    row("requests to the store", f"{statistics.median(own_requests):,.0f} and {statistics.median(base_requests):,.0f}")
+
+
+def files(stack: ExitStack, options: argparse.Namespace) -> None:
+    rig, names = Rig(stack, options, 1024, STORE_DELAY), [f"{number:06}" for number in range(options.cold_files)]
+    writer, content = client(rig.store.bucket), os.urandom(FILE_BYTES)
+    with ThreadPoolExecutor(10) as threads:
+        list(threads.map(lambda name: writer.put_object(Bucket=rig.store.bucket.name, Key=name, Body=content), names))
+    clients = {server.bucket: client(server.bucket) for server in (rig.endpoint, rig.store)}
+
+    def read(bucket: Bucket) -> None:
+        for name in names:
+            assert clients[bucket].get_object(Bucket=bucket.name, Key=name)["Body"].read() == content
+
+    beside_the_store(rig, f"boto3 gets {len(names)} cold files of 100 KB in order", "files/s", len(names), read)
+
+
+def download(stack: ExitStack, options: argparse.Namespace) -> None:
+    rig = Rig(stack, options, options.cold_mib + 512, STORE_DELAY)
+    write_in_order(open, rig.tmpfs / "large", options.cold_mib)
+    client(rig.store.bucket).upload_file(rig.tmpfs / "large", rig.store.bucket.name, "large")
+
+    def read(bucket: Bucket) -> None:
+        with open(os.devnull, "wb") as sink:
+            client(bucket).download_fileobj(bucket.name, "large", sink)
+
+    beside_the_store(rig, f"boto3 downloads {options.cold_mib} MiB, cold", "MiB/s", options.cold_mib, read)
+
+
+def columns(stack: ExitStack, options: argparse.Namespace) -> None:
+    rig = Rig(stack, options, 2 * options.table_mib + 512, STORE_DELAY)
+    # It starts threads, so it is imported after the proxy has forked.
+    import polars
+
+    rows = polars.int_range(options.table_mib * MIB // (TABLE_COLUMNS * 8))
+    table = polars.select(**{f"c{column}": rows.hash(column) for column in range(TABLE_COLUMNS)})
+    table.write_parquet(rig.tmpfs / "table.parquet")
+    client(rig.store.bucket).upload_file(rig.tmpfs / "table.parquet", rig.store.bucket.name, "table.parquet")
+    two = polars.col("c1", "c5").bitwise_xor()
+    expected = table.select(two).rows()
+
+    def read(bucket: Bucket) -> None:
+        scanned = polars.scan_parquet(f"s3://{bucket.name}/table.parquet", storage_options=polars_options(bucket))
+        assert scanned.select(two).collect(engine="streaming").rows() == expected
+
+    # The first scan of an endpoint sets up the client of polars.
+    [read(server.bucket) for server in (rig.endpoint, rig.store)]
+    title = f"polars reads 2 of {TABLE_COLUMNS} cold columns of {options.table_mib} MiB"
+    beside_the_store(rig, title, "MiB/s", 2 * options.table_mib / TABLE_COLUMNS, read)
+
+
+def upload(stack: ExitStack, options: argparse.Namespace) -> None:
+    rig = Rig(stack, options, 3 * options.put_mib + 512, STORE_DELAY)
+    write_in_order(open, rig.tmpfs / "written", options.put_mib)
+    # The first write into a bucket waits for its volumes.
+    client(rig.store.bucket).put_object(Bucket=rig.store.bucket.name, Key="first", Body=bytes(MIB))
+
+    def write(bucket: Bucket) -> None:
+        client(bucket).upload_file(rig.tmpfs / "written", bucket.name, "written")
+
+    beside_the_store(rig, f"boto3 uploads {options.put_mib} MiB", "MiB/s", options.put_mib, write)
+
+
 def main() -> None:
     parts, programs = (
-        {part.__name__: part for part in [large, small, put, scan]},
+        {part.__name__: part for part in [large, small, put, scan, files, download, columns, upload]},
         {"wrk": [large, small], "nginx": [large], "constant": [small]},
     )
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
@@ -299,6 +381,8 @@ def main() -> None:
         "large-connections": 8,
         "small-objects": 500,
         "small-connections": 32,
+        "cold-files": 1000,
+        "cold-mib": 1024,
     }
     for name, default in {**sizes, "put-mib": 1024, "table-mib": 256, "table-files": 64}.items():
         parser.add_argument(f"--{name}", type=int, default=default, metavar="N", help="default: %(default)s")

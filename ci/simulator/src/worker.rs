@@ -146,10 +146,7 @@ impl Worker {
             Kind::Publish => {
                 let Publish { handle, length, closing } = head.read::<Publish>()?;
                 let claims = session.claims(handle);
-                let published = closing.reply();
-                reply.when_done::<Publish>(
-                    async move { self.agent.publish(&claims, length, closing).await.map(published) },
-                );
+                reply.when_done::<Publish>(async move { self.agent.publish(&claims, length, closing).await });
             }
             Kind::Commit => {
                 let file = session.claims(head.read::<Commit>()?.handle).file;
@@ -185,21 +182,20 @@ impl Worker {
     async fn put(&self, put: Put) -> Result<Published, Failure> {
         let claims = self.right_of(&put.capability)?;
         let content = Bytes::from(put.content);
-        let published = put.closing.reply();
         if put.incarnation != self.member.incarnation {
             return Err(Failure::new(Status::Aborted, "the worker was restarted"));
         }
-        if let Some(file) = self.agent.published_key(claims.file) {
-            return Ok(published(file));
+        if let Some(published) = self.agent.published(claims.file) {
+            return Ok(published);
         }
         let length = content.len() as u64;
         self.memory.write(&claims, 0, content);
         match claims.origin {
             Origin::Writer { write_type: WriteType::MustCache, .. } => {}
             Origin::Writer { write_type: WriteType::AsyncThrough, .. } => self.commit(claims.file).await,
-            _ => return self.agent.publish(&claims, length, put.closing).await.map(published),
+            _ => return self.agent.publish(&claims, length, put.closing).await,
         }
-        Ok(published(claims.file))
+        Ok(Published::of(claims.file))
     }
 
     async fn commit(&self, file: FileKey) {

@@ -18,7 +18,7 @@ use std::sync::Mutex;
 /// The kinds of requests that have no case here: the handshake, the sign-in, and requests to workers. Workers know no
 /// users; `engine/tests/worker` tests their capabilities.
 const OTHER_KINDS: &str = "Hello Proof SignIn Attach Detach Read Write Seal Stage Publish Free Resident Map MapWrite Staged Counters Load \
-                           StageCopy Recall Commit Patch Put Get MapFile ReadAhead FindSource JoinFiles";
+                           StageCopy Recall Commit Patch Put Get MapFile ReadAhead FindSource JoinFiles Describe";
 const KEY: FileKey = FileKey([1; 16]);
 const WORKER: WorkerId = WorkerId(1);
 const RUN: Incarnation = Incarnation(1);
@@ -163,6 +163,7 @@ const CASES: &[(&str, Build)] = &[
     ("reader", |s| object(S::OpenUploads(s.get("dir"), s.upload()))),
     ("superuser", |_| object(S::ExpiredUploads(0))),
     ("administrator", |_| object(S::Keys)),
+    ("superuser | InvalidArgument", |s| object(S::OpenVersionId(s.get("file"), "1".into()))),
     ("reader file:r | VersionChanged", |s| object(S::StoredMetadata(s.get("file"), KEY, TagLookup::Always))),
     ("server", |_| object(S::MetadataOfWrite { id: KEY, is_copy: false })),
 

@@ -494,7 +494,11 @@ impl Protocol for Bucket {
             _ => {}
         }
         let version = if fault == RequestFault::OtherVersion { to_etag(u64::MAX) } else { found };
-        unless_lost(fault, key, Content { range: sent, version, digest, chunks: stream::iter(chunks).boxed() })
+        unless_lost(
+            fault,
+            key,
+            Content { range: sent, version, digest, headers: Default::default(), chunks: stream::iter(chunks).boxed() },
+        )
     }
 
     /// The objects of this bucket have none.

@@ -10,6 +10,7 @@ mod dirty_files;
 mod drain;
 mod group_commit;
 mod handover;
+mod headers;
 mod holders;
 mod master;
 mod peers;
@@ -26,6 +27,7 @@ pub(crate) use access::run_access_checks;
 pub(crate) use clock::report_wall_clock;
 pub(crate) use copy::run_copier;
 pub(crate) use handover::HeldBlock;
+pub(crate) use headers::{HeaderCache, stored_version};
 pub(crate) use holders::Holder;
 pub(crate) use persist::run_persister;
 pub(crate) use publication::{CopiedRange, CopySource};
@@ -78,6 +80,7 @@ pub(crate) struct SharedWorkerState {
     pub(crate) runtime: Handle,
     pub(crate) master: MasterClient,
     pub(crate) publisher: Publisher,
+    pub(crate) headers: Arc<HeaderCache>,
     shared_syncs: SharedSyncs,
     pub(crate) cache: Arc<SharedCache>,
     pub(crate) journal: Box<dyn JournaledBlocks>,
@@ -146,6 +149,7 @@ impl SharedWorkerState {
             runtime: config.runtime,
             master: MasterClient::new(config.network, config.master, config.cluster, config.token.clone(), client),
             publisher: Publisher::default(),
+            headers: Arc::new(HeaderCache::new(config.memory_bytes)),
             shared_syncs: SharedSyncs::default(),
             cache: config.cache,
             journal: config.journal,

@@ -22,11 +22,11 @@ use citius_understore::{
 };
 use citius_wire::{
     Attributes, Failure, FileKey, MountId, ObjectOperation, ObjectOutcome, Operation, Outcome, Properties,
-    SYMLINK_MODE, Status, WriterAttributes,
+    SYMLINK_MODE, Status, TAGS_PROPERTY, WriterAttributes,
 };
 use std::ops::Range;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 /// How long each step of writing a file to its under-store tries to reach the master before it fails.
 pub(super) const MASTER_TIMEOUT: Duration = Duration::from_secs(60);
@@ -94,6 +94,9 @@ pub(super) struct Publication<'a> {
     staged: Option<(Arc<dyn UnderStore>, StagedWrite)>,
     is_upload_logged: bool,
     metadata: Metadata,
+    /// The headers of the object, unless it has taken some from the source of a copy.
+    headers: Option<Properties>,
+    encryption: Properties,
     /// Small files are written in batches that share their fsyncs. This is the permit of this file's batch, which is
     /// held until the file is published.
     turn: Turn,
@@ -116,6 +119,8 @@ impl<'a> Publication<'a> {
             staged: None,
             is_upload_logged: false,
             metadata: Metadata::Unknown,
+            headers: None,
+            encryption: Properties::new(),
             turn: Turn::default(),
         }
     }
@@ -153,6 +158,9 @@ impl<'a> Publication<'a> {
             Metadata::Unknown | Metadata::Set => None,
         };
         self.metadata = Metadata::Set;
+        if is_object && !is_copy && metadata.is_some() {
+            self.headers.clone_from(&metadata);
+        }
         let staged = self.begin().await?;
         metadata.iter().for_each(|metadata| staged.set_metadata(metadata));
         Ok(staged)
@@ -310,17 +318,35 @@ impl<'a> Publication<'a> {
             published.map_err(|_| cancelled())?.0
         } else {
             let published = staged.publish(&condition).await;
+            self.encryption = staged.take_encryption();
             (staged, published)
         };
         self.staged = published.is_err().then_some((store, staged));
         published
     }
 
+    /// How the bucket has encrypted the published file.
+    pub(super) fn encryption(&self) -> &Properties {
+        &self.encryption
+    }
+
+    /// Caches the headers of the published object. The masters have its tags, which can change.
+    fn cache_headers(&self, version: FileKey) {
+        let Some(mut headers) = self.headers.clone() else { return };
+        headers.retain(|(name, _)| name != TAGS_PROPERTY && self.encryption.iter().all(|(own, _)| own != name));
+        headers.extend(self.encryption.iter().cloned());
+        let now_ms = UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64;
+        self.worker_state.headers.insert(version, headers, now_ms);
+    }
+
     /// Has the master log that the file is in its under-store. Returns the cache key of the published version.
     pub(super) async fn log_done(&self, token: &VersionToken, timeout: Duration) -> Result<FileKey, Failure> {
         let done = Operation::PublishDone { file: self.id, token: token.as_bytes().to_vec() };
         match self.worker_state.master.operate(done, timeout).await? {
-            Outcome::Persisted { file } => Ok(file),
+            Outcome::Persisted { file } => {
+                self.cache_headers(file);
+                Ok(file)
+            }
             other => Err(unexpected_outcome(&other, self.id)),
         }
     }

@@ -27,7 +27,10 @@ use crate::shard::keeps_blocks;
 use bytes::Bytes;
 use citius_rpc::{Backoff, Tokio};
 use citius_understore::{Condition, Settled, StagedRecord, VersionToken};
-use citius_wire::{Attributes, Claims, Closing, Failure, FileKey, Operation, PUT_BYTES_MAX, Status, WriterAttributes};
+use citius_wire::{
+    Attributes, Claims, Closing, Failure, FileKey, Operation, PUT_BYTES_MAX, Published, Status, WriterAttributes,
+    etag_of_token,
+};
 use std::collections::HashMap;
 use std::ops::Range;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -64,19 +67,14 @@ pub(crate) enum Step {
     /// Has the under-store copy another file.
     Copy { source: CopySource, done: oneshot::Sender<Result<(), Failure>> },
     /// Makes the file visible after all blocks are staged.
-    Publish {
-        length: u64,
-        closing: Box<Closing>,
-        /// Receives the file's new key.
-        done: oneshot::Sender<Result<FileKey, Failure>>,
-    },
+    Publish { length: u64, closing: Box<Closing>, done: oneshot::Sender<Result<Published, Failure>> },
 }
 
 impl Step {
-    fn succeed(self, key: FileKey) {
+    fn succeed(self, published: Published) {
         match self {
             Self::Stage { done, .. } | Self::Copy { done, .. } => drop(done.send(Ok(()))),
-            Self::Publish { done, .. } => drop(done.send(Ok(key))),
+            Self::Publish { done, .. } => drop(done.send(Ok(published))),
         }
     }
 
@@ -93,16 +91,16 @@ impl Step {
 #[derive(Default)]
 pub(crate) struct Publisher {
     files: Mutex<HashMap<FileKey, mpsc::Sender<Step>>>,
-    /// New keys of recently published files, for writers that retry because the reply was lost: the newer ones, and
+    /// Results of recently published files, for writers that retry because the reply was lost: the newer ones, and
     /// the older ones.
-    published: Mutex<[HashMap<FileKey, FileKey>; 2]>,
+    published: Mutex<[HashMap<FileKey, Published>; 2]>,
 }
 
 impl Publisher {
     /// Sends a step to the task of its file. The first step starts the task. Never blocks, so shards may call it.
     pub(crate) fn step(&self, worker_state: &Arc<SharedWorkerState>, claims: &Arc<Claims>, step: Step) {
-        if let Some(key) = self.published_key(claims.file) {
-            return step.succeed(key);
+        if let Some(published) = self.published(claims.file) {
+            return step.succeed(published);
         }
         let mut files = self.files.lock().unwrap_or_else(PoisonError::into_inner);
         let sender = match files.get(&claims.file) {
@@ -145,17 +143,17 @@ impl Publisher {
         }
     }
 
-    /// The new key of a file that was published here recently.
-    pub(crate) fn published_key(&self, file: FileKey) -> Option<FileKey> {
-        self.published.lock().unwrap_or_else(PoisonError::into_inner).iter().find_map(|keys| keys.get(&file).copied())
+    /// The result for a file that was published here recently.
+    pub(crate) fn published(&self, file: FileKey) -> Option<Published> {
+        self.published.lock().unwrap_or_else(PoisonError::into_inner).iter().find_map(|keys| keys.get(&file).cloned())
     }
 
-    fn record_published(&self, file: FileKey, key: FileKey) {
+    fn record_published(&self, file: FileKey, published: Published) {
         let [newer, older] = &mut *self.published.lock().unwrap_or_else(PoisonError::into_inner);
         if newer.len() >= PUBLISHED_MAX {
             *older = std::mem::take(newer);
         }
-        newer.insert(file, key);
+        newer.insert(file, published);
     }
 
     /// Aborts the publication of a file, on request of the master. The task finishes the steps that it already has, and
@@ -374,7 +372,7 @@ impl WrittenFile<'_> {
         Ok(())
     }
 
-    async fn publish(&mut self, length: u64, attributes: Attributes) -> Result<FileKey, Failure> {
+    async fn publish(&mut self, length: u64, attributes: Attributes) -> Result<Published, Failure> {
         if length != self.length {
             self.check_not_aborted().await?;
             return Err(Failure::new(
@@ -385,8 +383,8 @@ impl WrittenFile<'_> {
         let file = self.claims.file;
         // From here on the log may have the intent, even if the reply is lost.
         let record = self.unsettled_intent.insert(self.publication.seal().await?);
-        let given =
-            (!attributes.is_empty()).then(|| Box::new(WriterAttributes { user: self.claims.user.clone(), attributes }));
+        let has_attributes = !attributes.is_empty();
+        let given = has_attributes.then(|| Box::new(WriterAttributes { user: self.claims.user.clone(), attributes }));
         let logged = self.publication.log_intent(record, length, given).await;
         let record = record.clone();
         let condition = match logged {
@@ -413,14 +411,17 @@ impl WrittenFile<'_> {
         };
         self.unsettled_intent = None;
         let key = self.publication.log_done(&token, SETTLE_TIMEOUT).await?;
+        let etag = etag_of_token(token.as_bytes()).map(str::to_owned);
+        let published =
+            Published { file: key, has_attributes, etag, encryption: self.publication.encryption().clone() };
         // First, so that a repeated `Put` finds either the block or the key.
-        self.worker_state.publisher.record_published(file, key);
+        self.worker_state.publisher.record_published(file, published.clone());
         if keeps_blocks(self.claims) {
             self.worker_state.shards.rekey(file, key);
         } else {
             self.worker_state.shards.drop_file(file);
         }
-        Ok(key)
+        Ok(published)
     }
 
     /// Publishes the staged write. If the store's reply leaves the outcome open, determines it within the time that a

@@ -18,10 +18,10 @@ use crate::shard::{AttachedFile, Handles};
 use crate::shard::{Shard, WarmRead};
 use crate::tier::mem::Changes;
 use citius_wire::{
-    Attach, Attached as AttachedReply, CAPABILITY_BYTES_MAX, COPIED_RANGES_MAX, Commit, CountersRequest, Detach, Done,
-    Failure, FindSource, FrameBuffer, FrameError, Free, Get, Head, JoinFiles, Kind, Load, Map, MapFile, MapWrite,
-    PATCH_BYTES_MAX, PATCH_RANGES_MAX, PAYLOAD_BYTES_MAX, PRELUDE_BYTES, PUT_BYTES_MAX, Patch, Patched, Publish, Put,
-    Read, ReadAhead, Recall, Request, Resident, Role, Seal, Stage, StageCopy, Staged, Status, Write,
+    Attach, Attached as AttachedReply, CAPABILITY_BYTES_MAX, COPIED_RANGES_MAX, Commit, CountersRequest, Describe,
+    Detach, Done, Failure, FindSource, FrameBuffer, FrameError, Free, Get, Head, JoinFiles, Kind, Load, Map, MapFile,
+    MapWrite, PATCH_BYTES_MAX, PATCH_RANGES_MAX, PAYLOAD_BYTES_MAX, PRELUDE_BYTES, PUT_BYTES_MAX, Patch, Patched,
+    Publish, Put, Read, ReadAhead, Recall, Request, Resident, Role, Seal, Stage, StageCopy, Staged, Status, Write,
 };
 use futures::future::{Either, LocalBoxFuture, select};
 use std::cell::{Cell, RefCell};
@@ -313,14 +313,12 @@ impl Connection {
                 id,
                 head.read::<Publish>()?,
                 |request| request.handle,
-                |shard, file, request| async move {
-                    let published = request.closing.reply();
-                    shard.publish(&file, request.length, request.closing).await.map(published)
-                },
+                |shard, file, request| async move { shard.publish(&file, request.length, request.closing).await },
             ),
             Kind::Patch => self.patch(shard, id, head.read()?),
             Kind::Put => self.put(shard, id, head.read()?),
             Kind::Load => self.load(shard, id, head.read()?),
+            Kind::Describe => self.describe(shard, id, head.read()?),
             Kind::Free => self.spawn_request(
                 shard,
                 id,
@@ -360,8 +358,7 @@ impl Connection {
     fn put(self: &Rc<Self>, shard: &Rc<Shard>, id: u64, request: Put) {
         let held = ExpectedReply::new(self, request.content.len());
         self.spawn_task(shard, Kind::Put, id, async move |this: Rc<Self>, shard: Rc<Shard>| {
-            let published = request.closing.reply();
-            let result = shard.put(request).await.map(published);
+            let result = shard.put(request).await;
             drop(held);
             this.answer::<Put>(&shard, id, &result);
         });
@@ -427,6 +424,12 @@ impl Connection {
                 shard.load(&Rc::new(file), request.index, request.reason).await.map(|()| Done {})
             };
             this.answer::<Load>(&shard, id, &load.await);
+        });
+    }
+
+    fn describe(self: &Rc<Self>, shard: &Rc<Shard>, id: u64, request: Describe) {
+        self.spawn_task(shard, Kind::Describe, id, async move |this: Rc<Self>, shard: Rc<Shard>| {
+            this.answer::<Describe>(&shard, id, &shard.describe(request).await);
         });
     }
 

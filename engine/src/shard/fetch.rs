@@ -20,7 +20,7 @@ use super::relay::explain;
 use super::write::stopping;
 use super::{AttachedFile, BlockRange};
 use super::{Shard, add};
-use crate::agent::subject_of;
+use crate::agent::{HeaderCache, stored_version, subject_of};
 use crate::cache::{EntryId, Event, FilePath, Purpose};
 use crate::executor::{Queue, catch_panic};
 use crate::fault;
@@ -30,7 +30,7 @@ use crate::tier::mem::{self, Memory};
 use citius_slow_log::Timer;
 use citius_understore::{FetchJob, ReadSink, Stability, UnderStore};
 use citius_wire::units::GRAIN_BYTES;
-use citius_wire::{BlockId, Failure, Origin, Status};
+use citius_wire::{BlockId, Claims, Describe, Described, Failure, Origin, Properties, Status};
 use rustix::io::Errno;
 use std::ops::Range;
 use std::rc::Rc;
@@ -491,6 +491,20 @@ impl Shard {
         }
     }
 
+    /// Handles [`Describe`].
+    ///
+    /// # Errors
+    /// `VersionChanged`; `UnderStore` if the headers are not cached, and the bucket does not tell them.
+    pub(crate) async fn describe(&self, request: Describe) -> Result<Described, Failure> {
+        let file = AttachedFile::check(&request.file.capability, &self.view().keys, self.now_ms())?;
+        let version = stored_version(&file.claims).ok_or_else(|| version_changed(&file))?;
+        let headers = match self.worker_state()?.headers.get(version, &request) {
+            Some(headers) => headers,
+            None => self.on_agent(move |agent| async move { agent.look_up_headers(version, request).await }).await?,
+        };
+        Ok(Described { headers })
+    }
+
     async fn read_remote(
         &self,
         file: &AttachedFile,
@@ -505,13 +519,14 @@ impl Shard {
         let (loaned, loan) = self.loans.lend(into).map_err(|_| busy())?;
         let crcs = Arc::new(Mutex::new(Vec::new()));
         let (sender, receiver) = oneshot::channel();
+        let headers = Arc::clone(&self.worker_state()?.headers);
         let job = FetchJob {
             store: Arc::clone(store),
             path: file.path.clone(),
             token,
             range: offset..offset + length,
             is_whole: offset == 0 && length == file.claims.length,
-            sink: Box::new(PageSink::new(loaned, offset, &crcs)),
+            sink: Box::new(PageSink::new(loaned, offset, &crcs, &file.claims, headers)),
             done: Box::new(move |result| drop(sender.send(result))),
         };
         self.bridge.fetch(job).map_err(|rejected| rejected.error.to_failure(READING, &file.claims.path))?;
@@ -572,11 +587,20 @@ struct PageSink {
     at: usize,
     crcs: SectorCrcs,
     out: Arc<Mutex<Vec<u32>>>,
+    claims: Arc<Claims>,
+    headers: Arc<HeaderCache>,
 }
 
 impl PageSink {
-    fn new(loaned: mem::LoanedRange, start: u64, out: &Arc<Mutex<Vec<u32>>>) -> Self {
-        Self { crcs: SectorCrcs::with_capacity(loaned.len()), loaned, start, at: 0, out: Arc::clone(out) }
+    fn new(
+        loaned: mem::LoanedRange,
+        start: u64,
+        out: &Arc<Mutex<Vec<u32>>>,
+        claims: &Arc<Claims>,
+        headers: Arc<HeaderCache>,
+    ) -> Self {
+        let crcs = SectorCrcs::with_capacity(loaned.len());
+        Self { crcs, loaned, start, at: 0, out: Arc::clone(out), claims: Arc::clone(claims), headers }
     }
 }
 
@@ -590,6 +614,12 @@ impl ReadSink for PageSink {
         self.crcs.push(bytes);
         self.loaned.bytes_mut()[self.at..end].copy_from_slice(bytes);
         self.at = end;
+    }
+
+    fn receive_headers(&mut self, metadata: Properties, mtime_ms: i64) {
+        if let Some(version) = stored_version(&self.claims) {
+            self.headers.insert(version, metadata, u64::try_from(mtime_ms).unwrap_or(0));
+        }
     }
 }
 

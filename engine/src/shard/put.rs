@@ -1,15 +1,15 @@
 //! Writes a whole small file with a single request, which runs all the steps that a larger write requests separately.
 
 use super::{AttachedFile, Shard};
-use citius_wire::{BlockId, Failure, FileKey, Origin, Put, Status, WriteType};
+use citius_wire::{BlockId, Failure, Origin, Published, Put, Status, WriteType};
 use std::rc::Rc;
 
 impl Shard {
-    /// Handles [`Put`]: writes a whole small file, and returns the key under which it is cached.
+    /// Handles [`Put`]: writes a whole small file.
     ///
     /// # Errors
     /// `Aborted` if this worker has restarted since the write was assigned to it; otherwise the failure of any step.
-    pub(crate) async fn put(self: &Rc<Self>, request: Put) -> Result<FileKey, Failure> {
+    pub(crate) async fn put(self: &Rc<Self>, request: Put) -> Result<Published, Failure> {
         let Put { capability, incarnation, must_sync, content, closing } = request;
         let file = Rc::new(AttachedFile::check(&capability, &self.view().keys, self.now_ms())?);
         let claims = file.for_writing()?;
@@ -20,8 +20,8 @@ impl Shard {
             return Err(Failure::new(Status::Aborted, words));
         }
         // The request may be a retry, so skip the steps that an earlier attempt has completed.
-        if let Some(key) = worker_state.publisher.published_key(claims.file) {
-            return Ok(key);
+        if let Some(published) = worker_state.publisher.published(claims.file) {
+            return Ok(published);
         }
         let is_sealed = self.blocks.borrow().stat(BlockId { file: claims.file, index: 0 }).is_some();
         if length > 0 && !is_sealed {
@@ -33,10 +33,10 @@ impl Shard {
         }
         drop(content);
         match claims.origin {
-            Origin::Writer { write_type: WriteType::MustCache, .. } => Ok(claims.file),
+            Origin::Writer { write_type: WriteType::MustCache, .. } => Ok(Published::of(claims.file)),
             Origin::Writer { write_type: WriteType::AsyncThrough, .. } => {
                 self.journal(&file, 0)?;
-                self.commit(&file, must_sync).await.map(|()| claims.file)
+                self.commit(&file, must_sync).await.map(|()| Published::of(claims.file))
             }
             _ => self.publish(&file, length as u64, closing).await,
         }

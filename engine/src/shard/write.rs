@@ -29,7 +29,9 @@ use crate::io_queue::SpanMut;
 use crate::tier::mem::{BlockMem, LocalWrite, MemError, Memory};
 use citius_slow_log::Timer;
 use citius_wire::units::{BLOCK_BYTES_DEFAULT, PAGE_BYTES, is_packed};
-use citius_wire::{BlockId, Claims, Closing, Failure, FileKey, Origin, Stage, Status, TRANSFER_BYTES_MAX, WriteType};
+use citius_wire::{
+    BlockId, Claims, Closing, Failure, FileKey, Origin, Published, Stage, Status, TRANSFER_BYTES_MAX, WriteType,
+};
 use std::cell::RefCell;
 use std::collections::hash_map::{Entry, HashMap};
 use std::ops::Range;
@@ -664,12 +666,13 @@ impl Shard {
         file: &AttachedFile,
         length: u64,
         closing: Closing,
-    ) -> Result<FileKey, Failure> {
+    ) -> Result<Published, Failure> {
         let _timer = Timer::start("publish", || subject_of(&file.claims));
-        let key = self.publisher_step(file, |done| Step::Publish { length, closing: closing.into(), done }).await?;
+        let published =
+            self.publisher_step(file, |done| Step::Publish { length, closing: closing.into(), done }).await?;
         let block_bytes = citius_wire::units::BLOCK_BYTES_DEFAULT;
-        self.join_in_a_pause(Layout { key, place: file.claims.place, length, block_bytes });
-        Ok(key)
+        self.join_in_a_pause(Layout { key: published.file, place: file.claims.place, length, block_bytes });
+        Ok(published)
     }
 
     /// Sends a step to the publisher, and waits for its result.

@@ -18,6 +18,7 @@ use crate::cluster::Counters as CountersReply;
 use crate::codec::Request;
 use crate::frame::Kind;
 use crate::ids::{FileKey, Handle, Incarnation, WorkerId};
+use crate::objects::Properties;
 use crate::writes::Closing;
 use core::fmt;
 use core::ops::Range;
@@ -332,6 +333,19 @@ pub struct Published {
     /// Whether it has got [`Closing::attributes`]. A worker of an earlier release ignores them.
     #[rkyv(with = Added<33>)]
     pub has_attributes: bool,
+    /// The ETag that its bucket has given it, without quotes.
+    #[rkyv(with = Added<83>)]
+    pub etag: Option<String>,
+    /// The properties that say how its bucket has encrypted it.
+    #[rkyv(with = Added<84>)]
+    pub encryption: Properties,
+}
+
+impl Published {
+    /// The reply for a file about which nothing but its key is to be said.
+    pub const fn of(file: FileKey) -> Self {
+        Self { file, has_attributes: false, etag: None, encryption: Vec::new() }
+    }
 }
 
 impl Request for Publish {
@@ -465,6 +479,32 @@ impl fmt::Debug for Load {
 impl Request for Load {
     const KIND: Kind = Kind::Load;
     type Reply = Done;
+}
+
+/// Requests the headers of an object in a bucket. A worker caches those that arrive with content, so it goes to the
+/// owner of a block that was just read. If the worker has none that are current, it asks the master.
+#[derive(Archive, Serialize, Deserialize, Clone, Debug)]
+pub struct Describe {
+    /// The object.
+    pub file: Attach,
+    /// Its path in the namespace.
+    pub path: String,
+    /// Its modification time. A rewrite with the same content keeps the version, so older headers are not used.
+    pub modified_ms: u64,
+    /// A hash of the properties that the masters keep for it, which reveals changes of its tags.
+    pub properties_hash: u64,
+}
+
+/// Answers [`Describe`].
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
+pub struct Described {
+    /// The object's metadata, with either its tags or their [number](crate::TAG_COUNT_PROPERTY).
+    pub headers: Properties,
+}
+
+impl Request for Describe {
+    const KIND: Kind = Kind::Describe;
+    type Reply = Described;
 }
 
 /// Drops the clean blocks of a file from the cache of this shard.

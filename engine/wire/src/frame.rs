@@ -135,6 +135,8 @@ kinds! {
     FindSource = 44,
     /// Has a worker keep its large files ready for passthrough (Unix socket only).
     JoinFiles = 45,
+    /// Requests the headers of an object in a bucket.
+    Describe = 46,
 }
 
 /// Flag bits of a frame.

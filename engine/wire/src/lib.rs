@@ -126,11 +126,11 @@ pub use cluster::{
 pub use codec::{Encoder, FrameBuffer, Head, Request};
 pub use consistency::{Consistency, NamePatterns};
 pub use data::{
-    Attach, Attached, COPIED_RANGES_MAX, Commit, CopiedRange, CountersRequest, Detach, Done, FindSource, FoundSource,
-    Free, Freed, Get, JoinFiles, Load, LoadReason, Map, MapFile, MapMode, MapWrite, Mapped, PATCH_BYTES_MAX,
-    PATCH_RANGES_MAX, PUT_BYTES_MAX, Patch, Patched, PatchedBlock, Publish, Published, Put, Read, ReadAhead, ReadMode,
-    ReadReply, ReadReplyView, Recall, Recalled, Resident, ResidentBlock, ResidentReply, Seal, Stage, StageCopy, Staged,
-    TRANSFER_BYTES_MAX, Write,
+    Attach, Attached, COPIED_RANGES_MAX, Commit, CopiedRange, CountersRequest, Describe, Described, Detach, Done,
+    FindSource, FoundSource, Free, Freed, Get, JoinFiles, Load, LoadReason, Map, MapFile, MapMode, MapWrite, Mapped,
+    PATCH_BYTES_MAX, PATCH_RANGES_MAX, PUT_BYTES_MAX, Patch, Patched, PatchedBlock, Publish, Published, Put, Read,
+    ReadAhead, ReadMode, ReadReply, ReadReplyView, Recall, Recalled, Resident, ResidentBlock, ResidentReply, Seal,
+    Stage, StageCopy, Staged, TRANSFER_BYTES_MAX, Write,
 };
 pub use deferrable::DeferrableChange;
 pub use frame::{
@@ -169,9 +169,10 @@ pub use meta::{
 };
 pub use mounts::{MountInfo, without_file_scheme};
 pub use objects::{
-    AccessKey, Expected, IMPLIED_PROPERTY, ObjectChange, ObjectOperation, ObjectOutcome, PART_NUMBER_MAX,
-    PARTS_PROPERTY, Part, Properties, TAGS_PROPERTY, TagLookup, UPLOAD_FILE_PREFIX, UPLOADS_LISTED_MAX, Upload,
-    UploadName, UploadPhase, WriteTerms, is_part_name,
+    AccessKey, ENCRYPTION_PROPERTY, Expected, IMPLIED_PROPERTY, ObjectChange, ObjectOperation, ObjectOutcome,
+    PART_NUMBER_MAX, PARTS_PROPERTY, Part, Properties, STORAGE_CLASS_PROPERTY, TAG_COUNT_PROPERTY, TAGS_PROPERTY,
+    TagLookup, UPLOAD_FILE_PREFIX, UPLOADS_LISTED_MAX, Upload, UploadName, UploadPhase, WriteTerms, etag_of_token,
+    is_part_name, is_storage_property,
 };
 pub use open_files::{CLOSE_NOTICE, ReservedCreate};
 pub use path::{NAME_BYTES_MAX, NamespacePath, PATH_BYTES_MAX, SUCCESS_MARKER};

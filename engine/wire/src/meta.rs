@@ -682,6 +682,9 @@ pub struct FileInfo {
     /// The attributes that it has in its under-store. Only POSIX mounts get this.
     #[rkyv(with = Added<41>)]
     pub own: crate::OwnAttributes,
+    /// The ETag that it has in its bucket, without quotes. Only S3 endpoints get this.
+    #[rkyv(with = Added<82>)]
+    pub etag: Option<String>,
 }
 
 impl FileInfo {

@@ -20,6 +20,12 @@ pub const IMPLIED_PROPERTY: &str = "implied";
 pub const PARTS_PROPERTY: &str = "parts";
 /// The property with the tags of an object or a bucket, as a query string.
 pub const TAGS_PROPERTY: &str = "tags";
+/// The property with the number of an object's tags. A bucket sends it with the content, in place of the tags.
+pub const TAG_COUNT_PROPERTY: &str = "x-amz-tagging-count";
+/// The property with the method by which a bucket encrypts an object. The properties that refine it begin with its name.
+pub const ENCRYPTION_PROPERTY: &str = "x-amz-server-side-encryption";
+/// The property with the storage class of an object.
+pub const STORAGE_CLASS_PROPERTY: &str = "x-amz-storage-class";
 /// The highest number of a part, as in S3.
 pub const PART_NUMBER_MAX: u16 = 10_000;
 /// The maximum number of uploads in one reply.
@@ -30,6 +36,19 @@ pub fn is_part_name(name: &str) -> bool {
     // Clients' temporary files have the same prefix, so only the length of the name identifies a part. Parts cannot get
     // a prefix of their own, because under-stores already hold the parts of unfinished uploads under these names.
     name.strip_prefix(UPLOAD_FILE_PREFIX).is_some_and(|ids| ids.len() == PART_IDS_BYTES)
+}
+
+/// Whether a property is one of S3's storage settings, which only a bucket can honour.
+pub fn is_storage_property(name: &str) -> bool {
+    name.starts_with(ENCRYPTION_PROPERTY) || name == STORAGE_CLASS_PROPERTY
+}
+
+/// Returns the ETag that a version token is, without its quotes. Stores that identify versions by ETags have tokens of
+/// HTTP's form (RFC 9110, section 8.8.3), and no other store has.
+pub fn etag_of_token(token: &[u8]) -> Option<&str> {
+    let etag = token.strip_prefix(b"\"")?.strip_suffix(b"\"")?;
+    let is_etag = !etag.is_empty() && etag.iter().all(|byte| byte.is_ascii_graphic() && *byte != b'"');
+    if is_etag { str::from_utf8(etag).ok() } else { None }
 }
 
 /// Names and values, such as a content type, that describe a directory or one version of a file. Overwriting the file
@@ -75,6 +94,9 @@ pub enum ObjectOperation {
         /// Whether the under-store copies the content.
         is_copy: bool,
     },
+    /// Opens the version of an object that has this id in a bucket with versioning, even if the path has been replaced
+    /// or deleted since. Returns `Outcome::Opened`, whose properties are all of its metadata.
+    OpenVersionId(String, String),
 }
 
 /// Says when to read an object's tags, which costs an extra request to the store.

@@ -46,7 +46,8 @@ impl StatAttributes {
     pub fn of(info: &FileInfo) -> Option<Self> {
         let mut archive = Vec::new();
         let is_plain = |attributes: &Attributes| append_archive(attributes, &mut archive) == Layout::Plain;
-        (!info.has_acl && info.attributes.as_deref().is_none_or(is_plain)).then_some(Self(archive))
+        (!info.has_acl && info.etag.is_none() && info.attributes.as_deref().is_none_or(is_plain))
+            .then_some(Self(archive))
     }
 }
 
@@ -108,6 +109,7 @@ impl<'a> SingleStat<'a> {
             attributes: _,
             has_acl: _,
             own: _,
+            etag: _,
         } = info;
         let header_len =
             (self.path.len() + attributes.len() + RESULT_BYTES + POINTER_BYTES).next_multiple_of(HEADER_ALIGN);
@@ -210,6 +212,7 @@ mod tests {
                     })
                 }),
                 has_acl: length % 103 == 0,
+                etag: (length % 107 == 0).then(|| "etag".to_owned()),
                 own: Default::default(),
             };
             let mut direct = vec![9];

@@ -3,7 +3,6 @@
 use crate::added::Added;
 use crate::attributes::Attributes;
 use crate::capability::{Redacted, WriteType};
-use crate::data::Published;
 use crate::ids::{ClientId, Epoch, FileKey, MountId, Place};
 use crate::objects::Properties;
 use core::fmt;
@@ -87,14 +86,6 @@ pub struct Closing {
     pub attributes: Attributes,
     /// The metadata for the file's object in a bucket. If it is `None`, the worker fetches it from the master.
     pub metadata: Option<Properties>,
-}
-
-impl Closing {
-    /// Returns a function that builds the reply to the close request, given the version id of the published file.
-    pub fn reply(&self) -> impl FnOnce(FileKey) -> Published + use<> {
-        let has_attributes = !self.attributes.is_empty();
-        move |file| Published { file, has_attributes }
-    }
 }
 
 /// The file attributes from a client's [`Closing`], in the form in which the worker forwards them to the master.

@@ -12,9 +12,9 @@ use crate::error::{Error, Result, refusal};
 use crate::fetched::Fetched;
 use crate::names::owner;
 use crate::payload::ALGORITHMS;
-use crate::properties::USER_PREFIX;
+use crate::properties::{STORAGE_CLASS_DEFAULT, USER_PREFIX};
 use citius_client::{AsyncClient, Config, Secret, Status, Token, TokenId, UserRole};
-use citius_wire::{AccessKey, SignIn};
+use citius_wire::{AccessKey, SignIn, is_storage_property};
 use http::{StatusCode, header};
 use s3s::S3Result;
 use s3s::access::{S3Access, S3AccessContext};
@@ -56,9 +56,13 @@ const PLAIN_CHANGES: [&str; 5] = ["PutObject", "CopyObject", "DeleteObject", "Cr
 /// The allowed prefixes of query parameter names for the calls in `PLAIN_CHANGES`.
 const PLAIN_PARAMETERS: [&str; 7] =
     ["x-", "content-", "cache-control", "awsaccesskeyid", "signature", "expires", "versionid"];
+/// The calls that create an object, and so can give it an encryption and a storage class.
+const CREATING_CALLS: [&str; 4] = ["PutObject", "PostObject", "CopyObject", "CreateMultipartUpload"];
+/// The calls that can read a version by its id. So can the source of a copy.
+const VERSIONED_CALLS: [&str; 3] = ["GetObject", "HeadObject", "GetObjectAttributes"];
 /// The prefixes of refused header names, without their leading `x-amz-`.
 const UNSUPPORTED_OPTIONS: [&str; 6] = [
-    "server-side-encryption",
+    "server-side-encryption-",
     "copy-source-server-side-encryption",
     "object-lock-",
     "website-redirect-location",
@@ -249,22 +253,36 @@ pub(crate) fn check_request(request: &S3AccessContext<'_>) -> Result<()> {
     if request.headers().contains_key(header::CONTENT_RANGE) {
         return Err(refusal!(NotImplemented, "an object is written as a whole, without Content-Range"));
     }
+    let call = request.s3_op().name();
     for (name, value) in request.headers() {
-        check_option(name.as_str(), value.to_str().unwrap_or("?"))?;
+        let value = value.to_str().unwrap_or("?");
+        check_option(name.as_str(), value)?;
+        if is_storage_property(name.as_str()) && value != STORAGE_CLASS_DEFAULT && !CREATING_CALLS.contains(&call) {
+            return Err(refusal!(
+                InvalidArgument,
+                "{call} takes no {name}: send it with the request that creates the object"
+            ));
+        }
     }
     for (name, value) in &query {
         let name = name.to_ascii_lowercase();
         check_option(&name, value)?;
-        let is_header = name.starts_with(USER_PREFIX) || name == "x-amz-tagging" || name == "x-amz-copy-source";
-        let is_unknown = PLAIN_CHANGES.contains(&request.s3_op().name())
-            && !PLAIN_PARAMETERS.iter().any(|plain| name.starts_with(plain));
+        let is_header = name.starts_with(USER_PREFIX)
+            || name == "x-amz-tagging"
+            || name == "x-amz-copy-source"
+            || is_storage_property(&name) && value != STORAGE_CLASS_DEFAULT;
+        let is_unknown = PLAIN_CHANGES.contains(&call) && !PLAIN_PARAMETERS.iter().any(|plain| name.starts_with(plain));
         if is_unknown || is_header && !request.headers().contains_key(&name) {
             return Err(refusal!(NotImplemented, "Citius does not support the parameter {name:?} in this call"));
         }
         if name.starts_with("response-") && request.credentials().is_none() {
             return Err(refusal!(InvalidRequest, "only a signed request can choose the headers of its response"));
         }
-        check_version((name == "versionid").then_some(value))?;
+        if name == "versionid" && !VERSIONED_CALLS.contains(&call) {
+            check_version(Some(value))?;
+        } else if name == "versionid" && value != "null" && request.credentials().is_none() {
+            return Err(refusal!(AccessDenied, "only a signed request can read an old version"));
+        }
     }
     Ok(())
 }
@@ -308,7 +326,15 @@ pub(crate) fn check_option(name: &str, value: &str) -> Result<()> {
         "expires" if !value.parse().is_ok_and(|seconds: u32| seconds <= PRESIGNED_SECONDS_MAX) => {
             return Err(refusal!(AccessDenied, "a presigned URL may be valid for a week"));
         }
-        "storage-class" => value == "STANDARD",
+        "server-side-encryption" => matches!(value, "AES256" | "aws:kms" | "aws:kms:dsse"),
+        "server-side-encryption-aws-kms-key-id" | "server-side-encryption-context" => true,
+        "server-side-encryption-bucket-key-enabled" => true,
+        _ if option.contains("server-side-encryption-customer-") => {
+            return Err(refusal!(
+                NotImplemented,
+                "Citius does not support SSE-C, because it caches content: use SSE-S3 or SSE-KMS"
+            ));
+        }
         "bucket-object-lock-enabled" => value.eq_ignore_ascii_case("false"),
         "trailer" => is_checksum(value),
         "object-ownership" => value == "BucketOwnerEnforced",
@@ -337,6 +363,8 @@ pub(crate) fn no_acls() -> Error {
 pub(crate) fn check_version(id: Option<&str>) -> Result<()> {
     match id {
         None | Some("null") => Ok(()),
-        Some(_) => Err(refusal!(InvalidArgument, "Citius keeps no old versions, so the only version id is null")),
+        Some(_) => {
+            Err(refusal!(InvalidArgument, "Citius can only read old versions: send this request to the bucket itself"))
+        }
     }
 }

@@ -3,8 +3,8 @@
 use crate::error::Result;
 use crate::routes::Route;
 use citius_client::{EntryKind, FileInfo, FileKey, NamespacePath, Status};
-use citius_wire::{Expected, Failure, UPLOAD_FILE_PREFIX};
-use s3s::dto::{ETag, ETagCondition, Owner, Timestamp};
+use citius_wire::{Failure, UPLOAD_FILE_PREFIX};
+use s3s::dto::{ETag, Owner, Timestamp};
 use std::fmt::Display;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -58,21 +58,17 @@ pub(crate) fn directory_etag() -> ETag {
     ETag::Strong(DIRECTORY_ETAG.to_owned())
 }
 
+/// The ETag of a version: the one in its bucket, or else one that is made of its key.
+pub(crate) fn etag_of_version(version: FileKey, in_bucket: Option<String>) -> ETag {
+    in_bucket.map_or_else(|| etag(version), ETag::Strong)
+}
+
 pub(crate) fn etag_of(info: &FileInfo) -> ETag {
-    if info.kind == EntryKind::Directory { directory_etag() } else { etag(info.version) }
+    if info.kind == EntryKind::Directory { directory_etag() } else { etag_of_version(info.version, info.etag.clone()) }
 }
 
 pub(crate) fn version_of(etag: &ETag) -> Option<FileKey> {
     FileKey::from_hex(etag.value().strip_suffix("-1")?)
-}
-
-/// Converts `If-Match` to the condition of a write. An ETag that Citius did not issue matches no file.
-pub(crate) fn expected(if_match: Option<&ETagCondition>) -> Expected {
-    match if_match {
-        None => Expected::Anything,
-        Some(ETagCondition::Any) => Expected::File,
-        Some(ETagCondition::ETag(etag)) => Expected::Version(version_of(etag).unwrap_or(FileKey([0; 16]))),
-    }
 }
 
 pub(crate) fn timestamp(time_ms: u64) -> Timestamp {

@@ -2,9 +2,12 @@
 
 use crate::error::{Result, refusal};
 use citius_wire::Properties;
-pub(crate) use citius_wire::{PARTS_PROPERTY as PARTS, TAGS_PROPERTY as TAGS};
+pub(crate) use citius_wire::{
+    ENCRYPTION_PROPERTY as ENCRYPTION, PARTS_PROPERTY as PARTS, STORAGE_CLASS_PROPERTY as STORAGE_CLASS,
+    TAG_COUNT_PROPERTY as TAG_COUNT, TAGS_PROPERTY as TAGS,
+};
 use core::ops::Range;
-use s3s::dto::{Metadata, Tag, Timestamp, TimestampFormat};
+use s3s::dto::{Metadata, StorageClass, Tag, Timestamp, TimestampFormat};
 use std::collections::BTreeMap;
 use url::form_urlencoded;
 
@@ -16,6 +19,13 @@ pub(crate) const MARKER: &str = "marker";
 /// The default content type. It is never stored as a property. Most data tools set no other metadata, so the masters
 /// need to store no properties for their objects.
 pub(crate) const CONTENT_TYPE_DEFAULT: &str = "application/octet-stream";
+
+/// The properties that refine `ENCRYPTION`.
+pub(crate) const KMS_KEY: &str = "x-amz-server-side-encryption-aws-kms-key-id";
+pub(crate) const BUCKET_KEY: &str = "x-amz-server-side-encryption-bucket-key-enabled";
+pub(crate) const KMS_CONTEXT: &str = "x-amz-server-side-encryption-context";
+/// The default storage class. Like the default content type, it is not stored as a property.
+pub(crate) const STORAGE_CLASS_DEFAULT: &str = "STANDARD";
 
 /// S3's limits on user metadata and tags.
 const USER_BYTES_MAX: usize = 2048;
@@ -41,19 +51,87 @@ macro_rules! properties_of {
                 input.content_type.take().filter(|value| value != $crate::properties::CONTENT_TYPE_DEFAULT),
             ),
             ("expires", input.expires.as_ref().and_then($crate::properties::http_date)),
+            ($crate::properties::ENCRYPTION, input.server_side_encryption.take().map(|how| how.as_str().to_owned())),
+            ($crate::properties::KMS_KEY, input.ssekms_key_id.take()),
+            ($crate::properties::KMS_CONTEXT, input.ssekms_encryption_context.take()),
+            ($crate::properties::BUCKET_KEY, input.bucket_key_enabled.map(|is_enabled| is_enabled.to_string())),
+            ($crate::properties::STORAGE_CLASS, $crate::properties::unusual_class(input.storage_class.as_ref())),
         ];
         $crate::properties::collect(headers, input.metadata.take(), input.tagging.as_deref())
     }};
 }
 pub(crate) use properties_of;
 
+/// Adds the encryption in `$properties` to a response. Clients need it to know whether an ETag is an MD5.
+macro_rules! with_encryption {
+    ($properties:expr, $output:expr) => {{
+        let (properties, mut output) = (&$properties, $output);
+        let property = |name| $crate::properties::find(properties, name);
+        output.server_side_encryption = property($crate::properties::ENCRYPTION).map(|how| how.to_owned().into());
+        output.ssekms_key_id = property($crate::properties::KMS_KEY).map(str::to_owned);
+        output.bucket_key_enabled = property($crate::properties::BUCKET_KEY).and_then(|value| value.parse().ok());
+        output
+    }};
+}
+pub(crate) use with_encryption;
+
+pub(crate) fn unusual_class(class: Option<&StorageClass>) -> Option<String> {
+    class.map(StorageClass::as_str).filter(|class| *class != STORAGE_CLASS_DEFAULT).map(str::to_owned)
+}
+
+/// Whether a property says how an object is stored, in the headers of any store.
+fn is_storage_setting(name: &str) -> bool {
+    name.starts_with("x-") && !name.starts_with(USER_PREFIX)
+}
+
+/// Selects the properties that a copy takes from its request instead of its source.
+#[derive(Clone, Copy)]
+pub(crate) struct Replaced {
+    pub(crate) has_metadata: bool,
+    pub(crate) has_tags: bool,
+    pub(crate) has_class: bool,
+}
+
+/// The properties of a copy. Within a bucket, it keeps the encryption and storage class of its source, unless `given`
+/// names others.
+pub(crate) fn of_copy(source: &Properties, given: Properties, replaced: Replaced, is_same_bucket: bool) -> Properties {
+    let [has_encryption, has_bucket_key] = [ENCRYPTION, BUCKET_KEY].map(|name| find(&given, name).is_some());
+    let is_replaced = |name: &str| match name {
+        TAGS => replaced.has_tags,
+        STORAGE_CLASS => replaced.has_class,
+        BUCKET_KEY => has_encryption || has_bucket_key,
+        _ if is_storage_setting(name) => has_encryption,
+        _ => replaced.has_metadata,
+    };
+    let is_kept = |name: &str| {
+        !matches!(name, PARTS | MARKER | TAG_COUNT)
+            && !is_replaced(name)
+            && (is_same_bucket || !is_storage_setting(name))
+    };
+    let kept = source.iter().filter(|(name, _)| is_kept(name)).cloned();
+    let mut properties: Properties = kept.chain(given.into_iter().filter(|(name, _)| is_replaced(name))).collect();
+    // The under-store gives a copy the class of its source unless it is told another, even the default.
+    if is_same_bucket && find(source, STORAGE_CLASS).is_some() && find(&properties, STORAGE_CLASS).is_none() {
+        properties.push((STORAGE_CLASS.to_owned(), STORAGE_CLASS_DEFAULT.to_owned()));
+    }
+    properties
+}
+
+pub(crate) fn has_storage_settings(properties: &Properties) -> bool {
+    properties.iter().any(|(name, _)| is_storage_setting(name))
+}
+
 pub(crate) fn collect(
-    headers: [(&str, Option<String>); 6],
+    headers: [(&str, Option<String>); 11],
     user: Option<Metadata>,
     tags: Option<&str>,
 ) -> Result<Properties> {
     if user.iter().flatten().map(|(name, value)| name.len() + value.len()).sum::<usize>() > USER_BYTES_MAX {
         return Err(refusal!(MetadataTooLarge, "user metadata may have {USER_BYTES_MAX} bytes"));
+    }
+    let has = |wanted: &str| headers.iter().any(|(name, value)| *name == wanted && value.is_some());
+    if !has(ENCRYPTION) && [KMS_KEY, KMS_CONTEXT].into_iter().any(has) {
+        return Err(refusal!(InvalidArgument, "a KMS key or context needs the header {ENCRYPTION}: aws:kms"));
     }
     let tags = encode_tags(decode_tags(tags.unwrap_or_default()), OBJECT_TAGS_MAX)?;
     let own = headers

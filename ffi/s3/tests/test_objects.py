@@ -40,7 +40,7 @@ def files_of_uploads(citius):
 def test_rule_1_all_calls_agree_on_the_etag(here, there):
     etag = here.put("f", b"one")["ETag"]
     listed = there.s3.list_objects(Bucket=here.bucket, Prefix=here.prefix)["Contents"][0]
-    assert re.fullmatch('"[0-9a-f]{32}-1"', etag)
+    assert re.fullmatch('"[0-9a-f]{32}-1"' if here.bucket == "folder" else f'"{hashlib.md5(b"one").hexdigest()}"', etag)
     assert {it["ETag"] for it in (listed, there.head("f"), there.s3.get_object(**here.at("f")))} == {etag}
     assert there.get("f", IfMatch=etag.strip('"')) == b"one" and error_of(there.get, "f", IfNoneMatch=etag) == "304"
     here.put("f", b"two")
@@ -246,8 +246,9 @@ def test_rule_11_parts_come_in_any_order_and_size_and_the_completion_can_be_repe
         and there.get("d/f", PartNumber=2) == b"234"
     )
     assert there.head("d/f")["Metadata"] == {"m": "1"} and files_of_uploads(cluster) <= files - 3
-    here.put("d/f", b"newer")
-    assert {complete(here, upload, parts)} == etags and here.get("d/f") == b"newer"
+    assert {complete(here, upload, parts)} == etags
+    newer = here.put("d/f", b"newer")["ETag"]
+    assert complete(here, upload, parts) != newer and here.get("d/f") == b"newer"
     assert error_of(complete, here, upload, [first]) == error_of(part, here, upload, 2, b"") == "NoSuchUpload"
 
 
@@ -481,7 +482,9 @@ def test_a_cached_object_is_served_while_its_bucket_gives_no_metadata(cluster, e
     with servers.delayed(remote, 0, **{fault: has_fault}) as proxy:
         cluster.mount(f"/{fault}", proxy)
         (tmp_path / "f").write_text("cached")
-        cluster.run("cp", f"file:{tmp_path}/f", f"/{fault}/{fault}")
+        cluster.run("cp", f"file:{tmp_path}/f", f"/{fault}/{fault}-old")
+        # The file keeps its cached blocks, but no worker has the headers of the new object.
+        cluster.run("mv", f"/{fault}/{fault}-old", f"/{fault}/{fault}")
         cluster.run("cat", f"/{fault}/{fault}")
         has_fault.value = True
         place = Place(endpoints[0], fault, "")

@@ -152,6 +152,7 @@ fn exchange(depth: usize) -> Exchange {
         is_mount: false,
         attributes: None,
         has_acl: false,
+        etag: None,
         own: Default::default(),
     };
     encoder.reply::<Batch>(&mut reply, 1, &Ok(BatchReply { results: vec![Ok(Outcome::Info(info))] }));

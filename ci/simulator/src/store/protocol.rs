@@ -117,7 +117,7 @@ impl Protocol for StoreClient {
         let version = version.to_owned();
         let stored = self.request(Request::Get, key, move |bucket, key| bucket.get(key, Some(&version))).await?;
         let chunks = stream::iter([Ok(stored.content.slice(range.start as usize..range.end as usize))]).boxed();
-        Ok(Content { range, version: stored.object.version, digest: None, chunks })
+        Ok(Content { range, version: stored.object.version, digest: None, headers: Default::default(), chunks })
     }
 
     async fn properties(&self, key: &str, version: &str) -> Result<Properties> {

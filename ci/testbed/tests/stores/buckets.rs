@@ -85,7 +85,10 @@ async fn check_metadata(store: &dyn UnderStore, [unkept, unkept_of_large]: Unkep
     copy.set_metadata(&replaced);
     copy.copy(&path("renamed"), &source.token, source.len).await.unwrap();
     let token = copy.publish(&Condition::MustNotExist).await.unwrap();
-    assert_eq!(bucket.metadata(&path("copy"), &token).await.unwrap(), replaced);
+    let mut copied = bucket.metadata(&path("copy"), &token).await.unwrap();
+    copied.retain(|(name, _)| name != TAGS);
+    assert_eq!(copied, replaced);
+    assert_eq!(bucket.tags(&path("copy")).await.unwrap(), bucket.tags(&path("renamed")).await.unwrap());
     let other = VersionToken::new(b"1").unwrap();
     assert!(matches!(bucket.metadata(&path("copy"), &other).await, Err(Error::VersionChanged { .. })));
 

@@ -11,36 +11,48 @@ use super::Principal;
 pub(crate) enum Links {
     Seen,
     Followed,
+    /// As `Followed`, for an S3 endpoint, which also gets [`FileInfo::etag`].
+    FollowedAsObjects,
 }
 
 impl Links {
     /// Shows links only to POSIX mounts. Any client can claim to be a mount, so this must not be used as an access
     /// check.
     pub(crate) fn of(principal: &Principal) -> Self {
-        if principal.is_posix_mount() { Self::Seen } else { Self::Followed }
+        if principal.is_posix_mount() {
+            Self::Seen
+        } else if principal.is_s3_endpoint() {
+            Self::FollowedAsObjects
+        } else {
+            Self::Followed
+        }
     }
 
     /// Filters an entry of a listing. For a caller that follows links, this drops links that dangle, leave the mount or
     /// lead to an ancestor.
     pub(crate) fn listed(self, info: FileInfo) -> Option<FileInfo> {
-        let is_hidden =
-            self == Self::Followed && info.own.link.as_ref().is_some_and(|link| link.end != LinkEnd::Inside);
+        let is_hidden = self != Self::Seen && info.own.link.as_ref().is_some_and(|link| link.end != LinkEnd::Inside);
         (!is_hidden).then_some(info)
     }
 
-    /// Removes the attributes that come from the under-store's file (`info.own`) unless the caller is a POSIX mount.
-    /// Other callers do not use them, and they are costly to send.
+    /// Removes the attributes that come from the under-store's file (`info.own`) unless the caller is a POSIX mount,
+    /// and the ETag unless it is an S3 endpoint. Other callers do not use them, and they are costly to send.
     pub(crate) fn trim(self, info: &mut FileInfo) {
-        if self == Self::Followed {
+        if self != Self::Seen {
             info.own = OwnAttributes::default();
+        }
+        if self != Self::FollowedAsObjects {
+            info.etag = None;
         }
     }
 
     /// Adapts the result of a `stat` or an `open` to the way this caller sees symbolic links.
     pub(crate) fn show(self, mut outcome: Outcome) -> Result<Outcome, Failure> {
         match &mut outcome {
-            Outcome::Info(info) if self == Self::Followed => {
-                check_followed(info)?;
+            Outcome::Info(info) => {
+                if self != Self::Seen {
+                    check_followed(info)?;
+                }
                 self.trim(info);
             }
             Outcome::Opened(opened) => self.trim(&mut opened.info),

@@ -21,7 +21,7 @@ pub(crate) mod hidden_versions;
 mod implied;
 mod intents;
 mod moves;
-mod objects;
+pub(crate) mod objects;
 pub(crate) mod on_files;
 mod prepare;
 pub(crate) mod settings;

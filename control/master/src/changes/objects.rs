@@ -3,8 +3,8 @@
 
 use citius_understore::{Error as StoreError, StorePath, VersionToken};
 use citius_wire::{
-    Failure, FileKey, IMPLIED_PROPERTY, NamespacePath, ObjectChange, ObjectOperation, ObjectOutcome, Outcome, Status,
-    TAGS_PROPERTY, TagLookup,
+    Failure, FileKey, IMPLIED_PROPERTY, NamespacePath, ObjectChange, ObjectOperation, ObjectOutcome, Outcome,
+    Properties, Status, TAGS_PROPERTY, TagLookup, is_storage_property,
 };
 
 use super::Intents;
@@ -13,6 +13,7 @@ use crate::failure;
 use crate::namespace::assumptions::Reliance;
 use crate::namespace::resolve::{PathEntry, ResolvedPath, not_a_directory, not_found, parse_store_path};
 use crate::state::{AccessChange, Change};
+use crate::stores::table::Mounted;
 
 impl Intents {
     /// Validates an S3-style object operation, and returns the change to append to the log. The caller must hold the
@@ -28,6 +29,13 @@ impl Intents {
                 let resolved = self.check_subject(&path, *version).await?;
                 if let Some((_, tags)) = changes.iter().rfind(|(name, _)| name == TAGS_PROPERTY) {
                     store_tags(&resolved, &path, tags.as_deref().unwrap_or_default()).await?;
+                }
+            }
+            if let ObjectChange::BeginUpload(name, properties) = change {
+                let path = NamespacePath::parse(&name.path)?;
+                let mount = self.leader.state(|state| state.mount_of(&path).map(|mount| mount.id));
+                if let Some(mounted) = mount.and_then(|mount| self.leader.stores.get(mount)) {
+                    check_storage_settings(&mounted, properties)?;
                 }
             }
             return Ok(match (change.clone(), principal.restricted_name()) {
@@ -199,6 +207,17 @@ impl Intents {
             Ok(Outcome::Object(Box::new(outcome)))
         })
     }
+}
+
+/// Refuses an encryption or a storage class that the under-store of a new object would not give it.
+pub(crate) fn check_storage_settings(mounted: &Mounted, properties: &Properties) -> Result<(), Failure> {
+    for (name, _) in properties.iter().filter(|(name, _)| is_storage_property(name)) {
+        if !mounted.store()?.bucket().is_some_and(|bucket| bucket.has_storage_setting(name)) {
+            let text = format!("the under-store of {} cannot honour {name}: send the request without it", mounted.path);
+            return Err(Failure::new(Status::Unsupported, text));
+        }
+    }
+    Ok(())
 }
 
 /// Sets the tags of an object in its bucket. If the bucket does not support tags, only the log keeps them.

@@ -6,11 +6,11 @@
 
 use std::cell::RefCell;
 
-use citius_understore::LocalStat;
+use citius_understore::{Error as StoreError, LocalStat};
 use citius_wire::units::BLOCK_BYTES_DEFAULT;
 use citius_wire::{
     Access, Claims, EntryKind, Epoch, Failure, FileInfo, FileKey, MountId, NamespacePath, Opened, Operation, Origin,
-    Outcome, Persistence, READ, Ring, Status, UserRole, WriteType,
+    Outcome, Persistence, READ, Ring, Status, UserRole, WriteType, etag_of_token,
 };
 
 use super::Reader;
@@ -18,6 +18,7 @@ use super::last_directory::LastDirectory;
 use super::renamed::Blocks;
 use super::resolve::{MemoryFile, PathEntry, ResolvedPath, StateAnswer, not_found, parse_store_path, state_answer};
 use crate::callers::{Links, Principal, check_followed, may_be_guarded};
+use crate::failure;
 use crate::metadata_cache::{Found, FoundFile, SyncInterval};
 use crate::state::{Overlay, Presence, Resolution, State};
 use crate::stores::table::Mounted;
@@ -147,6 +148,28 @@ impl Reader {
             self.note_open(&resolved, &path, now_ms);
         }
         Ok(Outcome::Opened(Box::new(self.grant_read(&resolved, &path, now_ms)?)))
+    }
+
+    /// Answers [`OpenVersionId`](citius_wire::ObjectOperation::OpenVersionId). It costs one request, and caches nothing.
+    pub(crate) async fn open_version_id(&self, path: &str, id: &str, now_ms: u64) -> Result<Outcome, Failure> {
+        let path = NamespacePath::parse(path)?;
+        let mount = self.leader.state(|state| state.mount_of(&path).map(|mount| mount.id));
+        let mounted = self.leader.stores.find(mount.ok_or_else(|| not_found(&path))?)?;
+        let no_ids = || {
+            Failure::new(Status::InvalidArgument, format!("{path} is in no S3 bucket, so its only version id is null"))
+        };
+        let store_path = parse_store_path(&mounted, &path)?;
+        let (stat, properties) = match mounted.store()?.bucket().ok_or_else(no_ids)?.stat_version(&store_path, id).await
+        {
+            Err(StoreError::NotSupported { .. }) => return Err(no_ids()),
+            found => found.map_err(|error| failure::of_store("opening a version of", &error, &path))?,
+        };
+        let entry = Found::of_stat(mounted.id, store_path.as_str(), &stat, None).into();
+        let mut opened = self.grant_read(&ResolvedPath { mounted, entry }, &path, now_ms)?;
+        // The token is the ETag, followed by the id.
+        opened.info.etag = String::from_utf8_lossy(stat.token.as_bytes()).split('"').nth(1).map(str::to_owned);
+        opened.info.modified_ms = u64::try_from(stat.mtime_ms).unwrap_or(0);
+        Ok(Outcome::Opened(Box::new(Opened { properties, is_in_bucket: false, may_prefetch: false, ..opened })))
     }
 
     fn try_stat(&self, path: &str, now_ms: u64) -> Option<Result<Outcome, Failure>> {
@@ -407,6 +430,7 @@ fn stored_file_info(mount: MountId, file: &FoundFile) -> FileInfo {
         version: file.version,
         block_bytes: BLOCK_BYTES_DEFAULT,
         own: file.own.clone(),
+        etag: etag_of_token(file.token.as_bytes()).map(str::to_owned),
         ..directory_info(mount, file.modified_ms)
     }
 }
@@ -424,6 +448,7 @@ fn directory_info(mount: MountId, modified_ms: u64) -> FileInfo {
         is_mount: false,
         attributes: None,
         has_acl: false,
+        etag: None,
         own: Default::default(),
     }
 }

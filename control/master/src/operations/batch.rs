@@ -494,7 +494,7 @@ impl Service {
         self.access.check_move_of_link(&principal.user, &rename)?;
         // A caller that follows symbolic links sees a link as a regular file, and may rename it over its own target by
         // mistake. Other callers skip the check: if they see the same file under both names, those are hard links.
-        if links == Links::Followed {
+        if links != Links::Seen {
             self.resolver.check_rename_of_link(&from, &to, &rename)?;
         }
         self.settings.check_rename_keeps_settings(&from, &to)?;

@@ -148,6 +148,9 @@ impl Service {
                 ObjectOperation::StoredMetadata(path, version, tags) => {
                     Box::pin(self.intents.stored_metadata(&NamespacePath::parse(path)?, *version, *tags)).await
                 }
+                ObjectOperation::OpenVersionId(path, id) => {
+                    Box::pin(self.reader.open_version_id(path, id, now_ms)).await
+                }
                 other => self.intents.read_objects(principal.restricted_name(), other, now_ms),
             },
             Operation::ReportTraffic(growth) => Ok(self.cluster.interfaces.lock().record(principal, growth, now_ms)),

@@ -3,7 +3,7 @@
 
 use std::num::NonZeroUsize;
 
-use citius_understore::CONTENT_TYPE_DEFAULT;
+use citius_understore::{CONTENT_TYPE_DEFAULT, DESCRIBES_COPY};
 use citius_wire::{Failure, FileKey, ObjectOutcome, Outcome, Properties, Status};
 use lru::LruCache;
 use parking_lot::Mutex;
@@ -61,6 +61,8 @@ impl Writes {
             let by_name = mime_guess::from_path(path.as_str()).first_raw().filter(|name| *name != CONTENT_TYPE_DEFAULT);
             let has_type = metadata.iter().any(|(name, _)| name == CONTENT_TYPE);
             metadata.extend(by_name.filter(|_| !has_type).map(|name| (CONTENT_TYPE.to_owned(), name.to_owned())));
+        } else if is_copy {
+            metadata.push((DESCRIBES_COPY.to_owned(), String::new()));
         }
         Ok(Some(metadata))
     }

@@ -12,6 +12,7 @@ use super::Writes;
 use crate::access::names::{NewName, Parents};
 use crate::callers::Principal;
 use crate::changes::hidden_versions::check_replaceable;
+use crate::changes::objects::check_storage_settings;
 use crate::failure;
 use crate::leader::Leader;
 use crate::metadata_cache::FoundFile;
@@ -83,6 +84,9 @@ impl Writes {
         options.terms.iter().try_for_each(|terms| self.leader.state(|state| state.check_id(path, terms.id)))?;
         self.check_write_type(&principal.user, path, options.write_type)?;
         let (resolved, replaces) = self.resolve_target(principal, path, options, reliance, batch_cache).await?;
+        if let Some(terms) = options.terms.filter(|_| principal.is_s3_endpoint()) {
+            check_storage_settings(&resolved.mounted, &terms.properties)?;
+        }
         if replaces.is_some() && !options.write_type.is_persisted_at_close() {
             check_replaceable(&resolved.mounted.store()?.capabilities(), path)?;
         }

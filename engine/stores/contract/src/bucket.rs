@@ -28,6 +28,9 @@ pub const CONTENT_HEADERS: [&str; 6] =
 pub const USER_METADATA_PREFIX: &str = "x-amz-meta-";
 /// The metadata name under which an object's tags are passed. The value has the form of a URL query string.
 pub const TAGS: &str = "tags";
+/// A name in the metadata of a copy. It says that this metadata has all that the copy is to get but for tags, including
+/// the storage settings, so that the source need not be asked for its properties.
+pub const DESCRIBES_COPY: &str = "describes-copy";
 /// The content type of an object that was given none.
 pub const CONTENT_TYPE_DEFAULT: &str = "application/octet-stream";
 
@@ -72,6 +75,16 @@ pub trait Bucket: Send + Sync {
     /// # Errors
     /// `VersionChanged` if the object has another version.
     async fn metadata(&self, path: &StorePath, token: &VersionToken) -> Result<ObjectMetadata>;
+
+    /// Whether objects can get the storage setting of this name, such as an encryption or a storage class.
+    fn has_storage_setting(&self, name: &str) -> bool;
+
+    /// Looks up a version of an object by the id that a bucket with versioning has given it. The token in the result
+    /// is good only for reads. Costs one request.
+    ///
+    /// # Errors
+    /// `NotFound` if there is no such version, `NotSupported` if the store has no such ids.
+    async fn stat_version(&self, path: &StorePath, id: &str) -> Result<(Stat, ObjectMetadata)>;
 
     /// The tags of an object as a query string; `None` if the store does not support tags, or the credentials may not
     /// read them.

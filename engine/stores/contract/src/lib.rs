@@ -57,10 +57,10 @@ pub use account::{act_for, current_user};
 pub use bridge::{Bridge, FetchJob, QUEUED_MAX, Rejected};
 pub use bucket::{
     ATTRIBUTES_BYTES_MAX, ATTRIBUTES_TREE, AttributeListing, AttributeObject, Bucket, CONTENT_HEADERS,
-    CONTENT_TYPE_DEFAULT, ObjectMetadata, TAGS, USER_METADATA_PREFIX,
+    CONTENT_TYPE_DEFAULT, DESCRIBES_COPY, ObjectMetadata, TAGS, USER_METADATA_PREFIX,
 };
 pub use catalog::Catalog;
-pub use citius_wire::{AttributeChange, Attributes, SUCCESS_MARKER, Secret, Status};
+pub use citius_wire::{AttributeChange, Attributes, SUCCESS_MARKER, Secret, Status, TAG_COUNT_PROPERTY as TAG_COUNT};
 pub use diagnose::{Ability, Diagnosis, Evidence, Outcome, Probe, Step, declared, diagnose, diagnose_open};
 pub use disk_claim::DiskClaim;
 pub use error::{Advice, Error, Result, Source};

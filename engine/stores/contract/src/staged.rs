@@ -179,10 +179,17 @@ pub trait Staged: Send + Sync {
     fn record(&self) -> StagedRecord;
 
     /// Sets the metadata of the new object, which is sent with the request that creates the object. For a copy, it
-    /// replaces the source's metadata. Call this before writing the first byte. Metadata that the store cannot hold is
-    /// left out, and a store that is not a [`crate::Bucket`] holds none.
+    /// replaces the source's metadata, but for tags and storage settings that it does not name. Call this before
+    /// writing the first byte. Metadata that the store cannot hold is left out, and
+    /// a store that is not a [`crate::Bucket`] holds none.
     fn set_metadata(&mut self, metadata: &ObjectMetadata) {
         let _ = metadata;
+    }
+
+    /// After the publication, returns the metadata that says how an object store has encrypted the object. That may be
+    /// by a default of the bucket.
+    fn take_encryption(&mut self) -> ObjectMetadata {
+        ObjectMetadata::new()
     }
 
     /// Appends bytes. When this returns they may be buffered, uploaded or written.

@@ -21,8 +21,8 @@ use futures::stream::BoxStream;
 use futures::{StreamExt, stream};
 
 use crate::{
-    Bucket, Catalog, Error, FileId, LocalDirectory, LocalVersion, OrphanedWrite, Result, Settled, Staged, StagedRecord,
-    StorePath, SweepReport, Traffic,
+    Bucket, Catalog, Error, FileId, LocalDirectory, LocalVersion, ObjectMetadata, OrphanedWrite, Result, Settled,
+    Staged, StagedRecord, StorePath, SweepReport, Traffic,
 };
 
 /// Maximum number of entries and refusals in one page of a listing, together.
@@ -153,6 +153,12 @@ pub type TreePages = BoxStream<'static, Result<Vec<(StorePath, Vec<Entry>)>>>;
 pub trait ReadSink: Send {
     /// Receives bytes that start at `offset` of the file.
     fn receive(&mut self, offset: u64, bytes: &[u8]);
+
+    /// Receives the metadata that an object store has sent in front of the bytes, with the number of tags in place of
+    /// the tags. `mtime_ms` is the time at which the object was written.
+    fn receive_headers(&mut self, metadata: ObjectMetadata, mtime_ms: i64) {
+        let _ = (metadata, mtime_ms);
+    }
 }
 
 impl<F: FnMut(u64, &[u8]) + Send> ReadSink for F {

@@ -418,6 +418,7 @@ mod tests {
             is_mount: false,
             attributes: None,
             has_acl: false,
+            etag: None,
             own: Default::default(),
         };
         let opened = Opened {

@@ -3,9 +3,14 @@
 use crate::AsyncFile;
 use crate::client::AsyncClient;
 use crate::error::Error;
+use crate::read::dispatch::{Tracked, dispatch};
+use crate::read::shard_requests::DescribeRequest;
+use crate::read::version::Version;
+use citius_rpc::boxed;
 use citius_wire::{
-    AccessKey, Expected, ObjectChange, ObjectOperation, ObjectOutcome, Operation, Outcome, Part, Properties,
-    TAGS_PROPERTY, TagLookup, Upload, UploadName,
+    AccessKey, Expected, NamespacePath, ObjectChange, ObjectOperation, ObjectOutcome, Operation, Outcome, Part,
+    Persistence, Properties, STORAGE_CLASS_PROPERTY, Status, TAGS_PROPERTY, TagLookup, Upload, UploadName,
+    is_storage_property,
 };
 use std::sync::Arc;
 
@@ -26,24 +31,71 @@ impl AsyncFile {
         }
         let client = AsyncClient(Arc::clone(&self.0.client));
         let query = ObjectOperation::StoredMetadata(self.path().to_string(), self.info().version, tags);
-        let Some(ObjectOutcome::Properties(mut metadata)) = client.on_objects(query).await? else {
-            return Err(client.unexpected_outcome());
-        };
-        // If both the master and the bucket have a property, prefer the master's value, because the bucket cannot store
-        // every value exactly. For tags, prefer the bucket's value, because other programs can change tags without
-        // creating a new version.
-        for (name, value) in self.properties() {
-            match metadata.iter_mut().find(|(stored, _)| stored == name) {
-                Some(_) if name == TAGS_PROPERTY => {}
-                Some((_, stored)) => stored.clone_from(value),
-                None => metadata.push((name.clone(), value.clone())),
+        match client.on_objects(query).await? {
+            Some(ObjectOutcome::Properties(stored)) => Ok(self.merged_with(stored)),
+            _ => Err(client.unexpected_outcome()),
+        }
+    }
+
+    /// Like [`AsyncFile::metadata`], but it may have the [number of tags](citius_wire::TAG_COUNT_PROPERTY) in place of
+    /// the tags. Workers cache these headers with the content, so after a read at `offset` the bucket is not asked.
+    ///
+    /// # Errors
+    /// As [`AsyncFile::metadata`]; `UnderStore` if the bucket had to be asked, and has failed.
+    #[boxed]
+    pub async fn headers(&self, offset: u64) -> Result<Properties, Error> {
+        let (client, version) = (&self.0.client, self.0.pinned());
+        if version.is_in_bucket && version.info.persistence == Persistence::Persisted {
+            let request = DescribeRequest { version, index: version.block_index(offset), headers: None };
+            match dispatch(client, version, vec![Tracked::new(request)], client.deadline()).await {
+                Ok(mut answered) => {
+                    if let Some(stored) = answered.pop().and_then(|request| request.headers) {
+                        return Ok(self.merged_with(stored));
+                    }
+                }
+                // A worker of an earlier release keeps no headers.
+                Err(error) if error.status() == Status::Unsupported => {}
+                Err(error) => return Err(error),
             }
         }
-        Ok(metadata)
+        self.metadata(TagLookup::IfCounted).await
+    }
+
+    /// Adds the properties that the masters keep to the metadata of the object.
+    ///
+    /// If both have a property, the masters' value is used, because the bucket cannot store every value exactly. But
+    /// tags and storage settings can change in the bucket without a new version, so there the bucket is right.
+    fn merged_with(&self, mut stored: Properties) -> Properties {
+        for (name, value) in self.properties() {
+            match stored.iter_mut().find(|(own, _)| own == name) {
+                Some(_) if name == TAGS_PROPERTY || is_storage_property(name) => {}
+                Some((_, own)) => own.clone_from(value),
+                None if name == STORAGE_CLASS_PROPERTY => {}
+                None => stored.push((name.clone(), value.clone())),
+            }
+        }
+        stored
     }
 }
 
 impl AsyncClient {
+    /// Opens the version of an object that has this id in a bucket with versioning. The file's
+    /// [properties](AsyncFile::properties) are all of its metadata but for tags. The bucket cannot copy such a file.
+    ///
+    /// # Errors
+    /// `NotFound`, `InvalidArgument` if the under-store has no version ids, `PermissionDenied` unless the caller is a
+    /// superuser, or another status that the master returns.
+    pub async fn open_version_id(&self, path: &NamespacePath, id: &str) -> Result<AsyncFile, Error> {
+        let open = Operation::Object(Box::new(ObjectOperation::OpenVersionId(path.to_string(), id.to_owned())));
+        let Outcome::Opened(opened) = self.0.execute(open, self.0.deadline()).await? else {
+            return Err(self.unexpected_outcome());
+        };
+        let file = AsyncFile::from_version(&self.0, Version::from_opened(&self.0, path, *opened)?);
+        // The handle must never switch to the current version.
+        file.0.pinned();
+        Ok(file)
+    }
+
     /// Changes state that the masters keep for object protocols: file properties, multipart uploads or S3 access keys.
     ///
     /// # Errors

@@ -8,8 +8,8 @@ use crate::stats::{Stats, add};
 use citius_rpc::{Channel, Fault};
 use citius_wire::units::SECTOR_BYTES;
 use citius_wire::{
-    Attach, Failure, Free, Get, Handle, Load, LoadReason, Map, MapMode, Mapped, Read, ReadAhead, ReadMode, Resident,
-    ResidentBlock, Status, WorkerId,
+    Attach, Describe, Failure, Free, Get, Handle, Load, LoadReason, Map, MapMode, Mapped, Properties, Read, ReadAhead,
+    ReadMode, Resident, ResidentBlock, Status, WorkerId,
 };
 use rustix::fd::OwnedFd;
 
@@ -198,6 +198,39 @@ impl ShardRequest for LoadRequest {
 
     async fn receive(&mut self, channel: &mut Channel) -> Result<(), Fault> {
         channel.reply::<Load>().map(drop)
+    }
+}
+
+/// Asks the owner of a block for the headers of the object.
+pub(crate) struct DescribeRequest<'a> {
+    pub(crate) version: &'a Version,
+    pub(crate) index: u32,
+    pub(crate) headers: Option<Properties>,
+}
+
+impl ShardRequest for DescribeRequest<'_> {
+    fn needs_handle(&self) -> bool {
+        false
+    }
+
+    fn target(&self) -> Target {
+        Target::Block(self.index)
+    }
+
+    fn queue(&self, channel: &mut Channel, _: Handle, capability: &[u8]) {
+        let Version { path, info, properties, .. } = self.version;
+        let hashes = properties.iter().map(|(name, value)| citius_wire::stable_hash(name, value.as_bytes()));
+        channel.queue(&Describe {
+            file: Attach { capability: capability.to_vec() },
+            path: path.to_string(),
+            modified_ms: info.modified_ms,
+            properties_hash: hashes.fold(0, u64::wrapping_add),
+        });
+    }
+
+    async fn receive(&mut self, channel: &mut Channel) -> Result<(), Fault> {
+        self.headers = Some(channel.reply::<Describe>()?.headers);
+        Ok(())
     }
 }
 

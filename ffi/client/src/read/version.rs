@@ -113,7 +113,7 @@ impl Version {
     }
 
     /// Builds a version from the master's reply to an open.
-    fn from_opened(client: &ClientInner, path: &NamespacePath, opened: Opened) -> Result<Self, Error> {
+    pub(crate) fn from_opened(client: &ClientInner, path: &NamespacePath, opened: Opened) -> Result<Self, Error> {
         let length = opened.info.length;
         let block_bytes = opened.info.block_bytes;
         if opened.info.kind != EntryKind::File {

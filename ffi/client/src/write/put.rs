@@ -25,7 +25,7 @@ pub(super) async fn put(target: Target<'_>, content: Vec<u8>, closing: Closing) 
     let incarnation = |holder: Owner| routes.ring().members[holder.member].incarnation;
     let capability = created.capability.clone();
     let mut request = Put { capability, incarnation: incarnation(owner), must_sync: false, content, closing };
-    let mut published = Published { file: created.file, has_attributes: false };
+    let mut published = Published::of(created.file);
     for (holder, must_sync) in holders {
         (request.incarnation, request.must_sync) = (incarnation(holder), must_sync);
         published = put_at(target, holder, &request).await?;

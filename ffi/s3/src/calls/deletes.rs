@@ -6,7 +6,7 @@ use super::reads::{Object, precondition_failed};
 use crate::access::check_version;
 use crate::decoder::Exchange;
 use crate::error::{Result, refusal};
-use crate::names::{Key, etag_of, expected, timestamp};
+use crate::names::{Key, etag_of, timestamp};
 use crate::properties::replacing;
 use citius_client::{NamespacePath, Status};
 use citius_wire::{Expected, IMPLIED_PROPERTY};
@@ -109,7 +109,8 @@ impl Calls {
         let expected = if object.size.is_some() || object.last_modified_time.is_some() {
             Expected::Version(self.open_if_matching(key, object).await?.info.version)
         } else {
-            expected(object.e_tag.clone().filter(|etag| etag.value() != "*").map(ETagCondition::ETag).as_ref())
+            let if_match = object.e_tag.clone().filter(|etag| etag.value() != "*").map(ETagCondition::ETag);
+            self.expected(&key.path, if_match.as_ref()).await?
         };
         Ok(self.client.delete_file(key.path.as_str(), expected).await?)
     }

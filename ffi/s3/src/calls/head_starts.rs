@@ -23,15 +23,29 @@ const PART_BYTES_MIN: u64 = 5 << 20;
 /// The most multipart uploads that are streamed to the under-store before their completion. Each holds a block of its
 /// worker's memory.
 const WRITES_MAX: usize = 4;
-/// An endpoint starts writing an object before its multipart upload is complete. It aborts that write if no part
-/// arrives for this long.
+/// An endpoint starts writing an object before its multipart upload is complete. It aborts that write once no part
+/// has been on its way for this long.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Tracks the multipart uploads for which this endpoint has recently received parts, so that it can start writing their
 /// objects early.
 pub(super) struct HeadStarts {
     uploads: Mutex<HashMap<UploadId, mpsc::UnboundedSender<Event>>>,
+    /// The upload of each part that is being received. There are at most `CHANGES_MAX`.
+    arriving: Mutex<Vec<UploadId>>,
     writes: Semaphore,
+}
+
+/// Keeps an upload from counting as idle while one of its parts is being received.
+pub(super) struct ArrivingPart<'a>(&'a HeadStarts, UploadId);
+
+impl Drop for ArrivingPart<'_> {
+    fn drop(&mut self) {
+        let mut arriving = self.0.arriving.lock();
+        if let Some(at) = arriving.iter().position(|upload| *upload == self.1) {
+            arriving.swap_remove(at);
+        }
+    }
 }
 
 enum Event {
@@ -48,7 +62,31 @@ struct HeadStart {
 
 impl Default for HeadStarts {
     fn default() -> Self {
-        Self { uploads: Mutex::default(), writes: Semaphore::new(WRITES_MAX) }
+        Self { uploads: Mutex::default(), arriving: Mutex::default(), writes: Semaphore::new(WRITES_MAX) }
+    }
+}
+
+impl HeadStarts {
+    pub(super) fn expect_part(&self, upload: UploadId) -> ArrivingPart<'_> {
+        self.arriving.lock().push(upload);
+        ArrivingPart(self, upload)
+    }
+
+    /// Waits for the next event of an upload. Returns `None` if the upload has ended, or is idle.
+    async fn next_event(
+        &self,
+        upload: UploadId,
+        events: &mut mpsc::UnboundedReceiver<Event>,
+        idle_timeout: Duration,
+    ) -> Option<Event> {
+        loop {
+            match tokio::time::timeout(idle_timeout, events.recv()).await {
+                Ok(event) => return event,
+                Err(_) if self.arriving.lock().contains(&upload) => {}
+                // A part may have arrived just now.
+                Err(_) => return events.try_recv().ok(),
+            }
+        }
     }
 }
 
@@ -143,7 +181,7 @@ impl Calls {
                 self.append_part(writer, upload, &part, Shortcuts::None).await.ok()?;
                 parts.push(part.attempt);
             }
-            match tokio::time::timeout(IDLE_TIMEOUT, events.recv()).await.ok()?? {
+            match self.head_starts.next_event(upload.name.id, events, IDLE_TIMEOUT).await? {
                 Event::Part(part) => drop(waiting.insert(usize::from(part.number), part)),
                 Event::Completion(completion) => return Some(completion),
             }
@@ -168,5 +206,23 @@ impl Calls {
         };
         let options = CreateOptions { overwrite: true, ..CreateOptions::default() };
         Ok(self.client.create_with(&upload.name.path, options, &terms).await?)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A part that took longer than the timeout ended the head start, and the object was sent to the store twice.
+    #[tokio::test]
+    async fn an_upload_is_not_idle_while_a_part_arrives() {
+        let (head_starts, upload) = (HeadStarts::default(), UploadId([1; 16]));
+        let (_sender, mut events) = mpsc::unbounded_channel();
+        let _of_another_upload = head_starts.expect_part(UploadId([2; 16]));
+        let arriving = head_starts.expect_part(upload);
+        let mut next = core::pin::pin!(head_starts.next_event(upload, &mut events, Duration::from_millis(1)));
+        assert!(tokio::time::timeout(Duration::from_millis(20), &mut next).await.is_err());
+        drop(arriving);
+        assert!(next.await.is_none());
     }
 }

@@ -6,6 +6,7 @@ use crate::error::{Result, refusal};
 use crate::limits::ANSWER_TIMEOUT;
 use crate::names::{etag_of, owner, timestamp};
 use crate::objects::{KeyListing, KeyQuery, Listed};
+use crate::properties::STORAGE_CLASS_DEFAULT;
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine as _};
 use citius_wire::{UploadId, UploadName};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
@@ -15,7 +16,6 @@ use std::time::Instant;
 /// The most entries in one page, as in S3.
 const ENTRIES_MAX: i32 = 1000;
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'/').remove(b'-').remove(b'_').remove(b'.').remove(b'*');
-pub(super) const STORAGE_CLASS: &str = "STANDARD";
 /// The highest upload id. As a listing marker, it skips all multipart uploads of a path.
 pub(super) const LAST_UPLOAD: UploadId = UploadId([u8::MAX; 16]);
 
@@ -93,7 +93,7 @@ impl Calls {
                     size: Some(info.length.cast_signed()),
                     last_modified: Some(timestamp(info.modified_ms)),
                     owner: with_owner.then(owner),
-                    storage_class: Some(dto::ObjectStorageClass::from_static(STORAGE_CLASS)),
+                    storage_class: Some(dto::ObjectStorageClass::from_static(STORAGE_CLASS_DEFAULT)),
                     ..Default::default()
                 }),
             }
@@ -240,7 +240,7 @@ impl Calls {
                         upload_id: upload_id.clone(),
                         initiated: Some(timestamp(upload.began_ms)),
                         owner: Some(owner()),
-                        storage_class: Some(dto::StorageClass::from_static(STORAGE_CLASS)),
+                        storage_class: Some(dto::StorageClass::from_static(STORAGE_CLASS_DEFAULT)),
                         ..Default::default()
                     }),
                 }

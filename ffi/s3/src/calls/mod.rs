@@ -6,11 +6,13 @@
 //! - `listings` lists objects and multipart uploads.
 //! - `reads` handles `GetObject` and `HeadObject`.
 //! - `writes` handles `PutObject` and `CopyObject`.
+//! - `conditions` finds the version that the ETag in the condition of a change means.
 //! - `deletes` deletes objects, and the implicitly created directories that become empty.
 //! - `uploads` handles multipart uploads, and cleans up expired ones.
 //! - `head_starts` streams the parts of an upload to the under-store before the upload is completed.
 
 mod buckets;
+mod conditions;
 mod deletes;
 mod head_starts;
 mod listings;
@@ -23,7 +25,7 @@ mod writes;
 use crate::callers::Caller;
 use crate::error::{Error, Result, refusal};
 use crate::limits::PIECES_MAX;
-use crate::objects::MetadataCache;
+use crate::objects::Outages;
 use citius_client::{AsyncClient, TrafficMeter};
 use citius_shares::Pacer;
 use citius_wire::Account;
@@ -45,7 +47,7 @@ pub(crate) struct Calls {
     pub(crate) meter: Arc<TrafficMeter>,
     /// Limits how many buffers of copied data all downloads together hold in memory.
     pieces: Arc<Semaphore>,
-    metadata: Arc<MetadataCache>,
+    outages: Arc<Outages>,
     head_starts: Arc<HeadStarts>,
     pub(crate) pacer: Arc<Pacer>,
     account: Account,
@@ -61,7 +63,7 @@ impl Calls {
             client,
             meter: Arc::new(meter),
             pieces: Arc::new(Semaphore::new(PIECES_MAX)),
-            metadata: Arc::default(),
+            outages: Arc::default(),
             head_starts: Arc::default(),
             pacer: Arc::new(Pacer::new(threads)),
             account: Account::CLUSTER,

@@ -1,17 +1,20 @@
 //! Handles `GetObject` and `HeadObject`. The first chunk is read before the response starts, so that a failure gets a
 //! proper error document and a replaced file can be retried. A later failure closes the connection.
 //!
-//! If the metadata is cached under a lease and the block is memory-mapped, a get needs no cluster request and no copy.
+//! If the metadata is cached under a lease and the block is memory-mapped, a get needs no copy. The headers of an object
+//! in a bucket take one request to a worker, which has got them with the content.
 
 use super::Calls;
-use super::listings::STORAGE_CLASS;
 use super::writes::retry_if_changed;
 use crate::decoder::body_of;
 use crate::error::{Error, Result, refusal};
 use crate::limits::{PIECE_BYTES, SMALL_PIECE_BYTES};
 use crate::names::{Key, etag_of, timestamp, version_of};
 use crate::objects::RangeReader;
-use crate::properties::{CONTENT_TYPE_DEFAULT, PARTS, TAGS, USER_PREFIX, decode_parts, decode_tags, find};
+use crate::properties::{
+    CONTENT_TYPE_DEFAULT, PARTS, STORAGE_CLASS, STORAGE_CLASS_DEFAULT, TAG_COUNT, TAGS, USER_PREFIX, decode_parts,
+    decode_tags, find, with_encryption,
+};
 use crate::socket::piece_of;
 use bytes::Bytes;
 use citius_client::{AsyncFile, EntryKind, FileInfo, ReadBytes, Status};
@@ -42,6 +45,8 @@ pub(super) struct Object {
     pub(super) properties: Properties,
     /// The open file, or `None` for a directory.
     pub(super) file: Option<AsyncFile>,
+    /// The id by which the request has named this version, if any.
+    pub(super) version_id: Option<String>,
     etag: ETag,
 }
 
@@ -90,7 +95,7 @@ macro_rules! describe {
         let length = $object.info.length;
         let property = |name| find(&$object.properties, name).map(str::to_owned);
         let range = part.clone().unwrap_or(0..length);
-        $output {
+        let output = $output {
             accept_ranges: Some("bytes".to_owned()),
             content_length: Some((range.end - range.start).cast_signed()),
             content_range: part
@@ -106,8 +111,11 @@ macro_rules! describe {
             content_type: property("content-type").or_else(|| Some(CONTENT_TYPE_DEFAULT.to_owned())),
             expires: property("expires").and_then(|date| Timestamp::parse(TimestampFormat::HttpDate, &date).ok()),
             metadata: Some($object.user_metadata()),
+            storage_class: property(STORAGE_CLASS).map(Into::into),
+            version_id: $object.version_id.clone(),
             ..Default::default()
-        }
+        };
+        with_encryption!($object.properties, output)
     }};
 }
 
@@ -121,6 +129,7 @@ impl Object {
         // `If-Match` if the content is the same, so that a download in ranges can continue.
         if let (Some(ETagCondition::ETag(etag)), Some(file)) = (conditions.if_match, &self.file)
             && *etag != self.etag
+            && self.version_id.is_none()
             && let Some(earlier) = version_of(etag)
             && file.has_content_of(earlier).await
         {
@@ -205,6 +214,34 @@ impl Calls {
         }
     }
 
+    /// Opens the version with this id in the under-store's bucket, or the current one if there is no id.
+    pub(super) async fn open_version(&self, bucket: &str, key: &str, id: Option<&str>) -> Result<Object> {
+        let Some(id) = id.filter(|id| *id != "null") else { return self.open(bucket, key).await };
+        let no_version = || refusal!(NoSuchVersion, "the object {key:?} has no such version");
+        let parsed = Box::pin(self.key(bucket, key)).await?;
+        if parsed.is_directory {
+            return Err(no_version());
+        }
+        let file = match self.client.open_version_id(&parsed.path, id).await {
+            Err(error) if error.status() == Status::NotFound => return Err(no_version()),
+            opened => opened?,
+        };
+        let (info, properties) = (file.info(), file.properties().to_vec());
+        Ok(Object { etag: etag_of(&info), info, properties, file: Some(file), version_id: Some(id.to_owned()) })
+    }
+
+    /// Adds the headers that an object has in its bucket. `offset` is that of bytes which were just read, or else 0.
+    pub(super) async fn add_headers(
+        &self,
+        object: &mut Object,
+        offset: u64,
+    ) -> core::result::Result<(), citius_client::Error> {
+        if let Some(file) = &object.file {
+            object.properties = self.outages.headers_of(file, object.info.mount, offset).await?;
+        }
+        Ok(())
+    }
+
     pub(super) async fn open_key(&self, key: &Key) -> Result<Object> {
         let (info, properties, file) = if key.is_directory {
             let info = self.client.stat(key.path.as_str()).await?;
@@ -216,20 +253,18 @@ impl Calls {
             let file = self.client.open(key.path.as_str()).await?;
             (file.info(), file.properties().to_vec(), Some(file))
         };
-        Ok(Object { etag: etag_of(&info), info, properties, file })
+        Ok(Object { etag: etag_of(&info), info, properties, file, version_id: None })
     }
 
     pub(super) async fn head_object(&self, input: HeadObjectInput) -> Result<HeadObjectOutput> {
         let mut versions = 0;
         loop {
-            let mut object = self.open(&input.bucket, &input.key).await?;
+            let mut object = self.open_version(&input.bucket, &input.key, input.version_id.as_deref()).await?;
             let selected = select!(object, input);
             versions += 1;
-            if let Some(file) = &object.file {
-                match self.metadata.get_beside(file, async { Ok(()) }).await {
-                    Err(error) if error.status() == Status::VersionChanged && versions < VERSIONS_MAX => continue,
-                    metadata => object.properties = metadata?.0,
-                }
+            match self.add_headers(&mut object, 0).await {
+                Err(error) if error.status() == Status::VersionChanged && versions < VERSIONS_MAX => continue,
+                added => added?,
             }
             return Ok(describe!(object, selected, HeadObjectOutput));
         }
@@ -238,18 +273,24 @@ impl Calls {
     pub(super) async fn get_object(&self, input: GetObjectInput) -> Result<GetObjectOutput> {
         let mut versions = 0;
         loop {
-            let mut object = self.open(&input.bucket, &input.key).await?;
+            let mut object = self.open_version(&input.bucket, &input.key, input.version_id.as_deref()).await?;
             let selected = select!(object, input);
-            let Some(file) = object.file.take() else { return Ok(describe!(object, selected, GetObjectOutput)) };
+            let Some(file) = object.file.clone() else { return Ok(describe!(object, selected, GetObjectOutput)) };
             let range = selected.0.clone().unwrap_or(0..object.info.length);
             versions += 1;
-            let fetched = self.metadata.get_beside(&file, self.download(RangeReader::new(file.clone(), range))).await;
-            let body;
-            (object.properties, body) = match fetched {
+            // The content comes first, because its fetch brings the headers.
+            let fetched = async {
+                let body = self.download(RangeReader::new(file, range.clone())).await?;
+                self.add_headers(&mut object, range.start).await.map(|()| body)
+            };
+            let body = match fetched.await {
                 Err(error) if error.status() == Status::VersionChanged && versions < VERSIONS_MAX => continue,
                 fetched => fetched?,
             };
-            let tag_count = find(&object.properties, TAGS).map(|tags| decode_tags(tags).len() as i32);
+            let tag_count = match find(&object.properties, TAGS) {
+                Some(tags) => Some(decode_tags(tags).len() as i32),
+                None => find(&object.properties, TAG_COUNT).and_then(|count| count.parse().ok()),
+            };
             let output = describe!(object, selected, GetObjectOutput);
             return Ok(GetObjectOutput { body: Some(body.into()), tag_count, ..output });
         }
@@ -259,7 +300,9 @@ impl Calls {
         &self,
         input: dto::GetObjectAttributesInput,
     ) -> Result<dto::GetObjectAttributesOutput> {
-        let object = self.open(&input.bucket, &input.key).await?;
+        let mut object = self.open_version(&input.bucket, &input.key, input.version_id.as_deref()).await?;
+        self.add_headers(&mut object, 0).await.map_err(|error| retry_if_changed(error.into()))?;
+        let class = find(&object.properties, STORAGE_CLASS).unwrap_or(STORAGE_CLASS_DEFAULT);
         let counted = |parts: Vec<_>| dto::GetObjectAttributesParts {
             total_parts_count: Some(parts.len() as i32),
             ..Default::default()
@@ -268,7 +311,8 @@ impl Calls {
             object_parts: object.parts().map(counted),
             object_size: Some(object.info.length.cast_signed()),
             last_modified: Some(timestamp(object.info.modified_ms)),
-            storage_class: Some(dto::StorageClass::from_static(STORAGE_CLASS)),
+            storage_class: Some(class.to_owned().into()),
+            version_id: object.version_id,
             e_tag: Some(object.etag),
             ..Default::default()
         })

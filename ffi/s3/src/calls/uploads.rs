@@ -9,18 +9,22 @@
 
 use super::Calls;
 use super::deletes::DELETES_IN_FLIGHT_MAX;
-use super::listings::{LAST_UPLOAD, STORAGE_CLASS, entries_max};
-use super::writes::{Shortcuts, Target, append, append_file, close, open_source, retry_if_changed};
+use super::listings::{LAST_UPLOAD, entries_max};
+use super::writes::{Shortcuts, Stored, Target, append, append_file, close, open_source, retry_if_changed};
 use crate::decoder::Exchange;
 use crate::error::{Error, Result, refusal};
 use crate::limits::PIECE_BYTES;
 use crate::names::{etag, now_ms, owner, timestamp};
 use crate::objects::RangeReader;
 use crate::payload::{ALGORITHMS, Algorithm, Payload};
-use crate::properties::{PARTS, encode_parts, properties_of};
+use crate::properties::{
+    ENCRYPTION, PARTS, STORAGE_CLASS, STORAGE_CLASS_DEFAULT, encode_parts, find, properties_of, with_encryption,
+};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
-use citius_client::{AsyncFile, AsyncWriter, CreateOptions, FileKey, Status, WriteType};
-use citius_wire::{ObjectChange, PART_NUMBER_MAX, Part, UPLOAD_FILE_PREFIX, Upload, UploadId, UploadName, UploadPhase};
+use citius_client::{AsyncFile, AsyncWriter, CreateOptions, Status, WriteType};
+use citius_wire::{
+    ObjectChange, PART_NUMBER_MAX, Part, UPLOAD_FILE_PREFIX, Upload, UploadId, UploadName, UploadPhase, WriteTerms,
+};
 use core::ops::Range;
 use core::time::Duration;
 use futures::{StreamExt as _, stream};
@@ -45,22 +49,27 @@ impl Calls {
             return Err(refusal!(InvalidRequest, "a key that ends with a slash is a directory, which has no parts"));
         }
         self.client
-            .change_objects(ObjectChange::BeginUpload(UploadName { path: key.path.into_string(), id }, properties))
+            .change_objects(ObjectChange::BeginUpload(
+                UploadName { path: key.path.into_string(), id },
+                properties.clone(),
+            ))
             .await?;
-        Ok(dto::CreateMultipartUploadOutput {
+        let output = dto::CreateMultipartUploadOutput {
             bucket: Some(input.bucket),
             key: Some(input.key),
             upload_id: Some(id.to_string()),
             checksum_algorithm: input.checksum_algorithm,
             checksum_type: input.checksum_type,
             ..Default::default()
-        })
+        };
+        Ok(with_encryption!(properties, output))
     }
 
     pub(super) async fn upload_part(
         &self,
         mut request: S3Request<dto::UploadPartInput>,
     ) -> Result<S3Response<dto::UploadPartOutput>> {
+        let _arriving = UploadId::from_hex(&request.input.upload_id).map(|id| self.head_starts.expect_part(id));
         let mut payload = Payload::receive(request.input.body.take(), &request).await?;
         let input = &request.input;
         let stored = async {
@@ -71,14 +80,14 @@ impl Calls {
             self.receive(writer, &mut payload, |bytes| crc.update(bytes)).await?;
             let checksum = payload.verified.1.clone();
             let part = Part { length: payload.length, digest: crc.finalize(), checksum, ..part };
-            self.add_part(&upload, part.clone()).await.inspect(|_| self.pass_on(&upload, part))
+            let added = self.add_part(&upload, part.clone()).await.inspect(|_| self.pass_on(&upload, part));
+            added.map(|etag| Stored { etag, encryption: upload.properties })
         };
-        let etag = stored.await;
+        let stored = stored.await;
         payload.discard_rest().await;
-        Ok(S3Response::with_headers(
-            dto::UploadPartOutput { e_tag: Some(etag?), ..Default::default() },
-            payload.verified.0,
-        ))
+        let Stored { etag, encryption } = stored?;
+        let output = with_encryption!(encryption, dto::UploadPartOutput { e_tag: Some(etag), ..Default::default() });
+        Ok(S3Response::with_headers(output, payload.verified.0))
     }
 
     pub(super) async fn upload_part_copy(
@@ -86,10 +95,9 @@ impl Calls {
         request: S3Request<dto::UploadPartCopyInput>,
     ) -> Result<S3Response<dto::UploadPartCopyOutput>> {
         let input = &request.input;
-        let file = open_source!(self, input)
-            .await?
-            .file
-            .ok_or_else(|| refusal!(InvalidRequest, "the source is a directory"))?;
+        let source = open_source!(self, input).await?;
+        let copy_source_version_id = source.version_id;
+        let file = source.file.ok_or_else(|| refusal!(InvalidRequest, "the source is a directory"))?;
         let range = match input.copy_source_range.as_deref().map(dto::Range::parse) {
             None => 0..file.len(),
             Some(Ok(dto::Range::Int { first, last: Some(last) })) if last < file.len() => first..last + 1,
@@ -121,7 +129,8 @@ impl Calls {
         let last_modified = Some(timestamp(part.modified_ms));
         let e_tag = Some(self.add_part(&upload, part).await?);
         let copy_part_result = Some(dto::CopyPartResult { e_tag, last_modified, ..Default::default() });
-        Ok(S3Response::new(dto::UploadPartCopyOutput { copy_part_result, ..Default::default() }))
+        let output = dto::UploadPartCopyOutput { copy_part_result, copy_source_version_id, ..Default::default() };
+        Ok(S3Response::new(with_encryption!(upload.properties, output)))
     }
 
     /// Tries to create a part by a server-side copy. Returns `None` on any failure. The caller then reads and writes
@@ -151,7 +160,10 @@ impl Calls {
         };
         let attempt = new_id()?;
         let options = CreateOptions { write_type, ..CreateOptions::default() };
-        let writer = self.parts.create(&upload.path_of_part(attempt), options).await?;
+        // A part can reach the bucket as an object of its own, which must be encrypted like the final one.
+        let properties = upload.properties.iter().filter(|(name, _)| name.starts_with(ENCRYPTION)).cloned().collect();
+        let terms = WriteTerms { properties, ..WriteTerms::default() };
+        let writer = self.parts.create_with(&upload.path_of_part(attempt), options, &terms).await?;
         Ok((Part { number, attempt, length: 0, digest: [0; 8], modified_ms: now_ms(), checksum: Vec::new() }, writer))
     }
 
@@ -172,24 +184,27 @@ impl Calls {
             request.input.multipart_upload.take().and_then(|upload| upload.parts).filter(|parts| !parts.is_empty());
         let chosen = chosen.ok_or_else(|| refusal!(MalformedXML, "an upload needs at least one part"))?;
         let name = self.name_of(&request.input.bucket, &request.input.key, &request.input.upload_id).await?;
-        let etag = match self.complete(name.clone(), &chosen, &request).await {
-            Ok(etag) => etag,
+        let Stored { etag, encryption } = match self.complete(name.clone(), &chosen, &request).await {
+            Ok(stored) => stored,
             // An earlier attempt to complete this upload may have succeeded, even while this attempt was waiting to
             // write the object.
             Err(error) => match self.phase_after(name, &error).await? {
                 UploadPhase::Open => return Err(error),
-                UploadPhase::Completed(version, digest) if digest == digest_of(&chosen) => etag(version),
+                UploadPhase::Completed(version, digest) if digest == digest_of(&chosen) => {
+                    self.describe_written(&self.key(&request.input.bucket, &request.input.key).await?, version).await?
+                }
                 _ => return Err(no_such_upload()),
             },
         };
         let input = request.input;
-        Ok(S3Response::new(dto::CompleteMultipartUploadOutput {
+        let output = dto::CompleteMultipartUploadOutput {
             location: Some(request.uri.path().to_owned()),
             bucket: Some(input.bucket),
             key: Some(input.key),
             e_tag: Some(etag),
             ..Default::default()
-        }))
+        };
+        Ok(S3Response::new(with_encryption!(encryption, output)))
     }
 
     /// Returns the state of an upload after an attempt to complete it has failed.
@@ -214,7 +229,7 @@ impl Calls {
         name: UploadName,
         chosen: &[CompletedPart],
         request: &S3Request<dto::CompleteMultipartUploadInput>,
-    ) -> Result<ETag> {
+    ) -> Result<Stored> {
         let (upload, parts) = self.open_upload(name, true).await?;
         let input = &request.input;
         let used = choose(&parts, chosen)?;
@@ -227,9 +242,9 @@ impl Calls {
         target.terms.sources.clone_from(&upload.sources);
         target.terms.completes = Some((upload.name.id, digest_of(chosen)));
         let joined = self.join_parts(&upload, &used, &target, request).await;
-        let etag = self.conclude(&target, joined).await?;
+        let stored = self.conclude(&target, joined).await?;
         self.delete_parts(&upload, parts).await;
-        Ok(etag)
+        Ok(stored)
     }
 
     async fn join_parts<T>(
@@ -238,7 +253,7 @@ impl Calls {
         parts: &[&Part],
         target: &Target,
         request: &S3Request<T>,
-    ) -> Result<FileKey> {
+    ) -> Result<Stored> {
         let mut head_start = self.take_head_start(upload.name.id, parts, target).await;
         let mut shortcuts = Shortcuts::Allowed;
         loop {
@@ -325,8 +340,9 @@ impl Calls {
     }
 
     pub(super) async fn list_parts(&self, input: dto::ListPartsInput) -> Result<dto::ListPartsOutput> {
-        let (_, parts) =
+        let (upload, parts) =
             self.open_upload(self.name_of(&input.bucket, &input.key, &input.upload_id).await?, true).await?;
+        let class = find(&upload.properties, STORAGE_CLASS).unwrap_or(STORAGE_CLASS_DEFAULT);
         let after = input.part_number_marker.unwrap_or(0);
         let count_max = entries_max(input.max_parts)?;
         let mut later = parts.iter().filter(|part| i32::from(part.number) > after).map(|part| dto::Part {
@@ -342,7 +358,7 @@ impl Calls {
             key: Some(input.key),
             upload_id: Some(input.upload_id),
             owner: Some(owner()),
-            storage_class: Some(dto::StorageClass::from_static(STORAGE_CLASS)),
+            storage_class: Some(class.to_owned().into()),
             max_parts: Some(count_max),
             part_number_marker: Some(after),
             is_truncated: Some(later.next().is_some()),

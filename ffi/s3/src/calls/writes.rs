@@ -2,17 +2,21 @@
 //! exclusive access to the path, so conditional writes are atomic across all clients.
 
 use super::Calls;
+use super::conditions::mount_of;
 use super::reads::{Conditions, Object, precondition_failed};
-use crate::access::{check_option, check_version};
+use crate::access::check_option;
 use crate::decoder::Exchange;
 use crate::error::{Error, Result, refusal};
 use crate::limits::PIECE_BYTES;
-use crate::names::{Key, directory_etag, etag, etag_of, expected, now_ms, timestamp};
+use crate::names::{Key, directory_etag, etag_of, etag_of_version, now_ms, timestamp};
 use crate::objects::RangeReader;
 use crate::payload::Payload;
-use crate::properties::{MARKER, PARTS, TAGS, properties_of, replacing};
-use citius_client::{AsyncFile, AsyncWriter, CreateOptions, FileKey, Persistence, Status};
-use citius_wire::{Expected, Properties, WriteTerms};
+use crate::properties::{
+    ENCRYPTION, MARKER, Replaced, STORAGE_CLASS, TAGS, find, has_storage_settings, of_copy, properties_of, replacing,
+    with_encryption,
+};
+use citius_client::{AsyncFile, AsyncWriter, CreateOptions, FileKey, Persistence, Status, Written};
+use citius_wire::{Expected, Properties, WriteTerms, is_storage_property};
 use http::{HeaderMap, header};
 use s3s::dto::{
     CopyObjectInput, CopyObjectOutput, CopyObjectResult, CopySource, ETag, ETagCondition, PutObjectInput,
@@ -25,6 +29,25 @@ pub(super) struct Target {
     pub(super) key: Key,
     pub(super) terms: WriteTerms,
     pub(super) options: CreateOptions,
+}
+
+/// Describes a new object, for the response to its write.
+pub(super) struct Stored {
+    pub(super) etag: ETag,
+    /// At least the properties that describe its encryption.
+    pub(super) encryption: Properties,
+}
+
+impl From<ETag> for Stored {
+    fn from(etag: ETag) -> Self {
+        Self { etag, encryption: Properties::new() }
+    }
+}
+
+impl From<Written> for Stored {
+    fn from(Written { version, etag, encryption, .. }: Written) -> Self {
+        Self { etag: etag_of_version(version, etag), encryption }
+    }
 }
 
 /// Whether a write may use server-side copies, which can fail where sending all bytes would succeed.
@@ -73,9 +96,11 @@ impl Calls {
         if if_none_match.as_ref().is_some_and(|condition| !condition.is_any()) {
             return Err(refusal!(NotImplemented, "as in S3, If-None-Match of a write must be *"));
         }
+        let key = self.key_to_change(bucket, key).await?;
+        let replaces = self.expected(&key.path, if_match.as_ref()).await?;
         Ok(Target {
-            key: self.key_to_change(bucket, key).await?,
-            terms: WriteTerms { replaces: expected(if_match.as_ref()), properties, ..WriteTerms::default() },
+            key,
+            terms: WriteTerms { replaces, properties, ..WriteTerms::default() },
             options: CreateOptions {
                 overwrite: if_none_match.is_none(),
                 parents: if_match.is_none(),
@@ -103,16 +128,10 @@ impl Calls {
         Err(error)
     }
 
-    /// Turns the result of a write into an ETag or an S3 error. After most kinds of failure, it also removes the empty
+    /// Turns the failure of a write into an S3 error. After most kinds of failure, it also removes the empty
     /// parent directories that the write may have created.
-    pub(super) async fn conclude(&self, target: &Target, written: Result<FileKey>) -> Result<ETag> {
-        let error = match written {
-            Ok(version) => {
-                self.metadata.note_written(version);
-                return Ok(etag(version));
-            }
-            Err(error) => error,
-        };
+    pub(super) async fn conclude(&self, target: &Target, written: Result<Stored>) -> Result<Stored> {
+        let Err(error) = written else { return written };
         match error.status() {
             Some(Status::AlreadyExists | Status::VersionChanged | Status::Conflict) if target.has_condition() => {
                 return Err(precondition_failed());
@@ -130,17 +149,31 @@ impl Calls {
         Err(error)
     }
 
+    /// Describes a version that an earlier attempt has written. If it has been replaced since, only its key is known.
+    pub(super) async fn describe_written(&self, key: &Key, version: FileKey) -> Result<Stored> {
+        match self.open_key(key).await {
+            Ok(mut object) if object.info.version == version => {
+                self.add_headers(&mut object, 0).await.map_err(|error| retry_if_changed(error.into()))?;
+                Ok(Stored { etag: etag_of(&object.info), encryption: object.properties })
+            }
+            Err(error) if !error.is_absent() => Err(error),
+            _ => Ok(etag_of_version(version, None).into()),
+        }
+    }
+
     pub(super) async fn put_object(
         &self,
         mut request: S3Request<PutObjectInput>,
     ) -> Result<S3Response<PutObjectOutput>> {
         let mut payload = Payload::receive(request.input.body.take(), &request).await?;
-        let etag = self.put(request, &mut payload).await;
+        let stored = self.put(request, &mut payload).await;
         payload.discard_rest().await;
-        Ok(S3Response::with_headers(PutObjectOutput { e_tag: Some(etag?), ..Default::default() }, payload.verified.0))
+        let Stored { etag, encryption } = stored?;
+        let output = with_encryption!(encryption, PutObjectOutput { e_tag: Some(etag), ..Default::default() });
+        Ok(S3Response::with_headers(output, payload.verified.0))
     }
 
-    async fn put(&self, mut request: S3Request<PutObjectInput>, payload: &mut Payload) -> Result<ETag> {
+    async fn put(&self, mut request: S3Request<PutObjectInput>, payload: &mut Payload) -> Result<Stored> {
         check_form_fields(&request)?;
         let properties = properties_of!(request.input)?;
         let target = self.target(&request.input.bucket, &request.input.key, &request.headers, properties).await?;
@@ -156,7 +189,7 @@ impl Calls {
         mut writer: AsyncWriter,
         payload: &mut Payload,
         mut inspect: impl FnMut(&[u8]),
-    ) -> Result<FileKey> {
+    ) -> Result<Stored> {
         let filled = async {
             while let Some(bytes) = payload.next().await? {
                 self.meter.count_written(bytes.len());
@@ -168,13 +201,15 @@ impl Calls {
         close(filled.await, writer).await
     }
 
-    async fn put_directory(&self, Target { key, mut terms, options }: Target, length: u64) -> Result<ETag> {
+    async fn put_directory(&self, Target { key, mut terms, options }: Target, length: u64) -> Result<Stored> {
         if length > 0 || terms.replaces != Expected::Anything {
             return Err(refusal!(
                 InvalidRequest,
                 "a key that ends with a slash is a directory, which has no content and no versions"
             ));
         }
+        // A directory has no content to encrypt. Clients such as S3A send these headers with every PUT.
+        terms.properties.retain(|(name, _)| !is_storage_property(name));
         if let Some(parent) = key.path.parent_str().filter(|_| !options.overwrite) {
             self.client.mkdir(parent, true).await?;
         }
@@ -189,15 +224,14 @@ impl Calls {
             let Object { info, properties, .. } = self.open_key(&key).await?;
             self.set_properties(info, replacing(&properties, terms.properties)).await
         };
-        marked.await.map(|()| directory_etag()).map_err(retry_if_changed)
+        marked.await.map(|()| directory_etag().into()).map_err(retry_if_changed)
     }
 
     pub(super) async fn open_source(&self, source: &CopySource, conditions: Conditions<'_>) -> Result<Object> {
         let CopySource::Bucket { bucket, key, version_id } = source else {
             return Err(refusal!(NotImplemented, "the source must be BUCKET/KEY"));
         };
-        check_version(version_id.as_deref())?;
-        let mut object = self.open(bucket, key).await?;
+        let mut object = self.open_version(bucket, key, version_id.as_deref()).await?;
         if object.is_modified(conditions).await? { Ok(object) } else { Err(precondition_failed()) }
     }
 
@@ -207,61 +241,122 @@ impl Calls {
     ) -> Result<S3Response<CopyObjectOutput>> {
         let given = properties_of!(request.input)?;
         let input = &request.input;
-        let source = open_source!(self, input).await?.with_stored_metadata().await?;
-        let has_new_metadata = is_replaced(input.metadata_directive.as_ref().map(|directive| directive.as_str()))?;
-        let has_new_tags = is_replaced(input.tagging_directive.as_ref().map(|directive| directive.as_str()))?;
-        let is_new = |(name, _): &(String, String)| if name == TAGS { has_new_tags } else { has_new_metadata };
-        let kept = source
-            .properties
-            .iter()
-            .filter(|property| !is_new(property) && property.0 != PARTS && property.0 != MARKER)
-            .cloned();
-        let properties = kept.chain(given.into_iter().filter(is_new)).collect();
-        let mut target = self.target(&input.bucket, &input.key, &request.headers, properties).await?;
+        let replaced = Replaced {
+            has_metadata: is_replaced(input.metadata_directive.as_ref().map(|directive| directive.as_str()))?,
+            has_tags: is_replaced(input.tagging_directive.as_ref().map(|directive| directive.as_str()))?,
+            has_class: input.storage_class.is_some(),
+        };
+        let source = open_source!(self, input).await?;
+        let copy_source_version_id = source.version_id.clone();
+        let mut target = self.target(&input.bucket, &input.key, &request.headers, given).await?;
         if let Some(file) = &source.file {
             target.terms.sources = self.client.sources_of_copy(file).await?;
         }
-        let is_onto_itself = target.key.path.as_str() == source.info.path && source.file.is_some();
+        let Stored { etag, encryption } =
+            self.copy(source, target, replaced, &Exchange::of(&request.extensions)).await?;
+        let result =
+            CopyObjectResult { e_tag: Some(etag), last_modified: Some(timestamp(now_ms())), ..Default::default() };
+        let output =
+            CopyObjectOutput { copy_object_result: Some(result), copy_source_version_id, ..Default::default() };
+        Ok(S3Response::new(with_encryption!(encryption, output)))
+    }
+
+    /// Copies an object. `target` has the properties of the request.
+    ///
+    /// Cost for a small object within a bucket: one request, and one more if its headers are not cached.
+    async fn copy(
+        &self,
+        mut source: Object,
+        mut target: Target,
+        replaced: Replaced,
+        exchange: &Exchange,
+    ) -> Result<Stored> {
+        let given = core::mem::take(&mut target.terms.properties);
+        let is_current_file = source.file.is_some() && source.version_id.is_none();
+        let is_onto_itself = target.key.path.as_str() == source.info.path && is_current_file;
+        // The under-store keeps the tags of what it copies, so they need not be read. Tags that the masters keep are
+        // sent with the copy, and so must be current.
+        if is_current_file && !is_onto_itself && !target.key.is_directory && !replaced.has_tags {
+            if find(&source.properties, TAGS).is_some() {
+                source = source.with_stored_metadata().await?;
+            } else if let Some(file) = &source.file {
+                source.properties = file.headers(0).await.map_err(|error| retry_if_changed(error.into()))?;
+                source.properties.retain(|(name, _)| name != TAGS);
+            }
+            target.terms.properties = self.properties_of_copy(&source, &target, given.clone(), replaced).await?;
+            if let Some(copied) = self.copy_in_store(&source, &target, exchange).await {
+                return self.conclude(&target, copied).await;
+            }
+        }
+        let source = source.with_stored_metadata().await?;
+        let has_settings = replaced.has_class || find(&given, ENCRYPTION).is_some();
+        target.terms.properties = self.properties_of_copy(&source, &target, given, replaced).await?;
         // A copy of an object onto itself only changes metadata. That can be done in place in a local-folder
         // under-store, but in an object store the object must be rewritten.
         let is_in_folder = source.info.persistence == Persistence::Persisted
             && !source.file.as_ref().is_some_and(AsyncFile::is_in_bucket);
-        let etag = if target.key.is_directory {
-            self.put_directory(target, source.info.length).await?
-        } else if is_onto_itself && !has_new_metadata && !has_new_tags {
-            return Err(refusal!(InvalidRequest, "a copy of an object onto itself must replace its metadata"));
-        } else if is_onto_itself && !target.has_condition() && is_in_folder {
+        if target.key.is_directory {
+            self.put_directory(target, source.info.length).await
+        } else if is_onto_itself && !replaced.has_metadata && !replaced.has_tags && !has_settings {
+            Err(refusal!(
+                InvalidRequest,
+                "a copy of an object onto itself must replace its metadata, {ENCRYPTION} or {STORAGE_CLASS}"
+            ))
+        } else if is_onto_itself
+            && !target.has_condition()
+            && is_in_folder
+            && !has_storage_settings(&target.terms.properties)
+        {
             let etag = etag_of(&source.info);
-            self.set_properties(source.info, replacing(&source.properties, target.terms.properties))
-                .await
-                .map(|()| etag)?
+            self.set_properties(source.info, replacing(&source.properties, target.terms.properties)).await?;
+            Ok(etag.into())
         } else {
-            let copied = self.copy(source.file, &target, &Exchange::of(&request.extensions)).await;
-            self.conclude(&target, copied).await?
-        };
-        let result =
-            CopyObjectResult { e_tag: Some(etag), last_modified: Some(timestamp(now_ms())), ..Default::default() };
-        Ok(S3Response::new(CopyObjectOutput { copy_object_result: Some(result), ..Default::default() }))
+            let shortcuts = if is_current_file { Shortcuts::Allowed } else { Shortcuts::None };
+            let copied = self.copy_by_writing(source.file, &target, shortcuts, exchange).await;
+            self.conclude(&target, copied).await
+        }
     }
 
-    /// Copies an object, on the server side if possible, which preserves the encryption and metadata that only the
-    /// under-store knows.
-    async fn copy(&self, source: Option<AsyncFile>, target: &Target, exchange: &Exchange) -> Result<FileKey> {
-        let Target { key, terms, options } = target;
-        let client = &self.client;
-        if let Some(file) = source.as_ref().filter(|file| *file.path() != key.path) {
-            let on_progress = || {
-                exchange.allow_padding();
-                true
-            };
-            let copy = || client.copy_in_store_with(file, key.path.as_str(), *options, terms, on_progress);
-            match client.in_turn(copy).await {
-                Err(error) if error.status() == Status::Unsupported => {}
-                Err(error) if error.status() == Status::VersionChanged => return Err(retry_if_changed(error.into())),
-                copied => return Ok(copied?.version),
-            }
+    async fn properties_of_copy(
+        &self,
+        source: &Object,
+        target: &Target,
+        given: Properties,
+        replaced: Replaced,
+    ) -> Result<Properties> {
+        let mut is_same_bucket = false;
+        if has_storage_settings(&source.properties) {
+            let mounts = self.client.mounts().await?;
+            let (to, _) = mount_of(&mounts, &target.key.path)?;
+            is_same_bucket = mounts.iter().any(|from| from.mount == source.info.mount && from.shares_bucket_with(to));
         }
-        let mut shortcuts = Shortcuts::Allowed;
+        Ok(of_copy(&source.properties, given, replaced, is_same_bucket))
+    }
+
+    /// Has the under-store copy an object. Returns `None` if it cannot.
+    async fn copy_in_store(&self, source: &Object, target: &Target, exchange: &Exchange) -> Option<Result<Stored>> {
+        let Target { key, terms, options } = target;
+        let file = source.file.as_ref()?;
+        let on_progress = || {
+            exchange.allow_padding();
+            true
+        };
+        let copy = || self.client.copy_in_store_with(file, key.path.as_str(), *options, terms, on_progress);
+        match self.client.in_turn(copy).await {
+            Err(error) if error.status() == Status::Unsupported => None,
+            Err(error) if error.status() == Status::VersionChanged => Some(Err(retry_if_changed(error.into()))),
+            copied => Some(copied.map(Stored::from).map_err(Error::from)),
+        }
+    }
+
+    /// Writes a copy like any other object. With `shortcuts`, the under-store still copies a large content.
+    async fn copy_by_writing(
+        &self,
+        source: Option<AsyncFile>,
+        target: &Target,
+        mut shortcuts: Shortcuts,
+        exchange: &Exchange,
+    ) -> Result<Stored> {
         loop {
             let mut writer = self.create(target).await?;
             exchange.allow_padding();
@@ -272,8 +367,8 @@ impl Calls {
             let shortcut = writer.has_reused().then(|| writer.key());
             let closed = close(filled, writer).await;
             let Some(write) = shortcut.filter(|_| closed.is_err()) else { return closed };
-            match client.outcome_of_write(write).await {
-                Ok(Some(version)) => return Ok(version),
+            match self.client.outcome_of_write(write).await {
+                Ok(Some(version)) => return self.describe_written(&target.key, version).await,
                 Ok(None) => shortcuts = Shortcuts::None,
                 Err(_) => return closed,
             }
@@ -305,7 +400,7 @@ pub(super) async fn append(
 
 /// Commits the file if writing its content succeeded (`filled` is `Ok`). Otherwise aborts the write, so that others can
 /// write the path.
-pub(super) async fn close(filled: Result<()>, writer: AsyncWriter) -> Result<FileKey> {
+pub(super) async fn close(filled: Result<()>, writer: AsyncWriter) -> Result<Stored> {
     let closed = match filled {
         Ok(()) => writer.close().await.map_err(Error::from),
         Err(error) => {
@@ -313,7 +408,7 @@ pub(super) async fn close(filled: Result<()>, writer: AsyncWriter) -> Result<Fil
             Err(error)
         }
     };
-    closed.map(|written| written.version).map_err(retry_if_missing)
+    closed.map(Stored::from).map_err(retry_if_missing)
 }
 
 /// Turns the `NotFound` of a write into a retryable error, because clients do not retry a 404. During a write,
@@ -348,7 +443,7 @@ fn check_form_fields(S3Request { input, method, .. }: &S3Request<PutObjectInput>
         return Ok(());
     }
     check_option("x-amz-acl", input.acl.as_ref().map_or("", |acl| acl.as_str()))?;
-    check_option("x-amz-storage-class", input.storage_class.as_ref().map_or("", |class| class.as_str()))?;
+    check_option(ENCRYPTION, input.server_side_encryption.as_ref().map_or("", |how| how.as_str()))?;
     let texts = [
         &input.checksum_crc32,
         &input.checksum_crc32c,
@@ -358,9 +453,7 @@ fn check_form_fields(S3Request { input, method, .. }: &S3Request<PutObjectInput>
         &input.content_md5,
         &input.sse_customer_key,
     ];
-    let has_options = input.server_side_encryption.is_some()
-        || input.object_lock_mode.is_some()
-        || input.object_lock_legal_hold_status.is_some();
+    let has_options = input.object_lock_mode.is_some() || input.object_lock_legal_hold_status.is_some();
     if has_options
         || texts.into_iter().any(Option::is_some)
         || input.if_match.is_some()
@@ -368,7 +461,7 @@ fn check_form_fields(S3Request { input, method, .. }: &S3Request<PutObjectInput>
     {
         return Err(refusal!(
             NotImplemented,
-            "a form cannot have checksums, conditions, encryption or an object lock: use a presigned PUT"
+            "a form cannot have checksums, conditions, SSE-C or an object lock: use a presigned PUT"
         ));
     }
     Ok(())

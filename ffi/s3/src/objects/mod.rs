@@ -1,13 +1,13 @@
 //! Presents a directory tree as a bucket of objects.
 //!
 //! - `keys` lists a tree in the byte order of its keys.
-//! - `metadata` caches the object metadata of under-store buckets.
+//! - `outages` limits the wait for headers from a bucket that is down.
 //! - `range` streams a byte range of a file.
 
 mod keys;
-mod metadata;
+mod outages;
 mod range;
 
 pub(crate) use keys::{KeyListing, KeyQuery, Listed};
-pub(crate) use metadata::MetadataCache;
+pub(crate) use outages::Outages;
 pub(crate) use range::RangeReader;

@@ -299,7 +299,7 @@ impl Protocol for Azure {
             StreamedResponse::Streaming { headers, range, chunks, .. } => {
                 let version = header_of(&headers, "etag").unwrap_or_default().to_owned();
                 let digest = self.digests.parse(&headers).filter(|_| asks_digest);
-                Ok(Content { range, version, digest, chunks })
+                Ok(Content { range, version, digest, headers, chunks })
             }
             StreamedResponse::Failed(answer) => Err(match Failure::of(&answer) {
                 // If the range is beyond the end, the blob was replaced by a shorter one.

@@ -154,6 +154,17 @@ impl Bucket for Inner {
         Ok(metadata)
     }
 
+    fn has_storage_setting(&self, name: &str) -> bool {
+        self.protocol.metadata_headers().is_some_and(|headers| headers.is_storage_setting(name))
+    }
+
+    async fn stat_version(&self, path: &StorePath, id: &str) -> Result<(Stat, ObjectMetadata)> {
+        self.find_long_segments(path).await?;
+        let mut head = self.protocol.head_version(&self.object_key(path)?, id).await?;
+        head.metadata.retain(|(_, value)| !value.is_empty());
+        Ok((to_stat(path.as_str(), &head.object)?, head.metadata))
+    }
+
     async fn tags(&self, path: &StorePath) -> Result<Option<String>> {
         self.find_long_segments(path).await?;
         Ok(self.protocol.tags(&self.object_key(path)?).await?.map(|tags| tags.to_query()))

@@ -11,7 +11,7 @@ use http::{HeaderMap, HeaderName};
 use super::Properties;
 use crate::s3::{S3_ENCRYPTION, S3_STORAGE_CLASS};
 use citius_store_http::header_of;
-use citius_understore::{CONTENT_HEADERS, CONTENT_TYPE_DEFAULT, ObjectMetadata, TAGS, USER_METADATA_PREFIX};
+use citius_understore::{CONTENT_HEADERS, CONTENT_TYPE_DEFAULT, ObjectMetadata, TAG_COUNT, TAGS, USER_METADATA_PREFIX};
 
 /// The storage class of an object that was given none.
 const STORAGE_CLASS_DEFAULT: &str = "STANDARD";
@@ -78,6 +78,15 @@ impl MetadataHeaders {
         metadata
     }
 
+    /// Like [`Self::read`], with the number of tags in place of the placeholder.
+    pub(super) fn read_with_tag_count(&self, headers: &HeaderMap) -> ObjectMetadata {
+        let mut metadata = self.read(headers);
+        metadata.retain(|(_, value)| !value.is_empty());
+        let count = self.tags.and_then(|tags| header_of(headers, tags.count)).filter(|count| *count != "0");
+        metadata.extend(count.map(|count| (TAG_COUNT.to_owned(), count.to_owned())));
+        metadata
+    }
+
     /// Extracts the encryption and storage class from a response, as the request headers that set them.
     pub(crate) fn storage_settings(&self, headers: &HeaderMap) -> Properties {
         // Azure reports the access tier as "inferred" if it is only the storage account's default.
@@ -92,7 +101,7 @@ impl MetadataHeaders {
         settings
     }
 
-    fn is_storage_setting(&self, name: &str) -> bool {
+    pub(super) fn is_storage_setting(&self, name: &str) -> bool {
         self.encryption.contains(&name) || self.storage_class == Some(name)
     }
 
@@ -109,13 +118,14 @@ impl MetadataHeaders {
         })
     }
 
-    /// The properties of a copy that was given `own` metadata. It keeps the encryption and the storage class of its
-    /// source, unless `own` names others.
+    /// The properties of a copy that was given `own` metadata. It keeps the tags, the encryption and the storage class
+    /// of its source, unless `own` names others.
     pub(super) fn of_copy(&self, source: &Properties, own: &Properties) -> Properties {
         let is_own = |wanted: &str| own.headers().any(|(name, _)| name == wanted);
         let has_encryption = self.encryption.first().is_some_and(|method| is_own(method));
         let mut properties = source.without(|name| {
-            self.is_metadata(name) || is_own(name) || has_encryption && self.encryption.contains(&name)
+            let is_tags = self.tags.is_some_and(|tags| tags.request == name);
+            self.is_metadata(name) && !is_tags || is_own(name) || has_encryption && self.encryption.contains(&name)
         });
         properties.append(own.clone());
         properties

@@ -67,7 +67,7 @@ pub(crate) use self::{
     conditional_copy::random_file_id,
     markers::FOLDER_SUFFIX,
     metadata::{TagHeaders, UserNames},
-    protocol::no_tags,
+    protocol::{no_tags, no_version_ids},
 };
 pub use self::{
     digest::{Digest, Kind as DigestKind, MD5_READ_BYTES_MAX},
@@ -79,6 +79,7 @@ pub use self::{
     },
     write::retry_while_unavailable,
 };
+use citius_store_http::{header_of, http_time_ms};
 use citius_understore::{
     ATTRIBUTES_TREE, Bucket, Call, Capabilities, Condition, ConditionCheck, ConditionalRequest, Depth, Error,
     EventQueue, Failure, FileId, Idempotency, Kind, MovedFile, Operation, OrphanedWrite, Pages, ReadSink, Result, Seen,
@@ -331,6 +332,10 @@ impl Inner {
             let expected = start..end;
             let shifted = || Error::WrongRange { path, expected, got: content.range };
             return Err(if is_shifted { shifted() } else { wrong_length(got) }.into());
+        }
+        if let Some(names) = self.protocol.metadata_headers() {
+            let mtime_ms = header_of(&content.headers, "last-modified").map_or(0, http_time_ms);
+            landing.receive_headers(names.read_with_tag_count(&content.headers), mtime_ms);
         }
         // When a read resumes after a broken connection, keep the checksum from the first response. It covers the bytes
         // already received as well as the remaining ones.

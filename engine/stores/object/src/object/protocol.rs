@@ -10,6 +10,7 @@ use std::ops::Range;
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::stream::BoxStream;
+use http::HeaderMap;
 
 use super::{
     digest::Digest,
@@ -63,6 +64,8 @@ pub struct Content {
     pub version: String,
     /// The checksum of exactly this range, if the store sent one.
     pub digest: Option<Digest>,
+    /// The headers of the answer, which have the object's metadata.
+    pub headers: HeaderMap,
     /// The content in pieces.
     pub chunks: BoxStream<'static, Result<Bytes>>,
 }
@@ -199,6 +202,11 @@ pub(crate) fn no_tags(endpoint: &str) -> Error {
     Error::NotSupported { store: endpoint.to_owned(), operation: "keep the tags of objects" }
 }
 
+/// The error of [`Protocol::head_version`] for a store without version ids.
+pub(crate) fn no_version_ids(endpoint: &str) -> Error {
+    Error::NotSupported { store: endpoint.to_owned(), operation: "read a version by its id" }
+}
+
 /// The requests of an object store. They are retried inside, so errors are final.
 #[async_trait]
 pub trait Protocol: Send + Sync {
@@ -237,6 +245,15 @@ pub trait Protocol: Send + Sync {
     /// # Errors
     /// `NotFound` if no object exists, `IsADirectory` if it is a directory marker.
     async fn head(&self, key: &str) -> Result<Head>;
+
+    /// The version of an object that has this id in a bucket with versioning. [`Protocol::get`] can read it.
+    ///
+    /// # Errors
+    /// `NotFound` if there is no such version, `NotSupported` if the store has no such ids.
+    async fn head_version(&self, key: &str, id: &str) -> Result<Head> {
+        let _ = (key, id);
+        Err(no_version_ids(self.endpoint()))
+    }
 
     /// Reads content of a version, as a request of `call`.
     ///
@@ -294,6 +311,27 @@ pub trait Protocol: Send + Sync {
     /// # Errors
     /// `AlreadyExists` or `Conflict` if the condition does not hold, as far as [`Rules`] promises an atomic check.
     async fn put(&self, key: &str, content: Vec<Bytes>, new: &NewObject, condition: &Condition) -> Result<String>;
+
+    /// Like [`Protocol::put`], with the content of a version of the object `from`, which the store copies with one
+    /// request. The new object gets the tags of `from`, unless it has its own. Returns `None` if the store has no such
+    /// request or has refused it for certain, for whatever reason.
+    async fn put_from(
+        &self,
+        key: &str,
+        from: &str,
+        source: &Object,
+        new: &NewObject,
+        condition: &Condition,
+    ) -> Result<Option<String>> {
+        let _ = (key, from, source, new, condition);
+        Ok(None)
+    }
+
+    /// Returns the encryption that the store has reported when it accepted this write, a moment ago.
+    fn take_encryption(&self, write: FileId) -> Option<Properties> {
+        let _ = write;
+        None
+    }
 
     /// Puts an empty object that marks a directory. `key` ends in a slash. A store that cannot hold such a key gets a
     /// hidden object in the directory.

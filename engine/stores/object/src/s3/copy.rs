@@ -5,7 +5,7 @@
 //! the source is replaced meanwhile. Either way the copy gets the source's properties (`properties.rs`).
 //!
 //! These copies implement renames, so they keep the metadata that identifies the write which created the source. A copy
-//! that a user requests is different: it is a new write, built from part copies.
+//! that a user requests is different: it is a new write, built from part copies or, if it is small, with one request.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -16,12 +16,12 @@ use super::{
     S3,
     client::{Failure, Request},
     denials::Action,
-    dialect::Version,
+    dialect::{self, Version},
     encryption,
     put::is_header_rejected,
     xml::{CompleteAnswer, CopyAnswer, CopyPartAnswer, InitiateAnswer, quoted},
 };
-use crate::object::{Object, Protocol, replaced_copy, retry_while_unavailable};
+use crate::object::{NewObject, Object, Protocol, replaced_copy, retry_while_unavailable};
 use citius_store_http::{BufferedResponse, encode_path, rfc3339_ms};
 use citius_understore::{
     COPY, Condition, ConditionalRequest, ConditionalWrite, Error, Operation, PARTS_MAX, Part, Result,
@@ -105,6 +105,46 @@ impl S3 {
                 _ => return Err(self.copy_error(from, &failure)),
             }
             condition_header = None;
+        }
+    }
+
+    /// See [`Protocol::put_from`]. The metadata is replaced, so that the copy has the id of its own write.
+    pub(super) async fn copy_as_write(
+        &self,
+        to: &str,
+        from: &str,
+        object: &Object,
+        new: &NewObject,
+        condition: &Condition,
+    ) -> Result<Option<String>> {
+        let dialect = self.client.dialect;
+        if !std::ptr::eq(dialect, &raw const dialect::S3) || self.is_rclone() || !self.sends_condition(condition) {
+            return Ok(None);
+        }
+        let (source, id) = (self.source(from), new.file_id.to_string());
+        let mut headers = new.properties.headers_with_type("content-type");
+        if headers.iter().any(|(name, _)| dialect.metadata.tags.is_some_and(|tags| tags.request == *name)) {
+            headers.push(("x-amz-tagging-directive", "REPLACE"));
+        }
+        headers.extend([
+            (dialect.file_id, id.as_str()),
+            (dialect.copy_source, source.as_str()),
+            (dialect.copy_condition, object.version.as_str()),
+            ("x-amz-metadata-directive", "REPLACE"),
+        ]);
+        headers.extend(dialect.put_condition(condition));
+        let request = Request { headers: &headers, ..Request::new(Operation::Write, Method::PUT, to) };
+        let answer = self.client.send(&request).await?;
+        match Failure::of(&answer) {
+            None => {
+                self.note_encryption(new, &answer);
+                match answer.document::<CopyAnswer>(to) {
+                    Ok(copy) if !copy.etag.is_empty() => Ok(Some(quoted(&copy.etag))),
+                    _ => self.read_back_version(to, new.file_id).await.map(Some),
+                }
+            }
+            Some(failure) if answer.is_final_refusal() || failure.status == StatusCode::NOT_IMPLEMENTED => Ok(None),
+            Some(failure) => Err(self.client.error_of(Action::Write, to, &failure)),
         }
     }
 

@@ -36,6 +36,7 @@
 //! | `copy.rs` | copies; large objects are copied in parts |
 //! | `properties.rs` | what a copy must keep |
 //! | `encryption.rs` | the server-side encryption that a mount asks for |
+//! | `version_ids.rs` | reads of old versions by their ids |
 //! | `delete.rs` | deletions, with versions as conditions |
 //! | `probe.rs` | which conditions a store checks |
 //! | `versioning.rs` | whether a bucket has versioning |
@@ -73,14 +74,17 @@ mod sqs;
 #[cfg(test)]
 mod tests;
 pub(crate) mod v4;
+mod version_ids;
 mod versioning;
 mod xml;
 
+use std::num::NonZeroUsize;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use async_trait::async_trait;
 use bytes::Bytes;
 use http::{HeaderMap, Method};
+use lru::LruCache;
 use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 
@@ -119,6 +123,9 @@ use citius_understore::{
 /// Retries of a conditional write that conflicts with others.
 const CONFLICT_RETRIES_MAX: u32 = 4;
 
+/// The most writes whose encryption is remembered. Each writer takes its own as soon as it has the answer.
+const ENCRYPTIONS_MAX: NonZeroUsize = NonZeroUsize::new(1024).expect("it is not 0");
+
 /// An S3 bucket, with what is known about its store.
 pub(crate) struct S3 {
     client: Client,
@@ -145,6 +152,8 @@ pub(crate) struct S3 {
     rclone: RcloneSigns,
     acl_setting: AclSetting,
     versioning: Versioning,
+    /// The encryption that the store has reported for recent writes.
+    encryptions: Mutex<LruCache<FileId, Properties>>,
     queue: Option<Queue>,
 }
 
@@ -170,6 +179,7 @@ impl S3 {
             rclone: RcloneSigns::default(),
             acl_setting: AclSetting::default(),
             versioning: Versioning::default(),
+            encryptions: Mutex::new(LruCache::sparse(ENCRYPTIONS_MAX)),
             queue: None,
         }
     }
@@ -178,6 +188,14 @@ impl S3 {
     fn version(&self, headers: &HeaderMap) -> String {
         let version = header_of(headers, self.client.dialect.version.header()).unwrap_or_default();
         if self.client.dialect.version == Version::Etag { quoted(version) } else { version.to_owned() }
+    }
+
+    /// Remembers the encryption in the answer to a write, for [`Protocol::take_encryption`].
+    fn note_encryption(&self, new: &NewObject, answer: &BufferedResponse) {
+        let names = &self.client.dialect.metadata;
+        if names.encryption.first().is_some_and(|method| answer.header(method).is_some()) {
+            self.encryptions.lock().put(new.file_id, names.storage_settings(&answer.headers));
+        }
     }
 
     /// Sends a conditional write, and retries it while it conflicts with other writes.
@@ -368,7 +386,13 @@ impl Protocol for S3 {
         self.parse_head(key, &answer)
     }
 
+    async fn head_version(&self, key: &str, id: &str) -> Result<Head> {
+        self.find_version(key, id).await
+    }
+
     async fn get(&self, call: &Call, key: &str, version: &str, wanted: ReadRange) -> Result<Content> {
+        let (version, id) = version_ids::split(version);
+        let query = id.map(|id| (version_ids::PARAMETER, id));
         let range = format!("bytes={}-{}", wanted.range.start, wanted.range.end - 1);
         let dialect = self.client.dialect;
         loop {
@@ -376,11 +400,16 @@ impl Protocol for S3 {
             let whole = dialect.whole_read_header.filter(|_| asks_whole);
             let mut headers = vec![(dialect.read_condition, version), whole.unwrap_or(("range", range.as_str()))];
             headers.extend(dialect.read_header);
-            let request = Request { headers: &headers, ..Request::new(Operation::Read, Method::GET, key) };
+            let request = Request {
+                query: query.as_slice(),
+                headers: &headers,
+                ..Request::new(Operation::Read, Method::GET, key)
+            };
             let failure = match self.client.open(&request, call).await? {
                 StreamedResponse::Streaming { headers, range, is_whole, chunks } => {
                     let digest = if is_whole { (dialect.digest)(&headers) } else { None };
-                    return Ok(Content { range, version: self.version(&headers), digest, chunks });
+                    let version = version_ids::join(self.version(&headers), id);
+                    return Ok(Content { range, version, digest, headers, chunks });
                 }
                 StreamedResponse::Failed(answer) => Failure::of(&answer),
             };
@@ -456,6 +485,21 @@ impl Protocol for S3 {
 
     async fn put(&self, key: &str, content: Vec<Bytes>, new: &NewObject, condition: &Condition) -> Result<String> {
         self.put_conditional(&Put { key, content: &content, new, condition }).await
+    }
+
+    async fn put_from(
+        &self,
+        key: &str,
+        from: &str,
+        source: &Object,
+        new: &NewObject,
+        condition: &Condition,
+    ) -> Result<Option<String>> {
+        self.copy_as_write(key, from, source, new, condition).await
+    }
+
+    fn take_encryption(&self, write: FileId) -> Option<Properties> {
+        self.encryptions.lock().pop(&write)
     }
 
     async fn put_marker(&self, key: &str) -> Result<()> {
@@ -562,6 +606,7 @@ impl Protocol for S3 {
     ) -> Result<String> {
         let answer = self.send_complete_upload(key, upload_id, parts, condition).await?;
         let Some(failure) = Failure::of(&answer) else {
+            self.note_encryption(new, &answer);
             let version = match self.client.dialect.version {
                 Version::Etag => quoted(&answer.document::<CompleteAnswer>(key)?.etag),
                 Version::Generation => self.version(&answer.headers),

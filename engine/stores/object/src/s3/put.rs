@@ -102,6 +102,7 @@ impl S3 {
                     true => self.probe_support(put, known, form, answer).await,
                     false => answer,
                 };
+                self.note_encryption(put.new, &answer);
                 let version = self.version(&answer.headers);
                 return if version.is_empty() {
                     self.read_back_version(key, put.new.file_id).await

@@ -496,7 +496,7 @@ impl Protocol for Swift {
                     let version = unquoted(header_of(&headers, "etag").unwrap_or_default()).to_owned();
                     let is_digest = is_whole && MANIFEST_HEADERS.iter().all(|name| !headers.contains_key(*name));
                     let digest = Digest::from_hex(DigestKind::Md5, &version).filter(|_| is_digest);
-                    return Ok(Content { range, version, digest, chunks });
+                    return Ok(Content { range, version, digest, headers, chunks });
                 }
                 StreamedResponse::Failed(answer) => Failure::of(&answer),
             };

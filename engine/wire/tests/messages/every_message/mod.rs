@@ -68,6 +68,7 @@ pub(crate) fn decode(head: &Head<'_>) -> Result<(), FrameError> {
         Kind::Counters => either::<CountersRequest>(head),
         Kind::Staged => either::<Staged>(head),
         Kind::Commit => either::<Commit>(head),
+        Kind::Describe => either::<citius_wire::Describe>(head),
         Kind::Load => either::<Load>(head),
         Kind::StageCopy => either::<StageCopy>(head),
         Kind::Recall => either::<Recall>(head),
@@ -180,6 +181,7 @@ fn master_samples(s: &mut Samples) {
     leases(s);
     posix::samples(s);
     objects::samples(s);
+    objects::headers(s);
     let operations = vec![
         Operation::WallClock { worker: WorkerId(1), time_ms: NOW_MS },
         Operation::WaitReason { path: "/a".into() },
@@ -279,7 +281,7 @@ fn shard_samples(s: &mut Samples) {
     s.ask("commit", &Commit { handle, must_sync: true }, &[]);
     s.answer::<Commit>("commit", Ok(Done {}), &[]);
     s.ask("publish", &Publish { handle, length: 5, closing: Default::default() }, &[]);
-    s.answer::<Publish>("publish", Ok(Published { file, has_attributes: false }), &[]);
+    s.answer::<Publish>("publish", Ok(Published::of(file)), &[]);
     let source = Attach { capability: vec![7; 40] };
     let copied = vec![CopiedRange { offset: 1, source: source.clone(), range: 2..4 }];
     s.ask("stage.copied", &Stage { handle, index: 0, length: 5, copied }, &[]);
@@ -301,7 +303,7 @@ fn shard_samples(s: &mut Samples) {
         },
         &[],
     );
-    s.answer::<Put>("put", Ok(Published { file, has_attributes: false }), &[]);
+    s.answer::<Put>("put", Ok(Published::of(file)), &[]);
     s.ask("get", &Get { file: Attach { capability: vec![7; 40] }, length: 7, mode: ReadMode::Refetch }, &[]);
     s.answer::<Get>("get", Err(Failure::unknown_request(Kind::Get)), &[]);
     s.ask("load", &Load { capability: vec![7; 40], index: 1, reason: citius_wire::LoadReason::Requested }, &[]);

@@ -55,6 +55,8 @@ pub(super) fn samples(s: &mut Samples) {
         &Batch { first: Serial(1), operations: vec![Operation::Exchange(path(), "/data/c".into())] },
         &[],
     );
+    let open = Operation::Object(Box::new(ObjectOperation::OpenVersionId(path(), "3HL4kqtJ".into())));
+    s.ask("open_version_id", &Batch { first: Serial(1), operations: vec![open] }, &[]);
     s.ask("link", &Batch { first: Serial(1), operations: vec![Operation::Link(path(), "/data/c".into())] }, &[]);
     s.ask("update_revisions", &Batch { first: Serial(1), operations: vec![Operation::UpdateRevisions(path())] }, &[]);
     let holds = [HoldUpdate::Renewed, HoldUpdate::Released, HoldUpdate::Lost].map(|update| update(HoldId(7)));
@@ -79,4 +81,18 @@ pub(super) fn samples(s: &mut Samples) {
     ];
     let results = outcomes.map(|outcome| Ok(Outcome::Object(Box::new(outcome)))).into();
     s.answer::<Batch>("objects", Ok(BatchReply { results }), &[]);
+}
+
+/// The messages with what a bucket says about an object.
+pub(super) fn headers(s: &mut Samples) {
+    use citius_wire::{Attach, Describe, Described, FileInfo, Publish, Published};
+    let etag = Some("9b2cf535f27731c974343645a3985328".to_owned());
+    let headers = vec![("x-amz-server-side-encryption".to_owned(), "AES256".to_owned())];
+    let results = vec![Ok(Outcome::Info(FileInfo { etag: etag.clone(), ..super::files::file_info() }))];
+    s.answer::<Batch>("batch.etag", Ok(BatchReply { results }), &[]);
+    let published = Published { etag, encryption: headers.clone(), ..Published::of(FileKey([6; 16])) };
+    s.answer::<Publish>("publish.etag", Ok(published), &[]);
+    let file = Attach { capability: vec![7] };
+    s.ask("describe", &Describe { file, path: "/data/a".into(), modified_ms: 1, properties_hash: 2 }, &[]);
+    s.answer::<Describe>("describe", Ok(Described { headers }), &[]);
 }

@@ -34,7 +34,8 @@ use citius_rpc::{Deadline, boxed, yield_now};
 use citius_wire::units::is_block_bytes;
 use citius_wire::{
     Attributes, ClientId, Closing, Created, FileKey, MountId, NamespacePath, ObjectChange, Operation, Outcome,
-    PUT_BYTES_MAX, Persistence, Properties, ReservedCreate, Status, TRANSFER_BYTES_MAX, WriteTerms, WriteType,
+    PUT_BYTES_MAX, Persistence, Properties, Published, ReservedCreate, Status, TRANSFER_BYTES_MAX, WriteTerms,
+    WriteType,
 };
 use core::fmt;
 use parking_lot::Mutex;
@@ -70,6 +71,10 @@ pub struct Written {
     pub version: FileKey,
     /// The write type, which says where the data was when the file was acknowledged.
     pub write_type: WriteType,
+    /// The ETag that its bucket has given it, without quotes.
+    pub etag: Option<String>,
+    /// The properties that say how its bucket has encrypted it.
+    pub encryption: Properties,
 }
 
 /// Writes one file, from start to end.
@@ -450,9 +455,16 @@ impl AsyncWriter {
         self.check_failure()?;
         self.is_interrupted = true;
         let result = self.finish(attributes).await;
-        let version = self.record_failure(result).await?;
+        let Published { file: version, etag, encryption, .. } = self.record_failure(result).await?;
         self.unfinished.keep();
-        Ok(Written { path: self.path.to_string(), length: self.length, version, write_type: self.created.write_type })
+        Ok(Written {
+            path: self.path.to_string(),
+            length: self.length,
+            version,
+            write_type: self.created.write_type,
+            etag,
+            encryption,
+        })
     }
 
     /// Sends all remaining content to the workers, for a file whose close does not wait for the under-store. Closing
@@ -609,7 +621,7 @@ impl AsyncWriter {
     }
 
     #[boxed]
-    async fn finish(&mut self, attributes: Attributes) -> Result<FileKey, Error> {
+    async fn finish(&mut self, attributes: Attributes) -> Result<Published, Error> {
         if !attributes.is_empty() {
             self.client.check_master_knows_terms().await?;
         }
@@ -621,7 +633,7 @@ impl AsyncWriter {
         let attributes = (!attributes.is_empty()).then(|| Box::new(attributes));
         let complete = Operation::Complete { file: self.created.file, length: self.length, attributes };
         match self.client.execute(complete, self.client.deadline()).await? {
-            Outcome::Done => Ok(self.created.file),
+            Outcome::Done => Ok(Published::of(self.created.file)),
             _ => Err(self.client.protocol_error("its reply to completing a file is of another kind")),
         }
     }
@@ -637,7 +649,7 @@ impl AsyncWriter {
 
     /// Publishes the file in its under-store. For a small file, `content` holds all of its bytes, which have not been
     /// sent yet.
-    async fn finish_in_store(&mut self, content: Option<Vec<u8>>, attributes: Attributes) -> Result<FileKey, Error> {
+    async fn finish_in_store(&mut self, content: Option<Vec<u8>>, attributes: Attributes) -> Result<Published, Error> {
         let closing = Closing { attributes: attributes.clone(), metadata: self.created.metadata.take() };
         let target = Target { client: &self.client, routes: &self.routes, created: &self.created };
         let published = match content {
@@ -652,7 +664,7 @@ impl AsyncWriter {
                 Error::new(Status::Unsupported, text)
             })?;
         }
-        Ok(published.file)
+        Ok(published)
     }
 
     #[boxed]

@@ -39,6 +39,7 @@ impl State {
                 is_mount: true,
                 attributes: None,
                 has_acl: false,
+                etag: None,
                 own: Default::default(),
             })),
             Operation::Stat { path } => Ok(Outcome::Info(info(path, &find(path)?))),
@@ -202,6 +203,7 @@ pub(super) fn info(path: &str, stored: &Stored) -> FileInfo {
         is_mount: false,
         attributes: None,
         has_acl: false,
+        etag: None,
         own: Default::default(),
     }
 }

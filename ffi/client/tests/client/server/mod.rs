@@ -647,7 +647,7 @@ impl Session<'_> {
             };
             self.state.files.lock().unwrap().insert(path.clone(), stored);
         }
-        Ok(Published { file: file.0, has_attributes: false })
+        Ok(Published::of(file.0))
     }
 
     fn put(&mut self, put: &Put) -> Result<Published, Failure> {
@@ -666,7 +666,7 @@ impl Session<'_> {
             Origin::Writer { write_type, .. } if write_type.is_persisted_at_close() => {
                 self.publish(&Publish { handle, length: length.into(), closing: Default::default() })
             }
-            _ => Ok(Published { file: claims.file, has_attributes: false }),
+            _ => Ok(Published::of(claims.file)),
         }
     }
 

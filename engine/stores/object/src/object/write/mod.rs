@@ -3,8 +3,8 @@
 //! Every object that Citius writes has its file id in the metadata, so a HEAD request shows which write created it. A
 //! small write is buffered and sent as one PUT at publication. The parts of a larger write are sent while it is
 //! written. A copy gets the properties of its source. The store itself fills its parts if it can; otherwise, and if the
-//! copy is small, the bytes are read and sent again. Ranges of other objects become parts in the same way
-//! (`copied_ranges.rs`).
+//! copy is small, the bytes are read and sent again. A small copy that its own metadata describes takes one request
+//! instead, in place of the PUT. Ranges of other objects become parts in the same way (`copied_ranges.rs`).
 //!
 //! **Ending a write of unknown outcome.** An aborted upload can never be completed. A PUT cannot be taken back, so it
 //! has a deadline: after the record's `publish_by_ms` no PUT is sent, and none is waited for. Settling waits until that
@@ -38,9 +38,9 @@ use super::{
     to_stat, token_of, version_text,
 };
 use citius_understore::{
-    Condition, ConditionalWrite, Error, FileId, ObjectMetadata, OrphanedWrite, PARTS_MAX, Part, Result, Settled,
-    Staged, StagedBody, StagedRecord, Status, StorePath, SweepReport, VersionToken, catch_up_time, ordered_parts,
-    steady_now_ms, time_to_send,
+    Condition, ConditionCheck, ConditionalRequest, ConditionalWrite, DESCRIBES_COPY, Error, FileId, ObjectMetadata,
+    OrphanedWrite, PARTS_MAX, Part, Result, Settled, Staged, StagedBody, StagedRecord, Status, StorePath, SweepReport,
+    VersionToken, catch_up_time, ordered_parts, steady_now_ms, time_to_send,
 };
 
 /// The time after its seal within which a write must be published, if only a deadline can stop it. That applies to
@@ -65,6 +65,10 @@ pub(super) struct StagedObject {
     has_own_metadata: bool,
     /// A storage setting that the caller has asked for, and that the store does not have. It fails the write.
     unsupported_setting: Option<&'static str>,
+    /// Whether that metadata says all about a copy; see [`DESCRIBES_COPY`].
+    describes_copy: bool,
+    /// The source of a small copy, which the store is to make with the request that publishes it.
+    copied: Option<Source>,
     part_sizes: PartSizes,
     buffered: Vec<Bytes>,
     buffered_bytes: u64,
@@ -96,6 +100,8 @@ impl StagedObject {
             new: Arc::new(NewObject { file_id, properties: Properties::default() }),
             has_own_metadata: false,
             unsupported_setting: None,
+            describes_copy: false,
+            copied: None,
             part_sizes: PartSizes::new(rules.part_bytes..=rules.part_bytes_max, len_hint),
             buffered: Vec::new(),
             buffered_bytes: 0,
@@ -148,6 +154,49 @@ impl StagedObject {
         tracing::warn!(key = self.key, %error, "the store refuses an object with tags; sending it without them");
         self.set_properties(rest);
         true
+    }
+
+    /// Adds those properties of its source to a copy that its own metadata does not replace.
+    async fn take_properties_of(&mut self, source: &Source) -> Result<()> {
+        let mut properties = self.inner.protocol.properties(&source.key, &source.object.version).await?;
+        if let Some(headers) = self.inner.protocol.metadata_headers().filter(|_| self.has_own_metadata) {
+            properties = headers.of_copy(&properties, &self.new.properties);
+        }
+        self.set_properties(properties);
+        Ok(())
+    }
+
+    /// Publishes a small copy with one request. If the store cannot do that safely, or refuses, this reads the source
+    /// into the buffer and returns `None`. The PUT that follows also finds out which condition has failed, if any.
+    async fn publish_copy(&mut self, record: &StagedRecord, condition: &Condition) -> Result<Option<VersionToken>> {
+        let (Some(source), StagedBody::Small { publish_by_ms }) = (&self.copied, &record.body) else { return Ok(None) };
+        let Source { key: from, object } = source;
+        let inner = Arc::clone(&self.inner);
+        if inner.checks_copy(condition).await {
+            let mut is_refused = false;
+            let copy = async {
+                let version = inner.protocol.put_from(&self.key, from, object, &self.new, condition).await?;
+                is_refused = version.is_none();
+                version.map_or(Ok(VersionToken::empty()), |version| token_of(self.path.as_str(), &version))
+            };
+            let token = inner.publish_before(record, *publish_by_ms, publish_timeout(record.len), copy).await?;
+            if !is_refused {
+                return Ok(Some(token));
+            }
+        }
+        let source = Source { key: from.clone(), object: object.clone() };
+        let read = async {
+            self.take_properties_of(&source).await?;
+            if self.len > 0 {
+                self.buffered = vec![inner.read_piece(&source.key, &source.object, &(0..self.len)).await?.into()];
+            }
+            self.copied = None;
+            Ok(None)
+        };
+        read.await.map_err(|error: Error| {
+            let error = if error.is_not_found() { Error::VersionChanged { path: source.key.clone() } } else { error };
+            error.unpublished_if(true)
+        })
     }
 
     /// Waits until few enough parts are in flight, and returns the number of the next one.
@@ -254,8 +303,17 @@ impl Staged for StagedObject {
         if let Some(headers) = self.inner.protocol.metadata_headers() {
             self.set_properties(headers.write(metadata));
             self.has_own_metadata = true;
+            self.describes_copy = metadata.iter().any(|(name, _)| name == DESCRIBES_COPY);
             self.unsupported_setting = headers.unsupported_setting(metadata);
         }
+    }
+
+    fn take_encryption(&mut self) -> ObjectMetadata {
+        let Some(names) = self.inner.protocol.metadata_headers() else { return ObjectMetadata::new() };
+        let reported = self.inner.protocol.take_encryption(self.new.file_id);
+        let all = reported.as_ref().unwrap_or(&self.new.properties).headers();
+        let encryption = all.filter(|(name, _)| names.encryption.contains(name));
+        encryption.map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
     }
 
     async fn write(&mut self, bytes: Bytes) -> Result<()> {
@@ -272,12 +330,13 @@ impl Staged for StagedObject {
     async fn copy(&mut self, from: &StorePath, token: &VersionToken, len: u64) -> Result<()> {
         assert!(self.sealed.is_none() && self.len == 0, "a copy must be the whole content of a write");
         self.inner.capabilities().check_len(&self.path, len)?;
-        let Source { key: from_key, object } = self.inner.source(from, token, len).await?;
-        let mut properties = self.inner.protocol.properties(&from_key, &object.version).await?;
-        if let Some(headers) = self.inner.protocol.metadata_headers().filter(|_| self.has_own_metadata) {
-            properties = headers.of_copy(&properties, &self.new.properties);
+        let source = self.inner.source(from, token, len).await?;
+        if self.describes_copy && len <= self.inner.protocol.rules().small_bytes_max.min(COPIED_BYTES_MIN) {
+            (self.copied, self.len) = (Some(source), len);
+            return Ok(());
         }
-        self.set_properties(properties);
+        self.take_properties_of(&source).await?;
+        let Source { key: from_key, object } = source;
         if len == 0 {
             return Ok(());
         }
@@ -322,8 +381,9 @@ impl Staged for StagedObject {
             None => self.seal().await?,
         };
         let was_tried = std::mem::replace(&mut self.may_be_published, true);
-        let published = match &record.body {
-            StagedBody::Small { publish_by_ms } => {
+        let published = match (self.publish_copy(&record, condition).await.transpose(), &record.body) {
+            (Some(copied), _) => copied,
+            (None, StagedBody::Small { publish_by_ms }) => {
                 self.inner.put_small(&record, &self.new, self.buffered.clone(), condition, *publish_by_ms).await
             }
             _ => self.inner.publish_upload(&record, &self.new, condition).await,
@@ -427,6 +487,20 @@ impl Inner {
             });
         }
         stream::iter(parts).buffered(sizes.in_flight_max(number)).try_collect().await
+    }
+
+    /// Whether the store itself checks the version of a copy's source, and `condition` on its target.
+    async fn checks_copy(&self, condition: &Condition) -> bool {
+        let rules = self.protocol.rules();
+        let (of_puts, request) = match condition {
+            Condition::Any => return false,
+            Condition::MustNotExist => (rules.create, ConditionalRequest::CreatingCopy),
+            Condition::Replaces(_) => (rules.replace, ConditionalRequest::ReplacingCopy),
+        };
+        let is_checked = async |request| matches!(self.probe(request).await, Ok(ConditionCheck::Checked));
+        of_puts == ConditionalWrite::Atomic
+            && (!self.protocol.needs_probes()
+                || is_checked(ConditionalRequest::CopyOfVersion).await && is_checked(request).await)
     }
 
     /// Sends the single PUT of a small write before its deadline.
