@@ -50,7 +50,7 @@ print(" | ".join(
 # run_nextest FILTER [WRAPPER]: runs and counts tests, each in a process of its own. WRAPPER starts nextest.
 run_nextest() {
     local log="$scratch/part.log" status=0 slow
-    slow="$(slow_tests | sed '/\.py::/d; s/.*/| test(=&)/')"
+    slow="$(slow_tests | sed '/\.py::/d; s/.*/| test(#&)/')"
     with_clippy "${@:2}" cargo nextest run --locked "${targets[@]}" "${features[@]}" --test-threads "$(test_threads)" \
         --status-level pass --final-status-level fail -E "($1) & not (none() $slow)" 2>&1 | tee "$log" || status=$?
     cat "$log" >>"$scratch/test.log"
