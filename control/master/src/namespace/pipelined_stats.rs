@@ -5,7 +5,7 @@
 //! These requests cannot be handled as one `Batch` request, because each needs its own reply.
 
 use citius_wire::{
-    Encoder, EntryKind, FrameBuffer, MountId, NamespacePath, SingleStat, StatAttributes, User, UserRole,
+    Encoder, EntryKind, FileInfo, FrameBuffer, MountId, NamespacePath, SingleStat, StatAttributes, User, UserRole,
 };
 
 use super::Reader;
@@ -92,7 +92,9 @@ impl Reader {
                     in_store = StoreDirectory::above(text, &resolution);
                     if in_store.is_none() {
                         match self.cached_info(state, &path, &resolution, now_ms) {
-                            Ok(Cached::Info(info)) if info.own.link.is_none() => stat.reply(encoder, replies, info),
+                            Ok(Cached::Info(info)) if info.own.link.is_none() => {
+                                stat.reply(encoder, replies, FileInfo { etag: None, ..info })
+                            }
                             Ok(_) => return None,
                             Err(failure) => stat.reply_with(encoder, replies, Err(failure)),
                         }

@@ -214,7 +214,9 @@ impl Reader {
             }
             StateAnswer::AskStore => {
                 let interval = SyncInterval::from_ms(resolution.mount.sync_interval_ms)?;
-                let read = |found: &Found| found_info(mount, found);
+                let read = |found: &Found| {
+                    Some(FileInfo { etag: found.file().and_then(etag_of), ..found_info(mount, found)? })
+                };
                 match self.resolver.cache.read_fresh(mount, resolution.store_path, interval, now_ms, read) {
                     Some(info) => info,
                     None => return Ok(Cached::Unknown(mount, StateAnswer::AskStore)),
@@ -408,7 +410,7 @@ fn entry_info(mount: MountId, entry: &PathEntry) -> Option<FileInfo> {
                 ..directory_info(mount, modified_ms)
             })
         }
-        PathEntry::StoredFile(ref file) => Some(stored_file_info(mount, file)),
+        PathEntry::StoredFile(ref file) => Some(FileInfo { etag: etag_of(file), ..stored_file_info(mount, file) }),
     }
 }
 
@@ -423,6 +425,11 @@ pub(crate) fn found_info(mount: MountId, found: &Found) -> Option<FileInfo> {
     }
 }
 
+fn etag_of(file: &FoundFile) -> Option<String> {
+    etag_of_token(file.token.as_bytes()).map(str::to_owned)
+}
+
+/// Leaves out the ETag, which would cost each pipelined `stat` an allocation and the fast encoder.
 fn stored_file_info(mount: MountId, file: &FoundFile) -> FileInfo {
     FileInfo {
         kind: EntryKind::File,
@@ -430,7 +437,6 @@ fn stored_file_info(mount: MountId, file: &FoundFile) -> FileInfo {
         version: file.version,
         block_bytes: BLOCK_BYTES_DEFAULT,
         own: file.own.clone(),
-        etag: etag_of_token(file.token.as_bytes()).map(str::to_owned),
         ..directory_info(mount, file.modified_ms)
     }
 }
