@@ -131,6 +131,9 @@ impl State {
             Method::GET if request.uri().query().is_some_and(|query| query.contains("list-type=")) => {
                 answer(StatusCode::OK, Bytes::from_static(b"<ListBucketResult/>"))
             }
+            Method::GET if request.uri().query().is_some_and(|query| query.starts_with("versioning")) => {
+                answer(StatusCode::OK, Bytes::from_static(b"<VersioningConfiguration/>"))
+            }
             Method::GET => {
                 if self.gets.fetch_add(1, Relaxed) + 1 == self.ignored_get.load(Relaxed) {
                     let _unanswered = UnansweredGet(Arc::clone(&self));
