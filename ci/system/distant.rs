@@ -200,6 +200,7 @@ fn cached_files_that_a_job_or_a_mount_declares_immutable_cost_no_request() {
     let by_mount = ["--sync-interval=0", "--option=immutable=*1,*2"];
     for (name, flags, config) in [
         ("far-immutable-job", &["--sync-interval=1ms"][..], asking_the_store("*1,*2")),
+        ("far-immutable-job-uncached", &["--sync-interval=0"], asking_the_store("*1,*2")),
         ("far-immutable-mount", &by_mount, Config::default()),
     ] {
         let bucket = Distant::new(name, (2, 10), &[flags, &["--option=prefetch=false"]].concat());

@@ -1,9 +1,10 @@
 //! Decides how callers see the symbolic links in a local-folder under-store. POSIX mounts see the links themselves; all
 //! other callers see the links' targets.
 
-use citius_wire::{Failure, FileInfo, LinkEnd, Outcome, OwnAttributes, Status};
+use citius_wire::{Failure, FileInfo, LinkEnd, Outcome, OwnAttributes, Status, etag_of_token};
 
 use super::Principal;
+use crate::metadata_cache::FoundFile;
 
 /// Whether a caller sees symbolic links themselves or their targets. A caller that sees the links also gets the other
 /// attributes of the under-store's file ([`FileInfo::own`]).
@@ -35,14 +36,16 @@ impl Links {
         (!is_hidden).then_some(info)
     }
 
-    /// Removes the attributes that come from the under-store's file (`info.own`) unless the caller is a POSIX mount,
-    /// and the ETag unless it is an S3 endpoint. Other callers do not use them, and they are costly to send.
+    /// Returns the ETag of a stored file if the caller is an S3 endpoint. For others it would only cost an allocation.
+    pub(crate) fn etag_of(self, file: Option<&FoundFile>) -> Option<String> {
+        if self == Self::FollowedAsObjects { etag_of_token(file?.token.as_bytes()).map(str::to_owned) } else { None }
+    }
+
+    /// Removes the attributes that come from the under-store's file (`info.own`) unless the caller is a POSIX mount.
+    /// Other callers do not use them, and they are costly to send.
     pub(crate) fn trim(self, info: &mut FileInfo) {
         if self != Self::Seen {
             info.own = OwnAttributes::default();
-        }
-        if self != Self::FollowedAsObjects {
-            info.etag = None;
         }
     }
 

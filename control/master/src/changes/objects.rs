@@ -32,11 +32,7 @@ impl Intents {
                 }
             }
             if let ObjectChange::BeginUpload(name, properties) = change {
-                let path = NamespacePath::parse(&name.path)?;
-                let mount = self.leader.state(|state| state.mount_of(&path).map(|mount| mount.id));
-                if let Some(mounted) = mount.and_then(|mount| self.leader.stores.get(mount)) {
-                    check_storage_settings(&mounted, properties)?;
-                }
+                check_storage_settings(&*self.leader.find_mount(&NamespacePath::parse(&name.path)?)?, properties)?;
             }
             return Ok(match (change.clone(), principal.restricted_name()) {
                 (ObjectChange::SetTerms(_, terms), _) if !terms.sources.is_empty() => {

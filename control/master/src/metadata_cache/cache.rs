@@ -188,11 +188,7 @@ impl MetadataCache {
             return None;
         }
         let (key, mut shard) = self.locate(mount, path);
-        let Shard { entries, hits, saved_requests, .. } = &mut *shard;
-        let entry = entries.get(&key as &dyn KeyParts).filter(|entry| interval.is_fresh(entry.requested_ms, now_ms))?;
-        *hits += 1;
-        saved_requests.count(mount);
-        Some(read(&entry.found))
+        shard.hit(&key, |entry| interval.is_fresh(entry.requested_ms, now_ms)).map(read)
     }
 
     /// The cached metadata of a file that never changes, however old. Such a file can still be deleted, so this returns
@@ -201,11 +197,7 @@ impl MetadataCache {
         let (parent, name) = split(path);
         let missing_ms = self.directories.lock().get(mount, parent).and_then(|listed| listed.missing_since(name));
         let (key, mut shard) = self.locate(mount, path);
-        let is_current = |entry: &&Entry| entry.found.file().is_some() && missing_ms < Some(entry.requested_ms);
-        let found = shard.entries.get(&key as &dyn KeyParts).filter(is_current)?.found.clone();
-        shard.hits += 1;
-        shard.saved_requests.count(mount);
-        Some(found)
+        shard.hit(&key, |entry| entry.found.file().is_some() && missing_ms < Some(entry.requested_ms)).cloned()
     }
 
     /// Returns the greatest age that the metadata of a path can have if it is looked up now.
@@ -429,6 +421,15 @@ impl Shard {
         if self.entries.get(key as &dyn KeyParts).is_none_or(|known| known.requested_ms <= entry.requested_ms) {
             self.put(key, entry);
         }
+    }
+
+    /// Returns an entry that is still valid, and counts the request that this saves.
+    #[inline]
+    fn hit(&mut self, key: &BorrowedKey<'_>, is_valid: impl FnOnce(&Entry) -> bool) -> Option<&Found> {
+        let entry = self.entries.get(key as &dyn KeyParts).filter(|entry| is_valid(entry))?;
+        self.hits += 1;
+        self.saved_requests.count(key.mount);
+        Some(&entry.found)
     }
 
     /// Inserts or replaces an entry. If the shard is then too large, evicts the least recently used entries, but never

@@ -114,7 +114,9 @@ impl Reader {
             if store_cursor.entries.is_empty() {
                 store_cursor.refill(&self.resolver).await?;
             }
-            let Some(info) = self.next_entry(&mounted, &path, &mut state_cursor, &mut store_cursor)? else { break };
+            let Some(info) = self.next_entry(&mounted, &path, links, &mut state_cursor, &mut store_cursor)? else {
+                break;
+            };
             // `info` is `None` for a name that may still be in the under-store, but that the replicated state hides.
             let Some(info) = info.filter(|info| !parts.hides(info, wall_clock_ms)) else { continue };
             let Some(info) = links.listed(info) else {
@@ -200,6 +202,7 @@ impl Reader {
         &self,
         mounted: &Mounted,
         path: &NamespacePath,
+        links: Links,
         state_cursor: &mut StateCursor,
         store_cursor: &mut StoreCursor,
     ) -> Result<Option<Option<FileInfo>>, Failure> {
@@ -213,7 +216,7 @@ impl Reader {
         if order != Ordering::Less {
             let (name, found) = store_cursor.entries.pop_front().expect("the store has the next name");
             if order == Ordering::Greater {
-                return Ok(Some(list_entry(mounted.id, name, &found.into())));
+                return Ok(Some(list_entry(mounted.id, name, &found.into(), links)));
             }
             if let Found::Directory { own, .. } = found {
                 own_mode = own.mode;
@@ -231,7 +234,7 @@ impl Reader {
             }
             _ => mounted.id,
         };
-        Ok(Some(list_entry(mount, in_state.name, &in_state.entry)))
+        Ok(Some(list_entry(mount, in_state.name, &in_state.entry, links)))
     }
 }
 

@@ -5,14 +5,14 @@
 //! These requests cannot be handled as one `Batch` request, because each needs its own reply.
 
 use citius_wire::{
-    Encoder, EntryKind, FileInfo, FrameBuffer, MountId, NamespacePath, SingleStat, StatAttributes, User, UserRole,
+    Encoder, EntryKind, FrameBuffer, MountId, NamespacePath, SingleStat, StatAttributes, User, UserRole,
 };
 
 use super::Reader;
 use super::last_directory::LastDirectory;
 use super::reading::{Cached, found_info};
 use super::resolve::not_found;
-use crate::callers::may_be_guarded;
+use crate::callers::{Links, may_be_guarded};
 use crate::metadata_cache::SyncInterval;
 use crate::state::{Overlay, Resolution};
 
@@ -51,7 +51,7 @@ impl StoreDirectory {
 impl Reader {
     /// Answers the `stat` requests at the front of `requests`, and appends the answers to `replies`. Stops at the first
     /// request that cannot be answered from memory. Returns the number answered. The replies are for callers who
-    /// [follow links](crate::callers::Links).
+    /// [follow links](Links::Followed).
     pub(crate) fn answer_stats(
         &self,
         user: &User,
@@ -91,10 +91,8 @@ impl Reader {
                     let resolution = state.resolve(&path).ok()?;
                     in_store = StoreDirectory::above(text, &resolution);
                     if in_store.is_none() {
-                        match self.cached_info(state, &path, &resolution, now_ms) {
-                            Ok(Cached::Info(info)) if info.own.link.is_none() => {
-                                stat.reply(encoder, replies, FileInfo { etag: None, ..info })
-                            }
+                        match self.cached_info(state, &path, &resolution, Links::Followed, now_ms) {
+                            Ok(Cached::Info(info)) if info.own.link.is_none() => stat.reply(encoder, replies, info),
                             Ok(_) => return None,
                             Err(failure) => stat.reply_with(encoder, replies, Err(failure)),
                         }

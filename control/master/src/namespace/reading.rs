@@ -10,7 +10,7 @@ use citius_understore::{Error as StoreError, LocalStat};
 use citius_wire::units::BLOCK_BYTES_DEFAULT;
 use citius_wire::{
     Access, Claims, EntryKind, Epoch, Failure, FileInfo, FileKey, MountId, NamespacePath, Opened, Operation, Origin,
-    Outcome, Persistence, READ, Ring, Status, UserRole, WriteType, etag_of_token,
+    Outcome, Persistence, READ, Ring, Status, UserRole, WriteType,
 };
 
 use super::Reader;
@@ -91,20 +91,20 @@ impl Reader {
         };
         // Permissions are checked before and after the open, because a rename may put another file at the path
         // meanwhile.
-        let open = |path: &str, open: fn(&Self, &str, u64) -> Option<Result<Outcome, Failure>>| {
+        let open = |path: &str, open: &dyn Fn() -> Option<Result<Outcome, Failure>>| {
             (may_open && is_allowed(path, READ))
-                .then(|| open(self, path, now_ms))?
+                .then(open)?
                 .filter(|result| is_allowed(path, READ) && is_decided(result))
         };
         for operation in batch.operations.iter() {
             let result = match operation {
                 ArchivedOperation::Stat { path } if is_allowed(path, 0) => {
-                    self.try_stat(path.as_str(), now_ms).filter(|_| user.is_superuser() || is_allowed(path, 0))
+                    self.try_stat(path.as_str(), links, now_ms).filter(|_| user.is_superuser() || is_allowed(path, 0))
                 }
-                ArchivedOperation::Open { path, stale } if stale.is_none() => open(path, Self::try_open),
-                ArchivedOperation::OpenIfCached(path) => {
-                    open(path, |this, path, now_ms| Some(this.open_if_cached(path, now_ms)))
+                ArchivedOperation::Open { path, stale } if stale.is_none() => {
+                    open(path, &|| self.try_open(path, links, now_ms))
                 }
+                ArchivedOperation::OpenIfCached(path) => open(path, &|| Some(self.open_if_cached(path, links, now_ms))),
                 ArchivedOperation::Ring { epoch } => Some(self.ring(Epoch(epoch.0.into()))),
                 ArchivedOperation::Lease { path, is_listing } if is_allowed(path, 0) => {
                     Some(self.leader.grant_lease(&self.resolver.cache, client, path, *is_listing))
@@ -126,7 +126,7 @@ impl Reader {
         if matches!(resolved.entry, PathEntry::StoredFile(_) | PathEntry::Missing) && !principal.asks_store() {
             self.resolver.note_reader(&resolved.mounted, &path, now_ms);
         }
-        Ok(Outcome::Info(self.resolved_info(&resolved, &path)?))
+        Ok(Outcome::Info(self.resolved_info(&resolved, &path, Links::of(principal))?))
     }
 
     /// Answers an `open`. `stale` is a file version that the client has found to be gone. If the cache still has that
@@ -147,14 +147,13 @@ impl Reader {
         if !principal.asks_store() {
             self.note_open(&resolved, &path, now_ms);
         }
-        Ok(Outcome::Opened(Box::new(self.grant_read(&resolved, &path, now_ms)?)))
+        Ok(Outcome::Opened(Box::new(self.grant_read(&resolved, &path, Links::of(principal), now_ms)?)))
     }
 
     /// Answers [`OpenVersionId`](citius_wire::ObjectOperation::OpenVersionId). It costs one request, and caches nothing.
     pub(crate) async fn open_version_id(&self, path: &str, id: &str, now_ms: u64) -> Result<Outcome, Failure> {
         let path = NamespacePath::parse(path)?;
-        let mount = self.leader.state(|state| state.mount_of(&path).map(|mount| mount.id));
-        let mounted = self.leader.stores.find(mount.ok_or_else(|| not_found(&path))?)?;
+        let mounted = self.leader.find_mount(&path)?;
         let no_ids = || {
             Failure::new(Status::InvalidArgument, format!("{path} is in no S3 bucket, so its only version id is null"))
         };
@@ -165,14 +164,14 @@ impl Reader {
             found => found.map_err(|error| failure::of_store("opening a version of", &error, &path))?,
         };
         let entry = Found::of_stat(mounted.id, store_path.as_str(), &stat, None).into();
-        let mut opened = self.grant_read(&ResolvedPath { mounted, entry }, &path, now_ms)?;
+        let mut opened = self.grant_read(&ResolvedPath { mounted, entry }, &path, Links::Followed, now_ms)?;
         // The token is the ETag, followed by the id.
         opened.info.etag = String::from_utf8_lossy(stat.token.as_bytes()).split('"').nth(1).map(str::to_owned);
         opened.info.modified_ms = u64::try_from(stat.mtime_ms).unwrap_or(0);
         Ok(Outcome::Opened(Box::new(Opened { properties, is_in_bucket: false, may_prefetch: false, ..opened })))
     }
 
-    fn try_stat(&self, path: &str, now_ms: u64) -> Option<Result<Outcome, Failure>> {
+    fn try_stat(&self, path: &str, links: Links, now_ms: u64) -> Option<Result<Outcome, Failure>> {
         let answer = || {
             let path = NamespacePath::parse(path)?;
             if !self.resolver.locks.is_readable(path.as_str()) {
@@ -180,14 +179,16 @@ impl Reader {
             }
             let cached = self.leader.state(|state| {
                 let resolution = state.resolve(&path)?;
-                (!resolution.is_changing).then(|| self.cached_info(state, &path, &resolution, now_ms)).transpose()
+                (!resolution.is_changing)
+                    .then(|| self.cached_info(state, &path, &resolution, links, now_ms))
+                    .transpose()
             })?;
             let info = match cached {
                 None => return Ok(None),
                 Some(Cached::Info(info)) => info,
                 Some(Cached::Unknown(mount, answer)) => {
                     match self.resolver.try_resolve(&path, (mount, answer), now_ms)? {
-                        Some(resolved) => self.resolved_info(&resolved, &path)?,
+                        Some(resolved) => self.resolved_info(&resolved, &path, links)?,
                         None => return Ok(None),
                     }
                 }
@@ -203,20 +204,20 @@ impl Reader {
         state: &State,
         path: &NamespacePath,
         resolution: &Resolution<'_>,
+        links: Links,
         now_ms: u64,
     ) -> Result<Cached, Failure> {
         let mount = resolution.mount.id;
         let info = match state_answer(&self.leader, state, resolution) {
             implied if matches!(resolution.overlay, Overlay::Implied) => return Ok(Cached::Unknown(mount, implied)),
-            StateAnswer::Entry(entry) => entry_info(mount, &entry),
+            StateAnswer::Entry(entry) => entry_info(mount, &entry, links),
             StateAnswer::AskStore if resolution.is_changing => {
                 return Ok(Cached::Unknown(mount, StateAnswer::AskStore));
             }
             StateAnswer::AskStore => {
                 let interval = SyncInterval::from_ms(resolution.mount.sync_interval_ms)?;
-                let read = |found: &Found| {
-                    Some(FileInfo { etag: found.file().and_then(etag_of), ..found_info(mount, found)? })
-                };
+                let read =
+                    |found: &Found| Some(FileInfo { etag: links.etag_of(found.file()), ..found_info(mount, found)? });
                 match self.resolver.cache.read_fresh(mount, resolution.store_path, interval, now_ms, read) {
                     Some(info) => info,
                     None => return Ok(Cached::Unknown(mount, StateAnswer::AskStore)),
@@ -229,8 +230,8 @@ impl Reader {
     }
 
     /// The reply to `stat`.
-    fn resolved_info(&self, resolved: &ResolvedPath, path: &NamespacePath) -> Result<FileInfo, Failure> {
-        let info = list_entry(resolved.mounted.id, path.as_str().to_owned(), &resolved.entry);
+    fn resolved_info(&self, resolved: &ResolvedPath, path: &NamespacePath, links: Links) -> Result<FileInfo, Failure> {
+        let info = list_entry(resolved.mounted.id, path.as_str().to_owned(), &resolved.entry, links);
         let mut info = info.ok_or_else(|| not_found(path))?;
         if matches!(resolved.entry, PathEntry::Directory { modified_ms: 0, is_mount: false, .. }) {
             info.own.mode = info.own.mode.or_else(|| mode_of_implied_directory(&resolved.mounted, path));
@@ -239,7 +240,7 @@ impl Reader {
         Ok(info)
     }
 
-    fn try_open(&self, path: &str, now_ms: u64) -> Option<Result<Outcome, Failure>> {
+    fn try_open(&self, path: &str, links: Links, now_ms: u64) -> Option<Result<Outcome, Failure>> {
         let answer = || {
             let path = NamespacePath::parse(path)?;
             if !self.closing.closers(&path, now_ms).is_empty() {
@@ -248,7 +249,7 @@ impl Reader {
             let Some(answer) = self.resolver.try_query_state(&path)? else { return Ok(None) };
             let Some(resolved) = self.resolver.try_resolve(&path, answer, now_ms)? else { return Ok(None) };
             self.note_open(&resolved, &path, now_ms);
-            self.grant_read(&resolved, &path, now_ms).map(|opened| Some(Outcome::Opened(Box::new(opened))))
+            self.grant_read(&resolved, &path, links, now_ms).map(|opened| Some(Outcome::Opened(Box::new(opened))))
         };
         answer().transpose()
     }
@@ -259,8 +260,8 @@ impl Reader {
         }
     }
 
-    pub(crate) fn open_if_cached(&self, path: &str, now_ms: u64) -> Result<Outcome, Failure> {
-        self.try_open(path, now_ms).unwrap_or(Ok(Outcome::Done))
+    pub(crate) fn open_if_cached(&self, path: &str, links: Links, now_ms: u64) -> Result<Outcome, Failure> {
+        self.try_open(path, links, now_ms).unwrap_or(Ok(Outcome::Done))
     }
 
     pub(crate) fn ring(&self, epoch: Epoch) -> Result<Outcome, Failure> {
@@ -290,9 +291,10 @@ impl Reader {
         &self,
         resolved: &ResolvedPath,
         path: &NamespacePath,
+        links: Links,
         now_ms: u64,
     ) -> Result<Opened, Failure> {
-        let info = self.resolved_info(resolved, path)?;
+        let info = self.resolved_info(resolved, path, links)?;
         let mount = resolved.mounted.id;
         let store_path = resolved.store_path(path);
         if let PathEntry::MemoryFile(file) = &resolved.entry {
@@ -383,14 +385,14 @@ fn mode_of_implied_directory(mounted: &Mounted, path: &NamespacePath) -> Option<
 }
 
 /// An entry of a listing, without its attributes; `None` if nothing exists at the path.
-pub(crate) fn list_entry(mount: MountId, path: String, entry: &PathEntry) -> Option<FileInfo> {
-    entry_info(mount, entry).map(|info| FileInfo { path, ..info })
+pub(crate) fn list_entry(mount: MountId, path: String, entry: &PathEntry, links: Links) -> Option<FileInfo> {
+    entry_info(mount, entry, links).map(|info| FileInfo { path, ..info })
 }
 
 // Converts an entry to a `FileInfo`, or to `None` if it is missing. Like the functions below, it leaves `path` and
 // `attributes` empty to avoid allocations.
 
-fn entry_info(mount: MountId, entry: &PathEntry) -> Option<FileInfo> {
+fn entry_info(mount: MountId, entry: &PathEntry, links: Links) -> Option<FileInfo> {
     match *entry {
         PathEntry::Missing => None,
         PathEntry::Directory { modified_ms, is_mount, ref own } => {
@@ -410,7 +412,9 @@ fn entry_info(mount: MountId, entry: &PathEntry) -> Option<FileInfo> {
                 ..directory_info(mount, modified_ms)
             })
         }
-        PathEntry::StoredFile(ref file) => Some(FileInfo { etag: etag_of(file), ..stored_file_info(mount, file) }),
+        PathEntry::StoredFile(ref file) => {
+            Some(FileInfo { etag: links.etag_of(Some(file)), ..stored_file_info(mount, file) })
+        }
     }
 }
 
@@ -425,11 +429,6 @@ pub(crate) fn found_info(mount: MountId, found: &Found) -> Option<FileInfo> {
     }
 }
 
-fn etag_of(file: &FoundFile) -> Option<String> {
-    etag_of_token(file.token.as_bytes()).map(str::to_owned)
-}
-
-/// Leaves out the ETag, which would cost each pipelined `stat` an allocation and the fast encoder.
 fn stored_file_info(mount: MountId, file: &FoundFile) -> FileInfo {
     FileInfo {
         kind: EntryKind::File,

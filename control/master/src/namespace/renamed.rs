@@ -22,6 +22,7 @@ use parking_lot::{Mutex, RwLock};
 use super::Reader;
 use super::reading::stored_source;
 use super::resolve::not_found;
+use crate::callers::Links;
 use crate::metadata_cache::{Found, FoundFile};
 use crate::state::{Intent, State, WriteOutcome, WrittenFile};
 use crate::stores::table::Mounted;
@@ -231,7 +232,7 @@ impl Reader {
 
     /// Reopens a file version that a client is reading, after the file was renamed or got a new version id with the
     /// same content. See [`citius_wire::Operation::OpenMoved`].
-    pub(crate) async fn open_moved(&self, open: &OpenVersion) -> Result<Opened, Failure> {
+    pub(crate) async fn open_moved(&self, open: &OpenVersion, links: Links) -> Result<Opened, Failure> {
         let renamed = &self.renamed;
         let opened_at = NamespacePath::parse(&open.path)?;
         let in_log = |state: &State| {
@@ -256,7 +257,7 @@ impl Reader {
                 let resolved = self.resolver.resolve(path, now_ms).await?;
                 // Waits for any rename that has begun since the path was resolved.
                 self.resolver.wait_for_locks(path, self.resolver.locks.wait_until_readable(path.as_str())).await?;
-                let Ok(opened) = self.grant_read(&resolved, path, now_ms) else { continue };
+                let Ok(opened) = self.grant_read(&resolved, path, links, now_ms) else { continue };
                 let has_moved = *path != opened_at
                     || *version != open.version
                     || opened.place != open.place

@@ -182,10 +182,11 @@ pub(super) fn listed_as_missing(
     false
 }
 
-/// Whether the reader or the mount has declared that a file of this name never changes once it is written.
+/// Whether the reader or the mount has declared that a file of this name never changes once it is written. In a folder
+/// that does not count, because a stat there costs no request.
 fn is_immutable(reader: &Principal, mounted: &Mounted, path: &NamespacePath) -> bool {
     let declared = [&reader.peer.login.consistency.immutable, &mounted.immutable];
-    path.name().is_some_and(|name| declared.iter().any(|patterns| patterns.matches(name)))
+    path.name().is_some_and(|name| declared.iter().any(|patterns| patterns.matches(name))) && mounted.is_remote()
 }
 
 /// Whether the under-store accepts this path as the name of a file or directory.
@@ -332,23 +333,20 @@ impl Resolver {
             return Ok(ResolvedPath { mounted, entry });
         }
         let store_path = relative_to_mount(&mounted, path);
-        let previous = self.cache.last(id, store_path);
-        let parsed = parse_store_path(&mounted, path)?;
-        let interval = if is_changing { SyncInterval::Zero } else { mounted.interval };
-        if !is_changing
-            && reader.is_some_and(|reader| is_immutable(reader, &mounted, path))
-            && let Some(found) = self.cache.immutable_file(id, store_path)
-        {
+        let asks_store = reader.is_some_and(Principal::asks_store);
+        let interval = if is_changing || asks_store { SyncInterval::Zero } else { mounted.interval };
+        let is_immutable = !is_changing && reader.is_some_and(|reader| is_immutable(reader, &mounted, path));
+        // Cached metadata is served until it expires, also while the store is unavailable.
+        let cached = if is_immutable { self.cache.immutable_file(id, store_path) } else { None };
+        if let Some(found) = cached.or_else(|| self.cache.fresh(id, store_path, interval, now_ms)) {
             return Ok(ResolvedPath { mounted, entry: found.into() });
         }
+        let parsed = parse_store_path(&mounted, path)?;
+        let previous = self.cache.last(id, store_path);
         let is_file_likely = previous.is_none() && self.cache.has_found_file_beside(id, store_path);
         let likely = if is_file_likely { Likely::File } else { Likely::DirectoryOrNothing };
-        if reader.is_some_and(Principal::asks_store) {
+        if asks_store {
             let found = Box::pin(self.stat_likely(&mounted, path, likely)).await?;
-            return Ok(ResolvedPath { mounted, entry: found.into() });
-        }
-        // Cached metadata is served until it expires, also while the store is unavailable.
-        if let Some(found) = self.cache.fresh(id, store_path, interval, now_ms) {
             return Ok(ResolvedPath { mounted, entry: found.into() });
         }
         if let Some(reader) = reader.filter(|reader| !is_changing && self.leader.leases.has_session(reader.client))

@@ -29,7 +29,7 @@ pub(crate) struct StoreListing {
 struct Request {
     pages: Pages,
     at_ms: u64,
-    /// When the listing began, which is needed to cache its pages. `None` in a mount that caches no metadata.
+    /// When the listing began, which is needed to cache its pages. `None` in a folder that is always asked.
     stamp: Option<ListingStamp>,
 }
 
@@ -88,7 +88,8 @@ impl StoreListing {
         let directory = relative_to_mount(&self.mounted, &self.path);
         if self.request.is_none() {
             let at_ms = resolver.leader.now_ms();
-            let is_kept = *interval != SyncInterval::Zero || !self.mounted.immutable.is_empty();
+            // Even if it is never served, a listing ends the cached entries of immutable files that are gone.
+            let is_kept = *interval != SyncInterval::Zero || self.mounted.is_remote();
             let stamp = is_kept.then(|| cache.begin_listing(*id, directory, *interval, at_ms));
             let pages = self.mounted.store()?.list(&parse_store_path(&self.mounted, &self.path)?, &self.after);
             self.request = Some(Request { pages, at_ms, stamp });

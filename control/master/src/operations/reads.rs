@@ -96,8 +96,10 @@ impl Service {
             Operation::CompareFolder(comparison) => Box::pin(self.mounts.compare_folder(comparison)).await,
             Operation::ReportAccess(report) => Ok(self.mounts.record_access(report)),
             Operation::Open { path, stale } => self.reader.open(principal, path, *stale, now_ms).await,
-            Operation::OpenIfCached(path) => self.reader.open_if_cached(path, now_ms),
-            Operation::OpenMoved(open) => Ok(Outcome::Opened(Box::new(Box::pin(self.reader.open_moved(open)).await?))),
+            Operation::OpenIfCached(path) => self.reader.open_if_cached(path, Links::of(principal), now_ms),
+            Operation::OpenMoved(open) => {
+                Ok(Outcome::Opened(Box::new(Box::pin(self.reader.open_moved(open, Links::of(principal))).await?)))
+            }
             Operation::ReportEvents { path, message } => Box::pin(self.mounts.receive_events(path, message)).await,
             Operation::UpdateRevisions(path) => Box::pin(self.mounts.update_revisions(path)).await,
             Operation::Ring { epoch } => self.reader.ring(*epoch),
