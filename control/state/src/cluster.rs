@@ -103,7 +103,10 @@ impl State {
         let path = NamespacePath::parse(path)?;
         let (inode, id) = self.find_mount(&path)?;
         if read_only == Some(true)
-            && let Some(reason) = self.unfinished_change(&path, inode, id)
+            && let Some(reason) = self
+                .unfinished_write(&path, inode, id)
+                .map(|(_, text)| text)
+                .or_else(|| self.deferred_change(&path, id))
         {
             return Err(Failure::new(Status::FileBusy, format!("cannot make {path} read-only: {reason}")));
         }
@@ -116,23 +119,45 @@ impl State {
         Ok(Reply::Mount(id))
     }
 
-    /// Describes a change that the under-store of a mount has yet to get, and would never get once it is read-only.
-    fn unfinished_change(&self, top: &NamespacePath, inode: Inode, id: MountId) -> Option<String> {
-        let is_own = |path: &NamespacePath| self.mount_of(path).is_some_and(|mount| mount.id == id);
-        let in_namespace = self.namespace.subtree(inode).filter_map(|(below, _)| {
+    /// Describes a write or a change that the under-store of a mount would never get, once the mount is read-only or
+    /// removed.
+    fn unfinished_write(&self, top: &NamespacePath, inode: Inode, id: MountId) -> Option<(Status, String)> {
+        let busy = |text: String| Some((Status::FileBusy, text));
+        for (below, _) in self.namespace.subtree(inode) {
             let links = self.namespace.links(below);
-            (links.file.is_some() || links.writer.is_some() || links.claim.is_some())
-                .then(|| self.namespace.path(below))
-        });
-        if let Some(path) = in_namespace.chain(self.deferred_around(top).map(|(path, _)| path)).find(is_own) {
-            return Some(format!(
-                "its under-store lacks a change of {path}: stop its writers, and run `citius persist {top}`"
-            ));
+            if links.file.is_none() && links.writer.is_none() && links.claim.is_none() {
+                continue;
+            }
+            let at = self.namespace.path(below);
+            if self.mount_of(&at).is_none_or(|mount| mount.id != id) {
+                continue;
+            }
+            if links.file.is_some() {
+                let text = format!("{at} is not persisted and would be lost: run `citius persist {top}` first");
+                return Some((Status::NotEmpty, text));
+            }
+            return busy(format!("{at} is being written or changed: try again when that is done"));
         }
-        let is_busy = self.exchanges().any(|exchange| exchange.mount == id)
-            || self.orphaned_uploads.values().any(|upload| upload.mount == id)
-            || self.write_leases_around(top.as_str()).next().is_some();
-        is_busy.then(|| "it is still being changed: stop its writers, and try again".to_owned())
+        if let Some(exchange) = self.exchanges().find(|exchange| exchange.mount == id) {
+            return busy(format!("{} is being exchanged; try again when that is done", exchange.paths[0]));
+        }
+        match self.orphaned_uploads.values().filter(|upload| upload.mount == id).count() {
+            0 => None,
+            count => busy(format!(
+                "the data that {count} aborted writes left there is still being removed; try again when its under-store \
+                 has answered"
+            )),
+        }
+    }
+
+    /// Describes a change of a mount that the master or a write-back client has put off.
+    fn deferred_change(&self, top: &NamespacePath, id: MountId) -> Option<String> {
+        let is_own = |path: &NamespacePath| self.mount_of(path).is_some_and(|mount| mount.id == id);
+        if let Some(path) = self.deferred_around(top).map(|(path, _)| path).find(is_own) {
+            return Some(format!("its under-store lacks a change of {path}: run `citius persist {top}` first"));
+        }
+        let is_leased = self.write_leases_around(top.as_str()).next().is_some();
+        is_leased.then(|| "it is still being changed: stop its writers, and try again".to_owned())
     }
 
     fn find_mount(&self, path: &NamespacePath) -> Result<(Inode, MountId), Failure> {
@@ -155,35 +180,13 @@ impl State {
             let text = "the mount at / cannot be removed: it holds every path that is in no other mount";
             return Err(Failure::new(Status::InvalidArgument, text));
         }
-        for (below, _) in self.namespace.subtree(inode).filter(|(below, _)| *below != inode) {
-            let links = self.namespace.links(below);
-            let at = || self.namespace.path(below);
-            let (status, text) = if links.mount.is_some() {
-                (Status::InvalidArgument, format!("another mount is below it, at {}: remove that one first", at()))
-            } else if links.file.is_some() {
-                (
-                    Status::NotEmpty,
-                    format!("{} is not persisted and would be lost: run `citius persist {path}` first", at()),
-                )
-            } else if links.writer.is_some() || links.claim.is_some() {
-                (Status::FileBusy, format!("{} is being written or changed: try again when that is done", at()))
-            } else {
-                continue;
-            };
+        let is_nested = |(below, _): &(Inode, _)| *below != inode && self.namespace.links(*below).mount.is_some();
+        let nested = self.namespace.subtree(inode).find(is_nested).map(|(below, _)| {
+            let at = self.namespace.path(below);
+            (Status::InvalidArgument, format!("another mount is below it, at {at}: remove that one first"))
+        });
+        if let Some((status, text)) = nested.or_else(|| self.unfinished_write(&path, inode, id)) {
             return Err(Failure::new(status, format!("cannot unmount {path}: {text}")));
-        }
-        if let Some(exchange) = self.exchanges().find(|exchange| exchange.mount == id) {
-            let text =
-                format!("cannot unmount {path}: {} is being exchanged; try again when that is done", exchange.paths[0]);
-            return Err(Failure::new(Status::FileBusy, text));
-        }
-        let orphaned_count = self.orphaned_uploads.values().filter(|upload| upload.mount == id).count();
-        if orphaned_count > 0 {
-            let text = format!(
-                "cannot unmount {path}: the data that {orphaned_count} aborted writes left there is still being removed; try \
-                 again when its under-store has answered"
-            );
-            return Err(Failure::new(Status::FileBusy, text));
         }
         self.check_mount_caught_up(&path, now_ms)?;
         self.forget_deferred_below(&path);

@@ -172,7 +172,7 @@ pub use objects::{
     AccessKey, ENCRYPTION_PROPERTY, Expected, IMPLIED_PROPERTY, ObjectChange, ObjectOperation, ObjectOutcome,
     PART_NUMBER_MAX, PARTS_PROPERTY, Part, Properties, STORAGE_CLASS_PROPERTY, TAG_COUNT_PROPERTY, TAGS_PROPERTY,
     TagLookup, UPLOAD_FILE_PREFIX, UPLOADS_LISTED_MAX, Upload, UploadName, UploadPhase, WriteTerms, etag_of_token,
-    is_part_name, is_storage_property,
+    is_part_name, is_storage_property, is_storage_setting,
 };
 pub use open_files::{CLOSE_NOTICE, ReservedCreate};
 pub use path::{NAME_BYTES_MAX, NamespacePath, PATH_BYTES_MAX, SUCCESS_MARKER};

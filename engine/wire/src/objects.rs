@@ -43,6 +43,12 @@ pub fn is_storage_property(name: &str) -> bool {
     name.starts_with(ENCRYPTION_PROPERTY) || name == STORAGE_CLASS_PROPERTY
 }
 
+/// Whether a property says how an object is stored, such as its encryption key or storage class. Unlike
+/// [`is_storage_property`], this covers every store, whose own headers give these properties their names.
+pub fn is_storage_setting(name: &str) -> bool {
+    name.starts_with("x-") && !name.starts_with("x-amz-meta-")
+}
+
 /// Returns the ETag that a version token is, without its quotes. Stores that identify versions by ETags have tokens of
 /// HTTP's form (RFC 9110, section 8.8.3), and no other store has.
 pub fn etag_of_token(token: &[u8]) -> Option<&str> {

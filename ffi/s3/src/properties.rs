@@ -1,11 +1,11 @@
 //! Stores S3 metadata as Citius properties. Most properties are named after their HTTP headers.
 
 use crate::error::{Result, refusal};
-use citius_wire::Properties;
 pub(crate) use citius_wire::{
     ENCRYPTION_PROPERTY as ENCRYPTION, PARTS_PROPERTY as PARTS, STORAGE_CLASS_PROPERTY as STORAGE_CLASS,
     TAG_COUNT_PROPERTY as TAG_COUNT, TAGS_PROPERTY as TAGS,
 };
+use citius_wire::{Properties, is_storage_setting};
 use core::ops::Range;
 use s3s::dto::{Metadata, StorageClass, Tag, Timestamp, TimestampFormat};
 use std::collections::BTreeMap;
@@ -77,11 +77,6 @@ pub(crate) use with_encryption;
 
 pub(crate) fn unusual_class(class: Option<&StorageClass>) -> Option<String> {
     class.map(StorageClass::as_str).filter(|class| *class != STORAGE_CLASS_DEFAULT).map(str::to_owned)
-}
-
-/// Whether a property says how an object is stored, in the headers of any store.
-fn is_storage_setting(name: &str) -> bool {
-    name.starts_with("x-") && !name.starts_with(USER_PREFIX)
 }
 
 /// Selects the properties that a copy takes from its request instead of its source.

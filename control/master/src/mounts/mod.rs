@@ -5,14 +5,12 @@
 //!   master.
 //! - `checkup` diagnoses an under-store.
 //! - `events` receives change notifications from object stores, and `event_formats` parses them.
-//! - `workers` waits until the workers use new options.
 
 pub(crate) mod access;
 mod changes;
 pub(crate) mod checkup;
 mod event_formats;
 mod events;
-mod workers;
 
 use std::sync::Arc;
 

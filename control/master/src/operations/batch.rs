@@ -177,11 +177,7 @@ impl Service {
             Class::Mount => {
                 let mut results = Vec::new();
                 for item in group {
-                    let is_set = matches!(item.operation, Operation::MountSet { .. });
                     let reply = self.mounts.change_mounts(item.caller, item.operation).await;
-                    if is_set && reply.is_ok() {
-                        self.mounts.wait_for_workers().await;
-                    }
                     results.push(reply.and_then(|reply| self.outcome(item.principal, reply)));
                 }
                 results

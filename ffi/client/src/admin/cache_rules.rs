@@ -47,7 +47,7 @@ impl AsyncClient {
         }
     }
 
-    /// Waits until all live workers have the pins and quotas that exist now. It is needed only after changing them with
+    /// Waits until all live workers have the current mounts, pins and quotas. It is needed only after changing them with
     /// [`AsyncClient::batch`], which does not wait.
     ///
     /// # Errors

@@ -6,7 +6,7 @@
 use crate::read::version::is_same_content;
 use crate::{AsyncClient, AsyncFile, Error, FileKey, Status, none_if_missing};
 use citius_rpc::boxed;
-use citius_wire::{PARTS_PROPERTY, Properties, TagLookup, stable_hash};
+use citius_wire::{PARTS_PROPERTY, Properties, TagLookup, is_storage_setting, stable_hash};
 use rkyv::{Archive, Deserialize, Serialize};
 use tokio::sync::OnceCell;
 
@@ -117,12 +117,6 @@ pub(crate) async fn lasting_metadata(file: &AsyncFile) -> Result<Properties, Err
     let mut metadata = file.metadata(TagLookup::IfCounted).await?;
     metadata.retain(|(name, _)| name != SERIES_PROPERTY && name != PARTS_PROPERTY);
     Ok(metadata)
-}
-
-/// Whether a property is a setting of the store that holds the file, such as its encryption key or storage class. These
-/// are named after the store's own headers.
-pub(crate) fn is_storage_setting(name: &str) -> bool {
-    name.starts_with("x-") && !name.starts_with("x-amz-meta-")
 }
 
 /// Whether a file has a storage setting that a new object may not get by default. SSE-S3 does not count, because Amazon

@@ -46,7 +46,7 @@ mod tracked;
 mod write_back;
 
 pub use base::{FileVersion, open_if_there};
-pub(crate) use base::{has_own_settings, is_storage_setting, lasting_metadata};
+pub(crate) use base::{has_own_settings, lasting_metadata};
 pub use saved::SavedDraft;
 pub use spool::SpoolSpace;
 pub use state::FILE_BYTES_MAX;

@@ -180,17 +180,18 @@ impl AsyncClient {
     }
 
     /// Changes the settings of a mount. The under-store stays the same, and cached data remains valid. If the
-    /// under-store does not work with the new settings, nothing is changed.
+    /// under-store does not work with the new settings, nothing is changed. Returns when the workers use them, so
+    /// that the next file gets a new encryption.
     ///
     /// # Errors
     /// `FileBusy` if the mount is to become read-only while its under-store lacks a change; `NotFound`,
-    /// `InvalidArgument`, or another status that the master returns.
+    /// `InvalidArgument`, or another status that the master returns; as [`AsyncClient::wait_for_workers`].
     pub async fn mount_set(&self, path: &str, change: MountChange) -> Result<MountInfo, Error> {
         let path = parse_path(path)?;
         let MountChange { options, unset, read_only, sync_interval_ms } = change;
         let operation = Operation::MountSet { path: path.to_string(), options, unset, read_only, sync_interval_ms };
         match self.execute(operation, &path).await? {
-            Outcome::Mount(mount) => Ok(*mount),
+            Outcome::Mount(mount) => self.wait_for_workers().await.map(|()| *mount),
             _ => Err(self.unexpected_outcome()),
         }
     }

@@ -78,7 +78,7 @@ impl AsyncClient {
         if crate::draft::has_own_settings(&properties) {
             return self.copy_to(from, target, |_| true).await;
         }
-        properties.retain(|(name, _)| !crate::draft::is_storage_setting(name));
+        properties.retain(|(name, _)| !citius_wire::is_storage_setting(name));
         let terms = &WriteTerms { properties, ..target.terms.clone() };
         write_copy(self.create_target(CopyTarget { terms, ..target }).await?, from, |_| true).await
     }
