@@ -50,6 +50,18 @@ pub struct MountInfo {
 }
 
 impl MountInfo {
+    /// The addresses that the options give for the store, or an empty text if it is at its provider's usual address.
+    /// Two servers can have buckets of the same name.
+    pub fn server(&self) -> String {
+        let is_address = |name: &str| {
+            let name = name.to_ascii_lowercase();
+            ["endpoint", "endpoint_url", "endpoint_url_s3"].iter().any(|end| name.ends_with(end))
+                && !name.contains("sts")
+                && !name.contains("metadata")
+        };
+        self.options.iter().filter(|(name, _)| is_address(name)).map(|(_, url)| url.trim_end_matches('/')).collect()
+    }
+
     /// Whether the URIs of both mounts name the same bucket or server.
     pub fn shares_bucket_with(&self, other: &Self) -> bool {
         let [one, other] =

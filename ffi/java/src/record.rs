@@ -36,6 +36,7 @@ pub(crate) fn put_mount(out: &mut Vec<u8>, mount: &MountInfo) {
     put_name(out, &mount.path);
     out.push(mount.read_only.into());
     put_name(out, &mount.uri);
+    put_name(out, &mount.server());
 }
 
 pub(crate) fn put_permissions(out: &mut Vec<u8>, permissions: &Permissions) {

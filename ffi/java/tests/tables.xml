@@ -32,6 +32,16 @@
             <version>1.12.0</version>
         </dependency>
         <dependency>
+            <groupId>org.apache.iceberg</groupId>
+            <artifactId>iceberg-aws</artifactId>
+            <version>1.12.0</version>
+        </dependency>
+        <dependency>
+            <groupId>org.xerial</groupId>
+            <artifactId>sqlite-jdbc</artifactId>
+            <version>3.50.3.0</version>
+        </dependency>
+        <dependency>
             <groupId>io.delta</groupId>
             <artifactId>delta-kernel-api</artifactId>
             <version>4.4.1</version>

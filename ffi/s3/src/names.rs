@@ -87,19 +87,14 @@ pub(crate) fn owner() -> Owner {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::routes::Anchor;
+    use crate::routes::Mount;
     use citius_wire::MountId;
 
     #[test]
     fn a_key_that_would_be_normalized_is_refused() {
         let directory = bucket_path("b").unwrap();
-        let anchor = Anchor { directory: directory.clone(), mount: MountId(1) };
-        let route = || Route {
-            prefix: String::new(),
-            directory: directory.clone(),
-            anchor: anchor.clone(),
-            is_read_only: false,
-        };
+        let mount = Mount { path: directory.clone(), id: MountId(1), is_read_only: false };
+        let route = || Route { prefix: String::new(), directory: directory.clone(), mount: mount.clone() };
         for key in ["", "/", "/a", "a//b", "a//", "./a", "a/../b", ".citius-upload-1"] {
             assert!(Key::parse(route(), key).is_err_and(|error| error.is_absent()), "{key}");
         }

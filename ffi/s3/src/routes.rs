@@ -17,6 +17,7 @@ const SCHEMES: [(&str, &str); 5] = [("s3", "s3"), ("s3a", "s3"), ("gs", "gs"), (
 
 /// The routes that follow from the mounts at one moment.
 pub(crate) struct Routes {
+    infos: Vec<MountInfo>,
     /// All mounts, by their mount points.
     mounts: HashMap<String, Mount>,
     /// The mounts of each real name, the preferred one first.
@@ -25,11 +26,11 @@ pub(crate) struct Routes {
     serves_root: bool,
 }
 
-#[derive(Clone)]
-struct Mount {
-    path: NamespacePath,
-    id: MountId,
-    is_read_only: bool,
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Mount {
+    pub(crate) path: NamespacePath,
+    pub(crate) id: MountId,
+    pub(crate) is_read_only: bool,
 }
 
 /// A mount of a real bucket, or of a prefix in it.
@@ -37,7 +38,7 @@ struct Part {
     mount: Mount,
     /// Empty, or with a slash at its end.
     prefix: String,
-    /// The service and its endpoint options. Two servers can have buckets of the same name.
+    /// The service, and [`MountInfo::server`].
     server: String,
 }
 
@@ -47,15 +48,7 @@ pub(crate) struct Route {
     /// Empty, or with a slash at its end.
     pub(crate) prefix: String,
     pub(crate) directory: NamespacePath,
-    pub(crate) anchor: Anchor,
-    pub(crate) is_read_only: bool,
-}
-
-/// A directory, and the mount that it belongs to as long as a route is right. One stat checks that.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Anchor {
-    pub(crate) directory: NamespacePath,
-    pub(crate) mount: MountId,
+    pub(crate) mount: Mount,
 }
 
 /// Returns the name of the bucket that a mount's URI names, if S3 clients reach it by that name.
@@ -78,6 +71,12 @@ impl Route {
         format!("{}/{rest}", self.directory.as_str().trim_end_matches('/'))
     }
 
+    /// A directory that belongs to the route's mount as long as the route is right. One stat checks that.
+    pub(crate) fn anchor(&self) -> &NamespacePath {
+        // The root is always there, but a directory in it is a bucket only while it exists.
+        if self.mount.path.is_root() { &self.directory } else { &self.mount.path }
+    }
+
     /// Whether it agrees with rule 2, which puts all keys of a bucket below `/BUCKET`.
     pub(crate) fn is_in_directory(&self, bucket: &str) -> bool {
         self.path_of(&self.prefix) == format!("/{bucket}/{}", self.prefix)
@@ -86,10 +85,7 @@ impl Route {
 
 impl Mount {
     fn route(&self, prefix: &str, directory: NamespacePath) -> Route {
-        // The root is always there, but a directory in it is a bucket only while it exists.
-        let anchor = if self.path.is_root() { &directory } else { &self.path };
-        let anchor = Anchor { directory: anchor.clone(), mount: self.id };
-        Route { prefix: prefix.to_owned(), directory, anchor, is_read_only: self.is_read_only }
+        Route { prefix: prefix.to_owned(), directory, mount: self.clone() }
     }
 }
 
@@ -106,19 +102,12 @@ impl Part {
 
 impl Routes {
     pub(crate) fn new(infos: &[MountInfo], serves_root: bool) -> Self {
-        let mut routes = Self { mounts: HashMap::new(), real: BTreeMap::new(), serves_root };
+        let mut routes = Self { infos: infos.to_vec(), mounts: HashMap::new(), real: BTreeMap::new(), serves_root };
         for info in infos {
             let Ok(path) = NamespacePath::parse(&info.path) else { continue };
             let mount = Mount { path, id: info.mount, is_read_only: info.read_only };
             if let Some((service, bucket, prefix)) = split(&info.uri) {
-                let is_endpoint = |name: &str| {
-                    let name = name.to_ascii_lowercase();
-                    ["endpoint", "endpoint_url", "endpoint_url_s3"].iter().any(|end| name.ends_with(end))
-                        && !name.contains("sts")
-                        && !name.contains("metadata")
-                };
-                let endpoints = info.options.iter().filter(|(name, _)| is_endpoint(name));
-                let server = [service].into_iter().chain(endpoints.map(|(_, url)| url.trim_end_matches('/'))).collect();
+                let server = format!("{service}{}", info.server());
                 let prefix = if prefix.is_empty() { String::new() } else { format!("{prefix}/") };
                 routes.real.entry(bucket.to_owned()).or_default().push(Part { mount: mount.clone(), prefix, server });
             }
@@ -126,7 +115,10 @@ impl Routes {
         }
         for (bucket, parts) in &mut routes.real {
             // Reads and writes of a key take the same mount, because each mount has its own cache of metadata.
-            parts.sort_by_key(|part| (Reverse(part.prefix.len()), part.mount.is_read_only, part.mount.id));
+            // The jar chooses in the same way (Route.java).
+            parts.sort_by_cached_key(|Part { mount, prefix, .. }| {
+                (Reverse(prefix.len()), mount.is_read_only, mount.path.to_string())
+            });
             if let Some(own) = parts.iter().find(|part| part.route().is_in_directory(bucket)) {
                 let server = own.server.clone();
                 parts.retain(|part| part.server == server);
@@ -194,6 +186,11 @@ impl Routes {
         refusal(format!(
             "s3://{bucket}/{key} is not mounted in Citius: {advice} `citius mount add {path} s3://{bucket}`"
         ))
+    }
+
+    pub(crate) fn share_bucket(&self, mounts: [MountId; 2]) -> bool {
+        let [one, other] = mounts.map(|id| self.infos.iter().find(|info| info.mount == id));
+        one.zip(other).is_some_and(|(one, other)| one.shares_bucket_with(other))
     }
 
     pub(crate) fn is_real(&self, bucket: &str) -> bool {
@@ -291,7 +288,7 @@ mod tests {
     #[test]
     fn a_mount_at_the_path_of_a_key_shows_in_the_bucket() {
         let route = routes(&["/b s3://b", "/b/kv scratch:"], false).of_key("b", "kv/k").unwrap();
-        assert_eq!((route.path_of("kv/k"), route.anchor.directory.as_str()), ("/b/kv/k".to_owned(), "/b/kv"));
+        assert_eq!((route.path_of("kv/k"), route.anchor().as_str()), ("/b/kv/k".to_owned(), "/b/kv"));
     }
 
     #[test]

@@ -5,14 +5,18 @@
 
 use super::Calls;
 use crate::error::Result;
-use crate::names::version_of;
+use crate::names::{Key, version_of};
 use citius_client::{FileKey, NamespacePath};
-use citius_wire::{Expected, Failure, MountInfo, Status};
+use citius_wire::{Expected, Status};
 use s3s::dto::ETagCondition;
 
 impl Calls {
-    /// Converts `If-Match` to the condition of a change of `path`.
-    pub(super) async fn expected(&self, path: &NamespacePath, if_match: Option<&ETagCondition>) -> Result<Expected> {
+    /// Converts `If-Match` to the condition of a change of `key`.
+    pub(super) async fn expected(
+        &self,
+        Key { path, route, .. }: &Key,
+        if_match: Option<&ETagCondition>,
+    ) -> Result<Expected> {
         let etag = match if_match {
             None => return Ok(Expected::Anything),
             Some(ETagCondition::Any) => return Ok(Expected::File),
@@ -23,10 +27,9 @@ impl Calls {
         {
             return Ok(Expected::Version(version));
         }
-        let mounts = self.client.mounts().await?;
-        let (mount, store_path) = mount_of(&mounts, path)?;
+        let store_path = path.relative_to(&route.mount.path).unwrap_or_default();
         let token = format!("\"{}\"", etag.value());
-        Ok(Expected::Version(FileKey::of_version(mount.mount, store_path, token.as_bytes())))
+        Ok(Expected::Version(FileKey::of_version(route.mount.id, store_path, token.as_bytes())))
     }
 
     /// Whether an ETag of Citius' own form names this version. A bucket gives the same form to an upload of one part.
@@ -38,12 +41,4 @@ impl Calls {
             _ => Ok(true),
         }
     }
-}
-
-/// Finds the mount that contains a path, and the path within it.
-pub(super) fn mount_of<'a>(mounts: &'a [MountInfo], path: &'a NamespacePath) -> Result<(&'a MountInfo, &'a str)> {
-    let around =
-        mounts.iter().filter_map(|mount| Some((mount, path.relative_to(&NamespacePath::parse(&mount.path).ok()?)?)));
-    let nearest = around.min_by_key(|(_, store_path)| store_path.len());
-    Ok(nearest.ok_or_else(|| Failure::new(Status::NotFound, format!("{path} is in no mount")))?)
 }

@@ -110,7 +110,7 @@ impl Calls {
             Expected::Version(self.open_if_matching(key, object).await?.info.version)
         } else {
             let if_match = object.e_tag.clone().filter(|etag| etag.value() != "*").map(ETagCondition::ETag);
-            self.expected(&key.path, if_match.as_ref()).await?
+            self.expected(key, if_match.as_ref()).await?
         };
         Ok(self.client.delete_file(key.path.as_str(), expected).await?)
     }

@@ -198,7 +198,7 @@ impl Calls {
     pub(super) async fn open(&self, bucket: &str, key: &str) -> Result<Object> {
         let assumed = match self.assumed_key(bucket, key) {
             Some(assumed) => match self.open_key(&assumed).await {
-                Ok(object) if object.info.mount == assumed.route.anchor.mount => return Ok(object),
+                Ok(object) if object.info.mount == assumed.route.mount.id => return Ok(object),
                 opened => opened.err().map(|error| (assumed, error)),
             },
             None => None,

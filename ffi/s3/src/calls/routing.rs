@@ -11,7 +11,7 @@ use super::Calls;
 use crate::error::{Error, Result, refusal};
 use crate::fetched::Fetched;
 use crate::names::Key;
-use crate::routes::{Anchor, Route, Routes};
+use crate::routes::{Route, Routes};
 use citius_client::{AsyncClient, EntryKind, FileInfo, Status};
 use citius_wire::Failure;
 use http::HeaderName;
@@ -38,7 +38,7 @@ impl Mounts {
         self.routes.get(|_| false, Box::pin(self.fetch())).await
     }
 
-    async fn recent(&self) -> Result<Arc<Routes>> {
+    pub(super) async fn recent(&self) -> Result<Arc<Routes>> {
         match self.routes.recent() {
             Some(routes) => Ok(routes),
             None => self.routes.get(|_| true, Box::pin(self.fetch())).await,
@@ -80,7 +80,7 @@ impl Calls {
     /// Like [`Calls::key`], for a change. If the key's mount is read-only, a writable one may just have been added.
     pub(super) async fn key_to_change(&self, bucket: &str, key: &str) -> Result<Key> {
         let found = self.key(bucket, key).await?;
-        if !found.route.is_read_only {
+        if !found.route.mount.is_read_only {
             return Ok(found);
         }
         self.mounts.current().await?;
@@ -107,10 +107,10 @@ impl Calls {
         self.mounts.recent().await.map(drop)
     }
 
-    /// Returns the directory of an anchor, or `None` if it is gone or belongs to another mount now.
-    pub(super) async fn confirm(&self, anchor: &Anchor) -> Result<Option<FileInfo>> {
-        match self.client.stat(anchor.directory.as_str()).await.map_err(Error::from) {
-            Ok(info) => Ok((info.kind == EntryKind::Directory && info.mount == anchor.mount).then_some(info)),
+    /// Returns the anchor of a route, or `None` if it is gone or belongs to another mount now.
+    pub(super) async fn confirm(&self, route: &Route) -> Result<Option<FileInfo>> {
+        match self.client.stat(route.anchor().as_str()).await.map_err(Error::from) {
+            Ok(info) => Ok((info.kind == EntryKind::Directory && info.mount == route.mount.id).then_some(info)),
             Err(error) if error.is_absent() => Ok(None),
             Err(error) => Err(error),
         }
@@ -128,13 +128,13 @@ impl Calls {
     ) -> Result<(Router, Route, FileInfo)> {
         let router = self.router(self.mounts.recent().await?, bucket);
         if let Ok(route) = choose(&router)
-            && let Some(info) = self.confirm(&route.anchor).await?
+            && let Some(info) = self.confirm(&route).await?
         {
             return Ok((router, route, info));
         }
         let router = self.router(self.mounts.current().await?, bucket);
         let failure = match choose(&router) {
-            Ok(route) => match self.confirm(&route.anchor).await? {
+            Ok(route) => match self.confirm(&route).await? {
                 Some(info) => return Ok((router, route, info)),
                 None if self.mounts.has_root_buckets && !router.routes.is_real(bucket) => {
                     let advice = router.routes.not_mounted(bucket, "").message;

@@ -2,7 +2,6 @@
 //! exclusive access to the path, so conditional writes are atomic across all clients.
 
 use super::Calls;
-use super::conditions::mount_of;
 use super::reads::{Conditions, Object, precondition_failed};
 use crate::access::check_option;
 use crate::decoder::Exchange;
@@ -97,7 +96,7 @@ impl Calls {
             return Err(refusal!(NotImplemented, "as in S3, If-None-Match of a write must be *"));
         }
         let key = self.key_to_change(bucket, key).await?;
-        let replaces = self.expected(&key.path, if_match.as_ref()).await?;
+        let replaces = self.expected(&key, if_match.as_ref()).await?;
         Ok(Target {
             key,
             terms: WriteTerms { replaces, properties, ..WriteTerms::default() },
@@ -119,7 +118,7 @@ impl Calls {
         let writer =
             created.map_err(|error| if options.parents { retry_if_missing(error.into()) } else { error.into() })?;
         // If the mount was removed just before, the file would go to the mount above. From now on the writer keeps it.
-        let error = match self.confirm(&key.route.anchor).await {
+        let error = match self.confirm(&key.route).await {
             Ok(Some(_)) => return Ok(writer),
             Ok(None) => refusal!(ServiceUnavailable, "the mount of {} has just been removed", key.path),
             Err(error) => error,
@@ -324,12 +323,7 @@ impl Calls {
         given: Properties,
         replaced: Replaced,
     ) -> Result<Properties> {
-        let mut is_same_bucket = false;
-        if has_storage_settings(&source.properties) {
-            let mounts = self.client.mounts().await?;
-            let (to, _) = mount_of(&mounts, &target.key.path)?;
-            is_same_bucket = mounts.iter().any(|from| from.mount == source.info.mount && from.shares_bucket_with(to));
-        }
+        let is_same_bucket = self.mounts.recent().await?.share_bucket([source.info.mount, target.key.route.mount.id]);
         Ok(of_copy(&source.properties, given, replaced, is_same_bucket))
     }
 

@@ -22,7 +22,7 @@ final class Namespace {
     static final String STORE_WRITE_TYPE = "cache-through";
 
     private static final Logger LOG = LoggerFactory.getLogger(Namespace.class);
-    private static final List<Record.Mount> ALL_OF_CITIUS = List.of(new Record.Mount("/", false, Cluster.SCHEME + "://"));
+    private static final List<Record.Mount> ALL_OF_CITIUS = List.of(new Record.Mount("/", false, Cluster.SCHEME + "://", ""));
 
     private final long client;
     private final String store;

@@ -29,7 +29,7 @@ final class Record {
     List<Mount> allMounts() {
         List<Mount> mounts = new ArrayList<>();
         while (hasNext()) {
-            mounts.add(new Mount(nextName(), bytes.get() != 0, nextName()));
+            mounts.add(new Mount(nextName(), bytes.get() != 0, nextName(), nextName()));
         }
         return mounts;
     }
@@ -101,11 +101,14 @@ final class Record {
         final boolean isReadOnly;
         /** The URI of the store, without secrets. */
         final String uri;
+        /** The address of the store, if the mount's options give one. */
+        final String server;
 
-        Mount(String path, boolean isReadOnly, String uri) {
+        Mount(String path, boolean isReadOnly, String uri, String server) {
             this.path = path;
             this.isReadOnly = isReadOnly;
             this.uri = uri;
+            this.server = server;
         }
 
         /** Whether both show the same store at the same path. */

@@ -30,7 +30,7 @@ final class Route {
     /** Schemes that name the same stores as another one. */
     private static final Map<String, String> SYNONYMS = Map.of("s3a", S3, "s3n", S3, "gcs", "gs",
             "abfs", AZURE, "abfss", AZURE, "wasb", AZURE, "wasbs", AZURE, "azure", AZURE);
-    /** Between mounts of one prefix, the choice must be the same in every process. */
+    /** Between mounts of one prefix, the choice must be the same in every process, and in the S3 endpoint. */
     private static final Comparator<Record.Mount> BEST_FIRST = Comparator.<Record.Mount>comparingInt(mount -> -prefixOf(mount).length())
             .thenComparing(mount -> mount.isReadOnly).thenComparing(mount -> mount.path);
 
@@ -45,8 +45,8 @@ final class Route {
     private final List<Record.Mount> mounts;
     private final List<Record.Mount> mountsOfStore = new ArrayList<>();
 
-    /** The store is as of {@link #storeOf}. */
-    Route(String store, List<Record.Mount> mounts, String path) {
+    /** The store is as of {@link #storeOf}. Throws if its name does not tell which server is meant. */
+    Route(String store, List<Record.Mount> mounts, String path) throws IOException {
         this.store = store;
         this.mounts = mounts;
         this.path = path;
@@ -57,6 +57,7 @@ final class Route {
             }
         }
         mountsOfStore.sort(BEST_FIRST);
+        keepOneServer();
         mount = mountOf(path);
         name = mount == null ? null : move(path, prefixOf(mount), mount.path);
     }
@@ -129,6 +130,19 @@ final class Route {
 
     static String childOf(String directory, String name) {
         return directory.equals("/") ? "/" + name : directory + "/" + name;
+    }
+
+    /** Two servers can have buckets of one name. As in the S3 endpoint, the one that is mounted under that name is meant. */
+    private void keepOneServer() throws IOException {
+        String named = store.substring(store.indexOf("://") + 2);
+        mountsOfStore.stream().filter(own -> move(prefixOf(own), "/", named).equals(own.path)).findFirst()
+                .ifPresent(own -> mountsOfStore.removeIf(other -> !other.server.equals(own.server)));
+        for (Record.Mount other : mountsOfStore) {
+            if (!other.server.equals(mountsOfStore.get(0).server)) {
+                throw new IOException("the mounts at " + mountsOfStore.get(0).path + " and " + other.path + " have " + store
+                        + " on different servers: choose one with `citius mount add " + named + " " + store + "`");
+            }
+        }
     }
 
     private Record.Mount mountOf(String storePath) {

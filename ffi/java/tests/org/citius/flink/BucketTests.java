@@ -55,7 +55,7 @@ final class BucketTests {
 
     private void mount(String mountPoint, Path uri, String... flags) throws Exception {
         List<String> words = new ArrayList<>(List.of("add", mountPoint, uri.toString()));
-        words.addAll(tap.mountOptions());
+        words.addAll(tap.mountOptions(false));
         words.addAll(List.of(flags));
         citiusMount(words);
     }

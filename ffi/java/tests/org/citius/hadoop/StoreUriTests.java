@@ -1,7 +1,9 @@
 package org.citius.hadoop;
 
 import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertThrows;
 
+import java.io.IOException;
 import java.net.URI;
 import java.util.List;
 import org.junit.jupiter.api.Test;
@@ -9,22 +11,22 @@ import org.junit.jupiter.api.Test;
 /** The URIs of every kind of store find their mounts. The suite uris has the stores that tests can run. */
 final class StoreUriTests {
     private static final List<Record.Mount> MOUNTS = List.of(
-            new Record.Mount("/", false, "s3://root/"),
-            new Record.Mount("/folder", false, "/data/bucket"),
-            new Record.Mount("/a-copy", true, "s3://bucket/team"),
-            new Record.Mount("/team", false, "s3a://***@bucket/team/"),
-            new Record.Mount("/google", false, "gcs://bucket"),
-            new Record.Mount("/alibaba", false, "oss://bucket/x"),
-            new Record.Mount("/azure", false, "wasbs://box@one.blob.core.windows.net"),
-            new Record.Mount("/hdfs", false, "hdfs://Node/data"));
+            new Record.Mount("/", false, "s3://root/", ""),
+            new Record.Mount("/folder", false, "/data/bucket", ""),
+            new Record.Mount("/a-copy", true, "s3://bucket/team", ""),
+            new Record.Mount("/team", false, "s3a://***@bucket/team/", ""),
+            new Record.Mount("/google", false, "gcs://bucket", ""),
+            new Record.Mount("/alibaba", false, "oss://bucket/x", ""),
+            new Record.Mount("/azure", false, "wasbs://box@one.blob.core.windows.net", ""),
+            new Record.Mount("/hdfs", false, "hdfs://Node/data", ""));
 
-    private static void assertName(String expected, String path) {
+    private static void assertName(String expected, String path) throws IOException {
         URI uri = URI.create(path);
         assertEquals(expected, new Route(Route.storeOf(uri.getScheme(), uri.getAuthority()), MOUNTS, uri.getPath()).name, path);
     }
 
     @Test
-    void eachUriHasTheMountOfItsOwnStore() {
+    void eachUriHasTheMountOfItsOwnStore() throws IOException {
         assertName("/", "s3a://root/");
         assertName("/teams", "s3a://root/teams");
         assertName(null, "s3a://root/team/a");
@@ -38,5 +40,14 @@ final class StoreUriTests {
         assertName(null, "abfs://other@one.dfs.core.windows.net/a");
         assertName("/hdfs/a", "hdfs://node:8020/data/a");
         assertName(null, "hdfs://node:9000/data/a");
+    }
+
+    @Test
+    void bucketsOfOneNameOnTwoServersAreRefusedUntilOneIsMountedUnderThatName() throws IOException {
+        Record.Mount amazon = new Record.Mount("/amazon", false, "s3://b", "");
+        Record.Mount other = new Record.Mount("/other", false, "s3://b/p", "http://other");
+        assertThrows(IOException.class, () -> new Route("s3://b", List.of(amazon, other), "/p/k"));
+        Record.Mount named = new Record.Mount("/b", true, "s3://b", "");
+        assertEquals("/amazon/p/k", new Route("s3://b", List.of(amazon, other, named), "/p/k").name);
     }
 }

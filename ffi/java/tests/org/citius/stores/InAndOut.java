@@ -24,6 +24,10 @@ public abstract class InAndOut {
     private final Mount lake = new Mount("/in-and-out");
     private long rows;
 
+    protected String[] mountFlags() {
+        return new String[0];
+    }
+
     /** Starts a job with these settings. */
     protected abstract void start(String location, Configuration settings) throws Exception;
 
@@ -43,7 +47,7 @@ public abstract class InAndOut {
     public void tableIsContinuedWithAndWithoutCitius() throws Exception {
         Tap tap = lake.tap();
         try (lake) {
-            lake.add();
+            lake.add(mountFlags());
             job(false, () -> {
                 create();
                 append(rows++);

@@ -20,8 +20,10 @@ import org.citius.tap.Tap;
 public final class Mount implements AutoCloseable {
     private static final String STORE = System.getenv("STORE");
     private static final String S3_ENDPOINT = System.getenv("S3_ENDPOINT");
-    /** Null until it is needed. */
+    /** Null until it is needed, as is the tap. */
     private static FileSystem bucket;
+    /** All mounts pass this one tap, since Citius takes two addresses for two servers. */
+    private static Tap tap;
 
     /** The mount point. */
     public final Path path;
@@ -30,8 +32,7 @@ public final class Mount implements AutoCloseable {
 
     private final String uri;
     private boolean isAdded;
-    /** Null unless a test has asked for it. */
-    private Tap tap;
+    private boolean isWatched;
 
     public Mount(String mountPoint) {
         this(mountPoint, STORE + "/" + UUID.randomUUID());
@@ -106,9 +107,16 @@ public final class Mount implements AutoCloseable {
         request.getInputStream().close();
     }
 
-    /** Records the requests of Citius to the bucket. Call it before {@link #add}. */
+    /** Records the requests of Citius to the bucket. Call it before {@link #add}, which then turns read-ahead off. */
     public Tap tap() throws IOException {
-        tap = new Tap();
+        isWatched = true;
+        return sharedTap();
+    }
+
+    private static synchronized Tap sharedTap() throws IOException {
+        if (tap == null) {
+            tap = new Tap();
+        }
         return tap;
     }
 
@@ -119,7 +127,7 @@ public final class Mount implements AutoCloseable {
         }
         List<String> arguments = new ArrayList<>(List.of("add", path.toUri().getPath(), uri));
         if (uri.startsWith("s3:")) {
-            arguments.addAll(tap != null ? tap.mountOptions() : List.of(System.getenv("S3_OPTIONS").split(" ")));
+            arguments.addAll(sharedTap().mountOptions(!isWatched));
         } else {
             store().mkdirs(direct);
         }

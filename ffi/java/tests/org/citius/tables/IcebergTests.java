@@ -10,8 +10,6 @@ import java.util.Map;
 import java.util.Set;
 import java.util.concurrent.Callable;
 import java.util.concurrent.Executors;
-import org.apache.hadoop.fs.FileSystem;
-import org.apache.hadoop.fs.Path;
 import org.apache.iceberg.LockManager;
 import org.apache.iceberg.ReachableFileUtil;
 import org.apache.iceberg.Schema;
@@ -23,12 +21,13 @@ import org.apache.iceberg.data.Record;
 import org.apache.iceberg.data.parquet.GenericParquetWriter;
 import org.apache.iceberg.hadoop.HadoopCatalog;
 import org.apache.iceberg.io.DataWriter;
+import org.apache.iceberg.io.SupportsPrefixOperations;
 import org.apache.iceberg.parquet.Parquet;
 import org.apache.iceberg.types.Types;
 
 /** Iceberg's Hadoop catalog commits by a rename, and then replaces a hint file. */
 final class IcebergTests extends TwoWriters {
-    private static final Schema SCHEMA = new Schema(Types.NestedField.required(1, "id", Types.LongType.get()));
+    static final Schema SCHEMA = new Schema(Types.NestedField.required(1, "id", Types.LongType.get()));
     private static final TableIdentifier NAME = TableIdentifier.of("numbers");
 
     private HadoopCatalog catalog() {
@@ -45,7 +44,10 @@ final class IcebergTests extends TwoWriters {
 
     @Override
     Callable<?> prepare(long id) throws IOException {
-        Table table = catalog().loadTable(NAME);
+        return prepare(catalog().loadTable(NAME), id);
+    }
+
+    static Callable<?> prepare(Table table, long id) throws IOException {
         DataWriter<Record> writer = Parquet.writeData(table.io().newOutputFile(table.location() + "/data/" + id + ".parquet"))
                 .forTable(table).createWriterFunc(GenericParquetWriter::create).build();
         try (writer) {
@@ -56,8 +58,12 @@ final class IcebergTests extends TwoWriters {
 
     @Override
     List<Long> read() throws IOException {
+        return read(catalog().loadTable(NAME));
+    }
+
+    static List<Long> read(Table table) throws IOException {
         List<Long> ids = new ArrayList<>();
-        try (var rows = IcebergGenerics.read(catalog().loadTable(NAME)).build()) {
+        try (var rows = IcebergGenerics.read(table).build()) {
             rows.forEach(row -> ids.add(row.get(0, Long.class)));
         }
         return ids;
@@ -68,35 +74,34 @@ final class IcebergTests extends TwoWriters {
         return catalog().loadTable(NAME).history().size();
     }
 
+    /** Expires snapshots, and removes orphans as Spark's action does: every listed path that the table does not record. */
+    static void maintain(Table table) throws IOException {
+        table.rewriteManifests().clusterBy(file -> 0).commit();
+        table.expireSnapshots().expireOlderThan(Long.MAX_VALUE).commit();
+        Set<String> recorded = new HashSet<>(ReachableFileUtil.metadataFileLocations(table, false));
+        recorded.add(ReachableFileUtil.versionHintLocation(table));
+        recorded.addAll(ReachableFileUtil.manifestListLocations(table));
+        table.currentSnapshot().allManifests(table.io()).forEach(manifest -> recorded.add(manifest.path()));
+        try (var tasks = table.newScan().planFiles()) {
+            tasks.forEach(task -> recorded.add(task.file().location()));
+        }
+        String orphan = table.location() + "/data/orphan.parquet";
+        table.io().newOutputFile(orphan).create().close();
+        List<String> unrecorded = new ArrayList<>();
+        ((SupportsPrefixOperations) table.io()).listPrefix(table.location() + "/").forEach(file -> unrecorded.add(file.location()));
+        unrecorded.removeAll(recorded);
+        assertEquals(List.of(orphan), unrecorded);
+        table.io().deleteFile(orphan);
+    }
+
     static final class InAndOutTests extends TableInAndOut<IcebergTests> {
         InAndOutTests() {
             super(new IcebergTests());
         }
 
-        /** Expires snapshots, and removes orphans as Spark's action does: every listed path that the table does not record. */
         @Override
         protected void maintain() throws IOException {
-            Table table = format.catalog().loadTable(NAME);
-            table.rewriteManifests().clusterBy(file -> 0).commit();
-            table.expireSnapshots().expireOlderThan(Long.MAX_VALUE).commit();
-            Set<String> recorded = new HashSet<>(ReachableFileUtil.metadataFileLocations(table, false));
-            recorded.add(ReachableFileUtil.versionHintLocation(table));
-            recorded.addAll(ReachableFileUtil.manifestListLocations(table));
-            table.currentSnapshot().allManifests(table.io()).forEach(manifest -> recorded.add(manifest.path()));
-            try (var tasks = table.newScan().planFiles()) {
-                tasks.forEach(task -> recorded.add(task.file().location()));
-            }
-            Path orphan = new Path(table.location(), "data/orphan.parquet");
-            FileSystem fs = orphan.getFileSystem(format.conf);
-            fs.create(orphan).close();
-            List<Path> removed = new ArrayList<>();
-            for (var files = fs.listFiles(new Path(table.location()), true); files.hasNext();) {
-                Path file = files.next().getPath();
-                if (!recorded.contains(file.toString()) && fs.delete(file, false)) {
-                    removed.add(file);
-                }
-            }
-            assertEquals(List.of(orphan), removed);
+            IcebergTests.maintain(format.catalog().loadTable(NAME));
         }
     }
 

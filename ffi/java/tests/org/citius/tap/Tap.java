@@ -32,11 +32,11 @@ public final class Tap {
         });
     }
 
-    /** The options of a mount whose requests pass this tap. It does not read ahead, so each request has a cause in the test. */
-    public List<String> mountOptions() {
+    /** The options of a mount whose requests pass this tap. Without read-ahead, each request has a cause in the test. */
+    public List<String> mountOptions(boolean readsAhead) {
         String endpoint = "http://127.0.0.1:" + listener.getLocalPort();
         String options = System.getenv("S3_OPTIONS").replace(System.getenv("S3_ENDPOINT"), endpoint);
-        return List.of((options + " --option=prefetch=false").split(" "));
+        return List.of((options + " --option=prefetch=" + readsAhead).split(" "));
     }
 
     /** The requests of a method for objects that an action causes, without listings and the attributes of Citius. */
