@@ -86,6 +86,15 @@ async fn seaweedfs_conforms_behind_a_policy_that_demands_sse_s3() {
     assert_eq!(proxy.refused(), 0);
 }
 
+/// Garage 2.2 accepts the header for SSE-S3, and stores the object as it is.
+#[cfg(feature = "all-servers")]
+#[tokio::test(flavor = "multi_thread")]
+async fn mount_check_notices_a_server_that_ignores_encryption() {
+    let server = citius_testbed::servers::S3Server::garage().await.unwrap();
+    let words = failure_of_check(&server.s3().mount("p").option(OPTION, "AES256")).await;
+    assert!(words.contains("the server ignores"), "{words}");
+}
+
 /// With SSE-KMS, the ETags of MinIO are no digests, like those of Amazon.
 #[cfg(feature = "all-servers")]
 #[tokio::test(flavor = "multi_thread")]

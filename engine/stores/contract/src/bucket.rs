@@ -79,6 +79,9 @@ pub trait Bucket: Send + Sync {
     /// Whether objects can get the storage setting of this name, such as an encryption or a storage class.
     fn has_storage_setting(&self, name: &str) -> bool;
 
+    /// The storage setting with which the mount asks for the encryption of new objects, if it does.
+    fn encryption_setting(&self) -> Option<&'static str>;
+
     /// Looks up a version of an object by the id that a bucket with versioning has given it. The token in the result
     /// is good only for reads. Costs one request.
     ///

@@ -354,7 +354,10 @@ impl WriteProbe<'_> {
             Err(error) => Err(error),
         };
         match read_back {
-            Ok((_, content)) if content == first => self.log.passed("write", "the file was read back correctly"),
+            Ok((stat, content)) if content == first => {
+                self.log.passed("write", "the file was read back correctly");
+                self.encryption(&small, &stat).await;
+            }
             Ok(_) => return self.log.contradicted("write", "the file has other content than was written"),
             Err(error) => return self.log.failed("write", &error),
         }
@@ -368,6 +371,24 @@ impl WriteProbe<'_> {
             if self.store.capabilities().replace == ConditionalWrite::Atomic && self.has_several_winners(&large).await {
                 self.seen(REPLACE, Some(SEVERAL_WINNERS));
             }
+        }
+    }
+
+    /// Checks that a new object has the encryption that the mount asks for. Some servers ignore the request.
+    async fn encryption(&mut self, path: &StorePath, stat: &Stat) {
+        let Some(bucket) = self.store.bucket() else { return };
+        let Some(setting) = bucket.encryption_setting() else { return };
+        match with_timeout(path.as_str(), bucket.metadata(path, &stat.token)).await {
+            Ok(metadata) => match metadata.iter().find(|(name, _)| name == setting) {
+                Some((_, algorithm)) => self.log.passed("encryption", algorithm),
+                None => self.log.contradicted(
+                    "encryption",
+                    &format!(
+                        "the server ignores {setting}: remove the mount's options for encryption, or use another server"
+                    ),
+                ),
+            },
+            Err(error) => self.log.failed("encryption", &error),
         }
     }
 

@@ -158,6 +158,10 @@ impl Bucket for Inner {
         self.protocol.metadata_headers().is_some_and(|headers| headers.is_storage_setting(name))
     }
 
+    fn encryption_setting(&self) -> Option<&'static str> {
+        self.protocol.encryption_setting()
+    }
+
     async fn stat_version(&self, path: &StorePath, id: &str) -> Result<(Stat, ObjectMetadata)> {
         self.find_long_segments(path).await?;
         let mut head = self.protocol.head_version(&self.object_key(path)?, id).await?;

@@ -327,6 +327,11 @@ pub trait Protocol: Send + Sync {
         Ok(None)
     }
 
+    /// As [`citius_understore::Bucket::encryption_setting`].
+    fn encryption_setting(&self) -> Option<&'static str> {
+        None
+    }
+
     /// Returns the encryption that the store has reported when it accepted this write, a moment ago.
     fn take_encryption(&self, write: FileId) -> Option<Properties> {
         let _ = write;

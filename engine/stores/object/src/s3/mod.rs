@@ -498,6 +498,10 @@ impl Protocol for S3 {
         self.copy_as_write(key, from, source, new, condition).await
     }
 
+    fn encryption_setting(&self) -> Option<&'static str> {
+        self.client.encryption.algorithm().and(Some(encryption::ALGORITHM))
+    }
+
     fn take_encryption(&self, write: FileId) -> Option<Properties> {
         self.encryptions.lock().pop(&write)
     }
