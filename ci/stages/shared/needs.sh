@@ -23,15 +23,7 @@ need_command() { command -v "$1" >/dev/null || die "$1 is missing: install ${2:-
 
 # need_package COMMAND [PACKAGE]: a command that a Debian package brings.
 need_package() {
-    command -v "$1" >/dev/null || provide "the Debian package ${2:-$1}, into the system" install_package "${2:-$1}"
-}
-
-install_package() {
-    if [ "$(id -u)" != 0 ] || ! command -v apt-get >/dev/null; then
-        die "install the Debian package $1, or its like, and run this again"
-    fi
-    [ -e "$scratch/package-lists" ] || apt-get update -qq >"$scratch/package-lists"
-    DEBIAN_FRONTEND=noninteractive apt-get install -qq -y --no-install-recommends "$1" >/dev/null
+    command -v "$1" >/dev/null || provide "the Debian package ${2:-$1}, into the system" ci/servers/install "debian:${2:-$1}"
 }
 
 need_pip() {

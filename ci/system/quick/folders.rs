@@ -6,12 +6,11 @@ const NAMES: [&str; 8] = ["plain", "with space", "ünïcödé-文字", "per%cent
 
 #[test]
 fn files_of_all_sizes_are_read_correctly() {
-    let data = tempfile::tempdir().unwrap();
+    let (local, data) = super::local_with_folder(&[]);
     let sizes = [0, 1, 4096, (2 << 20) - 1, (64 << 20) + 1];
     for size in sizes {
         put(data.path().join(format!("f{size}")), &noise(size, size as u64));
     }
-    let local = Process::local(&["--mount", &format!("/data={}", data.path().display())]);
     for size in sizes {
         let path = format!("/data/f{size}");
         let expected = noise(size, size as u64);
@@ -25,11 +24,10 @@ fn files_of_all_sizes_are_read_correctly() {
 
 #[test]
 fn special_names_are_listed_and_read() {
-    let data = tempfile::tempdir().unwrap();
+    let (local, data) = super::local_with_folder(&[]);
     for (i, name) in NAMES.iter().enumerate() {
         put(data.path().join(name), &noise(100 + i, i as u64));
     }
-    let local = Process::local(&["--mount", &format!("/data={}", data.path().display())]);
     let mut expected = NAMES.map(str::to_owned).to_vec();
     expected.sort_unstable();
     let listed: Vec<String> = local.text(&["ls", "/data"]).lines().map(str::to_owned).collect();
@@ -41,11 +39,10 @@ fn special_names_are_listed_and_read() {
 
 #[test]
 fn written_files_are_in_the_folder_and_survive_a_restart() {
-    let data = tempfile::tempdir().unwrap();
+    let (mut local, data) = super::local_with_folder(&[]);
     let source_dir = tempfile::tempdir().unwrap();
     let source = source_dir.path().join("in");
     put(&source, &noise(5 << 20, 1));
-    let mut local = Process::local(&["--mount", &format!("/data={}", data.path().display())]);
     local.run(&["mkdir", "/data/d"]);
     local.run(&["cp", &format!("file:{}", source.display()), "/data/d/f"]);
     assert!(std::fs::read(data.path().join("d/f")).unwrap() == noise(5 << 20, 1));

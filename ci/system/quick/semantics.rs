@@ -22,8 +22,7 @@ struct Fixture {
 
 impl Fixture {
     fn new() -> Self {
-        let data = tempfile::tempdir().unwrap();
-        let process = Process::local(&["--mount", &format!("/data={}", data.path().display())]);
+        let (process, data) = super::local_with_folder(&[]);
         Self { process, data }
     }
 
