@@ -161,6 +161,7 @@ class Watch:
     fetches: object = None  # Counts those that read one, but for attribute objects.
     attribute_fetches: object = None
     refuses: object = None  # While it is set, each request gets 403.
+    refused_text: bytes = b""  # Limits that to the requests that contain this text.
     hangs: object = None  # While it is set, no request is answered.
     later_pages_left: object = (
         None  # Counts down the pages of listings after their first. They wait while it is negative.
@@ -195,7 +196,7 @@ def delayed(
                 end.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             previous, due, is_put = None, 0.0, False
             while data := (source := select.select([client, store], [], [])[0][0]).recv(1 << 20):
-                if source is client and is_set(watch.refuses):
+                if source is client and is_set(watch.refuses) and watch.refused_text in data:
                     return client.sendall(
                         b"HTTP/1.1 403 Forbidden\r\nConnection: close\r\n\r\n<Error><Code>AccessDenied</Code></Error>"
                     )

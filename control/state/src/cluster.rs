@@ -6,7 +6,7 @@ use super::mounts::{MOUNTS_MAX, Mount};
 use super::namespace::Inode;
 use super::workers::Worker;
 use super::{Identity, State};
-use citius_wire::{Attributes, ClusterId, Failure, FileKey, MacKey, MountId, NamespacePath, Status};
+use citius_wire::{Attributes, ClusterId, Failure, FileKey, MacKey, MountId, NamespacePath, Status, is_part_name};
 
 impl State {
     pub(super) fn init(
@@ -131,6 +131,9 @@ impl State {
             let at = self.namespace.path(below);
             if self.mount_of(&at).is_none_or(|mount| mount.id != id) {
                 continue;
+            }
+            if at.name().is_some_and(is_part_name) {
+                return busy("a multipart upload of the S3 endpoint is open: complete or abort it".to_owned());
             }
             if links.file.is_some() {
                 let text = format!("{at} is not persisted and would be lost: run `citius persist {top}` first");

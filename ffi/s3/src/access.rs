@@ -60,6 +60,8 @@ const PLAIN_PARAMETERS: [&str; 7] =
 const CREATING_CALLS: [&str; 4] = ["PutObject", "PostObject", "CopyObject", "CreateMultipartUpload"];
 /// The calls that can read a version by its id. So can the source of a copy.
 const VERSIONED_CALLS: [&str; 3] = ["GetObject", "HeadObject", "GetObjectAttributes"];
+/// The id of an object that was written without versioning.
+pub(crate) const NULL_VERSION: &str = "null";
 /// The prefixes of refused header names, without their leading `x-amz-`.
 const UNSUPPORTED_OPTIONS: [&str; 6] = [
     "server-side-encryption-",
@@ -278,10 +280,8 @@ pub(crate) fn check_request(request: &S3AccessContext<'_>) -> Result<()> {
         if name.starts_with("response-") && request.credentials().is_none() {
             return Err(refusal!(InvalidRequest, "only a signed request can choose the headers of its response"));
         }
-        if name == "versionid" && !VERSIONED_CALLS.contains(&call) {
-            check_version(Some(value))?;
-        } else if name == "versionid" && value != "null" && request.credentials().is_none() {
-            return Err(refusal!(AccessDenied, "only a signed request can read an old version"));
+        if name == "versionid" && value != NULL_VERSION && !VERSIONED_CALLS.contains(&call) {
+            return Err(only_reads_old_versions());
         }
     }
     Ok(())
@@ -360,11 +360,6 @@ pub(crate) fn no_acls() -> Error {
     )
 }
 
-pub(crate) fn check_version(id: Option<&str>) -> Result<()> {
-    match id {
-        None | Some("null") => Ok(()),
-        Some(_) => {
-            Err(refusal!(InvalidArgument, "Citius can only read old versions: send this request to the bucket itself"))
-        }
-    }
+pub(crate) fn only_reads_old_versions() -> Error {
+    refusal!(InvalidArgument, "Citius can only read old versions: send this request to the bucket itself")
 }

@@ -2,6 +2,7 @@
 
 import hashlib
 import multiprocessing
+import subprocess
 import types
 
 import pytest
@@ -100,7 +101,7 @@ def test_headers_are_cached_with_the_content(counted, direct, cluster):
 
 @on_a_remote_store
 def test_the_store_copies_small_objects(counted, direct):
-    """A rename costs a HEAD for the headers of the source, the copy, a HEAD for the version to delete, and the delete."""
+    """A rename costs a HEAD for the source, the copy, a HEAD for the version to delete, and the delete."""
 
     def rename(name):
         here.s3.copy_object(**here.at(f"to/{name}"), CopySource=here.at(f"from/{name}"))
@@ -126,10 +127,67 @@ def test_a_small_copy_sees_changes_that_bypass_citius(counted, direct):
     here.put("source", b"old"), here.names()
     direct.put("source", b"new"), direct.put("taken", b"theirs")
     copy = {"CopySource": here.at("source")}
-    assert error_of(here.s3.copy_object, **here.at("copy"), **copy) == "ServiceUnavailable"
     here.s3.copy_object(**here.at("copy"), **copy)
     assert error_of(here.s3.copy_object, **here.at("taken"), **copy, IfNoneMatch="*") == "PreconditionFailed"
     assert (direct.get("copy"), direct.get("taken")) == (b"new", b"theirs")
+
+
+@pytest.mark.parametrize("call", ["onto itself", "new tags", "other mount", "part", "get"])
+def test_a_cached_version_never_stands_in_for_a_newer_one(lake, endpoints, call):
+    """A copy onto itself once put the cached bytes over those of another program."""
+    here, direct = lake
+    direct.put("f", b"old"), here.get("f")
+    etag, source = direct.put("f", b"newer")["ETag"], {"CopySource": here.at("f")}
+    if call == "onto itself":
+        here.s3.copy_object(**here.at("f"), **source, MetadataDirective="REPLACE", Metadata={"a": "b"})
+        assert (direct.get("f"), direct.head("f")["Metadata"]["a"]) == (b"newer", "b")
+    elif call == "get":
+        assert here.get("f", IfMatch=etag) == b"newer"
+    elif call == "part":
+        upload = begin_upload(here, "copy")
+        copied = here.s3.upload_part_copy(**upload, **source, PartNumber=1)["CopyPartResult"]
+        complete(here, upload, [{"PartNumber": 1, "ETag": copied["ETag"]}])
+        assert direct.get("copy") == b"newer"
+    else:
+        target = here if call == "new tags" else Place(endpoints[0], "folder", f"t{next(NUMBERS)}/")
+        target.s3.copy_object(**target.at("copy"), **source, TaggingDirective="REPLACE", Tagging="a=b")
+        assert target.get("copy") == b"newer"
+
+
+def test_the_id_null_means_the_version_from_before_versioning(lake):
+    """A delete of that version once deleted the current object."""
+    here, direct = lake
+    direct.put("f", b"before"), direct.put("unchanged", b"before"), here.get("f")
+    direct.s3.put_bucket_versioning(Bucket=direct.bucket, VersioningConfiguration={"Status": "Enabled"})
+    direct.put("f", b"current")
+    assert error_of(here.delete, "f", VersionId="null") == "InvalidArgument"
+    assert error_of(here.s3.delete_object_tagging, **here.at("f"), VersionId="null") == "InvalidArgument"
+    assert (here.get("f", VersionId="null"), direct.get("f")) == (b"before", b"current")
+    here.delete("unchanged", VersionId="null")
+    assert "unchanged" not in direct.names()
+
+
+@on_a_remote_store
+def test_a_listing_fails_if_the_bucket_refuses_a_part_of_it(cluster, endpoints, remote, direct):
+    """It once left those keys out, and a sync would have deleted their copies."""
+    direct.put("a/1"), direct.put("forbidden/2"), direct.put("z/3")
+    name = f"refusing-{next(NUMBERS)}"
+    with servers.delayed(remote, 0, refuses=multiprocessing.Value("b", 1), refused_text=b"forbidden") as proxy:
+        cluster.mount(f"/{name}", proxy)
+        error = error_of(Place(endpoints[0], name, direct.prefix).names)
+        cluster.run("mount", "rm", f"/{name}")
+    assert error == "AccessDenied"
+
+
+def test_an_open_upload_keeps_its_mount_writable_and_says_so(lake, cluster):
+    """The advice was to persist the part, which left it in the bucket."""
+    here, direct = lake
+    upload = begin_upload(here, "f")
+    part(here, upload, 1, b"x")
+    command = [cluster.program, "--home", cluster.home, "mount", "set", f"/{here.bucket}", "--read-only"]
+    assert "multipart upload" in subprocess.run(command, capture_output=True, text=True).stderr
+    here.s3.abort_multipart_upload(**upload)
+    assert not any("upload" in name for name in direct.names())
 
 
 @pytest.mark.parametrize("length", [1, 9 * MIB])

@@ -61,6 +61,26 @@ impl AsyncFile {
         self.metadata(TagLookup::IfCounted).await
     }
 
+    /// Opens the version that the under-store has at this file's path now, whatever the mount's sync interval. Costs one
+    /// request to the store, unless the open of this file has asked it already.
+    ///
+    /// # Errors
+    /// As [`AsyncClient::open`].
+    #[boxed]
+    pub async fn open_current(&self) -> Result<Self, Error> {
+        let (client, version) = (&self.0.client, self.0.pinned());
+        if !version.may_be_outdated {
+            return Ok(self.clone());
+        }
+        let open = Operation::Open { path: version.path.to_string(), stale: Some(version.key()) };
+        match client.execute(open, client.deadline()).await? {
+            Outcome::Opened(opened) => {
+                Ok(Self::from_version(client, Version::from_opened(client, &version.path, *opened)?))
+            }
+            _ => Err(AsyncClient(Arc::clone(client)).unexpected_outcome()),
+        }
+    }
+
     /// Adds the properties that the masters keep to the metadata of the object.
     ///
     /// If both have a property, the masters' value is used, because the bucket cannot store every value exactly. But

@@ -3,7 +3,6 @@
 
 use super::Calls;
 use super::reads::{Object, precondition_failed};
-use crate::access::check_version;
 use crate::decoder::Exchange;
 use crate::error::{Result, refusal};
 use crate::names::{Key, etag_of, timestamp};
@@ -89,7 +88,7 @@ impl Calls {
 
     /// Deletes one key, and returns its parent directory if something was deleted. A missing key is not an error.
     async fn delete(&self, bucket: &str, object: &ObjectIdentifier) -> Result<Option<NamespacePath>> {
-        check_version(object.version_id.as_deref())?;
+        Box::pin(self.check_current(bucket, &object.key, object.version_id.as_deref())).await?;
         let key = self.key_to_change(bucket, &object.key).await?;
         let deleted = if key.is_directory {
             self.delete_marker(&key, object).await

@@ -6,6 +6,7 @@
 //! - `listings` lists objects and multipart uploads.
 //! - `reads` handles `GetObject` and `HeadObject`.
 //! - `writes` handles `PutObject` and `CopyObject`.
+//! - `versions` finds the version that an id means, and the current one past the cache.
 //! - `conditions` finds the version that the ETag in the condition of a change means.
 //! - `deletes` deletes objects, and the implicitly created directories that become empty.
 //! - `uploads` handles multipart uploads, and cleans up expired ones.
@@ -20,6 +21,7 @@ mod reads;
 mod routing;
 mod settings;
 mod uploads;
+mod versions;
 mod writes;
 
 use crate::callers::Caller;
@@ -41,9 +43,9 @@ use tokio::sync::Semaphore;
 pub(crate) struct Calls {
     /// A client with the permissions of the request's sender.
     pub(crate) client: AsyncClient,
-    /// A client with full permissions, for the files that hold the parts of multipart uploads. Those files are stored
-    /// under the root of the under-store mount, and users may not access them.
-    parts: AsyncClient,
+    /// A client with full permissions. It keeps the parts of multipart uploads, which users may not access, and asks
+    /// questions whose answers the sender does not get.
+    privileged: AsyncClient,
     pub(crate) meter: Arc<TrafficMeter>,
     /// Limits how many buffers of copied data all downloads together hold in memory.
     pieces: Arc<Semaphore>,
@@ -59,7 +61,7 @@ impl Calls {
     pub(crate) fn new(client: AsyncClient, threads: usize, meter: TrafficMeter, has_root_buckets: bool) -> Self {
         Self {
             mounts: Arc::new(Mounts::new(client.clone(), has_root_buckets)),
-            parts: client.clone(),
+            privileged: client.clone(),
             client,
             meter: Arc::new(meter),
             pieces: Arc::new(Semaphore::new(PIECES_MAX)),

@@ -74,6 +74,10 @@ impl AsRef<[u8]> for Piece {
 /// Checks the preconditions of a `GetObject` or `HeadObject`, and returns the requested range; see [`Object::select`].
 macro_rules! select {
     ($object:ident, $input:ident) => {{
+        // The client may know of a newer version than the cache, from an event or a catalog.
+        if $input.if_match.as_ref().and_then(ETagCondition::as_etag).is_some_and(|etag| *etag != $object.etag) {
+            $object = Box::pin($object.revalidated()).await?;
+        }
         let conditions = Conditions {
             if_match: &$input.if_match,
             if_none_match: &$input.if_none_match,
@@ -120,6 +124,11 @@ macro_rules! describe {
 }
 
 impl Object {
+    pub(super) fn of_file(file: AsyncFile, version_id: Option<&str>) -> Self {
+        let (info, properties) = (file.info(), file.properties().to_vec());
+        Self { etag: etag_of(&info), info, properties, file: Some(file), version_id: version_id.map(str::to_owned) }
+    }
+
     /// Evaluates the conditions of a read. Returns false if the client already has this version.
     ///
     /// # Errors
@@ -214,22 +223,6 @@ impl Calls {
         }
     }
 
-    /// Opens the version with this id in the under-store's bucket, or the current one if there is no id.
-    pub(super) async fn open_version(&self, bucket: &str, key: &str, id: Option<&str>) -> Result<Object> {
-        let Some(id) = id.filter(|id| *id != "null") else { return self.open(bucket, key).await };
-        let no_version = || refusal!(NoSuchVersion, "the object {key:?} has no such version");
-        let parsed = Box::pin(self.key(bucket, key)).await?;
-        if parsed.is_directory {
-            return Err(no_version());
-        }
-        let file = match self.client.open_version_id(&parsed.path, id).await {
-            Err(error) if error.status() == Status::NotFound => return Err(no_version()),
-            opened => opened?,
-        };
-        let (info, properties) = (file.info(), file.properties().to_vec());
-        Ok(Object { etag: etag_of(&info), info, properties, file: Some(file), version_id: Some(id.to_owned()) })
-    }
-
     /// Adds the headers that an object has in its bucket. `offset` is that of bytes which were just read, or else 0.
     pub(super) async fn add_headers(
         &self,
@@ -243,17 +236,15 @@ impl Calls {
     }
 
     pub(super) async fn open_key(&self, key: &Key) -> Result<Object> {
-        let (info, properties, file) = if key.is_directory {
-            let info = self.client.stat(key.path.as_str()).await?;
-            if info.kind != EntryKind::Directory {
-                return Err(Failure::new(Status::NotADirectory, format!("{} is a file", key.path)).into());
-            }
-            (info, self.client.directory_properties(key.path.as_str()).await?, None)
-        } else {
-            let file = self.client.open(key.path.as_str()).await?;
-            (file.info(), file.properties().to_vec(), Some(file))
-        };
-        Ok(Object { etag: etag_of(&info), info, properties, file, version_id: None })
+        if !key.is_directory {
+            return Ok(Object::of_file(self.client.open(key.path.as_str()).await?, None));
+        }
+        let info = self.client.stat(key.path.as_str()).await?;
+        if info.kind != EntryKind::Directory {
+            return Err(Failure::new(Status::NotADirectory, format!("{} is a file", key.path)).into());
+        }
+        let properties = self.client.directory_properties(key.path.as_str()).await?;
+        Ok(Object { etag: etag_of(&info), info, properties, file: None, version_id: None })
     }
 
     pub(super) async fn head_object(&self, input: HeadObjectInput) -> Result<HeadObjectOutput> {

@@ -69,6 +69,7 @@ impl Calls {
         &self,
         input: dto::GetObjectTaggingInput,
     ) -> Result<dto::GetObjectTaggingOutput> {
+        self.check_current(&input.bucket, &input.key, input.version_id.as_deref()).await?;
         let object = self.open(&input.bucket, &input.key).await?.with_stored_metadata().await?;
         Ok(dto::GetObjectTaggingOutput {
             tag_set: decode_tags(find(&object.properties, TAGS).unwrap_or_default()),
@@ -80,6 +81,7 @@ impl Calls {
         &self,
         input: dto::PutObjectTaggingInput,
     ) -> Result<dto::PutObjectTaggingOutput> {
+        self.check_current(&input.bucket, &input.key, input.version_id.as_deref()).await?;
         let tags = encode_tags(input.tagging.tag_set, OBJECT_TAGS_MAX)?;
         self.set(self.open(&input.bucket, &input.key).await?.info, TAGS, tags).await
     }
@@ -88,6 +90,7 @@ impl Calls {
         &self,
         input: dto::DeleteObjectTaggingInput,
     ) -> Result<dto::DeleteObjectTaggingOutput> {
+        self.check_current(&input.bucket, &input.key, input.version_id.as_deref()).await?;
         self.set(self.open(&input.bucket, &input.key).await?.info, TAGS, None).await
     }
 

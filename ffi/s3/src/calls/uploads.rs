@@ -163,7 +163,7 @@ impl Calls {
         // A part can reach the bucket as an object of its own, which must be encrypted like the final one.
         let properties = upload.properties.iter().filter(|(name, _)| name.starts_with(ENCRYPTION)).cloned().collect();
         let terms = WriteTerms { properties, ..WriteTerms::default() };
-        let writer = self.parts.create_with(&upload.path_of_part(attempt), options, &terms).await?;
+        let writer = self.privileged.create_with(&upload.path_of_part(attempt), options, &terms).await?;
         Ok((Part { number, attempt, length: 0, digest: [0; 8], modified_ms: now_ms(), checksum: Vec::new() }, writer))
     }
 
@@ -305,7 +305,7 @@ impl Calls {
     }
 
     async fn open_part(&self, upload: &Upload, part: &Part) -> Result<AsyncFile> {
-        match self.parts.open(&upload.path_of_part(part.attempt)).await {
+        match self.privileged.open(&upload.path_of_part(part.attempt)).await {
             Ok(file) if file.len() == part.length => Ok(file),
             Err(error) if !matches!(error.status(), Status::NotFound | Status::DataLost) => Err(error.into()),
             _ => Err(refusal!(InvalidPart, "part {} is lost: upload it again", part.number)),
@@ -386,7 +386,7 @@ impl Calls {
     /// including replaced parts and the files of failed requests.
     async fn delete_parts(&self, upload: &Upload, parts: Vec<Part>) {
         let delete =
-            |part: Part| async move { drop(self.parts.delete(&upload.path_of_part(part.attempt), false).await) };
+            |part: Part| async move { drop(self.privileged.delete(&upload.path_of_part(part.attempt), false).await) };
         stream::iter(parts).for_each_concurrent(DELETES_IN_FLIGHT_MAX, delete).await;
     }
 

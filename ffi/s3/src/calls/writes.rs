@@ -15,7 +15,7 @@ use crate::properties::{
     with_encryption,
 };
 use citius_client::{AsyncFile, AsyncWriter, CreateOptions, FileKey, Persistence, Status, Written};
-use citius_wire::{Expected, Properties, WriteTerms, is_storage_property};
+use citius_wire::{Expected, Properties, TagLookup, WriteTerms, is_storage_property};
 use http::{HeaderMap, header};
 use s3s::dto::{
     CopyObjectInput, CopyObjectOutput, CopyObjectResult, CopySource, ETag, ETagCondition, PutObjectInput,
@@ -230,7 +230,8 @@ impl Calls {
         let CopySource::Bucket { bucket, key, version_id } = source else {
             return Err(refusal!(NotImplemented, "the source must be BUCKET/KEY"));
         };
-        let mut object = self.open_version(bucket, key, version_id.as_deref()).await?;
+        // A copy of a cached version would undo another program's write, if it goes onto its source or is part of a move.
+        let mut object = self.open_version(bucket, key, version_id.as_deref()).await?.revalidated().await?;
         if object.is_modified(conditions).await? { Ok(object) } else { Err(precondition_failed()) }
     }
 
@@ -262,7 +263,7 @@ impl Calls {
 
     /// Copies an object. `target` has the properties of the request.
     ///
-    /// Cost for a small object within a bucket: one request, and one more if its headers are not cached.
+    /// Cost for a small object within a bucket: the HEAD of the source, and the copy.
     async fn copy(
         &self,
         mut source: Object,
@@ -279,7 +280,8 @@ impl Calls {
             if find(&source.properties, TAGS).is_some() {
                 source = source.with_stored_metadata().await?;
             } else if let Some(file) = &source.file {
-                source.properties = file.headers(0).await.map_err(|error| retry_if_changed(error.into()))?;
+                source.properties =
+                    file.metadata(TagLookup::IfCounted).await.map_err(|error| retry_if_changed(error.into()))?;
                 source.properties.retain(|(name, _)| name != TAGS);
             }
             target.terms.properties = self.properties_of_copy(&source, &target, given.clone(), replaced).await?;
@@ -311,8 +313,12 @@ impl Calls {
             Ok(etag.into())
         } else {
             let shortcuts = if is_current_file { Shortcuts::Allowed } else { Shortcuts::None };
+            let is_rewrite = is_onto_itself && !target.has_condition();
+            if is_rewrite {
+                target.terms.replaces = Expected::Version(source.info.version);
+            }
             let copied = self.copy_by_writing(source.file, &target, shortcuts, exchange).await;
-            self.conclude(&target, copied).await
+            if is_rewrite { copied.map_err(retry_if_changed) } else { self.conclude(&target, copied).await }
         }
     }
 

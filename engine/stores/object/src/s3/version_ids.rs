@@ -37,7 +37,8 @@ impl S3 {
         let request = Request { query: &[(PARAMETER, id)], ..Request::new(Operation::Stat, Method::HEAD, key) };
         let answer = self.client.send(&request).await?;
         match Failure::of(&answer) {
-            None if answer.header("x-amz-version-id") == Some(id) => {
+            // moto 5.2 names no id for the version `null`. Without versioning, that version is the current object.
+            None if answer.header("x-amz-version-id").unwrap_or("null") == id => {
                 let mut head = self.parse_head(key, &answer)?;
                 head.object.version = join(head.object.version, Some(id));
                 Ok(head)
