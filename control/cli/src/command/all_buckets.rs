@@ -47,6 +47,8 @@ pub(super) fn run(client: &Client, global: &GlobalArgs, args: &MountAddArgs) -> 
         let access = if args.writable { "writable" } else { "read-only" };
         let readers = readers(has_users, &options.permissions);
         eprint_line!("mounted {} of {} buckets, {access}. Citius now lets {readers}", added.len(), buckets.len());
+    } else if errors.is_empty() && !global.quiet {
+        eprint_line!("all buckets are mounted already, and stay as they are; `citius mount set` changes a mount");
     }
     match errors.len() {
         0 => Ok(()),

@@ -2,8 +2,10 @@
 //! job's own identity.
 
 use crate::args::S3Client;
+use citius_client::MountInfo;
 use citius_client::raw::wire::AccessKey;
-use citius_s3::REGION;
+use citius_s3::{REGION, real_name};
+use std::collections::BTreeSet;
 
 /// With its default of five quick attempts, boto3 gives up before a worker has restarted.
 const BOTO3_CONFIG: &str =
@@ -63,7 +65,7 @@ pub(super) fn settings<'a>(client: S3Client, url: &'a str, key: &'a AccessKey) -
 }
 
 /// Writes settings in the language of their client.
-pub(super) fn to_text(client: S3Client, settings: &[(&str, &str)]) -> String {
+pub(super) fn to_text(client: S3Client, settings: &[(&str, &str)], mounts: &[MountInfo]) -> String {
     let lines = |line: fn(&str, &str) -> String| String::from_iter(settings.iter().map(|it| line(it.0, it.1)));
     match client {
         S3Client::Boto3 => {
@@ -77,7 +79,7 @@ pub(super) fn to_text(client: S3Client, settings: &[(&str, &str)]) -> String {
         }
         S3Client::Duckdb => {
             let options = lines(|name, value| format!(",\n    {name} '{}'", value.replace('\'', "''")));
-            format!("CREATE OR REPLACE SECRET citius (\n    TYPE s3{options}\n);\n")
+            format!("CREATE OR REPLACE SECRET citius (\n    TYPE s3,\n    SCOPE ({}){options}\n);\n", scopes(mounts))
         }
         S3Client::S5cmd => {
             let variables = lines(|name, value| format!("    {name}={} \\\n", quoted_for_shell(value)));
@@ -88,6 +90,15 @@ pub(super) fn to_text(client: S3Client, settings: &[(&str, &str)]) -> String {
         }
         S3Client::S3fileio => lines(|name, value| format!("{name}={value}\n")),
     }
+}
+
+/// DuckDB 1.5 takes the secret with the longest scope that matches, and among equals an older one may win. So each bucket
+/// gets a scope of its own, with the slash that makes it longer than the usual `s3://BUCKET`.
+fn scopes(mounts: &[MountInfo]) -> String {
+    let names = mounts.iter().flat_map(|mount| [real_name(&mount.uri), mount.path.split('/').nth(1)]).flatten();
+    let buckets = BTreeSet::from_iter(names.filter(|name| !name.is_empty()));
+    let own = buckets.into_iter().map(|name| format!(", 's3://{}/'", name.replace('\'', "''")));
+    format!("'s3://', 's3a://', 's3n://'{}", String::from_iter(own))
 }
 
 pub(super) fn quoted_for_shell(value: &str) -> String {
