@@ -88,8 +88,10 @@ class Rig:
         self.store = Server(
             stack.enter_context(delayed(bucket, delay, requests=self.requests)) if delay else bucket, pid
         )
-        self.citius = stack.enter_context(citius_local(self.folder, memory_mib, "--hugepage-pool=false"))
-        self.citius.mount("/cached", self.store.bucket, sync_interval=None)
+        pool = f"--hugepage-pool={str(options.pool).lower()}"
+        self.citius = stack.enter_context(citius_local(self.folder, memory_mib, pool))
+        signing = {"aws_unsigned_payload": "true"} if options.unsigned else {}
+        self.citius.mount("/cached", self.store.bucket, sync_interval=None, **signing)
         variables = self.citius.json("s3", "env")
         access = [variables[f"AWS_{name}"] for name in ("ENDPOINT_URL", "ACCESS_KEY_ID", "SECRET_ACCESS_KEY")]
         self.endpoint = Server(Bucket(*access, name="cached"), self.citius.pid)
@@ -360,7 +362,8 @@ def upload(stack: ExitStack, options: argparse.Namespace) -> None:
     client(rig.store.bucket).put_object(Bucket=rig.store.bucket.name, Key="first", Body=bytes(MIB))
 
     def write(bucket: Bucket) -> None:
-        client(bucket).upload_file(rig.tmpfs / "written", bucket.name, "written")
+        signing = {"payload_signing_enabled": False} if options.unsigned else {}
+        client(bucket, **signing).upload_file(rig.tmpfs / "written", bucket.name, "written")
 
     beside_the_store(rig, f"boto3 uploads {options.put_mib} MiB", "MiB/s", options.put_mib, write)
 
@@ -374,6 +377,8 @@ def main() -> None:
     parser.add_argument("--only", default=",".join(parts), metavar="PARTS", help="default: %(default)s")
     for name in programs:
         parser.add_argument(f"--{name}", default=name, metavar="PROGRAM", help="default: %(default)s, from PATH")
+    parser.add_argument("--pool", action="store_true", help="use the hugepage pool, which vm.nr_hugepages must provide")
+    parser.add_argument("--unsigned", action="store_true", help="no SHA-256 of uploads, in `upload` and to the store")
     sizes = {
         "rounds": 3,
         "seconds": 3,
