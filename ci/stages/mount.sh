@@ -13,5 +13,5 @@ needs() {
 }
 
 run() {
-    run_mounting_tests mount --numprocesses 3 ffi/mount/tests
+    run_mounting_tests mount --numprocesses 3 --dist worksteal ffi/mount/tests
 }

@@ -5,5 +5,5 @@ needs() {
 }
 
 run() {
-    run_package_tests --numprocesses 4 ffi/python/tests
+    run_package_tests --numprocesses 4 --dist worksteal ffi/python/tests
 }

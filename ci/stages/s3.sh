@@ -11,5 +11,5 @@ needs() {
 
 run() {
     say "$(rclone version | sed -n 1p) $(grep -v '^#' ffi/s3/tests/requirements.txt | paste -sd ' ')"
-    run_mounting_tests s3 --numprocesses 3 ffi/s3/tests
+    run_mounting_tests s3 --numprocesses 3 --dist worksteal ffi/s3/tests
 }
