@@ -295,6 +295,6 @@ mod tests {
     fn a_name_on_two_servers_is_refused_until_one_is_mounted_at_that_name() {
         let mounts = ["/one s3://b http://one", "/two s3://b/p http://two", "/b s3://b http://one/"];
         assert!(find(&routes(&mounts[..2], false), "b/p/k").contains("different servers"));
-        assert_eq!(find(&routes(&mounts, false), "b/p/k"), "/one/p/k");
+        assert_eq!(find(&routes(&mounts, false), "b/p/k"), "/b/p/k");
     }
 }
