@@ -5,7 +5,7 @@ use crate::client::AsyncClient;
 use crate::error::Error;
 use crate::read::dispatch::{Tracked, dispatch};
 use crate::read::shard_requests::DescribeRequest;
-use crate::read::version::Version;
+use crate::read::version::{Version, parse_opened};
 use citius_rpc::boxed;
 use citius_wire::{
     AccessKey, Expected, NamespacePath, ObjectChange, ObjectOperation, ObjectOutcome, Operation, Outcome, Part,
@@ -73,12 +73,8 @@ impl AsyncFile {
             return Ok(self.clone());
         }
         let open = Operation::Open { path: version.path.to_string(), stale: Some(version.key()) };
-        match client.execute(open, client.deadline()).await? {
-            Outcome::Opened(opened) => {
-                Ok(Self::from_version(client, Version::from_opened(client, &version.path, *opened)?))
-            }
-            _ => Err(AsyncClient(Arc::clone(client)).unexpected_outcome()),
-        }
+        let opened = parse_opened(client, &version.path, client.execute(open, client.deadline()).await)?;
+        Ok(Self::from_version(client, Version::from_opened(client, &version.path, opened)?))
     }
 
     /// Adds the properties that the masters keep to the metadata of the object.

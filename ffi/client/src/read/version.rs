@@ -321,8 +321,12 @@ fn open_operation(client: &ClientInner, path: &NamespacePath) -> Operation {
     Operation::Open { path: path.to_string(), stale: client.stale_versions.get(path) }
 }
 
-/// Extracts the opened file from the result of [`open_operation`].
-fn parse_opened(client: &ClientInner, path: &NamespacePath, outcome: Result<Outcome, Error>) -> Result<Opened, Error> {
+/// Extracts the opened file from the result of an open.
+pub(crate) fn parse_opened(
+    client: &ClientInner,
+    path: &NamespacePath,
+    outcome: Result<Outcome, Error>,
+) -> Result<Opened, Error> {
     match outcome.map_err(|error| error.with_path(path))? {
         Outcome::Opened(opened) => {
             if let Some(stale) = client.stale_versions.get(path).filter(|stale| *stale != opened.info.version) {

@@ -2,6 +2,7 @@
 //! empty while keys remain.
 
 use super::Calls;
+use crate::access::NULL_VERSION;
 use crate::error::{Result, refusal};
 use crate::limits::ANSWER_TIMEOUT;
 use crate::names::{etag_of, owner, timestamp};
@@ -165,7 +166,7 @@ impl Calls {
             input.encoding_type.as_ref(),
         )?;
         let page = self.page(&input.bucket, &request, true).await?;
-        let null = || Some("null".to_owned());
+        let null = || Some(NULL_VERSION.to_owned());
         let version = |Object { key, e_tag, size, last_modified, owner, .. }| dto::ObjectVersion {
             key,
             e_tag,
