@@ -716,7 +716,8 @@ pub struct Opened {
     /// Whether its mount refuses writes.
     #[rkyv(with = Added<106>)]
     pub is_read_only: bool,
-    /// Whether its mount has a sync interval, so that the under-store may have another version already.
+    /// Whether the under-store may have another version already: the answer came from the metadata cache, or the
+    /// mount's sync interval lets clients cache it.
     #[rkyv(with = Added<107>)]
     pub may_be_outdated: bool,
     /// Those of this version.

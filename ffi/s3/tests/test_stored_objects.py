@@ -154,6 +154,17 @@ def test_a_cached_version_never_stands_in_for_a_newer_one(lake, endpoints, call)
         assert target.get("copy") == b"newer"
 
 
+def test_a_copy_checks_a_source_that_is_declared_immutable(lake, cluster):
+    """Without a sync interval, the cached version once counted as checked."""
+    here, direct = lake
+    cluster.run("mount", "set", f"/{here.bucket}", "--sync-interval=0", "--option=immutable=*.parquet")
+    direct.put("f.parquet", b"old"), here.get("f.parquet")
+    direct.put("f.parquet", b"newer")
+    assert here.get("f.parquet") == b"old"
+    here.s3.copy_object(**here.at("f.parquet"), CopySource=here.at("f.parquet"), MetadataDirective="REPLACE")
+    assert direct.get("f.parquet") == b"newer"
+
+
 def test_the_id_null_means_the_version_from_before_versioning(lake):
     """A delete of that version once deleted the current object."""
     here, direct = lake

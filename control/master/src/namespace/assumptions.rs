@@ -13,7 +13,7 @@ use citius_wire::{NamespacePath, Serial, Status};
 
 use super::Resolver;
 use super::batch_cache::BatchCache;
-use super::resolve::{PathEntry, ResolvedPath, is_valid_name, listed_as_missing, relative_to_mount};
+use super::resolve::{ResolvedPath, is_valid_name, listed_as_missing, relative_to_mount};
 use super::revalidation::{is_listed_object_store, page_around};
 use super::staging::is_staged;
 use crate::callers::Principal;
@@ -89,7 +89,7 @@ impl Resolver {
             // If the parent is missing, so is the path. Skip the listing, which takes three requests for a missing
             // directory.
             let is_free = failure.status == Status::NotFound && is_valid_name(&**mounted.open()?, store_path);
-            return is_free.then_some(ResolvedPath { mounted, entry: PathEntry::Missing });
+            return is_free.then_some(ResolvedPath::cached(mounted, Found::Nothing));
         }
         let mut found = self.cached(&mounted, path, reliance);
         let is_aging = |listed_ms| self.leader.now_ms() >= listed_ms + reliance.age_max(&mounted).as_ms() / 4 * 3;
@@ -102,7 +102,7 @@ impl Resolver {
             }
         }
         self.assume_parent(path, reliance, batch_cache);
-        Some(ResolvedPath { entry: found?.into(), mounted })
+        Some(ResolvedPath::cached(mounted, found?))
     }
 
     /// Returns the cached file or directory at a path. An expired listing of the parent is refreshed, because a program
@@ -117,7 +117,7 @@ impl Resolver {
                 self.list_and_look_up(&mounted, path, reliance).await?
             }
         };
-        (found != Found::Nothing).then(|| ResolvedPath { mounted, entry: found.into() })
+        (found != Found::Nothing).then(|| ResolvedPath::cached(mounted, found))
     }
 
     /// Records in `batch_cache` that the parent of a path exists, if the metadata cache says so. That saves a lookup.

@@ -142,7 +142,8 @@ impl Reader {
         self.check_not_closing(principal.client, &path)?;
         let mut resolved = self.resolver.resolve_for(Some(principal), &path, now_ms).await?;
         if matches!(&resolved.entry, PathEntry::StoredFile(file) if Some(file.version) == stale) {
-            resolved.entry = self.resolver.stat_uncached(&resolved.mounted, &path).await?.into();
+            let found = self.resolver.stat_uncached(&resolved.mounted, &path).await?;
+            resolved = ResolvedPath::current(resolved.mounted, found.into());
         }
         if !principal.asks_store() {
             self.note_open(&resolved, &path, now_ms);
@@ -164,7 +165,7 @@ impl Reader {
             found => found.map_err(|error| failure::of_store("opening a version of", &error, &path))?,
         };
         let entry = Found::of_stat(mounted.id, store_path.as_str(), &stat, None).into();
-        let mut opened = self.grant_read(&ResolvedPath { mounted, entry }, &path, Links::Followed, now_ms)?;
+        let mut opened = self.grant_read(&ResolvedPath::current(mounted, entry), &path, Links::Followed, now_ms)?;
         // The token is the ETag, followed by the id.
         opened.info.etag = String::from_utf8_lossy(stat.token.as_bytes()).split('"').nth(1).map(str::to_owned);
         opened.info.modified_ms = u64::try_from(stat.mtime_ms).unwrap_or(0);
@@ -368,7 +369,8 @@ impl Reader {
                 && resolved.mounted.open().is_some_and(|store| store.bucket().is_some()),
             read_type: resolved.mounted.read_type,
             is_read_only: !resolved.mounted.is_writable(),
-            may_be_outdated: resolved.mounted.interval != SyncInterval::Zero,
+            // With a sync interval, the client may keep even a current answer for later opens.
+            may_be_outdated: resolved.is_from_cache || resolved.mounted.interval != SyncInterval::Zero,
             may_prefetch: resolved.mounted.may_prefetch && resolved.mounted.is_remote(),
             hold: None,
         })

@@ -30,6 +30,8 @@ use crate::stores::table::Mounted;
 pub(crate) struct ResolvedPath {
     pub(crate) mounted: Arc<Mounted>,
     pub(crate) entry: PathEntry,
+    /// Whether the metadata cache may have supplied the entry, without a request to the under-store.
+    pub(crate) is_from_cache: bool,
 }
 
 /// The entry at a path.
@@ -116,6 +118,16 @@ impl From<Found> for PathEntry {
 }
 
 impl ResolvedPath {
+    /// An answer of the replicated state, or one that the under-store has just given.
+    pub(crate) fn current(mounted: Arc<Mounted>, entry: PathEntry) -> Self {
+        Self { mounted, entry, is_from_cache: false }
+    }
+
+    /// An answer of the metadata cache.
+    pub(crate) fn cached(mounted: Arc<Mounted>, found: Found) -> Self {
+        Self { mounted, entry: found.into(), is_from_cache: true }
+    }
+
     /// Makes a rename or delete act on a symbolic link itself, if the caller does not follow links. To that end the
     /// link is represented as a file with an empty version token.
     pub(crate) fn seen_with(mut self, links: Links) -> Self {
@@ -288,11 +300,11 @@ impl Resolver {
     ) -> Result<Option<ResolvedPath>, Failure> {
         let mounted = self.leader.stores.find(id)?;
         if let StateAnswer::Entry(entry) = answer {
-            return Ok(Some(ResolvedPath { mounted, entry }));
+            return Ok(Some(ResolvedPath::current(mounted, entry)));
         }
         let store_path = relative_to_mount(&mounted, path);
         if let Some(found) = self.cache.fresh(id, store_path, mounted.interval, now_ms) {
-            return Ok(Some(ResolvedPath { mounted, entry: found.into() }));
+            return Ok(Some(ResolvedPath::cached(mounted, found)));
         }
         let Some(local) = mounted.open().and_then(|store| store.local()) else { return Ok(None) };
         let parsed = parse_store_path(&mounted, path)?;
@@ -302,7 +314,7 @@ impl Resolver {
             return Ok(None);
         };
         self.cache.keep(asked, id, store_path, found.clone());
-        Ok(Some(ResolvedPath { mounted, entry: found.into() }))
+        Ok(Some(ResolvedPath::current(mounted, found.into())))
     }
 
     /// Resolves a path. Cached metadata is at most as old as the mount's sync interval.
@@ -330,7 +342,7 @@ impl Resolver {
         })?;
         let mounted = self.leader.stores.find(id)?;
         if let StateAnswer::Entry(entry) = answer {
-            return Ok(ResolvedPath { mounted, entry });
+            return Ok(ResolvedPath::current(mounted, entry));
         }
         let store_path = relative_to_mount(&mounted, path);
         let asks_store = reader.is_some_and(Principal::asks_store);
@@ -339,7 +351,7 @@ impl Resolver {
         // Cached metadata is served until it expires, also while the store is unavailable.
         let cached = if is_immutable { self.cache.immutable_file(id, store_path) } else { None };
         if let Some(found) = cached.or_else(|| self.cache.fresh(id, store_path, interval, now_ms)) {
-            return Ok(ResolvedPath { mounted, entry: found.into() });
+            return Ok(ResolvedPath::cached(mounted, found));
         }
         let parsed = parse_store_path(&mounted, path)?;
         let previous = self.cache.last(id, store_path);
@@ -347,16 +359,16 @@ impl Resolver {
         let likely = if is_file_likely { Likely::File } else { Likely::DirectoryOrNothing };
         if asks_store {
             let found = Box::pin(self.stat_likely(&mounted, path, likely)).await?;
-            return Ok(ResolvedPath { mounted, entry: found.into() });
+            return Ok(ResolvedPath::current(mounted, found.into()));
         }
         if let Some(reader) = reader.filter(|reader| !is_changing && self.leader.leases.has_session(reader.client))
             && self.is_missing_for(reader, &mounted, path, now_ms).await
         {
-            return Ok(ResolvedPath { mounted, entry: PathEntry::Missing });
+            return Ok(ResolvedPath::cached(mounted, Found::Nothing));
         }
         let answer = stat_store(Arc::clone(mounted.store()?), id, parsed, path.clone(), previous, likely);
         let found = self.cache.get(id, store_path, interval, now_ms, answer).await?;
-        Ok(ResolvedPath { mounted, entry: found.into() })
+        Ok(ResolvedPath { mounted, entry: found.into(), is_from_cache: interval != SyncInterval::Zero })
     }
 
     /// Looks up a path in the replicated state, in preparation for changing it. A name that the under-store would
@@ -385,7 +397,7 @@ impl Resolver {
             StateAnswer::Entry(entry) => entry,
             StateAnswer::AskStore => self.stat_for_change(&mounted, path, likely).await?.into(),
         };
-        Ok(ResolvedPath { mounted, entry })
+        Ok(ResolvedPath::current(mounted, entry))
     }
 
     /// Resolves a path that must exist or have a new file being written to it; otherwise fails with `NotFound`. Cached
@@ -415,7 +427,7 @@ impl Resolver {
     ) -> Result<(ResolvedPath, Option<Arc<Directory>>), Failure> {
         let (mounted, answer) = self.answer_for_change(path).await?;
         if let StateAnswer::Entry(entry) = answer {
-            return Ok((ResolvedPath { mounted, entry }, None));
+            return Ok((ResolvedPath::current(mounted, entry), None));
         }
         let directory = match mounted.open().and_then(|store| store.local()) {
             Some(_) => self.parent_directory(path, batch_cache).await,
@@ -437,7 +449,7 @@ impl Resolver {
             }
             None => self.stat_for_change(&mounted, path, Likely::DirectoryOrNothing).await?,
         };
-        Ok((ResolvedPath { mounted, entry: found.into() }, directory))
+        Ok((ResolvedPath::current(mounted, found.into()), directory))
     }
 
     /// Stats a path in an open directory of a local store; `None` if the store could not answer without waiting.

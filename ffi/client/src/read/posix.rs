@@ -37,7 +37,7 @@ impl AsyncFile {
         self.0.current().is_read_only
     }
 
-    /// Whether the file's mount has a sync interval, so that its under-store may have another version already.
+    /// Whether the open may have used cached metadata, so that the under-store may have another version already.
     pub fn may_be_outdated(&self) -> bool {
         self.0.current().may_be_outdated
     }
