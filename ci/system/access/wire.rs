@@ -164,6 +164,7 @@ const CASES: &[(&str, Build)] = &[
     ("superuser", |_| object(S::ExpiredUploads(0))),
     ("administrator", |_| object(S::Keys)),
     ("superuser | InvalidArgument", |s| object(S::OpenVersionId(s.get("file"), "1".into()))),
+    ("superuser", |s| object(S::IsOldVersion(s.get("file"), "1".into()))),
     ("reader file:r | VersionChanged", |s| object(S::StoredMetadata(s.get("file"), KEY, TagLookup::Always))),
     ("server", |_| object(S::MetadataOfWrite { id: KEY, is_copy: false })),
 

@@ -103,6 +103,9 @@ pub enum ObjectOperation {
     /// Opens the version of an object that has this id in a bucket with versioning, even if the path has been replaced
     /// or deleted since. Returns `Outcome::Opened`, whose properties are all of its metadata.
     OpenVersionId(String, String),
+    /// Asks whether the bucket has a version with this id that is not its current object. Changes that the bucket does
+    /// not have yet play no part. Returns [`ObjectOutcome::IsOld`].
+    IsOldVersion(String, String),
 }
 
 /// Says when to read an object's tags, which costs an extra request to the store.
@@ -157,6 +160,8 @@ pub enum ObjectOutcome {
     Uploads(Vec<Upload>),
     /// All access keys, with their secrets.
     Keys(Vec<AccessKey>),
+    /// The answer to [`ObjectOperation::IsOldVersion`].
+    IsOld(bool),
 }
 
 /// A precondition on the file at the path of a write or delete. The operation fails with `NotFound` if an expected file

@@ -253,6 +253,7 @@ fn of_object(operation: &ObjectOperation) -> Rule<'_> {
         ObjectOperation::StoredMetadata(path, ..) => query("metadata", Reader).on(path).needs(READ),
         // The permissions of a path say nothing about the files that it had earlier.
         ObjectOperation::OpenVersionId(path, _) => query("open-version", Superuser).on(path),
+        ObjectOperation::IsOldVersion(path, _) => query("check-version", Superuser).on(path),
         ObjectOperation::MetadataOfWrite { .. } => internal("publish"),
         ObjectOperation::Keys => query("s3-keys", Administrator),
     }

@@ -178,6 +178,18 @@ def test_the_id_null_means_the_version_from_before_versioning(lake):
     assert "unchanged" not in direct.names()
 
 
+def test_the_id_null_means_an_unpersisted_file_over_the_current_object(lake, cluster, tmp_path):
+    """The bucket's version was compared with that file, and so counted as old."""
+    here, direct = lake
+    direct.put("f", b"stored")
+    direct.s3.put_bucket_versioning(Bucket=direct.bucket, VersioningConfiguration={"Status": "Enabled"})
+    (tmp_path / "f").write_text("unpersisted")
+    cluster.run("cp", "--force", "--write-type=must-cache", f"file:{tmp_path}/f", here.path + "f")
+    assert here.get("f", VersionId="null") == b"unpersisted"
+    here.delete("f", VersionId="null")
+    assert "f" not in here.names()
+
+
 @on_a_remote_store
 def test_a_listing_fails_if_the_bucket_refuses_a_part_of_it(cluster, endpoints, remote, direct):
     """It once left those keys out, and a sync would have deleted their copies."""

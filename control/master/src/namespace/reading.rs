@@ -6,7 +6,7 @@
 
 use std::cell::RefCell;
 
-use citius_understore::{Error as StoreError, LocalStat};
+use citius_understore::{Error as StoreError, LocalStat, Stat};
 use citius_wire::units::BLOCK_BYTES_DEFAULT;
 use citius_wire::{
     Access, Claims, EntryKind, Epoch, Failure, FileInfo, FileKey, MountId, NamespacePath, Opened, Operation, Origin,
@@ -166,10 +166,34 @@ impl Reader {
         };
         let entry = Found::of_stat(mounted.id, store_path.as_str(), &stat, None).into();
         let mut opened = self.grant_read(&ResolvedPath::current(mounted, entry), &path, Links::Followed, now_ms)?;
-        // The token is the ETag, followed by the id.
-        opened.info.etag = String::from_utf8_lossy(stat.token.as_bytes()).split('"').nth(1).map(str::to_owned);
+        opened.info.etag = etag_of_version(&stat);
         opened.info.modified_ms = u64::try_from(stat.mtime_ms).unwrap_or(0);
         Ok(Outcome::Opened(Box::new(Opened { properties, is_in_bucket: false, may_prefetch: false, ..opened })))
+    }
+
+    /// Answers [`IsOldVersion`](citius_wire::ObjectOperation::IsOldVersion). It costs one request if the bucket has no
+    /// such version, and otherwise a stat too.
+    pub(crate) async fn is_old_version(&self, path: &str, id: &str) -> Result<bool, Failure> {
+        let path = NamespacePath::parse(path)?;
+        let mounted = self.leader.find_mount(&path)?;
+        let (store, store_path) = (mounted.store()?, parse_store_path(&mounted, &path)?);
+        let Some(bucket) = store.bucket() else { return Ok(false) };
+        let failed = |error| failure::of_store("looking at a version of", &error, &path);
+        let version = match bucket.stat_version(&store_path, id).await.map_err(failed) {
+            Ok((version, _)) => version,
+            Err(failure)
+                if matches!(failure.status, Status::NotFound | Status::Unsupported | Status::InvalidArgument) =>
+            {
+                return Ok(false);
+            }
+            Err(failure) => return Err(failure),
+        };
+        // A stat does not tell the id. It may use a listing, which has finer times than a HEAD.
+        let identity = |stat: &Stat| (etag_of_version(stat), stat.mtime_ms / 1000);
+        match store.stat(&store_path).await {
+            Err(error) if error.is_not_found() => Ok(true),
+            current => Ok(identity(&current.map_err(failed)?) != identity(&version)),
+        }
     }
 
     fn try_stat(&self, path: &str, links: Links, now_ms: u64) -> Option<Result<Outcome, Failure>> {
@@ -375,6 +399,11 @@ impl Reader {
             hold: None,
         })
     }
+}
+
+/// The ETag in an object's version token, where a version id may follow it.
+fn etag_of_version(stat: &Stat) -> Option<String> {
+    String::from_utf8_lossy(stat.token.as_bytes()).split('"').nth(1).map(str::to_owned)
 }
 
 /// Reads the mode of a directory from its local-folder under-store. A stat of a directory with unpersisted files is

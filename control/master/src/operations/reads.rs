@@ -1,6 +1,8 @@
 //! Hands each read-only operation to the part of the service that answers it.
 
-use citius_wire::{AccessOperation, ClientId, Failure, HoldUpdate, NamespacePath, ObjectOperation, Operation, Outcome};
+use citius_wire::{
+    AccessOperation, ClientId, Failure, HoldUpdate, NamespacePath, ObjectOperation, ObjectOutcome, Operation, Outcome,
+};
 
 use crate::callers::{Links, Principal, Viewer};
 use crate::service::Service;
@@ -152,6 +154,10 @@ impl Service {
                 }
                 ObjectOperation::OpenVersionId(path, id) => {
                     Box::pin(self.reader.open_version_id(path, id, now_ms)).await
+                }
+                ObjectOperation::IsOldVersion(path, id) => {
+                    let is_old = Box::pin(self.reader.is_old_version(path, id)).await?;
+                    Ok(Outcome::Object(Box::new(ObjectOutcome::IsOld(is_old))))
                 }
                 other => self.intents.read_objects(principal.restricted_name(), other, now_ms),
             },

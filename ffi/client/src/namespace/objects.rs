@@ -112,6 +112,17 @@ impl AsyncClient {
         Ok(file)
     }
 
+    /// Whether the bucket has a version of an object with this id that is not its current one.
+    ///
+    /// # Errors
+    /// `PermissionDenied` unless the caller is a superuser, or another status that the master returns.
+    pub async fn is_old_version(&self, path: &NamespacePath, id: &str) -> Result<bool, Error> {
+        match self.on_objects(ObjectOperation::IsOldVersion(path.to_string(), id.to_owned())).await? {
+            Some(ObjectOutcome::IsOld(is_old)) => Ok(is_old),
+            _ => Err(self.unexpected_outcome()),
+        }
+    }
+
     /// Changes state that the masters keep for object protocols: file properties, multipart uploads or S3 access keys.
     ///
     /// # Errors

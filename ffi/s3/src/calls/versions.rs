@@ -9,7 +9,7 @@ use super::reads::Object;
 use crate::access::{NULL_VERSION, only_reads_old_versions};
 use crate::error::{Error, Result, refusal};
 use crate::names::Key;
-use citius_client::{FileInfo, Status};
+use citius_client::Status;
 
 impl Calls {
     /// Opens the version with this id in the under-store's bucket, or the current one if there is no id.
@@ -51,16 +51,9 @@ impl Calls {
         if id != NULL_VERSION || key.is_directory {
             return Ok(id != NULL_VERSION);
         }
-        let null = match self.privileged.open_version_id(&key.path, id).await.map_err(Error::from) {
-            Err(error) if error.is_absent() || error.status() == Some(Status::InvalidArgument) => return Ok(false),
-            opened => opened?.info(),
-        };
-        let current = async { self.privileged.open(key.path.as_str()).await?.open_current().await };
-        // A listing has finer times than a HEAD.
-        let identity = |info: FileInfo| (info.etag, info.modified_ms / 1000);
-        match current.await.map_err(Error::from) {
-            Err(error) if error.is_absent() => Ok(true),
-            current => Ok(identity(current?.info()) != identity(null)),
+        match self.privileged.is_old_version(&key.path, id).await.map_err(Error::from) {
+            Err(error) if error.is_absent() => Ok(false),
+            is_old => is_old,
         }
     }
 }
