@@ -1,7 +1,7 @@
 //! Converts errors of the log and of under-stores to failures that cross the wire.
 
 use citius_understore::Error as StoreError;
-use citius_wire::{Failure, NamespacePath, Status};
+use citius_wire::{Cause, Failure, NamespacePath, Status};
 
 use crate::raft;
 
@@ -34,13 +34,13 @@ pub(crate) fn of_store(action: &str, error: &StoreError, path: &NamespacePath) -
         Status::NotEmpty => format!("{path} is a directory with entries: delete them first, or delete recursively"),
         _ => error.to_message(action, path),
     };
-    Failure::new(status, words)
+    Failure::new(status, words).caused_by(Cause::Store)
 }
 
 /// Converts the error of an under-store that cannot be mounted. The store's message is kept as it is, because it tells
 /// the user what to change.
 pub(crate) fn of_mount(error: &StoreError) -> Failure {
-    Failure::new(status_of_mount(error.status()), error.to_string())
+    Failure::new(status_of_mount(error.status()), error.to_string()).caused_by(Cause::Store)
 }
 
 /// The status of a failed mount.
@@ -52,5 +52,19 @@ pub(crate) const fn status_of_mount(status: Status) -> Status {
         // their deadline, even if the store's address is merely misspelt.
         Status::Unavailable | Status::Busy => Status::TimedOut,
         other => other,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// An S3 listing leaves out what the caller may not see, but must fail if the store refuses a part of it.
+    #[test]
+    fn a_refusal_by_a_store_is_a_permission_error_that_names_its_cause() {
+        let refusal = StoreError::PermissionDenied { path: String::new(), reason: String::new() };
+        for failure in [of_store("listing", &refusal, &NamespacePath::root()), of_mount(&refusal)] {
+            assert_eq!((failure.status, failure.cause), (Status::PermissionDenied, Cause::Store));
+        }
     }
 }

@@ -185,7 +185,7 @@ pub use secret::Secret;
 pub use shares::{Account, FairShare, LimitUse, SharedLimit, Usage, unreserved};
 pub use sign_in::{ID_TOKEN_BYTES_MAX, SIGN_IN_TOKEN, SignIn, SignedIn};
 pub use stat::{SingleStat, StatAttributes};
-pub use status::{ExitCode, Failure, Status};
+pub use status::{Cause, ExitCode, Failure, Status};
 pub use temporary::{is_in_staging_directory, is_temporary_path};
 pub use token::{Role, Token, TokenId};
 pub use traffic::{BreakerState, FAILURE_NAMES, LATENCY_BUCKETS, Latency, MountTraffic, OPERATION_NAMES};

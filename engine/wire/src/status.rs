@@ -1,5 +1,6 @@
 //! Error classes that all parts share. The status decides the exit code, and whether a retry can help.
 
+use crate::added::Added;
 use crate::frame::Kind;
 use crate::ring::Ring;
 use core::fmt;
@@ -124,6 +125,17 @@ impl Status {
     }
 }
 
+/// Tells apart failures of one [`Status`], for the few callers that act on the difference.
+#[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Cause {
+    /// The status says all that a program can use.
+    #[default]
+    Unspecified,
+    /// The master passes on an error of an under-store. So a `PermissionDenied` is not about the caller's rights.
+    Store,
+}
+
 /// A failure as it crosses the wire: its class, the words for the user, and the ring if that is what was wrong.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct Failure {
@@ -133,12 +145,21 @@ pub struct Failure {
     pub message: String,
     /// With [`Status::WrongEpoch`]: the ring to route by. With [`Status::Redirected`]: its one member to ask.
     pub ring: Option<Box<Ring>>,
+    /// What the status does not tell.
+    #[rkyv(with = Added<108>)]
+    pub cause: Cause,
 }
 
 impl Failure {
     /// A failure without a ring.
     pub fn new(status: Status, message: impl Into<String>) -> Self {
-        Self { status, message: message.into(), ring: None }
+        Self { status, message: message.into(), ring: None, cause: Cause::Unspecified }
+    }
+
+    /// The same failure with this cause.
+    #[must_use]
+    pub fn caused_by(self, cause: Cause) -> Self {
+        Self { cause, ..self }
     }
 
     /// The one refusal for a token that is wrong, expired or revoked.
@@ -165,11 +186,8 @@ impl Failure {
 
     /// The refusal of a worker that does not own what it was asked for.
     pub fn wrong_epoch(ring: Ring) -> Self {
-        Self {
-            status: Status::WrongEpoch,
-            message: format!("the ring is now of epoch {}", ring.epoch),
-            ring: Some(Box::new(ring)),
-        }
+        let message = format!("the ring is now of epoch {}", ring.epoch);
+        Self { ring: Some(Box::new(ring)), ..Self::new(Status::WrongEpoch, message) }
     }
 }
 

@@ -1,7 +1,7 @@
 //! The error type: status, message, and the path and address concerned.
 
 use citius_rpc::Fault;
-use citius_wire::{ExitCode, Failure, Status};
+use citius_wire::{Cause, ExitCode, Failure, Status};
 use core::fmt;
 use rustix::io::Errno;
 use std::io;
@@ -17,6 +17,7 @@ pub struct Error(Arc<Detail>);
 #[derive(Clone)]
 struct Detail {
     status: Status,
+    cause: Cause,
     is_about_token: bool,
     message: String,
     path: Option<String>,
@@ -40,7 +41,15 @@ impl Error {
     /// An error of a layer above the client.
     pub fn new(status: Status, message: impl Into<String>) -> Self {
         let message = message.into();
-        Self(Arc::new(Detail { status, is_about_token: false, message, path: None, address: None, source: None }))
+        Self(Arc::new(Detail {
+            status,
+            cause: Cause::Unspecified,
+            is_about_token: false,
+            message,
+            path: None,
+            address: None,
+            source: None,
+        }))
     }
 
     /// The error for a failure on the connection to `address`.
@@ -49,6 +58,7 @@ impl Error {
         let message = fault.describe(address);
         Self(Arc::new(Detail {
             status,
+            cause: if let Fault::Failed(failure) = &fault { failure.cause } else { Cause::Unspecified },
             is_about_token: matches!(&fault, Fault::Failed(failure) if failure.is_invalid_token()),
             message,
             path: None,
@@ -96,6 +106,12 @@ impl Error {
     /// another one.
     pub fn is_about_token(&self) -> bool {
         self.0.is_about_token
+    }
+
+    /// Whether the master has passed on an error of an under-store. A `PermissionDenied` then concerns the mount's
+    /// credentials, and not the caller's rights.
+    pub fn is_from_store(&self) -> bool {
+        self.0.cause == Cause::Store
     }
 
     /// The failed action, the reason and what to do, without the path.
@@ -214,7 +230,8 @@ impl std::error::Error for Error {
 impl From<Failure> for Error {
     fn from(failure: Failure) -> Self {
         let is_about_token = failure.is_invalid_token();
-        let error = Self::new(failure.status, failure.message);
+        let mut error = Self::new(failure.status, failure.message);
+        Arc::make_mut(&mut error.0).cause = failure.cause;
         if is_about_token { error.about_token() } else { error }
     }
 }

@@ -153,7 +153,7 @@ impl MountedBucket {
                     let hint = format!(
                         "let the mount's keys write {ATTRIBUTES_TREE}/, or give it the option attributes=masters"
                     );
-                    return Err(Failure::new(failure.status, format!("{}; {hint}", failure.message)));
+                    return Err(Failure { message: format!("{}; {hint}", failure.message), ..failure });
                 }
                 Err(error) => return Err(self.failure("storing", directory, &error)),
             }

@@ -70,8 +70,7 @@ impl Calls {
         // A prefix above the mounted ones is refused, because a client would take a partial listing for the whole.
         let (router, _) = self.route(bucket, parent_of(&request.query.prefix)).await?;
         let path_of = move |key: &str| router.route(key).map(|route| route.path_of(key));
-        let mut listing =
-            KeyListing::new(self.client.clone(), self.privileged.clone(), Box::new(path_of), request.query.clone());
+        let mut listing = KeyListing::new(self.client.clone(), Box::new(path_of), request.query.clone());
         let mut page = Page::default();
         let mut last = None;
         let mut room = request.entries_max;

@@ -45,8 +45,6 @@ type PathOf = Box<dyn Fn(&str) -> Result<String, Failure> + Send + Sync>;
 /// connection.
 pub(crate) struct KeyListing {
     client: AsyncClient,
-    /// Tells the caller's lack of rights from a refusal by the under-store.
-    privileged: AsyncClient,
     path_of: PathOf,
     /// The query. Its `after` field advances to the last entry that was returned.
     query: KeyQuery,
@@ -83,8 +81,8 @@ impl KeyQuery {
 
 impl KeyListing {
     /// Starts a listing. If the directory of its prefix does not exist, the listing is empty.
-    pub(crate) fn new(client: AsyncClient, privileged: AsyncClient, path_of: PathOf, query: KeyQuery) -> Self {
-        Self { client, privileged, path_of, query, stack: Vec::new(), is_started: false }
+    pub(crate) fn new(client: AsyncClient, path_of: PathOf, query: KeyQuery) -> Self {
+        Self { client, path_of, query, stack: Vec::new(), is_started: false }
     }
 
     /// The next entry; `None` at the end. After an error or a cancellation, begin a new listing.
@@ -193,11 +191,11 @@ impl KeyListing {
         let Some(after) = directory.more_after.take() else { return Ok(true) };
         // Ask for the first page without an entry limit, because the client library caches only unlimited listings.
         let limit = (!after.is_empty()).then_some(LIST_PAGE_ENTRIES_MAX as u64);
-        let (path, after) = (&(self.path_of)(&directory.key)?, &after);
-        let list = |client: AsyncClient| async move {
-            client.list_from(path, after, limit)?.into_stream().take(LIST_PAGE_ENTRIES_MAX).try_collect().await
+        let path = (self.path_of)(&directory.key)?;
+        let list = async {
+            self.client.list_from(&path, &after, limit)?.into_stream().take(LIST_PAGE_ENTRIES_MAX).try_collect().await
         };
-        let Some(page) = self.unless_hidden(&directory.key, list).await? else { return Ok(false) };
+        let Some(page) = self.unless_hidden(&directory.key, list.await)? else { return Ok(false) };
         directory.page = page;
         let wanted = self.query.prefix.strip_prefix(&directory.key).unwrap_or_default();
         let last = directory.page.get(LIST_PAGE_ENTRIES_MAX - 1).filter(|last| last.path.starts_with(wanted));
@@ -208,16 +206,15 @@ impl KeyListing {
     /// Treats missing and forbidden entries as absent, because S3 cannot refuse just a part of a listing. A permission
     /// error is still returned if the query's prefix starts with the entry's key, as it does for the directory that the
     /// client asked to list. So is a refusal by the under-store: a sync would delete the keys that the listing lacks.
-    async fn unless_hidden<T, Call: Future<Output = Result<T, Error>>>(
-        &self,
-        key: &str,
-        call: impl Fn(AsyncClient) -> Call,
-    ) -> Result<Option<T>, Error> {
-        match call(self.client.clone()).await {
-            Err(error) if error.status() == Status::PermissionDenied && !self.query.prefix.starts_with(key) => {
-                unless_absent(call(self.privileged.clone()).await).map(|_| None)
-            }
-            result => unless_absent(result),
+    fn unless_hidden<T>(&self, key: &str, result: Result<T, Error>) -> Result<Option<T>, Error> {
+        let is_hidden = |error: &Error| match error.status() {
+            Status::NotFound | Status::NotADirectory | Status::InvalidName => true,
+            Status::PermissionDenied => !error.is_from_store() && !self.query.prefix.starts_with(key),
+            _ => false,
+        };
+        match result {
+            Err(error) if is_hidden(&error) => Ok(None),
+            result => result.map(Some),
         }
     }
 
@@ -226,8 +223,8 @@ impl KeyListing {
         if key.split_terminator('/').any(|name| matches!(name, "" | "." | "..")) {
             return Ok(None);
         }
-        let path = &(self.path_of)(key)?;
-        let info = match self.unless_hidden(key, |client| async move { client.stat(path).await }).await {
+        let path = (self.path_of)(key)?;
+        let info = match self.unless_hidden(key, self.client.stat(&path).await) {
             // Treat special files, and symbolic links that point outside a local-folder under-store, as absent.
             // Directory listings omit them, and this stat stands in for a listing entry.
             Err(error) if matches!(error.status(), Status::EscapesMount | Status::Unsupported) => None,
@@ -273,13 +270,4 @@ impl Directory {
 fn skipped_names(name: &str) -> impl Iterator<Item = &str> {
     let ends = name.match_indices(|character| character < '/').map(|(at, _)| at).chain([name.len()]);
     ends.filter(|end| *end > 0).map(|end| &name[..end])
-}
-
-fn unless_absent<T>(result: Result<T, Error>) -> Result<Option<T>, Error> {
-    match result {
-        Err(error) if matches!(error.status(), Status::NotFound | Status::NotADirectory | Status::InvalidName) => {
-            Ok(None)
-        }
-        result => result.map(Some),
-    }
 }
