@@ -149,7 +149,7 @@ fn print_settings(
     if url.starts_with("https:") && !global.quiet {
         eprint_line!("unless the endpoint has its own certificate, the client must trust the one from `citius tls ca`");
     }
-    Ok(write!(out, "{}", s3_clients::to_text(s3_client, &settings, &client.mounts()?))?)
+    Ok(write!(out, "{}", s3_clients::to_text(s3_client, &settings, || client.mounts())?)?)
 }
 
 fn print_variables(global: &GlobalArgs, key: &AccessKey, others: &[(&str, &str)]) -> Result<(), CliError> {

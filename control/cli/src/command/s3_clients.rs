@@ -2,8 +2,8 @@
 //! job's own identity.
 
 use crate::args::S3Client;
-use citius_client::MountInfo;
 use citius_client::raw::wire::AccessKey;
+use citius_client::{Error, MountInfo};
 use citius_s3::{REGION, real_name};
 use std::collections::BTreeSet;
 
@@ -64,10 +64,14 @@ pub(super) fn settings<'a>(client: S3Client, url: &'a str, key: &'a AccessKey) -
     }
 }
 
-/// Writes settings in the language of their client.
-pub(super) fn to_text(client: S3Client, settings: &[(&str, &str)], mounts: &[MountInfo]) -> String {
+/// Writes settings in the language of their client. Only DuckDB calls `mounts`, which costs a request.
+pub(super) fn to_text(
+    client: S3Client,
+    settings: &[(&str, &str)],
+    mounts: impl FnOnce() -> Result<Vec<MountInfo>, Error>,
+) -> Result<String, Error> {
     let lines = |line: fn(&str, &str) -> String| String::from_iter(settings.iter().map(|it| line(it.0, it.1)));
-    match client {
+    Ok(match client {
         S3Client::Boto3 => {
             let arguments = lines(|name, value| format!("    {name}={value:?},\n"));
             format!(
@@ -79,7 +83,8 @@ pub(super) fn to_text(client: S3Client, settings: &[(&str, &str)], mounts: &[Mou
         }
         S3Client::Duckdb => {
             let options = lines(|name, value| format!(",\n    {name} '{}'", value.replace('\'', "''")));
-            format!("CREATE OR REPLACE SECRET citius (\n    TYPE s3,\n    SCOPE ({}){options}\n);\n", scopes(mounts))
+            let scopes = scopes(&mounts()?);
+            format!("CREATE OR REPLACE SECRET citius (\n    TYPE s3,\n    SCOPE ({scopes}){options}\n);\n")
         }
         S3Client::S5cmd => {
             let variables = lines(|name, value| format!("    {name}={} \\\n", quoted_for_shell(value)));
@@ -89,7 +94,7 @@ pub(super) fn to_text(client: S3Client, settings: &[(&str, &str)], mounts: &[Mou
             lines(|name, value| format!("<property><name>{name}</name><value>{value}</value></property>\n"))
         }
         S3Client::S3fileio => lines(|name, value| format!("{name}={value}\n")),
-    }
+    })
 }
 
 /// DuckDB 1.5 takes the secret with the longest scope that matches, and among equals an older one may win. So each bucket
@@ -103,4 +108,43 @@ fn scopes(mounts: &[MountInfo]) -> String {
 
 pub(super) fn quoted_for_shell(value: &str) -> String {
     format!("'{}'", value.replace('\'', "'\\''"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use citius_client::Status;
+    use citius_client::raw::wire::MountId;
+    use clap::ValueEnum;
+
+    fn mount((path, uri): (&str, &str)) -> MountInfo {
+        MountInfo {
+            mount: MountId(1),
+            path: path.to_owned(),
+            uri: uri.to_owned(),
+            options: Vec::new(),
+            read_only: false,
+            sync_interval_ms: 0,
+            traffic: Box::default(),
+            attributed_paths: 0,
+            holds_back: false,
+            inherits_permissions: true,
+            scratch: None,
+            degraded_reason: None,
+        }
+    }
+
+    #[test]
+    fn each_real_name_and_top_directory_gets_one_scope() {
+        let mounts = [("/", "/folder"), ("/lake/raw", "s3://b/p"), ("/b", "s3://b"), ("/it's", "hdfs://node/x")];
+        assert_eq!(scopes(&mounts.map(mount)), "'s3://', 's3a://', 's3n://', 's3://b/', 's3://it''s/', 's3://lake/'");
+    }
+
+    #[test]
+    fn only_duckdb_needs_the_mounts() {
+        for client in S3Client::value_variants() {
+            let text = to_text(*client, &[], || Err(Error::new(Status::PermissionDenied, "no mounts")));
+            assert_eq!(text.is_err(), matches!(client, S3Client::Duckdb));
+        }
+    }
 }
