@@ -62,10 +62,13 @@ impl MountInfo {
         self.options.iter().filter(|(name, _)| is_address(name)).map(|(_, url)| url.trim_end_matches('/')).collect()
     }
 
+    /// The bucket or server that its URI names.
+    pub fn bucket(&self) -> Option<&str> {
+        self.uri.split_once("://")?.1.split('/').next().filter(|name| !name.is_empty())
+    }
+
     /// Whether the URIs of both mounts name the same bucket or server.
     pub fn shares_bucket_with(&self, other: &Self) -> bool {
-        let [one, other] =
-            [self, other].map(|mount| mount.uri.split_once("://").and_then(|parts| parts.1.split('/').next()));
-        one == other && one.is_some_and(|name| !name.is_empty())
+        self.bucket().is_some() && self.bucket() == other.bucket()
     }
 }

@@ -93,7 +93,7 @@ mod tests {
     #[test]
     fn a_key_that_would_be_normalized_is_refused() {
         let directory = bucket_path("b").unwrap();
-        let mount = Mount { path: directory.clone(), id: MountId(1), is_read_only: false };
+        let mount = Mount { path: directory.clone(), id: MountId(1), is_read_only: false, bucket: None };
         let route = || Route { prefix: String::new(), directory: directory.clone(), mount: mount.clone() };
         for key in ["", "/", "/a", "a//b", "a//", "./a", "a/../b", ".citius-upload-1"] {
             assert!(Key::parse(route(), key).is_err_and(|error| error.is_absent()), "{key}");

@@ -11,13 +11,13 @@ use citius_client::{MountInfo, NamespacePath, Status};
 use citius_wire::{Failure, MountId};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
 
 /// The schemes of the stores that S3 clients can use directly, each with the name of its service.
 const SCHEMES: [(&str, &str); 5] = [("s3", "s3"), ("s3a", "s3"), ("gs", "gs"), ("gcs", "gs"), ("oss", "oss")];
 
 /// The routes that follow from the mounts at one moment.
 pub(crate) struct Routes {
-    infos: Vec<MountInfo>,
     /// All mounts, by their mount points.
     mounts: HashMap<String, Mount>,
     /// The mounts of each real name, the preferred one first.
@@ -31,6 +31,8 @@ pub(crate) struct Mount {
     pub(crate) path: NamespacePath,
     pub(crate) id: MountId,
     pub(crate) is_read_only: bool,
+    /// See [`MountInfo::bucket`]. It is shared, because each request clones its mount.
+    pub(crate) bucket: Option<Arc<str>>,
 }
 
 /// A mount of a real bucket, or of a prefix in it.
@@ -102,10 +104,11 @@ impl Part {
 
 impl Routes {
     pub(crate) fn new(infos: &[MountInfo], serves_root: bool) -> Self {
-        let mut routes = Self { infos: infos.to_vec(), mounts: HashMap::new(), real: BTreeMap::new(), serves_root };
+        let mut routes = Self { mounts: HashMap::new(), real: BTreeMap::new(), serves_root };
         for info in infos {
             let Ok(path) = NamespacePath::parse(&info.path) else { continue };
-            let mount = Mount { path, id: info.mount, is_read_only: info.read_only };
+            let mount =
+                Mount { path, id: info.mount, is_read_only: info.read_only, bucket: info.bucket().map(Arc::from) };
             if let Some((service, bucket, prefix)) = split(&info.uri) {
                 let server = format!("{service}{}", info.server());
                 let prefix = if prefix.is_empty() { String::new() } else { format!("{prefix}/") };
@@ -189,8 +192,8 @@ impl Routes {
     }
 
     pub(crate) fn share_bucket(&self, mounts: [MountId; 2]) -> bool {
-        let [one, other] = mounts.map(|id| self.infos.iter().find(|info| info.mount == id));
-        one.zip(other).is_some_and(|(one, other)| one.shares_bucket_with(other))
+        let [one, other] = mounts.map(|id| self.mounts.values().find(|mount| mount.id == id)?.bucket.as_ref());
+        one.is_some() && one == other
     }
 
     pub(crate) fn is_real(&self, bucket: &str) -> bool {
@@ -283,6 +286,13 @@ mod tests {
         assert!(find(&routes, "b/k").contains("`citius mount add PATH s3://b`"));
         assert!(find(&routes, "c/k").contains("s3://c/p/ is;"));
         assert!(find(&routes, "b/p/kv/k").contains("/lake/kv hides"));
+    }
+
+    #[test]
+    fn mounts_share_a_bucket_if_their_uris_name_the_same() {
+        let routes = routes(&["/b s3://b", "/p s3a://b/p", "/c s3://c", "/f file:///f"], false);
+        let pairs = [[2, 3], [2, 4], [1, 1], [5, 5], [2, 9], [9, 9]];
+        assert_eq!(pairs.map(|ids| routes.share_bucket(ids.map(MountId))), [true, false, false, false, false, false]);
     }
 
     #[test]
