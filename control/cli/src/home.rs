@@ -78,6 +78,10 @@ impl Home {
         let existing = fs::metadata(dir).ok();
         if let Some(metadata) = &existing {
             check_usable(dir, metadata)?;
+            // A playground has the homes of its masters inside its own.
+            for home in [dir, &dir.join("playground/master-1")] {
+                citius_control::check_home(home).map_err(|error| CliError::failure(error.to_string()))?;
+            }
         }
         let mode = existing.map(|metadata| metadata.permissions().mode() & 0o7777);
         DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(|error| failed_to("create", dir, &error))?;
@@ -383,6 +387,20 @@ mod tests {
         let error = Home::lock(temp.path(), false).err().unwrap();
         assert!(error.message().contains("citius home 99"), "{}", error.message());
         assert_eq!(fs::read_to_string(temp.path().join("version")).unwrap(), "citius home 99\n");
+    }
+
+    #[test]
+    fn home_of_a_master_of_0_1_0_is_refused_before_anything_is_written() {
+        for log in ["raft", "playground/master-1/raft"] {
+            let temp = tempfile::tempdir().unwrap();
+            fs::create_dir_all(temp.path().join(log)).unwrap();
+            fs::write(temp.path().join(log).join("format"), "citius-master 1\n").unwrap();
+            fs::write(temp.path().join("version"), "citius home 1\n").unwrap();
+            fs::write(temp.path().join("endpoint"), "host:1\n").unwrap();
+            let error = Home::lock(temp.path(), false).err().unwrap();
+            assert!(error.message().contains("`citius masters restore FILE"), "{}", error.message());
+            assert!(temp.path().join("endpoint").exists() && !temp.path().join("lock").exists());
+        }
     }
 
     #[test]

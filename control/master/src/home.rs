@@ -22,7 +22,10 @@ pub(crate) const LISTEN_FILE: &str = "listen";
 pub(crate) const HOME_ROOT_FILE: &str = "home-root";
 pub(crate) const RETIRED_FILE: &str = "retired";
 /// The format of the home that this release reads and writes.
-const FORMAT: &str = "citius-master 1";
+const FORMAT: &str = "citius-master 2";
+/// The format of version 0.1.0, whose state can be carried over only in a backup.
+const FORMAT_0_1_0: &str = "citius-master 1";
+const FORMAT_FILE: &str = "format";
 /// The free space that must be available before a master restarts after a full disk. With less, the Raft log would fill
 /// the disk and stop again at once.
 const ROOM_PROBE_BYTES: usize = 4 << 20;
@@ -40,14 +43,32 @@ pub(crate) fn has_room(raft_dir: &Path) -> bool {
     probe().is_ok()
 }
 
+/// Checks that this release can read the master's log in a home, if there is one. It writes nothing, so call it before
+/// the home is locked.
+///
+/// # Errors
+/// The home has another format, or cannot be read.
+pub fn check_home(home: &Path) -> Result<(), Error> {
+    has_format(&home.join("raft")).map(drop)
+}
+
 /// Checks the format of the home, or writes it at the first start.
 pub(crate) fn check_format(raft_dir: &Path) -> Result<(), Error> {
+    if has_format(raft_dir)? {
+        return Ok(());
+    }
     private::create_dir(raft_dir).map_err(Error::home("create", raft_dir))?;
-    let path = raft_dir.join("format");
-    match read(&path)? {
-        Some(found) if found == FORMAT => Ok(()),
+    write(&raft_dir.join(FORMAT_FILE), FORMAT)
+}
+
+/// Whether the log names its format. Any format but that of this release is an error.
+fn has_format(raft_dir: &Path) -> Result<bool, Error> {
+    let path = raft_dir.join(FORMAT_FILE);
+    match read(&path)?.as_deref() {
+        None => Ok(false),
+        Some(FORMAT) => Ok(true),
+        Some(FORMAT_0_1_0) => Err(Error::FirstVersion { path: raft_dir.to_owned() }),
         Some(found) => Err(Error::OtherVersion { path, found: found.chars().take(80).collect(), known: FORMAT }),
-        None => write(&path, FORMAT),
     }
 }
 

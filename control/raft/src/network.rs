@@ -135,8 +135,8 @@ impl Peer {
         self.network.round_trips.lock().get(&self.id).copied().unwrap_or_default()
     }
 
-    /// Sends entries or a piece of a snapshot, and waits for as long as they make progress. Members of earlier releases
-    /// report none, so a large request gets its first timeout once more for each [`MESSAGE_BYTES_TARGET`].
+    /// Sends entries or a piece of a snapshot, and waits for as long as they make progress. A transport need not
+    /// report any, so a large request gets its first timeout once more for each [`MESSAGE_BYTES_TARGET`].
     pub(crate) async fn replicate(&self, request: Request) -> io::Result<Response> {
         let request = request.encode(self.id);
         let progress = CallProgress::default();

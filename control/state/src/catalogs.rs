@@ -10,8 +10,6 @@ use std::collections::BTreeMap;
 use std::ops::Bound::{Included, Unbounded};
 use std::sync::Arc;
 
-/// The first log [format](crate::LOG_FORMAT) in which under-stores can keep key-value records (catalogs).
-pub const CATALOG_FORMAT: u32 = 5;
 /// Limit for the total size of the keys and values in one mount's catalog. That is enough for about 150,000 files of
 /// the Hugging Face Hub.
 const CATALOG_BYTES_MAX: usize = if cfg!(test) { 1016 } else { 64 << 20 };

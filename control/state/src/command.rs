@@ -285,34 +285,21 @@ pub enum Change {
     },
     /// Records that all masters know the commands of this [format](super::LOG_FORMAT). Returns [`Reply::Done`].
     SetLogFormat(u32),
-    /// Changes what the log has of the bucket of a mount. It needs the format 2.
+    /// Changes what the log has of the bucket of a mount.
     Bucket(MountId, Box<BucketChange>),
-    /// Swaps two paths. It needs the format 2.
+    /// Swaps two paths.
     Exchange(Box<super::ExchangeChange>),
-    /// Returns [`Reply::Done`]. It needs the format 2.
+    /// Returns [`Reply::Done`].
     SetOnFile(Box<super::SetOnFile>),
-    /// Changes names before their bucket does. It needs the format 3.
+    /// Changes names before their bucket does.
     Deferred(Box<super::DeferredChange>),
-    /// Returns [`Reply::Done`]. It needs the format 3.
+    /// Returns [`Reply::Done`].
     WriteLease(Box<(super::WriteLease, citius_wire::WriteLeaseStep)>),
-    /// Returns [`Reply::Done`]. It needs the format 5.
+    /// Returns [`Reply::Done`].
     Catalog(Box<super::CatalogChange>),
 }
 
 impl Change {
-    /// Whether the log must have the [`SHARES_FORMAT`](super::SHARES_FORMAT) for it.
-    pub fn needs_shares_format(&self) -> bool {
-        match self {
-            Self::MountAdd { permissions, .. } => permissions.is_some(),
-            Self::Object(change) => matches!(**change, ObjectChange::AddSource(..)),
-            Self::Access(change) => match &**change {
-                AccessChange::AddUser(user) | AccessChange::SetUser(user) => !user.limits.is_empty(),
-                other => matches!(other, AccessChange::KeepPermissions { .. }),
-            },
-            _ => false,
-        }
-    }
-
     /// The write that it begins, if it begins just one.
     pub fn as_create(&self) -> Option<&Create> {
         match self {
@@ -378,7 +365,7 @@ pub enum Action {
         /// Whether a file at `to` is replaced.
         overwrite: bool,
     },
-    /// Gives a file of a folder a second name. It needs the format 2.
+    /// Gives a file of a folder a second name.
     Link {
         /// The file, which is not claimed.
         from: String,
@@ -531,11 +518,6 @@ impl Command {
             bytes[start] = VERSION_WITH_TABLE;
         }
         bytes
-    }
-
-    /// The [format](super::LOG_FORMAT) that the log needs for the fields of an encoded command.
-    pub fn format_of(encoded: &[u8]) -> u32 {
-        if encoded.first() == Some(&VERSION_WITH_TABLE) { 2 } else { 1 }
     }
 
     /// Decodes a command that [`Command::encode`] wrote.

@@ -37,8 +37,6 @@ use rkyv::{Archive, Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::iter::successors;
 
-/// The first log [format](crate::LOG_FORMAT) that supports deferred changes.
-const DEFERRED_FORMAT: u32 = 3;
 /// Limit for deferred changes. Beyond it, a change is acknowledged only after the bucket has applied it.
 const DEFERRED_MAX: usize = if cfg!(test) { 8 } else { 1 << 14 };
 /// How long a mkdir or delete that has not reached its bucket blocks an unmount. After that, the unmount discards it.
@@ -264,7 +262,7 @@ impl State {
 
     /// Whether namespace changes in this mount may be acknowledged before its bucket has applied them.
     pub fn takes_deferred(&self, mount: MountId) -> bool {
-        self.log_format >= DEFERRED_FORMAT && self.is_bucket(mount)
+        self.is_bucket(mount)
     }
 
     /// Whether [`DeferredChange::Begin`] can make this change. If `may_leave_work` is false, only changes that give the

@@ -10,9 +10,9 @@
 //! ```
 //! Invariant: both files have a name at every moment.
 
+use crate::State;
 use crate::command::{Action, Caller, Reply};
 use crate::intents::IntentId;
-use crate::{ATTRIBUTES_FORMAT, State};
 use citius_wire::{Failure, MountId, NamespacePath, Status};
 use rkyv::{Archive, Deserialize, Serialize};
 
@@ -124,9 +124,6 @@ impl State {
     fn begin_exchange(&mut self, paths: &[String; 2], caller: Option<Caller>) -> Result<IntentId, Failure> {
         let first = NamespacePath::parse(&paths[0])?;
         let second = NamespacePath::parse(&paths[1])?;
-        if self.log_format < ATTRIBUTES_FORMAT {
-            return Err(Failure::new(Status::Unsupported, "paths can be exchanged once all masters are upgraded"));
-        }
         if first.is_under(&second) || second.is_under(&first) {
             let text = format!("cannot exchange {first} and {second}: one is the other, or is inside it");
             return Err(Failure::new(Status::InvalidArgument, text));

@@ -91,7 +91,7 @@ mod write_leases;
 mod tests;
 
 pub use backlog::{Backlog, BacklogEntry, PersistAttempt};
-pub use catalogs::{CATALOG_FORMAT, Catalog, CatalogChange};
+pub use catalogs::{Catalog, CatalogChange};
 pub use command::{
     Action, Applied, Caller, Change, Command, Create, Effect, MountOptions, MountSpec, PriorVersions, Reply,
 };
@@ -141,18 +141,8 @@ use std::collections::BTreeMap;
 use workers::Workers;
 
 /// The newest format of the log. A leader uses its commands only when all masters know them, because a master stops at
-/// an unknown one. Format 2 keeps attributes in buckets, exchanges paths, and has commands with added fields.
-/// Format 3 defers changes of names, and has write leases.
-/// Format 4 is [`SHARES_FORMAT`], 5 is [`CATALOG_FORMAT`], 6 is [`SCRATCH_FORMAT`], and 7 is [`MOUNT_SETTINGS_FORMAT`].
-pub const LOG_FORMAT: u32 = 7;
-/// The format of the log from which on a mount's sync interval can change, and whether it is read-only.
-pub const MOUNT_SETTINGS_FORMAT: u32 = 7;
-/// The format of the log from which on mounts can be scratch directories.
-pub const SCRATCH_FORMAT: u32 = 6;
-/// The format of the log from which on users have shares, and paths inherit the permissions of their directories.
-pub const SHARES_FORMAT: u32 = 4;
-/// The format of the log from which on files keep their attributes in their under-stores.
-pub const ATTRIBUTES_FORMAT: u32 = 2;
+/// an unknown one. Lower numbers belong to homes that are refused, so no command depends on the format at present.
+pub const LOG_FORMAT: u32 = 8;
 
 /// The cluster's id and keys.
 #[derive(Clone)]

@@ -403,7 +403,7 @@ impl State {
     /// Whether paths inherit permissions from any ancestor directory. If false, they inherit only from the root of
     /// their mount.
     pub fn inherits_permissions(&self) -> bool {
-        self.log_format >= super::SHARES_FORMAT && self.has_added_users()
+        self.has_added_users()
     }
 
     /// Whether a mount has no permissions at all: its root has no mode, and it is not mounted with

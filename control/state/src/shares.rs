@@ -10,9 +10,7 @@ use super::entries::{ALL_EXTENDED_BYTES_MAX, ATTRIBUTED_PATHS_MAX};
 use super::jobs::ALL_PATH_BYTES_MAX;
 use super::locks::LOCKED_FILES_MAX;
 use super::users::{AccessChange, TOKENS_MAX};
-use super::{
-    INODES_MAX, INTENTS_MAX, JOBS_ACTIVE_MAX, LINEAGE_RECORDS_MAX, SHARES_FORMAT, State, TTLS_MAX, WRITES_MAX, objects,
-};
+use super::{INODES_MAX, INTENTS_MAX, JOBS_ACTIVE_MAX, LINEAGE_RECORDS_MAX, State, TTLS_MAX, WRITES_MAX, objects};
 use citius_wire::{Account, CACHE_RULES_MAX, ClientId, Failure, SharedLimit, UPLOAD_FILE_PREFIX, UploadId, Usage};
 use std::borrow::Cow;
 
@@ -115,10 +113,7 @@ impl State {
 
     /// Runs `change`, and counts whatever it adds against the fair-share limits of `account`.
     pub(super) fn paid_by<T>(&mut self, account: Account, change: impl FnOnce(&mut Self) -> T) -> T {
-        // With an older log format no user is charged, because masters of an earlier release do not enforce per-user
-        // limits, and all masters must reach the same state.
-        let payer = if self.log_format >= SHARES_FORMAT { account } else { Account::CLUSTER };
-        let outer = core::mem::replace(&mut self.entries.payer, payer);
+        let outer = core::mem::replace(&mut self.entries.payer, account);
         let result = change(self);
         self.entries.payer = outer;
         result

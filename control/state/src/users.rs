@@ -273,7 +273,7 @@ impl State {
             AccessChange::ClearPermissions(path, mount) => self.clear_permissions(path, *mount)?,
             AccessChange::KeepPermissions { path, kind, .. } => self.keep_permissions(path, *kind)?,
         }
-        if concerns_workers && self.log_format >= super::SHARES_FORMAT {
+        if concerns_workers {
             self.bump_view_version(effects);
         }
         Ok(Reply::Done)

@@ -16,8 +16,6 @@ use rkyv::{Archive, Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::iter::successors;
 
-/// The first log [format](crate::LOG_FORMAT) that supports write leases.
-const WRITE_LEASES_FORMAT: u32 = 3;
 /// The most directory trees that can be leased at a time, over all clients.
 const TREES_MAX: usize = 1 << 16;
 
@@ -61,11 +59,6 @@ impl State {
     /// All write leases, in the order of their ids.
     pub fn write_leases(&self) -> impl Iterator<Item = WriteLease> {
         self.write_leases.by_holder.values().map(|(lease, _)| *lease)
-    }
-
-    /// Whether all masters run a release that supports write leases.
-    pub fn has_write_leases_format(&self) -> bool {
-        self.log_format >= WRITE_LEASES_FORMAT
     }
 
     /// Returns the current write lease of the POSIX mount with the id `holder`.

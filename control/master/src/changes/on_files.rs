@@ -12,7 +12,7 @@ use citius_wire::{
 use super::Settings;
 use crate::failure;
 use crate::namespace::resolve::{PathEntry, parse_store_path, relative_to_mount};
-use crate::state::{ATTRIBUTES_FORMAT, Change, Overlay, SetOccasion, SetOnFile, State};
+use crate::state::{Change, Overlay, SetOccasion, SetOnFile, State};
 use crate::stores::table::Mounted;
 
 /// Whether an operation can give attributes to the path that it locks.
@@ -100,10 +100,7 @@ impl Settings {
         let mut change = self
             .leader
             .state(|state| {
-                let found = state
-                    .resolve(path)
-                    .ok()
-                    .filter(|_| !mounted.read_only && state.log_format() >= ATTRIBUTES_FORMAT)?;
+                let found = state.resolve(path).ok().filter(|_| !mounted.read_only)?;
                 let waits =
                     matches!(found.overlay, Overlay::File(_)) || found.writer.is_some() && kept != KeptAttributes::All;
                 let mut change =

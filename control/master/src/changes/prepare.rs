@@ -19,7 +19,7 @@ use crate::namespace::assumptions::Reliance;
 use crate::namespace::batch_cache::{BatchCache, Directory};
 use crate::namespace::resolve::{Likely, PathEntry, ResolvedPath, is_valid_name, not_found, parse_store_path};
 use crate::namespace::revalidation::is_listed_object_store;
-use crate::state::{ATTRIBUTES_FORMAT, Action, Change, DeferredChange, Overlay, PriorVersions, State};
+use crate::state::{Action, Change, DeferredChange, Overlay, PriorVersions, State};
 use crate::stored_attributes::{SeenFile, Use};
 
 impl Intents {
@@ -106,8 +106,7 @@ impl Intents {
         let source = self.resolver.resolve_uncached(&from).await?;
         let kept = source.mounted.kept_attributes();
         let is_possible = self.leader.state(|state| {
-            state.log_format() >= ATTRIBUTES_FORMAT
-                && makes_real_links(state, kept)
+            makes_real_links(state, kept)
                 && state.mount_of(&to).is_some_and(|mount| mount.id == source.mounted.id)
                 && state.resolve(&from).is_ok_and(|found| found.writer.is_none())
         });

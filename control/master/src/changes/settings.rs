@@ -1,6 +1,4 @@
 //! Refuses changes that would replace or drop an existing pin, quota or TTL as a side effect.
-//!
-//! The check cannot be in the replicated state machine, which must still replay such changes from older logs.
 
 use citius_wire::{CacheRule, Failure, JobSpec, NamespacePath, Status, TtlAction};
 use hashbrown::HashSet;

@@ -25,7 +25,7 @@ use tokio::sync::Notify;
 use crate::failure;
 use crate::fault::{FaultHook, FaultPoint};
 use crate::raft::Raft;
-use crate::state::{Applied, Caller, Change, Command, Effect, Presence, Reply, SHARES_FORMAT, State, WrittenFile};
+use crate::state::{Applied, Caller, Change, Command, Effect, Presence, Reply, State, WrittenFile};
 use crate::state_machine::StateMachine;
 use crate::stores::table::{MountTable, Mounted};
 use leases::Leases;
@@ -173,27 +173,11 @@ impl Leader {
             return self.apply_unlogged(&command);
         }
         let _recalled = self.recall_for_changes(std::iter::once(&command.change)).await;
-        let encoded = command.encode();
-        self.check_format(&command, &encoded)?;
-        self.raft.propose(encoded).await.map_err(|error| failure::of_log(&error))?
+        self.raft.propose(command.encode()).await.map_err(|error| failure::of_log(&error))?
     }
 
     fn apply_unlogged(&self, command: &Command) -> Result<Applied, Failure> {
         self.scratch.files.write().apply(command, self.now_ms())
-    }
-
-    /// Refuses a command that a master of an earlier release could not decode, because that master would stop.
-    fn check_format(&self, command: &Command, encoded: &[u8]) -> Result<(), Failure> {
-        let format = if command.change.needs_shares_format() { SHARES_FORMAT } else { Command::format_of(encoded) };
-        self.require_format(format)
-    }
-
-    /// Fails unless every master is known to read this format of the log.
-    pub(crate) fn require_format(&self, format: u32) -> Result<(), Failure> {
-        if format == 1 || format <= self.state(State::log_format) {
-            return Ok(());
-        }
-        Err(Failure::new(Status::Unavailable, "not all masters are known to run this release: upgrade or start them"))
     }
 
     /// Appends commands to the Raft log in order, in as few entries as their size allows, and applies their effects.
@@ -204,13 +188,7 @@ impl Leader {
         }
         let _recalled = self.recall_for_changes(commands.iter().map(|command| &command.change)).await;
         let mut replies = Vec::with_capacity(commands.len());
-        let encoded: Vec<_> = encode_all(commands).collect();
-        if let Err(failure) =
-            commands.iter().zip(&encoded).try_for_each(|(command, bytes)| self.check_format(command, bytes))
-        {
-            return vec![Err(failure); commands.len()];
-        }
-        let mut commands = encoded.into_iter().peekable();
+        let mut commands = encode_all(commands).peekable();
         while commands.peek().is_some() {
             let mut entry = Vec::new();
             let mut bytes = 0;

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use citius_wire::{Failure, MountId, NamespacePath, Operation, Outcome, SCRATCH_URI, Secret, Status};
+use citius_wire::{Failure, MountId, NamespacePath, Operation, Outcome, Secret, Status};
 use tokio::sync::RwLockWriteGuard;
 use tokio::time::timeout;
 
@@ -11,7 +11,7 @@ use super::Mounts;
 use crate::failure;
 use crate::namespace::resolve::{PathEntry, parse_store_path};
 use crate::path_locks::{LockRequest, LockScope};
-use crate::state::{Caller, Change, MOUNT_SETTINGS_FORMAT, Mount, MountOptions, Overlay, Reply, SCRATCH_FORMAT};
+use crate::state::{Caller, Change, Mount, MountOptions, Overlay, Reply};
 use crate::stored_attributes::Use;
 use crate::stores::table::{folder_of, mount_spec, open_checked, store_spec};
 
@@ -43,9 +43,6 @@ impl Mounts {
                 self.check_no_file(&path).await?;
                 self.settings.check_mount_keeps_settings(&path)?;
                 let spec = mount_spec(&uri, options.clone(), read_only, sync_interval_ms)?;
-                if spec.uri == SCRATCH_URI {
-                    self.leader.require_format(SCRATCH_FORMAT)?;
-                }
                 let store =
                     open_checked(self.leader.config.under_stores, &store_spec(&uri, &options, read_only), None).await?;
                 self.check_outside_home(&uri).await?;
@@ -99,9 +96,6 @@ impl Mounts {
             read_only.unwrap_or(mount.read_only),
             sync_interval_ms.or(Some(mount.sync_interval_ms)),
         )?;
-        if read_only.is_some() || sync_interval_ms.is_some() {
-            self.leader.require_format(MOUNT_SETTINGS_FORMAT)?;
-        }
         let previous_traffic = self.leader.stores.get(mount.id).and_then(|mounted| mounted.traffic().cloned());
         let store_spec = store_spec(&spec.uri, &spec.options.0, spec.read_only);
         let store = open_checked(self.leader.config.under_stores, &store_spec, previous_traffic).await?;
@@ -157,9 +151,6 @@ impl Mounts {
 
     /// Refuses to mount or unmount at a path on which a job is working. No job can be submitted while the returned
     /// guard is held.
-    ///
-    /// The replicated state machine cannot make this check. Older logs may contain mount changes that were accepted
-    /// during a job, and replaying them must still succeed.
     async fn check_no_job(&self, path: &NamespacePath, verb: &str) -> Result<RwLockWriteGuard<'_, ()>, Failure> {
         let guard = self.changing.write().await;
         let Some(id) = self.leader.state(|state| state.job_across(path).map(|job| job.id)) else { return Ok(guard) };

@@ -33,7 +33,7 @@ use parking_lot::{Mutex, RwLock};
 use crate::callers::{ESCAPE, hiding_name};
 use crate::failure;
 use crate::leader::Leader;
-use crate::state::{ATTRIBUTES_FORMAT, BucketChange, Change, Command, Overlay, State};
+use crate::state::{BucketChange, Change, Command, Overlay, State};
 use crate::stores::table::Mounted;
 use known::Known;
 
@@ -129,7 +129,7 @@ impl StoredAttributes {
     /// Whether the attributes that govern a path are already in memory, so that a request can skip [`Self::load`].
     #[inline]
     pub(crate) fn is_loaded(&self, state: &State, path: &str, now_ms: u64) -> bool {
-        if !self.leader.stores.has_remote() || state.log_format() < ATTRIBUTES_FORMAT {
+        if !self.leader.stores.has_remote() {
             return true;
         }
         let Ok(path) = NamespacePath::parse(path) else { return true };
@@ -273,13 +273,12 @@ impl StoredAttributes {
         Ok(self.bucket(mount).await?.map(|bucket| (bucket, store_path)))
     }
 
-    /// Returns the bucket of a mount. Returns `None` if the mount is not a bucket, or if some master is too old to
-    /// store file attributes in buckets.
+    /// Returns the bucket of a mount, or `None` if the mount is not a bucket.
     async fn bucket(&self, mount: MountId) -> Result<Option<MountedBucket>, Failure> {
         let mounted = self.leader.stores.find(mount)?;
         if !self.leader.state(|state| state.is_bucket(mount)) {
             let is_bucket = mounted.open().is_some_and(|store| store.bucket().is_some());
-            if !is_bucket || self.leader.state(State::log_format) < ATTRIBUTES_FORMAT {
+            if !is_bucket {
                 return Ok(None);
             }
             self.leader.propose(None, Change::Bucket(mount, Box::new(BucketChange::Recognize))).await?;

@@ -80,8 +80,8 @@ impl StoredAttributes {
         let mut tended = BTreeSet::new();
         let mut tasks = FuturesUnordered::new();
         loop {
-            // Also check mounts that have attributes but are not yet known to be buckets. An older release kept
-            // attributes only in the Raft log. They should be written to the bucket even if nobody uses the mount.
+            // Also check mounts that have attributes but are not yet known to be buckets. A mount can get permissions
+            // when it is added. They should be written to the bucket even if nobody uses the mount.
             let is_due = |state: &State, id| !tended.contains(&id) && (state.is_bucket(id) || state.has_attributes(id));
             let mounts: Vec<MountId> = self
                 .leader

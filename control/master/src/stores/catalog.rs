@@ -8,7 +8,7 @@ use citius_understore::{Catalog, Error, Result};
 use citius_wire::{MountId, Status};
 
 use crate::raft::Raft;
-use crate::state::{CATALOG_FORMAT, CatalogChange, Change, Command, State};
+use crate::state::{CatalogChange, Change, Command, State};
 use crate::state_machine::StateMachine;
 
 /// The key-value records that the Raft log keeps for one mount's under-store. Unlike namespace changes, updates go
@@ -41,9 +41,6 @@ impl Catalog for LoggedCatalog {
     async fn change(&self, removed: Vec<String>, added: Vec<(String, Vec<u8>)>) -> Result<()> {
         let unavailable =
             |reason| Error::Unreachable { endpoint: "the log".to_owned(), reason, advice: "see `citius masters`" };
-        if self.state(State::log_format) < CATALOG_FORMAT {
-            return Err(unavailable("not all masters are known to run this release".to_owned()));
-        }
         let change = Change::Catalog(Box::new(CatalogChange { mount: self.mount, removed, added }));
         match self.raft.propose(Command { caller: None, change }.encode()).await {
             Ok(Ok(_)) => Ok(()),

@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 
 use super::Writes;
 use crate::changes::on_files::{keep_settable, makes_real_links};
-use crate::state::{ATTRIBUTES_FORMAT, Change, SetOccasion, SetOnFile, WrittenFile, split};
+use crate::state::{Change, SetOccasion, SetOnFile, WrittenFile, split};
 
 /// The maximum number of staged files whose attributes are remembered. Far fewer are ever being made visible at once.
 const PUBLICATIONS_MAX: NonZeroUsize = NonZeroUsize::new(1 << 14).expect("it is not zero");
@@ -40,12 +40,7 @@ impl Writes {
         };
         let wanted = self.leader.state(|state| {
             let file = state.file(state.backlog().attempt(*id).map_or(*id, |(file, _)| file))?;
-            let kept = self
-                .leader
-                .stores
-                .get(file.mount)
-                .filter(|_| state.log_format() >= ATTRIBUTES_FORMAT)?
-                .kept_attributes();
+            let kept = self.leader.stores.get(file.mount)?.kept_attributes();
             let mut wanted = state.attributes_to_publish(file, attributes.as_ref().map(|given| &given.attributes));
             wanted.attributes.mode.take_if(|mode| *mode == SYMLINK_MODE && !makes_real_links(state, kept));
             Some(keep_settable(wanted, kept))

@@ -192,9 +192,6 @@ impl WriteLeases {
     }
 
     async fn log(&self, lease: WriteLease, step: WriteLeaseStep) -> Result<(), Failure> {
-        if !self.leader.state(State::has_write_leases_format) {
-            return Err(Failure::new(Status::Unsupported, "not all masters know write leases: upgrade them"));
-        }
         let logged = self.leader.propose(None, Change::WriteLease(Box::new((lease, step)))).await;
         self.changed.notify_waiters();
         logged.map(drop)

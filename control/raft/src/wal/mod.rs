@@ -81,7 +81,6 @@ impl WalLog {
         // Records beyond the mark may be only in the page cache, and a follower confirms them without writing them
         // again.
         open.rewrite_from(acknowledged.wal_end.saturating_sub(last)).map_err(failed("sync"))?;
-        private::restrict_files(&chunks.dir).map_err(failed("restrict the file modes of"))?;
 
         let progress = Arc::new(Progress { durable_end: end.into(), syncs: 0.into() });
         let flusher = Flusher {

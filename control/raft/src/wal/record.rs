@@ -9,7 +9,7 @@
 //!  4 purge       id of the last entry that goes
 //!  5 checkpoint  1, optional vote, optional last id, 0, optional purged id, 0
 //! ```
-//! This is the format of the crate raft-log 0.4, which wrote the logs of earlier releases. The complement keeps a
+//! This is the format of the crate raft-log 0.4. The complement keeps a
 //! flipped bit in a length from looking like a write that was cut short.
 
 use bytes::{Buf, BufMut, Bytes};

@@ -15,7 +15,7 @@
 use super::{AttributeEntry, CopiedFile, Entry, Stamp};
 use crate::command::Reply;
 use crate::permissions::ACL_NAMES;
-use crate::{ATTRIBUTES_FORMAT, Intent, Overlay, State};
+use crate::{Intent, Overlay, State};
 use citius_wire::{Attributes, Failure, MountId, Status, is_at_or_below};
 use rkyv::{Archive, Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -308,7 +308,7 @@ impl State {
         change: &BucketChange,
         now_ms: u64,
     ) -> Result<Reply, Failure> {
-        if self.log_format < ATTRIBUTES_FORMAT || self.mount(mount).is_none() {
+        if self.mount(mount).is_none() {
             return Err(Failure::new(Status::Unavailable, "the mounts have just changed: try again"));
         }
         match change {

@@ -22,14 +22,11 @@ use citius_wire::{
 };
 
 const ALL_RIGHTS: u32 = 0o777;
-/// The first log [format](crate::LOG_FORMAT) that supports tentative writes: speculative writes that yield to any
-/// conflicting operation.
-const TENTATIVE_FORMAT: u32 = 3;
 
 impl State {
     /// Whether a write is speculative, and so yields to conflicting operations. See [`WriteTerms::is_tentative`].
     pub fn is_tentative(&self, file: WrittenFile) -> bool {
-        self.log_format >= TENTATIVE_FORMAT && file.is_leased() && self.objects.tentative.contains(&file.key)
+        file.is_leased() && self.objects.tentative.contains(&file.key)
     }
 
     /// Returns the speculative writes in progress, which yield to conflicting operations, with their paths.

@@ -72,7 +72,6 @@ impl ScratchState {
     pub fn follow(&mut self, logged: &State, now_ms: u64) -> Vec<Effect> {
         let mut effects = Vec::new();
         self.state.applied_commands += 1;
-        self.state.log_format = logged.log_format;
         self.state.time_of_day_offset_ms = logged.time_of_day_offset_ms;
         if self.followed.users.replace(logged.users.version) != Some(logged.users.version) {
             self.state.users.follow(&logged.users);

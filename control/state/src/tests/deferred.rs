@@ -1,15 +1,12 @@
 //! Tests of namespace changes that are acknowledged before their bucket has applied them.
 
 use super::*;
-use crate::{
-    BucketChange, DeferredChange, ExchangeChange, LOG_FORMAT, Lack, Move, MovedObject, PersistCondition, Source,
-};
+use crate::{BucketChange, DeferredChange, ExchangeChange, Lack, Move, MovedObject, PersistCondition, Source};
 
 const TOKEN: &[u8] = b"stored";
 
 fn with_bucket() -> Fixture {
     let mut fixture = Fixture::new();
-    fixture.done(Change::SetLogFormat(LOG_FORMAT));
     fixture.done(Change::Bucket(mount_of("/data"), Box::new(BucketChange::Recognize)));
     fixture
 }

@@ -320,3 +320,13 @@ fn commands_of_unknown_formats_are_refused() {
     assert_eq!(status(&good[..good.len() - 1]), Status::Corrupt);
     assert_eq!(status(&[&[3][..], &good[1..]].concat()), Status::Unsupported);
 }
+
+#[test]
+fn the_format_of_the_log_only_rises_and_survives_a_snapshot() {
+    let mut fixture = Fixture::new();
+    for format in [LOG_FORMAT + 1, LOG_FORMAT] {
+        fixture.done(Change::SetLogFormat(format));
+        fixture.restart();
+        assert_eq!(fixture.state.log_format(), LOG_FORMAT + 1);
+    }
+}

@@ -2,7 +2,7 @@
 //! there.
 
 use super::*;
-use crate::{BucketChange, Changed, LOG_FORMAT, Stamped, StoredEntry};
+use crate::{BucketChange, Changed, Stamped, StoredEntry};
 
 fn of_bucket(change: BucketChange) -> Change {
     Change::Bucket(DATA, Box::new(change))
@@ -10,7 +10,6 @@ fn of_bucket(change: BucketChange) -> Change {
 
 fn with_bucket() -> Fixture {
     let mut fixture = Fixture::new();
-    fixture.done(Change::SetLogFormat(LOG_FORMAT));
     fixture.done(of_bucket(BucketChange::Recognize));
     fixture
 }
@@ -29,14 +28,11 @@ fn store(fixture: &mut Fixture, directory: &str) {
 }
 
 #[test]
-fn the_attributes_of_an_older_home_are_stored_only_when_all_masters_can() {
+fn attributes_from_before_a_bucket_is_recognized_are_stored_too() {
     let mut fixture = Fixture::new();
     fixture.done(chmod("/data/d/f", 0o600));
-    assert_eq!(fixture.refused(of_bucket(BucketChange::Recognize)), Status::Unavailable);
-    fixture.done(Change::SetLogFormat(LOG_FORMAT));
     fixture.done(of_bucket(BucketChange::Recognize));
     fixture.restart();
-    assert_eq!(fixture.state.log_format(), LOG_FORMAT);
     assert_eq!(change_of(&fixture, "d", "f"), Some(Changed::Privacy));
 }
 

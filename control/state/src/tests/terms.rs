@@ -129,11 +129,10 @@ fn a_directory_gets_its_attributes_only_if_it_is_made() {
 }
 
 #[test]
-fn only_a_command_with_added_fields_needs_the_second_format() {
-    for (time, format) in [(Time::from_ms(7), 1), (TIME, 2)] {
+fn a_command_keeps_its_added_fields() {
+    for time in [Time::from_ms(7), TIME] {
         let change = set_attributes("/f", Attributes { modified: Some(time), ..Attributes::default() });
         let command = Command { caller: None, change };
-        let encoded = command.append_to(vec![0; 3]).split_off(3);
-        assert_eq!((Command::format_of(&encoded), Command::decode(&encoded)), (format, Ok(command)));
+        assert_eq!(Command::decode(&command.append_to(vec![0; 3])[3..]), Ok(command));
     }
 }

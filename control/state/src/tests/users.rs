@@ -58,9 +58,8 @@ fn users_and_tokens_are_limited_and_expired_tokens_make_room() {
 
 /// Creates a state with two users, and returns a client id for each. Each user's fair share allows one under-store
 /// change (intent) in progress.
-fn with_two_users(format: u32) -> (Fixture, [ClientId; 2]) {
+fn with_two_users() -> (Fixture, [ClientId; 2]) {
     let mut fixture = Fixture::new();
-    fixture.done(Change::SetLogFormat(format));
     let clients = ["ada", "bo"].map(|name| {
         let user = User { limits: vec![("name-changes".into(), 1)], ..User::new(name, UserRole::Writer) };
         fixture.done(AccessChange::AddUser(user).into());
@@ -69,21 +68,17 @@ fn with_two_users(format: u32) -> (Fixture, [ClientId; 2]) {
     (fixture, clients)
 }
 
-/// Per-user limits are enforced only once all masters support them. An older master would accept a command over the
-/// limit, and end up with a different state.
 #[test]
 fn intents_are_shared() {
-    for (format, refusal) in [(crate::SHARES_FORMAT, Some(Status::Busy)), (crate::SHARES_FORMAT - 1, None)] {
-        let (mut fixture, [ada, bo]) = with_two_users(format);
-        let results = [(ada, "/a"), (ada, "/b"), (bo, "/c"), (ALICE, "/d")]
-            .map(|(client, path)| fixture.by(client, mkdir(path, false)).err().map(|failure| failure.status));
-        assert_eq!(results, [None, refusal, None, None]);
-    }
+    let (mut fixture, [ada, bo]) = with_two_users();
+    let results = [(ada, "/a"), (ada, "/b"), (bo, "/c"), (ALICE, "/d")]
+        .map(|(client, path)| fixture.by(client, mkdir(path, false)).err().map(|failure| failure.status));
+    assert_eq!(results, [None, Some(Status::Busy), None, None]);
 }
 
 #[test]
 fn charges_survive_a_rename_and_a_snapshot_and_end_with_their_files() {
-    let (mut fixture, [ada, _]) = with_two_users(crate::SHARES_FORMAT);
+    let (mut fixture, [ada, _]) = with_two_users();
     let upload = UploadName { path: "/u".into(), id: UploadId([1; 16]) };
     let part = Part { number: 1, attempt: upload.id, length: 1, digest: [0; 8], modified_ms: 0, checksum: Vec::new() };
     for change in [
