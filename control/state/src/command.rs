@@ -19,17 +19,17 @@ use super::jobs::JobChange;
 use super::lineage::LineageChange;
 use super::users::AccessChange;
 use citius_wire::{
-    Added, Attributes, ClientId, ClusterId, Epoch, ExtendedChange, Failure, FileKey, Incarnation, JobId, Layout,
-    LineageId, LockChange, MacKey, Member, MountId, ObjectChange, Place, Ring, Secret, Serial, StableId, Status,
-    WorkerId, WriteTerms, WriteType, append_archive, read_archive,
+    Attributes, ClientId, ClusterId, Epoch, ExtendedChange, Failure, FileKey, Incarnation, JobId, Layout, LineageId,
+    LockChange, MacKey, Member, MountId, ObjectChange, Place, Ring, Secret, Serial, StableId, Status, WorkerId,
+    WriteTerms, WriteType, append_archive, read_archive,
 };
 use core::fmt;
 use rkyv::{Archive, Deserialize, Serialize};
 use std::sync::Arc;
 
 /// The versions of the binary form of commands.
-const VERSION_PLAIN: u8 = 1;
-const VERSION_WITH_TABLE: u8 = 2;
+const VERSION_PLAIN: u8 = 3;
+const VERSION_WITH_TABLE: u8 = 4;
 
 /// The error for bytes that have this version but are no known command.
 const NO_COMMAND: &str = "the log holds a command that this release does not know: run the release that wrote it";
@@ -71,7 +71,6 @@ pub enum Change {
         /// The under-store and its options.
         spec: MountSpec,
         /// The owner, group and mode of its root.
-        #[rkyv(with = Added<62>)]
         permissions: Option<Box<Attributes>>,
     },
     /// Removes a mount. Returns [`Reply::Done`].
@@ -111,7 +110,6 @@ pub enum Change {
         /// The file's length in bytes.
         length: u64,
         /// They are added to those of its terms.
-        #[rkyv(with = Added<35>)]
         attributes: Option<Box<Attributes>>,
     },
     /// Aborts a write. Returns [`Reply::Done`].
@@ -142,7 +140,6 @@ pub enum Change {
         /// The publisher.
         publisher: WorkerIncarnation,
         /// They are added to those of its terms.
-        #[rkyv(with = Added<36>)]
         attributes: Option<Box<Attributes>>,
     },
     /// Records that the file is persisted. Returns [`Reply::Persisted`].
@@ -186,10 +183,8 @@ pub enum Change {
         /// The new options, complete.
         options: MountOptions,
         /// Whether writes are refused from now on; `None` for no change.
-        #[rkyv(with = Added<80>)]
         read_only: Option<bool>,
         /// The new sync interval; `None` for no change.
-        #[rkyv(with = Added<81>)]
         sync_interval_ms: Option<i64>,
     },
     /// Sets owner, mode or times. Returns [`Reply::Done`].
@@ -332,7 +327,6 @@ pub struct Create {
     /// Duration of the lease, from now.
     pub lease_ms: u32,
     /// Its condition, and what takes effect with its content.
-    #[rkyv(with = Added<38>)]
     pub terms: Option<Box<WriteTerms>>,
 }
 
@@ -346,7 +340,6 @@ pub enum Action {
         /// Whether missing parents are created too, and an existing directory is no error.
         parents: bool,
         /// Those that it gets, once the under-store has it.
-        #[rkyv(with = Added<39>)]
         attributes: Option<Box<Attributes>>,
     },
     /// Deletes a file or a directory.
@@ -533,8 +526,8 @@ impl Command {
             Some((version, _)) => Err(Failure::new(
                 Status::Unsupported,
                 format!(
-                    "the log holds a command of version {version}, and this release reads up to {VERSION_WITH_TABLE}: \
-                     run the release that wrote it"
+                    "the log holds a command of version {version}, and this release reads {VERSION_PLAIN} and \
+                     {VERSION_WITH_TABLE}: run the release that wrote it"
                 ),
             )),
             None => Err(Failure::new(Status::Corrupt, "an entry of the log is empty")),

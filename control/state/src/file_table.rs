@@ -13,7 +13,7 @@ use super::cow::CowSlab;
 use super::files::{Phase, Progress, Write, WrittenFile};
 use super::key_index::KeyIndex;
 use super::namespace::Inode;
-use citius_wire::{Account, Added, Epoch, FileKey, MountId, Place, Usage, WriteType};
+use citius_wire::{Account, Epoch, FileKey, MountId, Place, Usage, WriteType};
 use core::num::NonZeroU32;
 use hashbrown::HashMap;
 use rkyv::{Archive, Deserialize, Serialize};
@@ -48,7 +48,6 @@ pub(super) struct Profile {
     epoch: Epoch,
     block_bytes: u32,
     is_async: bool,
-    #[rkyv(with = Added<64>)]
     account: Account,
 }
 

@@ -14,11 +14,10 @@
 
 use super::State;
 use super::command::{Caller, Change, Effect, Reply};
-use super::entries::{EntryLoader, Field, TtlEntry};
 use super::files::{AbortReason, WrittenFile};
 use citius_wire::{
-    ClientId, Epoch, Failure, FileKey, JobId, JobInfo, JobKind, JobSpec, JobState, MountId, NamespacePath, Share,
-    Status, Tally, TaskId, TaskSpec, Ttl, TtlAction, WorkerId,
+    ClientId, Epoch, Failure, FileKey, JobId, JobInfo, JobKind, JobSpec, JobState, NamespacePath, Share, Status, Tally,
+    TaskId, TaskSpec, Ttl, TtlAction, WorkerId,
 };
 use rkyv::{Archive, Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -147,8 +146,6 @@ pub(super) enum JobRecord {
     Totals(JobTotals),
     Job(Box<Job>),
     Fenced(ClientId, u64),
-    /// Only in version 7.
-    Ttl(MountId, String, TtlEntry),
 }
 
 impl Job {
@@ -325,7 +322,6 @@ impl JobRecord {
                 let messages = job.tally.errors.len() + job.tally.warnings.len() + job.tasks.len();
                 job.path_bytes as usize + job.tally.log.len() + messages * Tally::MESSAGE_BYTES_MAX
             }
-            Self::Ttl(_, path, _) => path.len(),
             Self::Totals(_) | Self::Fenced(..) => 0,
         }
     }
@@ -482,13 +478,12 @@ impl State {
         }
     }
 
-    pub(super) fn restore_job_record(&mut self, record: JobRecord, entries: &mut EntryLoader) {
+    pub(super) fn restore_job_record(&mut self, record: JobRecord) {
         match record {
             JobRecord::Totals(totals) => self.jobs.totals = totals,
             JobRecord::Job(job) if job.ended_ms.is_some() => drop(self.jobs.ended.insert(job.id, job.into())),
             JobRecord::Job(job) => drop(self.jobs.active.insert(job.id, job.into())),
             JobRecord::Fenced(client, since) => drop(self.jobs.fenced.insert(client, since)),
-            JobRecord::Ttl(mount, path, entry) => entries.load_field(mount, &path, Field::Ttl(entry.into())),
         }
     }
 

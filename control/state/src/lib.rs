@@ -32,6 +32,7 @@
 //! | `file_table`, `key_index` | how millions of files are stored and found |
 //! | `workers`, `mounts`, `intents`, `sessions` | one table each |
 //! | `snapshot`, `tree_snapshot` | the binary form of the state |
+//! | `old_backup` | the backups of 0.1.0 |
 //! | `frozen`, `cow` | snapshots that are written while commands go on |
 //!
 //! The state holds what must be known before an under-store is asked: files being written, complete files that exist
@@ -73,6 +74,7 @@ mod name_changes;
 mod names;
 mod namespace;
 mod objects;
+mod old_backup;
 mod permissions;
 mod read;
 mod recovery;

@@ -11,7 +11,7 @@
 //!
 //! The highest bit of a length says that the archive follows a table of [added fields](citius_wire::Added).
 //!
-//! Version 8 has one kind of section for entries. Version 7 has one for each of their fields, and is still read.
+//! The backups of 0.1.0 have version 8. `old_backup` says which of their sections are still read.
 //!
 //! The raft log verifies checksums. This module only checks that the bytes are a valid state.
 
@@ -20,7 +20,7 @@ use super::catalogs::{CatalogRecord, Catalogs};
 use super::command::{MountOptions, PriorVersions, Reply};
 use super::conditions::PersistCondition;
 use super::deferred::{Deferred, DeferredTable};
-use super::entries::{AttributeEntry, BucketRecord, Details, EntryLoader, EntryRecord, Field, Rule};
+use super::entries::{BucketRecord, EntryLoader, EntryRecord};
 use super::exchanges::Exchange;
 use super::files::{OrphanedUpload, WriteOutcome};
 use super::frozen::Frozen;
@@ -31,6 +31,7 @@ use super::locks::{HeldLocks, LockKey, LockTable};
 use super::mounts::{Mount, Mounts};
 use super::moves::{Source, Sources};
 use super::objects::{ObjectRecord, Objects};
+use super::old_backup::{self, OldBackup};
 use super::recovery::Recovery;
 use super::reservations::{KeptName, Reservations};
 use super::sessions::{Answer, Session};
@@ -49,9 +50,7 @@ use std::io::{self, Read, Write};
 use std::sync::Arc;
 
 const MAGIC: [u8; 8] = *b"CITIUSST";
-const VERSION: u32 = 8;
-/// The oldest version that this release reads.
-const VERSION_MIN: u32 = 7;
+const VERSION: u32 = 9;
 const HEADER_BYTES: usize = 16;
 
 /// A section ends when it has about this many bytes.
@@ -64,61 +63,51 @@ pub(super) const ITEM_BYTES: usize = 256;
 /// Limit for the answers of one client in one section.
 const SECTION_ANSWERS_MAX: usize = 256;
 
+/// The numbers are part of the format. That of a retired section is not used again.
 #[derive(Archive, Serialize, Deserialize)]
+#[repr(u8)]
 enum Section {
-    Scalars(Scalars),
-    Mounts(Vec<MountRecord>),
-    Workers(Vec<Worker>),
-    Rings(Vec<Ring>),
-    /// These two keep the tags of the variants after them.
-    Unused4,
-    Unused5,
-    OrphanedUploads(Vec<(FileKey, OrphanedUpload)>),
-    WriteOutcomes(Vec<(FileKey, WriteOutcome)>),
-    Intents(Vec<Intent>),
-    Sessions(Vec<SessionRecord>),
-    End,
+    Scalars(Scalars) = 0,
+    Mounts(Vec<MountRecord>) = 1,
+    Workers(Vec<Worker>) = 2,
+    Rings(Vec<Ring>) = 3,
+    OrphanedUploads(Vec<(FileKey, OrphanedUpload)>) = 6,
+    WriteOutcomes(Vec<(FileKey, WriteOutcome)>) = 7,
+    Intents(Vec<Intent>) = 8,
+    Sessions(Vec<SessionRecord>) = 9,
+    End = 10,
     /// The generations of mounts whose options were replaced.
-    Generations(Vec<(MountId, u64)>),
+    Generations(Vec<(MountId, u64)>) = 11,
     /// When intents began, and what they found.
-    IntentsBegun(Vec<(IntentId, u64, PriorVersions)>),
-    /// Only in version 7.
-    Attributes(Vec<(MountId, String, AttributeEntry)>),
-    /// Only in version 7.
-    Rules(Vec<(MountId, String, Rule)>),
-    Backlog(Vec<(FileKey, BacklogEntry)>),
-    Tree(TreeSection),
-    Jobs(Vec<JobRecord>),
+    IntentsBegun(Vec<(IntentId, u64, PriorVersions)>) = 12,
+    Backlog(Vec<(FileKey, BacklogEntry)>) = 15,
+    Tree(TreeSection) = 16,
+    Jobs(Vec<JobRecord>) = 17,
     /// The id of the newest lineage record.
-    LastLineage(LineageId),
-    Lineage(Vec<Record>),
-    Conditions(Vec<(FileKey, PersistCondition)>),
-    /// Only in version 7.
-    Conflicts(Vec<(String, String)>),
-    TimeOfDayOffset(i64),
-    Recovery(Box<Recovery>),
+    LastLineage(LineageId) = 18,
+    Lineage(Vec<Record>) = 19,
+    Conditions(Vec<(FileKey, PersistCondition)>) = 20,
+    TimeOfDayOffset(i64) = 22,
+    Recovery(Box<Recovery>) = 23,
     /// Workers that drain.
-    Draining(Vec<WorkerId>),
-    /// Only in version 7.
-    AttributeDetails(Vec<(MountId, String, Details)>),
-    Locks(Vec<(LockKey, HeldLocks)>),
-    LastStableId(StableId),
-    /// Only in version 7.
-    StableIds(Vec<(String, StableId)>),
-    Objects(Vec<ObjectRecord>),
-    Users(Vec<UserRecord>),
-    ReservingWrites(Vec<(FileKey, ClientId)>),
-    KeptNames(Vec<(String, KeptName)>),
-    Entries(Vec<EntryRecord>),
-    /// Only from the format 2 on, so older masters read the snapshots of a cluster that still has them.
-    LogFormat(u32),
-    Buckets(Vec<BucketRecord>),
-    Exchanges(Vec<Exchange>),
-    Deferred(Vec<(String, Deferred)>),
-    WriteLeases(Vec<(String, WriteLease)>),
-    Sources(Vec<(FileKey, Source)>),
-    Catalogs(Vec<CatalogRecord>),
+    Draining(Vec<WorkerId>) = 24,
+    Locks(Vec<(LockKey, HeldLocks)>) = 26,
+    LastStableId(StableId) = 27,
+    Objects(Vec<ObjectRecord>) = 29,
+    Users(Vec<UserRecord>) = 30,
+    ReservingWrites(Vec<(FileKey, ClientId)>) = 31,
+    KeptNames(Vec<(String, KeptName)>) = 32,
+    Entries(Vec<EntryRecord>) = 33,
+    LogFormat(u32) = 34,
+    Buckets(Vec<BucketRecord>) = 35,
+    Exchanges(Vec<Exchange>) = 36,
+    Deferred(Vec<(String, Deferred)>) = 37,
+    WriteLeases(Vec<(String, WriteLease)>) = 38,
+    Sources(Vec<(FileKey, Source)>) = 39,
+    Catalogs(Vec<CatalogRecord>) = 40,
 }
+
+const _: () = assert!(size_of::<ArchivedSection>() == old_backup::ROOT_BYTES, "old backups must stay readable");
 
 #[derive(Archive, Serialize, Deserialize)]
 struct Scalars {
@@ -269,7 +258,8 @@ impl State {
     /// Reads a state that [`State::snapshot`] wrote. Nothing may follow it.
     ///
     /// # Errors
-    /// The errors of `from`; `Unsupported` for another version, `InvalidData` for bytes that are no valid state.
+    /// The errors of `from`; `Unsupported` for another version, or a backup of 0.1.0 with pending changes;
+    /// `InvalidData` for bytes that are no valid state.
     pub fn restore(from: &mut dyn Read) -> io::Result<Self> {
         let mut names = NameLoader::default();
         NamelessState::read(from, &mut |section| names.load(&section))?.with_names(names)
@@ -292,15 +282,21 @@ impl NamelessState {
             return Err(invalid("its magic number is wrong"));
         }
         let version = u32::from_le_bytes([header[8], header[9], header[10], header[11]]);
-        if !(VERSION_MIN..=VERSION).contains(&version) {
+        let mut old = (version == old_backup::VERSION).then(OldBackup::default);
+        if version != VERSION && old.is_none() {
             let text = format!(
-                "the snapshot has version {version}, and this release reads versions {VERSION_MIN} to {VERSION}: run the \
-                 release that wrote it"
+                "the snapshot has version {version}, and this release reads version {VERSION}: run the release that wrote it"
             );
             return Err(io::Error::new(io::ErrorKind::Unsupported, text));
         }
         let mut contents = Contents::default();
-        while contents.take(read_section(from)?, names)? {}
+        while contents.take(read_section(from, &mut old)?, names)? {}
+        if let Some(old) = old {
+            old.check_only_mounts(contents.mounts.len())?;
+            for nodes in tree_snapshot::of_mounts(contents.mounts.iter().map(|mount| (&*mount.path, mount.id))) {
+                contents.take(Section::Tree(nodes), names)?;
+            }
+        }
         if from.read(&mut [0])? != 0 {
             return Err(invalid("bytes follow its end"));
         }
@@ -383,7 +379,6 @@ impl Contents {
             Section::Workers(items) => self.workers.extend(items),
             Section::Draining(items) => self.draining.extend(items),
             Section::Rings(items) => self.rings.extend(items),
-            Section::Unused4 | Section::Unused5 => return Err(invalid("a section is of no known kind")),
             Section::TimeOfDayOffset(offset_ms) => self.time_of_day_offset_ms = offset_ms,
             Section::Tree(nodes) => {
                 self.files.load(&nodes)?;
@@ -411,20 +406,7 @@ impl Contents {
             Section::Entries(items) => items.into_iter().for_each(|record| self.entries.load(record)),
             Section::LogFormat(format) => self.log_format = Some(format),
             Section::Buckets(items) => items.into_iter().for_each(|record| self.entries.load_bucket(record)),
-            Section::Attributes(items) => self.take_fields(items, Field::Attributes),
-            Section::AttributeDetails(items) => self.take_fields(items, Field::Details),
-            Section::Rules(items) => self.take_fields(items, Field::Rule),
-            Section::StableIds(items) => {
-                items.into_iter().for_each(|(place, id)| self.entries.load_field_by_place(place, Field::Id(id.into())));
-            }
-            Section::Conflicts(items) => {
-                for (path, name) in items {
-                    self.entries.load_field_by_path(path, Field::Conflict(name.into()));
-                }
-            }
-            Section::Objects(items) => {
-                items.into_iter().for_each(|record| self.objects.restore(record, &mut self.entries))
-            }
+            Section::Objects(items) => items.into_iter().for_each(|record| self.objects.restore(record)),
             Section::Users(items) => items.into_iter().for_each(|record| self.users.restore(record)),
             Section::Locks(items) => self.locks.0.extend(items),
             Section::ReservingWrites(items) => self.reservations.writes.extend(items),
@@ -439,11 +421,7 @@ impl Contents {
         Ok(true)
     }
 
-    fn take_fields<T>(&mut self, items: Vec<(MountId, String, T)>, field: fn(Box<T>) -> Field) {
-        items.into_iter().for_each(|(mount, path, item)| self.entries.load_field(mount, &path, field(item.into())));
-    }
-
-    fn build(mut self) -> io::Result<State> {
+    fn build(self) -> io::Result<State> {
         let mut state = State::new();
         let scalars = self.scalars.ok_or_else(|| invalid("its scalar section is missing"))?;
         state.identity = scalars.identity.map(|(cluster, keys)| Identity { cluster, keys });
@@ -490,7 +468,7 @@ impl Contents {
             }
             state.write_outcomes.record(key, outcome);
         }
-        self.jobs.into_iter().for_each(|record| state.restore_job_record(record, &mut self.entries));
+        self.jobs.into_iter().for_each(|record| state.restore_job_record(record));
         state.entries = self.entries.finish(&state.mounts).ok_or_else(|| invalid("an entry belongs to no mount"))?;
         self.files.finish(&mut state)?;
         for (key, entry) in self.backlog {
@@ -593,7 +571,17 @@ fn write_section(to: &mut dyn Write, section: &Section) -> io::Result<()> {
     to.write_all(&archive)
 }
 
-fn read_section(from: &mut dyn Read) -> io::Result<Section> {
+/// Reads the next section. In an `old` backup, it passes over those that must not be decoded.
+fn read_section(from: &mut dyn Read, old: &mut Option<OldBackup>) -> io::Result<Section> {
+    loop {
+        let (archive, layout) = read_bytes_of_section(from)?;
+        if old.as_mut().map_or(Ok(true), |old| old.keeps(&archive))? {
+            return read_archive(&archive, layout).ok_or_else(|| invalid("a section cannot be decoded"));
+        }
+    }
+}
+
+fn read_bytes_of_section(from: &mut dyn Read) -> io::Result<(Vec<u8>, Layout)> {
     let mut length = [0; 4];
     from.read_exact(&mut length)?;
     let flagged = u32::from_le_bytes(length);
@@ -604,7 +592,7 @@ fn read_section(from: &mut dyn Read) -> io::Result<Section> {
     }
     let mut archive = vec![0; length as usize];
     from.read_exact(&mut archive)?;
-    read_archive(&archive, layout).ok_or_else(|| invalid("a section cannot be decoded"))
+    Ok((archive, layout))
 }
 
 pub(super) fn invalid(why: &str) -> io::Error {

@@ -43,7 +43,7 @@ pub(crate) use attributes::{ALL_EXTENDED_BYTES_MAX, ATTRIBUTED_PATHS_MAX, Attrib
 pub(crate) use cache_rules::Rule;
 pub use on_files::{SetOccasion, SetOnFile};
 pub(crate) use properties::PropertyEntry;
-pub(crate) use records::{BucketRecord, EntryLoader, EntryRecord, Field};
+pub(crate) use records::{BucketRecord, EntryLoader, EntryRecord};
 pub use stamps::{CopiedFile, Stamp, Stamped};
 pub use stored::{BucketChange, Changed, StoredEntry, Unstored, join, split};
 pub(crate) use table::Entries;

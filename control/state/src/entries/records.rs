@@ -5,13 +5,13 @@ use super::stored::Bucket;
 use super::{AttributeEntry, Details, Entries, Entry, PropertyEntry, Rule, Stamp, TtlEntry, Unstored};
 use crate::cow::CowMap;
 use crate::mounts::Mounts;
-use citius_wire::{MountId, NamespacePath, StableId};
+use citius_wire::{MountId, StableId};
 use rkyv::{Archive, Deserialize, Serialize};
 use std::collections::BTreeMap;
 
 /// One field of a path's metadata. The values are boxed, because a serialized enum is as large as its largest variant.
 #[derive(Archive, Serialize, Deserialize)]
-pub(crate) enum Field {
+enum Field {
     Id(Box<StableId>),
     Attributes(Box<AttributeEntry>),
     Details(Box<Details>),
@@ -91,10 +91,7 @@ impl Entry {
     fn set(&mut self, field: Field) {
         match field {
             Field::Id(id) => self.id = Some(*id),
-            Field::Attributes(mut attributes) => {
-                attributes.details = self.attributes.take().map(|earlier| earlier.details).unwrap_or_default();
-                self.attributes = Some(attributes);
-            }
+            Field::Attributes(attributes) => self.attributes = Some(attributes),
             Field::Details(details) => self.attributes.get_or_insert_default().details = *details,
             Field::Properties(properties) => self.properties = Some(properties),
             Field::Rule(rule) => self.rule = Some(rule),
@@ -145,13 +142,6 @@ pub(crate) struct EntryLoader {
     /// The attribute changes that each bucket has not stored yet. They are attached to the table last, or else loading
     /// an entry would count as another change.
     buckets: BTreeMap<MountId, Bucket>,
-    /// Fields from a version 7 snapshot whose mounts must still be looked up. `by_path` is keyed by namespace path, and
-    /// `by_place` by `<mount id>/<path>`.
-    by_path: Vec<(String, Field)>,
-    by_place: Vec<(String, Field)>,
-    /// Attribute entries from a version 7 snapshot that are empty so far, because their extended attributes come in a
-    /// later section.
-    awaiting_details: Vec<(MountId, String, Field)>,
 }
 
 impl EntryLoader {
@@ -174,41 +164,8 @@ impl EntryLoader {
         }
     }
 
-    /// Adds one field to an entry. Snapshots of version 7 store each kind of field in a separate section.
-    pub(crate) fn load_field(&mut self, mount: MountId, path: &str, field: Field) {
-        if matches!(&field, Field::Attributes(attributes) if attributes.is_empty()) {
-            return self.awaiting_details.push((mount, path.to_owned(), field));
-        }
-        self.entries.change(mount, path, |entry| entry.set(field));
-    }
-
-    pub(crate) fn load_field_by_path(&mut self, path: String, field: Field) {
-        self.by_path.push((path, field));
-    }
-
-    pub(crate) fn load_field_by_place(&mut self, place: String, field: Field) {
-        self.by_place.push((place, field));
-    }
-
     /// Returns the finished table, or `None` if an entry belongs to no mount.
     pub(crate) fn finish(mut self, mounts: &Mounts) -> Option<Entries> {
-        for (mount, path, field) in core::mem::take(&mut self.awaiting_details) {
-            self.entries.change(mount, &path, |entry| entry.set(field));
-        }
-        for (place, field) in core::mem::take(&mut self.by_place) {
-            let (mount, path) = place.split_once('/')?;
-            // Old snapshots still have stable ids of removed mounts, which are skipped.
-            if let Some(mount) = mounts.by_id.get(&MountId(mount.parse().ok()?)) {
-                self.load_field(mount.id, path, field);
-            }
-        }
-        for (path, field) in core::mem::take(&mut self.by_path) {
-            // An entry is skipped if a rename has made its path too long.
-            let Ok(path) = NamespacePath::parse(&path) else { continue };
-            let places = mounts.by_id.values().filter_map(|mount| Some((mount.id, path.relative_to(&mount.path)?)));
-            let (mount, store_path) = places.min_by_key(|(_, store_path)| store_path.len())?;
-            self.load_field(mount, store_path, field);
-        }
         let has_mounts =
             self.entries.by_mount.keys().chain(self.buckets.keys()).all(|id| mounts.by_id.contains_key(id));
         self.entries.buckets = self.buckets;

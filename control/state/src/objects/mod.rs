@@ -11,7 +11,6 @@ mod uploads;
 use super::State;
 use super::command::{Caller, Effect, Reply};
 use super::cow::CowMap;
-use super::entries::{EntryLoader, Field, PropertyEntry};
 use citius_wire::{
     AccessKey, Account, Failure, FileKey, ObjectChange, Part, Properties, SharedLimit, Status, Upload, WriteTerms,
 };
@@ -57,13 +56,12 @@ pub(super) struct Charge {
 
 /// One row of the S3 API's tables, as stored in a snapshot.
 #[derive(Archive, Serialize, Deserialize)]
+#[repr(u8)]
 pub(super) enum ObjectRecord {
-    /// The object metadata and tags of a path. This record occurs only in snapshots of version 7.
-    Properties(String, PropertyEntry),
-    Terms(String, WriteTerms),
-    Upload(String, Upload),
-    Part(String, Part),
-    Key(AccessKey),
+    Terms(String, WriteTerms) = 1,
+    Upload(String, Upload) = 2,
+    Part(String, Part) = 3,
+    Key(AccessKey) = 4,
 }
 
 /// A copy-on-write map that keeps an estimate of its memory use.
@@ -128,7 +126,7 @@ impl ObjectRecord {
             Self::Terms(key, terms) => weight(key, terms),
             Self::Upload(key, upload) => weight(key, upload),
             Self::Part(key, part) => weight(key, part),
-            Self::Properties(..) | Self::Key(_) => 0,
+            Self::Key(_) => 0,
         }
     }
 }
@@ -142,9 +140,8 @@ impl Objects {
             .chain(self.keys.values().cloned().map(ObjectRecord::Key))
     }
 
-    pub(super) fn restore(&mut self, record: ObjectRecord, entries: &mut EntryLoader) {
+    pub(super) fn restore(&mut self, record: ObjectRecord) {
         match record {
-            ObjectRecord::Properties(key, entry) => entries.load_field_by_place(key, Field::Properties(entry.into())),
             ObjectRecord::Terms(key, terms) => {
                 self.tentative.extend(FileKey::from_hex(&key).filter(|_| terms.is_tentative));
                 self.terms.insert(key, terms);

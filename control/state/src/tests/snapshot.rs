@@ -135,45 +135,15 @@ fn a_restored_state_behaves_like_the_original() {
     assert_same_behavior(&mut fixture.state, &mut restored);
 }
 
-/// After a format change: increase the version, keep the old file and its test, and add a file with a new name.
+/// After a format change, increase the version, and replace the file by one with a new name.
 #[test]
 fn the_golden_snapshot_is_read_and_written() {
     let mut fixture = fixture_with_everything();
-    let golden = golden("snapshot-8.bin", &snapshot_of(&fixture.state));
+    let golden = golden("snapshot-9.bin", &snapshot_of(&fixture.state));
     let mut restored = State::restore(&mut golden.as_slice()).unwrap();
     restored.validate();
     assert!(snapshot_of(&fixture.state) == golden, "the format of snapshots has changed without a new version");
     assert_same_behavior(&mut fixture.state, &mut restored);
-}
-
-#[test]
-fn snapshots_of_version_7_are_the_oldest_that_are_read() {
-    let mut golden = golden("snapshot-7.bin", &[]);
-    let mut restored = State::restore(&mut golden.as_slice()).unwrap();
-    restored.validate();
-    assert_same_behavior(&mut fixture_with_everything().state, &mut restored);
-    golden[8] = 6;
-    assert_eq!(State::restore(&mut golden.as_slice()).err().unwrap().kind(), std::io::ErrorKind::Unsupported);
-}
-
-/// Version 7 had each of these fields in a table of its own.
-#[test]
-fn all_fields_of_an_entry_are_read_from_version_7() {
-    let mut fixture = Fixture::new();
-    for at in ["/f", "/data/d/f"] {
-        let change = Box::new(citius_wire::ExtendedChange { path: at.into(), name: "n".into(), value: Some(vec![1]) });
-        fixture.done(Change::SetExtendedAttribute { mount: mount_of(at), change });
-        fixture.done(Change::Identify(at.to_owned()));
-        let changes = vec![("n".to_owned(), Some("v".to_owned()))];
-        let properties = citius_wire::ObjectChange::SetProperties { path: at.to_owned(), version: None, changes };
-        fixture.done(Change::Object(Box::new(properties)));
-        fixture.done(pin(at, true));
-        fixture.done(jobs::ttl(at, 5, citius_wire::TtlAction::Free));
-    }
-    fixture.done(chmod("/f", 0o600));
-    let golden = golden("snapshot-7-entries.bin", &snapshot_of(&fixture.state));
-    assert_eq!(golden[8], 7);
-    assert!(snapshot_of(&State::restore(&mut golden.as_slice()).unwrap()) == snapshot_of(&fixture.state));
 }
 
 /// Regression: the whole state was serialised while commands waited, for a second with a million names.
@@ -276,11 +246,10 @@ fn golden_bytes_of_a_command() {
     assert_eq!(hex, GOLDEN_COMMAND);
     assert_eq!(Command::decode(&command.encode()), Ok(command));
 }
-const GOLDEN_COMMAND: &str = "0101a1a1a1a1a1a1a1a1a1a1a1a1a1a1a1a107000000000000000611111111111111111111111111111111\
+const GOLDEN_COMMAND: &str = "0301a1a1a1a1a1a1a1a1a1a1a1a1a1a1a1a107000000000000000611111111111111111111111111111111\
     60ea000000000000000000000000000000000000000000000000000000000000000000000000000000000000000000000000";
 
-/// A log begins with these commands, and keeps them until its first snapshot. Option values were plain strings before
-/// they became wiped secrets, and are still archived as strings.
+/// A log begins with these commands, and keeps them until its first snapshot.
 #[test]
 fn golden_commands_of_mounts_are_read_and_written() {
     let alice = Some(Caller { client: ALICE, serial: Serial(7) });
@@ -318,7 +287,7 @@ fn commands_of_unknown_formats_are_refused() {
     let status = |bytes: &[u8]| Command::decode(bytes).unwrap_err().status;
     assert_eq!(status(&[]), Status::Corrupt);
     assert_eq!(status(&good[..good.len() - 1]), Status::Corrupt);
-    assert_eq!(status(&[&[3][..], &good[1..]].concat()), Status::Unsupported);
+    assert_eq!(status(&[&[2][..], &good[1..]].concat()), Status::Unsupported);
 }
 
 #[test]
