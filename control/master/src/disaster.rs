@@ -11,7 +11,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use std::{fs, io};
 
 use citius_understore::{Condition, FileId, Registry, StorePath, UnderStore};
-use citius_wire::{Failure, NamespacePath, Secret, Status, Token};
+use citius_wire::{Cause, Failure, NamespacePath, Secret, Status, Token};
 use futures::future::join_all;
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 
@@ -41,7 +41,7 @@ impl RecoveredState {
     /// Reads a backup. This does blocking I/O.
     ///
     /// # Errors
-    /// `Corrupt` if the file is damaged or is not a backup.
+    /// `Corrupt` if the file is damaged or is not a backup; `Unsupported` if this release cannot read its state.
     pub fn from_backup(backup: &mut File) -> Result<Self, Failure> {
         let (machine, coverage) = offline::import(backup, StateMachine::default()).map_err(|error| unusable(&error))?;
         Self::new(machine, coverage)
@@ -95,13 +95,13 @@ impl RecoveredState {
     pub async fn check_old_masters_are_down(&self) -> Result<(), Failure> {
         let running = self.coverage.members.iter().map(|(_, address)| async move {
             // A master is recognized by how it refuses an invalid token: no other server answers with
-            // `Unauthenticated`.
+            // `Unauthenticated`. A master of another protocol version does not get as far as the token.
             let answer = tokio::time::timeout(
                 ANSWER_TIMEOUT,
                 transport::connect(address, &Token([0; 32]), citius_wire::Target::Master),
             )
             .await;
-            matches!(answer, Ok(Err(failure)) if failure.status == Status::Unauthenticated).then_some(address.as_str())
+            matches!(answer, Ok(Err(failure)) if failure.status == Status::Unauthenticated || failure.cause == Cause::OtherVersion).then_some(address.as_str())
         });
         let running: Vec<_> = join_all(running).await.into_iter().flatten().collect();
         if running.is_empty() {
@@ -220,6 +220,9 @@ impl BackupObject {
 }
 
 fn unusable(error: &io::Error) -> Failure {
+    if error.kind() == io::ErrorKind::Unsupported {
+        return Failure::new(Status::Unsupported, format!("the backup cannot be used: {error}"));
+    }
     Failure::new(Status::Corrupt, format!("the backup cannot be used: {error}; take or choose another"))
 }
 

@@ -7,7 +7,8 @@ use crate::fault::Fault;
 use crate::runtime::{Address, Runtime, Socket};
 use crate::tls::{Stream, TlsMode};
 use citius_wire::{
-    ClientHandshake, ClientId, Credentials, FrameBuffer, HELLO_FRAME_BYTES_MAX, Login, Nonce, Target, Token, Welcome,
+    Cause, ClientHandshake, ClientId, Credentials, FrameBuffer, HELLO_FRAME_BYTES_MAX, Login, Nonce, Target, Token,
+    Welcome,
 };
 use core::future::poll_fn;
 use core::net::IpAddr;
@@ -132,7 +133,7 @@ impl Dialer {
             match deadline.limit(self.greet(&mut stream, target)).await {
                 // The server requires TLS, so connect again with TLS. This can happen with a forwarded port: the client
                 // takes the connection for a local one that needs no TLS, but the server sees a remote client.
-                Err(Fault::Failed(failure)) if failure.is_tls_required() && stream.tls.is_none() => {
+                Err(Fault::Failed(failure)) if failure.cause == Cause::TlsRequired && stream.tls.is_none() => {
                     is_tls_required = true
                 }
                 result => return result.map(|welcome| (stream, welcome)),

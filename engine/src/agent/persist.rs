@@ -22,7 +22,7 @@ use tokio::task::{self, JoinSet};
 const PIECE_BYTES: usize = PAGE_BYTES;
 /// A failed attempt keeps its slot this long, so that an outage does not run the whole backlog through the log.
 const FAILURE_PAUSE: Duration = Duration::from_millis(500);
-/// A master of an earlier release does not tell when a program waits.
+/// The pause after a failed wait for urgent files. The regular reports go on meanwhile.
 const AWAIT_FAILURE_PAUSE: Duration = Duration::from_secs(10);
 
 /// Reports to the master and follows its orders, until the worker stops.

@@ -383,8 +383,8 @@ impl WrittenFile<'_> {
         let file = self.claims.file;
         // From here on the log may have the intent, even if the reply is lost.
         let record = self.unsettled_intent.insert(self.publication.seal().await?);
-        let has_attributes = !attributes.is_empty();
-        let given = has_attributes.then(|| Box::new(WriterAttributes { user: self.claims.user.clone(), attributes }));
+        let given =
+            (!attributes.is_empty()).then(|| Box::new(WriterAttributes { user: self.claims.user.clone(), attributes }));
         let logged = self.publication.log_intent(record, length, given).await;
         let record = record.clone();
         let condition = match logged {
@@ -412,8 +412,7 @@ impl WrittenFile<'_> {
         self.unsettled_intent = None;
         let key = self.publication.log_done(&token, SETTLE_TIMEOUT).await?;
         let etag = etag_of_token(token.as_bytes()).map(str::to_owned);
-        let published =
-            Published { file: key, has_attributes, etag, encryption: self.publication.encryption().clone() };
+        let published = Published { file: key, etag, encryption: self.publication.encryption().clone() };
         // First, so that a repeated `Put` finds either the block or the key.
         self.worker_state.publisher.record_published(file, published.clone());
         if keeps_blocks(self.claims) {

@@ -146,8 +146,7 @@ impl View {
     /// A user, with a worker's part of the user's limits; `None` if the user may take all of the memory.
     pub(crate) fn limited_user(&self, worker: WorkerId, name: &str) -> Option<User> {
         let exception = self.exceptional_users.iter().find(|user| user.name == name);
-        // A master of an earlier release does not even name `admin`.
-        if self.exceptional_users.is_empty() || exception.is_some_and(User::is_superuser) {
+        if exception.is_some_and(User::is_superuser) {
             return None;
         }
         let mut user = exception.cloned().unwrap_or_else(|| User::new(name, UserRole::Writer));

@@ -20,8 +20,8 @@ use crate::tier::mem::Changes;
 use citius_wire::{
     Attach, Attached as AttachedReply, CAPABILITY_BYTES_MAX, COPIED_RANGES_MAX, Commit, CountersRequest, Describe,
     Detach, Done, Failure, FindSource, FrameBuffer, FrameError, Free, Get, Head, JoinFiles, Kind, Load, Map, MapFile,
-    MapWrite, PATCH_BYTES_MAX, PATCH_RANGES_MAX, PAYLOAD_BYTES_MAX, PRELUDE_BYTES, PUT_BYTES_MAX, Patch, Patched,
-    Publish, Put, Read, ReadAhead, Recall, Request, Resident, Role, Seal, Stage, StageCopy, Staged, Status, Write,
+    MapWrite, PATCH_BYTES_MAX, PATCH_RANGES_MAX, PAYLOAD_BYTES_MAX, PRELUDE_BYTES, PUT_BYTES_MAX, Patch, Publish, Put,
+    Read, ReadAhead, Recall, Request, Resident, Role, Seal, Stage, StageCopy, Staged, Status, Write,
 };
 use futures::future::{Either, LocalBoxFuture, select};
 use std::cell::{Cell, RefCell};
@@ -371,7 +371,7 @@ impl Connection {
             id,
             request.handle,
             async move |this: Rc<Self>, shard: Rc<Shard>, file: Rc<AttachedFile>| {
-                let result = shard.patch(&file, request).await.map(|()| Patched { is_understood: true });
+                let result = shard.patch(&file, request).await.map(|()| Done {});
                 drop(held);
                 this.answer::<Patch>(&shard, id, &result);
             },

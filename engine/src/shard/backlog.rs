@@ -65,9 +65,10 @@ impl Shard {
                 && block.changed.iter().all(|range| !range.is_empty() && range.end <= block.length)
                 && block.changed.iter().map(ExactSizeIterator::len).sum::<usize>() == request.bytes.len()
         };
-        let Some(block) = request.block.filter(|block| has_same_holders && fits(block)) else {
+        let block = request.block;
+        if !has_same_holders || !fits(&block) {
             return Err(Failure::new(Status::InvalidArgument, format!("{} cannot reuse this block", target.path)));
-        };
+        }
         let _timer = Timer::start("journal-commit", || subject_of(&file.claims));
         let journal = Arc::clone(&self.journal);
         let key = target.file;

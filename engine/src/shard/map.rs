@@ -32,7 +32,7 @@ impl Shard {
     pub(crate) async fn map(
         self: &Rc<Self>,
         file: &Rc<AttachedFile>,
-        Map { index, mode, accepts_offset, .. }: Map,
+        Map { index, mode, .. }: Map,
     ) -> Result<(Mapped, OwnedFd), Failure> {
         let wanted = file.whole_block(index)?;
         // A file map would hold the blocks that have yet to move, and wait for the others.
@@ -61,7 +61,7 @@ impl Shard {
                 MapMode::CopyIfRoom => self.load_whole(file, &wanted, MapMode::Copy, Fill::Map).await?,
                 MapMode::Resident | MapMode::Complete => self.load_whole(file, &wanted, mode, Fill::Map).await?,
             };
-            if let Some(exported) = self.export(&hold, accepts_offset).await? {
+            if let Some(exported) = self.export(&hold).await? {
                 if mode == MapMode::Copy
                     && hold.set_in_file_map(true)
                     && let Err(refusal) = self.check_file_map_limit(file).await
@@ -145,7 +145,7 @@ impl Shard {
 
     /// Exports a complete block. Returns `None` if the block was removed or is being changed; the caller loads it
     /// again.
-    async fn export(self: &Rc<Self>, hold: &Hold, accepts_offset: bool) -> Result<Option<(Mapped, OwnedFd)>, Failure> {
+    async fn export(self: &Rc<Self>, hold: &Hold) -> Result<Option<(Mapped, OwnedFd)>, Failure> {
         let _growing = hold.growing.lock().await;
         let Some((memory, length)) = self.complete_memory(hold) else { return Ok(None) };
         if let Memory::Part(part) = &memory
@@ -154,7 +154,7 @@ impl Shard {
             return Err(being_joined());
         }
         let memory = match memory {
-            Memory::Part(part) if accepts_offset && part.file().state() == JoinState::Sealed => {
+            Memory::Part(part) if part.file().state() == JoinState::Sealed => {
                 let descriptor = part.file().descriptor().map_err(|error| no_descriptor(&error))?;
                 return Ok(self.mark_exported(hold, length, part.offset() as u64).zip(Some(descriptor)));
             }

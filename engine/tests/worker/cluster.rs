@@ -76,7 +76,7 @@ impl Cluster {
             mounts: vec![secret(MOUNT)],
             keys: vec![KEY],
             rules: Vec::new(),
-            exceptional_users: Vec::new(),
+            exceptional_users: vec![citius_wire::User::new("test", citius_wire::UserRole::Superuser)],
         };
         let state = Arc::new(Mutex::new(MasterState { view, heartbeat_ms, tasks: Vec::new(), has_heartbeat: false }));
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();

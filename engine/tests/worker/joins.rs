@@ -62,11 +62,8 @@ fn a_joined_file_is_the_memory_of_its_blocks() {
     let writable = File::options().write(true).open(format!("/proc/self/fd/{}", file.as_raw_fd()));
     assert!(writable.and_then(|file| file.write_at(b"x", 0)).is_err());
 
-    let map = Map { handle, index: 1, mode: MapMode::Resident, accepts_offset: true };
+    let map = Map { handle, index: 1, mode: MapMode::Resident };
     assert_eq!((peer.ask(&map).unwrap().offset, inode(&peer.descriptor().into())), (BLOCK_BYTES.into(), inode(&file)));
-    // A client of the previous release does not accept an offset, so it must get a memfd that starts with the block.
-    peer.ask(&Map { accepts_offset: false, ..map }).unwrap();
-    assert!(content(&peer.descriptor().into()).starts_with(second));
 }
 
 #[test]
@@ -100,7 +97,7 @@ fn a_file_that_was_mapped_as_a_whole_is_joined_at_its_next_open() {
     let mut peer = cluster.unix();
     let handle = cache(&cluster, &mut peer, "f", &noise(LENGTH, 10));
     let [file_map, of_mount] = [MapMode::Copy, MapMode::Resident].map(|mode| {
-        peer.ask(&Map { handle, index: 1, mode, accepts_offset: true }).unwrap();
+        peer.ask(&Map { handle, index: 1, mode }).unwrap();
         peer.descriptor()
     });
     drop(file_map);
@@ -129,7 +126,7 @@ fn incomplete_corrupt_and_too_large_files_are_not_joined() {
     // The first block was moved into the whole-file memfd before the corrupt second block was found. It must stay
     // readable, although no client gets that memfd.
     assert!(peer.read(handle, 0, 4096).unwrap() == bytes[..4096]);
-    peer.ask(&Map { handle, index: 0, mode: MapMode::Complete, accepts_offset: true }).unwrap();
+    peer.ask(&Map { handle, index: 0, mode: MapMode::Complete }).unwrap();
     assert!(content(&peer.descriptor().into()) == bytes[..BLOCK_BYTES as usize]);
     assert_eq!(peer.ask(&MapFile { handle }).unwrap_err().status, Status::NotFound);
     peer.ask(&Free { handle }).unwrap();
@@ -162,7 +159,7 @@ fn old_blocks_and_a_freed_file_count_while_they_are_open() {
     let cluster = Cluster::start();
     let mut peer = cluster.unix();
     let handle = cache(&cluster, &mut peer, "f", &noise(LENGTH, 4));
-    peer.ask(&Map { handle, index: 0, mode: MapMode::Resident, accepts_offset: true }).unwrap();
+    peer.ask(&Map { handle, index: 0, mode: MapMode::Resident }).unwrap();
     let block = peer.descriptor();
     let file = join(&mut peer, handle);
     // Reopen the file, as FUSE passthrough does.

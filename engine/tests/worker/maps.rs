@@ -44,7 +44,7 @@ impl Drop for Mapping {
 }
 
 fn map(peer: &mut Peer, handle: Handle, index: u32, expected: &[u8]) -> (Mapping, OwnedFd) {
-    let reply = peer.ask(&Map { handle, index, mode: MapMode::Complete, accepts_offset: true }).unwrap();
+    let reply = peer.ask(&Map { handle, index, mode: MapMode::Complete }).unwrap();
     let descriptor = peer.descriptor();
     let mapping = Mapping::new(&descriptor, reply.length as usize, ProtFlags::READ).unwrap();
     let (bytes, tail) = mapping.bytes().split_at(reply.length as usize);
@@ -83,17 +83,12 @@ fn blocks_and_small_objects_are_mapped_and_cannot_be_changed() {
         drop(mapping);
     }
     assert_eq!(
-        peer.ask(&Map { handle: large_handle, index: 2, mode: MapMode::Complete, accepts_offset: true })
-            .unwrap_err()
-            .status,
+        peer.ask(&Map { handle: large_handle, index: 2, mode: MapMode::Complete }).unwrap_err().status,
         Status::InvalidArgument
     );
     let mut remote = cluster.tcp();
     let handle = remote.attach(&large_claims);
-    assert_eq!(
-        remote.ask(&Map { handle, index: 0, mode: MapMode::Complete, accepts_offset: true }).unwrap_err().status,
-        Status::Unsupported
-    );
+    assert_eq!(remote.ask(&Map { handle, index: 0, mode: MapMode::Complete }).unwrap_err().status, Status::Unsupported);
     assert_eq!(cluster.counters().maps, 6);
 }
 
@@ -162,7 +157,7 @@ fn resident_map_returns_only_complete_blocks() {
     let claims = cluster.put("far", &content);
     let mut peer = cluster.unix();
     let handle = peer.attach(&claims);
-    let ask = Map { handle, index: 0, mode: MapMode::Resident, accepts_offset: true };
+    let ask = Map { handle, index: 0, mode: MapMode::Resident };
     for _ in 0..2 {
         let refused = peer.ask(&ask).unwrap_err();
         assert_eq!(refused.status, Status::NotFound, "{refused}");
@@ -188,7 +183,7 @@ fn copies_blocks_of_other_workers_only_if_asked() {
     crate::cluster::wait_until("the worker knows the new ring", || {
         // A block in memory is served by any worker.
         peer.ask(&Free { handle }).unwrap();
-        let refused = peer.ask(&Map { handle, index: foreign, mode: MapMode::Complete, accepts_offset: true });
+        let refused = peer.ask(&Map { handle, index: foreign, mode: MapMode::Complete });
         if refused.is_ok() {
             drop(peer.descriptor());
         }
@@ -196,7 +191,7 @@ fn copies_blocks_of_other_workers_only_if_asked() {
     });
     let fetched = cluster.counters().fetched_bytes;
     for _ in 0..2 {
-        let mapped = peer.ask(&Map { handle, index: foreign, mode: MapMode::Copy, accepts_offset: true }).unwrap();
+        let mapped = peer.ask(&Map { handle, index: foreign, mode: MapMode::Copy }).unwrap();
         let mapping = Mapping::new(peer.descriptor(), mapped.length as usize, ProtFlags::READ).unwrap();
         assert!(mapping.bytes() == &content[foreign as usize * block_bytes..][..block_bytes]);
     }

@@ -11,6 +11,8 @@
 //! message: a listing has one `FileInfo` per file. So the entry also says which occurrence it belongs to. Writer and
 //! reader count occurrences alike, because rkyv serializes and deserializes in the same order. A default value gets no
 //! entry, and a message without entries gets no table. Such a message is encoded exactly as before the field was added.
+//!
+//! A new protocol version makes added fields ordinary. Those that remain are in types that backups of 0.1.0 contain.
 
 use rkyv::api::high::{HighSerializer, HighValidator};
 use rkyv::bytecheck::CheckBytes;
@@ -59,7 +61,7 @@ pub struct Added<const NUMBER: u16>;
 /// reader needs to know this, so store it together with the bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Layout {
-    /// There is no table, because all added fields have their default values. Earlier releases can read the archive.
+    /// There is no table, because all added fields have their default values.
     Plain,
     /// A table precedes the archive.
     WithTable,

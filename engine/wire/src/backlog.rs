@@ -1,6 +1,5 @@
 //! The backlog: complete files that workers persist in the background.
 
-use crate::added::Added;
 use crate::capability::Claims;
 use crate::ids::{FileKey, Incarnation, WorkerId};
 use crate::path::NAME_BYTES_MAX;
@@ -57,7 +56,6 @@ pub struct PersistJob {
     /// The right to read the file. Its path is the target in the under-store.
     pub source: Claims,
     /// For a file that was renamed: the path in the under-store and the version token of the object to copy.
-    #[rkyv(with = Added<48>)]
     pub copy_of: Option<(String, Vec<u8>)>,
 }
 

@@ -78,7 +78,6 @@ pub struct CacheRule {
     /// The most bytes that the covered files may take, in all tiers of all workers together.
     pub quota_bytes: Option<u64>,
     /// The user whose share the pin takes; `None` for a superuser.
-    #[rkyv(with = crate::Added<58>)]
     pub pinned_by: Option<Box<crate::User>>,
 }
 

@@ -55,7 +55,6 @@ pub struct ClusterView {
     /// Pins and quotas, sorted by mount and path.
     pub rules: Vec<CacheRule>,
     /// The superusers, and the users with limits of their own. All others have a fair share of a worker.
-    #[rkyv(with = crate::Added<59>)]
     pub exceptional_users: Vec<crate::User>,
 }
 
@@ -108,7 +107,6 @@ pub struct Heartbeat {
     /// Set in the last heartbeat before a planned shutdown.
     pub leaving: bool,
     /// The bytes of scratch files that the master should evict from this worker.
-    #[rkyv(with = crate::Added<72>)]
     pub scratch_excess_bytes: u64,
 }
 
@@ -125,10 +123,8 @@ pub struct HeartbeatReply {
     /// The master's clock, as in [`Registered`].
     pub now_ms: u64,
     /// To be applied after the tasks. They are sent once: if they are lost, their blocks are only evicted early.
-    #[rkyv(with = crate::Added<12>)]
     pub renamed: Vec<RenamedFile>,
     /// It changes when the master may have forgotten many files. The worker then reports all dirty files at once.
-    #[rkyv(with = crate::Added<73>)]
     pub inventory: u64,
 }
 
@@ -248,16 +244,12 @@ counters! {
     /// Blocks mapped by clients.
     maps,
     /// Fetches that began before a reader had asked for their bytes.
-    #[rkyv(with = crate::Added<9>)]
     read_ahead_requests,
     /// Gauge: those of them whose block nobody has read since.
-    #[rkyv(with = crate::Added<10>)]
     unused_requests,
     /// Gauge: bytes that were fetched for readers, and that nobody has read.
-    #[rkyv(with = crate::Added<11>)]
     unused_bytes,
     /// The part of `read_bytes` that was fetched for its reader, on demand or ahead.
-    #[rkyv(with = crate::Added<17>)]
     missed_bytes,
 }
 

@@ -12,7 +12,6 @@
 //! All offsets are offsets in the file, and the range of one request lies within one block. The reply to a read
 //! contains whole sectors with the checksum of each; the last sector of a file may be short.
 
-use crate::added::Added;
 use crate::capability::Redacted;
 use crate::cluster::Counters as CountersReply;
 use crate::codec::Request;
@@ -256,7 +255,6 @@ pub struct Stage {
     pub length: u32,
     /// Those that begin in the block, in order. They may reach into later blocks. A block that has no other bytes need
     /// not be written at all.
-    #[rkyv(with = Added<43>)]
     pub copied: Vec<CopiedRange>,
 }
 
@@ -321,7 +319,6 @@ pub struct Publish {
     /// The length of the file. All its blocks must be staged; that of a small file need only be sealed.
     pub length: u64,
     /// The rest of its close.
-    #[rkyv(with = Added<32>)]
     pub closing: Closing,
 }
 
@@ -330,21 +327,16 @@ pub struct Publish {
 pub struct Published {
     /// The new key of the file, which replaces the one it was written under.
     pub file: FileKey,
-    /// Whether it has got [`Closing::attributes`]. A worker of an earlier release ignores them.
-    #[rkyv(with = Added<33>)]
-    pub has_attributes: bool,
     /// The ETag that its bucket has given it, without quotes.
-    #[rkyv(with = Added<83>)]
     pub etag: Option<String>,
     /// The properties that say how its bucket has encrypted it.
-    #[rkyv(with = Added<84>)]
     pub encryption: Properties,
 }
 
 impl Published {
     /// The reply for a file about which nothing but its key is to be said.
     pub const fn of(file: FileKey) -> Self {
-        Self { file, has_attributes: false, etag: None, encryption: Vec::new() }
+        Self { file, etag: None, encryption: Vec::new() }
     }
 }
 
@@ -367,7 +359,6 @@ pub struct Put {
     /// At most [`PUT_BYTES_MAX`].
     pub content: Vec<u8>,
     /// As [`Publish::closing`].
-    #[rkyv(with = Added<34>)]
     pub closing: Closing,
 }
 
@@ -384,7 +375,8 @@ impl Request for Put {
 
 /// Writes a block of an `async-through` file that is the same block of a pending one, with some changes. Both files
 /// must have the same epoch, place and block size, and so the same holders. Each holder of the block gets this request,
-/// and reuses the bytes in its journal. It fails with `NotFound` if the source has left the journal.
+/// and reuses the bytes in its journal. It fails with `NotFound` if the source has left the journal. After the
+/// reply, the block is on its way to the disk, and a [`Commit`] may follow.
 #[derive(Archive, Serialize, Deserialize, Clone)]
 pub struct Patch {
     /// The file being written.
@@ -393,9 +385,8 @@ pub struct Patch {
     pub source: Attach,
     /// The content of the changed ranges; at most [`PATCH_BYTES_MAX`].
     pub bytes: Vec<u8>,
-    /// Earlier releases lack it, and can only add bytes to a whole file.
-    #[rkyv(with = Added<44>)]
-    pub block: Option<PatchedBlock>,
+    /// The block to make.
+    pub block: PatchedBlock,
 }
 
 /// The shape of the block that a [`Patch`] makes.
@@ -409,14 +400,6 @@ pub struct PatchedBlock {
     pub changed: Vec<Range<u32>>,
 }
 
-/// Answers [`Patch`]: the block is on its way to the disk, and a [`Commit`] may follow.
-#[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Patched {
-    /// False from a worker of an earlier release, which has made other content.
-    #[rkyv(with = Added<45>)]
-    pub is_understood: bool,
-}
-
 impl fmt::Debug for Patch {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Patch({}, {} bytes)", self.handle, self.bytes.len())
@@ -425,7 +408,7 @@ impl fmt::Debug for Patch {
 
 impl Request for Patch {
     const KIND: Kind = Kind::Patch;
-    type Reply = Patched;
+    type Reply = Done;
 }
 
 /// Has a worker promise to keep its sealed blocks of an `async-through` file until the file is persisted. The writer
@@ -451,7 +434,6 @@ pub struct Load {
     /// The block.
     pub index: u32,
     /// Why it is wanted.
-    #[rkyv(with = Added<8>)]
     pub reason: LoadReason,
 }
 
@@ -573,9 +555,6 @@ pub struct Map {
     pub index: u32,
     /// How to treat a block that the shard does not hold completely.
     pub mode: MapMode,
-    /// Whether the client knows [`Mapped::offset`]. Otherwise the block gets a memfd of its own.
-    #[rkyv(with = Added<1>)]
-    pub accepts_offset: bool,
 }
 
 /// Treatment of a block that a client wants to map and that the shard does not hold completely.
@@ -602,7 +581,6 @@ pub struct Mapped {
     /// The CRC32 of each sector.
     pub crcs: Vec<u32>,
     /// The start of the block in the memfd, in bytes: a multiple of the page size.
-    #[rkyv(with = Added<2>)]
     pub offset: u64,
 }
 

@@ -18,7 +18,7 @@
 //! header together seldom have more than 200. `header_len` includes the zeros. Both lengths are checked against their
 //! limits before anything is allocated.
 
-use crate::status::{Failure, Status};
+use crate::status::{Cause, Failure, Status};
 use core::fmt;
 
 /// Bytes of the prelude.
@@ -27,7 +27,7 @@ pub const PRELUDE_BYTES: usize = 32;
 pub const MAGIC: u32 = u32::from_le_bytes(*b"CTIU");
 /// The version of the frame format and of all messages. A peer with another version is refused with an error that names
 /// both.
-pub const PROTOCOL_VERSION: u8 = 7;
+pub const PROTOCOL_VERSION: u8 = 8;
 /// Headers are padded to a multiple of this.
 pub const HEADER_ALIGN: usize = 16;
 /// The longest header; listing pages and batches of operations are the longest ones.
@@ -253,7 +253,8 @@ impl std::error::Error for FrameError {}
 
 impl From<FrameError> for Failure {
     fn from(error: FrameError) -> Self {
-        Self::new(Status::Protocol, error.to_string())
+        let cause = if matches!(error, FrameError::Version(_)) { Cause::OtherVersion } else { Cause::Unspecified };
+        Self::new(Status::Protocol, error.to_string()).caused_by(cause)
     }
 }
 
@@ -363,7 +364,7 @@ mod tests {
     #[test]
     fn encodes_golden_bytes() {
         let expected: [u8; 32] = [
-            b'C', b'T', b'I', b'U', 7, 18, 1, 0, 16, 0, 0, 0, 0, 0, 0, 0, 0, 16, 0, 0, 0, 0, 0, 0, 8, 7, 6, 5, 4, 3, 2,
+            b'C', b'T', b'I', b'U', 8, 18, 1, 0, 16, 0, 0, 0, 0, 0, 0, 0, 0, 16, 0, 0, 0, 0, 0, 0, 8, 7, 6, 5, 4, 3, 2,
             1,
         ];
         let mut found = prelude().to_bytes();

@@ -94,7 +94,6 @@ pub struct Hello {
     /// The service to connect to.
     pub target: Target,
     /// The identity on whose behalf the client connects.
-    #[rkyv(with = crate::Added<13>)]
     pub login: Login,
 }
 
@@ -112,20 +111,15 @@ pub struct Login {
     pub interface: String,
     /// The original client's address if this connection comes from a proxy, such as an S3 endpoint. It is used for the
     /// audit log, and is not verified.
-    #[rkyv(with = crate::Added<15>)]
     pub forwarded_for: Option<IpAddr>,
     /// Whether all of the client's changes are `async-through`, so that no call should wait for an under-store.
-    #[rkyv(with = crate::Added<50>)]
     pub is_async_through: bool,
     /// Whether a worker may answer the client's reads with [`Status::Redirected`].
-    #[rkyv(with = crate::Added<51>)]
     pub follows_redirections: bool,
     /// The name of the S3 access key that signed the requests, if this connection comes from an S3 endpoint. It is used
     /// for the audit log, and is not verified.
-    #[rkyv(with = crate::Added<60>)]
     pub key_name: Option<String>,
     /// Limits the answers that the master may give from its metadata cache.
-    #[rkyv(with = crate::Added<77>)]
     pub consistency: crate::Consistency,
 }
 
@@ -450,9 +444,9 @@ fn check_turn(input: &FrameBuffer) -> Result<(), Failure> {
 
 /// Restricts a server's error to the statuses that a handshake can produce. The server is not authenticated yet, so it
 /// must not be able to claim that a file is missing, or to supply a new list of workers.
-fn unproven(Failure { status, message, .. }: Failure) -> Failure {
+fn unproven(Failure { status, message, cause, .. }: Failure) -> Failure {
     let is_refusal = matches!(status, Status::Unauthenticated | Status::Busy | Status::Unavailable);
-    Failure::new(if is_refusal { status } else { Status::Protocol }, message)
+    Failure::new(if is_refusal { status } else { Status::Protocol }, message).caused_by(cause)
 }
 
 fn run<T>(

@@ -1,7 +1,6 @@
 //! Traffic counters that S3 endpoints and FUSE mounts report. Workers cannot count this traffic, because they do not
 //! see reads from memory-mapped blocks.
 
-use crate::added::Added;
 use rkyv::{Archive, Deserialize, Serialize};
 
 /// An interface through which programs reach Citius by way of a separate server.
@@ -31,17 +30,13 @@ pub struct InterfaceTraffic {
     pub written_bytes: u64,
     /// The part of `read_bytes` that was served without asking a worker, and so is missing from the workers' counters.
     /// It came from an already mapped block, or from a cache in front of the server.
-    #[rkyv(with = Added<18>)]
     pub reread_bytes: u64,
     /// An S3 endpoint's limit on concurrent mutating requests, and how many each user is running now.
-    #[rkyv(with = crate::Added<69>)]
     pub turns: Option<(u64, Vec<(crate::Account, u64)>)>,
     /// An S3 endpoint's limit on buffered bytes of unverified request bodies, and how many each user has buffered now.
-    #[rkyv(with = Added<74>)]
     pub buffers: Option<(u64, Vec<(crate::Account, u64)>)>,
     /// The largest consumers of a FUSE mount's spool, its local disk space for unpublished writes. They are local uids
     /// or volumes, not users of the cluster.
-    #[rkyv(with = Added<75>)]
     pub spool: Vec<crate::LimitUse>,
 }
 

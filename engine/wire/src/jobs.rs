@@ -309,7 +309,6 @@ impl JobInfo {
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct TaskOffer {
     /// The user with whose rights it runs; `None` for all rights.
-    #[rkyv(with = crate::Added<14>)]
     pub owner: Option<String>,
     /// The task.
     pub id: TaskId,

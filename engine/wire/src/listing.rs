@@ -1,6 +1,5 @@
 //! Listings of directories, which a master streams to a client.
 
-use crate::added::Added;
 use crate::codec::Request;
 use crate::frame::Kind;
 use crate::meta::FileInfo;
@@ -20,11 +19,9 @@ pub struct List {
     pub limit: u64,
     /// Whether the master may answer from its cached listing of the under-store, if that listing is not older than the
     /// mount's sync interval.
-    #[rkyv(with = Added<6>)]
     pub may_be_cached: bool,
     /// Whether the client will also list all directories below this one. With `may_be_cached`, the master then fetches
     /// them with one recursive listing.
-    #[rkyv(with = Added<105>)]
     pub begins_walk: bool,
 }
 

@@ -74,8 +74,7 @@ pub enum MastersOutcome {
         masters: Vec<MasterInfo>,
         /// The URI of the root, if that is a folder in the home of the first master.
         home_root: Option<String>,
-        /// The newest format of the log that the answering master knows; 0 if that is the first.
-        #[rkyv(with = crate::Added<19>)]
+        /// The newest format of the log that the answering master knows.
         log_format: u32,
     },
     /// The state of one master.
@@ -130,8 +129,8 @@ pub struct StateDigest {
     pub hash: [u8; 32],
 }
 
-/// A master's knowledge of its cluster. As a payload it is five lines: role, leader, all masters with commas, cluster,
-/// and format.
+/// A master's knowledge of its cluster. As a payload it is four lines: role, leader, all masters with commas, and
+/// cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LeaderHint {
     /// Whether the sender serves requests.
@@ -142,22 +141,19 @@ pub struct LeaderHint {
     pub masters: Vec<String>,
     /// The cluster. Followers do not name it.
     pub cluster: Option<ClusterId>,
-    /// The newest format of the log that its release knows; 0 if that release does not say.
-    pub log_format: u32,
 }
 
 impl LeaderHint {
     /// The payload. A leader that is alone names no address, because the one that reached it is the best.
     pub fn encode(&self) -> Vec<u8> {
         let cluster = self.cluster.map(|cluster| cluster.to_string()).unwrap_or_default();
-        let rest = format!("{cluster}\n{}", self.log_format);
         if self.is_leader && self.masters.len() <= 1 {
-            return format!("leader\n\n\n{rest}").into_bytes();
+            return format!("leader\n\n\n{cluster}").into_bytes();
         }
         let role = if self.is_leader { "leader" } else { "follower" };
         let leader = self.leader.as_deref().unwrap_or_default();
         let masters = self.masters.join(",");
-        format!("{role}\n{leader}\n{masters}\n{rest}").into_bytes()
+        format!("{role}\n{leader}\n{masters}\n{cluster}").into_bytes()
     }
 
     /// Reads a payload, and ignores all that it does not understand.
@@ -169,8 +165,7 @@ impl LeaderHint {
         let leader = addresses().next();
         let masters = addresses().take(MASTERS_MAX).collect();
         let cluster = lines.next().and_then(ClusterId::from_hex);
-        let log_format = lines.next().and_then(|line| line.parse().ok()).unwrap_or(0);
-        Self { is_leader, leader, masters, cluster, log_format }
+        Self { is_leader, leader, masters, cluster }
     }
 }
 
@@ -296,26 +291,19 @@ mod tests {
     #[test]
     fn hints_have_a_stable_form() {
         let masters = vec!["a:1".into(), "[::1]:2".into()];
-        let hint = LeaderHint { is_leader: false, leader: None, masters, cluster: None, log_format: 2 };
-        assert_eq!(hint.encode(), b"follower\n\na:1,[::1]:2\n\n2");
-        assert_eq!(LeaderHint::decode(b"follower\n\na:1,nonsense,[::1]:2\n\n2\nlater additions"), hint);
-        assert_eq!(LeaderHint::decode(b"follower\n\na:1,[::1]:2"), LeaderHint { log_format: 0, ..hint });
+        let hint = LeaderHint { is_leader: false, leader: None, masters, cluster: None };
+        assert_eq!(hint.encode(), b"follower\n\na:1,[::1]:2\n");
+        assert_eq!(LeaderHint::decode(b"follower\n\na:1,nonsense,[::1]:2\n\nlater additions"), hint);
+        assert_eq!(LeaderHint::decode(b"follower\n\na:1,[::1]:2"), hint);
     }
 
     #[test]
     fn leader_of_another_cluster_is_unavailable_and_teaches_nothing() {
         let leader = |cluster, masters: &[&str]| {
             let masters = masters.iter().map(|&address| address.to_owned()).collect();
-            LeaderHint {
-                is_leader: true,
-                leader: None,
-                masters,
-                cluster: Some(ClusterId([cluster; 16])),
-                log_format: 2,
-            }
-            .encode()
+            LeaderHint { is_leader: true, leader: None, masters, cluster: Some(ClusterId([cluster; 16])) }.encode()
         };
-        assert_eq!(leader(0x11, &["b:1"]), [&b"leader\n\n\n"[..], &[b'1'; 32], b"\n2"].concat());
+        assert_eq!(leader(0x11, &["b:1"]), [&b"leader\n\n\n"[..], &[b'1'; 32]].concat());
         let mut known = KnownMasters::new("a:1");
         known.learn("a:1", &leader(1, &["a:1", "b:1"])).unwrap();
         assert_eq!(known.learn("a:1", &leader(2, &["a:1", "x:1"])).unwrap_err().status, Status::Unavailable);

@@ -39,7 +39,7 @@ macro_rules! impl_message {
 impl_message! {
     Admission, Attach, Attached, Batch, BatchReply, Challenge, Commit, Counters, CountersRequest, Describe,
     Described, Detach, Done, Failure, FindSource, FoundSource, Free, Freed, Get, Heartbeat, HeartbeatReply, Hello,
-    JoinFiles, List, ListPage, Load, Map, MapFile, MapWrite, Mapped, Patch, Patched, Proof, Publish, Published, Put,
+    JoinFiles, List, ListPage, Load, Map, MapFile, MapWrite, Mapped, Patch, Proof, Publish, Published, Put,
     Read, ReadAhead, ReadReply, Recall, Recalled, Register, Registered, Resident, ResidentReply, Seal, SignIn, SignedIn,
     Stage, StageCopy, Staged, Write,
 }

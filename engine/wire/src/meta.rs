@@ -5,7 +5,6 @@
 //! client and serial, so a retry after a lost reply returns the result of the first attempt.
 
 use crate::access::{AccessReport, FolderComparison, FolderId};
-use crate::added::Added;
 use crate::attributes::{Attributes, ExtendedChange, Time};
 use crate::backlog::{BacklogInfo, PersistOrders, PersistReport};
 use crate::cache::{CacheRuleInfo, ReadType};
@@ -90,7 +89,6 @@ pub enum Operation {
         /// Block size in bytes; 0 for the default.
         block_bytes: u32,
         /// Its condition, and what takes effect with its content.
-        #[rkyv(with = Added<26>)]
         terms: Option<Box<WriteTerms>>,
     },
     /// Renews the writer lease. Returns [`Outcome::Done`].
@@ -105,7 +103,6 @@ pub enum Operation {
         /// Its length.
         length: u64,
         /// They are added to those of its terms.
-        #[rkyv(with = Added<27>)]
         attributes: Option<Box<Attributes>>,
     },
     /// Aborts a write and removes all its data. Returns [`Outcome::Done`].
@@ -120,7 +117,6 @@ pub enum Operation {
         /// Whether missing parent directories are created too. An existing directory is no error then.
         parents: bool,
         /// The directory appears with them. One that exists keeps its own.
-        #[rkyv(with = Added<28>)]
         attributes: Option<Box<Attributes>>,
     },
     /// Deletes a file or a directory. Returns [`Outcome::Done`].
@@ -153,7 +149,6 @@ pub enum Operation {
         /// forever, 0 never. `None` selects the default of the URI scheme.
         sync_interval_ms: Option<i64>,
         /// The owner, group and mode that its root has from its first moment.
-        #[rkyv(with = Added<57>)]
         permissions: Option<Box<Attributes>>,
     },
     /// Removes a mount; the under-store keeps its files. Returns [`Outcome::Done`].
@@ -192,11 +187,9 @@ pub enum Operation {
         /// Its incarnation. If this ends first, the master settles the intent.
         incarnation: Incarnation,
         /// Those that the writer has sent with its close.
-        #[rkyv(with = Added<29>)]
         attributes: Option<Box<WriterAttributes>>,
         /// Those that the staged file has; `None` if it can get none. If they are not the ones that it should have,
         /// nothing is logged, and the result is [`Outcome::AttributesToSet`].
-        #[rkyv(with = Added<40>)]
         staged_attributes: Option<Box<crate::AttributeChange>>,
     },
     /// Logs that a file is in the under-store. Returns [`Outcome::Persisted`].
@@ -228,10 +221,8 @@ pub enum Operation {
         /// Options to remove.
         unset: Vec<String>,
         /// Whether writes are refused from now on; `None` for no change.
-        #[rkyv(with = Added<78>)]
         read_only: Option<bool>,
         /// The new sync interval, as in [`Operation::MountAdd`]; `None` for no change.
-        #[rkyv(with = Added<79>)]
         sync_interval_ms: Option<i64>,
     },
     /// Sets owner, mode or times of a file or directory. Returns [`Outcome::Done`].
@@ -677,13 +668,10 @@ pub struct FileInfo {
     /// that a user has set.
     pub attributes: Option<Box<Attributes>>,
     /// Whether an ACL that its mode cannot express is in force, or it has a default ACL.
-    #[rkyv(with = Added<16>)]
     pub has_acl: bool,
     /// The attributes that it has in its under-store. Only POSIX mounts get this.
-    #[rkyv(with = Added<41>)]
     pub own: crate::OwnAttributes,
     /// The ETag that it has in its bucket, without quotes. Only S3 endpoints get this.
-    #[rkyv(with = Added<82>)]
     pub etag: Option<String>,
 }
 
@@ -714,23 +702,17 @@ pub struct Opened {
     /// The read type of its mount.
     pub read_type: ReadType,
     /// Whether its mount refuses writes.
-    #[rkyv(with = Added<106>)]
     pub is_read_only: bool,
     /// Whether the under-store may have another version already: the answer came from the metadata cache, or the
     /// mount's sync interval lets clients cache it.
-    #[rkyv(with = Added<107>)]
     pub may_be_outdated: bool,
     /// Those of this version.
-    #[rkyv(with = Added<3>)]
     pub properties: Properties,
     /// Whether its under-store is remote, and its mount allows fetching its neighbours before they are read.
-    #[rkyv(with = Added<7>)]
     pub may_prefetch: bool,
     /// Whether it is an object of a bucket, which may have further properties: see [`ObjectOperation::StoredMetadata`].
-    #[rkyv(with = Added<21>)]
     pub is_in_bucket: bool,
     /// In a scratch directory: the hold that keeps the file from being evicted.
-    #[rkyv(with = Added<70>)]
     pub hold: Option<crate::HoldId>,
 }
 

@@ -1,6 +1,5 @@
 //! The description of a mount that the master gives its clients.
 
-use crate::added::Added;
 use crate::ids::MountId;
 use crate::traffic::MountTraffic;
 use rkyv::{Archive, Deserialize, Serialize};
@@ -31,21 +30,16 @@ pub struct MountInfo {
     /// largest variant.
     pub traffic: Box<MountTraffic>,
     /// The number of paths whose attributes only the masters keep. These attributes are lost when the mount is removed.
-    #[rkyv(with = Added<20>)]
     pub attributed_paths: u64,
     /// Whether clients may delay the upload of a file with a temporary name, such as `x.tmp`, until its rename. This
     /// requires an object store, and room in the mount's queue of background uploads.
-    #[rkyv(with = Added<42>)]
     pub holds_back: bool,
     /// Whether a path without permissions of its own inherits them from its directory. Otherwise it gets the
     /// permissions of the root.
-    #[rkyv(with = Added<61>)]
     pub inherits_permissions: bool,
     /// The space usage, if the mount is a scratch directory: a cache-only mount without an under-store.
-    #[rkyv(with = Added<71>)]
     pub scratch: Option<crate::ScratchUsage>,
     /// Why the master has not opened the under-store, if the mount is degraded.
-    #[rkyv(with = Added<76>)]
     pub degraded_reason: Option<String>,
 }
 

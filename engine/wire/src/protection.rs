@@ -1,11 +1,7 @@
 //! Describes whether a connection uses TLS. The authentication handshake needs to know that.
 
-use crate::status::{Failure, Status};
+use crate::status::{Cause, Failure, Status};
 use core::fmt;
-
-/// The message with which a server refuses a plain connection. It must not change, because clients recognise the
-/// refusal by this text. Older clients could not decode a new status.
-const TLS_REQUIRED: &str = "this server requires TLS: upgrade the client, or start the server with --tls off";
 
 /// A value that only the two ends of a TLS session know: `tls-exporter` of RFC 9266.
 #[derive(Clone, Copy)]
@@ -27,15 +23,11 @@ impl Protection {
         match self {
             Self::Tls(binding) => Ok(Some(binding)),
             Self::Plain => Ok(None),
-            Self::Missing => Err(Failure::new(Status::Unauthenticated, TLS_REQUIRED)),
+            Self::Missing => {
+                let message = "this server requires TLS: connect with TLS, or start the server with --tls off";
+                Err(Failure::new(Status::Unauthenticated, message).caused_by(Cause::TlsRequired))
+            }
         }
-    }
-}
-
-impl Failure {
-    /// Whether this failure means that the server refused the connection for not using TLS.
-    pub fn is_tls_required(&self) -> bool {
-        self.message == TLS_REQUIRED
     }
 }
 

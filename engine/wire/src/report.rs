@@ -1,6 +1,5 @@
 //! The state of the cluster, as its leader reports it to people.
 
-use crate::added::Added;
 use crate::backlog::BacklogInfo;
 use crate::cache::DeviceUsage;
 use crate::cluster::Counters;
@@ -39,7 +38,6 @@ pub struct ClusterInfo {
     /// Problems that an operator should know about, as sentences. Advice follows the last semicolon.
     pub warnings: Vec<String>,
     /// The traffic of each interface through which clients use the cluster, such as the S3 API.
-    #[rkyv(with = Added<4>)]
     pub interfaces: Vec<InterfaceTraffic>,
 }
 

@@ -41,7 +41,7 @@ pub struct SingleStat<'a> {
 pub struct StatAttributes(Vec<u8>);
 
 impl StatAttributes {
-    /// `None` if the reply needs a table of added fields.
+    /// `None` if the reply needs the general encoder.
     #[inline]
     pub fn of(info: &FileInfo) -> Option<Self> {
         let mut archive = Vec::new();
@@ -95,7 +95,7 @@ impl<'a> SingleStat<'a> {
     /// As [`Self::reply`], with these attributes in the place of those in `info`.
     #[inline]
     pub fn reply_directly(&self, out: &mut Vec<u8>, info: &FileInfo, StatAttributes(attributes): &StatAttributes) {
-        // All fields are named, so that an added one is not left out by mistake.
+        // All fields are named, so that a new one is not left out by mistake. The last three stay zero.
         let FileInfo {
             path: _,
             kind,

@@ -134,6 +134,12 @@ pub enum Cause {
     Unspecified,
     /// The master passes on an error of an under-store. So a `PermissionDenied` is not about the caller's rights.
     Store,
+    /// The token is wrong, expired or revoked.
+    InvalidToken,
+    /// The server refuses a connection without TLS.
+    TlsRequired,
+    /// The peer uses another protocol version.
+    OtherVersion,
 }
 
 /// A failure as it crosses the wire: its class, the words for the user, and the ring if that is what was wrong.
@@ -166,12 +172,12 @@ impl Failure {
     pub fn invalid_token() -> Self {
         let message = "the token is not valid for this cluster: use the token file in the home of the master, or ask an \
                        administrator for a new token";
-        Self::new(Status::Unauthenticated, message)
+        Self::new(Status::Unauthenticated, message).caused_by(Cause::InvalidToken)
     }
 
     /// Whether this is [`Failure::invalid_token`].
     pub fn is_invalid_token(&self) -> bool {
-        self.status == Status::Unauthenticated && *self == Self::invalid_token()
+        self.cause == Cause::InvalidToken
     }
 
     /// The refusal of an undamaged request whose kind, operation or value this release does not know. Nothing of it was

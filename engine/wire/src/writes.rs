@@ -1,6 +1,5 @@
 //! The messages about a write that the client, the publishing worker and the master exchange.
 
-use crate::added::Added;
 use crate::attributes::Attributes;
 use crate::capability::{Redacted, WriteType};
 use crate::ids::{ClientId, Epoch, FileKey, MountId, Place};
@@ -27,22 +26,17 @@ pub struct Created {
     pub lease_ms: u32,
     /// Whether the file at this path is overwritten so often that for minutes each upload was cancelled by the next
     /// version. The writer should then pause, so that the upload of the previous version can finish.
-    #[rkyv(with = Added<5>)]
     pub is_upload_overdue: bool,
     /// Whether no file exists at the path yet. It is set only if the create request included `WriteTerms`.
-    #[rkyv(with = Added<30>)]
     pub is_new_file: bool,
     /// The object metadata that the client should send in [`Closing::metadata`] when it closes the file. It becomes
     /// stale if the client replaces the write's `WriteTerms`.
-    #[rkyv(with = Added<31>)]
     pub metadata: Option<Properties>,
     /// The file's mount, if its under-store supports server-side copies of byte ranges; see
     /// [`Stage::copied`](crate::Stage::copied).
-    #[rkyv(with = Added<46>)]
     pub copies_within: Option<MountId>,
     /// Whether the masters have accepted the write as [tentative](crate::WriteTerms::is_tentative), so that a
-    /// conflicting change cancels it. Masters of earlier releases never do.
-    #[rkyv(with = Added<49>)]
+    /// conflicting change cancels it.
     pub is_tentative: bool,
 }
 

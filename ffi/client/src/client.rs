@@ -19,7 +19,7 @@ use crate::write::lease::LeaseRenewer;
 use citius_rpc::{Deadline, Dialer, Fault, Masters, Peers, Runtime, Usage, boxed};
 use citius_wire::{ClientId, KnownMasters, MountId, Serial, Status};
 use core::fmt;
-use core::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use core::sync::atomic::{AtomicU64, Ordering};
 use core::time::Duration;
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
@@ -60,7 +60,6 @@ pub(crate) struct ClientInner {
     pub(crate) prefetcher: Mutex<Prefetcher>,
     pub(crate) recall_listeners: RecallListeners,
     pub(crate) host: String,
-    pub(crate) master_knows_terms: AtomicBool,
     serial_next: AtomicU64,
 }
 
@@ -113,7 +112,6 @@ impl AsyncClient {
                 .host_name
                 .clone()
                 .unwrap_or_else(|| rustix::system::uname().nodename().to_string_lossy().into_owned()),
-            master_knows_terms: AtomicBool::new(false),
             serial_next: AtomicU64::new(1),
             config,
             dialer,

@@ -18,7 +18,6 @@ pub struct Error(Arc<Detail>);
 struct Detail {
     status: Status,
     cause: Cause,
-    is_about_token: bool,
     message: String,
     path: Option<String>,
     address: Option<String>,
@@ -41,15 +40,7 @@ impl Error {
     /// An error of a layer above the client.
     pub fn new(status: Status, message: impl Into<String>) -> Self {
         let message = message.into();
-        Self(Arc::new(Detail {
-            status,
-            cause: Cause::Unspecified,
-            is_about_token: false,
-            message,
-            path: None,
-            address: None,
-            source: None,
-        }))
+        Self(Arc::new(Detail { status, cause: Cause::Unspecified, message, path: None, address: None, source: None }))
     }
 
     /// The error for a failure on the connection to `address`.
@@ -59,7 +50,6 @@ impl Error {
         Self(Arc::new(Detail {
             status,
             cause: if let Fault::Failed(failure) = &fault { failure.cause } else { Cause::Unspecified },
-            is_about_token: matches!(&fault, Fault::Failed(failure) if failure.is_invalid_token()),
             message,
             path: None,
             address: Some(address.to_owned()),
@@ -69,7 +59,7 @@ impl Error {
 
     /// Marks this as a failure to read the token.
     pub(crate) fn about_token(mut self) -> Self {
-        Arc::make_mut(&mut self.0).is_about_token = true;
+        Arc::make_mut(&mut self.0).cause = Cause::InvalidToken;
         self
     }
 
@@ -105,7 +95,7 @@ impl Error {
     /// Whether the token cannot be read, or the cluster has refused it. A program can then tell its user how to give it
     /// another one.
     pub fn is_about_token(&self) -> bool {
-        self.0.is_about_token
+        self.0.cause == Cause::InvalidToken
     }
 
     /// Whether the master has passed on an error of an under-store. A `PermissionDenied` then concerns the mount's
@@ -229,10 +219,9 @@ impl std::error::Error for Error {
 
 impl From<Failure> for Error {
     fn from(failure: Failure) -> Self {
-        let is_about_token = failure.is_invalid_token();
         let mut error = Self::new(failure.status, failure.message);
         Arc::make_mut(&mut error.0).cause = failure.cause;
-        if is_about_token { error.about_token() } else { error }
+        error
     }
 }
 

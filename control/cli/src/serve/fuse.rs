@@ -209,9 +209,7 @@ fn server_command(global: &GlobalArgs, args: &FuseServerArgs) -> io::Result<Comm
         ("--timeout", global.has_timeout.then(|| time(global.timeout))),
         ("--path", Some(args.path.clone().into())),
         ("--write-type", (!args.write_back).then(|| WriteType::from(args.write_type).name().into())),
-        // Pass this flag only if it differs from the default. A FUSE server of an earlier release, which does not know
-        // the flag, may take over the mount.
-        ("--hold-back-temporary", (!args.hold_back_temporary).then(|| "false".into())),
+        ("--hold-back-temporary", Some(args.hold_back_temporary.to_string().into())),
         ("--spool-dir", Some(args.spool.dir().into())),
         ("--spool-size", args.spool.spool_size.map(|bytes| bytes.to_string().into())),
         ("--attribute-timeout", Some(time(args.attribute_timeout))),

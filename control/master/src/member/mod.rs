@@ -125,13 +125,7 @@ impl Member {
             is_leader.then(|| self.raft.with_state(|machine| (machine.state.ring().epoch, machine.state.cluster())));
         let (epoch, cluster) = known.unwrap_or_default();
         let masters = self.master_addresses();
-        let hint = LeaderHint {
-            is_leader,
-            leader: self.raft.leader(),
-            masters,
-            cluster,
-            log_format: crate::state::LOG_FORMAT,
-        };
+        let hint = LeaderHint { is_leader, leader: self.raft.leader(), masters, cluster };
         (Welcome { worker: WorkerId(0), epoch, shards: 0, release: RELEASE.to_owned() }, hint.encode())
     }
 

@@ -284,7 +284,7 @@ impl Writes {
             Operation::PublishDone { file, token } => Change::PublishDone { file, token },
             Operation::PublishFailed { file } => Change::PublishFailed { file },
             other => {
-                let message = format!("this master does not support {other:?}: it runs an older release");
+                let message = format!("this master does not support {other:?}");
                 return Err(Failure::new(Status::Unsupported, message));
             }
         })

@@ -115,7 +115,7 @@ fn default_values_change_no_byte() {
 fn the_table_has_golden_bytes() {
     assert_eq!(
         blake3::hash(&frame(&newest_page())).to_hex().as_str(),
-        "582bfaeb1f20a49f7719e4b2c69d4fc3fd1fbcfc49426ed38dca98aee0b47cfa"
+        "42398988b0f759b621afa40de6cafb57e5b01da7917a43c3655e0f9b0cb272ee"
     );
 }
 

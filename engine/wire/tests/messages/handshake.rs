@@ -169,7 +169,7 @@ fn a_handshake_has_golden_bytes() {
     let frames = record(TOKEN, &TOKEN).frames.concat();
     assert_eq!(
         blake3::hash(&frames).to_hex().as_str(),
-        "a5d4674e59396a98d74b803bbfb203799152561f5601e0ec43efe988d253abec"
+        "09ee21cdd159395bf1de2191a9c251eacdf2a843b74007467f7aa6704c87a91f"
     );
 }
 
@@ -213,5 +213,25 @@ fn a_connection_that_lacks_tls_gets_no_challenge() {
     let failure = server.advance(&mut received(&to_client(&mut client, &[])), &mut output).unwrap_err();
     server.refuse(&failure, &mut output);
     let failure = finish_client(&mut client, &output).unwrap_err();
-    assert!(failure.is_tls_required() && failure.message.contains("--tls off"), "{failure}");
+    assert!(failure.cause == Cause::TlsRequired && failure.message.contains("--tls off"), "{failure}");
+}
+
+/// A server refuses in a frame of its own version. So the client reads both numbers from that frame's prelude.
+#[test]
+fn both_sides_name_the_two_versions_of_the_protocol() {
+    let of_previous_version = |mut frame: Vec<u8>| {
+        frame[4] -= 1;
+        frame
+    };
+    let mut client = client(TOKEN, Target::Master, 1);
+    let mut server = ServerHandshake::new(&TOKEN, [2; 32]);
+    let hello = of_previous_version(to_client(&mut client, &[]));
+    let mut output = Vec::new();
+    let of_server = server.advance(&mut received(&hello), &mut output).unwrap_err();
+    server.refuse(&of_server, &mut output);
+    let of_client = finish_client(&mut client, &of_previous_version(output)).unwrap_err();
+    let words = format!("protocol version {}, this side uses {PROTOCOL_VERSION}", PROTOCOL_VERSION - 1);
+    for failure in [of_server, of_client] {
+        assert!(failure.cause == Cause::OtherVersion && failure.message.contains(&words), "{failure}");
+    }
 }

@@ -7,36 +7,11 @@ use crate::cluster::wait::{Awaited, MasterWait};
 use crate::config::MEMBERSHIP_CHECK_INTERVAL;
 use crate::error::Error;
 use citius_rpc::{Deadline, Fault, SharedCall, Usage, boxed, race};
-use citius_wire::{Batch, BatchReply, Epoch, Failure, LeaderHint, Operation, Outcome, Owner, Ring, Serial, Status};
+use citius_wire::{Batch, BatchReply, Epoch, Failure, Operation, Outcome, Owner, Ring, Serial, Status};
 use futures::future::BoxFuture;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
-
-/// The first Raft log format version whose masters accept attributes and `WriteTerms` in a create, a close or a mkdir.
-const TERMS_FORMAT: u32 = 2;
 
 impl ClientInner {
-    /// Fails if the master is too old to support `WriteTerms`, which carry a new file's permissions. Such a master
-    /// would ignore them, leaving a private file readable by others. The check uses the connection's handshake and
-    /// sends no request.
-    #[boxed]
-    pub(crate) async fn check_master_knows_terms(&self) -> Result<(), Error> {
-        let mut retry = Retry::new(self.deadline(), self);
-        while !self.master_knows_terms.load(Relaxed) {
-            match self.masters.checkout(Usage::Small, retry.deadline()).await {
-                Ok(leader) if LeaderHint::decode(leader.welcome_payload()).log_format >= TERMS_FORMAT => {
-                    self.master_knows_terms.store(true, Relaxed);
-                }
-                Ok(_) => {
-                    let text = "the masters run an earlier release than this client: upgrade them first";
-                    return Err(Error::new(Status::Unsupported, text));
-                }
-                Err(fault) => retry.wait(Error::from_fault(fault, self.masters.leader().name())).await?,
-            }
-        }
-        Ok(())
-    }
-
     /// Sends a batch to the master and retries until it answers or the deadline passes. The deadline starts anew while
     /// a delete or rename in the batch makes progress.
     #[boxed]

@@ -110,7 +110,7 @@ impl AsyncClient {
     /// Also as [`AsyncClient::set_attributes`].
     pub async fn mkdir_with(&self, path: &str, parents: bool, attributes: &Attributes) -> Result<(), Error> {
         let path = parse_path(path)?;
-        let mkdir = self.operation_of(posix::PathChange::Mkdir { path: path.as_str(), parents, attributes }).await?;
+        let mkdir = posix::PathChange::Mkdir { path: path.as_str(), parents, attributes }.into_operation();
         self.execute_expecting_done(mkdir, &path).await
     }
 

@@ -9,8 +9,7 @@ use crate::read::version::{Version, parse_opened};
 use citius_rpc::boxed;
 use citius_wire::{
     AccessKey, Expected, NamespacePath, ObjectChange, ObjectOperation, ObjectOutcome, Operation, Outcome, Part,
-    Persistence, Properties, STORAGE_CLASS_PROPERTY, Status, TAGS_PROPERTY, TagLookup, Upload, UploadName,
-    is_storage_property,
+    Persistence, Properties, STORAGE_CLASS_PROPERTY, TAGS_PROPERTY, TagLookup, Upload, UploadName, is_storage_property,
 };
 use std::sync::Arc;
 
@@ -47,15 +46,9 @@ impl AsyncFile {
         let (client, version) = (&self.0.client, self.0.pinned());
         if version.is_in_bucket && version.info.persistence == Persistence::Persisted {
             let request = DescribeRequest { version, index: version.block_index(offset), headers: None };
-            match dispatch(client, version, vec![Tracked::new(request)], client.deadline()).await {
-                Ok(mut answered) => {
-                    if let Some(stored) = answered.pop().and_then(|request| request.headers) {
-                        return Ok(self.merged_with(stored));
-                    }
-                }
-                // A worker of an earlier release keeps no headers.
-                Err(error) if error.status() == Status::Unsupported => {}
-                Err(error) => return Err(error),
+            let mut answered = dispatch(client, version, vec![Tracked::new(request)], client.deadline()).await?;
+            if let Some(stored) = answered.pop().and_then(|request| request.headers) {
+                return Ok(self.merged_with(stored));
             }
         }
         self.metadata(TagLookup::IfCounted).await

@@ -24,6 +24,21 @@ pub enum PathChange<'a> {
     Link { from: &'a str, to: &'a str },
 }
 
+impl PathChange<'_> {
+    pub(super) fn into_operation(self) -> Operation {
+        match self {
+            Self::Mkdir { path, parents, attributes } => {
+                let attributes = (!attributes.is_empty()).then(|| Box::new(attributes.clone()));
+                Operation::Mkdir { path: path.into(), parents, attributes }
+            }
+            Self::Delete { path, recursive } => Operation::Delete { path: path.into(), recursive },
+            Self::Rename { from, to, overwrite } => Operation::Rename { from: from.into(), to: to.into(), overwrite },
+            Self::Link { from, to } => Operation::Link(from.into(), to.into()),
+            Self::Exchange(one, other) => Operation::Exchange(one.into(), other.into()),
+        }
+    }
+}
+
 impl AsyncClient {
     /// The names and values of the extended attributes of a path, sorted by name. A path that does not exist has none.
     ///
@@ -166,18 +181,11 @@ impl AsyncClient {
         change: PathChange<'_>,
         write_type: WriteType,
     ) -> Result<(), Error> {
-        let change = self.operation_of(change).await?;
+        let change = change.into_operation();
         let sender = if client == self.id() { self.clone() } else { self.stand_in_for(client).await? };
-        let send = |change| sender.0.execute_retrying(serial, change, self.0.deadline(), Status::is_retryable);
-        let outcome = match DeferrableChange::of(&change).filter(|_| write_type == WriteType::AsyncThrough) {
-            Some(deferrable) => match send(Operation::Deferrable(Box::new(deferrable))).await {
-                // Older masters do not support deferred changes, so send the ordinary change instead.
-                Err(error) if error.status() == Status::Unsupported => send(change).await,
-                outcome => outcome,
-            },
-            None => send(change).await,
-        };
-        match outcome? {
+        let deferrable = DeferrableChange::of(&change).filter(|_| write_type == WriteType::AsyncThrough);
+        let change = deferrable.map_or(change, |deferrable| Operation::Deferrable(Box::new(deferrable)));
+        match sender.0.execute_retrying(serial, change, self.0.deadline(), Status::is_retryable).await? {
             Outcome::Done => Ok(()),
             _ => Err(self.unexpected_outcome()),
         }
@@ -211,24 +219,6 @@ impl AsyncClient {
         let config = Config { cached_names_max: 0, cached_listings: false, ..self.config().clone() };
         let connect = || Self::connect_as(Some(dead), self.endpoint(), config.clone());
         connect_patiently(config.runtime, config.timeout, connect, Error::is_absence).await
-    }
-
-    pub(super) async fn operation_of(&self, change: PathChange<'_>) -> Result<Operation, Error> {
-        Ok(match change {
-            PathChange::Mkdir { path, parents, attributes } => {
-                let attributes = (!attributes.is_empty()).then(|| Box::new(attributes.clone()));
-                if attributes.is_some() {
-                    self.0.check_master_knows_terms().await?;
-                }
-                Operation::Mkdir { path: path.into(), parents, attributes }
-            }
-            PathChange::Delete { path, recursive } => Operation::Delete { path: path.into(), recursive },
-            PathChange::Rename { from, to, overwrite } => {
-                Operation::Rename { from: from.into(), to: to.into(), overwrite }
-            }
-            PathChange::Link { from, to } => Operation::Link(from.into(), to.into()),
-            PathChange::Exchange(one, other) => Operation::Exchange(one.into(), other.into()),
-        })
     }
 
     /// Waits for the write with this [key](crate::AsyncWriter::key) to end. Returns the version that it created, or

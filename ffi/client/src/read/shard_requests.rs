@@ -153,7 +153,7 @@ impl ShardRequest for MapRequest {
     }
 
     fn queue(&self, channel: &mut Channel, handle: Handle, _: &[u8]) {
-        channel.queue(&Map { handle, index: self.index, mode: self.mode, accepts_offset: true });
+        channel.queue(&Map { handle, index: self.index, mode: self.mode });
     }
 
     async fn receive(&mut self, channel: &mut Channel) -> Result<(), Fault> {

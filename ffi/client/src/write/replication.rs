@@ -5,9 +5,7 @@ use crate::cluster::routes::Routes;
 use crate::error::Error;
 use crate::write::block_writer::{Target, no_worker_for_file};
 use citius_rpc::Usage;
-use citius_wire::{
-    Attach, Commit, Created, Handle, Owner, Patch, PatchedBlock, Place, Request, Ring, Status, WriteType,
-};
+use citius_wire::{Attach, Commit, Created, Handle, Owner, Patch, PatchedBlock, Place, Request, Ring, WriteType};
 use futures::future::try_join_all;
 use std::collections::BTreeMap;
 
@@ -41,16 +39,12 @@ pub(super) struct BlockPatch {
 pub(super) async fn patch(target: Target<'_>, patches: &[BlockPatch]) -> Result<(), Error> {
     let mut calls = Vec::new();
     for BlockPatch { source, block, bytes } in patches {
-        let request =
-            |handle| Patch { handle, source: source.clone(), bytes: bytes.clone(), block: Some(block.clone()) };
+        let request = |handle| Patch { handle, source: source.clone(), bytes: bytes.clone(), block: block.clone() };
         for holder in holders(target.routes, target.created, block.index)? {
             calls.push(call(target, holder, request));
         }
     }
-    match try_join_all(calls).await?.iter().all(|reply| reply.is_understood) {
-        true => Ok(()),
-        false => Err(Error::new(Status::Unsupported, "a worker of an earlier release cannot reuse changed blocks")),
-    }
+    try_join_all(calls).await.map(drop)
 }
 
 async fn call<R: Request>(target: Target<'_>, holder: Owner, request: impl Fn(Handle) -> R) -> Result<R::Reply, Error> {

@@ -14,7 +14,7 @@ const NEW_MASTER: &str = "127.0.0.1:1";
 /// Accepts one connection as the leader of `masters`.
 fn accept(listener: &TcpListener, masters: Vec<String>) -> TcpStream {
     let (mut stream, _) = listener.accept().unwrap();
-    let hint = LeaderHint { is_leader: true, leader: None, masters, cluster: None, log_format: 0 };
+    let hint = LeaderHint { is_leader: true, leader: None, masters, cluster: None };
     ServerHandshake::new(&TOKEN, [1; 32]).run(&mut stream, |_| Ok((Welcome::default(), hint.encode()))).unwrap();
     stream
 }

@@ -144,16 +144,15 @@ impl Vfs {
         Ok(new)
     }
 
-    /// Returns the caller's cluster user, or `None` if no restrictions apply: for a superuser, or if the master does
-    /// not support users.
+    /// Returns the caller's cluster user, or `None` for a superuser.
     pub(super) async fn restricted_user(&self) -> Result<Option<Arc<User>>> {
         let known = self.caller.user.lock().clone().filter(|(_, asked)| self.age(*asked) < ANSWER_AGE_MAX);
         let (user, _) = match known {
             Some(known) => known,
-            None => match self.client().whoami().await {
-                Err(error) if error.status() == Status::Unsupported => return Ok(None),
-                user => self.caller.user.lock().insert((Arc::new(user?), self.now())).clone(),
-            },
+            None => {
+                let user = Arc::new(self.client().whoami().await?);
+                self.caller.user.lock().insert((user, self.now())).clone()
+            }
         };
         Ok(Some(user).filter(|user| !user.is_superuser()))
     }

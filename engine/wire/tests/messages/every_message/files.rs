@@ -95,8 +95,6 @@ pub(super) fn samples(s: &mut super::Samples) {
     let results = vec![Ok(Outcome::AttributesToSet(change)), Ok(Outcome::Info(FileInfo { own, ..file_info() }))];
     s.answer::<Batch>("batch.own_attributes", Ok(BatchReply { results }), &[]);
     let closing = Closing { attributes, metadata: Some(vec![("content-type".into(), "text/plain".into())]) };
-    let published = citius_wire::Published { has_attributes: true, ..citius_wire::Published::of(file) };
     s.ask("publish.closing", &Publish { handle: Handle(1), length: 5, closing: closing.clone() }, &[]);
-    s.answer::<Publish>("publish.closing", Ok(published), &[]);
     s.ask("put.closing", &Put { capability: vec![], incarnation, must_sync: false, content: vec![7], closing }, &[]);
 }

@@ -285,12 +285,9 @@ fn shard_samples(s: &mut Samples) {
     let source = Attach { capability: vec![7; 40] };
     let copied = vec![CopiedRange { offset: 1, source: source.clone(), range: 2..4 }];
     s.ask("stage.copied", &Stage { handle, index: 0, length: 5, copied }, &[]);
-    let patch = Patch { handle, source, bytes: b"more".to_vec(), block: None };
-    s.ask("extend", &patch, &[]);
-    s.answer::<Patch>("extend", Ok(Patched { is_understood: false }), &[]);
-    let block = Some(PatchedBlock { index: 1, length: 9, changed: vec![0..1, 6..9] });
-    s.ask("patch", &Patch { block, ..patch }, &[]);
-    s.answer::<Patch>("patch", Ok(Patched { is_understood: true }), &[]);
+    let block = PatchedBlock { index: 1, length: 9, changed: vec![0..1, 6..9] };
+    s.ask("patch", &Patch { handle, source, bytes: b"more".to_vec(), block }, &[]);
+    s.answer::<Patch>("patch", Ok(Done {}), &[]);
     let content = b"content".to_vec();
     s.ask(
         "put",
@@ -329,9 +326,8 @@ fn shard_samples(s: &mut Samples) {
         }),
         &[],
     );
-    s.ask("map", &Map { handle, index: 1, mode: MapMode::Complete, accepts_offset: false }, &[]);
+    s.ask("map", &Map { handle, index: 1, mode: MapMode::Complete }, &[]);
     s.answer::<Map>("map", Ok(Mapped { length: 4097, crcs: vec![1, 0xffff_ffff], offset: 0 }), &[]);
-    s.ask("map_part", &Map { handle, index: 1, mode: MapMode::Complete, accepts_offset: true }, &[]);
     s.answer::<Map>("map_part", Ok(Mapped { length: 1, crcs: vec![1], offset: 64 << 20 }), &[]);
     s.ask("map_file", &MapFile { handle }, &[]);
     s.answer::<MapFile>("map_file", Ok(Done {}), &[]);
@@ -530,7 +526,7 @@ fn members_and_writers(s: &mut Samples) {
         Outcome::Masters(Box::new(MastersOutcome::List {
             masters: vec![master.clone()],
             home_root: Some(path()),
-            log_format: 0,
+            log_format: 8,
         })),
         Outcome::Masters(Box::new(MastersOutcome::Digest(StateDigest { applied_index: 9, hash: [5; 32] }))),
         Outcome::Writers(vec![writer]),

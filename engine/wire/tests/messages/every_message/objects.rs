@@ -57,6 +57,11 @@ pub(super) fn samples(s: &mut Samples) {
     );
     let open = Operation::Object(Box::new(ObjectOperation::OpenVersionId(path(), "3HL4kqtJ".into())));
     s.ask("open_version_id", &Batch { first: Serial(1), operations: vec![open] }, &[]);
+    let check = Operation::Object(Box::new(ObjectOperation::IsOldVersion(path(), "null".into())));
+    s.ask("is_old_version", &Batch { first: Serial(1), operations: vec![check] }, &[]);
+    let refusal = Failure::new(Status::PermissionDenied, "the bucket refuses").caused_by(Cause::Store);
+    let results = vec![Ok(Outcome::Object(Box::new(ObjectOutcome::IsOld(true)))), Err(refusal)];
+    s.answer::<Batch>("is_old_version", Ok(BatchReply { results }), &[]);
     s.ask("link", &Batch { first: Serial(1), operations: vec![Operation::Link(path(), "/data/c".into())] }, &[]);
     s.ask("update_revisions", &Batch { first: Serial(1), operations: vec![Operation::UpdateRevisions(path())] }, &[]);
     let holds = [HoldUpdate::Renewed, HoldUpdate::Released, HoldUpdate::Lost].map(|update| update(HoldId(7)));

@@ -132,9 +132,6 @@ impl AsyncClient {
         terms: &WriteTerms,
     ) -> Result<AsyncWriter, Error> {
         let terms = (*terms != WriteTerms::default()).then_some(terms);
-        if terms.is_some() {
-            self.0.check_master_knows_terms().await.map_err(|error| error.with_path(path))?;
-        }
         let mut may_give_way = true;
         loop {
             let path = parse_path(path)?;
@@ -415,7 +412,7 @@ impl AsyncWriter {
     }
 
     /// Whether the masters treat the write as [tentative](WriteTerms::is_tentative), so that a conflicting change
-    /// cancels it. This is false if the caller did not ask for that, or if the masters are too old to support it.
+    /// cancels it.
     pub fn is_tentative(&self) -> bool {
         self.created.is_tentative
     }
@@ -622,9 +619,6 @@ impl AsyncWriter {
 
     #[boxed]
     async fn finish(&mut self, attributes: Attributes) -> Result<Published, Error> {
-        if !attributes.is_empty() {
-            self.client.check_master_knows_terms().await?;
-        }
         if self.created.write_type.is_persisted_at_close() {
             let content = self.end_content().await?;
             return self.finish_in_store(content, attributes).await;
@@ -650,21 +644,12 @@ impl AsyncWriter {
     /// Publishes the file in its under-store. For a small file, `content` holds all of its bytes, which have not been
     /// sent yet.
     async fn finish_in_store(&mut self, content: Option<Vec<u8>>, attributes: Attributes) -> Result<Published, Error> {
-        let closing = Closing { attributes: attributes.clone(), metadata: self.created.metadata.take() };
+        let closing = Closing { attributes, metadata: self.created.metadata.take() };
         let target = Target { client: &self.client, routes: &self.routes, created: &self.created };
-        let published = match content {
-            Some(content) => put(target, content, closing).await?,
-            None => self.publisher.publish(target, self.length, closing).await?,
-        };
-        if !attributes.is_empty() && !published.has_attributes {
-            let client = AsyncClient(Arc::clone(&self.client));
-            client.set_attributes(self.path.as_str(), attributes).await.map_err(|error| {
-                let text =
-                    format!("a worker of an earlier release has published it without its mode and times: {error}");
-                Error::new(Status::Unsupported, text)
-            })?;
+        match content {
+            Some(content) => put(target, content, closing).await,
+            None => self.publisher.publish(target, self.length, closing).await,
         }
-        Ok(published)
     }
 
     #[boxed]
