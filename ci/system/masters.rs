@@ -381,8 +381,7 @@ fn a_cluster_is_upgraded_process_by_process() {
     cluster.masters[0].run(&["masters", "verify"]);
 }
 
-/// Earlier releases stored the modes of a mounted folder's files only in the Raft log. An upgrade must keep those
-/// modes, without writing them to the folder.
+/// An upgrade must keep the rights of a mounted folder's files, without writing to the folder.
 #[test]
 fn an_upgrade_keeps_rights_and_changes_nothing_in_a_folder() {
     let folder = tempfile::tempdir().unwrap();
