@@ -80,8 +80,13 @@ pub(crate) fn assert_reads(cluster: &Process, path: &str, bytes: &[u8]) {
     }
 }
 
+/// The files of a worker's journal that hold blocks. The open segment stays when it has only holes and zeros.
 pub(crate) fn journal(worker: &Process) -> Vec<PathBuf> {
-    files_below(&worker.home.join("journal"))
+    let is_blank = |path: &PathBuf| {
+        path.extension().is_some_and(|extension| extension == "segment")
+            && std::fs::read(path).ok().is_none_or(|bytes| bytes == vec![0; bytes.len()])
+    };
+    files_below(&worker.home.join("journal")).into_iter().filter(|path| !is_blank(path)).collect()
 }
 
 pub(crate) fn wait_for_empty_journal(worker: &Process) {
@@ -330,7 +335,7 @@ fn writers_wait_while_the_backlog_is_full() {
     let local = Process::local(&[&store.mount(), "--backlog-limit=5", "--journal", journal.path().to_str().unwrap()]);
     let client = local.client();
     write(&client, "/data/first", b"first");
-    assert_eq!(files_below(journal.path()).len(), 1);
+    assert!(files_below(journal.path()).iter().any(|path| path.metadata().unwrap().len() > 0));
     std::thread::scope(|scope| {
         let waiting = scope.spawn(|| write(&client, "/data/second", b"second"));
         let timeout = Duration::from_secs(2);
@@ -369,12 +374,13 @@ fn damaged_journal_is_reported_and_never_persisted() {
     let store = Store::refusing();
     let mut local = Process::local(&[&store.mount()]);
     write(&local.client(), "/data/damaged", b"content");
-    let block = journal(&local).remove(0);
+    let segment = journal(&local).remove(0);
     write(&local.client(), "/data/good", b"good");
     local.kill();
-    let mut bytes = std::fs::read(&block).unwrap();
-    bytes[3] ^= 1;
-    put(&block, &bytes);
+    let mut bytes = std::fs::read(&segment).unwrap();
+    let content = bytes.windows(7).position(|window| window == b"content").unwrap();
+    bytes[content + 3] ^= 1;
+    put(&segment, &bytes);
 
     store.accept();
     local.restart();

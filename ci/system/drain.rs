@@ -64,7 +64,8 @@ fn acknowledged_block_outside_the_journal_is_shown_retried_and_holds_up_the_stop
     let master = store.master();
     let mut workers = [worker(&master), worker_on_another_host(&master, dir.path())];
     let client = master.client();
-    let bytes = noise(BLOCK_BYTES as usize + 100, 1);
+    // The last block is too long for a segment, so it has a file of its own.
+    let bytes = noise(BLOCK_BYTES as usize + 300_000, 1);
     let mut writer = client.create("/data/f", options(WriteType::AsyncThrough)).unwrap();
     writer.append(&bytes).unwrap();
     // A FIFO in place of the block's file makes the append hang until the FIFO gets a reader, and then fail.
@@ -79,15 +80,15 @@ fn acknowledged_block_outside_the_journal_is_shown_retried_and_holds_up_the_stop
     let dirs = workers.each_ref().map(journal_dir);
     poll("the unsynced bytes are shown", || {
         let metrics = get(&master, "/metrics");
-        metrics.contains("\ncitius_backlog_unsynced_bytes 200\n").then_some(()).ok_or(metrics)
+        metrics.contains("\ncitius_backlog_unsynced_bytes 600000\n").then_some(()).ok_or(metrics)
     });
-    assert_eq!(listed(&master, &ids[1]).unwrap()["unsynced_bytes"], 100);
+    assert_eq!(listed(&master, &ids[1]).unwrap()["unsynced_bytes"], 300_000);
     for (dir, fifo) in dirs.iter().zip(&last_blocks) {
         set_journal_broken(dir, true);
         std::fs::File::open(dir.with_extension("away").join(fifo.file_name().unwrap())).unwrap();
         std::fs::remove_file(dir.with_extension("away").join(fifo.file_name().unwrap())).unwrap();
     }
-    wait_for_warning(&master, &format!("100 acknowledged bytes are in no journal of worker {}", ids[1]), true);
+    wait_for_warning(&master, &format!("300000 acknowledged bytes are in no journal of worker {}", ids[1]), true);
 
     assert_eq!(workers[0].terminate(), Some(0), "the other worker has the block");
     workers[1].signal("TERM");

@@ -1,4 +1,4 @@
-//! Writes, syncs and reads the files of the journal, whose layout is in `block_format`.
+//! Writes, syncs and reads the files of the journal's large blocks, whose layout is in `block_format`.
 //!
 //! A block that was made from another one shares its unchanged sectors, so that a change does not write them again:
 //!
@@ -96,7 +96,7 @@ pub(super) struct Changes<'a> {
 
 impl Changes<'_> {
     /// Copies those within `piece` over its content.
-    fn apply(mut self, piece: &Range<u32>, content: &mut [u8]) {
+    pub(super) fn apply(mut self, piece: &Range<u32>, content: &mut [u8]) {
         for range in self.ranges {
             let bytes = self.bytes.split_off(..range.len()).expect("the ranges add up to the bytes");
             let common = range.start.max(piece.start)..range.end.min(piece.end);

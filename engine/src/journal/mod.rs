@@ -8,14 +8,18 @@
 //!  order of the master --> copy: verify the block here, or fetch it from its holders
 //!  persisted or deleted --> remove
 //! ```
-//! The folder has one file for each block, named `<file key>-<index>`, and no index. Names and lengths of files are in
-//! the master's log. Each heartbeat lists the files here, and the master answers which of them are no longer needed, so
-//! no crash leaves any behind.
+//! Small blocks are records in shared files named `<number>.segment`. Each larger block has a file named
+//! `<file key>-<index>`. There is no index, and names and lengths of files are in the master's log. Each heartbeat
+//! lists the files here, and the master answers which of them are no longer needed, so no crash leaves any behind.
 
 mod block_file;
+mod group_commit;
 mod patch;
 pub(crate) mod rescue;
+mod segment;
 mod table;
+#[cfg(test)]
+mod tests;
 
 use crate::agent::{JournaledBlocks, ReadPiece};
 use crate::index::SectorCrcs;
@@ -24,6 +28,7 @@ use bytes::Bytes;
 use citius_wire::units::PAGE_BYTES;
 use citius_wire::{BlockId, Failure, FileKey, JournalUsage, Status};
 use futures::future::BoxFuture;
+use segment::Record;
 use std::collections::HashSet;
 use std::fs::{DirBuilder, File};
 use std::io::{self, ErrorKind};
@@ -34,13 +39,13 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use table::{AppendEnd, Table};
 use tokio::runtime::Handle;
-use tokio::sync::{Notify, Semaphore};
+use tokio::sync::{Notify, Semaphore, mpsc};
 
-/// Blocks that are written at the same time. Their syncs share commits of the file system.
+/// Large blocks and patches that are written at the same time. Their syncs share commits of the file system.
 const APPENDS_MAX: usize = 8;
 /// Pause before an acknowledged block is written again.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
-/// The extension of a block's file while it is copied from other workers.
+/// The extension of a block's file while it is copied from other workers, or out of a segment.
 const COPY_EXTENSION: &str = "copy";
 
 /// The journal of a worker.
@@ -50,6 +55,10 @@ pub(crate) struct Journal {
     table: Mutex<Table>,
     append_slots: Semaphore,
     table_changed: Notify,
+    queue: mpsc::UnboundedSender<group_commit::Append>,
+    /// The number of syncs for small blocks.
+    #[cfg(test)]
+    syncs: std::sync::atomic::AtomicUsize,
 }
 
 impl Journal {
@@ -60,17 +69,31 @@ impl Journal {
         DirBuilder::new().recursive(true).mode(0o700).create(&dir)?;
         dir.ancestors().skip(1).take(missing).try_for_each(sync_dir)?;
         let mut table = Table::default();
+        let mut last_segment = 0;
         for entry in std::fs::read_dir(&dir)? {
             let entry = entry?;
             if let Some(block) = entry.file_name().to_str().and_then(parse_name) {
-                table.add_synced(block);
+                table.add_synced(block, None);
+            } else if let Some(number) = entry.file_name().to_str().and_then(segment::parse_name) {
+                last_segment = last_segment.max(number);
+                load_segment(&mut table, &dir, number);
             } else if is_left_by_a_crash(&entry.path())? {
                 drop(std::fs::remove_file(entry.path()));
             }
         }
-        let table = Mutex::new(table);
-        let append_slots = Semaphore::new(APPENDS_MAX);
-        Ok(Arc::new(Self { dir, runtime, table, append_slots, table_changed: Notify::new() }))
+        let (queue, appends) = mpsc::unbounded_channel();
+        let journal = Arc::new(Self {
+            dir,
+            runtime,
+            table: Mutex::new(table),
+            append_slots: Semaphore::new(APPENDS_MAX),
+            table_changed: Notify::new(),
+            queue,
+            #[cfg(test)]
+            syncs: 0.into(),
+        });
+        journal.start(last_segment, appends);
+        Ok(journal)
     }
 
     /// Starts to write a block, unless it is here already. Never blocks. `release` is called when the copy in memory is
@@ -100,18 +123,23 @@ impl Journal {
     }
 
     async fn try_append(self: &Arc<Self>, block: BlockId, content: Arc<SharedBlock>) -> AppendEnd {
-        let _slot = self.append_slots.acquire().await;
+        let is_small = segment::is_small((*content).as_ref().len());
+        let _slot = if is_small { None } else { Some(self.append_slots.acquire().await) };
         if !self.lock().is_appending(block) {
             return AppendEnd::Release;
         }
-        let written = self.blocking(move |journal| journal.write(block, &content)).await;
+        let written = if is_small {
+            self.write_small(block, content).await.map(Some)
+        } else {
+            self.blocking(move |journal| journal.write_large(block, &content)).await.map(|()| None)
+        };
         if let (Err(failure), None) = (&written, self.lock().failure_of(block)) {
             tracing::error!(%block, %failure, "cannot journal a block");
         }
         self.end_append(block, written)
     }
 
-    fn end_append(self: &Arc<Self>, block: BlockId, written: Result<(), Failure>) -> AppendEnd {
+    fn end_append(self: &Arc<Self>, block: BlockId, written: Result<Option<Record>, Failure>) -> AppendEnd {
         let end = self.lock().end_append(block, written);
         if end == AppendEnd::Unlink {
             self.unlink(block.file, HashSet::from([block.index]));
@@ -120,11 +148,15 @@ impl Journal {
         end
     }
 
-    fn write(&self, block: BlockId, content: &SharedBlock) -> Result<(), Failure> {
-        content.verify().map_err(|sector| {
-            let text = format!("sector {sector} of block {} was damaged in memory: write the file again", block.index);
-            Failure::new(Status::Corrupt, text)
-        })?;
+    async fn write_small(&self, block: BlockId, content: Arc<SharedBlock>) -> Result<Record, Failure> {
+        // In this order, the new checksum cannot cover damage that the old ones have missed.
+        let crc = crc32fast::hash((*content).as_ref());
+        verify_memory(block, &content)?;
+        self.append_record(block, crc, content).await
+    }
+
+    fn write_large(&self, block: BlockId, content: &SharedBlock) -> Result<(), Failure> {
+        verify_memory(block, content)?;
         let written = block_file::write(&self.path(block), block, content.as_ref(), content.crcs());
         written.and_then(|()| sync_dir(&self.dir)).map_err(|error| {
             remove_partial(&self.path(block));
@@ -169,6 +201,12 @@ impl Journal {
         if self.has(block) && self.write_step(move |journal| journal.verify(block, length)).await.is_ok() {
             return Ok(());
         }
+        if segment::is_small(length as usize) {
+            let bytes = read(0..length).await?;
+            let record = self.append_record(block, crc32fast::hash(&bytes), Arc::new(bytes)).await?;
+            self.lock().add_synced(block, Some(record));
+            return Ok(());
+        }
         let temporary = self.path(block).with_extension(COPY_EXTENSION);
         let copied = async {
             let path = temporary.clone();
@@ -193,7 +231,7 @@ impl Journal {
         };
         let result = copied.await;
         match result {
-            Ok(()) => self.lock().add_synced(block),
+            Ok(()) => self.lock().add_synced(block, None),
             Err(_) => drop(tokio::fs::remove_file(temporary).await),
         }
         result
@@ -201,8 +239,9 @@ impl Journal {
 
     /// Reads a whole block and syncs it. A crash may have torn its file, or left it in the page cache.
     fn verify(&self, block: BlockId, length: u32) -> io::Result<()> {
-        let path = self.path(block);
-        pieces(length).try_for_each(|piece| block_file::read(&path, block, length, piece).map(drop))?;
+        pieces(length).try_for_each(|piece| self.read_verified(block, length, piece).map(drop))?;
+        let record = self.lock().record_of(block);
+        let path = record.map_or_else(|| self.path(block), |record| segment::path(&self.dir, record.segment));
         File::open(path)?.sync_data()?;
         sync_dir(&self.dir)
     }
@@ -239,17 +278,31 @@ impl Journal {
     /// `NotFound`; `Corrupt`; `Unavailable` for other errors of the disk.
     async fn read_block(self: &Arc<Self>, block: BlockId, length: u32, range: Range<u32>) -> Result<Bytes, Failure> {
         self.blocking(move |journal| {
-            let path = journal.path(block);
-            block_file::read(&path, block, length, range).map(Bytes::from).map_err(|error| {
+            journal.read_verified(block, length, range).map(Bytes::from).map_err(|error| {
                 let status = match error.kind() {
                     ErrorKind::NotFound => Status::NotFound,
                     ErrorKind::InvalidData | ErrorKind::UnexpectedEof => Status::Corrupt,
                     _ => Status::Unavailable,
                 };
-                Failure::new(status, format!("cannot read the journal file {}: {error}", path.display()))
+                Failure::new(status, format!("cannot read block {block} in {}: {error}", journal.dir.display()))
             })
         })
         .await
+    }
+
+    fn read_verified(&self, block: BlockId, length: u32, range: Range<u32>) -> io::Result<Vec<u8>> {
+        let Some(record) = self.lock().record_of(block) else {
+            return block_file::read(&self.path(block), block, length, range);
+        };
+        match segment::read(&self.dir, block, record) {
+            Ok(bytes) => match bytes.get(range.start as usize..range.end as usize) {
+                Some(part) if record.length == length => Ok(part.to_vec()),
+                _ => Err(io::Error::new(ErrorKind::InvalidData, "the block has another length")),
+            },
+            // The block was removed during the read, so a hole in its place is no damage.
+            Err(_) if !self.lock().is_synced(block) => Err(ErrorKind::NotFound.into()),
+            Err(error) => Err(error),
+        }
     }
 
     fn unlink(self: &Arc<Self>, file: FileKey, indexes: HashSet<u32>) {
@@ -272,7 +325,7 @@ impl Journal {
     ) -> Result<T, Failure> {
         let journal = Arc::clone(self);
         let joined = self.runtime.spawn_blocking(move || work(&journal)).await;
-        joined.map_err(|_| Failure::new(Status::Unavailable, "the worker is stopping"))?
+        joined.map_err(|_| stopping())?
     }
 
     fn path(&self, block: BlockId) -> PathBuf {
@@ -316,6 +369,36 @@ impl JournaledBlocks for Arc<Journal> {
     fn copy<'a>(&'a self, block: BlockId, length: u32, read: &'a ReadPiece<'a>) -> BoxFuture<'a, Result<(), Failure>> {
         Box::pin(self.copy_block(block, length, read))
     }
+}
+
+/// Adds the records of an earlier run to the table. A retry or a copy may have written a block twice, and a crash may
+/// have torn either record.
+fn load_segment(table: &mut Table, dir: &Path, number: u64) {
+    table.space.hold(number);
+    let scanned = segment::scan(dir, number, |block, record| {
+        table.space.hold(number);
+        if table.is_synced(block) && segment::read(dir, block, record).is_err() {
+            table.space.release(number, record.range());
+        } else {
+            table.add_synced(block, Some(record));
+        }
+    });
+    match scanned {
+        Ok(()) => table.space.release(number, 0..0),
+        // The hold stays, because the next start may find records that this one could not read.
+        Err(error) => tracing::error!(segment = number, %error, "cannot read all of a segment of the journal"),
+    }
+}
+
+fn verify_memory(block: BlockId, content: &SharedBlock) -> Result<(), Failure> {
+    content.verify().map_err(|sector| {
+        let text = format!("sector {sector} of block {} was damaged in memory: write the file again", block.index);
+        Failure::new(Status::Corrupt, text)
+    })
+}
+
+fn stopping() -> Failure {
+    Failure::new(Status::Unavailable, "the worker is stopping")
 }
 
 fn parse_name(name: &str) -> Option<BlockId> {

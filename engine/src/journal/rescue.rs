@@ -1,6 +1,7 @@
 //! Extracts the unpersisted files from workers' journals into plain files, without a running worker or master. This is
 //! the last resort when the master's log, which has the names of these files, is lost.
 
+use super::segment::{self, Record};
 use super::{block_file, parse_name};
 use citius_wire::{BlockId, FileKey};
 use std::collections::BTreeMap;
@@ -21,29 +22,46 @@ pub struct RescuedFile {
     pub has_gap: bool,
 }
 
+/// A block's own file, or the folder of the segment with its record.
+type Location = (PathBuf, Option<Record>);
+
 /// Reassembles files from the verified blocks in the `journals` directories, and writes them into the directory `to`,
 /// named after their internal keys. This call blocks.
 ///
 /// # Errors
-/// If a journal cannot be listed, or a copy cannot be written.
+/// If a journal cannot be listed, or a copy cannot be written. If a segment cannot be read, after the rest is copied.
 pub fn rescue_journals(journals: &[PathBuf], to: &Path) -> io::Result<Vec<RescuedFile>> {
-    let mut files: BTreeMap<FileKey, BTreeMap<u32, Vec<PathBuf>>> = BTreeMap::new();
+    let mut files: BTreeMap<FileKey, BTreeMap<u32, Vec<Location>>> = BTreeMap::new();
     // Also search one level down, because a journal folder has a subfolder for each worker id.
     let mut paths = list(journals)?;
     paths.extend(list(&paths.iter().filter(|path| path.is_dir()).cloned().collect::<Vec<_>>())?);
-    for path in paths {
-        if let Some(block) = path.file_name().and_then(|name| parse_name(name.to_str()?)) {
-            files.entry(block.file).or_default().entry(block.index).or_default().push(path);
+    let mut add = |block: BlockId, at| files.entry(block.file).or_default().entry(block.index).or_default().push(at);
+    let mut scanned = Ok(());
+    for path in &paths {
+        let (Some(dir), Some(name)) = (path.parent(), path.file_name().and_then(|name| name.to_str())) else {
+            continue;
+        };
+        if let Some(block) = parse_name(name) {
+            add(block, (path.clone(), None));
+        } else if let Some(number) = segment::parse_name(name)
+            && let Err(error) = segment::scan(dir, number, |block, record| add(block, (dir.to_owned(), Some(record))))
+            && error.kind() != io::ErrorKind::NotFound
+        {
+            let text = format!("all that is readable was copied, but {} may hold more: {error}", path.display());
+            scanned = Err(io::Error::new(error.kind(), text));
         }
     }
-    let rescue = |(file, blocks): (FileKey, BTreeMap<u32, Vec<PathBuf>>)| {
+    let rescue = |(file, blocks): (FileKey, BTreeMap<u32, Vec<Location>>)| {
         let mut rescued = RescuedFile { path: to.join(file.to_string()), length: 0, has_gap: false };
         let mut copy = File::options().write(true).create_new(true).mode(0o600).open(&rescued.path)?;
-        for (index, paths) in (0..).zip(blocks.values()) {
-            // `index` counts 0, 1, 2 and so on, and `read_whole` compares it with the index in the block's footer. So
+        for (index, locations) in (0..).zip(blocks.values()) {
+            // `index` counts 0, 1, 2 and so on, and a read compares it with the index that is stored with the block. So
             // if a block is missing from the journals, the read of the next block fails, and the gap is noticed.
-            let read = |path: &PathBuf| block_file::read_whole(path, BlockId { file, index }).ok();
-            let Some(bytes) = paths.iter().find_map(read) else {
+            let read = |(path, record): &Location| match record {
+                Some(record) => segment::read(path, BlockId { file, index }, *record).ok(),
+                None => block_file::read_whole(path, BlockId { file, index }).ok(),
+            };
+            let Some(bytes) = locations.iter().find_map(read) else {
                 rescued.has_gap = true;
                 break;
             };
@@ -55,7 +73,7 @@ pub fn rescue_journals(journals: &[PathBuf], to: &Path) -> io::Result<Vec<Rescue
     };
     let rescued = files.into_iter().map(rescue).collect::<io::Result<_>>()?;
     super::sync_dir(to)?;
-    Ok(rescued)
+    scanned.map(|()| rescued)
 }
 
 fn list(folders: &[PathBuf]) -> io::Result<Vec<PathBuf>> {

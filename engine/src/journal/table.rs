@@ -5,12 +5,14 @@
 //! below, and only while no acknowledged block is failing to be written. Otherwise the commit waits until its blocks
 //! are on the disk.
 
+use super::segment::Record;
 use citius_wire::{BlockId, Failure, FileKey, JournalUsage, Status};
 use std::collections::{HashMap, HashSet};
+use std::ops::Range;
 
 /// Limit for the acknowledged bytes that are not synced: about what a common disk writes in a second.
 const UNSYNCED_BYTES_MAX: u64 = 256 << 20;
-/// Limit for the number of acknowledged blocks that are not synced. Each block costs one sync.
+/// Limit for the number of acknowledged blocks that are not synced. Each large block costs one sync.
 const UNSYNCED_BLOCKS_MAX: usize = 1024;
 
 #[derive(Default)]
@@ -20,12 +22,13 @@ pub(super) struct Table {
     unsynced: HashMap<BlockId, Unsynced>,
     /// Whether the worker is stopping, so that every commit must wait for its sync.
     is_closed: bool,
+    pub(super) space: Space,
 }
 
 #[derive(Default)]
 struct JournaledFile {
-    /// Indexes of the blocks that are on the disk.
-    synced: HashSet<u32>,
+    /// The blocks that are on the disk, by index. A block without a record has a file of its own.
+    synced: HashMap<u32, Option<Record>>,
     /// The number of bytes being written to the disk for each block in progress, by block index.
     appending: HashMap<u32, u64>,
     /// Whether the writer may have been told that the file is safe.
@@ -46,7 +49,7 @@ pub(super) enum AppendEnd {
     /// The block's memory may be freed. Either the block is on the disk, or the append failed before it was
     /// acknowledged and the client will get the error.
     Release,
-    /// The block must be removed, because its file was persisted or deleted meanwhile.
+    /// The block's own file must be removed, because the user's file was persisted or deleted meanwhile.
     Unlink,
     /// The append failed, but the block is already acknowledged. It stays in memory and is written again.
     Retry,
@@ -58,7 +61,11 @@ impl Table {
     }
 
     pub(super) fn is_synced(&self, block: BlockId) -> bool {
-        self.files.get(&block.file).is_some_and(|file| file.synced.contains(&block.index))
+        self.files.get(&block.file).is_some_and(|file| file.synced.contains_key(&block.index))
+    }
+
+    pub(super) fn record_of(&self, block: BlockId) -> Option<Record> {
+        *self.files.get(&block.file)?.synced.get(&block.index)?
     }
 
     pub(super) fn is_appending(&self, block: BlockId) -> bool {
@@ -70,8 +77,10 @@ impl Table {
         self.unsynced.get(&block)?.failure.as_ref()
     }
 
-    pub(super) fn add_synced(&mut self, block: BlockId) {
-        self.files.entry(block.file).or_default().synced.insert(block.index);
+    /// Records where a block is, and releases the record that held it before.
+    pub(super) fn add_synced(&mut self, block: BlockId, record: Option<Record>) {
+        let old = self.files.entry(block.file).or_default().synced.insert(block.index, record);
+        self.space.release_record(old.flatten());
     }
 
     /// Records that an append begins, and returns whether the block is new. Fails if an earlier block of the file has
@@ -81,16 +90,19 @@ impl Table {
         if let Some(failure) = &file.failure {
             return Err(failure.clone());
         }
-        Ok(!file.synced.contains(&block.index) && file.appending.insert(block.index, bytes).is_none())
+        Ok(!file.synced.contains_key(&block.index) && file.appending.insert(block.index, bytes).is_none())
     }
 
-    pub(super) fn end_append(&mut self, block: BlockId, written: Result<(), Failure>) -> AppendEnd {
+    pub(super) fn end_append(&mut self, block: BlockId, written: Result<Option<Record>, Failure>) -> AppendEnd {
         let Some(file) = self.files.get_mut(&block.file).filter(|file| file.appending.contains_key(&block.index))
         else {
-            return AppendEnd::Unlink;
+            let Ok(Some(record)) = written else { return AppendEnd::Unlink };
+            self.space.release(record.segment, record.range());
+            return AppendEnd::Release;
         };
         match (written, self.unsynced.get_mut(&block)) {
-            (Ok(()), _) => drop(file.synced.insert(block.index)),
+            // `begin_append` has seen no earlier record, but a copy may have added one since.
+            (Ok(record), _) => self.space.release_record(file.synced.insert(block.index, record).flatten()),
             (Err(failure), Some(unsynced)) => {
                 unsynced.failure = Some(failure);
                 return AppendEnd::Retry;
@@ -131,13 +143,14 @@ impl Table {
         Some(Ok(()))
     }
 
-    /// Forgets a file. Returns the indexes of its blocks on the disk.
+    /// Forgets a file, and releases its records. Returns the indexes of its blocks that have files of their own.
     pub(super) fn remove(&mut self, key: FileKey) -> HashSet<u32> {
         let file = self.files.remove(&key).unwrap_or_default();
         for index in file.appending.into_keys() {
             self.unsynced.remove(&BlockId { file: key, index });
         }
-        file.synced
+        file.synced.values().for_each(|record| self.space.release_record(*record));
+        file.synced.into_iter().filter_map(|(index, record)| record.is_none().then_some(index)).collect()
     }
 
     /// Makes all further commits wait for their sync.
@@ -150,6 +163,59 @@ impl Table {
             unsynced_bytes: self.unsynced.values().map(|block| block.bytes).sum(),
             failure: self.unsynced.values().find_map(|block| block.failure.clone()),
         }
+    }
+}
+
+/// Decides which parts of the segments can be freed.
+#[derive(Default)]
+pub(super) struct Space(HashMap<u64, SegmentUse>);
+
+#[derive(Default)]
+struct SegmentUse {
+    /// One for each record that is needed, and one while the segment is written or scanned.
+    holds: usize,
+    released: Vec<Range<u64>>,
+}
+
+/// The part of a segment that can be freed.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Garbage {
+    Segment,
+    /// Holes in these ranges keep a long-lived block from pinning its neighbours, with their space and their content.
+    Ranges(Vec<Range<u64>>),
+}
+
+impl Space {
+    pub(super) fn hold(&mut self, segment: u64) {
+        self.0.entry(segment).or_default().holds += 1;
+    }
+
+    /// Ends a hold. Nothing may read or write `range` again.
+    pub(super) fn release(&mut self, segment: u64, range: Range<u64>) {
+        let used = self.0.get_mut(&segment).expect("each release follows a hold");
+        used.holds -= 1;
+        if !range.is_empty() {
+            used.released.push(range);
+        }
+    }
+
+    fn release_record(&mut self, record: Option<Record>) {
+        if let Some(record) = record {
+            self.release(record.segment, record.range());
+        }
+    }
+
+    /// Returns what was released since the last call, by segment. Adjacent ranges are joined.
+    pub(super) fn take_garbage(&mut self) -> Vec<(u64, Garbage)> {
+        let unused = self.0.extract_if(|_, used| used.holds == 0);
+        let mut garbage: Vec<_> = unused.map(|(segment, _)| (segment, Garbage::Segment)).collect();
+        for (segment, used) in self.0.iter_mut().filter(|(_, used)| !used.released.is_empty()) {
+            let mut ranges = std::mem::take(&mut used.released);
+            ranges.sort_unstable_by_key(|range| range.start);
+            let runs = ranges.chunk_by(|one, next| one.end == next.start);
+            garbage.push((*segment, Garbage::Ranges(runs.map(|run| run[0].start..run[run.len() - 1].end).collect())));
+        }
+        garbage
     }
 }
 
@@ -175,7 +241,7 @@ mod tests {
             table.begin_append(block, 5).unwrap();
             table.is_closed = !must_sync;
             assert_eq!(table.commit(block.file, must_sync), None);
-            assert_eq!(table.end_append(block, Ok(())), AppendEnd::Release);
+            assert_eq!(table.end_append(block, Ok(None)), AppendEnd::Release);
             assert_eq!(table.commit(block.file, must_sync), Some(Ok(())));
         }
     }
@@ -188,9 +254,28 @@ mod tests {
             assert_eq!(table.commit(block(1, 0).file, false), Some(Ok(())), "a repeated commit needs no room");
             assert_eq!(write(&mut table, 2, 1, 1), None);
             assert_eq!(table.usage().unsynced_bytes, blocks as u64 * bytes);
-            table.end_append(block(1, 0), Ok(()));
+            table.end_append(block(1, 0), Ok(None));
             assert_eq!(table.commit(block(2, 0).file, false), Some(Ok(())));
         }
+    }
+
+    #[test]
+    fn records_of_removed_files_become_holes_and_the_last_one_frees_the_segment() {
+        let mut table = Table::default();
+        for file in 0..5 {
+            table.begin_append(block(file, 0), 5).unwrap();
+            table.space.hold(7);
+        }
+        table.remove(block(1, 0).file);
+        for file in 0..5 {
+            let record = Record { segment: 7, offset: u64::from(file) * 4096, length: 5 };
+            assert_eq!(table.end_append(block(file, 0), Ok(Some(record))), AppendEnd::Release);
+        }
+        assert!([3, 0].iter().all(|file| table.remove(block(*file, 0).file).is_empty()));
+        assert_eq!(table.space.take_garbage(), [(7, Garbage::Ranges(vec![0..8192, 12_288..16_384]))]);
+        assert_eq!(table.space.take_garbage(), []);
+        assert!([2, 4].iter().all(|file| table.remove(block(*file, 0).file).is_empty()));
+        assert_eq!(table.space.take_garbage(), [(7, Garbage::Segment)]);
     }
 
     #[test]
@@ -207,6 +292,6 @@ mod tests {
 
         table.remove(block(1, 0).file);
         assert_eq!(table.usage(), JournalUsage::default());
-        assert_eq!(table.end_append(block(1, 0), Ok(())), AppendEnd::Unlink);
+        assert_eq!(table.end_append(block(1, 0), Ok(None)), AppendEnd::Unlink);
     }
 }

@@ -68,7 +68,7 @@ pub(crate) use handles::{AttachedFile, BlockRange, Handles};
 pub(crate) use inboxes::Inboxes;
 pub(crate) use message::{ShardInbox, ShardMessage};
 pub(crate) use read::WarmRead;
-pub(crate) use shared_block::SharedBlock;
+pub(crate) use shared_block::{SharedBlock, SharedBlocks};
 pub(crate) use shared_cache::SharedCache;
 pub(crate) use write::keeps_blocks;
 
@@ -91,7 +91,7 @@ use files::OpenFiles;
 use futures::FutureExt;
 use in_flight::InFlight;
 use kept::KeptBlocks;
-use shared_block::{SHARED_BLOCKS_MAX, SharedBlocks};
+use shared_block::SHARED_BLOCKS_MAX;
 use std::cell::{Cell, OnceCell, RefCell};
 use std::io;
 use std::os::fd::OwnedFd;
