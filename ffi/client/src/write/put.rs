@@ -11,6 +11,8 @@ use crate::write::publisher::with_doubt;
 use crate::write::replication;
 use citius_rpc::{Deadline, Fault, Usage, race};
 use citius_wire::{Closing, Owner, Published, Put, WriteType};
+use futures::future::try_join_all;
+use std::iter::repeat_n;
 
 /// Sends a small file to the workers that its write type requires. If a worker also wrote the file to its under-store,
 /// the reply has the `FileKey` of that stored version.
@@ -24,14 +26,21 @@ pub(super) async fn put(target: Target<'_>, content: Vec<u8>, closing: Closing) 
     };
     let incarnation = |holder: Owner| routes.ring().members[holder.member].incarnation;
     let capability = created.capability.clone();
-    let mut request = Put { capability, incarnation: incarnation(owner), must_sync: false, content, closing };
-    let mut published = Published::of(created.file);
-    for (holder, must_sync) in holders {
-        (request.incarnation, request.must_sync) = (incarnation(holder), must_sync);
-        published = put_at(target, holder, &request).await?;
-        add(&client.stats.frame_write_bytes, request.content.len() as u64);
-    }
-    Ok(published)
+    let request = Put { capability, incarnation: incarnation(owner), must_sync: false, content, closing };
+    // All holders get the file at once. The order of `replication::holders` is for open blocks, which keep their memory
+    // on one worker while their writer waits for another. A put cannot deadlock in that way: a worker that has found
+    // memory for it seals and journals the block, and may then evict it, whatever happens on the other holder.
+    let requests = repeat_n(request, holders.len());
+    let puts = holders.into_iter().zip(requests).map(|((holder, must_sync), request)| {
+        let request = Put { incarnation: incarnation(holder), must_sync, ..request };
+        async move {
+            let published = put_at(target, holder, &request).await?;
+            add(&client.stats.frame_write_bytes, request.content.len() as u64);
+            Ok::<_, Error>(published)
+        }
+    });
+    let puts: Vec<_> = puts.collect();
+    Ok(try_join_all(puts).await?.pop().unwrap_or_else(|| Published::of(created.file)))
 }
 
 async fn put_at(target: Target<'_>, holder: Owner, request: &Put) -> Result<Published, Error> {
