@@ -50,11 +50,15 @@ impl Client {
 
     /// The same for a kind of program that the master treats differently.
     pub(crate) async fn connect_as(program: Config, timeout: Duration) -> Client {
+        Self::connect_to(|| Endpoint::new(cluster().master_addresses(), TOKEN.for_clients()), program, timeout).await
+    }
+
+    /// The same with other masters or another token. Each attempt calls `endpoint`, because masters may be added.
+    pub(crate) async fn connect_to(endpoint: impl Fn() -> Endpoint, program: Config, timeout: Duration) -> Client {
         let config =
             Config { timeout, transfer_timeout: timeout, local: Local::Never, runtime: &SimulatedRuntime, ..program };
         loop {
-            let endpoint = Endpoint::new(cluster().master_addresses(), TOKEN.for_clients());
-            match AsyncClient::connect(endpoint, config.clone()).await {
+            match AsyncClient::connect(endpoint(), config.clone()).await {
                 Ok(client) => return Client(client),
                 Err(_) => sleep_ms(100..300).await,
             }

@@ -20,7 +20,7 @@ use crate::network::{self, Machine, Network};
 use crate::socket::{Connection, close_connections_of};
 use crate::store::Store;
 use crate::worker::Worker;
-use crate::{Bug, Options, Scenario, Violation, endpoint, mount};
+use crate::{Bug, Options, Scenario, Violation, endpoint, mount, other_cluster};
 
 pub(crate) const TOKEN: Token = Token([7; 32]);
 const MEMBERSHIP_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(2);
@@ -96,12 +96,16 @@ impl Cluster {
             options,
             has_broken_clocks: options.scenario == Scenario::Random && chance(10),
             has_single_puts: (options.scenario == Scenario::RepeatedPut
-                || options.scenario.has_random_faults() && chance(50))
+                || (options.scenario.has_random_faults() || options.scenario == Scenario::SharedStore) && chance(50))
                 && has_all_clocks,
             has_large_files: options.scenario == Scenario::Random && chance(15),
             folder,
             snapshot_log_bytes: if is_scale { u64::MAX } else { choose(&[1000, 3000, u64::MAX]) },
-            sync_interval_ms: if is_scale { 30_000 } else { choose(&[0, 30_000, 30_000]) },
+            sync_interval_ms: match options.scenario {
+                Scenario::Scale => 30_000,
+                Scenario::SharedStore => choose(&[0, 1000, 5000, 30_000]),
+                _ => choose(&[0, 30_000, 30_000]),
+            },
             store_retries_max: choose(&[0, 2]),
             network: Mutex::default(),
             store: Mutex::default(),
@@ -158,7 +162,7 @@ impl Cluster {
                 process.spawn(Box::pin(run.map(move |ended| ended.unwrap_or_else(|error| stopped(error.to_string())))));
             }
             Machine::Worker(number) => {
-                let start = Worker::start(number, self.workers.lock()[number].journal.clone());
+                let start = Worker::start(machine, self.workers.lock()[number].journal.clone());
                 process.spawn(Box::pin(start.map(move |started| match started {
                     Ok(worker) => cluster().workers.lock()[number].worker = Some(worker),
                     Err(error) => stopped(error.to_string()),
@@ -166,7 +170,7 @@ impl Cluster {
             }
             Machine::Mount(host) => process.spawn(Box::pin(mount::serve(host))),
             Machine::Endpoint(host) => process.spawn(Box::pin(endpoint::start(host))),
-            Machine::Client(_) | Machine::Operator => {}
+            Machine::Client(_) | Machine::OtherMaster | Machine::OtherWorker | Machine::Operator => {}
         }
         process
     }
@@ -200,7 +204,7 @@ impl Cluster {
                 event("endpoint crash", format_args!("{machine}"));
                 process.enter(|| endpoint::stop(host));
             }
-            Machine::Client(_) | Machine::Operator => {}
+            Machine::Client(_) | Machine::OtherMaster | Machine::OtherWorker | Machine::Operator => {}
         }
     }
 
@@ -225,6 +229,7 @@ impl Cluster {
     pub(crate) fn accept(&self, machine: Machine, connection: Connection) -> Option<()> {
         let serve = match machine {
             Machine::Master(host) => self.hosts.lock()[host].master.as_ref()?.serve(connection).map(drop).boxed(),
+            Machine::OtherMaster | Machine::OtherWorker => other_cluster::serve(machine, connection)?,
             _ => self.worker(machine)?.serve(connection).boxed(),
         };
         self.process(machine).map(|process| process.spawn(serve))

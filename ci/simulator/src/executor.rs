@@ -260,7 +260,7 @@ impl Process {
             executor.processes.push(state);
             Process(executor.processes.len() - 1)
         });
-        if matches!(machine, Machine::Master(_) | Machine::Worker(_) | Machine::Endpoint(_)) {
+        if !matches!(machine, Machine::Client(_) | Machine::Mount(_) | Machine::Operator) {
             let runtime = Rc::new(process.enter(TokioRuntime::new));
             with(|executor| executor.processes[process.0].tokio = Some((runtime, executor.tasks.len())));
             process.spawn(Box::pin(drive_tokio()));

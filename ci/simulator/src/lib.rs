@@ -12,6 +12,8 @@
 //!  mount/: programs ──▶ a kernel ──▶ citius-mount ──┬──▶ citius-client, as above
 //!  endpoint: programs ──▶ the calls of citius-s3 ───┘
 //!
+//!  other_cluster: one more master and worker, which share only the store with those above
+//!
 //!  executor, tokio_runtime, system: every task, every clock and every random number, on one thread
 //! ```
 //! The crates named citius-* are the real ones.
@@ -30,6 +32,7 @@ mod master;
 mod model;
 mod mount;
 mod network;
+mod other_cluster;
 mod races;
 mod report;
 mod scale;
@@ -78,6 +81,9 @@ pub enum Scenario {
     Mounts,
     /// The same with `--write-back`; the histories with the faults of `random` also have a mount that falls silent
     WriteBack,
+    /// Mounts of all write types, another program and a second cluster change the same names, while the store refuses,
+    /// delays and throttles
+    SharedStore,
     /// Conditional and multipart puts through two S3 endpoints, under the faults of `random`
     Endpoints,
     /// Programs store and load pages in a small scratch directory, under the faults of `random`

@@ -58,7 +58,7 @@ pub(crate) async fn run(host: usize, stores: Stores) -> Result<(), citius_contro
     Ok(())
 }
 
-fn master_config() -> MasterConfig {
+pub(crate) fn master_config() -> MasterConfig {
     // No file can be made in this home. The master only warns that it cannot record its address.
     let mut config = MasterConfig::new("/dev/null", TOKEN);
     let sync_interval_ms = Some(cluster().sync_interval_ms);

@@ -24,6 +24,10 @@ pub(crate) enum Machine {
     /// The server of a mount. Its kernel and its programs outlive it.
     Mount(usize),
     Endpoint(usize),
+    /// The only master of a second cluster on the same store.
+    OtherMaster,
+    /// The only worker of that cluster.
+    OtherWorker,
     /// It forms the cluster, injects the faults and checks the result.
     Operator,
 }
@@ -35,6 +39,11 @@ impl Machine {
 
     /// The inverse of [`Machine::address`], for servers.
     pub(crate) fn at(address: &str) -> Machine {
+        if let Some(other) =
+            [Machine::OtherMaster, Machine::OtherWorker].into_iter().find(|other| other.address() == address)
+        {
+            return other;
+        }
         let number =
             address.split(['-', ':']).nth(1).and_then(|digits| digits.parse().ok()).expect("an address has a number");
         if address.starts_with("master") { Machine::Master(number) } else { Machine::Worker(number) }
@@ -49,6 +58,8 @@ impl fmt::Display for Machine {
             Machine::Client(host) => write!(f, "client-{host}"),
             Machine::Mount(host) => write!(f, "mount-{host}"),
             Machine::Endpoint(host) => write!(f, "endpoint-{host}"),
+            Machine::OtherMaster => f.write_str("other-master"),
+            Machine::OtherWorker => f.write_str("other-worker"),
             Machine::Operator => f.write_str("operator"),
         }
     }

@@ -43,6 +43,8 @@ pub enum Violation {
     LostUpdate(String),
     /// In the end the under-store does not hold exactly the persisted files of the namespace.
     StoreDiffers(String),
+    /// A rule for changes in a store that others write too is broken. `mount/shared/rules.rs` has the rules.
+    BrokenRule(String),
     /// A process panicked, failed, or could not start.
     Stopped(String),
     /// The cluster did not recover after the faults had ended.
@@ -61,6 +63,7 @@ impl fmt::Display for Violation {
             Self::WrongAnswer(details) => write!(f, "a program got a wrong answer: {details}"),
             Self::LostUpdate(details) => write!(f, "a lock did not order the changes of its file: {details}"),
             Self::StoreDiffers(details) => write!(f, "the under-store differs from the namespace: {details}"),
+            Self::BrokenRule(details) => write!(f, "a rule of writes is broken: {details}"),
             Self::Stopped(details) => write!(f, "a process stopped: {details}"),
             Self::Stuck => f.write_str("the cluster did not recover after the faults had ended"),
         }

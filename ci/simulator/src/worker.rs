@@ -37,8 +37,11 @@ pub(crate) struct Worker {
 
 impl Worker {
     /// Starts a worker, and returns when it has registered.
-    pub(crate) async fn start(number: usize, journal: Journal) -> citius_engine::Result<Arc<Worker>> {
-        let machine = Machine::Worker(number);
+    pub(crate) async fn start(machine: Machine, journal: Journal) -> citius_engine::Result<Arc<Worker>> {
+        let (number, master) = match machine {
+            Machine::Worker(number) => (number, cluster().master_addresses()),
+            _ => (0, Machine::OtherMaster.address()),
+        };
         let memory = Memory::default();
         let member = Member {
             worker: WorkerId(number as u64 + 1),
@@ -52,7 +55,7 @@ impl Worker {
         };
         let config = AgentConfig {
             member: member.clone(),
-            master: cluster().master_addresses(),
+            master,
             token: TOKEN,
             under_stores: store::REGISTRY,
             network: &SimulatedRuntime,

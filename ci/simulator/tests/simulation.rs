@@ -113,6 +113,12 @@ fn mounts_with_write_back_lose_nothing_and_keep_their_order_also_if_they_fall_si
 }
 
 #[test]
+fn writes_keep_their_rules_in_a_store_that_others_write_too() {
+    let expected = ["attributes compared", "conflict file", "store request denied", "store request throttled"];
+    check_histories(Scenario::SharedStore, INTERFACE_SEEDS, &expected);
+}
+
+#[test]
 fn the_conditions_of_endpoints_are_atomic() {
     check_histories(Scenario::Endpoints, INTERFACE_SEEDS, EXPECTED_EVENTS_OF_ENDPOINTS);
 }

@@ -10,7 +10,7 @@ use std::os::fd::BorrowedFd;
 use std::sync::LazyLock;
 use std::time::Duration;
 
-use citius_client::{NamespacePath, WriteType};
+use citius_client::{Endpoint, NamespacePath, WriteType};
 use citius_mount::{Accounts, BackingFiles, BackingId, Call, Config, SpoolSpace, Vfs};
 use futures::channel::mpsc;
 use futures::future::BoxFuture;
@@ -20,20 +20,28 @@ use rustix::fs::{MemfdFlags, memfd_create};
 use tokio::sync::Notify;
 
 use super::system_calls::Inodes;
-use super::{HOSTS, PREFIX, Result, writes_back};
-use crate::Bug;
+use super::{HOSTS, PREFIX, Result, shared, writes_back};
 use crate::client::Client;
-use crate::cluster::cluster;
+use crate::cluster::{TOKEN, cluster};
 use crate::executor::{Process, WORLD, chance, choose, event, sleep_ms, spawn};
 use crate::network::Machine;
 use crate::scenario::LONG_TIMEOUT;
+use crate::{Bug, Scenario};
 
 const SPOOL_BYTES: u64 = 1 << 20;
+
+/// The flags with which a host has mounted.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Settings {
+    pub(super) write_type: WriteType,
+    pub(super) writes_back: bool,
+    pub(super) is_of_other_cluster: bool,
+}
 
 /// The simulated kernel of one host, whose queue of calls outlives the mount's servers.
 pub(super) struct Kernel {
     host: usize,
-    write_type: WriteType,
+    pub(super) settings: Settings,
     saved_nodes: File,
     queue: Mutex<Queue>,
     has_calls: Notify,
@@ -82,20 +90,41 @@ pub(super) enum Kind {
     Mkdir,
     Exchange,
     Link,
+    Symlink,
     Unlink,
     Rename,
 }
 
 pub(super) fn kernel(host: usize) -> &'static Kernel {
-    static KERNELS: LazyLock<[Kernel; HOSTS]> = LazyLock::new(|| std::array::from_fn(Kernel::new));
+    static KERNELS: LazyLock<Vec<Kernel>> = LazyLock::new(|| {
+        let settings = match cluster().options.scenario {
+            Scenario::SharedStore => shared::settings().to_vec(),
+            _ => (0..HOSTS).map(|_| Settings::random()).collect(),
+        };
+        settings.into_iter().enumerate().map(|(host, settings)| Kernel::new(host, settings)).collect()
+    });
     &KERNELS[host]
 }
 
+impl Settings {
+    fn random() -> Settings {
+        let write_type = choose(&[WriteType::CacheThrough, WriteType::CacheThrough, WriteType::AsyncThrough]);
+        let write_type = if writes_back() { WriteType::AsyncThrough } else { write_type };
+        Settings { write_type, writes_back: writes_back(), is_of_other_cluster: false }
+    }
+
+    pub(super) fn endpoint(self) -> Endpoint {
+        let masters =
+            if self.is_of_other_cluster { Machine::OtherMaster.address() } else { cluster().master_addresses() };
+        Endpoint::new(masters, TOKEN.for_clients())
+    }
+}
+
 impl Kernel {
-    fn new(host: usize) -> Kernel {
+    fn new(host: usize, settings: Settings) -> Kernel {
         Kernel {
             host,
-            write_type: choose(&[WriteType::CacheThrough, WriteType::CacheThrough, WriteType::AsyncThrough]),
+            settings,
             saved_nodes: memfd_create("nodes", MemfdFlags::CLOEXEC).expect("there is memory for a file").into(),
             queue: Mutex::default(),
             has_calls: Notify::new(),
@@ -176,9 +205,9 @@ impl Kernel {
         let spool = SpoolSpace::new(cluster().folder.clone(), Some(SPOOL_BYTES));
         Config {
             root: NamespacePath::parse(&format!("/{PREFIX}")).expect("the path is valid"),
-            write_type: if writes_back() { WriteType::AsyncThrough } else { self.write_type },
+            write_type: self.settings.write_type,
             holds_back_temporary: true,
-            writes_back: writes_back(),
+            writes_back: self.settings.writes_back,
             spool: spool.saving_in(&drafts).expect("the folder of the history can be written"),
             users: Box::new(OnlyRoot),
             groups: Box::new(OnlyRoot),
@@ -195,7 +224,8 @@ pub(crate) async fn serve(host: usize) {
     let kernel = kernel(host);
     let config = kernel.config();
     let program = citius_client::Config { interface: citius_wire::MOUNT_INTERFACE, ..Default::default() };
-    let client = Client::connect_as(program.for_mount(config.write_type), LONG_TIMEOUT).await.0;
+    let client =
+        Client::connect_to(|| kernel.settings.endpoint(), program.for_mount(config.write_type), LONG_TIMEOUT).await.0;
     let saved_nodes = kernel.saved_nodes.try_clone().expect("a descriptor is free");
     let vfs = Vfs::new(client, config, saved_nodes).expect("the saved nodes can be read");
     if vfs.is_taken_over() {

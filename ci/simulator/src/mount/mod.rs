@@ -4,6 +4,7 @@
 //! - `kernel` has the FUSE request queue, which outlives the servers, and the main loop of a server.
 //! - `system_calls` translates system calls into FUSE requests, with the locking that Linux does.
 //! - `log`, `counter`, `claims`, `tree` and `unpacking` are workloads. Each checks some guarantees of docs/mount.md.
+//! - `shared` is a scenario of its own, in which others write to the store too.
 //!
 //! In a *calm* run, faults hit only the FUSE servers, so no call may fail. In other runs a call may fail with an error
 //! that docs/mount.md lists, and may or may not take effect. If such a run uses write-back, its only workload is
@@ -13,6 +14,7 @@ mod claims;
 mod counter;
 mod kernel;
 mod log;
+pub(crate) mod shared;
 mod system_calls;
 mod tree;
 mod unpacking;

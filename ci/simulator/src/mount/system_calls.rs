@@ -2,9 +2,10 @@
 //!
 //! As in Linux, a call that changes directory entries locks the inodes involved, a write locks its file, an open is
 //! retried after `ESTALE`, and RELEASE is asynchronous. This kernel caches no names, attributes or pages.
+//! It follows no symbolic link: an open or a `chmod` of one fails with `ELOOP`.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
 use citius_mount::{
@@ -12,6 +13,7 @@ use citius_mount::{
 };
 use citius_wire::Lock;
 use parking_lot::Mutex;
+use rustix::fs::FileType;
 use rustix::io::Errno;
 use tokio::sync::{OwnedRwLockWriteGuard, RwLock};
 
@@ -38,6 +40,8 @@ struct Inode {
     kernel: &'static Kernel,
     node: NodeId,
     lookups: AtomicU64,
+    /// Whether the last lookup has found a symbolic link.
+    is_link: AtomicBool,
     lock: Arc<RwLock<()>>,
 }
 
@@ -59,7 +63,12 @@ pub(super) struct Descriptor {
 }
 
 impl Inode {
+    fn check_no_link(&self) -> Result<()> {
+        if self.is_link.load(Ordering::Relaxed) { Err(Errno::LOOP) } else { Ok(()) }
+    }
+
     async fn set_attributes(self: &Arc<Self>, author: Option<u64>, change: MetadataChange) -> Result<()> {
+        self.check_no_link()?;
         let _locked = lock_all([self]).await;
         let node = self.node;
         let call = self.kernel.call(Kind::SetAttributes, &(node, change), move |vfs, _| async move {
@@ -126,6 +135,28 @@ impl Kernel {
         });
         self.count_lookup(entry.await?);
         Ok(())
+    }
+
+    pub(super) async fn symlink(&'static self, target: String, path: &str) -> Result<()> {
+        let place = self.find_place(path).await?;
+        let _locked = lock_all([&place.directory]).await;
+        self.look_up(&place).await?.map_or(Ok(()), |_| Err(Errno::EXIST))?;
+        let parent = place.directory.node;
+        let name = place.name.clone();
+        let entry = self.call(Kind::Symlink, &path, move |vfs, call| async move {
+            Ok(vfs.symlink(new_node(parent, &name, 0o777), target.as_bytes(), call).await?.node)
+        });
+        self.count_lookup(entry.await?);
+        Ok(())
+    }
+
+    pub(super) async fn read_link(&'static self, path: &str) -> Result<String> {
+        let inode = self.find(path).await?;
+        let node = inode.node;
+        let read = self.call(Kind::Read, &path, move |vfs, _| async move {
+            Ok(String::from_utf8_lossy(&vfs.read_link(node).await?).into_owned())
+        });
+        read.await
     }
 
     pub(super) async fn unlink(&'static self, path: &str) -> Result<()> {
@@ -214,6 +245,7 @@ impl Kernel {
         } else {
             self.find(path).await?
         };
+        inode.check_no_link()?;
         let _locked = if flags.truncates { lock_all([&inode]).await } else { Vec::new() };
         let node = inode.node;
         let opened =
@@ -253,12 +285,16 @@ impl Kernel {
     async fn look_up(&'static self, place: &Place) -> Result<Option<Arc<Inode>>> {
         let parent = place.directory.node;
         let name = place.name.clone();
-        let lookup = self
-            .call(Kind::Lookup, &place.name, move |vfs, _| async move { Ok(vfs.lookup(parent, &name).await?.node) });
-        match lookup.await {
-            Err(Errno::NOENT) => Ok(None),
-            node => Ok(Some(self.count_lookup(node?))),
-        }
+        let lookup = self.call(Kind::Lookup, &place.name, move |vfs, _| async move {
+            vfs.lookup(parent, &name).await.map(|entry| (entry.node, FileType::from_raw_mode(entry.metadata.mode)))
+        });
+        let (node, kind) = match lookup.await {
+            Err(Errno::NOENT) => return Ok(None),
+            found => found?,
+        };
+        let inode = self.count_lookup(node);
+        inode.is_link.store(kind == FileType::Symlink, Ordering::Relaxed);
+        Ok(Some(inode))
     }
 
     fn count_lookup(&'static self, node: NodeId) -> Arc<Inode> {
@@ -272,7 +308,15 @@ impl Kernel {
 
     fn inode(&'static self, node: NodeId) -> Arc<Inode> {
         let by_node = &mut self.inodes.lock().by_node;
-        let new = || Arc::new(Inode { kernel: self, node, lookups: AtomicU64::new(0), lock: Arc::default() });
+        let new = || {
+            Arc::new(Inode {
+                kernel: self,
+                node,
+                lookups: AtomicU64::new(0),
+                is_link: AtomicBool::new(false),
+                lock: Arc::default(),
+            })
+        };
         let inode = by_node.get(&node.0).and_then(Weak::upgrade).unwrap_or_else(new);
         by_node.insert(node.0, Arc::downgrade(&inode));
         inode

@@ -9,13 +9,14 @@ mod protocol;
 
 use std::ops::Range;
 
-use citius_understore::{Backend, Registry, Result};
+use bytes::Bytes;
+use citius_understore::{Backend, Condition, Error, Registry, Result};
 use futures::channel::oneshot;
 
 use self::bucket::Bucket;
 use crate::Violation;
 use crate::cluster::cluster;
-use crate::executor::{Process, WORLD, chance, choose, event, fail, sleep_ms};
+use crate::executor::{Process, WORLD, chance, choose, event, fail, now_us, sleep_ms};
 use crate::network::Machine;
 
 pub(crate) const URI: &str = "simulated://bucket";
@@ -25,11 +26,13 @@ pub(crate) const REGISTRY: Registry =
 /// The timeout of a request. Citius also takes it as the request's lifetime, after which it can no longer take effect.
 const REQUEST_TIMEOUT_MS: u64 = 1500;
 const LATENCY_MS: Range<u64> = 0..8;
+/// The latency of a change while the store is slow.
+const SLOW_MS: Range<u64> = 50..REQUEST_TIMEOUT_MS / 2;
 /// The delay of a late request. It stays below the request timeout, even as measured by the fastest simulated clock.
 const LATE_MS: Range<u64> = 100..REQUEST_TIMEOUT_MS * 9 / 10;
 /// The delay of a late request that completes a multipart upload. It may exceed the request timeout, because Citius
 /// must tolerate a completion that arrives at any time.
-const LATE_COMPLETION_MS: Range<u64> = 100..3 * REQUEST_TIMEOUT_MS;
+pub(crate) const LATE_COMPLETION_MS: Range<u64> = 100..3 * REQUEST_TIMEOUT_MS;
 
 /// The store and its present faults.
 #[derive(Default)]
@@ -43,6 +46,52 @@ pub(crate) struct Store {
     /// request that changes a file.
     watcher: Option<(oneshot::Sender<Machine>, Option<Fault>)>,
     pub(crate) requests_in_transit: usize,
+    pub(crate) refusal: Option<Refusal>,
+    /// Whether every change is delayed. It is still answered within its timeout.
+    pub(crate) is_slow: bool,
+    /// Every change of an object, in order. It is kept only if a scenario sets it.
+    pub(crate) changes: Option<Vec<ObjectChange>>,
+}
+
+/// An error with which the store answers requests without executing them.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Refusal {
+    /// 403 for every change, as for keys that may only read.
+    Denied,
+    /// `SlowDown` for half of all requests.
+    Throttled,
+}
+
+/// A write or a delete that the store has executed.
+pub(crate) struct ObjectChange {
+    pub(crate) at_us: u64,
+    pub(crate) sender: Machine,
+    pub(crate) key: String,
+    /// `None` for a delete.
+    pub(crate) content: Option<Bytes>,
+}
+
+impl Store {
+    /// Writes or deletes an object at once, as a program that bypasses Citius.
+    pub(crate) fn change_directly(&mut self, key: &str, content: Option<Bytes>) {
+        let change = move |bucket: &mut Bucket, key: &str| match content.clone() {
+            Some(content) => bucket.put(key, content, None, &Condition::Any).map(drop),
+            None => bucket.delete(key, None),
+        };
+        self.execute(Machine::Operator, key, &change).expect("the request has no condition");
+    }
+
+    fn execute<T>(&mut self, sender: Machine, key: &str, handler: &impl Handler<T>) -> Result<T> {
+        let Some(changes) = &mut self.changes else { return handler(&mut self.bucket, key) };
+        let version = |bucket: &Bucket| bucket.objects.get(key).map(|stored| stored.object.version.clone());
+        let before = version(&self.bucket);
+        let result = handler(&mut self.bucket, key);
+        if version(&self.bucket) != before {
+            let content = self.bucket.objects.get(key).map(|stored| stored.content.clone());
+            changes.push(ObjectChange { at_us: now_us(), sender, key: key.to_owned(), content });
+        }
+        result
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -58,6 +107,12 @@ enum Request {
     PutPart,
     CompleteUpload,
     AbortUpload,
+}
+
+impl Request {
+    fn is_change(self) -> bool {
+        !matches!(self, Request::Head | Request::Get | Request::List)
+    }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -89,6 +144,10 @@ async fn send<T: Send + 'static>(request: Request, key: String, handler: impl Ha
     let process = Process::current();
     let sender = process.machine();
     check_lease(sender, request, &key);
+    if let Some(error) = draw_refusal(sender, request, &key) {
+        sleep_ms(LATENCY_MS).await;
+        return Some(Err(error));
+    }
     let fault = draw_fault(sender, request, &key);
     if fault == Some(Fault::Lost) {
         return std::future::pending().await;
@@ -101,13 +160,14 @@ async fn send<T: Send + 'static>(request: Request, key: String, handler: impl Ha
     cluster().store.lock().requests_in_transit += 1;
     WORLD.spawn(Box::pin(async move {
         let late_ms = if request == Request::CompleteUpload { LATE_COMPLETION_MS } else { LATE_MS };
-        sleep_ms(if fault == Some(Fault::Late) { late_ms } else { LATENCY_MS }).await;
+        let usual_ms = if request.is_change() && cluster().store.lock().is_slow { SLOW_MS } else { LATENCY_MS };
+        sleep_ms(if fault == Some(Fault::Late) { late_ms } else { usual_ms }).await;
         let store = &mut *cluster().store.lock();
         store.requests_in_transit -= 1;
         if fault == Some(Fault::Repeated) {
-            drop(handler(&mut store.bucket, &key));
+            drop(store.execute(sender, &key, &handler));
         }
-        let result = handler(&mut store.bucket, &key);
+        let result = store.execute(sender, &key, &handler);
         event("store request", format_args!("{sender}: {request:?} {key} -> {:?}", result.as_ref().map(|_| ())));
         process.wake_with(|| drop(answer.send(result)));
     }));
@@ -117,6 +177,22 @@ async fn send<T: Send + 'static>(request: Request, key: String, handler: impl Ha
     }
     sleep_ms(LATENCY_MS).await;
     (fault != Some(Fault::AnswerLost)).then_some(result)
+}
+
+fn draw_refusal(sender: Machine, request: Request, key: &str) -> Option<Error> {
+    let refusal = cluster().store.lock().refusal?;
+    let (kind, error) = match refusal {
+        Refusal::Denied if request.is_change() => {
+            ("store request denied", Error::PermissionDenied { path: key.to_owned(), reason: "AccessDenied".into() })
+        }
+        Refusal::Throttled if chance(50) => {
+            let error = Error::Throttled { endpoint: URI.to_owned(), reason: "SlowDown".into(), retry_after: None };
+            ("store request throttled", error)
+        }
+        _ => return None,
+    };
+    event(kind, format_args!("{sender}: {request:?} {key}"));
+    Some(error)
 }
 
 fn draw_fault(sender: Machine, request: Request, key: &str) -> Option<Fault> {

@@ -80,7 +80,11 @@ impl StoreClient {
             }
         };
         let attempt = || async { send(request, key.to_owned(), handler.clone()).await.ok_or(Unanswered(None)) };
-        let judge = |answer: &Result<_, _>| if answer.is_ok() { Verdict::Good } else { Verdict::bad(Failure::Broken) };
+        let judge = |answer: &Result<Result<T>, Unanswered>| match answer {
+            Ok(Err(Error::Throttled { .. })) => Verdict::bad(Failure::Throttled),
+            Ok(_) => Verdict::Good,
+            Err(_) => Verdict::bad(Failure::Broken),
+        };
         match self.0.run(&self.0.call(operation, Idempotency::Idempotent), attempt, judge).await {
             Ok(answer) => {
                 self.0.set_server_time(true_wall_ms());
