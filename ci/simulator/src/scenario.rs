@@ -4,11 +4,12 @@ use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use citius_client::{Config, Endpoint, MountChange};
 use citius_wire::{Persistence, Status, UPLOAD_FILE_PREFIX, WriteType};
-use futures::future::join_all;
+use futures::future::{join, join_all};
 
 use crate::client::Client;
-use crate::cluster::{Cluster, MemberChange, Surroundings, cluster, host_of};
+use crate::cluster::{Cluster, MemberChange, Surroundings, TOKEN, cluster, host_of};
 use crate::executor::{chance, choose, event, fail, measure, now_us, random, random_index, sleep_ms};
 use crate::log_disk::SYNC_MS;
 use crate::master::Log;
@@ -88,7 +89,12 @@ async fn run_under_faults() {
     let pauses_ms = choose(&[[20, 1000, 2000], [20, 4000, 8000]]);
     let clients = join_all((0..CLIENTS).map(|number| {
         cluster().start(Machine::Client(number)).run(async move {
-            let client = Client::connect(choose(&[SHORT_TIMEOUT, LONG_TIMEOUT, LONG_TIMEOUT])).await;
+            let mut program = Config::default();
+            if chance(20) {
+                event("store-consistent client", format_args!("client-{number}"));
+                program.consistency.asks_store = true;
+            }
+            let client = Client::connect_as(program, choose(&[SHORT_TIMEOUT, LONG_TIMEOUT, LONG_TIMEOUT])).await;
             let next_change_us = || now_us() + random(0..choose(&pauses_ms) * 1000);
             let mut change_us = next_change_us();
             let mut name = LOCK;
@@ -108,10 +114,31 @@ async fn run_under_faults() {
             }
         })
     }));
-    faults::inject().await;
+    join(faults::inject(), toggle_read_only()).await;
     event("faults ended", format_args!("the cluster must recover"));
     HAS_FAULTS.store(false, Ordering::Relaxed);
     clients.await;
+}
+
+/// In some histories, an administrator makes the mount read-only for a while. The master may refuse that.
+async fn toggle_read_only() {
+    if !chance(20) {
+        return;
+    }
+    let toggle = cluster().start(Machine::Client(CLIENTS)).run(async {
+        let endpoint = || Endpoint::new(cluster().master_addresses(), TOKEN);
+        let administrator = Client::connect_to(endpoint, Config::default(), LONG_TIMEOUT).await.0;
+        let change = |read_only| MountChange { read_only: Some(read_only), ..MountChange::default() };
+        sleep_ms(0..faults::PERIOD_MS).await;
+        if administrator.mount_set("/", change(true)).await.is_ok() {
+            event("mount made read-only", format_args!("/"));
+            sleep_ms(0..1500).await;
+        }
+        while administrator.mount_set("/", change(false)).await.is_err() {
+            sleep_ms(100..300).await;
+        }
+    });
+    toggle.await;
 }
 
 /// Measures the time until another master has applied an entry of its own term, and so can serve.
