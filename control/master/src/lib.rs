@@ -43,6 +43,7 @@ mod disaster;
 mod error;
 mod failure;
 mod fault;
+mod flusher;
 mod folders;
 mod home;
 #[doc(hidden)]

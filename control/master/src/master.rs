@@ -24,6 +24,7 @@ use crate::callers::Viewer;
 use crate::cluster::report::redacted_uri;
 use crate::error::Error;
 use crate::fault::FaultHook;
+use crate::flusher::status::BacklogScope;
 use crate::http::{AppState, HttpApplicationFactory, HttpServer, ListenAddresses};
 use crate::leader::{Addresses, ServiceConfig};
 use crate::member::transport::TcpTransport;
@@ -35,7 +36,6 @@ use crate::service::Service;
 use crate::state::{Change, Command, LOG_FORMAT, MountOptions, MountSpec};
 use crate::state_machine::StateMachine;
 use crate::stores::table::{HOME_ROOT, check_options, folder_of, open_checked, resolve_home_root, store_spec};
-use crate::writes::backlog::BacklogScope;
 use crate::{home, raft, rpc};
 
 /// Default writer lease: a write is aborted if its client is silent for this long.
@@ -354,7 +354,7 @@ impl Master {
     /// back until their job or multipart upload is committed.
     pub fn hasten_backlog(&self) {
         if let Some(service) = self.member.service() {
-            service.writes.hasten(&citius_wire::NamespacePath::root(), u64::MAX, BacklogScope::All);
+            service.flusher.hasten(&citius_wire::NamespacePath::root(), u64::MAX, BacklogScope::All);
         }
     }
 

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use crate::access::Access;
 use crate::changes::{Intents, Settings};
 use crate::cluster::{Cluster, Masters};
+use crate::flusher::Flusher;
 use crate::jobs::Jobs;
 use crate::leader::{Addresses, Leader};
 use crate::mounts::Mounts;
@@ -25,6 +26,7 @@ pub(crate) struct Service {
     pub(crate) intents: Arc<Intents>,
     pub(crate) settings: Arc<Settings>,
     pub(crate) mounts: Arc<Mounts>,
+    pub(crate) flusher: Arc<Flusher>,
     pub(crate) writes: Arc<Writes>,
     pub(crate) write_leases: Arc<WriteLeases>,
     pub(crate) jobs: Arc<Jobs>,
@@ -56,11 +58,12 @@ impl Service {
         let intents = Intents::new(&leader, &resolver, &reader, &access);
         let settings = Settings::new(&leader, &resolver);
         let mounts = Mounts::new(&leader, &resolver, &settings);
-        let writes = Writes::new(&leader, &resolver, &reader, &access, &intents, &mounts);
+        let flusher = Flusher::new(&leader, &resolver, &intents, &mounts);
+        let writes = Writes::new(&leader, &resolver, &reader, &access, &intents, &mounts, &flusher);
         let write_leases = WriteLeases::new(&leader);
         let jobs = Jobs::new(&leader, &resolver, &reader, &access, &intents, &settings, &mounts);
         let masters = Masters::new(&leader, &resolver);
-        let cluster = Cluster::new(&leader, &resolver, &mounts, &writes, &masters, addresses);
+        let cluster = Cluster::new(&leader, &resolver, &mounts, &flusher, &writes, &masters, addresses);
         Arc::new(Self {
             leader,
             resolver,
@@ -69,6 +72,7 @@ impl Service {
             intents,
             settings,
             mounts,
+            flusher,
             writes,
             write_leases,
             jobs,

@@ -192,7 +192,7 @@ impl State {
             return Err(Failure::new(status, format!("cannot unmount {path}: {text}")));
         }
         self.check_mount_caught_up(&path, now_ms)?;
-        self.forget_deferred_below(&path);
+        self.pending.take_below(path.as_str(), |_| true);
         self.mounts.by_id.remove(&id);
         self.catalogs.forget(id);
         self.lineage.path_changed(|| path.clone());

@@ -9,7 +9,6 @@
 //!
 //! Time comes with the log entry. Ids, keys, tokens and placements come in the commands. Nothing else enters the state.
 
-use super::conditions::ConditionChange;
 use super::copies::WorkerChange;
 use super::create_many::CreateMany;
 use super::entries::BucketChange;
@@ -111,6 +110,8 @@ pub enum Change {
         length: u64,
         /// They are added to those of its terms.
         attributes: Option<Box<Attributes>>,
+        /// A write that must have been completed before.
+        after: Option<FileKey>,
     },
     /// Aborts a write. Returns [`Reply::Done`].
     Abort {
@@ -167,6 +168,8 @@ pub enum Change {
         action: Action,
         /// The files that are at its paths now.
         versions: PriorVersions,
+        /// Whether a rename of a file of the backlog ends only when the file is stored under its new name.
+        must_store: bool,
     },
     /// Records that the under-store has made the change, or refused it for good. Returns [`Reply::Done`]. The waiting
     /// client gets `result`.
@@ -240,8 +243,8 @@ pub enum Change {
     Job(Box<JobChange>),
     /// Changes lineage records.
     Lineage(Box<LineageChange>),
-    /// Changes the condition of an unpersisted file, or its conflict.
-    Condition(Box<ConditionChange>),
+    /// Changes what is pending.
+    Pending(Box<super::PendingChange>),
     /// Sets the difference between the time of day and the time of the log. Returns [`Reply::Done`].
     SetTimeOfDay {
         /// See [`super::State::time_of_day_ms`].
@@ -286,8 +289,6 @@ pub enum Change {
     Exchange(Box<super::ExchangeChange>),
     /// Returns [`Reply::Done`].
     SetOnFile(Box<super::SetOnFile>),
-    /// Changes names before their bucket does.
-    Deferred(Box<super::DeferredChange>),
     /// Returns [`Reply::Done`].
     WriteLease(Box<(super::WriteLease, citius_wire::WriteLeaseStep)>),
     /// Returns [`Reply::Done`].
@@ -371,11 +372,17 @@ pub enum Action {
 /// whether a file is still the one that the action was meant for.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 pub struct PriorVersions {
-    /// The file to delete or rename; `None` for a directory. For a file that is in memory only, here and below, the
-    /// version that it hides.
+    /// The file to delete or rename; `None` for a directory. For an unpersisted file, here and below, the state fills
+    /// in the version that it replaces.
     pub source: Option<Vec<u8>>,
     /// The file that a rename replaces.
     pub target: Option<Vec<u8>>,
+}
+
+impl PriorVersions {
+    pub(crate) fn bytes(&self) -> usize {
+        self.source.iter().chain(&self.target).map(Vec::len).sum()
+    }
 }
 
 /// An under-store to mount, and the options of the mount.

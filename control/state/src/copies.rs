@@ -232,8 +232,7 @@ impl State {
     }
 
     fn blocks_on_workers(&self, file: WrittenFile) -> u32 {
-        let length = if self.source_of(file.key).is_some() { 0 } else { file.length };
-        file.block_count(length).expect("the length was checked when the file was completed")
+        file.block_count(file.length).expect("the length was checked when the file was completed")
     }
 
     fn holders(&self, file: WrittenFile, index: u32) -> impl Iterator<Item = Holder<'_>> {

@@ -84,12 +84,17 @@ impl State {
             let kept = &state.reservations.kept;
             !kept.is_empty() && directory.join(name).is_ok_and(|path| kept.contains_key(path.as_str()))
         };
+        let is_caught_up = |state: &Self, name: &str| {
+            !state.pending.has_deferred()
+                || directory.join(name).is_ok_and(|path| state.check_file_caught_up(&path, write_type).is_ok())
+        };
         let mut count = 0;
         for (caller, name, NewFile { key, place, .. }) in create.iter(first).take(self.sessions.count_unanswered(first))
         {
             let is_ordinary = directory.can_join(name)
                 && parent.is_none_or(|parent| self.namespace.child(parent, name).is_none())
                 && !is_kept(self, name)
+                && is_caught_up(self, name)
                 && self.check_room(key, false).is_ok();
             if !is_ordinary {
                 break;
@@ -113,7 +118,7 @@ impl State {
                         account: self.entries.payer,
                         progress,
                     },
-                    Write { client: caller.client, lease_until_ms, overwrite, replaces: None, phase: Phase::Writing },
+                    Write { client: caller.client, lease_until_ms, overwrite, phase: Phase::Writing },
                 )
             });
             count += 1;

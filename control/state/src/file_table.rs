@@ -274,14 +274,6 @@ impl Files {
         slot
     }
 
-    /// Adds a complete file. Its key must be new.
-    pub(super) fn insert_complete(&mut self, file: WrittenFile) -> FileSlot {
-        debug_assert!(self.find(file.key).is_none(), "keys are never reused");
-        let slot = self.store_complete(file.inode, file.split());
-        self.by_key.insert(file.key, slot);
-        slot
-    }
-
     /// Changes the length or the write of a file that is not complete.
     pub(super) fn change(&mut self, slot: FileSlot, change: impl FnOnce(&mut u64, &mut Write)) {
         assert!(slot.is_write(), "a complete file is immutable");

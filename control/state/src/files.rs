@@ -122,8 +122,6 @@ pub struct Write {
     pub lease_until_ms: u64,
     /// Whether it may replace an existing file.
     pub overwrite: bool,
-    /// The version token that the under-store had at its path when it was created; `None` if there was no file.
-    pub replaces: Option<Box<[u8]>>,
     /// The phase of the write.
     pub phase: Phase,
 }

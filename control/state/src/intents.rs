@@ -6,9 +6,10 @@
 
 use super::command::{Action, Caller, PriorVersions};
 use super::exchanges::Exchange;
+use super::pending::Upload;
 use citius_wire::MountId;
 use core::num::NonZeroU64;
-use rkyv::{Archive, Deserialize, Serialize, with::Skip};
+use rkyv::{Archive, Deserialize, Serialize};
 use std::collections::BTreeMap;
 
 /// Limit for intents in progress.
@@ -34,13 +35,13 @@ pub struct Intent {
     /// The target of a rename, relative to the mount; empty for other actions.
     pub store_path_to: String,
     /// Whether a rename or a delete takes a file that only the log knows from its path. Then the under-store has no
-    /// such file. The version that it hides must be deleted, or it would become visible; anything else there must stay.
+    /// such file. A delete removes the version that it was to replace; anything else there must stay.
     pub moves_overlay_file: bool,
+    /// The uploads that a rename waits for.
+    pub upload: Upload,
     /// The files that were at its paths when it began.
-    #[rkyv(with = Skip)]
     pub versions: PriorVersions,
     /// When it began, in milliseconds since 1970 by the clock of the log.
-    #[rkyv(with = Skip)]
     pub began_ms: u64,
 }
 

@@ -6,15 +6,11 @@
 //! | `command` | the commands, their replies and their effects |
 //! | `cluster` | commands for the cluster, mounts and workers |
 //! | `write`, `create_many` | commands for writes, from create to the end |
-//! | `backlog` | complete files that are persisted in the background |
-//! | `conditions` | what these files may replace in their under-store; conflicts with other programs |
+//! | `pending/` | how each under-store differs from the namespace: unpersisted files, deferred mkdirs and deletes |
 //! | `users`, `permissions` | users and their tokens; what modes and ACLs allow them |
 //! | `shares` | the part of each table that one user may take |
-//! | `markers` | the files that a `_SUCCESS` waits for |
 //! | `copies` | the workers that hold unpersisted files; draining and removing them |
 //! | `name_changes` | commands that change names: mkdir, delete, rename |
-//! | `deferred` | those of them that are acknowledged before their bucket has them |
-//! | `moves` | the same for renames of what is in the bucket already |
 //! | `exchanges` | the three renames that swap two paths |
 //! | `entries/` | all that belongs to a path: id, attributes, stamp, properties, pin, quota, TTL |
 //! | `catalogs` | the records of under-stores with revisions |
@@ -47,16 +43,13 @@
 //! - A name that an intent has claimed is changed only by that intent.
 //! - The ring of a file's epoch is kept as long as the file.
 
-mod backlog;
 mod catalogs;
 mod children;
 mod cluster;
 mod command;
-mod conditions;
 mod copies;
 mod cow;
 mod create_many;
-mod deferred;
 mod entries;
 mod exchanges;
 mod file_table;
@@ -67,14 +60,13 @@ mod jobs;
 mod key_index;
 mod lineage;
 mod locks;
-mod markers;
 mod mounts;
-mod moves;
 mod name_changes;
 mod names;
 mod namespace;
 mod objects;
 mod old_backup;
+mod pending;
 mod permissions;
 mod read;
 mod recovery;
@@ -92,15 +84,12 @@ mod write_leases;
 #[cfg(test)]
 mod tests;
 
-pub use backlog::{Backlog, BacklogEntry, PersistAttempt};
 pub use catalogs::{Catalog, CatalogChange};
 pub use command::{
     Action, Applied, Caller, Change, Command, Create, Effect, MountOptions, MountSpec, PriorVersions, Reply,
 };
-pub use conditions::{ConditionChange, Conflict, PersistCondition};
 pub use copies::{CopyTarget, Exposure, WorkerChange};
 pub use create_many::{CreateMany, NewFile};
-pub use deferred::{Deferred, DeferredChange, Lack};
 pub use entries::{
     BucketChange, Changed, CopiedFile, SetOccasion, SetOnFile, Stamp, Stamped, StoredEntry, TTLS_MAX, Unstored, join,
     split,
@@ -115,8 +104,8 @@ pub use intents::{INTENTS_MAX, Intent, IntentId};
 pub use jobs::{JOBS_ACTIVE_MAX, JOBS_ENDED_MAX, Job, JobChange, JobTotals, Task, TaskAttempt};
 pub use lineage::{LINEAGE_RECORDS_MAX, LineageChange};
 pub use mounts::{MOUNTS_MAX, Mount};
-pub use moves::{Move, MovedObject, Source};
 pub use namespace::{INODES_MAX, Inode};
+pub use pending::{Backlog, BacklogEntry, Conflict, Pending, PendingChange, PersistAttempt, Stored, Upload, Wanted};
 pub use permissions::{FolderLookup, RESERVED_ATTRIBUTE_PREFIX, Rights, check_not_part};
 pub use read::{Overlay, Presence, Resolution};
 pub use recovery::{Abandoned, Recovery};
@@ -162,12 +151,10 @@ pub struct State {
     namespace: Namespace,
     files: Files,
     backlog: Backlog,
-    conditions: BTreeMap<FileKey, PersistCondition>,
     orphaned_uploads: BTreeMap<FileKey, OrphanedUpload>,
     write_outcomes: WriteOutcomes,
     intents: Intents,
-    deferred: deferred::DeferredTable,
-    sources: moves::Sources,
+    pending: pending::PendingTable,
     write_leases: write_leases::WriteLeases,
     entries: Entries,
     locks: locks::LockTable,
@@ -203,12 +190,10 @@ impl State {
             namespace: Namespace::new(),
             files: Files::default(),
             backlog: Backlog::default(),
-            conditions: BTreeMap::new(),
             orphaned_uploads: BTreeMap::new(),
             write_outcomes: WriteOutcomes::default(),
             intents: Intents::new(),
-            deferred: deferred::DeferredTable::default(),
-            sources: moves::Sources::default(),
+            pending: pending::PendingTable::default(),
             write_leases: write_leases::WriteLeases::default(),
             entries: Entries::default(),
             locks: locks::LockTable::default(),
@@ -298,7 +283,8 @@ impl State {
             }
             Change::CreateMany(create) => self.create_many(create, command.caller, now_ms)?,
             Change::Renew { file, lease_ms } => self.renew(*file, command.caller, now_ms + u64::from(*lease_ms))?,
-            Change::Complete { file, length, attributes } => {
+            Change::Complete { file, length, attributes, after } => {
+                after.map_or(Ok(()), |earlier| self.check_completed(earlier))?;
                 self.complete(*file, *length, attributes.as_deref(), command.caller, now_ms, out)?
             }
             Change::Abort { file, reason } => self.abort(*file, *reason, command.caller, now_ms, out)?,
@@ -311,16 +297,15 @@ impl State {
             Change::PersistRequest { path } => self.persist_request(path, now_ms)?,
             Change::PersistBegin { file, attempt, publisher } => self.persist_begin(*file, *attempt, *publisher)?,
             Change::PersistFailed { attempt, is_lost } => self.persist_failed(*attempt, *is_lost, out),
-            Change::Condition(change) => self.change_conditions(change, out)?,
             Change::OrphanedUploadCleaned { file } => {
                 self.orphaned_uploads.remove(file);
                 Reply::Done
             }
-            Change::IntentBegin { mount, action, versions } => {
-                let begun = Begun { mount: *mount, caller: command.caller, versions, now_ms };
+            &Change::IntentBegin { mount, ref action, ref versions, must_store } => {
+                let begun = Begun { mount, caller: command.caller, versions, must_store, now_ms };
                 self.intent_begin(&begun, action, out)?
             }
-            Change::IntentDone { intent, result } => self.intent_done(*intent, result, now_ms, out),
+            Change::IntentDone { intent, result } => self.intent_done(*intent, result, now_ms, out)?,
             Change::SetAttributes { path, mount, attributes, content_modified_ms } => {
                 self.set_attributes(path, *mount, attributes, *content_modified_ms, now_ms)?
             }
@@ -345,7 +330,7 @@ impl State {
             }
             Change::Bucket(mount, change) => self.change_bucket(*mount, change, now_ms)?,
             Change::Exchange(change) => self.change_exchange(change, command.caller)?,
-            Change::Deferred(change) => self.change_deferred(change, now_ms, out)?,
+            Change::Pending(change) => self.change_pending(change, now_ms, out)?,
             Change::WriteLease(change) => self.change_write_lease(change.0, &change.1)?,
             Change::Catalog(change) => self.change_catalog(change)?,
             Change::SetOnFile(set) => self.note_set_on_file(set),
@@ -374,10 +359,7 @@ impl State {
         self.validate_reservations();
         self.sessions.validate();
         self.validate_links();
-        self.validate_backlog();
-        self.validate_conditions();
-        self.validate_deferred();
-        self.validate_moves();
+        self.validate_pending();
         self.validate_catalogs();
         self.validate_write_leases();
 
@@ -424,8 +406,8 @@ impl State {
                 let intent = self.intents.by_id.get(&claim.intent).expect("a claim belongs to an intent");
                 assert_eq!(intent.action.purpose(), claim.purpose);
                 assert!(intent.action.paths().any(|claimed| claimed == path.as_str()), "{path} belongs to the intent");
-                let is_catch_up = self.deferred.get(path.as_str()).is_some();
-                assert!(writer.is_none() || is_catch_up, "{path}: claiming a name ends its write");
+                let is_flush = self.deferred_at(path.as_str()).is_some();
+                assert!(writer.is_none() || is_flush, "{path}: claiming a name ends its write");
             }
         }
         assert_eq!(files, self.files.len());

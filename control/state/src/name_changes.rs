@@ -20,6 +20,7 @@ use super::file_table::FileSlot;
 use super::files::AbortReason;
 use super::intents::{Claim, INTENTS_MAX, Intent, IntentId, Purpose};
 use super::namespace::Inode;
+use super::pending::Upload;
 use super::write::{claimed_failure, exists_failure, publishing_failure};
 use citius_wire::{Failure, MountId, NamespacePath, PATH_BYTES_MAX, SharedLimit, Status};
 
@@ -45,9 +46,9 @@ impl Action {
 
 /// The files and writes at and below a path that is about to be deleted or moved.
 #[derive(Default)]
-struct AffectedFiles {
-    files: Vec<FileSlot>,
-    writers: Vec<FileSlot>,
+pub(super) struct AffectedFiles {
+    pub(super) files: Vec<FileSlot>,
+    pub(super) writers: Vec<FileSlot>,
     /// The length of the longest path among them, in bytes after the first path.
     path_bytes_max: usize,
 }
@@ -57,6 +58,7 @@ pub(super) struct Begun<'a> {
     pub(super) mount: MountId,
     pub(super) caller: Option<Caller>,
     pub(super) versions: &'a PriorVersions,
+    pub(super) must_store: bool,
     pub(super) now_ms: u64,
 }
 
@@ -88,7 +90,7 @@ impl State {
                 attributes.iter().try_for_each(|attributes| self.check_new_attributes(mount, &path, attributes))?;
                 let action =
                     Action::Mkdir { path: path.to_string(), parents: *parents, attributes: attributes.clone() };
-                Ok(self.claim(begun, action, &[path], false))
+                Ok(self.claim(begun, action, &[path]))
             }
             Action::Link { from, to } => {
                 let [from, to] = [NamespacePath::parse(from)?, NamespacePath::parse(to)?];
@@ -96,23 +98,21 @@ impl State {
                 self.check_mkdir(&to, mount, false)?;
                 self.check_not_reserved(&to, begun.now_ms)?;
                 self.check_room_for_attributes(mount, &to)?;
-                Ok(self.claim(begun, Action::Link { from: from.to_string(), to: to.to_string() }, &[to], false))
+                Ok(self.claim(begun, Action::Link { from: from.to_string(), to: to.to_string() }, &[to]))
             }
             Action::Delete { path, recursive } => {
                 let path = NamespacePath::parse(path)?;
                 let affected = self.check_delete(&path, mount, *recursive)?;
                 self.cancel_attempts_below(&path, effects);
                 let action = Action::Delete { path: path.as_str().to_owned(), recursive: *recursive };
-                let moves_overlay_file = self.file_at(&path).is_some();
-                let id = self.claim(begun, action, &[path], moves_overlay_file);
+                let id = self.claim(begun, action, &[path]);
                 affected.writers.iter().for_each(|slot| self.abort_write(*slot, AbortReason::Deleted, effects));
                 Ok(id)
             }
             Action::Rename { from, to, overwrite } => {
                 let from = NamespacePath::parse(from)?;
                 let to = NamespacePath::parse(to)?;
-                let (writers, moves_overlay_file) = self.check_rename(&from, &to, mount, *overwrite)?;
-                self.check_rename_of_moved(&from, &to)?;
+                let writers = self.check_rename(&from, &to, mount, *overwrite)?;
                 if !overwrite {
                     self.check_not_reserved(&to, begun.now_ms)?;
                 }
@@ -121,7 +121,8 @@ impl State {
                 let from_text = from.as_str().to_owned();
                 let to_text = to.as_str().to_owned();
                 let action = Action::Rename { from: from_text, to: to_text, overwrite: *overwrite };
-                let id = self.claim(begun, action, &[from, to], moves_overlay_file);
+                let id = self.claim(begun, action, &[from.clone(), to]);
+                self.begin_uploads(id, &from, begun.now_ms);
                 writers.iter().for_each(|slot| self.abort_write(*slot, AbortReason::Renamed, effects));
                 Ok(id)
             }
@@ -173,14 +174,14 @@ impl State {
         Ok(affected)
     }
 
-    /// Returns the writes that a rename aborts, and whether the state holds the file that it moves.
+    /// Returns the writes that a rename aborts.
     fn check_rename(
         &self,
         from: &NamespacePath,
         to: &NamespacePath,
         mount: MountId,
         overwrite: bool,
-    ) -> Result<(Vec<FileSlot>, bool), Failure> {
+    ) -> Result<Vec<FileSlot>, Failure> {
         let refuse = |status, text: String| Err(Failure::new(status, text));
         self.check_no_mount(from, "rename")?;
         self.check_no_mount(to, "rename over")?;
@@ -215,9 +216,8 @@ impl State {
             let text = format!("a path below {from} would be longer than {PATH_BYTES_MAX} bytes below {to}");
             return refuse(Status::InvalidName, text);
         }
-        let moves_overlay_file = from_inode.is_some_and(|inode| self.namespace.links(inode).file.is_some());
         moved.writers.extend(replaced.writers);
-        Ok((moved.writers, moves_overlay_file))
+        Ok(moved.writers)
     }
 
     pub(super) fn check_no_mount(&self, path: &NamespacePath, verb: &str) -> Result<(), Failure> {
@@ -234,7 +234,12 @@ impl State {
     }
 
     /// Collects the files and writes at and below a path. Fails if one of them must not be deleted or moved now.
-    fn affected_files(&self, path: &NamespacePath, inode: Option<Inode>, verb: &str) -> Result<AffectedFiles, Failure> {
+    pub(super) fn affected_files(
+        &self,
+        path: &NamespacePath,
+        inode: Option<Inode>,
+        verb: &str,
+    ) -> Result<AffectedFiles, Failure> {
         let mut affected = AffectedFiles::default();
         let Some(inode) = inode else { return Ok(affected) };
         for (member, path_bytes) in self.namespace.subtree(inode) {
@@ -259,13 +264,7 @@ impl State {
     }
 
     /// Adds the intent and claims its paths.
-    pub(super) fn claim(
-        &mut self,
-        begun: &Begun<'_>,
-        action: Action,
-        paths: &[NamespacePath],
-        moves_overlay_file: bool,
-    ) -> IntentId {
+    pub(super) fn claim(&mut self, begun: &Begun<'_>, action: Action, paths: &[NamespacePath]) -> IntentId {
         let id = self.intents.next_id();
         let claim = Claim { intent: id, purpose: action.purpose() };
         for path in paths {
@@ -280,8 +279,12 @@ impl State {
             action,
             store_path: store_path(paths.first()),
             store_path_to: store_path(paths.get(1)),
-            moves_overlay_file,
-            versions: begun.versions.clone(),
+            moves_overlay_file: self.file_at(&paths[0]).is_some(),
+            upload: match paths {
+                [from, _] => self.upload_before_rename(from, begun.versions, begun.must_store),
+                _ => Upload::None,
+            },
+            versions: self.prior_versions(paths, begun.versions),
             began_ms: begun.now_ms,
         };
         self.intents.by_id.insert(id, intent);
@@ -294,16 +297,17 @@ impl State {
         result: &Result<(), Failure>,
         now_ms: u64,
         effects: &mut Vec<Effect>,
-    ) -> Reply {
+    ) -> Result<Reply, Failure> {
+        self.end_uploads(id, effects)?;
         // The previous leader may have logged it too.
-        let Some(intent) = self.intents.by_id.remove(&id) else { return Reply::Done };
+        let Some(intent) = self.intents.by_id.remove(&id) else { return Ok(Reply::Done) };
         // No other intent begins at the path of a deferred change.
         if intent.action.paths().any(|path| self.deferred_at(path).is_some()) {
-            self.end_catch_up(&intent, result.is_ok());
+            self.end_flush(&intent, result.is_ok());
         } else {
             self.end_change(&intent, result, now_ms, effects);
         }
-        Reply::Done
+        Ok(Reply::Done)
     }
 
     /// Releases the names of an intent that has left the table, and changes them if it has succeeded.
@@ -316,9 +320,6 @@ impl State {
     ) {
         let paths: Vec<NamespacePath> =
             intent.action.paths().map(|path| NamespacePath::parse(path).expect("the path was parsed before")).collect();
-        if let ([from, to], Ok(())) = (&paths[..], result) {
-            self.rename_conditions(intent, from, to);
-        }
         // A replaced file has nothing below it.
         let deleted_or_replaced = match (&intent.action, &paths[..]) {
             (Action::Delete { .. }, [path]) | (_, [_, path]) => Some(path),
@@ -345,9 +346,8 @@ impl State {
             self.update_entries(intent, now_ms, effects);
             self.lineage.names_changed(&intent.action, &paths);
             self.locks.names_changed(&intent.action);
-            self.deferred.names_changed(&intent.action);
+            self.update_pending(intent, &paths);
             self.advance_exchange(&intent.action);
-            paths.iter().skip(1).for_each(|to| self.end_if_moved_back(to, now_ms, effects));
         }
         self.answer_intent(intent.caller, result);
     }

@@ -2,11 +2,11 @@
 
 use super::State;
 use super::command::Caller;
-use super::deferred::Deferred;
 use super::files::{OrphanedUpload, WorkerIncarnation, Write, WriteOutcome, WrittenFile};
 use super::intents::Intent;
 use super::mounts::Mount;
 use super::namespace::Inode;
+use super::pending::Pending;
 use super::sessions::Answer;
 use super::workers::Worker;
 use super::write::claimed_failure;
@@ -14,7 +14,6 @@ use super::{Identity, not_initialized};
 use citius_wire::{
     ClusterId, Epoch, Failure, FileKey, MacKey, MountId, NamespacePath, Ring, Status, WorkerId, WriteType,
 };
-use std::ops::Bound::{Excluded, Unbounded};
 use std::sync::Arc;
 
 /// The state's information about a path, which is looked up before its under-store.
@@ -92,9 +91,9 @@ impl State {
             }
         }
         let mount = mount.map(|id| &self.mounts.by_id[&id]).ok_or_else(not_initialized)?;
-        if !self.deferred.is_empty() && overlay == Overlay::None {
-            let below = || self.deferred.above(path.as_str()).map(|_| Overlay::Hidden);
-            overlay = self.deferred.get(path.as_str()).map(Deferred::overlay).or_else(below).unwrap_or(overlay);
+        if self.pending.has_deferred() && overlay == Overlay::None {
+            let below = || self.pending.above(path.as_str()).map(|_| Overlay::Hidden);
+            overlay = self.deferred_at(path.as_str()).map(Pending::overlay).or_else(below).unwrap_or(overlay);
         }
         let store_path = path.as_str().get(mount_end + 1..).unwrap_or_default();
         Ok(Resolution {
@@ -115,9 +114,8 @@ impl State {
         path: &NamespacePath,
         after: &str,
     ) -> impl Iterator<Item = (&'a str, Overlay<'a>)> + use<'a> {
-        let deferred = self.deferred.in_directory(path.as_str());
-        let deferred = deferred.map(|names| names.range::<str, _>((Excluded(after), Unbounded))).into_iter().flatten();
-        let mut deferred = deferred.map(|(name, change)| (name.as_str(), change.overlay())).peekable();
+        let deferred = self.pending.deferred_in(path.as_str(), after);
+        let mut deferred = deferred.map(|(name, change)| (name, change.overlay())).peekable();
         let mut linked = self
             .namespace
             .find(path)

@@ -106,9 +106,12 @@ impl State {
         let mut changes: Vec<_> = self.intents().flat_map(|intent| intent.action.paths()).map(str::to_owned).collect();
         let interrupted = Err(Failure::new(Status::Aborted, "the masters were recovered: look at the paths"));
         for id in self.intents().map(|intent| intent.id).collect::<Vec<_>>() {
-            self.intent_done(id, &interrupted, now_ms, effects);
+            for file in self.uploads_of(&self.intents.by_id[&id]) {
+                self.backlog.take_attempt(file.key);
+            }
+            self.intent_done(id, &interrupted, now_ms, effects).expect("no upload is left");
         }
-        changes.extend(self.deferred.forget_removals());
+        changes.extend(self.pending.forget_removals());
         let ttls: Vec<_> = self.ttls(None).filter(|ttl| ttl.action == TtlAction::Delete).collect();
         self.abandon_first_runs();
         let jobs: Vec<_> = self.active_jobs().map(|job| job.id).collect();
@@ -184,7 +187,9 @@ impl State {
         self.check_not_persisting(file.inode)?;
         // Discard the follow-up actions (the last argument), so that no worker is told to drop the file's blocks. A
         // worker that missed the search for them may still have a copy.
+        let path = self.path_of(file);
         self.remove_complete_file(self.files.find(key).expect("it was just found"), &mut Vec::new());
+        self.release_stored_file(&path);
         Ok(Reply::Done)
     }
 }

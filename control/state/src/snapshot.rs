@@ -15,11 +15,8 @@
 //!
 //! The raft log verifies checksums. This module only checks that the bytes are a valid state.
 
-use super::backlog::BacklogEntry;
 use super::catalogs::{CatalogRecord, Catalogs};
-use super::command::{MountOptions, PriorVersions, Reply};
-use super::conditions::PersistCondition;
-use super::deferred::{Deferred, DeferredTable};
+use super::command::{MountOptions, Reply};
 use super::entries::{BucketRecord, EntryLoader, EntryRecord};
 use super::exchanges::Exchange;
 use super::files::{OrphanedUpload, WriteOutcome};
@@ -29,9 +26,9 @@ use super::jobs::JobRecord;
 use super::lineage::Record;
 use super::locks::{HeldLocks, LockKey, LockTable};
 use super::mounts::{Mount, Mounts};
-use super::moves::{Source, Sources};
 use super::objects::{ObjectRecord, Objects};
 use super::old_backup::{self, OldBackup};
+use super::pending::{BacklogEntry, Pending, PendingTable};
 use super::recovery::Recovery;
 use super::reservations::{KeptName, Reservations};
 use super::sessions::{Answer, Session};
@@ -45,7 +42,6 @@ use citius_wire::{
     append_archive, read_archive,
 };
 use rkyv::{Archive, Deserialize, Serialize};
-use std::collections::BTreeMap;
 use std::io::{self, Read, Write};
 use std::sync::Arc;
 
@@ -78,15 +74,12 @@ enum Section {
     End = 10,
     /// The generations of mounts whose options were replaced.
     Generations(Vec<(MountId, u64)>) = 11,
-    /// When intents began, and what they found.
-    IntentsBegun(Vec<(IntentId, u64, PriorVersions)>) = 12,
     Backlog(Vec<(FileKey, BacklogEntry)>) = 15,
     Tree(TreeSection) = 16,
     Jobs(Vec<JobRecord>) = 17,
     /// The id of the newest lineage record.
     LastLineage(LineageId) = 18,
     Lineage(Vec<Record>) = 19,
-    Conditions(Vec<(FileKey, PersistCondition)>) = 20,
     TimeOfDayOffset(i64) = 22,
     Recovery(Box<Recovery>) = 23,
     /// Workers that drain.
@@ -101,10 +94,9 @@ enum Section {
     LogFormat(u32) = 34,
     Buckets(Vec<BucketRecord>) = 35,
     Exchanges(Vec<Exchange>) = 36,
-    Deferred(Vec<(String, Deferred)>) = 37,
     WriteLeases(Vec<(String, WriteLease)>) = 38,
-    Sources(Vec<(FileKey, Source)>) = 39,
     Catalogs(Vec<CatalogRecord>) = 40,
+    Pending(Vec<(String, Pending)>) = 41,
 }
 
 const _: () = assert!(size_of::<ArchivedSection>() == old_backup::ROOT_BYTES, "old backups must stay readable");
@@ -192,32 +184,21 @@ impl State {
         let record_bytes =
             |(_, entry): &(_, BacklogEntry)| entry.attempt.as_ref().map_or(0, |attempt| attempt.record.len());
         to.defer(move |to| write_all(to, backlog.into_iter(), record_bytes, Section::Backlog));
-        let conditions = self.conditions.clone();
-        to.defer(move |to| write_conditions(to, conditions));
         write_all(
             to,
             self.intents().cloned(),
-            |intent| 2 * (intent.store_path.len() + intent.store_path_to.len()),
+            |intent| 2 * (intent.store_path.len() + intent.store_path_to.len()) + intent.versions.bytes(),
             Section::Intents,
-        )?;
-        let begun = self.intents().map(|intent| (intent.id, intent.began_ms, intent.versions.clone()));
-        let version_bytes = |version: &Option<Vec<u8>>| version.as_ref().map_or(0, Vec::len);
-        write_all(
-            to,
-            begun,
-            |(.., versions)| version_bytes(&versions.source) + version_bytes(&versions.target),
-            Section::IntentsBegun,
         )?;
         write_all(to, self.exchanges().cloned(), |exchange| 2 * exchange.paths.concat().len(), Section::Exchanges)?;
         write_all(to, self.write_leases.trees(), |(top, _)| top.len() + ITEM_BYTES, Section::WriteLeases)?;
-        let deferred = self.deferred.clone();
+        let pending = self.pending.clone();
         to.defer(move |to| {
-            let changes = deferred.below("/").map(|(path, change)| (path, change.clone()));
-            write_all(to, changes, |(path, _)| path.len() + ITEM_BYTES, Section::Deferred)
+            let records = pending.below("/", |_| true).map(|(path, pending)| (path, pending.clone()));
+            let bytes =
+                |(path, pending): &(String, Pending)| path.len() + pending.stored.token().map_or(0, <[u8]>::len);
+            write_all(to, records, bytes, Section::Pending)
         });
-        let sources = self.sources.clone();
-        let source_bytes = |(_, source): &(FileKey, Source)| source.path.len() + source.token.len() + ITEM_BYTES;
-        to.defer(move |to| write_all(to, sources.into_records(), source_bytes, Section::Sources));
         let jobs = self.jobs.clone();
         to.defer(move |to| write_all(to, jobs.records(), JobRecord::bytes, Section::Jobs));
         if self.lineage.last != LineageId(0) {
@@ -312,14 +293,6 @@ impl NamelessState {
     }
 }
 
-fn write_conditions(to: &mut dyn Write, by_file: BTreeMap<FileKey, PersistCondition>) -> io::Result<()> {
-    let token_bytes = |(_, condition): &(_, PersistCondition)| match condition {
-        PersistCondition::Version(token) => token.len(),
-        PersistCondition::Absent | PersistCondition::Any => 0,
-    };
-    write_all(to, by_file.into_iter(), token_bytes, Section::Conditions)
-}
-
 fn session_records(sessions: &[(ClientId, Arc<Session>)]) -> impl Iterator<Item = SessionRecord> {
     sessions.iter().flat_map(|(client, session)| {
         let count = session.answers.len().div_ceil(SECTION_ANSWERS_MAX).max(1);
@@ -344,16 +317,13 @@ struct Contents {
     rings: Vec<Ring>,
     files: FileLoader,
     backlog: Vec<(FileKey, BacklogEntry)>,
-    conditions: BTreeMap<FileKey, PersistCondition>,
     orphaned_uploads: Vec<(FileKey, OrphanedUpload)>,
     write_outcomes: Vec<(FileKey, WriteOutcome)>,
     intents: Vec<Intent>,
     exchanges: Vec<Exchange>,
-    deferred: DeferredTable,
-    sources: Sources,
+    pending: PendingTable,
     catalogs: Catalogs,
     write_leases: WriteLeases,
-    intents_begun: Vec<(IntentId, u64, PriorVersions)>,
     entries: EntryLoader,
     locks: LockTable,
     reservations: Reservations,
@@ -385,7 +355,6 @@ impl Contents {
                 names(nodes);
             }
             Section::Backlog(items) => self.backlog.extend(items),
-            Section::Conditions(items) => self.conditions.extend(items),
             Section::OrphanedUploads(items) => self.orphaned_uploads.extend(items),
             Section::WriteOutcomes(items) => self.write_outcomes.extend(items),
             Section::Intents(items) => self.intents.extend(items),
@@ -393,15 +362,13 @@ impl Contents {
             Section::WriteLeases(items) => {
                 items.into_iter().for_each(|(top, lease)| self.write_leases.insert(top, lease))
             }
-            Section::Sources(items) => items.into_iter().for_each(|(file, source)| self.sources.insert(file, source)),
             Section::Catalogs(items) => items.iter().for_each(|(id, key, value)| self.catalogs.add(*id, key, value)),
-            Section::Deferred(items) => {
+            Section::Pending(items) => {
                 for (path, change) in items {
-                    let path = NamespacePath::parse(&path).map_err(|_| invalid("a deferred change has no path"))?;
-                    self.deferred.insert(path.as_str(), change);
+                    let path = NamespacePath::parse(&path).map_err(|_| invalid("a pending change has no path"))?;
+                    self.pending.set(path.as_str(), change);
                 }
             }
-            Section::IntentsBegun(items) => self.intents_begun.extend(items),
             Section::LastStableId(id) => self.entries.set_last_id(id),
             Section::Entries(items) => items.into_iter().for_each(|record| self.entries.load(record)),
             Section::LogFormat(format) => self.log_format = Some(format),
@@ -429,11 +396,9 @@ impl Contents {
         state.time_of_day_offset_ms = self.time_of_day_offset_ms;
         state.log_format = self.log_format.unwrap_or(state.log_format);
         state.lineage = self.lineage;
-        state.conditions = self.conditions;
         state.reservations = self.reservations;
         state.locks = self.locks;
-        state.deferred = self.deferred;
-        state.sources = self.sources;
+        state.pending = self.pending;
         state.catalogs = self.catalogs;
         state.write_leases = self.write_leases;
         state.objects = self.objects;
@@ -457,10 +422,6 @@ impl Contents {
             by_id: self.intents.into_iter().map(|intent| (intent.id, intent)).collect(),
             exchanges: self.exchanges.into_iter().map(|exchange| (exchange.id, exchange)).collect(),
         };
-        for (id, began_ms, versions) in self.intents_begun {
-            let intent = state.intents.by_id.get_mut(&id).ok_or_else(|| invalid("the begin of an unknown intent"))?;
-            (intent.began_ms, intent.versions) = (began_ms, versions);
-        }
         state.orphaned_uploads = self.orphaned_uploads.into_iter().collect();
         for (key, outcome) in self.write_outcomes {
             if state.write_outcomes.get(key).is_some() {

@@ -68,7 +68,6 @@ struct FileRecord {
     created_ms: u64,
     modified_ms: u64,
     overwrite: bool,
-    replaces: Option<Box<[u8]>>,
     phase: Phase,
     account: Account,
 }
@@ -220,7 +219,7 @@ fn count_up(count: &mut u32) -> u32 {
 impl FileRecord {
     fn of((file, write): &(WrittenFile, Write)) -> Box<Self> {
         let WrittenFile { key, mount, place, write_type, block_bytes, length, epoch, modified_ms, .. } = *file;
-        let Write { client, lease_until_ms, overwrite, replaces, phase } = write.clone();
+        let Write { client, lease_until_ms, overwrite, phase } = write.clone();
         Box::new(Self {
             key,
             mount,
@@ -234,7 +233,6 @@ impl FileRecord {
             created_ms: modified_ms,
             modified_ms,
             overwrite,
-            replaces,
             phase,
             account: file.account,
         })
@@ -242,7 +240,7 @@ impl FileRecord {
 
     fn into_file(self, inode: Inode) -> (WrittenFile, Write) {
         let Self { key, mount, place, write_type, block_bytes, length, epoch, modified_ms, .. } = self;
-        let Self { client, lease_until_ms, overwrite, replaces, phase, account, .. } = self;
+        let Self { client, lease_until_ms, overwrite, phase, account, .. } = self;
         let progress = phase.progress();
         (
             WrittenFile {
@@ -258,7 +256,7 @@ impl FileRecord {
                 account,
                 progress,
             },
-            Write { client, lease_until_ms, overwrite, replaces, phase },
+            Write { client, lease_until_ms, overwrite, phase },
         )
     }
 
@@ -268,7 +266,7 @@ impl FileRecord {
             Phase::Intent(intent) => intent.record.len(),
             Phase::Writing | Phase::Complete => 0,
         };
-        ITEM_BYTES + record_bytes + self.replaces.as_ref().map_or(0, |token| token.len())
+        ITEM_BYTES + record_bytes
     }
 }
 

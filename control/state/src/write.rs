@@ -5,7 +5,6 @@
 
 use super::State;
 use super::command::{Caller, Create, Effect, Reply};
-use super::conditions::PersistCondition;
 use super::file_table::FileSlot;
 use super::files::{
     AbortReason, OrphanedUpload, Phase, Progress, PublishIntent, RECORD_BYTES_MAX, StagedWrite, TOKEN_BYTES_MAX,
@@ -71,6 +70,9 @@ impl State {
         if let Some(slot) = expired {
             self.abort_write(slot, AbortReason::LeaseExpired, effects);
         }
+        if create.replaces.is_some() && self.file_at(&path).is_none() && self.deferred_at(path.as_str()).is_none() {
+            self.note_stored_file(&path, create.replaces.as_deref(), now_ms);
+        }
         let epoch = self.workers.pin_current_ring();
         let inode = self.namespace.ensure(&path);
         let file = WrittenFile {
@@ -90,7 +92,6 @@ impl State {
             client: caller.client,
             lease_until_ms: now_ms + u64::from(create.lease_ms),
             overwrite: create.overwrite,
-            replaces: create.replaces.as_deref().map(Box::from),
             phase: Phase::Writing,
         };
         let slot = self.files.insert(file, write);
@@ -197,7 +198,7 @@ impl State {
             return Err(Failure::new(Status::Aborted, text));
         }
         self.check_not_persisting(file.inode)?;
-        // The bucket is catching up with the removal of an earlier file.
+        // The bucket is removing an earlier file.
         if self.namespace.links(file.inode).claim.is_some() {
             return Err(claimed_failure(&path()));
         }
@@ -212,12 +213,9 @@ impl State {
         if let Some(old) = self.namespace.links(inode).file {
             self.remove_complete_file(old, effects);
         }
-        let removed = match self.deferred.is_empty() {
-            true => None,
-            false => self.take_removed_version(self.namespace.path(inode).as_str()),
-        };
-        let replaces = removed.as_deref().or(self.files.write(slot).replaces.as_deref());
-        self.put_condition(key, PersistCondition::replacing(replaces));
+        if self.pending.has_deferred() {
+            self.want_file(&self.namespace.path(inode));
+        }
         let slot = self.files.complete(slot, WrittenFile { length, modified_ms, ..file });
         self.namespace.relink(inode, |links| (links.file, links.writer) = (Some(slot), None));
         self.lineage.path_changed(|| self.namespace.path(inode));
@@ -225,6 +223,14 @@ impl State {
             self.add_to_backlog(self.files.get(slot), since_ms);
         }
         Ok(Reply::Done)
+    }
+
+    pub(super) fn check_completed(&self, key: FileKey) -> Result<(), Failure> {
+        let is_open = self.file(key).is_some_and(|file| !file.is_complete());
+        if is_open || matches!(self.write_outcomes.get(key), Some(WriteOutcome::Aborted(_))) {
+            return Err(Failure::new(Status::Aborted, "the file that must appear before this one was not closed"));
+        }
+        Ok(())
     }
 
     pub(super) fn abort(
@@ -309,7 +315,7 @@ impl State {
         self.check_length(file, length)?;
         self.check_not_persisting(file.inode)?;
         let replaced = self.complete_file_at(file.inode).map(|old| old.key);
-        let condition = Reply::Condition { replaces: self.files.write(slot).replaces.as_deref().map(Vec::from) };
+        let condition = Reply::Condition { replaces: self.destination_of(file).1.map(Vec::from) };
         match &self.files.write(slot).phase {
             Phase::Intent(intent)
                 if intent.publisher == publisher && intent.record == record && file.length == length => {}
@@ -373,6 +379,7 @@ impl State {
         let file = self.files.remove(slot);
         let ring = self.ring_at(file.epoch);
         self.namespace.relink(inode, |links| links.writer = None);
+        self.release_stored_file(&path);
         self.workers.unpin_ring(file.epoch);
         self.write_outcomes.record(key, WriteOutcome::Persisted(to));
         effects.push(match write_type {
@@ -403,19 +410,18 @@ impl State {
         let inode = file.inode;
         let epoch = file.epoch;
         let mount = file.mount;
+        let path = self.namespace.path(inode);
         if let Phase::Staging(staged) = &self.files.write(slot).phase {
             let staged = staged.clone();
-            let path = self.namespace.path(inode);
             let store_path = self.store_path(mount, &path).to_owned();
             let upload = OrphanedUpload { mount, store_path, record: staged.record, publisher: staged.publisher };
             self.orphaned_uploads.insert(key, upload);
             effects.push(Effect::OrphanedUpload(key));
         }
         if self.has_attributes(mount)
-            && self.files.write(slot).replaces.is_none()
+            && self.replaced_token(&path).is_none()
             && self.namespace.links(inode).file.is_none()
         {
-            let path = self.namespace.path(inode);
             self.entries.change(mount, self.store_path(mount, &path), |entry| entry.attributes = None);
         }
         self.objects.take_terms(key);
@@ -426,16 +432,15 @@ impl State {
         self.workers.unpin_ring(epoch);
         self.write_outcomes.record(key, WriteOutcome::Aborted(reason));
         self.namespace.relink(inode, |links| links.writer = None);
+        self.release_stored_file(&path);
     }
 
-    /// Removes a complete file.
+    /// Removes a complete file. The stored version that it was to replace stays with its path.
     pub(super) fn remove_complete_file(&mut self, slot: FileSlot, effects: &mut Vec<Effect>) {
         self.cancel_attempt(self.files.get(slot).key, effects);
         let file = self.files.remove(slot);
         assert!(file.is_complete());
         self.backlog.remove(file);
-        self.conditions.remove(&file.key);
-        self.sources.remove(file.key);
         effects.push(Effect::Forget { file: file.key, ring: self.ring_at(file.epoch) });
         self.workers.unpin_ring(file.epoch);
         self.namespace.relink(file.inode, |links| links.file = None);

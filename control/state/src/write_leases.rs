@@ -8,9 +8,8 @@
 
 use super::State;
 use super::command::{Caller, Change, Reply};
-use super::deferred::DeferredChange;
 use super::exchanges::ExchangeChange;
-use super::moves::Move;
+use super::pending::PendingChange;
 use citius_wire::{ClientId, Failure, NamespacePath, Status, WRITE_LEASE_TREES_MAX, WriteLeaseId, WriteLeaseStep};
 use rkyv::{Archive, Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -155,12 +154,7 @@ impl State {
             _ if let Some(create) = change.as_create() => vec![&create.path],
             Change::CreateMany(create) => vec![&create.directory],
             Change::IntentBegin { action, .. } => action.paths().collect(),
-            Change::Deferred(change) => match &**change {
-                DeferredChange::Begin(_, action, _) | DeferredChange::Move(Move { action, .. }) => {
-                    action.paths().collect()
-                }
-                DeferredChange::CatchUp(_) | DeferredChange::Forget(_) | DeferredChange::ForgetMoved(_) => Vec::new(),
-            },
+            Change::Pending(change) if let PendingChange::Edit(_, action, _) = &**change => action.paths().collect(),
             Change::Exchange(change) if let ExchangeChange::Begin([one, other]) = &**change => vec![one, other],
             Change::MountAdd { path, .. } | Change::MountRemove { path } => vec![path],
             _ => Vec::new(),

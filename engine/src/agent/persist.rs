@@ -6,12 +6,12 @@
 //! ```
 //! An attempt is made once. The master decides about retries, and settles a publication whose outcome is unknown.
 
-use super::publication::{CopySource, MASTER_TIMEOUT, PUBLISHING, Publication, StepError};
+use super::publication::{MASTER_TIMEOUT, PUBLISHING, Publication, StepError};
 use super::{SharedWorkerState, subject_of};
 use citius_slow_log::Timer;
-use citius_understore::{Condition, StagedRecord, StorePath, VersionToken};
+use citius_understore::StagedRecord;
 use citius_wire::units::PAGE_BYTES;
-use citius_wire::{Claims, Failure, Operation, Outcome, PUT_BYTES_MAX, PersistJob, PersistReport, Status};
+use citius_wire::{Failure, Operation, Outcome, PUT_BYTES_MAX, PersistJob, PersistReport, Status};
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -94,18 +94,13 @@ impl Attempt {
     }
 
     async fn persist(&self) -> Result<(), Failure> {
-        let PersistJob { attempt, source, .. } = &self.job;
+        let PersistJob { attempt, source, replaces } = &self.job;
         let _timer = Timer::start("persist", || format!("{}, {} bytes", subject_of(source), source.length));
         self.worker_state.store_to_write(source.mount).await?;
         let mut publication =
             Publication::new(&self.worker_state, source.mount, &source.path, *attempt, Some(source.length));
         // If the store refuses the condition, the master resolves the conflict.
-        let asked =
-            self.worker_state.master.operate(Operation::PersistCondition { attempt: *attempt }, MASTER_TIMEOUT).await;
-        let condition = match asked? {
-            Outcome::Done => Condition::Any,
-            outcome => publication.condition_of(outcome)?,
-        };
+        let condition = publication.condition_of(Outcome::Intent { replaces: replaces.clone() })?;
         let record = match self.stage(&mut publication).await {
             Ok(record) => record,
             Err(failure) => {
@@ -129,21 +124,10 @@ impl Attempt {
     /// Stages the whole file, and logs the intent to publish it.
     async fn stage(&self, publication: &mut Publication<'_>) -> Result<StagedRecord, Failure> {
         let source = &self.job.source;
-        match &self.job.copy_of {
-            Some((path, token)) => self.copy(publication, path, token).await?,
-            None => self.write(publication).await?,
-        }
+        self.write(publication).await?;
         let mut record = publication.seal().await.map_err(failure_of)?;
         publication.log_intent(&mut record, source.length, None).await.map_err(failure_of)?;
         Ok(record)
-    }
-
-    async fn copy(&self, publication: &mut Publication<'_>, path: &str, token: &[u8]) -> Result<(), Failure> {
-        let invalid = |error| publication.failure(PUBLISHING, &error);
-        let path = StorePath::parse(path).map_err(invalid)?;
-        let token = VersionToken::new(token).map_err(invalid)?;
-        let Claims { mount, length, .. } = self.job.source;
-        publication.copy(&CopySource { mount, path, token, length }).await.map_err(failure_of)
     }
 
     async fn write(&self, publication: &mut Publication<'_>) -> Result<(), Failure> {

@@ -25,6 +25,33 @@ pub struct BacklogInfo {
     pub now_ms: u64,
 }
 
+/// Limit for the changes in one answer to [`Operation::ListBacklog`](crate::Operation::ListBacklog).
+pub const PENDING_LISTED_MAX: usize = 200;
+
+/// A change that has not reached its under-store yet.
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
+pub struct PendingInfo {
+    /// The path in the namespace.
+    pub path: String,
+    /// The request that the under-store has yet to get.
+    pub kind: PendingKind,
+    /// How long it has waited, in milliseconds.
+    pub age_ms: u64,
+    /// Why the last attempt has failed.
+    pub failure: Option<Failure>,
+}
+
+/// The kind of a pending change.
+#[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PendingKind {
+    /// A file of this length in bytes.
+    Upload(u64),
+    /// A new directory.
+    Mkdir,
+    /// The removal of a file or a directory.
+    Delete,
+}
+
 /// A worker's account of the attempts that it was given. The master ends those that are not running.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct PersistReport {
@@ -55,8 +82,8 @@ pub struct PersistJob {
     pub attempt: FileKey,
     /// The right to read the file. Its path is the target in the under-store.
     pub source: Claims,
-    /// For a file that was renamed: the path in the under-store and the version token of the object to copy.
-    pub copy_of: Option<(String, Vec<u8>)>,
+    /// The token of the version that the under-store must have at that path; `None` if it must have no file there.
+    pub replaces: Option<Vec<u8>>,
 }
 
 /// The name for a file in conflict, at most `room_bytes` longer than its `name` if that is possible. It begins with an

@@ -65,7 +65,7 @@ mod cluster;
 mod codec;
 mod consistency;
 mod data;
-mod deferrable;
+mod edits;
 mod frame;
 mod handshake;
 mod hello;
@@ -112,7 +112,9 @@ pub use attributes::{
     AttributeChange, Attributes, EXTENDED_BYTES_MAX, ExtendedChange, Link, LinkEnd, OwnAttributes, SYMLINK_MODE, Time,
     USER_ATTRIBUTE_PREFIX,
 };
-pub use backlog::{BacklogInfo, PersistJob, PersistOrders, PersistReport, conflict_name};
+pub use backlog::{
+    BacklogInfo, PENDING_LISTED_MAX, PendingInfo, PendingKind, PersistJob, PersistOrders, PersistReport, conflict_name,
+};
 pub use cache::{
     CACHE_RULES_MAX, CacheRule, CacheRuleInfo, CacheUsage, DeviceUsage, MEMORY_TIER, ReadType, RuleUsage, TierUsage,
     is_at_or_below,
@@ -132,7 +134,7 @@ pub use data::{
     ReadMode, ReadReply, ReadReplyView, Recall, Recalled, Resident, ResidentBlock, ResidentReply, Seal, Stage,
     StageCopy, Staged, TRANSFER_BYTES_MAX, Write,
 };
-pub use deferrable::DeferrableChange;
+pub use edits::{Edit, NameChange};
 pub use frame::{
     FRAME_BYTES_MAX, Flags, FrameError, HEADER_ALIGN, HEADER_BYTES_MAX, Kind, MAGIC, PAYLOAD_BYTES_MAX, PRELUDE_BYTES,
     PROTOCOL_VERSION, Prelude,
@@ -186,7 +188,7 @@ pub use shares::{Account, FairShare, LimitUse, SharedLimit, Usage, unreserved};
 pub use sign_in::{ID_TOKEN_BYTES_MAX, SIGN_IN_TOKEN, SignIn, SignedIn};
 pub use stat::{SingleStat, StatAttributes};
 pub use status::{Cause, ExitCode, Failure, Status};
-pub use temporary::{is_in_staging_directory, is_temporary_path};
+pub use temporary::{has_temporary_name, is_in_staging_directory, is_temporary_directory, is_temporary_path};
 pub use token::{Role, Token, TokenId};
 pub use traffic::{BreakerState, FAILURE_NAMES, LATENCY_BUCKETS, Latency, MountTraffic, OPERATION_NAMES};
 pub use users::{ADMIN_USER, AccessOperation, AccessOutcome, CLIENT_USER, TokenInfo, User, UserRole};

@@ -104,6 +104,9 @@ pub enum Operation {
         length: u64,
         /// They are added to those of its terms.
         attributes: Option<Box<Attributes>>,
+        /// A write that must have been completed before. Otherwise this fails with `Aborted`, so that the files of a batch
+        /// appear in order.
+        after: Option<FileKey>,
     },
     /// Aborts a write and removes all its data. Returns [`Outcome::Done`].
     Abort {
@@ -174,7 +177,7 @@ pub enum Operation {
         record: Vec<u8>,
     },
     /// Logs that a publisher has staged the complete file and is about to make it visible. Returns [`Outcome::Intent`],
-    /// or [`Outcome::Done`] for a [`crate::PersistJob`], whose condition [`Operation::PersistCondition`] returns.
+    /// or [`Outcome::Done`] for a [`crate::PersistJob`].
     PublishIntent {
         /// The file being written.
         file: FileKey,
@@ -281,12 +284,6 @@ pub enum Operation {
     Job(Box<JobOperation>),
     /// An operation on lineage records.
     Lineage(Box<LineageOperation>),
-    /// Asks what a [`crate::PersistJob`] may replace. Returns [`Outcome::Intent`], or [`Outcome::Done`] if it may
-    /// replace anything.
-    PersistCondition {
-        /// The id of the attempt.
-        attempt: FileKey,
-    },
     /// Reports the wall clock of a worker, for the warnings of the cluster. Returns [`Outcome::Done`].
     WallClock {
         /// The worker.
@@ -384,9 +381,27 @@ pub enum Operation {
     /// Gives a file of a folder a second name. Returns [`Outcome::Done`], or fails with `Unsupported` if only a copy
     /// can be made.
     Link(String, String),
-    /// A change that may be acknowledged once it is logged. Its bucket then gets it in the background, as it gets an
-    /// `async-through` file. Returns [`Outcome::Done`].
-    Deferrable(Box<crate::DeferrableChange>),
+    /// A mkdir, delete or rename that waits as far as its write type says. Returns [`Outcome::Done`].
+    Edit(Box<crate::Edit>),
+    /// Lists the pending changes at and below a path. Returns [`Outcome::Pending`].
+    ListBacklog {
+        /// The path.
+        path: String,
+    },
+    /// Records that the unpersisted file at `path` was kept there because its own name was taken, so that `persist`
+    /// reports it. Returns [`Outcome::Done`].
+    RecordConflict {
+        /// The path of the file.
+        path: String,
+        /// The name that it was to have.
+        name: String,
+    },
+    /// Gives up the pending changes at and below a path, which then shows what its under-store has. Returns
+    /// [`Outcome::Done`].
+    Discard {
+        /// The path.
+        path: String,
+    },
     /// Returns [`Outcome::Done`] when somebody waits for a file that this worker is to persist, or after some seconds.
     AwaitBacklog(WorkerId),
     /// Takes, renews or returns a write lease. Returns [`Outcome::WriteLease`].
@@ -458,7 +473,7 @@ impl Operation {
                 | Self::WallClock { .. }
                 | Self::WaitReason { .. }
                 | Self::PersistedKey { .. }
-                | Self::PersistCondition { .. }
+                | Self::ListBacklog { .. }
         )
     }
 }
@@ -471,7 +486,10 @@ impl fmt::Debug for Operation {
             Self::Stat { path } => ("Stat", path),
             Self::Open { path, .. } => ("Open", path),
             Self::Lease { path, .. } => ("Lease", path),
-            Self::Deferrable(change) => ("Deferrable", change),
+            Self::Edit(edit) => ("Edit", edit),
+            Self::ListBacklog { path } => ("ListBacklog", path),
+            Self::Discard { path } => ("Discard", path),
+            Self::RecordConflict { path, .. } => ("RecordConflict", path),
             Self::WriteLease(request) => ("WriteLease", &request.step),
             Self::AwaitBacklog(worker) => ("AwaitBacklog", worker),
             Self::PollRecalls(poll) => ("PollRecalls", poll),
@@ -531,7 +549,6 @@ impl fmt::Debug for Operation {
             Self::WallClock { worker, .. } => ("WallClock", worker),
             Self::WaitReason { path } => ("WaitReason", path),
             Self::PersistedKey { file } => ("PersistedKey", file),
-            Self::PersistCondition { attempt } => ("PersistCondition", attempt),
             Self::PersistReport(report) => ("PersistReport", &report.worker),
         };
         f.debug_tuple(name).field(subject).finish()
@@ -574,6 +591,8 @@ pub enum Outcome {
     CacheRules(Vec<CacheRuleInfo>),
     /// Files that wait to be persisted.
     Backlog(Box<BacklogInfo>),
+    /// Pending changes: first those that fail, then the oldest.
+    Pending(Vec<crate::PendingInfo>),
     /// The attempts that a worker must start and cancel.
     PersistOrders(Box<PersistOrders>),
     /// The result of an operation on the masters.

@@ -3,7 +3,7 @@
 //! The matches here have no default, so an operation without a rule does not compile.
 
 use crate::acl::{READ, WRITE};
-use crate::deferrable::DeferrableChange;
+use crate::edits::NameChange;
 use crate::jobs::JobOperation;
 use crate::lineage::LineageOperation;
 use crate::masters::MastersOperation;
@@ -120,22 +120,21 @@ impl Operation {
             Self::Mkdir { path, .. } => change("mkdir", Writer).on(path),
             Self::Delete { path, .. } => change("delete", Writer).on(path),
             Self::Rename { from, to, .. } => change("rename", Writer).on(from).and(to),
-            Self::Deferrable(deferrable) => match &**deferrable {
-                DeferrableChange::Mkdir(path, _) => change("mkdir", Writer).on(path),
-                DeferrableChange::Delete(path) | DeferrableChange::QueuedDelete(path, _) => {
-                    change("delete", Writer).on(path)
-                }
-                DeferrableChange::Rename(from, to, _) => change("rename", Writer).on(from).and(to),
+            Self::Edit(edit) => match &edit.change {
+                NameChange::Mkdir(path, _) => change("mkdir", Writer).on(path),
+                NameChange::Delete(path) | NameChange::DeleteSeen(path, _) => change("delete", Writer).on(path),
+                NameChange::Rename(from, to, _) => change("rename", Writer).on(from).and(to),
             },
-            // Only superusers get a write lease, because it lets a client acknowledge changes locally, before the
-            // master has checked their permissions.
-            Self::WriteLease(request) => Rule { paths: [request.step.path(), None], ..query("write-lease", Superuser) },
+            Self::WriteLease(request) => Rule { paths: [request.step.path(), None], ..query("write-lease", Writer) },
             Self::Exchange(one, other) => change("exchange", Writer).on(one).and(other),
             Self::Link(from, to) => change("link", Writer).on(from).and(to),
             Self::SetAttributes { path, .. } => change("setattr", Writer).on(path),
             Self::SetExtendedAttribute(attribute) => change("setxattr", Writer).on(&attribute.path).needs(WRITE),
             Self::SetPinned { path, is_pinned: true } => change("pin", Writer).on(path).needs(WRITE),
             Self::SetPinned { path, is_pinned: false } => change("unpin", Writer).on(path).needs(WRITE),
+            Self::ListBacklog { path } => query("backlog", Superuser).on(path),
+            Self::RecordConflict { path, .. } => change("conflict", Writer).on(path),
+            Self::Discard { path } => change("discard", Superuser).on(path),
             Self::Persist { path } => change("persist", Writer).on(path),
             // These need no path check. They are accepted only from the client that writes the file, and a client's id
             // is secret.
@@ -158,7 +157,6 @@ impl Operation {
             | Self::PublishIntent { .. }
             | Self::PublishDone { .. }
             | Self::PublishFailed { .. }
-            | Self::PersistCondition { .. }
             | Self::AwaitBacklog(_)
             | Self::PersistReport(_) => internal("publish"),
             Self::WallClock { .. } | Self::CompareFolder(_) | Self::ReportAccess(_) => internal("report-worker"),

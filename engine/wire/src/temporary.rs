@@ -13,9 +13,17 @@ const RANDOM_BYTES: usize = 6;
 
 /// Whether a path has a temporary name, or leads through a directory with one.
 pub fn is_temporary_path(path: &str) -> bool {
-    let mut names = path.rsplit('/');
-    names.next().is_some_and(|name| has_temporary_suffix(name) || is_of_rsync(name) || is_of_git(path, name))
-        || names.any(|name| has_temporary_suffix(name) || name.ends_with(DIRECTORY_SUFFIX) || is_staging_name(name))
+    has_temporary_name(path) || is_in_staging_directory(path) || path.rsplit('/').skip(1).any(is_temporary_directory)
+}
+
+/// Whether the last name of a path is that of a temporary file.
+pub fn has_temporary_name(path: &str) -> bool {
+    path.rsplit('/').next().is_some_and(|name| has_temporary_suffix(name) || is_of_rsync(name) || is_of_git(path, name))
+}
+
+/// Whether a directory's name, or the end of its path, is one that programs use until they rename the directory.
+pub fn is_temporary_directory(name: &str) -> bool {
+    has_temporary_suffix(name) || name.ends_with(DIRECTORY_SUFFIX)
 }
 
 /// Whether a path leads through a directory in which Hadoop and Spark collect the output of a job until they commit it.

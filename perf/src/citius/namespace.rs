@@ -80,7 +80,9 @@ fn write(client: &Client, directories: &[usize]) -> Result<()> {
             terms: None,
         });
         let completes = run(creates.collect())?.into_iter().map(|outcome| match outcome {
-            Outcome::Created(created) => Ok(Operation::Complete { file: created.file, length: 0, attributes: None }),
+            Outcome::Created(created) => {
+                Ok(Operation::Complete { file: created.file, length: 0, attributes: None, after: None })
+            }
             other => bail!("creating a file returned {other:?}"),
         });
         run(completes.collect::<Result<_>>()?)?;

@@ -155,6 +155,8 @@ impl Access {
             | Operation::Persist { .. }
             | Operation::Backlog { .. }
             | Operation::CommittedBacklog { .. }
+            | Operation::ListBacklog { .. }
+            | Operation::Discard { .. }
             | Operation::Writers { .. }
             | Operation::WaitReason { .. }
             | Operation::SetLocks(_)
@@ -210,7 +212,10 @@ impl Access {
                     check_owner_or_writer(rights, user, &path).or_else(|_| rights.check_rights(user, &path, READ))
                 })
             }
-            Operation::Persist { path } => {
+            Operation::WriteLease(request) if let Some(top) = request.step.path() => {
+                self.leader.rights(|rights| rights.check_rights(user, &parse(top)?, WRITE | SEARCH))
+            }
+            Operation::Persist { path } | Operation::RecordConflict { path, .. } => {
                 self.leader.rights(|rights| check_owner_or_writer(rights, user, &parse(path)?))
             }
             Operation::Object(object) => match &**object {
@@ -317,7 +322,7 @@ impl Access {
     /// directory. A relative link would then point at other files, which the store would open without checking the
     /// user's rights. Mounts with `permissions=folder` are exempt, because they follow no links.
     pub(crate) fn check_move_of_link(&self, user: &User, rename: &Change) -> Result<(), Failure> {
-        if let Change::IntentBegin { mount, action: Action::Rename { from, to, .. }, versions } = rename
+        if let Change::IntentBegin { mount, action: Action::Rename { from, to, .. }, versions, .. } = rename
             && versions.source.as_ref().is_some_and(Vec::is_empty)
             && !user.is_superuser()
             && split(from).0 != split(to).0

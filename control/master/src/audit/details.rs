@@ -1,8 +1,8 @@
 //! The fields of an audit line that say what an operation is about, and which rights it gives.
 
 use citius_wire::{
-    AccessOperation, AclChange, Attributes, DeferrableChange, JobOperation, LineageOperation, ObjectChange,
-    ObjectOperation, Operation, User,
+    AccessOperation, AclChange, Attributes, JobOperation, LineageOperation, NameChange, ObjectChange, ObjectOperation,
+    Operation, User,
 };
 
 use super::field;
@@ -41,9 +41,7 @@ fn attributes_of(operation: &Operation) -> Option<&Attributes> {
         Operation::Mkdir { attributes, .. } | Operation::MountAdd { permissions: attributes, .. } => {
             attributes.as_deref()
         }
-        Operation::Deferrable(change) if let DeferrableChange::Mkdir(_, attributes) = &**change => {
-            attributes.as_deref()
-        }
+        Operation::Edit(edit) if let NameChange::Mkdir(_, attributes) = &edit.change => attributes.as_deref(),
         Operation::Create { terms, .. } => Some(&terms.as_ref()?.attributes),
         _ => None,
     }

@@ -27,7 +27,7 @@ impl Intents {
     pub(crate) async fn prepare_exchange(&self, user: &User, paths: [&String; 2]) -> Result<Change, Failure> {
         for path in paths {
             let path = NamespacePath::parse(path)?;
-            let resolved = self.resolver.resolve_uncached(&path).await?;
+            let resolved = self.resolver.resolve_uncached(&path).await?.seen_with(Links::Seen);
             if matches!(resolved.entry, PathEntry::Missing) {
                 return Err(not_found(&path));
             }
@@ -125,7 +125,7 @@ impl Intents {
                 &from,
                 &to,
                 false,
-                Links::Followed,
+                Links::Seen,
                 Reliance::Never,
                 &BatchCache::new(1, self.leader.key_prefix()),
             )

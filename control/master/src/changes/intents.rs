@@ -34,7 +34,7 @@ use crate::namespace::renamed::RenameStart;
 use crate::namespace::resolve::parse_store_path;
 use crate::namespace::revalidation::is_listed_object_store;
 use crate::path_locks::{LockGuard, LockRequest, LockScope};
-use crate::state::{Action, BucketChange, Change, Command, CopiedFile, Intent, IntentId};
+use crate::state::{Action, BucketChange, Change, Command, CopiedFile, Intent, IntentId, Upload};
 use crate::stores::table::Mounted;
 
 /// Limit for the under-store changes (intents) that one group of batched operations runs concurrently.
@@ -66,6 +66,8 @@ enum Progress {
 enum Attempt {
     /// The intent has ended with this result.
     Finished(Result<(), Failure>),
+    /// The log has ended the intent already, with this result.
+    Ended(Result<(), Failure>),
     /// A rename has succeeded by copying these files.
     Copied(MountId, Vec<CopiedFile>),
     /// The result is not known yet, usually because the under-store is unavailable. The store must be asked again
@@ -100,7 +102,7 @@ impl Intents {
         let finished = ids.iter().zip(&attempts).filter_map(|(id, attempt)| match attempt {
             Attempt::Finished(result) => Some(self.done_command(*id, result.clone())),
             Attempt::Copied(..) => Some(self.done_command(*id, Ok(()))),
-            Attempt::Retry(_) => None,
+            Attempt::Ended(_) | Attempt::Retry(_) => None,
         });
         let commands: Vec<_> = finished.chain(attempts.iter().flat_map(stamp_commands)).collect();
         let mut logged = self.leader.propose_all(&commands).await.into_iter();
@@ -111,6 +113,7 @@ impl Intents {
                 // Success is reported only after the result is logged.
                 Attempt::Finished(result) => logged.next().expect("each command has a reply").and(result),
                 Attempt::Copied(..) => logged.next().expect("each command has a reply").map(drop),
+                Attempt::Ended(result) => result,
                 Attempt::Retry(failure) => {
                     retried.push((id, fence));
                     Err(failure)
@@ -147,7 +150,7 @@ impl Intents {
     }
 
     /// Whether an intent carries out a deferred change: one that was acknowledged to the client before it was made in
-    /// the bucket. If such an intent fails, the background task in `catch_up` retries the change with a new intent.
+    /// the bucket. If such an intent fails, the flusher retries the change with a new intent.
     fn will_be_repeated(&self, id: IntentId) -> bool {
         self.leader.state(|state| {
             let intent = state.intent(id).filter(|intent| intent.caller.is_none());
@@ -173,6 +176,7 @@ impl Intents {
                         Err(failure) => tracing::warn!(%failure, "cannot log the result of an intent; retrying"),
                     }
                 }
+                Attempt::Ended(_) => return self.resolver.pending_intents.remove(id),
                 Attempt::Copied(..) => unreachable!("only a first attempt reports its copies"),
                 Attempt::Retry(failure) => tracing::warn!(%failure, "an intent waits for its under-store"),
             }
@@ -210,6 +214,23 @@ impl Intents {
         let Some(intent) = self.leader.state(|state| state.intent(id).cloned()) else {
             return Attempt::Finished(Ok(()));
         };
+        if intent.upload == Upload::None {
+            return self.execute_in_store(intent, progress, fence).await;
+        }
+        if !matches!(progress, Progress::New) {
+            self.awaited_uploads.fail(id, interrupted_failure(&intent));
+        }
+        let running = self.resolver.running_intents.insert(&intent, fence);
+        let uploaded = Box::pin(self.upload_first(id)).await;
+        drop(running);
+        match uploaded {
+            Ok(Some(intent)) => self.execute_in_store(self.with_uploaded_link(intent).await, progress, fence).await,
+            ended => Attempt::Ended(ended.map(drop)),
+        }
+    }
+
+    async fn execute_in_store(&self, intent: Intent, progress: Progress, fence: &Fence) -> Attempt {
+        let id = intent.id;
         let target = async {
             let mounted = self.leader.stores.find(intent.mount)?;
             let store = Arc::clone(mounted.store()?);
@@ -232,12 +253,14 @@ impl Intents {
         {
             return Attempt::Finished(Err(failure));
         }
+        if let Action::Delete { path, recursive: true } = &intent.action {
+            Box::pin(self.leader.empty_scratch_tree(path)).await;
+        }
         // The source directory of a rename can be missing in the under-store if its contents exist only in the
         // replicated state, as unpersisted files do.
         let may_be_missing = matches!(&intent.action, Action::Rename { from, .. } if self.has_children(from));
-        let is_catch_up =
-            self.leader.state(|state| intent.action.paths().any(|path| state.deferred_at(path).is_some()));
-        let change = StoreChange { store: &*store, intent: &intent, at: &at, to: &to, may_be_missing, is_catch_up };
+        let is_flush = self.leader.state(|state| intent.action.paths().any(|path| state.deferred_at(path).is_some()));
+        let change = StoreChange { store: &*store, intent: &intent, at: &at, to: &to, may_be_missing, is_flush };
         let mut copied = Vec::new();
         let is_mkdir = matches!(intent.action, Action::Mkdir { parents: false, .. });
         let stamp = is_mkdir.then(|| self.begin_new_directory(&mounted, &intent.store_path)).flatten();
@@ -274,9 +297,6 @@ impl Intents {
         {
             self.reader.note_renamed_files(&mounted, &intent, &known);
             self.reader.note_copied_files(&mounted, &intent, &copied, began);
-        }
-        if matches!(outcome, Ok(ChangedScope::Tree)) {
-            self.follow_hidden_versions(&mounted, &intent).await;
         }
         let cause = || self.resolver.pending_intents.cause(id).unwrap_or_else(|| interrupted_failure(&intent));
         match outcome {

@@ -2,9 +2,8 @@
 //!
 //! - `prepare` validates a mkdir, link, delete or rename, `intents` logs it ahead of execution, and `store_change`
 //!   carries it out in the under-store.
-//! - `catch_up` applies already acknowledged changes to buckets in the background.
-//! - `exchanges` swaps two paths by three renames, and `moves` defers the copying for renames in buckets.
-//! - `hidden_versions` tracks the stored versions that unpersisted files will overwrite.
+//! - `exchanges` swaps two paths by three renames, and `uploads` waits for the files that a rename stores first.
+//! - `replaced_versions` checks the stored versions that unpersisted files will overwrite.
 //! - `objects` handles S3-style operations, such as conditional deletes, tags and multipart uploads.
 //! - `implied` marks the directories that S3 puts create implicitly.
 //! - `attributes` changes owner, mode, times and extended attributes.
@@ -15,18 +14,17 @@
 
 mod attributes;
 mod cache_rules;
-pub(crate) mod catch_up;
 mod exchanges;
-pub(crate) mod hidden_versions;
 mod implied;
 mod intents;
-mod moves;
 pub(crate) mod objects;
 pub(crate) mod on_files;
 mod prepare;
+pub(crate) mod replaced_versions;
 pub(crate) mod settings;
 mod store_change;
 mod ttls;
+mod uploads;
 
 use std::sync::Arc;
 
@@ -34,7 +32,7 @@ use crate::access::Access;
 use crate::leader::Leader;
 use crate::namespace::recent_mkdirs::RecentMkdirs;
 use crate::namespace::{Reader, Resolver};
-use catch_up::CatchUpFailures;
+use uploads::AwaitedUploads;
 
 /// Makes, deletes and renames files and directories.
 pub(crate) struct Intents {
@@ -43,7 +41,7 @@ pub(crate) struct Intents {
     reader: Arc<Reader>,
     access: Arc<Access>,
     recent_mkdirs: RecentMkdirs,
-    pub(crate) catch_up_failures: CatchUpFailures,
+    pub(crate) awaited_uploads: AwaitedUploads,
 }
 
 impl Intents {
@@ -59,7 +57,7 @@ impl Intents {
             reader: Arc::clone(reader),
             access: Arc::clone(access),
             recent_mkdirs: RecentMkdirs::default(),
-            catch_up_failures: CatchUpFailures::default(),
+            awaited_uploads: AwaitedUploads::default(),
         })
     }
 }

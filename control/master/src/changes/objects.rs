@@ -1,9 +1,9 @@
 //! Handles S3-style object operations, such as conditional deletes and tags: validates changes against the under-store,
 //! and answers queries.
 
-use citius_understore::{Error as StoreError, StorePath, VersionToken};
+use citius_understore::{Error as StoreError, VersionToken};
 use citius_wire::{
-    Failure, FileKey, IMPLIED_PROPERTY, NamespacePath, ObjectChange, ObjectOperation, ObjectOutcome, Outcome,
+    Expected, Failure, FileKey, IMPLIED_PROPERTY, NamespacePath, ObjectChange, ObjectOperation, ObjectOutcome, Outcome,
     Properties, Status, TAGS_PROPERTY, TagLookup, is_storage_property,
 };
 
@@ -76,30 +76,29 @@ impl Intents {
         Ok(delete)
     }
 
-    /// Validates a delete that a client made locally and is sending only now. A write lease allowed it to change the
-    /// directory without asking the master. If the client no longer holds the lease, the delete is refused unless the
-    /// path has no writer and still has the file version `seen` (`None` for a directory).
-    pub(crate) async fn check_queued_delete(
+    /// Refuses a delete that a program made earlier, unless the path has no writer and still has the version that the
+    /// program saw, which is `None` for a directory. A write lease does not keep other programs out of the under-store.
+    pub(super) fn check_seen(
         &self,
-        principal: &Principal,
+        resolved: &ResolvedPath,
         path: &NamespacePath,
         seen: Option<FileKey>,
     ) -> Result<(), Failure> {
-        let lease = self.leader.state(|state| state.write_lease_over(path.as_str()));
-        if lease.is_some_and(|lease| lease.client == principal.client) {
+        let has_writer = self.leader.state(|state| state.resolve(path).map(|found| found.writer.is_some()))?;
+        let mut versions = Vec::from_iter(version_of(&resolved.entry, path)?);
+        // In a folder, the delete of another hard link gives a file a new version.
+        if let (PathEntry::StoredFile(file), Some(store)) = (&resolved.entry, resolved.mounted.open()) {
+            let key_of = |token: &VersionToken| {
+                FileKey::of_version(resolved.mounted.id, resolved.store_path(path), token.as_bytes())
+            };
+            versions.extend(store.versions_like(&file.token).iter().map(key_of));
+        }
+        let is_seen =
+            |seen, found| self.leader.state(|state| state.check_expected(Expected::Version(seen), Some(found)).is_ok());
+        if !has_writer && seen.map_or(versions.is_empty(), |seen| versions.iter().any(|found| is_seen(seen, *found))) {
             return Ok(());
         }
-        let changed = || Failure::new(Status::VersionChanged, format!("another host has written {path} meanwhile"));
-        if self.leader.state(|state| state.resolve(path).map(|found| found.writer.is_some()))? {
-            return Err(changed());
-        }
-        match (seen, version_of(&self.resolver.resolve_uncached(path).await?.entry, path)?) {
-            (None, None) => Ok(()),
-            (Some(seen), found @ Some(_)) => {
-                self.leader.state(|state| state.check_expected(citius_wire::Expected::Version(seen), found))
-            }
-            _ => Err(changed()),
-        }
+        Err(Failure::new(Status::VersionChanged, format!("somebody has written {path} since it was deleted")))
     }
 
     /// Refuses a delete that goes through a symbolic link. S3 clients do not see links, and delete a prefix by deleting
@@ -145,15 +144,10 @@ impl Intents {
         let changed = || Failure::new(Status::VersionChanged, format!("{path} has just been replaced: open it again"));
         let is_same = version_of(&resolved.entry, path).is_ok_and(|found| found == Some(version));
         let Some(bucket) = resolved.mounted.store()?.bucket().filter(|_| is_same) else { return Err(changed()) };
-        let (store_path, token) = match (&resolved.entry, self.reader.source_of(&resolved.entry)) {
-            (PathEntry::StoredFile(file), _) => (parse_store_path(&resolved.mounted, path)?, file.token.clone()),
-            (_, Some((source, token))) => {
-                StorePath::parse(&source).ok().zip(VersionToken::new(&token).ok()).ok_or_else(changed)?
-            }
-            _ => return Err(changed()),
-        };
+        let PathEntry::StoredFile(file) = &resolved.entry else { return Err(changed()) };
+        let store_path = parse_store_path(&resolved.mounted, path)?;
         let failed = |error| failure::of_store("reading the metadata of", &error, path);
-        let mut metadata = match bucket.metadata(&store_path, &token).await {
+        let mut metadata = match bucket.metadata(&store_path, &file.token).await {
             Err(StoreError::VersionChanged { .. } | StoreError::NotFound { .. }) => {
                 // Refreshes the metadata cache, so that the next open finds the current version.
                 self.resolver.stat_uncached(&resolved.mounted, path).await?;

@@ -4,13 +4,13 @@
 use std::sync::Arc;
 
 use citius_understore::{Bucket, Error as StoreError};
-use citius_wire::{Attributes, EntryKind, Failure, MountId, NamespacePath, Status};
+use citius_wire::{Attributes, EntryKind, Failure, FileKey, MountId, NamespacePath, Status, WriteType};
 use futures::StreamExt;
 use futures::future::join;
 
 use super::Intents;
-use super::hidden_versions::check_replaceable;
 use super::on_files::makes_real_links;
+use super::replaced_versions::check_replaceable;
 use crate::access::names::{NewName, Parents};
 use crate::callers::{Links, Principal};
 use crate::failure;
@@ -19,7 +19,7 @@ use crate::namespace::assumptions::Reliance;
 use crate::namespace::batch_cache::{BatchCache, Directory};
 use crate::namespace::resolve::{Likely, PathEntry, ResolvedPath, is_valid_name, not_found, parse_store_path};
 use crate::namespace::revalidation::is_listed_object_store;
-use crate::state::{Action, Change, DeferredChange, Overlay, PriorVersions, State};
+use crate::state::{Action, Change, Overlay, PendingChange, PriorVersions, State};
 use crate::stored_attributes::{SeenFile, Use};
 
 impl Intents {
@@ -129,16 +129,19 @@ impl Intents {
         Ok(begin_intent(source.mounted.id, action, PriorVersions { source: Some(token), target: None }))
     }
 
+    /// With `seen`, the path must have that version of a file, or a directory if the version is `None`.
     pub(crate) async fn prepare_delete(
         &self,
         path: &NamespacePath,
         recursive: bool,
         links: Links,
         reliance: Reliance,
+        seen: Option<Option<FileKey>>,
     ) -> Result<Change, Failure> {
         let must_ask = recursive || self.leader.state(|state| state.must_see_removal(path));
         let reliance = if must_ask { Reliance::Never } else { reliance };
         let resolved = self.resolver.resolve_existing_or_written(path, reliance).await?;
+        seen.map_or(Ok(()), |seen| self.check_seen(&resolved, path, seen))?;
         self.prepare_delete_of(&resolved.seen_with(links), path, recursive, reliance).await
     }
 
@@ -170,13 +173,12 @@ impl Intents {
         reliance: Reliance,
         batch_cache: &BatchCache,
     ) -> Result<Change, Failure> {
-        // Use cached metadata only if the rename may be deferred, that is, acknowledged before the store is updated.
-        // Otherwise the store must be asked about the source anyway, and asking about the target in parallel adds no
-        // delay.
-        let is_in_log = |state: &State| state.condition_at(from).is_some() || state.is_deferred_directory(from);
-        let is_in_bucket = |state: &State| state.mount_of(from).is_some_and(|mount| state.is_bucket(mount.id));
-        let is_deferrable = reliance == Reliance::Cached && self.leader.state(is_in_bucket);
-        let reliance = if is_deferrable || self.leader.state(is_in_log) { reliance } else { Reliance::Never };
+        // Use cached metadata only if the store has nothing of the source. Otherwise the store must be asked about the
+        // source anyway, and asking about the target in parallel adds no delay.
+        let is_in_log = self.leader.state(|state| {
+            state.is_deferred_directory(from) || state.file_at(from).is_some() && state.replaced_token(from).is_none()
+        });
+        let reliance = if is_in_log { reliance } else { Reliance::Never };
         let source = async {
             match self.resolver.assume_existing(from, reliance).await {
                 Some(assumed) => Ok(assumed),
@@ -226,14 +228,14 @@ impl Intents {
             if is_directory {
                 // List the attributes stored in the bucket again. Otherwise the rename would lose any that another
                 // cluster has stored since the last listing.
-                if !is_deferrable && !self.leader.state(is_in_log) {
+                if !is_in_log {
                     Box::pin(self.resolver.stored.list_afresh(from)).await?;
                 }
                 self.resolver.stored.load(&[from.as_str()], Use::Contents).await?;
                 Box::pin(self.resolver.stored.load_tree(from)).await?;
                 self.check_room_below(&source.mounted, from, to)?;
-                if !is_deferrable {
-                    self.drop_outdated_conditions(&source.mounted, from).await?;
+                for path in self.leader.state(|state| state.files_replacing_versions(from)) {
+                    self.check_replaced_version(&source.mounted, &path).await?;
                 }
                 // A user has chosen the directory's new name, so it now counts as explicitly created and stays when it
                 // becomes empty.
@@ -250,11 +252,13 @@ impl Intents {
         Ok(begin_intent(source.mounted.id, Action::Rename { from, to, overwrite }, versions))
     }
 
-    /// Turns an intent into a deferred change, which is acknowledged without waiting for the bucket. This is possible
-    /// if the bucket needs no update, or if `may_leave_work` allows updating it in the background.
-    pub(crate) fn defer_if_possible(&self, change: Change, may_leave_work: bool) -> Change {
-        let Change::IntentBegin { mount, action, versions } = change else { return change };
-        let can_defer = self.leader.stores.get(mount).is_some_and(|mounted| {
+    /// Turns an intent into an edit of the log, if the bucket needs no update or may get it later. `write_type` says how
+    /// far the caller waits, if it has named one.
+    pub(crate) fn edit_if_possible(&self, change: Change, write_type: Option<WriteType>) -> Change {
+        let Change::IntentBegin { mount, action, versions, .. } = change else { return change };
+        let must_store =
+            matches!(action, Action::Rename { .. }) && write_type.is_some_and(WriteType::is_persisted_at_close);
+        let can_edit = self.leader.stores.get(mount).is_some_and(|mounted| {
             // Names are validated here, because the store would refuse an invalid one only after the change was
             // acknowledged.
             let is_valid = |path: &str| {
@@ -262,13 +266,15 @@ impl Intents {
                 let store_path = path.as_ref().and_then(|path| path.relative_to(&mounted.path));
                 mounted.open().zip(store_path).is_some_and(|(store, store_path)| is_valid_name(&**store, store_path))
             };
-            let may_leave_work = may_leave_work && is_listed_object_store(&mounted) && action.paths().all(is_valid);
-            self.leader.state(|state| state.can_defer(mount, &action, &versions, may_leave_work))
+            let may_defer = write_type == Some(WriteType::AsyncThrough)
+                && is_listed_object_store(&mounted)
+                && action.paths().all(is_valid);
+            self.leader.state(|state| state.can_edit(mount, &action, &versions, may_defer))
         });
-        match can_defer {
-            true => Change::Deferred(Box::new(DeferredChange::Begin(mount, action, versions))),
-            false => begin_intent(mount, action, versions),
+        if can_edit && !must_store {
+            return Change::Pending(Box::new(PendingChange::Edit(mount, action, versions)));
         }
+        Change::IntentBegin { mount, action, versions, must_store }
     }
 
     /// Checks that a directory has no entries, before an intent is logged.
@@ -352,5 +358,5 @@ pub(super) fn has_entries(state: &State, directory: &NamespacePath) -> bool {
 }
 
 fn begin_intent(mount: MountId, action: Action, versions: PriorVersions) -> Change {
-    Change::IntentBegin { mount, action, versions }
+    Change::IntentBegin { mount, action, versions, must_store: false }
 }

@@ -35,13 +35,13 @@ pub(super) struct StoreChange<'a> {
     pub(super) may_be_missing: bool,
     /// Whether the intent applies a deferred change: one that was acknowledged before the bucket was updated. Such a
     /// mkdir succeeds even if another program has created the directory meanwhile.
-    pub(super) is_catch_up: bool,
+    pub(super) is_flush: bool,
 }
 
 impl StoreChange<'_> {
     /// Carries out the intent for the first time, and puts the files that it has copied into `copied`.
     pub(super) async fn act(self, copied: &mut Vec<MovedFile>) -> StoreResult {
-        let Self { store, intent, at, to, may_be_missing, is_catch_up } = self;
+        let Self { store, intent, at, to, may_be_missing, is_flush } = self;
         let token = |version: &Option<Vec<u8>>| version.as_deref().map(VersionToken::new).transpose();
         let seen = Seen { source: token(&intent.versions.source)?, target: token(&intent.versions.target)? };
         // Work out how much cached metadata the change invalidates: one name for a regular file or an empty directory
@@ -53,7 +53,7 @@ impl StoreChange<'_> {
         let scope = if is_one_name { ChangedScope::Name } else { ChangedScope::Tree };
         match &intent.action {
             Action::Mkdir { parents: true, .. } => mkdir_all(store, at).await.map(|()| ChangedScope::Name),
-            Action::Mkdir { .. } if is_catch_up => {
+            Action::Mkdir { .. } if is_flush => {
                 mkdir_all_missing(store, at, at.parent().as_ref()).await.map(|_| ChangedScope::Name)
             }
             Action::Mkdir { parents: false, .. } => store.mkdir_missing(at).await.map(|()| ChangedScope::Name),
@@ -272,6 +272,7 @@ mod tests {
             store_path,
             store_path_to,
             moves_overlay_file: false,
+            upload: crate::state::Upload::None,
             versions,
             began_ms: 0,
         }
@@ -287,7 +288,7 @@ mod tests {
 
     async fn conclude(store: &dyn UnderStore, intent: &Intent) -> ChangedScope {
         let (at, to) = paths(intent);
-        StoreChange { store, intent, at: &at, to: &to, may_be_missing: false, is_catch_up: false }
+        StoreChange { store, intent, at: &at, to: &to, may_be_missing: false, is_flush: false }
             .conclude(0)
             .await
             .unwrap()
@@ -300,14 +301,8 @@ mod tests {
         let store = Bucket::default().mount("");
         let intent = intent(rename_action(), PriorVersions::default());
         let (at, to) = paths(&intent);
-        let change = StoreChange {
-            store: &*store,
-            intent: &intent,
-            at: &at,
-            to: &to,
-            may_be_missing: false,
-            is_catch_up: false,
-        };
+        let change =
+            StoreChange { store: &*store, intent: &intent, at: &at, to: &to, may_be_missing: false, is_flush: false };
         assert!(matches!(change.act(&mut Vec::new()).await, Err(StoreError::NotFound { .. })));
         assert_eq!(
             StoreChange { may_be_missing: true, ..change }.act(&mut Vec::new()).await.unwrap(),
@@ -325,7 +320,7 @@ mod tests {
             bucket.put_object("from", "theirs");
             let store = bucket.mount("");
             let (at, to) = paths(&intent);
-            StoreChange { store: &*store, intent: &intent, at: &at, to: &to, may_be_missing: true, is_catch_up: false }
+            StoreChange { store: &*store, intent: &intent, at: &at, to: &to, may_be_missing: true, is_flush: false }
                 .act(&mut Vec::new())
                 .await
                 .unwrap();
@@ -343,14 +338,8 @@ mod tests {
         bucket.put_object("to/f", "theirs");
         let store = bucket.mount("");
         let (at, to) = paths(&intent);
-        let change = StoreChange {
-            store: &*store,
-            intent: &intent,
-            at: &at,
-            to: &to,
-            may_be_missing: false,
-            is_catch_up: false,
-        };
+        let change =
+            StoreChange { store: &*store, intent: &intent, at: &at, to: &to, may_be_missing: false, is_flush: false };
         assert!(matches!(change.act(&mut Vec::new()).await, Err(StoreError::AlreadyExists { .. })));
         assert_eq!(["from/f", "to/f"].map(|key| bucket.object(key).unwrap()), ["ours", "theirs"]);
     }

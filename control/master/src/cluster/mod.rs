@@ -23,6 +23,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
+use crate::flusher::Flusher;
 use crate::leader::{Addresses, Leader};
 use crate::mounts::Mounts;
 use crate::namespace::Resolver;
@@ -62,6 +63,7 @@ pub(crate) struct Cluster {
     leader: Arc<Leader>,
     resolver: Arc<Resolver>,
     mounts: Arc<Mounts>,
+    flusher: Arc<Flusher>,
     writes: Arc<Writes>,
     masters: Arc<Masters>,
     addresses: Addresses,
@@ -76,6 +78,7 @@ impl Cluster {
         leader: &Arc<Leader>,
         resolver: &Arc<Resolver>,
         mounts: &Arc<Mounts>,
+        flusher: &Arc<Flusher>,
         writes: &Arc<Writes>,
         masters: &Arc<Masters>,
         addresses: Addresses,
@@ -84,6 +87,7 @@ impl Cluster {
             leader: Arc::clone(leader),
             resolver: Arc::clone(resolver),
             mounts: Arc::clone(mounts),
+            flusher: Arc::clone(flusher),
             writes: Arc::clone(writes),
             masters: Arc::clone(masters),
             addresses,

@@ -9,12 +9,12 @@ use citius_wire::{
 
 use super::Cluster;
 use crate::callers::Viewer;
+use crate::flusher::status::BacklogScope;
 use crate::leader::registry::LastSeen;
 use crate::leader::{Leader, RELEASE, wall_ms};
 use crate::metadata_cache::CacheFigures;
 use crate::state::{Presence, State};
 use crate::stores::table::Mounted;
-use crate::writes::backlog::BacklogScope;
 
 /// The most files that a status request checks for data loss. The number is limited because the state is locked during
 /// the check. A sample of this size very likely has blocks on every worker, so it reveals the loss of any worker.
@@ -89,7 +89,7 @@ impl Cluster {
         let now_ms = wall_ms();
         let backlog = BacklogInfo {
             now_ms,
-            ..self.writes.backlog_info(&NamespacePath::root(), u64::MAX, BacklogScope::All, viewer)
+            ..self.flusher.backlog_info(&NamespacePath::root(), u64::MAX, BacklogScope::All, viewer)
         };
         let interfaces = self.interfaces.lock().totals(self.leader.now_ms());
         ClusterInfo {
@@ -150,7 +150,7 @@ impl Cluster {
                 ));
             }
         }
-        warnings.extend(self.writes.conflict_warning(viewer).into_iter().chain(self.mounts.event_queue_warnings()));
+        warnings.extend(self.flusher.conflict_warning(viewer).into_iter().chain(self.mounts.event_queue_warnings()));
         if let Some(failure) = &backlog.failure {
             warnings
                 .push(format!("retrying {} of the files in the backlog; last error: {failure}; test their mount with `citius mount check --write PATH`", backlog.failing_files));
@@ -177,7 +177,7 @@ impl Cluster {
     /// worker's lack of memory.
     fn writer_warnings(&self, workers: &[WorkerInfo]) -> Vec<String> {
         let mut warnings: Vec<_> = self.leader.state(|state| {
-            let full = state.mounts().filter_map(|mount| self.writes.full_backlog(state, mount));
+            let full = state.mounts().filter_map(|mount| self.flusher.full_backlog(state, mount));
             let advice = "raise --backlog-limit, or write with cache-through";
             full.map(|full| format!("{full}, so new async-through writers wait there; {advice}")).collect()
         });
@@ -242,7 +242,7 @@ impl Cluster {
             sync_interval_ms: mounted.sync_interval_ms,
             traffic: Box::new(traffic),
             inherits_permissions: self.leader.state(State::inherits_permissions),
-            holds_back: self.writes.can_hold_back(mounted),
+            holds_back: self.flusher.can_hold_back(mounted),
             scratch: self.leader.state(|state| self.leader.scratch.files.read().report(state.mount(mounted.id)?)),
             attributed_paths: self.leader.state(|state| {
                 match state.is_bucket(mounted.id) && mounted.stores_attributes() {

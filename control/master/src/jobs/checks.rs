@@ -80,7 +80,7 @@ impl Jobs {
                 Ok(Some(Change::from(JobChange::SetTtl(path.to_string(), *ttl))))
             }
             JobOperation::DeleteExpired(_) if self.leader.state(|state| state.is_expired(path)) => {
-                self.intents.prepare_delete(path, true, Links::Followed, Reliance::Never).await.map(Some)
+                self.intents.prepare_delete(path, true, Links::Followed, Reliance::Never, None).await.map(Some)
             }
             JobOperation::DeleteExpired(_) => {
                 Err(Failure::new(Status::NotFound, format!("{path} has no TTL that has ended")))

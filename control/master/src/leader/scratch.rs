@@ -14,7 +14,10 @@ use parking_lot::{Mutex, RwLock};
 use super::{Leader, Scope};
 use crate::state::{CatalogChange, Effect, ScratchState, State};
 use crate::stores::directories::Directories;
-use citius_wire::MountId;
+use citius_wire::{MountId, NamespacePath};
+
+/// Limit for the files that a recursive delete removes while it has the state locked.
+const REMOVED_AT_ONCE_MAX: usize = 256;
 
 /// The in-memory state of scratch directories (mounts without an under-store). The main `Leader` shares it with the
 /// second `Leader` instance that serves those directories.
@@ -49,6 +52,17 @@ impl Leader {
     pub(crate) fn change_scratch(&self, change: impl FnOnce(&mut ScratchState, u64) -> Vec<Effect>) {
         let effects = change(&mut self.scratch.files.write(), self.now_ms());
         effects.into_iter().for_each(|effect| self.apply_effect(effect));
+    }
+
+    /// Removes the files below a scratch directory whose delete has begun, a few at a time. Removing millions in one
+    /// step would keep the state locked for seconds. Does nothing outside scratch directories.
+    pub(crate) async fn empty_scratch_tree(&self, top: &str) {
+        let Some(top) = NamespacePath::parse(top).ok().filter(|_| self.scope == Scope::Scratch) else { return };
+        let files: Vec<_> = self.state(|state| state.files_below(&top).map(|file| file.key).collect());
+        for part in files.chunks(REMOVED_AT_ONCE_MAX) {
+            self.change_scratch(|scratch, _| scratch.remove_files(part));
+            tokio::task::yield_now().await;
+        }
     }
 
     /// Brings the in-memory state of scratch directories up to date with the replicated state. Returns whether scratch

@@ -304,12 +304,6 @@ impl Reader {
         })
     }
 
-    /// For a file whose rename has not been applied to the bucket yet, returns its old object; see [`stored_source`].
-    pub(crate) fn source_of(&self, entry: &PathEntry) -> Option<(String, Vec<u8>)> {
-        let PathEntry::MemoryFile(file) = entry else { return None };
-        self.leader.state(|state| stored_source(state, file.key))
-    }
-
     /// Builds the reply to an `open`, including the capability: a signed token that lets the client read the file from
     /// workers.
     pub(super) fn grant_read(
@@ -325,12 +319,7 @@ impl Reader {
         if let PathEntry::MemoryFile(file) = &resolved.entry {
             self.open_output(file, path)?;
         }
-        let source = self.source_of(&resolved.entry);
         let (origin, Blocks { key, place }, epoch) = match &resolved.entry {
-            _ if let Some((path, token)) = &source => {
-                let blocks = self.blocks_of(mount, path, FileKey::of_version(mount, path, token));
-                (Origin::UnderStore { token: token.clone() }, blocks, self.leader.state(|state| state.ring().epoch))
-            }
             PathEntry::StoredFile(file) => {
                 check_followed(&info)?;
                 self.note_earlier_versions(&resolved.mounted, store_path, file);
@@ -373,7 +362,7 @@ impl Reader {
             file: key,
             place,
             mount,
-            path: source.as_ref().map_or(store_path, |(path, _)| path).to_owned(),
+            path: store_path.to_owned(),
             origin,
             length: info.length,
             block_bytes: info.block_bytes,
@@ -389,7 +378,7 @@ impl Reader {
             epoch,
             capability: self.leader.sign(&claims)?,
             expires_ms,
-            is_in_bucket: (source.is_some() || matches!(resolved.entry, PathEntry::StoredFile(_)))
+            is_in_bucket: matches!(resolved.entry, PathEntry::StoredFile(_))
                 && resolved.mounted.open().is_some_and(|store| store.bucket().is_some()),
             read_type: resolved.mounted.read_type,
             is_read_only: !resolved.mounted.is_writable(),
@@ -492,12 +481,4 @@ fn directory_info(mount: MountId, modified_ms: u64) -> FileInfo {
 /// The source of the blocks of a complete file that is in no under-store.
 pub(crate) fn unpersisted_origin(write_type: WriteType, epoch: Epoch) -> Origin {
     if write_type == WriteType::AsyncThrough { Origin::Backlog { epoch } } else { Origin::Memory { epoch } }
-}
-
-/// For a file whose rename has not been applied to the bucket yet, returns the path and version token of the old
-/// object, which still holds the content.
-pub(crate) fn stored_source(state: &State, file: FileKey) -> Option<(String, Vec<u8>)> {
-    let source = state.source_of(file)?;
-    let path = NamespacePath::parse(&source.path).ok()?;
-    Some((path.relative_to(&state.mount(state.file(file)?.mount)?.path)?.to_owned(), source.token.clone()))
 }

@@ -20,7 +20,6 @@ use lru::LruCache;
 use parking_lot::{Mutex, RwLock};
 
 use super::Reader;
-use super::reading::stored_source;
 use super::resolve::not_found;
 use crate::callers::Links;
 use crate::metadata_cache::{Found, FoundFile};
@@ -207,17 +206,6 @@ impl Reader {
     /// but their placement on workers still follows the path at which the file was created.
     pub(crate) fn note_published_file(&self, file: WrittenFile, store_path: &str, version: FileKey) {
         let renamed = &self.renamed;
-        if let Some((from, token)) = self.leader.state(|state| stored_source(state, file.key))
-            && let Some(mounted) = self.leader.stores.get(file.mount)
-        {
-            let old = FileKey::of_version(file.mount, &from, &token);
-            let blocks = self.blocks_of(file.mount, &from, old);
-            renamed.blocks.write().put(version, blocks);
-            for key in [old, file.key].into_iter().filter(|key| *key != version) {
-                renamed.add_successor(&mounted, key, (version, store_path));
-            }
-            return self.announce_rename(blocks.key, file.mount, store_path);
-        }
         let blocks = Blocks { key: version, place: file.place };
         if file.write_type.is_persisted_at_close() || blocks == Blocks::by_path(file.mount, store_path, version) {
             renamed.blocks.write().pop(&version);
@@ -236,11 +224,7 @@ impl Reader {
         let renamed = &self.renamed;
         let opened_at = NamespacePath::parse(&open.path)?;
         let in_log = |state: &State| {
-            let has_that_source = |file: &WrittenFile| {
-                let source = stored_source(state, file.key);
-                source.is_some_and(|(path, token)| FileKey::of_version(file.mount, &path, &token) == open.version)
-            };
-            let file = state.file(open.version).or_else(|| state.moved_from(&open.path).filter(has_that_source))?;
+            let file = state.file(open.version)?;
             Some(vec![(file.key, state.path_of(file))])
         };
         let locate = || {

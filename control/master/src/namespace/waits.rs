@@ -73,18 +73,16 @@ pub(crate) enum Turn {
 }
 
 impl Resolver {
-    /// Locks the path of a file together with `other_path`, and returns the file's path. Returns `None` if the file is
+    /// Locks the path of a file, and returns that path. Returns `None` if the file is
     /// gone, or was renamed during the wait.
     pub(crate) async fn lock_file(
         &self,
         file: FileKey,
-        other_path: Option<&NamespacePath>,
         turn: Turn,
     ) -> Result<Option<(NamespacePath, LockGuard)>, Failure> {
         let current_path = || self.leader.state(|state| state.file(file).map(|file| state.path_of(file)));
         let Some(path) = current_path() else { return Ok(None) };
-        let paths = other_path.filter(|other| **other != path).into_iter().chain([&path]);
-        let requests: Vec<_> = paths.map(|path| LockRequest { path: path.clone(), scope: LockScope::Name }).collect();
+        let requests = [LockRequest { path: path.clone(), scope: LockScope::Name }];
         let guard = match turn {
             Turn::InLine => self.wait_for_locks(&path, self.locks.lock(&requests)).await?,
             Turn::Ahead => self.wait_for_locks(&path, self.locks.lock_ahead(&requests)).await?,

@@ -12,8 +12,8 @@ use std::sync::Arc;
 
 use citius_understore::act_for;
 use citius_wire::{
-    Batch, BatchReply, ClientId, DeferrableChange, Failure, NamespacePath, Operation, Outcome, ReservedCreate, Serial,
-    Status,
+    Batch, BatchReply, ClientId, Edit, Failure, NameChange, NamespacePath, Operation, Outcome, ReservedCreate, Serial,
+    Status, WriteType,
 };
 use futures::future::BoxFuture;
 use hashbrown::{HashMap, HashSet};
@@ -28,7 +28,7 @@ use crate::namespace::batch_cache::BatchCache;
 use crate::namespace::resolve::{PathEntry, not_found};
 use crate::path_locks::{LockRequest, LockScope, ancestors};
 use crate::service::Service;
-use crate::state::{AccessChange, Caller, Change, Command, IntentId, Reply};
+use crate::state::{AccessChange, Caller, Change, Command, IntentId, PendingChange, Reply};
 use crate::writes::Writes;
 use crate::writes::writing::CreateOptions;
 
@@ -46,15 +46,15 @@ struct Item<'a> {
     /// For an exclusive create that reserves its path: the client that holds the reservation. In all other respects it
     /// is an ordinary create.
     holder: Option<ClientId>,
-    /// The original request, if it arrived as an [`Operation::Deferrable`].
-    deferrable: Option<Box<DeferrableChange>>,
+    /// The original request, if it arrived as an [`Operation::Edit`].
+    edit: Option<Box<Edit>>,
 }
 
 impl<'a> Item<'a> {
     fn new(principal: &'a Principal, serial: Serial, operation: Operation, writes: &Writes) -> Self {
-        let deferrable = if let Operation::Deferrable(change) = &operation { Some(change.clone()) } else { None };
+        let edit = if let Operation::Edit(edit) = &operation { Some(edit.clone()) } else { None };
         let (operation, holder) = match operation {
-            Operation::Deferrable(change) => (change.into_operation(), None),
+            Operation::Edit(edit) => (edit.change.into_operation(), None),
             Operation::CreateReserved(create) => {
                 let ReservedCreate { path, write_type, holder } = *create;
                 let create = Operation::Create {
@@ -70,16 +70,19 @@ impl<'a> Item<'a> {
             other => (other, None),
         };
         let caller = Caller { client: principal.client, serial };
-        let description =
-            Description::of(&operation, |file| writes.is_attempt(file), |file| writes.deleted_path_of(file));
-        Self { principal, caller, operation, description, holder, deferrable }
+        let description = Description::of(&operation, |file| writes.is_attempt(file));
+        Self { principal, caller, operation, description, holder, edit }
+    }
+
+    fn write_type(&self) -> Option<WriteType> {
+        self.edit.as_ref().map(|edit| edit.write_type)
     }
 
     fn reliance(&self) -> Reliance {
         let waits_for_store = match &self.operation {
             Operation::Create { write_type, .. } => write_type.is_persisted_at_close(),
             Operation::SetAttributes { .. } => !self.principal.peer.login.is_async_through,
-            _ => self.deferrable.is_none(),
+            _ => self.write_type() != Some(WriteType::AsyncThrough),
         };
         Reliance::of(self.principal, self.caller.serial, waits_for_store)
     }
@@ -213,6 +216,10 @@ impl Service {
         }
         let emptied = self.settings.ttls_around(group.iter().filter_map(|item| item.description.removed_path()));
         let results = self.execute_changes(&group).await;
+        // These may have been refused because of deferred changes.
+        if results.iter().any(|result| result.as_ref().is_err_and(|failure| failure.status == Status::Unavailable)) {
+            self.flusher.hasten_names();
+        }
         for path in emptied.iter().filter(|_| results.iter().any(Result::is_ok)) {
             if self.leader.state(|state| state.has_settled_ttl(path))
                 && Box::pin(self.settings.end_ttl_if_missing(path)).await.is_err()
@@ -383,12 +390,12 @@ impl Service {
     async fn prepare(&self, item: &Item<'_>, batch_cache: &BatchCache) -> Result<Option<Change>, Failure> {
         let reliance = item.reliance();
         let prepared = self.prepare_relying(item, reliance, batch_cache).await?;
-        let Some(intent @ Change::IntentBegin { mount, .. }) = &prepared else { return Ok(prepared) };
+        let Some(Change::IntentBegin { mount, .. }) = &prepared else { return Ok(prepared) };
         if reliance != Reliance::Cached || !self.leader.state(|state| state.is_bucket(*mount)) {
             return Ok(prepared);
         }
-        if let Some(deferred) = Box::pin(self.intents.prepare_move(intent.clone(), batch_cache)).await? {
-            return Ok(Some(deferred));
+        if matches!(item.operation, Operation::Rename { .. }) {
+            return Ok(prepared);
         }
         // The change was validated against cached metadata, which may be old. That is safe only for a deferred change,
         // which is checked again when it is later applied to the bucket. This one cannot be deferred, so validate it
@@ -419,11 +426,16 @@ impl Service {
             }
             Operation::Delete { path: _, recursive } => {
                 let path = &lock_requests[0].path;
-                if let Some(DeferrableChange::QueuedDelete(_, seen)) = item.deferrable.as_deref() {
-                    Box::pin(self.intents.check_queued_delete(principal, path, *seen)).await?;
-                }
-                self.intents.prepare_delete(path, *recursive, Links::of(principal), reliance).await
+                let seen = match item.edit.as_deref() {
+                    Some(Edit { change: NameChange::DeleteSeen(_, seen), .. }) => Some(*seen),
+                    _ => None,
+                };
+                self.intents.prepare_delete(path, *recursive, Links::of(principal), reliance, seen).await
             }
+            Operation::RecordConflict { path, name } => {
+                Ok(Change::Pending(Box::new(PendingChange::SetConflict(path.clone(), Some(name.clone())))))
+            }
+            Operation::Discard { path } => Ok(Change::Pending(Box::new(PendingChange::Discard(path.clone())))),
             Operation::Rename { from, to, overwrite } => {
                 self.prepare_rename(principal, [from, to], *overwrite, reliance, batch_cache).await
             }
@@ -468,10 +480,11 @@ impl Service {
         }?;
         self.access.authorize_again(principal, &item.operation).await?;
         self.masters.check_no_former_requests(&prepared)?;
-        self.writes.check_marker_order(item.caller, &prepared)?;
+        let prepared = self.intents.edit_if_possible(prepared, item.write_type());
+        self.flusher.check_marker_order(item.caller, &prepared)?;
         Ok(Some(match (prepared, item.holder) {
             (Change::Create(create), Some(holder)) => Change::CreateReserved { create: Box::new(create), holder },
-            (prepared, _) => self.intents.defer_if_possible(prepared, item.deferrable.is_some()),
+            (prepared, _) => prepared,
         }))
     }
 
@@ -501,8 +514,8 @@ impl Service {
     /// These operations are idempotent, so they need no client session to detect retries.
     async fn change_backlog(&self, principal: &Principal, operation: &Operation) -> Result<Outcome, Failure> {
         match operation {
-            Operation::Persist { path } => self.writes.request_persist(&NamespacePath::parse(path)?).await,
-            Operation::PersistReport(report) => self.writes.answer_persist_report(report).await,
+            Operation::Persist { path } => self.flusher.request_persist(&NamespacePath::parse(path)?).await,
+            Operation::PersistReport(report) => self.flusher.answer_persist_report(report).await,
             Operation::PublishIntent { file, .. } | Operation::PublishDone { file, .. } => {
                 if let Operation::PublishIntent { .. } = operation {
                     self.writes.protect(*file).await?;
@@ -581,7 +594,7 @@ mod tests {
     use super::*;
 
     fn lock_requests_of(operation: &Operation) -> Result<Vec<LockRequest>, Failure> {
-        Description::of(operation, |_| false, |_| None).locks
+        Description::of(operation, |_| false).locks
     }
 
     #[test]

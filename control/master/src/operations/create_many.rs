@@ -121,7 +121,7 @@ impl Service {
             return None;
         }
         if write_type == WriteType::AsyncThrough {
-            self.writes.check_backlog_room(first_path).ok()?;
+            self.flusher.check_backlog_room(first_path).ok()?;
         }
         // A file that has vanished from the under-store may have left its TTL behind. Only the general path removes
         // such a TTL.

@@ -59,11 +59,7 @@ pub(super) struct Description {
 impl Description {
     /// Describes an operation. `is_attempt` tells whether a file id belongs to a background attempt to persist a file,
     /// rather than to a client's write. `deleted_path_of` returns the path of a write if a deferred delete waits there.
-    pub(super) fn of(
-        operation: &Operation,
-        is_attempt: impl FnOnce(FileKey) -> bool,
-        deleted_path_of: impl FnOnce(FileKey) -> Option<NamespacePath>,
-    ) -> Self {
+    pub(super) fn of(operation: &Operation, is_attempt: impl FnOnce(FileKey) -> bool) -> Self {
         let unlocked = |class| Self { class, locks: Ok(Vec::new()), purpose: Purpose::Update };
         let named = |purpose, locks| Self { class: Class::Name, locks, purpose };
         let on = |purpose, path: &str, scope| named(purpose, lock(path, scope).map(|request| vec![request]));
@@ -75,13 +71,14 @@ impl Description {
             &Operation::Mkdir { ref path, parents, .. } => {
                 on(Purpose::CreateDirectory { parents }, path, LockScope::Name)
             }
-            Operation::Delete { path, .. } => remove(path),
+            Operation::Delete { path, .. } | Operation::Discard { path } => remove(path),
             Operation::Rename { from, to, .. } => named(Purpose::Rename, locks_of_rename(from, to)),
             Operation::Link(from, to) => named(Purpose::CreateFile { parents: false }, locks_of_link(from, to)),
             Operation::Exchange(one, other) => {
                 Self { class: Class::Exchange, locks: locks_of_rename(one, other), purpose: Purpose::Update }
             }
             Operation::Identify(path)
+            | Operation::RecordConflict { path, .. }
             | Operation::SetAttributes { path, .. }
             | Operation::SetPinned { path, .. }
             | Operation::SetQuota { path, .. } => update(path),
@@ -103,11 +100,6 @@ impl Description {
             Operation::Persist { .. } | Operation::PersistReport(_) => unlocked(Class::Backlog),
             Operation::PublishDone { .. } => unlocked(Class::Publication),
             Operation::PublishIntent { file, .. } if is_attempt(*file) => unlocked(Class::Publication),
-            // This close takes over the deferred delete, so its file will overwrite the old object. A create or delete
-            // that was checked before the close would not know that, and would leave the object in the bucket.
-            Operation::Complete { file, .. } if let Some(path) = deleted_path_of(*file) => {
-                Self { locks: Ok(vec![LockRequest { path, scope: LockScope::Name }]), ..unlocked(Class::File) }
-            }
             other if other.is_mutation() => unlocked(Class::File),
             _ => unlocked(Class::Read),
         }

@@ -21,7 +21,9 @@ impl Service {
         match reply {
             Reply::Done | Reply::Registered(_) | Reply::Intent(_) | Reply::CreatedMany { .. } => Ok(Outcome::Done),
             Reply::Created { file, .. } => self.writes.outcome_of_logged_create(principal, file),
-            Reply::Condition { replaces } => Ok(self.writes.condition_on(replaces)),
+            Reply::Condition { replaces } => {
+                Ok(Outcome::Intent { replaces: replaces.map(|token| self.intents.latest_token(token)) })
+            }
             Reply::Job(job) => Ok(Outcome::Job(Box::new(JobOutcome::Submitted(job)))),
             Reply::Token(id) => Ok(self.access.issued_token(id)),
             Reply::Identified(id) => Ok(Outcome::Identified(id)),

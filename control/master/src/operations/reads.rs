@@ -5,10 +5,10 @@ use citius_wire::{
 };
 
 use crate::callers::{Links, Principal, Viewer};
+use crate::flusher::status::BacklogScope;
 use crate::service::Service;
 use crate::state::Caller;
 use crate::stored_attributes::Use;
-use crate::writes::backlog::BacklogScope;
 
 impl Service {
     /// Answers a read-only operation with the rights of its sender.
@@ -93,7 +93,7 @@ impl Service {
             Operation::Lease { path, is_listing } => {
                 self.leader.grant_lease(&self.resolver.cache, caller.client, path, *is_listing)
             }
-            Operation::WriteLease(request) => Box::pin(self.write_leases.execute(caller.client, request)).await,
+            Operation::WriteLease(request) => Box::pin(self.write_leases.execute(principal, request)).await,
             Operation::PollRecalls(poll) => self.leader.leases.poll(caller.client, *poll).await,
             Operation::CompareFolder(comparison) => Box::pin(self.mounts.compare_folder(comparison)).await,
             Operation::ReportAccess(report) => Ok(self.mounts.record_access(report)),
@@ -111,10 +111,10 @@ impl Service {
             }
             Operation::CacheRules => Ok(Outcome::CacheRules(self.settings.cache_rule_infos())),
             Operation::Backlog { path, until_ms } => {
-                self.writes.awaited_backlog(path, *until_ms, BacklogScope::All, viewer)
+                Box::pin(self.flusher.awaited_backlog(path, *until_ms, BacklogScope::All, viewer)).await
             }
             Operation::CommittedBacklog { path, until_ms } => {
-                self.writes.awaited_backlog(path, *until_ms, BacklogScope::Committed, viewer)
+                Box::pin(self.flusher.awaited_backlog(path, *until_ms, BacklogScope::Committed, viewer)).await
             }
             Operation::Writers { path } => Ok(Outcome::Writers(self.writes.writers(&NamespacePath::parse(path)?))),
             Operation::LinkTarget { path } => Box::pin(self.resolver.link_target(&NamespacePath::parse(path)?)).await,
@@ -132,8 +132,8 @@ impl Service {
             Operation::Locks(file) => {
                 Ok(Outcome::Locks(Box::new(self.leader.state(|state| state.locks(file, now_ms)))))
             }
-            Operation::AwaitBacklog(worker) => Ok(self.writes.await_urgent_files(*worker).await),
-            Operation::PersistCondition { attempt } => self.writes.attempt_condition(*attempt),
+            Operation::AwaitBacklog(worker) => Ok(self.flusher.await_urgent_files(*worker).await),
+            Operation::ListBacklog { path } => Ok(self.flusher.list_backlog(&NamespacePath::parse(path)?)),
             Operation::WaitReason { path } => self.resolver.wait_reason(caller, &NamespacePath::parse(path)?),
             Operation::WallClock { worker, time_ms } => {
                 self.masters.record_worker_clock(*worker, *time_ms);

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use citius_wire::{AccessOutcome, Account, Failure, LimitUse, Outcome, SharedLimit, Status, Usage, User, UserRole};
 
 use crate::callers::{Principal, denied};
+use crate::flusher::limits::BACKLOG_FILES_MAX;
 use crate::service::Service;
-use crate::writes::backlog::BACKLOG_FILES_MAX;
 
 /// How many of the largest users a report lists for each limit.
 const REPORTED_USERS_MAX: usize = 20;

@@ -31,7 +31,7 @@ fn describe(operation: &Operation) -> Option<(&'static str, &str)> {
         Operation::Open { path, .. } => ("open", path),
         Operation::Create { path, .. } => ("create", path),
         Operation::CreateReserved(create) => ("create", &create.path),
-        Operation::Deferrable(change) => (operation.rule().action, change.path()),
+        Operation::Edit(edit) => (operation.rule().action, edit.change.path()),
         Operation::Mkdir { path, .. } => ("mkdir", path),
         Operation::Delete { path, .. } => ("delete", path),
         Operation::Link(_, to) => ("link", to),

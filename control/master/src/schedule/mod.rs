@@ -57,7 +57,7 @@ pub(crate) fn start(service: &Arc<Service>, runtime: &Handle, stop: &watch::Rece
     service.intents.resume_exchanges();
     let tasks: [(&str, futures::future::BoxFuture<'static, ()>); _] = [
         ("intents", Box::pin(conclude_intents(Arc::clone(service)))),
-        ("deferred changes", Box::pin(Arc::clone(&service.intents).keep_catching_up())),
+        ("flusher", Box::pin(Arc::clone(&service.flusher).run())),
         ("expiry", Box::pin(run_expiry(Arc::clone(service)))),
         ("recovery", Box::pin(run_recovery(Arc::clone(service)))),
         ("lineage", Box::pin(Arc::clone(&service.jobs).run_lineage())),

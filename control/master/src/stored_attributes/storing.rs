@@ -45,8 +45,9 @@ impl StoredAttributes {
     /// Writes restrictive permissions to the bucket for all paths that a rename is about to create. `protect` cannot do
     /// this, because the replicated state keeps the attributes under the old paths until the rename ends.
     pub(crate) async fn protect_rename(&self, intent: &Intent) -> Result<(), Failure> {
-        // The rename of an unpersisted file is skipped, because its permissions are stored when it is uploaded.
-        let (Action::Rename { to, .. }, false) = (&intent.action, intent.moves_overlay_file) else { return Ok(()) };
+        // The permissions of a file that stays unpersisted are stored when it is uploaded.
+        let is_only_in_log = intent.moves_overlay_file && intent.upload == crate::state::Upload::None;
+        let (Action::Rename { to, .. }, false) = (&intent.action, is_only_in_log) else { return Ok(()) };
         let to = NamespacePath::parse(to)?;
         let Some((bucket, _)) = self.locate_writable(&to).await? else { return Ok(()) };
         self.protect(&to).await?;
@@ -59,16 +60,18 @@ impl StoredAttributes {
         join_bounded(directories.len(), CONCURRENT_MAX, store).await.into_iter().collect()
     }
 
-    /// Writes a mount's changed attributes to its bucket, for the directories that `is_due` selects. Returns the first
-    /// failure.
+    /// Writes the changed attributes above, at and below a path to the bucket of its mount, for the directories that
+    /// `is_due` selects. Returns the first failure.
     pub(crate) async fn store_all(
         &self,
-        mount: &NamespacePath,
+        top: &NamespacePath,
         is_due: impl Fn(&Unstored) -> bool + Sync,
     ) -> Result<(), Failure> {
-        let Some((bucket, _)) = self.locate_writable(mount).await? else { return Ok(()) };
+        let Some((bucket, top)) = self.locate_writable(top).await? else { return Ok(()) };
         let directories: Vec<String> = self.leader.state(|state| {
-            state.unstored_directories(bucket.mounted.id).map(|(directory, _)| directory.clone()).collect()
+            let is_below = |path: &str, top: &str| top.is_empty() || citius_wire::is_at_or_below(path, top);
+            let all = state.unstored_directories(bucket.mounted.id).map(|(directory, _)| directory);
+            all.filter(|directory| is_below(directory, &top) || is_below(&top, directory)).cloned().collect()
         });
         let stored = join_bounded(directories.len(), CONCURRENT_MAX, |i| bucket.store_if(&directories[i], &is_due));
         stored.await.into_iter().collect()

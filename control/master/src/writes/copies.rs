@@ -17,9 +17,9 @@ use hashbrown::HashMap;
 use parking_lot::Mutex;
 
 use super::Writes;
-use super::backlog::source_of;
 use super::copy_plan::{CopyPlan, Survey};
 use crate::callers::Viewer;
+use crate::flusher::uploads::source_of;
 use crate::namespace::reading::unpersisted_origin;
 use crate::state::{Change, Command, State, WorkerChange, WorkerIncarnation};
 
@@ -165,18 +165,13 @@ impl Writes {
     /// Scans the next batch of unpersisted files, starting after the file id `after`, and adds them to `survey`.
     /// Returns the id of the last file scanned.
     fn survey_step(&self, survey: &mut Survey, after: Option<FileKey>) -> Option<FileKey> {
-        let persists = self.persisting.plan.lock();
+        let persists = self.flusher.plan.lock();
         let copies = self.copying.plan.lock();
         self.leader.state(|state| {
             let mut last = None;
             for key in state.backlog().keys_after(after).take(SURVEY_STEP_FILES) {
                 let file = state.file(key).expect("the backlog holds files");
-                survey.add(
-                    state,
-                    file,
-                    copies.failure(key),
-                    persists.failures.get(&key).map(|failures| &failures.last),
-                );
+                survey.add(state, file, copies.failure(key), persists.failures_of(key).map(|failures| &failures.last));
                 last = Some(key);
             }
             last

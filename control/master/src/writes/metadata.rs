@@ -47,13 +47,11 @@ impl Writes {
     fn metadata(&self, id: FileKey, is_copy: bool) -> Result<Option<Properties>, Failure> {
         let found = self.leader.state(|state| {
             let file = state.file(state.backlog().attempt(id).map_or(id, |(file, _)| file))?;
-            let is_moved = state.source_of(file.key).is_some();
-            Some((file.key, state.path_of(file), (!is_moved).then(|| state.properties_of_write(file).to_vec())))
+            Some((file.key, state.destination_of(file).0, state.properties_of_write(file).to_vec()))
         });
-        let (file, path, metadata) = found.ok_or_else(|| {
+        let (file, path, mut metadata) = found.ok_or_else(|| {
             Failure::new(Status::Aborted, "the write was aborted, or its file was deleted or replaced: write it again")
         })?;
-        let Some(mut metadata) = metadata else { return Ok(None) };
         if !self.endpoint_writes.0.lock().contains(&file) {
             if is_copy && metadata.is_empty() {
                 return Ok(None);

@@ -3,20 +3,15 @@
 //! - `writers` reports the files that are being written, and the machines of their writers.
 //! - `writing` creates files, renews their writers' leases, and publishes them to the under-store.
 //! - `write_leases` grants and recalls the leases that let a POSIX mount change a directory tree locally.
-//! - `backlog` and `persist_plan` assign workers to the files that are persisted in the background.
-//! - `conditions` handles unpersisted files whose path another program has written.
+//! - `publication` logs the steps by which a file becomes visible in its under-store.
 //! - `staged_attributes` sets a file's attributes before it becomes visible in a file-system under-store.
 //! - `metadata` builds the metadata of a new object in a bucket.
-//! - `markers` delays a `_SUCCESS` file until the earlier files of its directory are persisted.
 //! - `copies` and `copy_plan` drain and remove workers, and re-replicate unpersisted files.
 
-pub(crate) mod backlog;
-mod conditions;
 mod copies;
 mod copy_plan;
-mod markers;
 mod metadata;
-mod persist_plan;
+mod publication;
 mod staged_attributes;
 pub(crate) mod write_leases;
 mod writers;
@@ -24,14 +19,18 @@ pub(crate) mod writing;
 
 use std::sync::Arc;
 
+use citius_wire::FileKey;
+use hashbrown::HashMap;
+use parking_lot::Mutex;
+
 use crate::access::Access;
 use crate::changes::Intents;
+use crate::flusher::Flusher;
 use crate::leader::Leader;
 use crate::mounts::Mounts;
 use crate::namespace::{Reader, Resolver};
-use backlog::Persisting;
+use crate::path_locks::LockGuard;
 use copies::Copying;
-use markers::WaitingMarkers;
 use metadata::EndpointWrites;
 use staged_attributes::StagedAttributes;
 use writers::{ClientAddresses, CompletedWrites, DeadClients};
@@ -44,13 +43,14 @@ pub(crate) struct Writes {
     access: Arc<Access>,
     intents: Arc<Intents>,
     mounts: Arc<Mounts>,
+    flusher: Arc<Flusher>,
     pub(crate) client_addresses: ClientAddresses,
     dead_clients: DeadClients,
     pub(crate) completed: CompletedWrites,
     endpoint_writes: EndpointWrites,
     staged_attributes: StagedAttributes,
-    persisting: Persisting,
-    waiting_markers: WaitingMarkers,
+    /// The path locks of the background uploads that are about to make their file visible, by attempt id.
+    publication_locks: Mutex<HashMap<FileKey, LockGuard>>,
     copying: Copying,
 }
 
@@ -62,6 +62,7 @@ impl Writes {
         access: &Arc<Access>,
         intents: &Arc<Intents>,
         mounts: &Arc<Mounts>,
+        flusher: &Arc<Flusher>,
     ) -> Arc<Self> {
         Arc::new(Self {
             leader: Arc::clone(leader),
@@ -75,8 +76,8 @@ impl Writes {
             completed: CompletedWrites::default(),
             endpoint_writes: EndpointWrites::default(),
             staged_attributes: StagedAttributes::default(),
-            persisting: Persisting::default(),
-            waiting_markers: WaitingMarkers::default(),
+            flusher: Arc::clone(flusher),
+            publication_locks: Mutex::default(),
             copying: Copying::default(),
         })
     }

@@ -7,6 +7,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use citius_wire::{
     ClientId, Failure, LeaseStanding, NamespacePath, Operation, Outcome, Status, WRITE_LEASE_POLL_INTERVAL,
@@ -16,8 +17,12 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout_at};
 
+use crate::callers::Principal;
 use crate::leader::Leader;
 use crate::state::{Change, State, WriteLease};
+
+/// How long an ordinary user can keep a lease that was recalled. Its tree may contain other users' directories.
+const RECALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The write leases of one leader.
 pub(crate) struct WriteLeases {
@@ -31,6 +36,7 @@ pub(crate) struct WriteLeases {
 #[derive(Clone, Copy)]
 struct Renewal {
     at: Instant,
+    recalled_at: Option<Instant>,
     /// Whether the lease is held, recalled or ended. On expiry it becomes `Ended` even before the Raft log records
     /// that.
     standing: LeaseStanding,
@@ -75,9 +81,13 @@ impl WriteLeases {
         })
     }
 
-    pub(crate) async fn execute(&self, client: ClientId, request: &WriteLeaseRequest) -> Result<Outcome, Failure> {
-        let lease = WriteLease { client, id: request.id };
-        self.update(lease, |renewal| renewal.at = Instant::now());
+    pub(crate) async fn execute(&self, principal: &Principal, request: &WriteLeaseRequest) -> Result<Outcome, Failure> {
+        let lease = WriteLease { client: principal.client, id: request.id };
+        self.update(lease, |renewal| {
+            if principal.user.is_superuser() || renewal.recalled_at.is_none_or(|at| at.elapsed() < RECALL_TIMEOUT) {
+                renewal.at = Instant::now();
+            }
+        });
         if let Some(top) = request.step.path() {
             self.check_tree(lease, &NamespacePath::parse(top)?)?;
         }
@@ -154,6 +164,7 @@ impl WriteLeases {
         self.update(lease, |renewal| {
             if renewal.standing == LeaseStanding::Held {
                 renewal.standing = LeaseStanding::Recalled;
+                renewal.recalled_at = Some(Instant::now());
                 self.changed.notify_waiters();
             }
         });
@@ -205,7 +216,7 @@ impl WriteLeases {
     }
 
     fn update<T>(&self, lease: WriteLease, update: impl FnOnce(&mut Renewal) -> T) -> T {
-        let inherited = Renewal { at: self.started, standing: LeaseStanding::Held };
+        let inherited = Renewal { at: self.started, recalled_at: None, standing: LeaseStanding::Held };
         update(self.renewals.lock().entry(lease).or_insert(inherited))
     }
 }

@@ -11,8 +11,8 @@ use citius_wire::{
 use super::Writes;
 use crate::access::names::{NewName, Parents};
 use crate::callers::Principal;
-use crate::changes::hidden_versions::check_replaceable;
 use crate::changes::objects::check_storage_settings;
+use crate::changes::replaced_versions::check_replaceable;
 use crate::failure;
 use crate::leader::Leader;
 use crate::metadata_cache::FoundFile;
@@ -20,11 +20,11 @@ use crate::namespace::assumptions::Reliance;
 use crate::namespace::batch_cache::BatchCache;
 use crate::namespace::resolve::{PathEntry, ResolvedPath, relative_to_mount};
 use crate::path_locks::LockRequest;
-use crate::state::{AbortReason, Change, Create, Mount, WorkerIncarnation, WrittenFile};
+use crate::state::{AbortReason, Change, Create, Mount, Upload, WorkerIncarnation, WrittenFile};
 
 /// How long a write capability (the signed permission to write a file) is valid. This can be long, because an abandoned
 /// write already ends when its writer lease expires. It only keeps leftover capabilities from being valid for ever.
-pub(crate) const WRITE_MS_MAX: u64 = 30 * 24 * 3_600_000;
+const WRITE_MS_MAX: u64 = 30 * 24 * 3_600_000;
 
 /// A file that was published in its under-store.
 pub(crate) struct Published {
@@ -76,8 +76,8 @@ impl Writes {
             state.check_share_of(payer, SharedLimit::Writes, 1).map(|()| payer)
         })?;
         if options.write_type == WriteType::AsyncThrough {
-            self.check_backlog_share(path, payer)?;
-            self.check_backlog_room(path)?;
+            self.flusher.check_backlog_share(path, payer)?;
+            self.flusher.check_backlog_room(path)?;
         }
         // If the client expects a certain file id at the path, that is checked first. If another file is there, errors
         // about that file's permissions or writer would mislead.
@@ -245,15 +245,6 @@ impl Writes {
         self.access.claim_name(user, new, batch_cache).await
     }
 
-    /// Returns the path of a write if the bucket has yet to delete an earlier file there. No such delete can appear
-    /// later, because deleting or renaming the path aborts the write.
-    pub(crate) fn deleted_path_of(&self, file: FileKey) -> Option<NamespacePath> {
-        self.leader.state(|state| {
-            let path = state.path_of(state.file(file).filter(|_| state.deferred_count() > 0)?);
-            state.deferred_at(path.as_str()).map(|_| path)
-        })
-    }
-
     /// Converts an operation on a file that is being written, such as a lease renewal or a close, into the change to
     /// propose to Raft.
     pub(crate) fn prepare_file(&self, operation: &Operation) -> Result<Change, Failure> {
@@ -269,7 +260,9 @@ impl Writes {
         }
         Ok(match operation.clone() {
             Operation::Renew { file } => Change::Renew { file, lease_ms: self.leader.config.lease_ms },
-            Operation::Complete { file, length, attributes } => Change::Complete { file, length, attributes },
+            Operation::Complete { file, length, attributes, after } => {
+                Change::Complete { file, length, attributes, after }
+            }
             Operation::Abort { file } => Change::Abort { file, reason: AbortReason::Writer },
             Operation::RestartWrite { file } => Change::Abort { file, reason: AbortReason::Restarted },
             Operation::StageStarted { file, record } => Change::StageStarted { file, record, publisher: None },
@@ -299,7 +292,7 @@ impl Writes {
                 Some((key, attempt)) => state.file(key).filter(|_| attempt.has_intent)?,
                 None => state.file(file).filter(WrittenFile::is_unsettled)?,
             };
-            let path = state.path_of(file);
+            let (path, _) = state.destination_of(file);
             let mount = state.mount(file.mount)?;
             let store_path = path.relative_to(&mount.path)?.to_owned();
             Some((file, store_path))
@@ -315,12 +308,16 @@ impl Writes {
     /// If not everybody may read a file, stores its permissions in its bucket. Called before the content appears there,
     /// so that the content is never there without them.
     pub(crate) async fn protect(&self, id: FileKey) -> Result<(), Failure> {
-        let path = self.leader.state(|state| {
+        let found = self.leader.state(|state| {
             let file = state.file(state.backlog().attempt(id).map_or(id, |(file, _)| file))?;
-            state.is_bucket(file.mount).then(|| state.path_of(file))
+            let rename = state.rename_awaiting(file).filter(|rename| rename.upload == Upload::ToTarget);
+            state.is_bucket(file.mount).then(|| (state.path_of(file), rename.cloned()))
         });
-        let Some(path) = path else { return Ok(()) };
-        Box::pin(self.resolver.stored.protect(&path)).await
+        match found {
+            None => Ok(()),
+            Some((_, Some(rename))) => Box::pin(self.resolver.stored.protect_rename(&rename)).await,
+            Some((path, None)) => Box::pin(self.resolver.stored.protect(&path)).await,
+        }
     }
 
     /// Logs that a file is now visible in its under-store. Used when the worker published the file but did not report
@@ -368,7 +365,7 @@ impl Writes {
     ) -> Result<Outcome, Failure> {
         let StartedWrite { file, mount, write_type, .. } = started;
         let mut created = self.write_grantor(&principal.user)?.grant(started);
-        created.is_upload_overdue = write_type == WriteType::AsyncThrough && self.is_upload_overdue(path);
+        created.is_upload_overdue = write_type == WriteType::AsyncThrough && self.flusher.is_upload_overdue(path);
         self.leader.state(|state| {
             created.is_new_file = state.is_new_file_with_terms(file);
             created.is_tentative = state.file(file).is_some_and(|file| state.is_tentative(file));

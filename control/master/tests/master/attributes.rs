@@ -78,6 +78,6 @@ fn the_path_must_exist_or_have_a_writer() {
     assert_eq!(status(set(&mut client, "/f")), Status::NotFound);
     let file = client.create("/f", WriteType::MustCache).unwrap().file;
     set(&mut client, "/f").unwrap();
-    client.done(Operation::Complete { file, length: 0, attributes: None }).unwrap();
+    client.done(Operation::Complete { file, length: 0, attributes: None, after: None }).unwrap();
     assert_eq!(*client.stat("/f").unwrap().attributes.unwrap(), Attributes { modified: None, ..sample() });
 }

@@ -129,8 +129,12 @@ fn results_are_in_order_and_survive_a_restart() {
                     Outcome::Created(created) => created.file,
                     other => panic!("{other:?}"),
                 });
-                let complete =
-                    files.zip(0..).map(|(file, i)| Operation::Complete { file, length: 1 + i % 7, attributes: None });
+                let complete = files.zip(0..).map(|(file, i)| Operation::Complete {
+                    file,
+                    length: 1 + i % 7,
+                    attributes: None,
+                    after: None,
+                });
                 let completed = client.batch(complete.collect());
                 assert!(completed.iter().all(Result::is_ok), "a file is completed under the key it was given");
             })
@@ -245,7 +249,7 @@ fn pipelined_stats_have_the_results_of_a_batch() {
     }
     client.mount("/mount", folder.path().to_str().unwrap(), Some(-1)).unwrap();
     let Ok(Outcome::Created(created)) = client.one(create("/mount/stored/hidden", true, false)) else { panic!() };
-    client.done(Operation::Complete { file: created.file, length: 1, attributes: None }).unwrap();
+    client.done(Operation::Complete { file: created.file, length: 1, attributes: None, after: None }).unwrap();
     let names = ["store", "store/a", "store/none", "store/deep/b", "store/../stored/c", "stored/c", "stored/hidden"];
     let stats = names.map(|name| Operation::Stat { path: format!("/mount/{name}") });
     let check = |client: &mut Client| {

@@ -192,7 +192,7 @@ impl Client {
     /// Creates a complete file that is in worker memory only.
     pub(crate) fn memory_file(&mut self, path: &str, length: u64) -> citius_wire::FileKey {
         let file = self.create(path, WriteType::MustCache).unwrap().file;
-        self.done(Operation::Complete { file, length, attributes: None }).unwrap();
+        self.done(Operation::Complete { file, length, attributes: None, after: None }).unwrap();
         file
     }
 

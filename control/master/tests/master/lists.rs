@@ -32,7 +32,7 @@ fn merges_a_hundred_thousand_store_names_with_the_state() {
     let created = client.batch(all);
     let complete = created.into_iter().map(|result| match result.unwrap() {
         citius_wire::Outcome::Created(created) => {
-            Operation::Complete { file: created.file, length: 9, attributes: None }
+            Operation::Complete { file: created.file, length: 9, attributes: None, after: None }
         }
         other => panic!("{other:?}"),
     });

@@ -93,7 +93,7 @@ fn hidden_old_version_is_deleted_with_its_memory_only_file() {
         fs::write(rig.root().join(name), "old").unwrap();
         let created = client.create_as(&format!("/{name}"), WriteType::MustCache, true, false).unwrap();
         assert_eq!(client.stat(&format!("/{name}")).unwrap().length, 3, "the old file until the new one is complete");
-        client.done(Operation::Complete { file: created.file, length: 10, attributes: None }).unwrap();
+        client.done(Operation::Complete { file: created.file, length: 10, attributes: None, after: None }).unwrap();
         assert_eq!(client.stat(&format!("/{name}")).unwrap().length, 10);
     }
     client.rename("/moves", "/moved", false).unwrap();
@@ -184,6 +184,9 @@ fn deleting_a_new_file_aborts_its_write() {
     register(&mut client, 1, 1);
     let file = client.create("/new", WriteType::MustCache).unwrap().file;
     rig.client_as(9).delete("/new", false).unwrap();
-    assert_eq!(status(client.done(Operation::Complete { file, length: 0, attributes: None })), Status::Aborted);
+    assert_eq!(
+        status(client.done(Operation::Complete { file, length: 0, attributes: None, after: None })),
+        Status::Aborted
+    );
     client.create("/new", WriteType::MustCache).unwrap();
 }

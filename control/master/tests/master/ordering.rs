@@ -7,8 +7,8 @@ use crate::writes::{log_publish_intent, publish};
 use citius_control::{FaultHook, FaultPoint};
 use citius_testbed::Bucket;
 use citius_wire::{
-    AccessOperation, Attributes, ClientId, DeferrableChange, Failure, FileKey, Incarnation, Operation, Outcome,
-    PersistJob, PersistReport, Status, User, UserRole, WorkerId, WriteType,
+    AccessOperation, Attributes, ClientId, Failure, FileKey, Incarnation, NameChange, Operation, Outcome, PersistJob,
+    PersistReport, Status, User, UserRole, WorkerId, WriteType,
 };
 use std::collections::VecDeque;
 use std::fs;
@@ -144,14 +144,14 @@ fn a_create_that_waits_for_that_of_a_dead_client_gets_the_path() {
 #[test]
 fn a_deleted_object_does_not_survive_a_race_of_two_new_files() {
     fn close(client: &mut Client, file: FileKey) -> bool {
-        client.done(Operation::Complete { file, length: 0, attributes: None }).is_ok()
+        client.done(Operation::Complete { file, length: 0, attributes: None, after: None }).is_ok()
     }
     let race = Race::new();
     let [mut first, mut second] = [1, 2].map(|id| race.rig.client_as(id));
     let bucket = Bucket::default();
     bucket.put_object("log", "old");
     mount_bucket(&mut first, "rotated", &bucket);
-    let delete = Operation::Deferrable(Box::new(DeferrableChange::Delete("/b/log".into())));
+    let delete = NameChange::Delete("/b/log".into()).with(WriteType::AsyncThrough);
     first.done(delete.clone()).unwrap();
     let file = first.create("/b/log", WriteType::AsyncThrough).unwrap().file;
     let overwrite = move || {
@@ -297,7 +297,12 @@ fn readers_never_go_back_while_write_types_overwrite_each_other() {
             let created = client.create_as("/cached/f", write_type, true, false).unwrap();
             if write_type == WriteType::AsyncThrough {
                 client
-                    .done(Operation::Complete { file: created.file, length: length as u64, attributes: None })
+                    .done(Operation::Complete {
+                        file: created.file,
+                        length: length as u64,
+                        attributes: None,
+                        after: None,
+                    })
                     .unwrap();
             } else {
                 log_intent(&mut client, created.file, length as u64);
@@ -314,7 +319,7 @@ fn close_pending(client: &mut Client, path: &str) {
     // The pause gives each file its own millisecond, because files are ordered by the time of their close.
     std::thread::sleep(Duration::from_millis(3));
     let file = client.create_as(path, WriteType::AsyncThrough, false, true).unwrap().file;
-    client.done(Operation::Complete { file, length: 0, attributes: None }).unwrap();
+    client.done(Operation::Complete { file, length: 0, attributes: None, after: None }).unwrap();
 }
 
 /// Acts as a worker that reports no running uploads. Returns the persist jobs that the master assigns, sorted by path.

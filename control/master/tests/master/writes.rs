@@ -119,14 +119,14 @@ fn a_path_has_one_writer_at_a_time() {
     let created = client.create("/f", WriteType::MustCache).unwrap();
     assert_eq!(status(other.create("/f", WriteType::MustCache)), Status::FileBusy);
     assert_eq!(
-        status(other.done(Operation::Complete { file: created.file, length: 1, attributes: None })),
+        status(other.done(Operation::Complete { file: created.file, length: 1, attributes: None, after: None })),
         Status::PermissionDenied
     );
     client.done(Operation::Renew { file: created.file }).unwrap();
     client.done(Operation::Abort { file: created.file }).unwrap();
     client.done(Operation::Abort { file: created.file }).unwrap();
     assert_eq!(
-        status(client.done(Operation::Complete { file: created.file, length: 1, attributes: None })),
+        status(client.done(Operation::Complete { file: created.file, length: 1, attributes: None, after: None })),
         Status::Aborted
     );
     other.create("/f", WriteType::MustCache).unwrap();
@@ -135,7 +135,8 @@ fn a_path_has_one_writer_at_a_time() {
     fs::write(rig.root().join("g"), "old").unwrap();
     let created = client.create_as("/g", WriteType::MustCache, true, false).unwrap();
     other.delete("/g", false).unwrap();
-    let failure = client.done(Operation::Complete { file: created.file, length: 1, attributes: None }).unwrap_err();
+    let failure =
+        client.done(Operation::Complete { file: created.file, length: 1, attributes: None, after: None }).unwrap_err();
     assert!(failure.status == Status::Aborted && failure.message.contains("deleted"), "{failure}");
     assert!(!client.exists("/g"));
 }
@@ -253,7 +254,8 @@ fn write_is_aborted_when_its_lease_expires() {
     // the lease.
     let mut other = rig.client_as(2);
     eventually("the lease ends", || other.create("/f", WriteType::MustCache).is_ok());
-    let failure = client.done(Operation::Complete { file: created.file, length: 1, attributes: None }).unwrap_err();
+    let failure =
+        client.done(Operation::Complete { file: created.file, length: 1, attributes: None, after: None }).unwrap_err();
     assert!(failure.status == Status::Aborted && failure.message.contains("lease"), "{failure}");
 }
 
@@ -271,7 +273,7 @@ fn memory_only_files_of_a_gone_worker_are_lost() {
     assert_eq!(client.list("/").unwrap()[0].persistence, Persistence::Lost);
     client.delete("/a", false).unwrap();
     let created = client.create_as("/b", WriteType::MustCache, true, false).unwrap();
-    client.done(Operation::Complete { file: created.file, length: 6, attributes: None }).unwrap();
+    client.done(Operation::Complete { file: created.file, length: 6, attributes: None, after: None }).unwrap();
     assert_eq!(client.stat("/b").unwrap().persistence, Persistence::MemoryOnly);
 }
 

@@ -149,6 +149,11 @@ impl State {
         }
     }
 
+    /// Deletes the per-path metadata at and below a path that never reached its under-store.
+    pub(crate) fn remove_entries_at(&mut self, mount: MountId, top: &str, effects: &mut Vec<Effect>) {
+        self.take_entries(mount, top, Extent::Tree, effects);
+    }
+
     /// Deletes all per-path metadata of a mount that is being removed.
     pub(crate) fn remove_entries_of(&mut self, mount: MountId, effects: &mut Vec<Effect>) {
         self.entries.buckets.remove(&mount);

@@ -149,11 +149,7 @@ impl State {
         let path = self.path_of(file);
         let own = self.entries.attributes(file.mount, self.store_path(file.mount, &path));
         let mut entry = own.cloned().unwrap_or_default();
-        let replaces_file = match file.is_complete() {
-            true => *self.persist_condition(file.key) != crate::PersistCondition::Absent,
-            false => self.write_of(file).is_some_and(|write| write.replaces.is_some()),
-        };
-        entry.is_mode_on_file &= replaces_file;
+        entry.is_mode_on_file &= self.destination_of(file).1.is_some();
         let modified = if file.is_complete() {
             entry.modified(file.modified_ms).or(Some(Time::from_ms(file.modified_ms)))
         } else {

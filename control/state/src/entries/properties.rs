@@ -129,11 +129,6 @@ impl State {
         // file is closed without that lock.
         if let crate::Overlay::File(file) = found.overlay {
             self.check_expected(Expected::Version(file.key), version)?;
-            // If the bucket has yet to carry out a rename of this file, the change must wait, because the rename copies
-            // the object with its old metadata.
-            if self.source_of(file.key).is_some() {
-                return Err(crate::deferred::lagging_failure(&path));
-            }
         }
         let mount = found.mount.id;
         let mut properties = self.properties(&path, version, 0).to_vec();

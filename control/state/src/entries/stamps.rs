@@ -5,13 +5,12 @@
 //! goes. The stamp of a file names the version that it describes, so it also shows when another program has replaced
 //! the object.
 
+use super::AttributeEntry;
 use super::CLOCK_SKEW_MS_MAX;
-use super::{AttributeEntry, PropertyEntry};
 use crate::State;
 use crate::command::Action;
 use crate::intents::Intent;
-use crate::moves::MovedObject;
-use citius_wire::{EntryKind, FileInfo, FileKey, MountId, NamespacePath};
+use citius_wire::{EntryKind, FileInfo, FileKey, MountId};
 use rkyv::{Archive, Deserialize, Serialize};
 
 /// The limit, per mount, for paths that have attributes or a recorded modification time (stamp). Further files get no
@@ -167,38 +166,6 @@ impl State {
         if self.may_stamp(mount, path) {
             self.entries.change(mount, path, |entry| entry.stamp = Some(Box::new(stamp)));
         }
-    }
-
-    /// Updates the metadata of an object whose rename is acknowledged now and carried out in the bucket later. Returns
-    /// the true modification time of the content.
-    pub(crate) fn adopt_entry(
-        &mut self,
-        mount: MountId,
-        path: &NamespacePath,
-        object: &MovedObject,
-        now_ms: u64,
-    ) -> u64 {
-        let store_path = self.store_path(mount, path);
-        let version = FileKey::of_version(mount, store_path, &object.source.token);
-        let properties = self.properties(path, Some(version), object.stored_ms).to_vec();
-        if self.stamp(mount, store_path).is_some() && !self.is_stamped(mount, store_path, version) {
-            self.forget_content(mount, store_path);
-        }
-        let stamp = self.stamp(mount, store_path).filter(|stamp| stamp.covers(object.stored_ms));
-        let stamped_ms = stamp.map(|stamp| stamp.modified_ms);
-        let modified_ms = stamped_ms.unwrap_or(object.stored_ms);
-        let stored_ms = self.remote_time_ms(mount, now_ms);
-        let payer = self.entries.payer;
-        self.entries.change(mount, store_path, |entry| {
-            entry.stamp = None;
-            entry.properties = PropertyEntry::of_version(object.key, properties, payer);
-            let Some(attributes) = &mut entry.attributes else { return };
-            match stamped_ms.and(attributes.attributes.modified).or(attributes.modified(object.stored_ms)) {
-                Some(_) => attributes.date_content(modified_ms, stored_ms),
-                None => attributes.end_set_time(),
-            }
-        });
-        modified_ms
     }
 
     /// Clears the recorded modification time and the content-related attributes of an object that another program has

@@ -67,11 +67,8 @@ impl State {
 
     /// The version that a write will replace.
     pub fn replaced_by(&self, file: WrittenFile) -> Option<FileKey> {
-        self.version_at(
-            file.mount,
-            &self.path_of(file),
-            self.write_of(file).and_then(|write| write.replaces.as_deref()),
-        )
+        let path = self.path_of(file);
+        self.version_at(file.mount, &path, self.replaced_token(&path))
     }
 
     /// Whether a write creates a new file, and has a precondition or metadata (its terms) attached.

@@ -126,14 +126,12 @@ impl State {
         Ok(())
     }
 
-    /// Gives a new file the name, the modification time, the condition and the place in the backlog of a lost one.
+    /// Gives a new file the name, the modification time and the place in the backlog of a lost one.
     fn replace_file(&mut self, lost: FileKey, new: FileKey, effects: &mut Vec<Effect>) {
         let [lost_slot, slot] = [lost, new].map(|key| self.files.find(key).expect("both files were just found"));
         let path = self.path_of(self.files.get(lost_slot));
         let modified_ms = self.files.get(lost_slot).modified_ms;
         let queued_ms = self.backlog.get(lost).map(|entry| entry.since_ms);
-        let condition = self.conditions.remove(&lost).unwrap_or(crate::PersistCondition::Absent);
-        self.put_condition(new, condition);
         self.remove_complete_file(lost_slot, effects);
         self.write_outcomes.record(lost, WriteOutcome::Recomputed(new));
 

@@ -70,11 +70,19 @@ impl ScratchState {
         if is_crowded { self.oldest_of_all(2, |_| 1, now_ms) } else { Vec::new() }
     }
 
+    pub(super) fn evict(&mut self, victims: impl IntoIterator<Item = FileKey>) -> Vec<Effect> {
+        let victims = Vec::from_iter(victims);
+        for file in victims.iter().filter_map(|key| self.state.file(*key)) {
+            self.recency.usage_mut(file.mount).evicted_files += 1;
+        }
+        self.remove_files(&victims)
+    }
+
     /// Deletes closed files from the scratch namespace. If a new version is being written at such a path, the path's
     /// attributes are kept for it.
-    pub(super) fn evict(&mut self, victims: impl IntoIterator<Item = FileKey>) -> Vec<Effect> {
+    pub fn remove_files(&mut self, files: &[FileKey]) -> Vec<Effect> {
         let mut effects = Vec::new();
-        for key in victims {
+        for &key in files {
             let Some(slot) = self.state.files.find(key) else { continue };
             let file = self.state.files.get(slot);
             if self.state.namespace.links(file.inode).writer.is_none() {
@@ -83,7 +91,6 @@ impl ScratchState {
                 self.state.entries.change(file.mount, store_path, core::mem::take);
             }
             self.state.remove_complete_file(slot, &mut effects);
-            self.recency.usage_mut(file.mount).evicted_files += 1;
         }
         self.settle(effects)
     }

@@ -31,12 +31,11 @@ fn attributes_follow_renames_and_deletes_of_their_subtree_only() {
 /// In a bucket, another program can put an object where a private directory is.
 #[test]
 fn a_file_takes_nothing_from_the_directory_that_it_hides() {
-    let versions = PriorVersions { source: Some(b"v1".to_vec()), target: None };
     let rename = |from: &str, to: &str| Action::Rename { from: from.to_owned(), to: to.to_owned(), overwrite: true };
     for action in [rename("/d", "/e"), rename("/e", "/d"), Action::Delete { path: "/d".to_owned(), recursive: false }] {
         let mut fixture = Fixture::new();
         fixture.done(chmod("/d/private", 0o600));
-        let (intent, _) = fixture.begun(Change::IntentBegin { mount: ROOT, action, versions: versions.clone() });
+        let (intent, _) = fixture.begun(seeing(begin(action), Some(b"v1"), None));
         fixture.finish(intent, Ok(()));
         assert_eq!(modes(&fixture), [("d/private", 0o600)]);
     }
@@ -121,11 +120,11 @@ fn a_symbolic_link_ignores_chmod_and_ends_with_other_content() {
     let mut fixture = Fixture::new();
     fixture.done(Change::Create(create(key(1), "/link", WriteType::MustCache)));
     fixture.done(chmod("/link", SYMLINK_MODE));
-    fixture.done(Change::Complete { file: key(1), length: 1, attributes: None });
+    fixture.done(Change::Complete { file: key(1), length: 1, attributes: None, after: None });
     fixture.done(chmod("/link", 0o600));
     assert_eq!(modes(&fixture), [("link", SYMLINK_MODE)]);
     fixture.done(Change::Create(overwrite(key(2), "/link", WriteType::MustCache, None)));
-    fixture.done(Change::Complete { file: key(2), length: 1, attributes: None });
+    fixture.done(Change::Complete { file: key(2), length: 1, attributes: None, after: None });
     assert_eq!(modes(&fixture), []);
 }
 

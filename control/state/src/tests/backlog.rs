@@ -15,9 +15,12 @@ fn attempt(attempt: FileKey, incarnation: u64) -> Change {
 fn staging() -> Fixture {
     let mut fixture = Fixture::new();
     let create = Change::Create(create(FILE, PATH, WriteType::AsyncThrough));
-    for change in
-        [create, Change::Complete { file: FILE, length: 5, attributes: None }, attempt(ATTEMPT, 1), stage(ATTEMPT)]
-    {
+    for change in [
+        create,
+        Change::Complete { file: FILE, length: 5, attributes: None, after: None },
+        attempt(ATTEMPT, 1),
+        stage(ATTEMPT),
+    ] {
         fixture.done(change);
     }
     fixture
@@ -31,7 +34,7 @@ fn changes() -> impl Iterator<Item = (Fixture, Change)> {
         (None, rename(PATH, "/data/g", false)),
         (None, rename("/data/d", "/data/e", false)),
         (None, rename("/data/g", PATH, true)),
-        (Some(WriteType::AsyncThrough), Change::Complete { file: OTHER, length: 1, attributes: None }),
+        (Some(WriteType::AsyncThrough), Change::Complete { file: OTHER, length: 1, attributes: None, after: None }),
         (Some(WriteType::CacheThrough), intend(OTHER)),
     ];
     changes.into_iter().map(|(writer, change)| {
@@ -59,12 +62,7 @@ fn change_after_the_intent_waits_for_its_outcome() {
         assert_eq!(fixture.refused(change.clone()), Status::Unavailable, "{change:?}");
         fixture.done(Change::PublishDone { file: ATTEMPT, token: b"v1".to_vec() });
         assert_eq!((fixture.seen(PATH), fixture.state.backlog().files()), (Seen::None, 0));
-        assert!(
-            fixture
-                .state
-                .file(OTHER)
-                .is_none_or(|file| fixture.state.write_of(file).unwrap().replaces.as_deref() == Some(b"v1"))
-        );
+        assert_eq!(fixture.state.replaced_token(&path(PATH)), fixture.state.file(OTHER).map(|_| &b"v1"[..]));
         fixture.done(change);
     }
 }
@@ -90,5 +88,8 @@ fn file_is_not_acknowledged_without_its_second_copy() {
     let replica = ring.members[ring.replica(create.place, 0).unwrap().member].worker;
     fixture.done(Change::Create(create));
     fixture.done(register(replica.0, 2));
-    assert_eq!(fixture.refused(Change::Complete { file: FILE, length: 5, attributes: None }), Status::Aborted);
+    assert_eq!(
+        fixture.refused(Change::Complete { file: FILE, length: 5, attributes: None, after: None }),
+        Status::Aborted
+    );
 }

@@ -199,7 +199,7 @@ fn a_file_is_lost_when_the_incarnation_of_an_owner_ends() {
     let mut fixture = Fixture::new();
     fixture.file(key(1), "/file");
     fixture.done(Change::Create(create(key(2), "/empty", WriteType::MustCache)));
-    fixture.done(Change::Complete { file: key(2), length: 0, attributes: None });
+    fixture.done(Change::Complete { file: key(2), length: 0, attributes: None, after: None });
     let is_lost = |fixture: &Fixture, number| fixture.state.is_lost(fixture.state.file(key(number)).unwrap());
     fixture.done(register(2, 1));
     assert!(!is_lost(&fixture, 1), "a new worker loses no file");
@@ -215,7 +215,7 @@ fn a_file_is_lost_when_the_incarnation_of_an_owner_ends() {
 
     fixture.done(Change::Create(overwrite(key(3), "/file", WriteType::MustCache, None)));
     let (forgotten, _) =
-        dropped_and_aborted(&fixture.done(Change::Complete { file: key(3), length: 1, attributes: None }));
+        dropped_and_aborted(&fixture.done(Change::Complete { file: key(3), length: 1, attributes: None, after: None }));
     assert_eq!((forgotten, is_lost(&fixture, 3)), (vec![key(1)], false), "a lost file can be overwritten");
 }
 
@@ -224,7 +224,12 @@ fn a_file_of_many_blocks_is_lost_with_any_of_their_owners() {
     let mut fixture = Fixture::new();
     fixture.done(register(2, 1));
     fixture.done(Change::Create(create(key(1), "/file", WriteType::MustCache)));
-    fixture.done(Change::Complete { file: key(1), length: 40 * u64::from(BLOCK_BYTES_MIN), attributes: None });
+    fixture.done(Change::Complete {
+        file: key(1),
+        length: 40 * u64::from(BLOCK_BYTES_MIN),
+        attributes: None,
+        after: None,
+    });
     let lost_without = |worker| {
         let mut copy = State::restore(&mut snapshot_of(&fixture.state).as_slice()).unwrap();
         let gone = Change::WorkerGone { worker: WorkerId(worker), incarnation: Incarnation(1) };
@@ -251,7 +256,10 @@ fn losing_the_publisher_aborts_writes_without_a_logged_intent() {
     assert!(effects.contains(&Effect::OrphanedUpload(key(2))));
     assert_eq!(fixture.state.orphaned_uploads().map(|(file, _)| file).collect::<Vec<_>>(), [key(2)]);
     assert_eq!(fixture.state.unsettled().map(|file| file.key).collect::<Vec<_>>(), [key(4)]);
-    assert_eq!(fixture.refused(Change::Complete { file: key(3), length: 1, attributes: None }), Status::Aborted);
+    assert_eq!(
+        fixture.refused(Change::Complete { file: key(3), length: 1, attributes: None, after: None }),
+        Status::Aborted
+    );
     assert_eq!(fixture.refused(stage(key(1))), Status::Aborted);
 
     fixture.done(Change::PublishDone { file: key(4), token: b"etag".to_vec() });

@@ -3,24 +3,15 @@
 
 use super::*;
 
-fn version(token: &[u8]) -> PersistCondition {
-    PersistCondition::Version(token.to_vec())
-}
-
-pub(super) fn set(file: FileKey, replaces: Option<&[u8]>) -> Change {
-    Change::Condition(Box::new(ConditionChange::Set { file, replaces: replaces.map(<[u8]>::to_vec) }))
+pub(super) fn forget(path: &str) -> Change {
+    pending(PendingChange::Forget(path.to_owned()))
 }
 
 pub(super) fn conflict(file: FileKey, name: &str) -> Change {
-    Change::Condition(Box::new(ConditionChange::RecordConflict { file, name: name.to_owned() }))
+    pending(PendingChange::RecordConflict { file, name: name.to_owned() })
 }
 
 impl Fixture {
-    fn pending(&mut self, file: FileKey, at: &str, replaces: Option<&[u8]>) {
-        self.done(Change::Create(overwrite(file, at, WriteType::AsyncThrough, replaces)));
-        self.done(Change::Complete { file, length: 5, attributes: None });
-    }
-
     fn kept_paths(&self) -> Vec<String> {
         self.state.conflicts().map(|conflict| conflict.kept_at.into_string()).collect()
     }
@@ -29,17 +20,16 @@ impl Fixture {
 #[test]
 fn renamed_file_takes_the_condition_of_its_target() {
     let mut fixture = Fixture::new();
-    fixture.pending(key(1), "/a", Some(b"a"));
+    fixture.pending(key(1), "/a", None);
     fixture.pending(key(2), "/b", Some(b"b"));
     fixture.carry_out(rename("/a", "/b", true));
-    assert_eq!(*fixture.state.persist_condition(key(1)), version(b"b"));
+    assert_eq!(fixture.replaces(key(1)), Some(&b"b"[..]));
 
-    let action = Action::Rename { from: "/b".to_owned(), to: "/c".to_owned(), overwrite: true };
-    let versions = PriorVersions { source: Some(b"b".to_vec()), target: Some(b"c".to_vec()) };
-    fixture.carry_out(Change::IntentBegin { mount: ROOT, action, versions });
-    assert_eq!(*fixture.state.persist_condition(key(1)), version(b"c"));
-    fixture.carry_out(rename("/c", "/d", false));
-    assert_eq!(*fixture.state.persist_condition(key(1)), PersistCondition::Absent);
+    fixture.pending(key(3), "/a", None);
+    fixture.carry_out(rename("/a", "/c", false));
+    assert_eq!(fixture.replaces(key(3)), None);
+    fixture.carry_out(seeing(rename("/c", "/d", true), None, Some(b"d")));
+    assert_eq!(fixture.replaces(key(3)), Some(&b"d"[..]));
 }
 
 #[test]
@@ -50,10 +40,10 @@ fn version_that_was_just_persisted_is_no_conflict_for_its_successor() {
     fixture.done(intend(key(2)));
     fixture.done(Change::Create(overwrite(key(3), "/f", WriteType::AsyncThrough, None)));
     assert_eq!(fixture.refused(conflict(key(1), "kept")), Status::Unavailable);
-    assert_eq!(fixture.refused(set(key(1), None)), Status::Unavailable);
+    assert_eq!(fixture.refused(forget("/f")), Status::Unavailable);
     fixture.done(Change::PublishDone { file: key(2), token: b"own".to_vec() });
-    fixture.done(Change::Complete { file: key(3), length: 5, attributes: None });
-    assert_eq!(*fixture.state.persist_condition(key(3)), version(b"own"));
+    fixture.done(Change::Complete { file: key(3), length: 5, attributes: None, after: None });
+    assert_eq!(fixture.replaces(key(3)), Some(&b"own"[..]));
 }
 
 #[test]
@@ -62,7 +52,7 @@ fn new_condition_cancels_the_attempt_and_reaches_the_next_writer() {
     fixture.pending(key(1), "/f", Some(b"gone"));
     fixture.done(Change::PersistBegin { file: key(1), attempt: key(2), publisher: publisher(1, 1) });
     fixture.done(Change::Create(overwrite(key(3), "/f", WriteType::Through, Some(b"gone"))));
-    fixture.done(set(key(1), None));
+    fixture.done(forget("/f"));
     assert_eq!(fixture.refused(intend(key(2))), Status::Aborted);
     assert_eq!(fixture.by(ALICE, intend(key(3))).unwrap().reply, Reply::Condition { replaces: None });
 }
@@ -76,11 +66,13 @@ fn conflicts_are_bounded_and_follow_their_files_until_these_are_renamed_or_delet
     fixture.done(conflict(key(2), "two"));
     assert_eq!(fixture.refused(conflict(key(3), "three")), Status::NoSpace);
     assert_eq!((fixture.seen("/d/1"), fixture.seen("/d/one")), (Seen::None, Seen::File(key(1))));
-    assert_eq!(*fixture.state.persist_condition(key(1)), PersistCondition::Absent);
+    assert_eq!(fixture.replaces(key(1)), None);
 
+    fixture.restart();
+    assert_eq!(fixture.replaces(key(3)), Some(&b"old"[..]));
+    fixture.done(forget("/d/3"));
     fixture.carry_out(rename("/d", "/e", false));
-    fixture.state = State::restore(&mut snapshot_of(&fixture.state).as_slice()).unwrap();
-    assert_eq!(*fixture.state.persist_condition(key(3)), version(b"old"));
+    fixture.restart();
     assert_eq!(fixture.kept_paths(), ["/e/one", "/e/two"]);
     assert_eq!(fixture.state.conflicts().next().unwrap().path, path("/e/1"));
     fixture.carry_out(rename("/e/one", "/e/1", true));

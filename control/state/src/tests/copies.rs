@@ -22,7 +22,7 @@ fn cluster(workers: u64, write_type: WriteType) -> Fixture {
     let mut fixture = Fixture::new();
     (2..=workers).for_each(|worker| drop(fixture.done(register(worker, 1))));
     fixture.done(Change::Create(create(FILE, "/data/f", write_type)));
-    fixture.done(Change::Complete { file: FILE, length: 5, attributes: None });
+    fixture.done(Change::Complete { file: FILE, length: 5, attributes: None, after: None });
     fixture
 }
 
@@ -113,7 +113,7 @@ fn file_that_is_closed_during_a_drain_enters_the_backlog_and_is_named_if_lost() 
     let mut fixture = Fixture::new();
     fixture.done(Change::Create(create(FILE, "/data/f", WriteType::MustCache)));
     fixture.done(drain(1));
-    fixture.done(Change::Complete { file: FILE, length: 5, attributes: None });
+    fixture.done(Change::Complete { file: FILE, length: 5, attributes: None, after: None });
     assert_eq!(fixture.state.backlog().files(), 1);
     fixture.done(gone(1));
     assert!(fixture.is_file_lost() && fixture.needed() == [1]);
@@ -129,7 +129,7 @@ fn success_marker_of_a_draining_worker_waits_for_the_files_on_others() {
     fixture.done(drain(1));
     fixture.file(key(1), "/data/out/part");
     fixture.file(key(2), "/data/beside");
-    fixture.done(Change::Complete { file: FILE, length: 5, attributes: None });
+    fixture.done(Change::Complete { file: FILE, length: 5, attributes: None, after: None });
     let awaited = fixture.state.files_awaited_by(fixture.state.file(FILE).unwrap());
     assert_eq!(Vec::from_iter(awaited.map(|file| file.key)), [key(1)]);
     assert_eq!(fixture.state.backlog().files(), 2);

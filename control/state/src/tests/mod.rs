@@ -10,6 +10,7 @@ mod cluster;
 mod conditions;
 mod copies;
 mod deferred;
+mod discard;
 mod edge;
 mod jobs;
 mod lineage;
@@ -20,11 +21,13 @@ mod old_backup;
 mod random;
 mod recovery;
 mod reference_model;
+mod renames;
 mod reservations;
 mod scratch;
 mod sessions;
 mod snapshot;
 mod stable_ids;
+mod store_model;
 mod stored;
 mod terms;
 mod users;
@@ -160,7 +163,34 @@ fn mkdir(path: &str, parents: bool) -> Change {
 
 fn begin(action: Action) -> Change {
     let mount = mount_of(action.paths().next().unwrap());
-    Change::IntentBegin { mount, action, versions: PriorVersions::default() }
+    Change::IntentBegin { mount, action, versions: PriorVersions::default(), must_store: false }
+}
+
+/// The same `IntentBegin` from a proposer that has found these versions in the under-store.
+fn seeing(intent: Change, source: Option<&[u8]>, target: Option<&[u8]>) -> Change {
+    let Change::IntentBegin { mount, action, must_store, .. } = intent else { panic!("{intent:?}") };
+    let versions = PriorVersions { source: source.map(Vec::from), target: target.map(Vec::from) };
+    Change::IntentBegin { mount, action, versions, must_store }
+}
+
+/// The same `IntentBegin` from a caller that waits until a renamed file is stored.
+fn storing(intent: Change) -> Change {
+    let Change::IntentBegin { mount, action, versions, .. } = intent else { panic!("{intent:?}") };
+    Change::IntentBegin { mount, action, versions, must_store: true }
+}
+
+/// The change of an `IntentBegin` as an edit, which the log makes alone.
+fn edit(intent: Change) -> Change {
+    let Change::IntentBegin { mount, action, versions, .. } = intent else { panic!("{intent:?}") };
+    pending(PendingChange::Edit(mount, action, versions))
+}
+
+fn pending(change: PendingChange) -> Change {
+    Change::Pending(Box::new(change))
+}
+
+fn recognize(bucket: MountId) -> Change {
+    Change::Bucket(bucket, Box::new(BucketChange::Recognize))
 }
 
 /// A snapshot of the state without its sessions. A refused command must not change it.
@@ -190,6 +220,13 @@ impl Fixture {
         for change in [init(), mount_add("/data"), register(1, 1)] {
             fixture.done(change);
         }
+        fixture
+    }
+
+    /// The same with a bucket at `/data`, in which changes can be deferred.
+    fn with_bucket() -> Self {
+        let mut fixture = Self::new();
+        fixture.done(recognize(DATA));
         fixture
     }
 
@@ -243,7 +280,30 @@ impl Fixture {
     /// Creates a complete must-cache file of one block.
     fn file(&mut self, file: FileKey, path: &str) {
         self.done(Change::Create(create(file, path, WriteType::MustCache)));
-        self.done(Change::Complete { file, length: 5, attributes: None });
+        self.done(Change::Complete { file, length: 5, attributes: None, after: None });
+    }
+
+    /// Creates a file of the backlog, over the stored version `replaces`.
+    fn pending(&mut self, file: FileKey, at: &str, replaces: Option<&[u8]>) {
+        self.done(Change::Create(overwrite(file, at, WriteType::AsyncThrough, replaces)));
+        self.done(Change::Complete { file, length: 5, attributes: None, after: None });
+    }
+
+    /// Uploads a file of the backlog, which becomes the version `token`.
+    #[track_caller]
+    fn upload(&mut self, file: FileKey, attempt: FileKey, token: &[u8]) {
+        self.done(Change::PersistBegin { file, attempt, publisher: publisher(1, 1) });
+        self.done(intend(attempt));
+        self.done(Change::PublishDone { file: attempt, token: token.to_vec() });
+    }
+
+    /// The stored version that the upload of a file may replace.
+    fn replaces(&self, file: FileKey) -> Option<&[u8]> {
+        self.state.destination_of(self.state.file(file).unwrap()).1
+    }
+
+    fn can_persist(&self, file: FileKey) -> bool {
+        self.state.can_persist(self.state.file(file).unwrap())
     }
 
     /// The visible state of a path.

@@ -28,7 +28,7 @@ fn a_delete_aborts_writes_at_once_and_drops_files_when_it_is_done() {
     forgotten.sort();
     assert_eq!(forgotten, [key(1), key(2)]);
     assert_eq!((fixture.seen("/d"), fixture.state.intents().count()), (Seen::None, 0));
-    let close = fixture.refused(Change::Complete { file: key(4), length: 1, attributes: None });
+    let close = fixture.refused(Change::Complete { file: key(4), length: 1, attributes: None, after: None });
     assert_eq!(close, Status::Aborted);
     assert_eq!(fixture.finish(intent, Ok(())), [], "the next leader may repeat it");
 }
@@ -60,7 +60,7 @@ fn invalid_deletes_are_refused() {
         assert_eq!(fixture.refused(change.clone()), status, "{change:?}");
     }
     let action = Action::Delete { path: "/d/f".to_owned(), recursive: false };
-    let elsewhere = Change::IntentBegin { mount: DATA, action, versions: PriorVersions::default() };
+    let elsewhere = Change::IntentBegin { mount: DATA, action, versions: PriorVersions::default(), must_store: false };
     assert_eq!(fixture.refused(elsewhere), Status::Unavailable, "the mounts have changed");
 }
 

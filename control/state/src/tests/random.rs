@@ -22,7 +22,8 @@ enum Step {
     /// Creates files in a directory, with names of one letter.
     CreateMany(usize, String),
     Renew(u8),
-    Complete(u8, u64),
+    /// Closes a file, perhaps only after another one.
+    Complete(u8, u64, Option<u8>),
     Abort(u8, bool),
     Stage(u8),
     Intend(u8, u64),
@@ -32,8 +33,15 @@ enum Step {
     Persist(usize),
     /// Begins an attempt to persist a file, or continues it.
     Attempt(u8, u8),
-    /// Gives a file of the backlog another condition, or another name because of a conflict.
-    Condition(u8, u8),
+    /// Gives a file of the backlog another name because of a conflict.
+    Conflict(u8),
+    /// Makes a mkdir, a delete or a rename in the log alone. The last number chooses the stored versions.
+    Edit(u8, usize, usize, usize),
+    Flush(u8),
+    Forget(usize),
+    Discard(usize),
+    /// Renames an existing file, with `must_store` or without. The last number chooses the version at the target.
+    RenameFile(u8, usize, bool, usize),
     Delete(usize, bool),
     Rename(usize, usize, bool),
     Mkdir(usize, bool),
@@ -73,6 +81,9 @@ const PATHS: [&str; 14] = [
     "/c",
 ];
 
+/// What a proposer may find in an under-store: nothing, a file, or a folder's link.
+const VERSIONS: [Option<&[u8]>; 4] = [None, None, Some(b"v0"), Some(b"")];
+
 fn any_step() -> impl Strategy<Value = Step> {
     let path = || 0..PATHS.len();
     prop_oneof![
@@ -82,7 +93,8 @@ fn any_step() -> impl Strategy<Value = Step> {
             }),
         3 => (path(), "[dfg.]{0,3}").prop_map(|(path, names)| Step::CreateMany(path, names)),
         2 => any::<u8>().prop_map(Step::Renew),
-        10 => (any::<u8>(), 0_u64..4).prop_map(|(file, blocks)| Step::Complete(file, blocks)),
+        10 => (any::<u8>(), 0_u64..4, prop::option::weighted(0.1, any::<u8>()))
+            .prop_map(|(file, blocks, after)| Step::Complete(file, blocks, after)),
         2 => (any::<u8>(), any::<bool>()).prop_map(|(file, expired)| Step::Abort(file, expired)),
         5 => any::<u8>().prop_map(Step::Stage),
         5 => (any::<u8>(), 1_u64..4).prop_map(|(file, worker)| Step::Intend(file, worker)),
@@ -90,12 +102,18 @@ fn any_step() -> impl Strategy<Value = Step> {
         1 => any::<u8>().prop_map(Step::Fail),
         1 => Just(Step::Clean),
         2 => path().prop_map(Step::Persist),
-        2 => (any::<u8>(), 0_u8..3).prop_map(|(file, step)| Step::Condition(file, step)),
-        12 => (any::<u8>(), 0_u8..8).prop_map(|(file, step)| Step::Attempt(file, step)),
+        1 => any::<u8>().prop_map(Step::Conflict),
+        8 => (0_u8..4, path(), path(), 0..VERSIONS.len()).prop_map(|(kind, one, other, seen)| Step::Edit(kind, one, other, seen)),
+        6 => any::<u8>().prop_map(Step::Flush),
+        2 => path().prop_map(Step::Forget),
+        2 => path().prop_map(Step::Discard),
+        5 => (any::<u8>(), path(), any::<bool>(), 0..VERSIONS.len())
+            .prop_map(|(file, to, must_store, seen)| Step::RenameFile(file, to, must_store, seen)),
+        20 => (any::<u8>(), 0_u8..8).prop_map(|(file, step)| Step::Attempt(file, step)),
         4 => (path(), any::<bool>()).prop_map(|(path, recursive)| Step::Delete(path, recursive)),
         5 => (path(), path(), any::<bool>()).prop_map(|(from, to, overwrite)| Step::Rename(from, to, overwrite)),
         2 => (path(), any::<bool>()).prop_map(|(path, parents)| Step::Mkdir(path, parents)),
-        8 => (any::<u8>(), 0_u8..6).prop_map(|(intent, result)| Step::Finish(intent, result)),
+        12 => (any::<u8>(), 0_u8..6).prop_map(|(intent, result)| Step::Finish(intent, result)),
         3 => (1_u64..4, 1_u64..4).prop_map(|(worker, incarnation)| Step::Register(worker, incarnation)),
         1 => (1_u64..4, 1_u64..4).prop_map(|(worker, incarnation)| Step::Gone(worker, incarnation)),
         1 => path().prop_map(Step::Mount),
@@ -118,7 +136,7 @@ struct Cluster {
     two: State,
     seen: BTreeMap<String, FileKey>,
     /// The paths that attempts to persist began with.
-    targets: BTreeMap<FileKey, String>,
+    targets: BTreeMap<FileKey, NamespacePath>,
     now_ms: u64,
     /// Names of commands, and whether they succeeded.
     coverage: BTreeSet<(&'static str, bool)>,
@@ -138,7 +156,7 @@ impl Cluster {
             past: Vec::new(),
             minted: 0,
         };
-        for change in [init(), mount_add("/data"), register(1, 1), register(2, 1)] {
+        for change in [init(), mount_add("/data"), recognize(ROOT), recognize(DATA), register(1, 1), register(2, 1)] {
             cluster.apply(&Command { caller: None, change });
         }
         cluster
@@ -175,10 +193,11 @@ impl Cluster {
             }
             Step::CreateMany(at, ref names) => return Some(self.create_many(PATHS[at], names)),
             Step::Renew(file) => Change::Renew { file: of(self.pick(file)), lease_ms: LEASE_MS },
-            Step::Complete(file, blocks) => Change::Complete {
+            Step::Complete(file, blocks, after) => Change::Complete {
                 file: of(self.pick(file)),
                 length: blocks * u64::from(BLOCK_BYTES_MIN),
                 attributes: None,
+                after: after.map(|earlier| self.pick(earlier).0),
             },
             Step::Abort(file, true) => Change::Abort { file: self.pick(file).0, reason: AbortReason::LeaseExpired },
             Step::Abort(file, false) => Change::Abort { file: of(self.pick(file)), reason: AbortReason::Writer },
@@ -194,22 +213,15 @@ impl Cluster {
             Step::Fail(file) => Change::PublishFailed { file: self.pick(file).0 },
             Step::Persist(at) => Change::PersistRequest { path: PATHS[at].to_owned() },
             Step::Attempt(file, step) => self.attempt(file, step)?,
-            Step::Condition(file, step) => self.condition(file, step)?,
             Step::Clean => Change::OrphanedUploadCleaned { file: self.one.orphaned_uploads().next()?.0 },
-            Step::Delete(path, recursive) => {
+            Step::Delete(..) | Step::Rename(..) | Step::RenameFile(..) => {
                 client = Some(BOB);
-                let action = Action::Delete { path: PATHS[path].to_owned(), recursive };
-                Change::IntentBegin { mount: self.mount_at(PATHS[path]), action, versions: PriorVersions::default() }
+                self.name_change(step)?
             }
-            Step::Rename(from, to, overwrite) => {
-                client = Some(ALICE);
-                let action = Action::Rename { from: PATHS[from].to_owned(), to: PATHS[to].to_owned(), overwrite };
-                Change::IntentBegin { mount: self.mount_at(PATHS[from]), action, versions: PriorVersions::default() }
-            }
-            Step::Mkdir(path, parents) => {
-                let action = Action::Mkdir { path: PATHS[path].to_owned(), parents, attributes: None };
-                Change::IntentBegin { mount: self.mount_at(PATHS[path]), action, versions: PriorVersions::default() }
-            }
+            Step::Mkdir(..) | Step::Edit(..) | Step::Flush(_) => self.name_change(step)?,
+            Step::Conflict(file) => conditions::conflict(self.pick(file).0, "g"),
+            Step::Forget(at) => conditions::forget(PATHS[at]),
+            Step::Discard(at) => discard::discard(PATHS[at]),
             Step::Finish(number, result) => self.finish(number, result)?,
             Step::Register(worker, incarnation) => register(worker, incarnation),
             Step::Gone(worker, incarnation) => {
@@ -295,14 +307,34 @@ impl Cluster {
         })
     }
 
-    fn condition(&self, number: u8, step: u8) -> Option<Change> {
-        let backlog = self.one.backlog();
-        let (file, _) = backlog.iter().nth(usize::from(number) % backlog.files().max(1))?;
-        Some(if step == 0 {
-            conditions::conflict(file, "g")
-        } else {
-            conditions::set(file, (step == 1).then_some(b"v"))
-        })
+    fn name_change(&self, step: &Step) -> Option<Change> {
+        let in_its_mount = |mut change| {
+            if let Change::IntentBegin { mount, action, .. } = &mut change {
+                *mount = self.mount_at(action.paths().next().unwrap());
+            }
+            change
+        };
+        Some(in_its_mount(match *step {
+            Step::Delete(at, recursive) => delete(PATHS[at], recursive),
+            Step::Rename(from, to, overwrite) => rename(PATHS[from], PATHS[to], overwrite),
+            Step::Mkdir(at, parents) => mkdir(PATHS[at], parents),
+            Step::RenameFile(file, to, must_store, seen) => {
+                let from = self.one.path_of(self.one.file(self.pick(file).0)?);
+                let intent = seeing(rename(from.as_str(), PATHS[to], true), None, VERSIONS[seen]);
+                if must_store { storing(intent) } else { intent }
+            }
+            Step::Edit(kind, one, other, seen) => edit(in_its_mount(match kind {
+                0 => mkdir(PATHS[one], false),
+                1 => seeing(rename(PATHS[one], PATHS[other], true), None, VERSIONS[seen]),
+                _ => seeing(delete(PATHS[one], other < 3), VERSIONS[seen], None),
+            })),
+            Step::Flush(number) => {
+                let mut deferred = self.one.deferred_around(&path("/"));
+                let (at, _) = deferred.nth(usize::from(number) % self.one.deferred_count().max(1))?;
+                pending(PendingChange::Flush(at.into_string()))
+            }
+            _ => unreachable!("{step:?} changes no name"),
+        }))
     }
 
     fn job_command(&mut self, number: usize, step: u8) -> Option<Command> {
@@ -331,9 +363,18 @@ impl Cluster {
         let result = match result {
             0 => Err(Failure::new(Status::NotFound, "nothing is there")),
             1 => Err(Failure::new(Status::Unavailable, "nobody answers")),
+            // The master does not ask the store before the uploads are done.
+            _ if self.one.intent(intent)?.upload.is_awaited() => return None,
             _ => Ok(()),
         };
         Some(Change::IntentDone { intent, result })
+    }
+
+    /// The rename that this attempt carries out, if it uploads its file under a new name.
+    fn rename_by_upload(&self, attempt: FileKey) -> Option<Action> {
+        let (file, _) = self.one.backlog().attempt(attempt)?;
+        let rename = self.one.rename_awaiting(self.one.file(file)?)?;
+        (rename.upload == Upload::ToTarget).then(|| rename.action.clone())
     }
 
     fn apply(&mut self, command: &Command) {
@@ -341,13 +382,15 @@ impl Cluster {
         let before = snapshot_without_sessions(&self.one);
         let renamed = match &command.change {
             Change::IntentDone { intent, .. } => self.one.intent(*intent).map(|intent| intent.action.clone()),
+            Change::PublishDone { file, .. } => self.rename_by_upload(*file),
             _ => None,
         };
         let mut writers: BTreeMap<FileKey, String> =
             self.one.files.iter().map(|file| (file.key, self.one.path_of(file).as_str().to_owned())).collect();
         for (file, attempt) in self.one.backlog().attempts() {
             let path = writers[&file].clone();
-            assert_eq!(*self.targets.entry(attempt.id).or_insert(path.clone()), path, "a rename ends an attempt");
+            let (target, _) = self.one.destination_of(self.one.file(file).unwrap());
+            assert_eq!(*self.targets.entry(attempt.id).or_insert(target.clone()), target, "a rename ends an attempt");
             writers.insert(attempt.id, path);
         }
         let is_again = command.caller.is_some_and(|caller| self.one.answer(caller) != Ok(None));
@@ -386,13 +429,19 @@ impl Cluster {
                 if let Some(path) = writers.get(file) {
                     self.seen.remove(path);
                 }
+                if let Some(Action::Rename { to, .. }) = finished {
+                    self.seen.remove(to);
+                }
             }
-            Change::Condition(change) => {
-                if let ConditionChange::RecordConflict { file, name } = &**change {
+            Change::Pending(change) => match &**change {
+                PendingChange::RecordConflict { file, name } => {
                     self.seen.remove(&writers[file]);
                     self.seen.insert(path(&writers[file]).parent().unwrap().join(name).unwrap().into_string(), *file);
                 }
-            }
+                PendingChange::Edit(_, action, _) => self.model_action(action),
+                PendingChange::Discard(top) => self.seen.retain(|text, _| !path(text).is_under(&path(top))),
+                _ => {}
+            },
             Change::Lineage(_) => {
                 for (path, lost) in self.seen.clone() {
                     if let Some(WriteOutcome::Recomputed(new)) = self.one.write_outcome(lost) {
@@ -402,18 +451,7 @@ impl Cluster {
                 }
             }
             Change::IntentDone { result: Ok(()), .. } => {
-                if let Some(Action::Delete { path: deleted, .. }) = finished {
-                    self.seen.retain(|text, _| !path(text).is_under(&path(deleted)));
-                }
-                if let Some(Action::Rename { from, to, .. }) = finished {
-                    self.seen.remove(to);
-                    let moved: Vec<String> =
-                        self.seen.keys().filter(|text| path(text).is_under(&path(from))).cloned().collect();
-                    for text in moved {
-                        let file = self.seen.remove(&text).unwrap();
-                        self.seen.insert(format!("{to}{}", &text[from.len()..]), file);
-                    }
-                }
+                finished.into_iter().for_each(|action| self.model_action(action))
             }
             _ => {}
         }
@@ -424,10 +462,23 @@ impl Cluster {
         }
     }
 
-    /// Compares the visible files with the model, path by path and directory by directory.
+    fn model_action(&mut self, action: &Action) {
+        if let Action::Delete { path: deleted, .. } = action {
+            self.seen.retain(|text, _| !path(text).is_under(&path(deleted)));
+        }
+        if let Action::Rename { from, to, .. } = action {
+            self.seen.remove(to);
+            let moved: Vec<_> = self.seen.extract_if(.., |text, _| path(text).is_under(&path(from))).collect();
+            self.seen.extend(moved.into_iter().map(|(text, file)| (format!("{to}{}", &text[from.len()..]), file)));
+        }
+    }
+
+    /// Compares the visible files with the model, path by path and directory by directory. The deferred changes are
+    /// taken from the state: `store_model` checks those.
     fn compare(&self) {
         let mounts: Vec<(NamespacePath, MountId)> =
             self.one.mounts().map(|mount| (mount.path.clone(), mount.id)).collect();
+        let deferred: BTreeMap<NamespacePath, &Pending> = self.one.deferred_around(&path("/")).collect();
         let expected = |at: &NamespacePath| {
             let is_below_file = self.seen.keys().any(|file| file != at.as_str() && at.is_under(&path(file)));
             let is_above = |other: &NamespacePath| other != at && other.is_under(at);
@@ -439,14 +490,17 @@ impl Cluster {
                 Seen::File(*file)
             } else if self.seen.keys().any(|file| is_above(&path(file)))
                 || mounts.iter().any(|(mount, _)| is_above(mount))
+                || deferred.get(at).is_some_and(|change| change.wanted == Wanted::Directory)
             {
                 Seen::Implied
+            } else if deferred.keys().any(|changed| at.is_under(changed)) {
+                Seen::Hidden
             } else {
                 Seen::None
             }
         };
         let mut all: BTreeSet<NamespacePath> = PATHS.iter().map(|text| path(text)).collect();
-        all.extend(self.seen.keys().map(|text| path(text)));
+        all.extend(self.seen.keys().map(|text| path(text)).chain(deferred.keys().cloned()));
         let parents: Vec<NamespacePath> = all.iter().filter_map(NamespacePath::parent).collect();
         all.extend(parents);
         for at in &all {
@@ -461,6 +515,7 @@ impl Cluster {
                     self.one.children(at, "").map(|(name, overlay)| (name.to_owned(), seen(overlay))).collect();
                 let names = all.iter().filter(|child| child.parent().as_ref() == Some(at));
                 let known: Vec<(String, Seen)> = names
+                    .filter(|child| expected(child) != Seen::Hidden || deferred.contains_key(child))
                     .map(|child| (child.name().unwrap().to_owned(), expected(child)))
                     .filter(|(_, seen)| *seen != Seen::None)
                     .collect();
@@ -486,7 +541,13 @@ impl Cluster {
 fn name_of(change: &Change) -> &'static str {
     match change {
         Change::Init { .. } => "Init",
-        Change::Deferred(_) => "Deferred",
+        Change::Pending(change) => match **change {
+            PendingChange::Edit(..) => "Edit",
+            PendingChange::Flush(_) => "Flush",
+            PendingChange::Forget(_) => "Forget",
+            PendingChange::Discard(_) => "Discard",
+            PendingChange::RecordConflict { .. } | PendingChange::SetConflict(..) => "Conflict",
+        },
         Change::WriteLease(_) => "WriteLease",
         Change::Catalog(_) => "Catalog",
         Change::MountAdd { .. } => "MountAdd",
@@ -523,7 +584,6 @@ fn name_of(change: &Change) -> &'static str {
         Change::PublishFailed { .. } => "PublishFailed",
         Change::PersistRequest { .. } => "PersistRequest",
         Change::PersistBegin { .. } => "PersistBegin",
-        Change::Condition(_) => "Condition",
         Change::PersistFailed { .. } => "PersistFailed",
         Change::OrphanedUploadCleaned { .. } => "OrphanedUploadCleaned",
         Change::IntentBegin { action: Action::Mkdir { .. }, .. } => "Mkdir",
@@ -587,6 +647,9 @@ fn random_commands_reach_every_change() {
         "Mkdir",
         "Delete",
         "Rename",
+        "Edit",
+        "Flush",
+        "Discard",
     ] {
         assert!(coverage.contains(&(name, true)) && coverage.contains(&(name, false)), "{name}: {coverage:?}");
     }
@@ -597,7 +660,8 @@ fn random_commands_reach_every_change() {
         "OrphanedUploadCleaned",
         "IntentDone",
         "PersistRequest",
-        "Condition",
+        "Conflict",
+        "Forget",
         "TaskFinish",
         "PersistFailed",
     ] {

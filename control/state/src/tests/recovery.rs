@@ -17,7 +17,7 @@ fn recover(fixture: &mut Fixture, now_ms: u64) -> Abandoned {
 
 fn add_pending(fixture: &mut Fixture, file: FileKey, path: &str) {
     fixture.done(Change::Create(create(file, path, WriteType::AsyncThrough)));
-    fixture.done(Change::Complete { file, length: 5, attributes: None });
+    fixture.done(Change::Complete { file, length: 5, attributes: None, after: None });
 }
 
 #[test]

@@ -53,7 +53,7 @@ impl Scratch {
     fn write_at(&mut self, name: u8, number: u8, pages: u64) -> Result<Vec<u8>, Status> {
         let create = overwrite(key(number), &format!("/kv/{name}"), WriteType::MustCache, None);
         self.apply(Change::Create(Create { mount: KV, ..create }))?;
-        self.apply(Change::Complete { file: key(number), length: pages * PAGE, attributes: None })
+        self.apply(Change::Complete { file: key(number), length: pages * PAGE, attributes: None, after: None })
     }
 
     fn write(&mut self, number: u8, pages: u64) -> Result<Vec<u8>, Status> {

@@ -18,7 +18,13 @@ fn fixture_with_everything() -> Fixture {
     let mut fixture = fixture_with_jobs();
     fixture.file(key(0xe2), "/contested");
     fixture.done(conditions::conflict(key(0xe2), "kept"));
-    fixture.done(conditions::set(key(0xe2), Some(b"v1")));
+    fixture.done(recognize(DATA));
+    fixture.done(edit(mkdir("/data/deferred", false)));
+    fixture.done(edit(seeing(delete("/data/removed", false), Some(b"v1"), None)));
+    for (number, replaces) in [(0xe3, Some(&b"v1"[..])), (0xe4, None)] {
+        fixture.pending(key(number), &format!("/data/{number}"), replaces);
+        fixture.begun(storing(rename(&format!("/data/{number}"), &format!("/data/{number}.new"), false)));
+    }
     fixture
 }
 
@@ -38,12 +44,9 @@ fn fixture_with_jobs() -> Fixture {
 fn fixture_with_rules() -> Fixture {
     let mut fixture = fixture_with_writes_and_intents();
     fixture.done(mount_set("/data", "x"));
-    for intent in fixture.state.intents.by_id.values_mut() {
-        intent.began_ms = fixture.now_ms;
-    }
     let action = Action::Rename { from: "/m/a".to_owned(), to: "/m/b".to_owned(), overwrite: true };
     let versions = PriorVersions { source: Some(b"v1".to_vec()), target: Some(b"v2".to_vec()) };
-    fixture.done(Change::IntentBegin { mount: ROOT, action, versions });
+    fixture.done(Change::IntentBegin { mount: ROOT, action, versions, must_store: false });
     let attributes = Attributes {
         owner: Some("ada".to_owned()),
         modified: Some(citius_wire::Time::from_ms(7)),
@@ -95,7 +98,7 @@ fn later_commands() -> Vec<(Option<Caller>, Change)> {
     vec![
         (again(4), init()),
         (again(1), mount_add("/elsewhere")),
-        (again(500), Change::Complete { file: key(2), length: 3, attributes: None }),
+        (again(500), Change::Complete { file: key(2), length: 3, attributes: None, after: None }),
         (again(501), Change::Create(create(key(7), "/gone/x", WriteType::MustCache))),
         (None, Change::PublishDone { file: key(4), token: b"t".to_vec() }),
         (None, Change::PublishDone { file: key(6), token: b"etag".to_vec() }),
@@ -219,7 +222,10 @@ fn many_files_fill_several_sections() {
         if number % 3 == 0 {
             state
                 .apply(
-                    &Command { caller: None, change: Change::Complete { file, length: 1, attributes: None } },
+                    &Command {
+                        caller: None,
+                        change: Change::Complete { file, length: 1, attributes: None, after: None },
+                    },
                     1_000_000,
                 )
                 .unwrap();
@@ -271,6 +277,16 @@ fn golden_commands_of_mounts_are_read_and_written() {
         ("set-attributes.command", alice, chmod("/data", 0o750)),
         ("job-submit.command", alice, jobs::submit(citius_wire::JobKind::Move, "/a")),
         ("record-conflict.command", None, conditions::conflict(key(1), "kept")),
+        ("edit.command", alice, edit(seeing(delete("/data/f", false), Some(b"v1"), None))),
+        ("flush.command", None, pending(PendingChange::Flush("/data/f".to_owned()))),
+        ("forget.command", None, conditions::forget("/data/f")),
+        ("discard.command", alice, discard::discard("/data/f")),
+        ("rename.command", alice, storing(seeing(rename("/a", "/b", true), None, Some(b"v1")))),
+        (
+            "complete.command",
+            alice,
+            Change::Complete { file: key(2), length: 5, attributes: None, after: Some(key(1)) },
+        ),
         ("set-pinned.command", alice, pin("/data", true)),
         ("set-quota.command", alice, quota("/data", Some(1 << 40))),
     ] {

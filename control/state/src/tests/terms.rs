@@ -90,13 +90,14 @@ fn the_attributes_of_a_close_win_and_end_with_a_failed_publication() {
 
     fixture.done(create_with(2, WriteType::MustCache, None, dated(0o666).into()));
     assert_eq!(
-        fixture.refused(Change::Complete { file: key(2), length: 1, attributes: Some(dated(!0).into()) }),
+        fixture.refused(Change::Complete { file: key(2), length: 1, attributes: Some(dated(!0).into()), after: None }),
         Status::InvalidArgument
     );
     fixture.done(Change::Complete {
         file: key(2),
         length: 1,
         attributes: Some(Attributes::of_mode(Some(0o640)).into()),
+        after: None,
     });
     let modified_ms = fixture.state.file(key(2)).unwrap().modified_ms;
     assert_eq!(shown(fixture, modified_ms), (Some(0o640), Some(TIME)));

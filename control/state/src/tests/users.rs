@@ -83,7 +83,7 @@ fn charges_survive_a_rename_and_a_snapshot_and_end_with_their_files() {
     let part = Part { number: 1, attempt: upload.id, length: 1, digest: [0; 8], modified_ms: 0, checksum: Vec::new() };
     for change in [
         Change::Create(create(key(1), "/d/f", WriteType::MustCache)),
-        Change::Complete { file: key(1), length: 7, attributes: None },
+        Change::Complete { file: key(1), length: 7, attributes: None, after: None },
         chmod("/d/f", 0o600),
         pin("/d/f", true),
         crate::JobChange::SetTtl("/d/f".into(), Some(Ttl { duration_ms: 9, action: TtlAction::Free })).into(),

@@ -22,7 +22,7 @@ fn a_must_cache_file_is_visible_once_it_is_complete() {
     assert_eq!(fixture.listed("/", ""), [("data", Seen::Mount(DATA))]);
 
     fixture.now_ms += 5;
-    assert_eq!(fixture.done(Change::Complete { file: key(1), length: 9, attributes: None }), []);
+    assert_eq!(fixture.done(Change::Complete { file: key(1), length: 9, attributes: None, after: None }), []);
     assert_eq!((fixture.seen("/d/f"), fixture.seen("/d")), (Seen::File(key(1)), Seen::Implied));
     assert_eq!(fixture.listed("/", ""), [("d", Seen::Implied), ("data", Seen::Mount(DATA))]);
     let file = fixture.state.file(key(1)).unwrap();
@@ -117,7 +117,7 @@ fn a_must_cache_overwrite_becomes_visible_at_complete() {
     fixture.done(abort(2, AbortReason::Writer));
     assert_eq!(fixture.seen("/f"), Seen::File(key(1)), "an aborted overwrite leaves the old file");
     fixture.done(Change::Create(overwrite(key(3), "/f", WriteType::MustCache, None)));
-    let effects = fixture.done(Change::Complete { file: key(3), length: 1, attributes: None });
+    let effects = fixture.done(Change::Complete { file: key(3), length: 1, attributes: None, after: None });
     assert_eq!(dropped_and_aborted(&effects), (vec![key(1)], vec![]));
     assert_eq!(fixture.seen("/f"), Seen::File(key(3)));
     assert!(fixture.state.file(key(1)).is_none());
@@ -126,8 +126,8 @@ fn a_must_cache_overwrite_becomes_visible_at_complete() {
 #[test]
 fn a_persisted_overwrite_becomes_visible_at_publish_done() {
     let mut fixture = Fixture::new();
-    fixture.file(key(1), "/f");
-    fixture.done(Change::Create(overwrite(key(2), "/f", WriteType::CacheThrough, Some(b"v1"))));
+    fixture.pending(key(1), "/f", Some(b"v1"));
+    fixture.done(Change::Create(overwrite(key(2), "/f", WriteType::CacheThrough, None)));
     fixture.done(stage(key(2)));
     let intent = fixture.by(BOB, intend(key(2))).unwrap();
     assert_eq!(intent.reply, Reply::Condition { replaces: Some(b"v1".to_vec()) });
@@ -203,7 +203,7 @@ fn each_write_type_refuses_the_commands_of_the_others() {
     assert_eq!(fixture.refused(intend(key(1))), Status::InvalidArgument);
     assert_eq!(fixture.refused(Change::PublishFailed { file: key(1) }), Status::InvalidArgument);
     assert_eq!(
-        fixture.refused(Change::Complete { file: key(2), length: 1, attributes: None }),
+        fixture.refused(Change::Complete { file: key(2), length: 1, attributes: None, after: None }),
         Status::InvalidArgument
     );
 }
@@ -212,10 +212,10 @@ fn each_write_type_refuses_the_commands_of_the_others() {
 fn complete_is_idempotent_and_final() {
     let mut fixture = Fixture::new();
     fixture.file(key(1), "/f");
-    assert_eq!(fixture.done(Change::Complete { file: key(1), length: 5, attributes: None }), []);
+    assert_eq!(fixture.done(Change::Complete { file: key(1), length: 5, attributes: None, after: None }), []);
     assert_eq!(fixture.done(Change::Renew { file: key(1), lease_ms: 1 }), []);
     assert_eq!(
-        fixture.refused(Change::Complete { file: key(1), length: 6, attributes: None }),
+        fixture.refused(Change::Complete { file: key(1), length: 6, attributes: None, after: None }),
         Status::InvalidArgument
     );
     assert_eq!(fixture.refused(abort(1, AbortReason::Writer)), Status::InvalidArgument);
@@ -223,7 +223,7 @@ fn complete_is_idempotent_and_final() {
     assert!(units::block_count(too_long, BLOCK_BYTES_MIN) > u64::from(u32::MAX));
     fixture.done(Change::Create(create(key(2), "/g", WriteType::MustCache)));
     assert_eq!(
-        fixture.refused(Change::Complete { file: key(2), length: too_long, attributes: None }),
+        fixture.refused(Change::Complete { file: key(2), length: too_long, attributes: None, after: None }),
         Status::InvalidArgument
     );
 }
@@ -239,7 +239,10 @@ fn complete_fails_if_a_block_is_lost() {
     let other = 1 - ring.owner(place, 0).unwrap().member;
     let other = &ring.members[other];
     fixture.done(Change::WorkerGone { worker: other.worker, incarnation: other.incarnation });
-    assert_eq!(fixture.refused(Change::Complete { file: key(1), length, attributes: None }), Status::Aborted);
+    assert_eq!(
+        fixture.refused(Change::Complete { file: key(1), length, attributes: None, after: None }),
+        Status::Aborted
+    );
 }
 
 #[test]
@@ -248,7 +251,7 @@ fn clients_can_change_only_their_own_writes() {
     fixture.done(Change::Create(create(key(1), "/f", WriteType::MustCache)));
     for change in [
         Change::Renew { file: key(1), lease_ms: 1 },
-        Change::Complete { file: key(1), length: 1, attributes: None },
+        Change::Complete { file: key(1), length: 1, attributes: None, after: None },
         abort(1, AbortReason::Writer),
     ] {
         assert_eq!(fixture.by(BOB, change).unwrap_err().status, Status::PermissionDenied);
@@ -284,4 +287,22 @@ fn the_number_of_write_outcomes_is_limited() {
     }
     write_outcomes.validate();
     assert!(write_outcomes.get(numbered(0)).is_none() && write_outcomes.get(numbered(1)).is_some());
+}
+
+#[test]
+fn a_close_fails_unless_the_write_that_it_must_follow_was_completed() {
+    let mut fixture = Fixture::new();
+    let close =
+        |file, after| Change::Complete { file: key(file), length: 5, attributes: None, after: Some(key(after)) };
+    for number in 1..=4 {
+        fixture.done(Change::Create(create(key(number), &format!("/{number}"), WriteType::AsyncThrough)));
+    }
+    assert_eq!(fixture.refused(close(2, 1)), Status::Aborted);
+    fixture.done(Change::Abort { file: key(1), reason: AbortReason::Writer });
+    assert_eq!(fixture.refused(close(2, 1)), Status::Aborted);
+
+    fixture.done(Change::Complete { file: key(2), length: 5, attributes: None, after: None });
+    fixture.done(close(3, 2));
+    fixture.upload(key(3), key(9), b"v1");
+    fixture.done(close(4, 3));
 }

@@ -77,7 +77,12 @@ fn operation() -> impl Strategy<Value = Operation> {
             }
         ),
         file_key().prop_map(|file| Operation::Renew { file }),
-        (file_key(), any::<u64>()).prop_map(|(file, length)| Operation::Complete { file, length, attributes: None }),
+        (file_key(), any::<u64>()).prop_map(|(file, length)| Operation::Complete {
+            file,
+            length,
+            attributes: None,
+            after: None
+        }),
         (name(), any::<bool>()).prop_map(|(path, recursive)| Operation::Delete { path, recursive }),
         (name(), name(), any::<bool>()).prop_map(|(from, to, overwrite)| Operation::Rename { from, to, overwrite }),
         (name(), name(), vec((name(), name()), 0..4), any::<bool>(), any::<Option<i64>>()).prop_map(

@@ -25,7 +25,7 @@ use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
 use super::Leader;
 use crate::metadata_cache::{MetadataCache, SyncInterval};
-use crate::state::{AccessChange, Action, Change, ConditionChange, DeferredChange, Mount, Move, State};
+use crate::state::{AccessChange, Action, Change, Mount, PendingChange, State};
 use table::{LEASES_MAX, LeaseTable, PendingRecall};
 
 /// The maximum duration of a metadata lease. It applies to mounts whose sync interval is longer than this.
@@ -248,12 +248,11 @@ fn changed_paths(state: &State, change: &Change) -> Vec<NamespacePath> {
         Change::SetOnFile(set) => state.path_in(set.mount, &set.store_path).into_iter().collect(),
         Change::IntentBegin { action: Action::Link { from, to }, .. } => [named(from), named(to)].concat(),
         Change::IntentBegin { action, .. } => action.paths().flat_map(NamespacePath::parse).collect(),
-        Change::Deferred(change) => match &**change {
-            DeferredChange::ForgetMoved(file) => of_file(*file),
-            DeferredChange::Begin(_, action, _) | DeferredChange::Move(Move { action, .. }) => {
-                action.paths().flat_map(NamespacePath::parse).collect()
-            }
-            DeferredChange::CatchUp(path) | DeferredChange::Forget(path) => named(path),
+        Change::Pending(change) => match &**change {
+            PendingChange::Edit(_, action, _) => action.paths().flat_map(NamespacePath::parse).collect(),
+            PendingChange::Flush(path) | PendingChange::Forget(path) | PendingChange::Discard(path) => named(path),
+            PendingChange::RecordConflict { file, .. } => of_file(*file),
+            PendingChange::SetConflict(..) => Vec::new(),
         },
         Change::WriteLease(change) => change.1.path().map_or_else(Vec::new, named),
         Change::Complete { file, .. } | Change::PublishIntent { file, .. } | Change::ForgetOutdated { file } => {
@@ -264,7 +263,6 @@ fn changed_paths(state: &State, change: &Change) -> Vec<NamespacePath> {
         Change::PublishDone { file, .. } => {
             state.backlog().attempt(*file).map_or_else(Vec::new, |attempt| of_file(attempt.0))
         }
-        Change::Condition(change) if let ConditionChange::RecordConflict { file, .. } = **change => of_file(file),
         // These commands need no lease recall. Some finish a change whose leases were recalled when it began. Some
         // concern only unpersisted files, which leases never cover. The rest change no directory entry. Another
         // cluster's changes to a bucket cause no recall either: clients see them within the sync interval.
@@ -281,7 +279,6 @@ fn changed_paths(state: &State, change: &Change) -> Vec<NamespacePath> {
         | Change::PersistRequest { .. }
         | Change::PersistBegin { .. }
         | Change::PersistFailed { .. }
-        | Change::Condition(_)
         | Change::Lineage(_)
         | Change::Register { .. }
         | Change::WorkerGone { .. }

@@ -62,7 +62,7 @@ pub(super) fn samples(s: &mut super::Samples) {
     let incarnation = Incarnation(5);
     let operations = vec![
         Operation::Create { path: "/a".into(), overwrite: true, parents: false, write_type, block_bytes: 0, terms },
-        Operation::Complete { file, length: 5, attributes: Some(attributes.clone().into()) },
+        Operation::Complete { file, length: 5, attributes: Some(attributes.clone().into()), after: None },
         Operation::Mkdir { path: "/d".into(), parents: false, attributes: Some(attributes.clone().into()) },
         Operation::PublishIntent {
             file,

@@ -174,10 +174,9 @@ fn master_samples(s: &mut Samples) {
     s.ask("batch.access", &access::batch(), &[]);
     s.answer::<Batch>("batch.access", Ok(access::reply()), &[]);
     s.ask("batch.jobs", &jobs::batch(), &[]);
-    let operations = vec![Operation::PersistCondition { attempt: FileKey([2; 16]) }];
-    s.ask("batch.condition", &Batch { first: Serial(1), operations }, &[]);
     s.answer::<Batch>("batch.jobs", Ok(jobs::reply()), &[]);
     members_and_writers(s);
+    pending_changes(s);
     leases(s);
     posix::samples(s);
     objects::samples(s);
@@ -619,7 +618,7 @@ pub(crate) fn operations() -> Vec<Operation> {
             failed: vec![(FileKey([2; 16]), Failure::new(Status::UnderStore, "refused"))],
         })),
         Operation::Renew { file },
-        Operation::Complete { file, length: 5, attributes: None },
+        Operation::Complete { file, length: 5, attributes: None, after: None },
         Operation::Abort { file },
         Operation::Mkdir { path: path(), parents: true, attributes: None },
         Operation::Delete { path: path(), recursive: true },
@@ -719,7 +718,7 @@ pub(crate) fn outcomes() -> Vec<Outcome> {
             start: vec![PersistJob {
                 attempt: FileKey([2; 16]),
                 source: claims(Origin::Backlog { epoch: Epoch(9) }),
-                copy_of: None,
+                replaces: Some(b"etag".to_vec()),
             }],
             cancel: vec![FileKey([3; 16])],
         })),
@@ -732,6 +731,25 @@ pub(crate) fn outcomes() -> Vec<Outcome> {
         }]),
         Outcome::Progressing,
     ]
+}
+
+fn pending_changes(s: &mut Samples) {
+    let path = || "/data/a".to_owned();
+    let operations = vec![
+        NameChange::Mkdir(path(), Some(attributes())).with(WriteType::AsyncThrough),
+        NameChange::Delete(path()).with(WriteType::MustCache),
+        NameChange::DeleteSeen(path(), Some(FileKey([2; 16]))).with(WriteType::AsyncThrough),
+        NameChange::Rename(path(), "/data/b".into(), true).with(WriteType::CacheThrough),
+        Operation::Complete { file: FileKey([3; 16]), length: 5, attributes: None, after: Some(FileKey([2; 16])) },
+        Operation::ListBacklog { path: path() },
+        Operation::RecordConflict { path: path(), name: "b".into() },
+        Operation::Discard { path: path() },
+    ];
+    s.ask("batch.pending", &Batch { first: Serial(1), operations }, &[]);
+    let refusal = Failure::new(Status::PermissionDenied, "refused");
+    let changes = [(PendingKind::Upload(5), Some(refusal)), (PendingKind::Mkdir, None), (PendingKind::Delete, None)];
+    let changes = changes.map(|(kind, failure)| PendingInfo { path: path(), kind, age_ms: 250, failure });
+    s.answer::<Batch>("batch.pending", Ok(BatchReply { results: vec![Ok(Outcome::Pending(changes.into()))] }), &[]);
 }
 
 fn leases(s: &mut Samples) {

@@ -1,58 +1,31 @@
 //! Handles the conflict that arises when another program writes to the under-store path of a file that is not persisted
-//! yet. The module `conditions` of the state crate has the rules.
+//! yet.
 
-use citius_understore::VersionToken;
-use citius_wire::{Failure, FileKey, NamespacePath, Outcome, Status, conflict_name};
+use citius_wire::{Failure, FileKey, NamespacePath, Status, conflict_name};
 
-use super::Writes;
+use super::Flusher;
 use crate::callers::Viewer;
-use crate::changes::hidden_versions::path_room;
+use crate::changes::replaced_versions::path_room;
 use crate::metadata_cache::Found;
 use crate::namespace::resolve::{PathEntry, relative_to_mount};
 use crate::namespace::waits::Turn;
-use crate::state::{ConditionChange, Conflict, PersistCondition};
+use crate::state::{Conflict, PendingChange};
 
-impl Writes {
-    /// Returns the precondition with which a worker must write a file to its under-store. If the condition changes
-    /// later, the attempt is cancelled.
-    pub(crate) fn attempt_condition(&self, attempt: FileKey) -> Result<Outcome, Failure> {
-        let condition =
-            self.leader.state(|state| Some(state.persist_condition(state.backlog().attempt(attempt)?.0).clone()));
-        match condition {
-            Some(PersistCondition::Absent) => Ok(Outcome::Intent { replaces: None }),
-            Some(PersistCondition::Version(token)) => Ok(self.condition_on(Some(token))),
-            Some(PersistCondition::Any) => Ok(Outcome::Done),
-            None => Err(Failure::new(Status::Aborted, "the file was deleted, replaced or renamed")),
-        }
-    }
-
-    /// Returns the precondition for an under-store write that replaces the version `replaces`, or creates a new file.
-    /// In a local-folder under-store, a change through another hard link alters the version token, so the newest
-    /// equivalent token is used.
-    pub(crate) fn condition_on(&self, replaces: Option<Vec<u8>>) -> Outcome {
-        let latest = |token: Vec<u8>| {
-            let mounts = self.leader.stores.all();
-            let known = VersionToken::new(&token).ok();
-            let latest = mounts.iter().find_map(|mounted| mounted.open()?.versions_like(known.as_ref()?).pop());
-            latest.map_or(token, |latest| latest.as_bytes().to_vec())
-        };
-        Outcome::Intent { replaces: replaces.map(latest) }
-    }
-
+impl Flusher {
     /// Handles a file that could not be persisted because the under-store has something unexpected at its path. Updates
     /// the file's write precondition or renames the file, if that loses no data.
     ///
     /// This first takes the lock on the path, which is not free until the outcome of the failed upload is known. So a
     /// file found at the path cannot be a late result of that upload.
     pub(super) async fn resolve_conflict(&self, file: FileKey) -> Result<(), Failure> {
-        let Some((path, _guard)) = self.resolver.lock_file(file, None, Turn::InLine).await? else { return Ok(()) };
+        let Some((path, _guard)) = self.resolver.lock_file(file, Turn::InLine).await? else { return Ok(()) };
         let mounted = self.resolver.resolve_uncached(&path).await?.mounted;
-        let condition = self.leader.state(|state| state.persist_condition(file).clone());
+        let expected = self.leader.state(|state| state.replaced_token(&path).map(Vec::from));
         match self.resolver.stat_uncached(&mounted, &path).await? {
-            Found::Nothing if matches!(condition, PersistCondition::Version(_)) => {
-                self.intents.log_condition(ConditionChange::Set { file, replaces: None }).await?;
+            Found::Nothing | Found::Directory { .. } if expected.is_some() => {
+                self.intents.log_pending(PendingChange::Forget(path.to_string())).await?;
             }
-            Found::File(theirs) if !condition.allows(theirs.token.as_bytes()) => {
+            Found::File(theirs) if expected.as_deref() != Some(theirs.token.as_bytes()) => {
                 // The last bytes of the file's id make its new name unique. The first bytes would not, because all ids
                 // of a cluster share a prefix.
                 let FileKey([.., a, b, c, d]) = file;
@@ -61,7 +34,7 @@ impl Writes {
                 // The metadata cache is invalidated before the file is renamed, so that it cannot show an older version
                 // at the path.
                 self.resolver.record_change(mounted.id, relative_to_mount(&mounted, &path), None);
-                self.intents.log_condition(ConditionChange::RecordConflict { file, name: name.clone() }).await?;
+                self.intents.log_pending(PendingChange::RecordConflict { file, name: name.clone() }).await?;
                 tracing::warn!(%path, name, "another program wrote the path of a pending file, which gets another name");
             }
             // If another program has created a directory at the path, do not rename the file. The path would then show
@@ -69,7 +42,7 @@ impl Writes {
             // reported in the status of the files waiting to be persisted.
             Found::Directory { .. } | Found::Nothing | Found::File(_) => return Ok(()),
         }
-        self.retry_now(file);
+        self.plan.lock().forget_failures(file, u64::MAX);
         Ok(())
     }
 
@@ -93,7 +66,7 @@ impl Writes {
         while let Some(Conflict { kept_at, .. }) = self.first_conflict(path)
             && matches!(self.resolver.resolve(&kept_at, self.leader.now_ms()).await?.entry, PathEntry::Missing)
         {
-            self.intents.log_condition(ConditionChange::ForgetConflict(kept_at.into_string())).await?;
+            self.intents.log_pending(PendingChange::SetConflict(kept_at.into_string(), None)).await?;
         }
         Ok(())
     }

@@ -1,5 +1,5 @@
 //! Delays the synchronous write of a `_SUCCESS` marker file until the earlier files of its directory are persisted.
-//! Markers that are themselves persisted in the background are ordered by `persist_plan`.
+//! Markers that are themselves persisted in the background are ordered by `plan`.
 
 use std::num::NonZeroUsize;
 
@@ -7,8 +7,8 @@ use citius_wire::{Failure, NamespacePath, SUCCESS_MARKER, Status};
 use lru::LruCache;
 use parking_lot::Mutex;
 
-use super::Writes;
-use crate::state::{Action, Caller, Change, Presence};
+use super::Flusher;
+use crate::state::{Action, Caller, Change, Presence, Upload};
 
 /// The maximum number of waiting `_SUCCESS` writes whose start time is remembered. Such a write waits only for files
 /// that were closed before it started. If its start time is forgotten, it waits for later files too.
@@ -24,7 +24,7 @@ impl Default for WaitingMarkers {
     }
 }
 
-impl Writes {
+impl Flusher {
     /// Checks that a change does not put a `_SUCCESS` file into an under-store before the earlier files of its
     /// directory are persisted.
     ///
@@ -33,10 +33,11 @@ impl Writes {
     pub(crate) fn check_marker_order(&self, caller: Caller, change: &Change) -> Result<(), Failure> {
         let Some(marker) = self.marker_published_by(change) else { return Ok(()) };
         let asked_ms = *self.waiting_markers.0.lock().get_or_insert(caller, || self.leader.now_ms());
-        let mut plan = self.persisting.plan.lock();
+        let mut plan = self.plan.lock();
         self.leader.state(|state| {
             self.hasten_files(&mut plan, state, &state.files_before(&marker, asked_ms).collect::<Vec<_>>());
             if let Some(path) = state.removal_before(&marker, asked_ms) {
+                plan.hasten_names(asked_ms);
                 let message =
                     format!("{marker} waits until {path} has left its bucket: `citius cluster` shows the backlog");
                 return Err(Failure::new(Status::Busy, message));
@@ -71,11 +72,13 @@ impl Writes {
                 let marker = state.file(*file).filter(|file| file.is_leased() && state.is_marker(*file))?;
                 Some(state.path_of(marker))
             }),
-            Change::IntentBegin { action: Action::Rename { from, to, .. }, versions, .. } => {
+            Change::IntentBegin { action: Action::Rename { from, to, .. }, versions, must_store, .. } => {
                 let to = marker(to)?;
                 let from = NamespacePath::parse(from).ok()?;
-                let is_stored_file =
-                    versions.source.is_some() && self.leader.state(|state| state.condition_at(&from).is_none());
+                let is_stored_file = self.leader.state(|state| match state.file_at(&from) {
+                    Some(_) => state.upload_before_rename(&from, versions, *must_store) != Upload::None,
+                    None => versions.source.is_some(),
+                });
                 is_stored_file.then_some(to)
             }
             _ => None,

@@ -9,8 +9,8 @@
 //! This module has only queries. The master runs them before it proposes the command that lets a marker reach the
 //! under-store.
 
-use super::State;
-use super::files::WrittenFile;
+use crate::State;
+use crate::files::WrittenFile;
 use citius_wire::{NamespacePath, SUCCESS_MARKER, UPLOAD_FILE_PREFIX, is_in_staging_directory};
 
 impl State {
@@ -43,8 +43,7 @@ impl State {
             // modification time, and the time at which it was queued for persisting. The queue time is the earlier one
             // if the file replaced another queued file, whose queue time it took over. The modification time is the
             // earlier one for a `must-cache` file, which is queued some time after its close.
-            let written_ms = if self.source_of(file.key).is_some() { u64::MAX } else { file.modified_ms };
-            let closed_ms = self.backlog.get(file.key).map(|entry| entry.since_ms.min(written_ms));
+            let closed_ms = self.backlog.get(file.key).map(|entry| entry.since_ms.min(file.modified_ms));
             Some(file.inode) != own
                 && Some(file.mount) == mount
                 && closed_ms.is_some_and(|ms| ms <= named_ms)
@@ -68,7 +67,7 @@ impl State {
 
     /// Updates the persist queue after a file was renamed to `path`. If the new name is `_SUCCESS`, the file is queued
     /// again with the time of the rename, so that it waits for all files that were closed before then.
-    pub(super) fn requeue_marker(&mut self, path: &NamespacePath, renamed_ms: u64) {
+    pub(crate) fn requeue_marker(&mut self, path: &NamespacePath, renamed_ms: u64) {
         if let Some(marker) = self.file_at(path).filter(|file| self.is_marker(*file)) {
             self.backlog.requeue(marker, renamed_ms);
         }

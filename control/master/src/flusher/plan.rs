@@ -1,5 +1,4 @@
-//! Decides which files of the backlog a worker persists next. This module does no I/O, and takes the time as an
-//! argument.
+//! Decides which pending changes are due. This module does no I/O, and takes the time as an argument.
 //!
 //! Each mount has its own upload slots on each worker, so an under-store that is down delays no other. The oldest files
 //! go first. A failed upload is retried with backoff, on another worker if there is one. A `_SUCCESS` file waits for
@@ -11,18 +10,27 @@
 use citius_wire::{Failure, FileKey, MountId, NamespacePath, WorkerId, is_temporary_path};
 use hashbrown::{HashMap, HashSet};
 
-use super::backlog::BACKLOG_FILES_MAX;
-use crate::changes::catch_up::REST_MS;
+use super::limits::BACKLOG_FILES_MAX;
 use crate::mounts::access::Excluded;
-use crate::state::{State, WrittenFile};
+use crate::state::{Pending, State, WrittenFile};
 
+/// How long an acknowledged file, mkdir or delete rests before it is sent to a bucket. The delay saves requests, because
+/// many are renamed or undone within this time.
+const REST_MS: u64 = 250;
+/// How long a deferred delete waits while a new file is being written at its path. The new file will probably overwrite
+/// the object, which makes the delete unnecessary.
+const REST_WITH_WRITER_MS: u64 = 10_000;
+/// Limit for the deferred changes of one mount that are due at once.
+const NAMES_MAX: usize = 1024;
 /// The number of upload slots that each worker has for each mount. It limits concurrent background uploads.
 const SLOTS: u64 = 16;
+/// Failed files go before new ones only while they take fewer slots than this, so that neither starves the other.
+const RETRY_SLOTS: u64 = SLOTS / 4;
 /// An upload takes one slot, plus one per `SLOT_BYTES` of its length, up to `SLOTS_PER_FILE_MAX`. Large files take more
 /// because they are uploaded in parallel parts.
 const SLOT_BYTES: u64 = 4 << 20;
 const SLOTS_PER_FILE_MAX: u64 = SLOTS / 2;
-/// The pause after the first failed upload of a file. Each further failure doubles it, up to [`BACKOFF_MS_MAX`].
+/// The pause after the first failure of a change. Each further failure doubles it, up to [`BACKOFF_MS_MAX`].
 const BACKOFF_MS_MIN: u64 = 250;
 const BACKOFF_MS_MAX: u64 = 30_000;
 /// Limits how often a changing file is uploaded. After an upload begins, the next upload to that path waits for the
@@ -44,7 +52,7 @@ const UNCOMMITTED_PAUSE_MS: u64 = 3_600_000;
 /// The delay before a file with a temporary name is uploaded to a bucket, because it will probably be renamed.
 const TEMPORARY_PAUSE_MS: u64 = 60_000;
 
-/// The failed attempts to persist one file.
+/// The failed attempts at one change.
 pub(crate) struct Failures {
     count: u32,
     pub(crate) last_ms: u64,
@@ -52,16 +60,22 @@ pub(crate) struct Failures {
 }
 
 impl Failures {
+    fn after(earlier: Option<&Self>, last: Failure, now_ms: u64) -> Self {
+        Self { count: earlier.map_or(1, |earlier| earlier.count.saturating_add(1)), last_ms: now_ms, last }
+    }
+
     fn retry_at_ms(&self) -> u64 {
         self.last_ms + BACKOFF_MS_MIN.saturating_mul(2_u64.saturating_pow(self.count - 1)).min(BACKOFF_MS_MAX)
     }
 }
 
-/// Schedules background uploads, and tracks their failures and delays. None of this is replicated, so a new leader
-/// retries failed files at once.
+/// The failures and delays of pending changes. None of this is replicated, so a new leader retries at once.
 #[derive(Default)]
-pub(crate) struct PersistPlan {
-    pub(crate) failures: HashMap<FileKey, Failures>,
+pub(crate) struct Plan {
+    failures: HashMap<FileKey, Failures>,
+    name_failures: HashMap<NamespacePath, Failures>,
+    /// The mkdirs and deletes that were deferred until this time skip their rest.
+    names_hastened_ms: u64,
     /// For each path to which a large file was recently uploaded, how long newer versions must wait for their upload.
     pauses: HashMap<NamespacePath, Pause>,
     /// The paths whose pending versions have recently been replaced before they were persisted.
@@ -84,10 +98,57 @@ struct Pause {
     until_ms: u64,
 }
 
-impl PersistPlan {
+impl Plan {
+    pub(crate) fn failures_of(&self, file: FileKey) -> Option<&Failures> {
+        self.failures.get(&file)
+    }
+
+    pub(super) fn name_failures_of(&self, path: &NamespacePath) -> Option<&Failures> {
+        self.name_failures.get(path)
+    }
+
+    /// Returns how often the deferred change of this path has failed now.
+    pub(super) fn record_name_failure(&mut self, path: &NamespacePath, last: Failure, now_ms: u64) -> u32 {
+        let failures = Failures::after(self.name_failures.get(path), last, now_ms);
+        self.name_failures.entry(path.clone()).insert(failures).get().count
+    }
+
+    /// Lets a file be tried again at once, if it has last failed before `before_ms`.
+    pub(super) fn forget_failures(&mut self, file: FileKey, before_ms: u64) {
+        if self.failures.get(&file).is_some_and(|failures| failures.last_ms < before_ms) {
+            self.failures.remove(&file);
+        }
+    }
+
+    pub(super) fn hasten_names(&mut self, until_ms: u64) {
+        self.names_hastened_ms = self.names_hastened_ms.max(until_ms);
+    }
+
+    /// The deferred changes of the mount at `top` that should be made now, by directory and name.
+    pub(super) fn next_names(
+        &mut self,
+        state: &State,
+        top: &NamespacePath,
+        now_ms: u64,
+    ) -> Vec<(NamespacePath, Pending)> {
+        self.name_failures.retain(|path, _| state.deferred_at(path.as_str()).is_some());
+        let is_due = |(path, deferred): &(NamespacePath, &Pending)| {
+            let Some(found) = state.resolve(path).ok().filter(|found| found.mount.path == *top) else { return false };
+            let rest_ms = match found.writer {
+                Some(_) => REST_WITH_WRITER_MS,
+                None if deferred.since_ms <= self.names_hastened_ms => 0,
+                None => REST_MS,
+            };
+            now_ms >= deferred.since_ms + rest_ms
+                && self.name_failures.get(path).is_none_or(|failures| now_ms >= failures.retry_at_ms())
+                && state.can_flush(path)
+        };
+        let due = state.deferred_around(top).filter(is_due).take(NAMES_MAX);
+        due.map(|(path, deferred)| (path, deferred.clone())).collect()
+    }
+
     pub(crate) fn record_failure(&mut self, file: FileKey, last: Failure, now_ms: u64) {
-        let count = self.failure_count(file).saturating_add(1);
-        self.failures.insert(file, Failures { count, last_ms: now_ms, last });
+        self.failures.insert(file, Failures::after(self.failures.get(&file), last, now_ms));
     }
 
     /// Cancels the upload delays and retry backoffs of the files at and below `top`. The user who asks for this may
@@ -98,12 +159,13 @@ impl PersistPlan {
         }
         self.hasten_files(state, state.files_below(top));
         self.pauses.retain(|path, _| !path.is_under(top));
+        self.name_failures.retain(|path, _| !path.is_under(top) && !top.is_under(path));
     }
 
     /// Lets these files, and any that must be persisted before them, skip the delay before their first upload.
     pub(crate) fn hasten_files(&mut self, state: &State, files: impl Iterator<Item = WrittenFile>) {
         let files = files.flat_map(|file| state.files_awaited_by(file).chain([file]));
-        self.hastened.extend(files.filter(|file| first_pause_ms(state, *file) > 0).map(|file| file.key));
+        self.hastened.extend(files.map(|file| file.key));
     }
 
     /// Notes a new writer of a path, and returns whether it must wait for the upload of the `pending` version.
@@ -152,11 +214,14 @@ impl PersistPlan {
         self.pauses.retain(|_, pause| now_ms < pause.until_ms && !is_draining);
         self.streaks.retain(|_, streak| now_ms < streak.began_ms + 2 * OVERDUE_MS);
         let mut used: HashMap<MountId, u64> = HashMap::new();
+        let mut retrying = used.clone();
         let running = backlog
             .attempts()
             .filter(|(_, attempt)| attempt.publisher.is_some_and(|publisher| publisher.worker == worker));
         for file in running.filter_map(|(key, _)| state.file(key)) {
             *used.entry(file.mount).or_default() += slots(file);
+            *retrying.entry(file.mount).or_default() +=
+                if self.failures.contains_key(&file.key) { slots(file) } else { 0 };
         }
         let is_held_back = |file: &WrittenFile| {
             let (files, bytes) = backlog.size_of(file.mount);
@@ -188,8 +253,9 @@ impl PersistPlan {
             let mut retried = due.filter(is_ready);
             let new = backlog.of_mount(mount).filter(|key| !self.failures.contains_key(key));
             let new = new.filter_map(|key| state.file(key)).filter(is_ready);
-            // One previously failed file goes first, so that a steady flow of new files cannot starve the retries.
-            let mut candidates = retried.next().into_iter().chain(new).chain(retried);
+            let first =
+                if retrying.get(&mount).is_none_or(|count| *count < RETRY_SLOTS) { retried.next() } else { None };
+            let mut candidates = first.into_iter().chain(new).chain(retried);
             let used = used.entry(mount).or_default();
             while *used < SLOTS
                 && let Some(file) = candidates.next()
@@ -213,11 +279,7 @@ impl PersistPlan {
 pub(super) fn first_pause_ms(state: &State, file: WrittenFile) -> u64 {
     let path = state.path_of(file);
     let store_path = state.mount(file.mount).and_then(|mount| path.relative_to(&mount.path)).unwrap_or_default();
-    if state.source_of(file.key).is_some() {
-        // This file is the target of a rename that the bucket has yet to carry out by copying. The delay is short,
-        // because other changes wait for that copy.
-        REST_MS
-    } else if state.is_upload_file(file) {
+    if state.is_upload_file(file) {
         PART_PAUSE_MS
     } else if state.is_uncommitted(file) {
         UNCOMMITTED_PAUSE_MS
@@ -241,7 +303,7 @@ mod tests {
 
     #[test]
     fn writers_wait_for_an_overdue_upload_but_not_for_long() {
-        let mut plan = PersistPlan::default();
+        let mut plan = Plan::default();
         let is_held = |now_ms| plan.must_hold_writer(&NamespacePath::root(), Some(FileKey([1; 16])), now_ms);
         let times_ms = [0, OVERDUE_MS - 1, OVERDUE_MS, OVERDUE_MS + HOLD_MS_MAX, 2 * OVERDUE_MS];
         assert_eq!(times_ms.map(is_held), [false, false, true, false, false]);

@@ -14,11 +14,11 @@
 //! path cancels it, and the intent is then refused. Afterwards such changes wait until it is settled. So a file
 //! appears in the under-store only while it exists, and only under its current name.
 
-use super::State;
-use super::command::{Effect, Reply};
-use super::files::{OrphanedUpload, WorkerIncarnation, WriteOutcome, WrittenFile};
-use super::namespace::Inode;
-use super::write::publishing_failure;
+use crate::State;
+use crate::command::{Effect, Reply};
+use crate::files::{OrphanedUpload, WorkerIncarnation, WriteOutcome, WrittenFile};
+use crate::namespace::Inode;
+use crate::write::publishing_failure;
 use citius_wire::{Account, Failure, FileKey, MountId, NamespacePath, Status, Usage, WriteType};
 use rkyv::{Archive, Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -124,11 +124,11 @@ impl Backlog {
     }
 
     /// Adds a file, unless it is there already.
-    pub(super) fn add(&mut self, file: WrittenFile, since_ms: u64) {
+    pub(crate) fn add(&mut self, file: WrittenFile, since_ms: u64) {
         self.insert(file, BacklogEntry { since_ms, is_lost: false, attempt: None });
     }
 
-    pub(super) fn insert(&mut self, file: WrittenFile, entry: BacklogEntry) {
+    pub(crate) fn insert(&mut self, file: WrittenFile, entry: BacklogEntry) {
         if self.entries.contains_key(&file.key) {
             return;
         }
@@ -140,7 +140,7 @@ impl Backlog {
         self.entries.insert(file.key, entry);
     }
 
-    pub(super) fn remove(&mut self, file: WrittenFile) {
+    pub(crate) fn remove(&mut self, file: WrittenFile) {
         let Some(entry) = self.entries.remove(&file.key) else { return };
         assert!(entry.attempt.is_none(), "an attempt ends before its file");
         self.count(file, Usage::remove);
@@ -150,20 +150,20 @@ impl Backlog {
     }
 
     /// Moves a file to the place of one that was added at `since_ms`, if it is in the backlog.
-    pub(super) fn requeue(&mut self, file: WrittenFile, since_ms: u64) {
+    pub(crate) fn requeue(&mut self, file: WrittenFile, since_ms: u64) {
         let Some(entry) = self.entries.get_mut(&file.key) else { return };
         self.by_age.remove(&(file.mount, entry.since_ms, file.key));
         entry.since_ms = entry.since_ms.max(since_ms);
         self.by_age.insert((file.mount, entry.since_ms, file.key));
     }
 
-    pub(super) fn take_attempt(&mut self, file: FileKey) -> Option<PersistAttempt> {
+    pub(crate) fn take_attempt(&mut self, file: FileKey) -> Option<PersistAttempt> {
         let attempt = self.entries.get_mut(&file)?.attempt.take()?;
         self.attempts.remove(&attempt.id);
         Some(attempt)
     }
 
-    pub(super) fn entry_mut(&mut self, file: FileKey) -> &mut BacklogEntry {
+    pub(crate) fn entry_mut(&mut self, file: FileKey) -> &mut BacklogEntry {
         self.entries.get_mut(&file).expect("the file is in the backlog")
     }
 
@@ -187,33 +187,37 @@ impl State {
     /// Whether an attempt to persist a file may begin. Allocates.
     pub fn can_persist(&self, file: WrittenFile) -> bool {
         self.backlog.get(file.key).is_some_and(|entry| entry.attempt.is_none())
-            && !self.is_changing(file)
+            && (!self.is_changing(file) || self.rename_awaiting(file).is_some())
             && !self.is_recoverable(file)
-            && !self.hides_source(file)
-            && (self.deferred.is_empty() || !self.waits_for_deferred(&self.path_of(file), self.named_ms(file)))
+            && (!self.pending.has_deferred() || !self.waits_for_deferred(&self.path_of(file), self.named_ms(file)))
     }
 
     /// Whether another operation may be changing the path of a complete file in the under-store.
-    pub(super) fn is_changing(&self, file: WrittenFile) -> bool {
+    pub(crate) fn is_changing(&self, file: WrittenFile) -> bool {
         let links = self.namespace.links(file.inode);
         links.claim.is_some()
             || links.writer.is_some_and(|writer| self.files.get(writer).is_unsettled())
             || self.find_changeable(&self.path_of(file)).is_err()
     }
 
-    pub(super) fn complete_file_at(&self, inode: Inode) -> Option<WrittenFile> {
+    /// The complete, unpersisted file at a path.
+    pub fn file_at(&self, path: &NamespacePath) -> Option<WrittenFile> {
+        self.complete_file_at(self.namespace.find(path)?)
+    }
+
+    pub(crate) fn complete_file_at(&self, inode: Inode) -> Option<WrittenFile> {
         self.namespace.links(inode).file.map(|slot| self.files.get(slot))
     }
 
     /// Refuses to change a name whose file may be appearing in the under-store.
-    pub(super) fn check_not_persisting(&self, inode: Inode) -> Result<(), Failure> {
+    pub(crate) fn check_not_persisting(&self, inode: Inode) -> Result<(), Failure> {
         match self.complete_file_at(inode).and_then(|file| self.backlog.get(file.key)?.attempt.as_ref()) {
             Some(attempt) if attempt.has_intent => Err(publishing_failure(&self.namespace.path(inode))),
             _ => Ok(()),
         }
     }
 
-    pub(super) fn persist_request(&mut self, path: &str, now_ms: u64) -> Result<Reply, Failure> {
+    pub(crate) fn persist_request(&mut self, path: &str, now_ms: u64) -> Result<Reply, Failure> {
         let keys: Vec<FileKey> = self.files_below(&NamespacePath::parse(path)?).map(|file| file.key).collect();
         for file in keys.into_iter().filter_map(|key| self.files.by_key(key)) {
             self.backlog.add(file, now_ms);
@@ -221,7 +225,7 @@ impl State {
         Ok(Reply::Done)
     }
 
-    pub(super) fn persist_begin(
+    pub(crate) fn persist_begin(
         &mut self,
         file: FileKey,
         id: FileKey,
@@ -237,7 +241,7 @@ impl State {
         Ok(Reply::Done)
     }
 
-    pub(super) fn persist_staged(&mut self, file: FileKey, record: &[u8]) -> Reply {
+    pub(crate) fn persist_staged(&mut self, file: FileKey, record: &[u8]) -> Reply {
         let attempt = self.backlog.attempt_mut(file);
         if !attempt.has_intent {
             attempt.record = record.to_vec();
@@ -245,7 +249,7 @@ impl State {
         Reply::Done
     }
 
-    pub(super) fn persist_intent(
+    pub(crate) fn persist_intent(
         &mut self,
         file: FileKey,
         record: &[u8],
@@ -260,7 +264,7 @@ impl State {
         Ok(Reply::Done)
     }
 
-    pub(super) fn persist_done(
+    pub(crate) fn persist_done(
         &mut self,
         key: FileKey,
         token: &[u8],
@@ -272,41 +276,38 @@ impl State {
             return Err(Failure::new(Status::Protocol, text));
         };
         self.backlog.take_attempt(key);
+        self.advance_rename(self.file(key).expect("the backlog holds files"), token, now_ms, effects);
         let file = self.files.remove(self.files.find(key).expect("the backlog holds files"));
         let path = self.path_of(file);
         let store_path = self.store_path(file.mount, &path);
         let to = FileKey::of_version(file.mount, store_path, token);
         self.content_stored(file.mount, store_path, to, now_ms);
         self.stamp_file(file.mount, store_path, token, file.modified_ms, now_ms);
-        // For a writer that overwrites the file, this version is no foreign change.
-        if let Some(writer) = self.namespace.links(file.inode).writer {
-            self.files.change(writer, |_, write| write.replaces = Some(token.into()));
-        }
         effects.push(Effect::Rekey { from: key, to, ring: self.ring_at(file.epoch) });
         self.backlog.remove(file);
-        self.conditions.remove(&key);
-        self.sources.remove(key);
         self.workers.unpin_ring(file.epoch);
         self.namespace.relink(file.inode, |links| links.file = None);
+        // A writer that overwrites the file replaces this version.
+        self.note_stored_file(&path, Some(token), now_ms);
+        self.release_stored_file(&path);
         self.write_outcomes.record(id, WriteOutcome::Persisted(to));
         self.write_outcomes.record(key, WriteOutcome::Persisted(to));
         Ok(Reply::Persisted(to))
     }
 
-    pub(super) fn persist_failed(&mut self, id: FileKey, is_lost: bool, effects: &mut Vec<Effect>) -> Reply {
+    pub(crate) fn persist_failed(&mut self, id: FileKey, is_lost: bool, effects: &mut Vec<Effect>) -> Reply {
         let Some((file, attempt)) = self.backlog.attempt(id) else { return Reply::Done };
         if attempt.has_intent {
             self.backlog.attempt_mut(file).publisher = None;
         } else {
             self.cancel_attempt(file, effects);
         }
-        let is_on_workers = self.source_of(file).is_none();
-        self.backlog.entry_mut(file).is_lost = is_lost && is_on_workers;
+        self.backlog.entry_mut(file).is_lost = is_lost;
         Reply::Done
     }
 
     /// Ends the attempts of a worker that is gone.
-    pub(super) fn fail_attempts_of(&mut self, gone: WorkerIncarnation, effects: &mut Vec<Effect>) {
+    pub(crate) fn fail_attempts_of(&mut self, gone: WorkerIncarnation, effects: &mut Vec<Effect>) {
         let its = self.backlog.attempts().filter(|(_, attempt)| attempt.publisher == Some(gone));
         for id in its.map(|(_, attempt)| attempt.id).collect::<Vec<_>>() {
             self.persist_failed(id, false, effects);
@@ -314,7 +315,7 @@ impl State {
     }
 
     /// Cancels the attempts for the files at and below a path that is about to change.
-    pub(super) fn cancel_attempts_below(&mut self, path: &NamespacePath, effects: &mut Vec<Effect>) {
+    pub(crate) fn cancel_attempts_below(&mut self, path: &NamespacePath, effects: &mut Vec<Effect>) {
         if self.backlog.attempts.is_empty() {
             return;
         }
@@ -324,19 +325,19 @@ impl State {
     }
 
     /// Cancels the attempt for a file, if there is one. Its staged data is recorded until it is cleaned up.
-    pub(super) fn cancel_attempt(&mut self, key: FileKey, effects: &mut Vec<Effect>) {
+    pub(crate) fn cancel_attempt(&mut self, key: FileKey, effects: &mut Vec<Effect>) {
         let Some(PersistAttempt { id, publisher, record, has_intent }) = self.backlog.take_attempt(key) else { return };
         assert!(!has_intent, "an intent is settled, not cancelled");
         if !record.is_empty() {
             let file = self.file(key).expect("the backlog holds files");
-            let store_path = self.store_path(file.mount, &self.path_of(file)).to_owned();
+            let store_path = self.store_path(file.mount, &self.destination_of(file).0).to_owned();
             let upload = OrphanedUpload { mount: file.mount, store_path, record, publisher };
             self.orphaned_uploads.insert(id, upload);
             effects.push(Effect::OrphanedUpload(id));
         }
     }
 
-    pub(super) fn validate_backlog(&self) {
+    pub(crate) fn validate_backlog(&self) {
         let backlog = &self.backlog;
         let mut sizes = BTreeMap::new();
         let mut attempts = 0;
@@ -348,7 +349,8 @@ impl State {
             let Some(attempt) = &entry.attempt else { continue };
             attempts += 1;
             assert_eq!(backlog.attempts.get(&attempt.id), Some(&key));
-            assert!(!self.is_changing(file), "nothing else changes a path while its file is being persisted");
+            let is_free = !self.is_changing(file) || self.rename_awaiting(file).is_some();
+            assert!(is_free, "nothing else changes a path while its file is being persisted");
             assert!(attempt.publisher.map_or(attempt.has_intent, |publisher| self.is_live(publisher)));
         }
         assert_eq!(sizes, backlog.sizes);

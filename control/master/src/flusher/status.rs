@@ -1,0 +1,168 @@
+//! Reports the backlog: the pending changes that are due to reach their under-stores, and why some of them fail.
+
+use citius_wire::{
+    BacklogInfo, Failure, NamespacePath, Outcome, PENDING_LISTED_MAX, PendingInfo, PendingKind, SUCCESS_MARKER, Status,
+};
+
+use super::Flusher;
+use super::plan::{Failures, first_pause_ms};
+use super::uploads::is_obstructed;
+use crate::callers::Viewer;
+use crate::state::{State, Wanted, WrittenFile};
+
+/// Selects which of the files that wait to be persisted a request covers.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum BacklogScope {
+    All,
+    /// All files except the parts of multipart uploads and the temporary output in jobs' staging directories.
+    Committed,
+}
+
+impl BacklogScope {
+    pub(super) fn has(self, state: &State, file: WrittenFile) -> bool {
+        self == Self::All || !(state.is_uncommitted(file) || state.is_upload_file(file))
+    }
+}
+
+impl Flusher {
+    /// Tells a waiting client how many files at and below `path` are still to be persisted.
+    ///
+    /// Once all are persisted, this stores their attributes too. It fails with `Conflict` if a file had to be stored under a different name because
+    /// another program had written to its path.
+    pub(crate) async fn awaited_backlog(
+        &self,
+        path: &str,
+        until_ms: u64,
+        scope: BacklogScope,
+        viewer: Viewer<'_>,
+    ) -> Result<Outcome, Failure> {
+        let path = NamespacePath::parse(path)?;
+        // The client's earlier `Persist` request has cancelled the delays before these uploads. Cancel them here too,
+        // because the leader may have changed since, and the cancellation is not replicated.
+        self.hasten(&path, until_ms, scope);
+        let info = self.backlog_info(&path, until_ms, scope, viewer);
+        if info.files == 0 {
+            if scope == BacklogScope::All {
+                self.store_attributes(&path).await?;
+            }
+            self.check_no_conflict(&path, viewer)?;
+        }
+        Ok(Outcome::Backlog(Box::new(info)))
+    }
+
+    /// Summarizes the files at and below `path` that were queued for persisting by `until_ms` and are still waiting.
+    pub(crate) fn backlog_info(
+        &self,
+        path: &NamespacePath,
+        until_ms: u64,
+        scope: BacklogScope,
+        viewer: Viewer<'_>,
+    ) -> BacklogInfo {
+        let now_ms = self.leader.now_ms();
+        let mut info =
+            BacklogInfo { bytes_max: self.leader.config.backlog_bytes_max, now_ms, ..BacklogInfo::default() };
+        let plan = self.plan.lock();
+        self.leader.state(|state| {
+            let mut failing = Vec::new();
+            for (key, entry) in state.backlog().iter().filter(|(_, entry)| entry.since_ms <= until_ms) {
+                let file = state.file(key).expect("the backlog holds files");
+                if (path.is_root() || state.path_of(file).is_under(path)) && scope.has(state, file) {
+                    info.files += 1;
+                    info.bytes = info.bytes.saturating_add(file.length);
+                    let age_ms = now_ms.saturating_sub(entry.since_ms);
+                    if age_ms > info.oldest_age_ms {
+                        let held_ms = first_pause_ms(state, file);
+                        info.oldest_age_ms = info.oldest_age_ms.max(age_ms.saturating_sub(held_ms));
+                    }
+                    let failed = |cause: WrittenFile| {
+                        Some((file, cause, plan.failures_of(cause.key).filter(|_| !state.is_recoverable(cause))?))
+                    };
+                    failing.extend(failed(file).or_else(|| state.files_awaited_by(file).find_map(failed)));
+                }
+            }
+            info.failing_files = failing.len() as u64;
+            let last = failing.iter().max_by_key(|(file, cause, failures)| (failures.last_ms, file != cause));
+            info.failure = last.map(|&(file, cause, failures)| {
+                let failure = backlog_failure(state, file, cause, failures);
+                let is_visible = [file, cause].into_iter().all(|file| viewer.sees(state, &state.path_of(file)));
+                if is_visible { failure } else { Viewer::hidden(&failure) }
+            });
+            if info.files > 0 && state.persisting_ring().members.is_empty() {
+                let message = "cannot persist files: no worker is in the ring; start `citius worker`";
+                (info.failing_files, info.failure) = (info.files, Some(Failure::new(Status::Unavailable, message)));
+            }
+        });
+        drop(plan);
+        self.add_deferred(&mut info, path, until_ms, viewer);
+        info
+    }
+
+    /// Adds to `info` the namespace changes above, at and below `top` that have not reached the bucket yet, counting
+    /// each as an empty file. A `_SUCCESS` file declares its directory complete. So if `top` is such a file and is not
+    /// persisted yet, the changes in its whole directory count.
+    fn add_deferred(&self, info: &mut BacklogInfo, top: &NamespacePath, until_ms: u64, viewer: Viewer<'_>) {
+        let of_marker = top.parent().filter(|_| info.files > 0 && top.name() == Some(SUCCESS_MARKER));
+        let awaited: Vec<_> = self.leader.state(|state| {
+            let around = state.deferred_around(of_marker.as_ref().unwrap_or(top));
+            around.map(|(path, deferred)| (path, deferred.since_ms)).filter(|(_, ms)| *ms <= until_ms).collect()
+        });
+        for (path, since_ms) in awaited {
+            info.files += 1;
+            info.oldest_age_ms = info.oldest_age_ms.max(info.now_ms.saturating_sub(since_ms));
+            let Some(last) = self.plan.lock().name_failures_of(&path).map(|failures| failures.last.clone()) else {
+                continue;
+            };
+            info.failing_files += 1;
+            info.failure.get_or_insert_with(|| {
+                let failure =
+                    Failure::new(last.status, format!("the bucket has not taken the change of {path}: {last}"));
+                if self.leader.state(|state| viewer.sees(state, &path)) { failure } else { Viewer::hidden(&failure) }
+            });
+        }
+    }
+
+    /// Lists the backlog at and below a path: first the changes that fail, then the oldest.
+    pub(crate) fn list_backlog(&self, top: &NamespacePath) -> Outcome {
+        let now_ms = self.leader.now_ms();
+        let plan = self.plan.lock();
+        let info = |path: NamespacePath, kind, since_ms, failures: Option<&Failures>| PendingInfo {
+            path: path.into_string(),
+            kind,
+            age_ms: now_ms.saturating_sub(since_ms),
+            failure: failures.map(|failures| failures.last.clone()),
+        };
+        let mut all: Vec<_> = self.leader.state(|state| {
+            let files = state.backlog().iter().filter_map(|(key, entry)| Some((state.file(key)?, entry.since_ms)));
+            let files = files.filter_map(|(file, since_ms)| {
+                let path = Some(state.path_of(file)).filter(|path| path.is_under(top))?;
+                Some(info(path, PendingKind::Upload(file.length), since_ms, plan.failures_of(file.key)))
+            });
+            let names = state.deferred_around(top).map(|(path, deferred)| {
+                let kind = if deferred.wanted == Wanted::Directory { PendingKind::Mkdir } else { PendingKind::Delete };
+                let failures = plan.name_failures_of(&path);
+                info(path, kind, deferred.since_ms, failures)
+            });
+            files.chain(names).collect()
+        });
+        drop(plan);
+        all.sort_by_key(|pending| (pending.failure.is_none(), std::cmp::Reverse(pending.age_ms)));
+        all.truncate(PENDING_LISTED_MAX);
+        Outcome::Pending(all)
+    }
+}
+
+/// Builds the error that explains why `file` is not persisted yet. `cause` is the file whose uploads fail: `file`
+/// itself, or one that must be persisted first.
+fn backlog_failure(state: &State, file: WrittenFile, cause: WrittenFile, failures: &Failures) -> Failure {
+    let path = state.path_of(cause);
+    let last = &failures.last;
+    let mut message = format!("cannot persist {path}: {last}");
+    if is_obstructed(last) {
+        message +=
+            &format!("; if something of another program is in its way, `citius mv {path} NEW` moves only the file");
+    }
+    if file != cause {
+        message += &format!("; {} waits until that file is persisted or deleted", state.path_of(file));
+    }
+    Failure::new(last.status, message)
+}

@@ -1,0 +1,95 @@
+//! Conflicts: another program has written the path of an unpersisted file in the under-store.
+//!
+//! The other program's file stays, and the unpersisted file is renamed within its directory. The conflict stays
+//! recorded until a user renames or deletes that file.
+
+use crate::State;
+use crate::command::Effect;
+use crate::files::WrittenFile;
+use crate::write::{claimed_failure, exists_failure};
+use citius_wire::{Failure, FileKey, NamespacePath, Status};
+
+/// Limit for recorded write conflicts with other programs. Beyond it, a conflicting file is not renamed: it stays
+/// unpersisted, and the backlog status reports it.
+const CONFLICTS_MAX: usize = if cfg!(test) { 2 } else { 10_000 };
+
+/// A write conflict: before a file was persisted, another program wrote a file to the same path in the under-store.
+/// Citius renamed its own file, so that both survive.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Conflict {
+    /// The path that has the other program's file.
+    pub path: NamespacePath,
+    /// The path that has the file that was written through Citius.
+    pub kept_at: NamespacePath,
+}
+
+impl State {
+    /// Returns the write conflicts that no user has resolved yet. Each is a file that Citius renamed because another
+    /// program had written to the same path in the under-store. Allocates memory for the paths.
+    pub fn conflicts(&self) -> impl Iterator<Item = Conflict> {
+        self.entries.indexes().conflicts.iter().filter_map(|((mount, store_path), name)| {
+            let kept_at = self.path_in(*mount, store_path)?;
+            Some(Conflict { path: kept_at.parent()?.join(name).ok()?, kept_at })
+        })
+    }
+
+    pub(super) fn set_conflict(&mut self, path: &NamespacePath, name: Option<&str>) -> Result<(), Failure> {
+        if let Some(name) = name {
+            path.parent().unwrap_or_else(NamespacePath::root).join(name)?;
+            self.check_room_for_conflict(path)?;
+        }
+        let (mount, store_path) = self.locate_in_mount(path)?;
+        self.entries.change(mount.id, store_path, |entry| entry.conflict = name.map(Box::from));
+        Ok(())
+    }
+
+    pub(super) fn record_conflict(
+        &mut self,
+        key: FileKey,
+        name: &str,
+        effects: &mut Vec<Effect>,
+    ) -> Result<(), Failure> {
+        let replaced = || Failure::new(Status::Unavailable, format!("file {key} has just been replaced: try again"));
+        let file = self.file(key).filter(WrittenFile::is_complete).ok_or_else(replaced)?;
+        self.check_not_persisting(file.inode)?;
+        let from = self.path_of(file);
+        let to = from.parent().expect("a file is in a directory").join(name)?;
+        if self.is_changing(file) {
+            return Err(claimed_failure(&from));
+        }
+        if self.namespace.find(&to).is_some() || self.deferred_around(&to).next().is_some() {
+            return Err(exists_failure(&to));
+        }
+        self.check_room_for_conflict(&from)?;
+        self.cancel_attempt(key, effects);
+        self.pending.remove(from.as_str());
+        self.set_conflict(&from, None)?;
+        let inode = self.namespace.ensure(&to);
+        let slot = self.files.find(key).expect("the file was just found");
+        let slot = self.files.complete(slot, WrittenFile { inode, ..file });
+        self.namespace.relink(inode, |links| links.file = Some(slot));
+        self.namespace.relink(file.inode, |links| links.file = None);
+        // The attributes are copied to the new name rather than moved. So the renamed file keeps its permissions, and
+        // they also still apply to the other program's file at the old path.
+        let attributes = self.entry_at(&from).and_then(|entry| entry.attributes.clone());
+        let attributes = attributes.filter(|_| self.has_room_for_attributes());
+        self.entries.change(file.mount, self.store_path(file.mount, &to), |entry| {
+            entry.attributes = attributes.or(entry.attributes.take());
+            entry.conflict = from.name().map(Box::from);
+        });
+        self.lineage.path_changed(|| from);
+        Ok(())
+    }
+
+    fn check_room_for_conflict(&self, path: &NamespacePath) -> Result<(), Failure> {
+        if self.entries.indexes().conflicts.len() >= CONFLICTS_MAX || !self.namespace.has_room() {
+            let text = format!("the master has no room for another conflict: rename or delete {path} yourself");
+            return Err(Failure::new(Status::NoSpace, text));
+        }
+        Ok(())
+    }
+
+    pub(super) fn validate_conflicts(&self) {
+        assert!(self.entries.indexes().conflicts.len() <= CONFLICTS_MAX);
+    }
+}

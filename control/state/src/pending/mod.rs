@@ -1,0 +1,273 @@
+//! Pending changes: how each under-store differs from the namespace.
+//!
+//! One table says for a path what its store has, and what the namespace wants there.
+//!
+//! | stored | wanted | the flusher has to |
+//! |---|---|---|
+//! | nothing | a directory | make the directory |
+//! | a version, or a directory | nothing | remove it |
+//! | a version | a file | replace that version |
+//! | nothing | a file | upload it where no file is. Most files are new, so this takes no record |
+//!
+//! 1. An edit changes only what is wanted. What is stored stays with the path, and only an answer of the store changes
+//!    it. When the two agree, the record goes, so changes that cancel out need no code.
+//! 2. Citius replaces or removes only the stored version that the record names. Anything else at that path is another
+//!    program's.
+//! 3. Citius defers only what it holds. What is stored is renamed by its store, while the caller waits.
+//!
+//! The rest of the state treats a *deferred* mkdir or delete as if the bucket had already made it.
+//!
+//! - `table` holds the records.
+//! - `edits` decides which changes the log can make alone, and makes them.
+//! - `order` says what must reach a store before what, and `markers` what a `_SUCCESS` file waits for.
+//! - `backlog` has the files that are due for an upload, and the attempts at it.
+//! - `renames` has the uploads that a rename waits for.
+//! - `conflicts` moves a file aside when another program has taken its path.
+
+mod backlog;
+mod conflicts;
+mod edits;
+mod markers;
+mod order;
+mod renames;
+mod table;
+
+pub use backlog::{Backlog, BacklogEntry, PersistAttempt};
+pub use conflicts::Conflict;
+pub use renames::Upload;
+pub(crate) use table::PendingTable;
+
+use crate::State;
+use crate::command::{Action, Effect, PriorVersions, Reply};
+use crate::name_changes::Begun;
+use crate::read::Overlay;
+use crate::write::claimed_failure;
+use citius_wire::{Failure, FileKey, MountId, NamespacePath};
+use rkyv::{Archive, Deserialize, Serialize};
+
+/// The content of a path in its under-store, as Citius has last seen it.
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
+pub enum Stored {
+    /// Nothing that Citius may replace or remove.
+    Nothing,
+    /// A directory.
+    Directory,
+    /// The file with this version token.
+    File(Vec<u8>),
+}
+
+/// The content of a path in the namespace.
+#[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Wanted {
+    /// The path was deleted.
+    Nothing,
+    /// A new directory.
+    Directory,
+    /// The unpersisted file at the path, or the one that is being written there.
+    File,
+}
+
+/// A path at which the under-store differs from the namespace.
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
+pub struct Pending {
+    /// The under-store's side.
+    pub stored: Stored,
+    /// The namespace's side.
+    pub wanted: Wanted,
+    /// When the change was made.
+    pub since_ms: u64,
+}
+
+/// A command for pending changes. The proposer holds the locks on its paths. Unless a variant says otherwise, it
+/// returns [`Reply::Done`].
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
+pub enum PendingChange {
+    /// Makes a change in the log alone. The fields are those of [`Change::IntentBegin`](crate::Change::IntentBegin).
+    Edit(MountId, Action, PriorVersions),
+    /// Begins to make the deferred mkdir or delete of this path in its bucket. Returns [`Reply::Intent`].
+    Flush(String),
+    /// Records that this path no longer has the stored content that was to be replaced or removed.
+    Forget(String),
+    /// Gives up all pending changes at and below a path, which then shows what its under-store has.
+    Discard(String),
+    /// Renames an unpersisted file, because another program has written its path, and records the conflict.
+    RecordConflict {
+        /// The file.
+        file: FileKey,
+        /// Its new name, in the same directory.
+        name: String,
+    },
+    /// Records the name that the file at this path was to have, or drops that record because the file is gone.
+    SetConflict(String, Option<String>),
+}
+
+impl Stored {
+    fn of_file(token: Option<&[u8]>) -> Self {
+        token.map_or(Self::Nothing, |token| Self::File(token.to_vec()))
+    }
+
+    /// The version token, if it is a file.
+    pub fn token(&self) -> Option<&[u8]> {
+        if let Self::File(token) = self { Some(token) } else { None }
+    }
+}
+
+impl Pending {
+    /// Whether the table needs no record of this.
+    fn goes_without_saying(&self) -> bool {
+        matches!(
+            (&self.stored, self.wanted),
+            (Stored::Nothing, Wanted::Nothing | Wanted::File) | (Stored::Directory, Wanted::Directory)
+        )
+    }
+
+    fn is_deferred(&self) -> bool {
+        self.wanted != Wanted::File
+    }
+
+    fn is_removal(&self) -> bool {
+        self.wanted == Wanted::Nothing
+    }
+
+    /// How a deferred change shows in the namespace.
+    pub(crate) fn overlay(&self) -> Overlay<'static> {
+        if self.is_removal() { Overlay::Hidden } else { Overlay::Implied }
+    }
+}
+
+impl State {
+    /// The token of the stored version that the unpersisted file at a path, or the one being written there, may
+    /// replace. `None` means that the under-store must have no file there.
+    pub fn replaced_token(&self, path: &NamespacePath) -> Option<&[u8]> {
+        self.pending.get(path.as_str()).filter(|pending| !pending.is_deferred())?.stored.token()
+    }
+
+    /// The number of acknowledged mkdirs and deletes that have not reached their buckets yet.
+    pub fn deferred_count(&self) -> usize {
+        self.pending.deferred_count()
+    }
+
+    /// The mkdir or delete of this path that was acknowledged, but has not reached the bucket yet.
+    pub fn deferred_at(&self, path: &str) -> Option<&Pending> {
+        self.pending.deferred(path)
+    }
+
+    /// The deferred changes of `path`, its ancestors and its descendants. Allocates their paths.
+    pub fn deferred_around(&self, path: &NamespacePath) -> impl Iterator<Item = (NamespacePath, &Pending)> + use<'_> {
+        let own = self.pending.has_deferred().then(|| path.clone());
+        let on_the_way = std::iter::successors(own, NamespacePath::parent)
+            .filter_map(|path| self.pending.deferred(path.as_str()).map(|deferred| (path, deferred)));
+        on_the_way.chain(self.pending.deferred_below(path.as_str()).map(|(path, deferred)| (parse(&path), deferred)))
+    }
+
+    /// Whether a path is a directory that so far exists only in the log, and not in the bucket.
+    pub fn is_deferred_directory(&self, path: &NamespacePath) -> bool {
+        self.deferred_at(path.as_str()).is_some_and(|deferred| !deferred.is_removal())
+    }
+
+    /// Records which version a file will replace, for a path of which the log has known nothing so far.
+    pub(crate) fn note_stored_file(&mut self, path: &NamespacePath, token: Option<&[u8]>, now_ms: u64) {
+        self.pending
+            .set(path.as_str(), Pending { stored: Stored::of_file(token), wanted: Wanted::File, since_ms: now_ms });
+    }
+
+    /// Drops the stored version of a path at which no file is left to replace it.
+    pub(crate) fn release_stored_file(&mut self, path: &NamespacePath) {
+        let links = self.namespace.find(path).map(|inode| self.namespace.links(inode)).unwrap_or_default();
+        if links.file.is_none() && links.writer.is_none() && self.replaced_token(path).is_some() {
+            self.pending.remove(path.as_str());
+        }
+    }
+
+    pub(crate) fn change_pending(
+        &mut self,
+        change: &PendingChange,
+        now_ms: u64,
+        effects: &mut Vec<Effect>,
+    ) -> Result<Reply, Failure> {
+        match change {
+            PendingChange::Edit(mount, action, versions) => {
+                self.edit(&Begun { mount: *mount, caller: None, versions, must_store: false, now_ms }, action, effects)?
+            }
+            PendingChange::Flush(path) => return self.begin_flush(NamespacePath::parse(path)?, now_ms),
+            PendingChange::Forget(path) => self.forget_stored(&NamespacePath::parse(path)?, effects)?,
+            PendingChange::Discard(path) => self.discard(&NamespacePath::parse(path)?, effects)?,
+            PendingChange::RecordConflict { file, name } => self.record_conflict(*file, name, effects)?,
+            PendingChange::SetConflict(path, name) => {
+                self.set_conflict(&NamespacePath::parse(path)?, name.as_deref())?
+            }
+        }
+        Ok(Reply::Done)
+    }
+
+    fn forget_stored(&mut self, path: &NamespacePath, effects: &mut Vec<Effect>) -> Result<(), Failure> {
+        if self.deferred_at(path.as_str()).is_some() && (!self.can_flush(path) || self.is_deferred_directory(path)) {
+            return Err(claimed_failure(path));
+        }
+        if let Some(file) = self.file_at(path) {
+            self.check_not_persisting(file.inode)?;
+            // Its worker still uses the old condition.
+            self.cancel_attempt(file.key, effects);
+        }
+        self.pending.remove(path.as_str());
+        Ok(())
+    }
+
+    fn discard(&mut self, top: &NamespacePath, effects: &mut Vec<Effect>) -> Result<(), Failure> {
+        self.check_no_mount(top, "discard")?;
+        let affected = self.affected_files(top, self.find_changeable(top)?, "discard")?;
+        if let Some(writer) = affected.writers.first() {
+            let text =
+                format!("{} is being written: try again when it is closed", self.path_of(self.files.get(*writer)));
+            return Err(Failure::new(citius_wire::Status::FileBusy, text));
+        }
+        let mut records = self.pending.take_below(top.as_str(), |_| true);
+        records.extend(self.pending.remove(top.as_str()).map(|pending| (top.to_string(), pending)));
+        let is_stored = |path: &NamespacePath| records.iter().any(|(stored, _)| stored == path.as_str());
+        let (mount, _) = self.locate_in_mount(top)?;
+        let mount = mount.id;
+        for slot in affected.files {
+            let path = self.path_of(self.files.get(slot));
+            self.remove_complete_file(slot, effects);
+            // The version that shows again keeps the rights of its path.
+            match is_stored(&path) {
+                true => self.forget_content(mount, self.store_path(mount, &path)),
+                false => self.remove_entries_at(mount, self.store_path(mount, &path), effects),
+            }
+            self.lineage.path_changed(|| path);
+        }
+        for (path, _) in records.iter().filter(|(_, pending)| pending.wanted == Wanted::Directory) {
+            self.remove_entries_at(mount, self.store_path(mount, &parse(path)), effects);
+        }
+        Ok(())
+    }
+
+    pub(crate) fn validate_pending(&self) {
+        assert_eq!(self.pending.deferred_below("/").count(), self.deferred_count());
+        for (path, pending) in self.pending.below("/", |_| true) {
+            let at = parse(&path);
+            assert!(!pending.goes_without_saying(), "{path} needs no record");
+            if pending.is_deferred() {
+                assert!(self.file_at(&at).is_none(), "{path} is no file");
+                let is_like = |above: &Pending| above.is_removal() == pending.is_removal();
+                assert!(self.pending.above(&path).is_none_or(is_like), "{path} is below a change of the other kind");
+            } else {
+                let links =
+                    self.namespace.links(self.namespace.find(&at).expect("a stored version ends with its file"));
+                assert!(links.file.or(links.writer).is_some(), "{path} has a file that replaces the stored one");
+            }
+        }
+        for file in self.files.iter() {
+            let path = self.path_of(file);
+            assert!(self.check_file_caught_up(&path, file.write_type).is_ok(), "{path} fits the deferred changes");
+            let has_attempt = self.backlog.get(file.key).is_some_and(|entry| entry.attempt.is_some());
+            assert!(!has_attempt || self.check_caught_up(&path).is_ok(), "{path} waits for its directory");
+        }
+        self.validate_backlog();
+        self.validate_conflicts();
+    }
+}
+
+fn parse(path: &str) -> NamespacePath {
+    NamespacePath::parse(path).expect("the table holds only valid paths")
+}

@@ -1,0 +1,147 @@
+//! Tests of the uploads that a rename waits for: a stored file stays stored under one of its names, and a rename that
+//! the store refuses leaves both names as they were.
+
+use super::*;
+
+const FILE: FileKey = FileKey([0xf1; 16]);
+const ATTEMPT: FileKey = FileKey([0xf2; 16]);
+const OTHER: FileKey = FileKey([0xf3; 16]);
+const OLD: Option<&[u8]> = Some(b"old");
+
+fn attempt() -> Change {
+    Change::PersistBegin { file: FILE, attempt: ATTEMPT, publisher: publisher(1, 1) }
+}
+
+fn refusal(intent: IntentId) -> Change {
+    Change::IntentDone { intent, result: Err(Failure::new(Status::PermissionDenied, "the bucket refuses")) }
+}
+
+impl Fixture {
+    fn upload_of(&self, rename: IntentId) -> Upload {
+        self.state.intent(rename).unwrap().upload
+    }
+
+    fn destination(&self) -> (NamespacePath, Option<&[u8]>) {
+        self.state.destination_of(self.state.file(FILE).unwrap())
+    }
+
+    /// Begins to rename a new file of the backlog over one that replaces a stored version.
+    fn begin_save(&mut self) -> IntentId {
+        self.pending(FILE, "/data/f.tmp", None);
+        self.pending(OTHER, "/data/f", OLD);
+        self.begun(storing(rename("/data/f.tmp", "/data/f", true))).0
+    }
+}
+
+#[test]
+fn a_file_that_replaces_a_version_is_uploaded_before_the_store_renames_it() {
+    for write_type in [WriteType::AsyncThrough, WriteType::MustCache] {
+        let mut fixture = Fixture::with_bucket();
+        fixture.done(Change::Create(overwrite(FILE, "/data/a", write_type, OLD)));
+        fixture.done(Change::Complete { file: FILE, length: 5, attributes: None, after: None });
+        let (id, _) = fixture.begun(rename("/data/a", "/data/b", false));
+        fixture.restart();
+        assert_eq!((fixture.upload_of(id), fixture.destination()), (Upload::ToSource, (path("/data/a"), OLD)));
+        assert_eq!(fixture.refused(Change::Create(overwrite(OTHER, "/data/a", write_type, None))), Status::Unavailable);
+
+        fixture.upload(FILE, ATTEMPT, b"new");
+        let intent = fixture.state.intent(id).unwrap();
+        assert_eq!((intent.upload, intent.moves_overlay_file), (Upload::Done, false));
+        assert_eq!(intent.versions.source.as_deref(), Some(&b"new"[..]));
+        fixture.finish(id, Ok(()));
+        assert_eq!(fixture.listed("/data", ""), []);
+    }
+}
+
+#[test]
+fn a_directory_with_a_replaced_version_waits_for_its_backlog_and_takes_other_files_along() {
+    let mut fixture = Fixture::with_bucket();
+    fixture.done(Change::Create(overwrite(FILE, "/data/d/e/f", WriteType::MustCache, OLD)));
+    fixture.done(Change::Complete { file: FILE, length: 5, attributes: None, after: None });
+    fixture.pending(key(1), "/data/d/new", None);
+    fixture.file(key(2), "/data/d/in-memory");
+    let (id, _) = fixture.begun(rename("/data/d", "/data/to", false));
+    fixture.upload(FILE, ATTEMPT, b"new");
+    assert_eq!(fixture.upload_of(id), Upload::ToSource);
+    fixture.upload(key(1), key(3), b"new");
+    assert_eq!(fixture.upload_of(id), Upload::Done);
+    fixture.finish(id, Ok(()));
+    assert_eq!(fixture.listed("/data/to", ""), [("in-memory", Seen::File(key(2)))]);
+}
+
+#[test]
+fn a_file_is_uploaded_before_it_is_renamed_onto_a_link_of_a_folder() {
+    let mut fixture = Fixture::new();
+    fixture.file(FILE, "/a");
+    let (id, _) = fixture.begun(storing(seeing(rename("/a", "/link", true), None, Some(b""))));
+    assert_eq!((fixture.upload_of(id), fixture.destination()), (Upload::ToSource, (path("/a"), None)));
+    assert!(fixture.can_persist(FILE));
+}
+
+#[test]
+fn other_files_move_in_the_log() {
+    let mut fixture = Fixture::with_bucket();
+    fixture.pending(FILE, "/data/pending", None);
+    fixture.file(OTHER, "/data/in-memory");
+    for change in [rename("/data/pending", "/data/a", false), storing(rename("/data/in-memory", "/data/b", false))] {
+        let (id, _) = fixture.begun(change);
+        assert_eq!(fixture.upload_of(id), Upload::None);
+    }
+    assert_eq!(fixture.refused(attempt()), Status::Unavailable);
+}
+
+#[test]
+fn the_upload_under_the_new_name_is_the_rename() {
+    let mut fixture = Fixture::with_bucket();
+    let id = fixture.begin_save();
+    let caller = Caller { client: ALICE, serial: Serial(fixture.serial) };
+    fixture.restart();
+    assert_eq!((fixture.upload_of(id), fixture.destination()), (Upload::ToTarget, (path("/data/f"), OLD)));
+    assert_eq!(fixture.listed("/data", ""), [("f", Seen::File(OTHER)), ("f.tmp", Seen::File(FILE))]);
+    assert!(!fixture.can_persist(OTHER));
+
+    fixture.upload(FILE, ATTEMPT, b"new");
+    assert_eq!((fixture.listed("/data", ""), fixture.state.intents().count()), (vec![], 0));
+    let version = FileKey::of_version(DATA, "f", b"new");
+    assert_eq!(fixture.state.write_outcome(FILE), Some(WriteOutcome::Persisted(version)));
+    assert_eq!(fixture.state.answer(caller), Ok(Some(&Ok(Reply::Done))));
+}
+
+#[test]
+fn a_refused_rename_cancels_its_upload_and_leaves_both_names() {
+    let mut fixture = Fixture::with_bucket();
+    let id = fixture.begin_save();
+    fixture.done(attempt());
+    fixture.done(stage(ATTEMPT));
+    fixture.done(refusal(id));
+    let (orphan, upload) = fixture.state.orphaned_uploads().next().unwrap();
+    assert_eq!((orphan, upload.store_path.as_str()), (ATTEMPT, "f"));
+    assert_eq!(fixture.refused(intend(ATTEMPT)), Status::Aborted);
+    assert_eq!(fixture.listed("/data", ""), [("f", Seen::File(OTHER)), ("f.tmp", Seen::File(FILE))]);
+    assert_eq!((fixture.destination(), fixture.replaces(OTHER)), ((path("/data/f.tmp"), None), OLD));
+}
+
+#[test]
+fn a_rename_cannot_fail_while_its_upload_may_be_appearing() {
+    let mut fixture = Fixture::with_bucket();
+    let id = fixture.begin_save();
+    for change in [attempt(), intend(ATTEMPT), register(1, 2)] {
+        fixture.done(change);
+    }
+    assert!(!fixture.state.can_end_uploads(fixture.state.intent(id).unwrap()));
+    assert_eq!(fixture.refused(refusal(id)), Status::Unavailable);
+    fixture.done(Change::PublishFailed { file: ATTEMPT });
+    fixture.done(refusal(id));
+}
+
+#[test]
+fn a_recovery_abandons_a_rename_with_its_upload() {
+    let mut fixture = Fixture::with_bucket();
+    fixture.begin_save();
+    fixture.done(attempt());
+    fixture.done(intend(ATTEMPT));
+    let abandoned = fixture.state.recover(Vec::new(), fixture.now_ms, fixture.now_ms);
+    fixture.state.validate();
+    assert_eq!(abandoned.changes, ["/data/f.tmp", "/data/f"]);
+    assert_eq!(fixture.destination(), (path("/data/f.tmp"), None));
+}
