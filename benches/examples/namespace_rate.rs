@@ -32,8 +32,10 @@ fn main() {
     let commands: Vec<Command> = (0..files).map(create).collect();
     let commands_bytes = resident_bytes() - before_bytes;
     let complete = |state: &mut State, number: u64| {
-        let command =
-            Command { caller: None, change: Change::Complete { file: key(number), length: 4096, attributes: None } };
+        let command = Command {
+            caller: None,
+            change: Change::Complete { file: key(number), length: 4096, attributes: None, after: None },
+        };
         black_box(state.apply(&command, NOW_MS).unwrap());
     };
     rate("create and complete", files, || {

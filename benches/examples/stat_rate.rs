@@ -120,7 +120,7 @@ fn prepare(address: SocketAddr, home: &std::path::Path) {
         terms: None,
     };
     let Outcome::Created(created) = operate(&mut stream, 1, create) else { panic!("not created") };
-    operate(&mut stream, 2, Operation::Complete { file: created.file, length: 5, attributes: None });
+    operate(&mut stream, 2, Operation::Complete { file: created.file, length: 5, attributes: None, after: None });
     let mount = Operation::MountAdd {
         path: "/m".into(),
         uri: cached.to_str().unwrap().into(),

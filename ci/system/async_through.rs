@@ -284,7 +284,9 @@ fn long_listings_miss_no_file_while_it_is_persisted() {
     let create =
         |path| Operation::Create { path, overwrite: false, parents: true, write_type, block_bytes: 0, terms: None };
     let complete = |created| match created {
-        Ok(Outcome::Created(created)) => Operation::Complete { file: created.file, length: 0, attributes: None },
+        Ok(Outcome::Created(created)) => {
+            Operation::Complete { file: created.file, length: 0, attributes: None, after: None }
+        }
         other => panic!("{other:?}"),
     };
     client.batch(client.batch(paths.map(create).collect()).into_iter().map(complete).collect());

@@ -5,6 +5,7 @@
 
 mod access;
 mod async_through;
+mod backlog;
 mod bad_input;
 mod bucket;
 mod cache_control;

@@ -5,7 +5,6 @@ use super::scene::{Scene, TTL, lineage};
 use super::{Answer, Case, Interface, SUCCESS, check, read_source, start};
 use crate::support::TIMEOUT;
 use crate::users::mode;
-use citius_client::raw::wire::DeferrableChange;
 use citius_client::raw::wire::{
     AccessOperation as A, JobOperation as J, LineageOperation as L, MastersOperation as M, ObjectChange as C,
     ObjectOperation as S, Operation as O, WorkersOperation as W, *,
@@ -63,10 +62,11 @@ const CASES: &[(&str, Build)] = &[
     ("writer dir:wx", |s| op(O::Delete { path: s.get("file"), recursive: false })),
     ("writer dir:rwx", |s| op(O::Delete { path: s.get("dir"), recursive: true })),
     ("writer dir:wx", |s| op(O::Rename { from: s.get("file"), to: s.fill("/{name}-moved"), overwrite: false })),
-    ("writer dir:wx", |s| op(O::Deferrable(DeferrableChange::Mkdir(s.get("new"), None).into()))),
-    ("writer dir:wx", |s| op(O::Deferrable(DeferrableChange::Delete(s.get("file")).into()))),
-    ("writer dir:wx", |s| op(O::Deferrable(DeferrableChange::Rename(s.get("file"), s.fill("/{name}-moved"), false).into()))),
-    ("superuser", |_| op(O::WriteLease(WriteLeaseRequest { id: WriteLeaseId { holder: ClientId([7; 16]), number: 1 }, step: WriteLeaseStep::Poll }.into()))),
+    ("writer dir:wx", |s| op(NameChange::Mkdir(s.get("new"), None).with(WriteType::AsyncThrough))),
+    ("writer dir:wx", |s| op(NameChange::Delete(s.get("file")).with(WriteType::AsyncThrough))),
+    ("writer dir:wx", |s| op(NameChange::Rename(s.get("file"), s.fill("/{name}-moved"), false).with(WriteType::AsyncThrough))),
+    ("writer dir:wx", |s| op(NameChange::DeleteSeen(s.get("file"), Some(version(s))).with(WriteType::AsyncThrough))),
+    ("writer", |_| op(O::WriteLease(WriteLeaseRequest { id: WriteLeaseId { holder: ClientId([7; 16]), number: 1 }, step: WriteLeaseStep::Poll }.into()))),
     ("writer dir:wx | NotFound", |s| op(O::Exchange(s.get("file"), s.get("new")))),
     ("writer dir:wx | Unsupported", |s| op(O::Link(s.get("dir"), s.get("new")))),
     ("writer owner", |s| set_attributes(s, mode(0o777))),
@@ -76,8 +76,11 @@ const CASES: &[(&str, Build)] = &[
     ("writer file:w", |s| op(O::SetPinned { path: s.get("file"), is_pinned: true })),
     ("writer file:w", |s| op(O::SetPinned { path: s.get("pinned"), is_pinned: false })),
     ("writer file:w", |s| op(O::Persist { path: s.get("file") })),
+    ("writer file:w", |s| op(O::RecordConflict { path: s.get("file"), name: "taken".into() })),
+    ("superuser", |s| op(O::ListBacklog { path: s.get("dir") })),
+    ("superuser", |s| op(O::Discard { path: s.get("new") })),
     ("writer author", |_| Frame::OfWrite(|file| O::Renew { file })),
-    ("writer author", |_| Frame::OfWrite(|file| O::Complete { file, length: 0, attributes: None })),
+    ("writer author", |_| Frame::OfWrite(|file| O::Complete { file, length: 0, attributes: None, after: None })),
     ("reader author", |_| Frame::OfWrite(|file| O::Abort { file })),
     ("reader author", |_| Frame::OfWrite(|file| O::RestartWrite { file })),
     ("writer author", |_| Frame::OfWrite(|file| O::Object(S::Change(C::SetTerms(file, WriteTerms::default())).into()))),
@@ -102,7 +105,6 @@ const CASES: &[(&str, Build)] = &[
     ("server", |_| op(O::PublishDone { file: KEY, token: vec![] })),
     ("server", |_| op(O::PublishFailed { file: KEY })),
     ("server", |_| op(O::AwaitBacklog(WORKER))),
-    ("server", |_| op(O::PersistCondition { attempt: KEY })),
     ("server", |_| op(O::PersistReport(PersistReport { worker: WORKER, incarnation: RUN, running: vec![], failed: vec![] }.into()))),
     ("server", |_| op(O::WallClock { worker: WORKER, time_ms: 0 })),
     ("server", |_| compare_folder()),

@@ -1,6 +1,7 @@
 //! Command-line arguments: every command and flag with its help text. `command/` and `serve/` implement the commands.
 
 mod attributes;
+mod backlog;
 mod cache_control;
 mod csi;
 mod fuse;
@@ -18,9 +19,10 @@ mod values;
 mod workers;
 
 pub(crate) use attributes::{ChmodArgs, ChownArgs, Targets, TouchArgs};
+pub(crate) use backlog::BacklogCommand;
 pub(crate) use cache_control::{PinArgs, QuotaCommand, ReadFlags, UnpinArgs};
 pub(crate) use csi::CsiArgs;
-pub(crate) use fuse::{FuseArgs, FuseServerArgs, SpoolFlags, from_fstab};
+pub(crate) use fuse::{FuseArgs, FuseServerArgs, SpoolFlags, UmountArgs, from_fstab};
 pub(crate) use hub::HubCommand;
 pub(crate) use jobs::{FreeArgs, JobCommand, JobFlags, LoadArgs, PersistArgs, TtlActionFlag, TtlCommand, TtlFlags};
 pub(crate) use lineage::{LineageCommand, LineageCreateArgs, SuperviseArgs};
@@ -141,6 +143,13 @@ pub(crate) enum Command {
     /// A file that is closed on one host is seen by the next open on any host. Ctrl-C or SIGTERM unmounts. SIGHUP
     /// continues with an upgraded program while files stay open. See docs/mount.md.
     Fuse(FuseArgs),
+    /// Unmount a folder of `citius fuse`, and wait until its changes are safe.
+    ///
+    /// A plain `umount` returns at once, while a mount with --write-back may still have closed files in its queue. This
+    /// command returns when the cluster has them and the mount has ended. It fails if programs are using the mount.
+    #[command(before_help = "Example:
+  citius umount /mnt/citius")]
+    Umount(UmountArgs),
     /// Answer the calls of a mounted folder.
     ///
     /// `citius fuse` starts this process by itself, and again whenever it ends.
@@ -276,6 +285,9 @@ pub(crate) enum Command {
     /// This persists must-cache files, and waits for them and for pending async-through files. It fails if attempts
     /// fail and no file is persisted for --timeout; the cluster keeps trying.
     Persist(PersistArgs),
+    /// List, save or give up the changes that have not reached their under-store.
+    #[command(subcommand)]
+    Backlog(BacklogCommand),
     /// Show metadata of files and directories, and which blocks are cached in which tier.
     ///
     /// A cached block is complete, partial (some of its ranges are cached) or dirty (not yet in the under-store).

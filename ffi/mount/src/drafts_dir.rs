@@ -1,18 +1,25 @@
 //! Manages the local directory in which a mount's FUSE server saves unpublished file changes (drafts), so that they
 //! survive a restart of the server.
 //!
-//! The supervisor and its server hold a shared lock on the folder. An unlocked folder is left over from a machine
-//! crash, and the next mount removes it.
+//! The supervisor and its server hold a shared lock on the folder. An unlocked folder is left over from a mount
+//! whose processes have all died. The next mount sends its write-back queue, and only then removes it.
 
+use citius_client::{AsyncClient, CommitQueue, QUEUE_FILE, QueueEvent, Reach, SpoolSpace};
+use citius_rpc::race;
+use citius_wire::{WriteLeaseId, WriteLeaseStep};
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 const PREFIX: &str = "citius-drafts-";
+/// A new mount stops sending the queue of an earlier one when that has failed for this long.
+const FAILING_TIMEOUT: Duration = Duration::from_secs(10);
+const CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A locked folder in which a mount saves its unpublished file changes (drafts). The last process to drop its lock
-/// removes the folder.
+/// removes the folder, unless it has a queue.
 pub(crate) struct DraftsDir {
     path: PathBuf,
     lock: File,
@@ -21,19 +28,7 @@ pub(crate) struct DraftsDir {
 impl DraftsDir {
     /// Creates a drafts folder in `spool_dir`, after removing abandoned ones.
     pub(crate) fn create(spool_dir: &Path) -> io::Result<Self> {
-        let is_own = |entry: &fs::DirEntry| {
-            entry.file_name().to_string_lossy().starts_with(PREFIX)
-                && entry
-                    .metadata()
-                    .is_ok_and(|found| found.is_dir() && found.uid() == rustix::process::geteuid().as_raw())
-        };
-        spool_dir
-            .read_dir()
-            .into_iter()
-            .flatten()
-            .flatten()
-            .filter(is_own)
-            .for_each(|entry| drop(Self::open(entry.path())));
+        own_folders(spool_dir).for_each(|path| drop(Self::open(path)));
         // Give the folder its `citius-drafts-` name only after locking it, because other mounts remove unlocked folders
         // with such names.
         let new =
@@ -60,7 +55,9 @@ impl DraftsDir {
     }
 
     pub(crate) fn remove(&self) {
-        drop(fs::remove_dir_all(&self.path));
+        if !self.path.join(QUEUE_FILE).exists() {
+            drop(fs::remove_dir_all(&self.path));
+        }
     }
 }
 
@@ -70,4 +67,106 @@ impl Drop for DraftsDir {
             self.remove();
         }
     }
+}
+
+/// Sends the write-back queues that dead mounts of this account have left in `spool_dir`. Returns a line about each, for
+/// the user. A queue that cannot be sent stays where it is. Needs tokio.
+pub async fn send_left_queues(client: &AsyncClient, spool_dir: &Path) -> Vec<String> {
+    let mut news = Vec::new();
+    for path in own_folders(spool_dir).filter(|path| path.join(QUEUE_FILE).exists()).collect::<Vec<_>>() {
+        let Some(dir) = DraftsDir::open(path).ok().filter(|dir| dir.lock.try_lock().is_ok()) else { continue };
+        let refusals = parking_lot::Mutex::new(Vec::new());
+        let report = |event: QueueEvent<'_>| {
+            if let QueueEvent::Refused(text) = event {
+                refusals.lock().push(text.to_owned());
+            }
+        };
+        let sent = send_queue(client, spool_dir, &dir.path, &report).await;
+        news.extend(refusals.into_inner());
+        news.push(match sent {
+            Ok(count) => format!("sent {count} changes that an earlier mount had left in its queue"),
+            Err(error) => format!(
+                "an earlier mount has left changes in {}, which cannot be sent now: {error}; they are kept, and the next \
+                 mount with this --spool-dir tries again",
+                dir.path.display()
+            ),
+        });
+    }
+    news
+}
+
+async fn send_queue(
+    client: &AsyncClient,
+    spool_dir: &Path,
+    folder: &Path,
+    report: &(dyn Fn(QueueEvent<'_>) + Sync),
+) -> io::Result<usize> {
+    let queue = CommitQueue::open(client.clone(), SpoolSpace::new(spool_dir.to_owned(), None).saving_in(folder)?)?;
+    let Some(owner) = queue.owner().filter(|_| !queue.is_empty()) else { return Ok(0) };
+    let cluster = client.cluster().await.map_err(io::Error::other)?.cluster;
+    if owner.cluster != cluster || owner.user != client.whoami().await.map_err(io::Error::other)?.name {
+        return Err(io::Error::other(format!(
+            "they are those of the user {} in the cluster {}",
+            owner.user, owner.cluster
+        )));
+    }
+    // Otherwise the writes and the lease of the dead mount would first have to expire.
+    let lease = WriteLeaseId { holder: owner.holder, number: 0 };
+    drop(client.write_lease(lease, WriteLeaseStep::Inherit).await);
+    drop(client.abort_writes_of(owner.client).await);
+    queue.take_over()?;
+    let count = queue.len();
+    let send = async {
+        while queue.wait("/", Reach::Stores).await.is_err() {}
+        Ok(count)
+    };
+    let watch = async {
+        loop {
+            match queue.failure() {
+                Some((error, lasted)) if lasted >= FAILING_TIMEOUT => return Err(io::Error::other(error)),
+                _ if client.write_lease(lease, WriteLeaseStep::Poll).await.ok()
+                    == Some(citius_wire::LeaseStanding::Held) => {}
+                _ => tokio::time::sleep(citius_wire::WRITE_LEASE_POLL_INTERVAL).await,
+            }
+        }
+    };
+    let run = async {
+        queue.run(report).await;
+        unreachable!("a queue is sent for ever")
+    };
+    let sent = race(race(send, watch), run).await;
+    drop(client.write_lease(lease, WriteLeaseStep::Return).await);
+    sent
+}
+
+/// Unmounts a mount that no program uses, and waits until the cluster has its changes and its processes have ended.
+/// `dir` must be a canonical path. This call blocks.
+///
+/// # Errors
+/// If the mount is in use, or its queue cannot be sent; it then stays mounted. If the cluster has refused a change.
+pub fn unmount_safely(dir: &Path) -> io::Result<()> {
+    let mut folder = [0; 4096];
+    let length = rustix::fs::getxattr(dir, "user.citius.drafts", &mut folder).unwrap_or(0);
+    let folder = PathBuf::from(<std::ffi::OsStr as std::os::unix::ffi::OsStrExt>::from_bytes(&folder[..length]));
+    match File::open(dir).and_then(|root| root.sync_all()) {
+        Err(error) if error.kind() != io::ErrorKind::NotConnected => {
+            return Err(io::Error::other(format!("not all of its changes have arrived, as its log tells: {error}")));
+        }
+        _ => crate::mount::unmount_unless_busy(dir)?,
+    }
+    while DraftsDir::open(folder.clone()).is_ok_and(|drafts| drafts.lock.try_lock().is_err()) {
+        std::thread::sleep(CHECK_INTERVAL);
+    }
+    if length > 0 && folder.join(QUEUE_FILE).exists() {
+        return Err(io::Error::other(format!("it has left changes in {}: mount again to send them", folder.display())));
+    }
+    Ok(())
+}
+
+fn own_folders(spool_dir: &Path) -> impl Iterator<Item = PathBuf> {
+    let is_own = |entry: &fs::DirEntry| {
+        entry.file_name().to_string_lossy().starts_with(PREFIX)
+            && entry.metadata().is_ok_and(|found| found.is_dir() && found.uid() == rustix::process::geteuid().as_raw())
+    };
+    spool_dir.read_dir().into_iter().flatten().flatten().filter(is_own).map(|entry| entry.path())
 }

@@ -22,6 +22,7 @@ mod supervisor;
 mod tree;
 
 pub use citius_client::SpoolSpace;
+pub use drafts_dir::{send_left_queues, unmount_safely};
 pub use error::Error;
 pub use mount::{Callers, MountOptions, Session, check_access, device_number, is_mounted, mount, unmount};
 pub use protocol::{Server, ServerConfig, can_die_in_recall, can_pass_through, flag_of_mounts};

@@ -123,6 +123,15 @@ pub fn unmount(dir: &Path) -> io::Result<()> {
     }
 }
 
+/// Unmounts, unless a program has a file or its working directory there.
+pub(crate) fn unmount_unless_busy(dir: &Path) -> io::Result<()> {
+    match nix::mount::umount2(dir, MntFlags::UMOUNT_NOFOLLOW) {
+        Err(Errno::EPERM) => run(Command::new(FUSERMOUNT).args(["-u", "--"]).arg(dir)),
+        Err(Errno::EBUSY) => Err(io::Error::other("programs are using it; `fuser -m` shows them")),
+        unmounted => Ok(unmounted?),
+    }
+}
+
 /// Whether Citius is mounted at a canonical path. Does not touch the mount.
 pub fn is_mounted(dir: &Path) -> bool {
     device_number(dir).is_some()

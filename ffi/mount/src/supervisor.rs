@@ -35,10 +35,6 @@ const RESTART_INTERVAL: Duration = Duration::from_millis(20);
 const CRASH_SIGNALS: [Signal; 6] = [Signal::ABORT, Signal::BUS, Signal::FPE, Signal::ILL, Signal::SEGV, Signal::SYS];
 /// The exit code of a Rust program whose main thread has panicked.
 const PANIC_CODE: i32 = 101;
-/// The name of a marker file that exists in the drafts folder while a server may have unsent write-back changes. The
-/// supervisor assumes that all changes were sent if that folder is empty. Changes without file content, such as
-/// deletes, leave no other file there, so the supervisor would miss them without the marker.
-const QUEUE_MARKER: &str = "queue";
 /// A newly installed program that crashes within this time after its start is considered broken.
 const START_DURATION: Duration = Duration::from_secs(10);
 /// How often the supervisor checks for a server that was killed, but cannot exit because a thread is blocked in the
@@ -54,8 +50,8 @@ enum Program {
     Installed,
 }
 
-/// Owns a mount and its FUSE server process. Dropping it unmounts the file system and kills the server. Changes that
-/// were not yet committed to the cluster are then lost.
+/// Owns a mount and its FUSE server process. Dropping it unmounts the file system and kills the server. The changes of
+/// open files are then lost, and a write-back queue stays in the spool for the next mount.
 pub struct Supervisor {
     dir: PathBuf,
     /// The device number, which distinguishes this mount from a later one at the same directory.
@@ -241,11 +237,7 @@ pub async fn serve_supervised(client: AsyncClient, config: ServerConfig) -> io::
     let drafts_dir = PathBuf::from(std::env::var_os(DRAFTS_VARIABLE).unwrap_or_default());
     let session = Session { device, nodes, number: std::env::var(NUMBER_VARIABLE).ok() };
     let server = Server::new(client, config, session, &drafts_dir).await?;
-    let marker = drafts_dir.join(QUEUE_MARKER);
     let _in_use = DraftsDir::open(drafts_dir);
-    if server.vfs.writes_back() {
-        std::fs::write(&marker, [])?;
-    }
     let retired = async {
         upgrade.recv().await;
         server.retire().await;
@@ -266,7 +258,6 @@ pub async fn serve_supervised(client: AsyncClient, config: ServerConfig) -> io::
         () = stopped => {}
     }
     server.vfs.return_lease().await;
-    drop(std::fs::remove_file(marker));
     server.wait_for_backlog().await
 }
 

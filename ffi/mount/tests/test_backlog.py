@@ -1,6 +1,7 @@
 """What a change costs in its bucket, and when the bucket gets it: at once, by a rename, or in the background."""
 
 import contextlib
+import ctypes
 import errno
 import multiprocessing
 import os
@@ -18,6 +19,7 @@ from conftest import NUMBERS, raises, shell, wait_until
 DIRECTORIES, FILES, MIB = 4, 15, 1 << 20
 # Longer than a change that waits for the bucket relies on the cache.
 PAUSE = 4.1
+AT_FDCWD, RENAME_NOREPLACE = -100, 1
 
 
 def counter():
@@ -269,12 +271,32 @@ def test_a_file_that_is_renamed_while_open_keeps_the_promise_of_its_new_name(far
     assert far.files() == {"log": b"one two"}
 
 
-def test_the_rename_of_a_temporary_name_returns_the_refusal_of_the_bucket(far, here):
-    (here / "file.tmp").write_bytes(b"kept")
-    assert not (here / "file").exists()
-    with while_set(far.refuses), raises(errno.EIO):
+def test_the_rename_of_a_temporary_name_returns_the_refusal_of_the_bucket(cluster, directory, far, here, there):
+    far.put("file", b"old")
+    (here / "file.tmp").write_bytes(b"new")
+    with while_set(far.refuses), raises(errno.EACCES):
         os.rename(here / "file.tmp", here / "file")
-    wait_until(lambda: far.files() == {"file": b"kept"})
+    assert (there / "file").read_bytes() == b"old" and (there / "file.tmp").read_bytes() == b"new"
+    (here / "file.tmp").unlink()
+    cluster.run("persist", directory)
+    assert far.files() == {"file": b"old"}
+
+
+def test_an_exclusive_rename_of_a_temporary_name_loses_to_another_program(far, here):
+    (here / "1.json.tmp").write_bytes(b"ours")
+    assert not (here / "1.json").exists()
+    far.put("1.json", b"theirs")
+    rename = ctypes.CDLL(None, use_errno=True).renameat2
+    commit = lambda name: rename(AT_FDCWD, bytes(here / "1.json.tmp"), AT_FDCWD, bytes(here / name), RENAME_NOREPLACE)  # noqa: E731
+    assert commit("1.json") == -1 and ctypes.get_errno() == errno.EEXIST
+    assert commit("2.json") == 0 and far.files() == {"1.json": b"theirs", "2.json": b"ours"}
+
+
+def test_a_directory_is_temporary_only_for_the_mount_that_has_made_it(far, here, there):
+    (here / "team-tmp").mkdir()
+    (here / "team-tmp/held").write_bytes(b"held")
+    (there / "team-tmp/stored").write_bytes(b"stored")
+    assert far.files() == {"team-tmp/stored": b"stored"}
 
 
 def test_a_temporary_name_is_uploaded_by_the_unmount_or_at_once_if_asked_or_if_the_spool_is_too_small(far, fuse):
@@ -294,7 +316,7 @@ def test_a_name_that_the_bucket_would_refuse_is_refused_below_a_deferred_directo
             make()
 
 
-def test_async_through_renames_what_is_in_the_bucket_without_waiting_for_it(cluster, directory, far, later, there):
+def test_async_through_has_the_bucket_copy_what_it_renames(cluster, directory, far, later, there):
     old = {name: name.encode() for name in ["log", "log.1", "tree/a", "tree/sub/b", "tree/gone", "back"]} | {
         "large": os.urandom(9 * MIB)
     }
@@ -318,22 +340,16 @@ def test_async_through_renames_what_is_in_the_bucket_without_waiting_for_it(clus
         assert (top / "moved/a").stat().st_mode & 0o777 == 0o755 and os.readlink(top / "moved/link") == "a"
 
     with open(there / "large", "rb") as reader:
-        with while_set(far.hangs):
-            for source, target in (
-                ("log.1", "log.2"),
-                ("log", "log.1"),
-                ("large", "big"),
-                ("back", "away"),
-                ("away", "back"),
-            ):
-                os.rename(later / source, later / target)
-            (later / "log").write_bytes(b"new")
-            (later / "tree/gone").unlink()
-            (later / "tree/new").write_bytes(b"new")
-            os.rename(later / "tree", later / "moved")
-            check(later.path)
-            assert (later / "log.1").read_bytes() == b"log"
         before = far.sent.value
+        for source, target in ("log.1", "log.2"), ("log", "log.1"), ("large", "big"), ("back", "away"), ("away", "back"):
+            os.rename(later / source, later / target)
+            assert target in far.names() and source not in far.names()
+        (later / "log").write_bytes(b"new")
+        (later / "tree/gone").unlink()
+        (later / "tree/new").write_bytes(b"new")
+        os.rename(later / "tree", later / "moved")
+        check(later.path)
+        assert (later / "log.1").read_bytes() == b"log"
         cluster.run("persist", directory)
         assert far.sent.value - before < MIB and reader.read() == old["large"]
     sources = {
@@ -354,17 +370,12 @@ def test_async_through_renames_what_is_in_the_bucket_without_waiting_for_it(clus
     check(there.path)
 
 
-def test_a_rename_is_undone_if_another_program_has_replaced_its_source(cluster, directory, far, later):
-    (later / "source").write_bytes(b"old")
-    (later / "target").write_bytes(b"kept")
-    cluster.run("persist", directory)
-    assert sorted(os.listdir(later.path)) == ["source", "target"]
-    with while_set(far.hangs):
-        os.rename(later / "source", later / "target")
-        far.put("source", b"theirs")
-    wait_until(lambda: time.sleep(0.2) or cluster.json("cluster")["backlog"]["files"] == 0)
-    assert far.files() == {"source": b"theirs", "target": b"kept"}
-    assert [cluster.json("stat", f"{directory}/{name}")["length"] for name in ["source", "target"]] == [6, 4]
+def test_an_edited_object_is_stored_under_its_new_name_when_its_rename_returns(far, later):
+    far.put("log", b"one")
+    with open(later / "log", "ab") as log:
+        log.write(b"two")
+    os.rename(later / "log", later / "log.1")
+    assert far.files() == {"log.1": b"onetwo"}
 
 
 @pytest.mark.parametrize("name", ["file", "directory/"])

@@ -186,6 +186,100 @@ def test_a_mount_that_would_gain_says_so_once_and_so_does_doctor(cluster, here):
     assert advice() == 1 and here.log.read_text().count("--write-back") == 1
 
 
+def kill_with_queue(cluster, mount):
+    """Queues a tree, and kills all processes of the mount, as the end of a container does."""
+    server = mount.server()
+    with without_cluster(cluster, mount):
+        written = write_tree(mount)
+        os.chmod(mount / "0/0", 0o700)
+        mount.supervisor.kill()
+        os.kill(server, signal.SIGKILL)
+    mount.supervisor.wait()
+    subprocess.run(["umount", "--lazy", "--no-canonicalize", mount.path], check=True)
+    return written
+
+
+def test_the_next_mount_sends_the_queue_of_one_whose_processes_have_all_died(cluster, fuse, tmp_path):
+    (spool := tmp_path / "spool").mkdir()
+    written = kill_with_queue(cluster, fuse("--write-back", "--spool-dir", spool))
+    again = fuse("--spool-dir", spool)
+    assert files(again.path) == written and (again / "0/0").stat().st_mode & 0o777 == 0o700
+    assert "sent 44 changes" in again.log.read_text() and len(os.listdir(spool)) == 1
+
+
+@on_a_folder
+def test_a_queue_that_another_user_cannot_send_is_kept_and_a_damaged_file_is_reported(cluster, directory, fuse, tmp_path):
+    (spool := tmp_path / "spool").mkdir()
+    written = kill_with_queue(cluster, fuse("--write-back", "--spool-dir", spool))
+    [left] = spool.iterdir()
+    cluster.run("user", "add", eve := f"eve-{os.path.basename(directory)}")
+    other = fuse("--spool-dir", spool, "--act-for", eve)
+    assert "they are kept" in other.log.read_text() and os.listdir(other.path) == []
+    with open(max(left.glob("[0-9]*"), key=lambda path: int(path.name)), "r+b") as last:
+        last.seek(-1, os.SEEK_END)
+        last.write(b"\0")
+    again = fuse("--spool-dir", spool)
+    del written["3/39"]
+    assert files(again.path) == written and "3/39 cannot be stored" in again.log.read_text()
+
+
+def test_citius_umount_returns_when_the_store_has_the_queue(cluster, fast, stored):
+    written = write_tree(fast)
+    with open(fast / "0/0"):
+        refused = subprocess.run([cluster.program, "umount", fast.path], capture_output=True, text=True)
+        assert refused.returncode != 0 and "programs are using it" in refused.stderr
+    (fast / "last").write_text("last")
+    cluster.run("umount", fast.path)
+    assert files(stored()) == written | {"last": "last"} and fast.supervisor.wait() == 0
+
+
+@on_a_folder
+def test_a_queued_delete_spares_what_another_program_writes_later(cluster, directory, fast, stored):
+    (stored() / "job").write_text("first")
+    assert (fast / "job").read_text() == "first"
+    (fast / "job").unlink()
+    (stored() / "job").write_text("second")
+    cluster.run("persist", directory)
+    assert files(stored()) == {"job": "second"}
+
+
+def test_a_file_that_was_just_renamed_or_changed_is_deleted_all_the_same(cluster, directory, fast, stored):
+    write_tree(fast, 4)
+    cluster.run("persist", directory)
+    assert len(files(fast.path)) == 4
+    shell("mv 0 d; rm d/0; mv d/1 d/one; rm d/one; chmod 700 d/2; rm d/2; ln d/3 d/link; rm d/3 d/link; sync d", fast.path)
+    cluster.run("persist", directory)
+    assert files(stored()) == {}
+
+
+@on_a_folder
+def test_an_ordinary_user_gets_write_back_where_the_master_allows_the_change(cluster, directory, fuse, there):
+    cluster.run("user", "add", ada := f"ada-{os.path.basename(directory)}")
+    cluster.run("mkdir", f"{directory}/own")
+    cluster.run("mkdir", f"{directory}/own/closed")
+    cluster.run("chmod", "755", directory, f"{directory}/own/closed")
+    cluster.run("chown", ada, f"{directory}/own")
+    fast = fuse("--write-back", "--attribute-timeout=1m", "--act-for", ada)
+    for refused in ["new", "own/closed/new"]:
+        with raises(errno.EACCES):
+            (fast / refused).write_text("refused")
+    with without_cluster(cluster, fast / "own"):
+        written = write_tree(fast / "own")
+    assert files(there / "own") == written and cluster.json("getfacl", f"{directory}/own/0/0")["owner"] == ada
+
+
+@on_a_folder
+def test_new_files_in_a_large_directory_are_queued(cluster, fast, there, stored):
+    [(stored() / str(number)).touch() for number in range(2100)]
+    with open(fast / "new", "x") as new:
+        with raises(errno.EEXIST):
+            (fast / "7").touch(exist_ok=False)
+        with stopped(cluster.pid):
+            new.write("new")
+            new.close()
+    assert (there / "new").read_text() == "new"
+
+
 @on_a_folder
 def test_deletes_alone_outlast_a_server_that_dies_after_the_unmount(cluster, fast, there, stored):
     (there / "old").write_text("old")

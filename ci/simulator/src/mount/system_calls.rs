@@ -214,7 +214,7 @@ impl Kernel {
 
     /// The `fsync` of a directory.
     pub(super) async fn sync_directory(&'static self) -> Result<()> {
-        self.call(Kind::Fsync, &"a directory", |vfs, _| async move { vfs.sync_directory().await }).await
+        self.call(Kind::Fsync, &"a directory", |vfs, _| async move { vfs.sync_directory(NodeId::ROOT).await }).await
     }
 
     /// `chmod` or `utimensat`.

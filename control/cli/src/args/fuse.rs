@@ -40,6 +40,13 @@ pub(crate) struct FuseArgs {
     pub(crate) log_file: Option<PathBuf>,
 }
 
+/// Arguments of `citius umount`.
+#[derive(Debug, Args)]
+pub(crate) struct UmountArgs {
+    /// The folder at which Citius is mounted.
+    pub(crate) dir: PathBuf,
+}
+
 #[derive(Args, Debug)]
 pub(crate) struct FuseServerArgs {
     /// Directory of the namespace to show.

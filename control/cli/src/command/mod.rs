@@ -3,6 +3,7 @@
 mod acl;
 mod all_buckets;
 mod attributes;
+mod backlog;
 mod backup;
 mod bench;
 mod cache;
@@ -98,6 +99,7 @@ fn dispatch(client: &Client, global: &GlobalArgs, command: &Command) -> Result<(
         | Command::Worker(_)
         | Command::Playground(_)
         | Command::Fuse(_)
+        | Command::Umount(_)
         | Command::FuseServer(_)
         | Command::Csi(_)
         | Command::Keeper(_)
@@ -128,6 +130,7 @@ fn dispatch(client: &Client, global: &GlobalArgs, command: &Command) -> Result<(
         Command::User(command) => users::user(client, global, command),
         Command::Token(command) => users::token(client, global, command),
         Command::Whoami => users::whoami(client, global),
+        Command::Backlog(command) => backlog::run(client, global, command),
         Command::Persist(args) => persist::run(client, global, args),
         Command::Find(args) => tree::find(client, global, args),
         Command::Du(args) => tree::du(client, global, args),

@@ -2,7 +2,7 @@
 //! local --fuse`.
 
 use super::{notify_ready, raise_open_files_limit};
-use crate::args::{FuseArgs, FuseServerArgs, GlobalArgs};
+use crate::args::{FuseArgs, FuseServerArgs, GlobalArgs, UmountArgs};
 use crate::error::CliError;
 use crate::output::eprint_line;
 use crate::signals::StopSignals;
@@ -77,6 +77,18 @@ pub(crate) fn run_server(global: &GlobalArgs, args: &FuseServerArgs) -> Result<(
     })
 }
 
+pub(crate) fn run_umount(args: &UmountArgs) -> Result<(), CliError> {
+    let dir = resolve(&args.dir)?;
+    if !is_mounted(&dir) {
+        return Err(CliError::usage(format!(
+            "Citius is not mounted at {}: `findmnt -t fuse.citius` lists its mounts",
+            dir.display()
+        )));
+    }
+    Ok(citius_mount::unmount_safely(&dir)
+        .map_err(|error| io::Error::other(format!("cannot finish unmounting {}: {error}", dir.display())))?)
+}
+
 /// Creates the FUSE mount of `citius local`, with default settings. It replaces a stale mount left by a killed process.
 pub(super) async fn start_local(
     global: &GlobalArgs,
@@ -116,7 +128,7 @@ pub(super) async fn unmount(supervisor: Supervisor, stop: &mut StopSignals) -> R
     let impatience = async {
         tokio::time::sleep(QUIET_STOP_TIMEOUT).await;
         eprint_line!(
-            "waiting for programs to close the files that they write, and for uploads; Ctrl-C discards what the cluster does not have yet"
+            "waiting for programs to close the files that they write, and for uploads; Ctrl-C discards the changes of open files"
         );
         stop.next_interrupt().await;
     };
@@ -165,7 +177,7 @@ async fn prepare(global: &GlobalArgs, args: &FuseArgs) -> Result<PathBuf, CliErr
     }
     if is_mounted(&dir) {
         if rustix::fs::statvfs(&dir).err() != Some(rustix::io::Errno::NOTCONN) {
-            return Err(refusal(&dir, "Citius is mounted there already; unmount it with `fusermount3 -u`"));
+            return Err(refusal(&dir, "Citius is mounted there already; unmount it with `citius umount`"));
         }
         citius_mount::unmount(&dir)?;
     }
@@ -180,6 +192,11 @@ async fn prepare(global: &GlobalArgs, args: &FuseArgs) -> Result<PathBuf, CliErr
         return Err(refusal(&dir, "it is in use; choose an empty directory"));
     }
     args.server.spool.check().map_err(|error| refusal(&dir, error))?;
+    // This comes before the mount, so that its programs find the files.
+    let sender = connect(global, Config::without_leases().for_mount(WriteType::AsyncThrough)).await?;
+    for line in citius_mount::send_left_queues(&sender, &spool).await {
+        eprint_line!("{line}");
+    }
     if args.server.passthrough && !args.background && citius_mount::can_pass_through() {
         drop(tokio::time::timeout(JOIN_TIMEOUT, client.join_local_files()).await);
     }

@@ -67,6 +67,8 @@ impl Client {
         async fn wait_for_commit(path: &str) -> ();
         async fn start_persist(path: &str) -> BacklogInfo;
         async fn persist(path: &str) -> ();
+        async fn pending_changes(path: &str) -> Vec<citius_wire::PendingInfo>;
+        async fn discard_pending(path: &str) -> ();
         async fn persist_with_progress(path: &str, on_progress: impl FnMut(&BacklogInfo) -> Result<(), Error>) -> ();
 
         async fn pin(path: &str) -> ();

@@ -52,6 +52,11 @@ pub struct FileVersion {
 }
 
 impl FileVersion {
+    /// A version that extends no other.
+    pub fn new(key: FileKey, length: u64) -> Self {
+        Self { key, length, series: None }
+    }
+
     /// Returns the version that the open `file` reads.
     pub fn of(file: &AsyncFile) -> Self {
         Self { key: file.info().version, length: file.len(), series: Series::of(file).map(|series| series.id) }

@@ -17,7 +17,7 @@
 //! - `streaming` sends the content to the writer, reusing unchanged ranges of the base.
 //! - `tracked` follows the file in the cluster, also for readers, and `base` identifies its version.
 //! - `descriptors` has the extra methods that a FUSE mount needs for POSIX file descriptors.
-//! - `write_back` publishes a new file after its close has returned.
+//! - `write_back` prepares a new file for the queue of write-back.
 //! - `spool` and `spool_file` store the written bytes, and `saved` preserves a draft across a restart.
 //! - `spool_usage` divides the spool's disk space among users and volumes.
 //!
@@ -48,6 +48,7 @@ mod write_back;
 pub use base::{FileVersion, open_if_there};
 pub(crate) use base::{has_own_settings, lasting_metadata};
 pub use saved::SavedDraft;
+pub(crate) use spool::SpoolHold;
 pub use spool::SpoolSpace;
 pub use state::FILE_BYTES_MAX;
 pub use tracked::TrackedFile;
@@ -110,8 +111,6 @@ pub struct Draft {
     /// Whether a writer may reuse unchanged ranges of the previous version instead of uploading them again. If such a
     /// writer fails, this stays false until the draft moves to a new version.
     may_reuse: bool,
-    /// The id of the last write by [`Draft::try_to_publish`], if the write returned an error but may have succeeded.
-    unanswered: Option<FileKey>,
     /// See [`Draft::take_rebased`].
     is_rebased: bool,
 }
@@ -273,7 +272,6 @@ impl Draft {
             owner,
             may_hold_back: false,
             may_reuse: true,
-            unanswered: None,
             is_rebased: false,
         }
     }
@@ -291,7 +289,6 @@ impl Draft {
     fn reset(&mut self, base: Option<Base>) {
         self.state.reset(base.as_ref().map(|base| base.version.length));
         self.file.base = base;
-        self.unanswered = None;
         self.may_reuse = true;
         self.spool.clear();
     }

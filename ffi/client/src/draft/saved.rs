@@ -64,6 +64,24 @@ impl SavedDraft {
         self.header.state.length()
     }
 
+    /// Reads a range of a new file.
+    pub(crate) fn read(&self, range: core::ops::Range<u64>) -> Result<Vec<u8>, Error> {
+        self.spool.read(range)
+    }
+
+    pub(super) fn checksum(&self) -> Result<u32, Error> {
+        self.spool.checksum(self.length())
+    }
+
+    /// Copies a new file into a plain file in the spool, and returns its path.
+    pub(crate) fn export(&self, name: &str) -> Result<std::path::PathBuf, Error> {
+        self.spool.export(self.length(), name)
+    }
+
+    pub(crate) fn into_attributes(self) -> Attributes {
+        self.header.attributes
+    }
+
     /// Whether the draft was keeping other writers off its path when it was saved.
     pub fn held_path(&self) -> bool {
         self.header.holds_path

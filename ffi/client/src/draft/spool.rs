@@ -131,6 +131,29 @@ impl SpoolSpace {
         self.saved.iter().for_each(|folder| folder.remove(number));
     }
 
+    /// The folder in which drafts are saved.
+    pub fn saved_folder(&self) -> Option<&Path> {
+        self.saved.as_ref().map(|folder| folder.path())
+    }
+
+    /// Counts the bytes of a saved draft that is not loaded.
+    pub(crate) fn hold(&self, bytes: u64) -> SpoolHold {
+        self.shared.bytes.lock().add(&self.holder, bytes);
+        SpoolHold { space: self.clone(), bytes }
+    }
+
+    /// Whether a saved draft is certainly gone, or has another content than the one with this checksum.
+    pub(crate) fn is_damaged(&self, number: u64, crc: u32) -> bool {
+        use io::ErrorKind::{InvalidData, NotFound, UnexpectedEof};
+        match self.saved.as_ref().map(|folder| SpoolFile::load(folder, number)) {
+            Some(Err(error)) => matches!(error.kind(), NotFound | InvalidData | UnexpectedEof),
+            loaded => {
+                drop(loaded);
+                super::SavedDraft::load(self, number).is_some_and(|saved| saved.checksum().ok() != Some(crc))
+            }
+        }
+    }
+
     fn has_room(&self, bytes: u64, need: Need) -> bool {
         self.shared.bytes.lock().has_room(&self.holder, bytes, self.shared.bytes_max_for(need))
     }
@@ -152,6 +175,18 @@ impl SpoolSpace {
         let usage = files.describe(&self.holder, limit);
         let text = format!("it may have {limit} files open ({usage}): close files, or raise `ulimit -n` for the mount");
         Err(io::Error::new(io::ErrorKind::QuotaExceeded, text))
+    }
+}
+
+/// Room in a [`SpoolSpace`], until this is dropped.
+pub(crate) struct SpoolHold {
+    space: SpoolSpace,
+    bytes: u64,
+}
+
+impl Drop for SpoolHold {
+    fn drop(&mut self) {
+        self.space.release_bytes(self.bytes);
     }
 }
 
@@ -259,6 +294,40 @@ impl Spool {
             }
         }
         Ok(())
+    }
+
+    /// Reads a range of a new file, whose gaps are zeros.
+    pub(super) fn read(&self, range: Range<u64>) -> Result<Vec<u8>, Error> {
+        let mut bytes = vec![0; (range.end - range.start) as usize];
+        self.overlay(range.start, &mut bytes).map(|()| bytes)
+    }
+
+    /// Calls `take` with the content of a new file of `length` bytes, piece by piece.
+    fn read_all(&self, length: u64, mut take: impl FnMut(&[u8]) -> io::Result<()>) -> Result<(), Error> {
+        (0..length).step_by(IN_MEMORY_BYTES_MAX as usize).try_for_each(|start| {
+            take(&self.read(start..length.min(start + IN_MEMORY_BYTES_MAX))?).map_err(|error| self.failed(&error))
+        })
+    }
+
+    pub(super) fn checksum(&self, length: u64) -> Result<u32, Error> {
+        let mut crc = crc32fast::Hasher::new();
+        let update = |bytes: &[u8]| {
+            crc.update(bytes);
+            Ok(())
+        };
+        self.read_all(length, update).map(|()| crc.finalize())
+    }
+
+    /// Copies a new file into a plain, private file in the spool's folder, which nothing removes.
+    pub(super) fn export(&self, length: u64, name: &str) -> Result<PathBuf, Error> {
+        let failed = |error| self.failed(&error);
+        let name = format!("-{}", &name[..name.floor_char_boundary(200)]);
+        let copy =
+            tempfile::Builder::new().prefix("citius-refused-").suffix(&name).tempfile_in(&self.space.shared.folder);
+        let mut copy = copy.map_err(failed)?;
+        self.read_all(length, |bytes| io::Write::write_all(&mut copy, bytes))?;
+        copy.as_file().sync_all().map_err(failed)?;
+        copy.keep().map(|(_, path)| path).map_err(|error| failed(error.error))
     }
 
     /// Drops the bytes from `length` on.

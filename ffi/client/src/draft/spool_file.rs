@@ -10,7 +10,7 @@
 //!
 //! A save writes the first 4 KiB page last. That write is atomic even if the process is killed. The page holds the
 //! number of valid log entries and the newest entry, so sequential writes do not grow the log. Nothing is synced,
-//! because a mount does not survive a reboot.
+//! because no open file survives a reboot.
 //!
 //! Cost: saving takes one create and one unlink per draft, and one write of the first page per change.
 
@@ -23,7 +23,7 @@ use std::fs::File;
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::fs::FileExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 const PAGE_BYTES: usize = 4096;
@@ -37,6 +37,7 @@ const TRUNCATION: u64 = u64::MAX;
 
 /// The local directory with the saved drafts of one mount. Each draft is a file whose name is a number.
 pub(super) struct DraftFolder {
+    path: PathBuf,
     dir: OwnedFd,
     number_next: AtomicU64,
 }
@@ -52,9 +53,13 @@ impl DraftFolder {
         if rustix::fs::fstat(&dir)?.st_uid != geteuid().as_raw() {
             return Err(io::Error::other("it belongs to another user"));
         }
-        let folder = Self { dir, number_next: 0.into() };
+        let folder = Self { path: path.to_owned(), dir, number_next: 0.into() };
         folder.number_next.store(folder.numbers()?.into_iter().max().map_or(0, |last| last + 1), Relaxed);
         Ok(folder)
+    }
+
+    pub(super) fn path(&self) -> &Path {
+        &self.path
     }
 
     pub(super) fn numbers(&self) -> io::Result<Vec<u64>> {

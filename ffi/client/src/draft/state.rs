@@ -259,19 +259,6 @@ impl State {
         self.validate();
     }
 
-    /// Marks the draft as idle at the end of an operation, and clears any recorded failure so that the draft stays
-    /// usable.
-    pub(super) fn survive(&mut self) {
-        self.step = Step::Idle;
-    }
-
-    /// Turns a draft without a base into an exclusive create.
-    pub(super) fn make_exclusive(&mut self) {
-        assert!(!self.has_base(), "it would no longer replace its base");
-        self.phase = Phase::Replacing;
-        self.origin = Origin::Exclusive;
-    }
-
     pub(super) fn fail(&mut self, error: Error) {
         self.step = Step::Failed(error);
     }

@@ -7,8 +7,8 @@ use crate::config::Config;
 use crate::error::Error;
 use citius_rpc::boxed;
 use citius_wire::{
-    Attributes, CLOSE_NOTICE, ClientId, DeferrableChange, EXTENDED_BYTES_MAX, ExtendedChange, FileKey, FileLocks,
-    LOCKS_MAX, LeaseStanding, LockChange, LockedFile, NamespacePath, Operation, Outcome, Serial, StableId, Status,
+    Attributes, CLOSE_NOTICE, ClientId, EXTENDED_BYTES_MAX, ExtendedChange, FileKey, FileLocks, LOCKS_MAX,
+    LeaseStanding, LockChange, LockedFile, NameChange, NamespacePath, Operation, Outcome, Serial, StableId, Status,
     WriteLeaseId, WriteLeaseRequest, WriteLeaseStep, WriteType,
 };
 
@@ -183,8 +183,7 @@ impl AsyncClient {
     ) -> Result<(), Error> {
         let change = change.into_operation();
         let sender = if client == self.id() { self.clone() } else { self.stand_in_for(client).await? };
-        let deferrable = DeferrableChange::of(&change).filter(|_| write_type == WriteType::AsyncThrough);
-        let change = deferrable.map_or(change, |deferrable| Operation::Deferrable(Box::new(deferrable)));
+        let change = NameChange::of(&change).map_or(change, |change| change.with(write_type));
         match sender.0.execute_retrying(serial, change, self.0.deadline(), Status::is_retryable).await? {
             Outcome::Done => Ok(()),
             _ => Err(self.unexpected_outcome()),
@@ -201,17 +200,6 @@ impl AsyncClient {
             Outcome::WriteLease(standing) => Ok(standing),
             _ => Err(self.unexpected_outcome()),
         }
-    }
-
-    /// Sends a delete that a write-back mount has already acknowledged locally under its write lease. `seen` is the
-    /// file version that the mount deleted, or `None` for a directory.
-    ///
-    /// # Errors
-    /// `VersionChanged` if the lease has ended, and the path now has another file or version. Otherwise as
-    /// [`AsyncClient::delete`].
-    pub async fn send_queued_delete(&self, path: &str, seen: Option<FileKey>) -> Result<(), Error> {
-        let delete = Operation::Deferrable(Box::new(DeferrableChange::QueuedDelete(path.to_owned(), seen)));
-        self.execute_expecting_done(delete, &parse_path(path)?).await
     }
 
     #[boxed]

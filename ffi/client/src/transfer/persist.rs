@@ -91,6 +91,31 @@ impl AsyncClient {
         self.wait_for_backlog(self.backlog(query(u64::MAX)).await?, query, on_progress).await
     }
 
+    /// Lists the changes at and below a path that have not reached their under-store: first those that fail, then the
+    /// oldest, and at most [`PENDING_LISTED_MAX`](citius_wire::PENDING_LISTED_MAX).
+    ///
+    /// # Errors
+    /// `PermissionDenied` for others than superusers.
+    pub async fn pending_changes(&self, path: &str) -> Result<Vec<citius_wire::PendingInfo>, Error> {
+        match self
+            .0
+            .execute(Operation::ListBacklog { path: parse_path(path)?.into_string() }, self.0.deadline())
+            .await?
+        {
+            Outcome::Pending(changes) => Ok(changes),
+            _ => Err(self.0.protocol_error("its reply does not hold pending changes")),
+        }
+    }
+
+    /// Gives up the pending changes at and below a path. Unpersisted files there are deleted, and the path shows what
+    /// its under-store has.
+    ///
+    /// # Errors
+    /// `PermissionDenied` for others than superusers; `FileBusy` while a file there is being written.
+    pub async fn discard_pending(&self, path: &str) -> Result<(), Error> {
+        self.0.execute(Operation::Discard { path: parse_path(path)?.into_string() }, self.0.deadline()).await.map(drop)
+    }
+
     /// Whether the upload of a file should be delayed until the file is renamed. This applies to temporary names in a
     /// bucket: such a file is likely to be renamed, and a bucket can rename only by copying.
     ///

@@ -68,7 +68,7 @@ impl Vfs {
             let chmod = MetadataChange { mode: Some(mode), ..MetadataChange::default() };
             return self.set_metadata(id, None, None, chmod).await.map(drop);
         }
-        self.wait_for_queue().await?;
+        self.wait_for_queue(id).await?;
         let mut file = self.edit(id).await?;
         file.publish().await?;
         let change = match kind {

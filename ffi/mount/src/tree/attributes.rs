@@ -4,7 +4,7 @@ use super::acls::AclKind;
 use super::metadata::now_ns;
 use super::nodes::{Node, Nodes, Stamp};
 use super::path_locks::Access;
-use super::queue::Stage;
+use super::saved::Stage;
 use super::versions::Occasion;
 use super::{Entry, Handle, Metadata, MetadataChange, NodeId, StatPurpose, Vfs};
 use crate::error::Result;
@@ -29,7 +29,7 @@ impl Vfs {
     }
 
     pub(super) async fn look_up_locked(&self, parent: NodeId, name: &str, path: &str) -> Result<Entry> {
-        if self.queue().is_free(path, self.lease_time()) {
+        if self.lease().is_free(path, self.lease_time()) {
             return self.enter(parent, name, None, Stamp::MAX);
         }
         let is_ahead = self.is_ahead_of_master(path);
@@ -167,6 +167,13 @@ impl Vfs {
             must_publish = change.uid.or(change.gid).is_some() || locks_out && file.record()?.version.is_some();
         }
         let attributes = change.to_attributes(&self.config)?;
+        let set_in_queue = |path: &String| self.write_back.queue.set_attributes(id.0, path, &attributes);
+        let is_set_in_queue =
+            file.was_queued && !must_publish && !is_foreign && path.as_ref().is_some_and(set_in_queue);
+        if file.was_queued && !is_set_in_queue {
+            drop(file);
+            file = self.edit(id).await?;
+        }
         if let Some(length) = change.length {
             file.truncate(handle, length).await?;
             change.modified_ns.get_or_insert_with(now_ns);
@@ -180,11 +187,11 @@ impl Vfs {
             None => self.last_path(id),
         };
         let is_queued = match &path {
-            Some(path) => self.queue_attributes(id, path, &attributes).await?,
+            Some(path) => is_set_in_queue || self.queue_attributes(id, path, &attributes).await?,
             None => false,
         };
         if !is_queued && !attributes.is_empty() && file.stage()? == Stage::Direct {
-            self.wait_for_queue().await?;
+            self.wait_for_queue(id).await?;
         }
         match (file.draft_if_any().filter(|_| !is_foreign), path.filter(|_| !is_queued)) {
             (Some(draft), _) => draft.set_attributes(attributes).await?,
@@ -237,6 +244,9 @@ impl Vfs {
         if own == "location" {
             return Ok(format!("{} {path}", self.client().cluster().await?.cluster).into_bytes());
         }
+        if own == "drafts" && id == NodeId::ROOT {
+            return Ok(self.config.spool.saved_folder().ok_or(Errno::NODATA)?.as_os_str().as_encoded_bytes().to_vec());
+        }
         let record = self.nodes.lock().get(id)?.record.clone();
         let number = match own {
             "pinned" => {
@@ -271,11 +281,13 @@ impl Vfs {
             return Err(Errno::OPNOTSUPP.into());
         }
         let ([path], _guard) = self.lock_names([(id, None)], Access::Use).await?;
-        self.wait_for_queue().await?;
+        self.wait_for_queue(id).await?;
         let mut file = self.edit(id).await?;
         if file.is_new() {
             file.publish().await?;
         }
+        // In a folder, this gives the file a new version.
+        self.nodes.lock().change(id, |_| ())?;
         match (name.strip_prefix(OWN_PREFIX), value) {
             (Some("pinned"), Some(b"1")) => return Ok(self.client().pin(&path).await?),
             (Some("pinned"), Some(b"0") | None) => return Ok(self.client().unpin(&path).await?),

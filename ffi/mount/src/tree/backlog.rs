@@ -4,7 +4,13 @@
 use super::Vfs;
 use crate::error::{Error, Result};
 use citius_client::{AsyncClient, Status, Uploads, WriteType};
-use citius_wire::{BacklogInfo, is_at_or_below, is_in_staging_directory, is_temporary_path};
+use citius_wire::{
+    BacklogInfo, has_temporary_name, is_at_or_below, is_in_staging_directory, is_temporary_directory, is_temporary_path,
+};
+use std::collections::VecDeque;
+
+/// How many of the temporary directories that it has made a mount remembers.
+const TEMPORARY_DIRECTORIES_MAX: usize = 64;
 
 /// A subtree that contains every change by this process that may not have reached its under-store yet.
 #[derive(Clone, Default)]
@@ -12,6 +18,8 @@ pub(super) struct LeftInBacklog {
     /// The common ancestor of all changed paths. The empty string stands for the root.
     top: Option<String>,
     uploads: Uploads,
+    /// The newest directories with a temporary name that this process has made.
+    temporary_directories: VecDeque<String>,
 }
 
 impl LeftInBacklog {
@@ -34,7 +42,11 @@ impl Vfs {
     /// As [`AsyncClient::persist`], but a conflict is only logged.
     pub async fn wait_for_backlog(&self, mut on_progress: impl FnMut(&BacklogInfo)) -> Result<()> {
         let left = match self.is_taken_over() && (self.is_async() || self.holds_back()) {
-            true => LeftInBacklog { top: Some(self.config.root.to_string()), uploads: Uploads::All },
+            true => LeftInBacklog {
+                top: Some(self.config.root.to_string()),
+                uploads: Uploads::All,
+                ..LeftInBacklog::default()
+            },
             false => self.left_in_backlog.lock().clone(),
         };
         let Some(top) = left.top else { return Ok(()) };
@@ -48,25 +60,19 @@ impl Vfs {
     /// Records that a path changes, and must be called for every such path. The write-back queue then no longer treats
     /// the name as free. If the change is uploaded in the background, `wait_for_backlog` also waits for it.
     pub(super) fn note_change(&self, path: &str) {
-        self.queue().note_name(path);
+        self.lease().note_name(path);
         if self.is_async() || self.holds_back() && is_temporary_path(path) {
             self.left_in_backlog.lock().add(path);
         }
     }
 
-    /// Waits until files that were just renamed from a temporary name are in the under-store. In `cache-through` mode,
-    /// the upload of such files is delayed until this rename.
+    /// Waits until the files of a directory that has just lost its temporary name are in the under-store. The rename of
+    /// one file needs no such wait, because the master stores the file first.
     pub(super) async fn upload_renamed(&self, [old, new]: [&str; 2]) -> Result<()> {
-        // The renamed entry may be a file or a directory, so test the path in both forms.
-        let is_temporary = |path: &str| is_temporary_path(path) || is_temporary_path(&format!("{path}/"));
-        if !self.holds_back() || !is_temporary(old) || self.client().can_hold_back(new).await? {
+        if !self.may_hold_back(old) || self.is_temporary(&format!("{new}/")) {
             return Ok(());
         }
-        let fail_if_refused = |left: &BacklogInfo| match &left.failure {
-            Some(refusal) if refusal.status == Status::PermissionDenied => Err(refusal.clone().into()),
-            _ => Ok(()),
-        };
-        wait_for_uploads(self.client(), new, Uploads::All, fail_if_refused).await.map_err(|error| {
+        self.upload(new).await.map_err(|error| {
             // Report every failure as `Status::UnderStore`. Some other errors would make the kernel retry the rename.
             // The rename has already happened, so the retry would not find its source.
             let text = format!("it has its new name, but is not in its bucket: {}", error.message());
@@ -74,7 +80,44 @@ impl Vfs {
         })
     }
 
-    pub(super) fn holds_back(&self) -> bool {
+    /// Stores the files that are held back at and below these paths, before they are swapped.
+    pub(super) async fn upload_temporary(&self, paths: [&str; 2]) -> Result<()> {
+        for path in paths.into_iter().filter(|path| self.may_hold_back(path)) {
+            self.upload(path).await?;
+        }
+        Ok(())
+    }
+
+    async fn upload(&self, path: &str) -> core::result::Result<(), citius_client::Error> {
+        let fail_if_refused = |left: &BacklogInfo| match &left.failure {
+            Some(refusal) if refusal.status == Status::PermissionDenied => Err(refusal.clone().into()),
+            _ => Ok(()),
+        };
+        self.client().wait_for_uploads(path, Uploads::All, fail_if_refused).await
+    }
+
+    /// Whether files at or below a path may be held back.
+    fn may_hold_back(&self, path: &str) -> bool {
+        self.holds_back() && (is_temporary_path(path) || is_temporary_path(&format!("{path}/")))
+    }
+
+    pub(super) fn note_new_directory(&self, path: &str) {
+        if self.holds_back() && is_temporary_directory(path) {
+            let made = &mut self.left_in_backlog.lock().temporary_directories;
+            made.push_front(path.to_owned());
+            made.truncate(TEMPORARY_DIRECTORIES_MAX);
+        }
+    }
+
+    /// Whether a file at this path is uploaded only when it is renamed. A directory such as `team-tmp` counts as temporary
+    /// only if this mount has made it, because people keep files there too.
+    pub(super) fn is_temporary(&self, path: &str) -> bool {
+        let is_in_own =
+            || self.left_in_backlog.lock().temporary_directories.iter().any(|top| is_at_or_below(path, top));
+        self.holds_back() && (has_temporary_name(path) || is_in_staging_directory(path) || is_in_own())
+    }
+
+    fn holds_back(&self) -> bool {
         self.config.holds_back_temporary && self.config.write_type == WriteType::CacheThrough
     }
 

@@ -189,6 +189,7 @@ impl Vfs {
         let permissions = |metadata: Metadata| (metadata.mode, metadata.uid, metadata.gid, metadata.has_acl);
         let is_overtaken = node.changed_at > asked_at && permissions(metadata) != permissions(node.record.metadata);
         node.observe(info, metadata);
+        node.observed_at = Some(asked_at).filter(|_| info.own.link.is_none());
         if self.config.acts_for_callers && !is_overtaken {
             let uid = self.caller.uid;
             let now = self.now();

@@ -13,8 +13,8 @@ use super::editor::Editor;
 use super::logs::Log;
 use super::nodes::{Node, Nodes};
 use super::path_locks::Access;
-use super::queue::Stage;
 use super::saved::Record;
+use super::saved::Stage;
 use super::{Call, Handle, NodeId, Vfs};
 use crate::error::{Error, Result};
 use citius_client::AsyncClient;
@@ -96,7 +96,7 @@ impl Vfs {
     /// a read-only handle.
     pub async fn sync(&self, id: NodeId, handle: Handle) -> Result<()> {
         let (_, _guard) = self.lock_paths([(id, None)], Access::Use).await;
-        self.wait_for_queue().await?;
+        self.wait_for_queue(id).await?;
         let mut file = self.edit(id).await?;
         file.check(handle)?;
         if file.record()?.has_failed {
@@ -143,6 +143,8 @@ impl Vfs {
                 node.log = Log::default();
             }
             let record = &mut node.record;
+            // The queue may have given up its own handle meanwhile.
+            let handles = record.handles.saturating_sub(1);
             record.handles = handles;
             record.writers = writers;
             record.has_editors &= writers > 0;
@@ -265,7 +267,7 @@ impl Editor<'_> {
         let id = self.id;
         let is_dirty = self.draft_if_any().is_some_and(|draft| draft.is_dirty());
         if is_dirty {
-            if let Err(error) = vfs.wait_for_queue().await {
+            if let Err(error) = vfs.wait_for_queue(id).await {
                 // Give up the unpublished changes for good: the caller may release its file locks next, and the changes
                 // must not be published without those locks.
                 return Err(if let Publication::Requested = publication { self.fail_draft(error) } else { error });

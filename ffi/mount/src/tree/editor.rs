@@ -3,9 +3,9 @@
 use super::locks::LockState;
 use super::nodes::{Node, Nodes};
 use super::open_file::OpenFile;
-use super::queue::Stage;
 use super::reads::Preread;
 use super::saved::Record;
+use super::saved::Stage;
 use super::{Handle, NodeId, Vfs};
 use crate::error::{Error, Result};
 use citius_client::{Draft, TrackedFile};
@@ -28,6 +28,8 @@ pub(super) struct Editor<'a> {
     pub(super) vfs: &'a Vfs,
     pub(super) id: NodeId,
     pub(super) content: Arc<Content>,
+    /// Whether the file was in the write-back queue when it was locked. It can leave the queue at any moment.
+    pub(super) was_queued: bool,
     pub(super) open: OwnedRwLockWriteGuard<Option<OpenFile>>,
 }
 
@@ -37,27 +39,34 @@ impl Vfs {
     pub(super) async fn edit(&self, id: NodeId) -> Result<Editor<'_>> {
         loop {
             let file = self.edit_even_if_queued(id).await?;
-            if file.stage()? != Stage::Queued {
+            if !file.was_queued {
                 return Ok(file);
             }
             drop(file);
-            self.wait_for_queue().await?;
+            self.wait_for_stores(&[self.last_path(id).unwrap_or_default()]).await?;
         }
     }
 
-    /// As `edit`, but leaves a queued file in the queue. The caller must not then wait for the queue, which would
-    /// deadlock.
+    /// As `edit`, but leaves a queued file in the queue. Such a file cannot be changed, and may not be open.
     pub(super) async fn edit_even_if_queued(&self, id: NodeId) -> Result<Editor<'_>> {
         let content = Arc::clone(&self.nodes.lock().get(id)?.content);
-        let mut file = Editor { vfs: self, id, open: Arc::clone(&content.file).write_owned().await, content };
-        if file.open.is_none() {
-            file.resume().await?;
+        let open = Arc::clone(&content.file).write_owned().await;
+        let was_queued = self.nodes.lock().get(id)?.record.stage == Stage::Queued;
+        let mut file = Editor { vfs: self, id, open, content, was_queued };
+        if !was_queued {
+            file.reopen().await?;
         }
         Ok(file)
     }
 }
 
 impl Editor<'_> {
+    /// Opens the file again after a server restart, or after it has left the write-back queue.
+    async fn reopen(&mut self) -> Result<()> {
+        self.open.take_if(|open| matches!(open, OpenFile::Queued(_)));
+        if self.open.is_none() { self.resume().await } else { Ok(()) }
+    }
+
     pub(super) fn opened(&mut self) -> Result<&mut OpenFile> {
         self.open.as_mut().ok_or_else(|| Error::lost("the content of this open file is lost: open it again"))
     }
@@ -123,7 +132,7 @@ impl Editor<'_> {
     /// the node.
     pub(super) fn update_node(&mut self) {
         let saved_as = self.save();
-        let Some(open) = &mut *self.open else { return };
+        let Some(open) = self.open.as_mut().filter(|open| !matches!(open, OpenFile::Queued(_))) else { return };
         let mut nodes = self.vfs.nodes.lock();
         detach_if_moved(open.tracked_mut(), &mut nodes, self.id);
         let before = nodes.get(self.id).map(|node| node.record.without_places()).unwrap_or_default();
@@ -152,10 +161,25 @@ impl Drop for Editor<'_> {
             drop(nodes);
             *self.content.preread.lock() = None;
             *self.open = None;
+        } else if record.stage == Stage::Queued && record.handles == 1 {
+            *self.open = None;
         } else if record.writers == 0 && !record.is_private && record.saved_as.is_none() {
             drop(nodes);
             self.drop_draft();
         }
+    }
+}
+
+impl Node {
+    /// Records that the cluster has all changes of the file.
+    pub(super) fn note_clean(&mut self) {
+        self.authors.clear();
+        self.moved_appends.note_published();
+        self.opener = None;
+        self.log.note_clean();
+        self.record.written_by = self.written_by;
+        // Once the file is published, take its times from the cluster again, so that they match what other hosts see.
+        self.source_of_times.take_if(|_| self.record.is_private);
     }
 }
 
@@ -194,13 +218,7 @@ fn describe(open: &mut OpenFile, saved_as: Option<u64>, node: &mut Node) -> bool
         if node.record.stage == Stage::Unannounced {
             node.record.set_stage(Stage::Direct);
         }
-        node.authors.clear();
-        node.moved_appends.note_published();
-        node.opener = None;
-        node.log.note_clean();
-        node.record.written_by = node.written_by;
-        // Once the file is published, take its times from the cluster again, so that they match what other hosts see.
-        node.source_of_times.take_if(|_| node.record.is_private);
+        node.note_clean();
     }
     node.record.is_private = open.is_private() && node.record.handles > 0;
     node.record.metadata.length = open.length();

@@ -5,7 +5,7 @@ use super::editor::Editor;
 use super::metadata::now_ns;
 use super::open_file::OpenFile;
 use super::path_locks::Access;
-use super::queue::Stage;
+use super::saved::Stage;
 use super::saved::Usage;
 use super::versions::{Occasion, Standing};
 use super::{Attempt, Call, Entry, Handle, Metadata, NewNode, NodeId, OpenFlags, Opened, Vfs};
@@ -39,7 +39,11 @@ impl Vfs {
     /// Opens the newest version of a file. `ESTALE` asks the caller to look its path up again, and to retry.
     pub async fn open(&self, id: NodeId, flags: OpenFlags, call: Call) -> Result<Opened> {
         let (_, _guard) = self.lock_paths([(id, None)], Access::Use).await;
-        let mut file = if flags.may_change() { self.edit(id).await? } else { self.edit_even_if_queued(id).await? };
+        let mut file = self.edit_even_if_queued(id).await?;
+        if file.was_queued && (flags.may_change() || !file.open_queued()) {
+            drop(file);
+            file = self.edit(id).await?;
+        }
         // Refuse to truncate a running program. The kernel checks this too, but only after this call has emptied the
         // file.
         if flags.truncates && !flags.can_write && !self.nodes.lock().get(id)?.executions.is_empty() {
@@ -155,14 +159,14 @@ impl Vfs {
     /// fails with `EOPNOTSUPP` if the caller should read and write instead.
     pub async fn copy(&self, from: NodeId, to: NodeId, handle: Handle, bytes_max: u64) -> Result<u64> {
         let ([_, path], _guard) = self.lock_paths([(from, None), (to, None)], Access::Use).await;
-        let source = self.edit_even_if_queued(from).await?.opened()?.published().await?.cloned();
+        let source = self.edit(from).await?.opened()?.published().await?.cloned();
         let mut file = self.edit(to).await?;
         file.check(handle)?;
         let draft = file.draft()?;
         let is_new = path.is_some() && draft.file().version().is_none() && draft.length() == 0;
         let source = source.filter(|source| is_new && (STORE_COPY_BYTES_MIN..=bytes_max).contains(&source.len()));
         let source = source.ok_or(Errno::OPNOTSUPP)?;
-        self.wait_for_queue().await?;
+        self.wait_for_queue(to).await?;
         draft.publish_copy(&source, &|write| self.note_publication(to, write, source.len())).await?;
         Ok(draft.length())
     }

@@ -9,7 +9,7 @@
 //! - `callers` runs calls with each user's permissions. `acls` handles ACLs and the permissions of new entries.
 //! - `handle` encodes file handles. `open_file` holds the state that they share, and `editor` locks it.
 //! - `files` opens, creates and writes files. `closes` and `logs` decide when a draft is published.
-//! - `write_back` acknowledges changes locally, `queue` orders them, and `sending` sends them to the cluster.
+//! - `write_back` acknowledges changes locally, under the `write_lease` that `lease_keeping` renews.
 //! - `backlog` waits for changes that reach the under-store in the background.
 //! - `versions` decides what an open file does when another host has changed it.
 //! - `moved_appends` protects readers when another host's appends shift the local ones.
@@ -34,6 +34,7 @@ mod dormant;
 mod editor;
 mod files;
 mod handle;
+mod lease_keeping;
 mod leases;
 mod links;
 mod locks;
@@ -45,16 +46,15 @@ mod nodes;
 mod open_file;
 mod passthrough;
 mod path_locks;
-mod queue;
 mod reads;
 mod saved;
-mod sending;
 mod slots;
 mod space;
 mod table;
 mod takeover;
 mod versions;
 mod write_back;
+mod write_lease;
 
 pub use closes::{Close, CloseQuestion};
 pub use directories::{DirEntry, ListingCache};
@@ -69,19 +69,21 @@ pub use versions::StatPurpose;
 
 use crate::error::Result;
 use callers::{Caller, Callers, ROOT_UID};
-use citius_client::{AsyncClient, CreateOptions, Draft, NamespacePath, SpoolSpace, TrackedFile, WriteType};
+use citius_client::{
+    AsyncClient, CommitQueue, CreateOptions, Draft, NamespacePath, SpoolSpace, TrackedFile, WriteType,
+};
 use citius_wire::ClientId;
 use core::time::Duration;
 use nodes::{Node, Nodes};
 use parking_lot::Mutex;
 use path_locks::{Access, PathGuard, PathLocks};
-use queue::Queue;
 use rustix::io::Errno;
 use saved::{SavedNodes, UserClient};
 use std::fs::File;
 use std::io;
 use std::sync::Arc;
 use std::time::Instant;
+use write_lease::WriteLease;
 
 const NAME_BYTES_MAX: usize = 255;
 
@@ -213,15 +215,17 @@ impl Vfs {
         let backed: Vec<_> =
             left.nodes.records.iter().filter_map(|(_, record)| record.backing.map(|_| record.id)).collect();
         let own = left.header.map(|header| UserClient { uid: ROOT_UID, client: header.client });
-        let queue = if config.writes_back && own.is_some() { Queue::inherited(left.queued) } else { Queue::default() };
+        let lease = if config.writes_back && own.is_some() { WriteLease::inherited() } else { WriteLease::default() };
+        let queue = CommitQueue::open(client.clone(), config.spool.clone())?;
+        let queued = queue.files().iter().map(|file| file.draft).collect();
         let shared = Shared {
             holder: left.header.map_or(client.id(), |header| header.holder),
             predecessors: own.into_iter().chain(left.users).collect(),
-            nodes: Mutex::new(Nodes::new(saved, left.nodes, &config.spool)),
+            nodes: Mutex::new(Nodes::new(saved, left.nodes, &config.spool, queued)),
             paths: PathLocks::default(),
             listings: directories::Listings::new(),
             leases: leases::Leases::default(),
-            write_back: write_back::WriteBack::new(queue),
+            write_back: write_back::WriteBack::new(queue, lease),
             left_in_backlog: Mutex::default(),
             scratch_usages: Mutex::default(),
             callers: Mutex::default(),
@@ -250,6 +254,7 @@ impl Vfs {
         // Only now overwrite the previous process's client id in the saved state. If this process dies earlier, the
         // next one still finds that id, and can abort that client's writes.
         self.nodes.lock().saved().save_header(self.holder, self.root.client.id());
+        drop(self.write_back.queue.take_over());
         aborted.into_iter().collect()
     }
 
@@ -263,8 +268,8 @@ impl Vfs {
         &self.config.spool
     }
 
-    /// Whether the exit of this process would lose data, because an open file's changes have no saved local copy, or
-    /// the write-back queue is not empty.
+    /// Whether this process should not exit yet, because an open file's changes have no saved local copy, or the
+    /// write-back queue is not empty.
     pub fn has_unsaved_drafts(&self) -> bool {
         self.has_queued_changes() || self.nodes.lock().open().any(|node| node.record.is_unsaved())
     }
@@ -291,7 +296,7 @@ impl Vfs {
     /// per-user limit of `uid`, unless that user is root.
     fn new_draft(&self, file: TrackedFile, uid: u32) -> Draft {
         let mut draft = Draft::of_mount(file, self.config.write_type, self.config.spool.for_user(uid), self.holder);
-        if self.holds_back() {
+        if draft.file().path().is_some_and(|path| self.is_temporary(path)) {
             draft.hold_back_temporary();
         }
         draft

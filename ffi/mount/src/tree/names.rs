@@ -8,7 +8,7 @@ use super::path_locks::Access;
 use super::takeover::NameChange;
 use super::{Call, Entry, NewNode, NodeId, Vfs};
 use crate::error::Result;
-use citius_client::{AsyncFile, Attributes, CopyTarget, EntryKind, PathChange, Persistence, Status};
+use citius_client::{AsyncFile, Attributes, CopyTarget, EntryKind, PathChange, Persistence, Status, WriteType};
 use citius_rpc::Deadline;
 use citius_wire::is_at_or_below;
 use core::time::Duration;
@@ -54,6 +54,7 @@ impl Vfs {
             Err(made) if made.status() == Status::AlreadyExists && change.was_queued() => {}
             made => made.map_err(exists_if_busy)?,
         }
+        self.note_new_directory(&path);
         self.finish_new((new.parent, new.name), &path).await
     }
 
@@ -198,7 +199,7 @@ impl Vfs {
             return self.finish_removal((parent, name), None).await;
         }
         self.note_change(&path);
-        self.wait_for_queue().await?;
+        self.wait_for_stores(&[&path]).await?;
         let victim = self.prepare_removal((parent, name), &path, &change).await?;
         let is_new = victim.as_ref().is_some_and(Editor::is_new);
         match change.execute(0, PathChange::Delete { path: &path, recursive: false }, &path).await {
@@ -213,13 +214,15 @@ impl Vfs {
     pub async fn rename(&self, from: Name<'_>, to: Name<'_>, overwrite: bool, call: Call) -> Result<()> {
         let ([old, new], guard) = self.lock_names([(from.0, Some(from.1)), (to.0, Some(to.1))], Access::Change).await?;
         let may_stay_queued = from.0 == to.0 && !call.is_resent && self.has_no_other_nodes([from, to]);
-        if may_stay_queued && let Some(file) = self.rename_queued(from, &new).await? {
-            return self.move_node(file.id, [from, to], call);
+        if may_stay_queued && let Some(id) = self.rename_queued(from, [&old, &new]) {
+            return self.move_node(id, [from, to], call);
         }
         self.begin_change(&[&old, &new]).await?;
         self.rename_locked([from, to], [&old, &new], overwrite, call).await?;
         drop(guard);
-        self.upload_renamed([&old, &new]).await
+        let is_directory =
+            self.nodes.lock().child(to.0, to.1).is_some_and(|node| node.record.metadata.kind() == FileType::Directory);
+        if is_directory { self.upload_renamed([&old, &new]).await } else { Ok(()) }
     }
 
     async fn rename_locked(
@@ -261,13 +264,10 @@ impl Vfs {
 
     /// Swaps two files or directories. Their open files are published first, and stay open.
     pub async fn exchange(&self, names: [Name<'_>; 2], call: Call) -> Result<()> {
-        let ([one, other], guard) =
+        let ([one, other], _guard) =
             self.lock_names(names.map(|(parent, name)| (parent, Some(name))), Access::Change).await?;
         self.begin_change(&[&one, &other]).await?;
-        self.exchange_locked(names, [&one, &other], call).await?;
-        drop(guard);
-        self.upload_renamed([&one, &other]).await?;
-        self.upload_renamed([&other, &one]).await
+        self.exchange_locked(names, [&one, &other], call).await
     }
 
     async fn exchange_locked(&self, names: [Name<'_>; 2], [one, other]: [&str; 2], call: Call) -> Result<()> {
@@ -283,6 +283,9 @@ impl Vfs {
         let change = self.name_change(names[0].0, call);
         let mut moved = self.prepare_move([one, other], &change).await?;
         moved.extend(self.prepare_move([other, one], &change).await?);
+        if !change.has_reached(0) {
+            self.upload_temporary([one, other]).await?;
+        }
         change.execute(0, PathChange::Exchange(one, other), one).await?;
         self.follow_move(moved).await;
         let mut nodes = self.nodes.lock();
@@ -327,7 +330,12 @@ impl Vfs {
         kind: FileType,
         overwrite: bool,
     ) -> Result<()> {
-        let rename = |step, overwrite| change.execute(step, PathChange::Rename { from: old, to: new, overwrite }, old);
+        // A file that keeps a temporary name stays held back.
+        let is_held_back = self.is_temporary(new) && self.client().can_hold_back(new).await?;
+        let write_type = if is_held_back { WriteType::AsyncThrough } else { self.config.write_type };
+        let rename = |step, overwrite| {
+            change.execute_as(step, PathChange::Rename { from: old, to: new, overwrite }, old, write_type)
+        };
         if !change.has_reached(1) {
             let refusal = match rename(0, overwrite).await {
                 Err(error) if error.status() == Status::AlreadyExists && overwrite && kind == FileType::Directory => {
@@ -347,13 +355,13 @@ impl Vfs {
     }
 
     /// Prepares for a change that bypasses the write-back queue. It drops the queue's cached listings at and below
-    /// `paths`, and waits until all queued changes are sent.
+    /// `paths`, and waits until the queued changes of their under-stores are sent.
     async fn begin_change(&self, paths: &[&str]) -> Result<()> {
         for path in paths {
             self.note_change(path);
-            self.queue().forget_tree(path);
+            self.lease().forget_tree(path);
         }
-        self.wait_for_queue().await
+        self.wait_for_stores(paths).await
     }
 
     async fn finish_new(&self, (parent, name): Name<'_>, path: &str) -> Result<Entry> {
@@ -443,6 +451,7 @@ fn note_move(
         node.record.metadata.changed_ns = now_ns();
         node.record.renamed_by = call.id;
     })?;
+    nodes.renamed_at = nodes.stamp;
     older.into_iter().for_each(|id| nodes.set_former_place(id, Some((to.0, to.1.to_owned()))));
     Ok(())
 }

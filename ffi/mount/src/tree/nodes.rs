@@ -13,7 +13,7 @@ use super::logs::Log;
 use super::metadata::{DIRECTORY_MODE, now_ns};
 use super::moved_appends::MovedAppends;
 use super::reads::KernelPages;
-use super::saved::{InheritedNodes, Record, SavedNodes, Usage};
+use super::saved::{InheritedNodes, Record, SavedNodes, Stage, Usage};
 use super::table::Table;
 use super::{Entry, Handle, Metadata};
 use crate::error::{Error, Result};
@@ -90,6 +90,8 @@ pub(super) struct Node {
     pub(super) is_refreshed: Cell<bool>,
     /// The logical time of the last local change to the node or, for a directory, to one of its entries.
     pub(super) changed_at: Stamp,
+    /// When the master was asked for the version in `source_of_times`. `None` for a link of a folder, which has none.
+    pub(super) observed_at: Option<Stamp>,
     /// The file version from which the node's timestamps were taken, and the time that a user had set explicitly, if
     /// any. The timestamps are refreshed only when one of these two values changes. Otherwise they would flip back and
     /// forth, because a listing and a stat can report different times for the same object.
@@ -252,12 +254,19 @@ pub(super) struct Nodes {
     /// Incremented whenever a node's parent or name changes, so that callers can cheaply tell that the paths they
     /// computed are still valid.
     pub(super) moves: u64,
+    /// The time of the last rename. It gives new versions to all files below a directory.
+    pub(super) renamed_at: Stamp,
 }
 
 impl Nodes {
     /// Restores the nodes of the previous server process, and the unpublished changes that it saved locally. A new
     /// mount starts with only the root.
-    pub(super) fn new(mut saved: SavedNodes, inherited: InheritedNodes, spool: &SpoolSpace) -> Self {
+    pub(super) fn new(
+        mut saved: SavedNodes,
+        inherited: InheritedNodes,
+        spool: &SpoolSpace,
+        queued: HashSet<u64>,
+    ) -> Self {
         let InheritedNodes { mut records, dormant } = inherited;
         if records.is_empty() {
             let metadata = Metadata { mode: DIRECTORY_MODE, ..Metadata::default() };
@@ -272,6 +281,7 @@ impl Nodes {
             lost: VecDeque::new(),
             stamp: 0,
             moves: 0,
+            renamed_at: 0,
         };
         for (slot, record) in &records {
             nodes.inherit(*slot, record, Some(Node::of(record.clone())));
@@ -281,7 +291,11 @@ impl Nodes {
             nodes.stamp = nodes.stamp.max(node.changed_at);
             nodes.inherit(slot, &node.record, None);
         }
-        for (_, Record { id, place, is_private, version, .. }) in records {
+        for (_, Record { id, place, is_private, version, saved_as, stage, .. }) in records {
+            if stage == Stage::Queued || saved_as.is_some_and(|number| queued.contains(&number)) {
+                drop(nodes.update(id, |node| node.record.hand_to_queue()));
+                continue;
+            }
             let inherit = |node: &mut Node| match node.inherit_draft(spool) {
                 None if is_private => {
                     let name = place.as_ref().map_or("a deleted file", |(_, name)| name);
@@ -297,7 +311,7 @@ impl Nodes {
                 nodes.set_place(id, None);
             }
         }
-        let valid: HashSet<_> = nodes.saved_drafts().into_values().collect();
+        let valid: HashSet<_> = nodes.saved_drafts().into_values().chain(queued).collect();
         spool
             .saved()
             .into_iter()
@@ -634,7 +648,7 @@ mod tests {
 
     fn take_over(file: &File) -> Nodes {
         let (saved, left) = SavedNodes::open(file.try_clone().unwrap(), citius_wire::ClientId([1; 16])).unwrap();
-        Nodes::new(saved, left.nodes, &SpoolSpace::none())
+        Nodes::new(saved, left.nodes, &SpoolSpace::none(), HashSet::new())
     }
 
     #[test]

@@ -16,25 +16,27 @@ pub(super) enum OpenFile {
     /// FUSE passthrough: the kernel reads the content directly from an immutable file in a worker's memory.
     PassedThrough(TrackedFile),
     Drafting(Box<Draft>),
+    /// The file is in the write-back queue, or has just left it. The draft is only for reading.
+    Queued(Box<Draft>),
 }
 
 impl OpenFile {
     pub(super) fn tracked(&self) -> &TrackedFile {
         match self {
             Self::Reading(file) | Self::PassedThrough(file) => file,
-            Self::Drafting(draft) => draft.file(),
+            Self::Drafting(draft) | Self::Queued(draft) => draft.file(),
         }
     }
 
     pub(super) fn tracked_mut(&mut self) -> &mut TrackedFile {
         match self {
             Self::Reading(file) | Self::PassedThrough(file) => file,
-            Self::Drafting(draft) => draft.file_mut(),
+            Self::Drafting(draft) | Self::Queued(draft) => draft.file_mut(),
         }
     }
 
     pub(super) fn draft(&self) -> Option<&Draft> {
-        if let Self::Drafting(draft) = self { Some(draft) } else { None }
+        if let Self::Drafting(draft) | Self::Queued(draft) = self { Some(draft) } else { None }
     }
 
     pub(super) fn draft_mut(&mut self) -> Option<&mut Draft> {
@@ -73,6 +75,7 @@ impl OpenFile {
         match self {
             Self::Reading(file) | Self::PassedThrough(file) => file.newer_version().await,
             Self::Drafting(draft) => draft.newer_version().await,
+            Self::Queued(_) => Ok(None),
         }
     }
 
@@ -80,7 +83,7 @@ impl OpenFile {
     pub(super) fn switch_to(&mut self, newer: AsyncFile) -> Result<()> {
         match self {
             Self::Reading(file) => file.read_through(newer),
-            Self::PassedThrough(_) => unreachable!("a backing file never changes"),
+            Self::PassedThrough(_) | Self::Queued(_) => unreachable!("such a file has no newer version"),
             Self::Drafting(draft) => draft.switch_to(newer)?,
         }
         Ok(())
@@ -90,7 +93,7 @@ impl OpenFile {
     pub(super) async fn unlink(&mut self) {
         match self {
             Self::Reading(file) | Self::PassedThrough(file) => file.forget_path(),
-            Self::Drafting(draft) => draft.unlink().await,
+            Self::Drafting(draft) | Self::Queued(draft) => draft.unlink().await,
         }
     }
 }

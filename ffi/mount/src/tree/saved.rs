@@ -14,11 +14,10 @@
 
 use super::callers::USERS_MAX;
 use super::dormant::Dormant;
-use super::queue::{Queued, Stage};
 use super::slots::{PAGE_BYTES, SLOT_BYTES_MIN, Slots};
 use super::{BackingId, Metadata, NodeId};
 use citius_client::FileVersion;
-use citius_wire::{ClientId, FileKey, Layout, Serial, StableId, append_archive, read_archive};
+use citius_wire::{ClientId, FileKey, Serial, StableId};
 use rkyv::{Archive, Deserialize, Serialize, rancor};
 use rustix::fs::{FallocateFlags, fallocate};
 use std::collections::HashMap;
@@ -27,13 +26,11 @@ use std::io;
 use std::os::unix::fs::FileExt;
 
 /// The format version of the state that is saved for a server restart: the nodes and their unpublished changes.
-const VERSION: u32 = 7;
+const VERSION: u32 = 9;
 const SLOT_BYTES: usize = 512;
 const SLOT_UNIT_BYTES: usize = 32;
 const LENGTH_BITS: u32 = 9;
-/// This constant and the next two are the flag bits in the 16-bit head of a slot.
-const IS_QUEUED: u16 = 1 << 15;
-const HAS_TABLE: u16 = 1 << 14;
+/// A flag in the 16-bit head of a slot.
 const IS_SPLIT: u16 = 1 << 13;
 
 const _: () = assert!(2 + size_of::<ArchivedRecord>() + super::NAME_BYTES_MAX <= SLOT_BYTES);
@@ -75,6 +72,18 @@ pub(super) enum Request {
     /// The write that creates the file of a link or symlink.
     Write(FileKey),
     /// A mkdir or delete that was added to the write-back queue, or was about to be.
+    Queued,
+}
+
+/// The state of an open file with respect to the write-back queue.
+#[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Stage {
+    /// The file does not use the queue. Its changes go to the cluster directly.
+    #[default]
+    Direct,
+    /// The file is new and unknown to the master. Only the write lease keeps other hosts from taking its name.
+    Unannounced,
+    /// The file is closed and waits in the queue. Its queue entry counts as an open handle.
     Queued,
 }
 
@@ -161,6 +170,12 @@ impl Record {
         self.stage = stage;
     }
 
+    /// Records that the write-back queue has taken the file over, with its saved draft.
+    pub(super) fn hand_to_queue(&mut self) {
+        self.set_stage(Stage::Queued);
+        self.saved_as = None;
+    }
+
     pub(super) fn is_mutable(&self) -> bool {
         self.usage >= Usage::Mutable
     }
@@ -171,7 +186,7 @@ impl Record {
 
     /// Whether the end of this process would lose some of the file's content.
     pub(super) fn is_unsaved(&self) -> bool {
-        self.is_private && self.saved_as.is_none()
+        self.is_private && self.saved_as.is_none() && self.stage != Stage::Queued
     }
 
     /// Whether the file is open for writing, but only to append.
@@ -199,7 +214,6 @@ pub(super) struct Inheritance {
     pub(super) header: Option<Header>,
     pub(super) users: Vec<UserClient>,
     pub(super) nodes: InheritedNodes,
-    pub(super) queued: Vec<(usize, Queued)>,
 }
 
 /// The nodes that an earlier process saved, with their slots.
@@ -249,9 +263,6 @@ impl SavedNodes {
             left.users.push(rkyv::from_bytes::<_, rancor::Failure>(content).ok()?);
         } else if self.slots.size_of(slot) < SLOT_BYTES {
             left.nodes.dormant.push(slot);
-        } else if head & IS_QUEUED != 0 {
-            let layout = if head & HAS_TABLE == 0 { Layout::Plain } else { Layout::WithTable };
-            left.queued.push((slot, read_archive(content, layout)?));
         } else if head & IS_SPLIT != 0 {
             let (directory, name) = content.split_first_chunk()?;
             self.splits.insert(NodeId(u64::from_le_bytes(*directory)), (str::from_utf8(name).ok()?.to_owned(), slot));
@@ -323,16 +334,6 @@ impl SavedNodes {
         if let Some((_, slot)) = self.splits.remove(&directory) {
             self.free(slot);
         }
-    }
-
-    /// Saves a queued change in `slot` or in a new slot, and returns the slot. Returns `None` if the change does not
-    /// fit.
-    pub(super) fn save_queued(&mut self, queued: &Queued, slot: Option<usize>) -> Option<usize> {
-        let mut archive = Vec::with_capacity(SLOT_BYTES);
-        let flags = if append_archive(queued, &mut archive) == Layout::Plain { 0 } else { HAS_TABLE };
-        let slot = (2 + archive.len() <= SLOT_BYTES).then(|| slot.unwrap_or_else(|| self.allocate()))?;
-        self.write_with(IS_QUEUED | flags, slot, &archive);
-        Some(slot)
     }
 
     pub(super) fn save_user(&self, index: usize, user: UserClient) {

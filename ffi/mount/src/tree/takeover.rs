@@ -22,11 +22,11 @@ use super::editor::Editor;
 use super::nodes::{Node, Nodes};
 use super::open_file::OpenFile;
 use super::path_locks::Access;
-use super::queue::Stage;
+use super::saved::Stage;
 use super::saved::{Record, Request, Unanswered};
 use super::{Call, Metadata, NewNode, NodeId, Vfs};
 use crate::error::Result;
-use citius_client::{Error, FileKey, PathChange, SavedDraft, SpoolSpace, Status, TrackedFile};
+use citius_client::{Error, FileKey, PathChange, SavedDraft, SpoolSpace, Status, TrackedFile, WriteType};
 use rkyv::{Archive, Deserialize, Serialize, rancor};
 use std::collections::BTreeMap;
 
@@ -121,6 +121,17 @@ impl NameChange<'_> {
         change: PathChange<'_>,
         path: &str,
     ) -> core::result::Result<(), Error> {
+        self.execute_as(step, change, path, self.vfs.config.write_type).await
+    }
+
+    /// As `execute`, but waits as far as `write_type` says.
+    pub(super) async fn execute_as(
+        &self,
+        step: u8,
+        change: PathChange<'_>,
+        path: &str,
+        write_type: WriteType,
+    ) -> core::result::Result<(), Error> {
         let id = match self.sent {
             Some(Request::Change { step: sent, id }) if sent == step => id,
             _ => self.vfs.client().new_change_id(),
@@ -128,11 +139,7 @@ impl NameChange<'_> {
         if !self.was_queued() {
             self.note(Request::Change { step, id });
         }
-        self.vfs
-            .client()
-            .change_once(id, change, self.vfs.config.write_type)
-            .await
-            .map_err(|error| error.with_path(path))
+        self.vfs.client().change_once(id, change, write_type).await.map_err(|error| error.with_path(path))
     }
 
     /// For a link or symlink that is created by writing a file: whether the previous server process completed that

@@ -10,8 +10,8 @@
 use super::editor::{Editor, detach_if_moved};
 use super::nodes::Node;
 use super::open_file::OpenFile;
-use super::queue::Stage;
 use super::saved::Record;
+use super::saved::Stage;
 use super::{Entry, Metadata, NodeId, OpenFlags, Vfs};
 use crate::error::{Error, Result};
 use citius_client::{AsyncFile, Status, TrackedFile};

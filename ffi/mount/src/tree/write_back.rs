@@ -1,24 +1,25 @@
 //! Implements write-back. Under a write lease (an exclusive right to change a subtree), the mount acknowledges creates,
-//! closes of new files, mkdirs and deletes locally, and queues them. The most recently queued file can also be renamed
-//! locally. The module `queue` orders the changes, and `sending` sends them to the cluster.
+//! closes of new files, mkdirs and deletes locally, and puts them into a [`CommitQueue`]. The most recently queued file
+//! can also be renamed locally. `write_lease` has the state of the lease, and `lease_keeping` renews it.
 //!
-//! Any other change waits until the queue is empty, and a query to the master waits for the queued changes that affect
-//! it. So the cluster only sees states that the local tree has had. A call may wait for the queue while it has an open
-//! file locked, unless that file is queued.
+//! Any other change waits until the queued changes of its under-store are sent, and a query to the master waits for
+//! those that affect it. A call may wait for the queue while it has an open file locked.
 //!
 //! Expected cost: the first change in a directory costs a lease request and a listing, unless the mount created the
 //! directory. Later changes are queued without a request.
 
 use super::editor::Editor;
 use super::nodes::Node;
-use super::queue::{Change, Need, Queue, Queued, Stage};
-use super::sending::is_refusal;
+use super::open_file::OpenFile;
+use super::saved::Stage;
 use super::takeover::NameChange;
+use super::write_lease::{Need, WriteLease};
 use super::{NodeId, Vfs};
 use crate::error::{Error, Result};
-use citius_client::{Attributes, Status, Time};
-use citius_rpc::Deadline;
-use citius_wire::{LeaseStanding, WriteLeaseId, WriteLeaseStep};
+use citius_client::{
+    Attributes, CommitQueue, EntryKind, FileVersion, QueueEvent, QueuedChange, Reach, Status, Time, is_refusal,
+};
+use citius_wire::{LeaseStanding, WriteLeaseStep};
 use parking_lot::{Mutex, MutexGuard};
 use rustix::fs::FileType;
 use std::collections::HashSet;
@@ -26,12 +27,13 @@ use std::sync::Once;
 use std::time::{Duration, Instant};
 use tokio::sync::{Notify, RwLock, RwLockReadGuard};
 
-/// The most names cached per directory. A create can be queued only if the cache shows that its name is free, so
-/// creates in larger directories are not queued.
+/// The most names cached per directory. In a larger directory, each queued create first asks the master for its name.
 const KNOWN_NAMES_MAX: usize = 2048;
-/// The longest path for which changes are queued. Each queued change is saved in a fixed-size slot for a server
-/// restart, and a longer path might not fit.
+/// The longest path for which changes are queued. Every under-store accepts it, also below a long prefix.
 const PATH_BYTES_MAX: usize = 320;
+/// The bits of a directory's mode that let its owner change its entries, and the sticky bit.
+const OWNER_MAY_CHANGE: u32 = 0o300;
+const STICKY: u32 = 0o1000;
 
 /// A mount without write-back recommends turning it on after this many creates and deletes within `BRISK_PERIOD`.
 const BRISK_CHANGES: u32 = 300;
@@ -61,30 +63,29 @@ impl Pace {
 
 /// The write-back queue, with the locks and notifications around it.
 pub(super) struct WriteBack {
+    pub(super) queue: CommitQueue,
     /// Lock this before the table of nodes.
-    queue: Mutex<Queue>,
-    /// Notified when the lease changes, and when queued changes are sent or become due.
+    lease: Mutex<WriteLease>,
+    /// Notified when the lease changes.
     pub(super) changed: Notify,
     /// A call holds this lock for reading while it creates a file without telling the master. The write lease is
     /// returned only after all such calls finish.
     pub(super) creating: RwLock<()>,
     asking: tokio::sync::Mutex<()>,
-    /// The error that keeps the first queued change from being sent, and when that change first failed.
-    pub(super) failure: Mutex<Option<(Error, Instant)>>,
     /// The error of the last change that the cluster refused. The next fsync of a directory reports and clears it.
-    pub(super) refusal: Mutex<Option<Error>>,
+    refusal: Mutex<Option<Error>>,
     pub(super) pace: Mutex<Pace>,
     warning: Once,
 }
 
 impl WriteBack {
-    pub(super) fn new(queue: Queue) -> Self {
+    pub(super) fn new(queue: CommitQueue, lease: WriteLease) -> Self {
         Self {
-            queue: Mutex::new(queue),
+            queue,
+            lease: Mutex::new(lease),
             changed: Notify::new(),
             creating: RwLock::default(),
             asking: tokio::sync::Mutex::default(),
-            failure: Mutex::default(),
             refusal: Mutex::default(),
             pace: Mutex::default(),
             warning: Once::new(),
@@ -105,12 +106,12 @@ fn is_plain(path: &str) -> bool {
 impl Vfs {
     /// Whether the mount has acknowledged changes that the master does not have.
     pub fn has_queued_changes(&self) -> bool {
-        !self.queue().is_empty()
+        !self.write_back.queue.is_empty()
     }
 
-    /// Sends the queue at once, and queues nothing further.
+    /// Queues nothing further. The lease is then returned, which sends the queue at once.
     pub fn end_write_back(&self) {
-        self.queue().close();
+        self.lease().close();
         self.write_back.changed.notify_waiters();
     }
 
@@ -121,59 +122,56 @@ impl Vfs {
 
     /// Handles the fsync of a directory by sending the write-back queue. Fails if, since the previous call, the cluster
     /// refused a queued change or a file had to be stored under another name.
-    pub async fn sync_directory(&self) -> Result<()> {
-        self.wait_for_queue().await?;
+    pub async fn sync_directory(&self, id: NodeId) -> Result<()> {
+        self.wait_for_queue(id).await?;
         self.write_back.refusal.lock().take().map_or(Ok(()), Err)
     }
 
-    pub(super) fn queue(&self) -> MutexGuard<'_, Queue> {
-        self.write_back.queue.lock()
+    pub(super) fn lease(&self) -> MutexGuard<'_, WriteLease> {
+        self.write_back.lease.lock()
     }
 
-    /// Waits until all changes now in the write-back queue have reached the master.
-    pub(super) async fn wait_for_queue(&self) -> Result<()> {
-        let last = self.queue().last();
-        self.wait_until_sent(last).await
+    /// Waits until the master has the queued changes of the under-stores at and below a node.
+    pub(super) async fn wait_for_queue(&self, id: NodeId) -> Result<()> {
+        let path = if self.has_queued_changes() { self.last_path(id) } else { None };
+        self.wait_for_stores(path.as_slice()).await
     }
 
-    /// Waits until the master has all queued changes that affect a path.
-    pub(super) async fn wait_for_path(&self, path: &str) -> Result<()> {
-        let last = self.queue().last_touching(path);
-        self.wait_until_sent(last).await
-    }
-
-    /// Waits until the changes up to `number` are sent. It times out only if sending is failing, not if it is merely
-    /// slow.
-    pub(super) async fn wait_until_sent(&self, number: u64) -> Result<()> {
-        while !self.queue().has_sent(number) {
-            let config = self.client().config();
-            let sent = Deadline::on(config.runtime, config.timeout).timeout(self.until_sent(number)).await;
-            if let Some((failure, _)) = self.write_back.failure.lock().as_ref().filter(|_| sent.is_none()) {
-                let text = format!("an earlier change is still in the queue of the mount: {failure}");
-                return Err(citius_client::Error::new(Status::TimedOut, text).into());
-            }
+    pub(super) async fn wait_for_stores(&self, paths: &[impl AsRef<str>]) -> Result<()> {
+        for path in paths {
+            self.write_back.queue.wait(path.as_ref(), Reach::Stores).await?;
         }
         Ok(())
     }
 
-    pub(super) async fn until_sent(&self, number: u64) {
-        self.queue().hasten(number);
-        self.write_back.changed.notify_waiters();
-        self.until(|queue| queue.has_sent(number).then_some(())).await;
+    /// Waits until the master has all queued changes that affect a path.
+    pub(super) async fn wait_for_path(&self, path: &str) -> Result<()> {
+        Ok(self.write_back.queue.wait(path, Reach::Path).await?)
     }
 
-    pub(super) async fn until<T>(&self, found: impl Fn(&Queue) -> Option<T>) -> T {
-        loop {
-            let changed = self.write_back.changed.notified();
-            if let Some(found) = found(&self.queue()) {
-                return found;
+    /// Updates the node of a file that has left the queue, or records a refusal for the next fsync of a directory.
+    pub(super) fn note_event(&self, event: QueueEvent<'_>) {
+        match event {
+            QueueEvent::Delayed(error) => {
+                tracing::warn!(%error, "cannot send a change yet; it is kept, and later ones wait")
             }
-            changed.await;
+            QueueEvent::Refused(text) => {
+                tracing::warn!("{text}");
+                *self.write_back.refusal.lock() = Some(Error::lost(text));
+            }
+            QueueEvent::Sent { tag, version, kept_at } => {
+                kept_at.into_iter().for_each(|path| self.note_change(path));
+                let id = NodeId(tag);
+                let mut nodes = self.nodes.lock();
+                if nodes.get(id).is_ok_and(|node| node.record.stage == Stage::Queued) {
+                    drop(nodes.change(id, |node| node.note_sent(version, kept_at)));
+                    if version.is_none() || kept_at.is_some() {
+                        nodes.relocate(id, None);
+                    }
+                    nodes.forget(id, 0);
+                }
+            }
         }
-    }
-
-    pub(super) async fn ask_for_lease(&self, number: u64, step: WriteLeaseStep) -> Result<LeaseStanding> {
-        Ok(self.root.client.write_lease(WriteLeaseId { holder: self.holder, number }, step).await?)
     }
 
     /// Returns a guard if the creation of `path` can be queued. The write lease is kept for as long as the guard
@@ -186,9 +184,13 @@ impl Vfs {
             return Ok(None);
         }
         let guard = self.write_back.creating.read().await;
-        let mut queue = self.queue();
-        queue.note_use(self.lease_time());
-        Ok(queue.is_free(path, self.lease_time()).then_some(guard))
+        self.lease().note_use(self.lease_time());
+        let is_free = self.lease().is_free(path, self.lease_time());
+        let must_ask = self.lease().is_in_large_directory(path, self.lease_time());
+        // The name is free only if the lease was held until the answer.
+        let is_free = is_free
+            || must_ask && self.stat_if_there(path).await?.is_none() && self.lease().covers(path, self.lease_time());
+        Ok(is_free.then_some(guard))
     }
 
     /// Tries to put a mkdir into the write-back queue, instead of sending it to the master now.
@@ -203,7 +205,7 @@ impl Vfs {
         }
         self.note_change(path);
         call.note_queued();
-        Ok(self.push(path, Change::Mkdir(attributes.clone())))
+        Ok(self.push(path, &QueuedChange::Mkdir(attributes.clone())))
     }
 
     /// Tries to put a delete into the write-back queue. The target must be an empty directory, or a file that is not
@@ -214,93 +216,85 @@ impl Vfs {
         path: &str,
         call: &NameChange<'_>,
     ) -> Result<bool> {
-        let closed = |node: &Node| {
-            let observed = node.source_of_times.map(|(version, _)| version);
-            let version = observed.or(node.record.version.map(|version| version.key));
-            (node.record.handles == 0).then_some((node.record.id, node.record.metadata.kind(), version))
-        };
+        let closed = |node: &Node| (node.record.handles == 0).then_some((node.record.id, node.record.metadata.kind()));
         let found = self.nodes.lock().child(parent, name).and_then(closed);
-        let Some((id, kind, version)) = found.filter(|_| !call.is_resent()) else {
-            return Ok(false);
-        };
-        let seen = version.filter(|_| kind != FileType::Directory);
+        let Some((id, kind)) = found.filter(|_| !call.is_resent()) else { return Ok(false) };
         // Do not queue the delete of a name that no longer exists: another host may have deleted it just before the
         // lease began.
-        let can_queue = self.lease_directory(parent).await?
-            && !self.queue().is_free(path, self.lease_time())
-            && match kind {
-                FileType::Directory => {
-                    self.lease_directory(id).await? && self.queue().is_empty_directory(path, self.lease_time())
-                }
-                _ => seen.is_some(),
-            };
-        if !can_queue {
+        if !self.lease_directory(parent).await? || self.lease().is_free(path, self.lease_time()) {
             return Ok(false);
         }
+        let seen = match kind {
+            FileType::Directory
+                if self.lease_directory(id).await? && self.lease().is_empty_directory(path, self.lease_time()) =>
+            {
+                None
+            }
+            FileType::Directory => return Ok(false),
+            _ if let Some(version) = self.observed_version(id) => Some(version),
+            _ => match self.stat_if_there(path).await? {
+                Some(info) if info.kind == EntryKind::File && info.own.link.is_none() => Some(info.version),
+                _ => return Ok(false),
+            },
+        };
         self.note_change(path);
         call.note_queued();
-        let is_queued = self.push(path, Change::Delete(seen));
+        let is_queued = self.push(path, &QueuedChange::Delete(seen));
         if is_queued {
             self.nodes.lock().relocate(id, None);
         }
         Ok(is_queued)
     }
 
-    /// Tries to rename the most recently queued file to a free name in its directory. The file is returned locked, so
-    /// that it cannot be sent before the caller has renamed its node too. If the server crashes before the node is
-    /// renamed, the file is sent under its old name.
-    pub(super) async fn rename_queued(&self, (parent, name): (NodeId, &str), path: &str) -> Result<Option<Editor<'_>>> {
-        let source = self.nodes.lock().child(parent, name).map(|node| node.record.id);
-        let Some(id) = source.filter(|id| self.queue().can_rename(*id) && is_plain(path)) else { return Ok(None) };
-        let mut file = self.edit_even_if_queued(id).await?;
-        {
-            let mut queue = self.queue();
-            if !queue.can_rename(id) || !queue.is_free(path, self.lease_time()) {
-                return Ok(None);
-            }
-            let (queued, slot) = queue.rename_newest(path);
-            self.nodes.lock().saved().save_queued(&queued, Some(slot)).expect("a plain path fits");
+    /// The version that the master last reported for a file, unless this mount may have changed it since.
+    fn observed_version(&self, id: NodeId) -> Option<citius_client::FileKey> {
+        let nodes = self.nodes.lock();
+        let node = nodes.get(id).ok()?;
+        let is_current = node.observed_at? >= node.changed_at.max(nodes.renamed_at);
+        node.source_of_times.filter(|_| is_current).map(|(version, _)| version)
+    }
+
+    /// Tries to rename the most recently queued file to a free name in its directory, and returns its node.
+    pub(super) fn rename_queued(&self, (parent, name): (NodeId, &str), [old, new]: [&str; 2]) -> Option<NodeId> {
+        let id = self.nodes.lock().child(parent, name).filter(|node| node.record.stage == Stage::Queued)?.record.id;
+        let mut lease = self.lease();
+        if !is_plain(new) || !lease.is_free(new, self.lease_time()) || !self.write_back.queue.rename_newest(id.0, new) {
+            return None;
         }
-        self.note_change(path);
-        file.tracked()?.follow_rename(path.to_owned(), false).await;
-        Ok(Some(file))
+        lease.forget_name(old);
+        drop(lease);
+        self.note_change(new);
+        Some(id)
     }
 
     /// Queues a change of attributes if the path is a directory that this mount has just created; tar makes many such
     /// changes. Returns whether it was queued.
     pub(super) async fn queue_attributes(&self, id: NodeId, path: &str, attributes: &Attributes) -> Result<bool> {
-        Ok(self.queue().is_new_directory(path, self.lease_time())
+        Ok(self.lease().is_new_directory(path, self.lease_time())
+            && (attributes.owner.is_none() && attributes.group.is_none() || self.restricted_user().await?.is_none())
             && self.lease_directory(id).await?
-            && self.push(path, Change::SetAttributes(attributes.clone())))
+            && self.push(path, &QueuedChange::SetAttributes(attributes.clone())))
     }
 
     /// Whether `path` is a directory with queued changes, so that its node is more current than the master's metadata.
     pub(super) fn is_ahead_of_master(&self, path: &str) -> bool {
-        self.queue().is_ahead_at(path, self.lease_time())
+        self.lease().knows(path, self.lease_time()) && self.write_back.queue.has_changes(path, Reach::Path)
     }
 
     /// Adds a change to the write-back queue, and saves it for a server restart. Returns false if the write lease has
     /// just ended, or the change does not fit.
-    fn push(&self, path: &str, change: Change) -> bool {
+    fn push(&self, path: &str, change: &QueuedChange) -> bool {
         let now = self.lease_time();
-        let mut queue = self.queue();
-        let queued = Queued { number: queue.last() + 1, path: path.to_owned(), change };
+        let mut lease = self.lease();
+        // The table stays locked until the node knows that it is queued, because the file may be sent at once.
         let mut nodes = self.nodes.lock();
-        let bytes = match queued.change {
-            Change::Publish(id) => nodes.get(id).map_or(0, |node| node.record.metadata.length),
-            _ => 0,
-        };
-        let can_join = queue.covers(path, now) && queue.has_room_for(bytes);
-        let Some(slot) = can_join.then(|| nodes.saved().save_queued(&queued, None)).flatten() else {
+        if !lease.covers(path, now) || !self.write_back.queue.push(path, change.clone()) {
             return false;
-        };
-        if let Change::Publish(id) = queued.change {
-            drop(nodes.update(id, |node| node.record.set_stage(Stage::Queued)));
         }
-        if queue.is_empty() {
-            self.write_back.changed.notify_waiters();
+        if let QueuedChange::Put(file) = change {
+            drop(nodes.update(NodeId(file.tag), |node| node.record.hand_to_queue()));
         }
-        queue.push(queued, slot, bytes, now);
+        lease.note_queued(path, change, now);
         true
     }
 
@@ -322,9 +316,15 @@ impl Vfs {
             return Ok(false);
         }
         let Some(path) = self.path((id, None)) else { return Ok(false) };
-        let last = self.queue().last_without_room();
-        self.wait_until_sent(last).await?;
-        let need = || self.queue().need_of(&path, self.lease_time());
+        let mode = self.nodes.lock().get(id)?.record.metadata.mode;
+        let is_restricted = self.restricted_user().await?.is_some();
+        // The kernel checks the local account, and only the master knows the rights of the cluster's user. So for an
+        // ordinary user, only changes that the master is sure to allow are queued.
+        if is_restricted && mode & (OWNER_MAY_CHANGE | STICKY) != OWNER_MAY_CHANGE {
+            return Ok(false);
+        }
+        self.write_back.queue.wait(&path, Reach::Room).await?;
+        let need = || self.lease().need_of(&path, self.lease_time());
         if let Need::Lease(..) = need() {
             let _turn = self.write_back.asking.lock().await;
             if let Need::Lease(number, step) = need() {
@@ -332,21 +332,23 @@ impl Vfs {
             }
         }
         if need() == Need::Listing {
+            if is_restricted && self.authorize_write(&path).await.is_err() {
+                self.lease().pause([path], self.lease_time());
+                return Ok(false);
+            }
             self.learn_names(id, &path).await?;
         }
         Ok(need() == Need::Nothing)
     }
 
     async fn ask_for_tree(&self, number: u64, step: WriteLeaseStep) -> Result<()> {
+        if matches!(step, WriteLeaseStep::Take(_)) {
+            self.write_back.queue.prepare(self.config.root.as_str(), self.holder).await?;
+        }
         let sent = self.lease_time();
-        let answer = match self.restricted_user().await? {
-            Some(user) => {
-                Err(citius_client::Error::new(Status::Unsupported, format!("{} is no superuser", user.name)).into())
-            }
-            None => self.ask_for_lease(number, step.clone()).await,
-        };
+        let answer = self.ask_for_lease(number, step.clone()).await;
         let is_granted = answer.as_ref().is_ok_and(|standing| *standing != LeaseStanding::Ended);
-        self.queue().note_answer((number, &step), is_granted, sent);
+        self.lease().note_answer((number, &step), is_granted, sent);
         self.write_back.changed.notify_waiters();
         match answer {
             Err(Error::Failed(reason)) if reason.status() == Status::Unsupported => {
@@ -355,14 +357,16 @@ impl Vfs {
                     .call_once(|| tracing::warn!(%reason, "some changes are async-through, without write-back"));
                 Ok(())
             }
-            Err(Error::Failed(refusal)) if refusal.status() == Status::FileBusy => Ok(()),
+            Err(Error::Failed(refusal)) if matches!(refusal.status(), Status::FileBusy | Status::PermissionDenied) => {
+                Ok(())
+            }
             answer => answer.map(drop),
         }
     }
 
     async fn learn_names(&self, id: NodeId, path: &str) -> Result<()> {
         let began = self.lease_time();
-        let Some(lease) = self.queue().lease_number() else { return Ok(()) };
+        let Some(lease) = self.lease().lease_number() else { return Ok(()) };
         self.wait_for_path(path).await?;
         // Collect the local unpublished files before listing the directory at the master. In the other order, a file
         // published in between would be in neither list.
@@ -371,8 +375,22 @@ impl Vfs {
         while let Some(info) = published.next().await.transpose()? {
             names.insert(info.path);
         }
-        self.queue().note_listing(lease, path, Some(names).filter(|names| names.len() <= KNOWN_NAMES_MAX), began);
+        self.lease().note_listing(lease, path, Some(names).filter(|names| names.len() <= KNOWN_NAMES_MAX), began);
         Ok(())
+    }
+}
+
+impl Node {
+    /// Makes a queued file an ordinary one, which is opened again at its next use.
+    fn note_sent(&mut self, version: Option<(citius_client::FileKey, u64)>, kept_at: Option<&str>) {
+        self.record.set_stage(Stage::Direct);
+        self.record.version = version.map(|(key, length)| FileVersion::new(key, length));
+        self.moved_to = kept_at.map(str::to_owned);
+        self.note_clean();
+        self.record.is_private = false;
+        if version.is_none() {
+            self.fail(Error::lost("the cluster has refused this file; the log of the mount says where it is kept"));
+        }
     }
 }
 
@@ -384,23 +402,42 @@ impl Editor<'_> {
     /// Queues the publication of a closed new file, if possible. Returns whether the file is in the queue.
     pub(super) async fn queue_publication(&mut self) -> Result<bool> {
         let vfs = self.vfs;
-        let stage = self.stage()?;
-        if stage != Stage::Unannounced {
-            return Ok(stage != Stage::Direct);
+        if self.was_queued || self.stage()? != Stage::Unannounced {
+            return Ok(self.was_queued);
         }
         let record = self.record()?;
         let is_announced = vfs.nodes.lock().get(self.id)?.announced_at.is_some();
-        let path = vfs.path((self.id, None)).filter(|path| vfs.queue().covers(path, vfs.lease_time()));
+        let path = vfs.path((self.id, None)).filter(|path| vfs.lease().covers(path, vfs.lease_time()));
         let draft = self.draft_if_any().filter(|draft| draft.is_dirty() && draft.file().version().is_none());
         let Some((path, draft)) = path.zip(draft).filter(|_| !is_announced) else {
             return Ok(false);
         };
-        draft.keep_from_replacing();
         // Keep the modification time that the program has seen. git and make would treat a later time as a change.
         let modified = Some(Time::from_ns(record.metadata.modified_ns));
         draft.set_attributes(Attributes { modified, ..Attributes::default() }).await?;
         self.update_node();
-        Ok(self.record()?.saved_as.is_some() && vfs.push(&path, Change::Publish(self.id)))
+        let (id, saved_as) = (self.id, self.record()?.saved_as);
+        let put =
+            saved_as.zip(self.draft_if_any()).and_then(|(number, draft)| CommitQueue::put_of(draft, number, id.0));
+        let is_queued = put.is_some_and(|put| vfs.push(&path, &put));
+        if is_queued && let Some(OpenFile::Drafting(draft)) = self.open.take() {
+            *self.open = Some(OpenFile::Queued(draft));
+        }
+        Ok(is_queued)
+    }
+
+    /// Opens a queued file for reading. Returns false if it is leaving the queue.
+    pub(super) fn open_queued(&mut self) -> bool {
+        let vfs = self.vfs;
+        if self.open.is_none()
+            && let Some(path) = vfs.path((self.id, None))
+            && let Some(saved) = vfs.write_back.queue.load(self.id.0, &path)
+        {
+            let mut draft = vfs.new_file(&path);
+            draft.restore(saved);
+            *self.open = Some(OpenFile::Queued(draft));
+        }
+        self.open.is_some()
     }
 
     /// Tries to buffer a write purely locally, which works if the master does not know the file yet and there is room.
@@ -410,10 +447,10 @@ impl Editor<'_> {
             return Ok(false);
         }
         let vfs = self.vfs;
-        vfs.queue().note_use(vfs.lease_time());
+        vfs.lease().note_use(vfs.lease_time());
         let draft = self.draft()?;
         let end = offset.unwrap_or(draft.length()).saturating_add(bytes.len() as u64);
-        let has_room = vfs.queue().has_room_for(end);
+        let has_room = vfs.write_back.queue.has_room_for(end);
         if has_room && draft.write_to_spool(bytes, offset) {
             return Ok(true);
         }
@@ -428,7 +465,7 @@ impl Editor<'_> {
         if !vfs.config.writes_back || vfs.config.spool.has_spare_room(bytes) {
             return Ok(());
         }
-        vfs.wait_for_queue().await.map_err(|error| self.fail_draft(error))
+        vfs.wait_for_queue(self.id).await.map_err(|error| self.fail_draft(error))
     }
 
     /// Marks the file's unpublished changes as lost because of an error from the write-back queue, and returns that
@@ -446,7 +483,7 @@ impl Editor<'_> {
         if self.stage()? != Stage::Unannounced {
             return Ok(());
         }
-        self.vfs.wait_for_queue().await?;
+        self.vfs.wait_for_queue(self.id).await?;
         if let Some(draft) = self.draft_if_any() {
             match draft.take_path_again().await {
                 Err(error) if !is_refusal(error.status()) => return Err(error.into()),

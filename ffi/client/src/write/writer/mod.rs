@@ -185,6 +185,33 @@ impl AsyncClient {
                 outcome => break outcome,
             }
         };
+        self.writer_of(path, outcome).await
+    }
+
+    /// Creates files that must not exist, with one request and one entry of the master's log.
+    pub(crate) async fn create_all(
+        &self,
+        paths: impl Iterator<Item = &str> + Clone,
+        write_type: WriteType,
+    ) -> Vec<Result<AsyncWriter, Error>> {
+        let create = |path: &str| Operation::Create {
+            path: path.to_owned(),
+            overwrite: false,
+            parents: false,
+            write_type,
+            block_bytes: 0,
+            terms: None,
+        };
+        let outcomes = self.batch(paths.clone().map(create).collect::<Vec<_>>()).await;
+        let mut writers = Vec::new();
+        for (path, outcome) in paths.zip(outcomes) {
+            writers.push(async { self.writer_of(parse_path(path)?, outcome).await }.await);
+        }
+        writers
+    }
+
+    async fn writer_of(&self, path: NamespacePath, outcome: Result<Outcome, Error>) -> Result<AsyncWriter, Error> {
+        let client = self.0.clone();
         let created = match outcome.map_err(|error| error.with_path(&path))? {
             Outcome::Created(created) if is_block_bytes(created.block_bytes) => *created,
             _ => return Err(client.protocol_error("its reply does not hold a created file").with_path(&path)),
@@ -473,6 +500,17 @@ impl AsyncWriter {
         self.record_failure(result).await
     }
 
+    /// The request that closes the file, once the workers have its content. It fails unless the write `after` is closed.
+    pub(crate) fn closing(&self, attributes: &Attributes, after: Option<FileKey>) -> Operation {
+        let attributes = (!attributes.is_empty()).then(|| Box::new(attributes.clone()));
+        Operation::Complete { file: self.created.file, length: self.length, attributes, after }
+    }
+
+    /// Records that the master has accepted that request.
+    pub(crate) fn note_closed(&mut self) {
+        self.unfinished.keep();
+    }
+
     /// Makes all later calls fail, as if a call had been cancelled.
     pub(crate) fn mark_interrupted(&mut self) {
         self.is_interrupted = true;
@@ -624,9 +662,7 @@ impl AsyncWriter {
             return self.finish_in_store(content, attributes).await;
         }
         self.leave_with_workers().await?;
-        let attributes = (!attributes.is_empty()).then(|| Box::new(attributes));
-        let complete = Operation::Complete { file: self.created.file, length: self.length, attributes };
-        match self.client.execute(complete, self.client.deadline()).await? {
+        match self.client.execute(self.closing(&attributes, None), self.client.deadline()).await? {
             Outcome::Done => Ok(Published::of(self.created.file)),
             _ => Err(self.client.protocol_error("its reply to completing a file is of another kind")),
         }
