@@ -9,14 +9,14 @@
 //!
 //! Time comes with the log entry. Ids, keys, tokens and placements come in the commands. Nothing else enters the state.
 
-use super::copies::WorkerChange;
-use super::create_many::CreateMany;
-use super::entries::BucketChange;
-use super::files::{AbortReason, WorkerIncarnation};
-use super::intents::IntentId;
-use super::jobs::JobChange;
-use super::lineage::LineageChange;
-use super::users::AccessChange;
+use crate::access::users::AccessChange;
+use crate::changes::intents::IntentId;
+use crate::cluster::copies::WorkerChange;
+use crate::entries::BucketChange;
+use crate::files::{AbortReason, WorkerIncarnation};
+use crate::jobs::JobChange;
+use crate::lineage::LineageChange;
+use crate::writes::create_many::CreateMany;
 use citius_wire::{
     Attributes, ClientId, ClusterId, Epoch, ExtendedChange, Failure, FileKey, Incarnation, JobId, Layout, LineageId,
     LockChange, MacKey, Member, MountId, ObjectChange, Place, Ring, Secret, Serial, StableId, Status, WorkerId,
@@ -244,17 +244,17 @@ pub enum Change {
     /// Changes lineage records.
     Lineage(Box<LineageChange>),
     /// Changes what is pending.
-    Pending(Box<super::PendingChange>),
+    Pending(Box<crate::PendingChange>),
     /// Sets the difference between the time of day and the time of the log. Returns [`Reply::Done`].
     SetTimeOfDay {
-        /// See [`super::State::time_of_day_ms`].
+        /// See [`crate::State::time_of_day_ms`].
         offset_ms: i64,
     },
     /// Lets workers and masters delete the data that a recovered state does not know. Returns [`Reply::Done`].
     FinishRecovery,
     /// Removes a file of a recovered state that only hides its successor in the under-store. Returns [`Reply::Done`].
     ForgetOutdated {
-        /// The file; see [`super::State::is_outdated`].
+        /// The file; see [`crate::State::is_outdated`].
         file: FileKey,
     },
     /// Drains or removes a worker, or gives a file other workers.
@@ -281,18 +281,18 @@ pub enum Change {
         /// See [`citius_wire::ReservedCreate::holder`].
         holder: ClientId,
     },
-    /// Records that all masters know the commands of this [format](super::LOG_FORMAT). Returns [`Reply::Done`].
+    /// Records that all masters know the commands of this [format](crate::LOG_FORMAT). Returns [`Reply::Done`].
     SetLogFormat(u32),
     /// Changes what the log has of the bucket of a mount.
     Bucket(MountId, Box<BucketChange>),
     /// Swaps two paths.
-    Exchange(Box<super::ExchangeChange>),
+    Exchange(Box<crate::ExchangeChange>),
     /// Returns [`Reply::Done`].
-    SetOnFile(Box<super::SetOnFile>),
+    SetOnFile(Box<crate::SetOnFile>),
     /// Returns [`Reply::Done`].
-    WriteLease(Box<(super::WriteLease, citius_wire::WriteLeaseStep)>),
+    WriteLease(Box<(crate::WriteLease, citius_wire::WriteLeaseStep)>),
     /// Returns [`Reply::Done`].
-    Catalog(Box<super::CatalogChange>),
+    Catalog(Box<crate::CatalogChange>),
 }
 
 impl Change {
@@ -478,7 +478,7 @@ pub enum Effect {
         /// The reason.
         reason: AbortReason,
     },
-    /// An aborted write has left data in an under-store; see [`super::State::orphaned_uploads`].
+    /// An aborted write has left data in an under-store; see [`crate::State::orphaned_uploads`].
     OrphanedUpload(FileKey),
     /// The files at and below a path are gone: their clean blocks lose their pins, and are evicted first. If this is
     /// lost, workers find it out when they list the pins.
@@ -488,7 +488,7 @@ pub enum Effect {
         /// The path in its under-store.
         path: String,
     },
-    /// The ring, the mounts, or pins and quotas changed; see [`super::State::view_version`].
+    /// The ring, the mounts, or pins and quotas changed; see [`crate::State::view_version`].
     View,
     /// A task may be due, or a job may have ended.
     Jobs,

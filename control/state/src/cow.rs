@@ -18,7 +18,7 @@ const CHUNK_BYTES: usize = (12 << 10) - size_of::<usize>();
 
 /// Items in numbered slots, which are reused. A free slot holds the default.
 #[derive(Clone, Default)]
-pub(super) struct CowSlab<T> {
+pub(crate) struct CowSlab<T> {
     chunks: Vec<Arc<[T]>>,
     /// The first slot that was never used.
     end: u32,
@@ -31,12 +31,12 @@ impl<T> CowSlab<T> {
 
 impl<T: Clone + Default> CowSlab<T> {
     /// Number of slots in use.
-    pub(super) fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.end as usize - self.free.len()
     }
 
     /// Takes a free slot.
-    pub(super) fn allocate(&mut self) -> u32 {
+    pub(crate) fn allocate(&mut self) -> u32 {
         self.free.pop().unwrap_or_else(|| {
             if self.end.is_multiple_of(Self::CHUNK_SLOTS) {
                 self.chunks.push((0..Self::CHUNK_SLOTS).map(|_| T::default()).collect());
@@ -47,19 +47,19 @@ impl<T: Clone + Default> CowSlab<T> {
     }
 
     #[inline]
-    pub(super) fn insert(&mut self, item: T) -> u32 {
+    pub(crate) fn insert(&mut self, item: T) -> u32 {
         let slot = self.allocate();
         self[slot] = item;
         slot
     }
 
-    pub(super) fn remove(&mut self, slot: u32) -> T {
+    pub(crate) fn remove(&mut self, slot: u32) -> T {
         self.free.push(slot);
         std::mem::take(&mut self[slot])
     }
 
     /// All slots with their items, also the free ones.
-    pub(super) fn iter(&self) -> impl Iterator<Item = (u32, &T)> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (u32, &T)> {
         (0..self.end).zip(self.chunks.iter().flat_map(|chunk| chunk.iter()))
     }
 }
@@ -93,7 +93,7 @@ fn unshare<T: Clone>(chunk: &mut Arc<[T]>) {
 
 /// A map that is ordered by its keys.
 #[derive(Clone)]
-pub(super) struct CowMap<V> {
+pub(crate) struct CowMap<V> {
     /// No chunk is empty.
     chunks: Vec<Arc<Vec<(String, V)>>>,
 }
@@ -105,20 +105,20 @@ impl<V> Default for CowMap<V> {
 }
 
 impl<V: Clone> CowMap<V> {
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.chunks.is_empty()
     }
 
-    pub(super) fn iter(&self) -> impl Iterator<Item = &(String, V)> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &(String, V)> {
         self.chunks.iter().flat_map(|chunk| chunk.iter())
     }
 
-    pub(super) fn get(&self, key: &str) -> Option<&V> {
+    pub(crate) fn get(&self, key: &str) -> Option<&V> {
         let chunk = self.chunks.get(self.chunk_of(key))?;
         Some(&chunk[search(chunk, key).ok()?].1)
     }
 
-    pub(super) fn insert(&mut self, key: String, value: V) {
+    pub(crate) fn insert(&mut self, key: String, value: V) {
         let number = self.chunk_of(&key);
         if self.chunks.is_empty() {
             self.chunks.push(Arc::default());
@@ -135,14 +135,14 @@ impl<V: Clone> CowMap<V> {
         }
     }
 
-    pub(super) fn remove(&mut self, key: &str) -> Option<V> {
+    pub(crate) fn remove(&mut self, key: &str) -> Option<V> {
         let number = self.chunk_of(key);
         let at = search(self.chunks.get(number)?, key).ok()?;
         self.drain(number, at..at + 1).pop().map(|(_, value)| value)
     }
 
     /// Removes and returns the entries in a range of keys.
-    pub(super) fn remove_range(&mut self, keys: Range<&str>) -> Vec<(String, V)> {
+    pub(crate) fn remove_range(&mut self, keys: Range<&str>) -> Vec<(String, V)> {
         let mut parts = Vec::new();
         // Backwards, because a chunk that becomes empty is removed.
         for number in (self.chunk_of(keys.start)..self.chunks.len().min(self.chunk_of(keys.end) + 1)).rev() {
@@ -153,7 +153,7 @@ impl<V: Clone> CowMap<V> {
     }
 
     /// Removes and returns the entries at and below a path. All are below the empty one.
-    pub(super) fn remove_tree(&mut self, top: &str) -> Vec<(String, V)> {
+    pub(crate) fn remove_tree(&mut self, top: &str) -> Vec<(String, V)> {
         if top.is_empty() {
             return std::mem::take(self).chunks.into_iter().flat_map(Arc::unwrap_or_clone).collect();
         }
@@ -164,7 +164,7 @@ impl<V: Clone> CowMap<V> {
     }
 
     /// The entries that follow a key.
-    pub(super) fn iter_after(&self, key: &str) -> impl Iterator<Item = &(String, V)> + use<'_, V> {
+    pub(crate) fn iter_after(&self, key: &str) -> impl Iterator<Item = &(String, V)> + use<'_, V> {
         let chunks = &self.chunks[self.chunk_of(key)..];
         let skipped = chunks.first().map_or(0, |chunk| chunk.partition_point(|(other, _)| other.as_str() <= key));
         chunks.iter().flat_map(|chunk| chunk.iter()).skip(skipped)

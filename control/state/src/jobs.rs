@@ -12,9 +12,9 @@
 //! The client of an attempt that was ended for it is *fenced*: its writes are aborted, and its commands are refused. A
 //! worker that was only taken for dead therefore changes nothing after its successor has begun.
 
-use super::State;
-use super::command::{Caller, Change, Effect, Reply};
-use super::files::{AbortReason, WrittenFile};
+use crate::State;
+use crate::command::{Caller, Change, Effect, Reply};
+use crate::files::{AbortReason, WrittenFile};
 use citius_wire::{
     ClientId, Epoch, Failure, FileKey, JobId, JobInfo, JobKind, JobSpec, JobState, NamespacePath, Share, Status, Tally,
     TaskId, TaskSpec, Ttl, TtlAction, WorkerId,
@@ -29,7 +29,7 @@ pub const JOBS_ACTIVE_MAX: usize = 1024;
 pub const JOBS_ENDED_MAX: usize = 256;
 /// Limit for the paths and targets of one job, and for those of all active jobs.
 const JOB_PATH_BYTES_MAX: usize = 3 << 20;
-pub(super) const ALL_PATH_BYTES_MAX: usize = 64 << 20;
+pub(crate) const ALL_PATH_BYTES_MAX: usize = 64 << 20;
 /// A job fails when a task has failed this often, or has had this many attempts, including those of lost workers.
 const FAILURES_MAX: usize = 3;
 const ATTEMPTS_MAX: u32 = 10;
@@ -80,7 +80,7 @@ pub struct Job {
     pub ended_ms: Option<u64>,
     submitted_ms: u64,
     path_count: u64,
-    pub(super) path_bytes: u64,
+    pub(crate) path_bytes: u64,
     task_count: u32,
     found_files: u64,
     found_bytes: u64,
@@ -132,7 +132,7 @@ pub struct JobTotals {
 
 /// The table. A job is copied when it is changed while a snapshot has it too.
 #[derive(Clone, Default)]
-pub(super) struct Jobs {
+pub(crate) struct Jobs {
     active: BTreeMap<JobId, Arc<Job>>,
     ended: BTreeMap<JobId, Arc<Job>>,
     /// Each with the count of broken attempts at that time, which orders them by age.
@@ -142,7 +142,7 @@ pub(super) struct Jobs {
 
 /// An item of a snapshot.
 #[derive(Archive, Serialize, Deserialize)]
-pub(super) enum JobRecord {
+pub(crate) enum JobRecord {
     Totals(JobTotals),
     Job(Box<Job>),
     Fenced(ClientId, u64),
@@ -270,12 +270,12 @@ impl Job {
 
 impl Jobs {
     /// Refuses the commands of a fenced client.
-    pub(super) fn check_caller(&self, caller: Option<Caller>) -> Result<(), Failure> {
+    pub(crate) fn check_caller(&self, caller: Option<Caller>) -> Result<(), Failure> {
         if caller.is_some_and(|caller| self.fenced.contains_key(&caller.client)) { Err(taken_away()) } else { Ok(()) }
     }
 
     /// Numbers further jobs from after `last`.
-    pub(super) fn skip_to(&mut self, last: JobId) {
+    pub(crate) fn skip_to(&mut self, last: JobId) {
         self.totals.submitted = last.0;
     }
 
@@ -294,14 +294,14 @@ impl Jobs {
         self.fenced.retain(|_, since| count - *since < FENCED_MAX as u64);
     }
 
-    pub(super) fn records(&self) -> impl Iterator<Item = JobRecord> {
+    pub(crate) fn records(&self) -> impl Iterator<Item = JobRecord> {
         let totals = (self.totals != JobTotals::default()).then_some(JobRecord::Totals(self.totals));
         let jobs = self.ended.values().chain(self.active.values()).map(|job| JobRecord::Job(Box::new(Job::clone(job))));
         let fenced = self.fenced.iter().map(|(client, since)| JobRecord::Fenced(*client, *since));
         totals.into_iter().chain(jobs).chain(fenced)
     }
 
-    pub(super) fn validate(&self) {
+    pub(crate) fn validate(&self) {
         assert!(self.active.len() <= JOBS_ACTIVE_MAX && self.ended.len() <= JOBS_ENDED_MAX);
         assert!(self.fenced.len() <= FENCED_MAX);
         assert!(self.active.keys().chain(self.ended.keys()).all(|id| id.0 <= self.totals.submitted));
@@ -316,7 +316,7 @@ impl Jobs {
 
 impl JobRecord {
     /// About the size of its texts.
-    pub(super) fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         match self {
             Self::Job(job) => {
                 let messages = job.tally.errors.len() + job.tally.warnings.len() + job.tasks.len();
@@ -385,7 +385,7 @@ impl State {
         self.ring().members.iter().any(|member| member.worker == worker)
     }
 
-    pub(super) fn change_jobs(
+    pub(crate) fn change_jobs(
         &mut self,
         change: &JobChange,
         caller: Option<Caller>,
@@ -424,7 +424,7 @@ impl State {
         Ok(Reply::Done)
     }
 
-    pub(super) fn submit_job(
+    pub(crate) fn submit_job(
         &mut self,
         mut spec: JobSpec,
         now_ms: u64,
@@ -462,7 +462,7 @@ impl State {
     }
 
     /// Does nothing to a job that has ended.
-    pub(super) fn cancel_job(&mut self, id: JobId, now_ms: u64, effects: &mut Vec<Effect>) -> Result<(), Failure> {
+    pub(crate) fn cancel_job(&mut self, id: JobId, now_ms: u64, effects: &mut Vec<Effect>) -> Result<(), Failure> {
         if self.find_job(id)?.ended_ms.is_none() {
             self.jobs.job_mut(id).is_cancelled = true;
             self.settle_job(id, now_ms, effects);
@@ -471,14 +471,14 @@ impl State {
     }
 
     /// Takes all tasks away from a worker that has left the ring, or was restarted.
-    pub(super) fn release_tasks_of(&mut self, worker: WorkerId, now_ms: u64, effects: &mut Vec<Effect>) {
+    pub(crate) fn release_tasks_of(&mut self, worker: WorkerId, now_ms: u64, effects: &mut Vec<Effect>) {
         let attempts = self.active_jobs().flat_map(Job::attempts).filter(|(_, attempt)| attempt.worker == worker);
         for (task, _) in attempts.collect::<Vec<_>>() {
             self.break_attempt(task, None, &format!("worker {worker} was stopped or lost"), now_ms, effects);
         }
     }
 
-    pub(super) fn restore_job_record(&mut self, record: JobRecord) {
+    pub(crate) fn restore_job_record(&mut self, record: JobRecord) {
         match record {
             JobRecord::Totals(totals) => self.jobs.totals = totals,
             JobRecord::Job(job) if job.ended_ms.is_some() => drop(self.jobs.ended.insert(job.id, job.into())),

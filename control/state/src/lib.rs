@@ -1,35 +1,25 @@
 //! The replicated state: everything about the cluster that no under-store can give back, as a deterministic state
 //! machine.
 //!
-//! | file | content |
+//! | module | content |
 //! |---|---|
 //! | `command` | the commands, their replies and their effects |
-//! | `cluster` | commands for the cluster, mounts and workers |
-//! | `write`, `create_many` | commands for writes, from create to the end |
+//! | `read` | queries, answered under a read lock |
+//! | `cluster/` | mounts and workers; continuing from a backup |
+//! | `namespace/` | the tree of names that only the log knows |
+//! | `files/` | written files, orphaned uploads, outcomes of writes |
+//! | `writes/` | commands for writes, from create to the end |
+//! | `changes/` | commands that change names: mkdir, delete, rename |
 //! | `pending/` | how each under-store differs from the namespace: unpersisted files, deferred mkdirs and deletes |
-//! | `users`, `permissions` | users and their tokens; what modes and ACLs allow them |
-//! | `shares` | the part of each table that one user may take |
-//! | `copies` | the workers that hold unpersisted files; draining and removing them |
-//! | `name_changes` | commands that change names: mkdir, delete, rename |
-//! | `exchanges` | the three renames that swap two paths |
 //! | `entries/` | all that belongs to a path: id, attributes, stamp, properties, pin, quota, TTL |
-//! | `catalogs` | the records of under-stores with revisions |
-//! | `scratch/` | the files of scratch directories: a second state, which is not logged and evicts |
-//! | `locks` | advisory locks on files |
-//! | `write_leases` | the trees that mounts change by themselves |
-//! | `reservations` | the names of exclusive creates, which outlast a write that fails |
+//! | `clients/` | the recorded answers, locks and write leases of clients |
+//! | `access/` | users, their rights, and their shares of the tables |
 //! | `objects/` | the terms of writes, multipart uploads and access keys |
 //! | `jobs` | jobs with their tasks |
 //! | `lineage/` | commands from which lost files are recomputed; checkpointing |
-//! | `recovery` | continuing from a backup, or from the log of one master |
-//! | `read` | queries, answered under a read lock |
-//! | `namespace`, `names`, `children` | the tree of names that only the log knows |
-//! | `files` | written files, orphaned uploads, outcomes of writes |
-//! | `file_table`, `key_index` | how millions of files are stored and found |
-//! | `workers`, `mounts`, `intents`, `sessions` | one table each |
-//! | `snapshot`, `tree_snapshot` | the binary form of the state |
-//! | `old_backup` | the backups of 0.1.0 |
-//! | `frozen`, `cow` | snapshots that are written while commands go on |
+//! | `scratch/` | the files of scratch directories: a second state, which is not logged and evicts |
+//! | `snapshot/` | the binary form of the state |
+//! | `cow` | copy-on-write tables, so that commands go on while a snapshot is written |
 //!
 //! The state holds what must be known before an under-store is asked: files being written, complete files that exist
 //! only in memory, names that are about to change, mounts, and workers. It reads no clock, draws no random numbers and
@@ -43,93 +33,73 @@
 //! - A name that an intent has claimed is changed only by that intent.
 //! - The ring of a file's epoch is kept as long as the file.
 
-mod catalogs;
-mod children;
+mod access;
+mod changes;
+mod clients;
 mod cluster;
 mod command;
-mod copies;
 mod cow;
-mod create_many;
 mod entries;
-mod exchanges;
-mod file_table;
 mod files;
-mod frozen;
-mod intents;
 mod jobs;
-mod key_index;
 mod lineage;
-mod locks;
-mod mounts;
-mod name_changes;
-mod names;
 mod namespace;
 mod objects;
-mod old_backup;
 mod pending;
-mod permissions;
 mod read;
-mod recovery;
-mod reservations;
 mod scratch;
-mod sessions;
-mod shares;
 mod snapshot;
-mod tree_snapshot;
-mod users;
-mod workers;
-mod write;
-mod write_leases;
+mod writes;
 
 #[cfg(test)]
 mod tests;
 
-pub use catalogs::{Catalog, CatalogChange};
+pub use access::permissions::{FolderLookup, RESERVED_ATTRIBUTE_PREFIX, Rights, check_not_part};
+pub use access::shares::account_of;
+pub use access::users::AccessChange;
+pub use changes::exchanges::{Exchange, ExchangeChange};
+pub use changes::intents::{INTENTS_MAX, Intent, IntentId};
+pub use clients::sessions::{ANSWERS_MAX, ANSWERS_PER_CLIENT_MAX, Answer, CLIENTS_MAX};
+pub use clients::write_leases::WriteLease;
+pub use cluster::catalogs::{Catalog, CatalogChange};
+pub use cluster::copies::{CopyTarget, Exposure, WorkerChange};
+pub use cluster::mounts::{MOUNTS_MAX, Mount};
+pub use cluster::recovery::{Abandoned, Recovery};
+pub use cluster::workers::Worker;
 pub use command::{
     Action, Applied, Caller, Change, Command, Create, Effect, MountOptions, MountSpec, PriorVersions, Reply,
 };
-pub use copies::{CopyTarget, Exposure, WorkerChange};
-pub use create_many::{CreateMany, NewFile};
 pub use entries::{
     BucketChange, Changed, CopiedFile, SetOccasion, SetOnFile, Stamp, Stamped, StoredEntry, TTLS_MAX, Unstored, join,
     split,
 };
-pub use exchanges::{Exchange, ExchangeChange};
 pub use files::{
     AbortReason, OrphanedUpload, Phase, PublishIntent, RECORD_BYTES_MAX, StagedWrite, TOKEN_BYTES_MAX,
     WRITE_OUTCOMES_MAX, WRITES_MAX, WorkerIncarnation, Write, WriteOutcome, WrittenFile,
 };
-pub use frozen::Frozen;
-pub use intents::{INTENTS_MAX, Intent, IntentId};
 pub use jobs::{JOBS_ACTIVE_MAX, JOBS_ENDED_MAX, Job, JobChange, JobTotals, Task, TaskAttempt};
 pub use lineage::{LINEAGE_RECORDS_MAX, LineageChange};
-pub use mounts::{MOUNTS_MAX, Mount};
 pub use namespace::{INODES_MAX, Inode};
 pub use pending::{Backlog, BacklogEntry, Conflict, Pending, PendingChange, PersistAttempt, Stored, Upload, Wanted};
-pub use permissions::{FolderLookup, RESERVED_ATTRIBUTE_PREFIX, Rights, check_not_part};
 pub use read::{Overlay, Presence, Resolution};
-pub use recovery::{Abandoned, Recovery};
 pub use scratch::ScratchState;
-pub use sessions::{ANSWERS_MAX, ANSWERS_PER_CLIENT_MAX, Answer, CLIENTS_MAX};
-pub use shares::account_of;
 pub use snapshot::NamelessState;
-pub use tree_snapshot::{NameLoader, TreeSection};
-pub use users::AccessChange;
-pub use workers::Worker;
-pub use write_leases::WriteLease;
+pub use snapshot::frozen::Frozen;
+pub use snapshot::tree_snapshot::{NameLoader, TreeSection};
+pub use writes::create_many::{CreateMany, NewFile};
 
+use changes::Begun;
+use changes::intents::Intents;
 use citius_wire::{ClusterId, Failure, FileKey, MacKey, Status};
+use clients::sessions::Sessions;
+use cluster::mounts::Mounts;
+use cluster::workers::Workers;
 use entries::Entries;
-use file_table::Files;
 use files::WriteOutcomes;
-use intents::Intents;
+use files::table::Files;
 use jobs::Jobs;
-use mounts::Mounts;
-use name_changes::Begun;
 use namespace::{Links, Namespace};
-use sessions::Sessions;
 use std::collections::BTreeMap;
-use workers::Workers;
 
 /// The newest format of the log. A leader uses its commands only when all masters know them, because a master stops at
 /// an unknown one. Lower numbers belong to homes that are refused, so no command depends on the format at present.
@@ -146,7 +116,7 @@ struct Identity {
 pub struct State {
     identity: Option<Identity>,
     mounts: Mounts,
-    catalogs: catalogs::Catalogs,
+    catalogs: cluster::catalogs::Catalogs,
     workers: Workers,
     namespace: Namespace,
     files: Files,
@@ -155,12 +125,12 @@ pub struct State {
     write_outcomes: WriteOutcomes,
     intents: Intents,
     pending: pending::PendingTable,
-    write_leases: write_leases::WriteLeases,
+    write_leases: clients::write_leases::WriteLeases,
     entries: Entries,
-    locks: locks::LockTable,
-    reservations: reservations::Reservations,
+    locks: clients::locks::LockTable,
+    reservations: writes::reservations::Reservations,
     objects: objects::Objects,
-    users: users::Users,
+    users: access::users::Users,
     jobs: Jobs,
     lineage: lineage::Records,
     recovery: Option<Recovery>,
@@ -185,7 +155,7 @@ impl State {
         Self {
             identity: None,
             mounts: Mounts::new(),
-            catalogs: catalogs::Catalogs::default(),
+            catalogs: cluster::catalogs::Catalogs::default(),
             workers: Workers::new(),
             namespace: Namespace::new(),
             files: Files::default(),
@@ -194,12 +164,12 @@ impl State {
             write_outcomes: WriteOutcomes::default(),
             intents: Intents::new(),
             pending: pending::PendingTable::default(),
-            write_leases: write_leases::WriteLeases::default(),
+            write_leases: clients::write_leases::WriteLeases::default(),
             entries: Entries::default(),
-            locks: locks::LockTable::default(),
-            reservations: reservations::Reservations::default(),
+            locks: clients::locks::LockTable::default(),
+            reservations: writes::reservations::Reservations::default(),
             objects: objects::Objects::default(),
-            users: users::Users::default(),
+            users: access::users::Users::default(),
             jobs: Jobs::default(),
             lineage: lineage::Records::default(),
             recovery: None,

@@ -1,16 +1,16 @@
 //! Queries, answered under a read lock. They allocate only where their documentation says so.
 
-use super::State;
-use super::command::Caller;
-use super::files::{OrphanedUpload, WorkerIncarnation, Write, WriteOutcome, WrittenFile};
-use super::intents::Intent;
-use super::mounts::Mount;
-use super::namespace::Inode;
-use super::pending::Pending;
-use super::sessions::Answer;
-use super::workers::Worker;
-use super::write::claimed_failure;
-use super::{Identity, not_initialized};
+use crate::State;
+use crate::changes::intents::Intent;
+use crate::clients::sessions::Answer;
+use crate::cluster::mounts::Mount;
+use crate::cluster::workers::Worker;
+use crate::command::Caller;
+use crate::files::{OrphanedUpload, WorkerIncarnation, Write, WriteOutcome, WrittenFile};
+use crate::namespace::Inode;
+use crate::pending::Pending;
+use crate::writes::claimed_failure;
+use crate::{Identity, not_initialized};
 use citius_wire::{
     ClusterId, Epoch, Failure, FileKey, MacKey, MountId, NamespacePath, Ring, Status, WorkerId, WriteType,
 };
@@ -269,7 +269,7 @@ impl State {
     }
 
     /// An intent in progress.
-    pub fn intent(&self, id: super::IntentId) -> Option<&Intent> {
+    pub fn intent(&self, id: crate::IntentId) -> Option<&Intent> {
         self.intents.by_id.get(&id)
     }
 
@@ -307,12 +307,12 @@ impl State {
     }
 
     /// Finds the inode of a path that is to be changed. Fails if something above it forbids changes.
-    pub(super) fn find_changeable(&self, path: &NamespacePath) -> Result<Option<Inode>, Failure> {
+    pub(crate) fn find_changeable(&self, path: &NamespacePath) -> Result<Option<Inode>, Failure> {
         self.find_with_mount(path).map(|(inode, _)| inode)
     }
 
     /// The same for a path that must lie in `mount`, as the proposer resolved it, and that mount must be writable.
-    pub(super) fn find_writable(&self, path: &NamespacePath, mount: MountId) -> Result<Option<Inode>, Failure> {
+    pub(crate) fn find_writable(&self, path: &NamespacePath, mount: MountId) -> Result<Option<Inode>, Failure> {
         let (inode, found) = self.find_with_mount(path)?;
         let found = found.map(|id| &self.mounts.by_id[&id]).ok_or_else(not_initialized)?;
         if found.id != mount || self.is_logged && found.is_scratch() && found.path != *path {
@@ -349,12 +349,12 @@ impl State {
     }
 
     /// The path relative to its mount, as the under-store knows it.
-    pub(super) fn store_path<'a>(&self, mount: MountId, path: &'a NamespacePath) -> &'a str {
+    pub(crate) fn store_path<'a>(&self, mount: MountId, path: &'a NamespacePath) -> &'a str {
         path.relative_to(&self.mounts.by_id[&mount].path).expect("the mount contains the path")
     }
 
     /// The ring of an epoch that places a file.
-    pub(super) fn ring_at(&self, epoch: Epoch) -> Arc<Ring> {
+    pub(crate) fn ring_at(&self, epoch: Epoch) -> Arc<Ring> {
         Arc::clone(self.workers.ring_of(epoch).expect("the ring is kept as long as its files"))
     }
 }

@@ -2,9 +2,9 @@
 
 use super::{CLOCK_SKEW_MS_MAX, StoredEntry};
 use crate::State;
+use crate::access::permissions::{ACL_NAMES, RESERVED_ATTRIBUTE_PREFIX, TTL_OWNER};
 use crate::command::Reply;
-use crate::permissions::{ACL_NAMES, RESERVED_ATTRIBUTE_PREFIX, TTL_OWNER};
-use crate::write::claimed_failure;
+use crate::writes::claimed_failure;
 use citius_wire::{
     Account, Acl, Added, Attributes, EXTENDED_BYTES_MAX, ExtendedChange, Failure, MountId, NamespacePath, SYMLINK_MODE,
     SharedLimit, Status, Time,

@@ -5,7 +5,7 @@
 
 use crate::State;
 use crate::command::{Effect, Reply};
-use crate::write::claimed_failure;
+use crate::writes::claimed_failure;
 use citius_wire::{
     Account, Added, CACHE_RULES_MAX, CacheRule, Failure, MountId, NamespacePath, PATH_BYTES_MAX, SharedLimit, Status,
     User, is_at_or_below,

@@ -51,8 +51,8 @@ pub use ttls::TTLS_MAX;
 pub(crate) use ttls::TtlEntry;
 
 use crate::State;
+use crate::changes::intents::Intent;
 use crate::command::{Action, Effect};
-use crate::intents::Intent;
 use citius_wire::{MountId, NamespacePath, StableId};
 
 /// How far an under-store's clock is assumed to run ahead of the cluster's at most. This also covers stores that round
@@ -198,7 +198,7 @@ impl State {
             entry.properties.iter_mut().for_each(|properties| properties.renamed(modified_ms_max));
         });
         let mut shared = self.entries.attributes(intent.mount, source).cloned().unwrap_or_default();
-        shared.set_text(crate::permissions::TTL_OWNER, None);
+        shared.set_text(crate::access::permissions::TTL_OWNER, None);
         if self.has_room_for_attributes() {
             self.entries.change_attributes(intent.mount, &intent.store_path, |entry| {
                 shared.inherit_ttl_owner(entry);

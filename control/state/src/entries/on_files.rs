@@ -21,9 +21,9 @@
 use super::AttributeEntry;
 use super::attributes::lacks_rights;
 use crate::State;
+use crate::access::permissions::{ACL_NAMES, acl_in};
 use crate::command::Reply;
 use crate::files::WrittenFile;
-use crate::permissions::{ACL_NAMES, acl_in};
 use citius_wire::{
     Acl, AttributeChange, Attributes, EntryKind, FileInfo, MountId, SYMLINK_MODE, Time, USER_ATTRIBUTE_PREFIX,
 };

@@ -123,7 +123,7 @@ impl State {
         let path = NamespacePath::parse(path)?;
         let found = self.resolve(&path)?;
         if found.is_changing {
-            return Err(crate::write::claimed_failure(&path));
+            return Err(crate::writes::claimed_failure(&path));
         }
         // The master has compared the version under the path's lock. It is compared again here, because an unpersisted
         // file is closed without that lock.

@@ -3,8 +3,8 @@
 
 use super::stored::Bucket;
 use super::{AttributeEntry, Details, Entries, Entry, PropertyEntry, Rule, Stamp, TtlEntry, Unstored};
+use crate::cluster::mounts::Mounts;
 use crate::cow::CowMap;
-use crate::mounts::Mounts;
 use citius_wire::{MountId, StableId};
 use rkyv::{Archive, Deserialize, Serialize};
 use std::collections::BTreeMap;

@@ -1,8 +1,8 @@
 //! Stable ids: file ids that are assigned on request and survive renames.
 
 use crate::State;
+use crate::cluster::mounts::Mount;
 use crate::command::Reply;
-use crate::mounts::Mount;
 use citius_wire::{Failure, NamespacePath, StableId};
 
 const IDS_MAX: usize = if cfg!(test) { 4 } else { StableId::COUNT_MAX };

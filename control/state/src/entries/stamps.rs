@@ -8,8 +8,8 @@
 use super::AttributeEntry;
 use super::CLOCK_SKEW_MS_MAX;
 use crate::State;
+use crate::changes::intents::Intent;
 use crate::command::Action;
-use crate::intents::Intent;
 use citius_wire::{EntryKind, FileInfo, FileKey, MountId};
 use rkyv::{Archive, Deserialize, Serialize};
 

@@ -13,8 +13,8 @@
 //! - The attributes of a mount's root are stored in the root's own attribute object, under the empty name.
 
 use super::{AttributeEntry, CopiedFile, Entry, Stamp};
+use crate::access::permissions::ACL_NAMES;
 use crate::command::Reply;
-use crate::permissions::ACL_NAMES;
 use crate::{Intent, Overlay, State};
 use citius_wire::{Attributes, Failure, MountId, Status, is_at_or_below};
 use rkyv::{Archive, Deserialize, Serialize};

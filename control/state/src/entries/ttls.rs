@@ -6,7 +6,7 @@
 use super::table::MountPath;
 use crate::command::Effect;
 use crate::jobs::Job;
-use crate::write::claimed_failure;
+use crate::writes::claimed_failure;
 use crate::{State, account_of, not_initialized};
 use citius_wire::{
     Account, Added, Failure, JobId, JobKind, JobSpec, JobState, NamespacePath, SharedLimit, Status, Ttl, TtlAction,

@@ -5,7 +5,7 @@
 //!  rerun:      Starting --> Written: new files take the places of the lost ones, in this one command
 //! ```
 
-use crate::write::claimed_failure;
+use crate::writes::claimed_failure;
 use crate::{Effect, State, WriteOutcome, WrittenFile};
 use citius_wire::{
     Failure, FileKey, JobState, LINEAGE_FILES_MAX, LineageId, OutputFile, RUN_LOG_BYTES_MAX, RunInfo, RunPhase,

@@ -18,7 +18,7 @@ use crate::State;
 use crate::command::{Effect, Reply};
 use crate::files::{OrphanedUpload, WorkerIncarnation, WriteOutcome, WrittenFile};
 use crate::namespace::Inode;
-use crate::write::publishing_failure;
+use crate::writes::publishing_failure;
 use citius_wire::{Account, Failure, FileKey, MountId, NamespacePath, Status, Usage, WriteType};
 use rkyv::{Archive, Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};

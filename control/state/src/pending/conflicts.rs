@@ -6,7 +6,7 @@
 use crate::State;
 use crate::command::Effect;
 use crate::files::WrittenFile;
-use crate::write::{claimed_failure, exists_failure};
+use crate::writes::{claimed_failure, exists_failure};
 use citius_wire::{Failure, FileKey, NamespacePath, Status};
 
 /// Limit for recorded write conflicts with other programs. Beyond it, a conflicting file is not renamed: it stays

@@ -20,10 +20,10 @@
 use super::order::lagging_failure;
 use super::{Pending, Stored, Upload, Wanted, parse};
 use crate::State;
+use crate::changes::Begun;
+use crate::changes::intents::Intent;
 use crate::command::{Action, Effect, PriorVersions, Reply};
-use crate::intents::Intent;
-use crate::name_changes::Begun;
-use crate::write::claimed_failure;
+use crate::writes::claimed_failure;
 use citius_wire::{Failure, MountId, NamespacePath, SUCCESS_MARKER};
 
 /// Limit for deferred changes. Beyond it, a change is acknowledged only after the bucket has applied it.

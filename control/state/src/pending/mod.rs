@@ -38,10 +38,10 @@ pub use renames::Upload;
 pub(crate) use table::PendingTable;
 
 use crate::State;
+use crate::changes::Begun;
 use crate::command::{Action, Effect, PriorVersions, Reply};
-use crate::name_changes::Begun;
 use crate::read::Overlay;
-use crate::write::claimed_failure;
+use crate::writes::claimed_failure;
 use citius_wire::{Failure, FileKey, MountId, NamespacePath};
 use rkyv::{Archive, Deserialize, Serialize};
 

@@ -5,9 +5,9 @@
 
 use super::parse;
 use crate::State;
+use crate::changes::intents::{Intent, IntentId};
 use crate::command::{Effect, PriorVersions};
 use crate::files::WrittenFile;
-use crate::intents::{Intent, IntentId};
 use citius_wire::{Failure, NamespacePath};
 use rkyv::{Archive, Deserialize, Serialize};
 

@@ -8,8 +8,8 @@
 
 use super::ScratchState;
 use super::recency::UseNumber;
+use crate::access::permissions::ACL_NAMES;
 use crate::entries::AttributeEntry;
-use crate::permissions::ACL_NAMES;
 use crate::{AbortReason, CatalogChange, Effect, Intent, Mount, MountOptions, State};
 use citius_wire::{Attributes, MountId, SCRATCH_URI};
 use rkyv::{Archive, Deserialize, Serialize, rancor};

@@ -34,8 +34,8 @@ mod users;
 mod write;
 mod write_leases;
 
-use super::sessions::Sessions;
 use super::*;
+use crate::clients::sessions::Sessions;
 use citius_wire::{
     Attributes, ClientId, Epoch, Incarnation, Member, MountId, NamespacePath, Place, Serial, WorkerId, WriteType,
     units::BLOCK_BYTES_MIN,

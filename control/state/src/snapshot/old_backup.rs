@@ -12,13 +12,13 @@
 //! A mount point, an open write and an intent's claim each give their name a rare link. So a tree without profiles,
 //! and with as many rare links as there are mounts, holds only the mount points, and can be built from those.
 
-use super::snapshot::invalid;
+use crate::snapshot::invalid;
 use std::io;
 
 /// The version in the header of their snapshots.
-pub(super) const VERSION: u32 = 8;
+pub(crate) const VERSION: u32 = 8;
 /// The size of a section's root.
-pub(super) const ROOT_BYTES: usize = 46;
+pub(crate) const ROOT_BYTES: usize = 46;
 const PROFILE_COUNT_AT: usize = 21;
 const RARE_LINK_COUNT_AT: usize = 29;
 
@@ -31,13 +31,13 @@ const CLIENT_TAGS: [u8; 6] = [7, 9, 26, 31, 32, 38];
 
 /// What the sections read so far have shown.
 #[derive(Default)]
-pub(super) struct OldBackup {
+pub(crate) struct OldBackup {
     rare_link_count: u64,
 }
 
 impl OldBackup {
     /// Whether the archive of a section is to be decoded. Fails if it holds pending changes.
-    pub(super) fn keeps(&mut self, archive: &[u8]) -> io::Result<bool> {
+    pub(crate) fn keeps(&mut self, archive: &[u8]) -> io::Result<bool> {
         let root = archive.last_chunk::<ROOT_BYTES>().ok_or_else(|| invalid("a section is too short"))?;
         let count = |at: usize| u32::from_le_bytes([root[at], root[at + 1], root[at + 2], root[at + 3]]);
         match root[0] {
@@ -52,7 +52,7 @@ impl OldBackup {
     }
 
     /// Checks, after the last section, that the tree had no open write.
-    pub(super) fn check_only_mounts(&self, mount_count: usize) -> io::Result<()> {
+    pub(crate) fn check_only_mounts(&self, mount_count: usize) -> io::Result<()> {
         if self.rare_link_count == mount_count as u64 { Ok(()) } else { Err(pending()) }
     }
 }

@@ -5,12 +5,12 @@
 //! together with the table's overall limit. Large tables keep running totals per user, and small ones are counted at
 //! each check.
 
-use super::command::{Change, Command};
-use super::entries::{ALL_EXTENDED_BYTES_MAX, ATTRIBUTED_PATHS_MAX};
-use super::jobs::ALL_PATH_BYTES_MAX;
-use super::locks::LOCKED_FILES_MAX;
-use super::users::{AccessChange, TOKENS_MAX};
-use super::{INODES_MAX, INTENTS_MAX, JOBS_ACTIVE_MAX, LINEAGE_RECORDS_MAX, State, TTLS_MAX, WRITES_MAX, objects};
+use crate::access::users::{AccessChange, TOKENS_MAX};
+use crate::clients::locks::LOCKED_FILES_MAX;
+use crate::command::{Change, Command};
+use crate::entries::{ALL_EXTENDED_BYTES_MAX, ATTRIBUTED_PATHS_MAX};
+use crate::jobs::ALL_PATH_BYTES_MAX;
+use crate::{INODES_MAX, INTENTS_MAX, JOBS_ACTIVE_MAX, LINEAGE_RECORDS_MAX, State, TTLS_MAX, WRITES_MAX, objects};
 use citius_wire::{Account, CACHE_RULES_MAX, ClientId, Failure, SharedLimit, UPLOAD_FILE_PREFIX, UploadId, Usage};
 use std::borrow::Cow;
 
@@ -107,12 +107,12 @@ impl State {
     }
 
     /// Checks the fair share of the user who is charged for the current command; see `check_share_of`.
-    pub(super) fn check_share(&self, limit: SharedLimit, more: usize) -> Result<(), Failure> {
+    pub(crate) fn check_share(&self, limit: SharedLimit, more: usize) -> Result<(), Failure> {
         self.check_share_of(self.entries.payer, limit, more)
     }
 
     /// Runs `change`, and counts whatever it adds against the fair-share limits of `account`.
-    pub(super) fn paid_by<T>(&mut self, account: Account, change: impl FnOnce(&mut Self) -> T) -> T {
+    pub(crate) fn paid_by<T>(&mut self, account: Account, change: impl FnOnce(&mut Self) -> T) -> T {
         let outer = core::mem::replace(&mut self.entries.payer, account);
         let result = change(self);
         self.entries.payer = outer;
@@ -121,7 +121,7 @@ impl State {
 
     /// Returns the user against whose fair-share limits a command counts: the caller, or the user on whose behalf a
     /// server sent it.
-    pub(super) fn payer_of(&self, Command { caller, change }: &Command) -> Account {
+    pub(crate) fn payer_of(&self, Command { caller, change }: &Command) -> Account {
         let client = caller.map_or(ClientId([0; 16]), |caller| caller.client);
         match change {
             _ if !self.has_added_users() => Account::CLUSTER,

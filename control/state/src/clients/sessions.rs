@@ -6,7 +6,7 @@
 //! dropped). If a serial is at or below one whose answer was dropped, it is refused, because nobody can tell whether
 //! the operation was executed.
 
-use super::command::{Caller, Reply};
+use crate::command::{Caller, Reply};
 use citius_wire::{ClientId, Failure, OPERATIONS_MAX, Serial, Status};
 use lru::LruCache;
 use std::collections::VecDeque;
@@ -27,21 +27,21 @@ pub type Answer = Result<Reply, Failure>;
 
 /// The answers of one client, by serial.
 #[derive(Clone, Default)]
-pub(super) struct Session {
-    pub(super) answers: VecDeque<(Serial, Answer)>,
+pub(crate) struct Session {
+    pub(crate) answers: VecDeque<(Serial, Answer)>,
     /// The highest serial whose answer was dropped.
-    pub(super) floor: Serial,
+    pub(crate) floor: Serial,
 }
 
 /// All sessions, ordered by their last activity in the log.
-pub(super) struct Sessions {
+pub(crate) struct Sessions {
     /// A session is copied when it is changed while a snapshot has it too.
     by_client: LruCache<ClientId, Arc<Session>>,
     answers_count: usize,
 }
 
 impl Sessions {
-    pub(super) fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self { by_client: LruCache::unbounded(), answers_count: 0 }
     }
 
@@ -49,7 +49,7 @@ impl Sessions {
     ///
     /// # Errors
     /// `TimedOut` if it was dropped.
-    pub(super) fn answer(&self, caller: Caller) -> Result<Option<&Answer>, Failure> {
+    pub(crate) fn answer(&self, caller: Caller) -> Result<Option<&Answer>, Failure> {
         let Some(session) = self.by_client.peek(&caller.client) else { return Ok(None) };
         match session.search(caller.serial) {
             Ok(i) => Ok(Some(&session.answers[i].1)),
@@ -66,7 +66,7 @@ impl Sessions {
     }
 
     /// How many consecutive operations of a client, from this one on, have never been answered.
-    pub(super) fn count_unanswered(&self, first: Caller) -> usize {
+    pub(crate) fn count_unanswered(&self, first: Caller) -> usize {
         if !matches!(self.answer(first), Ok(None)) {
             return 0;
         }
@@ -76,12 +76,12 @@ impl Sessions {
     }
 
     /// Records the answer to an operation that has none yet.
-    pub(super) fn record(&mut self, caller: Caller, answer: Answer) {
+    pub(crate) fn record(&mut self, caller: Caller, answer: Answer) {
         self.record_all(caller.client, [(caller.serial, answer)]);
     }
 
     /// The same for several operations of a client, in order of their serials.
-    pub(super) fn record_all(&mut self, client: ClientId, answers: impl IntoIterator<Item = (Serial, Answer)>) {
+    pub(crate) fn record_all(&mut self, client: ClientId, answers: impl IntoIterator<Item = (Serial, Answer)>) {
         let session = Arc::make_mut(self.by_client.get_or_insert_mut(client, Arc::default));
         for (serial, answer) in answers {
             match session.search(serial) {
@@ -103,7 +103,7 @@ impl Sessions {
     }
 
     /// Replaces a recorded answer, or removes it if `answer` is `None`. Does nothing if the answer was dropped.
-    pub(super) fn replace_answer(&mut self, caller: Caller, answer: Option<Answer>) {
+    pub(crate) fn replace_answer(&mut self, caller: Caller, answer: Option<Answer>) {
         let Some(session) = self.by_client.peek_mut(&caller.client).map(Arc::make_mut) else { return };
         let Ok(i) = session.search(caller.serial) else { return };
         match answer {
@@ -116,13 +116,13 @@ impl Sessions {
     }
 
     /// All sessions, the least recently active first.
-    pub(super) fn iter(&self) -> impl Iterator<Item = (&ClientId, &Arc<Session>)> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (&ClientId, &Arc<Session>)> {
         self.by_client.iter().rev()
     }
 
     /// Adds a session from a snapshot. Sessions must come in the order of [`Sessions::iter`]. Returns whether it is
     /// valid.
-    pub(super) fn restore(&mut self, client: ClientId, session: Session) -> bool {
+    pub(crate) fn restore(&mut self, client: ClientId, session: Session) -> bool {
         let sorted = session.answers.iter().is_sorted_by(|a, b| a.0 < b.0);
         let above_floor =
             session.floor == Serial(0) || session.answers.iter().all(|(serial, _)| *serial > session.floor);
@@ -131,7 +131,7 @@ impl Sessions {
         self.by_client.put(client, Arc::new(session)).is_none() && sorted && above_floor && in_bounds
     }
 
-    pub(super) fn validate(&self) {
+    pub(crate) fn validate(&self) {
         assert!(self.by_client.len() <= CLIENTS_MAX && self.answers_count <= ANSWERS_MAX);
         assert_eq!(self.answers_count, self.iter().map(|(_, session)| session.answers.len()).sum::<usize>());
         for (_, session) in self.iter() {

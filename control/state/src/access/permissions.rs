@@ -21,9 +21,9 @@
 //! ACLs are extended attributes with reserved names, and so follow renames and deletions. The mode overrides the three
 //! ACL entries that correspond to it, so a chmod need not rewrite the ACL.
 
-use super::State;
-use super::entries::{AttributeEntry, split};
-use super::mounts::Mount;
+use crate::State;
+use crate::cluster::mounts::Mount;
+use crate::entries::{AttributeEntry, split};
 use citius_wire::{
     Acl, Attributes, EntryKind, Failure, FileInfo, MountId, NamespacePath, Permissions, READ, SEARCH, STICKY,
     SYMLINK_MODE, Status, User, UserRole, WRITE, is_part_name, rights_text,
@@ -34,8 +34,8 @@ use std::sync::Arc;
 pub const RESERVED_ATTRIBUTE_PREFIX: &str = "system.citius.";
 const ACCESS_ACL: &str = "system.citius.acl.access";
 const DEFAULT_ACL: &str = "system.citius.acl.default";
-pub(super) const ACL_NAMES: [&str; 2] = [ACCESS_ACL, DEFAULT_ACL];
-pub(super) const TTL_OWNER: &str = "system.citius.ttl-owner";
+pub(crate) const ACL_NAMES: [&str; 2] = [ACCESS_ACL, DEFAULT_ACL];
+pub(crate) const TTL_OWNER: &str = "system.citius.ttl-owner";
 const OPEN_MODE: u32 = 0o777;
 /// The permissions that are enforced for a symbolic link, although `stat` shows 0777. A link is stored as a file that
 /// contains its target, so enforcing 0777 would let anybody change the target.
@@ -57,7 +57,7 @@ pub struct Rights<'a> {
 
 /// A borrowed view of the permissions that are in force at a path.
 #[derive(Clone, Default, PartialEq)]
-pub(super) struct InForce<'a> {
+pub(crate) struct InForce<'a> {
     owner: Option<&'a str>,
     group: Option<&'a str>,
     /// The attributes that supply the mode and the ACL: the path's own, or those of the ancestor from which it
@@ -89,7 +89,7 @@ impl<'a> InForce<'a> {
         Self::default().child(own, &Self::default())
     }
 
-    pub(super) fn source(&self) -> Option<&'a AttributeEntry> {
+    pub(crate) fn source(&self) -> Option<&'a AttributeEntry> {
         self.source
     }
 
@@ -103,7 +103,7 @@ impl<'a> InForce<'a> {
 
     /// Returns the mode that `stat` shows, or `None` if the path neither has nor inherits one. A file does not inherit
     /// execute bits.
-    pub(super) fn shown_mode(&self, is_directory: bool) -> Option<u32> {
+    pub(crate) fn shown_mode(&self, is_directory: bool) -> Option<u32> {
         let mode = self.source.map_or_else(|| Some(self.folder.as_ref()?.mode()), |entry| entry.attributes.mode)?;
         if self.has_own_mode() {
             return Some(mode);
@@ -180,7 +180,7 @@ impl<'a> InForce<'a> {
     }
 }
 
-pub(super) fn acl_in(entry: &AttributeEntry, name: &str) -> Option<Acl> {
+pub(crate) fn acl_in(entry: &AttributeEntry, name: &str) -> Option<Acl> {
     entry.text(name)?.parse().ok()
 }
 
@@ -415,7 +415,7 @@ impl State {
     /// Returns a path's own or inherited permissions from the replicated state. The result equals the last item of
     /// [`Self::walk`]. Every open calls this, so for speed it searches upwards from the path, and usually stops at the
     /// parent.
-    pub(super) fn in_force(&self, mount: MountId, store_path: &str) -> InForce<'_> {
+    pub(crate) fn in_force(&self, mount: MountId, store_path: &str) -> InForce<'_> {
         let mut found = InForce::default();
         let mut at = store_path;
         loop {
@@ -469,7 +469,7 @@ impl State {
         found.is_inherited && found.source.is_some() && inherited(old_path) != inherited(self.store_path(mount.id, to))
     }
 
-    pub(super) fn keep_permissions(&mut self, path: &str, kind: EntryKind) -> Result<(), Failure> {
+    pub(crate) fn keep_permissions(&mut self, path: &str, kind: EntryKind) -> Result<(), Failure> {
         let parsed = NamespacePath::parse(path)?;
         let (&Mount { id: mount, .. }, store_path) = self.locate_in_mount(&parsed)?;
         let permissions = self.in_force(mount, store_path).to_permissions(kind == EntryKind::Directory);
@@ -483,7 +483,7 @@ impl State {
 
     /// Adds the inherited owner and group to a change that sets a mode, because a path with its own mode stops
     /// inheriting them.
-    pub(super) fn with_inherited_owners(&self, mount: MountId, store_path: &str, change: Attributes) -> Attributes {
+    pub(crate) fn with_inherited_owners(&self, mount: MountId, store_path: &str, change: Attributes) -> Attributes {
         if change.mode.is_none()
             || !self.inherits_permissions()
             || self.mount(mount).is_some_and(Mount::has_folder_permissions)
@@ -502,7 +502,7 @@ impl State {
 
     /// Whether a directory has no attributes beyond the permissions that a newly created directory would get at the
     /// same path.
-    pub(super) fn has_only_initial_permissions(&self, path: &NamespacePath) -> bool {
+    pub(crate) fn has_only_initial_permissions(&self, path: &NamespacePath) -> bool {
         let Ok((mount, store_path)) = self.locate_in_mount(path) else { return false };
         let Some(own) = self.entries.attributes(mount.id, store_path) else { return true };
         let [found, above] =
@@ -517,8 +517,8 @@ impl State {
             && found.default == initial.default
     }
 
-    pub(super) fn locate_in_mount<'a>(&self, path: &'a NamespacePath) -> Result<(&Mount, &'a str), Failure> {
-        let mount = self.mount_of(path).ok_or_else(super::not_initialized)?;
+    pub(crate) fn locate_in_mount<'a>(&self, path: &'a NamespacePath) -> Result<(&Mount, &'a str), Failure> {
+        let mount = self.mount_of(path).ok_or_else(crate::not_initialized)?;
         Ok((mount, path.relative_to(&mount.path).expect("it is in its mount")))
     }
 
@@ -526,7 +526,7 @@ impl State {
     /// of a path below it. It may also be an unpersisted file or a mount point at or below it.
     pub fn has_records_of_directory(&self, path: &NamespacePath) -> bool {
         let Ok(found) = self.resolve(path) else { return false };
-        !matches!(found.overlay, super::Overlay::None)
+        !matches!(found.overlay, crate::Overlay::None)
             || self.entries.attributes(found.mount.id, found.store_path).is_some_and(|own| own.attributes.has_rights())
             || self.entries.has_attributes_below(found.mount.id, found.store_path)
     }
@@ -560,7 +560,7 @@ impl State {
         self.entries.attributes(mount.id, store_path)?.text(TTL_OWNER)
     }
 
-    pub(super) fn set_permissions(
+    pub(crate) fn set_permissions(
         &mut self,
         path: &str,
         mount: MountId,
@@ -589,7 +589,7 @@ impl State {
         Ok(())
     }
 
-    pub(super) fn clear_permissions(&mut self, path: &str, mount: MountId) -> Result<(), Failure> {
+    pub(crate) fn clear_permissions(&mut self, path: &str, mount: MountId) -> Result<(), Failure> {
         let path = NamespacePath::parse(path)?;
         let store_path = self.check_attributes_of(&path, mount)?;
         self.entries.change_attributes(mount, store_path, |entry| {
@@ -599,7 +599,7 @@ impl State {
         Ok(())
     }
 
-    pub(super) fn set_ttl_owner(&mut self, path: &str, mount: MountId, user: Option<&str>) -> Result<(), Failure> {
+    pub(crate) fn set_ttl_owner(&mut self, path: &str, mount: MountId, user: Option<&str>) -> Result<(), Failure> {
         let path = NamespacePath::parse(path)?;
         let store_path = self.check_attributes_of(&path, mount)?;
         self.check_room_for_extended(&path, user.map_or(0, str::len))?;

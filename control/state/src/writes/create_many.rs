@@ -1,12 +1,12 @@
 //! One command for many new files in one directory. The directory is looked up and checked once, and a file takes 25
 //! bytes of the log besides its name, instead of 96 besides its path.
 //!
-//! It has the same result as a [`Change::Create`](super::Change::Create) for each file, but handles only the ordinary
+//! It has the same result as a [`Change::Create`](crate::Change::Create) for each file, but handles only the ordinary
 //! case: it stops at the first file that is retried, or whose name is in use. The proposer logs the others one by one.
 
-use super::State;
-use super::command::{Caller, Reply};
-use super::files::{Phase, Progress, Write, WrittenFile};
+use crate::State;
+use crate::command::{Caller, Reply};
+use crate::files::{Phase, Progress, Write, WrittenFile};
 use citius_wire::{Failure, FileKey, MountId, NamespacePath, Place, Serial, Status, WriteType};
 use rkyv::{Archive, Deserialize, Serialize};
 
@@ -61,7 +61,7 @@ impl State {
         names.iter().take_while(|name| self.namespace.child(parent, name).is_none()).count()
     }
 
-    pub(super) fn create_many(
+    pub(crate) fn create_many(
         &mut self,
         create: &CreateMany,
         caller: Option<Caller>,

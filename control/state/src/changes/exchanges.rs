@@ -11,8 +11,8 @@
 //! Invariant: both files have a name at every moment.
 
 use crate::State;
+use crate::changes::intents::IntentId;
 use crate::command::{Action, Caller, Reply};
-use crate::intents::IntentId;
 use citius_wire::{Failure, MountId, NamespacePath, Status};
 use rkyv::{Archive, Deserialize, Serialize};
 

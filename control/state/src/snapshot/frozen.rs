@@ -5,7 +5,7 @@ use std::io::{self, Write};
 /// The state at one moment, which later commands do not change. Its small tables are serialised already; the large ones
 /// are copy-on-write clones.
 pub struct Frozen {
-    pub(super) serialised: Vec<u8>,
+    pub(crate) serialised: Vec<u8>,
     /// Each with its position in `serialised`.
     deferred: Vec<(usize, TableWriter)>,
 }
@@ -13,12 +13,12 @@ pub struct Frozen {
 type TableWriter = Box<dyn FnOnce(&mut dyn Write) -> io::Result<()> + Send>;
 
 impl Frozen {
-    pub(super) fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self { serialised: Vec::new(), deferred: Vec::new() }
     }
 
     /// Appends a table that is serialised when the snapshot is written.
-    pub(super) fn defer(&mut self, table: impl FnOnce(&mut dyn Write) -> io::Result<()> + Send + 'static) {
+    pub(crate) fn defer(&mut self, table: impl FnOnce(&mut dyn Write) -> io::Result<()> + Send + 'static) {
         self.deferred.push((self.serialised.len(), Box::new(table)));
     }
 

@@ -9,25 +9,25 @@
 //! - Only a few paths are kept at a time. So they are indexed only by path, and other lookups can afford a linear
 //!   search.
 
-use super::State;
-use super::command::{Caller, Create, Effect, Reply};
-use super::file_table::FileSlot;
-use super::files::{AbortReason, WRITES_MAX};
+use crate::State;
+use crate::command::{Caller, Create, Effect, Reply};
+use crate::files::table::FileSlot;
+use crate::files::{AbortReason, WRITES_MAX};
 use citius_wire::{ClientId, Failure, FileKey, NamespacePath, Status};
 use rkyv::{Archive, Deserialize, Serialize};
 use std::collections::BTreeMap;
 
 #[derive(Default)]
-pub(super) struct Reservations {
+pub(crate) struct Reservations {
     /// For each write that began with an `O_EXCL` create, the client for which its path is reserved.
-    pub(super) writes: BTreeMap<FileKey, ClientId>,
+    pub(crate) writes: BTreeMap<FileKey, ClientId>,
     /// The paths that are still reserved although a failure has aborted their `O_EXCL` write.
-    pub(super) kept: BTreeMap<String, KeptName>,
+    pub(crate) kept: BTreeMap<String, KeptName>,
 }
 
 /// The reservation of a path that was created with `O_EXCL`, after a failure aborted the write.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy)]
-pub(super) struct KeptName {
+pub(crate) struct KeptName {
     write: FileKey,
     /// The client whose write was aborted. It may create the path again, with or without `O_EXCL`.
     client: ClientId,
@@ -45,7 +45,7 @@ impl Reservations {
     /// Refuses a path that an aborted `O_EXCL` write has left reserved for another client. `claimants` are the ids of
     /// the client that wants the path. One of them must match an id in the reservation: either the id of the client
     /// that wrote the file, or the `holder` id, which a client can keep across its restarts.
-    pub(super) fn check_not_kept(&self, path: &str, claimants: &[ClientId], now_ms: u64) -> Result<(), Failure> {
+    pub(crate) fn check_not_kept(&self, path: &str, claimants: &[ClientId], now_ms: u64) -> Result<(), Failure> {
         let is_foreign = |name: &KeptName| !claimants.contains(&name.client) && !claimants.contains(&name.holder);
         match self.kept.get(path) {
             Some(name) if now_ms < name.until_ms && is_foreign(name) => {
@@ -59,12 +59,12 @@ impl Reservations {
     /// Extends the reservation that the aborted `O_EXCL` write `write` has left on its path, until `until_ms`. The path
     /// must stay reserved because the program still has the file open. Returns false if the caller has no such
     /// reservation.
-    pub(super) fn renew(&mut self, write: FileKey, caller: Option<Caller>, until_ms: u64) -> bool {
+    pub(crate) fn renew(&mut self, write: FileKey, caller: Option<Caller>, until_ms: u64) -> bool {
         let name = self.kept.values_mut().find(|name| name.is_of(write, caller));
         name.map(|name| name.until_ms = name.until_ms.max(until_ms)).is_some()
     }
 
-    pub(super) fn release(&mut self, write: FileKey, caller: Option<Caller>) {
+    pub(crate) fn release(&mut self, write: FileKey, caller: Option<Caller>) {
         self.kept.retain(|_, name| !name.is_of(write, caller));
     }
 }
@@ -75,7 +75,7 @@ impl State {
         self.reservations.writes.contains_key(&write)
     }
 
-    pub(super) fn create_reserved(
+    pub(crate) fn create_reserved(
         &mut self,
         create: &Create,
         holder: ClientId,
@@ -91,7 +91,7 @@ impl State {
 
     /// Keeps the path of an `O_EXCL` write reserved for its client, if the write is about to be aborted because of a
     /// failure.
-    pub(super) fn keep_reserved_name(&mut self, slot: FileSlot, reason: AbortReason) {
+    pub(crate) fn keep_reserved_name(&mut self, slot: FileSlot, reason: AbortReason) {
         let file = self.files.get(slot);
         let Some(holder) = self.reservations.writes.remove(&file.key) else { return };
         let is_fault = matches!(reason, AbortReason::WorkerLost | AbortReason::PublishFailed | AbortReason::Restarted);
@@ -103,18 +103,18 @@ impl State {
     }
 
     /// Refuses a non-overwriting rename whose target path is reserved by an `O_EXCL` create.
-    pub(super) fn check_not_reserved(&self, path: &NamespacePath, now_ms: u64) -> Result<(), Failure> {
+    pub(crate) fn check_not_reserved(&self, path: &NamespacePath, now_ms: u64) -> Result<(), Failure> {
         let writer = self.namespace.find(path).and_then(|inode| self.namespace.links(inode).writer);
         let is_written = writer.is_some_and(|slot| {
             self.has_reserved_name(self.files.get(slot).key) && now_ms < self.files.write(slot).lease_until_ms
         });
         if is_written || self.reservations.check_not_kept(path.as_str(), &[], now_ms).is_err() {
-            return Err(super::write::exists_failure(path));
+            return Err(crate::writes::exists_failure(path));
         }
         Ok(())
     }
 
-    pub(super) fn validate_reservations(&self) {
+    pub(crate) fn validate_reservations(&self) {
         for write in self.reservations.writes.keys() {
             let slot = self.files.find(*write).expect("a reservation ends with its write");
             assert!(!self.files.get(slot).is_complete());

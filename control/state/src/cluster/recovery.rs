@@ -5,9 +5,9 @@
 //! must not delete a file just because it does not know it, and must not hand out an id that may have been used
 //! meanwhile.
 
-use super::State;
-use super::command::{Effect, Reply};
-use super::files::{AbortReason, WrittenFile};
+use crate::State;
+use crate::command::{Effect, Reply};
+use crate::files::{AbortReason, WrittenFile};
 use citius_wire::{
     ClusterId, Epoch, Failure, FileKey, JobId, LineageId, MountId, NamespacePath, Status, TtlAction, TtlInfo,
 };
@@ -164,7 +164,7 @@ impl State {
         self.view_version = skip(self.view_version + ID_GAP, ID_GAP);
     }
 
-    pub(super) fn finish_recovery(&mut self) -> Reply {
+    pub(crate) fn finish_recovery(&mut self) -> Reply {
         if let Some(recovery) = &mut self.recovery {
             recovery.is_finished = true;
         }
@@ -180,7 +180,7 @@ impl State {
             && self.backlog.get(file.key).is_some_and(|entry| entry.is_lost)
     }
 
-    pub(super) fn forget_outdated(&mut self, key: FileKey) -> Result<Reply, Failure> {
+    pub(crate) fn forget_outdated(&mut self, key: FileKey) -> Result<Reply, Failure> {
         let Some(file) = self.file(key).filter(|file| self.is_outdated(*file) && !self.is_changing(*file)) else {
             return Err(Failure::new(Status::Unavailable, format!("file {key} is not outdated, or is being changed")));
         };

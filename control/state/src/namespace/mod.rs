@@ -10,18 +10,23 @@
 //! A node exists because something is linked to it (a file, its writer, a mount, an intent) or because it has children;
 //! directories themselves live in the under-stores. So a node is removed with its last link and its last child. The
 //! root always stays.
+//!
+//! `names` stores the names, and `children` the entries of large directories.
 
-use super::children::Children;
-use super::cow::CowSlab;
-use super::file_table::FileSlot;
-use super::intents::Claim;
-use super::names::Names;
+pub(crate) mod children;
+pub(crate) mod names;
+
+use crate::changes::intents::Claim;
+use crate::cow::CowSlab;
+use crate::files::table::FileSlot;
+use crate::namespace::children::Children;
+use crate::namespace::names::Names;
 use citius_wire::{MountId, NAME_BYTES_MAX, NamespacePath, PATH_BYTES_MAX};
 
 /// Limit for inodes: as many as memory can hold at about 100 bytes each, and far from the end of `u32`.
 pub const INODES_MAX: usize = 1 << 30;
 /// Limit for the names in a path: each takes at least one byte and a slash.
-pub(super) const DEPTH_MAX: usize = PATH_BYTES_MAX / 2;
+pub(crate) const DEPTH_MAX: usize = PATH_BYTES_MAX / 2;
 
 const ROOT: u32 = 0;
 
@@ -36,15 +41,15 @@ impl Inode {
 
 /// The items linked to a name.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Links {
+pub(crate) struct Links {
     /// A complete file.
-    pub(super) file: Option<FileSlot>,
+    pub(crate) file: Option<FileSlot>,
     /// A file being written. Only its writer sees it.
-    pub(super) writer: Option<FileSlot>,
+    pub(crate) writer: Option<FileSlot>,
     /// A mount whose root is here.
-    pub(super) mount: Option<MountId>,
+    pub(crate) mount: Option<MountId>,
     /// An intent that has claimed the name, and perhaps everything below it.
-    pub(super) claim: Option<Claim>,
+    pub(crate) claim: Option<Claim>,
 }
 
 impl Links {
@@ -93,17 +98,17 @@ struct Branch {
 }
 
 /// A node on the way from the root to a path.
-pub(super) struct Step {
-    pub(super) inode: Inode,
+pub(crate) struct Step {
+    pub(crate) inode: Inode,
     /// The end of the node's path within the whole path, in bytes; 0 for the root.
-    pub(super) end: usize,
+    pub(crate) end: usize,
     /// Whether this is the node of the whole path.
-    pub(super) is_last: bool,
+    pub(crate) is_last: bool,
 }
 
 /// The tree. Cheap to clone, for a snapshot.
 #[derive(Clone)]
-pub(super) struct Namespace {
+pub(crate) struct Namespace {
     nodes: CowSlab<Node>,
     branches: CowSlab<Branch>,
     names: Names,
@@ -111,7 +116,7 @@ pub(super) struct Namespace {
 
 impl Namespace {
     /// A tree with only the root.
-    pub(super) fn new() -> Self {
+    pub(crate) fn new() -> Self {
         let mut tree = Self::without_root();
         tree.names.set(tree.nodes.allocate(), "");
         tree
@@ -122,13 +127,13 @@ impl Namespace {
     }
 
     /// Number of nodes, including the root.
-    pub(super) fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.nodes.len()
     }
 
     /// The items linked to an inode.
     #[inline]
-    pub(super) fn links(&self, inode: Inode) -> Links {
+    pub(crate) fn links(&self, inode: Inode) -> Links {
         match self.nodes[inode.0].content {
             Content::Empty => Links::default(),
             Content::File(file) => Links { file: Some(file), ..Links::default() },
@@ -139,24 +144,24 @@ impl Namespace {
 
     /// Whether the inode has children.
     #[inline]
-    pub(super) fn has_children(&self, inode: Inode) -> bool {
+    pub(crate) fn has_children(&self, inode: Inode) -> bool {
         self.children(inode.0).is_some()
     }
 
     /// Whether something visible is linked at the inode or below it.
-    pub(super) fn is_visible(&self, inode: Inode) -> bool {
+    pub(crate) fn is_visible(&self, inode: Inode) -> bool {
         self.visible(inode.0) > 0
     }
 
     /// The child with this name.
     #[inline]
-    pub(super) fn child(&self, parent: Inode, name: &str) -> Option<Inode> {
+    pub(crate) fn child(&self, parent: Inode, name: &str) -> Option<Inode> {
         self.branch(parent.0)?.children.find(name, &self.names).map(Inode)
     }
 
     /// Walks from the root towards a path and returns the nodes that exist.
     #[inline]
-    pub(super) fn walk<'a>(&'a self, path: &'a NamespacePath) -> impl Iterator<Item = Step> + use<'a> {
+    pub(crate) fn walk<'a>(&'a self, path: &'a NamespacePath) -> impl Iterator<Item = Step> + use<'a> {
         let text = if path.is_root() { "" } else { path.as_str() };
         let mut next = Some((Inode::ROOT, 0));
         std::iter::from_fn(
@@ -178,17 +183,17 @@ impl Namespace {
     }
 
     /// The inode of a path.
-    pub(super) fn find(&self, path: &NamespacePath) -> Option<Inode> {
+    pub(crate) fn find(&self, path: &NamespacePath) -> Option<Inode> {
         self.walk(path).find(|step| step.is_last).map(|step| step.inode)
     }
 
     /// The last name of an inode's path.
-    pub(super) fn name(&self, inode: Inode) -> &str {
+    pub(crate) fn name(&self, inode: Inode) -> &str {
         self.names.get(inode.0)
     }
 
     /// The path of an inode.
-    pub(super) fn path(&self, inode: Inode) -> NamespacePath {
+    pub(crate) fn path(&self, inode: Inode) -> NamespacePath {
         let slots = std::iter::successors(Some(inode.0), |slot| Some(self.nodes[*slot].parent));
         let mut names: Vec<_> = slots.take_while(|slot| *slot != ROOT).map(|slot| self.names.get(slot)).collect();
         names.reverse();
@@ -196,7 +201,7 @@ impl Namespace {
     }
 
     /// The children after a name, in order of their names.
-    pub(super) fn children_after<'a>(
+    pub(crate) fn children_after<'a>(
         &'a self,
         inode: Inode,
         after: &str,
@@ -206,7 +211,7 @@ impl Namespace {
     }
 
     /// The inode and all its descendants, parents first, each with the length of its path below `inode` in bytes.
-    pub(super) fn subtree(&self, inode: Inode) -> impl Iterator<Item = (Inode, usize)> {
+    pub(crate) fn subtree(&self, inode: Inode) -> impl Iterator<Item = (Inode, usize)> {
         let mut stack = vec![(inode.0, 0)];
         std::iter::from_fn(move || {
             let (slot, bytes) = stack.pop()?;
@@ -218,7 +223,7 @@ impl Namespace {
     }
 
     /// Depth, name and links of all nodes: parents first, and children in order of their names.
-    pub(super) fn in_order(&self) -> impl Iterator<Item = (usize, &str, Links)> {
+    pub(crate) fn in_order(&self) -> impl Iterator<Item = (usize, &str, Links)> {
         let mut root = Some(ROOT);
         let mut stack = Vec::new();
         std::iter::from_fn(move || {
@@ -235,14 +240,14 @@ impl Namespace {
     }
 
     /// Changes the links of a path, whose node is created if necessary. Check [`Namespace::has_room`] before.
-    pub(super) fn link(&mut self, path: &NamespacePath, change: impl FnOnce(&mut Links)) -> Inode {
+    pub(crate) fn link(&mut self, path: &NamespacePath, change: impl FnOnce(&mut Links)) -> Inode {
         let inode = self.ensure(path);
         self.relink(inode, change);
         inode
     }
 
     /// Returns the inode of a path, which is created if necessary. The caller must link something to it next.
-    pub(super) fn ensure(&mut self, path: &NamespacePath) -> Inode {
+    pub(crate) fn ensure(&mut self, path: &NamespacePath) -> Inode {
         path.names().fold(Inode::ROOT, |parent, name| {
             self.child(parent, name).unwrap_or_else(|| {
                 let slot = self.nodes.allocate();
@@ -253,13 +258,13 @@ impl Namespace {
     }
 
     /// Adds a child with a new name, and links to it the file being written that `writer` returns.
-    pub(super) fn add_writer(&mut self, parent: Inode, name: &str, writer: impl FnOnce(Inode) -> FileSlot) {
+    pub(crate) fn add_writer(&mut self, parent: Inode, name: &str, writer: impl FnOnce(Inode) -> FileSlot) {
         let slot = self.nodes.allocate();
         self.attach(slot, name, Node { parent: parent.0, content: Content::Writer(writer(Inode(slot))) });
     }
 
     /// Changes the links of an inode. The inode is removed if it has no links and no children left.
-    pub(super) fn relink(&mut self, Inode(slot): Inode, change: impl FnOnce(&mut Links)) {
+    pub(crate) fn relink(&mut self, Inode(slot): Inode, change: impl FnOnce(&mut Links)) {
         assert!(slot == ROOT || !self.names.get(slot).is_empty(), "inode {slot} exists");
         let mut links = self.links(Inode(slot));
         let before = links.visible();
@@ -270,7 +275,7 @@ impl Namespace {
     }
 
     /// Moves an inode with all its descendants to a path that must not exist. All inodes stay the same.
-    pub(super) fn relocate(&mut self, Inode(slot): Inode, to: &NamespacePath) {
+    pub(crate) fn relocate(&mut self, Inode(slot): Inode, to: &NamespacePath) {
         assert!(slot != ROOT && self.find(to).is_none(), "{to} is free");
         let node = self.nodes[slot];
         let visible = i64::from(self.visible(slot));
@@ -287,7 +292,7 @@ impl Namespace {
     }
 
     /// Whether two more paths fit; no change adds more.
-    pub(super) fn has_room(&self) -> bool {
+    pub(crate) fn has_room(&self) -> bool {
         self.len() + 2 * DEPTH_MAX <= INODES_MAX
     }
 
@@ -368,7 +373,7 @@ impl Namespace {
     }
 
     /// Checks every invariant of the tree.
-    pub(super) fn validate(&self) {
+    pub(crate) fn validate(&self) {
         self.names.validate();
         assert_eq!(self.subtree(Inode::ROOT).count(), self.len(), "every node is reached from the root exactly once");
         let mut branches = 0;
@@ -387,7 +392,7 @@ impl Namespace {
 }
 
 /// Builds a namespace from its nodes in the order of [`Namespace::in_order`].
-pub(super) struct NamespaceBuilder {
+pub(crate) struct NamespaceBuilder {
     tree: Namespace,
     /// The slots from the root to the last node, which may get more children.
     open: Vec<(u32, Branch)>,
@@ -401,13 +406,13 @@ impl Default for NamespaceBuilder {
 
 impl NamespaceBuilder {
     /// The inode of the node that is added after `count` others.
-    pub(super) fn inode_of(count: u32) -> Inode {
+    pub(crate) fn inode_of(count: u32) -> Inode {
         Inode(count)
     }
 
     /// Adds the next node; `None` if it cannot follow the last one.
     #[inline]
-    pub(super) fn push(&mut self, depth: usize, name: &str, links: Links) -> Option<()> {
+    pub(crate) fn push(&mut self, depth: usize, name: &str, links: Links) -> Option<()> {
         let slot = self.tree.nodes.allocate();
         let is_root = slot == ROOT;
         if depth > self.open.len()
@@ -427,7 +432,7 @@ impl NamespaceBuilder {
     }
 
     /// The namespace; `None` if it has no root.
-    pub(super) fn finish(mut self) -> Option<Namespace> {
+    pub(crate) fn finish(mut self) -> Option<Namespace> {
         self.open.first()?;
         self.close_from(0);
         Some(self.tree)

@@ -14,12 +14,12 @@
 //! Names and files link to each other by slot, but are loaded independently: both number their slots from 0 in this
 //! order, so each loader finds the slots of the other by counting.
 
-use super::State;
-use super::file_table::{FileRows, FileSlot, Files, Particulars, Profile};
-use super::files::{Phase, Write, WrittenFile};
-use super::intents::Claim;
-use super::namespace::{Inode, Links, Namespace, NamespaceBuilder};
-use super::snapshot::{ITEM_BYTES, SECTION_BYTES, invalid};
+use crate::State;
+use crate::changes::intents::Claim;
+use crate::files::table::{FileRows, FileSlot, Files, Particulars, Profile};
+use crate::files::{Phase, Write, WrittenFile};
+use crate::namespace::{Inode, Links, Namespace, NamespaceBuilder};
+use crate::snapshot::{ITEM_BYTES, SECTION_BYTES, invalid};
 use citius_wire::{Account, ClientId, Epoch, FileKey, MountId, Place, WriteType};
 use rkyv::{Archive, Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -76,7 +76,7 @@ struct FileRecord {
 type LooseNode<'a> = (usize, &'a str, Option<WrittenFile>, RareLinks);
 
 /// Divides a tree with its files into sections.
-pub(super) fn sections(tree: &Namespace, files: &FileRows) -> impl Iterator<Item = TreeSection> {
+pub(crate) fn sections(tree: &Namespace, files: &FileRows) -> impl Iterator<Item = TreeSection> {
     divide(tree.in_order().map(|(depth, name, Links { file, writer, mount, claim })| {
         let writer = writer.and_then(|slot| files.write(slot)).map(FileRecord::of);
         (depth, name, file.map(|slot| files.get(slot)), RareLinks { writer, mount, claim })
@@ -84,7 +84,7 @@ pub(super) fn sections(tree: &Namespace, files: &FileRows) -> impl Iterator<Item
 }
 
 /// The sections of a tree that has only these mount points.
-pub(super) fn of_mounts<'a>(mounts: impl Iterator<Item = (&'a str, MountId)>) -> Vec<TreeSection> {
+pub(crate) fn of_mounts<'a>(mounts: impl Iterator<Item = (&'a str, MountId)>) -> Vec<TreeSection> {
     let mut nodes = BTreeMap::new();
     for (path, id) in mounts {
         let names = Vec::from_iter(path.split_terminator('/').skip(1));
@@ -131,7 +131,7 @@ impl TreeSection {
 
 /// Builds the table of files from sections.
 #[derive(Default)]
-pub(super) struct FileLoader {
+pub(crate) struct FileLoader {
     files: Files,
     nodes_count: u32,
     mounts: Vec<MountId>,
@@ -139,7 +139,7 @@ pub(super) struct FileLoader {
 }
 
 impl FileLoader {
-    pub(super) fn load(&mut self, section: &TreeSection) -> io::Result<()> {
+    pub(crate) fn load(&mut self, section: &TreeSection) -> io::Result<()> {
         let mut rare_links = section.rare_links.iter();
         for node in &section.nodes {
             let inode = NamespaceBuilder::inode_of(count_up(&mut self.nodes_count));
@@ -160,7 +160,7 @@ impl FileLoader {
     }
 
     /// Puts the files into a state that has its mounts, rings and intents already.
-    pub(super) fn finish(mut self, state: &mut State) -> io::Result<()> {
+    pub(crate) fn finish(mut self, state: &mut State) -> io::Result<()> {
         if !self.mounts.iter().all(|mount| state.mount(*mount).is_some())
             || !self.claims.iter().all(|claim| state.intent(claim.intent).is_some())
         {
@@ -174,7 +174,7 @@ impl FileLoader {
     }
 }
 
-/// Builds the tree of names from the sections that [`NamelessState::read`](super::NamelessState::read) hands out.
+/// Builds the tree of names from the sections that [`NamelessState::read`](crate::NamelessState::read) hands out.
 #[derive(Default)]
 pub struct NameLoader {
     namespace: NamespaceBuilder,
@@ -184,7 +184,7 @@ pub struct NameLoader {
 }
 
 impl NameLoader {
-    /// Adds the next section. If it is damaged, [`NamelessState::with_names`](super::NamelessState::with_names) fails.
+    /// Adds the next section. If it is damaged, [`NamelessState::with_names`](crate::NamelessState::with_names) fails.
     pub fn load(&mut self, section: &TreeSection) {
         self.is_damaged = self.is_damaged || self.try_load(section).is_none();
     }
@@ -206,7 +206,7 @@ impl NameLoader {
         })
     }
 
-    pub(super) fn finish(self) -> io::Result<Namespace> {
+    pub(crate) fn finish(self) -> io::Result<Namespace> {
         self.namespace.finish().filter(|_| !self.is_damaged).ok_or_else(no_tree)
     }
 }

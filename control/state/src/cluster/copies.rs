@@ -18,10 +18,10 @@
 //! Every `must-cache` file with a block on a draining worker is added to the backlog. The file is safe once it is
 //! copied to another worker or persisted, whichever comes first.
 
-use super::State;
-use super::command::{Effect, Reply};
-use super::files::{WorkerIncarnation, WrittenFile};
-use super::workers::Worker;
+use crate::State;
+use crate::cluster::workers::Worker;
+use crate::command::{Effect, Reply};
+use crate::files::{WorkerIncarnation, WrittenFile};
 use citius_wire::{Epoch, Failure, FileKey, Member, Ring, Status, WorkerId, WorkerState, WriteType};
 use rkyv::{Archive, Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -220,13 +220,13 @@ impl State {
     }
 
     /// Whether a closed, unpersisted file has a block whose workers were all removed from the cluster.
-    pub(super) fn has_removed_block(&self, file: WrittenFile) -> bool {
+    pub(crate) fn has_removed_block(&self, file: WrittenFile) -> bool {
         let is_removed = |index| self.holders(file, index).all(|holder| holder.now.is_none());
         self.workers.has_removed_member(file.epoch) && (0..self.blocks_on_workers(file)).any(is_removed)
     }
 
     /// Whether a complete file has a block on a draining worker, and is not lost.
-    pub(super) fn is_on_draining_worker(&self, file: WrittenFile) -> bool {
+    pub(crate) fn is_on_draining_worker(&self, file: WrittenFile) -> bool {
         let is_there = |index| self.holders(file, index).any(|holder| holder.is_draining);
         self.workers.is_any_draining() && (0..self.blocks_on_workers(file)).any(is_there) && !self.is_lost(file)
     }
@@ -245,7 +245,7 @@ impl State {
         Holder { member, now: self.workers.get(member.worker), is_draining: self.workers.is_draining(member.worker) }
     }
 
-    pub(super) fn change_workers(
+    pub(crate) fn change_workers(
         &mut self,
         change: &WorkerChange,
         now_ms: u64,
@@ -282,7 +282,7 @@ impl State {
     /// Queues a file to be persisted in the background. A `_SUCCESS` marker says that a job's output is complete, so it
     /// must not reach the under-store without that output. If the file is such a marker and is `must-cache`, this also
     /// queues the mount's other unpersisted files below its directory.
-    pub(super) fn add_to_backlog(&mut self, file: WrittenFile, since_ms: u64) {
+    pub(crate) fn add_to_backlog(&mut self, file: WrittenFile, since_ms: u64) {
         let directory = (!is_pending(file) && self.is_marker(file)).then(|| self.path_of(file).parent()).flatten();
         let marked = directory.iter().flat_map(|directory| self.files_below(directory));
         for other in marked.filter(|other| other.mount == file.mount).collect::<Vec<_>>() {

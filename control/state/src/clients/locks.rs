@@ -4,8 +4,8 @@
 //!
 //! Invariant: no two holders have locks on one path that exclude each other.
 
-use super::State;
-use super::command::{Action, Reply};
+use crate::State;
+use crate::command::{Action, Reply};
 use citius_wire::{
     ClientId, Failure, FileLocks, LOCK_LEASE, LOCKS_MAX, Lock, LockChange, LockedFile, NamespacePath, SharedLimit,
     Status, is_at_or_below,
@@ -15,14 +15,14 @@ use std::collections::BTreeMap;
 
 /// Limit for locked files, counting a file once for each client that locks it. Taking a lock, renaming and deleting
 /// each scan all of them.
-pub(super) const LOCKED_FILES_MAX: usize = if cfg!(test) { 4 } else { 16 << 10 };
+pub(crate) const LOCKED_FILES_MAX: usize = if cfg!(test) { 4 } else { 16 << 10 };
 
 /// The client that holds the locks, and the number by which that client identifies the file.
-pub(super) type LockKey = (ClientId, u64);
+pub(crate) type LockKey = (ClientId, u64);
 
 /// The locks of one holder on one file.
 #[derive(Archive, Serialize, Deserialize, Clone)]
-pub(super) struct HeldLocks {
+pub(crate) struct HeldLocks {
     /// The file's current path, or `None` once the file is deleted or replaced by a rename.
     path: Option<String>,
     locks: Vec<Lock>,
@@ -30,7 +30,7 @@ pub(super) struct HeldLocks {
 }
 
 impl HeldLocks {
-    pub(super) fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.path.as_ref().map_or(0, String::len) + size_of_val(&self.locks[..])
     }
 
@@ -40,10 +40,10 @@ impl HeldLocks {
 }
 
 #[derive(Default)]
-pub(super) struct LockTable(pub(super) BTreeMap<LockKey, HeldLocks>);
+pub(crate) struct LockTable(pub(crate) BTreeMap<LockKey, HeldLocks>);
 
 impl LockTable {
-    pub(super) fn change(&mut self, change: &LockChange, now_ms: u64) -> Result<Reply, Failure> {
+    pub(crate) fn change(&mut self, change: &LockChange, now_ms: u64) -> Result<Reply, Failure> {
         let LockChange { file, locks, is_held } = change;
         let key = (file.holder, file.number);
         let name = NamespacePath::parse(&file.path)?;
@@ -75,12 +75,12 @@ impl LockTable {
         Ok(Reply::Done)
     }
 
-    pub(super) fn is_locked(&self, path: &str, now_ms: u64) -> bool {
+    pub(crate) fn is_locked(&self, path: &str, now_ms: u64) -> bool {
         self.0.values().any(|held| held.path.as_deref() == Some(path) && now_ms < held.until_ms)
     }
 
     /// Updates the paths of locked files after a rename or a delete, so that locks follow their files.
-    pub(super) fn names_changed(&mut self, action: &Action) {
+    pub(crate) fn names_changed(&mut self, action: &Action) {
         let (moved, gone) = match action {
             Action::Delete { path, .. } => (None, path),
             Action::Rename { from, to, .. } => (Some(from), to),
@@ -94,7 +94,7 @@ impl LockTable {
         }
     }
 
-    pub(super) fn validate(&self) {
+    pub(crate) fn validate(&self) {
         assert!(self.0.len() <= LOCKED_FILES_MAX);
         for (key, held) in &self.0 {
             assert!(!self.others(*key, held.path.as_deref()).any(|(_, other)| other.excludes(&held.locks)));
@@ -107,7 +107,7 @@ impl LockTable {
 }
 
 impl State {
-    pub(super) fn set_locks(&mut self, change: &LockChange, now_ms: u64) -> Result<Reply, Failure> {
+    pub(crate) fn set_locks(&mut self, change: &LockChange, now_ms: u64) -> Result<Reply, Failure> {
         let is_new = !change.locks.is_empty() && !self.has_locks(&change.file);
         let Err(refusal) = self.check_share(SharedLimit::Locks, is_new.into()) else {
             return self.locks.change(change, now_ms);

@@ -14,29 +14,36 @@
 //! The backups of 0.1.0 have version 8. `old_backup` says which of their sections are still read.
 //!
 //! The raft log verifies checksums. This module only checks that the bytes are a valid state.
+//!
+//! `frozen` is the state at the moment of a snapshot, `tree_snapshot` encodes its names and files, and `old_backup` reads
+//! the backups of 0.1.0.
 
-use super::catalogs::{CatalogRecord, Catalogs};
-use super::command::{MountOptions, Reply};
-use super::entries::{BucketRecord, EntryLoader, EntryRecord};
-use super::exchanges::Exchange;
-use super::files::{OrphanedUpload, WriteOutcome};
-use super::frozen::Frozen;
-use super::intents::{Intent, IntentId, Intents};
-use super::jobs::JobRecord;
-use super::lineage::Record;
-use super::locks::{HeldLocks, LockKey, LockTable};
-use super::mounts::{Mount, Mounts};
-use super::objects::{ObjectRecord, Objects};
-use super::old_backup::{self, OldBackup};
-use super::pending::{BacklogEntry, Pending, PendingTable};
-use super::recovery::Recovery;
-use super::reservations::{KeptName, Reservations};
-use super::sessions::{Answer, Session};
-use super::tree_snapshot::{self, FileLoader, NameLoader, TreeSection};
-use super::users::{UserRecord, Users};
-use super::workers::{Worker, Workers};
-use super::write_leases::{WriteLease, WriteLeases};
-use super::{Identity, State};
+pub(crate) mod frozen;
+pub(crate) mod old_backup;
+pub(crate) mod tree_snapshot;
+
+use crate::access::users::{UserRecord, Users};
+use crate::changes::exchanges::Exchange;
+use crate::changes::intents::{Intent, IntentId, Intents};
+use crate::clients::locks::{HeldLocks, LockKey, LockTable};
+use crate::clients::sessions::{Answer, Session};
+use crate::clients::write_leases::{WriteLease, WriteLeases};
+use crate::cluster::catalogs::{CatalogRecord, Catalogs};
+use crate::cluster::mounts::{Mount, Mounts};
+use crate::cluster::recovery::Recovery;
+use crate::cluster::workers::{Worker, Workers};
+use crate::command::{MountOptions, Reply};
+use crate::entries::{BucketRecord, EntryLoader, EntryRecord};
+use crate::files::{OrphanedUpload, WriteOutcome};
+use crate::jobs::JobRecord;
+use crate::lineage::Record;
+use crate::objects::{ObjectRecord, Objects};
+use crate::pending::{BacklogEntry, Pending, PendingTable};
+use crate::snapshot::frozen::Frozen;
+use crate::snapshot::old_backup::OldBackup;
+use crate::snapshot::tree_snapshot::{FileLoader, NameLoader, TreeSection};
+use crate::writes::reservations::{KeptName, Reservations};
+use crate::{Identity, State};
 use citius_wire::{
     ClientId, ClusterId, FileKey, Layout, LineageId, MacKey, MountId, NamespacePath, Ring, Serial, StableId, WorkerId,
     append_archive, read_archive,
@@ -50,12 +57,12 @@ const VERSION: u32 = 9;
 const HEADER_BYTES: usize = 16;
 
 /// A section ends when it has about this many bytes.
-pub(super) const SECTION_BYTES: usize = 1 << 20;
+pub(crate) const SECTION_BYTES: usize = 1 << 20;
 /// Size limit for reading a section: a full one and one more item, whose size is limited too.
 const SECTION_BYTES_MAX: u32 = 64 << 20;
 const HAS_TABLE: u32 = 1 << 31;
 /// Upper estimate for an item's size in an archive, without its strings.
-pub(super) const ITEM_BYTES: usize = 256;
+pub(crate) const ITEM_BYTES: usize = 256;
 /// Limit for the answers of one client in one section.
 const SECTION_ANSWERS_MAX: usize = 256;
 
@@ -330,7 +337,7 @@ struct Contents {
     objects: Objects,
     users: Users,
     jobs: Vec<JobRecord>,
-    lineage: super::lineage::Records,
+    lineage: crate::lineage::Records,
     recovery: Option<Recovery>,
     sessions: Vec<SessionRecord>,
 }
@@ -556,6 +563,6 @@ fn read_bytes_of_section(from: &mut dyn Read) -> io::Result<(Vec<u8>, Layout)> {
     Ok((archive, layout))
 }
 
-pub(super) fn invalid(why: &str) -> io::Error {
+pub(crate) fn invalid(why: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, format!("the snapshot of the state is damaged: {why}"))
 }

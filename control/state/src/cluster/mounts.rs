@@ -1,6 +1,6 @@
 //! Mounts: under-stores at paths of the namespace. Ids are never reused.
 
-use super::command::MountOptions;
+use crate::command::MountOptions;
 use citius_wire::{MountId, NamespacePath, SCRATCH_SIZE_OPTION, SCRATCH_URI, units};
 use std::collections::BTreeMap;
 
@@ -52,28 +52,28 @@ impl Mount {
 }
 
 /// All mounts.
-pub(super) struct Mounts {
-    pub(super) next: MountId,
-    pub(super) by_id: BTreeMap<MountId, Mount>,
+pub(crate) struct Mounts {
+    pub(crate) next: MountId,
+    pub(crate) by_id: BTreeMap<MountId, Mount>,
 }
 
 impl Mounts {
-    pub(super) fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self { next: MountId(1), by_id: BTreeMap::new() }
     }
 
-    pub(super) fn is_full(&self) -> bool {
+    pub(crate) fn is_full(&self) -> bool {
         self.by_id.len() == MOUNTS_MAX
     }
 
     /// Takes the next id.
-    pub(super) fn next_id(&mut self) -> MountId {
+    pub(crate) fn next_id(&mut self) -> MountId {
         let id = self.next;
         self.next = MountId(id.0.checked_add(1).expect("no cluster ever has 2^32 mounts"));
         id
     }
 
-    pub(super) fn validate(&self) {
+    pub(crate) fn validate(&self) {
         assert!(self.by_id.len() <= MOUNTS_MAX);
         assert!(self.by_id.iter().all(|(id, mount)| *id == mount.id && *id < self.next));
     }

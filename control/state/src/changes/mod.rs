@@ -13,20 +13,25 @@
 //! name. Both claims cover everything below the names, so the files that move at the end are those that were there at
 //! the beginning. For the same reason files in memory stay until a delete is done: if it fails, an older version in the
 //! under-store must not take their place. Readers see each name until it is really gone, because a delete can fail.
+//!
+//! `intents` has the changes that an under-store is about to make, and `exchanges` the renames that swap two paths.
 
-use super::State;
-use super::command::{Action, Caller, Effect, PriorVersions, Reply};
-use super::file_table::FileSlot;
-use super::files::AbortReason;
-use super::intents::{Claim, INTENTS_MAX, Intent, IntentId, Purpose};
-use super::namespace::Inode;
-use super::pending::Upload;
-use super::write::{claimed_failure, exists_failure, publishing_failure};
+pub(crate) mod exchanges;
+pub(crate) mod intents;
+
+use crate::State;
+use crate::changes::intents::{Claim, INTENTS_MAX, Intent, IntentId, Purpose};
+use crate::command::{Action, Caller, Effect, PriorVersions, Reply};
+use crate::files::AbortReason;
+use crate::files::table::FileSlot;
+use crate::namespace::Inode;
+use crate::pending::Upload;
+use crate::writes::{claimed_failure, exists_failure, publishing_failure};
 use citius_wire::{Failure, MountId, NamespacePath, PATH_BYTES_MAX, SharedLimit, Status};
 
 impl Action {
     /// The purpose for which the action claims its names.
-    pub(super) fn purpose(&self) -> Purpose {
+    pub(crate) fn purpose(&self) -> Purpose {
         match self {
             Self::Mkdir { .. } | Self::Link { .. } => Purpose::Mkdir,
             Self::Delete { .. } => Purpose::Delete,
@@ -46,24 +51,24 @@ impl Action {
 
 /// The files and writes at and below a path that is about to be deleted or moved.
 #[derive(Default)]
-pub(super) struct AffectedFiles {
-    pub(super) files: Vec<FileSlot>,
-    pub(super) writers: Vec<FileSlot>,
+pub(crate) struct AffectedFiles {
+    pub(crate) files: Vec<FileSlot>,
+    pub(crate) writers: Vec<FileSlot>,
     /// The length of the longest path among them, in bytes after the first path.
     path_bytes_max: usize,
 }
 
 /// The circumstances in which an intent begins.
-pub(super) struct Begun<'a> {
-    pub(super) mount: MountId,
-    pub(super) caller: Option<Caller>,
-    pub(super) versions: &'a PriorVersions,
-    pub(super) must_store: bool,
-    pub(super) now_ms: u64,
+pub(crate) struct Begun<'a> {
+    pub(crate) mount: MountId,
+    pub(crate) caller: Option<Caller>,
+    pub(crate) versions: &'a PriorVersions,
+    pub(crate) must_store: bool,
+    pub(crate) now_ms: u64,
 }
 
 impl State {
-    pub(super) fn intent_begin(
+    pub(crate) fn intent_begin(
         &mut self,
         begun: &Begun<'_>,
         action: &Action,
@@ -74,7 +79,7 @@ impl State {
     }
 
     /// Checks an action, and claims its names.
-    pub(super) fn begin_change(
+    pub(crate) fn begin_change(
         &mut self,
         begun: &Begun<'_>,
         action: &Action,
@@ -129,7 +134,7 @@ impl State {
         }
     }
 
-    pub(super) fn check_room_for_intent(&self) -> Result<(), Failure> {
+    pub(crate) fn check_room_for_intent(&self) -> Result<(), Failure> {
         self.check_share(SharedLimit::NameChanges, 1)?;
         if self.intents.is_full() {
             let text = format!("{INTENTS_MAX} changes of names are in progress: try again when some are done");
@@ -220,7 +225,7 @@ impl State {
         Ok(moved.writers)
     }
 
-    pub(super) fn check_no_mount(&self, path: &NamespacePath, verb: &str) -> Result<(), Failure> {
+    pub(crate) fn check_no_mount(&self, path: &NamespacePath, verb: &str) -> Result<(), Failure> {
         let is_mount = |inode| self.namespace.links(inode).mount.is_some();
         if !self.namespace.find(path).is_some_and(is_mount) {
             return Ok(());
@@ -234,7 +239,7 @@ impl State {
     }
 
     /// Collects the files and writes at and below a path. Fails if one of them must not be deleted or moved now.
-    pub(super) fn affected_files(
+    pub(crate) fn affected_files(
         &self,
         path: &NamespacePath,
         inode: Option<Inode>,
@@ -264,7 +269,7 @@ impl State {
     }
 
     /// Adds the intent and claims its paths.
-    pub(super) fn claim(&mut self, begun: &Begun<'_>, action: Action, paths: &[NamespacePath]) -> IntentId {
+    pub(crate) fn claim(&mut self, begun: &Begun<'_>, action: Action, paths: &[NamespacePath]) -> IntentId {
         let id = self.intents.next_id();
         let claim = Claim { intent: id, purpose: action.purpose() };
         for path in paths {
@@ -291,7 +296,7 @@ impl State {
         id
     }
 
-    pub(super) fn intent_done(
+    pub(crate) fn intent_done(
         &mut self,
         id: IntentId,
         result: &Result<(), Failure>,
@@ -311,7 +316,7 @@ impl State {
     }
 
     /// Releases the names of an intent that has left the table, and changes them if it has succeeded.
-    pub(super) fn end_change(
+    pub(crate) fn end_change(
         &mut self,
         intent: &Intent,
         result: &Result<(), Failure>,
@@ -353,7 +358,7 @@ impl State {
     }
 
     /// Records the result for the operation that waits for it. After a failure that may pass, a retry begins anew.
-    pub(super) fn answer_intent(&mut self, caller: Option<Caller>, result: &Result<(), Failure>) {
+    pub(crate) fn answer_intent(&mut self, caller: Option<Caller>, result: &Result<(), Failure>) {
         if let Some(caller) = caller {
             let answer = match result {
                 Ok(()) => Some(Ok(Reply::Done)),

@@ -1,15 +1,25 @@
 //! Commands that initialize the cluster and change its mounts and workers.
+//!
+//! - `mounts` and `workers` are their tables, and `catalogs` has the records of under-stores with revisions.
+//! - `copies` tracks the workers that hold unpersisted files, and drains and removes them.
+//! - `recovery` continues from a backup, or from the log of one master.
 
-use super::command::{Effect, MountOptions, MountSpec, Reply};
-use super::files::{AbortReason, WorkerIncarnation, WrittenFile};
-use super::mounts::{MOUNTS_MAX, Mount};
-use super::namespace::Inode;
-use super::workers::Worker;
-use super::{Identity, State};
+pub(crate) mod catalogs;
+pub(crate) mod copies;
+pub(crate) mod mounts;
+pub(crate) mod recovery;
+pub(crate) mod workers;
+
+use crate::cluster::mounts::{MOUNTS_MAX, Mount};
+use crate::cluster::workers::Worker;
+use crate::command::{Effect, MountOptions, MountSpec, Reply};
+use crate::files::{AbortReason, WorkerIncarnation, WrittenFile};
+use crate::namespace::Inode;
+use crate::{Identity, State};
 use citius_wire::{Attributes, ClusterId, Failure, FileKey, MacKey, MountId, NamespacePath, Status, is_part_name};
 
 impl State {
-    pub(super) fn init(
+    pub(crate) fn init(
         &mut self,
         cluster: ClusterId,
         keys: &[MacKey],
@@ -32,7 +42,7 @@ impl State {
         Ok(Reply::Done)
     }
 
-    pub(super) fn mount_add(
+    pub(crate) fn mount_add(
         &mut self,
         path: &str,
         spec: &MountSpec,
@@ -92,7 +102,7 @@ impl State {
         Ok(Reply::Mount(id))
     }
 
-    pub(super) fn mount_set(
+    pub(crate) fn mount_set(
         &mut self,
         path: &str,
         options: &MountOptions,
@@ -171,7 +181,7 @@ impl State {
         })
     }
 
-    pub(super) fn mount_remove(
+    pub(crate) fn mount_remove(
         &mut self,
         path: &str,
         now_ms: u64,
@@ -219,7 +229,7 @@ impl State {
         id
     }
 
-    pub(super) fn register(&mut self, worker: Worker, effects: &mut Vec<Effect>) -> Result<Reply, Failure> {
+    pub(crate) fn register(&mut self, worker: Worker, effects: &mut Vec<Effect>) -> Result<Reply, Failure> {
         let now_ms = worker.changed_ms;
         let (ended, is_changed) = self.workers.register(worker)?;
         if is_changed {
@@ -232,7 +242,7 @@ impl State {
         Ok(Reply::Registered(self.workers.ring().epoch))
     }
 
-    pub(super) fn worker_gone(&mut self, gone: WorkerIncarnation, now_ms: u64, effects: &mut Vec<Effect>) -> Reply {
+    pub(crate) fn worker_gone(&mut self, gone: WorkerIncarnation, now_ms: u64, effects: &mut Vec<Effect>) -> Reply {
         if self.workers.leave(gone, now_ms) {
             self.bump_view_version(effects);
             self.abort_writes_published_by(gone, effects);
@@ -242,7 +252,7 @@ impl State {
     }
 
     /// Aborts the writes whose publisher is gone. Writes with a logged intent stay; the master settles them.
-    pub(super) fn abort_writes_published_by(&mut self, gone: WorkerIncarnation, effects: &mut Vec<Effect>) {
+    pub(crate) fn abort_writes_published_by(&mut self, gone: WorkerIncarnation, effects: &mut Vec<Effect>) {
         self.fail_attempts_of(gone, effects);
         let is_its = |file: &WrittenFile| self.workers.is_publisher(file.epoch, file.place, gone);
         let keys: Vec<FileKey> = self.files.leased().filter(is_its).map(|file| file.key).collect();
@@ -252,7 +262,7 @@ impl State {
         }
     }
 
-    pub(super) fn bump_view_version(&mut self, effects: &mut Vec<Effect>) {
+    pub(crate) fn bump_view_version(&mut self, effects: &mut Vec<Effect>) {
         self.view_version += 1;
         effects.push(Effect::View);
     }

@@ -4,9 +4,9 @@
 //! An intent claims its names. Until it is done, no other operation can change them. Under a delete or a rename, this
 //! includes everything below them. Such operations are refused with `Unavailable`, which clients retry.
 
-use super::command::{Action, Caller, PriorVersions};
-use super::exchanges::Exchange;
-use super::pending::Upload;
+use crate::changes::exchanges::Exchange;
+use crate::command::{Action, Caller, PriorVersions};
+use crate::pending::Upload;
 use citius_wire::MountId;
 use core::num::NonZeroU64;
 use rkyv::{Archive, Deserialize, Serialize};
@@ -47,7 +47,7 @@ pub struct Intent {
 
 /// The purpose for which an intent claims a name.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Purpose {
+pub(crate) enum Purpose {
     Mkdir,
     Delete,
     Rename,
@@ -55,42 +55,42 @@ pub(super) enum Purpose {
 
 /// The claim of an intent to a name.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Claim {
-    pub(super) intent: IntentId,
-    pub(super) purpose: Purpose,
+pub(crate) struct Claim {
+    pub(crate) intent: IntentId,
+    pub(crate) purpose: Purpose,
 }
 
 impl Claim {
     /// Whether the claim includes everything below the name.
-    pub(super) fn is_deep(self) -> bool {
+    pub(crate) fn is_deep(self) -> bool {
         self.purpose != Purpose::Mkdir
     }
 }
 
 /// All intents, in the order in which they were logged.
-pub(super) struct Intents {
-    pub(super) next: IntentId,
-    pub(super) by_id: BTreeMap<IntentId, Intent>,
-    pub(super) exchanges: BTreeMap<IntentId, Exchange>,
+pub(crate) struct Intents {
+    pub(crate) next: IntentId,
+    pub(crate) by_id: BTreeMap<IntentId, Intent>,
+    pub(crate) exchanges: BTreeMap<IntentId, Exchange>,
 }
 
 impl Intents {
-    pub(super) fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self { next: IntentId(NonZeroU64::MIN), by_id: BTreeMap::new(), exchanges: BTreeMap::new() }
     }
 
-    pub(super) fn is_full(&self) -> bool {
+    pub(crate) fn is_full(&self) -> bool {
         self.by_id.len() == INTENTS_MAX
     }
 
     /// Takes the next id.
-    pub(super) fn next_id(&mut self) -> IntentId {
+    pub(crate) fn next_id(&mut self) -> IntentId {
         let id = self.next;
         self.next = IntentId(id.0.checked_add(1).expect("no cluster ever has 2^64 intents"));
         id
     }
 
-    pub(super) fn validate(&self) {
+    pub(crate) fn validate(&self) {
         assert!(self.by_id.len() <= INTENTS_MAX);
         assert!(self.by_id.iter().all(|(id, intent)| *id == intent.id && *id < self.next));
     }

@@ -22,27 +22,27 @@ const _: () = assert!(4 * CHUNK_SLOTS as usize * NAME_BYTES_MAX < 1 << (u32::BIT
 
 /// Names by slot.
 #[derive(Clone, Default)]
-pub(super) struct Names(Vec<Arc<Chunk>>);
+pub(crate) struct Names(Vec<Arc<Chunk>>);
 
 impl Names {
     /// The name of `slot`; empty if it has none.
     #[inline]
-    pub(super) fn get(&self, slot: u32) -> &str {
+    pub(crate) fn get(&self, slot: u32) -> &str {
         self.0[(slot / CHUNK_SLOTS) as usize].get(slot % CHUNK_SLOTS)
     }
 
     /// Sets the name of `slot`, which must not have one.
-    pub(super) fn set(&mut self, slot: u32, name: &str) {
+    pub(crate) fn set(&mut self, slot: u32, name: &str) {
         self.chunk_mut(slot).set(slot % CHUNK_SLOTS, name);
     }
 
     /// Clears the name of `slot`.
-    pub(super) fn clear(&mut self, slot: u32) {
+    pub(crate) fn clear(&mut self, slot: u32) {
         self.chunk_mut(slot).clear(slot % CHUNK_SLOTS);
     }
 
     /// Checks that the counts of live and dead bytes add up.
-    pub(super) fn validate(&self) {
+    pub(crate) fn validate(&self) {
         self.0.iter().for_each(|chunk| chunk.validate());
     }
 

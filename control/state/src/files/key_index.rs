@@ -11,7 +11,7 @@
 //! It consists of shards that grow one by one, so that the log never waits long. The order of the entries depends on a
 //! random seed, and cannot be observed.
 
-use super::file_table::FileSlot;
+use crate::files::table::FileSlot;
 use citius_wire::FileKey;
 use core::hash::BuildHasher;
 use hashbrown::DefaultHashBuilder;
@@ -32,7 +32,7 @@ struct Entry {
 }
 
 /// Slots by the keys of their files. `key_of` returns the key in a slot.
-pub(super) struct KeyIndex {
+pub(crate) struct KeyIndex {
     shards: Vec<Shard>,
     hasher: DefaultHashBuilder,
 }
@@ -45,7 +45,7 @@ impl Default for KeyIndex {
 
 impl KeyIndex {
     /// Indexes many files, shard by shard, so that the work fits into the processor's cache. `None` if a key repeats.
-    pub(super) fn of(
+    pub(crate) fn of(
         files: impl Iterator<Item = (FileSlot, FileKey)>,
         key_of: impl Fn(FileSlot) -> FileKey,
     ) -> Option<Self> {
@@ -67,17 +67,17 @@ impl KeyIndex {
         Some(index)
     }
 
-    pub(super) fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.shards.iter().map(|shard| shard.len).sum()
     }
 
-    pub(super) fn find(&self, key: FileKey, key_of: impl Fn(FileSlot) -> FileKey) -> Option<FileSlot> {
+    pub(crate) fn find(&self, key: FileKey, key_of: impl Fn(FileSlot) -> FileKey) -> Option<FileSlot> {
         let (shard, hash) = self.locate(key);
         self.shards[shard].matches(hash).map(|(_, slot)| slot).find(|slot| key_of(*slot) == key)
     }
 
     /// Loads the entries of keys into the processor's cache. These loads overlap, unlike those of separate lookups.
-    pub(super) fn prefetch(&self, keys: impl Iterator<Item = FileKey>) {
+    pub(crate) fn prefetch(&self, keys: impl Iterator<Item = FileKey>) {
         for (shard, hash) in keys.map(|key| self.locate(key)) {
             let shard = &self.shards[shard];
             std::hint::black_box(shard.entry(shard.home(hash)));
@@ -85,19 +85,19 @@ impl KeyIndex {
     }
 
     /// Adds a key, which must be new.
-    pub(super) fn insert(&mut self, key: FileKey, slot: FileSlot) {
+    pub(crate) fn insert(&mut self, key: FileKey, slot: FileSlot) {
         let (shard, hash) = self.locate(key);
         self.shards[shard].insert(Entry { hash, slot });
     }
 
     /// Records that a file has moved to another slot.
-    pub(super) fn replace(&mut self, key: FileKey, old: FileSlot, new: FileSlot) {
+    pub(crate) fn replace(&mut self, key: FileKey, old: FileSlot, new: FileSlot) {
         let (shard, hash) = self.locate(key);
         let at = self.shards[shard].position(Entry { hash, slot: old });
         self.shards[shard].entries[at] = Some(Entry { hash, slot: new });
     }
 
-    pub(super) fn remove(&mut self, key: FileKey, slot: FileSlot) {
+    pub(crate) fn remove(&mut self, key: FileKey, slot: FileSlot) {
         let (shard, hash) = self.locate(key);
         self.shards[shard].remove(Entry { hash, slot });
     }

@@ -12,7 +12,7 @@
 //!
 //! Invariants: no run is empty, none is longer than `RUN_MAX`, and the names grow from run to run.
 
-use super::names::Names;
+use crate::namespace::names::Names;
 use core::hash::BuildHasher;
 use hashbrown::DefaultHashBuilder;
 use std::sync::LazyLock;
@@ -24,7 +24,7 @@ const RUN_MERGE_MAX: usize = RUN_MAX / 4;
 
 /// Slots in order of their names.
 #[derive(Clone, Default)]
-pub(super) struct Children {
+pub(crate) struct Children {
     runs: Vec<Run>,
 }
 
@@ -65,17 +65,17 @@ fn fingerprint(name: &str) -> u16 {
 }
 
 impl Children {
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.runs.is_empty()
     }
 
     /// Whether `name` comes after the names of all children.
-    pub(super) fn all_precede(&self, name: &str, names: &Names) -> bool {
+    pub(crate) fn all_precede(&self, name: &str, names: &Names) -> bool {
         self.runs.last().is_none_or(|run| run.last_name(names) < name)
     }
 
     /// Adds a slot whose name comes after all others.
-    pub(super) fn push(&mut self, slot: u32, name: &str) {
+    pub(crate) fn push(&mut self, slot: u32, name: &str) {
         if self.runs.last().is_none_or(|run| run.len() == RUN_MAX) {
             // Most directories need only one.
             self.runs.reserve_exact(usize::from(self.runs.is_empty()));
@@ -86,7 +86,7 @@ impl Children {
     }
 
     /// The slot with this name.
-    pub(super) fn find(&self, name: &str, names: &Names) -> Option<u32> {
+    pub(crate) fn find(&self, name: &str, names: &Names) -> Option<u32> {
         let run = match &self.runs[..] {
             [only] => only,
             _ if self.all_precede(name, names) => return None,
@@ -96,7 +96,7 @@ impl Children {
     }
 
     /// Adds a slot. It must have its name already, and no other child may have that name.
-    pub(super) fn insert(&mut self, slot: u32, names: &Names) {
+    pub(crate) fn insert(&mut self, slot: u32, names: &Names) {
         let name = names.get(slot);
         // Programs mostly number their files, so names arrive in order. They need no search, and fill whole runs.
         if self.all_precede(name, names) {
@@ -120,7 +120,7 @@ impl Children {
     }
 
     /// Removes a slot, which must still have its name.
-    pub(super) fn remove(&mut self, slot: u32, names: &Names) {
+    pub(crate) fn remove(&mut self, slot: u32, names: &Names) {
         let name = names.get(slot);
         let run_index = self.run_of(name, names);
         let run = &mut self.runs[run_index];
@@ -139,7 +139,7 @@ impl Children {
     }
 
     /// The slots whose names come after `after`. An empty `after` returns all slots, because no name is empty.
-    pub(super) fn after<'a>(&'a self, after: &str, names: &Names) -> impl Iterator<Item = u32> + use<'a> {
+    pub(crate) fn after<'a>(&'a self, after: &str, names: &Names) -> impl Iterator<Item = u32> + use<'a> {
         let run_index = self.run_of(after, names);
         let (first, others) = match self.runs.get(run_index) {
             Some(run) => {
@@ -151,7 +151,7 @@ impl Children {
     }
 
     /// All slots, in order of their names.
-    pub(super) fn iter(&self) -> impl Iterator<Item = u32> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = u32> {
         self.runs.iter().flat_map(|run| &run.slots).copied()
     }
 
@@ -161,7 +161,7 @@ impl Children {
     }
 
     /// Checks the invariants.
-    pub(super) fn validate(&self, names: &Names) {
+    pub(crate) fn validate(&self, names: &Names) {
         assert!(self.runs.iter().all(|run| !run.slots.is_empty() && run.len() <= RUN_MAX), "run lengths are valid");
         assert!(self.iter().is_sorted_by(|a, b| names.get(*a) < names.get(*b)), "names are in order");
         assert!(self.iter().all(|slot| self.find(names.get(slot), names) == Some(slot)), "every name is found");

@@ -2,20 +2,26 @@
 //!
 //! Commands for an existing file are idempotent: a publisher that missed a reply, or whose master was replaced, repeats
 //! the command under another serial and gets the same reply.
+//!
+//! `create_many` creates many files with one command. `reservations` has the names of exclusive creates, which outlast a
+//! write that fails.
 
-use super::State;
-use super::command::{Caller, Create, Effect, Reply};
-use super::file_table::FileSlot;
-use super::files::{
+pub(crate) mod create_many;
+pub(crate) mod reservations;
+
+use crate::State;
+use crate::command::{Caller, Create, Effect, Reply};
+use crate::files::table::FileSlot;
+use crate::files::{
     AbortReason, OrphanedUpload, Phase, Progress, PublishIntent, RECORD_BYTES_MAX, StagedWrite, TOKEN_BYTES_MAX,
     WRITES_MAX, WorkerIncarnation, Write, WriteOutcome, WrittenFile,
 };
-use super::namespace::INODES_MAX;
+use crate::namespace::INODES_MAX;
 use citius_wire::{Attributes, ClientId, Failure, FileKey, NamespacePath, SharedLimit, Status, WriteType, units};
 
 impl State {
     /// The path may be one that is kept for `holder`.
-    pub(super) fn create(
+    pub(crate) fn create(
         &mut self,
         create: &Create,
         caller: Option<Caller>,
@@ -103,7 +109,7 @@ impl State {
     }
 
     /// Checks the block size, and that there is a worker to write to.
-    pub(super) fn check_create(&self, block_bytes: u32, path: &NamespacePath) -> Result<(), Failure> {
+    pub(crate) fn check_create(&self, block_bytes: u32, path: &NamespacePath) -> Result<(), Failure> {
         if !units::is_block_bytes(block_bytes) {
             let text = format!(
                 "blocks cannot have {block_bytes} bytes: the size must be a multiple of {} bytes, from {} to {} bytes",
@@ -122,7 +128,7 @@ impl State {
 
     /// Checks that another file fits, and that its key is new. A write that replaces an expired one needs no extra
     /// room.
-    pub(super) fn check_room(&self, key: FileKey, replaces_expired: bool) -> Result<(), Failure> {
+    pub(crate) fn check_room(&self, key: FileKey, replaces_expired: bool) -> Result<(), Failure> {
         let is_used = self.files.find(key).is_some() || self.write_outcomes.get(key).is_some();
         if is_used || self.orphaned_uploads.contains_key(&key) || self.backlog.attempt(key).is_some() {
             return Err(Failure::new(
@@ -146,7 +152,7 @@ impl State {
         Ok(())
     }
 
-    pub(super) fn renew(
+    pub(crate) fn renew(
         &mut self,
         key: FileKey,
         caller: Option<Caller>,
@@ -164,7 +170,7 @@ impl State {
         Ok(Reply::Done)
     }
 
-    pub(super) fn complete(
+    pub(crate) fn complete(
         &mut self,
         key: FileKey,
         length: u64,
@@ -225,7 +231,7 @@ impl State {
         Ok(Reply::Done)
     }
 
-    pub(super) fn check_completed(&self, key: FileKey) -> Result<(), Failure> {
+    pub(crate) fn check_completed(&self, key: FileKey) -> Result<(), Failure> {
         let is_open = self.file(key).is_some_and(|file| !file.is_complete());
         if is_open || matches!(self.write_outcomes.get(key), Some(WriteOutcome::Aborted(_))) {
             return Err(Failure::new(Status::Aborted, "the file that must appear before this one was not closed"));
@@ -233,7 +239,7 @@ impl State {
         Ok(())
     }
 
-    pub(super) fn abort(
+    pub(crate) fn abort(
         &mut self,
         key: FileKey,
         reason: AbortReason,
@@ -266,7 +272,7 @@ impl State {
         Ok(Reply::Done)
     }
 
-    pub(super) fn stage_started(
+    pub(crate) fn stage_started(
         &mut self,
         key: FileKey,
         record: &[u8],
@@ -296,7 +302,7 @@ impl State {
         }
     }
 
-    pub(super) fn publish_intent(
+    pub(crate) fn publish_intent(
         &mut self,
         key: FileKey,
         length: u64,
@@ -343,7 +349,7 @@ impl State {
         Ok(condition)
     }
 
-    pub(super) fn publish_done(
+    pub(crate) fn publish_done(
         &mut self,
         key: FileKey,
         token: &[u8],
@@ -389,7 +395,7 @@ impl State {
         Ok(Reply::Persisted(to))
     }
 
-    pub(super) fn publish_failed(&mut self, key: FileKey, effects: &mut Vec<Effect>) -> Result<Reply, Failure> {
+    pub(crate) fn publish_failed(&mut self, key: FileKey, effects: &mut Vec<Effect>) -> Result<Reply, Failure> {
         if let Some((file, _)) = self.backlog.attempt(key) {
             self.backlog.take_attempt(file);
             return Ok(Reply::Done);
@@ -403,7 +409,7 @@ impl State {
     }
 
     /// Aborts a write. Data that it may have staged is recorded until it is cleaned up.
-    pub(super) fn abort_write(&mut self, slot: FileSlot, reason: AbortReason, effects: &mut Vec<Effect>) {
+    pub(crate) fn abort_write(&mut self, slot: FileSlot, reason: AbortReason, effects: &mut Vec<Effect>) {
         let file = self.files.get(slot);
         assert!(file.is_leased(), "only a write with a lease can be aborted");
         let key = file.key;
@@ -436,7 +442,7 @@ impl State {
     }
 
     /// Removes a complete file. The stored version that it was to replace stays with its path.
-    pub(super) fn remove_complete_file(&mut self, slot: FileSlot, effects: &mut Vec<Effect>) {
+    pub(crate) fn remove_complete_file(&mut self, slot: FileSlot, effects: &mut Vec<Effect>) {
         self.cancel_attempt(self.files.get(slot).key, effects);
         let file = self.files.remove(slot);
         assert!(file.is_complete());
@@ -447,7 +453,7 @@ impl State {
     }
 
     /// Finds a file by key. If it is gone, the error says how its write ended.
-    pub(super) fn find_write(&self, key: FileKey) -> Result<FileSlot, Failure> {
+    pub(crate) fn find_write(&self, key: FileKey) -> Result<FileSlot, Failure> {
         self.files.find(key).ok_or_else(|| match self.write_outcomes.get(key) {
             Some(WriteOutcome::Aborted(reason)) => {
                 Failure::new(Status::Aborted, format!("the write was aborted: {}; write the file again", reason.text()))
@@ -463,7 +469,7 @@ impl State {
     }
 
     /// Checks that a client changes only its own writes. The master may change any, and nobody a complete file.
-    pub(super) fn check_writer(&self, slot: FileSlot, caller: Option<Caller>) -> Result<(), Failure> {
+    pub(crate) fn check_writer(&self, slot: FileSlot, caller: Option<Caller>) -> Result<(), Failure> {
         let file = self.files.get(slot);
         if file.is_complete() || caller.is_none_or(|caller| caller.client == self.files.write(slot).client) {
             return Ok(());
@@ -496,7 +502,7 @@ impl State {
         })
     }
 
-    pub(super) fn busy_failure(&self, writer: FileSlot, path: &NamespacePath, now_ms: u64) -> Failure {
+    pub(crate) fn busy_failure(&self, writer: FileSlot, path: &NamespacePath, now_ms: u64) -> Failure {
         let write = self.files.write(writer);
         if self.files.get(writer).is_unsettled() {
             return Failure::new(
@@ -514,13 +520,13 @@ impl State {
 }
 
 /// The refusal for a path that an intent has claimed.
-pub(super) fn claimed_failure(path: &NamespacePath) -> Failure {
+pub(crate) fn claimed_failure(path: &NamespacePath) -> Failure {
     let text = format!("{path} is being created, deleted or renamed by another operation: try again when it is done");
     Failure::new(Status::Unavailable, text)
 }
 
 /// The refusal for a path whose publisher may be changing the under-store.
-pub(super) fn publishing_failure(path: &NamespacePath) -> Failure {
+pub(crate) fn publishing_failure(path: &NamespacePath) -> Failure {
     Failure::new(
         Status::Unavailable,
         format!("{path} is being published to its under-store: try again when it is done"),
@@ -528,11 +534,11 @@ pub(super) fn publishing_failure(path: &NamespacePath) -> Failure {
 }
 
 /// The refusal for a path that already exists.
-pub(super) fn exists_failure(path: &NamespacePath) -> Failure {
+pub(crate) fn exists_failure(path: &NamespacePath) -> Failure {
     Failure::new(Status::AlreadyExists, format!("{path} exists: delete it, or overwrite it"))
 }
 
-pub(super) fn check_record(record: &[u8]) -> Result<(), Failure> {
+pub(crate) fn check_record(record: &[u8]) -> Result<(), Failure> {
     if record.len() <= RECORD_BYTES_MAX {
         return Ok(());
     }
@@ -540,7 +546,7 @@ pub(super) fn check_record(record: &[u8]) -> Result<(), Failure> {
     Err(Failure::new(Status::InvalidArgument, text))
 }
 
-pub(super) fn check_token(token: &[u8]) -> Result<(), Failure> {
+pub(crate) fn check_token(token: &[u8]) -> Result<(), Failure> {
     if token.len() <= TOKEN_BYTES_MAX {
         return Ok(());
     }

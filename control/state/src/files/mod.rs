@@ -13,8 +13,13 @@
 //! Lease expiry, deletes and renames abort a write only in the phases Writing and Staging. Once the log holds the
 //! intent, the publisher may be changing the under-store, so other operations on the name wait until the intent is
 //! settled.
+//!
+//! `table` and `key_index` store and find millions of them.
 
-use super::namespace::Inode;
+pub(crate) mod key_index;
+pub(crate) mod table;
+
+use crate::namespace::Inode;
 use citius_wire::{Account, ClientId, Epoch, FileKey, Incarnation, MountId, Place, Ring, WorkerId, WriteType, units};
 use hashbrown::HashMap;
 use rkyv::{Archive, Deserialize, Serialize};
@@ -53,14 +58,14 @@ pub enum Phase {
 
 /// A summary of a [`Phase`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Progress {
+pub(crate) enum Progress {
     Leased,
     Unsettled,
     Complete,
 }
 
 impl Phase {
-    pub(super) fn progress(&self) -> Progress {
+    pub(crate) fn progress(&self) -> Progress {
         match self {
             Self::Writing | Self::Staging(_) => Progress::Leased,
             Self::Intent(_) => Progress::Unsettled,
@@ -92,7 +97,7 @@ pub struct PublishIntent {
 pub struct WrittenFile {
     /// Its key.
     pub key: FileKey,
-    /// Its inode in the namespace; [`super::State::path_of`] returns the path.
+    /// Its inode in the namespace; [`crate::State::path_of`] returns the path.
     pub inode: Inode,
     /// The mount that contains it.
     pub mount: MountId,
@@ -110,7 +115,7 @@ pub struct WrittenFile {
     pub modified_ms: u64,
     /// The account that is charged for it.
     pub account: Account,
-    pub(super) progress: Progress,
+    pub(crate) progress: Progress,
 }
 
 /// The part of a file that is kept only while it is being written.
@@ -143,7 +148,7 @@ impl WrittenFile {
     }
 
     /// The number of blocks of a file of `length` bytes; `None` if it does not fit into a `u32`.
-    pub(super) fn block_count(&self, length: u64) -> Option<u32> {
+    pub(crate) fn block_count(&self, length: u64) -> Option<u32> {
         u32::try_from(units::block_count(length, self.block_bytes)).ok()
     }
 }
@@ -208,18 +213,18 @@ pub enum WriteOutcome {
 
 /// The outcomes of the last [`WRITE_OUTCOMES_MAX`] writes, for callers that missed the reply and ask again.
 #[derive(Clone, Default)]
-pub(super) struct WriteOutcomes {
+pub(crate) struct WriteOutcomes {
     by_key: HashMap<FileKey, WriteOutcome>,
     /// Oldest first.
     order: VecDeque<FileKey>,
 }
 
 impl WriteOutcomes {
-    pub(super) fn get(&self, key: FileKey) -> Option<WriteOutcome> {
+    pub(crate) fn get(&self, key: FileKey) -> Option<WriteOutcome> {
         self.by_key.get(&key).copied()
     }
 
-    pub(super) fn record(&mut self, key: FileKey, outcome: WriteOutcome) {
+    pub(crate) fn record(&mut self, key: FileKey, outcome: WriteOutcome) {
         let before = self.by_key.insert(key, outcome);
         assert!(before.is_none(), "a write ends only once");
         self.order.push_back(key);
@@ -231,17 +236,17 @@ impl WriteOutcomes {
     }
 
     /// Oldest first.
-    pub(super) fn iter(&self) -> impl Iterator<Item = (FileKey, WriteOutcome)> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (FileKey, WriteOutcome)> {
         self.order.iter().map(|key| (*key, self.by_key[key]))
     }
 
-    pub(super) fn validate(&self) {
+    pub(crate) fn validate(&self) {
         assert!(self.order.len() <= WRITE_OUTCOMES_MAX && self.order.len() == self.by_key.len());
         assert!(self.order.iter().all(|key| self.by_key.contains_key(key)));
     }
 }
 
 /// Whether the owner of any of the first `blocks` blocks satisfies `is_gone`, or a block has no owner.
-pub(super) fn any_owner(ring: &Ring, place: Place, blocks: u32, is_gone: impl Fn(usize) -> bool) -> bool {
+pub(crate) fn any_owner(ring: &Ring, place: Place, blocks: u32, is_gone: impl Fn(usize) -> bool) -> bool {
     (0..blocks).any(|index| ring.owner(place, index).is_none_or(|owner| is_gone(owner.member)))
 }

@@ -6,10 +6,10 @@
 //! - No other client begins to write a file or to change a name in a leased tree, and none was doing so when the lease
 //!   was taken.
 
-use super::State;
-use super::command::{Caller, Change, Reply};
-use super::exchanges::ExchangeChange;
-use super::pending::PendingChange;
+use crate::State;
+use crate::changes::exchanges::ExchangeChange;
+use crate::command::{Caller, Change, Reply};
+use crate::pending::PendingChange;
 use citius_wire::{ClientId, Failure, NamespacePath, Status, WRITE_LEASE_TREES_MAX, WriteLeaseId, WriteLeaseStep};
 use rkyv::{Archive, Deserialize, Serialize};
 use std::collections::BTreeMap;

@@ -3,7 +3,7 @@
 //! The epoch grows with every change of the live workers. An old ring is kept as long as it places a file. A draining
 //! worker is live, but not in the current ring.
 
-use super::files::{WorkerIncarnation, any_owner};
+use crate::files::{WorkerIncarnation, any_owner};
 use citius_wire::{Epoch, Failure, Member, Place, Ring, Status, WORKERS_MAX, WorkerId};
 use rkyv::{Archive, Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -34,7 +34,7 @@ struct RetainedRing {
 }
 
 /// All workers and rings.
-pub(super) struct Workers {
+pub(crate) struct Workers {
     workers: BTreeMap<WorkerId, Worker>,
     /// The workers whose last incarnation was drained, live or not.
     draining: BTreeSet<WorkerId>,
@@ -45,43 +45,43 @@ pub(super) struct Workers {
 
 impl Workers {
     /// No workers, at epoch 0.
-    pub(super) fn new() -> Self {
+    pub(crate) fn new() -> Self {
         let retained = RetainedRing { ring: Arc::new(Ring::default()), files: 0, gone: Vec::new() };
         let rings = BTreeMap::from([(Epoch(0), retained)]);
         Self { workers: BTreeMap::new(), draining: BTreeSet::new(), epoch: Epoch(0), rings }
     }
 
-    pub(super) fn ring(&self) -> &Arc<Ring> {
+    pub(crate) fn ring(&self) -> &Arc<Ring> {
         &self.rings[&self.epoch].ring
     }
 
-    pub(super) fn ring_of(&self, epoch: Epoch) -> Option<&Arc<Ring>> {
+    pub(crate) fn ring_of(&self, epoch: Epoch) -> Option<&Arc<Ring>> {
         self.rings.get(&epoch).map(|retained| &retained.ring)
     }
 
-    pub(super) fn iter(&self) -> impl Iterator<Item = &Worker> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &Worker> {
         self.workers.values()
     }
 
-    pub(super) fn get(&self, worker: WorkerId) -> Option<&Worker> {
+    pub(crate) fn get(&self, worker: WorkerId) -> Option<&Worker> {
         self.workers.get(&worker)
     }
 
-    pub(super) fn draining(&self) -> impl Iterator<Item = WorkerId> {
+    pub(crate) fn draining(&self) -> impl Iterator<Item = WorkerId> {
         self.draining.iter().copied()
     }
 
-    pub(super) fn is_draining(&self, worker: WorkerId) -> bool {
+    pub(crate) fn is_draining(&self, worker: WorkerId) -> bool {
         self.draining.contains(&worker)
     }
 
     /// Whether a live worker drains.
-    pub(super) fn is_any_draining(&self) -> bool {
+    pub(crate) fn is_any_draining(&self) -> bool {
         self.draining.iter().any(|worker| self.workers[worker].live)
     }
 
     /// Takes a live incarnation out of the ring. Returns whether the ring changed.
-    pub(super) fn drain(&mut self, worker: WorkerIncarnation) -> bool {
+    pub(crate) fn drain(&mut self, worker: WorkerIncarnation) -> bool {
         let is_new = self.is_live(worker) && self.draining.insert(worker.worker);
         if is_new {
             self.next_epoch();
@@ -90,19 +90,19 @@ impl Workers {
     }
 
     /// Forgets a worker that is not live.
-    pub(super) fn remove(&mut self, worker: WorkerId) {
+    pub(crate) fn remove(&mut self, worker: WorkerId) {
         assert!(self.workers.remove(&worker).is_none_or(|worker| !worker.live), "a live worker is not removed");
         self.draining.remove(&worker);
     }
 
     /// Whether the ring of an epoch has a member that was removed since.
-    pub(super) fn has_removed_member(&self, epoch: Epoch) -> bool {
+    pub(crate) fn has_removed_member(&self, epoch: Epoch) -> bool {
         let RetainedRing { ring, gone, .. } = &self.rings[&epoch];
         ring.members.iter().zip(gone).any(|(member, is_gone)| *is_gone && !self.workers.contains_key(&member.worker))
     }
 
     /// Whether this incarnation of the worker is live.
-    pub(super) fn is_live(&self, publisher: WorkerIncarnation) -> bool {
+    pub(crate) fn is_live(&self, publisher: WorkerIncarnation) -> bool {
         self.workers
             .get(&publisher.worker)
             .is_some_and(|worker| worker.live && worker.member.incarnation == publisher.incarnation)
@@ -113,7 +113,7 @@ impl Workers {
     ///
     /// # Errors
     /// `InvalidArgument` for a worker without shards, `NoSpace` if the ring is full of live workers.
-    pub(super) fn register(&mut self, mut worker: Worker) -> Result<(Option<WorkerIncarnation>, bool), Failure> {
+    pub(crate) fn register(&mut self, mut worker: Worker) -> Result<(Option<WorkerIncarnation>, bool), Failure> {
         assert!(worker.live, "only a live worker registers");
         let member = &worker.member;
         if member.shards == 0 {
@@ -150,7 +150,7 @@ impl Workers {
     }
 
     /// Removes a worker from the ring, if this incarnation is still live. Returns whether the ring changed.
-    pub(super) fn leave(&mut self, publisher: WorkerIncarnation, now_ms: u64) -> bool {
+    pub(crate) fn leave(&mut self, publisher: WorkerIncarnation, now_ms: u64) -> bool {
         if !self.is_live(publisher) {
             return false;
         }
@@ -164,7 +164,7 @@ impl Workers {
 
     /// Takes over the workers and the current ring of another table, and returns the incarnations that this ends. A
     /// draining worker counts as gone.
-    pub(super) fn follow(&mut self, other: &Self) -> Vec<WorkerIncarnation> {
+    pub(crate) fn follow(&mut self, other: &Self) -> Vec<WorkerIncarnation> {
         let before = Arc::clone(self.ring());
         self.workers.clone_from(&other.workers);
         self.workers.iter_mut().for_each(|(id, worker)| worker.live &= !other.is_draining(*id));
@@ -177,13 +177,13 @@ impl Workers {
     }
 
     /// Counts a new file on the current ring, and returns its epoch.
-    pub(super) fn pin_current_ring(&mut self) -> Epoch {
+    pub(crate) fn pin_current_ring(&mut self) -> Epoch {
         self.rings.get_mut(&self.epoch).expect("the current ring is kept").files += 1;
         self.epoch
     }
 
     /// Removes a file from the count of its ring. An old ring without files is dropped.
-    pub(super) fn unpin_ring(&mut self, epoch: Epoch) {
+    pub(crate) fn unpin_ring(&mut self, epoch: Epoch) {
         let retained = self.rings.get_mut(&epoch).expect("the ring is kept as long as its files");
         retained.files -= 1;
         if retained.files == 0 && epoch != self.epoch {
@@ -192,13 +192,13 @@ impl Workers {
     }
 
     /// Whether a worker that owns one of the first `blocks` blocks is gone.
-    pub(super) fn is_any_owner_gone(&self, epoch: Epoch, place: Place, blocks: u32) -> bool {
+    pub(crate) fn is_any_owner_gone(&self, epoch: Epoch, place: Place, blocks: u32) -> bool {
         let retained = &self.rings[&epoch];
         !retained.gone.is_empty() && any_owner(&retained.ring, place, blocks, |member| retained.gone[member])
     }
 
     /// An owner of one of the first `blocks` blocks that is gone, if all such owners may return with their memory.
-    pub(super) fn away_owner(&self, epoch: Epoch, place: Place, blocks: u32) -> Option<WorkerId> {
+    pub(crate) fn away_owner(&self, epoch: Epoch, place: Place, blocks: u32) -> Option<WorkerId> {
         let RetainedRing { ring, gone, .. } = &self.rings[&epoch];
         let owners = (0..blocks).filter_map(|index| ring.owner(place, index)).map(|owner| owner.member);
         let absent: BTreeSet<usize> = owners.filter(|member| gone.get(*member) == Some(&true)).collect();
@@ -215,19 +215,19 @@ impl Workers {
     }
 
     /// Whether any file was placed by a ring that has lost a worker since.
-    pub(super) fn has_broken_ring(&self) -> bool {
+    pub(crate) fn has_broken_ring(&self) -> bool {
         self.rings.values().any(|retained| retained.files > 0 && retained.gone.contains(&true))
     }
 
     /// Whether a worker that holds the second copy of one of the first `blocks` blocks is gone.
-    pub(super) fn is_any_replica_gone(&self, epoch: Epoch, place: Place, blocks: u32) -> bool {
+    pub(crate) fn is_any_replica_gone(&self, epoch: Epoch, place: Place, blocks: u32) -> bool {
         let RetainedRing { ring, gone, .. } = &self.rings[&epoch];
         !gone.is_empty()
             && (0..blocks).filter_map(|index| ring.replica(place, index)).any(|replica| gone[replica.member])
     }
 
     /// Whether this incarnation of a worker owns block 0, and therefore publishes the file.
-    pub(super) fn is_publisher(&self, epoch: Epoch, place: Place, publisher: WorkerIncarnation) -> bool {
+    pub(crate) fn is_publisher(&self, epoch: Epoch, place: Place, publisher: WorkerIncarnation) -> bool {
         let ring = &self.rings[&epoch].ring;
         let owner = ring.owner(place, 0).map(|owner| &ring.members[owner.member]);
         owner.is_some_and(|member| member.worker == publisher.worker && member.incarnation == publisher.incarnation)
@@ -239,7 +239,7 @@ impl Workers {
     }
 
     /// The same for any later epoch.
-    pub(super) fn begin_epoch(&mut self, epoch: Epoch) {
+    pub(crate) fn begin_epoch(&mut self, epoch: Epoch) {
         let last = std::mem::replace(&mut self.epoch, epoch);
         let ring = Arc::new(Ring { epoch: self.epoch, members: self.serving().cloned().collect() });
         self.rings.insert(self.epoch, RetainedRing { ring, files: 0, gone: Vec::new() });
@@ -273,12 +273,12 @@ impl Workers {
     }
 
     /// All rings with the number of files that each places, oldest first.
-    pub(super) fn rings(&self) -> impl Iterator<Item = (&Arc<Ring>, u64)> {
+    pub(crate) fn rings(&self) -> impl Iterator<Item = (&Arc<Ring>, u64)> {
         self.rings.values().map(|retained| (&retained.ring, retained.files))
     }
 
     /// Builds the tables from a snapshot. Files are counted later, as they are restored. `None` if there is no ring.
-    pub(super) fn restore(workers: Vec<Worker>, draining: Vec<WorkerId>, rings: Vec<Ring>) -> Option<Self> {
+    pub(crate) fn restore(workers: Vec<Worker>, draining: Vec<WorkerId>, rings: Vec<Ring>) -> Option<Self> {
         let epoch = rings.iter().map(|ring| ring.epoch).max()?;
         let retained = |ring: Ring| (ring.epoch, RetainedRing { ring: Arc::new(ring), files: 0, gone: Vec::new() });
         let mut restored = Self {
@@ -293,7 +293,7 @@ impl Workers {
     }
 
     /// Counts files on their ring. Returns whether the ring exists.
-    pub(super) fn pin_ring(&mut self, epoch: Epoch, files: u64) -> bool {
+    pub(crate) fn pin_ring(&mut self, epoch: Epoch, files: u64) -> bool {
         match self.rings.get_mut(&epoch) {
             Some(retained) => {
                 retained.files += files;
@@ -304,7 +304,7 @@ impl Workers {
     }
 
     /// Checks that rings and workers agree.
-    pub(super) fn validate(&self) {
+    pub(crate) fn validate(&self) {
         assert!(self.workers.len() <= WORKERS_MAX);
         assert_eq!(
             self.rings.last_key_value().map(|(epoch, _)| *epoch),

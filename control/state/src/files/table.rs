@@ -9,10 +9,10 @@
 //! There can be millions of complete files, so they keep nothing of their writer, and share the fields in which few of
 //! them differ. Slots are not part of the replicated state: they change when it is restored.
 
-use super::cow::CowSlab;
-use super::files::{Phase, Progress, Write, WrittenFile};
-use super::key_index::KeyIndex;
-use super::namespace::Inode;
+use crate::cow::CowSlab;
+use crate::files::key_index::KeyIndex;
+use crate::files::{Phase, Progress, Write, WrittenFile};
+use crate::namespace::Inode;
 use citius_wire::{Account, Epoch, FileKey, MountId, Place, Usage, WriteType};
 use core::num::NonZeroU32;
 use hashbrown::HashMap;
@@ -21,14 +21,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The position of a file: the lowest bit tells in which table. Never 0, so that an `Option` of it takes four bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct FileSlot(NonZeroU32);
+pub(crate) struct FileSlot(NonZeroU32);
 
 impl FileSlot {
-    pub(super) fn of_complete(index: u32) -> Self {
+    pub(crate) fn of_complete(index: u32) -> Self {
         Self(NonZeroU32::MIN.saturating_add(2 * index))
     }
 
-    pub(super) fn of_write(index: u32) -> Self {
+    pub(crate) fn of_write(index: u32) -> Self {
         Self(NonZeroU32::MIN.saturating_add(2 * index + 1))
     }
 
@@ -36,14 +36,14 @@ impl FileSlot {
         self.0.get().is_multiple_of(2)
     }
 
-    pub(super) fn index(self) -> u32 {
+    pub(crate) fn index(self) -> u32 {
         (self.0.get() - 1) / 2
     }
 }
 
 /// The fields that many files have in common.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Default, PartialEq, Eq, Hash)]
-pub(super) struct Profile {
+pub(crate) struct Profile {
     mount: MountId,
     epoch: Epoch,
     block_bytes: u32,
@@ -53,7 +53,7 @@ pub(super) struct Profile {
 
 /// The other fields of a complete file.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy)]
-pub(super) struct Particulars {
+pub(crate) struct Particulars {
     key: FileKey,
     place: Place,
     length: u64,
@@ -72,7 +72,7 @@ const _: () = assert!(size_of::<Option<CompleteFile>>() == 48);
 
 impl WrittenFile {
     /// The two parts in which a complete file is stored.
-    pub(super) fn split(self) -> (Profile, Particulars) {
+    pub(crate) fn split(self) -> (Profile, Particulars) {
         let Self { key, mount, place, write_type, block_bytes, length, epoch, modified_ms, .. } = self;
         let is_async = write_type == WriteType::AsyncThrough;
         (
@@ -93,14 +93,14 @@ impl WrittenFile {
 
 /// The files without their indices. Cheap to clone, for a snapshot.
 #[derive(Clone, Default)]
-pub(super) struct FileRows {
+pub(crate) struct FileRows {
     writes: CowSlab<Option<(WrittenFile, Write)>>,
     complete: CowSlab<Option<CompleteFile>>,
     profiles: CowSlab<Profile>,
 }
 
 impl FileRows {
-    pub(super) fn get(&self, slot: FileSlot) -> WrittenFile {
+    pub(crate) fn get(&self, slot: FileSlot) -> WrittenFile {
         if let Some((file, _)) = self.write(slot) {
             return *file;
         }
@@ -109,7 +109,7 @@ impl FileRows {
     }
 
     /// A file with its write; `None` if it is complete.
-    pub(super) fn write(&self, slot: FileSlot) -> Option<&(WrittenFile, Write)> {
+    pub(crate) fn write(&self, slot: FileSlot) -> Option<&(WrittenFile, Write)> {
         slot.is_write().then(|| self.writes[slot.index()].as_ref().expect("a linked slot holds a file"))
     }
 
@@ -168,10 +168,10 @@ impl WriteIndex {
 
 /// The files of each account.
 #[derive(Debug, Default, PartialEq)]
-pub(super) struct FileUsage {
-    pub(super) all: Usage,
-    pub(super) writes: Usage,
-    pub(super) must_cache_bytes: Usage,
+pub(crate) struct FileUsage {
+    pub(crate) all: Usage,
+    pub(crate) writes: Usage,
+    pub(crate) must_cache_bytes: Usage,
 }
 
 impl FileUsage {
@@ -187,7 +187,7 @@ impl FileUsage {
 
 /// All written files.
 #[derive(Default)]
-pub(super) struct Files {
+pub(crate) struct Files {
     rows: FileRows,
     by_key: KeyIndex,
     profile_uses: HashMap<Profile, ProfileUse>,
@@ -196,53 +196,53 @@ pub(super) struct Files {
 }
 
 impl Files {
-    pub(super) fn usage(&self) -> &FileUsage {
+    pub(crate) fn usage(&self) -> &FileUsage {
         &self.usage
     }
 
-    pub(super) fn get(&self, slot: FileSlot) -> WrittenFile {
+    pub(crate) fn get(&self, slot: FileSlot) -> WrittenFile {
         self.rows.get(slot)
     }
 
     /// The write of a file that is not complete.
-    pub(super) fn write(&self, slot: FileSlot) -> &Write {
+    pub(crate) fn write(&self, slot: FileSlot) -> &Write {
         &self.rows.write(slot).expect("the file is being written").1
     }
 
     /// The files as they are now, for a snapshot.
-    pub(super) fn freeze(&self) -> FileRows {
+    pub(crate) fn freeze(&self) -> FileRows {
         self.rows.clone()
     }
 
-    pub(super) fn find(&self, key: FileKey) -> Option<FileSlot> {
+    pub(crate) fn find(&self, key: FileKey) -> Option<FileSlot> {
         self.by_key.find(key, |slot| self.rows.key(slot))
     }
 
     /// Makes the next lookups of these keys faster.
-    pub(super) fn prefetch(&self, keys: impl Iterator<Item = FileKey>) {
+    pub(crate) fn prefetch(&self, keys: impl Iterator<Item = FileKey>) {
         self.by_key.prefetch(keys);
     }
 
-    pub(super) fn by_key(&self, key: FileKey) -> Option<WrittenFile> {
+    pub(crate) fn by_key(&self, key: FileKey) -> Option<WrittenFile> {
         self.find(key).map(|slot| self.get(slot))
     }
 
-    pub(super) fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.rows.writes.len() + self.rows.complete.len()
     }
 
     /// All files, in an order that differs between members.
-    pub(super) fn iter(&self) -> impl Iterator<Item = WrittenFile> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = WrittenFile> {
         self.rows.keys().map(|(slot, _)| self.get(slot))
     }
 
     /// Number of files that are not complete.
-    pub(super) fn writes_count(&self) -> usize {
+    pub(crate) fn writes_count(&self) -> usize {
         self.rows.writes.len()
     }
 
     /// Files whose lease expires at or before a time, ordered by the expiry. Allocates if there are any.
-    pub(super) fn leased_until(&self, time_ms: u64) -> impl Iterator<Item = WrittenFile> {
+    pub(crate) fn leased_until(&self, time_ms: u64) -> impl Iterator<Item = WrittenFile> {
         let count = self.write_index.expiries.range(..=time_ms).map(|(_, count)| count).sum();
         let due = self.rows.writes().filter(|(file, write)| file.is_leased() && write.lease_until_ms <= time_ms);
         let mut due: Vec<_> = due.take(count).collect();
@@ -251,23 +251,23 @@ impl Files {
     }
 
     /// Files with a lease, ordered by its expiry. Allocates.
-    pub(super) fn leased(&self) -> impl Iterator<Item = WrittenFile> {
+    pub(crate) fn leased(&self) -> impl Iterator<Item = WrittenFile> {
         self.leased_until(u64::MAX)
     }
 
     /// Files with a logged intent, by key.
-    pub(super) fn unsettled(&self) -> impl Iterator<Item = WrittenFile> {
+    pub(crate) fn unsettled(&self) -> impl Iterator<Item = WrittenFile> {
         self.write_index.unsettled.iter().map(|key| self.by_key(*key).expect("an intent belongs to a file"))
     }
 
     /// Numbers of files with the epoch that places them, in any order. An epoch may appear several times.
-    pub(super) fn epochs(&self) -> impl Iterator<Item = (Epoch, u64)> {
+    pub(crate) fn epochs(&self) -> impl Iterator<Item = (Epoch, u64)> {
         let complete = self.profile_uses.iter().map(|(profile, used)| (profile.epoch, used.files));
         complete.chain(self.rows.writes().map(|(file, _)| (file.epoch, 1)))
     }
 
     /// Adds a file that is being written. Its key must be new.
-    pub(super) fn insert(&mut self, file: WrittenFile, write: Write) -> FileSlot {
+    pub(crate) fn insert(&mut self, file: WrittenFile, write: Write) -> FileSlot {
         debug_assert!(self.find(file.key).is_none(), "keys are never reused");
         let slot = self.store_write(file, write);
         self.by_key.insert(file.key, slot);
@@ -275,7 +275,7 @@ impl Files {
     }
 
     /// Changes the length or the write of a file that is not complete.
-    pub(super) fn change(&mut self, slot: FileSlot, change: impl FnOnce(&mut u64, &mut Write)) {
+    pub(crate) fn change(&mut self, slot: FileSlot, change: impl FnOnce(&mut u64, &mut Write)) {
         assert!(slot.is_write(), "a complete file is immutable");
         let (file, write) = self.rows.writes[slot.index()].as_mut().expect("a linked slot holds a file");
         self.write_index.remove(file, write);
@@ -285,7 +285,7 @@ impl Files {
     }
 
     /// Replaces a write or a file with a complete file of the same key, and returns the slot of that.
-    pub(super) fn complete(&mut self, slot: FileSlot, file: WrittenFile) -> FileSlot {
+    pub(crate) fn complete(&mut self, slot: FileSlot, file: WrittenFile) -> FileSlot {
         assert_eq!(self.take(slot).key, file.key);
         assert!(!file.write_type.is_persisted_at_close(), "a complete file in the state is in no under-store");
         let completed = self.store_complete(file.inode, file.split());
@@ -294,21 +294,21 @@ impl Files {
     }
 
     /// Removes a file and returns it.
-    pub(super) fn remove(&mut self, slot: FileSlot) -> WrittenFile {
+    pub(crate) fn remove(&mut self, slot: FileSlot) -> WrittenFile {
         let file = self.take(slot);
         self.by_key.remove(file.key, slot);
         file
     }
 
     /// Stores a write without indexing its key; see [`Files::index_keys`].
-    pub(super) fn store_write(&mut self, file: WrittenFile, write: Write) -> FileSlot {
+    pub(crate) fn store_write(&mut self, file: WrittenFile, write: Write) -> FileSlot {
         self.write_index.add(&file, &write);
         self.usage.count(&file, Usage::add);
         FileSlot::of_write(self.rows.writes.insert(Some((file, write))))
     }
 
     /// Stores a complete file without indexing its key; see [`Files::index_keys`].
-    pub(super) fn store_complete(&mut self, inode: Inode, (profile, particulars): (Profile, Particulars)) -> FileSlot {
+    pub(crate) fn store_complete(&mut self, inode: Inode, (profile, particulars): (Profile, Particulars)) -> FileSlot {
         self.usage.count(&WrittenFile::join(inode, profile, particulars), Usage::add);
         let first_use = || ProfileUse { slot: self.rows.profiles.insert(profile), files: 0 };
         let used = self.profile_uses.entry(profile).or_insert_with(first_use);
@@ -318,7 +318,7 @@ impl Files {
     }
 
     /// Indexes the files of a snapshot, once their number is known. Returns whether their keys are distinct.
-    pub(super) fn index_keys(&mut self) -> bool {
+    pub(crate) fn index_keys(&mut self) -> bool {
         KeyIndex::of(self.rows.keys(), |slot| self.rows.key(slot)).map(|index| self.by_key = index).is_some()
     }
 
@@ -343,7 +343,7 @@ impl Files {
     }
 
     /// Checks that the indices match the files.
-    pub(super) fn validate(&self) {
+    pub(crate) fn validate(&self) {
         assert_eq!((self.by_key.len(), self.iter().count()), (self.len(), self.len()));
         assert!(self.rows.keys().all(|(slot, key)| self.find(key) == Some(slot)));
         let mut write_index = WriteIndex::default();

@@ -1,9 +1,9 @@
 //! Users, the ids of their tokens, and the owners of jobs, lineage records and uploads. Nothing here is a secret.
 
-use super::State;
-use super::command::{Caller, Effect, Reply};
-use super::jobs::JobChange;
-use super::lineage::LineageChange;
+use crate::State;
+use crate::command::{Caller, Effect, Reply};
+use crate::jobs::JobChange;
+use crate::lineage::LineageChange;
 use citius_wire::{
     ADMIN_USER, Account, CLIENT_USER, EntryKind, Failure, JobId, JobKind, JobSpec, LineageId, LineageSpec, MountId,
     Permissions, Properties, SharedLimit, Status, TokenId, TokenInfo, UploadId, UploadName, User, UserRole,
@@ -14,7 +14,7 @@ use std::ops::Bound::{Excluded, Unbounded};
 use std::sync::{Arc, LazyLock};
 
 const USERS_MAX: usize = if cfg!(test) { 4 } else { 1 << 16 };
-pub(super) const TOKENS_MAX: usize = if cfg!(test) { 4 } else { 1 << 17 };
+pub(crate) const TOKENS_MAX: usize = if cfg!(test) { 4 } else { 1 << 17 };
 const NOTE_BYTES_MAX: usize = 256;
 
 static ADMIN: LazyLock<Arc<User>> = LazyLock::new(|| User::new(ADMIN_USER, UserRole::Administrator).into());
@@ -61,7 +61,7 @@ pub enum AccessChange {
     },
 }
 
-impl From<AccessChange> for super::Change {
+impl From<AccessChange> for crate::Change {
     fn from(change: AccessChange) -> Self {
         Self::Access(Box::new(change))
     }
@@ -69,7 +69,7 @@ impl From<AccessChange> for super::Change {
 
 /// Work that the cluster does for a user.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Work {
+pub(crate) enum Work {
     Job(u64),
     Lineage(u64),
     /// A multipart upload, with its path and id.
@@ -77,25 +77,25 @@ pub(super) enum Work {
 }
 
 #[derive(Clone, Default)]
-pub(super) struct Users {
+pub(crate) struct Users {
     by_name: BTreeMap<String, Arc<User>>,
     by_account: BTreeMap<Account, Arc<User>>,
     tokens: BTreeMap<TokenId, TokenInfo>,
     owners: BTreeMap<Work, String>,
     /// A counter that increases whenever a user or a token changes. It is not saved in snapshots.
-    pub(super) version: u64,
+    pub(crate) version: u64,
 }
 
 /// A user, a token, or the owner of a job, lineage record or upload, as stored in a snapshot.
 #[derive(Archive, Serialize, Deserialize)]
-pub(super) enum UserRecord {
+pub(crate) enum UserRecord {
     User(User),
     Token(TokenInfo),
     Owner(Work, String),
 }
 
 impl UserRecord {
-    pub(super) fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         match self {
             Self::User(user) => user.groups.iter().map(String::len).sum(),
             Self::Token(token) => token.note.len(),
@@ -108,17 +108,17 @@ impl UserRecord {
 impl Users {
     /// Replaces the users and tokens with copies of those in `other`. The owners of jobs, lineage records and uploads
     /// stay.
-    pub(super) fn follow(&mut self, other: &Self) {
+    pub(crate) fn follow(&mut self, other: &Self) {
         *self = Self { owners: core::mem::take(&mut self.owners), ..other.clone() };
     }
 
-    pub(super) fn records(self) -> impl Iterator<Item = UserRecord> {
+    pub(crate) fn records(self) -> impl Iterator<Item = UserRecord> {
         let users = self.by_name.into_values().map(|user| UserRecord::User(Arc::unwrap_or_clone(user)));
         let owners = self.owners.into_iter().map(|(work, user)| UserRecord::Owner(work, user));
         users.chain(self.tokens.into_values().map(UserRecord::Token)).chain(owners)
     }
 
-    pub(super) fn restore(&mut self, record: UserRecord) {
+    pub(crate) fn restore(&mut self, record: UserRecord) {
         match record {
             UserRecord::User(user) => {
                 let user = Arc::new(user);
@@ -198,7 +198,7 @@ impl State {
         }
     }
 
-    pub(super) fn submitter(&self, id: JobId) -> Option<&str> {
+    pub(crate) fn submitter(&self, id: JobId) -> Option<&str> {
         self.users.owners.get(&Work::Job(id.0)).map(String::as_str)
     }
 
@@ -212,7 +212,7 @@ impl State {
         self.users.owners.get(&Work::Upload(name.path.clone(), name.id.0)).map(String::as_str)
     }
 
-    pub(super) fn change_access(
+    pub(crate) fn change_access(
         &mut self,
         change: &AccessChange,
         caller: Option<Caller>,
@@ -358,7 +358,7 @@ impl State {
         self.users.owners = owners;
     }
 
-    pub(super) fn validate_users(&self) {
+    pub(crate) fn validate_users(&self) {
         assert!(self.users.by_name.iter().all(|(name, user)| *name == user.name && user.check().is_ok()));
         assert!(self.users.tokens.values().all(|token| self.user(&token.user).is_some()), "tokens end with their user");
     }

@@ -1,0 +1,9 @@
+//! Access control.
+//!
+//! - `users` has the users and their tokens.
+//! - `permissions` decides what modes and ACLs allow them.
+//! - `shares` limits the part of each table that one user may take.
+
+pub(crate) mod permissions;
+pub(crate) mod shares;
+pub(crate) mod users;
