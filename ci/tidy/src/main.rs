@@ -9,6 +9,7 @@
 //! | [`arrows`] | a room depends only on the rooms allowed for it, and the wire crate on no I/O crate |
 //! | [`manifests`] | exact versions, the workspace's lints and the optimisation levels are set as required |
 //! | [`wrapped_crates`] | glommio, io-uring and openraft are each used by one module only |
+//! | [`circles`] | the files of the mount's `tree/` do not import each other in a circle |
 //! | [`purity`] | pure rooms use no clock, randomness, I/O or threads |
 //! | [`unsafe_list`] | only listed files contain unsafe code, each for a stated reason |
 //! | [`layout`] | the top level is fixed, files are short, and their names describe their contents |
@@ -20,6 +21,7 @@
 
 mod allowlist;
 mod arrows;
+mod circles;
 mod finding;
 mod forbidden_text;
 mod language;
@@ -64,6 +66,7 @@ fn check_all(tree: &Tree, metadata: &Metadata) -> Vec<Finding> {
     findings.extend(arrows::check(metadata));
     findings.extend(manifests::check(tree, metadata));
     findings.extend(wrapped_crates::check(&sources));
+    findings.extend(circles::check(&sources));
     findings.extend(purity::check(&sources));
     findings.extend(unsafe_list::check(tree, &sources));
     findings.extend(layout::check(tree));

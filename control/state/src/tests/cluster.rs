@@ -268,7 +268,7 @@ fn losing_the_publisher_aborts_writes_without_a_logged_intent() {
 
 #[test]
 fn a_full_worker_table_replaces_the_longest_gone_worker() {
-    use super::super::workers::{Worker, Workers};
+    use crate::cluster::workers::{Worker, Workers};
     use citius_wire::WORKERS_MAX;
     let worker = |id, changed_ms| Worker {
         member: member(id, 1),

@@ -1,8 +1,8 @@
 //! Compares the namespace with a simple reference model: a map of whole paths.
 
-use super::super::file_table::FileSlot;
-use super::super::namespace::{Links, Namespace, NamespaceBuilder};
 use super::*;
+use crate::files::table::FileSlot;
+use crate::namespace::{Links, Namespace, NamespaceBuilder};
 use proptest::prelude::*;
 use std::collections::{BTreeMap, BTreeSet};
 

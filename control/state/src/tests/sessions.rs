@@ -1,7 +1,7 @@
 //! Tests of sessions: retries get the answer to the first attempt.
 
-use super::super::sessions::Sessions;
 use super::*;
+use crate::clients::sessions::Sessions;
 
 fn caller(client: ClientId, serial: u64) -> Caller {
     Caller { client, serial: Serial(serial) }

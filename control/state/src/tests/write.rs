@@ -275,7 +275,7 @@ fn record_and_token_sizes_are_limited() {
 
 #[test]
 fn the_number_of_write_outcomes_is_limited() {
-    use super::super::files::WriteOutcomes;
+    use crate::files::WriteOutcomes;
     let mut write_outcomes = WriteOutcomes::default();
     let numbered = |number: u32| {
         let mut bytes = [0; 16];

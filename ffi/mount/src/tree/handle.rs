@@ -7,9 +7,8 @@
 //!  | user       | epoch or call | is direct | truncated | can write |
 //! ```
 
-use super::nodes::Node;
-use super::{BackingId, Call};
-use crate::error::{Error, Result};
+use crate::tree::call::Call;
+use crate::tree::config::BackingId;
 
 const CAN_WRITE: u64 = 1;
 const HAS_TRUNCATED: u64 = 1 << 1;
@@ -26,7 +25,7 @@ pub struct Handle(pub u64);
 impl Handle {
     /// Encodes a handle. A writable handle contains the node's epoch, a counter that changes when unpublished writes
     /// are lost, so that the handle can detect the loss. A read-only handle contains the id of its open call instead.
-    pub(super) fn new(uid: u32, flags: OpenFlags, epoch: u16, call: Call) -> Self {
+    pub(crate) fn new(uid: u32, flags: OpenFlags, epoch: u16, call: Call) -> Self {
         let number = if flags.can_write { epoch.into() } else { call.id };
         let bits = [(flags.can_write, CAN_WRITE), (flags.truncates, HAS_TRUNCATED), (flags.is_direct, IS_DIRECT)];
         let bits: u64 = bits.into_iter().filter_map(|(is_set, bit)| is_set.then_some(bit)).sum();
@@ -48,17 +47,13 @@ impl Handle {
         (self.0 >> USER_SHIFT) as u32
     }
 
-    pub(super) fn has_truncated(self) -> bool {
+    pub(crate) fn has_truncated(self) -> bool {
         self.0 & HAS_TRUNCATED != 0
     }
 
-    /// Fails if the handle is writable, and unpublished writes to the file have been lost since the handle was opened.
-    pub(super) fn check(self, node: &Node) -> Result<()> {
-        if !self.can_write() || self.0 >> NUMBER_SHIFT & NUMBER_MASK == u64::from(node.record.epoch) {
-            return Ok(());
-        }
-        let earlier = || Error::lost("the previous server of the mount has lost the changes of this open file");
-        Err(node.failure.clone().unwrap_or_else(earlier))
+    /// Whether the handle may still be used when its node has this epoch.
+    pub(crate) fn is_valid_in(self, epoch: u16) -> bool {
+        !self.can_write() || self.0 >> NUMBER_SHIFT & NUMBER_MASK == u64::from(epoch)
     }
 }
 
@@ -69,7 +64,7 @@ pub struct Opened {
     pub handle: Handle,
     /// With FUSE passthrough, the file from which the kernel serves this handle's reads directly.
     pub backing: Option<BackingId>,
-    /// Whether the kernel should send `FLUSH` ([`Vfs::flush`](super::Vfs::flush)) at each close of this handle. If not,
+    /// Whether the kernel should send `FLUSH` ([`Vfs::flush`](crate::tree::Vfs::flush)) at each close of this handle. If not,
     /// an `fcntl` lock taken through the handle lasts until the handle is released.
     pub needs_flush: bool,
 }
@@ -114,15 +109,15 @@ pub struct OpenFlags {
 }
 
 impl OpenFlags {
-    pub(super) fn may_change(self) -> bool {
+    pub(crate) fn may_change(self) -> bool {
         self.can_write || self.truncates
     }
 
-    pub(super) fn is_appender(self) -> bool {
+    pub(crate) fn is_appender(self) -> bool {
         self.can_write && self.appends
     }
 
-    pub(super) fn is_retry(self) -> bool {
+    pub(crate) fn is_retry(self) -> bool {
         matches!(self.attempt, Attempt::AfterLookup | Attempt::Last)
     }
 }

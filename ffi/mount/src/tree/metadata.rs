@@ -1,30 +1,22 @@
 //! The result of `stat`, and how it maps to the attributes that the cluster keeps.
 
-use super::Config;
 use crate::error::Result;
+use crate::tree::call::NewNode;
+use crate::tree::config::{Accounts, Config};
+use crate::tree::id::NodeId;
 use citius_client::{Attributes, EntryKind, FileInfo, Time};
 use citius_wire::{SETGID, SYMLINK_MODE};
+use core::time::Duration;
 use rkyv::{Archive, Deserialize, Serialize};
 use rustix::fs::FileType;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-pub(super) const PERMISSIONS: u32 = 0o7777;
+pub(crate) const PERMISSIONS: u32 = 0o7777;
 /// The default modes of files and directories. The master does not have to store them.
 const FILE_MODE: u32 = 0o100_644;
-pub(super) const DIRECTORY_MODE: u32 = 0o040_755;
+pub(crate) const DIRECTORY_MODE: u32 = 0o040_755;
 /// The longest target of a symbolic link.
 const TARGET_BYTES_MAX: u64 = 4095;
-
-/// Maps the names of this host's users, or of its groups, to numeric ids and back. The cluster stores names, because
-/// hosts may number them differently.
-pub trait Accounts: Send + Sync {
-    /// The id shown for entries that have no owner or group, or one that this host does not know.
-    fn default_id(&self) -> u32;
-    /// Returns the uid or gid for a user or group name.
-    fn id(&self, name: &str) -> Option<u32>;
-    /// Returns the name for a uid or gid. [`Accounts::id`] accepts the result.
-    fn name(&self, id: u32) -> String;
-}
 
 /// The result of `stat`. Times are in nanoseconds since 1970. The cluster keeps only whole milliseconds, unless a user
 /// has set the time.
@@ -64,7 +56,7 @@ pub struct MetadataChange {
 }
 
 impl Metadata {
-    pub(super) fn of(info: &FileInfo, config: &Config) -> Self {
+    pub(crate) fn of(info: &FileInfo, config: &Config) -> Self {
         let unset = Attributes::default();
         let set = info.attributes.as_deref().unwrap_or(&unset);
         let default = if info.kind == EntryKind::File { FILE_MODE } else { DIRECTORY_MODE };
@@ -89,7 +81,7 @@ impl Metadata {
     }
 
     /// Returns the metadata for a new entry in this directory.
-    pub(super) fn of_child(&self, kind: FileType, new: &super::NewNode<'_>) -> Self {
+    pub(crate) fn of_child(&self, kind: FileType, new: &NewNode<'_>) -> Self {
         let inherited = if kind == FileType::Directory { self.mode & SETGID } else { 0 };
         let mode = kind.as_raw_mode() | new.mode & PERMISSIONS | inherited;
         let now = now_ns();
@@ -107,18 +99,18 @@ impl Metadata {
         }
     }
 
-    pub(super) fn kind(&self) -> FileType {
+    pub(crate) fn kind(&self) -> FileType {
         FileType::from_raw_mode(self.mode)
     }
 
-    pub(super) fn touch(&mut self) {
+    pub(crate) fn touch(&mut self) {
         self.changed_ns = now_ns();
         self.modified_ns = self.changed_ns;
     }
 
     /// Converts a new entry's owner, group and mode to cluster attributes, leaving out each one that equals its
     /// default.
-    pub(super) fn to_attributes(self, config: &Config) -> Attributes {
+    pub(crate) fn to_attributes(self, config: &Config) -> Attributes {
         let name = |of: &dyn Accounts, id| (id != of.default_id()).then(|| of.name(id));
         let mode = match self.mode {
             FILE_MODE | DIRECTORY_MODE => None,
@@ -135,7 +127,7 @@ impl Metadata {
 }
 
 impl MetadataChange {
-    pub(super) fn to_attributes(self, config: &Config) -> Result<Attributes> {
+    pub(crate) fn to_attributes(self, config: &Config) -> Result<Attributes> {
         let attributes = Attributes {
             owner: self.uid.map(|id| config.users.name(id)),
             group: self.gid.map(|id| config.groups.name(id)),
@@ -148,7 +140,7 @@ impl MetadataChange {
     }
 
     /// Applies every field of the change except the length.
-    pub(super) fn apply(&self, to: &mut Metadata) {
+    pub(crate) fn apply(&self, to: &mut Metadata) {
         to.mode = self.mode.map_or(to.mode, |mode| to.mode & !PERMISSIONS | mode & PERMISSIONS);
         (to.uid, to.gid) = (self.uid.unwrap_or(to.uid), self.gid.unwrap_or(to.gid));
         to.has_permissions |= self.mode.or(self.uid).or(self.gid).is_some();
@@ -157,6 +149,27 @@ impl MetadataChange {
     }
 }
 
-pub(super) fn now_ns() -> u64 {
+pub(crate) fn now_ns() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |time| time.as_nanos() as u64)
+}
+
+/// A node with its metadata.
+#[derive(Clone, Copy, Debug)]
+pub struct Entry {
+    /// The node.
+    pub node: NodeId,
+    /// The metadata of the node.
+    pub metadata: Metadata,
+    /// The value of `st_ino`.
+    pub inode_number: u64,
+    /// The value of `st_nlink`. It is normally 1, more for emulated hard links, and 0 once the file is deleted or
+    /// another is renamed over it.
+    pub links: u32,
+    /// Whether the kernel may cache the metadata. This is false while the file has unpublished changes, is an emulated
+    /// hard link, or has stale readers. A reader is stale if it has read local appends, and another host's appends were
+    /// then inserted before them (see `moved_appends`).
+    pub is_cacheable: bool,
+    /// How long the kernel may cache the name and metadata, unless the master recalls the lease. It is zero without a
+    /// lease.
+    pub leased_for: Duration,
 }

@@ -1,0 +1,135 @@
+//! Serves reads of open files. The client library does the read-ahead, as for every other interface.
+//!
+//! The master caches under-store metadata, so it may open a version that another program has already replaced. Other
+//! clients switch to the new version at their first read. On a mount that is too late: the program has seen the old
+//! length, and would read the new content only up to that length. So the open makes the first read itself.
+
+use crate::error::Result;
+use crate::tree::files::editor::Editor;
+use crate::tree::files::versions::Occasion;
+use crate::tree::handle::Handle;
+use crate::tree::id::NodeId;
+use crate::tree::nodes::node::Node;
+use crate::tree::nodes::open_file::{OpenFile, Preread};
+use crate::tree::tables::path_locks::Access;
+use crate::tree::vfs::Vfs;
+use citius_client::{Persistence, ReadBytes, Status};
+use rustix::io::Errno;
+use std::sync::Arc;
+
+/// An open makes a test read to check that the version still exists in the under-store. A file up to this length is
+/// read whole, so that the kernel's following read needs no further request to the under-store.
+const WHOLE_FILE_BYTES_MAX: u64 = 512 << 10;
+/// For a file up to this length, the bytes that the open has read are kept in memory, so that the kernel's first read
+/// needs no request to a worker.
+const KEPT_BYTES_MAX: u64 = 128 << 10;
+
+impl Vfs {
+    /// Counts the bytes returned for a FUSE read, for the estimate of page cache hits.
+    pub fn note_given_to_kernel(&self, id: NodeId, bytes: usize) {
+        if let Some(pages) = self.nodes.lock().kernel_pages(id) {
+            pages.given_bytes += bytes as u64;
+            pages.has_missed = true;
+        }
+    }
+
+    /// Estimates how many bytes a closing handle has read from the kernel's page cache. The mount never sees those
+    /// reads. If no FUSE read arrived while the file was open, the handle is assumed to have read everything that
+    /// earlier FUSE reads put into that cache. Otherwise, and for writable or passthrough handles, the result is 0.
+    pub fn bytes_read_in_kernel(&self, id: NodeId, handle: Handle) -> u64 {
+        let is_served =
+            |node: &&Node| !handle.can_write() && !node.kernel_pages.has_missed && node.record.backing.is_none();
+        let nodes = self.nodes.lock();
+        nodes
+            .get(id)
+            .ok()
+            .filter(is_served)
+            .map_or(0, |node| node.kernel_pages.given_bytes.min(node.record.metadata.length))
+    }
+
+    /// Fails with `ESTALE` if this handle may have read unpublished appends that have since moved to higher offsets,
+    /// because another host appended first.
+    pub fn check_reader(&self, id: NodeId, handle: Handle) -> Result<()> {
+        self.nodes.lock().get(id)?.moved_appends.check_read(handle, u64::MAX)
+    }
+
+    /// Reads an open file. Returns fewer than `length` bytes only at its end.
+    /// `handle` is `None` for the mount's own reads.
+    pub async fn read(&self, id: NodeId, handle: Option<Handle>, offset: u64, length: usize) -> Result<ReadBytes> {
+        let (_, _guard) = self.lock_paths([(id, None)], Access::Use).await;
+        let content = Arc::clone(&self.nodes.lock().get(id)?.content);
+        if let Some(open) = &*content.file.read().await {
+            self.check_read(id, handle, open, offset + length as u64)?;
+            let preread = content.preread.lock().take().filter(|_| offset == 0 && !open.is_private());
+            if let Some(Preread { version, mut bytes }) = preread
+                && open.tracked().version().is_some_and(|read| read.key == version)
+            {
+                bytes.truncate(length);
+                return Ok(ReadBytes::Copied(bytes));
+            }
+            match open.read(offset, length).await {
+                Err(error) if error.errno() == Errno::STALE => {}
+                read => return read,
+            }
+        }
+        let mut file = self.edit(id).await?;
+        match file.opened()?.read(offset, length).await {
+            // The open version is no longer in the cache or the under-store. Retry with the newest version, which has
+            // the same bytes if another host only appended.
+            Err(error) if error.errno() == Errno::STALE => {
+                file.revalidate(Occasion::Stat).await?;
+                file.opened()?.read(offset, length).await
+            }
+            read => read,
+        }
+    }
+
+    /// Refuses a read of bytes whose offsets have changed while the handle was open. This host's unpublished appends
+    /// move to higher offsets if another host appends first. Also records a read of such appends, because they may move
+    /// later.
+    fn check_read(&self, id: NodeId, handle: Option<Handle>, open: &OpenFile, end: u64) -> Result<()> {
+        let mut nodes = self.nodes.lock();
+        let Some((handle, appends)) = handle.zip(nodes.moved_appends(id)) else { return Ok(()) };
+        appends.check_read(handle, end)?;
+        if let Some(base_length) = open.appended_from().filter(|base_length| end > *base_length) {
+            appends.note_shown(base_length);
+        }
+        Ok(())
+    }
+}
+
+impl Editor<'_> {
+    /// Reads from the start of the file to test whether the version just opened is gone from its under-store. If so,
+    /// the next open gets the new version.
+    pub(crate) async fn is_replaced_in_store(&mut self) -> Result<bool> {
+        let Some(file) = self.opened()?.published().await?.cloned() else { return Ok(false) };
+        let info = file.info();
+        if info.persistence != Persistence::Persisted || !file.may_be_outdated() {
+            return Ok(false);
+        }
+        let mut bytes = vec![0; if info.length <= WHOLE_FILE_BYTES_MAX { info.length as usize } else { 1 }];
+        let read = file.read_exact_at(&mut bytes, 0).await;
+        if read.is_ok() && info.length <= KEPT_BYTES_MAX {
+            *self.content.preread.lock() = Some(Preread { version: info.version, bytes });
+        }
+        // Other errors do not fail the open. The program gets them if it reads.
+        Ok(read.is_err_and(|error| matches!(error.status(), Status::VersionChanged | Status::NotFound)))
+    }
+}
+
+impl OpenFile {
+    async fn read(&self, offset: u64, length: usize) -> Result<ReadBytes> {
+        let published = if offset < self.length() { self.published().await? } else { None };
+        if let Some(view) = published.and_then(|file| file.view_mapped(offset, length)) {
+            return Ok(ReadBytes::Mapped(view));
+        }
+        let mut bytes = vec![0; length];
+        let count = match (published, self.draft()) {
+            (Some(file), _) => file.read_at(&mut bytes, offset).await?,
+            (None, Some(draft)) => draft.read_at(&mut bytes, offset).await?,
+            (None, None) => 0,
+        };
+        bytes.truncate(count);
+        Ok(ReadBytes::Copied(bytes))
+    }
+}
