@@ -26,7 +26,7 @@ use crate::agent::publication::{CopiedRange, CopySource, MASTER_TIMEOUT, PUBLISH
 use crate::shard::keeps_blocks;
 use bytes::Bytes;
 use citius_rpc::{Backoff, Tokio};
-use citius_understore::{Condition, Settled, StagedRecord, VersionToken};
+use citius_understore::{Condition, Settled, StagedBody, StagedRecord, VersionToken};
 use citius_wire::{
     Attributes, Claims, Closing, Failure, FileKey, Operation, PUT_BYTES_MAX, Published, Status, WriterAttributes,
     etag_of_token,
@@ -459,7 +459,12 @@ impl WrittenFile<'_> {
                 Ok(store) => store.settle(record).await.map_err(|error| self.publication.failure(PUBLISHING, &error)),
                 Err(failure) => Err(failure),
             };
+            let was_refused = record.body == StagedBody::Small { publish_by_ms: 0 };
             match settled {
+                // The store has refused the file, and now refuses the check too, as after a change of keys.
+                Err(failure) if was_refused && failure.status == Status::PermissionDenied => {
+                    return Ok(Settled::Absent);
+                }
                 Err(failure) if Instant::now() < deadline => {
                     tracing::warn!(file = %self.claims.file, %failure, "cannot determine yet whether a file was published");
                 }

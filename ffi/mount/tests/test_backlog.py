@@ -282,6 +282,15 @@ def test_the_rename_of_a_temporary_name_returns_the_refusal_of_the_bucket(cluste
     assert far.files() == {"file": b"old"}
 
 
+def test_a_close_returns_the_refusal_of_a_bucket_that_refuses_reads_too(far, here):
+    with raises(errno.EACCES), open(here / "file", "wb") as file:
+        far.refuses.value = 1
+        file.write(b"refused")
+    far.refuses.value = 0
+    (here / "file").write_bytes(b"stored")
+    assert far.files() == {"file": b"stored"}
+
+
 def test_an_exclusive_rename_of_a_temporary_name_loses_to_another_program(far, here):
     (here / "1.json.tmp").write_bytes(b"ours")
     assert not (here / "1.json").exists()
@@ -322,6 +331,8 @@ def test_async_through_has_the_bucket_copy_what_it_renames(cluster, directory, f
     }
     for name, content in old.items():
         far.bucket.put_object(Key=f"{far.name}/{name}~", Body=content, Metadata={"of": name})
+    # SeaweedFS shows a directory without a marker for a while after its last object has gone.
+    far.put("tree/sub/", b"")
     assert sum(len(files) for _, _, files in os.walk(later.path)) == len(old)
     # The rename of an object that another program has just made asks whether it is private.
     [os.rename(later / f"{name}~", later / name) for name in old]
@@ -341,7 +352,13 @@ def test_async_through_has_the_bucket_copy_what_it_renames(cluster, directory, f
 
     with open(there / "large", "rb") as reader:
         before = far.sent.value
-        for source, target in ("log.1", "log.2"), ("log", "log.1"), ("large", "big"), ("back", "away"), ("away", "back"):
+        for source, target in (
+            ("log.1", "log.2"),
+            ("log", "log.1"),
+            ("large", "big"),
+            ("back", "away"),
+            ("away", "back"),
+        ):
             os.rename(later / source, later / target)
             assert target in far.names() and source not in far.names()
         (later / "log").write_bytes(b"new")
@@ -372,6 +389,7 @@ def test_async_through_has_the_bucket_copy_what_it_renames(cluster, directory, f
 
 def test_an_edited_object_is_stored_under_its_new_name_when_its_rename_returns(far, later):
     far.put("log", b"one")
+    assert os.listdir(later.path) == ["log"]
     with open(later / "log", "ab") as log:
         log.write(b"two")
     os.rename(later / "log", later / "log.1")

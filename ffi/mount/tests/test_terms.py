@@ -2,30 +2,12 @@
 
 import os
 import subprocess
-import urllib.request
 
 import pytest
-from conftest import shell
+from conftest import cost_meter, shell
 
 FILES = 30
 TIME_NS = 1_580_608_922_123_456_789
-
-
-def cost_meter(cluster):
-    """Returns a function that runs another, and returns the log entries and the requests to the master meanwhile."""
-    token, address = (cluster.home / "token").read_text().strip(), cluster.json("cluster")["endpoints"]["http"]
-
-    def totals():
-        request = urllib.request.Request(f"http://{address}/metrics", headers={"Authorization": f"Bearer {token}"})
-        values = dict(line.rsplit(" ", 1) for line in urllib.request.urlopen(request).read().decode().splitlines())
-        return [int(values[f"citius_master_{name}_total"]) for name in ("log_entries", "rpc_requests")]
-
-    def measure(work):
-        before = totals()
-        work()
-        return [after - earlier for after, earlier in zip(totals(), before)]
-
-    return measure
 
 
 @pytest.mark.parametrize("mode", [0o755, 0o600], ids=oct)

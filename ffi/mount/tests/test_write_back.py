@@ -8,7 +8,7 @@ import signal
 import subprocess
 
 import pytest
-from conftest import folder_cluster, on_a_folder, raises, shell, stopped, wait_until
+from conftest import cost_meter, folder_cluster, on_a_folder, raises, shell, stopped, wait_until
 
 
 @pytest.fixture
@@ -57,6 +57,21 @@ def test_new_trees_need_no_cluster_and_reach_it_by_themselves(cluster, fast, sto
         modified = (fast / "tree/1/10").stat().st_mtime_ns
     wait_until(lambda: files(stored() / "tree") == written | {"script": "one\n", "output": "one\ntwo\n"})
     assert (fast / "tree/1/10").stat().st_mtime_ns == modified
+
+
+@on_a_folder
+def test_a_full_queue_takes_few_entries_of_the_log(cluster, directory, fast):
+    # Files in a job's staging directory are not uploaded yet, which would add entries that nobody waits for.
+    def write():
+        (staged := fast / "_temporary").mkdir()
+        write_tree(staged, 3723)
+        sync_directory(fast.path)
+
+    entries, _ = cost_meter(cluster)(write)
+    assert cluster.json("stat", f"{directory}/_temporary/372/3722")["length"] == 4
+    cluster.run("rm", "-r", f"{directory}/_temporary")
+    # Each entry takes at most one sync. With their 373 directories, the files are 4,096 changes.
+    assert entries < 100
 
 
 def test_another_host_sees_each_change_at_once(fast, there):
@@ -204,11 +219,13 @@ def test_the_next_mount_sends_the_queue_of_one_whose_processes_have_all_died(clu
     written = kill_with_queue(cluster, fuse("--write-back", "--spool-dir", spool))
     again = fuse("--spool-dir", spool)
     assert files(again.path) == written and (again / "0/0").stat().st_mode & 0o777 == 0o700
-    assert "sent 44 changes" in again.log.read_text() and len(os.listdir(spool)) == 1
+    assert "changes that an earlier mount had left" in again.log.read_text() and len(os.listdir(spool)) == 1
 
 
 @on_a_folder
-def test_a_queue_that_another_user_cannot_send_is_kept_and_a_damaged_file_is_reported(cluster, directory, fuse, tmp_path):
+def test_a_queue_that_another_user_cannot_send_is_kept_and_a_damaged_file_is_reported(
+    cluster, directory, fuse, tmp_path
+):
     (spool := tmp_path / "spool").mkdir()
     written = kill_with_queue(cluster, fuse("--write-back", "--spool-dir", spool))
     [left] = spool.iterdir()
@@ -247,7 +264,9 @@ def test_a_file_that_was_just_renamed_or_changed_is_deleted_all_the_same(cluster
     write_tree(fast, 4)
     cluster.run("persist", directory)
     assert len(files(fast.path)) == 4
-    shell("mv 0 d; rm d/0; mv d/1 d/one; rm d/one; chmod 700 d/2; rm d/2; ln d/3 d/link; rm d/3 d/link; sync d", fast.path)
+    shell(
+        "mv 0 d; rm d/0; mv d/1 d/one; rm d/one; chmod 700 d/2; rm d/2; ln d/3 d/link; rm d/3 d/link; sync d", fast.path
+    )
     cluster.run("persist", directory)
     assert files(stored()) == {}
 

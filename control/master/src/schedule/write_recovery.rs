@@ -13,7 +13,7 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
-use citius_understore::{FileId, OrphanedWrite, Settled, StagedRecord, UnderStore};
+use citius_understore::{FileId, OrphanedWrite, Settled, StagedBody, StagedRecord, UnderStore};
 use citius_wire::{Epoch, FileKey, MountId, Status};
 use futures::future::join_all;
 use hashbrown::{HashMap, HashSet};
@@ -220,6 +220,13 @@ async fn settle_in_store(service: &Service, write: &UnfinishedWrite) -> ControlF
     };
     match store.settle(&record).await {
         Ok(settled) => ControlFlow::Continue(Some(settled)),
+        // The store has refused the file, and now refuses the check too, as after a change of keys.
+        Err(error)
+            if error.status() == Status::PermissionDenied
+                && record.body == (StagedBody::Small { publish_by_ms: 0 }) =>
+        {
+            ControlFlow::Continue(Some(Settled::Absent))
+        }
         Err(error) => {
             tracing::warn!(%file, %error, "cannot settle a staged write yet; retrying");
             match error.status() {
