@@ -151,7 +151,7 @@ pub struct Failure {
     pub message: String,
     /// With [`Status::WrongEpoch`]: the ring to route by. With [`Status::Redirected`]: its one member to ask.
     pub ring: Option<Box<Ring>>,
-    /// What the status does not tell.
+    /// The cause, where the status does not tell it.
     #[rkyv(with = Added<108>)]
     pub cause: Cause,
 }

@@ -27,8 +27,8 @@ impl BacklogScope {
 impl Flusher {
     /// Tells a waiting client how many files at and below `path` are still to be persisted.
     ///
-    /// Once all are persisted, this stores their attributes too. It fails with `Conflict` if a file had to be stored under a different name because
-    /// another program had written to its path.
+    /// Once all are persisted, this stores their attributes too. It fails with `Conflict` if a file had to be stored under
+    /// a different name because another program had written to its path.
     pub(crate) async fn awaited_backlog(
         &self,
         path: &str,

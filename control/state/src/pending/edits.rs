@@ -149,7 +149,7 @@ impl State {
         (!self.adds_work(&path, &left) || can_wait()).then_some((path, left))
     }
 
-    /// What the bucket has at the path of a mkdir that can be deferred.
+    /// Returns what the bucket has at the path of a mkdir that can be deferred.
     fn plan_mkdir(&self, path: &NamespacePath) -> Option<Stored> {
         match self.deferred_at(path.as_str()) {
             _ if self.namespace.find(path).is_some() => None,
@@ -159,7 +159,7 @@ impl State {
         }
     }
 
-    /// What the bucket has at the path of a delete that can be deferred.
+    /// Returns what the bucket has at the path of a delete that can be deferred.
     fn plan_delete(&self, path: &NamespacePath, is_recursive: bool, seen: &PriorVersions) -> Option<Stored> {
         let has_writer = self.namespace.find(path).is_some_and(|inode| self.namespace.links(inode).writer.is_some());
         let mut below = self.pending.deferred_below(path.as_str());

@@ -29,7 +29,7 @@ const PENDING_TAGS: [u8; 7] = [8, 12, 15, 20, 36, 37, 39];
 /// 0.1.0, which cannot connect any more.
 const CLIENT_TAGS: [u8; 6] = [7, 9, 26, 31, 32, 38];
 
-/// What the sections read so far have shown.
+/// The findings in the sections that were read so far.
 #[derive(Default)]
 pub(crate) struct OldBackup {
     rare_link_count: u64,

@@ -81,7 +81,7 @@ const PATHS: [&str; 14] = [
     "/c",
 ];
 
-/// What a proposer may find in an under-store: nothing, a file, or a folder's link.
+/// The versions that a proposer may find in an under-store: nothing, a file, or a folder's link.
 const VERSIONS: [Option<&[u8]>; 4] = [None, None, Some(b"v0"), Some(b"")];
 
 fn any_step() -> impl Strategy<Value = Step> {

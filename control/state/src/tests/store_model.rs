@@ -77,7 +77,7 @@ impl Tree {
 struct World {
     fixture: Fixture,
     bucket: Tree,
-    /// What the clients were told.
+    /// The tree that the clients were told of.
     told: Tree,
     seed: u32,
     draws: u32,
