@@ -49,28 +49,37 @@ fn changes_that_the_bucket_denies_are_listed_saved_and_discarded() {
     defer(&client, [NameChange::Delete("/data/refused-delete".into())]);
     let files = ["refused-mkdir/inner", "refused-new", "refused-overwrite"];
     files.iter().for_each(|name| write(&client, &format!("/data/{name}"), name.as_bytes()));
+    let mut in_memory = client.create("/data/refused-mkdir/memory", options(WriteType::MustCache)).unwrap();
+    in_memory.append(b"refused-mkdir/memory").unwrap();
+    in_memory.close().unwrap();
+    let files = [&files[..], &["refused-mkdir/memory"]].concat();
     let failing = [
         "delete /data/refused-delete",
         "mkdir /data/refused-mkdir",
+        "upload /data/refused-mkdir/inner",
+        "upload /data/refused-mkdir/memory",
         "upload /data/refused-new",
         "upload /data/refused-overwrite",
     ];
     assert_eq!(wait_for_failures(&local, failing.len()), failing);
     assert!(local.text(&["backlog", "ls"]).contains("/data/refused-mkdir/inner"));
+    local.fails(3, &["backlog", "ls", "/data/mistyped"]);
 
-    let saved = tempfile::tempdir().unwrap();
-    local.run(&["backlog", "save", "/data", saved.path().to_str().unwrap()]);
-    assert_eq!(files_below(saved.path()).len(), files.len());
-    for name in files {
-        assert_eq!(std::fs::read(saved.path().join("data").join(name)).unwrap(), name.as_bytes());
-    }
-
+    let folders = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let [saved, discarded] = folders.each_ref().map(|folder| folder.path().to_str().unwrap());
+    local.run(&["backlog", "save", "/data", saved]);
     // A discard is refused while a retry of the change may be reaching the bucket.
     poll("all changes are discarded", || {
-        local.try_run(&["backlog", "discard", "/data"]);
+        local.try_run(&["backlog", "discard", "/data", "--save", discarded]);
         let left = client.pending_changes("/data").unwrap();
         if left.is_empty() { Ok(()) } else { Err(format!("{left:?}")) }
     });
+    for folder in &folders {
+        assert_eq!(files_below(folder.path()).len(), files.len());
+        for name in &files {
+            assert_eq!(std::fs::read(folder.path().join("data").join(name)).unwrap(), name.as_bytes());
+        }
+    }
     for name in ["refused-delete", "refused-overwrite"] {
         assert_eq!(client.read_file(&format!("/data/{name}")).unwrap(), b"old");
     }
@@ -78,6 +87,30 @@ fn changes_that_the_bucket_denies_are_listed_saved_and_discarded() {
         assert_eq!(client.stat(&format!("/data/{name}")).unwrap_err().status(), Status::NotFound);
     }
     local.run(&["persist", "/data"]);
+}
+
+/// Regression: the copies had the default mode, so everybody could read them.
+#[test]
+fn the_copies_of_a_rename_that_may_not_delete_keep_their_rights() {
+    let bucket = Prefix::new("backlog/copies");
+    bucket.put_all(["kept-file", "kept-directory/f", "old"].map(|name| (name.to_owned(), name.as_bytes().to_vec())));
+    let upstream = bucket.endpoint().strip_prefix("http://").unwrap();
+    let proxy = CountingProxy::start_with_policy(upstream, |request| {
+        request.method == "DELETE" && request.uri.path().contains("kept")
+    });
+    let proxy = proxy.unwrap();
+    let local = bucket.local_at(&proxy.endpoint());
+    let client = local.client();
+    for (from, to, private) in
+        [("kept-file", "new", 0o600), ("kept-file", "old", 0o600), ("kept-directory", "d", 0o700)]
+    {
+        let [from, to] = [from, to].map(|name| format!("/data/{name}"));
+        client.set_attributes(&from, mode(private)).unwrap();
+        let refusal = client.rename(&from, &to, true).unwrap_err();
+        assert_eq!(refusal.status(), Status::PermissionDenied);
+        assert!(refusal.message().ends_with(&format!("a copy stays at {to}")), "{refusal}");
+        assert_eq!(client.stat(&to).unwrap().attributes.and_then(|attributes| attributes.mode), Some(private), "{to}");
+    }
 }
 
 #[test]

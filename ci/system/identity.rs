@@ -232,7 +232,9 @@ fn only_the_folder_that_master_and_workers_share_is_read_and_written() {
     wait_for_warning(&client, "/data", false);
     write(&client, "/data/after", WriteType::Through).unwrap();
     poll("nothing else is left in the folders", || {
-        let files = [files_below(shared.path()), files_below(wrong.path())].concat();
+        let mut files = [files_below(shared.path()), files_below(wrong.path())].concat();
+        // If this test swaps a folder while it is being compared, nobody can reach the file of that comparison any more.
+        files.retain(|file| !file.to_string_lossy().contains(&format!("/{}-", citius_understore::STAGING)));
         (files.len() == paths.len() + 1).then_some(()).ok_or(format!("{files:?}"))
     });
 }

@@ -84,7 +84,7 @@ pub async fn send_left_queues(client: &AsyncClient, spool_dir: &Path) -> Vec<Str
         let sent = send_queue(client, spool_dir, &dir.path, &report).await;
         news.extend(refusals.into_inner());
         news.push(match sent {
-            Ok(count) => format!("sent {count} changes that an earlier mount had left in its queue"),
+            Ok(count) => format!("sent the changes that an earlier mount had left in its queue: {count}"),
             Err(error) => format!(
                 "an earlier mount has left changes in {}, which cannot be sent now: {error}; they are kept, and the next \
                  mount with this --spool-dir tries again",

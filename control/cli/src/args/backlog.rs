@@ -8,7 +8,7 @@ use std::path::PathBuf;
 pub(crate) enum BacklogCommand {
     /// List the pending changes, with the reason for each that fails.
     ///
-    /// Failing changes come first, then the oldest. At most 200 are shown.
+    /// Failing changes come first. At most 200 are shown.
     #[command(before_help = "Example:
   citius backlog ls /lake")]
     Ls {
@@ -29,12 +29,15 @@ pub(crate) enum BacklogCommand {
     },
     /// Give up the changes that fail, so that their paths show what the under-store has.
     ///
-    /// The content of such a file is lost, unless you have saved it. A directory that the under-store refuses goes with
-    /// all files in it. Changes that have not failed stay pending.
+    /// The content of such a file is lost, unless you save it. A directory that the under-store refuses goes with all
+    /// files in it. Changes that have not failed stay pending. Each discarded path is printed.
     #[command(before_help = "Example:
-  citius backlog discard /lake/raw")]
+  citius backlog discard /lake/raw --save ./refused")]
     Discard {
         /// The file or directory whose failing changes are given up.
         path: String,
+        /// Copy each file into this local folder just before it is discarded.
+        #[arg(long, value_name = "FOLDER")]
+        save: Option<PathBuf>,
     },
 }

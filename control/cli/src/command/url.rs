@@ -3,7 +3,7 @@
 //! A command talks to a single cluster. If no other setting selects the cluster, the URLs do. Every address in a URL
 //! must belong to a master of that cluster.
 
-use crate::args::{Command, GlobalArgs, LineageCommand, MountCommand, QuotaCommand, TtlCommand};
+use crate::args::{BacklogCommand, Command, GlobalArgs, LineageCommand, MountCommand, QuotaCommand, TtlCommand};
 use crate::error::CliError;
 use citius_client::Client;
 use citius_client::raw::wire::is_address;
@@ -114,6 +114,9 @@ fn paths_of(command: &mut Command) -> &mut [String] {
         | Command::Quota(QuotaCommand::Set { path, .. } | QuotaCommand::Rm { path })
         | Command::Ttl(TtlCommand::Set { path, .. })
         | Command::Lineage(LineageCommand::Show { record: path })
+        | Command::Backlog(
+            BacklogCommand::Ls { path } | BacklogCommand::Save { path, .. } | BacklogCommand::Discard { path, .. },
+        )
         | Command::Ui { path: Some(path) } => from_mut(path),
         _ => &mut [],
     }

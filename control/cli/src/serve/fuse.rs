@@ -128,7 +128,8 @@ pub(super) async fn unmount(supervisor: Supervisor, stop: &mut StopSignals) -> R
     let impatience = async {
         tokio::time::sleep(QUIET_STOP_TIMEOUT).await;
         eprint_line!(
-            "waiting for programs to close the files that they write, and for uploads; Ctrl-C discards the changes of open files"
+            "waiting for programs to close the files that they write, and for uploads; Ctrl-C discards the changes of open \
+             files, and leaves closed ones in the spool for the next mount"
         );
         stop.next_interrupt().await;
     };

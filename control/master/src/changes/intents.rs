@@ -319,11 +319,24 @@ impl Intents {
                 if !is_final || !matches!(fence.run(fence.wait_until_quiet(&*store)).await, Some(Ok(()))) {
                     return self.retry_later(&intent, &failure, failures);
                 }
-                // The change is abandoned, so even a transient error gets a status that clients do not retry.
-                let status = if error.is_transient() { Status::UnderStore } else { failure.status };
-                Attempt::Finished(Err(Failure { status, ..failure }))
+                Attempt::Finished(Err(Box::pin(self.abandon(change, &error, failure)).await))
             }
         }
+    }
+
+    /// Gives up a change, and returns the failure for its client. Keys that may write but not delete leave the copies of
+    /// a rename, which must not be more public than their sources.
+    async fn abandon(&self, change: StoreChange<'_>, error: &StoreError, mut failure: Failure) -> Failure {
+        let Intent { mount, store_path, store_path_to, .. } = change.intent;
+        if change.has_left_copies(error).await {
+            let duplicated = BucketChange::Duplicated(store_path.clone(), store_path_to.clone());
+            // If this fails, so does the end of the intent, and the next leader gets here.
+            drop(self.leader.propose(None, Change::Bucket(*mount, Box::new(duplicated))).await);
+            failure.message +=
+                &format!("; a copy stays at {}", change.intent.action.paths().last().unwrap_or_default());
+        }
+        // Even a transient error gets a status that clients do not retry.
+        Failure { status: if error.is_transient() { Status::UnderStore } else { failure.status }, ..failure }
     }
 
     /// Tells the metadata cache that a directory is about to be created. Pass the result to

@@ -89,6 +89,17 @@ impl StoreChange<'_> {
         }
     }
 
+    /// Whether a rename by copy and delete has changed its target, although it has failed with `error`.
+    pub(super) async fn has_left_copies(self, error: &StoreError) -> bool {
+        let Self { store, intent, to, .. } = self;
+        let is_changed = |stat: Stat| intent.versions.target.as_deref() != Some(stat.token.as_bytes());
+        matches!(intent.action, Action::Rename { .. })
+            && !intent.moves_overlay_file
+            && !store.capabilities().native_rename
+            && !matches!(error, StoreError::AlreadyExists { .. } | StoreError::Conflict { .. })
+            && find(store, to).await.is_ok_and(|found| found.is_some_and(is_changed))
+    }
+
     /// Finds out whether an intent took effect, after a crash or a missing answer from the store interrupted it. The
     /// change is not attempted again, because other programs may have put new files at its paths since, and its client
     /// may have seen it fail. A client that still waits is told to try again.

@@ -76,7 +76,7 @@ impl Flusher {
                 let to = marker(to)?;
                 let from = NamespacePath::parse(from).ok()?;
                 let is_stored_file = self.leader.state(|state| match state.file_at(&from) {
-                    Some(_) => state.upload_before_rename(&from, versions, *must_store) != Upload::None,
+                    Some(_) => state.upload_before_rename([&from, &to], versions, *must_store) != Upload::None,
                     None => versions.source.is_some(),
                 });
                 is_stored_file.then_some(to)

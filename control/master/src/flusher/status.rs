@@ -121,31 +121,37 @@ impl Flusher {
         }
     }
 
-    /// Lists the backlog at and below a path: first the changes that fail, then the oldest.
+    /// Lists the pending changes at and below a path: first those that fail, files before names, and then the oldest. A
+    /// change in a directory that the store refuses fails for that reason, also if it is a `must-cache` file.
     pub(crate) fn list_backlog(&self, top: &NamespacePath) -> Outcome {
         let now_ms = self.leader.now_ms();
         let plan = self.plan.lock();
-        let info = |path: NamespacePath, kind, since_ms, failures: Option<&Failures>| PendingInfo {
-            path: path.into_string(),
-            kind,
-            age_ms: now_ms.saturating_sub(since_ms),
-            failure: failures.map(|failures| failures.last.clone()),
+        let info = |path: NamespacePath, kind, age_ms, own: Option<&Failures>| {
+            let mut above = std::iter::successors(Some(path.clone()), NamespacePath::parent);
+            let failures = own.or_else(|| above.find_map(|path| plan.name_failures_of(&path)));
+            PendingInfo {
+                path: path.into_string(),
+                kind,
+                age_ms,
+                failure: failures.map(|failures| failures.last.clone()),
+            }
         };
         let mut all: Vec<_> = self.leader.state(|state| {
-            let files = state.backlog().iter().filter_map(|(key, entry)| Some((state.file(key)?, entry.since_ms)));
-            let files = files.filter_map(|(file, since_ms)| {
-                let path = Some(state.path_of(file)).filter(|path| path.is_under(top))?;
-                Some(info(path, PendingKind::Upload(file.length), since_ms, plan.failures_of(file.key)))
+            let files = state.files_below(top).filter_map(|file| {
+                let age_ms = state.time_of_day_ms(now_ms).saturating_sub(file.modified_ms);
+                let info =
+                    info(state.path_of(file), PendingKind::Upload(file.length), age_ms, plan.failures_of(file.key));
+                (info.failure.is_some() || state.backlog().get(file.key).is_some()).then_some(info)
             });
             let names = state.deferred_around(top).map(|(path, deferred)| {
                 let kind = if deferred.wanted == Wanted::Directory { PendingKind::Mkdir } else { PendingKind::Delete };
-                let failures = plan.name_failures_of(&path);
-                info(path, kind, deferred.since_ms, failures)
+                info(path, kind, now_ms.saturating_sub(deferred.since_ms), None)
             });
             files.chain(names).collect()
         });
         drop(plan);
-        all.sort_by_key(|pending| (pending.failure.is_none(), std::cmp::Reverse(pending.age_ms)));
+        let is_name = |pending: &PendingInfo| !matches!(pending.kind, PendingKind::Upload(_));
+        all.sort_by_key(|pending| (pending.failure.is_none(), is_name(pending), std::cmp::Reverse(pending.age_ms)));
         all.truncate(PENDING_LISTED_MAX);
         Outcome::Pending(all)
     }

@@ -89,17 +89,20 @@ fn hidden_old_version_is_deleted_with_its_memory_only_file() {
     let rig = Rig::new();
     let mut client = rig.client();
     register(&mut client, 1, 1);
-    for name in ["moves", "goes"] {
+    for name in ["replaced", "goes"] {
         fs::write(rig.root().join(name), "old").unwrap();
         let created = client.create_as(&format!("/{name}"), WriteType::MustCache, true, false).unwrap();
         assert_eq!(client.stat(&format!("/{name}")).unwrap().length, 3, "the old file until the new one is complete");
         client.done(Operation::Complete { file: created.file, length: 10, attributes: None, after: None }).unwrap();
         assert_eq!(client.stat(&format!("/{name}")).unwrap().length, 10);
     }
-    client.rename("/moves", "/moved", false).unwrap();
-    client.delete("/goes", false).unwrap();
-    assert!(!client.exists("/moves") && !client.exists("/goes"));
-    assert_eq!(client.names("/"), ["moved"]);
+    client.memory_file("/new", 7);
+    client.rename("/new", "/replaced", true).unwrap();
+    for path in ["/replaced", "/goes"] {
+        client.delete(path, false).unwrap();
+        assert!(!client.exists(path));
+    }
+    assert_eq!(client.names("/"), [""; 0]);
 }
 
 #[test]

@@ -286,7 +286,7 @@ impl State {
             store_path_to: store_path(paths.get(1)),
             moves_overlay_file: self.file_at(&paths[0]).is_some(),
             upload: match paths {
-                [from, _] => self.upload_before_rename(from, begun.versions, begun.must_store),
+                [from, to] => self.upload_before_rename([from, to], begun.versions, begun.must_store),
                 _ => Upload::None,
             },
             versions: self.prior_versions(paths, begun.versions),
@@ -348,10 +348,11 @@ impl State {
             self.requeue_marker(to, intent.began_ms);
         }
         if result.is_ok() {
+            let replaced = paths.get(1).and_then(|to| self.entry_of_stored(to));
             self.update_entries(intent, now_ms, effects);
             self.lineage.names_changed(&intent.action, &paths);
             self.locks.names_changed(&intent.action);
-            self.update_pending(intent, &paths);
+            self.update_pending(intent, &paths, replaced);
             self.advance_exchange(&intent.action);
         }
         self.answer_intent(intent.caller, result);

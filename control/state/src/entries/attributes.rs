@@ -356,7 +356,7 @@ impl State {
         self.check_room_for_attributes(mount, path).map(|()| self.store_path(mount, path))
     }
 
-    fn may_have_attributes(&self, mount: MountId, store_path: &str) -> bool {
+    pub(super) fn may_have_attributes(&self, mount: MountId, store_path: &str) -> bool {
         self.entries.attributes(mount, store_path).is_some() || self.has_room_for_attributes()
     }
 

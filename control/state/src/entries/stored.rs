@@ -16,7 +16,7 @@ use super::{AttributeEntry, CopiedFile, Entry, Stamp};
 use crate::access::permissions::ACL_NAMES;
 use crate::command::Reply;
 use crate::{Intent, Overlay, State};
-use citius_wire::{Attributes, Failure, MountId, Status, is_at_or_below};
+use citius_wire::{Attributes, Failure, MountId, NamespacePath, Status, is_at_or_below};
 use rkyv::{Archive, Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -56,6 +56,8 @@ pub enum BucketChange {
     Copied(Vec<CopiedFile>),
     /// Records that another program has replaced the object at this path.
     Replaced(String),
+    /// Records that a rename from the first path to the second has failed, and has left copies there.
+    Duplicated(String, String),
 }
 
 /// The kind of a change to a path's attributes, from least to most important. It decides how soon the change is written
@@ -116,7 +118,7 @@ impl StoredEntry {
         if after.clone().with_rights_of(&before) != after {
             return if after.is_private() { Changed::Privacy } else { Changed::Rights };
         }
-        let is_same = before.attributes == after.attributes && before.extended == after.extended;
+        let is_same = Self { stamp: None, ..before } == Self { stamp: None, ..after.clone() };
         if is_same && !after.is_link() { Changed::Stamp } else { Changed::Details }
     }
 
@@ -234,6 +236,36 @@ impl State {
         self.unstored(mount, directory).is_some_and(|unstored| unstored.names.keys().any(is_removed))
     }
 
+    /// Returns the attributes of a path in the form in which a bucket stores them.
+    pub(crate) fn stored_entry(&self, path: &NamespacePath) -> Option<StoredEntry> {
+        StoredEntry::of(self.entry_at(path)?)
+    }
+
+    /// Gives a path the attributes of stored content that shows again. If the path is private now, it stays so.
+    pub(crate) fn restore_entry(&mut self, mount: MountId, store_path: &str, old: StoredEntry) {
+        let now = self.entries.get(mount, store_path).and_then(StoredEntry::of).unwrap_or_default();
+        let old = StoredEntry { extended: now.extended.clone(), ..old };
+        let restored = if now.is_private() && !old.is_link() { old.with_rights_of(&now) } else { old };
+        self.replace_entry(mount, store_path, &restored);
+    }
+
+    /// Gives the objects that a failed rename has copied the attributes of their sources.
+    fn duplicate_entries(&mut self, mount: MountId, from: &str, to: &str) {
+        let copy =
+            |(path, entry): (&str, &Entry)| Some((format!("{to}{}", &path[from.len()..]), StoredEntry::of(entry)?));
+        for (path, entry) in self.entries.tree(mount, from).filter_map(copy).collect::<Vec<_>>() {
+            self.replace_entry(mount, &path, &StoredEntry { stamp: None, ..entry });
+        }
+    }
+
+    fn replace_entry(&mut self, mount: MountId, store_path: &str, entry: &StoredEntry) {
+        if self.may_have_attributes(mount, store_path) {
+            let before = self.entries.stored_at(mount, store_path);
+            self.entries.set_stored(mount, store_path, Some(entry));
+            self.entries.note(mount, store_path, before.as_ref(), self.entries.stored_at(mount, store_path).as_ref());
+        }
+    }
+
     /// Returns the attributes of a directory's children by name, in the form in which a bucket stores them.
     pub fn stored_entries(&self, mount: MountId, directory: &str) -> BTreeMap<String, StoredEntry> {
         let children = self.entries.children(mount, directory);
@@ -335,6 +367,7 @@ impl State {
             }
             BucketChange::Copied(files) => files.iter().for_each(|file| self.stamp_copy(mount, file, now_ms)),
             BucketChange::Replaced(path) => self.forget_content(mount, path),
+            BucketChange::Duplicated(from, to) => self.duplicate_entries(mount, from, to),
         }
         Ok(Reply::Done)
     }

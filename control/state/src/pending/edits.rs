@@ -18,11 +18,12 @@
 //!   replicated state and would be deleted at once, while the bucket still had the object that they protect.
 
 use super::order::lagging_failure;
-use super::{Pending, Stored, Upload, Wanted, parse};
+use super::{Pending, Stored, Upload, Wanted, kept_of, parse};
 use crate::State;
 use crate::changes::Begun;
 use crate::changes::intents::Intent;
 use crate::command::{Action, Effect, PriorVersions, Reply};
+use crate::entries::StoredEntry;
 use crate::writes::claimed_failure;
 use citius_wire::{Failure, MountId, NamespacePath, SUCCESS_MARKER};
 
@@ -51,10 +52,11 @@ impl State {
     ) -> Result<(), Failure> {
         let first = NamespacePath::parse(action.paths().next().unwrap_or_default())?;
         let (path, left) = self.plan(begun.mount, action, begun.versions).ok_or_else(|| lagging_failure(&first))?;
+        let attributes = kept_of(self.entry_of_stored(&path));
         let id = self.begin_change(begun, action, effects)?;
         let intent = self.intents.by_id.remove(&id).expect("it has just begun");
         self.end_change(&intent, &Ok(()), begun.now_ms, effects);
-        self.pending.set(path.as_str(), Pending { since_ms: begun.now_ms, ..left });
+        self.pending.set(path.as_str(), Pending { attributes, since_ms: begun.now_ms, ..left });
         Ok(())
     }
 
@@ -76,8 +78,8 @@ impl State {
         PriorVersions { source: version(paths.first(), &seen.source), target: version(paths.get(1), &seen.target) }
     }
 
-    /// Updates the table after a change of names has succeeded.
-    pub(crate) fn update_pending(&mut self, intent: &Intent, paths: &[NamespacePath]) {
+    /// Updates the table after a change of names has succeeded. `replaced` has the former attributes of a rename's target.
+    pub(crate) fn update_pending(&mut self, intent: &Intent, paths: &[NamespacePath], replaced: Option<StoredEntry>) {
         match (&intent.action, paths) {
             (Action::Delete { recursive, .. }, [path]) => {
                 self.pending.remove(path.as_str());
@@ -86,7 +88,7 @@ impl State {
                 }
             }
             (_, [_, to]) if intent.moves_overlay_file => {
-                self.note_stored_file(to, intent.versions.target.as_deref(), intent.began_ms)
+                self.note_stored_file(to, intent.versions.target.as_deref(), replaced, intent.began_ms)
             }
             (_, [from, to]) => {
                 self.pending.remove(to.as_str());
@@ -144,7 +146,7 @@ impl State {
             }
             _ => return None,
         };
-        let left = Pending { stored, wanted, since_ms: 0 };
+        let left = Pending { stored, attributes: None, wanted, since_ms: 0 };
         let can_wait = || self.deferred_count() < DEFERRED_MAX && !(left.is_removal() && self.must_see_removal(&path));
         (!self.adds_work(&path, &left) || can_wait()).then_some((path, left))
     }
@@ -185,7 +187,7 @@ impl State {
                 && !self.pending.above(to.as_str()).is_some_and(Pending::is_removal)
                 && self.file_at(to).is_none();
         };
-        self.upload_before_rename(from, seen, false) == Upload::None
+        self.upload_before_rename([from, to], seen, false) == Upload::None
             && (seen.target.is_none() || !self.pending.has_deferred_at_or_above(to.as_str()))
             && self.fits_unpersisted_file(to.as_str(), file.write_type)
     }

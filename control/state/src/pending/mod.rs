@@ -40,10 +40,12 @@ pub(crate) use table::PendingTable;
 use crate::State;
 use crate::changes::Begun;
 use crate::command::{Action, Effect, PriorVersions, Reply};
+use crate::entries::StoredEntry;
 use crate::read::Overlay;
 use crate::writes::claimed_failure;
 use citius_wire::{Failure, FileKey, MountId, NamespacePath};
 use rkyv::{Archive, Deserialize, Serialize};
+use std::collections::BTreeMap;
 
 /// The content of a path in its under-store, as Citius has last seen it.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
@@ -72,6 +74,9 @@ pub enum Wanted {
 pub struct Pending {
     /// The under-store's side.
     pub stored: Stored,
+    /// The attributes that the stored content had, for a discard. Extended attributes are left out, because they can be
+    /// large.
+    pub attributes: Option<Box<StoredEntry>>,
     /// The namespace's side.
     pub wanted: Wanted,
     /// When the change was made.
@@ -165,10 +170,24 @@ impl State {
         self.deferred_at(path.as_str()).is_some_and(|deferred| !deferred.is_removal())
     }
 
-    /// Records which version a file will replace, for a path of which the log has known nothing so far.
-    pub(crate) fn note_stored_file(&mut self, path: &NamespacePath, token: Option<&[u8]>, now_ms: u64) {
-        self.pending
-            .set(path.as_str(), Pending { stored: Stored::of_file(token), wanted: Wanted::File, since_ms: now_ms });
+    /// Records which version a file will replace. `entry` has the attributes of that version.
+    pub(crate) fn note_stored_file(
+        &mut self,
+        path: &NamespacePath,
+        token: Option<&[u8]>,
+        entry: Option<StoredEntry>,
+        now_ms: u64,
+    ) {
+        let (stored, attributes) = (Stored::of_file(token), kept_of(entry));
+        self.pending.set(path.as_str(), Pending { stored, attributes, wanted: Wanted::File, since_ms: now_ms });
+    }
+
+    /// Returns the attributes of the content that the under-store has at a path.
+    pub(crate) fn entry_of_stored(&self, path: &NamespacePath) -> Option<StoredEntry> {
+        match self.pending.get(path.as_str()) {
+            Some(pending) => pending.attributes.as_deref().cloned(),
+            None => self.stored_entry(path),
+        }
     }
 
     /// Drops the stored version of a path at which no file is left to replace it.
@@ -223,21 +242,23 @@ impl State {
         }
         let mut records = self.pending.take_below(top.as_str(), |_| true);
         records.extend(self.pending.remove(top.as_str()).map(|pending| (top.to_string(), pending)));
-        let is_stored = |path: &NamespacePath| records.iter().any(|(stored, _)| stored == path.as_str());
         let (mount, _) = self.locate_in_mount(top)?;
         let mount = mount.id;
+        let records: BTreeMap<_, _> = records.into_iter().collect();
         for slot in affected.files {
             let path = self.path_of(self.files.get(slot));
             self.remove_complete_file(slot, effects);
-            // The version that shows again keeps the rights of its path.
-            match is_stored(&path) {
-                true => self.forget_content(mount, self.store_path(mount, &path)),
-                false => self.remove_entries_at(mount, self.store_path(mount, &path), effects),
+            if !records.contains_key(path.as_str()) {
+                self.remove_entries_at(mount, self.store_path(mount, &path), effects);
             }
             self.lineage.path_changed(|| path);
         }
-        for (path, _) in records.iter().filter(|(_, pending)| pending.wanted == Wanted::Directory) {
-            self.remove_entries_at(mount, self.store_path(mount, &parse(path)), effects);
+        for (path, Pending { stored, attributes, .. }) in records {
+            let path = parse(&path);
+            match stored {
+                Stored::Nothing => self.remove_entries_at(mount, self.store_path(mount, &path), effects),
+                _ => self.restore_entry(mount, self.store_path(mount, &path), *attributes.unwrap_or_default()),
+            }
         }
         Ok(())
     }
@@ -266,6 +287,10 @@ impl State {
         self.validate_backlog();
         self.validate_conflicts();
     }
+}
+
+fn kept_of(entry: Option<StoredEntry>) -> Option<Box<StoredEntry>> {
+    entry.map(|entry| Box::new(StoredEntry { extended: Vec::new(), ..entry }))
 }
 
 fn parse(path: &str) -> NamespacePath {

@@ -41,13 +41,27 @@ impl State {
     }
 
     /// Decides what a rename uploads. With `must_store`, its caller waits until a renamed file is stored.
-    pub fn upload_before_rename(&self, from: &NamespacePath, seen: &PriorVersions, must_store: bool) -> Upload {
+    pub fn upload_before_rename(
+        &self,
+        [from, to]: [&NamespacePath; 2],
+        seen: &PriorVersions,
+        must_store: bool,
+    ) -> Upload {
         // An upload follows a folder's symbolic link, whose token is empty. Only a rename replaces the link itself.
         let replaces_link = seen.target.as_ref().is_some_and(Vec::is_empty);
+        // The target takes the rights of the source, which must not open the content that its bucket still has.
+        let exposes_target = || {
+            let source = self.stored_entry(from).unwrap_or_default();
+            let target = self.stored_entry(to).filter(|target| target.is_private());
+            (seen.target.is_some() || self.replaced_token(to).is_some())
+                && self.mount_of(to).is_some_and(|mount| self.is_bucket(mount.id))
+                && target.is_some_and(|target| source.clone().with_rights_of(&target) != source)
+        };
         match self.file_at(from) {
             _ if !self.files_replacing_versions(from).is_empty() => Upload::ToSource,
             Some(_) if replaces_link => Upload::ToSource,
-            Some(file) if must_store && self.backlog.get(file.key).is_some() => Upload::ToTarget,
+            Some(file) if self.backlog.get(file.key).is_some() && (must_store || exposes_target()) => Upload::ToTarget,
+            Some(_) if exposes_target() => Upload::ToSource,
             _ => Upload::None,
         }
     }

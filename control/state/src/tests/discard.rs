@@ -59,3 +59,21 @@ fn nothing_is_discarded_while_it_is_written_or_may_be_reaching_the_bucket() {
     }
     assert_eq!(fixture.refused(discard("/data")), Status::InvalidArgument);
 }
+
+/// Regression: a link came back as a plain file, and a program without its mode.
+#[test]
+fn stored_content_that_shows_again_has_its_former_attributes() {
+    let mut fixture = Fixture::with_bucket();
+    for name in ["deleted", "overwritten", "renamed-onto"] {
+        fixture.done(chmod(&format!("/data/d/{name}"), 0o755));
+    }
+    let before = fixture.state.stored_entries(DATA, "d");
+    fixture.done(edit(seeing(delete("/data/d/deleted", false), Some(b"v1"), None)));
+    fixture.pending(key(1), "/data/d/overwritten", Some(b"v1"));
+    fixture.done(chmod("/data/d/overwritten", 0o666));
+    fixture.pending(key(2), "/data/d/new", None);
+    fixture.done(edit(seeing(rename("/data/d/new", "/data/d/renamed-onto", true), None, Some(b"v1"))));
+    fixture.restart();
+    fixture.done(discard("/data/d"));
+    assert_eq!(fixture.state.stored_entries(DATA, "d"), before);
+}

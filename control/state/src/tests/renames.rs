@@ -78,6 +78,36 @@ fn a_file_is_uploaded_before_it_is_renamed_onto_a_link_of_a_folder() {
     assert!(fixture.can_persist(FILE));
 }
 
+/// Regression: while the bucket refused the new content, everybody could read the old one.
+#[test]
+fn a_private_object_keeps_its_rights_until_it_is_replaced() {
+    let onto_private = || seeing(rename("/data/new", "/data/private", true), None, OLD);
+    let mut fixture = Fixture::with_bucket();
+    fixture.done(chmod("/data/private", 0o600));
+    fixture.pending(FILE, "/data/new", None);
+    assert_eq!(fixture.refused(edit(onto_private())), Status::Unavailable);
+    let (id, _) = fixture.begun(onto_private());
+    assert_eq!(fixture.upload_of(id), Upload::ToTarget);
+    fixture.done(refusal(id));
+    assert!(fixture.state.stored_entries(DATA, "")["private"].is_private());
+
+    fixture.done(chmod("/data/new", 0o600));
+    fixture.done(edit(onto_private()));
+}
+
+/// Regression: a new cluster ignored the time, because the object seemed to be another program's.
+#[test]
+fn a_late_upload_has_the_time_of_its_file_stored_again() {
+    let mut fixture = Fixture::with_bucket();
+    fixture.pending(FILE, "/data/d/f", None);
+    let modified = Some(citius_wire::Time::from_ms(1));
+    fixture.done(set_attributes("/data/d/f", Attributes { modified, ..Attributes::default() }));
+    fixture.done(Change::Bucket(DATA, Box::new(BucketChange::Stored("d".into(), u64::MAX))));
+    fixture.now_ms += 10_000;
+    fixture.upload(FILE, ATTEMPT, b"new");
+    assert_eq!(fixture.state.unstored(DATA, "d").unwrap().change_of("f"), Some(Changed::Details));
+}
+
 #[test]
 fn other_files_move_in_the_log() {
     let mut fixture = Fixture::with_bucket();

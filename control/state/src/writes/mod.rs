@@ -77,7 +77,7 @@ impl State {
             self.abort_write(slot, AbortReason::LeaseExpired, effects);
         }
         if create.replaces.is_some() && self.file_at(&path).is_none() && self.deferred_at(path.as_str()).is_none() {
-            self.note_stored_file(&path, create.replaces.as_deref(), now_ms);
+            self.note_stored_file(&path, create.replaces.as_deref(), self.stored_entry(&path), now_ms);
         }
         let epoch = self.workers.pin_current_ring();
         let inode = self.namespace.ensure(&path);
