@@ -6,6 +6,7 @@ import os
 import shutil
 import signal
 import subprocess
+import time
 
 import pytest
 from conftest import cost_meter, folder_cluster, on_a_folder, raises, shell, stopped, wait_until
@@ -57,6 +58,15 @@ def test_new_trees_need_no_cluster_and_reach_it_by_themselves(cluster, fast, sto
         modified = (fast / "tree/1/10").stat().st_mtime_ns
     wait_until(lambda: files(stored() / "tree") == written | {"script": "one\n", "output": "one\ntwo\n"})
     assert (fast / "tree/1/10").stat().st_mtime_ns == modified
+
+
+@on_a_folder
+def test_the_mount_does_not_ask_for_its_user_again_while_it_has_a_lease(cluster, fast, there):
+    with without_cluster(cluster, fast):
+        # Without a lease, the mount keeps that answer for a second.
+        time.sleep(1.1)
+        (fast / "late").write_text("late")
+    assert (there / "late").read_text() == "late"
 
 
 @on_a_folder

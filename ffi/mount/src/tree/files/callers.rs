@@ -113,7 +113,9 @@ impl Vfs {
 
     /// Returns the caller's cluster user, or `None` for a superuser.
     pub(crate) async fn restricted_user(&self) -> Result<Option<Arc<User>>> {
-        let known = self.caller.user.lock().clone().filter(|(_, asked)| self.age(*asked) < ANSWER_AGE_MAX);
+        // Under a write lease, a change must not wait for the master. The answer is from the lease's beginning.
+        let is_leased = self.lease().lease_number().is_some();
+        let known = self.caller.user.lock().clone().filter(|(_, asked)| is_leased || self.age(*asked) < ANSWER_AGE_MAX);
         let (user, _) = match known {
             Some(known) => known,
             None => {
