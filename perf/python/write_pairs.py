@@ -16,6 +16,7 @@ from functools import partial
 from pathlib import Path
 
 from mount import FILE_BYTES
+from s3 import children
 from servers import Bucket, citius_local, delayed, seaweedfs
 from writes import MEMORY_MIB, THREAD_FILES, THREADS, Sources, mounted, run
 
@@ -34,10 +35,6 @@ def write_from_threads(top: Path) -> int:
     content = os.urandom(FILE_BYTES)
     with ThreadPoolExecutor(THREADS) as threads:
         return len(list(threads.map(lambda number: (top / str(number)).write_bytes(content), range(THREAD_FILES))))
-
-
-def children(pid: int) -> list[int]:
-    return [int(child) for child in Path(f"/proc/{pid}/task/{pid}/children").read_text().split()]
 
 
 def files_per_second(program: str, flag: str, bucket: Bucket, work) -> float:

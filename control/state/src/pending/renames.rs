@@ -7,6 +7,7 @@ use super::parse;
 use crate::State;
 use crate::changes::intents::{Intent, IntentId};
 use crate::command::{Effect, PriorVersions};
+use crate::entries::StoredEntry;
 use crate::files::WrittenFile;
 use citius_wire::{Failure, NamespacePath};
 use rkyv::{Archive, Deserialize, Serialize};
@@ -51,11 +52,12 @@ impl State {
         let replaces_link = seen.target.as_ref().is_some_and(Vec::is_empty);
         // The target takes the rights of the source, which must not open the content that its bucket still has.
         let exposes_target = || {
-            let source = self.stored_entry(from).unwrap_or_default();
-            let target = self.stored_entry(to).filter(|target| target.is_private());
             (seen.target.is_some() || self.replaced_token(to).is_some())
                 && self.mount_of(to).is_some_and(|mount| self.is_bucket(mount.id))
-                && target.is_some_and(|target| source.clone().with_rights_of(&target) != source)
+                && self.stored_entry(to).filter(StoredEntry::is_private).is_some_and(|target| {
+                    let source = self.stored_entry(from).unwrap_or_default();
+                    source.clone().with_rights_of(&target) != source
+                })
         };
         match self.file_at(from) {
             _ if !self.files_replacing_versions(from).is_empty() => Upload::ToSource,

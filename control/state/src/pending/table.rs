@@ -1,6 +1,7 @@
 //! The records of pending changes, by parent directory and name. The root directory's key is the empty string.
 
 use super::Pending;
+use crate::entries::split;
 use std::collections::BTreeMap;
 use std::iter::successors;
 use std::ops::Bound::{Excluded, Unbounded};
@@ -9,10 +10,6 @@ use std::ops::Bound::{Excluded, Unbounded};
 pub(crate) struct PendingTable {
     by_directory: BTreeMap<String, BTreeMap<String, Pending>>,
     deferred_count: usize,
-}
-
-fn split(path: &str) -> (&str, &str) {
-    path.rsplit_once('/').unwrap_or(("", path))
 }
 
 impl PendingTable {
