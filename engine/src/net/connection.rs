@@ -19,9 +19,9 @@ use crate::shard::{Shard, WarmRead};
 use crate::tier::mem::Changes;
 use citius_wire::{
     Attach, Attached as AttachedReply, CAPABILITY_BYTES_MAX, COPIED_RANGES_MAX, Commit, CountersRequest, Describe,
-    Detach, Done, Failure, FindSource, FrameBuffer, FrameError, Free, Get, Head, JoinFiles, Kind, Load, Map, MapFile,
-    MapWrite, PATCH_BYTES_MAX, PATCH_RANGES_MAX, PAYLOAD_BYTES_MAX, PRELUDE_BYTES, PUT_BYTES_MAX, Patch, Publish, Put,
-    Read, ReadAhead, Recall, Request, Resident, Role, Seal, Stage, StageCopy, Staged, Status, Write,
+    Detach, Done, Failure, FindSource, FrameBuffer, FrameError, Free, Get, Handle, Head, JoinFiles, Kind, Load, Map,
+    MapFile, MapWrite, PATCH_BYTES_MAX, PATCH_RANGES_MAX, PAYLOAD_BYTES_MAX, PRELUDE_BYTES, PUT_BYTES_MAX, Patch,
+    Publish, Put, Read, ReadAhead, Recall, Request, Resident, Role, Seal, Stage, StageCopy, Staged, Status, Write,
 };
 use futures::future::{Either, LocalBoxFuture, select};
 use std::cell::{Cell, RefCell};
@@ -136,13 +136,13 @@ impl Connection {
             let head = match input.next_head() {
                 Ok(Some(head)) => head,
                 Ok(None) => return Ok(true),
-                Err(error) => return self.close_with_error(shard, 0, Kind::Hello, &error.to_string()).map(|()| true),
+                Err(error) => return Err(self.close_with_error(shard, 0, Kind::Hello, &error.to_string())),
             };
             let prelude = head.prelude;
+            let id = prelude.request_id;
             match prelude.kind {
                 Kind::Write | Kind::Unknown(_) => {
                     let write = (prelude.kind == Kind::Write).then(|| head.read::<Write>().ok()).flatten();
-                    let id = prelude.request_id;
                     let length = prelude.payload_len as usize;
                     // Earlier replies must not wait for this payload.
                     self.send(shard);
@@ -155,19 +155,11 @@ impl Connection {
                     }
                 }
                 kind if head.header.len() > HEADER_BYTES_MAX + content_bytes_max(kind) => {
-                    return self
-                        .close_with_error(shard, prelude.request_id, kind, "the header of the request is too long")
-                        .map(|()| true);
+                    return Err(self.close_with_error(shard, id, kind, "the header of the request is too long"));
                 }
                 kind if prelude.payload_len > 0 => {
-                    return self
-                        .close_with_error(
-                            shard,
-                            prelude.request_id,
-                            kind,
-                            "a request of this kind must not have a payload",
-                        )
-                        .map(|()| true);
+                    let why = "a request of this kind must not have a payload";
+                    return Err(self.close_with_error(shard, id, kind, why));
                 }
                 _ => self.dispatch(shard, &head),
             }
@@ -254,6 +246,7 @@ impl Connection {
     }
 
     fn dispatch_other(self: &Rc<Self>, shard: &Rc<Shard>, id: u64, head: &Head<'_>) -> Result<(), FrameError> {
+        let is_local = self.transport == Transport::Unix;
         match head.prelude.kind {
             Kind::Attach => {
                 let request: Attach = head.read()?;
@@ -266,80 +259,69 @@ impl Connection {
                 let result = self.handles.borrow_mut().detach(request.handle);
                 self.answer::<Detach>(shard, id, &result.map(|()| Done {}));
             }
-            Kind::Seal => self.spawn_request(
-                shard,
-                id,
-                head.read::<Seal>()?,
-                |request| request.handle,
-                |shard, file, request| async move {
-                    shard.seal(&file, request.index, request.length).await?;
-                    shard.journal(&file, request.index).map(|()| Done {})
-                },
-            ),
-            Kind::Commit => self.spawn_request(
-                shard,
-                id,
-                head.read::<Commit>()?,
-                |request| request.handle,
-                |shard, file, request| async move { shard.commit(&file, request.must_sync).await.map(|()| Done {}) },
-            ),
-            Kind::Stage => self.spawn_request(
-                shard,
-                id,
-                head.read::<Stage>()?,
-                |request| request.handle,
-                |shard, file, request| async move { shard.stage(&file, request).await.map(|()| Done {}) },
-            ),
-            Kind::StageCopy => {
-                self.spawn_request(
-                    shard,
-                    id,
-                    head.read::<StageCopy>()?,
-                    |request| request.handle,
-                    |shard, file, request| async move {
-                        shard.stage_copy(&file, &request.capability).await.map(|()| Done {})
-                    },
-                )
+            Kind::Seal => self.spawn_request(shard, head, async |this, shard, request: Seal| {
+                let file = this.file(shard, request.handle)?;
+                shard.seal(&file, request.index, request.length).await?;
+                shard.journal(&file, request.index).map(|()| Done {})
+            })?,
+            Kind::Commit => self.spawn_request(shard, head, async |this, shard, request: Commit| {
+                shard.commit(&*this.file(shard, request.handle)?, request.must_sync).await.map(|()| Done {})
+            })?,
+            Kind::Stage => self.spawn_request(shard, head, async |this, shard, request: Stage| {
+                shard.stage(&*this.file(shard, request.handle)?, request).await.map(|()| Done {})
+            })?,
+            Kind::StageCopy => self.spawn_request(shard, head, async |this, shard, request: StageCopy| {
+                shard.stage_copy(&*this.file(shard, request.handle)?, &request.capability).await.map(|()| Done {})
+            })?,
+            Kind::Staged => self.spawn_request(shard, head, async |this, shard, request: Staged| {
+                shard.mark_staged_by_peer(&*this.file(shard, request.handle)?, request.index).map(|()| Done {})
+            })?,
+            Kind::Publish => self.spawn_request(shard, head, async |this, shard, request: Publish| {
+                shard.publish(&*this.file(shard, request.handle)?, request.length, request.closing).await
+            })?,
+            Kind::Patch => self.spawn_request(shard, head, async |this, shard, request: Patch| {
+                let _held = ExpectedReply::new(this, request.bytes.len());
+                shard.patch(&*this.file(shard, request.handle)?, request).await.map(|()| Done {})
+            })?,
+            Kind::Put => self.spawn_request(shard, head, async |this, shard, request: Put| {
+                let _held = ExpectedReply::new(this, request.content.len());
+                shard.put(request).await
+            })?,
+            Kind::Load => self.spawn_request(shard, head, async |_, shard, request: Load| {
+                let file = AttachedFile::check(&request.capability, &shard.view().keys, shard.now_ms())?;
+                shard.load(&Rc::new(file), request.index, request.reason).await.map(|()| Done {})
+            })?,
+            Kind::Describe => {
+                self.spawn_request(shard, head, async |_, shard, request: Describe| shard.describe(request).await)?
             }
-            Kind::Staged => self.spawn_request(
-                shard,
-                id,
-                head.read::<Staged>()?,
-                |request| request.handle,
-                |shard, file, request| async move { shard.mark_staged_by_peer(&file, request.index).map(|()| Done {}) },
-            ),
-            Kind::Publish => self.spawn_request(
-                shard,
-                id,
-                head.read::<Publish>()?,
-                |request| request.handle,
-                |shard, file, request| async move { shard.publish(&file, request.length, request.closing).await },
-            ),
-            Kind::Patch => self.patch(shard, id, head.read()?),
-            Kind::Put => self.put(shard, id, head.read()?),
-            Kind::Load => self.load(shard, id, head.read()?),
-            Kind::Describe => self.describe(shard, id, head.read()?),
-            Kind::Free => self.spawn_request(
-                shard,
-                id,
-                head.read::<Free>()?,
-                |request| request.handle,
-                |shard, file, _| async move { Ok(shard.free(&file)) },
-            ),
-            Kind::Resident => self.spawn_request(
-                shard,
-                id,
-                head.read::<Resident>()?,
-                |request| request.handle,
-                |shard, file, _| async move { Ok(shard.resident(&file)) },
-            ),
-            Kind::ReadAhead => self.read_ahead(shard, id, head.read()?),
-            Kind::FindSource if self.caller.role == Role::Administrator => self.find_source(shard, id, head.read()?),
-            Kind::MapFile if self.transport == Transport::Unix => self.map_file(shard, id, head.read()?),
-            Kind::JoinFiles if self.transport == Transport::Unix => self.join_files(shard, id, head.read()?),
-            Kind::Map if self.transport == Transport::Unix => self.map(shard, id, head.read()?),
-            Kind::MapWrite if self.transport == Transport::Unix => self.map_write(shard, id, head.read()?),
-            Kind::Recall if self.transport == Transport::Unix => self.recall(shard, id, head.read()?),
+            Kind::Free => self.spawn_request(shard, head, async |this, shard, request: Free| {
+                this.file(shard, request.handle).map(|file| shard.free(&file))
+            })?,
+            Kind::Resident => self.spawn_request(shard, head, async |this, shard, request: Resident| {
+                this.file(shard, request.handle).map(|file| shard.resident(&file))
+            })?,
+            Kind::ReadAhead => self.spawn_request(shard, head, async |this, shard, request: ReadAhead| {
+                shard.read_ahead(&this.file(shard, request.handle)?, request).await.map(|()| Done {})
+            })?,
+            Kind::FindSource if self.caller.role == Role::Administrator => {
+                self.spawn_request(shard, head, async |_, shard, request: FindSource| {
+                    shard.find_source(&request).await
+                })?
+            }
+            Kind::MapFile if is_local => self.spawn_map(shard, head, async |this, shard, request: MapFile| {
+                Ok((Done {}, shard.map_file(&*this.file(shard, request.handle)?).await?))
+            })?,
+            Kind::JoinFiles if is_local => self.spawn_request(shard, head, async |_, shard, _: JoinFiles| {
+                shard.join_cached_files().await;
+                Ok(Done {})
+            })?,
+            Kind::Map if is_local => self.spawn_map(shard, head, async |this, shard, request: Map| {
+                shard.map(&this.file(shard, request.handle)?, request).await
+            })?,
+            Kind::MapWrite if is_local => self.spawn_map(shard, head, async |this, shard, request: MapWrite| {
+                Ok((Done {}, shard.map_write(&this.file(shard, request.handle)?, request.index).await?))
+            })?,
+            Kind::Recall if is_local => self.recall(shard, id, head.read()?),
             Kind::Counters => {
                 let _: CountersRequest = head.read()?;
                 self.answer::<CountersRequest>(shard, id, &Ok(shard.snapshot_counters()));
@@ -355,114 +337,6 @@ impl Connection {
         Ok(())
     }
 
-    fn put(self: &Rc<Self>, shard: &Rc<Shard>, id: u64, request: Put) {
-        let held = ExpectedReply::new(self, request.content.len());
-        self.spawn_task(shard, Kind::Put, id, async move |this: Rc<Self>, shard: Rc<Shard>| {
-            let result = shard.put(request).await;
-            drop(held);
-            this.answer::<Put>(&shard, id, &result);
-        });
-    }
-
-    fn patch(self: &Rc<Self>, shard: &Rc<Shard>, id: u64, request: Patch) {
-        let held = ExpectedReply::new(self, request.bytes.len());
-        self.spawn_with_file::<Patch>(
-            shard,
-            id,
-            request.handle,
-            async move |this: Rc<Self>, shard: Rc<Shard>, file: Rc<AttachedFile>| {
-                let result = shard.patch(&file, request).await.map(|()| Done {});
-                drop(held);
-                this.answer::<Patch>(&shard, id, &result);
-            },
-        );
-    }
-
-    fn map(self: &Rc<Self>, shard: &Rc<Shard>, id: u64, request: Map) {
-        self.spawn_with_file::<Map>(
-            shard,
-            id,
-            request.handle,
-            async move |this: Rc<Self>, shard: Rc<Shard>, file: Rc<AttachedFile>| match shard.map(&file, request).await
-            {
-                Ok((reply, descriptor)) => {
-                    increment(&shard.counters.requests);
-                    this.outbox.borrow_mut().reply_descriptor(Kind::Map, id, &reply, descriptor);
-                }
-                Err(failure) => this.fail(&shard, Kind::Map, id, &failure),
-            },
-        );
-    }
-
-    fn read_ahead(self: &Rc<Self>, shard: &Rc<Shard>, id: u64, request: ReadAhead) {
-        self.spawn_request(
-            shard,
-            id,
-            request,
-            |request| request.handle,
-            |shard, file, request| async move { shard.read_ahead(&file, request).await.map(|()| Done {}) },
-        );
-    }
-
-    fn find_source(self: &Rc<Self>, shard: &Rc<Shard>, id: u64, request: FindSource) {
-        self.spawn_task(shard, Kind::FindSource, id, async move |this: Rc<Self>, shard: Rc<Shard>| {
-            this.answer::<FindSource>(&shard, id, &shard.find_source(&request).await);
-        });
-    }
-
-    fn join_files(self: &Rc<Self>, shard: &Rc<Shard>, id: u64, _: JoinFiles) {
-        self.spawn_task(shard, Kind::JoinFiles, id, async move |this: Rc<Self>, shard: Rc<Shard>| {
-            shard.join_cached_files().await;
-            this.answer::<JoinFiles>(&shard, id, &Ok(Done {}));
-        });
-    }
-
-    fn load(self: &Rc<Self>, shard: &Rc<Shard>, id: u64, request: Load) {
-        self.spawn_task(shard, Kind::Load, id, async move |this: Rc<Self>, shard: Rc<Shard>| {
-            let load = async {
-                let file = AttachedFile::check(&request.capability, &shard.view().keys, shard.now_ms())?;
-                shard.load(&Rc::new(file), request.index, request.reason).await.map(|()| Done {})
-            };
-            this.answer::<Load>(&shard, id, &load.await);
-        });
-    }
-
-    fn describe(self: &Rc<Self>, shard: &Rc<Shard>, id: u64, request: Describe) {
-        self.spawn_task(shard, Kind::Describe, id, async move |this: Rc<Self>, shard: Rc<Shard>| {
-            this.answer::<Describe>(&shard, id, &shard.describe(request).await);
-        });
-    }
-
-    fn map_file(self: &Rc<Self>, shard: &Rc<Shard>, id: u64, request: MapFile) {
-        let work =
-            async move |this: Rc<Self>, shard: Rc<Shard>, file: Rc<AttachedFile>| match shard.map_file(&file).await {
-                Ok(descriptor) => {
-                    increment(&shard.counters.requests);
-                    this.outbox.borrow_mut().reply_descriptor(Kind::MapFile, id, &Done {}, descriptor);
-                }
-                Err(failure) => this.fail(&shard, Kind::MapFile, id, &failure),
-            };
-        self.spawn_with_file::<MapFile>(shard, id, request.handle, work);
-    }
-
-    fn map_write(self: &Rc<Self>, shard: &Rc<Shard>, id: u64, request: MapWrite) {
-        self.spawn_with_file::<MapWrite>(
-            shard,
-            id,
-            request.handle,
-            async move |this: Rc<Self>, shard: Rc<Shard>, file: Rc<AttachedFile>| match shard
-                .map_write(&file, request.index)
-                .await
-            {
-                Ok(descriptor) => {
-                    increment(&shard.counters.requests);
-                    this.outbox.borrow_mut().reply_descriptor(Kind::MapWrite, id, &Done {}, descriptor);
-                }
-                Err(failure) => this.fail(&shard, Kind::MapWrite, id, &failure),
-            },
-        );
-    }
-
     fn recall(self: &Rc<Self>, shard: &Rc<Shard>, id: u64, Recall { seen }: Recall) {
         self.spawn_task(shard, Kind::Recall, id, async move |this: Rc<Self>, shard: Rc<Shard>| {
             if !this.is_broken.get()
@@ -473,41 +347,45 @@ impl Connection {
         });
     }
 
-    /// Runs a request on a file in a task of its own, and sends its result.
-    fn spawn_request<R, Work>(
-        self: &Rc<Self>,
-        shard: &Rc<Shard>,
-        id: u64,
-        request: R,
-        handle: impl Fn(&R) -> citius_wire::Handle,
-        work: impl FnOnce(Rc<Shard>, Rc<AttachedFile>, R) -> Work + 'static,
-    ) where
-        R: Request + 'static,
-        Work: Future<Output = Result<R::Reply, Failure>> + 'static,
-    {
-        self.spawn_with_file::<R>(
-            shard,
-            id,
-            handle(&request),
-            async move |this: Rc<Self>, shard: Rc<Shard>, file: Rc<AttachedFile>| {
-                let result = work(Rc::clone(&shard), file, request).await;
-                this.answer::<R>(&shard, id, &result);
-            },
-        );
+    /// The file that this connection has attached as `handle`.
+    fn file(&self, shard: &Shard, handle: Handle) -> Result<Rc<AttachedFile>, Failure> {
+        self.handles.borrow().get(handle, shard.now_ms()).map(Rc::clone)
     }
 
-    fn spawn_with_file<R: Request>(
+    /// Runs a request in a task of its own, and sends its result. The task starts at once, so `work` finds the handles
+    /// as they are now.
+    fn spawn_request<R: Request + 'static>(
         self: &Rc<Self>,
         shard: &Rc<Shard>,
-        id: u64,
-        handle: citius_wire::Handle,
-        work: impl AsyncFnOnce(Rc<Self>, Rc<Shard>, Rc<AttachedFile>) + 'static,
-    ) {
-        let found = self.handles.borrow().get(handle, shard.now_ms()).map(Rc::clone);
-        match found {
-            Ok(file) => self.spawn_task(shard, R::KIND, id, move |this, shard| work(this, shard, file)),
-            Err(failure) => self.fail(shard, R::KIND, id, &failure),
-        }
+        head: &Head<'_>,
+        work: impl AsyncFnOnce(&Rc<Self>, &Rc<Shard>, R) -> Result<R::Reply, Failure> + 'static,
+    ) -> Result<(), FrameError> {
+        let (id, request) = (head.prelude.request_id, head.read()?);
+        self.spawn_task(shard, R::KIND, id, move |this, shard| async move {
+            let result = work(&this, &shard, request).await;
+            this.answer::<R>(&shard, id, &result);
+        });
+        Ok(())
+    }
+
+    /// As [`Connection::spawn_request`], for a request whose reply carries a descriptor to map.
+    fn spawn_map<R: Request + 'static>(
+        self: &Rc<Self>,
+        shard: &Rc<Shard>,
+        head: &Head<'_>,
+        work: impl AsyncFnOnce(&Rc<Self>, &Rc<Shard>, R) -> Result<(R::Reply, OwnedFd), Failure> + 'static,
+    ) -> Result<(), FrameError> {
+        let (id, request) = (head.prelude.request_id, head.read()?);
+        self.spawn_task(shard, R::KIND, id, move |this, shard| async move {
+            match work(&this, &shard, request).await {
+                Ok((reply, descriptor)) => {
+                    increment(&shard.counters.requests);
+                    this.outbox.borrow_mut().reply_descriptor(R::KIND, id, &reply, descriptor);
+                }
+                Err(failure) => this.fail(&shard, R::KIND, id, &failure),
+            }
+        });
+        Ok(())
     }
 
     /// Starts a task for one request. Its reply is sent when the task ends.
@@ -557,8 +435,7 @@ impl Connection {
         write: Write,
         length: usize,
     ) -> io::Result<Result<Done, Failure>> {
-        let file = self.handles.borrow().get(write.handle, shard.now_ms()).map(Rc::clone);
-        let prepared = match file {
+        let prepared = match self.file(shard, write.handle) {
             Ok(file) => shard.prepare_write(&file, write.offset, length).await.map(|pending| (file, pending)),
             Err(failure) => Err(failure),
         };
@@ -594,12 +471,12 @@ impl Connection {
     }
 
     /// Reports a protocol error and closes the connection, because the following bytes cannot be parsed.
-    fn close_with_error(self: &Rc<Self>, shard: &Rc<Shard>, id: u64, kind: Kind, why: &str) -> io::Result<()> {
+    fn close_with_error(self: &Rc<Self>, shard: &Rc<Shard>, id: u64, kind: Kind, why: &str) -> io::Error {
         self.answer_warm(shard);
         self.outbox.borrow_mut().failure(kind, id, &Failure::new(Status::Protocol, why));
         // Sends what the socket accepts at once, and does not wait for the rest.
         let _ = self.outbox.borrow_mut().send(self.socket.as_fd());
-        Err(io::Error::new(io::ErrorKind::InvalidData, why.to_owned()))
+        io::Error::new(io::ErrorKind::InvalidData, why.to_owned())
     }
 
     /// Sends the queued replies. If the socket accepts no more, a task sends the rest.
