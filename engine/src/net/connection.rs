@@ -95,7 +95,7 @@ pub(crate) async fn serve(shard: Rc<Shard>, accepted: Accepted) {
         expected_bytes: Cell::new(0),
         receiver: RefCell::default(),
     });
-    increment(&shard.counters.connections);
+    shard.counters.borrow_mut().connections += 1;
     if let Some(Err(error)) = catch_panic(connection.run(&shard, &mut stream)).await {
         tracing::debug!(%error, "a connection ended");
     }
@@ -103,7 +103,7 @@ pub(crate) async fn serve(shard: Rc<Shard>, accepted: Accepted) {
     connection.close();
     connection.handles.take();
     shard.drop_abandoned_writes();
-    shard.counters.connections.set(shard.counters.connections.get() - 1);
+    shard.counters.borrow_mut().connections -= 1;
     drop(permit);
 }
 
@@ -237,7 +237,7 @@ impl Connection {
             drop(expected);
             match result {
                 Ok(answer) => {
-                    increment(&shard.counters.requests);
+                    shard.counters.borrow_mut().requests += 1;
                     this.outbox.borrow_mut().reply_with(Kind::Read, id, &answer.reply, answer.payload);
                 }
                 Err(failure) => this.fail(&shard, Kind::Read, id, &failure),
@@ -379,7 +379,7 @@ impl Connection {
         self.spawn_task(shard, R::KIND, id, move |this, shard| async move {
             match work(&this, &shard, request).await {
                 Ok((reply, descriptor)) => {
-                    increment(&shard.counters.requests);
+                    shard.counters.borrow_mut().requests += 1;
                     this.outbox.borrow_mut().reply_descriptor(R::KIND, id, &reply, descriptor);
                 }
                 Err(failure) => this.fail(&shard, R::KIND, id, &failure),
@@ -455,17 +455,17 @@ impl Connection {
             Ok(reply) => self.outbox.borrow_mut().reply(R::KIND, id, reply),
             Err(failure) => return self.fail(shard, R::KIND, id, failure),
         }
-        increment(&shard.counters.requests);
+        shard.counters.borrow_mut().requests += 1;
     }
 
     fn fail(&self, shard: &Shard, kind: Kind, id: u64, failure: &Failure) {
-        increment(&shard.counters.requests);
+        shard.counters.borrow_mut().requests += 1;
         // These two only send a reader to another worker.
         if !matches!((kind, failure.status), (Kind::Read, Status::NotFound | Status::Redirected)) {
-            increment(&shard.counters.failures);
+            shard.counters.borrow_mut().failures += 1;
         }
         if failure.status == Status::WrongEpoch {
-            increment(&shard.counters.wrong_epochs);
+            shard.counters.borrow_mut().wrong_epochs += 1;
         }
         self.outbox.borrow_mut().failure(kind, id, failure);
     }
@@ -578,10 +578,6 @@ impl Drop for ExpectedReply {
     fn drop(&mut self) {
         self.connection.expected_bytes.set(self.connection.expected_bytes.get() - self.bytes);
     }
-}
-
-fn increment(count: &Cell<u64>) {
-    count.set(count.get() + 1);
 }
 
 fn internal_error() -> Failure {

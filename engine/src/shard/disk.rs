@@ -6,8 +6,7 @@
 use super::read::ColdReply;
 use super::shared_block::SharedBlocks;
 use super::shared_cache::{DEVICE_TIMEOUT, Move, StoredBlock};
-use super::{AttachedFile, BlockRange};
-use super::{Shard, add};
+use super::{AttachedFile, BlockRange, Shard};
 use crate::cache::{EntryId, Event};
 use crate::index::{BlockState, sectors_of};
 use crate::io_queue::SpanMut;
@@ -137,7 +136,7 @@ impl Shard {
             if mode == ReadMode::Refetch {
                 verify(bytes.bytes(), crcs)?;
             }
-            add(&self.counters.read_bytes, range.len() as u64);
+            self.counters.borrow_mut().read_bytes += range.len() as u64;
             Ok(ColdReply {
                 reply: ReadReply { offset: wanted.offset(), crcs: crcs.into() },
                 payload: vec![bytes.into()],
@@ -173,7 +172,7 @@ impl Shard {
                 verify(bytes, &crcs[whole..])?;
                 tail.bytes_mut().copy_from_slice(bytes);
             }
-            add(&self.counters.promoted_bytes, range.len() as u64);
+            self.counters.borrow_mut().promoted_bytes += range.len() as u64;
             Ok(crcs.to_vec())
         };
         read.await.inspect_err(|error| self.cache.shared.read_failed(&file.stored, error)).ok()

@@ -4,9 +4,8 @@
 //! it, and the shard sees from the kernel when the last one has. Until then it counts against the memory, and goes on
 //! serving.
 
-use super::AttachedFile;
 use super::cached_block::CachedBlock;
-use super::{Shard, add};
+use super::{AttachedFile, Shard};
 use crate::cache::{EntryId, Event, Key, Retention};
 use crate::index::{BlockStat, BlockState};
 use crate::tier::mem::Memory;
@@ -47,7 +46,7 @@ impl Shard {
             if matches!(&cached.memory, Memory::Part(part) if part.file().begin_eviction()) {
                 self.cache.send([Event::JoinedFileLeaving(cached.entry.block.get().file)]);
             }
-            add(&self.counters.evictions, 1);
+            self.counters.borrow_mut().evictions += 1;
             self.remove_block(cached.entry.block.get());
         }
     }

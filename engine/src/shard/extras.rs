@@ -16,7 +16,7 @@
 use super::cached_block::{CacheEntry, CachedBlock};
 use super::fetch::Fill;
 use super::read::{ColdReply, not_cached};
-use super::{AttachedFile, BlockRange, Shard, add};
+use super::{AttachedFile, BlockRange, Shard};
 use crate::agent::HeldBlock;
 use crate::cache::Purpose;
 use crate::spread::{Demand, Sources};
@@ -65,7 +65,7 @@ impl Shard {
         self.wait_for_fetches(wanted).await?;
         let must_copy = !self.is_cached(wanted) && (mode == ReadMode::Copy || self.count_miss(wanted));
         let _hold = if must_copy { Some(self.fetch_missing(file, wanted, Fill::Copy).await?) } else { None };
-        self.read_cached(wanted).inspect(|_| add(&self.counters.hits, 1)).ok_or_else(|| not_cached(wanted))
+        self.read_cached(wanted).inspect(|_| self.counters.borrow_mut().hits += 1).ok_or_else(|| not_cached(wanted))
     }
 
     /// Counts a cache miss on another worker's block. Returns whether to copy the block here now: if enough bytes have
@@ -103,7 +103,7 @@ impl Shard {
         let file = Rc::new(AttachedFile::check(&request.file.capability, &self.view().keys, self.now_ms())?);
         let wanted = file.whole_block(request.index)?;
         if !self.is_in_a_tier(&wanted) {
-            add(&self.counters.misses, 1);
+            self.counters.borrow_mut().misses += 1;
             self.fetch_missing(&file, &wanted, Fill::Ahead(Purpose::Load)).await?;
         }
         let worker = self.worker_state()?.worker;

@@ -18,8 +18,7 @@ use super::files::{self, OpenFile};
 use super::join::Layout;
 use super::relay::explain;
 use super::write::stopping;
-use super::{AttachedFile, BlockRange};
-use super::{Shard, add};
+use super::{AttachedFile, BlockRange, Shard};
 use crate::agent::{HeaderCache, stored_version, subject_of};
 use crate::cache::{EntryId, Event, FilePath, Purpose};
 use crate::executor::{Queue, catch_panic};
@@ -251,7 +250,7 @@ impl Shard {
             self.in_flight.start(wanted.block);
             if !matches!(fill, Fill::Load) && on_disk(&piece).is_none() {
                 let is_ahead = matches!(fill, Fill::Ahead(_)) || piece.start >= wanted.range.end;
-                add(&self.counters.read_ahead_requests, is_ahead.into());
+                self.counters.borrow_mut().read_ahead_requests += u64::from(is_ahead);
                 entry.count_fetch(piece.len());
             }
             let task =
@@ -434,7 +433,7 @@ impl Shard {
             rest = unread;
             at += count;
         }
-        add(&self.counters.fetched_bytes, length as u64);
+        self.counters.borrow_mut().fetched_bytes += length as u64;
         Ok((done, crcs.finish()))
     }
 
@@ -538,7 +537,7 @@ impl Shard {
             .reclaim()
             .map_err(|_| Failure::new(Status::Internal, "a fetch ended while its buffer was still in use"))?;
         let crcs = std::mem::take(&mut *crcs.lock().unwrap_or_else(PoisonError::into_inner));
-        add(&self.counters.fetched_bytes, length);
+        self.counters.borrow_mut().fetched_bytes += length;
         Ok((span, crcs))
     }
 }

@@ -21,7 +21,7 @@
 use super::map::no_descriptor;
 use super::memory::failure_of;
 use super::write::stopping;
-use super::{AttachedFile, Shard, ShardMessage, SharedBlock, add};
+use super::{AttachedFile, Shard, ShardMessage, SharedBlock};
 use crate::cache::{Cache, Purpose};
 use crate::tier::mem::{Backing, FilePart, JoinState, JoinedFile, Memory};
 use citius_wire::units::{PAGE_BYTES, block_count};
@@ -126,9 +126,9 @@ impl Shard {
         }
         let descriptor = self.ask_shard(layout, parts.indexes[0], JoinStep::Open).await??;
         self.mark_as_file_map(file).await?;
-        add(&self.counters.maps, 1);
-        add(&self.counters.hits, 1);
-        add(&self.counters.read_bytes, file.claims.length);
+        self.counters.borrow_mut().maps += 1;
+        self.counters.borrow_mut().hits += 1;
+        self.counters.borrow_mut().read_bytes += file.claims.length;
         Ok(descriptor)
     }
 

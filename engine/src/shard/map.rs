@@ -5,12 +5,11 @@ use super::fetch::{Fill, keeps_being_freed};
 use super::join::Layout;
 use super::memory::failure_of;
 use super::read::not_cached;
-use super::{AttachedFile, BlockRange};
-use super::{Shard, add};
+use super::{AttachedFile, BlockRange, Shard};
 use crate::cache::{Event, FilePath, Purpose};
 use crate::tier::mem::{BlockMem, JoinState, MemError, Memory};
 use citius_wire::units::PAGE_BYTES;
-use citius_wire::{Failure, LoadReason, Map, MapMode, Mapped, Status};
+use citius_wire::{Counters, Failure, LoadReason, Map, MapMode, Mapped, Status};
 use std::mem::discriminant;
 use std::os::fd::OwnedFd;
 use std::rc::Rc;
@@ -42,12 +41,12 @@ impl Shard {
         self.verify_kept(wanted.block).await;
         // Accesses to the mapping are invisible here, so a map counts as one read of the whole block.
         // The owner counts the miss of an extra copy.
-        let outcome = if self.is_cached(&wanted) || mode == MapMode::CopyIfRoom {
-            &self.counters.hits
+        let outcome: fn(&mut Counters) = if self.is_cached(&wanted) || mode == MapMode::CopyIfRoom {
+            |counters| counters.hits += 1
         } else if self.disk_file(&wanted).is_some_and(|disk| disk.stored.file.contains(&wanted.range)) {
-            &self.counters.disk_hits
+            |counters| counters.disk_hits += 1
         } else {
-            &self.counters.misses
+            |counters| counters.misses += 1
         };
         for _ in 0..ATTEMPTS_MAX {
             if mode == MapMode::Resident && self.blocks.borrow().crcs(wanted.block).is_none() {
@@ -70,9 +69,9 @@ impl Shard {
                     return Err(refusal);
                 }
                 hold.record_read(wanted.block_length);
-                add(&self.counters.maps, 1);
-                add(outcome, 1);
-                add(&self.counters.read_bytes, hold.count_mapped(wanted.block_length));
+                self.counters.borrow_mut().maps += 1;
+                outcome(&mut self.counters.borrow_mut());
+                self.counters.borrow_mut().read_bytes += hold.count_mapped(wanted.block_length);
                 return Ok(exported);
             }
         }

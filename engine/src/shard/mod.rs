@@ -122,36 +122,12 @@ pub(crate) struct ShardConfig {
     pub(crate) journal: Arc<Journal>,
 }
 
-/// Counters of a shard. Only its own thread writes them.
-#[derive(Default)]
-pub(crate) struct ShardCounters {
-    pub(crate) connections: Cell<u64>,
-    pub(crate) requests: Cell<u64>,
-    pub(crate) failures: Cell<u64>,
-    pub(crate) wrong_epochs: Cell<u64>,
-    hits: Cell<u64>,
-    disk_hits: Cell<u64>,
-    promoted_bytes: Cell<u64>,
-    misses: Cell<u64>,
-    read_bytes: Cell<u64>,
-    written_bytes: Cell<u64>,
-    fetched_bytes: Cell<u64>,
-    moved_bytes: Cell<u64>,
-    read_ahead_requests: Cell<u64>,
-    evictions: Cell<u64>,
-    refetched_sectors: Cell<u64>,
-    maps: Cell<u64>,
-}
-
-fn add(count: &Cell<u64>, more: u64) {
-    count.set(count.get() + more);
-}
-
 /// The state of a shard. It lives on the shard's thread.
 pub(crate) struct Shard {
     pub(crate) executor: Executor,
     pub(crate) io: IoHandle,
-    pub(crate) counters: ShardCounters,
+    /// The totals. [`Shard::snapshot_counters`] adds the gauges.
+    pub(crate) counters: RefCell<Counters>,
     number: u16,
     inbox: Arc<ShardInbox>,
     /// Set by the first message, before the first connection.
@@ -224,7 +200,7 @@ impl Shard {
         let shard = Self {
             executor,
             io: io.handle(),
-            counters: ShardCounters::default(),
+            counters: RefCell::default(),
             number: config.number,
             inbox: Inbox::new(inbox_eventfd),
             worker_state: OnceCell::new(),
@@ -418,7 +394,6 @@ impl Shard {
         let of_worker = || self.cache.shared.ask(|cache| (cache.memory_usage(), cache.waiting_writers()));
         let (memory, waiting_writers) = (self.number == 0).then(of_worker).unwrap_or_default();
         let pool = self.pool.usage();
-        let totals = &self.counters;
         Counters {
             memory_capacity_bytes: memory.capacity_bytes,
             memory_used_bytes: u64::from(pool.pages_used - pool.pages_recycled) * page,
@@ -426,26 +401,11 @@ impl Shard {
             memory_pinned_bytes: memory.written_bytes() + memory.pinned_bytes - memory.scratch_bytes,
             memory_mapped_bytes: memory.mapped_bytes,
             blocks: self.blocks.borrow().len() as u64,
-            connections: totals.connections.get(),
-            requests: totals.requests.get(),
-            failures: totals.failures.get(),
-            hits: totals.hits.get(),
-            disk_hits: totals.disk_hits.get(),
-            promoted_bytes: totals.promoted_bytes.get(),
             waiting_writers: waiting_writers as u64,
-            misses: totals.misses.get(),
-            read_bytes: totals.read_bytes.get(),
-            written_bytes: totals.written_bytes.get(),
-            fetched_bytes: totals.fetched_bytes.get(),
-            moved_bytes: totals.moved_bytes.get(),
-            evictions: totals.evictions.get(),
-            wrong_epochs: totals.wrong_epochs.get(),
-            refetched_sectors: totals.refetched_sectors.get(),
-            maps: totals.maps.get(),
-            read_ahead_requests: totals.read_ahead_requests.get(),
             unused_requests: self.cache.unused.requests.get(),
             unused_bytes: self.cache.unused.bytes.get(),
             missed_bytes: self.cache.missed_bytes.get(),
+            ..*self.counters.borrow()
         }
     }
 }

@@ -5,7 +5,7 @@
 //! round trips to the source and one copy in memory. The under-store gets a request only if no worker delivers.
 
 use super::fetch::{FetchTask, Fetched, Fill, pieces};
-use super::{AttachedFile, BlockRange, Shard, add};
+use super::{AttachedFile, BlockRange, Shard};
 use crate::agent::{Holder, SharedWorkerState};
 use crate::cache::Event;
 use crate::executor::{Queue, catch_panic};
@@ -72,7 +72,7 @@ impl Shard {
         };
         let fetched = self.fetch_on_agent(offset, into, read).await;
         let fetched = fetched.inspect_err(|failure| tracing::debug!(%failure, "another worker cannot serve a block"));
-        fetched.ok().inspect(|_| add(&self.counters.moved_bytes, length))
+        fetched.ok().inspect(|_| self.counters.borrow_mut().moved_bytes += length)
     }
 
     /// Starts to copy the missing parts of a block from another worker. The parts are marked as in flight first. If a

@@ -9,8 +9,7 @@
 use super::cached_block::CachedBlock;
 use super::disk::DiskFile;
 use super::fetch::{Fetched, Fill, Use, no_source_failure, pieces};
-use super::{AttachedFile, BlockRange};
-use super::{Shard, add};
+use super::{AttachedFile, BlockRange, Shard};
 use crate::cache::{FilePath, Purpose};
 use crate::executor::Queue;
 use crate::index::{Located, verify_sectors};
@@ -85,9 +84,9 @@ impl Shard {
             let Some(hit) = blocks.hit(&read.located) else { return true };
             let range = hit.range.start as usize..hit.range.end as usize;
             let view = ReadReplyView { offset: read.block_start + u64::from(hit.range.start), crcs: hit.crcs };
-            add(&self.counters.requests, 1);
-            add(&self.counters.hits, 1);
-            add(&self.counters.read_bytes, range.len() as u64);
+            self.counters.borrow_mut().requests += 1;
+            self.counters.borrow_mut().hits += 1;
+            self.counters.borrow_mut().read_bytes += range.len() as u64;
             hit.memory.entry.count_served(range.len());
             outbox.reply_with(Kind::Read, read.id, &view, [hit.memory.memory.span(range)]);
             false
@@ -104,7 +103,7 @@ impl Shard {
         if self.verify_kept(wanted.block).await
             && let Some(answer) = self.read_cached(&wanted)
         {
-            add(&self.counters.hits, 1);
+            self.counters.borrow_mut().hits += 1;
             return Ok(answer);
         }
         if read.mode == ReadMode::Refetch {
@@ -113,7 +112,7 @@ impl Shard {
         if let Some(disk_file) = self.disk_file(&wanted).filter(|disk| disk.stored.file.contains(&wanted.range))
             && let Some(answer) = self.read_stored(file, &wanted, read.mode, &disk_file).await
         {
-            add(&self.counters.disk_hits, 1);
+            self.counters.borrow_mut().disk_hits += 1;
             return Ok(answer);
         }
         if read.mode == ReadMode::Resident && file.is_pending() {
@@ -209,7 +208,7 @@ impl Shard {
         mode: ReadMode,
     ) -> Result<ColdReply, Failure> {
         self.check_owner(file, wanted.block.index).await?;
-        add(&self.counters.misses, 1);
+        self.counters.borrow_mut().misses += 1;
         if mode != ReadMode::NoCache
             && let Some(answer) = self.read_through_memory(file, wanted).await?
         {
@@ -235,7 +234,7 @@ impl Shard {
         let blocks = self.blocks.borrow();
         let hit = blocks.lookup(wanted.block, wanted.range.start, wanted.range.end - wanted.range.start).ok()?;
         let range = hit.range.start as usize..hit.range.end as usize;
-        add(&self.counters.read_bytes, range.len() as u64);
+        self.counters.borrow_mut().read_bytes += range.len() as u64;
         hit.memory.entry.count_served(range.len());
         Some(ColdReply {
             reply: ReadReply { offset: wanted.block_start + u64::from(hit.range.start), crcs: hit.crcs.into() },
@@ -250,8 +249,8 @@ impl Shard {
         }
         let into = || Ok(SpanMut::from(vec![0; wanted.range.len()]));
         let fetched = self.fetch_into(file, wanted.offset(), into, Use::Reply).await?;
-        add(&self.counters.read_bytes, wanted.range.len() as u64);
-        add(&self.cache.missed_bytes, wanted.range.len() as u64);
+        self.counters.borrow_mut().read_bytes += wanted.range.len() as u64;
+        self.cache.missed_bytes.update(|sum| sum + wanted.range.len() as u64);
         Ok(ColdReply::of(wanted, fetched))
     }
 
@@ -271,7 +270,7 @@ impl Shard {
         let verdict = verify_sectors(unsafe { span.bytes() }, hit.crcs);
         let Err(sector) = verdict else { return Ok(()) };
         drop(blocks);
-        add(&self.counters.refetched_sectors, 1);
+        self.counters.borrow_mut().refetched_sectors += 1;
         tracing::error!(block = %wanted.block, sector, "a cached sector does not match its checksum");
         if !file.has_source() {
             return Err(Failure::new(

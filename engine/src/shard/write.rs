@@ -14,12 +14,11 @@
 //! Dirty blocks are never evicted. Once the publisher has staged a block, the under-store has a copy and the block may
 //! be evicted.
 
-use super::AttachedFile;
 use super::cached_block::{CachedBlock, OpenWrite};
 use super::join::Layout;
 use super::must_cache::Charges;
 use super::spill::{self, SpillFile};
-use super::{Shard, SharedBlock, add};
+use super::{AttachedFile, Shard, SharedBlock};
 use crate::agent::{CopiedRange, CopySource, Step, subject_of};
 use crate::cache::{Arrival, FilePath, Key, Purpose, Retention, WriterId};
 use crate::executor::STEP_BYTES_MAX;
@@ -384,7 +383,7 @@ impl Shard {
                 };
                 open.crcs.push(piece);
                 open.written += piece.len();
-                add(&self.counters.written_bytes, piece.len() as u64);
+                self.counters.borrow_mut().written_bytes += piece.len() as u64;
             }
             Ok(())
         };
@@ -502,7 +501,7 @@ impl Shard {
         #[allow(unsafe_code)]
         self.executor.in_steps(unsafe { span.bytes() }, |piece| crcs.push(piece)).await;
         drop(span);
-        add(&self.counters.written_bytes, u64::from(length));
+        self.counters.borrow_mut().written_bytes += u64::from(length);
         let memory = self.shrink_to_fit(memory, length as usize).await?;
         self.insert_written(claims, block, length, memory, &crcs.finish());
         Ok(())
