@@ -4,9 +4,9 @@
 //! The kernel does not report when a client closes such a file. So the file's blocks stay counted until the limit is
 //! reached. Only then do the shards ask the kernel which blocks are still in use, with one system call for each block.
 
-use super::{AttachedFile, Shard, ShardMessage};
+use super::message::ask;
+use super::{AttachedFile, Shard};
 use citius_wire::{Failure, Status};
-use tokio::sync::oneshot;
 
 impl Shard {
     /// Checks that a client may map this whole file. Mapped files cannot be evicted, so enough other memory must remain
@@ -21,13 +21,8 @@ impl Shard {
         if !file.has_source() || fits() {
             return Ok(());
         }
-        let mut answers = Vec::new();
-        for inbox in self.cache.shared.shards() {
-            let (reply, answer) = oneshot::channel();
-            drop(inbox.send(ShardMessage::ForgetClosedFileMaps(reply)));
-            answers.push(answer);
-        }
-        futures::future::join_all(answers).await;
+        let shards = self.cache.shared.shards();
+        futures::future::join_all(shards.iter().map(|inbox| ask(inbox, Self::forget_closed_file_maps))).await;
         if fits() {
             return Ok(());
         }
@@ -39,7 +34,8 @@ impl Shard {
         Err(Failure::new(Status::NoSpace, text))
     }
 
-    pub(super) fn forget_closed_file_maps(&self) {
+    /// Finds out how much memory file maps really hold.
+    fn forget_closed_file_maps(&self) {
         for cached in self.cache.in_file_maps().into_iter().filter_map(|id| self.indexed(id)) {
             if cached.memory.mapped_inode().is_none() {
                 cached.entry.set_in_file_map(false);

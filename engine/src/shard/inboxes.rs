@@ -1,7 +1,8 @@
 //! Implements the `Shards` interface, through which the worker's background tasks use the shards, by sending messages
 //! to the shards' inboxes.
 
-use super::{ShardInbox, ShardMessage};
+use super::message::ask;
+use super::{Shard, ShardInbox, ShardMessage};
 use crate::agent::{HeldBlock, SealedBlock, Shards};
 use bytes::Bytes;
 use citius_wire::{BlockId, Counters, Failure, FileKey, Status};
@@ -51,7 +52,7 @@ impl Shards for Inboxes {
     fn counters(&self) -> BoxFuture<'_, Counters> {
         Box::pin(async {
             let mut sum = Counters::default();
-            for answer in self.query(|reply| ShardMessage::Counters { reply }).await {
+            for answer in self.query(Shard::report_counters).await {
                 sum.add(&answer);
             }
             sum
@@ -59,18 +60,18 @@ impl Shards for Inboxes {
     }
 
     fn dirty_files(&self, age: Duration) -> BoxFuture<'_, Vec<FileKey>> {
-        Box::pin(async move { self.query(|reply| ShardMessage::Dirty { age, reply }).await.concat() })
+        Box::pin(async move { self.query(move |shard| shard.writes.older_than(age, shard.now_ms())).await.concat() })
     }
 
     fn memory_only_files(&self) -> BoxFuture<'_, Vec<String>> {
-        Box::pin(async { self.query(|reply| ShardMessage::MemoryOnly { reply }).await.into_iter().flatten().collect() })
+        Box::pin(async { self.query(|shard| shard.writes.memory_only_files()).await.concat() })
     }
 }
 
 impl Inboxes {
     /// The blocks in memory that a draining worker should hand over to their next owners.
     pub(crate) async fn blocks_to_hand_on(&self) -> Vec<HeldBlock> {
-        self.query(ShardMessage::BlocksToHandOn).await.into_iter().flatten().collect()
+        self.query(Shard::blocks_to_hand_on).await.into_iter().flatten().collect()
     }
 
     /// Sends a message to every shard. Returns false if a shard did not get it, because its inbox is full.
@@ -83,14 +84,11 @@ impl Inboxes {
     }
 
     /// Sends a question to every shard, and returns the replies that arrive in time.
-    async fn query<Answer>(&self, question: impl Fn(oneshot::Sender<Answer>) -> ShardMessage) -> Vec<Answer> {
-        let mut waiting = Vec::with_capacity(self.0.len());
-        for shard in &self.0 {
-            let (reply, answer) = oneshot::channel();
-            if shard.send(question(reply)).is_ok() {
-                waiting.push(answer);
-            }
-        }
+    async fn query<Answer: Send + 'static>(
+        &self,
+        question: impl Fn(&Shard) -> Answer + Copy + Send + 'static,
+    ) -> Vec<Answer> {
+        let waiting: Vec<_> = self.0.iter().map(|inbox| ask(inbox, question)).collect();
         let mut answers = Vec::with_capacity(waiting.len());
         for answer in waiting {
             if let Ok(Ok(answer)) = timeout(SHARD_REPLY_TIMEOUT, answer).await {

@@ -1,7 +1,8 @@
 //! Gets pages from the cache for the pool of the shard, and gives them back.
 
+use super::Shard;
+use super::message::ask;
 use super::write::stopping;
-use super::{Shard, ShardMessage};
 use crate::cache::{Event, Purpose, Refusal};
 use crate::tier::mem::{MemError, Memory};
 use citius_slow_log::Timer;
@@ -142,11 +143,8 @@ impl Shard {
     /// Waits until all shards have handled the messages that they have now. An inbox keeps their order.
     pub(super) async fn wait_for_inboxes(&self) {
         for inbox in self.cache.shared.shards() {
-            let (reply, answer) = oneshot::channel();
-            if inbox.send(ShardMessage::Counters { reply }).is_ok() {
-                // Without a reply the worker is stopping.
-                drop(answer.await);
-            }
+            // Without a reply the worker is stopping.
+            drop(ask(&inbox, Self::report_counters).await);
         }
     }
 }

@@ -1,16 +1,16 @@
 //! Messages from other threads to a shard.
 
+use super::Shard;
 use super::join::JoinStep;
 use super::shared_block::SharedBlock;
 use super::shared_cache::Move;
-use crate::agent::{HeldBlock, SharedWorkerState};
+use crate::agent::SharedWorkerState;
 use crate::cache::{EntryId, WriterId};
 use crate::inbox::Inbox;
 use crate::net::acceptor::Accepted;
 use crate::warm_restart::ShardShare;
-use citius_wire::{BlockId, Counters, Failure, FileKey};
+use citius_wire::{BlockId, Failure, FileKey};
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::sync::oneshot;
 
 pub(crate) type ShardInbox = Inbox<ShardMessage>;
@@ -49,23 +49,8 @@ pub(crate) enum ShardMessage {
     },
     /// A shard joins the file of this block.
     Join(BlockId, JoinStep),
-    /// A shard needs to know how much memory file maps really hold.
-    ForgetClosedFileMaps(oneshot::Sender<()>),
-    /// Asks for the shard's counters.
-    Counters {
-        reply: oneshot::Sender<Counters>,
-    },
-    /// Asks for the files that have been dirty here for longer than `age`.
-    Dirty {
-        age: Duration,
-        reply: oneshot::Sender<Vec<FileKey>>,
-    },
-    /// Asks for the names of the `must-cache` files that have blocks here.
-    MemoryOnly {
-        reply: oneshot::Sender<Vec<String>>,
-    },
-    /// The worker is drained.
-    BlocksToHandOn(oneshot::Sender<Vec<HeldBlock>>),
+    /// See [`ask`].
+    Ask(Box<dyn FnOnce(&Shard) + Send>),
     /// Commands of the cache: see [`Command`](crate::cache::Command).
     Evict(EntryId),
     Spill(WriterId),
@@ -73,4 +58,15 @@ pub(crate) enum ShardMessage {
     Trim,
     /// Stop the shard.
     Stop,
+}
+
+/// Has a shard answer a question, after the messages that it has now. There is no answer if its inbox is full, or if it
+/// stops.
+pub(super) fn ask<Answer: Send + 'static>(
+    inbox: &ShardInbox,
+    question: impl FnOnce(&Shard) -> Answer + Send + 'static,
+) -> oneshot::Receiver<Answer> {
+    let (reply, answer) = oneshot::channel();
+    drop(inbox.send(ShardMessage::Ask(Box::new(move |shard| drop(reply.send(question(shard)))))));
+    answer
 }

@@ -288,19 +288,10 @@ impl Shard {
             // Replies to a receiver that stopped waiting are dropped.
             ShardMessage::Staged { block, keep } => self.mark_staged(block, keep),
             ShardMessage::ShareBlock { block, reply } => drop(reply.send(self.share_block(block))),
-            ShardMessage::Counters { reply } => {
-                // This comes with every heartbeat, which is often enough for a shard that only serves warm reads.
-                self.cache.send_reads();
-                self.pool.reserve_again();
-                let _ = reply.send(self.snapshot_counters());
-            }
+            ShardMessage::Ask(question) => question(self),
             ShardMessage::Join(block, step) => {
                 let this = Rc::clone(self);
                 self.executor.spawn(async move { this.take_join_step(block, step).await });
-            }
-            ShardMessage::ForgetClosedFileMaps(reply) => {
-                self.forget_closed_file_maps();
-                let _ = reply.send(());
             }
             ShardMessage::Evict(id) => self.evict(id),
             ShardMessage::Demote(id, to) => self.demote(id, to),
@@ -312,9 +303,6 @@ impl Shard {
                 let this = Rc::clone(self);
                 self.executor.spawn_in(Queue::Background, async move { this.trim().await });
             }
-            ShardMessage::Dirty { age, reply } => drop(reply.send(self.writes.older_than(age, self.now_ms()))),
-            ShardMessage::MemoryOnly { reply } => drop(reply.send(self.writes.memory_only_files())),
-            ShardMessage::BlocksToHandOn(reply) => drop(reply.send(self.blocks_to_hand_on())),
             ShardMessage::Stop => self.is_stopping.set(true),
         }
     }
@@ -386,6 +374,14 @@ impl Shard {
         }
         // Dropping the last reference to a view closes the under-stores that only this view uses.
         drop(old);
+    }
+
+    /// Answers the agent's question for the counters.
+    fn report_counters(&self) -> Counters {
+        // This comes with every heartbeat, which is often enough for a shard that only serves warm reads.
+        self.cache.send_reads();
+        self.pool.reserve_again();
+        self.snapshot_counters()
     }
 
     /// The counters and gauges of this shard. Shard 0 adds those of the whole worker.
