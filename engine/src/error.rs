@@ -1,5 +1,6 @@
-//! Errors that keep a worker from starting. Clients get a [`Failure`](citius_wire::Failure) instead.
+//! Errors that keep a worker from starting. Clients get a [`Failure`] instead.
 
+use citius_wire::{Failure, Status};
 use std::io;
 use std::path::PathBuf;
 
@@ -75,3 +76,8 @@ pub enum Error {
 
 /// A result with an [`Error`] of the worker.
 pub type Result<T, E = Error> = std::result::Result<T, E>;
+
+/// The failure for work whose task, thread or queue has ended.
+pub(crate) fn stopping() -> Failure {
+    Failure::new(Status::Unavailable, "the worker is stopping")
+}

@@ -6,12 +6,13 @@ use crate::agent::{
     run_persister,
 };
 use crate::cache::policy::Eviction;
+use crate::error::stopping;
 use crate::shard::SharedCache;
 use bytes::Bytes;
 use citius_rpc::Runtime;
 use citius_understore::{Registry, StorePath, UnderStore, VersionToken};
 use citius_wire::units::PAGE_BYTES;
-use citius_wire::{Claims, Closing, Epoch, Failure, FileKey, MacKey, Member, MountId, Published, Status, Token};
+use citius_wire::{Claims, Closing, Epoch, Failure, FileKey, MacKey, Member, MountId, Published, Token};
 use futures::future::BoxFuture;
 use std::ops::Range;
 use std::path::PathBuf;
@@ -120,7 +121,7 @@ impl HostedAgent {
     ) -> Result<T, Failure> {
         let (done, answer) = oneshot::channel();
         self.0.publisher.step(&self.0, claims, step(done));
-        answer.await.map_err(|_| Failure::new(Status::Unavailable, "the worker is stopping"))?
+        answer.await.map_err(|_| stopping())?
     }
 
     /// Returns the result of a write, if this worker published it recently.

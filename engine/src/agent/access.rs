@@ -12,6 +12,7 @@
 use super::master::unexpected_outcome;
 use super::peers::{PeerRequest, shard_for};
 use super::{PEER_TIMEOUT, SharedWorkerState};
+use crate::error::stopping;
 use bytes::Bytes;
 use citius_understore::{Folder, UnderStore};
 use citius_wire::{
@@ -109,8 +110,7 @@ impl SharedWorkerState {
         let Some(folder) = store.folder() else { return Ok(store) };
         let id = folder.id().await.map_err(|error| error.to_failure("opening", store.uri()))?;
         if !self.view().access(mount).is_some_and(|access| access.is_proven(id)) {
-            let stopping = |_| Failure::new(Status::Unavailable, "the worker is stopping");
-            self.start_check(mount).await.map_err(stopping)??;
+            self.start_check(mount).await.map_err(|_| stopping())??;
         }
         Ok(store)
     }

@@ -7,7 +7,8 @@
 //! then have to wait for a permit, so more of them collect in the next batch, and they too go through all the steps
 //! together.
 
-use citius_wire::{Failure, MountId, Status};
+use crate::error::stopping;
+use citius_wire::{Failure, MountId};
 use std::collections::{HashMap, VecDeque};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -92,7 +93,7 @@ impl<File, Done> GroupCommit<File, Done> {
                 drop(sender.send((result, turn.clone())));
             }
         };
-        done.map_err(|_| Failure::new(Status::Unavailable, "the worker is stopping"))
+        done.map_err(|_| stopping())
     }
 
     fn queue(&self, mount: MountId) -> Arc<Queue<File, Done>> {

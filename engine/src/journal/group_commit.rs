@@ -8,7 +8,8 @@
 
 use super::segment::{self, Record};
 use super::table::Garbage;
-use super::{Journal, stopping, sync_dir};
+use super::{Journal, sync_dir};
+use crate::error::stopping;
 use citius_understore::DiskClaim;
 use citius_wire::{BlockId, Failure};
 use std::fs::File;

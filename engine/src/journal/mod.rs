@@ -22,6 +22,7 @@ mod table;
 mod tests;
 
 use crate::agent::{JournaledBlocks, ReadPiece};
+use crate::error::stopping;
 use crate::index::SectorCrcs;
 use crate::shard::SharedBlock;
 use bytes::Bytes;
@@ -395,10 +396,6 @@ fn verify_memory(block: BlockId, content: &SharedBlock) -> Result<(), Failure> {
         let text = format!("sector {sector} of block {} was damaged in memory: write the file again", block.index);
         Failure::new(Status::Corrupt, text)
     })
-}
-
-fn stopping() -> Failure {
-    Failure::new(Status::Unavailable, "the worker is stopping")
 }
 
 fn parse_name(name: &str) -> Option<BlockId> {

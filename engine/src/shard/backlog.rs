@@ -2,10 +2,10 @@
 //! blocks of files that are not in their under-store yet.
 
 use super::read::ColdReply;
-use super::write::stopping;
 use super::{AttachedFile, BlockRange};
 use super::{Shard, ShardMessage};
 use crate::agent::{SharedWorkerState, subject_of};
+use crate::error::stopping;
 use crate::index::SectorCrcs;
 use crate::io_queue::{Span, SpanMut};
 use bytes::Bytes;

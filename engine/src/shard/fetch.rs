@@ -17,10 +17,10 @@ use super::disk::DiskFile;
 use super::files::{self, OpenFile};
 use super::join::Layout;
 use super::relay::explain;
-use super::write::stopping;
 use super::{AttachedFile, BlockRange, Shard};
 use crate::agent::{HeaderCache, stored_version, subject_of};
 use crate::cache::{EntryId, Event, FilePath, Purpose};
+use crate::error::stopping;
 use crate::executor::{Queue, catch_panic};
 use crate::fault;
 use crate::index::{Fetch, SectorCrcs};
@@ -449,18 +449,10 @@ impl Shard {
             return Ok(Some(open));
         }
         let token = file.token.clone().ok_or_else(|| no_source_failure(file, BlockId { file: key, index: 0 }))?;
-        let (sender, receiver) = oneshot::channel();
         let path = file.path.clone();
-        let wanted = token;
         let opener = Arc::clone(store);
-        self.worker_state()?.runtime.spawn(async move {
-            // The reader may have disconnected.
-            drop(sender.send(opener.open_local(&path, &wanted).await));
-        });
-        let opened = receiver
-            .await
-            .map_err(|_| Failure::new(Status::Unavailable, "the worker is stopping"))?
-            .map_err(|error| changed_if_missing(file, &error))?;
+        let opened = self.on_agent(|_| async move { Ok(opener.open_local(&path, &token).await) }).await?;
+        let opened = opened.map_err(|error| changed_if_missing(file, &error))?;
         let Some((descriptor, version)) = opened else { return Ok(None) };
         let store = Arc::clone(store);
         let path = file.path.clone();
@@ -529,10 +521,7 @@ impl Shard {
             done: Box::new(move |result| drop(sender.send(result))),
         };
         self.bridge.fetch(job).map_err(|rejected| rejected.error.to_failure(READING, &file.claims.path))?;
-        receiver
-            .await
-            .map_err(|_| Failure::new(Status::Unavailable, "the worker is stopping"))?
-            .map_err(|error| changed_if_missing(file, &error))?;
+        receiver.await.map_err(|_| stopping())?.map_err(|error| changed_if_missing(file, &error))?;
         let span = loan
             .reclaim()
             .map_err(|_| Failure::new(Status::Internal, "a fetch ended while its buffer was still in use"))?;

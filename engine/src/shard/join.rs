@@ -20,9 +20,9 @@
 
 use super::map::no_descriptor;
 use super::memory::failure_of;
-use super::write::stopping;
 use super::{AttachedFile, Shard, ShardMessage, SharedBlock};
 use crate::cache::{Cache, Purpose};
+use crate::error::stopping;
 use crate::tier::mem::{Backing, FilePart, JoinState, JoinedFile, Memory};
 use citius_wire::units::{PAGE_BYTES, block_count};
 use citius_wire::{BlockId, Claims, Failure, FileKey, Place, Status};

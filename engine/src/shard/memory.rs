@@ -2,15 +2,14 @@
 
 use super::Shard;
 use super::message::ask;
-use super::write::stopping;
 use crate::cache::{Event, Purpose, Refusal};
+use crate::error::stopping;
 use crate::tier::mem::{MemError, Memory};
 use citius_slow_log::Timer;
 use citius_wire::units::PAGE_BYTES;
 use citius_wire::{Failure, Status};
 use futures::future::{Either, select};
 use std::time::Duration;
-use tokio::sync::oneshot;
 
 /// Attempts of an allocation that the system refuses, although the cache has granted it.
 const SYSTEM_ATTEMPTS_MAX: usize = 4;
@@ -107,13 +106,11 @@ impl Shard {
 
     /// Sleeps on tokio's timer: a shard has no timer of its own.
     pub(super) async fn sleep(&self, time: Duration) -> Result<(), Failure> {
-        let (over, wait) = oneshot::channel();
-        self.worker_state()?.runtime.spawn(async move {
+        let sleep = move |_| async move {
             tokio::time::sleep(time).await;
-            // The waiting task may have been dropped.
-            let _ = over.send(());
-        });
-        wait.await.map_err(|_| stopping())
+            Ok(())
+        };
+        self.on_agent(sleep).await
     }
 
     /// If `attempt` finds the memory full of unpersisted files, asks the master once which files were deleted, and

@@ -99,7 +99,6 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::mpsc::sync_channel;
 use std::time::Duration;
-use tokio::sync::oneshot;
 use write::BlockWrites;
 
 /// Turns of the task queue between two reaps of completions while tasks stay busy.
@@ -355,11 +354,7 @@ impl Shard {
 
     /// Fetches the newest view of the cluster from the master.
     async fn refresh(&self) -> Result<(), Failure> {
-        let worker_state = Arc::clone(self.worker_state()?);
-        let (sender, receiver) = oneshot::channel();
-        let asking = Arc::clone(&worker_state);
-        worker_state.runtime.spawn(async move { drop(sender.send(asking.refresh().await)) });
-        receiver.await.map_err(|_| Failure::new(Status::Unavailable, "the worker is stopping"))??;
+        self.on_agent(|worker_state| async move { worker_state.refresh().await }).await?;
         self.update_view();
         Ok(())
     }

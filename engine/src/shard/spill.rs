@@ -9,9 +9,10 @@
 //! do not use up file descriptors.
 
 use super::Shard;
-use super::write::{OpenBlock, Storage, stopping, write_aborted};
+use super::write::{OpenBlock, Storage, write_aborted};
 use crate::agent::SharedWorkerState;
 use crate::cache::{Event, WriterId};
+use crate::error::stopping;
 use crate::tier::mem::Memory;
 use bytes::Bytes;
 use citius_understore::DiskClaim;

@@ -21,6 +21,7 @@ use super::spill::{self, SpillFile};
 use super::{AttachedFile, Shard, SharedBlock};
 use crate::agent::{CopiedRange, CopySource, Step, subject_of};
 use crate::cache::{Arrival, FilePath, Key, Purpose, Retention, WriterId};
+use crate::error::stopping;
 use crate::executor::STEP_BYTES_MAX;
 use crate::fault;
 use crate::index::{BlockState, SectorCrcs};
@@ -722,8 +723,4 @@ pub(super) fn write_aborted(claims: &Claims) -> Failure {
             claims.path
         ),
     )
-}
-
-pub(super) fn stopping() -> Failure {
-    Failure::new(Status::Unavailable, "the worker is stopping")
 }
