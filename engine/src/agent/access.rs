@@ -20,8 +20,9 @@ use citius_wire::{
     ReadMode, Status,
 };
 use futures::future::join_all;
+use parking_lot::Mutex;
 use std::ops::Range;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
@@ -68,16 +69,12 @@ struct Proof {
 
 impl Access {
     pub(super) fn fault(&self) -> Option<String> {
-        self.findings().fault.clone()
+        self.findings.lock().fault.clone()
     }
 
     fn is_proven(&self, folder: FolderId) -> bool {
-        let findings = self.findings();
+        let findings = self.findings.lock();
         findings.fault.is_none() && findings.proof.is_some_and(|proof| proof.own == folder)
-    }
-
-    fn findings(&self) -> MutexGuard<'_, Findings> {
-        self.findings.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -203,7 +200,7 @@ impl SharedWorkerState {
                 let (_, has_result) = last.insert((Instant::now(), false));
                 worker_state.find_fault(mount, &access).await.inspect(|_| *has_result = true)?
             };
-            access.findings().fault.clone_from(&fault);
+            access.findings.lock().fault.clone_from(&fault);
             if known.is_some() != fault.is_some() {
                 match &fault {
                     Some(fault) => tracing::warn!(%mount, "this worker cannot use an under-store: {fault}"),
@@ -236,10 +233,10 @@ impl SharedWorkerState {
     }
 
     fn reopen(&self, mount: MountId) {
-        let _view_update = self.view_update.lock().unwrap_or_else(PoisonError::into_inner);
+        let _view_update = self.view_update.lock();
         let next = self.view().reopened(mount);
         if next.store(mount).is_ok() {
-            *self.view.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(next);
+            *self.view.write() = Arc::new(next);
             self.shards.notify_view();
         }
     }
@@ -257,7 +254,7 @@ impl SharedWorkerState {
             Ok(own) => own,
             Err(error) => return Ok(Some(error.to_string())),
         };
-        let same_as = access.findings().proof.filter(|proof| proof.own == own).map(|proof| proof.master);
+        let same_as = access.findings.lock().proof.filter(|proof| proof.own == own).map(|proof| proof.master);
         let worker = self.worker;
         let incarnation = self.incarnation;
         let comparison = FolderComparison { worker, incarnation, mount, folder: own, same_as, sample: None };
@@ -289,7 +286,7 @@ impl SharedWorkerState {
                 self.member.host
             )));
         };
-        access.findings().proof = Some(Proof { own, master });
+        access.findings.lock().proof = Some(Proof { own, master });
         Ok(None)
     }
 

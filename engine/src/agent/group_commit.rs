@@ -9,8 +9,9 @@
 
 use crate::error::stopping;
 use citius_wire::{Failure, MountId};
+use parking_lot::Mutex;
 use std::collections::{HashMap, VecDeque};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot, watch};
 use tokio::time::timeout;
@@ -73,7 +74,7 @@ impl<File, Done> GroupCommit<File, Done> {
     ) -> Result<(Done, Turn), Failure> {
         let queue = self.queue(mount);
         let (sender, mut done) = oneshot::channel();
-        queue.waiting.lock().unwrap_or_else(PoisonError::into_inner).push_back((file, sender));
+        queue.waiting.lock().push_back((file, sender));
         // Yield, so that the files that finished the previous step together can all join this group.
         tokio::task::yield_now().await;
         let done = loop {
@@ -97,7 +98,7 @@ impl<File, Done> GroupCommit<File, Done> {
     }
 
     fn queue(&self, mount: MountId) -> Arc<Queue<File, Done>> {
-        let mut queues = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut queues = self.0.lock();
         queues.retain(|other, queue| *other == mount || Arc::strong_count(queue) > 1);
         let new = || Arc::new(Queue { waiting: Mutex::default(), turns: Semaphore::new(CALLS_MAX).into() });
         Arc::clone(queues.entry(mount).or_insert_with(new))
@@ -106,7 +107,7 @@ impl<File, Done> GroupCommit<File, Done> {
 
 impl<File, Done> Queue<File, Done> {
     fn take_group(&self) -> (Vec<File>, Vec<Sender<Done>>) {
-        let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut waiting = self.waiting.lock();
         let count = waiting.len().min(FILES_MAX);
         waiting.drain(..count).unzip()
     }
@@ -124,7 +125,7 @@ mod tests {
         let sizes = Mutex::new(Vec::new());
         let double = async |files: Vec<usize>| {
             tokio::time::sleep(if files[0] < 2 { time } else { Duration::from_millis(1) }).await;
-            sizes.lock().unwrap().push(files.len());
+            sizes.lock().push(files.len());
             files.iter().map(|file| 2 * file).collect()
         };
         let run = async |file: usize| {
@@ -134,7 +135,7 @@ mod tests {
             tokio::time::sleep(kept).await;
         };
         join_all((0..20).map(run)).await;
-        sizes.into_inner().unwrap()
+        sizes.into_inner()
     }
 
     #[tokio::test(start_paused = true)]

@@ -14,7 +14,7 @@ use citius_wire::{
     TagLookup,
 };
 use lru::LruCache;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use parking_lot::Mutex;
 use std::time::Duration;
 
 /// The cache may take the worker's memory divided by this number.
@@ -61,7 +61,7 @@ impl HeaderCache {
     }
 
     fn put(&self, version: FileKey, mut entry: Entry) {
-        let mut entries = self.entries();
+        let mut entries = self.entries.lock();
         if let Some(old) = entries.by_version.pop(&version) {
             entries.bytes -= old.bytes();
             entry.modified_ms = entry.modified_ms.max(old.modified_ms);
@@ -77,16 +77,12 @@ impl HeaderCache {
 
     /// Returns the cached headers, unless `request` shows that they may have changed.
     pub(crate) fn get(&self, version: FileKey, request: &Describe) -> Option<Properties> {
-        let mut entries = self.entries();
+        let mut entries = self.entries.lock();
         let entry = entries.by_version.get_mut(&version)?;
         // Headers have times in whole seconds.
         let is_current = entry.modified_ms / 1000 >= request.modified_ms / 1000
             && *entry.properties_hash.get_or_insert(request.properties_hash) == request.properties_hash;
         is_current.then(|| entry.headers.clone())
-    }
-
-    fn entries(&self) -> MutexGuard<'_, Entries> {
-        self.entries.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -16,7 +16,7 @@ use futures::stream::FuturesUnordered;
 use futures::{StreamExt, future};
 use std::collections::{HashMap, VecDeque};
 use std::ops::Range;
-use std::sync::{Arc, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -137,15 +137,11 @@ impl SharedWorkerState {
         if self.joined.elapsed() < FORMER_OWNER_PERIOD || view.ring.members.iter().any(outranks) {
             members.extend(view.ring.ranking(claims.place, index).take(1 + FORMER_OWNERS_MAX));
         }
-        let absences = self.absences();
+        let absences = self.absences.lock();
         members.extend(absences.departed.iter().filter(|member| outranks(member)));
         members.retain(|member| member.worker != self.worker && !absences.is_silent(member.worker));
         let peers = members.iter().map(|member| shard_for(member, claims.place, index));
         peers.map(|peer| Holder { peer, mode: ReadMode::Resident }).collect()
-    }
-
-    pub(super) fn absences(&self) -> MutexGuard<'_, Absences> {
-        self.absences.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Asks `holders` concurrently for the 4 KiB sector that contains byte `end - 1`, and returns the first worker that
@@ -164,7 +160,7 @@ impl SharedWorkerState {
             self.runtime.spawn(async move {
                 let read = worker_state.read_from(&holder, &claims, start..end).await;
                 if read.as_ref().is_err_and(|failure| failure.status != Status::NotFound) {
-                    worker_state.absences().note_silence(holder.worker());
+                    worker_state.absences.lock().note_silence(holder.worker());
                 }
                 read.ok().map(|_| holder)
             })

@@ -50,13 +50,14 @@ use citius_wire::{
 use clock::MasterClock;
 use dirty_files::DirtyFiles;
 use master::{MasterClient, unexpected_outcome};
+use parking_lot::{Mutex, RwLock};
 use peers::{PeerRequest, Peers, shard_for};
 use publication::SharedSyncs;
 use round_robin::RoundRobin;
 use std::collections::HashMap;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
@@ -182,7 +183,7 @@ impl SharedWorkerState {
 
     /// The newest view.
     pub(crate) fn view(&self) -> Arc<View> {
-        Arc::clone(&self.view.read().unwrap_or_else(PoisonError::into_inner))
+        Arc::clone(&self.view.read())
     }
 
     /// Registers with the master and installs the first view. Waits without a limit for a leader: the cluster may need
@@ -235,7 +236,7 @@ impl SharedWorkerState {
             }
             version_reported = self.view().version;
             let is_timed = Instant::now() >= timed_at;
-            let is_urgent = self.dirty_files().is_urgent();
+            let is_urgent = self.dirty_files.lock().is_urgent();
             let dirty = if is_timed || is_urgent { self.next_dirty_files().await } else { Vec::new() };
             let sent = self.send_heartbeat(dirty, false).await;
             if is_timed {
@@ -324,8 +325,8 @@ impl SharedWorkerState {
         }
         // A task that did not reach every shard is sent again with the next reply.
         let has_run_all = reply.tasks.iter().all(|task| self.run_task(task));
-        self.dirty_files().follow_master(reply.inventory);
-        if has_run_all && (reply.tasks.len() >= MANY_TASKS || self.dirty_files().is_urgent()) {
+        self.dirty_files.lock().follow_master(reply.inventory);
+        if has_run_all && (reply.tasks.len() >= MANY_TASKS || self.dirty_files.lock().is_urgent()) {
             self.heartbeat_due.notify_one();
         }
         self.cache.send(
@@ -369,35 +370,30 @@ impl SharedWorkerState {
     /// Installs a view and notifies the shards. The old view stays in use until the new under-stores are open, because
     /// opening may wait for files, such as certificates.
     fn install_view(&self, cluster: citius_wire::ClusterView) {
-        let view_update = self.view_update.lock().unwrap_or_else(PoisonError::into_inner);
+        let view_update = self.view_update.lock();
         let next = Arc::new(self.view().next(cluster));
         let epoch = next.ring.epoch.0;
-        self.absences().follow(&self.view().ring, &next.ring);
+        self.absences.lock().follow(&self.view().ring, &next.ring);
         // Before a heartbeat reports this version, which `citius pin` waits for.
         self.cache.send([Event::Rules(next.rules_of(self.worker))]);
-        *self.view.write().unwrap_or_else(PoisonError::into_inner) = next;
+        *self.view.write() = next;
         self.epoch.store(epoch, Ordering::Relaxed);
         drop(view_update);
         self.shards.notify_view();
         self.access_changed.notify_one();
     }
 
-    fn dirty_files(&self) -> MutexGuard<'_, DirtyFiles> {
-        self.dirty_files.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     async fn next_dirty_files(&self) -> Vec<FileKey> {
-        let age = self.dirty_files().age_of_next_round();
+        let age = self.dirty_files.lock().age_of_next_round();
         if let Some(age) = age {
             let files = self.shards.dirty_files(age).await;
-            self.dirty_files().begin_round(age, files);
+            self.dirty_files.lock().begin_round(age, files);
         }
-        self.dirty_files().next_page()
+        self.dirty_files.lock().next_page()
     }
 
     fn journaled_files(&self) -> Vec<FileKey> {
-        let mut round_robin = self.journal_round_robin.lock().unwrap_or_else(PoisonError::into_inner);
-        round_robin.next_page(self.journal.files(), DIRTY_FILES_MAX)
+        self.journal_round_robin.lock().next_page(self.journal.files(), DIRTY_FILES_MAX)
     }
 
     fn traffic(&self) -> Vec<MountTraffic> {
@@ -481,14 +477,14 @@ impl SharedWorkerState {
         if view.ring.epoch == epoch {
             return Ok(Arc::new(view.ring.clone()));
         }
-        if let Some(ring) = self.rings.lock().unwrap_or_else(PoisonError::into_inner).get(&epoch) {
+        if let Some(ring) = self.rings.lock().get(&epoch) {
             return Ok(Arc::clone(ring));
         }
         let ring = match self.master.operate(Operation::Ring { epoch }, PEER_TIMEOUT).await? {
             Outcome::Ring(ring) => Arc::new(*ring),
             other => return Err(unexpected_outcome(&other, FileKey([0; 16]))),
         };
-        let mut rings = self.rings.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut rings = self.rings.lock();
         if rings.len() >= RINGS_MAX {
             rings.clear();
         }

@@ -9,8 +9,9 @@ use citius_wire::{
     Attach, Claims, ClientId, CountersRequest, Detach, Failure, FindSource, FoundSource, Handle, MacKey, Member, Place,
     Read, ReadAhead, ReadMode, Request, ShardAddress, Staged, TRANSFER_BYTES_MAX, Token, WorkerId,
 };
+use parking_lot::Mutex;
 use std::ops::Range;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
@@ -158,7 +159,7 @@ impl Peers {
     async fn checkout(&self, peer: &ShardAddress) -> Result<Checkout, Failure> {
         let shard = self.shards.shard(Address::Tcp(peer.address.clone()), peer.worker, peer.shard);
         {
-            let mut next_cleanup = self.next_cleanup.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut next_cleanup = self.next_cleanup.lock();
             if next_cleanup.remaining().is_none() {
                 *next_cleanup = next_cleanup.renewed();
                 self.shards.remove_unused();

@@ -11,8 +11,9 @@ use citius_wire::{
     CacheRule, ClusterId, ClusterView, Failure, FileKey, MacKey, MountId, MountSecret, Ring, SCRATCH_SIZE_OPTION,
     Status, User, UserRole, WorkerId,
 };
+use parking_lot::Mutex;
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 /// By the mounts of source and target.
 type SharedBuckets = HashMap<[MountId; 2], Option<Arc<SharedBucket>>>;
@@ -133,7 +134,7 @@ impl View {
     pub(super) fn shared_bucket(&self, mounts @ [from, to]: [MountId; 2]) -> Option<Arc<SharedBucket>> {
         let (from, to, target) = (self.mounts.get(&from)?, self.mounts.get(&to)?, self.store(to).ok()?);
         let open = || SharedBucket::open(self.under_stores, [&from.secret, &to.secret], &**target).map(Arc::new);
-        self.shared_buckets.lock().unwrap_or_else(PoisonError::into_inner).entry(mounts).or_insert_with(open).clone()
+        self.shared_buckets.lock().entry(mounts).or_insert_with(open).clone()
     }
 
     /// The part of an amount for the whole cluster that falls to a worker: the same as its part of the blocks.

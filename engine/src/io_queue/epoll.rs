@@ -11,6 +11,7 @@
 use super::driver::{Call, Completion, Driver, Request};
 use crate::executor::{clear_eventfd, new_eventfd, signal_eventfd};
 use hashbrown::HashMap;
+use parking_lot::Mutex;
 use rustix::event::epoll::{self, CreateFlags, EventData, EventFlags};
 use rustix::io::Errno;
 use rustix::thread::{sched_getaffinity, sched_setaffinity};
@@ -18,7 +19,7 @@ use std::collections::VecDeque;
 use std::io;
 use std::mem::MaybeUninit;
 use std::os::fd::{BorrowedFd, OwnedFd, RawFd};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::runtime::{Builder, Runtime};
 
@@ -153,7 +154,7 @@ impl Epoll {
         for &mut epoll::Event { flags, data, .. } in events {
             if data.u64() == RESULTS_EVENT {
                 clear_eventfd(&self.results.eventfd);
-                self.completions.extend(self.results.list.lock().unwrap_or_else(PoisonError::into_inner).drain(..));
+                self.completions.extend(self.results.list.lock().drain(..));
                 continue;
             }
             let fd = data.u64() as RawFd;
@@ -212,7 +213,7 @@ impl Driver for Epoll {
 
 impl Results {
     fn add(&self, completion: Completion) {
-        let mut list = self.list.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut list = self.list.lock();
         list.push(completion);
         if list.len() == 1 {
             drop(list);

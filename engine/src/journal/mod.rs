@@ -29,6 +29,7 @@ use bytes::Bytes;
 use citius_wire::units::PAGE_BYTES;
 use citius_wire::{BlockId, Failure, FileKey, JournalUsage, Status};
 use futures::future::BoxFuture;
+use parking_lot::{Mutex, MutexGuard};
 use segment::Record;
 use std::collections::HashSet;
 use std::fs::{DirBuilder, File};
@@ -36,7 +37,7 @@ use std::io::{self, ErrorKind};
 use std::ops::Range;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use table::{AppendEnd, Table};
 use tokio::runtime::Handle;
@@ -334,7 +335,7 @@ impl Journal {
     }
 
     fn lock(&self) -> MutexGuard<'_, Table> {
-        self.table.lock().unwrap_or_else(PoisonError::into_inner)
+        self.table.lock()
     }
 }
 

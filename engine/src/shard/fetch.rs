@@ -30,10 +30,11 @@ use citius_slow_log::Timer;
 use citius_understore::{FetchJob, ReadSink, Stability, UnderStore};
 use citius_wire::units::GRAIN_BYTES;
 use citius_wire::{BlockId, Claims, Describe, Described, Failure, Origin, Properties, Status};
+use parking_lot::Mutex;
 use rustix::io::Errno;
 use std::ops::Range;
 use std::rc::Rc;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use tokio::sync::oneshot;
 
 /// Bytes of one read of a local under-store: long enough for a disk, short enough not to block the core.
@@ -525,7 +526,7 @@ impl Shard {
         let span = loan
             .reclaim()
             .map_err(|_| Failure::new(Status::Internal, "a fetch ended while its buffer was still in use"))?;
-        let crcs = std::mem::take(&mut *crcs.lock().unwrap_or_else(PoisonError::into_inner));
+        let crcs = std::mem::take(&mut *crcs.lock());
         self.counters.borrow_mut().fetched_bytes += length;
         Ok((span, crcs))
     }
@@ -614,7 +615,7 @@ impl ReadSink for PageSink {
 impl Drop for PageSink {
     fn drop(&mut self) {
         let crcs = std::mem::take(&mut self.crcs).finish();
-        *self.out.lock().unwrap_or_else(PoisonError::into_inner) = crcs;
+        *self.out.lock() = crcs;
     }
 }
 

@@ -15,9 +15,9 @@ use crate::executor::catch_panic;
 use citius_wire::FileKey;
 use citius_wire::units::JOINED_BYTES_MIN;
 use lru::LruCache;
+use parking_lot::{Mutex, MutexGuard};
 use std::num::NonZeroUsize;
 use std::rc::Rc;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 /// The maximum number of files that wait to be joined (moved into one memfd each). Beyond it, the oldest are forgotten.
@@ -153,6 +153,6 @@ impl Shard {
     }
 
     fn joins(&self) -> MutexGuard<'_, State> {
-        self.cache.shared.joins.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.cache.shared.joins.state.lock()
     }
 }

@@ -20,11 +20,12 @@ use citius_wire::units::{GRAIN_BYTES, SECTOR_BYTES};
 use citius_wire::{BlockId, ClusterId, FileKey, MountId, Place};
 use core::ops::Range;
 use memmap2::MmapRaw;
+use parking_lot::Mutex;
 use std::io;
 use std::os::fd::OwnedFd;
+use std::sync::Arc;
 use std::sync::atomic::AtomicU32;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release, SeqCst};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 const WORD_BYTES: usize = 4;
 const CLUSTER_WORDS: usize = size_of::<ClusterId>() / WORD_BYTES;
@@ -97,7 +98,7 @@ impl Catalog {
             }
             cell += size;
         }
-        self.cells().end = cell;
+        self.cells.lock().end = cell;
         store_bytes(words, &cluster.0);
         records
     }
@@ -117,7 +118,7 @@ impl Catalog {
 
     fn allocate(&self, size: usize) -> Option<usize> {
         let words = self.words();
-        let mut cells = self.cells();
+        let mut cells = self.cells.lock();
         if let Some(cell) = cells.by_size[size.ilog2() as usize].pop() {
             return Some(cell);
         }
@@ -134,7 +135,7 @@ impl Catalog {
         let words = &self.words()[cell..];
         words[LABEL_BYTES].store(0, SeqCst);
         if let Some(size) = words[CELL_WORDS].load(Relaxed).checked_ilog2() {
-            self.cells().by_size[size as usize].push(cell);
+            self.cells.lock().by_size[size as usize].push(cell);
         }
     }
 
@@ -146,10 +147,6 @@ impl Catalog {
         // SAFETY: the words are mapped until the catalog is dropped, and the memfd never shrinks. They begin at a page,
         // and are accessed only as atomics.
         unsafe { core::slice::from_raw_parts(self.mapping.as_mut_ptr().cast(), self.mapping.len() / WORD_BYTES) }
-    }
-
-    fn cells(&self) -> MutexGuard<'_, FreeCells> {
-        self.cells.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

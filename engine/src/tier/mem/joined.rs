@@ -20,6 +20,7 @@ use crate::io_queue::Span;
 use crate::warm_restart::{HeldMemfd, Keeper, MemfdId, Record};
 use citius_wire::units::{PAGE_BYTES, SECTOR_BYTES};
 use core::ops::Range;
+use parking_lot::Mutex;
 use rustix::fs::{self, FallocateFlags};
 use rustix::mm::{Advice, madvise};
 use std::cell::RefCell;
@@ -28,7 +29,7 @@ use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::rc::Rc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use tokio::sync::watch;
 
 /// The maximum number of threads that copy a block into a memfd. One thread is used for every `PAGES_PER_THREAD` pages.
@@ -157,7 +158,7 @@ impl JoinedFile {
 
     /// A read-only descriptor for a client.
     pub(crate) fn descriptor(&self) -> Result<OwnedFd, MemError> {
-        let fd = self.fd();
+        let fd = self.fd.lock();
         let reopened = File::open(format!("/proc/self/fd/{}", fd.as_raw_fd()));
         reopened.map(Into::into).map_err(MemError::system("open /proc/self/fd"))
     }
@@ -169,7 +170,7 @@ impl JoinedFile {
 
     /// Whether a client, or a program on a mount, has any part of the file open or mapped.
     pub(super) fn is_in_use(&self) -> bool {
-        self.state() == JoinState::Sealed && is_open_elsewhere(&self.fd()).unwrap_or(false)
+        self.state() == JoinState::Sealed && is_open_elsewhere(&self.fd.lock()).unwrap_or(false)
     }
 
     /// Passes the memfd to the keeper process, which keeps it open across a worker restart. Returns `None` if the memfd
@@ -178,12 +179,8 @@ impl JoinedFile {
         if self.state() != JoinState::Sealed {
             return None;
         }
-        let duplicate = self.fd().try_clone().ok()?;
+        let duplicate = self.fd.lock().try_clone().ok()?;
         Some(self.held.get_or_init(|| keeper.hold(duplicate)).id)
-    }
-
-    fn fd(&self) -> MutexGuard<'_, OwnedFd> {
-        self.fd.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -241,7 +238,7 @@ impl Drop for FilePart {
         let mut pages = Pages::new(count);
         pages.begin_change(0..count);
         pages.finish_change(0..count, true);
-        let fd = file.fd.into_inner().unwrap_or_else(PoisonError::into_inner);
+        let fd = file.fd.into_inner();
         let memfd = Memfd::adopt(fd, pool.backing(), file.map.bytes());
         pool.add_used(count);
         pool.retire(ExtentParts { memfd, map: Some(file.map), pages, held: file.held.into_inner() }, false);
@@ -291,7 +288,7 @@ fn fill<'a>(
 ) -> io::Result<()> {
     let page_count = pages.len();
     let pages = Mutex::new(pages);
-    let next = || pages.lock().unwrap_or_else(PoisonError::into_inner).next();
+    let next = || pages.lock().next();
     let work = || -> io::Result<()> {
         while let Some((number, (page, (source, crcs)))) = next() {
             if backing == Backing::Collapsed {

@@ -24,11 +24,12 @@ use super::pages::Pages;
 use super::reservation::HugepageReservation;
 use crate::io_queue::{Fd, IoHandle};
 use citius_wire::units::PAGE_BYTES;
+use parking_lot::{Mutex, MutexGuard};
 use rustix::fs::{FallocateFlags, SealFlags};
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::rc::Rc;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use tokio::sync::oneshot;
 
 /// Freed blocks that are kept with their pages for the next block of their size, which saves allocating again.
@@ -342,7 +343,7 @@ impl PoolCore {
     }
 
     fn reservation(&self) -> Option<MutexGuard<'_, HugepageReservation>> {
-        self.reservation.as_ref().map(|reservation| reservation.lock().unwrap_or_else(PoisonError::into_inner))
+        self.reservation.as_ref().map(|reservation| reservation.lock())
     }
 
     fn reserve_again(&self) {
