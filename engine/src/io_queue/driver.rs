@@ -60,7 +60,6 @@ pub(super) enum Request {
 pub(super) enum Call {
     Read { fd: RawFd, into: *mut u8, len: u32, offset: u64 },
     Write { fd: RawFd, from: *const u8, len: u32, offset: u64 },
-    Fsync(RawFd),
     Fallocate { fd: RawFd, mode: i32, offset: u64, len: u64 },
     Madvise { start: *const u8, len: usize, advice: i32 },
     Close(RawFd),

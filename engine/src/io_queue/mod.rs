@@ -229,22 +229,8 @@ impl IoHandle {
         self.start(request, guard, OnDrop::Cancel)
     }
 
-    /// Makes the content of a file durable.
-    pub fn fsync(&self, fd: impl Into<Fd>) -> Op {
-        let fd = fd.into();
-        let request = Request::Call(Call::Fsync(fd.raw()));
-        self.start(request, Guard { fd: Some(fd.into_owner()), ..Guard::default() }, OnDrop::LetRun)
-    }
-
-    /// Allocates `len` bytes at `offset`, or frees them with `PUNCH_HOLE`. Runs on another thread, not on the shard's
-    /// core.
-    pub fn fallocate(&self, fd: impl Into<Fd>, mode: FallocateFlags, offset: u64, len: u64) -> Op {
-        let fd = fd.into();
-        let request = fallocate_request(&fd, mode, offset, len);
-        self.start(request, Guard { fd: Some(fd.into_owner()), ..Guard::default() }, OnDrop::LetRun)
-    }
-
-    /// As [`fallocate`](Self::fallocate), but passes the result to `done` instead of a future.
+    /// Allocates the bytes of `range`, or frees them with `PUNCH_HOLE`, and passes the result to `done`. Runs on
+    /// another thread, not on the shard's core.
     ///
     /// # Errors
     /// If the operation is refused; `done` is then dropped without a call.
@@ -256,7 +242,9 @@ impl IoHandle {
         memory: Option<Owner>,
         done: impl FnOnce(io::Result<u32>) + 'static,
     ) -> io::Result<()> {
-        let request = fallocate_request(&fd, mode, range.start, range.end - range.start);
+        let len = range.end - range.start;
+        let request =
+            Request::Call(Call::Fallocate { fd: fd.raw(), mode: mode.bits() as i32, offset: range.start, len });
         self.detach(request, Guard { fd: Some(fd.into_owner()), memory, ..Guard::default() }, Box::new(done))
     }
 
@@ -347,10 +335,6 @@ impl Core {
         }
         Ok(slot)
     }
-}
-
-fn fallocate_request(fd: &Fd, mode: FallocateFlags, offset: u64, len: u64) -> Request {
-    Request::Call(Call::Fallocate { fd: fd.raw(), mode: mode.bits() as i32, offset, len })
 }
 
 /// The length of one operation, which the kernel counts in 32 bits. A longer span is read or written only in part, as

@@ -58,7 +58,6 @@ fn reads_and_writes_a_file() {
     let file = Rc::new(tempfile::tempfile().unwrap());
     let text = Span::from(b"hello, ring".to_vec());
     assert_eq!(block_on(&io, io.write_at(&file, &text, 5)).unwrap(), 11);
-    block_on(&io, io.fsync(&file)).unwrap();
     let (count, into) = block_on(&io, io.read_at(&file, SpanMut::from(vec![9u8; 6]), 12));
     assert_eq!(
         (count.unwrap(), into.bytes()),
@@ -203,7 +202,7 @@ fn dropped_queue_cancels_waiting_operations() {
     drop(io);
     assert_eq!(block_on(&handle, poll).unwrap_err().raw_os_error(), Some(libc::ECANCELED));
     assert_eq!(Rc::strong_count(&near), 1, "cancelled in time, so nothing was leaked");
-    let refused = block_on(&handle, handle.fsync(Rc::new(tempfile::tempfile().unwrap())));
+    let refused = block_on(&handle, handle.write_at(Rc::new(tempfile::tempfile().unwrap()), &Span::from(vec![0]), 0));
     assert_eq!(refused.unwrap_err().kind(), io::ErrorKind::BrokenPipe);
 }
 

@@ -62,7 +62,6 @@ impl Driver for Uring {
             Request::Call(call) => match call {
                 Call::Read { fd, into, len, offset } => opcode::Read::new(Fd(fd), into, len).offset(offset).build(),
                 Call::Write { fd, from, len, offset } => opcode::Write::new(Fd(fd), from, len).offset(offset).build(),
-                Call::Fsync(fd) => opcode::Fsync::new(Fd(fd)).build(),
                 Call::Fallocate { fd, mode, offset, len } => {
                     opcode::Fallocate::new(Fd(fd), len).offset(offset).mode(mode).build()
                 }

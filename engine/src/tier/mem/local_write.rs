@@ -32,11 +32,6 @@ impl LocalWrite {
         Ok(Self { extent })
     }
 
-    /// Bytes of allocated memory.
-    pub fn bytes_allocated(&self) -> u64 {
-        self.extent.bytes() as u64
-    }
-
     /// The descriptor for the writer: readable and writable, with a fixed size.
     ///
     /// # Errors

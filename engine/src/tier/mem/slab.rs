@@ -6,7 +6,6 @@
 //! memfd of its own; this is the only copy that a map may cost.
 
 use super::arena::{Arena, ObjectSlot, PageId, SEGMENT_PAGES};
-use super::block::BlockMem;
 use super::error::MemError;
 use super::extent::Extent;
 use super::pool::PagePool;
@@ -69,7 +68,7 @@ impl Slab {
     /// Allocates memory for an object of `length` bytes. It may contain old bytes of another object.
     ///
     /// # Errors
-    /// As [`BlockMem::allocate`], and if there are too many segments.
+    /// As [`BlockMem::allocate`](super::BlockMem::allocate), and if there are too many segments.
     ///
     /// # Panics
     /// If `length` is not below [`PACKED_BYTES_MAX`](citius_wire::units::PACKED_BYTES_MAX).
@@ -240,22 +239,6 @@ impl SlabObject {
         // SAFETY: the pages are present and writable while the range lock holds the object. The lock excludes other
         // writers, and users of a `Span` must read only valid bytes.
         Ok(unsafe { SpanMut::new(start, range.end - range.start, lock) })
-    }
-
-    /// Copies a complete object to a memfd of its own, so that a client can map it.
-    ///
-    /// # Errors
-    /// [`MemError::Busy`] if a part of the object is being written; otherwise as [`BlockMem::allocate`].
-    pub async fn to_block(self: &Rc<Self>) -> Result<Rc<BlockMem>, MemError> {
-        let block = BlockMem::new(&self.core.pool, self.length)?;
-        block.allocate(0..self.length.max(1)).await?;
-        if !self.range_locks.is_empty() {
-            return Err(MemError::Busy);
-        }
-        let from = self.span(0..self.length);
-        // SAFETY: nothing writes the object, and nothing can start to while this thread copies.
-        block.span_mut(0..self.length)?.bytes_mut().copy_from_slice(unsafe { from.bytes() });
-        Ok(block)
     }
 
     fn within_segment(&self, range: &Range<usize>) -> Range<usize> {

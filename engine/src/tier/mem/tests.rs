@@ -427,24 +427,6 @@ fn slab_objects_share_pages_and_give_them_back() {
 }
 
 #[test]
-fn slab_object_moves_to_a_block_to_be_mapped() {
-    on_each_backing(8, |io, pool| {
-        let slab = Slab::new(pool.clone());
-        let length = 3 * PAGE_BYTES + 123;
-        let object = block_on(io, slab.object(length)).unwrap();
-        let mut fill = object.span_mut(0..length).unwrap();
-        fill.bytes_mut().iter_mut().enumerate().for_each(|(i, byte)| *byte = pattern(i, 8));
-        assert!(matches!(block_on(io, object.to_block()), Err(MemError::Busy)));
-        drop(fill);
-        let block = block_on(io, object.to_block()).unwrap();
-        drop(object);
-        block.export().unwrap();
-        let map = ClientMap::new(&block.descriptor().unwrap(), 4 * PAGE_BYTES, ProtFlags::READ).unwrap();
-        assert_pattern(&map.bytes()[..length], 8);
-    });
-}
-
-#[test]
 fn full_slab_refuses_and_recovers() {
     on_each_backing(4, |io, pool| {
         let slab = Slab::new(pool.clone());
