@@ -261,19 +261,6 @@ impl Executor {
     pub(crate) fn shut_down(&self) {
         while !self.tasks.take().by_number.is_empty() {}
     }
-
-    /// Moves the calling task to the end of the task queue.
-    pub(crate) async fn yield_now(&self) {
-        let mut is_second = false;
-        std::future::poll_fn(|context| {
-            if std::mem::replace(&mut is_second, true) {
-                return Poll::Ready(());
-            }
-            context.waker().wake_by_ref();
-            Poll::Pending
-        })
-        .await;
-    }
 }
 
 /// Runs a future. A panic is logged and returns `None`.

@@ -17,6 +17,7 @@ use crate::net::stream::Stream;
 use crate::shard::{AttachedFile, Handles};
 use crate::shard::{Shard, WarmRead};
 use crate::tier::mem::Changes;
+use citius_rpc::yield_now;
 use citius_wire::{
     Attach, Attached as AttachedReply, CAPABILITY_BYTES_MAX, COPIED_RANGES_MAX, Commit, CountersRequest, Describe,
     Detach, Done, Failure, FindSource, FrameBuffer, FrameError, Free, Get, Handle, Head, JoinFiles, Kind, Load, Map,
@@ -418,7 +419,7 @@ impl Connection {
             }
             this.tasks.set(this.tasks.get() - 1);
             if !this.is_send_due.replace(true) {
-                own.executor.yield_now().await;
+                yield_now().await;
                 this.is_send_due.set(false);
                 this.send(&own);
                 this.wake_receiver();

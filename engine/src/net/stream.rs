@@ -2,7 +2,7 @@
 
 use crate::executor::{Executor, STEP_BYTES_MAX};
 use crate::io_queue::{Fd, IoHandle};
-use citius_rpc::TlsSession;
+use citius_rpc::{TlsSession, yield_now};
 use rustix::io::Errno;
 use rustix::net::{RecvFlags, recv};
 use std::cell::RefCell;
@@ -63,7 +63,7 @@ impl Stream {
                 State::Drained => {
                     self.io.poll_add(Fd::from(Rc::clone(&self.socket)), libc::POLLIN as u32).await?;
                 }
-                State::Flowing => self.executor.yield_now().await,
+                State::Flowing => yield_now().await,
                 State::Unknown => {}
             }
             if let Some(bytes) = step_bytes {

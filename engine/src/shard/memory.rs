@@ -5,6 +5,7 @@ use super::message::ask;
 use crate::cache::{Event, Purpose, Refusal};
 use crate::error::stopping;
 use crate::tier::mem::{MemError, Memory};
+use citius_rpc::yield_now;
 use citius_slow_log::Timer;
 use citius_wire::units::PAGE_BYTES;
 use citius_wire::{Failure, Status};
@@ -100,7 +101,7 @@ impl Shard {
         self.return_pages();
         // Small blocks that find a slot now cancel their requests, before the cache evicts more for them.
         self.slots_changed.notify();
-        self.executor.yield_now().await;
+        yield_now().await;
         self.cache.send([Event::Trimmed { shard: self.number }]);
     }
 

@@ -32,9 +32,8 @@ fn tasks_take_turns_and_only_other_threads_signal_the_eventfd() {
             let [a, b, _never_sent] = ['a', 'b', 'c'].map(|name| {
                 let (sender, receiver) = oneshot::channel();
                 let steps = Rc::clone(&steps);
-                let own = executor.clone();
                 executor.spawn_in(queue, async move {
-                    own.yield_now().await;
+                    citius_rpc::yield_now().await;
                     steps.borrow_mut().push(name);
                     let received = receiver.await.unwrap();
                     steps.borrow_mut().push(received);
@@ -82,12 +81,11 @@ fn reads_make_up_for_the_time_that_the_background_has_taken() {
         let turns = [(Queue::Reads, 0), (Queue::Background, 20)].map(|(queue, turn_ms)| {
             let turns = Rc::new(std::cell::Cell::new(0));
             let counted = Rc::clone(&turns);
-            let own = executor.clone();
             executor.spawn_in(queue, async move {
                 loop {
                     std::thread::sleep(std::time::Duration::from_millis(turn_ms));
                     counted.update(|turns| turns + 1);
-                    own.yield_now().await;
+                    citius_rpc::yield_now().await;
                 }
             });
             turns

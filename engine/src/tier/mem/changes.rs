@@ -1,8 +1,7 @@
 //! Notifies tasks of a shard about changes, so that none is missed.
 
-use core::future::Future;
-use core::pin::Pin;
-use core::task::{Context, Poll, Waker};
+use core::future::poll_fn;
+use core::task::{Poll, Waker};
 use std::cell::{Cell, RefCell};
 
 /// A counter of changes, and the tasks that wait for the next one.
@@ -23,29 +22,18 @@ impl Changes {
     }
 
     /// Completes at the first change after this call.
-    pub(crate) fn next(&self) -> Next<'_> {
-        Next { changes: self, seen: self.count.get() }
-    }
-}
-
-/// See [`Changes::next`].
-pub(crate) struct Next<'a> {
-    changes: &'a Changes,
-    seen: u64,
-}
-
-impl Future for Next<'_> {
-    type Output = ();
-
-    fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
-        if self.changes.count.get() != self.seen {
-            return Poll::Ready(());
-        }
-        let mut waiting = self.changes.waiting.borrow_mut();
-        // One entry for each task, so the list is never longer than the number of tasks.
-        if !waiting.iter().any(|waker| waker.will_wake(cx.waker())) {
-            waiting.push(cx.waker().clone());
-        }
-        Poll::Pending
+    pub(crate) fn next(&self) -> impl Future<Output = ()> + Unpin {
+        let seen = self.count.get();
+        poll_fn(move |cx| {
+            if self.count.get() != seen {
+                return Poll::Ready(());
+            }
+            let mut waiting = self.waiting.borrow_mut();
+            // One entry for each task, so the list is never longer than the number of tasks.
+            if !waiting.iter().any(|waker| waker.will_wake(cx.waker())) {
+                waiting.push(cx.waker().clone());
+            }
+            Poll::Pending
+        })
     }
 }
