@@ -200,17 +200,11 @@ impl<M> BlockIndex<M> {
         if self.find(id).is_some() {
             return Err(memory);
         }
-        let entry = Box::new(Entry::new(id, length, memory));
-        let slot = match self.vacant.pop() {
-            Some(slot) => {
-                self.slots[slot as usize].entry = Some(entry);
-                slot
-            }
-            None => {
-                self.slots.push(Slot { generation: 0, entry: Some(entry) });
-                self.slots.len() as u32 - 1
-            }
-        };
+        let slot = self.vacant.pop().unwrap_or_else(|| {
+            self.slots.push(Slot { generation: 0, entry: None });
+            self.slots.len() as u32 - 1
+        });
+        self.slots[slot as usize].entry = Some(Box::new(Entry::new(id, length, memory)));
         self.link(slot);
         Ok(())
     }
@@ -239,7 +233,11 @@ impl<M> BlockIndex<M> {
     /// Removes a block, even if it is being fetched.
     pub fn remove(&mut self, id: BlockId) -> Option<M> {
         let slot = self.find(id)?;
-        Some(self.remove_slot(slot))
+        self.unlink(slot);
+        let cell = &mut self.slots[slot as usize];
+        cell.generation = cell.generation.wrapping_add(1);
+        self.vacant.push(slot);
+        Some(cell.entry.take().expect("a listed slot has a block").memory)
     }
 
     /// Moves the blocks of the key `old` to the key `new`, for example when a written file is persisted.
@@ -287,7 +285,7 @@ impl<M> BlockIndex<M> {
     pub fn begin_fetch(&mut self, id: BlockId, range: Range<u32>) -> Option<Fetch> {
         let slot = self.find(id)?;
         let generation = self.slots[slot as usize].generation;
-        let entry = self.entry(slot);
+        let entry = self.entry_mut(slot);
         let grains = grains_of(&range);
         if range.is_empty() || range.end > entry.length {
             return None;
@@ -296,10 +294,8 @@ impl<M> BlockIndex<M> {
             return None;
         }
         let bytes = entry.bytes_of(&grains);
-        self.update(id, |entry| {
-            entry.in_flight.insert(grains.clone());
-            entry.fetches += 1;
-        });
+        entry.in_flight.insert(grains.clone());
+        entry.fetches += 1;
         Some(Fetch { slot, generation, grains, bytes })
     }
 
@@ -311,28 +307,17 @@ impl<M> BlockIndex<M> {
     pub fn complete_fetch(&mut self, fetch: Fetch, crcs: &[u32]) -> Fetched {
         let sectors = sectors_of(&fetch.bytes);
         assert_eq!(crcs.len(), sectors.len(), "one checksum for each sector of {:?}", fetch.bytes);
-        let Some(id) = self.fetched_block(&fetch) else { return Fetched::BlockRemoved };
-        let grain_count = |entry: &Entry<M>| entry.grain_count();
-        let mut is_complete = false;
-        self.update(id, |entry| {
-            entry.in_flight.remove(fetch.grains.clone());
-            entry.valid.insert(fetch.grains.clone());
-            entry.crcs[sectors].copy_from_slice(crcs);
-            entry.fetches -= 1;
-            entry.is_complete = entry.valid.len() == grain_count(entry);
-            is_complete = entry.is_complete;
-        });
-        if is_complete { Fetched::Completed } else { Fetched::Stored }
+        let Some(entry) = self.end_fetch(&fetch) else { return Fetched::BlockRemoved };
+        entry.valid.insert(fetch.grains);
+        entry.crcs[sectors].copy_from_slice(crcs);
+        entry.is_complete = entry.valid.len() == entry.grain_count();
+        if entry.is_complete { Fetched::Completed } else { Fetched::Stored }
     }
 
     /// Ends a failed fetch: its grains are missing again. Returns false if the block was removed meanwhile.
     #[allow(clippy::needless_pass_by_value, reason = "a fetch ends once")]
     pub fn fail_fetch(&mut self, fetch: Fetch) -> bool {
-        let Some(id) = self.fetched_block(&fetch) else { return false };
-        self.update(id, |entry| {
-            entry.in_flight.remove(fetch.grains.clone());
-            entry.fetches -= 1;
-        })
+        self.end_fetch(&fetch).is_some()
     }
 
     /// Marks the grains of `range` as missing, because their bytes do not match their checksums.
@@ -352,12 +337,14 @@ impl<M> BlockIndex<M> {
         true
     }
 
-    /// The block of a fetch, if it is still resident.
-    fn fetched_block(&self, fetch: &Fetch) -> Option<BlockId> {
-        let slot = &self.slots[fetch.slot as usize];
-        let entry = slot.entry.as_ref().filter(|_| slot.generation == fetch.generation)?;
+    /// Takes the grains of a fetch out of flight, and returns its block, if that is still resident.
+    fn end_fetch(&mut self, fetch: &Fetch) -> Option<&mut Entry<M>> {
+        let slot = &mut self.slots[fetch.slot as usize];
+        let entry = slot.entry.as_deref_mut().filter(|_| slot.generation == fetch.generation)?;
         assert!(entry.in_flight.contains_all(fetch.grains.clone()), "a fetch ends once");
-        Some(entry.id)
+        entry.in_flight.remove(fetch.grains.clone());
+        entry.fetches -= 1;
+        Some(entry)
     }
 }
 
@@ -372,20 +359,6 @@ impl<M> BlockIndex<M> {
 
     fn entry_mut(&mut self, slot: u32) -> &mut Entry<M> {
         self.slots[slot as usize].entry.as_mut().expect("a listed slot has a block")
-    }
-
-    /// Changes a block. Returns false if it is not resident.
-    fn update(&mut self, id: BlockId, update: impl FnOnce(&mut Entry<M>)) -> bool {
-        self.find(id).map(|slot| update(self.entry_mut(slot))).is_some()
-    }
-
-    fn remove_slot(&mut self, slot: u32) -> M {
-        self.unlink(slot);
-        let cell = &mut self.slots[slot as usize];
-        cell.generation = cell.generation.wrapping_add(1);
-        let entry = cell.entry.take().expect("a listed slot has a block");
-        self.vacant.push(slot);
-        entry.memory
     }
 
     /// Adds a block to the lookup table and to the list of its file.
