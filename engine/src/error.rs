@@ -10,14 +10,12 @@ use std::path::PathBuf;
 pub enum Error {
     /// The listener cannot be bound.
     #[error(
-        "cannot listen on {address}: {source}. If the port is in use, choose another one with {flag}, or 0 for any \
-         free port"
+        "cannot listen on {address}: {source}. If the port is in use, choose another one with --data-listen, or 0 for \
+         any free port"
     )]
     Listen {
         /// `HOST:PORT` as configured.
         address: String,
-        /// The command-line flag that changes the address.
-        flag: &'static str,
         /// The error of the system.
         source: io::Error,
     },

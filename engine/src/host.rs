@@ -12,7 +12,7 @@ use bytes::Bytes;
 use citius_rpc::Runtime;
 use citius_understore::{Registry, StorePath, UnderStore, VersionToken};
 use citius_wire::units::PAGE_BYTES;
-use citius_wire::{Claims, Closing, Epoch, Failure, FileKey, MacKey, Member, MountId, Published, Token};
+use citius_wire::{Claims, Closing, Epoch, Failure, FileKey, MacKey, Member, MountId, Published, Register, Token};
 use futures::future::BoxFuture;
 use std::ops::Range;
 use std::path::PathBuf;
@@ -54,22 +54,19 @@ impl HostedAgent {
         let memory_bytes = member.weight * PAGE_BYTES as u64;
         let worker_state = SharedWorkerState::new(WorkerStateConfig {
             cache: SharedCache::open(&[], Eviction::default(), memory_bytes, member.weight)?,
-            member,
+            registration: Register { member, backing: String::new(), memory_bytes },
             master,
             cluster: None,
             journal,
             spill_dir: PathBuf::new(),
             token,
             shards,
-            backing: String::new(),
-            memory_bytes,
             under_stores,
             runtime: Handle::current(),
             network,
         });
         let heartbeat = worker_state.join().await?;
-        let heartbeat_state = Arc::clone(&worker_state);
-        tokio::spawn(async move { heartbeat_state.run_heartbeats(heartbeat).await });
+        tokio::spawn(Arc::clone(&worker_state).run_heartbeats(heartbeat));
         tokio::spawn(report_wall_clock(Arc::clone(&worker_state)));
         drop(run_access_checks(Arc::clone(&worker_state)).await);
         tokio::spawn(run_persister(Arc::clone(&worker_state)));

@@ -23,7 +23,8 @@ use citius_shares::SharedPool;
 use citius_understore::{Bridge, Registry};
 use citius_wire::units::PAGE_BYTES;
 use citius_wire::{
-    CacheUsage, ClusterId, Counters, FileKey, Incarnation, Member, MountId, Ring, SharedLimit, Token, WorkerId,
+    CacheUsage, ClusterId, Counters, FileKey, Incarnation, Member, MountId, Register, Ring, SharedLimit, Token,
+    WorkerId,
 };
 use futures::future::BoxFuture;
 use std::fmt;
@@ -179,15 +180,9 @@ impl Worker {
         if config.shards == 0 {
             return Err(Error::Config("a worker needs at least one shard".into()));
         }
-        let runtime = Handle::current();
         let journal = open_journal(&config)?;
-        let listener = TcpListener::bind(&config.data_listen).await.map_err(|source| Error::Listen {
-            address: config.data_listen.clone(),
-            flag: "--data-listen",
-            source,
-        })?;
-        let listen_failed =
-            |source| Error::Listen { address: config.data_listen.clone(), flag: "--data-listen", source };
+        let listen_failed = |source| Error::Listen { address: config.data_listen.clone(), source };
+        let listener = TcpListener::bind(&config.data_listen).await.map_err(listen_failed)?;
         let data_address = listener.local_addr().map_err(listen_failed)?;
         let (unix, socket_path) = match config.socket_path.as_deref().map(open_socket).transpose() {
             Ok(unix) => (unix, config.socket_path.clone()),
@@ -202,8 +197,8 @@ impl Worker {
         let hugepages_kept = takeover.as_ref().map_or(0, Takeover::hugepages);
         let grant = Grant::take_with_kept(config.backing, config.memory_bytes, hugepages_kept)
             .map_err(|error| Error::Memory(error.to_string()))?;
-        let Shards { threads, inboxes: shards, mut memory, cache, uses_glommio, .. } =
-            start_shards(&config, &grant, &journal, &runtime).await?;
+        let Shards { threads, inboxes: shards, mut memory, cache, uses_glommio } =
+            start_shards(&config, &grant, &journal).await?;
         let disk_weight = cache.disk_bytes() / PAGE_BYTES as u64;
         let member = Member {
             worker: WorkerId(config.worker),
@@ -212,7 +207,7 @@ impl Worker {
                 .advertise
                 .clone()
                 .unwrap_or_else(|| reachable_address(data_address, &config.master).to_string()),
-            socket_path: socket_name(socket_path.as_deref()),
+            socket_path: socket_path.as_deref().and_then(Path::to_str).unwrap_or_default().to_owned(),
             host: config.host.clone(),
             shards: config.shards,
             weight: (memory.bytes / PAGE_BYTES as u64).max(1) + disk_weight,
@@ -220,17 +215,15 @@ impl Worker {
         };
         let worker_state = SharedWorkerState::new(WorkerStateConfig {
             spill_dir: clear_spill_dir(&config),
-            member,
+            registration: Register { member, backing: memory.backing.to_owned(), memory_bytes: memory.bytes },
             master: config.master,
             cluster: config.cluster,
             journal: Box::new(journal),
             token: config.token.clone(),
             shards: Box::new(Inboxes(shards.clone())),
-            backing: memory.backing.to_owned(),
-            memory_bytes: memory.bytes,
             cache: Arc::clone(&cache),
             under_stores: config.under_stores,
-            runtime,
+            runtime: Handle::current(),
             network: &citius_rpc::Tokio,
         });
         for shard in &shards {
@@ -262,8 +255,7 @@ impl Worker {
         });
         let mut tasks =
             vec![tokio::spawn(cache.run_clock()), tokio::spawn(report_wall_clock(Arc::clone(&worker_state)))];
-        let heartbeat_state = Arc::clone(&worker_state);
-        tasks.push(tokio::spawn(async move { heartbeat_state.run_heartbeats(heartbeat).await }));
+        tasks.push(tokio::spawn(Arc::clone(&worker_state).run_heartbeats(heartbeat)));
         restore_devices(&worker_state).await;
         if let Some(takeover) = takeover {
             memory.taken_over_bytes = take_over(takeover, grant, &worker_state, &shards).await;
@@ -391,11 +383,10 @@ async fn take_over(
     let view = worker_state.view();
     let keeper = Arc::clone(&takeover.keeper);
     let count = shards.len() as u16;
-    let member = view.ring.members.iter().position(|member| member.worker == worker_state.worker);
+    let worker = worker_state.worker;
     let divide = move || {
-        let shard_of = |label: &Label| {
-            member.map_or(0, |member| view.ring.copy_holder(member, label.place, label.block.index).shard)
-        };
+        let member = view.ring.member(worker);
+        let shard_of = |label: &Label| member.map_or(0, |member| member.shard_of(label.place, label.block.index));
         takeover.divide(view.cluster_digest(), &grant, count, shard_of)
     };
     let (mut shares, joined_pages) = tokio::task::spawn_blocking(divide).await.unwrap_or_default();
@@ -420,79 +411,52 @@ struct Shards {
     memory: MemoryGrant,
     cache: Arc<SharedCache>,
     uses_glommio: bool,
-    /// For the next shard.
-    io_engine: Option<IoEngine>,
 }
 
 /// Opens the devices, and starts the shards one by one. If one fails, the earlier ones are stopped.
-async fn start_shards(
-    config: &WorkerConfig,
-    grant: &Grant,
-    journal: &Arc<Journal>,
-    runtime: &Handle,
-) -> Result<Shards> {
-    let bridge = Bridge::new(runtime, FETCHES_PER_SHARD * usize::from(config.shards));
+async fn start_shards(config: &WorkerConfig, grant: &Grant, journal: &Arc<Journal>) -> Result<Shards> {
+    let bridge = Bridge::new(&Handle::current(), FETCHES_PER_SHARD * usize::from(config.shards));
     let bytes = u64::from(grant.pages) * PAGE_BYTES as u64;
-    let memory = MemoryGrant {
-        bytes,
-        taken_over_bytes: 0,
-        backing: grant.backing.name(),
-        notes: Vec::from_iter(grant.note.clone()),
-    };
     let cache = SharedCache::open(&config.tiers, config.eviction, bytes, Limits::of_process().blocks_max(1) as u64)?;
-    let mut shards = Shards {
-        threads: Vec::new(),
-        inboxes: Vec::new(),
-        memory,
-        cache,
-        uses_glommio: config.io_engine != Some(IoEngine::Epoll),
-        io_engine: config.io_engine,
-    };
+    let (mut threads, mut inboxes) = (Vec::new(), Vec::new());
+    let mut notes = Vec::from_iter(grant.note.clone());
+    let mut io_engine = config.io_engine;
+    let mut uses_glommio = io_engine != Some(IoEngine::Epoll);
     for number in 0..config.shards {
-        if let Err(error) = start_shard(config, number, &bridge, grant, journal, &mut shards) {
-            stop_shards(&shards.inboxes, shards.threads).await;
-            return Err(error);
+        let parts = ShardConfig {
+            number,
+            shards: config.shards,
+            core: config.cores.get(usize::from(number)).copied(),
+            io_engine,
+            grant: grant.clone(),
+            cache: Arc::clone(&cache),
+            bridge: bridge.clone(),
+            journal: Arc::clone(journal),
+        };
+        let (thread, inbox, fallback) = match shard::start(parts) {
+            Ok(started) => started,
+            Err(source) => {
+                stop_shards(&inboxes, threads).await;
+                return Err(Error::Shard { shard: number, source });
+            }
+        };
+        threads.push(thread);
+        inboxes.push(inbox);
+        let Some(fallback) = fallback else { continue };
+        // The locked memory may have been enough for the first ones.
+        let which = if number == 0 { "shards".to_owned() } else { format!("all shards but {number}") };
+        match fallback {
+            Fallback::NoIoUring(refusal) => {
+                notes.push(format!("{which} use epoll, because {refusal}"));
+                io_engine = Some(IoEngine::Epoll);
+            }
+            Fallback::NoGlommio(reason) if uses_glommio => notes.push(format!("{which} run without glommio: {reason}")),
+            Fallback::NoGlommio(_) => {}
         }
+        uses_glommio = false;
     }
-    Ok(shards)
-}
-
-fn start_shard(
-    config: &WorkerConfig,
-    number: u16,
-    bridge: &Bridge,
-    grant: &Grant,
-    journal: &Arc<Journal>,
-    shards: &mut Shards,
-) -> Result<()> {
-    let parts = ShardConfig {
-        number,
-        shards: config.shards,
-        core: config.cores.get(usize::from(number)).copied(),
-        io_engine: shards.io_engine,
-        grant: grant.clone(),
-        cache: Arc::clone(&shards.cache),
-        bridge: bridge.clone(),
-        journal: Arc::clone(journal),
-    };
-    let (thread, inbox, fallback) = shard::start(parts).map_err(|source| Error::Shard { shard: number, source })?;
-    shards.threads.push(thread);
-    shards.inboxes.push(inbox);
-    let Some(fallback) = fallback else { return Ok(()) };
-    // The locked memory may have been enough for the first ones.
-    let which = if number == 0 { "shards".to_owned() } else { format!("all shards but {number}") };
-    match fallback {
-        Fallback::NoIoUring(refusal) => {
-            shards.memory.notes.push(format!("{which} use epoll, because {refusal}"));
-            shards.io_engine = Some(IoEngine::Epoll);
-        }
-        Fallback::NoGlommio(reason) if shards.uses_glommio => {
-            shards.memory.notes.push(format!("{which} run without glommio: {reason}"));
-        }
-        Fallback::NoGlommio(_) => {}
-    }
-    shards.uses_glommio = false;
-    Ok(())
+    let memory = MemoryGrant { bytes, taken_over_bytes: 0, backing: grant.backing.name(), notes };
+    Ok(Shards { threads, inboxes, memory, cache, uses_glommio })
 }
 
 async fn stop_shards(shards: &[Arc<ShardInbox>], threads: Vec<ShardThread>) {
@@ -558,8 +522,4 @@ fn reachable_address(listen: SocketAddr, master: &str) -> SocketAddr {
         Some(SocketAddr::new(socket.local_addr().ok()?.ip().to_canonical(), listen.port()))
     };
     listen.ip().is_unspecified().then(routed).flatten().unwrap_or(listen)
-}
-
-fn socket_name(path: Option<&Path>) -> String {
-    path.and_then(Path::to_str).unwrap_or_default().to_owned()
 }

@@ -283,7 +283,7 @@ impl SharedWorkerState {
             return Ok(Some(format!(
                 "{} on {} is not the folder that the master has at this path: mount the same file system there",
                 store.uri(),
-                self.member.host
+                self.registration.member.host
             )));
         };
         access.findings.lock().proof = Some(Proof { own, master });

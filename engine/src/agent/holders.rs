@@ -91,7 +91,7 @@ impl SharedWorkerState {
         let file = Attach { capability: claims.sign(&self.signing_key().ok()?) };
         let request = FindSource { file, index, copier: self.worker, failed };
         let view = self.view();
-        let own_score = self.member.score(claims.place, index);
+        let own_score = self.registration.member.score(claims.place, index);
         let above =
             view.ring.ranking(claims.place, index).take_while(|other| other.score(claims.place, index) > own_score);
         let above: Vec<_> =
@@ -130,7 +130,7 @@ impl SharedWorkerState {
         if let Origin::Handover(from) = &claims.origin {
             return vec![Holder { peer: ShardAddress::clone(from), mode: ReadMode::Resident }];
         }
-        let own_score = self.member.score(claims.place, index);
+        let own_score = self.registration.member.score(claims.place, index);
         let outranks = |other: &Member| other.score(claims.place, index) > own_score;
         let view = self.view();
         let mut members = Vec::new();

@@ -97,11 +97,9 @@ pub(crate) struct SharedWorkerState {
     access_changed: Notify,
     pub(crate) epoch: Arc<AtomicU64>,
     pub(crate) shards: Box<dyn Shards>,
-    member: Member,
+    registration: Register,
     /// When this run of the worker started. For a while after that, former owners may still hold its blocks.
     joined: Instant,
-    backing: String,
-    memory_bytes: u64,
     view: RwLock<Arc<View>>,
     /// Held while the next view is built.
     view_update: Mutex<()>,
@@ -123,15 +121,13 @@ pub(crate) struct SharedWorkerState {
 }
 
 pub(crate) struct WorkerStateConfig {
-    pub(crate) member: Member,
+    pub(crate) registration: Register,
     pub(crate) master: String,
     pub(crate) cluster: Option<ClusterId>,
     pub(crate) journal: Box<dyn JournaledBlocks>,
     pub(crate) spill_dir: PathBuf,
     pub(crate) token: Token,
     pub(crate) shards: Box<dyn Shards>,
-    pub(crate) backing: String,
-    pub(crate) memory_bytes: u64,
     pub(crate) cache: Arc<SharedCache>,
     pub(crate) under_stores: Registry,
     pub(crate) runtime: Handle,
@@ -141,8 +137,7 @@ pub(crate) struct WorkerStateConfig {
 
 impl SharedWorkerState {
     pub(crate) fn new(config: WorkerStateConfig) -> Arc<Self> {
-        let worker = config.member.worker;
-        let incarnation = config.member.incarnation;
+        let Member { worker, incarnation, .. } = config.registration.member;
         let client = ClientId::of_worker(worker, incarnation);
         Arc::new(Self {
             worker,
@@ -150,7 +145,7 @@ impl SharedWorkerState {
             runtime: config.runtime,
             master: MasterClient::new(config.network, config.master, config.cluster, config.token.clone(), client),
             publisher: Publisher::default(),
-            headers: Arc::new(HeaderCache::new(config.memory_bytes)),
+            headers: Arc::new(HeaderCache::new(config.registration.memory_bytes)),
             shared_syncs: SharedSyncs::default(),
             cache: config.cache,
             journal: config.journal,
@@ -161,10 +156,8 @@ impl SharedWorkerState {
             access_changed: Notify::new(),
             epoch: Arc::new(AtomicU64::new(0)),
             shards: config.shards,
-            member: config.member,
+            registration: config.registration,
             joined: Instant::now(),
-            backing: config.backing,
-            memory_bytes: config.memory_bytes,
             view: RwLock::new(Arc::new(View::new(config.under_stores))),
             view_update: Mutex::default(),
             rings: Mutex::new(HashMap::new()),
@@ -212,21 +205,14 @@ impl SharedWorkerState {
     }
 
     async fn register(&self) -> Result<Duration, Failure> {
-        let registered = self
-            .master
-            .call(&Register {
-                member: self.member.clone(),
-                backing: self.backing.clone(),
-                memory_bytes: self.memory_bytes,
-            })
-            .await?;
+        let registered = self.master.call(&self.registration).await?;
         self.clock.adjust(registered.now_ms);
         self.install_view(registered.view);
         Ok(Duration::from_millis(u64::from(registered.heartbeat_ms.max(10))))
     }
 
     /// Sends heartbeats until the worker leaves. Registers again if the master does not know this worker (any more).
-    pub(crate) async fn run_heartbeats(&self, mut interval: Duration) {
+    pub(crate) async fn run_heartbeats(self: Arc<Self>, mut interval: Duration) {
         let mut version_reported = 0;
         let mut timed_at = Instant::now() + interval;
         while !self.is_leaving.load(Ordering::Relaxed) {

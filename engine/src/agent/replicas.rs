@@ -78,7 +78,7 @@ impl SharedWorkerState {
 
     /// Copies bytes out of a block, so that a slow under-store never holds memory that writers wait for.
     async fn read_memory(&self, claims: &Claims, block: BlockId, range: Range<u32>) -> Result<Bytes, Failure> {
-        let shard = self.member.shard_of(claims.place, block.index);
+        let shard = self.registration.member.shard_of(claims.place, block.index);
         let shared = self.shards.share_block(shard, block).await.map_err(|failure| {
             let status = if failure.status.is_retryable() { Status::Unavailable } else { Status::NotFound };
             Failure { status, ..failure }
