@@ -11,7 +11,6 @@ use citius_wire::{
     Welcome,
 };
 use core::future::poll_fn;
-use core::net::IpAddr;
 use core::sync::atomic::{AtomicU64, Ordering};
 use core::time::Duration;
 use parking_lot::Mutex;
@@ -28,21 +27,8 @@ pub struct Dialer {
     pub client: ClientId,
     /// The user who runs the client; empty for workers and masters.
     pub user: String,
-    /// The user to impersonate. Calls to masters then have that user's rights.
-    pub acts_for: Option<String>,
-    /// The kind of client program that makes the calls, for the master's audit log.
-    pub interface: &'static str,
-    /// The address of the client on whose behalf a server makes its calls, for the audit log.
-    pub forwarded_for: Option<IpAddr>,
-    /// For a gateway that forwards S3 requests: the name of the access key that signed them, for the audit log. See
-    /// [`citius_wire::Login::key_name`].
-    pub key_name: Option<String>,
-    /// Whether all of the client's changes are persisted in the background. See [`Login::is_async_through`].
-    pub is_async_through: bool,
-    /// Limits the answers that the master may give from its metadata cache.
-    pub consistency: citius_wire::Consistency,
-    /// Whether a worker may redirect the client's reads to another worker. See [`Login::follows_redirections`].
-    pub follows_redirections: bool,
+    /// What the handshake tells the server about the caller. The handshake sets `token` itself.
+    pub login: Login,
     /// The trusted CA certificates in PEM, for verifying the server. A caller with a secret token needs none, because
     /// the token authenticates the server.
     pub authorities: Option<Vec<u8>>,
@@ -69,13 +55,7 @@ impl Dialer {
             token: Mutex::new(token),
             client,
             user: String::new(),
-            acts_for: None,
-            interface: "",
-            forwarded_for: None,
-            key_name: None,
-            is_async_through: false,
-            consistency: Default::default(),
-            follows_redirections: false,
+            login: Login::default(),
             authorities: None,
             connect_timeout,
             connections_max: 1,
@@ -147,16 +127,7 @@ impl Dialer {
         let credentials = Credentials { token: self.token(), client: self.client, user: self.user.clone(), target };
         let mut handshake =
             ClientHandshake::new(&credentials, nonce).bound_to(socket.binding().map_err(Fault::Broken)?);
-        handshake.introduce(Login {
-            token: None,
-            acts_for: self.acts_for.clone(),
-            interface: self.interface.to_owned(),
-            forwarded_for: self.forwarded_for,
-            key_name: self.key_name.clone(),
-            is_async_through: self.is_async_through,
-            follows_redirections: self.follows_redirections,
-            consistency: self.consistency.clone(),
-        });
+        handshake.introduce(self.login.clone());
         let mut input = FrameBuffer::new(HELLO_FRAME_BYTES_MAX);
         let mut output = Vec::new();
         loop {

@@ -136,12 +136,12 @@ impl Config {
         dialer.tls = self.tls;
         // Containers often run as a user without a name.
         dialer.user = whoami::username().unwrap_or_else(|_| rustix::process::geteuid().as_raw().to_string());
-        (dialer.acts_for, dialer.interface) = (self.acts_for.clone(), self.interface);
-        dialer.forwarded_for = self.forwarded_for;
-        dialer.key_name.clone_from(&self.key_name);
-        dialer.is_async_through = self.is_async_through;
-        dialer.consistency.clone_from(&self.consistency);
-        dialer.follows_redirections = true;
+        (dialer.login.acts_for, dialer.login.interface) = (self.acts_for.clone(), self.interface.to_owned());
+        dialer.login.forwarded_for = self.forwarded_for;
+        dialer.login.key_name.clone_from(&self.key_name);
+        dialer.login.is_async_through = self.is_async_through;
+        dialer.login.consistency.clone_from(&self.consistency);
+        dialer.login.follows_redirections = true;
         dialer
     }
 }
