@@ -1,54 +1,52 @@
-//! The state of each page of an extent, as one bit in each of two bitmaps.
-//!
-//! ```text
-//! present changing
-//!    0       0      absent: must not be touched
-//!    0       1      being allocated or freed by a kernel thread: must not be touched
-//!    1       0      present: may be touched
-//! ```
+//! The state of each page of an extent.
 
 use core::ops::Range;
 
-/// Page states of one extent.
-pub(super) struct Pages {
-    present: Box<[u64]>,
-    changing: Box<[u64]>,
-    count: u32,
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum State {
+    /// Must not be touched.
+    Absent,
+    /// Being allocated or freed by a kernel thread: must not be touched.
+    Changing,
+    /// May be touched.
+    Present,
 }
+
+/// Page states of one extent.
+pub(super) struct Pages(Box<[State]>);
 
 impl Pages {
     /// `count` pages, all absent.
     pub(super) fn new(count: u32) -> Self {
-        let words = (count as usize).div_ceil(u64::BITS as usize);
-        Self { present: vec![0; words].into(), changing: vec![0; words].into(), count }
+        Self(vec![State::Absent; count as usize].into())
     }
 
     pub(super) fn count(&self) -> u32 {
-        self.count
+        self.0.len() as u32
     }
 
     pub(super) fn present_count(&self) -> u32 {
-        self.present.iter().map(|word| word.count_ones()).sum()
+        self.0.iter().filter(|state| **state == State::Present).count() as u32
     }
 
     /// Number of pages that are not absent.
     pub(super) fn taken_count(&self) -> u32 {
-        self.present.iter().chain(&self.changing).map(|word| word.count_ones()).sum()
+        self.0.iter().filter(|state| **state != State::Absent).count() as u32
     }
 
     /// Whether every page of the range may be touched.
-    pub(super) fn all_present(&self, range: Range<u32>) -> bool {
-        range.end <= self.count && range.into_iter().all(|page| is_set(&self.present, page))
+    pub(super) fn all_present(&self, mut range: Range<u32>) -> bool {
+        range.end <= self.count() && range.all(|page| self.0[page as usize] == State::Present)
     }
 
     /// Whether any page of the range is being allocated or freed.
-    pub(super) fn any_changing(&self, range: Range<u32>) -> bool {
-        range.into_iter().any(|page| is_set(&self.changing, page))
+    pub(super) fn any_changing(&self, mut range: Range<u32>) -> bool {
+        range.any(|page| self.0[page as usize] == State::Changing)
     }
 
     /// The first run of absent pages within `range`.
     pub(super) fn first_absent(&self, range: Range<u32>) -> Option<Range<u32>> {
-        let absent = |page: &u32| !is_set(&self.present, *page) && !is_set(&self.changing, *page);
+        let absent = |page: &u32| self.0[*page as usize] == State::Absent;
         let start = range.clone().find(absent)?;
         let end = (start..range.end).find(|page| !absent(page)).unwrap_or(range.end);
         Some(start..end)
@@ -57,34 +55,18 @@ impl Pages {
     /// Marks pages as being allocated or freed.
     pub(super) fn begin_change(&mut self, range: Range<u32>) {
         for page in range {
-            assert!(!is_set(&self.changing, page), "page {page} is already changing");
-            clear(&mut self.present, page);
-            set(&mut self.changing, page);
+            assert!(self.0[page as usize] != State::Changing, "page {page} is already changing");
+            self.0[page as usize] = State::Changing;
         }
     }
 
     /// Marks pages as present or absent after an allocation or a release.
     pub(super) fn finish_change(&mut self, range: Range<u32>, present: bool) {
         for page in range {
-            assert!(is_set(&self.changing, page), "page {page} is not changing");
-            clear(&mut self.changing, page);
-            if present {
-                set(&mut self.present, page);
-            }
+            assert!(self.0[page as usize] == State::Changing, "page {page} is not changing");
+            self.0[page as usize] = if present { State::Present } else { State::Absent };
         }
     }
-}
-
-fn is_set(words: &[u64], page: u32) -> bool {
-    words[page as usize / 64] & (1 << (page % 64)) != 0
-}
-
-fn set(words: &mut [u64], page: u32) {
-    words[page as usize / 64] |= 1 << (page % 64);
-}
-
-fn clear(words: &mut [u64], page: u32) {
-    words[page as usize / 64] &= !(1 << (page % 64));
 }
 
 #[cfg(test)]
