@@ -203,6 +203,7 @@ pub(super) struct FirstVictim {
     pub(super) is_obsolete: bool,
 }
 
+#[derive(Default)]
 pub(super) struct Entries {
     by_id: BTreeMap<EntryId, Entry>,
     by_block: BTreeSet<(BlockId, EntryId)>,
@@ -272,19 +273,7 @@ impl Entries {
             policy: eviction.build(bytes),
             first_victims: BTreeMap::new(),
         };
-        Self {
-            by_id: BTreeMap::new(),
-            by_block: BTreeSet::new(),
-            spaces: spaces.map(space).collect(),
-            pinned: BTreeSet::new(),
-            pins_by_age: BTreeSet::new(),
-            first_blocks: BTreeSet::new(),
-            pin_state: PinState::default(),
-            by_idle_time: BTreeSet::new(),
-            extras: BTreeSet::new(),
-            versions: BTreeMap::new(),
-            rules: Rules::default(),
-        }
+        Self { spaces: spaces.map(space).collect(), ..Self::default() }
     }
 
     pub(super) fn get(&self, id: EntryId) -> Option<&Entry> {

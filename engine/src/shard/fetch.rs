@@ -512,13 +512,16 @@ impl Shard {
         let crcs = Arc::new(Mutex::new(Vec::new()));
         let (sender, receiver) = oneshot::channel();
         let headers = Arc::clone(&self.worker_state()?.headers);
+        let claims = Arc::clone(&file.claims);
+        let running = SectorCrcs::with_capacity(loaned.len());
+        let sink = PageSink { loaned, start: offset, at: 0, crcs: running, out: Arc::clone(&crcs), claims, headers };
         let job = FetchJob {
             store: Arc::clone(store),
             path: file.path.clone(),
             token,
             range: offset..offset + length,
             is_whole: offset == 0 && length == file.claims.length,
-            sink: Box::new(PageSink::new(loaned, offset, &crcs, &file.claims, headers)),
+            sink: Box::new(sink),
             done: Box::new(move |result| drop(sender.send(result))),
         };
         self.bridge.fetch(job).map_err(|rejected| rejected.error.to_failure(READING, &file.claims.path))?;
@@ -578,19 +581,6 @@ struct PageSink {
     out: Arc<Mutex<Vec<u32>>>,
     claims: Arc<Claims>,
     headers: Arc<HeaderCache>,
-}
-
-impl PageSink {
-    fn new(
-        loaned: mem::LoanedRange,
-        start: u64,
-        out: &Arc<Mutex<Vec<u32>>>,
-        claims: &Arc<Claims>,
-        headers: Arc<HeaderCache>,
-    ) -> Self {
-        let crcs = SectorCrcs::with_capacity(loaned.len());
-        Self { crcs, loaned, start, at: 0, out: Arc::clone(out), claims: Arc::clone(claims), headers }
-    }
 }
 
 impl ReadSink for PageSink {

@@ -37,7 +37,7 @@ impl BlockMem {
     /// If the process is out of descriptors, mappings or address space; see [`Limits`](super::Limits).
     pub fn new(pool: &PagePool, length: usize) -> Result<Rc<Self>, MemError> {
         match pool.core().extent_recycled(pages_of(&(0..length.max(1))).end) {
-            Some(extent) => Ok(Self::from_extent(extent, length)),
+            Some(extent) => Ok(Self::from_extent(extent, length, false)),
             None => Self::without_pages(pool, length),
         }
     }
@@ -47,38 +47,28 @@ impl BlockMem {
     /// # Errors
     /// As `new`.
     pub fn without_pages(pool: &PagePool, length: usize) -> Result<Rc<Self>, MemError> {
-        Ok(Self::from_extent(pool.core().extent(pages_of(&(0..length.max(1))).end)?, length))
+        Ok(Self::from_extent(pool.core().extent(pages_of(&(0..length.max(1))).end)?, length, false))
     }
 
-    fn from_extent(extent: Rc<Extent>, length: usize) -> Rc<Self> {
-        extent.set_may_recycle(true);
+    pub(super) fn from_extent(extent: Rc<Extent>, length: usize, is_exported: bool) -> Rc<Self> {
+        extent.set_may_recycle(!is_exported);
         Rc::new(Self {
             record: RefCell::default(),
             extent,
             range_locks: RangeLocks::default(),
             length,
-            is_exported: Cell::new(false),
-        })
-    }
-
-    pub(super) fn from_local_write(extent: Rc<Extent>, length: usize) -> Rc<Self> {
-        Rc::new(Self {
-            record: RefCell::default(),
-            extent,
-            range_locks: RangeLocks::default(),
-            length,
-            is_exported: Cell::new(true),
+            is_exported: Cell::new(is_exported),
         })
     }
 
     /// The memory of a block of the previous worker.
     pub(super) fn adopt(extent: Rc<Extent>, length: usize, is_sealed: bool) -> Rc<Self> {
         if is_sealed {
-            return Self::from_local_write(extent, length);
+            return Self::from_extent(extent, length, true);
         }
         // The last block of a written file may have the extent of a full block, which must not be exported.
         let length = if length.next_multiple_of(PAGE_BYTES) == extent.bytes() { length } else { extent.bytes() };
-        Self::from_extent(extent, length)
+        Self::from_extent(extent, length, false)
     }
 
     /// Length of the block in bytes.

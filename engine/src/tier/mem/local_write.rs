@@ -50,7 +50,7 @@ impl LocalWrite {
     /// are missing, or if there are non-zero bytes past `length`.
     pub fn into_block(self, length: usize) -> Result<Rc<BlockMem>, (MemError, Self)> {
         match self.seal_and_map(length) {
-            Ok(()) => Ok(BlockMem::from_local_write(self.extent, length)),
+            Ok(()) => Ok(BlockMem::from_extent(self.extent, length, true)),
             Err(error) => Err((error, self)),
         }
     }
