@@ -5,7 +5,7 @@ use super::SharedWorkerState;
 use super::peers::{PeerRequest, shard_for};
 use crate::cache::FilePath;
 use citius_wire::units::BLOCK_BYTES_DEFAULT;
-use citius_wire::{Access, BlockId, Claims, Failure, Origin, Place, ReadMode, Status};
+use citius_wire::{Access, BlockId, Claims, Failure, Origin, Place, ReadAhead, ReadMode, Status};
 use futures::{StreamExt, stream};
 use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -80,9 +80,9 @@ impl SharedWorkerState {
             };
             let request =
                 PeerRequest { claims, key: self.signing_key()?, mode: ReadMode::Cache, timeout: RANGE_TIMEOUT };
-            self.peers
-                .read_ahead(&peer, &request, start + u64::from(range.start)..start + u64::from(range.end))
-                .await?;
+            // The peer fetches the range.
+            let (offset, length) = (start + u64::from(range.start), range.end - range.start);
+            self.peers.call_on_file(&peer, &request, |handle| ReadAhead { handle, offset, length }).await?;
         }
         Ok(())
     }

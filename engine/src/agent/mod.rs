@@ -44,8 +44,8 @@ use citius_rpc::Runtime;
 use citius_understore::{Registry, UnderStore};
 use citius_wire::{
     BlockId, Claims, ClientId, ClusterId, DIRTY_FILES_MAX, Epoch, Failure, FileKey, Heartbeat, Incarnation, MacKey,
-    Member, MountId, MountTraffic, Operation, Origin, Outcome, ReadMode, Register, Ring, Status, Task, Token, Work,
-    WorkerId,
+    Member, MountId, MountTraffic, Operation, Origin, Outcome, ReadMode, Register, Ring, Staged, Status, Task, Token,
+    Work, WorkerId,
 };
 use clock::MasterClock;
 use dirty_files::DirtyFiles;
@@ -446,7 +446,7 @@ impl SharedWorkerState {
         let peer = shard_for(member, claims.place, index);
         let Ok(key) = self.signing_key() else { return };
         let request = PeerRequest { claims, key, mode: ReadMode::Cache, timeout: PEER_TIMEOUT };
-        if let Err(failure) = self.peers.notify_staged(&peer, &request, index).await {
+        if let Err(failure) = self.peers.call_on_file(&peer, &request, |handle| Staged { handle, index }).await {
             tracing::debug!(%failure, "cannot tell a worker that its block is staged");
         }
     }

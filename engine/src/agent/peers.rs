@@ -7,7 +7,7 @@ use bytes::Bytes;
 use citius_rpc::{Address, Channel, Checkout, Deadline, Dialer, Fault, Runtime, Tokio, Usage};
 use citius_wire::{
     Attach, Claims, ClientId, CountersRequest, Detach, Failure, FindSource, FoundSource, Handle, MacKey, Member, Place,
-    Read, ReadAhead, ReadMode, Request, ShardAddress, Staged, TRANSFER_BYTES_MAX, Token, WorkerId,
+    Read, ReadMode, Request, ShardAddress, TRANSFER_BYTES_MAX, Token, WorkerId,
 };
 use parking_lot::Mutex;
 use std::ops::Range;
@@ -75,28 +75,8 @@ impl Peers {
         detach(channel, handle, request, read).await
     }
 
-    /// Tells the shard that holds a block that the under-store has the block too.
-    pub(super) async fn notify_staged(
-        &self,
-        peer: &ShardAddress,
-        request: &PeerRequest<'_>,
-        index: u32,
-    ) -> Result<(), Failure> {
-        self.call_on_file(peer, request, |handle| Staged { handle, index }).await
-    }
-
-    /// Has a peer fetch a range of one block.
-    pub(super) async fn read_ahead(
-        &self,
-        peer: &ShardAddress,
-        request: &PeerRequest<'_>,
-        range: Range<u64>,
-    ) -> Result<(), Failure> {
-        let length = (range.end - range.start) as u32;
-        self.call_on_file(peer, request, |handle| ReadAhead { handle, offset: range.start, length }).await
-    }
-
-    async fn call_on_file<R: Request>(
+    /// Attaches the file, and sends the peer one message about it.
+    pub(super) async fn call_on_file<R: Request>(
         &self,
         peer: &ShardAddress,
         request: &PeerRequest<'_>,
