@@ -42,10 +42,8 @@ pub(crate) enum Progress {
 }
 
 enum Part {
-    /// Header bytes, by their positions.
-    Head(Range<u64>),
-    /// Header bytes that start a message with a descriptor.
-    HeadWithDescriptor(Range<u64>, OwnedFd),
+    /// Header bytes, by their positions, and the descriptor of the message that they start.
+    Head(Range<u64>, Option<OwnedFd>),
     /// Bytes of a page, or of a buffer made for one reply.
     Payload(Span),
 }
@@ -115,7 +113,7 @@ impl Outbox {
         let range = start..self.heads_end();
         self.queued_bytes += length(&range);
         self.queued_descriptors += 1;
-        self.parts.push_back(Part::HeadWithDescriptor(range, descriptor));
+        self.parts.push_back(Part::Head(range, Some(descriptor)));
     }
 
     /// Queues a failure.
@@ -159,12 +157,12 @@ impl Outbox {
         let range = start..self.heads_end();
         self.queued_bytes += length(&range);
         // Consecutive headers are merged into one part, so replies without payload cost one slice in total.
-        if let Some(Part::Head(last)) = self.parts.back_mut()
+        if let Some(Part::Head(last, None)) = self.parts.back_mut()
             && last.end == range.start
         {
             last.end = range.end;
         } else {
-            self.parts.push_back(Part::Head(range));
+            self.parts.push_back(Part::Head(range, None));
         }
     }
 
@@ -175,11 +173,9 @@ impl Outbox {
         let mut descriptor = None;
         for part in &self.parts {
             let bytes = match part {
-                Part::Head(range) => self.head(range),
-                Part::HeadWithDescriptor(range, with) => {
-                    if count > 0 {
-                        break;
-                    }
+                Part::Head(range, None) => self.head(range),
+                Part::Head(_, Some(_)) if count > 0 => break,
+                Part::Head(range, Some(with)) => {
                     descriptor = Some(with.as_fd());
                     self.head(range)
                 }
@@ -198,10 +194,8 @@ impl Outbox {
         }
         let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
         let mut ancillary = SendAncillaryBuffer::new(&mut space);
-        let passed: [BorrowedFd<'_>; 1];
-        if let Some(descriptor) = descriptor {
-            passed = [descriptor];
-            let fits = ancillary.push(SendAncillaryMessage::ScmRights(&passed));
+        if descriptor.is_some() {
+            let fits = ancillary.push(SendAncillaryMessage::ScmRights(descriptor.as_slice()));
             debug_assert!(fits, "the buffer has space for one descriptor");
         }
         Ok(sendmsg(socket, &slices[..count], &mut ancillary, SEND_FLAGS)?)
@@ -214,10 +208,12 @@ impl Outbox {
         while count > 0 {
             let part = self.parts.pop_front().expect("at most the queued bytes are sent");
             let rest = match part {
-                Part::Head(range) => self.advance_head(range, &mut count).map(Part::Head),
-                Part::HeadWithDescriptor(range, _) => {
-                    self.queued_descriptors -= 1;
-                    self.advance_head(range, &mut count).map(Part::Head)
+                Part::Head(range, descriptor) => {
+                    self.queued_descriptors -= usize::from(descriptor.is_some());
+                    let sent = length(&range).min(count);
+                    count -= sent;
+                    self.heads_sent = range.start + sent as u64;
+                    (self.heads_sent < range.end).then_some(Part::Head(self.heads_sent..range.end, None))
                 }
                 Part::Payload(span) => {
                     let sent = span.len().min(count);
@@ -231,13 +227,6 @@ impl Outbox {
             }
         }
         self.compact_heads();
-    }
-
-    fn advance_head(&mut self, range: Range<u64>, count: &mut usize) -> Option<Range<u64>> {
-        let sent = length(&range).min(*count);
-        *count -= sent;
-        self.heads_sent = range.start + sent as u64;
-        (self.heads_sent < range.end).then_some(self.heads_sent..range.end)
     }
 
     /// Moves the unsent headers to the front of the buffer, once the sent ones are many and at least as long.
