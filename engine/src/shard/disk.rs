@@ -200,9 +200,8 @@ impl Shard {
     pub(super) fn own_stored_blocks(&self, file: &AttachedFile) -> Vec<(u32, Arc<StoredBlock>)> {
         let view = self.view();
         let mut blocks = self.cache.shared.stored_blocks(file.claims.file);
-        let worker = self.worker_state.get().map(|worker_state| worker_state.worker);
-        let member = view.ring.members.iter().position(|member| Some(member.worker) == worker);
-        let shard_of = |index| member.map_or(0, |member| view.ring.copy_holder(member, file.claims.place, index).shard);
+        let member = self.worker_state.get().and_then(|worker_state| view.ring.member(worker_state.worker));
+        let shard_of = |index| member.map_or(0, |member| member.shard_of(file.claims.place, index));
         blocks.retain(|(index, _)| shard_of(*index) == self.number);
         blocks
     }

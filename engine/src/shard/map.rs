@@ -8,7 +8,6 @@ use super::read::not_cached;
 use super::{AttachedFile, BlockRange, Shard};
 use crate::cache::{Event, FilePath, Purpose};
 use crate::tier::mem::{BlockMem, JoinState, MemError, Memory};
-use citius_wire::units::PAGE_BYTES;
 use citius_wire::{Counters, Failure, LoadReason, Map, MapMode, Mapped, Status};
 use std::mem::discriminant;
 use std::os::fd::OwnedFd;
@@ -157,7 +156,8 @@ impl Shard {
                 let descriptor = part.file().descriptor().map_err(|error| no_descriptor(&error))?;
                 return Ok(self.mark_exported(hold, length, part.offset() as u64).zip(Some(descriptor)));
             }
-            Memory::Block(memory) if memory.is_exported() || has_exact_length(&memory, length) => memory,
+            // The memfd must have exactly the length of its block, so that a client sees no page of another block.
+            Memory::Block(memory) if memory.is_exported() || memory.length() == length as usize => memory,
             other => {
                 let Some(own) = self.move_to_own_memfd(hold, &other, length).await? else { return Ok(None) };
                 own
@@ -210,9 +210,4 @@ fn being_joined() -> Failure {
 
 pub(super) fn no_descriptor(error: &MemError) -> Failure {
     Failure::new(Status::Busy, format!("{error}: raise `ulimit -n` of the worker"))
-}
-
-/// Whether a memfd has exactly the length of its block, so that a client sees no page of another block.
-fn has_exact_length(memory: &BlockMem, length: u32) -> bool {
-    memory.length().div_ceil(PAGE_BYTES) == (length as usize).div_ceil(PAGE_BYTES) && memory.length() == length as usize
 }
