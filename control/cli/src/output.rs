@@ -1,8 +1,10 @@
 //! Output formats: tables, sizes and times for people, JSON for programs.
 
 use crate::args::GlobalArgs;
+use crate::error::CliError;
 pub(crate) use citius_api::text::{counted, human_bytes};
 use comfy_table::{Cell, CellAlignment, ContentArrangement, Table, presets};
+use serde::Serialize;
 use std::fmt::Write as _;
 use std::io::{self, Write};
 
@@ -75,12 +77,28 @@ pub(crate) fn table(header: &[&str], rows: impl IntoIterator<Item = Vec<String>>
 }
 
 /// Writes a JSON value on a line of its own.
-pub(crate) fn json_line(out: &mut impl Write, value: &impl serde::Serialize) -> io::Result<()> {
+pub(crate) fn json_line(out: &mut impl Write, value: &impl Serialize) -> io::Result<()> {
     writeln!(out, "{}", serde_json::to_string(value)?)
 }
 
+/// Prints a result with `as_text`, or with --json as one line.
+pub(crate) fn print_value(
+    global: &GlobalArgs,
+    value: &impl Serialize,
+    as_text: impl FnOnce(&mut dyn Write) -> io::Result<()>,
+) -> Result<(), CliError> {
+    let mut out = io::stdout().lock();
+    Ok(if global.json { json_line(&mut out, value) } else { as_text(&mut out) }?)
+}
+
+/// Prints the summary of a change to standard error, or with --json its result to standard output.
+pub(crate) fn print_summary(global: &GlobalArgs, result: &impl Serialize, summary: &str) -> Result<(), CliError> {
+    print_hint(global, summary);
+    print_value(global, result, |_| Ok(()))
+}
+
 /// Prints a list as a table, or with --json one item per line.
-pub(crate) fn print_list<T: serde::Serialize>(
+pub(crate) fn print_list<T: Serialize>(
     global: &GlobalArgs,
     items: &[T],
     as_table: impl FnOnce(&[T]) -> String,
@@ -93,11 +111,26 @@ pub(crate) fn print_list<T: serde::Serialize>(
     }
 }
 
+/// As [`print_list`], for a table with one row for each item.
+pub(crate) fn print_table<T: Serialize>(
+    global: &GlobalArgs,
+    items: &[T],
+    header: &[&str],
+    row: impl Fn(&T) -> Vec<String>,
+) -> Result<(), CliError> {
+    Ok(print_list(global, items, |items| table(header, items.iter().map(row)))?)
+}
+
+/// Prints a line to standard error, except with --json and --quiet.
+pub(crate) fn print_hint(global: &GlobalArgs, hint: &str) {
+    if !global.json && !global.quiet {
+        eprint_line!("{hint}");
+    }
+}
+
 /// Prints warnings to standard error, except with --json and --quiet.
 pub(crate) fn print_warnings(global: &GlobalArgs, warnings: &[String]) {
-    if !global.json && !global.quiet {
-        warnings.iter().for_each(|warning| eprint_line!("warning: {}", escape_unprintable(warning)));
-    }
+    warnings.iter().for_each(|warning| print_hint(global, &format!("warning: {}", escape_unprintable(warning))));
 }
 
 /// Escapes control and invisible characters of untrusted text, such as file names. Such text can then neither move the

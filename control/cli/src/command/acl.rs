@@ -4,19 +4,15 @@ use super::attributes::change_all;
 use super::pattern::{Matches, expand};
 use crate::args::{GetfaclArgs, GlobalArgs, SetfaclArgs};
 use crate::error::CliError;
-use crate::output::{escape_unprintable, json_line};
+use crate::output::{escape_unprintable, print_value};
 use citius_client::raw::wire::{AccessOperation, Failure, rights_text};
 use citius_client::{AclChange, AclEdit, AclEntry, AclTag, Client, EntryKind, Permissions};
-use std::io::Write;
 
 pub(crate) fn getfacl(client: &Client, global: &GlobalArgs, args: &GetfaclArgs) -> Result<(), CliError> {
     super::for_each(&expand(client, global, &args.paths, Matches::All)?, |path| {
         let permissions = client.permissions(path)?;
-        let mut out = std::io::stdout().lock();
-        if !global.json {
-            return Ok(writeln!(out, "{}", text_of(path, &permissions))?);
-        }
-        Ok(json_line(&mut out, &citius_api::Permissions::new(path, permissions))?)
+        let text = text_of(path, &permissions);
+        print_value(global, &citius_api::Permissions::new(path, permissions), |out| writeln!(out, "{text}"))
     })
 }
 

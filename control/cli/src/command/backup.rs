@@ -4,7 +4,9 @@ use crate::args::{BackupLocation, GlobalArgs};
 use crate::error::CliError;
 use crate::home::Home;
 use crate::home_dir;
-use crate::output::{counted, eprint_line, escape_unprintable, format_time, human_bytes, json_line, table};
+use crate::output::{
+    counted, eprint_line, escape_unprintable, format_time, human_bytes, json_line, print_summary, table,
+};
 use crate::serve::mounts::{absolute_uri, parse_options};
 use crate::under_stores::UNDER_STORES;
 use citius_client::raw::wire::{Failure, without_file_scheme};
@@ -55,12 +57,8 @@ pub(super) fn take(
         block_on(async { BackupObject::open(UNDER_STORES, &uri, &options).await?.upload(copy.as_file_mut()).await })?;
     }
     let index = coverage.last.index;
-    if global.json {
-        json_line(&mut io::stdout().lock(), &json!({ "file": shown, "bytes": bytes, "last_index": index }))?;
-    } else if !global.quiet {
-        eprint_line!("saved the state up to log entry {index} in {shown} ({})", human_bytes(bytes));
-    }
-    Ok(())
+    let summary = format!("saved the state up to log entry {index} in {shown} ({})", human_bytes(bytes));
+    print_summary(global, &json!({ "file": shown, "bytes": bytes, "last_index": index }), &summary)
 }
 
 /// Creates a master's home (its state directory) from a backup.

@@ -5,7 +5,7 @@ use super::pattern::{Matches, expand};
 use super::progress::Progress;
 use crate::args::{FreeArgs, GlobalArgs, LoadArgs, PinArgs, TtlActionFlag, UnpinArgs};
 use crate::error::CliError;
-use crate::output::{escape_unprintable, human_bytes, print_list, table};
+use crate::output::{escape_unprintable, human_bytes, print_table};
 use citius_api::Pin;
 use citius_api::cache;
 use citius_client::{Client, JobKind, JobSpec};
@@ -29,9 +29,7 @@ pub(crate) fn free(client: &Client, global: &GlobalArgs, args: &FreeArgs) -> Res
 pub(crate) fn pin(client: &Client, global: &GlobalArgs, args: &PinArgs) -> Result<(), CliError> {
     if args.list {
         let row = |pin: &Pin| vec![escape_unprintable(&pin.path), human_bytes(pin.used_bytes)];
-        return Ok(print_list(global, &citius_api::pins(client)?, |pins| {
-            table(&["path", ">used"], pins.iter().map(row))
-        })?);
+        return print_table(global, &citius_api::pins(client)?, &["path", ">used"], row);
     }
     let paths = expand(client, global, &args.paths, Matches::Outermost)?;
     let progress = Progress::new(global, "loading");

@@ -4,7 +4,7 @@ use crate::args::{GlobalArgs, MountCheckArgs};
 use crate::connect;
 use crate::error::CliError;
 use crate::hub_login::with_hub_login;
-use crate::output::{escape_unprintable, json_line, table};
+use crate::output::{escape_unprintable, print_value, table};
 use crate::serve::mounts::{absolute_uri, parse_options};
 use crate::under_stores::UNDER_STORES;
 use citius_client::{CheckedStep, Config, MountCheckup, StepResult};
@@ -18,12 +18,8 @@ const CHECK_TIMEOUT_MIN: Duration = Duration::from_secs(300);
 /// Checks the under-store and prints the results. Fails if a step failed.
 pub(crate) fn run(global: &GlobalArgs, args: &MountCheckArgs) -> Result<(), CliError> {
     let checkup = if args.target.starts_with('/') { check_mount(global, args)? } else { check_uri(args)? };
-    let mut out = io::stdout().lock();
-    if global.json {
-        json_line(&mut out, &citius_api::Checkup::from(checkup.clone()))?;
-    } else if !global.quiet {
-        print(&mut out, &checkup)?;
-    }
+    let as_json = citius_api::Checkup::from(checkup.clone());
+    print_value(global, &as_json, |out| if global.quiet { Ok(()) } else { print(out, &checkup) })?;
     match checkup.failure() {
         None => Ok(()),
         Some(step) => {
@@ -60,7 +56,7 @@ fn check_uri(args: &MountCheckArgs) -> Result<MountCheckup, CliError> {
     Ok(checkup)
 }
 
-fn print(out: &mut impl Write, checkup: &MountCheckup) -> io::Result<()> {
+fn print(out: &mut dyn Write, checkup: &MountCheckup) -> io::Result<()> {
     writeln!(out, "{}", escape_unprintable(&checkup.uri))?;
     let steps = checkup
         .steps

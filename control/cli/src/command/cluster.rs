@@ -3,7 +3,7 @@
 use super::mount;
 use crate::args::GlobalArgs;
 use crate::error::CliError;
-use crate::output::{counted, escape_unprintable, human_bytes, json_line, table};
+use crate::output::{counted, escape_unprintable, human_bytes, print_value, table};
 use citius_api::{Cluster, Worker};
 use citius_client::{Client, MEMORY_TIER};
 use std::io::{self, Write};
@@ -11,16 +11,10 @@ use std::io::{self, Write};
 /// Prints the state of the cluster.
 pub(crate) fn run(client: &Client, global: &GlobalArgs) -> Result<(), CliError> {
     let cluster = citius_api::status(client)?;
-    let mut out = io::stdout().lock();
-    if global.json {
-        json_line(&mut out, &cluster)?;
-    } else {
-        print(&cluster, &mut out)?;
-    }
-    Ok(())
+    print_value(global, &cluster, |out| print(&cluster, out))
 }
 
-fn print(cluster: &Cluster, out: &mut impl Write) -> io::Result<()> {
+fn print(cluster: &Cluster, out: &mut dyn Write) -> io::Result<()> {
     writeln!(
         out,
         "cluster {}  release {}  ring epoch {}  uptime {} s",
@@ -80,7 +74,7 @@ fn print(cluster: &Cluster, out: &mut impl Write) -> io::Result<()> {
 }
 
 /// Prints the devices of the live workers, if they have any. The warnings say why a device has failed.
-fn print_devices(workers: &[Worker], out: &mut impl Write) -> io::Result<()> {
+fn print_devices(workers: &[Worker], out: &mut dyn Write) -> io::Result<()> {
     let mut rows = Vec::new();
     for worker in workers.iter().filter(|worker| worker.live) {
         rows.extend(worker.devices.iter().map(|device| {

@@ -2,7 +2,7 @@
 
 use crate::args::GlobalArgs;
 use crate::error::CliError;
-use crate::output::{escape_unprintable, print_list, print_warnings, table};
+use crate::output::{escape_unprintable, print_table, print_warnings};
 use citius_api::Setting;
 
 /// Prints the settings of the process that runs in the home.
@@ -15,5 +15,5 @@ pub(crate) fn run(global: &GlobalArgs) -> Result<(), CliError> {
         print_warnings(global, &["these are the settings in the home; the web UI shows those of --master".to_owned()]);
     }
     let settings = crate::home::read_settings(&crate::home_dir(global)?)?;
-    Ok(print_list(global, &settings, |all| table(&["setting", "source", "value"], all.iter().map(row)))?)
+    print_table(global, &settings, &["setting", "source", "value"], row)
 }

@@ -4,7 +4,7 @@
 use super::s3::{endpoint_and_key, print_exports};
 use crate::args::{GlobalArgs, HubCommand};
 use crate::error::CliError;
-use crate::output::{eprint_line, print_list, table};
+use crate::output::{print_hint, print_list, table};
 use citius_client::{Client, MountInfo};
 use citius_hub::{COMMIT_ATTRIBUTE, URI_PREFIX, attribute};
 use citius_s3::{HUB_PATH, hub_token};
@@ -27,14 +27,17 @@ pub(crate) fn run(client: &Client, global: &GlobalArgs, command: &HubCommand) ->
 
 fn print_environment(client: &Client, global: &GlobalArgs, key_name: Option<&str>) -> Result<(), CliError> {
     let (url, key) = endpoint_and_key(client, key_name)?;
-    if url.starts_with("https:") && !global.quiet && !global.json {
-        eprint_line!("unless the endpoint has its own certificate, set SSL_CERT_FILE to a file from `citius tls ca`");
+    if url.starts_with("https:") {
+        print_hint(
+            global,
+            "unless the endpoint has its own certificate, set SSL_CERT_FILE to a file from `citius tls ca`",
+        );
     }
     let endpoint = format!("{url}{HUB_PATH}");
     let token = hub_token(&key.id, &key.secret);
     // Disable Xet, Hugging Face's own transfer protocol. With it, a client that has cached a listing from the real Hub
     // would download from the Hub directly, bypassing Citius.
-    print_exports(global, vec![("HF_ENDPOINT", &endpoint), ("HF_TOKEN", token.expose()), ("HF_HUB_DISABLE_XET", "1")])
+    print_exports(global, &[("HF_ENDPOINT", &endpoint), ("HF_TOKEN", token.expose()), ("HF_HUB_DISABLE_XET", "1")])
 }
 
 fn update(client: &Client, global: &GlobalArgs, mounts: &[MountInfo], path: &str) -> Result<(), CliError> {

@@ -6,7 +6,8 @@ use super::progress::Progress;
 use crate::args::{GlobalArgs, JobCommand, JobFlags};
 use crate::error::CliError;
 use crate::output::{
-    eprint_line, escape_unprintable, format_time, human_bytes, json_line, print_list, print_warnings, table,
+    eprint_line, escape_unprintable, format_time, human_bytes, json_line, print_hint, print_summary, print_table,
+    print_value, print_warnings,
 };
 use citius_api::cache::Report;
 use citius_api::{Job, jobs};
@@ -25,11 +26,11 @@ pub(crate) fn run(client: &Client, global: &GlobalArgs, command: &JobCommand) ->
             let jobs: Vec<_> =
                 jobs::list(client)?.into_iter().rev().filter(|job| !active || job.ended_ms.is_none()).collect();
             let header = [">job", "kind", "state", ">files", ">bytes", "submitted", "paths"];
-            Ok(print_list(global, &jobs, |jobs| table(&header, jobs.iter().map(row)))?)
+            print_table(global, &jobs, &header, row)
         }
         JobCommand::Show { id } => {
             let job = Job::from(client.job(JobId(*id), Duration::ZERO)?);
-            Ok(if global.json { json_line(&mut stdout(), &job) } else { stdout().write_all(details(&job).as_bytes()) }?)
+            print_value(global, &job, |out| out.write_all(details(&job).as_bytes()))
         }
         JobCommand::Watch { id } => watch(client, global, JobId(*id)),
         JobCommand::Cancel { ids } => super::for_each(ids, |id| cancel(client, global, JobId(*id))),
@@ -82,9 +83,7 @@ pub(super) fn detach(client: &Client, global: &GlobalArgs, spec: JobSpec) -> Res
     if global.json {
         return Ok(json_line(&mut stdout(), &Job::from(client.job(id, Duration::ZERO)?))?);
     }
-    if !global.quiet {
-        eprint_line!("submitted job {id}; follow it with `citius job watch {id}`");
-    }
+    print_hint(global, &format!("submitted job {id}; follow it with `citius job watch {id}`"));
     Ok(writeln!(stdout(), "{id}")?)
 }
 
@@ -137,13 +136,11 @@ pub(super) fn finish(global: &GlobalArgs, verb: &str, report: Report) -> Result<
 fn cancel(client: &Client, global: &GlobalArgs, id: JobId) -> Result<(), CliError> {
     client.cancel_job(id)?;
     let job = jobs::watch(client, id, |_| Ok::<_, CliError>(()))?;
-    match job.state {
-        _ if global.json => json_line(&mut stdout(), &Job::from(job))?,
-        _ if global.quiet => {}
-        JobState::Cancelled => eprint_line!("job {id} is cancelled"),
-        state => eprint_line!("job {id} had already {}", state.name()),
-    }
-    Ok(())
+    let summary = match job.state {
+        JobState::Cancelled => format!("job {id} is cancelled"),
+        state => format!("job {id} had already {}", state.name()),
+    };
+    print_summary(global, &Job::from(job), &summary)
 }
 
 /// The last reason that was shown for the waits of a job.

@@ -2,7 +2,9 @@
 
 use crate::args::{GlobalArgs, LineageCommand, LineageCreateArgs};
 use crate::error::CliError;
-use crate::output::{counted, eprint_line, escape_unprintable, human_bytes, human_nanos, json_line, print_list, table};
+use crate::output::{
+    counted, eprint_line, escape_unprintable, human_bytes, human_nanos, json_line, print_table, print_value,
+};
 use citius_api::Lineage;
 use citius_client::{Client, Error, LineageId, LineageInfo, LineageSpec, NamespacePath};
 use std::io::{self, Write};
@@ -13,11 +15,11 @@ pub(crate) fn run(client: &Client, global: &GlobalArgs, command: &LineageCommand
         LineageCommand::Create(args) => create(client, global, args),
         LineageCommand::Ls => {
             let records: Vec<Lineage> = client.lineages()?.into_iter().map(Lineage::from).collect();
-            Ok(print_list(global, &records, as_table)?)
+            print_table(global, &records, &[">id", "state", ">runs", ">recovery", ">size", "parents", "outputs"], row)
         }
         LineageCommand::Show { record } => {
             let record = Lineage::from(client.lineage(find(client, record)?)?);
-            Ok(if global.json { json_line(&mut io::stdout(), &record) } else { show(&record) }?)
+            print_value(global, &record, |out| show(&record, out))
         }
         LineageCommand::Rm { records } => {
             super::for_each(records, |record| Ok(client.lineage_remove(find(client, record)?)?))
@@ -83,23 +85,19 @@ fn find(client: &Client, text: &str) -> Result<LineageId, CliError> {
     })
 }
 
-fn as_table(records: &[Lineage]) -> String {
-    let row = |record: &Lineage| {
-        let outputs = escape_unprintable(&record.outputs.join(", "));
-        vec![
-            record.id.to_string(),
-            record.state.clone(),
-            record.runs.to_string(),
-            recovery(record),
-            human_bytes(record.bytes),
-            parents(record),
-            outputs,
-        ]
-    };
-    table(&[">id", "state", ">runs", ">recovery", ">size", "parents", "outputs"], records.iter().map(row))
+fn row(record: &Lineage) -> Vec<String> {
+    vec![
+        record.id.to_string(),
+        record.state.clone(),
+        record.runs.to_string(),
+        recovery(record),
+        human_bytes(record.bytes),
+        parents(record),
+        escape_unprintable(&record.outputs.join(", ")),
+    ]
 }
 
-fn show(record: &Lineage) -> io::Result<()> {
+fn show(record: &Lineage, out: &mut dyn Write) -> io::Result<()> {
     let environment = record.environment.iter().map(|(name, value)| format!("{name}={}", quoted(value)));
     let command: Vec<String> = environment.chain(record.command.iter().map(|word| quoted(word))).collect();
     let facts = [
@@ -118,7 +116,6 @@ fn show(record: &Lineage) -> io::Result<()> {
         ("job", record.job.map(|job| job.to_string()).unwrap_or_default()),
         ("external id", record.external_id.clone().unwrap_or_default()),
     ];
-    let mut out = io::stdout().lock();
     for (label, value) in facts.iter().filter(|(_, value)| !value.is_empty()) {
         writeln!(out, "{label:<13}{}", escape_unprintable(value))?;
     }

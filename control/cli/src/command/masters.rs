@@ -3,7 +3,7 @@
 use super::backup;
 use crate::args::{GlobalArgs, MastersCommand};
 use crate::error::CliError;
-use crate::output::{counted, eprint_line, escape_unprintable, json_line, print_list, table};
+use crate::output::{counted, escape_unprintable, print_list, print_summary, table};
 use citius_api::Master;
 use citius_client::{Client, Status};
 use std::time::{Duration, Instant};
@@ -62,12 +62,7 @@ fn verify(client: &Client, global: &GlobalArgs) -> Result<(), CliError> {
         );
         return Err(CliError::from_status(Status::Corrupt, message));
     }
-    if global.json {
-        let result =
-            serde_json::json!({ "masters": masters.len(), "applied_index": index, "digest": hashes[0].as_str() });
-        json_line(&mut std::io::stdout().lock(), &result)?;
-    } else if !global.quiet {
-        eprint_line!("the state is the same on {}, after {index} log entries", counted(masters.len() as u64, "master"));
-    }
-    Ok(())
+    let result = serde_json::json!({ "masters": masters.len(), "applied_index": index, "digest": hashes[0].as_str() });
+    let count = counted(masters.len() as u64, "master");
+    print_summary(global, &result, &format!("the state is the same on {count}, after {index} log entries"))
 }

@@ -2,18 +2,16 @@
 
 use crate::args::{GlobalArgs, MountCommand};
 use crate::error::CliError;
-use crate::output::{escape_unprintable, human_bytes, json_line, print_list, print_warnings, table};
+use crate::output::{escape_unprintable, human_bytes, print_list, print_value, print_warnings, table};
 use crate::serve::mounts::{parse_add_args, parse_options, parse_sync_interval, with_size};
 use citius_api::Mount;
 use citius_client::{Client, Error, MountChange, MountInfo, MountOptions, NamespacePath};
 use citius_jobs::settings_below;
 use citius_s3::real_name;
 use std::collections::BTreeSet;
-use std::io::{self, Write};
 
 /// Runs a subcommand of `citius mount`.
 pub(crate) fn run(client: &Client, global: &GlobalArgs, command: &MountCommand) -> Result<(), CliError> {
-    let mut out = io::stdout().lock();
     match command {
         MountCommand::Add(args) if args.all_buckets => super::all_buckets::run(client, global, args)?,
         MountCommand::Add(args) => {
@@ -26,7 +24,7 @@ pub(crate) fn run(client: &Client, global: &GlobalArgs, command: &MountCommand) 
             let sync_interval_ms = args.sync_interval.as_deref().map(parse_sync_interval).transpose()?;
             let change =
                 MountChange { options, unset: args.unset.clone(), read_only: args.read_only, sync_interval_ms };
-            print_mount(&mut out, global, &client.mount_set(&args.path, change)?.into())?;
+            print_mount(global, &client.mount_set(&args.path, change)?.into())?;
         }
         MountCommand::Ls => print_list(global, &citius_api::mounts(client)?, as_table_with_reasons)?,
         MountCommand::Check(_) => unreachable!("it needs no connection and ran before"),
@@ -45,10 +43,8 @@ pub(crate) fn run(client: &Client, global: &GlobalArgs, command: &MountCommand) 
                 settings.push(format!("all that was set on {count} of its paths (owners, modes, ACLs, links, times)"));
             }
             client.mount_remove(path)?;
-            print_warnings(
-                global,
-                &settings.iter().map(|setting| format!("{setting} has ended with the mount")).collect::<Vec<_>>(),
-            );
+            let ended = settings.iter().map(|setting| format!("{setting} has ended with the mount"));
+            print_warnings(global, &Vec::from_iter(ended));
         }
     }
     Ok(())
@@ -66,7 +62,7 @@ pub(super) fn add(
         client.check_names(path, options.permissions.names())?;
     }
     let mount = client.mount_add(path, uri, options)?;
-    print_mount(&mut io::stdout().lock(), global, &mount.clone().into())?;
+    print_mount(global, &mount.clone().into())?;
     Ok(mount)
 }
 
@@ -88,15 +84,10 @@ pub(super) fn warn_of_clashes(client: &Client, global: &GlobalArgs, added: &[Mou
 }
 
 /// Prints a mount that was added or changed.
-fn print_mount(out: &mut impl Write, global: &GlobalArgs, mount: &Mount) -> io::Result<()> {
-    if global.json {
-        json_line(out, mount)
-    } else if !global.quiet {
-        let size = mount.scratch.map(|usage| format!(" {}", human_bytes(usage.size_bytes))).unwrap_or_default();
-        writeln!(out, "{} -> {}{size}", escape_unprintable(&mount.path), escape_unprintable(&mount.uri))
-    } else {
-        Ok(())
-    }
+fn print_mount(global: &GlobalArgs, mount: &Mount) -> Result<(), CliError> {
+    let size = mount.scratch.map(|usage| format!(" {}", human_bytes(usage.size_bytes))).unwrap_or_default();
+    let line = format!("{} -> {}{size}", escape_unprintable(&mount.path), escape_unprintable(&mount.uri));
+    print_value(global, mount, |out| if global.quiet { Ok(()) } else { writeln!(out, "{line}") })
 }
 
 /// Formats mounts as a table, followed by the reason for each degraded mount.

@@ -5,7 +5,7 @@ use super::job;
 use super::pattern::{Matches, expand};
 use crate::args::{GlobalArgs, PersistArgs};
 use crate::error::CliError;
-use crate::output::{counted, eprint_line, escape_unprintable, human_bytes, json_line};
+use crate::output::{counted, escape_unprintable, human_bytes, print_summary};
 use citius_client::raw::wire::{PATH_BYTES_MAX, without_file_scheme};
 use citius_client::{Client, JobKind, JobSpec};
 use serde_json::json;
@@ -50,15 +50,9 @@ pub(crate) fn run(client: &Client, global: &GlobalArgs, args: &PersistArgs) -> R
         {
             return Err(error.clone().into());
         }
-        if global.json {
-            let result = json!({ "path": path, "files": backlog.files, "bytes": backlog.bytes });
-            json_line(&mut std::io::stdout().lock(), &result)?;
-        } else if !global.quiet {
-            let files = counted(backlog.files, "file");
-            let bytes = human_bytes(backlog.bytes);
-            eprint_line!("{} is persisted; waited for {files} ({bytes})", escape_unprintable(path));
-        }
-        Ok(())
+        let (files, bytes) = (counted(backlog.files, "file"), human_bytes(backlog.bytes));
+        let summary = format!("{} is persisted; waited for {files} ({bytes})", escape_unprintable(path));
+        print_summary(global, &json!({ "path": path, "files": backlog.files, "bytes": backlog.bytes }), &summary)
     });
     super::combine(started.len(), results)
 }

@@ -3,7 +3,7 @@
 use super::pattern::{Matches, expand};
 use crate::args::{GlobalArgs, QuotaCommand};
 use crate::error::CliError;
-use crate::output::{escape_unprintable, human_bytes, print_list, print_warnings, table};
+use crate::output::{escape_unprintable, human_bytes, print_table, print_warnings};
 use citius_api::{Quota, cache::uncovered_mounts};
 use citius_client::Client;
 
@@ -20,13 +20,10 @@ pub(crate) fn run(client: &Client, global: &GlobalArgs, command: &QuotaCommand) 
             let paths = expand(client, global, [path], Matches::Among(&limited))?;
             super::for_each(&paths, |path| Ok(client.set_quota(path, None)?))
         }
-        QuotaCommand::Ls => Ok(print_list(global, &citius_api::quotas(client)?, as_table)?),
+        QuotaCommand::Ls => print_table(global, &citius_api::quotas(client)?, &["path", ">used", ">quota"], row),
     }
 }
 
-fn as_table(quotas: &[Quota]) -> String {
-    let row = |quota: &Quota| {
-        vec![escape_unprintable(&quota.path), human_bytes(quota.used_bytes), human_bytes(quota.quota_bytes)]
-    };
-    table(&["path", ">used", ">quota"], quotas.iter().map(row))
+fn row(quota: &Quota) -> Vec<String> {
+    vec![escape_unprintable(&quota.path), human_bytes(quota.used_bytes), human_bytes(quota.quota_bytes)]
 }

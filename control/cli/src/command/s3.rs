@@ -3,7 +3,7 @@
 use super::s3_clients::{self, quoted_for_shell};
 use crate::args::{GlobalArgs, KeyCommand, S3Client, S3Command};
 use crate::error::CliError;
-use crate::output::{eprint_line, json_line, print_list, print_warnings, table};
+use crate::output::{eprint_line, json_line, print_hint, print_table, print_value, print_warnings};
 use citius_client::raw::wire::{AccessKey, Interface, ObjectChange};
 use citius_client::{Client, Status, wait};
 use std::collections::BTreeMap;
@@ -56,7 +56,7 @@ pub(crate) fn run(client: &Client, global: &GlobalArgs, command: &S3Command) -> 
             };
             let keys: Vec<_> = wait(client.as_async().access_keys())??.into_iter().map(listed).collect();
             let row = |key: &ListedKey| vec![key.name.clone(), key.id.clone(), key.role.to_owned()];
-            Ok(print_list(global, &keys, |keys| table(&["name", "id", "role"], keys.iter().map(row)))?)
+            print_table(global, &keys, &["name", "id", "role"], row)
         }
     }
 }
@@ -100,8 +100,11 @@ fn print_environment(client: &Client, global: &GlobalArgs, name: Option<&str>) -
     ];
     // The `object_store` crate refuses plain HTTP without this variable. Polars, Delta and Lance use that crate.
     variables.extend(url.starts_with("http:").then_some(("AWS_ALLOW_HTTP", "true")));
-    if url.starts_with("https:") && !global.quiet && !global.json {
-        eprint_line!("unless the endpoint has its own certificate, set AWS_CA_BUNDLE to a file from `citius tls ca`");
+    if url.starts_with("https:") {
+        print_hint(
+            global,
+            "unless the endpoint has its own certificate, set AWS_CA_BUNDLE to a file from `citius tls ca`",
+        );
     }
     if let Some(source) = replaced_identity(&key) {
         let warning = format!(
@@ -155,13 +158,11 @@ fn print_settings(
 fn print_variables(global: &GlobalArgs, key: &AccessKey, others: &[(&str, &str)]) -> Result<(), CliError> {
     let variables =
         [others, &[("AWS_ACCESS_KEY_ID", key.id.as_str()), ("AWS_SECRET_ACCESS_KEY", key.secret.expose())]].concat();
-    print_exports(global, variables)
+    print_exports(global, &variables)
 }
 
-pub(super) fn print_exports(global: &GlobalArgs, variables: Vec<(&str, &str)>) -> Result<(), CliError> {
-    let mut out = std::io::stdout().lock();
-    if global.json {
-        return Ok(json_line(&mut out, &BTreeMap::from_iter(variables))?);
-    }
-    Ok(variables.iter().try_for_each(|(name, value)| writeln!(out, "export {name}={}", quoted_for_shell(value)))?)
+pub(super) fn print_exports(global: &GlobalArgs, variables: &[(&str, &str)]) -> Result<(), CliError> {
+    print_value(global, &BTreeMap::from_iter(variables.iter().copied()), |out| {
+        variables.iter().try_for_each(|(name, value)| writeln!(out, "export {name}={}", quoted_for_shell(value)))
+    })
 }

@@ -2,10 +2,9 @@
 
 use crate::args::{GlobalArgs, TlsCommand};
 use crate::error::CliError;
-use crate::output::json_line;
+use crate::output::print_value;
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use citius_client::Config;
-use std::io::{self, Write};
 
 /// How many bytes are encoded in one line of PEM, which has 64 Base64 characters (RFC 7468).
 const LINE_BYTES: usize = 48;
@@ -15,7 +14,5 @@ pub(crate) fn run(global: &GlobalArgs, TlsCommand::Ca: &TlsCommand) -> Result<()
     let der = crate::endpoint(global)?.certificate_authority(timeout)?;
     let lines: String = der.chunks(LINE_BYTES).map(|line| BASE64_STANDARD.encode(line) + "\n").collect();
     let pem = format!("-----BEGIN CERTIFICATE-----\n{lines}-----END CERTIFICATE-----\n");
-    let mut out = io::stdout().lock();
-    if global.json { json_line(&mut out, &serde_json::json!({ "certificate": pem })) } else { write!(out, "{pem}") }?;
-    Ok(())
+    print_value(global, &serde_json::json!({ "certificate": pem }), |out| write!(out, "{pem}"))
 }

@@ -3,7 +3,7 @@
 use super::pattern::{Matches, expand};
 use crate::args::{GlobalArgs, TtlCommand};
 use crate::error::CliError;
-use crate::output::{escape_unprintable, format_time, print_list, table};
+use crate::output::{escape_unprintable, format_time, print_table};
 use citius_api::{Expiry, PathTtl, jobs};
 use citius_client::Client;
 
@@ -19,9 +19,7 @@ pub(crate) fn run(client: &Client, global: &GlobalArgs, command: &TtlCommand) ->
             let paths = expand(client, global, paths, Matches::Among(&expiring))?;
             super::for_each(&paths, |path| Ok(client.set_ttl(path, None)?))
         }
-        TtlCommand::Ls => Ok(print_list(global, &jobs::ttls(client)?, |ttls| {
-            table(&["path", "ends", "action"], ttls.iter().map(row))
-        })?),
+        TtlCommand::Ls => print_table(global, &jobs::ttls(client)?, &["path", "ends", "action"], row),
     }
 }
 

@@ -2,10 +2,9 @@
 
 use crate::args::GlobalArgs;
 use crate::error::CliError;
-use crate::output::json_line;
+use crate::output::print_value;
 use citius_api::Cluster;
 use citius_client::{Client, Error, Token};
-use std::io::{self, Write};
 
 /// Prints a link that opens the web UI with the rights of this command's token.
 pub(crate) fn run(client: &Client, global: &GlobalArgs, path: Option<&str>) -> Result<(), CliError> {
@@ -23,7 +22,5 @@ pub(super) fn print_url(
     let master = client.master();
     let (host, _) = master.rsplit_once(':').unwrap_or_default();
     let url = make_url(&cluster, &client.endpoint().token, host)?;
-    let mut out = io::stdout().lock();
-    if global.json { json_line(&mut out, &serde_json::json!({ "url": url })) } else { writeln!(out, "{url}") }?;
-    Ok(())
+    print_value(global, &serde_json::json!({ "url": url }), |out| writeln!(out, "{url}"))
 }

@@ -2,21 +2,19 @@
 
 use crate::args::{GlobalArgs, TokenCommand, UserArgs, UserCommand};
 use crate::error::CliError;
-use crate::output::{eprint_line, escape_unprintable, format_time, human_bytes, json_line, print_list, table};
-use citius_api::LimitUse;
-use citius_client::{Client, TokenInfo, User, UserRole};
+use crate::output::{
+    escape_unprintable, format_time, human_bytes, print_hint, print_list, print_table, print_value, table,
+};
+use citius_api::{IssuedToken, LimitUse, TokenInfo};
+use citius_client::{Client, User, UserRole};
 use std::io::Write;
 
 pub(crate) fn user(client: &Client, global: &GlobalArgs, command: &UserCommand) -> Result<(), CliError> {
     match command {
         UserCommand::Add(args) => {
             client.add_user(changed(User::new(&args.name, UserRole::Writer), args))?;
-            if !global.quiet && !global.json {
-                eprint_line!(
-                    "Next: `citius token add {}`. A mount is open to all users until its root has a mode.",
-                    args.name
-                );
-            }
+            let caveat = "A mount is open to all users until its root has a mode.";
+            print_hint(global, &format!("Next: `citius token add {}`. {caveat}", args.name));
             Ok(())
         }
         UserCommand::Set(args) => {
@@ -39,23 +37,18 @@ pub(crate) fn whoami(client: &Client, global: &GlobalArgs) -> Result<(), CliErro
 pub(crate) fn token(client: &Client, global: &GlobalArgs, command: &TokenCommand) -> Result<(), CliError> {
     match command {
         TokenCommand::Add { user, expires, note } => {
-            let token = client.issue_token(user, note.as_deref().unwrap_or_default(), *expires)?;
-            let mut out = std::io::stdout();
-            if global.json {
-                return Ok(json_line(&mut out, &citius_api::IssuedToken::from(token))?);
-            }
-            Ok(writeln!(out, "{}", token.to_hex())?)
+            let issued = IssuedToken::from(client.issue_token(user, note.as_deref().unwrap_or_default(), *expires)?);
+            print_value(global, &issued, |out| writeln!(out, "{}", issued.token))
         }
         TokenCommand::Rm { id } => Ok(client.revoke_token(*id)?),
         TokenCommand::Ls => {
-            let mut tokens = client.tokens()?;
+            let mut tokens = Vec::from_iter(client.tokens()?.into_iter().map(TokenInfo::from));
             tokens.sort_by(|one, other| one.user.cmp(&other.user));
             let row = |token: &TokenInfo| {
                 let expires = token.expires_ms.map_or("never".to_owned(), format_time);
-                vec![token.id.to_string(), token.user.clone(), expires, escape_unprintable(&token.note)]
+                vec![token.id.clone(), token.user.clone(), expires, escape_unprintable(&token.note)]
             };
-            let values: Vec<_> = tokens.iter().cloned().map(citius_api::TokenInfo::from).collect();
-            Ok(print_list(global, &values, |_| table(&["id", "user", "expires", "note"], tokens.iter().map(row)))?)
+            print_table(global, &tokens, &["id", "user", "expires", "note"], row)
         }
     }
 }
@@ -63,10 +56,8 @@ pub(crate) fn token(client: &Client, global: &GlobalArgs, command: &TokenCommand
 fn print_uses(client: &Client, global: &GlobalArgs, user: Option<&str>) -> Result<(), CliError> {
     let uses = Vec::from_iter(client.limit_uses(user)?.into_iter().map(LimitUse::from));
     if let Some(name) = user.filter(|_| uses.is_empty() && !global.json) {
-        return Ok(writeln!(
-            std::io::stdout(),
-            "{name} may use all of each limit. `citius user show --all` shows the others."
-        )?);
+        let text = format!("{name} may use all of each limit. `citius user show --all` shows the others.");
+        return Ok(writeln!(std::io::stdout(), "{text}")?);
     }
     let row = |row: &LimitUse| {
         let shown = |amount: u64| if row.limit.ends_with("-bytes") { human_bytes(amount) } else { amount.to_string() };
@@ -79,8 +70,7 @@ fn print_uses(client: &Client, global: &GlobalArgs, user: Option<&str>) -> Resul
             row.description.to_owned(),
         ]
     };
-    let titles = ["user", "limit", ">used", ">allowed", ">size", "counts"];
-    Ok(print_list(global, &uses, |uses| table(&titles, uses.iter().map(row)))?)
+    print_table(global, &uses, &["user", "limit", ">used", ">allowed", ">size", "counts"], row)
 }
 
 fn changed(mut user: User, UserArgs { role, groups, impersonate, limits, .. }: &UserArgs) -> User {

@@ -2,7 +2,7 @@
 
 use crate::args::{GlobalArgs, WorkersCommand};
 use crate::error::CliError;
-use crate::output::{counted, eprint_line, escape_unprintable, human_bytes, json_line, print_list, table};
+use crate::output::{counted, eprint_line, escape_unprintable, human_bytes, print_list, print_summary, table};
 use citius_client::{Client, WorkerState, WorkerStatus};
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
@@ -34,12 +34,7 @@ pub(crate) fn run(client: &Client, global: &GlobalArgs, command: &WorkersCommand
         }
     };
     client.remove_worker(&worker)?;
-    if global.json {
-        json_line(&mut std::io::stdout().lock(), &as_json(&worker))?;
-    } else if !global.quiet {
-        eprint_line!("worker {} {summary}", worker.member.worker);
-    }
-    Ok(())
+    print_summary(global, &as_json(&worker), &format!("worker {} {summary}", worker.member.worker))
 }
 
 /// Finds the worker whose id, address or host is `name`. Fails unless exactly one matches.
