@@ -2,10 +2,10 @@
 
 use crate::args::GlobalArgs;
 use crate::error::CliError;
+use chrono::{DateTime, Datelike as _};
 pub(crate) use citius_api::text::{counted, human_bytes};
 use comfy_table::{Cell, CellAlignment, ContentArrangement, Table, presets};
 use serde::Serialize;
-use std::fmt::Write as _;
 use std::io::{self, Write};
 
 /// Prints a line to standard error and ignores write errors: a closed standard error must not end the command, as a
@@ -25,23 +25,10 @@ pub(crate) fn write_error_line(message: std::fmt::Arguments<'_>) {
 /// Formats milliseconds since 1970 as 2026-11-22 07:40:01, in UTC. 0 means that the time is unknown, as for directories
 /// of an object store and mount points, and becomes a dash.
 pub(crate) fn format_time(ms: u64) -> String {
-    if ms == 0 {
-        return format!("{:<19}", "-");
+    match DateTime::from_timestamp((ms / 1000).cast_signed(), 0) {
+        Some(time) if ms > 0 => format!("{:04}-{}", time.year(), time.format("%m-%d %H:%M:%S")),
+        _ => format!("{:<19}", "-"),
     }
-    let seconds = ms / 1000;
-    let days = seconds / 86_400;
-    let second = seconds % 86_400;
-    // Converts days to a civil date: Howard Hinnant, "chrono-compatible low-level date algorithms".
-    let z = days + 719_468;
-    let era = z / 146_097;
-    let day_of_era = z % 146_097;
-    let year_of_era = (day_of_era - day_of_era / 1460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
-    let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
-    let month_from_march = (5 * day_of_year + 2) / 153;
-    let day = day_of_year - (153 * month_from_march + 2) / 5 + 1;
-    let month = if month_from_march < 10 { month_from_march + 3 } else { month_from_march - 9 };
-    let year = year_of_era + era * 400 + u64::from(month <= 2);
-    format!("{year:04}-{month:02}-{day:02} {:02}:{:02}:{:02}", second / 3600, second / 60 % 60, second % 60)
 }
 
 /// Formats a duration in nanoseconds as 1.2 us, 34.0 ms or 5.6 s.
@@ -59,21 +46,14 @@ pub(crate) fn table(header: &[&str], rows: impl IntoIterator<Item = Vec<String>>
     let mut table = Table::new();
     table.load_style(presets::NOTHING).set_content_arrangement(ContentArrangement::Disabled);
     table.set_header(header.iter().map(|name| Cell::new(name.trim_start_matches('>'))));
-    for row in rows {
-        table.add_row(row);
-    }
-    for (i, name) in header.iter().enumerate() {
-        if let Some(column) = table.column_mut(i) {
-            column.set_padding((0, 2));
-            if name.starts_with('>') {
-                column.set_cell_alignment(CellAlignment::Right);
-            }
+    table.add_rows(rows);
+    for (column, name) in table.column_iter_mut().zip(header) {
+        column.set_padding((0, 2));
+        if name.starts_with('>') {
+            column.set_cell_alignment(CellAlignment::Right);
         }
     }
-    table.lines().fold(String::new(), |mut text, line| {
-        let _ = writeln!(text, "{}", line.trim_end());
-        text
-    })
+    table.trim_fmt() + "\n"
 }
 
 /// Writes a JSON value on a line of its own.
