@@ -7,7 +7,7 @@
 use crate::args::{BenchArgs, GlobalArgs};
 use crate::connect;
 use crate::error::CliError;
-use crate::output::{human_bytes, human_nanos, json_line, table};
+use crate::output::{human_bytes, human_nanos, print_list, table};
 use citius_client::{Client, Config, CreateOptions, File, Local, Operation, WriteType};
 use serde_json::json;
 use std::hint::black_box;
@@ -23,14 +23,15 @@ const SMALL_BYTES: usize = 4 << 10;
 const BATCH_CREATES: u32 = 64;
 
 /// Result of one measurement.
+#[derive(serde::Serialize)]
 struct Row {
     name: &'static str,
     /// Throughput, if the measurement transfers data.
     bytes_per_second: Option<f64>,
     /// Operations per second.
     per_second: Option<f64>,
-    p50_nanos: Option<f64>,
-    p99_nanos: Option<f64>,
+    p50_ns: Option<f64>,
+    p99_ns: Option<f64>,
 }
 
 /// Runs all measurements and prints the results.
@@ -42,31 +43,18 @@ pub(crate) fn run(client: &Client, global: &GlobalArgs, args: &BenchArgs) -> Res
     let removed = client.delete(&dir, true);
     let rows = rows?;
     removed?;
-    let mut out = io::stdout().lock();
-    if global.json {
-        for row in &rows {
-            json_line(
-                &mut out,
-                &json!({
-                    "name": row.name, "bytes_per_second": row.bytes_per_second, "per_second": row.per_second,
-                    "p50_ns": row.p50_nanos, "p99_ns": row.p99_nanos,
-                }),
-            )?;
-        }
-    } else {
-        let cell = |value: Option<f64>, format: fn(f64) -> String| value.map_or_else(String::new, format);
-        let lines = rows.iter().map(|row| {
-            vec![
-                row.name.to_owned(),
-                cell(row.bytes_per_second, |rate| format!("{}/s", human_bytes(rate as u64))),
-                cell(row.per_second, |rate| format!("{rate:.0}/s")),
-                cell(row.p50_nanos, human_nanos),
-                cell(row.p99_nanos, human_nanos),
-            ]
-        });
-        write!(out, "{}", table(&["test", ">throughput", ">operations", ">p50", ">p99"], lines))?;
-    }
-    Ok(())
+    let cell = |value: Option<f64>, format: fn(f64) -> String| value.map_or_else(String::new, format);
+    let lines = rows.iter().map(|row| {
+        vec![
+            row.name.to_owned(),
+            cell(row.bytes_per_second, |rate| format!("{}/s", human_bytes(rate as u64))),
+            cell(row.per_second, |rate| format!("{rate:.0}/s")),
+            cell(row.p50_ns, human_nanos),
+            cell(row.p99_ns, human_nanos),
+        ]
+    });
+    let values = Vec::from_iter(rows.iter().map(|row| json!(row)));
+    Ok(print_list(global, &values, |_| table(&["test", ">throughput", ">operations", ">p50", ">p99"], lines))?)
 }
 
 fn measure(client: &Client, global: &GlobalArgs, args: &BenchArgs, dir: &str) -> Result<Vec<Row>, CliError> {
@@ -85,13 +73,7 @@ fn measure(client: &Client, global: &GlobalArgs, args: &BenchArgs, dir: &str) ->
     rows.push(sequential_read("warm read, mapped", &mapped, args.bytes)?);
     rows.push(small_reads("warm 4 KiB, mapped", &mapped, args)?);
 
-    let mut times = Vec::new();
-    for _ in 0..args.count {
-        let started = Instant::now();
-        black_box(client.stat(&path)?);
-        times.push(started.elapsed().as_nanos() as f64);
-    }
-    rows.push(latency("stat", times, None));
+    rows.push(latency("stat", time_each(0..args.count, |_| client.stat(&path))?, None));
     rows.push(creates(client, dir, args.count)?);
     Ok(rows)
 }
@@ -100,11 +82,8 @@ fn write(client: &Client, path: &str, bytes: u64) -> Result<Row, CliError> {
     let chunk: Vec<u8> = (0..CHUNK_BYTES).map(|i| ((i * 31) >> 3) as u8).collect();
     let started = Instant::now();
     let mut writer = client.create(path, CreateOptions::default())?;
-    let mut remaining = bytes;
-    while remaining > 0 {
-        let count = chunk.len().min(remaining as usize);
-        writer.append(&chunk[..count])?;
-        remaining -= count as u64;
+    for at in (0..bytes).step_by(CHUNK_BYTES) {
+        writer.append(&chunk[..CHUNK_BYTES.min((bytes - at) as usize)])?;
     }
     writer.close()?;
     Ok(throughput("write, cache-through", bytes, started))
@@ -127,22 +106,15 @@ fn sequential_read(name: &'static str, file: &File, bytes: u64) -> Result<Row, C
 fn small_reads(name: &'static str, file: &File, args: &BenchArgs) -> Result<Row, CliError> {
     let mut buffer = vec![0; SMALL_BYTES];
     let sectors = (args.bytes / SMALL_BYTES as u64).max(1);
-    let mut offsets = Offsets(1);
-    let mut times = Vec::new();
-    for _ in 0..args.count {
-        let offset = offsets.next() % sectors * SMALL_BYTES as u64;
-        let started = Instant::now();
-        black_box(file.read_at(&mut buffer, offset)?);
-        times.push(started.elapsed().as_nanos() as f64);
-    }
+    let offsets = random_numbers().take(args.count as usize).map(|number| number % sectors * SMALL_BYTES as u64);
+    let times = time_each(offsets, |offset| file.read_at(&mut buffer, offset))?;
     Ok(latency(name, times, Some(SMALL_BYTES)))
 }
 
 fn creates(client: &Client, dir: &str, count: u32) -> Result<Row, CliError> {
     let mut times = Vec::new();
-    let mut created = 0;
-    while created < count {
-        let batch: Vec<Operation> = (created..(created + BATCH_CREATES).min(count))
+    for first in (0..count).step_by(BATCH_CREATES as usize) {
+        let batch: Vec<Operation> = (first..(first + BATCH_CREATES).min(count))
             .map(|i| Operation::Create {
                 path: format!("{dir}/c{i}"),
                 overwrite: false,
@@ -152,7 +124,6 @@ fn creates(client: &Client, dir: &str, count: u32) -> Result<Row, CliError> {
                 terms: None,
             })
             .collect();
-        created += batch.len() as u32;
         let size = batch.len() as f64;
         let started = Instant::now();
         for result in client.batch(batch) {
@@ -193,21 +164,25 @@ fn raw_loopback(count: u32) -> Result<Row, CliError> {
     let mut stream = TcpStream::connect(address)?;
     stream.set_nodelay(true)?;
     let mut buffer = vec![0; SMALL_BYTES];
-    let mut times = Vec::new();
-    for _ in 0..count {
-        let started = Instant::now();
-        stream.write_all(&[0; 16])?;
-        stream.read_exact(&mut buffer)?;
-        times.push(started.elapsed().as_nanos() as f64);
-    }
+    let times = time_each(0..count, |_| stream.write_all(&[0; 16]).and_then(|()| stream.read_exact(&mut buffer)))?;
     drop(stream);
     server.join().map_err(|_| CliError::failure("the loopback server of the benchmark panicked"))??;
     Ok(latency("raw: loopback 4 KiB", times, Some(SMALL_BYTES)))
 }
 
+/// Returns the nanoseconds that `call` takes for each input.
+fn time_each<I, T, E>(inputs: impl Iterator<Item = I>, mut call: impl FnMut(I) -> Result<T, E>) -> Result<Vec<f64>, E> {
+    let time = |input| {
+        let started = Instant::now();
+        black_box(call(input)?);
+        Ok(started.elapsed().as_nanos() as f64)
+    };
+    inputs.map(time).collect()
+}
+
 fn throughput(name: &'static str, bytes: u64, started: Instant) -> Row {
     let rate = bytes as f64 / started.elapsed().as_secs_f64().max(1e-9);
-    Row { name, bytes_per_second: Some(rate), per_second: None, p50_nanos: None, p99_nanos: None }
+    Row { name, bytes_per_second: Some(rate), per_second: None, p50_ns: None, p99_ns: None }
 }
 
 fn latency(name: &'static str, mut times: Vec<f64>, bytes_each: Option<usize>) -> Row {
@@ -220,19 +195,18 @@ fn latency(name: &'static str, mut times: Vec<f64>, bytes_each: Option<usize>) -
         name,
         bytes_per_second: bytes_each.map(|bytes| bytes as f64 * per_second),
         per_second: Some(per_second),
-        p50_nanos: percentile(0.5),
-        p99_nanos: percentile(0.99),
+        p50_ns: percentile(0.5),
+        p99_ns: percentile(0.99),
     }
 }
 
-/// Pseudo-random offsets, the same in every run: xorshift64 (Marsaglia 2003).
-struct Offsets(u64);
-
-impl Offsets {
-    fn next(&mut self) -> u64 {
-        self.0 ^= self.0 << 13;
-        self.0 ^= self.0 >> 7;
-        self.0 ^= self.0 << 17;
-        self.0
-    }
+/// Pseudo-random numbers, the same in every run: xorshift64 (Marsaglia 2003).
+fn random_numbers() -> impl Iterator<Item = u64> {
+    let mut state = 1_u64;
+    std::iter::repeat_with(move || {
+        state ^= state << 13;
+        state ^= state >> 7;
+        state ^= state << 17;
+        state
+    })
 }
