@@ -24,8 +24,8 @@
 
 use crate::error::CliError;
 use citius_api::Setting;
+use citius_client::Token;
 use citius_client::raw::wire::ClusterId;
-use citius_client::{Location, Token};
 use rustix::fs::{FlockOperation, flock};
 use std::fs::{self, DirBuilder, File, OpenOptions, Permissions};
 use std::io::{ErrorKind, Write};
@@ -59,21 +59,12 @@ struct Cleanup {
     mode: Option<u32>,
 }
 
-/// The default home.
-pub(crate) fn default_dir() -> Result<PathBuf, CliError> {
-    Location::default_home().ok_or_else(|| {
-        CliError::usage("cannot find the default home directory because HOME is not set: choose one with --home DIR")
-    })
-}
-
 impl Home {
     /// Locks the home. Creates it if it does not exist, and checks its version.
     pub(crate) fn lock(dir: &Path, ephemeral: bool) -> Result<Self, CliError> {
         let failed_to = |action: &str, path: &Path, error: &std::io::Error| {
-            CliError::failure(format!(
-                "cannot {action} {}: {error}; choose another home with --home DIR",
-                path.display()
-            ))
+            let path = path.display();
+            CliError::failure(format!("cannot {action} {path}: {error}; choose another home with --home DIR"))
         };
         let existing = fs::metadata(dir).ok();
         if let Some(metadata) = &existing {
@@ -142,56 +133,42 @@ impl Home {
     /// The cluster's token, created at the first start.
     pub(crate) fn token(&self) -> Result<Token, CliError> {
         let path = self.dir.join("token");
-        match fs::read_to_string(&path) {
-            Ok(text) => read_token(&path, &text),
-            Err(error) if error.kind() == ErrorKind::NotFound => {
-                let mut bytes = [0; 32];
-                getrandom::fill(&mut bytes).map_err(|error| {
-                    CliError::failure(format!("cannot create a token: the system has no random bytes: {error}"))
-                })?;
-                let token = Token(bytes);
-                self.write_token(&token)?;
-                Ok(token)
-            }
-            Err(error) => Err(CliError::failure(format!("cannot read {}: {error}", path.display()))),
+        if let Some(text) = read_if_exists(&path)? {
+            return read_token(&path, &text);
         }
+        let mut token = Token([0; 32]);
+        getrandom::fill(&mut token.0).map_err(|error| no_random_bytes("a token", error))?;
+        self.write_token(&token)?;
+        Ok(token)
     }
 
     /// Makes a token from elsewhere the cluster's token.
     pub(crate) fn write_token(&self, token: &Token) -> Result<(), CliError> {
-        write_atomically(&self.dir.join("token"), &format!("{}\n", token.to_hex()), 0o600)
+        write_atomically(&self.dir.join("token"), &format!("{}\n", token.to_hex()))
     }
 
     /// Writes the settings for `citius config`.
     pub(crate) fn write_settings(&self, settings: &[Setting]) -> Result<(), CliError> {
-        write_atomically(&self.dir.join("settings"), &serde_json::json!(settings).to_string(), 0o600)
+        write_atomically(&self.dir.join("settings"), &serde_json::json!(settings).to_string())
     }
 
     /// Writes the token for clients on other machines.
     pub(crate) fn write_client_token(&self, token: &Token) -> Result<(), CliError> {
-        let text = format!("{}\n", token.for_clients().to_hex());
-        write_atomically(&self.dir.join("client-token"), &text, 0o600)
+        write_atomically(&self.dir.join("client-token"), &format!("{}\n", token.for_clients().to_hex()))
     }
 
     /// Id of the worker, created at its first start. It is kept because the placement of blocks depends on it.
     pub(crate) fn worker_id(&self) -> Result<u64, CliError> {
         let path = self.dir.join("worker");
-        match fs::read_to_string(&path) {
-            Ok(text) => u64::from_str_radix(text.trim(), 16).map_err(|_| {
-                CliError::failure(format!(
-                    "{} does not contain a worker id: delete the file to create a new id",
-                    path.display()
-                ))
-            }),
-            Err(error) if error.kind() == ErrorKind::NotFound => {
-                let id = getrandom::u64().map_err(|error| {
-                    CliError::failure(format!("cannot create a worker id: the system has no random bytes: {error}"))
-                })?;
-                write_atomically(&path, &format!("{id:016x}\n"), 0o600)?;
-                Ok(id)
-            }
-            Err(error) => Err(CliError::failure(format!("cannot read {}: {error}", path.display()))),
-        }
+        let Some(text) = read_if_exists(&path)? else {
+            let id = getrandom::u64().map_err(|error| no_random_bytes("a worker id", error))?;
+            write_atomically(&path, &format!("{id:016x}\n"))?;
+            return Ok(id);
+        };
+        u64::from_str_radix(text.trim(), 16).map_err(|_| {
+            let path = path.display();
+            CliError::failure(format!("{path} does not contain a worker id: delete the file to create a new id"))
+        })
     }
 
     /// The cluster that the worker belongs to, if it has joined one.
@@ -212,13 +189,13 @@ impl Home {
         if self.cluster().is_ok_and(|known| known == Some(cluster)) {
             return Ok(());
         }
-        write_atomically(&self.dir.join("cluster"), &format!("{cluster}\n"), 0o600)
+        write_atomically(&self.dir.join("cluster"), &format!("{cluster}\n"))
     }
 
     /// Records that another worker has this one's id, and returns the error for that. A service manager would otherwise
     /// start the twin again and again, until it gets the id while the other worker restarts.
     pub(crate) fn mark_twin(&self, reason: &str) -> CliError {
-        let mark = |id| write_atomically(&self.dir.join("twin"), &format!("{id:016x}\n"), 0o600);
+        let mark = |id| write_atomically(&self.dir.join("twin"), &format!("{id:016x}\n"));
         self.worker_id().and_then(mark).err().unwrap_or_else(|| self.twin_error(reason))
     }
 
@@ -242,7 +219,7 @@ impl Home {
 
     /// Writes the address of the master for clients, once it is ready.
     pub(crate) fn write_endpoint(&self, endpoint: &str) -> Result<(), CliError> {
-        write_atomically(&self.dir.join("endpoint"), &format!("{endpoint}\n"), 0o600)
+        write_atomically(&self.dir.join("endpoint"), &format!("{endpoint}\n"))
     }
 }
 
@@ -277,12 +254,8 @@ pub(crate) fn read_settings(dir: &Path) -> Result<Vec<Setting>, CliError> {
 /// Refuses a folder that others use: a home is accessible to its owner only.
 fn check_usable(dir: &Path, metadata: &fs::Metadata) -> Result<(), CliError> {
     let refuse = |reason: &str| {
-        let shown = dir.display();
-        let inner = dir.join("citius");
-        Err(CliError::usage(format!(
-            "{shown} {reason}: choose a folder of its own, such as --home {}",
-            inner.display()
-        )))
+        let advice = format!("choose a folder of its own, such as --home {}", dir.join("citius").display());
+        Err(CliError::usage(format!("{} {reason}: {advice}", dir.display())))
     };
     if !metadata.is_dir() {
         return refuse("is not a folder");
@@ -318,7 +291,7 @@ fn try_lock(path: &Path) -> std::io::Result<Option<File>> {
 }
 
 /// Parses the content of a token file.
-pub(crate) fn read_token(path: &Path, text: &str) -> Result<Token, CliError> {
+fn read_token(path: &Path, text: &str) -> Result<Token, CliError> {
     Token::from_hex(text).ok_or_else(|| {
         CliError::denied(format!(
             "{} does not contain a token of 64 hexadecimal digits: copy the file token from the master's home",
@@ -329,17 +302,27 @@ pub(crate) fn read_token(path: &Path, text: &str) -> Result<Token, CliError> {
 
 fn check_version(dir: &Path) -> Result<(), CliError> {
     let path = dir.join("version");
-    match fs::read_to_string(&path) {
-        Ok(text) if text.trim() == VERSION => Ok(()),
-        Ok(text) => Err(CliError::failure(format!(
+    match read_if_exists(&path)? {
+        Some(text) if text.trim() == VERSION => Ok(()),
+        Some(text) => Err(CliError::failure(format!(
             "home {} has format {:?}, but this release supports {VERSION:?}: run the release that created it, or \
              choose another home with --home DIR",
             dir.display(),
             text.trim()
         ))),
-        Err(error) if error.kind() == ErrorKind::NotFound => write_atomically(&path, &format!("{VERSION}\n"), 0o600),
-        Err(error) => Err(CliError::failure(format!("cannot read {}: {error}", path.display()))),
+        None => write_atomically(&path, &format!("{VERSION}\n")),
     }
+}
+
+fn read_if_exists(path: &Path) -> Result<Option<String>, CliError> {
+    match fs::read_to_string(path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        read => read.map(Some).map_err(|error| CliError::failure(format!("cannot read {}: {error}", path.display()))),
+    }
+}
+
+fn no_random_bytes(what: &str, error: getrandom::Error) -> CliError {
+    CliError::failure(format!("cannot create {what}: the system has no random bytes: {error}"))
 }
 
 fn remove_if_exists(path: &Path) -> std::io::Result<()> {
@@ -349,11 +332,11 @@ fn remove_if_exists(path: &Path) -> std::io::Result<()> {
     }
 }
 
-/// Writes a small file atomically: after a crash it is complete or unchanged.
-pub(crate) fn write_atomically(path: &Path, text: &str, mode: u32) -> Result<(), CliError> {
+/// Writes a small private file atomically: after a crash it is complete or unchanged.
+pub(crate) fn write_atomically(path: &Path, text: &str) -> Result<(), CliError> {
     let next = path.with_extension("next");
     let write = || {
-        let mut file = OpenOptions::new().create(true).write(true).truncate(true).mode(mode).open(&next)?;
+        let mut file = OpenOptions::new().create(true).write(true).truncate(true).mode(0o600).open(&next)?;
         file.write_all(text.as_bytes())?;
         file.sync_all()?;
         fs::rename(&next, path)

@@ -139,5 +139,6 @@ fn check_address(flag: &str, text: &str) -> Result<(), CliError> {
 }
 
 fn home_dir(global: &args::GlobalArgs) -> Result<std::path::PathBuf, CliError> {
-    global.home.clone().map_or_else(home::default_dir, Ok)
+    let missing = "cannot find the default home directory because HOME is not set: choose one with --home DIR";
+    global.home.clone().or_else(Location::default_home).ok_or_else(|| CliError::usage(missing))
 }

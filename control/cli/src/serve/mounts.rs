@@ -177,7 +177,7 @@ impl GivenOptions {
         let mut lines = self.lines();
         lines.retain(|line| line.split_once(' ').is_none_or(|(_, recorded)| recorded != path));
         lines.push(line);
-        crate::home::write_atomically(&self.file, &format!("{}\n", lines.join("\n")), 0o600)
+        crate::home::write_atomically(&self.file, &format!("{}\n", lines.join("\n")))
     }
 }
 
