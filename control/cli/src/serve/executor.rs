@@ -5,8 +5,8 @@ use super::pins::PinLoader;
 use crate::args::WorkerFlags;
 use crate::error::CliError;
 use crate::home::Home;
+use citius_client::Endpoint;
 use citius_client::raw::wire::WorkerId;
-use citius_client::{Endpoint, Token};
 use citius_engine::Worker;
 use citius_jobs::{Executor, ExecutorConfig};
 
@@ -16,15 +16,13 @@ pub(super) fn start(
     home: &Home,
     worker: &Worker,
     flags: &WorkerFlags,
-    master: &str,
-    token: &Token,
+    endpoint: &Endpoint,
     secrets: &[std::path::PathBuf],
 ) -> Result<(Executor, PinLoader, HashChecker), CliError> {
-    let endpoint = Endpoint::new(master.to_owned(), token.clone());
     let pins = PinLoader::start(worker.pins(), endpoint.clone())?;
     let hashes = HashChecker::start(worker.cached_files(), endpoint.clone())?;
     let executor = Executor::start(ExecutorConfig {
-        endpoint,
+        endpoint: endpoint.clone(),
         worker: WorkerId(home.worker_id()?),
         abilities: flags.runners.iter().map(|runner| runner.name.clone()).collect(),
         recompute: Some(super::runners::handler(home, flags, secrets)?),

@@ -14,7 +14,6 @@ use crate::settings::show_default;
 use crate::signals::StopSignals;
 use crate::under_stores::UNDER_STORES;
 use citius_api::Setting;
-use citius_client::raw::wire::ClusterId;
 use citius_client::{Client, Config, Endpoint, Token};
 use citius_control::{Master, MasterConfig, RootSpec};
 use citius_engine::tier::mem::BackingChoice;
@@ -61,30 +60,18 @@ pub(crate) fn run_local(
         let secrets = super::runners::secret_files(&settings);
         let config = MasterConfig::new(home.state(), token.clone());
         let mut master = start_master(&home, config, &args.listen, &tls, &mounts, settings).await?;
-        let worker = start_worker(
-            &home,
-            &token,
-            &args.worker,
-            &cores,
-            shards,
-            master.rpc_address().to_string(),
-            &args.listen.listen,
-            None,
-            None,
-        )
-        .await?;
-        let endpoint = master.rpc_address().to_string();
-        let client = mount_all(&endpoint, &token, &mounts, &home).await?;
-        let executor = executor::start(&home, &worker, &args.worker, &endpoint, &token, &secrets)?;
-        let s3 = s3::start(s3, Endpoint::new(endpoint.clone(), token.clone())).await?;
-        let _socket =
-            sign_in::start(args.worker.sign_in_socket.as_deref(), Endpoint::new(endpoint.clone(), token.clone()))
-                .await?;
+        let endpoint = Endpoint::new(master.rpc_address().to_string(), token.clone());
+        let config = worker_config(&home, &endpoint, &args.worker, &cores, shards, &args.listen.listen)?;
+        let worker = start_worker(&home, config).await?;
+        let client = mount_all(endpoint.clone(), &mounts, &home).await?;
+        let executor = executor::start(&home, &worker, &args.worker, &endpoint, &secrets)?;
+        let s3 = s3::start(s3, endpoint.clone()).await?;
+        let _socket = sign_in::start(args.worker.sign_in_socket.as_deref(), endpoint.clone()).await?;
         let mut mount = match &args.fuse {
-            Some(dir) => Some(fuse::start_local(global, home.dir(), &endpoint, dir).await?),
+            Some(dir) => Some(fuse::start_local(global, home.dir(), &endpoint.master, dir).await?),
             None => None,
         };
-        let mut stop = announce_ready(&home, &endpoint)?;
+        let mut stop = announce_ready(&home, &endpoint.master)?;
         if !global.quiet {
             let mount_lines = mounts::banner_lines(Some(&client), &mounts, &home);
             let ready = describe_ready(&home, global, &master, Some(&worker), s3.as_ref(), mount_lines, started);
@@ -138,20 +125,20 @@ pub(crate) fn run_master(
     home.write_client_token(&token)?;
     let tls = Tls::prepare(&args.tls, &token)?;
     let (cores, _) = Cores::divide(Some(1));
-    let all = Cores { runtime: cores.runtime.iter().chain(&cores.shards).copied().collect(), shards: Vec::new() };
+    let all = Cores { runtime: [cores.runtime, cores.shards].concat(), shards: Vec::new() };
     run_on(&all, async {
         let mut config = MasterConfig::new(home.state(), token.clone()).without_worker();
         (config.join, config.advertise) = (args.join.clone(), args.advertise.clone());
         config.is_founder = args.founder.is_some() && args.founder == args.advertise;
         let mut master = start_master(&home, config, &args.listen, &tls, &mounts, settings).await?;
-        let endpoint = master.rpc_address().to_string();
+        let endpoint = Endpoint::new(master.rpc_address().to_string(), token.clone());
         let client = if master.ready() {
-            Some(mount_all(&endpoint, &token, &mounts, &home).await?)
+            Some(mount_all(endpoint.clone(), &mounts, &home).await?)
         } else {
-            mount_after_election(&endpoint, &token, &mounts, &home);
+            mount_after_election(endpoint.clone(), &mounts, &home);
             None
         };
-        let mut stop = announce_ready(&home, &endpoint)?;
+        let mut stop = announce_ready(&home, &endpoint.master)?;
         if !global.quiet {
             let mount_lines = mounts::banner_lines(client.as_ref(), &mounts, &home);
             let ready = describe_ready(&home, global, &master, None, None, mount_lines, started);
@@ -186,24 +173,14 @@ pub(crate) fn run_worker(global: &GlobalArgs, args: &WorkerArgs, mut settings: V
         wait_for_master(&master).await;
         show_worker_defaults(&mut settings, &home, &master, shards);
         home.write_settings(&settings)?;
-        let worker = start_worker(
-            &home,
-            &token,
-            &args.worker,
-            &cores,
-            shards,
-            master.clone(),
-            &master,
-            args.advertise.clone(),
-            cluster,
-        )
-        .await?;
+        let endpoint = Endpoint::new(master.clone(), token.clone());
+        let config = worker_config(&home, &endpoint, &args.worker, &cores, shards, &master)?;
+        let worker = start_worker(&home, WorkerConfig { advertise: args.advertise.clone(), cluster, ..config }).await?;
         worker.cluster().map_or(Ok(()), |cluster| home.write_cluster(cluster))?;
         let secrets = super::runners::secret_files(&settings);
-        let executor = executor::start(&home, &worker, &args.worker, &master, &token, &secrets)?;
-        let s3 = s3::start(s3, Endpoint::new(master.clone(), token.clone())).await?;
-        let _socket =
-            sign_in::start(args.worker.sign_in_socket.as_deref(), Endpoint::new(master.clone(), token.clone())).await?;
+        let executor = executor::start(&home, &worker, &args.worker, &endpoint, &secrets)?;
+        let s3 = s3::start(s3, endpoint.clone()).await?;
+        let _socket = sign_in::start(args.worker.sign_in_socket.as_deref(), endpoint).await?;
         let mut stop = announce_ready(&home, &master)?;
         if !global.quiet {
             let mut lines = vec![format!("citius worker is ready: {}, master {master}", describe_worker(&worker))];
@@ -276,6 +253,10 @@ fn default_memory() -> u64 {
     (installed_memory() / 4).max(MEMORY_BYTES_MIN)
 }
 
+fn default_metadata_cache() -> u64 {
+    installed_memory().min(crate::memory::cgroup_limit().unwrap_or(u64::MAX)) / 8
+}
+
 fn default_journal(home: &Home) -> PathBuf {
     home.state().join("journal")
 }
@@ -297,7 +278,8 @@ async fn start_master(
     config.providers.clone_from(&listen.oidc);
     config.under_stores = UNDER_STORES;
     config.backlog_bytes_max = listen.backlog_limit.unwrap_or(config.backlog_bytes_max);
-    config.cache_bytes_max = metadata_cache_bytes(listen)? as usize;
+    let cache_bytes = checked_memory("--metadata-cache", listen.metadata_cache, METADATA_CACHE_BYTES_MIN)?;
+    config.cache_bytes_max = cache_bytes.unwrap_or_else(default_metadata_cache) as usize;
     config.hosts = listen.http_host.iter().cloned().chain([host_name()]).collect();
     config.tls = tls.acceptor(listen.http_host.iter().cloned(), config.advertise.as_deref());
     let audit = listen.audit_log.clone().unwrap_or_else(|| home.state().join("audit.jsonl"));
@@ -319,21 +301,14 @@ async fn start_master(
     Master::start(config).await.map_err(|error| CliError::failure(format!("cannot start the master: {error}")))
 }
 
-fn metadata_cache_bytes(flags: &MasterFlags) -> Result<u64, CliError> {
-    match flags.metadata_cache {
-        Some(bytes @ ..METADATA_CACHE_BYTES_MIN) => Err(CliError::usage(format!(
-            "--metadata-cache {} is too small: the minimum is {}",
-            human_bytes(bytes),
-            human_bytes(METADATA_CACHE_BYTES_MIN)
-        ))),
-        Some(bytes) if bytes > installed_memory() => Err(CliError::usage(format!(
-            "--metadata-cache {} is too large: this machine has {}",
-            human_bytes(bytes),
-            human_bytes(installed_memory())
-        ))),
-        Some(bytes) => Ok(bytes),
-        None => Ok(installed_memory().min(crate::memory::cgroup_limit().unwrap_or(u64::MAX)) / 8),
-    }
+/// Refuses an amount of memory that is below `bytes_min`, or more than this machine has.
+fn checked_memory(flag: &str, given: Option<u64>, bytes_min: u64) -> Result<Option<u64>, CliError> {
+    let (bytes, problem, limit) = match given {
+        Some(bytes) if bytes < bytes_min => (bytes, "is too small: the minimum is", bytes_min),
+        Some(bytes) if bytes > installed_memory() => (bytes, "is too large: this machine has", installed_memory()),
+        _ => return Ok(given),
+    };
+    Err(CliError::usage(format!("{flag} {} {problem} {}", human_bytes(bytes), human_bytes(limit))))
 }
 
 /// Resolves an address to listen on.
@@ -349,47 +324,26 @@ fn installed_memory() -> u64 {
     system.totalram.saturating_mul(u64::from(system.mem_unit))
 }
 
-#[allow(clippy::too_many_arguments)]
-async fn start_worker(
+/// The configuration of a worker that may join any cluster, and advertises the address that it listens on.
+fn worker_config(
     home: &Home,
-    token: &Token,
+    endpoint: &Endpoint,
     flags: &WorkerFlags,
     cores: &Cores,
     shards: u16,
-    master: String,
     listen: &str,
-    advertise: Option<String>,
-    cluster: Option<ClusterId>,
-) -> Result<Worker, CliError> {
-    let memory_installed = installed_memory();
-    let memory_bytes = match flags.memory {
-        Some(bytes) if bytes < MEMORY_BYTES_MIN => {
-            return Err(CliError::usage(format!(
-                "--memory {} is too small: the minimum is {}",
-                human_bytes(bytes),
-                human_bytes(MEMORY_BYTES_MIN)
-            )));
-        }
-        Some(bytes) if bytes > memory_installed => {
-            return Err(CliError::usage(format!(
-                "--memory {} is too large: this machine has {}",
-                human_bytes(bytes),
-                human_bytes(memory_installed)
-            )));
-        }
-        Some(bytes) => bytes,
-        None => default_memory(),
-    };
+) -> Result<WorkerConfig, CliError> {
+    let memory_bytes = checked_memory("--memory", flags.memory, MEMORY_BYTES_MIN)?.unwrap_or_else(default_memory);
     let data_listen = flags.data_listen.clone().unwrap_or_else(|| default_listen(listen, DATA_LISTEN_DEFAULT));
     let (eviction, tiers) = tiers::resolve(&flags.tiers, &flags.eviction)?;
-    Worker::start(WorkerConfig {
+    Ok(WorkerConfig {
         worker: home.worker_id()?,
         incarnation: incarnation(),
-        master,
-        cluster,
-        token: token.clone(),
+        master: endpoint.master.clone(),
+        cluster: None,
+        token: endpoint.token.clone(),
         data_listen,
-        advertise,
+        advertise: None,
         socket_path: socket_path(home.dir()),
         journal_dir: flags.journal.clone().unwrap_or_else(|| default_journal(home)),
         host: flags.host_name.clone().unwrap_or_else(host_name),
@@ -403,8 +357,10 @@ async fn start_worker(
         keeper: warm_restart::config(home, flags),
         under_stores: UNDER_STORES,
     })
-    .await
-    .map_err(|error| match error {
+}
+
+async fn start_worker(home: &Home, config: WorkerConfig) -> Result<Worker, CliError> {
+    Worker::start(config).await.map_err(|error| match error {
         citius_engine::Error::Twin(reason) => home.mark_twin(&reason),
         error => CliError::failure(format!("cannot start the worker: {error}")),
     })
@@ -434,9 +390,8 @@ fn fnv(bytes: &[u8]) -> u64 {
     bytes.iter().fold(0xcbf2_9ce4_8422_2325, |hash, &byte| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3))
 }
 
-async fn mount_all(endpoint: &str, token: &Token, mounts: &[StartupMount], home: &Home) -> Result<Client, CliError> {
-    let given = GivenOptions::new(home.state(), token);
-    let endpoint = Endpoint::new(endpoint.to_owned(), token.clone());
+async fn mount_all(endpoint: Endpoint, mounts: &[StartupMount], home: &Home) -> Result<Client, CliError> {
+    let given = GivenOptions::new(home.state(), &endpoint.token);
     let mounts = mounts.to_vec();
     tokio::task::spawn_blocking(move || {
         let client = Client::connect(endpoint, Config::default())?;
@@ -447,10 +402,9 @@ async fn mount_all(endpoint: &str, token: &Token, mounts: &[StartupMount], home:
 }
 
 /// Mounts in the background. One of several masters must stay up without a leader, because the others need its vote.
-fn mount_after_election(endpoint: &str, token: &Token, mounts: &[StartupMount], home: &Home) {
-    let given = GivenOptions::new(home.state(), token);
+fn mount_after_election(endpoint: Endpoint, mounts: &[StartupMount], home: &Home) {
+    let given = GivenOptions::new(home.state(), &endpoint.token);
     let mounts = mounts.to_vec();
-    let endpoint = Endpoint::new(endpoint.to_owned(), token.clone());
     let mount = move || {
         let client = Client::connect(endpoint, Config::default())?;
         while let Err(error) = client.mounts() {
@@ -555,19 +509,12 @@ fn describe_ready(
     let mut lines = vec![format!("{name} is ready after {} ms", started.elapsed().as_millis())];
     let scheme = global.tls.http_scheme(&master.http_address().to_string());
     lines.push(format!("  master  {}   {scheme}://{}", master.rpc_address(), master.http_address()));
-    if let Some(worker) = worker {
-        lines.push(format!("  worker  {}", describe_worker(worker)));
-    }
+    lines.extend(worker.map(|worker| format!("  worker  {}", describe_worker(worker))));
     lines.extend(s3.map(describe_s3));
-    lines.push(format!(
-        "  home    {}{}",
-        home.dir().display(),
-        if home.is_ephemeral() { " (ephemeral: state is removed at exit)" } else { "" }
-    ));
+    let note = if home.is_ephemeral() { " (ephemeral: state is removed at exit)" } else { "" };
+    lines.push(format!("  home    {}{note}", home.dir().display()));
     lines.extend(mount_lines);
-    if let Some(worker) = worker {
-        lines.extend(describe_tiers(worker));
-    }
+    lines.extend(worker.into_iter().flat_map(describe_tiers));
     lines
 }
 
@@ -578,15 +525,11 @@ fn next_commands(global: &GlobalArgs, mounts: &[StartupMount]) -> Vec<String> {
         _ => String::new(),
     };
     let path = mounts::first_path(mounts).unwrap_or("/");
-    let mut lines = vec!["Next commands:".to_owned(), format!("  citius{home_flag} ls {path}")];
-    if mounts.iter().any(|mount| mount.path == path && mount.uri.starts_with(citius_hub::URI_PREFIX)) {
-        lines.push(format!("  citius{home_flag} hub env"));
-    } else {
-        lines.push(format!("  citius{home_flag} cp ./file {}/file", path.trim_end_matches('/')));
-    }
-    lines.push(format!("  citius{home_flag} cluster"));
-    lines.push(format!("  citius{home_flag} ui"));
-    lines
+    let is_hub = mounts.iter().any(|mount| mount.path == path && mount.uri.starts_with(citius_hub::URI_PREFIX));
+    let second = if is_hub { "hub env".to_owned() } else { format!("cp ./file {}/file", path.trim_end_matches('/')) };
+    let commands =
+        [&*format!("ls {path}"), &second, "cluster", "ui"].map(|words| format!("  citius{home_flag} {words}"));
+    ["Next commands:".to_owned()].into_iter().chain(commands).collect()
 }
 
 #[cfg(test)]
