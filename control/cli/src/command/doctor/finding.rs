@@ -39,6 +39,11 @@ impl Finding {
         Self { check, severity: Severity::Ok, message: fact.into(), fix: None }
     }
 
+    /// Marks the fact as a problem if `is_problem` holds.
+    pub(super) fn problem_if(self, is_problem: bool, severity: Severity, consequence: &str, fix: &str) -> Self {
+        if is_problem { self.problem(severity, consequence, fix) } else { self }
+    }
+
     /// Marks the fact as a problem.
     pub(super) fn problem(self, severity: Severity, consequence: &str, fix: impl Into<String>) -> Self {
         Self { severity, message: format!("{}: {consequence}", self.message), fix: Some(fix.into()), ..self }

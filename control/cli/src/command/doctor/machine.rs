@@ -87,11 +87,8 @@ pub(super) fn fuse_mount(dir: &Path, has_passthrough: bool) -> Finding {
 /// A running mount whose programs would gain much from write-back.
 pub(super) fn slow_mount(dir: &Path) -> Finding {
     let fact = Finding::new("fuse", format!("programs create or delete many files at {}", dir.display()));
-    fact.problem(
-        Note,
-        "they wait for the cluster at each",
-        "`citius fuse --write-back DIR`, if a local disk's promise is enough",
-    )
+    let fix = "`citius fuse --write-back DIR`, if a local disk's promise is enough";
+    fact.problem(Note, "they wait for the cluster at each", fix)
 }
 
 impl Machine {
@@ -103,43 +100,28 @@ impl Machine {
 
 fn build(machine: &Machine) -> Finding {
     let fact = Finding::new("build", concat!("citius ", env!("CARGO_PKG_VERSION")));
-    if machine.is_debug_build {
-        return fact.problem(Warning, "a debug build is several times slower", "`cargo build --release -p citius`");
-    }
-    fact
+    let fix = "`cargo build --release -p citius`";
+    fact.problem_if(machine.is_debug_build, Warning, "a debug build is several times slower", fix)
 }
 
 fn kernel(machine: &Machine) -> Finding {
     let fact = Finding::new("kernel", format!("Linux {}", machine.kernel));
     let mut numbers = machine.kernel.split(['.', '-']).map_while(|part| part.parse().ok());
-    if numbers.next().zip(numbers.next()).is_some_and(|version| version < KERNEL_MIN) {
-        let (major, minor) = KERNEL_MIN;
-        return fact.problem(Warning, "workers are not supported on it", format!("boot {major}.{minor} or later"));
-    }
-    fact
+    let is_old = numbers.next().zip(numbers.next()).is_some_and(|version| version < KERNEL_MIN);
+    let (major, minor) = KERNEL_MIN;
+    fact.problem_if(is_old, Warning, "workers are not supported on it", &format!("boot {major}.{minor} or later"))
 }
 
 fn io_uring(machine: &Machine) -> Finding {
-    match &machine.io_uring {
-        Ok(()) => Finding::new("io-uring", "available"),
-        Err(cause) => Finding::new("io-uring", "not available").problem(
-            Note,
-            "shards use epoll, which costs more CPU time for small reads",
-            format!("allow it: {cause}"),
-        ),
-    }
+    let Err(cause) = &machine.io_uring else { return Finding::new("io-uring", "available") };
+    let fact = Finding::new("io-uring", "not available");
+    fact.problem(Note, "shards use epoll, which costs more CPU time for small reads", format!("allow it: {cause}"))
 }
 
 fn cores(machine: &Machine) -> Finding {
     let fact = Finding::new("cores", counted(machine.cores, "core"));
-    if machine.cores < 2 {
-        return fact.problem(
-            Warning,
-            "cached reads wait for all other work",
-            "give the machine or container two cores",
-        );
-    }
-    fact
+    let fix = "give the machine or container two cores";
+    fact.problem_if(machine.cores < 2, Warning, "cached reads wait for all other work", fix)
 }
 
 fn memory(machine: &Machine) -> Finding {
@@ -171,38 +153,27 @@ fn hugepages(machine: &Machine) -> Finding {
 
 fn open_files(machine: &Machine) -> Finding {
     let fact = Finding::new("open-files", format!("at most {}", machine.open_files_max));
-    if machine.open_files_max < OPEN_FILES_MIN {
-        let fix = "`sudo prlimit --pid $$ --nofile=1048576`, or LimitNOFILE in a systemd unit";
-        return fact.problem(Warning, "this limits connections and cached blocks", fix);
-    }
-    fact
+    let fix = "`sudo prlimit --pid $$ --nofile=1048576`, or LimitNOFILE in a systemd unit";
+    fact.problem_if(machine.open_files_max < OPEN_FILES_MIN, Warning, "this limits connections and cached blocks", fix)
 }
 
 fn locked_memory(machine: &Machine) -> Finding {
     let Some(bytes) = machine.locked_bytes_max else { return Finding::new("locked-memory", "unlimited") };
     let fact = Finding::new("locked-memory", format!("at most {}", human_bytes(bytes)));
-    if bytes < LOCKED_BYTES_MIN {
-        let fix = "`sudo prlimit --pid $$ --memlock=unlimited`, or LimitMEMLOCK in a systemd unit";
-        return fact.problem(Note, "shards may have to use epoll, or to run without glommio", fix);
-    }
-    fact
+    let fix = "`sudo prlimit --pid $$ --memlock=unlimited`, or LimitMEMLOCK in a systemd unit";
+    fact.problem_if(bytes < LOCKED_BYTES_MIN, Note, "shards may have to use epoll, or to run without glommio", fix)
 }
 
 fn mappings(machine: &Machine) -> Finding {
     let fact = Finding::new("mappings", format!("at most {}", machine.mappings_max));
-    if machine.mappings_max < MAPPINGS_MIN {
-        return fact.problem(Warning, "this limits cached and mapped blocks", "`sudo sysctl vm.max_map_count=1048576`");
-    }
-    fact
+    let fix = "`sudo sysctl vm.max_map_count=1048576`";
+    fact.problem_if(machine.mappings_max < MAPPINGS_MIN, Warning, "this limits cached and mapped blocks", fix)
 }
 
 fn clock(source: &str) -> Finding {
     let fact = Finding::new("clock", source);
-    if SLOW_CLOCKS.contains(&source) {
-        let fix = "`sudo dmesg | grep -i clocksource` shows why the kernel chose no faster clock";
-        return fact.problem(Warning, "reading the time takes a system call", fix);
-    }
-    fact
+    let fix = "`sudo dmesg | grep -i clocksource` shows why the kernel chose no faster clock";
+    fact.problem_if(SLOW_CLOCKS.contains(&source), Warning, "reading the time takes a system call", fix)
 }
 
 fn home(path: &str, disk: &Result<Disk, String>) -> Finding {
@@ -220,11 +191,8 @@ fn home(path: &str, disk: &Result<Disk, String>) -> Finding {
     if disk.is_in_memory {
         fact.problem(Warning, "it is in memory, so a reboot loses the mounts and all unpersisted files", fix)
     } else if disk.free_bytes < HOME_FREE_BYTES_MIN {
-        fact.problem(
-            Warning,
-            "writes leave up to 2 GiB to the log, and a master stops when its disk is full",
-            format!("free some space, or {fix}"),
-        )
+        let consequence = "writes leave up to 2 GiB to the log, and a master stops when its disk is full";
+        fact.problem(Warning, consequence, format!("free some space, or {fix}"))
     } else if disk.sync_time > SYNC_TIME_MAX {
         fact.problem(Warning, "every change of the namespace waits for a sync", fix)
     } else {
