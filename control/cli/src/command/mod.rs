@@ -47,52 +47,53 @@ use crate::connect;
 use crate::error::CliError;
 use crate::output::{eprint_line, escape_unprintable};
 use citius_client::{Client, Config};
+use std::cell::OnceCell;
 
-/// Runs any command but `local`, `master` and `worker`.
-pub(crate) fn run(cli: &mut Cli) -> Result<(), CliError> {
-    match &cli.command {
-        Command::Mount(MountCommand::Check(args)) => check::run(&cli.global, args),
-        Command::Masters(command) => masters::run(&cli.global, command),
-        Command::Tls(command) => tls::run(&cli.global, command),
-        Command::Config => config::run(&cli.global),
-        Command::Doctor(args) => doctor::run(&cli.global, args),
-        Command::Completion(args) => manual::completion(args),
-        Command::Man(args) => manual::man(args),
-        _ => run_connected(cli),
-    }
+/// Runs any command but those that run services.
+pub(crate) fn run(Cli { global, command }: &mut Cli) -> Result<(), CliError> {
+    let addresses = url::take_addresses(command, global)?;
+    let connected = OnceCell::new();
+    let client = || connect_for(command, global, &addresses).map(|client| connected.get_or_init(|| client));
+    dispatch(client, global, command).map_err(|error| match connected.get() {
+        Some(client) => hub::explain_missing(client, error),
+        None => error,
+    })
 }
 
-/// Runs a command that needs a cluster.
-fn run_connected(cli: &mut Cli) -> Result<(), CliError> {
-    let addresses = url::take_addresses(&mut cli.command, &mut cli.global)?;
-    let global = &cli.global;
-    let read_type = match &cli.command {
+/// Connects with the settings that suit a command. `addresses` are those in its URLs.
+fn connect_for(command: &Command, global: &GlobalArgs, addresses: &[String]) -> Result<Client, CliError> {
+    let read_type = match command {
         Command::Cat(args) => args.read.read_type,
         Command::Cp(args) => args.read.read_type,
         _ => None,
     };
-    let timeout =
-        if matches!(cli.command, Command::Top(_)) { global.timeout.min(top::STATUS_TIMEOUT) } else { global.timeout };
-    let is_silent = global.quiet || global.json || matches!(cli.command, Command::Top(_));
+    let is_top = matches!(command, Command::Top(_));
+    let timeout = if is_top { global.timeout.min(top::STATUS_TIMEOUT) } else { global.timeout };
+    let is_silent = global.quiet || global.json || is_top;
     let on_wait = (!is_silent)
         .then(|| citius_client::WaitObserver::reporting(|line| eprint_line!("{}", escape_unprintable(&line))));
     let wait_timeout = global.has_timeout.then_some(timeout);
     // A walk costs a request for each directory. One directory costs little, and people list it to see what has just
     // arrived.
-    let cached_listings = match &cli.command {
+    let cached_listings = match command {
         Command::Ls(args) => args.recursive,
         other => matches!(other, Command::Find(_) | Command::Du(_)),
     };
     // A transfer can last for hours without a call to a master.
-    let stays_connected = matches!(cli.command, Command::Cat(_) | Command::Head(_) | Command::Tail(_) | Command::Cp(_));
+    let stays_connected = matches!(command, Command::Cat(_) | Command::Head(_) | Command::Tail(_) | Command::Cp(_));
     let defaults = crate::command_config(global);
     let config = Config { timeout, wait_timeout, on_wait, read_type, cached_listings, stays_connected, ..defaults };
     let client = connect(global, config)?;
-    url::check_addresses(&client, global, &addresses)?;
-    dispatch(&client, global, &cli.command).map_err(|error| hub::explain_missing(&client, error))
+    url::check_addresses(&client, global, addresses)?;
+    Ok(client)
 }
 
-fn dispatch(client: &Client, global: &GlobalArgs, command: &Command) -> Result<(), CliError> {
+/// `client` connects. Commands that do not call it connect by themselves, if they need a cluster.
+fn dispatch<'a>(
+    client: impl FnOnce() -> Result<&'a Client, CliError>,
+    global: &GlobalArgs,
+    command: &Command,
+) -> Result<(), CliError> {
     match command {
         Command::Local(_)
         | Command::Master(_)
@@ -103,55 +104,52 @@ fn dispatch(client: &Client, global: &GlobalArgs, command: &Command) -> Result<(
         | Command::FuseServer(_)
         | Command::Csi(_)
         | Command::Keeper(_)
-        | Command::Supervise(_) => {
-            unreachable!("main runs these")
-        }
-        Command::Masters(_)
-        | Command::Tls(_)
-        | Command::Config
-        | Command::Doctor(_)
-        | Command::Completion(_)
-        | Command::Man(_) => {
-            unreachable!("these connect by themselves, if they need a cluster")
-        }
-        Command::Ls(args) => list::run(client, global, args),
-        Command::Cat(args) => print::cat(client, global, args),
-        Command::Head(args) => print::head(client, global, args),
-        Command::Tail(args) => print::tail(client, global, args),
-        Command::Cp(args) => copy::run(client, global, args),
-        Command::Mv(args) => namespace::mv(client, global, args),
-        Command::Rm(args) => namespace::rm(client, global, args),
-        Command::Mkdir(args) => namespace::mkdir(client, args),
-        Command::Touch(args) => attributes::touch(client, global, args),
-        Command::Chmod(args) => attributes::chmod(client, global, args),
-        Command::Chown(args) => attributes::chown(client, global, args),
-        Command::Getfacl(args) => acl::getfacl(client, global, args),
-        Command::Setfacl(args) => acl::setfacl(client, global, args),
-        Command::User(command) => users::user(client, global, command),
-        Command::Token(command) => users::token(client, global, command),
-        Command::Whoami => users::whoami(client, global),
-        Command::Backlog(command) => backlog::run(client, global, command),
-        Command::Persist(args) => persist::run(client, global, args),
-        Command::Find(args) => tree::find(client, global, args),
-        Command::Du(args) => tree::du(client, global, args),
-        Command::Df => df::run(client, global),
-        Command::Stat(args) => stat::run(client, global, args),
-        Command::Mount(command) => mount::run(client, global, command),
-        Command::Pin(args) => cache::pin(client, global, args),
-        Command::Unpin(args) => cache::unpin(client, global, args),
-        Command::Lineage(command) => lineage::run(client, global, command),
-        Command::Hub(command) => hub::run(client, global, command),
-        Command::S3(command) => s3::run(client, global, command),
-        Command::Quota(command) => quota::run(client, global, command),
-        Command::Load(args) => cache::load(client, global, args),
-        Command::Free(args) => cache::free(client, global, args),
-        Command::Job(command) => job::run(client, global, command),
-        Command::Ttl(command) => ttl::run(client, global, command),
-        Command::Ui { path } => ui::run(client, global, path.as_deref()),
-        Command::Workers(command) => workers::run(client, global, command),
-        Command::Cluster => cluster::run(client, global),
-        Command::Top(args) => top::run(client.clone(), global, args),
-        Command::Bench(args) => bench::run(client, global, args),
+        | Command::Supervise(_) => unreachable!("main runs these"),
+        Command::Mount(MountCommand::Check(args)) => check::run(global, args),
+        Command::Masters(command) => masters::run(global, command),
+        Command::Tls(command) => tls::run(global, command),
+        Command::Config => config::run(global),
+        Command::Doctor(args) => doctor::run(global, args),
+        Command::Completion(args) => manual::completion(args),
+        Command::Man(args) => manual::man(args),
+        Command::Ls(args) => list::run(client()?, global, args),
+        Command::Cat(args) => print::cat(client()?, global, args),
+        Command::Head(args) => print::head(client()?, global, args),
+        Command::Tail(args) => print::tail(client()?, global, args),
+        Command::Cp(args) => copy::run(client()?, global, args),
+        Command::Mv(args) => namespace::mv(client()?, global, args),
+        Command::Rm(args) => namespace::rm(client()?, global, args),
+        Command::Mkdir(args) => namespace::mkdir(client()?, args),
+        Command::Touch(args) => attributes::touch(client()?, global, args),
+        Command::Chmod(args) => attributes::chmod(client()?, global, args),
+        Command::Chown(args) => attributes::chown(client()?, global, args),
+        Command::Getfacl(args) => acl::getfacl(client()?, global, args),
+        Command::Setfacl(args) => acl::setfacl(client()?, global, args),
+        Command::User(command) => users::user(client()?, global, command),
+        Command::Token(command) => users::token(client()?, global, command),
+        Command::Whoami => users::whoami(client()?, global),
+        Command::Backlog(command) => backlog::run(client()?, global, command),
+        Command::Persist(args) => persist::run(client()?, global, args),
+        Command::Find(args) => tree::find(client()?, global, args),
+        Command::Du(args) => tree::du(client()?, global, args),
+        Command::Df => df::run(client()?, global),
+        Command::Stat(args) => stat::run(client()?, global, args),
+        Command::Mount(command) => mount::run(client()?, global, command),
+        Command::Pin(args) => cache::pin(client()?, global, args),
+        Command::Unpin(args) => cache::unpin(client()?, global, args),
+        Command::Lineage(command) => lineage::run(client()?, global, command),
+        Command::Hub(command) => hub::run(client()?, global, command),
+        Command::S3(command) => s3::run(client()?, global, command),
+        Command::Quota(command) => quota::run(client()?, global, command),
+        Command::Load(args) => cache::load(client()?, global, args),
+        Command::Free(args) => cache::free(client()?, global, args),
+        Command::Job(command) => job::run(client()?, global, command),
+        Command::Ttl(command) => ttl::run(client()?, global, command),
+        Command::Ui { path } => ui::run(client()?, global, path.as_deref()),
+        Command::Workers(command) => workers::run(client()?, global, command),
+        Command::Cluster => cluster::run(client()?, global),
+        Command::Top(args) => top::run(client()?.clone(), global, args),
+        Command::Bench(args) => bench::run(client()?, global, args),
     }
 }
 
