@@ -104,14 +104,12 @@ pub(crate) fn run(client: &Client, global: &GlobalArgs, args: &CpArgs) -> Result
         return job::detach(client, global, spec);
     }
     let interrupt = Interrupt::watch("removing incomplete files")?;
-    let (mut summary, mut bytes) = copy_directly(client, global, args, direct, &interrupt);
+    let mut summary = copy_directly(client, global, args, direct, &interrupt);
     interrupt.check()?;
     if !spec.paths.is_empty() {
-        let report = job::run_attached(client, global, spec, &interrupt)?;
-        bytes += report.bytes;
-        summary = summary.with(report);
+        summary = summary.with(job::run_attached(client, global, spec, &interrupt)?);
     }
-    summary.finish(global, "copied", bytes)
+    summary.finish(global, "copied")
 }
 
 /// Divides the sources into a job for those within the namespace, and the rest, which includes those that cannot be
@@ -188,14 +186,14 @@ fn check_source(
     Ok(Source { from, to, is_dir })
 }
 
-/// Copies from or to this machine. Returns the results, and the number of bytes.
+/// Copies from or to this machine.
 fn copy_directly(
     client: &Client,
     global: &GlobalArgs,
     args: &CpArgs,
     sources: Vec<Result<Source, CliError>>,
     interrupt: &Interrupt,
-) -> (Summary, u64) {
+) -> Summary {
     let progress = Progress::new(global, "copying");
     let bytes = AtomicU64::new(0);
     let targets: Vec<CopyPath> = sources.iter().flatten().map(|source| source.to.clone()).collect();
@@ -235,21 +233,18 @@ fn copy_directly(
             }
         }
     }
-    (summary, bytes.into_inner())
+    Summary { bytes: bytes.into_inner(), ..summary }
 }
 
 /// Sends a task for each file at and below the source, and creates the target directories. A failure concerns one name
 /// only: the listing continues with the others.
 fn list_tasks(
     client: &Client,
-    source: &Source,
+    Source { from, to, is_dir }: &Source,
     tasks: &TaskSender<'_, Task>,
     progress: &Progress,
     interrupt: &Interrupt,
 ) -> Result<(), CliError> {
-    let from = &source.from;
-    let to = &source.to;
-    let is_dir = source.is_dir;
     let send = |task| {
         interrupt.check()?;
         tasks.send(task)
@@ -275,7 +270,7 @@ fn list_tasks(
                 } else {
                     progress.add_total(entry.info.length);
                     let task = match target {
-                        CopyPath::Local(to) if is_dir && entry.info.length <= PUT_BYTES_MAX as u64 => {
+                        CopyPath::Local(to) if *is_dir && entry.info.length <= PUT_BYTES_MAX as u64 => {
                             small_files.add(SmallFile { from: entry.path, to, mode }, entry.info.length)
                         }
                         to => Some(Task::File { from: CopyPath::Namespace(entry.path), to, mode }),

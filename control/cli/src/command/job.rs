@@ -6,12 +6,12 @@ use super::progress::Progress;
 use crate::args::{GlobalArgs, JobCommand, JobFlags};
 use crate::error::CliError;
 use crate::output::{
-    eprint_line, escape_unprintable, format_time, human_bytes, json_line, print_hint, print_summary, print_table,
-    print_value, print_warnings,
+    escape_unprintable, format_time, human_bytes, json_line, print_hint, print_summary, print_table, print_value,
+    print_warnings,
 };
 use citius_api::cache::Report;
 use citius_api::{Job, jobs};
-use citius_client::{Client, JobId, JobInfo, JobKind, JobSpec, JobState, TtlAction};
+use citius_client::{Client, JobId, JobInfo, JobKind, JobSpec, JobState, TtlAction, WaitObserver};
 use std::cell::RefCell;
 use std::io::{Write, stdout};
 use std::time::Duration;
@@ -58,7 +58,6 @@ pub(super) fn submit_moves(
     }
     let interrupt = Interrupt::watch(CANCELLING)?;
     let mut summary = Summary::default();
-    let mut bytes = 0;
     for spec in specs {
         if summary.failures.iter().any(CliError::is_unavailable) {
             summary.is_cut_short = true;
@@ -67,14 +66,13 @@ pub(super) fn submit_moves(
         match run_attached(client, global, spec.clone(), &interrupt) {
             Ok(report) => {
                 print_warnings(global, &report.warnings);
-                bytes += report.bytes;
                 summary = summary.with(report);
             }
             Err(error) => summary.add(Err(error)),
         }
         interrupt.check()?;
     }
-    summary.finish(global, verbs(JobKind::Move).1, bytes)
+    summary.finish(global, verbs(JobKind::Move).1)
 }
 
 /// Submits a job and prints its number.
@@ -94,33 +92,29 @@ pub(super) fn run_attached(
     spec: JobSpec,
     interrupt: &Interrupt,
 ) -> Result<Report, CliError> {
-    let progress = Progress::new(global, verbs(spec.kind).0);
-    let waits = Waits::default();
+    let progress = JobProgress::new(global, verbs(spec.kind).0);
     let report = jobs::run(client, spec, &|job| {
-        show_progress(&progress, job);
-        waits.show(global, job);
+        progress.show(global, job);
         interrupt.check().is_ok()
     });
-    progress.clear();
+    progress.bar.clear();
     interrupt.check()?;
     Ok(report?)
 }
 
 /// Waits for a job and prints its summary; with --json, the job whenever it has changed.
 pub(super) fn watch(client: &Client, global: &GlobalArgs, id: JobId) -> Result<(), CliError> {
-    let progress = Progress::new(global, "");
+    let progress = JobProgress::new(global, "");
     let mut shown = None;
-    let waits = Waits::default();
     let mut show = |job: &JobInfo| {
-        show_progress(&progress, job);
-        waits.show(global, job);
+        progress.show(global, job);
         if global.json && shown.replace(job.clone()).as_ref() != Some(job) {
             json_line(&mut stdout(), &Job::from(job.clone()))?;
         }
         Ok::<_, CliError>(())
     };
     let ended = jobs::watch(client, id, &mut show).and_then(|job| show(&job).map(|()| job));
-    progress.clear();
+    progress.bar.clear();
     let job = ended?;
     let as_text = GlobalArgs { json: false, quiet: global.quiet || global.json, ..global.clone() };
     finish(&as_text, verbs(job.kind).1, jobs::report(client, job)?)
@@ -129,8 +123,7 @@ pub(super) fn watch(client: &Client, global: &GlobalArgs, id: JobId) -> Result<(
 /// Prints the warnings and the summary of an operation on many files, and returns its errors.
 pub(super) fn finish(global: &GlobalArgs, verb: &str, report: Report) -> Result<(), CliError> {
     print_warnings(global, &report.warnings);
-    let bytes = report.bytes;
-    Summary::default().with(report).finish(global, verb, bytes)
+    Summary::default().with(report).finish(global, verb)
 }
 
 fn cancel(client: &Client, global: &GlobalArgs, id: JobId) -> Result<(), CliError> {
@@ -143,29 +136,33 @@ fn cancel(client: &Client, global: &GlobalArgs, id: JobId) -> Result<(), CliErro
     print_summary(global, &Job::from(job), &summary)
 }
 
-/// The last reason that was shown for the waits of a job.
-#[derive(Default)]
-struct Waits(RefCell<String>);
-
-impl Waits {
-    fn show(&self, global: &GlobalArgs, job: &JobInfo) {
-        let last =
-            job.tally.log.lines().next_back().filter(|line| line.starts_with(citius_client::WaitObserver::PREFIX));
-        if let Some(line) = last.filter(|_| !global.quiet && !global.json && job.ended_ms.is_none())
-            && self.0.replace(line.to_owned()) != line
-        {
-            eprint_line!("{}", escape_unprintable(line));
-        }
-    }
+/// Shows the progress of a job, and why it waits.
+struct JobProgress {
+    bar: Progress,
+    /// The last reason that was shown for the waits of the job.
+    last_wait: RefCell<String>,
 }
 
-fn show_progress(progress: &Progress, job: &JobInfo) {
-    let doing = match job.state {
-        _ if job.lacks_worker => "waiting for a worker",
-        JobState::Running => verbs(job.kind).0,
-        state => state.name(),
-    };
-    progress.set(format!("job {}: {doing}", job.id), job.tally.bytes, job.found_bytes);
+impl JobProgress {
+    fn new(global: &GlobalArgs, label: &str) -> Self {
+        Self { bar: Progress::new(global, label), last_wait: RefCell::default() }
+    }
+
+    fn show(&self, global: &GlobalArgs, job: &JobInfo) {
+        let doing = match job.state {
+            _ if job.lacks_worker => "waiting for a worker",
+            JobState::Running => verbs(job.kind).0,
+            state => state.name(),
+        };
+        self.bar.set(format!("job {}: {doing}", job.id), job.tally.bytes, job.found_bytes);
+        let last = job.tally.log.lines().next_back().filter(|line| line.starts_with(WaitObserver::PREFIX));
+        if let Some(line) = last
+            && job.ended_ms.is_none()
+            && self.last_wait.replace(line.to_owned()) != line
+        {
+            print_hint(global, &escape_unprintable(line));
+        }
+    }
 }
 
 /// The present and the past participle.
@@ -182,19 +179,14 @@ fn verbs(kind: JobKind) -> (&'static str, &'static str) {
 }
 
 fn row(job: &Job) -> Vec<String> {
-    let bytes = human_bytes(job.bytes);
-    let submitted = format_time(job.submitted_ms);
+    let remark = if job.ended_ms.is_some() && !job.warnings.is_empty() { " with warnings" } else { "" };
     vec![
         job.id.to_string(),
         job.kind.into(),
-        if job.ended_ms.is_some() && !job.warnings.is_empty() {
-            format!("{} with warnings", job.state)
-        } else {
-            job.state.into()
-        },
+        format!("{}{remark}", job.state),
         files(job),
-        bytes,
-        submitted,
+        human_bytes(job.bytes),
+        format_time(job.submitted_ms),
         escape_unprintable(&paths(job, 1)),
     ]
 }

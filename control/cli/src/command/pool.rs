@@ -19,6 +19,8 @@ pub(crate) struct Summary {
     pub(crate) failures: Vec<CliError>,
     /// Number of failed tasks.
     pub(crate) failed: u64,
+    /// Bytes that were processed.
+    pub(crate) bytes: u64,
     /// Whether there were more tasks, which were not tried because nothing answered.
     pub(crate) is_cut_short: bool,
 }
@@ -44,20 +46,20 @@ impl Summary {
     pub(crate) fn with(mut self, report: Report) -> Self {
         self.succeeded += report.files;
         self.failed += report.failed;
+        self.bytes += report.bytes;
         self.is_cut_short |= report.is_cut_short;
         self.failures.extend(report.errors.into_iter().map(CliError::from));
         self.failures.truncate(FAILURES_MAX);
         self
     }
 
-    /// Prints the summary of a command that processed `bytes`, and returns an error if any task failed. `verb` is a
-    /// past participle such as `copied`.
-    pub(crate) fn finish(mut self, global: &GlobalArgs, verb: &str, bytes: u64) -> Result<(), CliError> {
+    /// Prints the summary, and returns an error if any task failed. `verb` is a past participle such as `copied`.
+    pub(crate) fn finish(mut self, global: &GlobalArgs, verb: &str) -> Result<(), CliError> {
         if global.json {
-            let summary = json!({ "files": self.succeeded, "failed": self.failed, "bytes": bytes });
+            let summary = json!({ "files": self.succeeded, "failed": self.failed, "bytes": self.bytes });
             json_line(&mut std::io::stdout().lock(), &summary)?;
         } else if !global.quiet && (self.succeeded > 0 || self.failed == 0) {
-            eprint_line!("{verb} {} ({})", counted(self.succeeded, "file"), human_bytes(bytes));
+            eprint_line!("{verb} {} ({})", counted(self.succeeded, "file"), human_bytes(self.bytes));
         }
         match self.failures.pop() {
             None => Ok(()),
@@ -175,7 +177,7 @@ mod tests {
                 },
             );
             assert_eq!((*tried.lock().unwrap(), summary.succeeded, summary.failed), (1, 0, 1));
-            let said = summary.finish(&QUIET, "copied", 0).unwrap_err();
+            let said = summary.finish(&QUIET, "copied").unwrap_err();
             assert!(said.message().contains("the others were not tried"), "{}", said.message());
             assert!(said.is_unavailable(), "nothing was copied, so the result is not partial");
         }
@@ -200,6 +202,6 @@ mod tests {
         seen.sort_unstable();
         assert!(seen.into_iter().eq(0..1000));
         assert_eq!((summary.succeeded, summary.failed, summary.failures.len()), (900, 101, FAILURES_MAX));
-        assert_eq!(summary.finish(&QUIET, "copied", 0).unwrap_err().code(), 7);
+        assert_eq!(summary.finish(&QUIET, "copied").unwrap_err().code(), 7);
     }
 }

@@ -4,26 +4,18 @@ use crate::args::GlobalArgs;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use std::io::IsTerminal;
 
+const TEMPLATE: &str = "{msg} {wide_bar} {binary_bytes}/{binary_total_bytes}  {binary_bytes_per_sec}  {eta}";
+
 /// A progress bar. It is hidden with --quiet and --json, and if standard error is not a terminal.
 pub(crate) struct Progress(ProgressBar);
 
 impl Progress {
     /// Creates a bar with a label such as `copying`. Its total grows while files are found.
     pub(crate) fn new(global: &GlobalArgs, label: &str) -> Self {
-        let bar = ProgressBar::with_draw_target(
-            Some(0),
-            if global.quiet || global.json || !std::io::stderr().is_terminal() {
-                ProgressDrawTarget::hidden()
-            } else {
-                ProgressDrawTarget::stderr()
-            },
-        );
-        bar.set_style(
-            ProgressStyle::with_template(
-                "{msg} {wide_bar} {binary_bytes}/{binary_total_bytes}  {binary_bytes_per_sec}  {eta}",
-            )
-            .unwrap_or_else(|_| ProgressStyle::default_bar()),
-        );
+        let is_shown = !global.quiet && !global.json && std::io::stderr().is_terminal();
+        let target = if is_shown { ProgressDrawTarget::stderr() } else { ProgressDrawTarget::hidden() };
+        let style = ProgressStyle::with_template(TEMPLATE).unwrap_or_else(|_| ProgressStyle::default_bar());
+        let bar = ProgressBar::with_draw_target(Some(0), target).with_style(style);
         bar.set_message(label.to_owned());
         Self(bar)
     }
