@@ -1,6 +1,7 @@
 //! Errors of the command line, with their exit codes.
 
 use crate::output::{eprint_line, escape_unprintable};
+use citius_client::raw::wire::Failure;
 use citius_client::{ExitCode, Status};
 use serde_json::json;
 
@@ -119,6 +120,12 @@ impl From<citius_client::Error> for CliError {
     fn from(error: citius_client::Error) -> Self {
         let converted = Self::from_status(error.status(), error.to_string());
         if error.is_about_token() { converted.with_advice(TOKEN_HINT) } else { converted }
+    }
+}
+
+impl From<Failure> for CliError {
+    fn from(failure: Failure) -> Self {
+        Self::from_status(failure.status, failure.message)
     }
 }
 

@@ -113,6 +113,11 @@ pub(crate) fn print_warnings(global: &GlobalArgs, warnings: &[String]) {
     warnings.iter().for_each(|warning| print_hint(global, &format!("warning: {}", escape_unprintable(warning))));
 }
 
+/// Quotes a word, so that people can paste it into a shell.
+pub(crate) fn quoted_for_shell(word: &str) -> String {
+    format!("'{}'", word.replace('\'', r"'\''"))
+}
+
 /// Escapes control and invisible characters of untrusted text, such as file names. Such text can then neither move the
 /// cursor of a terminal, nor reverse the text after it, nor look like another name.
 pub(crate) fn escape_unprintable(text: &str) -> String {

@@ -6,7 +6,7 @@ use crate::error::CliError;
 use crate::output::eprint_line;
 use crate::serve::mounts::parse_add_args;
 use citius_client::raw::wire::{ADMIN_USER, CLIENT_USER};
-use citius_client::{Attributes, Client, Error, MountOptions, NamespacePath};
+use citius_client::{Attributes, Client, MountOptions, NamespacePath};
 use citius_object_stores::{ListedBucket, list_buckets};
 
 const REGION_OPTION: &str = "aws_region";
@@ -17,7 +17,7 @@ pub(super) fn run(client: &Client, global: &GlobalArgs, args: &MountAddArgs) -> 
     if !matches!(uri.as_str(), "s3://" | "s3a://") {
         return Err(CliError::usage("--all-buckets needs the URI s3://, without a bucket"));
     }
-    let top = NamespacePath::parse(&path).map_err(Error::from)?;
+    let top = NamespacePath::parse(&path)?;
     let options = MountOptions { read_only: !args.writable, ..options };
     let has_users = client.users()?.iter().any(|user| ![ADMIN_USER, CLIENT_USER].contains(&user.name.as_str()));
     let buckets = list(&uri, &options)?;
@@ -29,7 +29,7 @@ pub(super) fn run(client: &Client, global: &GlobalArgs, args: &MountAddArgs) -> 
     let mut errors = Vec::new();
     for bucket in &buckets {
         let uri = format!("{uri}{}", bucket.name);
-        let mounted = top.join(&bucket.name).map_err(|failure| Error::from(failure).into()).and_then(|path| {
+        let mounted = top.join(&bucket.name).map_err(CliError::from).and_then(|path| {
             if existing.iter().any(|mount| mount.path == path.as_str() && mount.uri == uri) {
                 return Ok(None);
             }
@@ -50,17 +50,12 @@ pub(super) fn run(client: &Client, global: &GlobalArgs, args: &MountAddArgs) -> 
     } else if errors.is_empty() && !global.quiet {
         eprint_line!("all buckets are mounted already, and stay as they are; `citius mount set` changes a mount");
     }
-    match errors.len() {
-        0 => Ok(()),
-        count => {
-            Err(CliError::partial(format!("cannot mount {count} of {} buckets", buckets.len())).with_previous(errors))
-        }
-    }
+    let message = format!("cannot mount {} of {} buckets", errors.len(), buckets.len());
+    if errors.is_empty() { Ok(()) } else { Err(CliError::partial(message).with_previous(errors)) }
 }
 
 fn list(uri: &str, options: &MountOptions) -> Result<Vec<ListedBucket>, CliError> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let listed = runtime.block_on(list_buckets(&citius_control::store_spec(uri, &options.options, true)));
+    let listed = super::block_on(list_buckets(&citius_control::store_spec(uri, &options.options, true)))?;
     listed.map_err(|error| CliError::from_status(error.status(), format!("cannot list the buckets: {error}")))
 }
 

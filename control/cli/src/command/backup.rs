@@ -1,5 +1,6 @@
 //! `citius masters backup`, `restore`, `recover` and `rescue`.
 
+use super::block_on;
 use crate::args::{BackupLocation, GlobalArgs};
 use crate::error::CliError;
 use crate::home::Home;
@@ -9,7 +10,7 @@ use crate::output::{
 };
 use crate::serve::mounts::{absolute_uri, parse_options};
 use crate::under_stores::UNDER_STORES;
-use citius_client::raw::wire::{Failure, without_file_scheme};
+use citius_client::raw::wire::without_file_scheme;
 use citius_client::{Client, Status};
 use citius_control::{BackupObject, RecoveredState, real_path, redact, verify_backup};
 use serde_json::json;
@@ -45,7 +46,7 @@ pub(super) fn take(
     let mut copy = tempfile::NamedTempFile::new_in(&folder).map_err(unwritable)?;
     let id = getrandom::u64().map_err(|error| CliError::failure(format!("the system has no random bytes: {error}")))?;
     client.backup(id, |piece| copy.write_all(piece).map_err(unwritable))?;
-    let coverage = verify_backup(copy.as_file_mut()).map_err(to_error)?;
+    let coverage = verify_backup(copy.as_file_mut())?;
     let bytes = copy.as_file().metadata()?.len();
     if let Some(path) = local_path(&uri) {
         copy.as_file().sync_all().map_err(unwritable)?;
@@ -54,7 +55,7 @@ pub(super) fn take(
     } else {
         let options = parse_options(&location.options)?;
         copy.rewind()?;
-        block_on(async { BackupObject::open(UNDER_STORES, &uri, &options).await?.upload(copy.as_file_mut()).await })?;
+        block_on(async { BackupObject::open(UNDER_STORES, &uri, &options).await?.upload(copy.as_file_mut()).await })??;
     }
     let index = coverage.last.index;
     let summary = format!("saved the state up to log entry {index} in {shown} ({})", human_bytes(bytes));
@@ -69,10 +70,10 @@ pub(super) fn restore(global: &GlobalArgs, location: &BackupLocation, is_dry_run
     } else {
         let options = parse_options(&location.options)?;
         let copy = tempfile::tempfile()?;
-        block_on(async { BackupObject::open(UNDER_STORES, &uri, &options).await?.download(&copy).await })?;
+        block_on(async { BackupObject::open(UNDER_STORES, &uri, &options).await?.download(&copy).await })??;
         copy
     };
-    let state = RecoveredState::from_backup(&mut file).map_err(to_error)?;
+    let state = RecoveredState::from_backup(&mut file)?;
     if is_dry_run {
         return report(global, &state);
     }
@@ -92,7 +93,7 @@ pub(super) fn recover(global: &GlobalArgs, is_dry_run: bool) -> Result<(), CliEr
     let dir = home_dir(global)?;
     // The state directory is locked only if it exists, because locking would create it.
     let home = dir.exists().then(|| Home::lock(&dir, false)).transpose()?;
-    let state = RecoveredState::from_home(&dir).map_err(to_error)?;
+    let state = RecoveredState::from_home(&dir)?;
     match home.filter(|_| !is_dry_run) {
         Some(home) => install(global, &home, state),
         None => report(global, &state),
@@ -100,8 +101,8 @@ pub(super) fn recover(global: &GlobalArgs, is_dry_run: bool) -> Result<(), CliEr
 }
 
 fn install(global: &GlobalArgs, home: &Home, mut state: RecoveredState) -> Result<(), CliError> {
-    block_on(state.check_old_masters_are_down())?;
-    let old_log = state.install(home.dir()).map_err(to_error)?;
+    block_on(state.check_old_masters_are_down())??;
+    let old_log = state.install(home.dir())?;
     report(global, &state)?;
     if !global.json && !global.quiet {
         old_log.inspect(|folder| eprint_line!("The old log is kept in {}.", folder.display()));
@@ -202,16 +203,4 @@ pub(super) fn rescue(global: &GlobalArgs, journals: &[PathBuf], to: &Path) -> Re
 /// Returns the local path that an absolute URI names, or `None` if the URI is that of a remote object.
 fn local_path(uri: &str) -> Option<&str> {
     Some(without_file_scheme(uri)).filter(|path| path.starts_with('/'))
-}
-
-fn block_on(work: impl Future<Output = Result<(), Failure>>) -> Result<(), CliError> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let result = runtime.block_on(work);
-    // Shut down without waiting for threads that are stuck in a DNS lookup or a file system call.
-    runtime.shutdown_background();
-    result.map_err(to_error)
-}
-
-fn to_error(failure: Failure) -> CliError {
-    CliError::from_status(failure.status, failure.message)
 }

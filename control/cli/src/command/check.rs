@@ -20,15 +20,9 @@ pub(crate) fn run(global: &GlobalArgs, args: &MountCheckArgs) -> Result<(), CliE
     let checkup = if args.target.starts_with('/') { check_mount(global, args)? } else { check_uri(args)? };
     let as_json = citius_api::Checkup::from(checkup.clone());
     print_value(global, &as_json, |out| if global.quiet { Ok(()) } else { print(out, &checkup) })?;
-    match checkup.failure() {
-        None => Ok(()),
-        Some(step) => {
-            let message = format!("{}: {}: {}", checkup.uri, step.name, step.words);
-            Err(step
-                .status
-                .map_or_else(|| CliError::failure(&message), |status| CliError::from_status(status, &message)))
-        }
-    }
+    let Some(step) = checkup.failure() else { return Ok(()) };
+    let message = format!("{}: {}: {}", checkup.uri, step.name, step.words);
+    Err(step.status.map_or_else(|| CliError::failure(&message), |status| CliError::from_status(status, &message)))
 }
 
 /// Lets the master check a mount.
@@ -49,20 +43,12 @@ fn check_mount(global: &GlobalArgs, args: &MountCheckArgs) -> Result<MountChecku
 fn check_uri(args: &MountCheckArgs) -> Result<MountCheckup, CliError> {
     let uri = absolute_uri(&args.target)?;
     let options = with_hub_login(&uri, parse_options(&args.options)?);
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let checkup = runtime.block_on(check_under_store(UNDER_STORES, &uri, &options, args.read_only, args.write));
-    // Does not wait for threads that are blocked in a file system without an answer.
-    runtime.shutdown_background();
-    Ok(checkup)
+    Ok(super::block_on(check_under_store(UNDER_STORES, &uri, &options, args.read_only, args.write))?)
 }
 
 fn print(out: &mut dyn Write, checkup: &MountCheckup) -> io::Result<()> {
     writeln!(out, "{}", escape_unprintable(&checkup.uri))?;
-    let steps = checkup
-        .steps
-        .iter()
-        .map(|step| vec![result(step).to_owned(), step.name.clone(), duration(step), details(step)]);
-    write!(out, "{}", table(&["result", "step", ">time", "details"], steps))?;
+    write!(out, "{}", table(&["result", "step", ">time", "details"], checkup.steps.iter().map(row)))?;
     // The features of an under-store that does not work are irrelevant.
     if checkup.failure().is_none() && !checkup.abilities.is_empty() {
         writeln!(out)?;
@@ -75,24 +61,14 @@ fn print(out: &mut dyn Write, checkup: &MountCheckup) -> io::Result<()> {
     Ok(())
 }
 
-fn result(step: &CheckedStep) -> &'static str {
-    match step.result {
-        StepResult::Passed => "ok",
-        StepResult::Failed => "FAILED",
-        StepResult::Skipped => "-",
-    }
-}
-
-fn duration(step: &CheckedStep) -> String {
-    match step.result {
-        StepResult::Skipped => String::new(),
-        // The previous step included this one.
-        _ if step.took_us == 0 => String::new(),
-        _ => format!("{:.1} ms", step.took_us as f64 / 1000.0),
-    }
-}
-
-/// Returns the details of a step. Those of a failed step are in the error message instead.
-fn details(step: &CheckedStep) -> String {
-    if step.result == StepResult::Failed { String::new() } else { escape_unprintable(&step.words) }
+fn row(step: &CheckedStep) -> Vec<String> {
+    // A step takes no time if the previous step included it.
+    let time = if step.took_us == 0 { String::new() } else { format!("{:.1} ms", step.took_us as f64 / 1000.0) };
+    let (result, time, details) = match step.result {
+        StepResult::Passed => ("ok", time, escape_unprintable(&step.words)),
+        // The details of a failed step are in the error message instead.
+        StepResult::Failed => ("FAILED", time, String::new()),
+        StepResult::Skipped => ("-", String::new(), escape_unprintable(&step.words)),
+    };
+    vec![result.to_owned(), step.name.clone(), time, details]
 }

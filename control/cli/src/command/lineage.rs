@@ -4,9 +4,10 @@ use crate::args::{GlobalArgs, LineageCommand, LineageCreateArgs};
 use crate::error::CliError;
 use crate::output::{
     counted, eprint_line, escape_unprintable, human_bytes, human_nanos, json_line, print_table, print_value,
+    quoted_for_shell,
 };
 use citius_api::Lineage;
-use citius_client::{Client, Error, LineageId, LineageInfo, LineageSpec, NamespacePath};
+use citius_client::{Client, LineageId, LineageInfo, LineageSpec, NamespacePath};
 use std::io::{self, Write};
 
 /// Runs a subcommand of `citius lineage`.
@@ -75,7 +76,7 @@ fn find(client: &Client, text: &str) -> Result<LineageId, CliError> {
     if let Ok(number) = text.parse() {
         return Ok(LineageId(number));
     }
-    let path = NamespacePath::parse(text).map_err(Error::from)?;
+    let path = NamespacePath::parse(text)?;
     let writes_it = |record: &&LineageInfo| {
         record.spec.outputs.iter().any(|output| NamespacePath::parse(output).is_ok_and(|output| path.is_under(&output)))
     };
@@ -129,7 +130,7 @@ fn log_line(line: &str) -> String {
 /// A word as one would type it in a shell.
 fn quoted(word: &str) -> String {
     let is_plain = !word.is_empty() && word.chars().all(|c| c.is_alphanumeric() || "-_./:={}".contains(c));
-    if is_plain { word.to_owned() } else { format!("'{}'", word.replace('\'', r"'\''")) }
+    if is_plain { word.to_owned() } else { quoted_for_shell(word) }
 }
 
 fn size(record: &Lineage) -> String {

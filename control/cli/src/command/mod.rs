@@ -153,6 +153,15 @@ fn dispatch<'a>(
     }
 }
 
+/// Runs calls to under-stores or masters on a runtime of their own.
+fn block_on<T>(work: impl Future<Output = T>) -> std::io::Result<T> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let result = runtime.block_on(work);
+    // Shut down without waiting for threads that are stuck in a DNS lookup or a file system call.
+    runtime.shutdown_background();
+    Ok(result)
+}
+
 /// Processes all paths, also after one has failed, and combines the results. Stops when two paths in a row find a
 /// service unavailable, because each of the others would wait as long.
 fn for_each<T>(paths: &[T], mut process: impl FnMut(&T) -> Result<(), CliError>) -> Result<(), CliError> {

@@ -5,7 +5,7 @@ use crate::error::CliError;
 use crate::output::{escape_unprintable, human_bytes, print_list, print_value, print_warnings, table};
 use crate::serve::mounts::{parse_add_args, parse_options, parse_sync_interval, with_size};
 use citius_api::Mount;
-use citius_client::{Client, Error, MountChange, MountInfo, MountOptions, NamespacePath};
+use citius_client::{Client, MountChange, MountInfo, MountOptions, NamespacePath};
 use citius_jobs::settings_below;
 use citius_s3::real_name;
 use std::collections::BTreeSet;
@@ -36,7 +36,7 @@ pub(crate) fn run(client: &Client, global: &GlobalArgs, command: &MountCommand) 
             })?;
         }
         MountCommand::Rm { path } => {
-            let mount_point = NamespacePath::parse(path).map_err(Error::from)?;
+            let mount_point = NamespacePath::parse(path)?;
             let mut settings = settings_below(client, mount_point.as_str())?;
             let mount = client.mounts()?.into_iter().find(|mount| mount.path == mount_point.as_str());
             if let Some(count @ 1..) = mount.map(|mount| mount.attributed_paths) {

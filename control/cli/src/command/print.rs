@@ -112,15 +112,9 @@ fn start_of_last_lines(file: &File, lines: u64) -> Result<u64, CliError> {
     }
     while end > 0 {
         let start = end.saturating_sub(SEARCH_BYTES as u64);
-        let wanted = (end - start) as usize;
-        let mut filled = 0;
-        while filled < wanted {
-            match file.read_at(&mut buffer[filled..wanted], start + filled as u64)? {
-                0 => break,
-                count => filled += count,
-            }
-        }
-        for i in (0..filled).rev() {
+        let count = (end - start) as usize;
+        file.read_exact_at(&mut buffer[..count], start)?;
+        for i in (0..count).rev() {
             let at = start + i as u64;
             if buffer[i] == b'\n' && at + 1 != file.len() {
                 seen += 1;

@@ -1,9 +1,9 @@
 //! `citius s3`: prints the environment variables that S3 clients need, and manages access keys.
 
-use super::s3_clients::{self, quoted_for_shell};
+use super::s3_clients;
 use crate::args::{GlobalArgs, KeyCommand, S3Client, S3Command};
 use crate::error::CliError;
-use crate::output::{eprint_line, json_line, print_hint, print_table, print_value, print_warnings};
+use crate::output::{eprint_line, json_line, print_hint, print_table, print_value, print_warnings, quoted_for_shell};
 use citius_client::raw::wire::{AccessKey, Interface, ObjectChange};
 use citius_client::{Client, Status, wait};
 use std::collections::BTreeMap;

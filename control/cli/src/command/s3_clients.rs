@@ -2,6 +2,7 @@
 //! job's own identity.
 
 use crate::args::S3Client;
+use crate::output::quoted_for_shell;
 use citius_client::raw::wire::AccessKey;
 use citius_client::{Error, MountInfo};
 use citius_s3::{REGION, real_name};
@@ -104,10 +105,6 @@ fn scopes(mounts: &[MountInfo]) -> String {
     let buckets = BTreeSet::from_iter(names.filter(|name| !name.is_empty()));
     let own = buckets.into_iter().map(|name| format!(", 's3://{}/'", name.replace('\'', "''")));
     format!("'s3://', 's3a://', 's3n://'{}", String::from_iter(own))
-}
-
-pub(super) fn quoted_for_shell(value: &str) -> String {
-    format!("'{}'", value.replace('\'', "'\\''"))
 }
 
 #[cfg(test)]

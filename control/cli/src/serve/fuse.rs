@@ -53,7 +53,7 @@ pub(crate) fn run(global: &GlobalArgs, args: &FuseArgs, arguments: &[OsString]) 
 pub(crate) fn run_server(global: &GlobalArgs, args: &FuseServerArgs) -> Result<(), CliError> {
     raise_open_files_limit()?;
     let config = ServerConfig {
-        root: NamespacePath::parse(&args.path).map_err(citius_client::Error::from)?,
+        root: NamespacePath::parse(&args.path)?,
         write_type: if args.write_back { WriteType::AsyncThrough } else { args.write_type.into() },
         writes_back: args.write_back,
         holds_back_temporary: args.hold_back_temporary,

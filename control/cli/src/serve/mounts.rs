@@ -187,7 +187,7 @@ pub(crate) fn ensure(client: &Client, mounts: &[StartupMount], given: &GivenOpti
     let existing: Vec<MountInfo> = if mounts.is_empty() { Vec::new() } else { client.mounts()? };
     for mount in mounts {
         let line = given.line(&mount.path, &mount.options);
-        let path = NamespacePath::parse(&mount.path).map_err(citius_client::Error::from)?;
+        let path = NamespacePath::parse(&mount.path)?;
         match existing.iter().find(|existing| existing.path == path.as_str()) {
             Some(existing) if is_same_uri(&existing.uri, &mount.uri) => {
                 if mount.options.is_empty() || given.lines().contains(&line) {

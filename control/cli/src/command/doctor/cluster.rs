@@ -2,7 +2,7 @@
 
 use super::finding::Finding;
 use super::finding::Severity::{Error, Note, Warning};
-use crate::output::{counted, human_bytes};
+use crate::output::{counted, human_bytes, quoted_for_shell};
 use citius_api::{Cluster, HealthState, Mount, Worker};
 use citius_engine::tier::mem::Backing;
 
@@ -55,7 +55,7 @@ pub(super) fn diagnose(contact: &Contact) -> Vec<Finding> {
         Finding::new("worker", address).problem(Error, "this machine cannot connect to it", fix)
     }));
     findings.extend(unlistable.iter().map(|(path, error)| {
-        Finding::new("mount", path).problem(Error, error, format!("`citius mount check {}`", shell_quoted(path)))
+        Finding::new("mount", path).problem(Error, error, format!("`citius mount check {}`", quoted_for_shell(path)))
     }));
     findings.extend(live().flat_map(worker));
     findings.extend(cluster.mounts.iter().flat_map(mount));
@@ -86,7 +86,7 @@ fn mount(mount: &Mount) -> Vec<Finding> {
     let mut findings = Vec::new();
     let traffic = &mount.under_store;
     let fact = || Finding::new("mount", &mount.path);
-    let path = shell_quoted(&mount.path);
+    let path = quoted_for_shell(&mount.path);
     let requests = traffic.read_requests.saturating_add(traffic.other_requests);
     if requests >= REQUESTS_MIN && exceeds(traffic.retries, RETRIED_PERCENT_MAX, requests) {
         let consequence = format!("{} of {requests} requests were retries", traffic.retries);
@@ -102,11 +102,6 @@ fn mount(mount: &Mount) -> Vec<Finding> {
 
 fn exceeds(part: u64, percent: u64, whole: u64) -> bool {
     u128::from(part) * 100 > u128::from(whole) * u128::from(percent)
-}
-
-/// Quotes a path, because people paste fixes into a shell.
-fn shell_quoted(path: &str) -> String {
-    format!("'{}'", path.replace('\'', r"'\''"))
 }
 
 #[cfg(test)]
