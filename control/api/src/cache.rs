@@ -1,7 +1,7 @@
 //! Pins of files and whole directories. A failure of one file is part of the [`Report`].
 
+use crate::Mount;
 use crate::text::human_bytes;
-use crate::{Mount, error};
 use citius_client::{Client, Error, FileInfo, Operation, Status, Walk, WalkEntry, WalkError};
 use std::cell::{OnceCell, RefCell};
 use std::sync::mpsc::sync_channel;
@@ -105,8 +105,8 @@ fn load_files(
 ) -> (Report, Option<Error>) {
     let report = RefCell::new(Report::default());
     let stopped_by = OnceCell::new();
-    let unfinished =
-        error(Status::TimedOut, "the files are pinned, and the workers go on loading them: see `citius pin --list`");
+    let message = "the files are pinned, and the workers go on loading them: see `citius pin --list`";
+    let unfinished = Error::new(Status::TimedOut, message);
     let started = Instant::now();
     thread::scope(|scope| {
         // Lists files while earlier ones are loaded, until the receiver is dropped.
@@ -163,14 +163,12 @@ pub fn pin(client: &Client, paths: &[String], blocks_in_flight: u16, progress: &
     let size = human_bytes(bytes);
     let capacity = human_bytes(cluster.capacity_bytes());
     if cluster.capacity_bytes() == 0 {
-        return Err(error(
-            Status::Unavailable,
-            "no worker is running, so nothing can be loaded: start `citius worker`",
-        ));
+        let message = "no worker is running, so nothing can be loaded: start `citius worker`";
+        return Err(Error::new(Status::Unavailable, message));
     }
     if bytes > cluster.capacity_bytes() {
         let message = format!("{size} do not fit into the cache of {capacity}, so no pin was added: {PIN_ADVICE}");
-        return Err(error(Status::NoSpace, message));
+        return Err(Error::new(Status::NoSpace, message));
     }
 
     set_pinned(client, &paths, true)?.into_iter().collect::<Result<(), _>>()?;
@@ -179,7 +177,7 @@ pub fn pin(client: &Client, paths: &[String], blocks_in_flight: u16, progress: &
         paths.retain(|path| !rules.iter().any(|rule| rule.is_pinned && rule.path == *path));
         set_pinned(client, &paths, false)?.into_iter().collect::<Result<(), _>>()?;
         let message = format!("the files do not fit into the cache, so no pin was added: {PIN_ADVICE} ({cause})");
-        return Err(error(Status::NoSpace, message));
+        return Err(Error::new(Status::NoSpace, message));
     }
     if !report.is_cut_short {
         report.count_cached(client, files());

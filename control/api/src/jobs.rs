@@ -2,7 +2,7 @@
 
 use crate::cache::Report;
 use crate::text::human_bytes;
-use crate::{Job, PathTtl, error};
+use crate::{Job, PathTtl};
 use citius_client::{Client, Error, JobId, JobInfo, JobKind, JobSpec, JobState, Status, Walk};
 use citius_jobs::is_shortfall;
 use std::time::{Duration, Instant};
@@ -46,14 +46,12 @@ pub fn watch<E: From<Error>>(
     mut on_progress: impl FnMut(&JobInfo) -> Result<(), E>,
 ) -> Result<JobInfo, E> {
     let started = Instant::now();
-    let running =
-        error(Status::TimedOut, format!("job {id} has not ended yet, and goes on: see `citius job show {id}`"));
+    let advice = format!("see `citius job show {id}`");
+    let running = Error::new(Status::TimedOut, format!("job {id} has not ended yet, and goes on: {advice}"));
     loop {
         let job = client.job(id, WATCH_INTERVAL).map_err(|cause| match cause.status() {
             Status::NotFound => cause,
-            status => {
-                error(status, format!("{cause}; the job goes on when the cluster is back: see `citius job show {id}`"))
-            }
+            status => Error::new(status, format!("{cause}; the job goes on when the cluster is back: {advice}")),
         })?;
         if job.ended_ms.is_some() {
             return Ok(job);
@@ -79,7 +77,7 @@ pub fn run(client: &Client, spec: JobSpec, should_continue: &dyn Fn(&JobInfo) ->
             served_at = Instant::now();
         } else if served_at.elapsed() >= client.config().timeout {
             client.cancel_job(job.id)?;
-            return Err(error(Status::Unavailable, Job::NO_WORKER));
+            return Err(Error::new(Status::Unavailable, Job::NO_WORKER));
         }
         if should_continue(job) || job.state == JobState::Cancelling { Ok(()) } else { client.cancel_job(job.id) }
     })?;
@@ -100,10 +98,8 @@ pub fn report(client: &Client, job: JobInfo) -> Result<Report, Error> {
 fn summarize(client: &Client, job: JobInfo, may_have_lost: bool) -> Result<Report, Error> {
     let JobInfo { id, kind, state, tally, paths, path_count, .. } = job;
     if state == JobState::Cancelled {
-        return Err(error(
-            Status::Aborted,
-            format!("job {id} was cancelled: `citius job show {id}` shows how far it came"),
-        ));
+        let message = format!("job {id} was cancelled: `citius job show {id}` shows how far it came");
+        return Err(Error::new(Status::Aborted, message));
     }
     let warnings = Job::warnings_of(&tally);
     let errors = tally.errors.into_iter().map(Error::from).collect();

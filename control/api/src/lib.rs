@@ -35,12 +35,6 @@ pub use model::*;
 pub use queries::{blocks, file, masters, mounts, pins, quotas, remove_master, status, writers};
 pub use ticket::{sign_in_link, webhook_url};
 
-use citius_client::{Error, Status};
-
-fn error(status: Status, message: impl Into<String>) -> Error {
-    citius_wire::Failure::new(status, message.into()).into()
-}
-
 /// Milliseconds since 1970.
 fn now_ms() -> u64 {
     std::time::UNIX_EPOCH.elapsed().map_or(0, |elapsed| elapsed.as_millis() as u64)

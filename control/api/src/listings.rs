@@ -8,7 +8,7 @@
 //! [`BYTES_MAX`] for each listing; every second, the least recently used ones are dropped until all together fit that
 //! too.
 
-use crate::{FileState, Kind, error};
+use crate::{FileState, Kind};
 use citius_client::{Client, EntryKind, Error, FileInfo, Status, TokenId, Walk, WalkError};
 use parking_lot::{Condvar, Mutex};
 use serde::{Deserialize, Serialize};
@@ -159,7 +159,7 @@ impl Listing {
         let scan =
             move || this.end(if this.scope.search.is_empty() { this.list(&client) } else { this.search(&client) });
         let thread = std::thread::Builder::new().name("citius-listing".to_owned()).spawn(scan);
-        thread.map_err(|cause| error(Status::Busy, format!("cannot start a thread for the listing: {cause}")))?;
+        thread.map_err(|cause| Error::new(Status::Busy, format!("cannot start a thread for the listing: {cause}")))?;
         Ok(listing)
     }
 
@@ -203,8 +203,8 @@ impl Listing {
     fn search(&self, client: &Client) -> Result<(), Error> {
         let mut walk = Walk::new(client, &self.scope.path)?;
         let top = walk.next().transpose()?.filter(|top| top.info.kind == EntryKind::Directory);
-        let top =
-            top.ok_or_else(|| error(Status::NotADirectory, format!("{} is a file, not a directory", self.scope.path)))?;
+        let is_file = || Error::new(Status::NotADirectory, format!("{} is a file, not a directory", self.scope.path));
+        let top = top.ok_or_else(is_file)?;
         for found in walk {
             match found {
                 Ok(found) => {
@@ -236,7 +236,7 @@ impl Listing {
     }
 
     fn cancel(&self) {
-        self.end(Err(error(Status::Busy, "too many directories are being listed at once: try again")));
+        self.end(Err(Error::new(Status::Busy, "too many directories are being listed at once: try again")));
     }
 
     fn end(&self, result: Result<(), Error>) {

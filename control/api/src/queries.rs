@@ -22,7 +22,7 @@ pub fn remove_master(client: &Client, name: &str) -> Result<(), Error> {
         .into_iter()
         .find(|master| master.address == name || u64::from_str_radix(name, 16) == Ok(master.id));
     let unknown =
-        || crate::error(Status::NotFound, format!("no master has the address or id {name}: see `citius masters ls`"));
+        || Error::new(Status::NotFound, format!("no master has the address or id {name}: see `citius masters ls`"));
     client.remove_master(found.ok_or_else(unknown)?.id).map(drop)
 }
 

@@ -66,7 +66,7 @@ pub(crate) fn issue(token: &Token, purpose: Purpose<'_>, now_ms: u64) -> Result<
 
 /// Sixteen random hexadecimal digits.
 pub(crate) fn random_id() -> Result<String, Error> {
-    let no_random = |error| crate::error(Status::Internal, format!("the kernel gives no random bytes: {error}"));
+    let no_random = |error| Error::new(Status::Internal, format!("the kernel gives no random bytes: {error}"));
     Ok(format!("{:016x}", getrandom::u64().map_err(no_random)?))
 }
 

@@ -1,6 +1,5 @@
 //! One attempt at a task: its claim, its reports and its end.
 
-use crate::error;
 use citius_client::{Client, Config, Endpoint, Error, ExitCode, Status, WaitObserver};
 use citius_wire::{Failure, JobOperation, JobOutcome, JobSpec, Share, Tally, TaskId, TaskOffer, TaskSpec, WorkerId};
 use parking_lot::Mutex;
@@ -86,7 +85,7 @@ impl Attempt {
         let client = Client::connect(endpoint, config)?;
         let Some(JobOutcome::Claimed(task)) = client.job_operation(JobOperation::Claim(id, worker), LEADER_TIMEOUT)?
         else {
-            return Err(error(Status::Protocol, "the master's reply to a claim holds no task"));
+            return Err(Error::new(Status::Protocol, "the master's reply to a claim holds no task"));
         };
         Ok(Self {
             client,
@@ -177,7 +176,7 @@ impl Attempt {
 
     /// Asked between the steps of long work.
     pub(crate) fn check(&self) -> Result<(), Error> {
-        if self.should_stop() { Err(error(Status::Aborted, "the task was stopped")) } else { Ok(()) }
+        if self.should_stop() { Err(Error::new(Status::Aborted, "the task was stopped")) } else { Ok(()) }
     }
 
     /// Works on the items with the parallelism of the job.

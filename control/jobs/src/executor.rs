@@ -2,7 +2,7 @@
 //! once.
 
 use crate::attempt::Attempt;
-use crate::{cache, error, transfer};
+use crate::{cache, transfer};
 use citius_client::{Client, Config, Endpoint, Error, Status};
 use citius_wire::{JobId, JobKind, JobOperation, JobOutcome, TaskOffer, TtlAction, WORKER_TASKS_MAX, WorkerId};
 use parking_lot::Mutex;
@@ -131,7 +131,7 @@ fn execute(attempt: &Attempt, config: &ExecutorConfig, turn: &Mutex<()>) -> Resu
         JobKind::Copy | JobKind::Move => transfer::run(attempt),
         JobKind::Recompute(record) => match &config.recompute {
             Some(handler) => handler(attempt, record),
-            None => Err(error(Status::Unsupported, "this worker does not recompute files")),
+            None => Err(Error::new(Status::Unsupported, "this worker does not recompute files")),
         },
     }
 }

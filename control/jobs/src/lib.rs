@@ -26,9 +26,3 @@ pub use executor::{Executor, ExecutorConfig, Handler};
 pub use modes::{closed_mode, copy_directory, mode_of_copy};
 pub use shortfall::is_shortfall;
 pub use transfer::{read_chunks, settings_below, with_buffer};
-
-use citius_client::{Error, Status};
-
-fn error(status: Status, message: impl Into<String>) -> Error {
-    citius_wire::Failure::new(status, message.into()).into()
-}

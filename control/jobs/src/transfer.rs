@@ -4,7 +4,6 @@
 //! versions that the task has seen. So at every moment at least one of them exists.
 
 use crate::attempt::Attempt;
-use crate::error;
 use crate::modes::{closed_mode, copy_listed_directory};
 use crate::share::{self, Entry};
 use citius_client::{
@@ -84,8 +83,8 @@ fn remove_directory(attempt: &Attempt, root: usize, dir: &str) -> Result<bool, E
         if info.kind == EntryKind::Directory {
             is_empty &= remove_directory(attempt, root, &path)?;
         } else {
-            attempt
-                .fail(&error(Status::NotEmpty, format!("{path} was created during the move, and stays where it is")));
+            let message = format!("{path} was created during the move, and stays where it is");
+            attempt.fail(&Error::new(Status::NotEmpty, message));
             is_empty = false;
         }
     }
@@ -117,7 +116,7 @@ fn create_directory(attempt: &Attempt, dir: &Entry) -> Result<(), Error> {
     let to = target_of(attempt, dir.root, &dir.path);
     copy_listed_directory(&attempt.client, dir, &to).map_err(|cause| match cause.status() {
         Status::AlreadyExists => {
-            error(cause.status(), format!("cannot replace the file {to} by a directory: delete it first"))
+            Error::new(cause.status(), format!("cannot replace the file {to} by a directory: delete it first"))
         }
         _ => cause,
     })?;

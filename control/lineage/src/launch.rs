@@ -1,6 +1,6 @@
 //! A command that is ready to start: its real paths, its time limit, its log and its temporary folder.
 
-use crate::{Host, error, failed};
+use crate::{Host, failed};
 use citius_client::{Error, Status};
 use citius_jobs::Attempt;
 use citius_wire::{LineageSpec, RUN_LOG_BYTES_MAX};
@@ -87,7 +87,7 @@ pub(crate) fn check_attempt(attempt: &Attempt) -> Result<(), Error> {
     match attempt.should_stop() {
         false => Ok(()),
         true if attempt.is_cancelled() => Err(failed("its job was cancelled")),
-        true => Err(error(Status::Unavailable, "its worker has stopped")),
+        true => Err(Error::new(Status::Unavailable, "its worker has stopped")),
     }
 }
 

@@ -25,11 +25,7 @@ pub use supervisor::supervise;
 
 use citius_client::{Error, Status};
 
-fn error(status: Status, message: impl Into<String>) -> Error {
-    citius_wire::Failure::new(status, message).into()
-}
-
 /// An error after which the job is not repeated.
 fn failed(message: impl Into<String>) -> Error {
-    error(Status::Aborted, message)
+    Error::new(Status::Aborted, message)
 }

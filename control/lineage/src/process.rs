@@ -1,8 +1,8 @@
 //! Local processes. Their output is read while they run, so a full pipe never stops them.
 
+use crate::failed;
 use crate::launch::Launch;
 use crate::sandbox::{hand_over, sandbox_words};
-use crate::{error, failed};
 use citius_client::{Error, Status, Token};
 use citius_wire::{ADMIN_USER, CLIENT_USER};
 use std::io::{self, PipeReader, Read};
@@ -96,7 +96,7 @@ impl Launch<'_> {
 
     /// Like [`Self::run_tool`], but returns what it prints, and works also after the time limit or a cancellation.
     pub(crate) fn query(&self, words: &[String]) -> Result<String, Error> {
-        let unavailable = |reason: &str| error(Status::Unavailable, format!("`{}` failed: {reason}", words[0]));
+        let unavailable = |reason: &str| Error::new(Status::Unavailable, format!("`{}` failed: {reason}", words[0]));
         let started = Instant::now();
         let mut answer = Vec::new();
         let code = execute(
@@ -148,7 +148,9 @@ fn execute(
     }
     checked?;
     // A service manager that stops the worker signals all its processes.
-    status.code().ok_or_else(|| error(Status::Unavailable, format!("the command's supervisor ended with {status}")))
+    status
+        .code()
+        .ok_or_else(|| Error::new(Status::Unavailable, format!("the command's supervisor ended with {status}")))
 }
 
 fn spawn(mut command: Command) -> io::Result<(Child, Receiver<Vec<u8>>)> {

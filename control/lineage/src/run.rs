@@ -2,7 +2,7 @@
 //! output stays as it is until the run has succeeded, and a run that was taken for dead disturbs no other.
 
 use crate::launch::{Launch, check_attempt};
-use crate::{Runner, error, failed};
+use crate::{Runner, failed};
 use citius_client::{Client, EntryKind, Error, ExitCode, File, FileKey, Persistence, Status, Walk};
 use citius_jobs::Attempt;
 use citius_wire::{
@@ -147,7 +147,7 @@ impl Run<'_> {
                 Ok((info.kind == EntryKind::File && info.persistence == Persistence::Persisted).then_some(info.version))
             }
             Err(cause) if cause.status() == Status::NotFound => {
-                Err(error(Status::NotFound, format!("its input {input} no longer exists")))
+                Err(Error::new(Status::NotFound, format!("its input {input} no longer exists")))
             }
             Err(cause) => Err(cause),
         };
@@ -201,7 +201,7 @@ impl Run<'_> {
             Some(input) => format!("its input {input} has changed"),
             None => "it is not deterministic, or something that it reads has changed".to_owned(),
         };
-        error(Status::Corrupt, format!("{cause}: {reason}"))
+        Error::new(Status::Corrupt, format!("{cause}: {reason}"))
     }
 
     /// Gives the outputs of the first run their paths. An earlier attempt may have done so for some.
@@ -227,7 +227,7 @@ impl Run<'_> {
         }
         self.remove_directories();
         if self.has_ring_changed(epoch) {
-            return error(Status::Unavailable, format!("{cause}, while workers joined or left"));
+            return Error::new(Status::Unavailable, format!("{cause}, while workers joined or left"));
         }
         cause
     }

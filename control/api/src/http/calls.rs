@@ -93,7 +93,7 @@ mod tests {
         let config = Config { on_wait: Some(Calls::observer()), ..Config::default() };
         let (ended, ends) = std::sync::mpsc::channel();
         let wait = move || {
-            while config.may_wait(&crate::error(Status::Busy, "full"), Duration::ZERO) {
+            while config.may_wait(&citius_client::Error::new(Status::Busy, "full"), Duration::ZERO) {
                 std::thread::sleep(Duration::from_millis(50));
             }
             // The calls that outlast the test find no receiver.

@@ -43,7 +43,7 @@ impl TryFrom<User> for citius_client::User {
     fn try_from(User { name, role, groups, can_impersonate, limits }: User) -> Result<Self, Error> {
         let Some(role) = UserRole::ALL.into_iter().find(|known| known.name() == role) else {
             let known = UserRole::ALL.map(UserRole::name).join(", ");
-            return Err(crate::error(Status::InvalidArgument, format!("the role must be one of {known}")));
+            return Err(Error::new(Status::InvalidArgument, format!("the role must be one of {known}")));
         };
         Ok(Self { name, role, groups, can_impersonate, limits: limits.into_iter().collect() })
     }
