@@ -7,7 +7,7 @@
 use crate::cluster::{Cluster, to_status};
 use crate::messages::{Confirmed, CreateVolume, Created, DeleteVolume, Pairs, ValidateVolume, Validated, Volume};
 use crate::volume::{Options, Settings, invalid, parse_path, require};
-use citius_client::{AsyncClient, Error, Operation};
+use citius_client::{AsyncClient, Error, Operation, none_if_missing};
 use tonic::Status;
 
 const PARENT_DEFAULT: &str = "/volumes";
@@ -70,10 +70,7 @@ pub(crate) async fn delete(cluster: &Cluster, request: DeleteVolume) -> Result<(
         // Any other id belongs to a static volume, which is left alone.
         _ => Ok(()),
     };
-    match result {
-        Err(error) if error.status() != citius_client::Status::NotFound => Err(to_status(error)),
-        _ => Ok(()),
-    }
+    none_if_missing(result).map(drop).map_err(to_status)
 }
 
 pub(crate) async fn validate(cluster: &Cluster, request: ValidateVolume) -> Result<Validated, Status> {
@@ -93,15 +90,9 @@ pub(crate) async fn validate(cluster: &Cluster, request: ValidateVolume) -> Resu
 /// directory.
 async fn check_parents(client: &AsyncClient, path: &str) -> Result<(), Status> {
     for parent in core::iter::successors(parse_path(path)?.parent(), citius_client::NamespacePath::parent) {
-        let info = match client.stat(parent.as_str()).await {
-            Err(error) if error.status() == citius_client::Status::NotFound => continue,
-            info => info.map_err(to_status)?,
-        };
-        if info
-            .attributes
-            .and_then(|attributes| attributes.mode)
-            .is_none_or(|mode| mode & (OTHERS_WRITE | STICKY) == OTHERS_WRITE)
-        {
+        let Some(info) = none_if_missing(client.stat(parent.as_str()).await).map_err(to_status)? else { continue };
+        let mode = info.attributes.and_then(|attributes| attributes.mode);
+        if mode.is_none_or(|mode| mode & (OTHERS_WRITE | STICKY) == OTHERS_WRITE) {
             let advice = format!("run `citius chmod 1777 {parent}`, or give it a stricter mode");
             return Err(Status::failed_precondition(format!(
                 "every user could replace a volume below {parent}: {advice}"

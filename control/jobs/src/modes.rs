@@ -2,7 +2,7 @@
 //! its mode.
 
 use crate::share::Entry;
-use citius_client::{Attributes, Client, Error, NamespacePath, Permissions, Status, none_if_missing};
+use citius_client::{Attributes, Client, Error, NamespacePath, Permissions, none_if_missing};
 use citius_wire::{SEARCH, SETGID};
 
 const READ_BY_ALL: u32 = 0o044;
@@ -22,9 +22,8 @@ pub fn closed_mode(source: Option<u32>) -> Option<u32> {
 /// If the master does not answer, or the user cannot reach the path.
 pub fn mode_of_copy(client: &Client, source: Option<u32>, to: &str) -> Result<Option<u32>, Error> {
     let Some(mode) = closed_mode(source) else { return Ok(None) };
-    match client.stat(to) {
-        Err(error) if error.status() == Status::NotFound => {}
-        found => return found.map(|_| None),
+    if none_if_missing(client.stat(to))?.is_some() {
+        return Ok(None);
     }
     // For a superuser, skip the explicit mode if the parent directory already keeps the same users out. That saves
     // space in the master's replicated state.

@@ -8,7 +8,7 @@ use crate::modes::{closed_mode, copy_listed_directory};
 use crate::share::{self, Entry};
 use citius_client::{
     Acl, AclChange, AclEdit, Attributes, Client, CreateOptions, EntryKind, Error, File, FileKey, Status, Time,
-    WriteType,
+    WriteType, none_if_missing,
 };
 use citius_wire::{AclTag, JobKind, JobOperation, Moved, SYMLINK_MODE, Tally, is_at_or_below};
 use std::cell::{Cell, RefCell};
@@ -61,10 +61,8 @@ pub fn settings_below(client: &Client, top: &str) -> Result<Vec<String>, Error> 
 /// The last task of a move. Files that have appeared meanwhile keep their directories.
 pub(crate) fn remove_source_directories(attempt: &Attempt) -> Result<(), Error> {
     for (root, path) in attempt.job.paths.iter().enumerate() {
-        match attempt.client.stat(path) {
-            Ok(info) if info.kind == EntryKind::Directory => drop(remove_directory(attempt, root, path)?),
-            Err(error) if error.status() != Status::NotFound => return Err(error),
-            _ => {}
+        if none_if_missing(attempt.client.stat(path))?.is_some_and(|info| info.kind == EntryKind::Directory) {
+            remove_directory(attempt, root, path)?;
         }
     }
     Ok(())
@@ -75,10 +73,7 @@ fn remove_directory(attempt: &Attempt, root: usize, dir: &str) -> Result<bool, E
     let mut is_empty = true;
     for info in attempt.client.list(dir)? {
         attempt.check()?;
-        let info = match info {
-            Err(error) if error.status() == Status::NotFound => return Ok(true),
-            info => info?,
-        };
+        let Some(info) = none_if_missing(info)? else { return Ok(true) };
         let path = format!("{dir}/{}", info.path);
         if info.kind == EntryKind::Directory {
             is_empty &= remove_directory(attempt, root, &path)?;

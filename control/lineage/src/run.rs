@@ -3,7 +3,7 @@
 
 use crate::launch::{Launch, check_attempt};
 use crate::{Runner, failed};
-use citius_client::{Client, EntryKind, Error, ExitCode, File, FileKey, Persistence, Status, Walk};
+use citius_client::{Client, EntryKind, Error, ExitCode, File, FileKey, Persistence, Status, Walk, none_if_missing};
 use citius_jobs::Attempt;
 use citius_wire::{
     Epoch, LINEAGE_FILES_MAX, LineageId, LineageInfo, LineageState, OutputFile, RUN_DIRECTORY_PREFIX, RunPhase,
@@ -132,24 +132,15 @@ impl Run<'_> {
             return Ok(true);
         }
         let id = self.client.stat(directory)?.mount;
-        let root = self
-            .client
-            .mounts()?
-            .into_iter()
-            .find(|mount| mount.mount == id)
-            .map(|mount| self.client.permissions(&mount.path));
-        Ok(root.transpose()?.and_then(|attributes| attributes.owner).as_deref() == Some(owner))
+        let Some(mount) = self.client.mounts()?.into_iter().find(|mount| mount.mount == id) else { return Ok(false) };
+        Ok(self.client.permissions(&mount.path)?.owner.as_deref() == Some(owner))
     }
 
     fn input_versions(&self) -> Result<Vec<Option<FileKey>>, Error> {
-        let version = |input: &String| match self.client.stat(input) {
-            Ok(info) => {
-                Ok((info.kind == EntryKind::File && info.persistence == Persistence::Persisted).then_some(info.version))
-            }
-            Err(cause) if cause.status() == Status::NotFound => {
-                Err(Error::new(Status::NotFound, format!("its input {input} no longer exists")))
-            }
-            Err(cause) => Err(cause),
+        let version = |input: &String| {
+            let missing = || Error::new(Status::NotFound, format!("its input {input} no longer exists"));
+            let info = none_if_missing(self.client.stat(input))?.ok_or_else(missing)?;
+            Ok((info.kind == EntryKind::File && info.persistence == Persistence::Persisted).then_some(info.version))
         };
         self.record.spec.inputs.iter().map(version).collect()
     }
@@ -158,10 +149,8 @@ impl Run<'_> {
         let spec = &self.record.spec;
         let staged = self.staged_outputs();
         for (name, path) in spec.placeholders().skip(spec.inputs.len()).zip(&staged) {
-            self.client.stat(path).map_err(|cause| match cause.status() {
-                Status::NotFound => failed(format!("the command wrote nothing to the path that replaces {{{name}}}")),
-                _ => cause,
-            })?;
+            let missing = || failed(format!("the command wrote nothing to the path that replaces {{{name}}}"));
+            none_if_missing(self.client.stat(path))?.ok_or_else(missing)?;
         }
         let mut files = Vec::new();
         // The master refuses a list with one too many.
@@ -272,9 +261,7 @@ impl Run<'_> {
 
     fn remove_directories(&self) {
         for directory in self.directories() {
-            if let Err(cause) = self.client.delete(&directory, true)
-                && cause.status() != Status::NotFound
-            {
+            if let Err(cause) = none_if_missing(self.client.delete(&directory, true)) {
                 tracing::warn!(%cause, "cannot remove the directory of a lineage run");
             }
         }

@@ -41,10 +41,8 @@ pub(crate) fn touch(client: &Client, global: &GlobalArgs, args: &TouchArgs) -> R
     };
     super::for_each(&expand(client, global, &args.paths, Matches::All)?, |path| {
         match client.set_attributes(path, times.clone()) {
-            Err(error) if error.status() == Status::NotFound && (args.no_create || path.ends_with('/')) => {
-                return if args.no_create { Ok(()) } else { Err(error.into()) };
-            }
-            Err(error) if error.status() == Status::NotFound => {}
+            Err(error) if error.status() == Status::NotFound && args.no_create => return Ok(()),
+            Err(error) if error.status() == Status::NotFound && !path.ends_with('/') => {}
             result => return Ok(result?),
         }
         // A new file already has the current time, so times are stored only if a date was given.
