@@ -3,7 +3,7 @@
 
 use crate::attempt::Attempt;
 use crate::{cache, transfer};
-use citius_client::{Client, Config, Endpoint, Error, Status};
+use citius_client::{Client, Config, Endpoint, Error};
 use citius_wire::{JobId, JobKind, JobOperation, JobOutcome, TaskOffer, TtlAction, WORKER_TASKS_MAX, WorkerId};
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -30,7 +30,7 @@ pub struct ExecutorConfig {
     /// See [`citius_wire::JobSpec::ability`].
     pub abilities: Vec<String>,
     /// Runs the tasks of `recompute` jobs.
-    pub recompute: Option<Handler>,
+    pub recompute: Handler,
 }
 
 /// Runs tasks until it is dropped. Running tasks then stop without a result, and are repeated when the worker has left.
@@ -129,9 +129,6 @@ fn execute(attempt: &Attempt, config: &ExecutorConfig, turn: &Mutex<()>) -> Resu
         JobKind::Persist => cache::persist(attempt),
         JobKind::Move if attempt.task.is_cleanup => transfer::remove_source_directories(attempt),
         JobKind::Copy | JobKind::Move => transfer::run(attempt),
-        JobKind::Recompute(record) => match &config.recompute {
-            Some(handler) => handler(attempt, record),
-            None => Err(Error::new(Status::Unsupported, "this worker does not recompute files")),
-        },
+        JobKind::Recompute(record) => (config.recompute)(attempt, record),
     }
 }

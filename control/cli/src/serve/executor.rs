@@ -25,7 +25,7 @@ pub(super) fn start(
         endpoint: endpoint.clone(),
         worker: WorkerId(home.worker_id()?),
         abilities: flags.runners.iter().map(|runner| runner.name.clone()).collect(),
-        recompute: Some(super::runners::handler(home, flags, secrets)?),
+        recompute: super::runners::handler(home, flags, secrets)?,
     })?;
     Ok((executor, pins, hashes))
 }
