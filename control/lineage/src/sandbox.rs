@@ -10,28 +10,12 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 /// The start of the bubblewrap command line. The network is not isolated, because the command needs the cluster.
-const ISOLATION: [&str; 21] = [
-    "bwrap",
-    "--die-with-parent",
-    "--new-session",
-    "--unshare-pid",
-    "--unshare-ipc",
-    "--cap-drop",
-    "ALL",
-    "--proc",
-    "/proc",
-    "--dev",
-    "/dev",
-    "--chmod",
-    "1777",
-    "/dev/shm",
-    "--perms",
-    "1777",
-    "--tmpfs",
-    "/tmp",
-    "--ro-bind-try",
-    "/sys/devices/system/cpu",
-    "/sys/devices/system/cpu",
+const ISOLATION: [&[&str]; 5] = [
+    &["bwrap", "--die-with-parent", "--new-session", "--unshare-pid", "--unshare-ipc", "--cap-drop", "ALL"],
+    &["--proc", "/proc"],
+    &["--dev", "/dev", "--chmod", "1777", "/dev/shm"],
+    &["--perms", "1777", "--tmpfs", "/tmp"],
+    &["--ro-bind-try", "/sys/devices/system/cpu", "/sys/devices/system/cpu"],
 ];
 /// The id of the user `nobody`, and of its group.
 const NOBODY: u32 = 65534;
@@ -77,7 +61,7 @@ pub(crate) fn sandbox_words(
     let names_of = |path: &Path| {
         Vec::from_iter(visible.iter().filter_map(|(real, shown)| Some(shown.join(path.strip_prefix(real).ok()?))))
     };
-    let mut all = Options(words(&ISOLATION));
+    let mut all = Options(words(&ISOLATION.concat()));
     visible.iter().for_each(|(_, shown)| all.bind("--ro-bind-try", shown));
     // The order matters, because a mount covers all earlier mounts below it. So private files are hidden first, from
     // the top directory down, and private directories are covered last.
