@@ -10,7 +10,6 @@ use parking_lot::RwLock;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::applier::AppliedState;
-use super::batch::framed_bytes;
 use super::config::{Config, ENTRY_BYTES_MAX, PROPOSALS_QUEUED_MAX};
 use super::directory::File;
 use super::error::Error;
@@ -18,7 +17,7 @@ use super::log::index_after;
 use super::machine::Machine;
 use super::members::{self, Member};
 use super::node::Node;
-use super::proposer::{Proposal, Proposer, Queued};
+use super::proposer::{self, Proposal, Queued};
 use super::snapshot::SnapshotHeader;
 use super::stores::Stores;
 use super::{Result, receiver, runtime, startup, ticker};
@@ -100,7 +99,7 @@ impl<M: Machine> Raft<M> {
         let (running_sender, running) = watch::channel(());
         let raft = Raft { node: node.clone(), applied, queue, term: None, running };
         runtime::spawn(async move {
-            Proposer::<M> { node: node.clone(), queue: queued }.run().await;
+            proposer::run(&node, queued).await;
             ticker::close(&node).await;
             // An error means that openraft's task panicked; the panic hook has reported it.
             drop(node.core.shutdown().await);
@@ -203,10 +202,8 @@ impl<M: Machine> Raft<M> {
     /// [`Error::Uncertain`] and [`Error::Closed`] it may have been logged, so retry with a serial that the machine
     /// deduplicates.
     pub async fn propose(&self, command: impl Into<Bytes>) -> Result<M::Reply> {
-        let command = command.into();
-        check_size(std::iter::once(command.len()))?;
         let (reply, replied) = oneshot::channel();
-        self.enqueue(Proposal::One { command, reply }, replied).await
+        self.enqueue(Proposal::One { command: command.into(), reply }, replied).await
     }
 
     /// Proposes commands as one entry: either all or none of them are logged, and no command of another caller is
@@ -218,12 +215,15 @@ impl<M: Machine> Raft<M> {
         if commands.is_empty() {
             return Ok(Vec::new());
         }
-        check_size(commands.iter().map(Bytes::len))?;
         let (reply, replied) = oneshot::channel();
         self.enqueue(Proposal::Many { commands, reply }, replied).await
     }
 
     async fn enqueue<T>(&self, proposal: Proposal<M::Reply>, replied: oneshot::Receiver<Result<T>>) -> Result<T> {
+        let bytes = proposal.framed_bytes();
+        if bytes > ENTRY_BYTES_MAX {
+            return Err(Error::TooLarge { bytes, bytes_max: ENTRY_BYTES_MAX });
+        }
         let stopped = || self.node.errors.stopped_error();
         self.node.check_running()?;
         let term = self.serving_term()?;
@@ -311,14 +311,6 @@ impl<M: Machine> Raft<M> {
 
 async fn wait_until_closed(mut running: watch::Receiver<()>) {
     while running.changed().await.is_ok() {}
-}
-
-fn check_size(commands: impl Iterator<Item = usize>) -> Result<()> {
-    let bytes = framed_bytes(commands);
-    if bytes > ENTRY_BYTES_MAX {
-        return Err(Error::TooLarge { bytes, bytes_max: ENTRY_BYTES_MAX });
-    }
-    Ok(())
 }
 
 /// The raft thread. About ten hand-overs between openraft's tasks, the proposer and the applier lead to a reply. On one

@@ -3,7 +3,7 @@
 //! ```text
 //!  callers (any runtime)          the raft thread (one tokio runtime)              flusher thread
 //!  ---------------------          -----------------------------------              --------------
-//!  propose() --bounded queue-->  Proposer: many commands, one entry
+//!  propose() --bounded queue-->  proposer: many commands, one entry
 //!                                   | openraft: term, index, quorum
 //!                                   v
 //!                                LogStorage -> LogStore (WalLog) ------write, fsync, mark---> disk

@@ -20,7 +20,6 @@ use super::batch::{Batch, BatchBuilder, framed_bytes};
 use super::config::{ENTRIES_IN_FLIGHT_MAX, ENTRY_BYTES_TARGET, PROPOSALS_PER_ENTRY_MAX};
 use super::error::Error;
 use super::first_error::FirstError;
-use super::machine::Machine;
 use super::node::Node;
 use super::types::{Replies, Types};
 
@@ -32,12 +31,6 @@ pub(crate) enum Proposal<R> {
 
 /// A proposal, and the only term in which it may be logged.
 pub(crate) type Queued<R> = (u64, Proposal<R>);
-
-/// The task that groups proposals into entries.
-pub(crate) struct Proposer<M: Machine> {
-    pub(crate) node: Arc<Node>,
-    pub(crate) queue: mpsc::Receiver<Queued<M::Reply>>,
-}
 
 /// Converts openraft's errors into those of this module.
 #[derive(Clone)]
@@ -54,18 +47,16 @@ enum Rejection {
 }
 
 impl<R> Proposal<R> {
-    fn framed_bytes(&self) -> usize {
+    fn commands(&self) -> &[Bytes] {
         match self {
-            Proposal::One { command, .. } => framed_bytes(std::iter::once(command.len())),
-            Proposal::Many { commands, .. } => framed_bytes(commands.iter().map(Bytes::len)),
+            Proposal::One { command, .. } => std::slice::from_ref(command),
+            Proposal::Many { commands, .. } => commands,
         }
     }
 
-    fn push_into(&self, batch: &mut BatchBuilder) {
-        match self {
-            Proposal::One { command, .. } => batch.push(command),
-            Proposal::Many { commands, .. } => commands.iter().for_each(|command| batch.push(command)),
-        }
+    /// The size of an entry with only these commands.
+    pub(crate) fn framed_bytes(&self) -> usize {
+        framed_bytes(self.commands().iter().map(Bytes::len))
     }
 
     // Sending fails only if the caller is gone; that is no error.
@@ -91,56 +82,49 @@ impl<R> Proposal<R> {
     }
 }
 
-impl<M: Machine> Proposer<M> {
-    /// Runs until every handle is dropped or one calls for shutdown. Proposals queued by then are still committed.
-    pub(crate) async fn run(mut self) {
-        let mut in_flight = FuturesUnordered::new();
-        let mut gathered = Vec::with_capacity(PROPOSALS_PER_ENTRY_MAX);
-        let mut waiting = VecDeque::new();
-        let mut open = true;
-        while open || !waiting.is_empty() || !in_flight.is_empty() {
-            while in_flight.len() < ENTRIES_IN_FLIGHT_MAX
-                && let Some(&(term, _)) = waiting.front()
-            {
-                in_flight.push(self.propose(term, entry_from(&mut waiting, self.node.clock.now_ms())));
+/// The task that groups proposals into entries.
+///
+/// Runs until every handle is dropped or one calls for shutdown. Proposals queued by then are still committed.
+pub(crate) async fn run<R: 'static>(node: &Node, mut queue: mpsc::Receiver<Queued<R>>) {
+    let mut in_flight = FuturesUnordered::new();
+    let mut gathered = Vec::with_capacity(PROPOSALS_PER_ENTRY_MAX);
+    let mut waiting = VecDeque::new();
+    let mut open = true;
+    while open || !waiting.is_empty() || !in_flight.is_empty() {
+        while in_flight.len() < ENTRIES_IN_FLIGHT_MAX
+            && let Some(&(term, _)) = waiting.front()
+        {
+            in_flight.push(propose(node, term, entry_from(&mut waiting, node.clock.now_ms())));
+        }
+        node.has_proposals_in_flight.store(!in_flight.is_empty(), Ordering::Relaxed);
+        let has_room = open && in_flight.len() < ENTRIES_IN_FLIGHT_MAX;
+        tokio::select! {
+            biased;
+            Some(()) = in_flight.next(), if !in_flight.is_empty() => {}
+            received = queue.recv_many(&mut gathered, PROPOSALS_PER_ENTRY_MAX), if has_room => {
+                open = received > 0;
+                waiting.extend(gathered.drain(..));
             }
-            self.node.has_proposals_in_flight.store(!in_flight.is_empty(), Ordering::Relaxed);
-            let has_room = open && in_flight.len() < ENTRIES_IN_FLIGHT_MAX;
-            tokio::select! {
-                biased;
-                Some(()) = in_flight.next(), if !in_flight.is_empty() => {}
-                received = self.queue.recv_many(&mut gathered, PROPOSALS_PER_ENTRY_MAX), if has_room => {
-                    open = received > 0;
-                    waiting.extend(gathered.drain(..));
-                }
-                () = self.node.stop.notified(), if open => self.queue.close(),
-            }
+            () = node.stop.notified(), if open => queue.close(),
         }
     }
+}
 
-    /// Proposes one entry with all these proposals, and sends the replies.
-    fn propose(
-        &self,
-        term: u64,
-        (batch, proposals): (Batch, Vec<Proposal<M::Reply>>),
-    ) -> impl Future<Output = ()> + use<M> {
-        let node = self.node.clone();
-        async move {
-            match commit(&node, term, batch).await {
-                Ok(committed) => {
-                    let mut replies = committed.take::<M::Reply>().into_iter();
-                    for proposal in proposals {
-                        proposal.answer(&mut replies);
-                    }
-                    assert!(replies.next().is_none(), "the machine answers every command once");
-                }
-                Err(rejection) => {
-                    // No later command of this term may succeed where an earlier one has failed.
-                    node.decide(|election, _| election.advance_term(term + 1));
-                    for proposal in proposals {
-                        proposal.reject(rejection.to_error(&node));
-                    }
-                }
+/// Proposes one entry with all these proposals, and sends the replies.
+async fn propose<R: 'static>(node: &Node, term: u64, (batch, proposals): (Batch, Vec<Proposal<R>>)) {
+    match commit(node, term, batch).await {
+        Ok(committed) => {
+            let mut replies = committed.take::<R>().into_iter();
+            for proposal in proposals {
+                proposal.answer(&mut replies);
+            }
+            assert!(replies.next().is_none(), "the machine answers every command once");
+        }
+        Err(rejection) => {
+            // No later command of this term may succeed where an earlier one has failed.
+            node.decide(|election, _| election.advance_term(term + 1));
+            for proposal in proposals {
+                proposal.reject(rejection.to_error(node));
             }
         }
     }
@@ -178,9 +162,7 @@ fn entry_from<R>(waiting: &mut VecDeque<Queued<R>>, now_ms: u64) -> (Batch, Vec<
         .count();
     let proposals: Vec<_> = waiting.drain(..count).map(|(_, proposal)| proposal).collect();
     let mut batch = BatchBuilder::new(bytes);
-    for proposal in &proposals {
-        proposal.push_into(&mut batch);
-    }
+    proposals.iter().flat_map(Proposal::commands).for_each(|command| batch.push(command));
     (batch.finish(now_ms), proposals)
 }
 
