@@ -7,7 +7,7 @@
 //! Little endian. `kind` distinguishes the three payloads of the log (storage.rs). A batch keeps its encoded form, so
 //! an entry is encoded once and never copied on its way to the log.
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 pub(crate) const KIND_BLANK: u8 = 0;
 pub(crate) const KIND_BATCH: u8 = 1;
@@ -70,36 +70,30 @@ impl Batch {
     }
 
     pub(crate) fn len(&self) -> u32 {
-        u32::from_le_bytes([self.0[4], self.0[5], self.0[6], self.0[7]])
+        (&self.0[4..]).get_u32_le()
     }
 
     pub(crate) fn time_ms(&self) -> u64 {
-        let mut time = [0; 8];
-        time.copy_from_slice(&self.0[8..16]);
-        u64::from_le_bytes(time)
+        (&self.0[8..]).get_u64_le()
     }
 
     /// The commands in order. Checks the whole batch before it returns the first.
     pub(crate) fn commands(&self) -> Result<impl Iterator<Item = &[u8]>, InvalidBatch> {
         let mut rest = &self.0[HEADER_BYTES..];
         for _ in 0..self.len() {
-            rest = split_command(rest).ok_or(InvalidBatch)?.1;
+            take_command(&mut rest).ok_or(InvalidBatch)?;
         }
         if !rest.is_empty() {
             return Err(InvalidBatch);
         }
         let mut rest = &self.0[HEADER_BYTES..];
-        Ok(std::iter::from_fn(move || {
-            let (command, after) = split_command(rest)?;
-            rest = after;
-            Some(command)
-        }))
+        Ok(std::iter::from_fn(move || take_command(&mut rest)))
     }
 }
 
-fn split_command(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
-    let (len, rest) = bytes.split_first_chunk::<LEN_BYTES>()?;
-    rest.split_at_checked(u32::from_le_bytes(*len) as usize)
+fn take_command<'a>(bytes: &mut &'a [u8]) -> Option<&'a [u8]> {
+    let len = bytes.try_get_u32_le().ok()?;
+    bytes.split_off(..len as usize)
 }
 
 impl std::fmt::Debug for Batch {

@@ -33,26 +33,21 @@ pub(crate) fn encode(membership: &Membership, out: &mut Vec<u8>) {
 
 /// Decodes a membership from the front of `bytes`; `None` if there is no valid one.
 pub(crate) fn decode(bytes: &mut &[u8]) -> Option<Membership> {
-    let mut sets = Vec::new();
-    for _ in 0..bytes.try_get_u16_le().ok()? {
-        let mut set = BTreeSet::new();
-        for _ in 0..bytes.try_get_u16_le().ok()? {
-            set.insert(bytes.try_get_u64_le().ok()?);
-        }
-        sets.push(set);
-    }
-    let mut nodes = BTreeMap::new();
-    for _ in 0..bytes.try_get_u16_le().ok()? {
+    let sets: Vec<BTreeSet<_>> = list(bytes, |bytes| list(bytes, |bytes| bytes.try_get_u64_le().ok()))?;
+    let nodes: BTreeMap<_, _> = list(bytes, |bytes| {
         let id = bytes.try_get_u64_le().ok()?;
         let len = bytes.try_get_u16_le().ok()? as usize;
-        let (address, rest) = bytes.split_at_checked(len)?;
-        *bytes = rest;
-        nodes.insert(id, BasicNode::new(std::str::from_utf8(address).ok()?));
-    }
+        Some((id, BasicNode::new(std::str::from_utf8(bytes.split_off(..len)?).ok()?)))
+    })?;
     if sets.is_empty() && nodes.is_empty() {
         return Some(Membership::default());
     }
     Membership::new(sets, nodes).ok()
+}
+
+/// Decodes a count, and that many items.
+fn list<T, C: FromIterator<T>>(bytes: &mut &[u8], item: impl Fn(&mut &[u8]) -> Option<T>) -> Option<C> {
+    (0..bytes.try_get_u16_le().ok()?).map(|_| item(bytes)).collect()
 }
 
 #[cfg(test)]

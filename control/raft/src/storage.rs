@@ -179,11 +179,7 @@ pub(crate) fn entry_of(record: &Record) -> io::Result<Entry> {
         Some(KIND_BATCH) => EntryPayload::Normal(Batch::from_payload(record.payload.clone()).map_err(|_| unknown())?),
         Some(KIND_MEMBERSHIP) => {
             let mut bytes = &record.payload[1..];
-            let members = membership::decode(&mut bytes).ok_or_else(unknown)?;
-            if !bytes.is_empty() {
-                return Err(unknown());
-            }
-            EntryPayload::Membership(members)
+            EntryPayload::Membership(membership::decode(&mut bytes).filter(|_| bytes.is_empty()).ok_or_else(unknown)?)
         }
         _ => return Err(unknown()),
     };

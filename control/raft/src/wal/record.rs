@@ -96,10 +96,7 @@ impl WalRecord {
             CHECKPOINT if from.try_get_u8()? == CHECKPOINT_VERSION => {
                 let vote = get_option(from, get_vote)?;
                 let mut id = || get_option(from, get_id);
-                let last = id()?;
-                let _ = id()?;
-                let purged = id()?;
-                let _ = id()?;
+                let [last, _, purged, _] = [id()?, id()?, id()?, id()?];
                 Self::Checkpoint(vote, Bounds { purged, last })
             }
             _ => return Err(Unreadable::Invalid),
