@@ -45,6 +45,22 @@ impl Client {
         fn endpoint() -> Endpoint;
         fn masters_after_fork() -> Option<String>;
 
+        async fn open(path: &str) -> File;
+        async fn open_with(path: &str, read_type: ReadType) -> File;
+        async fn create(path: &str, options: CreateOptions) -> Writer;
+        async fn create_with(path: &str, options: CreateOptions, terms: &crate::WriteTerms) -> Writer;
+
+        async fn copy(from: &File, to: &str, options: CreateOptions, on_progress: &dyn Fn(u64) -> bool) -> Written;
+        async fn copy_with_attributes(
+            from: &File, to: &str, options: CreateOptions, attributes: &Attributes, on_progress: &dyn Fn(u64) -> bool
+        ) -> Written;
+        async fn copy_by_reading(
+            from: &File, to: &str, options: CreateOptions, attributes: &Attributes, on_progress: &dyn Fn(u64) -> bool
+        ) -> Written;
+        async fn copy_in_store(
+            from: &File, to: &str, options: CreateOptions, should_continue: &dyn Fn() -> bool
+        ) -> Written;
+
         async fn stat(path: &str) -> FileInfo;
         async fn read_file(path: &str) -> Vec<u8>;
         async fn mkdir(path: &str, parents: bool) -> ();
@@ -63,6 +79,7 @@ impl Client {
         async fn update_revisions(path: &str) -> Vec<String>;
         async fn mounts() -> Vec<MountInfo>;
 
+        async fn cached(paths: impl Iterator<Item = impl AsRef<str>>) -> Cached;
         async fn load_missing(path: &str) -> ();
         async fn wait_for_commit(path: &str) -> ();
         async fn start_persist(path: &str) -> BacklogInfo;
@@ -121,77 +138,11 @@ impl Client {
         async fn remove_worker(listed: &WorkerStatus) -> ();
     }
 
-    /// As [`AsyncClient::open`], blocking. It has the same errors.
-    pub fn open(&self, path: &str) -> Result<File, Error> {
-        wait(self.0.open(path))?.map(File)
-    }
-
-    /// As [`AsyncClient::open_with`], blocking. It has the same errors.
-    pub fn open_with(&self, path: &str, read_type: ReadType) -> Result<File, Error> {
-        wait(self.0.open_with(path, read_type))?.map(File)
-    }
-
-    /// As [`AsyncClient::create`], blocking. It has the same errors.
-    pub fn create(&self, path: &str, options: CreateOptions) -> Result<Writer, Error> {
-        wait(self.0.create(path, options))?.map(Writer)
-    }
-
-    /// As [`AsyncClient::create_with`], blocking. It has the same errors.
-    pub fn create_with(&self, path: &str, options: CreateOptions, terms: &crate::WriteTerms) -> Result<Writer, Error> {
-        wait(self.0.create_with(path, options, terms))?.map(Writer)
-    }
-
     /// As [`AsyncClient::write_file`], blocking. It has the same errors.
     pub fn write_file(&self, path: &str, content: &[u8], options: CreateOptions) -> Result<Written, Error> {
         let mut writer = self.create(path, options)?;
         writer.append(content)?;
         writer.close()
-    }
-
-    /// As [`AsyncClient::copy`], blocking. It has the same errors.
-    pub fn copy(
-        &self,
-        from: &File,
-        to: &str,
-        options: CreateOptions,
-        on_progress: &dyn Fn(u64) -> bool,
-    ) -> Result<Written, Error> {
-        wait(self.0.copy(&from.0, to, options, on_progress))?
-    }
-
-    /// As [`AsyncClient::copy_with_attributes`], blocking. It has the same errors.
-    pub fn copy_with_attributes(
-        &self,
-        from: &File,
-        to: &str,
-        options: CreateOptions,
-        attributes: &Attributes,
-        on_progress: &dyn Fn(u64) -> bool,
-    ) -> Result<Written, Error> {
-        wait(self.0.copy_with_attributes(&from.0, to, options, attributes, on_progress))?
-    }
-
-    /// As [`AsyncClient::copy_by_reading`], blocking. It has the same errors.
-    pub fn copy_by_reading(
-        &self,
-        from: &File,
-        to: &str,
-        options: CreateOptions,
-        attributes: &Attributes,
-        on_progress: &dyn Fn(u64) -> bool,
-    ) -> Result<Written, Error> {
-        wait(self.0.copy_by_reading(&from.0, to, options, attributes, on_progress))?
-    }
-
-    /// As [`AsyncClient::copy_in_store`], blocking. It has the same errors.
-    pub fn copy_in_store(
-        &self,
-        from: &File,
-        to: &str,
-        options: CreateOptions,
-        should_continue: &dyn Fn() -> bool,
-    ) -> Result<Written, Error> {
-        wait(self.0.copy_in_store(&from.0, to, options, should_continue))?
     }
 
     /// As [`AsyncClient::list`], as an iterator. It has the same errors.
@@ -218,11 +169,6 @@ impl Client {
     /// As [`AsyncClient::write_files`], blocking. It has the same errors.
     pub fn write_files(&self, files: &[(&str, &[u8])], options: CreateOptions) -> Vec<Result<Written, Error>> {
         wait(self.0.write_files(files, options)).unwrap_or_else(|interrupted| vec![Err(interrupted); files.len()])
-    }
-
-    /// As [`AsyncClient::cached`], blocking. It has the same errors.
-    pub fn cached<T: AsRef<str>>(&self, paths: impl Iterator<Item = T>) -> Result<Cached, Error> {
-        wait(self.0.cached(paths))?
     }
 
     /// As [`AsyncClient::eviction_mark`], blocking.

@@ -31,13 +31,21 @@ pub fn wait<T>(call: impl Future<Output = T>) -> Result<T, Error> {
 }
 
 /// Generates blocking wrappers that call the method of the same name on `self.0`, whose type is `$inner`. A wrapper
-/// marked `async` blocks on the returned future, and returns a `Result`.
+/// marked `async` blocks on the returned future, and returns a `Result`. Files and writers are converted between their
+/// blocking and async types.
 macro_rules! forward {
     ($inner:ident:) => {};
+    ($inner:ident: async fn $name:ident(from: &File, $($argument:ident: $type:ty),*) -> $output:ty; $($rest:tt)*) => {
+        #[doc = concat!("As [`", stringify!($inner), "::", stringify!($name), "`], blocking. It has the same errors.")]
+        pub fn $name(&self, from: &File, $($argument: $type),*) -> Result<$output, Error> {
+            super::wait(self.0.$name(from.as_async(), $($argument),*))?
+        }
+        forward!($inner: $($rest)*);
+    };
     ($inner:ident: async fn $name:ident($($argument:ident: $type:ty),*) -> $output:ty; $($rest:tt)*) => {
         #[doc = concat!("As [`", stringify!($inner), "::", stringify!($name), "`], blocking. It has the same errors.")]
         pub fn $name(&self, $($argument: $type),*) -> Result<$output, Error> {
-            super::wait(self.0.$name($($argument),*))?
+            super::wait(self.0.$name($($argument),*))?.map(Into::into)
         }
         forward!($inner: $($rest)*);
     };
