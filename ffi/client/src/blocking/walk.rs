@@ -59,7 +59,7 @@ impl From<WalkError> for Error {
 /// Lists a path and everything below it, each directory before its entries.
 pub struct Walk<'a> {
     client: &'a Client,
-    first: Option<WalkEntry>,
+    first: Option<Result<FileInfo, Error>>,
     /// Whether it lists the mounts below the first path too.
     can_enter_mounts: bool,
     /// Directories from the first path down to the current one, with their remaining entries.
@@ -69,13 +69,11 @@ pub struct Walk<'a> {
 impl<'a> Walk<'a> {
     /// Starts at `path`, which is also the first entry.
     pub fn new(client: &'a Client, path: &str) -> Result<Self, Error> {
-        let info = client.stat(path)?;
-        Ok(Self {
-            client,
-            first: Some(WalkEntry { path: info.path.clone(), info }),
-            can_enter_mounts: true,
-            open: Vec::new(),
-        })
+        Ok(Self::starting_at(client, Ok(client.stat(path)?), true))
+    }
+
+    fn starting_at(client: &'a Client, first: Result<FileInfo, Error>, can_enter_mounts: bool) -> Self {
+        Self { client, first: Some(first), can_enter_mounts, open: Vec::new() }
     }
 
     /// Lists all files at and below several paths, without the directories.
@@ -91,13 +89,13 @@ impl<'a> Walk<'a> {
         list_files(client, paths, false)
     }
 
-    fn enter(&mut self, entry: &WalkEntry) -> Result<(), Error> {
+    fn enter(&mut self, entry: WalkEntry) -> Result<WalkEntry, WalkError> {
         if entry.info.kind == EntryKind::Directory {
             let mut entries = self.client.list(&entry.path)?;
             entries.listing.begins_walk = self.open.is_empty();
             self.open.push((entry.path.clone(), entries));
         }
-        Ok(())
+        Ok(entry)
     }
 }
 
@@ -106,7 +104,8 @@ impl Iterator for Walk<'_> {
 
     fn next(&mut self) -> Option<Self::Item> {
         if let Some(first) = self.first.take() {
-            return Some(self.enter(&first).map(|()| first).map_err(WalkError::from));
+            let first = first.map(|info| WalkEntry { path: info.path.clone(), info });
+            return Some(first.map_err(WalkError::from).and_then(|first| self.enter(first)));
         }
         while let Some((dir, listing)) = self.open.last_mut() {
             match listing.next() {
@@ -124,7 +123,7 @@ impl Iterator for Walk<'_> {
                 Some(Ok(info)) if info.is_mount && !self.can_enter_mounts => {}
                 Some(Ok(info)) => {
                     let entry = WalkEntry { path: format!("{}/{}", dir.trim_end_matches('/'), info.path), info };
-                    return Some(self.enter(&entry).map(|()| entry).map_err(WalkError::from));
+                    return Some(self.enter(entry));
                 }
             }
         }
@@ -137,12 +136,6 @@ fn list_files<'a>(
     paths: &'a [String],
     can_enter_mounts: bool,
 ) -> impl Iterator<Item = Result<WalkEntry, WalkError>> + 'a {
-    paths
-        .iter()
-        .flat_map(move |path| match Walk::new(client, path) {
-            Ok(walk) => Box::new(Walk { can_enter_mounts, ..walk })
-                as Box<dyn Iterator<Item = Result<WalkEntry, WalkError>> + Send>,
-            Err(error) => Box::new(std::iter::once(Err(error.into()))),
-        })
-        .filter(|entry| !matches!(entry, Ok(entry) if entry.info.kind == EntryKind::Directory))
+    let walks = paths.iter().flat_map(move |path| Walk::starting_at(client, client.stat(path), can_enter_mounts));
+    walks.filter(|entry| !matches!(entry, Ok(entry) if entry.info.kind == EntryKind::Directory))
 }
