@@ -45,16 +45,10 @@ impl Error {
 
     /// The error for a failure on the connection to `address`.
     pub(crate) fn from_fault(fault: Fault, address: &str) -> Self {
-        let status = fault.status();
-        let message = fault.describe(address);
-        Self(Arc::new(Detail {
-            status,
-            cause: if let Fault::Failed(failure) = &fault { failure.cause } else { Cause::Unspecified },
-            message,
-            path: None,
-            address: Some(address.to_owned()),
-            source: Some(Arc::new(fault)),
-        }))
+        let (status, message) = (fault.status(), fault.describe(address));
+        let cause = if let Fault::Failed(failure) = &fault { failure.cause } else { Cause::Unspecified };
+        let address = Some(address.to_owned());
+        Self(Arc::new(Detail { status, cause, message, path: None, address, source: Some(Arc::new(fault)) }))
     }
 
     /// Marks this as a failure to read the token.
@@ -126,60 +120,44 @@ impl Error {
 
     /// The errno number that C programs expect, such as `ENOENT`.
     pub fn errno(&self) -> i32 {
-        let errno = match self.status() {
-            Status::NotFound => Errno::NOENT,
-            Status::AlreadyExists => Errno::EXIST,
-            Status::NotADirectory => Errno::NOTDIR,
-            Status::IsADirectory => Errno::ISDIR,
-            Status::NotEmpty => Errno::NOTEMPTY,
-            Status::InvalidArgument | Status::InvalidName => Errno::INVAL,
-            Status::EscapesMount
-            | Status::Unauthenticated
-            | Status::PermissionDenied
-            | Status::CapabilityForged
-            | Status::CapabilityExpired => Errno::ACCESS,
-            Status::VersionChanged => Errno::STALE,
-            Status::FileBusy | Status::Conflict => Errno::BUSY,
-            Status::Busy => Errno::AGAIN,
-            Status::Aborted => Errno::CANCELED,
-            Status::NoSpace => Errno::NOSPC,
-            Status::ReadOnly => Errno::ROFS,
-            Status::Unsupported => Errno::OPNOTSUPP,
-            Status::CrossMount => Errno::XDEV,
-            Status::TimedOut => Errno::TIMEDOUT,
-            Status::Unavailable | Status::NotLeader | Status::WrongEpoch | Status::LogStopped => Errno::NOTCONN,
-            Status::Protocol => Errno::PROTO,
-            // DataLost, Corrupt, UnderStore, Internal, and statuses of later releases.
-            _ => Errno::IO,
-        };
-        errno.raw_os_error()
+        self.system_codes().0.raw_os_error()
     }
 
     /// The nearest kind of the standard library, `Other` if there is none.
     pub fn io_kind(&self) -> io::ErrorKind {
+        self.system_codes().1
+    }
+
+    fn system_codes(&self) -> (Errno, io::ErrorKind) {
         match self.status() {
-            Status::NotFound => io::ErrorKind::NotFound,
-            Status::AlreadyExists => io::ErrorKind::AlreadyExists,
-            Status::NotADirectory => io::ErrorKind::NotADirectory,
-            Status::IsADirectory => io::ErrorKind::IsADirectory,
-            Status::NotEmpty => io::ErrorKind::DirectoryNotEmpty,
-            Status::InvalidArgument | Status::InvalidName => io::ErrorKind::InvalidInput,
-            Status::Unauthenticated
+            Status::NotFound => (Errno::NOENT, io::ErrorKind::NotFound),
+            Status::AlreadyExists => (Errno::EXIST, io::ErrorKind::AlreadyExists),
+            Status::NotADirectory => (Errno::NOTDIR, io::ErrorKind::NotADirectory),
+            Status::IsADirectory => (Errno::ISDIR, io::ErrorKind::IsADirectory),
+            Status::NotEmpty => (Errno::NOTEMPTY, io::ErrorKind::DirectoryNotEmpty),
+            Status::InvalidArgument | Status::InvalidName => (Errno::INVAL, io::ErrorKind::InvalidInput),
+            Status::EscapesMount
+            | Status::Unauthenticated
             | Status::PermissionDenied
             | Status::CapabilityForged
-            | Status::CapabilityExpired
-            | Status::EscapesMount => io::ErrorKind::PermissionDenied,
-            Status::FileBusy | Status::Busy => io::ErrorKind::ResourceBusy,
-            Status::NoSpace => io::ErrorKind::StorageFull,
-            Status::ReadOnly => io::ErrorKind::ReadOnlyFilesystem,
-            Status::Unsupported => io::ErrorKind::Unsupported,
-            Status::CrossMount => io::ErrorKind::CrossesDevices,
-            Status::TimedOut => io::ErrorKind::TimedOut,
+            | Status::CapabilityExpired => (Errno::ACCESS, io::ErrorKind::PermissionDenied),
+            Status::VersionChanged => (Errno::STALE, io::ErrorKind::Other),
+            Status::FileBusy => (Errno::BUSY, io::ErrorKind::ResourceBusy),
+            Status::Conflict => (Errno::BUSY, io::ErrorKind::Other),
+            Status::Busy => (Errno::AGAIN, io::ErrorKind::ResourceBusy),
+            Status::Aborted => (Errno::CANCELED, io::ErrorKind::Other),
+            Status::NoSpace => (Errno::NOSPC, io::ErrorKind::StorageFull),
+            Status::ReadOnly => (Errno::ROFS, io::ErrorKind::ReadOnlyFilesystem),
+            Status::Unsupported => (Errno::OPNOTSUPP, io::ErrorKind::Unsupported),
+            Status::CrossMount => (Errno::XDEV, io::ErrorKind::CrossesDevices),
+            Status::TimedOut => (Errno::TIMEDOUT, io::ErrorKind::TimedOut),
             Status::Unavailable | Status::NotLeader | Status::WrongEpoch | Status::LogStopped => {
-                io::ErrorKind::NotConnected
+                (Errno::NOTCONN, io::ErrorKind::NotConnected)
             }
-            Status::DataLost | Status::Corrupt | Status::Protocol => io::ErrorKind::InvalidData,
-            _ => io::ErrorKind::Other,
+            Status::Protocol => (Errno::PROTO, io::ErrorKind::InvalidData),
+            Status::DataLost | Status::Corrupt => (Errno::IO, io::ErrorKind::InvalidData),
+            // UnderStore, Internal, and statuses of later releases.
+            _ => (Errno::IO, io::ErrorKind::Other),
         }
     }
 }
