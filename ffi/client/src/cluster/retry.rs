@@ -1,9 +1,8 @@
 //! Decides whether and when to retry a failed attempt.
 
 use crate::client::ClientInner;
-use crate::config::Config;
 use crate::error::Error;
-use crate::stats::{Stats, add};
+use crate::stats::add;
 use citius_rpc::{Backoff, Deadline, Fault, Peer};
 use citius_wire::Status;
 use core::time::Duration;
@@ -25,15 +24,11 @@ pub(crate) struct Retry<'a> {
     has_immediate_retry: bool,
     /// The last error other than a timeout.
     last_error: Option<Error>,
-    /// How long a peer, or the store behind it, may stay unreachable. The time limit of a transfer, which may be much
-    /// longer, does not apply since no bytes move.
-    unreachable_timeout: Duration,
     /// When the peer was first found unreachable, and the number of attempts since.
     unreachable_since: Option<(Instant, u32)>,
     /// When the first attempt failed.
     waiting_since: Option<Instant>,
-    config: &'a Config,
-    stats: &'a Stats,
+    client: &'a ClientInner,
 }
 
 impl<'a> Retry<'a> {
@@ -44,11 +39,9 @@ impl<'a> Retry<'a> {
             is_single_attempt: false,
             has_immediate_retry: true,
             last_error: None,
-            unreachable_timeout: client.config.timeout,
             unreachable_since: None,
             waiting_since: None,
-            config: &client.config,
-            stats: &client.stats,
+            client,
         }
     }
 
@@ -107,10 +100,13 @@ impl<'a> Retry<'a> {
     /// # Errors
     /// `error`, if no time is left or the peer has been unreachable for too long.
     pub(crate) async fn wait_unreachable(&mut self, error: Error) -> Result<(), Error> {
-        let (since, attempts) = self.unreachable_since.get_or_insert((self.config.runtime.now(), 0));
+        // A peer, or the store behind it, may stay unreachable for the time limit of a call. That of a transfer, which
+        // may be much longer, does not apply since no bytes move.
+        let config = &self.client.config;
+        let (since, attempts) = self.unreachable_since.get_or_insert((config.runtime.now(), 0));
         *attempts += 1;
-        if *attempts >= UNREACHABLE_ATTEMPTS_MIN && self.config.runtime.elapsed(*since) >= self.unreachable_timeout {
-            return Err(self.give_up(error, self.unreachable_timeout));
+        if *attempts >= UNREACHABLE_ATTEMPTS_MIN && config.runtime.elapsed(*since) >= config.timeout {
+            return Err(self.give_up(error, config.timeout));
         }
         self.back_off(error).await
     }
@@ -120,7 +116,7 @@ impl<'a> Retry<'a> {
     pub(crate) fn take_immediate_retry(&mut self) -> bool {
         let can_retry = core::mem::replace(&mut self.has_immediate_retry, false);
         if can_retry {
-            add(&self.stats.retries, 1);
+            add(&self.client.stats.retries, 1);
         }
         can_retry
     }
@@ -138,15 +134,15 @@ impl<'a> Retry<'a> {
         if self.is_single_attempt {
             return Err(error);
         }
-        let runtime = self.config.runtime;
+        let runtime = self.client.config.runtime;
         let waited = runtime.elapsed(*self.waiting_since.get_or_insert(runtime.now()));
-        if !self.config.may_wait(&error, waited) {
+        if !self.client.config.may_wait(&error, waited) {
             return Err(self.give_up(error, waited));
         }
         if !self.backoff.pause(self.deadline).await {
             return Err(self.give_up(error, self.deadline.allowed()));
         }
-        add(&self.stats.retries, 1);
+        add(&self.client.stats.retries, 1);
         if error.status() != Status::TimedOut {
             self.last_error = Some(error);
         }
