@@ -30,17 +30,31 @@ pub(crate) struct Slot {
     /// time and error of the last failure, for the calls that waited for it.
     pub(crate) map_lock: futures::lock::Mutex<Option<(Instant, Error)>>,
     /// Whether the block was read since the cache last considered it for eviction.
-    is_referenced: AtomicBool,
+    is_referenced: Flag,
     /// Reads that were sent to the worker, and the bytes that they requested.
     reads: AtomicU32,
     read_bytes: AtomicU64,
     /// Whether the worker refused to let this block be mapped.
-    is_unmappable: AtomicBool,
+    pub(crate) is_unmappable: Flag,
     /// Whether a read timed out waiting for the block. Reads then no longer wait for it; it is mapped when it is
     /// complete.
-    is_late: AtomicBool,
+    pub(crate) is_late: Flag,
     /// Whether a view of the block was asked for. Forked processes then inherit its mappings.
-    is_viewed: AtomicBool,
+    pub(crate) is_viewed: Flag,
+}
+
+/// A boolean that threads share. It orders no other accesses to memory.
+#[derive(Default)]
+pub(crate) struct Flag(AtomicBool);
+
+impl Flag {
+    pub(crate) fn get(&self) -> bool {
+        self.0.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set(&self, value: bool) {
+        self.0.store(value, Ordering::Relaxed);
+    }
 }
 
 impl Slot {
@@ -49,15 +63,15 @@ impl Slot {
         let guard = self.block.try_read()?;
         guard.as_ref()?;
         // Written only if it changes, so that readers on many cores can share the cache line.
-        if !self.is_referenced.load(Ordering::Relaxed) {
-            self.is_referenced.store(true, Ordering::Relaxed);
+        if !self.is_referenced.get() {
+            self.is_referenced.set(true);
         }
         Some(guard)
     }
 
     /// The mapped block, to be held for longer than one read.
     pub(crate) fn block(&self) -> Option<Arc<MappedBlock>> {
-        self.is_referenced.store(true, Ordering::Relaxed);
+        self.is_referenced.set(true);
         self.block.read().clone()
     }
 
@@ -78,31 +92,6 @@ impl Slot {
     /// Unlike a read, asking does not count as a use of the block.
     pub(crate) fn is_mapped(&self) -> bool {
         self.block.try_read().is_some_and(|block| block.is_some())
-    }
-
-    pub(crate) fn mark_unmappable(&self) {
-        self.is_unmappable.store(true, Ordering::Relaxed);
-    }
-
-    pub(crate) fn is_unmappable(&self) -> bool {
-        self.is_unmappable.load(Ordering::Relaxed)
-    }
-
-    pub(crate) fn mark_viewed(&self) {
-        self.is_viewed.store(true, Ordering::Relaxed);
-    }
-
-    pub(crate) fn is_viewed(&self) -> bool {
-        self.is_viewed.load(Ordering::Relaxed)
-    }
-
-    /// Records that a read timed out waiting for the block.
-    pub(crate) fn mark_late(&self) {
-        self.is_late.store(true, Ordering::Relaxed);
-    }
-
-    pub(crate) fn is_late(&self) -> bool {
-        self.is_late.load(Ordering::Relaxed)
     }
 }
 
@@ -212,7 +201,7 @@ impl BlockCache {
         let slots: Vec<_> = self.state.lock().clock.iter().cloned().collect();
         let mut is_done = true;
         for slot in slots {
-            let is_referenced = slot.is_referenced.swap(false, Ordering::Relaxed);
+            let is_referenced = slot.is_referenced.0.swap(false, Ordering::Relaxed);
             let Some(block) = slot.block.read().clone() else { continue };
             let Some(since) = recalled.get(&block.inode) else { continue };
             let is_in_use = is_referenced || !block.is_end_read() && block.mapped_at.elapsed() < RECALL_DELAY_MAX;
@@ -230,11 +219,11 @@ impl BlockCache {
     pub(crate) fn insert(&self, slot: &Arc<Slot>, block: Arc<MappedBlock>, stats: &Stats) {
         *slot.block.write() = Some(block);
         // Only a read sets this flag, so that blocks mapped ahead and never read are unmapped first.
-        slot.is_referenced.store(false, Ordering::Relaxed);
+        slot.is_referenced.set(false);
         // If the block is unmapped later, counting starts again.
         slot.reads.store(0, Ordering::Relaxed);
         slot.read_bytes.store(0, Ordering::Relaxed);
-        slot.is_late.store(false, Ordering::Relaxed);
+        slot.is_late.set(false);
         let mut unmapped = Vec::new();
         {
             let mut state = self.state.lock();
@@ -247,7 +236,7 @@ impl BlockCache {
             while state.clock.len() > self.mapped_max && visits > 0 {
                 visits -= 1;
                 let Some(candidate) = state.clock.pop_front() else { break };
-                let is_kept = Arc::ptr_eq(&candidate, slot) || candidate.is_referenced.swap(false, Ordering::Relaxed);
+                let is_kept = Arc::ptr_eq(&candidate, slot) || candidate.is_referenced.0.swap(false, Ordering::Relaxed);
                 let taken = if is_kept { None } else { candidate.block.try_write().map(|mut block| block.take()) };
                 match taken {
                     Some(block) => unmapped.extend(block),

@@ -170,7 +170,7 @@ impl FileState {
                 }
                 Err(PlaceError::Corrupt(bad)) => {
                     add(&client.stats.refetches, 1);
-                    self.refetch(version, offset + u64::from(bad.start), bad, client.transfer_deadline()).await?;
+                    self.refetch(version, offset + u64::from(bad.start), client.transfer_deadline()).await?;
                 }
                 Err(PlaceError::Map(error)) => return Err(map_error(error, "the file")),
             }

@@ -382,12 +382,6 @@ impl MappedBlock {
     }
 }
 
-impl core::fmt::Debug for MappedBlock {
-    fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
-        write!(f, "MappedBlock({} bytes)", self.length)
-    }
-}
-
 /// A block of a worker on this host, mapped for writing from start to end.
 pub(crate) struct WritableBlock {
     mapping: Mapping,
@@ -415,12 +409,6 @@ impl WritableBlock {
         }
         self.filled = end as u32;
         count
-    }
-}
-
-impl core::fmt::Debug for WritableBlock {
-    fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
-        write!(f, "WritableBlock({} of {} bytes)", self.filled, self.block_bytes)
     }
 }
 

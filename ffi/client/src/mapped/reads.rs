@@ -5,7 +5,7 @@ use crate::client::ClientInner;
 use crate::cluster::retry::Retry;
 use crate::error::Error;
 use crate::mapped::blocks::Slot;
-use crate::mapped::mapping::{BadSector, MapError, MappedBlock};
+use crate::mapped::mapping::{MapError, MappedBlock};
 use crate::mapped::view::View;
 use crate::read::ahead::Outlook;
 use crate::read::ahead::method::{BlockRead, MAP_BYTES_MIN, ReadMethod};
@@ -69,7 +69,7 @@ impl FileState {
         span: &mut BlockSpan<'_>,
         budget: &mut TimeBudget,
     ) -> Result<MappedRead, Error> {
-        if !self.client.config.map || version.read_type == ReadType::NoCache {
+        if !self.may_map(version) {
             return Ok(MappedRead::Unmapped);
         }
         let Some(slot) = version.slots.get_or_make(span.index, &self.client.blocks) else {
@@ -81,7 +81,7 @@ impl FileState {
                 Ok(Some(block)) => block,
                 Ok(None) => return Ok(MappedRead::Unmapped),
                 Err(error) if can_read_inline(error.status()) => {
-                    slot.mark_unmappable();
+                    slot.is_unmappable.set(true);
                     return Ok(MappedRead::Unmapped);
                 }
                 Err(error) => return Err(error),
@@ -116,10 +116,10 @@ impl FileState {
             read_bytes,
         }
         .read_method();
-        budget.is_block_late |= slot.is_late();
+        budget.is_block_late |= slot.is_late.get();
         if method == ReadMethod::Inline
             || version.should_stay_packed(reads)
-            || slot.is_unmappable()
+            || slot.is_unmappable.get()
             || !self.is_local(version, span.index, budget.deadline).await?
         {
             return Ok(None);
@@ -141,7 +141,7 @@ impl FileState {
             mapped = self.map_block(version, span.index, slot, deadline).await;
         }
         if mapped.as_ref().is_err_and(|error| error.status() == Status::TimedOut || error.status().is_retryable()) {
-            slot.mark_late();
+            slot.is_late.set(true);
             budget.is_block_late = true;
             self.client.map_queue.push(self, span.index);
             return Ok(None);
@@ -172,7 +172,7 @@ impl FileState {
         let Some(slot) = version.slots.get_or_make(index, &self.client.blocks) else {
             return Err(no_view("the block lies beyond the number of blocks that can be mapped"));
         };
-        slot.mark_viewed();
+        slot.is_viewed.set(true);
         let mut is_second = false;
         loop {
             let block = match slot.block() {
@@ -198,7 +198,7 @@ impl FileState {
                         return Err(Error::new(Status::Corrupt, message));
                     }
                     add(&self.client.stats.refetches, 1);
-                    self.refetch(version, at, bad, deadline).await?;
+                    self.refetch(version, at, deadline).await?;
                 }
             }
         }
@@ -213,11 +213,7 @@ impl FileState {
         deadline: Deadline,
     ) -> Result<Option<View>, Error> {
         let wanted = version.info.length.saturating_sub(offset).min(length as u64);
-        if wanted == 0
-            || version.should_stay_packed(1)
-            || !self.client.config.map
-            || version.read_type == ReadType::NoCache
-        {
+        if wanted == 0 || version.should_stay_packed(1) || !self.may_map(version) {
             return Ok(None);
         }
         let index = version.block_index(offset);
@@ -232,7 +228,7 @@ impl FileState {
             read_bytes: in_block,
         }
         .read_method();
-        if method == ReadMethod::Inline || slot.is_unmappable() || !self.is_local(version, index, deadline).await? {
+        if method == ReadMethod::Inline || slot.is_unmappable.get() || !self.is_local(version, index, deadline).await? {
             return Ok(None);
         }
         if method == ReadMethod::CompleteAndMap {
@@ -253,11 +249,11 @@ impl FileState {
     pub(crate) async fn map_if_cached(&self, version: &Version, offset: u64, length: u64) -> Option<Arc<MappedBlock>> {
         let index = version.block_index(offset);
         let deadline = self.client.deadline_after(PROBE_TIMEOUT);
-        let may_map = self.client.config.map && version.read_type != ReadType::NoCache && length > 0;
+        let may_map = self.may_map(version) && length > 0;
         if !may_map || version.should_stay_packed(1) || u64::from(version.block_length(index)) <= MAP_BYTES_MIN {
             return None;
         }
-        let slot = version.slots.get_or_make(index, &self.client.blocks).filter(|slot| !slot.is_unmappable())?;
+        let slot = version.slots.get_or_make(index, &self.client.blocks).filter(|slot| !slot.is_unmappable.get())?;
         if !self.is_local(version, index, deadline).await.ok()? {
             return None;
         }
@@ -266,14 +262,8 @@ impl FileState {
 
     /// Has the worker fetch a corrupt sector again, so that its block is intact when it is mapped next.
     #[boxed]
-    pub(crate) async fn refetch(
-        &self,
-        version: &Version,
-        at: u64,
-        bad: BadSector,
-        deadline: Deadline,
-    ) -> Result<(), Error> {
-        debug_assert!((bad.start as usize).is_multiple_of(SECTOR_BYTES));
+    pub(crate) async fn refetch(&self, version: &Version, at: u64, deadline: Deadline) -> Result<(), Error> {
+        debug_assert!(at.is_multiple_of(SECTOR_BYTES as u64));
         let mut sector = [0; SECTOR_BYTES];
         let length = (version.block_end(at) - at).min(SECTOR_BYTES as u64) as usize;
         let request = ReadRequest::new(&self.client.stats, version, at, &mut sector[..length], ReadMode::Refetch);
@@ -351,7 +341,7 @@ impl FileState {
         };
         let mut block = MappedBlock::new(&descriptor, mapped.offset, mapped.length, mapped.crcs)
             .map_err(|error| map_error(error, format_args!("block {index}")))?;
-        if !slot.is_viewed() {
+        if !slot.is_viewed.get() {
             block.hide_from_forks();
         }
         add(&self.client.stats.maps, 1);
@@ -403,13 +393,18 @@ impl FileState {
         let version = self.current();
         let Some(slot) = version.slots.get_or_make(index, &self.client.blocks) else { return };
         // If the lock is held, another call is mapping the block already.
-        if slot.is_unmappable() || slot.try_read().is_some() || slot.map_lock.try_lock().is_none() {
+        if slot.is_unmappable.get() || slot.try_read().is_some() || slot.map_lock.try_lock().is_none() {
             return;
         }
         let is_local = self.is_local(version, index, deadline).await.unwrap_or(false);
         if is_local && self.map_block(version, index, slot, deadline).await.is_ok() {
             add(&self.client.stats.readaheads, 1);
         }
+    }
+
+    /// Whether reads may map blocks, which caches them.
+    fn may_map(&self, version: &Version) -> bool {
+        self.client.config.map && version.read_type != ReadType::NoCache
     }
 
     /// Whether a worker whose Unix socket is used owns a block, or may copy it.
