@@ -86,11 +86,8 @@ impl AsyncClient {
     /// # Errors
     /// The refusal of the master.
     pub async fn job_operation(&self, operation: JobOperation, extra: Duration) -> Result<Option<JobOutcome>, Error> {
-        match self
-            .0
-            .execute(operation.into(), self.0.deadline_after(self.0.config.timeout.saturating_add(extra)))
-            .await?
-        {
+        let deadline = self.0.deadline_after(self.0.config.timeout.saturating_add(extra));
+        match self.0.execute(operation.into(), deadline).await? {
             Outcome::Job(outcome) => Ok(Some(*outcome)),
             Outcome::Done => Ok(None),
             _ => Err(self.unexpected_outcome()),

@@ -11,10 +11,9 @@ use crate::namespace::listing::AsyncListing;
 use crate::read::dispatch::{Tracked, dispatch};
 use crate::read::file::FileState;
 use crate::read::shard_requests::LoadRequest;
-use crate::read::version::Version;
+use crate::read::version::{Version, open_listed_operation};
 use citius_wire::{EntryKind, LoadReason, NamespacePath, Persistence, ReadType, Status};
 use futures::future::join_all;
-use parking_lot::Mutex;
 use siblings::{Action, FILE_BYTES_MAX, Listed, Sibling, Siblings};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -39,10 +38,7 @@ pub(crate) struct Prefetcher {
 
 /// Tracks, for the prefetcher, how many bytes of an open file have been read and whether any read was slow.
 #[derive(Default)]
-pub(crate) struct ReadHistory(Mutex<History>);
-
-#[derive(Default)]
-struct History {
+pub(crate) struct ReadHistory {
     bytes: u64,
     has_waited: bool,
 }
@@ -83,7 +79,7 @@ impl FileState {
             return;
         }
         let now = runtime.now();
-        let mut history = self.history.0.lock();
+        let mut history = self.history.lock();
         let read = history.bytes..history.bytes + bytes as u64;
         (history.bytes, history.has_waited) = (read.end, history.has_waited || now >= began + SLOW_READ_MIN);
         let has_waited = history.has_waited;
@@ -121,10 +117,8 @@ impl ClientInner {
         }
         let memory_bytes = self.memory_bytes();
         let mut prefetcher = self.prefetcher.lock();
-        files.truncate(
-            SIBLINGS_MAX
-                .saturating_sub(prefetcher.directories.values().map(|(siblings, _)| siblings.known_files()).sum()),
-        );
+        let known_files = prefetcher.directories.values().map(|(siblings, _)| siblings.known_files()).sum();
+        files.truncate(SIBLINGS_MAX.saturating_sub(known_files));
         if let Some(siblings) = prefetcher.siblings(directory) {
             siblings.on_listed(Listed { files, is_complete: entries < limit, memory_bytes });
         }
@@ -138,9 +132,9 @@ impl ClientInner {
             let mut prefetcher = self.prefetcher.lock();
             prefetcher.files_in_flight -= 1;
             if loaded.is_err_and(|error| !matches!(error.status(), Status::NotFound | Status::VersionChanged)) {
-                prefetcher.siblings(directory).into_iter().for_each(Siblings::on_refused);
+                prefetcher.siblings(directory).into_iter().for_each(Siblings::end_pattern);
             }
         };
-        join_all(Version::open_listed(self, paths).await.into_iter().map(load)).await;
+        join_all(Version::open_all(self, paths, open_listed_operation).await.into_iter().map(load)).await;
     }
 }

@@ -137,11 +137,6 @@ impl Siblings {
         }
     }
 
-    /// Stops prefetching after a worker has failed or run out of room.
-    pub(super) fn on_refused(&mut self) {
-        self.end_pattern();
-    }
-
     fn find_pattern(&mut self) -> Option<Action> {
         self.waits += 1;
         let action = if self.ascending_waits >= ASCENDING_WAITS_MIN << self.ordered_failures.min(8) {
@@ -185,7 +180,8 @@ impl Siblings {
         })
     }
 
-    fn end_pattern(&mut self) {
+    /// Stops prefetching, for example after a worker has failed or run out of room.
+    pub(super) fn end_pattern(&mut self) {
         match core::mem::take(&mut self.pattern) {
             Pattern::Ordered(order) if order.score > STRAYS_MAX => (self.ordered_failures, self.waits) = (0, 0),
             Pattern::Ordered(_) => self.ordered_failures += 1,

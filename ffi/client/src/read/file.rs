@@ -21,17 +21,19 @@ use crate::mapped::view::View;
 use crate::namespace::parse_path;
 use crate::prefetch::ReadHistory;
 use crate::read::ahead::{Outlook, Pattern};
-use crate::read::dispatch::{ShardRequest, Tracked, dispatch, no_worker_running};
-use crate::read::shard_requests::{FreeRequest, LoadRequest, ReadRequest, ResidentRequest};
+use crate::read::dispatch::{Tracked, dispatch, no_worker_running};
+use crate::read::shard_requests::{FileRequest, LoadRequest, ReadRequest};
 use crate::read::version::{Version, is_same_content, version_changed};
 use crate::stats::add;
 use citius_rpc::{Deadline, boxed, yield_now};
 use citius_wire::units::SECTOR_BYTES;
-use citius_wire::{FileInfo, FileKey, LoadReason, NamespacePath, ReadMode, ReadType, ResidentBlock, Status, WorkerId};
+use citius_wire::{
+    FileInfo, FileKey, Free, Handle, LoadReason, NamespacePath, ReadMode, ReadType, Request, Resident, ResidentBlock,
+    Status, WorkerId,
+};
 use core::fmt;
 use core::ops::Range;
 use core::sync::atomic::Ordering;
-use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use std::sync::Arc;
 
@@ -54,7 +56,7 @@ pub(crate) struct FileState {
     /// This lock is held while the current version is replaced, or while the handle is pinned to it.
     version_lock: Mutex<()>,
     pub(crate) pattern: Mutex<Pattern>,
-    pub(crate) history: ReadHistory,
+    pub(crate) history: Mutex<ReadHistory>,
 }
 
 /// A block in the cache of a worker, completely or in part.
@@ -123,14 +125,8 @@ impl AsyncFile {
     /// Creates a handle that initially reads the version `first`.
     pub(crate) fn from_version(client: &Arc<ClientInner>, first: Version) -> Self {
         let client = Arc::clone(client);
-        let version_lock = Mutex::new(());
-        Self(Arc::new(FileState {
-            client,
-            first,
-            version_lock,
-            pattern: Mutex::default(),
-            history: ReadHistory::default(),
-        }))
+        let (version_lock, pattern, history) = Default::default();
+        Self(Arc::new(FileState { client, first, version_lock, pattern, history }))
     }
 
     /// Length of the file in bytes.
@@ -236,9 +232,8 @@ impl AsyncFile {
     /// [`AsyncFile::read_at`].
     pub async fn view(&self, offset: u64, length: usize) -> Result<View, Error> {
         let deadline = self.0.client.transfer_deadline();
-        self.0
-            .with_version(deadline, |version| self.0.view(version, offset, length, deadline), |view| !view.is_empty())
-            .await
+        let view = |version| self.0.view(version, offset, length, deadline);
+        self.0.with_version(deadline, view, |view| !view.is_empty()).await
     }
 
     /// Like [`AsyncFile::view`], but returns `None` if mapping would not pay off, or if the worker has no room for the
@@ -255,11 +250,8 @@ impl AsyncFile {
         let deadline = self.0.client.transfer_deadline();
         let view = |version| self.0.view_if_worthwhile(version, offset, length, deadline);
         let began = self.0.client.config.runtime.now();
-        Ok(self
-            .0
-            .with_version(deadline, view, Option::is_some)
-            .await?
-            .inspect(|view| self.0.record_read(view.len(), began)))
+        let view = self.0.with_version(deadline, view, Option::is_some).await?;
+        Ok(view.inspect(|view| self.0.record_read(view.len(), began)))
     }
 
     /// Loads all blocks of the file into the memory of their workers, and waits until they are there. The wait for each
@@ -270,14 +262,8 @@ impl AsyncFile {
     #[boxed]
     pub async fn load(&self) -> Result<(), Error> {
         let client = &self.0.client;
-        let deadline = client.transfer_deadline();
-        self.0
-            .with_version(
-                deadline,
-                |version| load_blocks(client, version, (0..version.block_count()).collect()),
-                |()| false,
-            )
-            .await
+        let load = |version| load_blocks(client, version, (0..Version::block_count(version)).collect());
+        self.0.with_version(client.transfer_deadline(), load, |()| false).await
     }
 
     /// Drops the file's clean blocks from all tiers of all workers, unless the file is pinned in the cache, and unmaps
@@ -288,8 +274,8 @@ impl AsyncFile {
     #[boxed]
     pub async fn free(&self) -> Result<u64, Error> {
         self.0.client.blocks.unmap_file(self.0.current().key());
-        let requests = self.0.ask_shards(|(worker, shard)| FreeRequest { worker, shard, freed_bytes: 0 }).await?;
-        Ok(requests.iter().map(|request| request.freed_bytes).sum())
+        let requests = self.0.ask_shards(|handle| Free { handle }).await?;
+        Ok(requests.into_iter().filter_map(|request| request.reply).map(|freed| freed.bytes).sum())
     }
 
     /// The blocks that workers have in any tier, completely or in part, sorted by block index.
@@ -298,11 +284,10 @@ impl AsyncFile {
     /// As [`AsyncFile::read_at`].
     #[boxed]
     pub async fn resident(&self) -> Result<Vec<BlockResidence>, Error> {
-        let requests =
-            self.0.ask_shards(|(worker, shard)| ResidentRequest { worker, shard, blocks: Vec::new() }).await?;
         let mut blocks = Vec::new();
-        for ResidentRequest { worker, shard, blocks: of_shard } in requests {
-            blocks.extend(of_shard.into_iter().map(|block| BlockResidence { worker, shard, block }));
+        for FileRequest { worker, shard, reply, .. } in self.0.ask_shards(|handle| Resident { handle }).await? {
+            let of_shard = reply.into_iter().flat_map(|reply| reply.blocks);
+            blocks.extend(of_shard.map(|block| BlockResidence { worker, shard, block }));
         }
         blocks.sort_by_key(|residence| (residence.block.index, residence.worker));
         Ok(blocks)
@@ -381,12 +366,13 @@ impl FileState {
     }
 
     /// Sends a request to each shard that may hold blocks of the file.
-    async fn ask_shards<R: ShardRequest>(&self, request: fn((WorkerId, u16)) -> R) -> Result<Vec<R>, Error> {
+    async fn ask_shards<R: Request<Reply: Send>>(&self, build: fn(Handle) -> R) -> Result<Vec<FileRequest<R>>, Error> {
         let client = &self.client;
         let deadline = self.client.deadline();
         let ask = |version| async move {
             let shards = Version::live_shards(version, client, deadline).await?;
-            dispatch(client, version, shards.into_iter().map(request).map(Tracked::new).collect(), deadline).await
+            let request = |(worker, shard)| Tracked::new(FileRequest { worker, shard, build, reply: None });
+            dispatch(client, version, shards.into_iter().map(request).collect(), deadline).await
         };
         self.with_version(deadline, ask, |_| false).await
     }
@@ -395,38 +381,29 @@ impl FileState {
     ///
     /// # Errors
     /// If no other version can be read instead.
-    fn recover<'a>(
-        &'a self,
-        version: &'a Version,
-        error: Error,
-        retry: &'a mut Retry<'_>,
-    ) -> BoxFuture<'a, Result<(), Error>> {
-        Box::pin(async move {
-            if retry.deadline().remaining().is_none() {
-                // Restart the timeout for the recovery steps, because the failed transfer may have used it up.
-                retry.set_deadline(retry.deadline().renewed());
+    #[boxed]
+    async fn recover(&self, version: &Version, error: Error, retry: &mut Retry<'_>) -> Result<(), Error> {
+        if retry.deadline().remaining().is_none() {
+            // Restart the timeout for the recovery steps, because the failed transfer may have used it up.
+            retry.set_deadline(retry.deadline().renewed());
+        }
+        let deadline = retry.deadline();
+        match error.status() {
+            Status::DataLost if let Some(hold) = &version.hold => {
+                hold.report_loss(&self.client).await;
+                let message = "the scratch file is gone with its worker, its disk or the leading master";
+                Err(Error::new(Status::NotFound, message).with_path(&version.path))
             }
-            let deadline = retry.deadline();
-            match error.status() {
-                Status::DataLost if let Some(hold) = &version.hold => {
-                    hold.report_loss(&self.client).await;
-                    Err(Error::new(
-                        Status::NotFound,
-                        "the scratch file is gone with its worker, its disk or the leading master",
-                    )
-                    .with_path(&version.path))
-                }
-                _ if self.follow(version, &error, retry).await => Ok(()),
-                Status::VersionChanged => self.reopen(version, error, retry).await,
-                Status::DataLost => self.replace_lost_version(version, error, deadline).await,
-                // `NotFound` may mean that this memory-only file was replaced. Its blocks are located with the hash
-                // ring recorded for the file, and the master discards that ring when the file is replaced.
-                Status::NotFound if version.is_in_memory_only() => {
-                    self.replace_lost_version(version, error, deadline).await
-                }
-                _ => Err(error.with_path(&version.path)),
+            _ if self.follow(version, &error, retry).await => Ok(()),
+            Status::VersionChanged => self.reopen(version, error, retry).await,
+            Status::DataLost => self.replace_lost_version(version, error, deadline).await,
+            // `NotFound` may mean that this memory-only file was replaced. Its blocks are located with the hash
+            // ring recorded for the file, and the master discards that ring when the file is replaced.
+            Status::NotFound if version.is_in_memory_only() => {
+                self.replace_lost_version(version, error, deadline).await
             }
-        })
+            _ => Err(error.with_path(&version.path)),
+        }
     }
 
     /// Returns the current version, and pins the handle to it so that later reads never switch to other content.
@@ -573,26 +550,22 @@ impl FileState {
     }
 
     /// Reads through mapped memory or sockets, whichever suits each block.
-    pub(crate) fn read_cold<'a>(
-        self: &'a Arc<Self>,
-        ranges: &'a mut [(u64, &mut [u8])],
-    ) -> BoxFuture<'a, Result<usize, Error>> {
+    #[boxed]
+    pub(crate) async fn read_cold<'a>(self: &'a Arc<Self>, ranges: &'a mut [(u64, &mut [u8])]) -> Result<usize, Error> {
         // This repeats the loop of `with_version`, because the closure that it takes could not borrow the buffers.
-        Box::pin(async move {
-            let mut retry = Retry::new(self.client.deadline(), &self.client);
-            let began = self.client.config.runtime.now();
-            loop {
-                let version = self.current();
-                match self.read_version(version, ranges).await {
-                    Ok(count) if count == 0 || self.pin(version) => {
-                        self.record_read(count, began);
-                        return Ok(count);
-                    }
-                    Ok(_) => {}
-                    Err(error) => self.recover(version, error, &mut retry).await?,
+        let mut retry = Retry::new(self.client.deadline(), &self.client);
+        let began = self.client.config.runtime.now();
+        loop {
+            let version = self.current();
+            match self.read_version(version, ranges).await {
+                Ok(count) if count == 0 || self.pin(version) => {
+                    self.record_read(count, began);
+                    return Ok(count);
                 }
+                Ok(_) => {}
+                Err(error) => self.recover(version, error, &mut retry).await?,
             }
-        })
+        }
     }
 
     async fn read_version(

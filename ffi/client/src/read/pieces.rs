@@ -19,12 +19,12 @@ impl AsyncFile {
     pub async fn view_if_cached(&self, offset: u64, length: usize) -> Option<View> {
         let version = self.0.pinned();
         let length = version.block_end(offset).checked_sub(offset)?.min(length as u64) as usize;
-        if let Some((view, _)) = self.view_without_read_ahead(offset, length) {
+        if let Some(view) = self.view_without_read_ahead(offset, length) {
             return Some(view);
         }
         self.0.map_if_cached(version, offset, length as u64).await?;
         self.0.record_read(version.info.length as usize, self.0.client.config.runtime.now());
-        self.view_without_read_ahead(offset, length).map(|(view, _)| view)
+        self.view_without_read_ahead(offset, length)
     }
 
     /// Reads the first piece of `range` with one request. `range` is everything that the caller plans to read. Returns

@@ -2,7 +2,6 @@
 
 use crate::client::AsyncClient;
 use crate::error::Error;
-use crate::mapped::mapping::Touch;
 use crate::mapped::view::View;
 use crate::read::dispatch::{ShardRequest, Target, Tracked, dispatch};
 use crate::read::file::AsyncFile;
@@ -70,12 +69,12 @@ impl AsyncFile {
     /// Like [`AsyncFile::read_mapped`], but returns a view of the bytes instead of copying them. The bytes must be in
     /// one block. A forked process must not use this view.
     pub fn view_mapped(&self, offset: u64, length: usize) -> Option<View> {
-        let (view, touch) = self.view_without_read_ahead(offset, length)?;
-        self.0.note_mapped_read(self.0.pinned(), offset..offset + view.len() as u64, touch);
+        let view = self.view_without_read_ahead(offset, length)?;
+        self.0.note_mapped_read(self.0.pinned(), offset..offset + view.len() as u64, view.touch);
         Some(view)
     }
 
-    pub(super) fn view_without_read_ahead(&self, offset: u64, length: usize) -> Option<(View, Touch)> {
+    pub(super) fn view_without_read_ahead(&self, offset: u64, length: usize) -> Option<View> {
         let version = self.0.pinned();
         let block_bytes = u64::from(version.info.block_bytes);
         let end = offset.saturating_add(length as u64);
@@ -86,7 +85,7 @@ impl AsyncFile {
         let start = (offset % block_bytes) as usize;
         let range = start..start + (end - offset) as usize;
         let (_, touch) = block.view(range.clone()).ok()?;
-        Some((View::new(block, range, touch), touch))
+        Some(View::new(block, range, touch))
     }
 }
 

@@ -8,8 +8,8 @@ use crate::stats::{Stats, add};
 use citius_rpc::{Channel, Fault};
 use citius_wire::units::SECTOR_BYTES;
 use citius_wire::{
-    Attach, Describe, Failure, Free, Get, Handle, Load, LoadReason, Map, MapMode, Mapped, Properties, Read, ReadAhead,
-    ReadMode, Resident, ResidentBlock, Status, WorkerId,
+    Attach, Describe, Failure, Get, Handle, Load, LoadReason, Map, MapMode, Mapped, Properties, Read, ReadAhead,
+    ReadMode, Request, Status, WorkerId,
 };
 use rustix::fd::OwnedFd;
 
@@ -234,46 +234,26 @@ impl ShardRequest for DescribeRequest<'_> {
     }
 }
 
-/// Has a shard drop the clean blocks of a file.
-pub(crate) struct FreeRequest {
+/// A request about the whole file to one shard: to drop its clean blocks, or to list the blocks that the shard holds.
+pub(crate) struct FileRequest<R: Request> {
     pub(crate) worker: WorkerId,
     pub(crate) shard: u16,
-    pub(crate) freed_bytes: u64,
+    pub(crate) build: fn(Handle) -> R,
+    /// Stays `None` if the worker has left the hash ring.
+    pub(crate) reply: Option<R::Reply>,
 }
 
-impl ShardRequest for FreeRequest {
+impl<R: Request<Reply: Send>> ShardRequest for FileRequest<R> {
     fn target(&self) -> Target {
         Target::Shard(self.worker, self.shard)
     }
 
     fn queue(&self, channel: &mut Channel, handle: Handle, _: &[u8]) {
-        channel.queue(&Free { handle });
+        channel.queue(&(self.build)(handle));
     }
 
     async fn receive(&mut self, channel: &mut Channel) -> Result<(), Fault> {
-        self.freed_bytes = channel.reply::<Free>()?.bytes;
-        Ok(())
-    }
-}
-
-/// Lists the blocks of a file that a shard holds.
-pub(crate) struct ResidentRequest {
-    pub(crate) worker: WorkerId,
-    pub(crate) shard: u16,
-    pub(crate) blocks: Vec<ResidentBlock>,
-}
-
-impl ShardRequest for ResidentRequest {
-    fn target(&self) -> Target {
-        Target::Shard(self.worker, self.shard)
-    }
-
-    fn queue(&self, channel: &mut Channel, handle: Handle, _: &[u8]) {
-        channel.queue(&Resident { handle });
-    }
-
-    async fn receive(&mut self, channel: &mut Channel) -> Result<(), Fault> {
-        self.blocks = channel.reply::<Resident>()?.blocks;
+        self.reply = Some(channel.reply::<R>()?);
         Ok(())
     }
 }

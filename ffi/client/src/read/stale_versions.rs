@@ -25,11 +25,11 @@ impl StaleVersions {
         versions.insert(path.clone(), version);
     }
 
-    /// Drops a version that the master no longer returns. Sending it again would only make the master ask the
-    /// under-store.
-    pub(crate) fn remove(&self, path: &NamespacePath, version: FileKey) {
+    /// Drops the stale version of a path, unless the master still `returned` it. Sending it again would only make the
+    /// master ask the under-store.
+    pub(crate) fn remove_unless(&self, path: &NamespacePath, returned: FileKey) {
         let mut versions = self.0.lock();
-        if versions.get(path) == Some(&version) {
+        if versions.get(path).is_some_and(|stale| *stale != returned) {
             versions.remove(path);
         }
     }

@@ -79,26 +79,8 @@ impl Version {
     }
 
     /// Opens many paths with batched calls to the master. Returns the results in the order of `paths`.
-    pub(crate) async fn open_all(
-        client: &ClientInner,
-        paths: Vec<Result<NamespacePath, Error>>,
-    ) -> Vec<Result<Self, Error>> {
-        Self::open_all_by(client, paths, open_operation).await
-    }
-
-    /// Like [`Self::open_all`], for files that were just listed and are only to be prefetched. A client that asks the
-    /// store does so when it reads such a file, so this open must not cost a second request.
-    pub(crate) async fn open_listed(
-        client: &ClientInner,
-        paths: Vec<Result<NamespacePath, Error>>,
-    ) -> Vec<Result<Self, Error>> {
-        let if_cached = |_: &ClientInner, path: &NamespacePath| Operation::OpenIfCached(path.to_string());
-        Self::open_all_by(client, paths, if client.config.consistency.asks_store { if_cached } else { open_operation })
-            .await
-    }
-
     #[boxed]
-    async fn open_all_by(
+    pub(crate) async fn open_all(
         client: &ClientInner,
         paths: Vec<Result<NamespacePath, Error>>,
         operation: OpenOperation,
@@ -317,8 +299,15 @@ fn access_of(opened: &Opened, generation: u64) -> ReadAccess {
 
 /// Builds the open request for a path. If the client knows that a version of the file is stale, the request tells the
 /// master which.
-fn open_operation(client: &ClientInner, path: &NamespacePath) -> Operation {
+pub(crate) fn open_operation(client: &ClientInner, path: &NamespacePath) -> Operation {
     Operation::Open { path: path.to_string(), stale: client.stale_versions.get(path) }
+}
+
+/// Like [`open_operation`], for a file that was just listed and is only to be prefetched. A client that asks the store
+/// does so when it reads such a file, so this open must not cost a second request.
+pub(crate) fn open_listed_operation(client: &ClientInner, path: &NamespacePath) -> Operation {
+    let asks_store = client.config.consistency.asks_store;
+    if asks_store { Operation::OpenIfCached(path.to_string()) } else { open_operation(client, path) }
 }
 
 /// Extracts the opened file from the result of an open.
@@ -329,9 +318,7 @@ pub(crate) fn parse_opened(
 ) -> Result<Opened, Error> {
     match outcome.map_err(|error| error.with_path(path))? {
         Outcome::Opened(opened) => {
-            if let Some(stale) = client.stale_versions.get(path).filter(|stale| *stale != opened.info.version) {
-                client.stale_versions.remove(path, stale);
-            }
+            client.stale_versions.remove_unless(path, opened.info.version);
             Ok(*opened)
         }
         _ => Err(client.protocol_error("its reply does not hold an opened file").with_path(path)),

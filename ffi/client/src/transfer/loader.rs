@@ -14,7 +14,7 @@ use crate::namespace::parse_path;
 use crate::read::dispatch::{Target, Tracked, dispatch, dispatch_retrying};
 use crate::read::file::AsyncFile;
 use crate::read::shard_requests::LoadRequest;
-use crate::read::version::Version;
+use crate::read::version::{Version, open_operation};
 use citius_rpc::boxed;
 use citius_wire::{LoadReason, Persistence, Status};
 use core::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -110,7 +110,7 @@ struct Progress<T> {
 impl Loader {
     async fn open<T: AsRef<str>>(self: Arc<Self>, items: Vec<T>) -> Vec<Arc<FileLoad<T>>> {
         let paths = items.iter().map(|item| parse_path(item.as_ref())).collect();
-        let opened = Version::open_all(&self.client, paths).await;
+        let opened = Version::open_all(&self.client, paths, open_operation).await;
         let start = |(item, opened): (T, Result<Version, Error>)| {
             let file = opened.map(|version| AsyncFile::from_version(&self.client, version));
             let progress = Mutex::new(Some(Progress { item, steps_done: 0, failure: None }));
@@ -125,13 +125,8 @@ impl Loader {
             let loaded_before = self.loaded.load(Ordering::Relaxed);
             let is_down = self.is_cluster_down.load(Ordering::Relaxed);
             let retry = Retry::new(client.transfer_deadline(), client).single_attempt(is_down);
-            let result = dispatch_retrying(
-                client,
-                version,
-                vec![Tracked::new(LoadRequest::at_owner(index, LoadReason::Requested))],
-                retry,
-            )
-            .await;
+            let request = Tracked::new(LoadRequest::at_owner(index, LoadReason::Requested));
+            let result = dispatch_retrying(client, version, vec![request], retry).await;
             let status = result.as_ref().err().map(Error::status);
             // Retry a timeout if other blocks were loaded meanwhile, because this block may only have been queued
             // behind them.

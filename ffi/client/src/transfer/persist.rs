@@ -97,11 +97,8 @@ impl AsyncClient {
     /// # Errors
     /// `PermissionDenied` for others than superusers.
     pub async fn pending_changes(&self, path: &str) -> Result<Vec<citius_wire::PendingInfo>, Error> {
-        match self
-            .0
-            .execute(Operation::ListBacklog { path: parse_path(path)?.into_string() }, self.0.deadline())
-            .await?
-        {
+        let list = Operation::ListBacklog { path: parse_path(path)?.into_string() };
+        match self.0.execute(list, self.0.deadline()).await? {
             Outcome::Pending(changes) => Ok(changes),
             _ => Err(self.0.protocol_error("its reply does not hold pending changes")),
         }

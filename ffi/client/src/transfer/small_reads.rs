@@ -4,7 +4,7 @@ use crate::client::{AsyncClient, ClientInner};
 use crate::error::Error;
 use crate::namespace::parse_path;
 use crate::read::file::AsyncFile;
-use crate::read::version::Version;
+use crate::read::version::{Version, open_operation};
 use citius_rpc::boxed;
 use futures::future::join_all;
 use std::sync::Arc;
@@ -34,7 +34,7 @@ impl AsyncClient {
         for part in paths.chunks(FILES_MAX) {
             let paths = part.iter().map(|path| parse_path(path.as_ref())).collect();
             let mut reads = Vec::with_capacity(part.len());
-            for opened in Version::open_all(&self.0, paths).await {
+            for opened in Version::open_all(&self.0, paths, open_operation).await {
                 reads.push(read_whole(&self.0, opened));
             }
             contents.extend(join_all(reads).await);

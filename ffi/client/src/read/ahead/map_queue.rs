@@ -38,20 +38,18 @@ impl MapQueue {
         }
         state.queue.push_back(Job { file: Arc::downgrade(file), index });
         // If no task can be started, only read-ahead is lost. The reads themselves still work.
-        if state.tasks < TASKS_MAX && file.client.config.runtime.spawn(Arc::clone(self).run()).is_ok() {
+        if state.tasks < TASKS_MAX && file.client.config.runtime.spawn(Box::pin(Arc::clone(self).run())).is_ok() {
             state.tasks += 1;
         }
     }
 
     /// Maps queued blocks until the queue is empty.
-    fn run(self: Arc<Self>) -> futures::future::BoxFuture<'static, ()> {
-        Box::pin(async move {
-            while let Some(job) = self.take_job() {
-                if let Some(file) = job.file.upgrade() {
-                    file.map_ahead(job.index).await;
-                }
+    async fn run(self: Arc<Self>) {
+        while let Some(job) = self.take_job() {
+            if let Some(file) = job.file.upgrade() {
+                file.map_ahead(job.index).await;
             }
-        })
+        }
     }
 
     fn take_job(&self) -> Option<Job> {
