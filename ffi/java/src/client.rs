@@ -13,21 +13,21 @@ use std::io::Write;
 const VERSION: i32 = 7;
 
 #[jni_mangle("org.citius.hadoop.Native")]
-pub fn version<'local>(_env: EnvUnowned<'local>, _class: JClass<'local>) -> i32 {
+pub fn version(_env: EnvUnowned<'_>, _class: JClass<'_>) -> i32 {
     VERSION
 }
 
 #[jni_mangle("org.citius.hadoop.Native")]
-pub fn connect<'local>(
-    env: EnvUnowned<'local>,
-    class: JClass<'local>,
-    master: JString<'local>,
-    home: JString<'local>,
-    token_file: JString<'local>,
-    acts_for: JString<'local>,
-    timeouts_ms: JLongArray<'local>,
+pub fn connect(
+    env: EnvUnowned<'_>,
+    class: JClass<'_>,
+    master: JString<'_>,
+    home: JString<'_>,
+    token_file: JString<'_>,
+    acts_for: JString<'_>,
+    timeouts_ms: JLongArray<'_>,
     asks_store: bool,
-    immutable: JString<'local>,
+    immutable: JString<'_>,
 ) -> i64 {
     call(env, &class, |env| {
         let location = Location {
@@ -59,7 +59,7 @@ pub fn connect<'local>(
 }
 
 #[jni_mangle("org.citius.hadoop.Native")]
-pub fn ignores_proxy_users<'local>(env: EnvUnowned<'local>, class: JClass<'local>, client: i64) -> bool {
+pub fn ignores_proxy_users(env: EnvUnowned<'_>, class: JClass<'_>, client: i64) -> bool {
     call(env, &class, |_| {
         let user = handles::get::<Client>(client)?.whoami()?;
         Ok([ADMIN_USER, CLIENT_USER].contains(&user.name.as_str()) && !user.can_impersonate)
@@ -67,7 +67,7 @@ pub fn ignores_proxy_users<'local>(env: EnvUnowned<'local>, class: JClass<'local
 }
 
 #[jni_mangle("org.citius.hadoop.Native")]
-pub fn release<'local>(env: EnvUnowned<'local>, class: JClass<'local>, handle: i64) {
+pub fn release(env: EnvUnowned<'_>, class: JClass<'_>, handle: i64) {
     call(env, &class, |_| {
         handles::release(handle);
         Ok(())

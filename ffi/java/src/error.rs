@@ -20,16 +20,14 @@ pub(crate) enum Exception {
 
 /// A failed call.
 #[derive(Debug)]
-pub(crate) enum Failure {
-    /// Citius failed.
-    Citius { exception: Exception, message: String },
-    /// The Java VM failed. It has thrown an exception already, or this describes a defect of this library.
-    Java(jni::errors::Error),
+pub(crate) struct Failure {
+    exception: Exception,
+    message: String,
 }
 
 impl Failure {
     pub(crate) fn new(exception: Exception, message: impl Into<String>) -> Self {
-        Self::Citius { exception, message: message.into() }
+        Self { exception, message: message.into() }
     }
 }
 
@@ -68,9 +66,10 @@ impl From<Error> for Failure {
     }
 }
 
+/// The Java VM failed. It has thrown an exception already, or this describes a defect of this library.
 impl From<jni::errors::Error> for Failure {
     fn from(error: jni::errors::Error) -> Self {
-        Self::Java(error)
+        Self::new(Exception::Io, format!("a call from Citius to Java failed: {error}"))
     }
 }
 
@@ -78,7 +77,7 @@ impl From<jni::errors::Error> for Failure {
 /// which Java never sees.
 pub(crate) fn call<'local, T: Default>(
     mut env: EnvUnowned<'local>,
-    class: &JClass<'local>,
+    class: &JClass<'_>,
     body: impl FnOnce(&mut Env<'local>) -> Result<T, Failure>,
 ) -> T {
     env.with_env(body).resolve_with::<Throw, _>(|| class)
@@ -88,27 +87,22 @@ pub(crate) fn call<'local, T: Default>(
 struct Throw;
 
 impl<T: Default> ErrorPolicy<T, Failure> for Throw {
-    type Captures<'env: 'method, 'method> = &'method JClass<'env>;
+    type Captures<'env: 'method, 'method> = &'method JClass<'method>;
 
     fn on_error<'env: 'method, 'method>(
         env: &mut Env<'env>,
-        class: &mut &'method JClass<'env>,
+        class: &mut &'method JClass<'method>,
         failure: Failure,
     ) -> jni::errors::Result<T> {
         if !env.exception_check() {
-            match failure {
-                Failure::Citius { exception, message } => throw(env, class, exception, &message),
-                Failure::Java(error) => {
-                    throw(env, class, Exception::Io, &format!("a call from Citius to Java failed: {error}"))
-                }
-            }
+            throw(env, class, failure.exception, &failure.message);
         }
         Ok(T::default())
     }
 
     fn on_panic<'env: 'method, 'method>(
         env: &mut Env<'env>,
-        class: &mut &'method JClass<'env>,
+        class: &mut &'method JClass<'method>,
         payload: Box<dyn Any + Send>,
     ) -> jni::errors::Result<T> {
         throw(env, class, Exception::Io, &Error::from_panic(&*payload).to_string());

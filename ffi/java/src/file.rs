@@ -20,22 +20,22 @@ thread_local! {
 }
 
 #[jni_mangle("org.citius.hadoop.Native")]
-pub fn open<'local>(env: EnvUnowned<'local>, class: JClass<'local>, client: i64, path: JString<'local>) -> i64 {
+pub fn open(env: EnvUnowned<'_>, class: JClass<'_>, client: i64, path: JString<'_>) -> i64 {
     call(env, &class, |env| Ok(handles::keep(handles::get::<Client>(client)?.open(&path.try_to_string(env)?)?)))
 }
 
 #[jni_mangle("org.citius.hadoop.Native")]
-pub fn length<'local>(env: EnvUnowned<'local>, class: JClass<'local>, file: i64) -> i64 {
+pub fn length(env: EnvUnowned<'_>, class: JClass<'_>, file: i64) -> i64 {
     call(env, &class, |_| Ok(handles::get::<File>(file)?.len() as i64))
 }
 
 #[jni_mangle("org.citius.hadoop.Native")]
-pub fn read<'local>(
-    env: EnvUnowned<'local>,
-    class: JClass<'local>,
+pub fn read(
+    env: EnvUnowned<'_>,
+    class: JClass<'_>,
     file: i64,
     position: i64,
-    target: JByteArray<'local>,
+    target: JByteArray<'_>,
     offset: i32,
     length: i32,
 ) -> i32 {
@@ -57,12 +57,12 @@ pub fn read<'local>(
 }
 
 #[jni_mangle("org.citius.hadoop.Native")]
-pub fn read_direct<'local>(
-    env: EnvUnowned<'local>,
-    class: JClass<'local>,
+pub fn read_direct(
+    env: EnvUnowned<'_>,
+    class: JClass<'_>,
     file: i64,
     position: i64,
-    target: JByteBuffer<'local>,
+    target: JByteBuffer<'_>,
     offset: i32,
     length: i32,
 ) -> i32 {
@@ -83,14 +83,14 @@ pub fn read_direct<'local>(
 }
 
 #[jni_mangle("org.citius.hadoop.Native")]
-pub fn read_ranges<'local>(
-    env: EnvUnowned<'local>,
-    class: JClass<'local>,
+pub fn read_ranges(
+    env: EnvUnowned<'_>,
+    class: JClass<'_>,
     file: i64,
-    positions: JLongArray<'local>,
-    targets: JObjectArray<'local, JByteArray<'local>>,
-    offsets: JIntArray<'local>,
-    lengths: JIntArray<'local>,
+    positions: JLongArray<'_>,
+    targets: JObjectArray<'_, JByteArray<'_>>,
+    offsets: JIntArray<'_>,
+    lengths: JIntArray<'_>,
 ) {
     call(env, &class, |env| {
         let file = handles::get::<File>(file)?;
@@ -126,10 +126,10 @@ pub fn read_ranges<'local>(
 }
 
 /// Reads the parts of ranges that are mapped, and removes the ranges that are complete.
-fn copy_mapped_ranges<'local>(
-    env: &mut Env<'local>,
+fn copy_mapped_ranges(
+    env: &mut Env<'_>,
     file: &File,
-    targets: &JObjectArray<'local, JByteArray<'local>>,
+    targets: &JObjectArray<'_, JByteArray<'_>>,
     ranges: &mut Vec<Range>,
 ) -> Result<(), Failure> {
     for range in ranges.iter_mut() {
@@ -146,10 +146,10 @@ fn copy_mapped_ranges<'local>(
 }
 
 /// Reads the start of each range, up to a number of bytes, from all workers at the same time.
-fn read_pieces<'local>(
-    env: &mut Env<'local>,
+fn read_pieces(
+    env: &mut Env<'_>,
     file: &File,
-    targets: &JObjectArray<'local, JByteArray<'local>>,
+    targets: &JObjectArray<'_, JByteArray<'_>>,
     mut ranges: &mut [Range],
     piece_bytes_max: usize,
 ) -> Result<(), Failure> {
@@ -241,20 +241,10 @@ impl Drop for CriticalElements {
 }
 
 #[jni_mangle("org.citius.hadoop.Native")]
-pub fn locations<'local>(
-    env: EnvUnowned<'local>,
-    class: JClass<'local>,
-    file: i64,
-    start: i64,
-    length: i64,
-) -> JByteArray<'local> {
+pub fn locations<'a>(env: EnvUnowned<'a>, class: JClass<'_>, file: i64, start: i64, length: i64) -> JByteArray<'a> {
     call(env, &class, |env| {
         let range = start as u64..(start as u64).saturating_add(length as u64);
-        let mut bytes = Vec::new();
-        for location in handles::get::<File>(file)?.locations(range)? {
-            record::put_location(&mut bytes, &location);
-        }
-        Ok(env.byte_array_from_slice(&bytes)?)
+        record::array(env, &handles::get::<File>(file)?.locations(range)?, record::put_location)
     })
 }
 

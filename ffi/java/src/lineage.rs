@@ -12,12 +12,7 @@ use jni::{EnvUnowned, jni_mangle};
 use std::time::Duration;
 
 #[jni_mangle("org.citius.hadoop.Native")]
-pub fn lineage_submit<'local>(
-    env: EnvUnowned<'local>,
-    class: JClass<'local>,
-    client: i64,
-    spec: JByteArray<'local>,
-) -> i64 {
+pub fn lineage_submit(env: EnvUnowned<'_>, class: JClass<'_>, client: i64, spec: JByteArray<'_>) -> i64 {
     call(env, &class, |env| {
         let spec = decode(&env.convert_byte_array(&spec)?);
         let spec =
@@ -27,13 +22,7 @@ pub fn lineage_submit<'local>(
 }
 
 #[jni_mangle("org.citius.hadoop.Native")]
-pub fn lineage_wait<'local>(
-    env: EnvUnowned<'local>,
-    class: JClass<'local>,
-    client: i64,
-    id: i64,
-    wait_ms: i64,
-) -> JByteArray<'local> {
+pub fn lineage_wait<'a>(env: EnvUnowned<'a>, class: JClass<'_>, client: i64, id: i64, wait_ms: i64) -> JByteArray<'a> {
     call(env, &class, |env| {
         let wait = Duration::from_millis(wait_ms.unsigned_abs());
         let record = handles::get::<Client>(client)?.lineage_wait_for(LineageId(id.cast_unsigned()), wait)?;
@@ -42,7 +31,7 @@ pub fn lineage_wait<'local>(
 }
 
 #[jni_mangle("org.citius.hadoop.Native")]
-pub fn lineage<'local>(env: EnvUnowned<'local>, class: JClass<'local>, client: i64, id: i64) -> JByteArray<'local> {
+pub fn lineage<'a>(env: EnvUnowned<'a>, class: JClass<'_>, client: i64, id: i64) -> JByteArray<'a> {
     call(env, &class, |env| {
         let record = handles::get::<Client>(client)?.lineage(LineageId(id.cast_unsigned()))?;
         Ok(env.byte_array_from_slice(&encode([record]))?)
@@ -50,17 +39,17 @@ pub fn lineage<'local>(env: EnvUnowned<'local>, class: JClass<'local>, client: i
 }
 
 #[jni_mangle("org.citius.hadoop.Native")]
-pub fn lineages<'local>(env: EnvUnowned<'local>, class: JClass<'local>, client: i64) -> JByteArray<'local> {
+pub fn lineages<'a>(env: EnvUnowned<'a>, class: JClass<'_>, client: i64) -> JByteArray<'a> {
     call(env, &class, |env| Ok(env.byte_array_from_slice(&encode(handles::get::<Client>(client)?.lineages()?))?))
 }
 
 #[jni_mangle("org.citius.hadoop.Native")]
-pub fn lineage_recompute<'local>(env: EnvUnowned<'local>, class: JClass<'local>, client: i64, id: i64) {
+pub fn lineage_recompute(env: EnvUnowned<'_>, class: JClass<'_>, client: i64, id: i64) {
     call(env, &class, |_| Ok(handles::get::<Client>(client)?.lineage_start_recompute(LineageId(id.cast_unsigned()))?))
 }
 
 #[jni_mangle("org.citius.hadoop.Native")]
-pub fn lineage_remove<'local>(env: EnvUnowned<'local>, class: JClass<'local>, client: i64, id: i64) {
+pub fn lineage_remove(env: EnvUnowned<'_>, class: JClass<'_>, client: i64, id: i64) {
     call(env, &class, |_| Ok(handles::get::<Client>(client)?.lineage_remove(LineageId(id.cast_unsigned()))?))
 }
 

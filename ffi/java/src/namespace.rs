@@ -13,22 +13,15 @@ use parking_lot::Mutex;
 const PAGE_ENTRIES_MAX: usize = 1024;
 
 #[jni_mangle("org.citius.hadoop.Native")]
-pub fn stat<'local>(
-    env: EnvUnowned<'local>,
-    class: JClass<'local>,
-    client: i64,
-    path: JString<'local>,
-) -> JByteArray<'local> {
+pub fn stat<'a>(env: EnvUnowned<'a>, class: JClass<'_>, client: i64, path: JString<'_>) -> JByteArray<'a> {
     call(env, &class, |env| {
         let info = handles::get::<Client>(client)?.stat(&path.try_to_string(env)?).map_err(finding)?;
-        let mut bytes = Vec::new();
-        record::put_entry(&mut bytes, &info);
-        Ok(env.byte_array_from_slice(&bytes)?)
+        record::array(env, &[info], record::put_entry)
     })
 }
 
 #[jni_mangle("org.citius.hadoop.Native")]
-pub fn list<'local>(env: EnvUnowned<'local>, class: JClass<'local>, client: i64, path: JString<'local>) -> i64 {
+pub fn list(env: EnvUnowned<'_>, class: JClass<'_>, client: i64, path: JString<'_>) -> i64 {
     call(env, &class, |env| {
         let listing = handles::get::<Client>(client)?.list(&path.try_to_string(env)?)?;
         Ok(handles::keep(Mutex::new(listing)))
@@ -36,7 +29,7 @@ pub fn list<'local>(env: EnvUnowned<'local>, class: JClass<'local>, client: i64,
 }
 
 #[jni_mangle("org.citius.hadoop.Native")]
-pub fn next_page<'local>(env: EnvUnowned<'local>, class: JClass<'local>, listing: i64) -> JByteArray<'local> {
+pub fn next_page<'a>(env: EnvUnowned<'a>, class: JClass<'_>, listing: i64) -> JByteArray<'a> {
     call(env, &class, |env| {
         let listing = handles::get::<Mutex<Listing>>(listing)?;
         let mut bytes = Vec::new();
@@ -48,36 +41,24 @@ pub fn next_page<'local>(env: EnvUnowned<'local>, class: JClass<'local>, listing
 }
 
 #[jni_mangle("org.citius.hadoop.Native")]
-pub fn mounts<'local>(env: EnvUnowned<'local>, class: JClass<'local>, client: i64) -> JByteArray<'local> {
-    call(env, &class, |env| {
-        let mut bytes = Vec::new();
-        for mount in handles::get::<Client>(client)?.mounts()? {
-            record::put_mount(&mut bytes, &mount);
-        }
-        Ok(env.byte_array_from_slice(&bytes)?)
-    })
+pub fn mounts<'a>(env: EnvUnowned<'a>, class: JClass<'_>, client: i64) -> JByteArray<'a> {
+    call(env, &class, |env| record::array(env, &handles::get::<Client>(client)?.mounts()?, record::put_mount))
 }
 
 #[jni_mangle("org.citius.hadoop.Native")]
-pub fn mkdirs<'local>(env: EnvUnowned<'local>, class: JClass<'local>, client: i64, path: JString<'local>, mode: i32) {
+pub fn mkdirs(env: EnvUnowned<'_>, class: JClass<'_>, client: i64, path: JString<'_>, mode: i32) {
     call(env, &class, |env| {
         Ok(handles::get::<Client>(client)?.mkdir_with(&path.try_to_string(env)?, true, &initial_attributes(mode))?)
     })
 }
 
 #[jni_mangle("org.citius.hadoop.Native")]
-pub fn wait_for_commit<'local>(env: EnvUnowned<'local>, class: JClass<'local>, client: i64, path: JString<'local>) {
+pub fn wait_for_commit(env: EnvUnowned<'_>, class: JClass<'_>, client: i64, path: JString<'_>) {
     call(env, &class, |env| Ok(handles::get::<Client>(client)?.wait_for_commit(&path.try_to_string(env)?)?))
 }
 
 #[jni_mangle("org.citius.hadoop.Native")]
-pub fn delete<'local>(
-    env: EnvUnowned<'local>,
-    class: JClass<'local>,
-    client: i64,
-    path: JString<'local>,
-    recursive: bool,
-) -> bool {
+pub fn delete(env: EnvUnowned<'_>, class: JClass<'_>, client: i64, path: JString<'_>, recursive: bool) -> bool {
     call(env, &class, |env| match handles::get::<Client>(client)?.delete(&path.try_to_string(env)?, recursive) {
         Ok(()) => Ok(true),
         // Hadoop programs often delete what may not be there. Below a file there is nothing either.
@@ -87,12 +68,12 @@ pub fn delete<'local>(
 }
 
 #[jni_mangle("org.citius.hadoop.Native")]
-pub fn rename<'local>(
-    env: EnvUnowned<'local>,
-    class: JClass<'local>,
+pub fn rename(
+    env: EnvUnowned<'_>,
+    class: JClass<'_>,
     client: i64,
-    from: JString<'local>,
-    to: JString<'local>,
+    from: JString<'_>,
+    to: JString<'_>,
     overwrite: bool,
 ) {
     call(env, &class, |env| {
@@ -103,13 +84,13 @@ pub fn rename<'local>(
 }
 
 #[jni_mangle("org.citius.hadoop.Native")]
-pub fn set_owner<'local>(
-    env: EnvUnowned<'local>,
-    class: JClass<'local>,
+pub fn set_owner(
+    env: EnvUnowned<'_>,
+    class: JClass<'_>,
     client: i64,
-    path: JString<'local>,
-    owner: JString<'local>,
-    group: JString<'local>,
+    path: JString<'_>,
+    owner: JString<'_>,
+    group: JString<'_>,
 ) {
     call(env, &class, |env| {
         let attributes = Attributes {
@@ -122,11 +103,11 @@ pub fn set_owner<'local>(
 }
 
 #[jni_mangle("org.citius.hadoop.Native")]
-pub fn set_times<'local>(
-    env: EnvUnowned<'local>,
-    class: JClass<'local>,
+pub fn set_times(
+    env: EnvUnowned<'_>,
+    class: JClass<'_>,
     client: i64,
-    path: JString<'local>,
+    path: JString<'_>,
     modified_ms: i64,
     accessed_ms: i64,
 ) {

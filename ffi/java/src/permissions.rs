@@ -18,29 +18,22 @@ const REMOVE: i32 = 2;
 const NO_MODE: i32 = -1;
 
 #[jni_mangle("org.citius.hadoop.Native")]
-pub fn permissions<'local>(
-    env: EnvUnowned<'local>,
-    class: JClass<'local>,
-    client: i64,
-    path: JString<'local>,
-) -> JByteArray<'local> {
+pub fn permissions<'a>(env: EnvUnowned<'a>, class: JClass<'_>, client: i64, path: JString<'_>) -> JByteArray<'a> {
     call(env, &class, |env| {
         let found = handles::get::<Client>(client)?.permissions(&path.try_to_string(env)?).map_err(finding)?;
-        let mut bytes = Vec::new();
-        record::put_permissions(&mut bytes, &found);
-        Ok(env.byte_array_from_slice(&bytes)?)
+        record::array(env, &[found], record::put_permissions)
     })
 }
 
 #[jni_mangle("org.citius.hadoop.Native")]
-pub fn change_acl<'local>(
-    env: EnvUnowned<'local>,
-    class: JClass<'local>,
+pub fn change_acl(
+    env: EnvUnowned<'_>,
+    class: JClass<'_>,
     client: i64,
-    path: JString<'local>,
+    path: JString<'_>,
     kind: i32,
-    access: JString<'local>,
-    defaults: JString<'local>,
+    access: JString<'_>,
+    defaults: JString<'_>,
 ) {
     call(env, &class, |env| {
         let change = AclChange {
@@ -52,7 +45,7 @@ pub fn change_acl<'local>(
 }
 
 #[jni_mangle("org.citius.hadoop.Native")]
-pub fn access<'local>(env: EnvUnowned<'local>, class: JClass<'local>, client: i64, path: JString<'local>, rights: i32) {
+pub fn access(env: EnvUnowned<'_>, class: JClass<'_>, client: i64, path: JString<'_>, rights: i32) {
     call(env, &class, |env| {
         let client = handles::get::<Client>(client)?;
         let path = path.try_to_string(env)?;
@@ -74,12 +67,12 @@ pub fn access<'local>(env: EnvUnowned<'local>, class: JClass<'local>, client: i6
 }
 
 #[jni_mangle("org.citius.hadoop.Native")]
-pub fn is_superuser<'local>(env: EnvUnowned<'local>, class: JClass<'local>, client: i64) -> bool {
+pub fn is_superuser(env: EnvUnowned<'_>, class: JClass<'_>, client: i64) -> bool {
     call(env, &class, |_| Ok(handles::get::<Client>(client)?.whoami()?.is_superuser()))
 }
 
 #[jni_mangle("org.citius.hadoop.Native")]
-pub fn set_mode<'local>(env: EnvUnowned<'local>, class: JClass<'local>, client: i64, path: JString<'local>, mode: i32) {
+pub fn set_mode(env: EnvUnowned<'_>, class: JClass<'_>, client: i64, path: JString<'_>, mode: i32) {
     call(env, &class, |env| {
         let client = handles::get::<Client>(client)?;
         let path = path.try_to_string(env)?;
@@ -90,17 +83,18 @@ pub fn set_mode<'local>(env: EnvUnowned<'local>, class: JClass<'local>, client: 
             _ => None,
         };
         // Hadoop cannot express the setgid bit, so a directory keeps that bit when its mode changes.
-        Ok(chmod(&client, &path, mode.cast_unsigned() | (old.unwrap_or(0) & SETGID))?)
+        let mode = Some(mode.cast_unsigned() | (old.unwrap_or(0) & SETGID));
+        Ok(client.set_attributes(&path, Attributes { mode, ..Attributes::default() })?)
     })
 }
 
 /// Computes the mode of a new file or directory. Returns [`NO_MODE`] if the master would assign that mode anyway.
 #[jni_mangle("org.citius.hadoop.Native")]
-pub fn initial_mode<'local>(
-    env: EnvUnowned<'local>,
-    class: JClass<'local>,
+pub fn initial_mode(
+    env: EnvUnowned<'_>,
+    class: JClass<'_>,
     client: i64,
-    path: JString<'local>,
+    path: JString<'_>,
     is_directory: bool,
     masked: i32,
     unmasked: i32,
@@ -136,10 +130,6 @@ fn permissions_above(client: &Client, path: &str) -> Result<Permissions, Error> 
             found => return found,
         }
     }
-}
-
-fn chmod(client: &Client, path: &str, mode: u32) -> Result<(), Error> {
-    client.set_attributes(path, Attributes { mode: Some(mode), ..Attributes::default() })
 }
 
 fn allows(Permissions { owner, group, access, .. }: &Permissions, user: &User, wanted: u8) -> bool {

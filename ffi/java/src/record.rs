@@ -12,7 +12,21 @@
 //!
 //! Numbers are big-endian.
 
+use crate::error::Failure;
 use citius_client::{BlockLocation, EntryKind, FileInfo, MountInfo, Permissions};
+use jni::Env;
+use jni::objects::JByteArray;
+
+/// A Java array with one record for each item.
+pub(crate) fn array<'a, T>(
+    env: &mut Env<'a>,
+    items: &[T],
+    put: fn(&mut Vec<u8>, &T),
+) -> Result<JByteArray<'a>, Failure> {
+    let mut bytes = Vec::new();
+    items.iter().for_each(|item| put(&mut bytes, item));
+    Ok(env.byte_array_from_slice(&bytes)?)
+}
 
 pub(crate) fn put_entry(out: &mut Vec<u8>, info: &FileInfo) {
     out.push(match info.kind {

@@ -16,15 +16,15 @@ const PIECE_BYTES: usize = 1 << 20;
 type SharedWriter = Mutex<Option<BlockingDraft>>;
 
 #[jni_mangle("org.citius.hadoop.Native")]
-pub fn create<'local>(
-    env: EnvUnowned<'local>,
-    class: JClass<'local>,
+pub fn create(
+    env: EnvUnowned<'_>,
+    class: JClass<'_>,
     client: i64,
-    path: JString<'local>,
+    path: JString<'_>,
     overwrite: bool,
     parents: bool,
     mode: i32,
-    write_type: JString<'local>,
+    write_type: JString<'_>,
 ) -> i64 {
     call(env, &class, |env| {
         let options = CreateOptions { overwrite, parents, ..options(optional_text(env, &write_type)?)? };
@@ -43,13 +43,7 @@ pub fn create<'local>(
 }
 
 #[jni_mangle("org.citius.hadoop.Native")]
-pub fn edit<'local>(
-    env: EnvUnowned<'local>,
-    class: JClass<'local>,
-    client: i64,
-    path: JString<'local>,
-    write_type: JString<'local>,
-) -> i64 {
+pub fn edit(env: EnvUnowned<'_>, class: JClass<'_>, client: i64, path: JString<'_>, write_type: JString<'_>) -> i64 {
     call(env, &class, |env| {
         let options = options(optional_text(env, &write_type)?)?;
         let client = handles::get::<Client>(client)?;
@@ -60,24 +54,17 @@ pub fn edit<'local>(
 }
 
 #[jni_mangle("org.citius.hadoop.Native")]
-pub fn truncate<'local>(env: EnvUnowned<'local>, class: JClass<'local>, writer: i64, length: i64) {
+pub fn truncate(env: EnvUnowned<'_>, class: JClass<'_>, writer: i64, length: i64) {
     call(env, &class, |_| with_draft(writer, |draft| draft.set_length(length.cast_unsigned())))
 }
 
 #[jni_mangle("org.citius.hadoop.Native")]
-pub fn publish<'local>(env: EnvUnowned<'local>, class: JClass<'local>, writer: i64) {
+pub fn publish(env: EnvUnowned<'_>, class: JClass<'_>, writer: i64) {
     call(env, &class, |_| with_draft(writer, BlockingDraft::publish))
 }
 
 #[jni_mangle("org.citius.hadoop.Native")]
-pub fn write<'local>(
-    env: EnvUnowned<'local>,
-    class: JClass<'local>,
-    writer: i64,
-    source: JByteArray<'local>,
-    offset: i32,
-    length: i32,
-) {
+pub fn write(env: EnvUnowned<'_>, class: JClass<'_>, writer: i64, source: JByteArray<'_>, offset: i32, length: i32) {
     call(env, &class, |env| {
         let shared = handles::get::<SharedWriter>(writer)?;
         let mut writer = shared.lock();
@@ -99,7 +86,7 @@ pub fn write<'local>(
 }
 
 #[jni_mangle("org.citius.hadoop.Native")]
-pub fn complete<'local>(env: EnvUnowned<'local>, class: JClass<'local>, writer: i64) {
+pub fn complete(env: EnvUnowned<'_>, class: JClass<'_>, writer: i64) {
     call(env, &class, |_| {
         let shared = handles::get::<SharedWriter>(writer)?;
         handles::release(writer);
