@@ -45,13 +45,10 @@ impl From<Error> for Failure {
 /// Runs the body of a function of the library. A failure becomes a negative errno number and the last error of the
 /// thread; so does a panic, which must not reach C.
 pub(crate) fn call<R: From<c_int>>(body: impl FnOnce() -> Result<R, Failure>) -> R {
-    match caught(body) {
-        Ok(result) => result,
-        Err(failure) => {
-            failure.remember();
-            R::from(-failure.errno)
-        }
-    }
+    caught(body).unwrap_or_else(|failure| {
+        failure.remember();
+        R::from(-failure.errno)
+    })
 }
 
 /// Runs `body`. A panic becomes a failure.

@@ -3,7 +3,7 @@
 use crate::arguments::{SizedStruct, array, check, free, give, object, read_options, struct_size, text, write_struct};
 use crate::client::CitiusClient;
 use crate::error::{Failure, call};
-use citius_client::{EntryKind, FileInfo, Listing, MountOptions, Persistence, Secret};
+use citius_client::{Client, EntryKind, Error, FileInfo, Listing, MountOptions, Persistence, Secret};
 use core::ffi::{c_char, c_int};
 use std::ffi::CString;
 use std::sync::{Mutex, PoisonError};
@@ -208,12 +208,8 @@ pub unsafe extern "C" fn citius_list_close(listing: *mut CitiusListing) {
 /// Pointers must be valid or NULL.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn citius_mkdir(client: *const CitiusClient, path: *const c_char, parents: c_int) -> c_int {
-    call(|| {
-        // SAFETY: The caller passes valid pointers or NULL.
-        let (client, path) = unsafe { (object(client, "client")?, text(path, "path")?) };
-        client.0.mkdir(path, parents != 0)?;
-        Ok(0)
-    })
+    // SAFETY: The caller's promise is the same.
+    unsafe { call_on_path(client, path, |client, path| client.mkdir(path, parents != 0).map(|()| 0)) }
 }
 
 /// Renames a file or directory. If overwrite is not 0, replaces an existing file.
@@ -245,12 +241,8 @@ pub unsafe extern "C" fn citius_rename(
 /// Pointers must be valid or NULL.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn citius_delete(client: *const CitiusClient, path: *const c_char, recursive: c_int) -> c_int {
-    call(|| {
-        // SAFETY: The caller passes valid pointers or NULL.
-        let (client, path) = unsafe { (object(client, "client")?, text(path, "path")?) };
-        client.0.delete(path, recursive != 0)?;
-        Ok(0)
-    })
+    // SAFETY: The caller's promise is the same.
+    unsafe { call_on_path(client, path, |client, path| client.delete(path, recursive != 0).map(|()| 0)) }
 }
 
 /// Mounts an under-store, such as a folder or s3://bucket/prefix, at a path. options may be NULL.
@@ -294,12 +286,8 @@ pub unsafe extern "C" fn citius_mount(
 /// Pointers must be valid or NULL.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn citius_unmount(client: *const CitiusClient, path: *const c_char) -> c_int {
-    call(|| {
-        // SAFETY: The caller passes valid pointers or NULL.
-        let (client, path) = unsafe { (object(client, "client")?, text(path, "path")?) };
-        client.0.mount_remove(path)?;
-        Ok(0)
-    })
+    // SAFETY: The caller's promise is the same.
+    unsafe { call_on_path(client, path, |client, path| client.mount_remove(path).map(|()| 0)) }
 }
 
 /// Loads a file into the memory of its workers, and returns when it is there.
@@ -311,12 +299,8 @@ pub unsafe extern "C" fn citius_unmount(client: *const CitiusClient, path: *cons
 /// Pointers must be valid or NULL.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn citius_load(client: *const CitiusClient, path: *const c_char) -> c_int {
-    call(|| {
-        // SAFETY: The caller passes valid pointers or NULL.
-        let (client, path) = unsafe { (object(client, "client")?, text(path, "path")?) };
-        client.0.open(path)?.load()?;
-        Ok(0)
-    })
+    // SAFETY: The caller's promise is the same.
+    unsafe { call_on_path(client, path, |client, path| client.open(path)?.load().map(|()| 0)) }
 }
 
 /// Drops the cached data of a file from the memory of all workers, and returns its size in bytes. The file stays in the
@@ -328,10 +312,23 @@ pub unsafe extern "C" fn citius_load(client: *const CitiusClient, path: *const c
 /// Pointers must be valid or NULL.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn citius_free(client: *const CitiusClient, path: *const c_char) -> i64 {
+    // SAFETY: The caller's promise is the same.
+    unsafe { call_on_path(client, path, |client, path| Ok(client.open(path)?.free()? as i64)) }
+}
+
+/// Runs the body of a function whose only pointers are a client and a path.
+///
+/// # Safety
+/// Pointers must be valid or NULL.
+unsafe fn call_on_path<R: From<c_int>>(
+    client: *const CitiusClient,
+    path: *const c_char,
+    body: impl FnOnce(&Client, &str) -> Result<R, Error>,
+) -> R {
     call(|| {
         // SAFETY: The caller passes valid pointers or NULL.
         let (client, path) = unsafe { (object(client, "client")?, text(path, "path")?) };
-        Ok(client.0.open(path)?.free()? as i64)
+        Ok(body(&client.0, path)?)
     })
 }
 
