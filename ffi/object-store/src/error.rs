@@ -1,7 +1,6 @@
 //! Converts errors of Citius to those of `object_store`. The `source` of each is the [`citius_client::Error`].
 
 use citius_client::{Error, Status};
-use citius_wire::Failure;
 use object_store::path::Path;
 use std::io::ErrorKind;
 
@@ -40,9 +39,4 @@ pub(crate) fn is_absent(error: &Error) -> bool {
 
 pub(crate) fn not_implemented(operation: &str) -> object_store::Error {
     object_store::Error::NotImplemented { operation: operation.to_owned(), implementer: STORE.to_owned() }
-}
-
-/// Builds a Citius error for a failure that this crate detected, not the cluster.
-pub(crate) fn failure(status: Status, message: impl Into<String>) -> Error {
-    Failure::new(status, message).into()
 }

@@ -5,7 +5,7 @@
 //! again if the file is replaced meanwhile, for up to `VERSIONS_MAX` attempts. Later chunks are not retried: they fail
 //! if their version is gone.
 
-use crate::error::{failure, of_source};
+use crate::error::of_source;
 use crate::list::object_meta;
 use crate::store::CitiusStore;
 use bytes::Bytes;
@@ -42,16 +42,9 @@ impl CitiusStore {
         .await
     }
 
-    pub(crate) async fn read_ranges(&self, location: &Path, ranges: &[Range<u64>]) -> Result<Vec<Bytes>> {
-        self.with_file(location, |file| async move {
-            read_ranges(&file, ranges).await.map_err(|error| of_source(error, location))
-        })
-        .await
-    }
-
     /// Opens a file and runs `read` on it. Starts again if the file is replaced during the read, for up to
     /// `VERSIONS_MAX` attempts.
-    async fn with_file<T, Read: Future<Output = Result<T>>>(
+    pub(crate) async fn with_file<T, Read: Future<Output = Result<T>>>(
         &self,
         location: &Path,
         read: impl Fn(AsyncFile) -> Read,
@@ -82,7 +75,9 @@ fn selected_range(options: &GetOptions, meta: &ObjectMeta) -> Result<Range<u64>>
 }
 
 fn resolve(range: &GetRange, length: u64) -> Result<Range<u64>, Error> {
-    range.as_range(length).map_err(|error| failure(Status::InvalidArgument, format!("cannot read the range: {error}")))
+    range
+        .as_range(length)
+        .map_err(|error| Error::new(Status::InvalidArgument, format!("cannot read the range: {error}")))
 }
 
 fn get_result(meta: ObjectMeta, range: Range<u64>, chunks: BoxStream<'static, Result<Bytes>>) -> GetResult {
@@ -115,7 +110,7 @@ async fn read_chunk(file: &AsyncFile, range: Range<u64>) -> Result<Bytes, Error>
 }
 
 /// Returns zero-copy views where that pays off, and reads all other ranges from their workers in one parallel call.
-async fn read_ranges(file: &AsyncFile, ranges: &[Range<u64>]) -> Result<Vec<Bytes>, Error> {
+pub(crate) async fn read_ranges(file: &AsyncFile, ranges: &[Range<u64>]) -> Result<Vec<Bytes>, Error> {
     let info = file.info();
     let block_bytes = u64::from(info.block_bytes);
     let mut results = vec![Bytes::new(); ranges.len()];

@@ -1,7 +1,8 @@
 //! Implements `ObjectStore`. An object's location is used verbatim as a file path below the store's root, without
 //! percent-decoding.
 
-use crate::error::{failure, not_implemented, of_source, of_target};
+use crate::error::{not_implemented, of_source, of_target};
+use crate::read::read_ranges;
 use crate::upload::Upload;
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -69,7 +70,7 @@ impl CitiusStore {
         let info = self.client.stat(&self.path(location)).await?;
         if info.kind == EntryKind::Directory {
             let message = format!("{} is a directory, not an object: list it instead", info.path);
-            return Err(failure(Status::IsADirectory, message));
+            return Err(Error::new(Status::IsADirectory, message));
         }
         Ok(info)
     }
@@ -105,13 +106,14 @@ impl ObjectStore for CitiusStore {
         if options.version.is_some() {
             let message =
                 format!("cannot read an old version of {location}, because Citius keeps none: use `if_match`");
-            return Err(of_source(failure(Status::Unsupported, message), location));
+            return Err(of_source(Error::new(Status::Unsupported, message), location));
         }
         self.read_object(location, &options).await
     }
 
     async fn get_ranges(&self, location: &Path, ranges: &[Range<u64>]) -> Result<Vec<Bytes>> {
-        self.read_ranges(location, ranges).await
+        let read = |file| async move { read_ranges(&file, ranges).await.map_err(|error| of_source(error, location)) };
+        self.with_file(location, read).await
     }
 
     fn delete_stream(&self, locations: BoxStream<'static, Result<Path>>) -> BoxStream<'static, Result<Path>> {

@@ -9,7 +9,7 @@
 //! would deadlock. The upload then writes a temporary file in the same directory, which listings hide, and renames it
 //! at the end.
 
-use crate::error::{failure, of_target};
+use crate::error::of_target;
 use crate::store::CitiusStore;
 use crate::write::{append, put_result};
 use async_trait::async_trait;
@@ -148,5 +148,5 @@ impl PartQueue {
 }
 
 fn ended() -> Error {
-    failure(Status::Aborted, "the upload was already completed or aborted: start a new one")
+    Error::new(Status::Aborted, "the upload was already completed or aborted: start a new one")
 }

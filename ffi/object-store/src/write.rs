@@ -4,7 +4,7 @@
 //! succeed, so a refused call is retried until the client's timeout. An exclusive create waits too, because the other
 //! write may fail, and `AlreadyExists` would then be wrong.
 
-use crate::error::{failure, is_absent, of_source, of_target};
+use crate::error::{is_absent, of_source, of_target};
 use crate::store::CitiusStore;
 use citius_client::{AsyncWriter, CreateOptions, Error, Expected, FileKey, Status, WriteTerms};
 use object_store::path::Path;
@@ -105,7 +105,7 @@ pub(crate) fn put_result(version: Option<FileKey>) -> PutResult {
 
 /// Converts the version of an update to the condition of a write. An ETag that Citius did not issue matches no file.
 fn expected(version: &UpdateVersion) -> Result<Expected, Error> {
-    let missing = || failure(Status::InvalidArgument, "an update needs the ETag of the object: get it with `head`");
+    let missing = || Error::new(Status::InvalidArgument, "an update needs the ETag of the object: get it with `head`");
     let e_tag = version.e_tag.as_deref().ok_or_else(missing)?;
     Ok(Expected::Version(FileKey::from_hex(e_tag).unwrap_or(FileKey([0; 16]))))
 }
@@ -114,7 +114,7 @@ fn expected(version: &UpdateVersion) -> Result<Expected, Error> {
 /// the under-store meanwhile.
 fn failed_update(error: Error, replaces: Expected) -> Error {
     if replaces != Expected::Anything && (is_absent(&error) || error.status() == Status::Conflict) {
-        return failure(Status::VersionChanged, error.to_string());
+        return Error::new(Status::VersionChanged, error.to_string());
     }
     error
 }
@@ -123,7 +123,7 @@ fn failed_update(error: Error, replaces: Expected) -> Error {
 /// under-store meanwhile.
 fn exclusive_conflict(error: Error, overwrite: bool) -> Error {
     if error.status() == Status::Conflict && !overwrite {
-        return failure(Status::AlreadyExists, error.to_string());
+        return Error::new(Status::AlreadyExists, error.to_string());
     }
     error
 }
@@ -133,5 +133,5 @@ fn onto_itself(location: &Path, overwrite: bool) -> Result<()> {
     if overwrite {
         return Ok(());
     }
-    Err(of_target(failure(Status::AlreadyExists, "source and target are the same: choose another target"), location))
+    Err(of_target(Error::new(Status::AlreadyExists, "source and target are the same: choose another target"), location))
 }

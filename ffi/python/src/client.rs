@@ -219,8 +219,7 @@ impl Client {
 
     /// Recomputes the lost outputs of a record, and waits for them.
     fn lineage_recompute(&self, py: Python<'_>, id: u64) -> PyResult<Lineage> {
-        self.call(py, |client| client.lineage_start_recompute(LineageId(id)))?;
-        self.call(py, |client| client.lineage_wait(LineageId(id))).map(Lineage::from)
+        self.call(py, |client| client.lineage_recompute(LineageId(id))).map(Lineage::from)
     }
 
     /// Removes a lineage record.

@@ -36,17 +36,8 @@ mod writer;
 #[pyo3::pymodule]
 mod _citius {
     #[pymodule_export]
-    use super::calls::Calls;
-    #[pymodule_export]
-    use super::client::Client;
-    #[pymodule_export]
-    use super::file_info::FileInfo;
-    #[pymodule_export]
-    use super::lineage::Lineage;
-    #[pymodule_export]
-    use super::memory::MappedFile;
-    #[pymodule_export]
-    use super::reader::Reader;
-    #[pymodule_export]
-    use super::writer::Writer;
+    use super::{
+        calls::Calls, client::Client, file_info::FileInfo, lineage::Lineage, memory::MappedFile, reader::Reader,
+        writer::Writer,
+    };
 }

@@ -12,14 +12,7 @@ use std::ffi::c_int;
 /// Supports the buffer protocol. The memory stays valid as long as this object or any buffer, array or tensor made of
 /// it exists.
 #[pyclass(frozen, module = "citius")]
-pub(crate) struct MappedFile(FileMap);
-
-impl MappedFile {
-    /// Makes mapped memory accessible to Python.
-    pub(crate) fn new(map: FileMap) -> Self {
-        Self(map)
-    }
-}
+pub(crate) struct MappedFile(pub(crate) FileMap);
 
 #[pymethods]
 impl MappedFile {

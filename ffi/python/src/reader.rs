@@ -128,6 +128,6 @@ impl Reader {
 
     /// Maps the whole file.
     fn map(&self, py: Python<'_>) -> PyResult<MappedFile> {
-        self.with_file(py, File::map).map(MappedFile::new)
+        self.with_file(py, File::map).map(MappedFile)
     }
 }
