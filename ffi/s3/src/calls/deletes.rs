@@ -23,22 +23,14 @@ pub(super) const DELETES_IN_FLIGHT_MAX: usize = 32;
 
 impl Calls {
     pub(super) async fn delete_object(&self, input: DeleteObjectInput) -> Result<DeleteObjectOutput> {
-        let DeleteObjectInput {
-            bucket,
-            key,
-            version_id,
-            if_match_size: size,
-            if_match_last_modified_time: last_modified_time,
-            ..
-        } = input;
         let object = ObjectIdentifier {
-            key,
-            version_id,
-            size,
-            last_modified_time,
+            key: input.key,
+            version_id: input.version_id,
+            size: input.if_match_size,
+            last_modified_time: input.if_match_last_modified_time,
             e_tag: input.if_match.and_then(ETagCondition::into_etag),
         };
-        self.prune(self.delete(&bucket, &object).await?).await;
+        self.prune(self.delete(&input.bucket, &object).await?).await;
         Ok(DeleteObjectOutput::default())
     }
 

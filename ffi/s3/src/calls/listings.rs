@@ -104,11 +104,8 @@ impl Calls {
     }
 
     pub(super) async fn list_objects(&self, input: dto::ListObjectsInput) -> Result<dto::ListObjectsOutput> {
-        let request = PageRequest::new(
-            [input.prefix, input.delimiter, input.marker],
-            input.max_keys,
-            input.encoding_type.as_ref(),
-        )?;
+        let texts = [input.prefix, input.delimiter, input.marker];
+        let request = PageRequest::new(texts, input.max_keys, input.encoding_type.as_ref())?;
         let page = self.page(&input.bucket, &request, true).await?;
         Ok(dto::ListObjectsOutput {
             name: Some(input.bucket),
@@ -159,11 +156,8 @@ impl Calls {
         &self,
         input: dto::ListObjectVersionsInput,
     ) -> Result<dto::ListObjectVersionsOutput> {
-        let request = PageRequest::new(
-            [input.prefix, input.delimiter, input.key_marker],
-            input.max_keys,
-            input.encoding_type.as_ref(),
-        )?;
+        let texts = [input.prefix, input.delimiter, input.key_marker];
+        let request = PageRequest::new(texts, input.max_keys, input.encoding_type.as_ref())?;
         let page = self.page(&input.bucket, &request, true).await?;
         let null = || Some(NULL_VERSION.to_owned());
         let version = |Object { key, e_tag, size, last_modified, owner, .. }| dto::ObjectVersion {
@@ -196,11 +190,8 @@ impl Calls {
         &self,
         input: dto::ListMultipartUploadsInput,
     ) -> Result<dto::ListMultipartUploadsOutput> {
-        let request = PageRequest::new(
-            [input.prefix, input.delimiter, input.key_marker],
-            input.max_uploads,
-            input.encoding_type.as_ref(),
-        )?;
+        let texts = [input.prefix, input.delimiter, input.key_marker];
+        let request = PageRequest::new(texts, input.max_uploads, input.encoding_type.as_ref())?;
         let query = &request.query;
         let (_, route) = self.route(&input.bucket, parent_of(&query.prefix)).await?;
         let top = route.path_of(&route.prefix);

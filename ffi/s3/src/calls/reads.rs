@@ -160,7 +160,7 @@ impl Object {
     /// Adds the object's current metadata and tags from the under-store's bucket.
     pub(super) async fn with_stored_metadata(mut self) -> Result<Self> {
         if let Some(file) = &self.file {
-            self.properties = file.metadata(TagLookup::Always).await.map_err(|error| retry_if_changed(error.into()))?;
+            self.properties = file.metadata(TagLookup::Always).await.map_err(retry_if_changed)?;
         }
         Ok(self)
     }
@@ -224,11 +224,7 @@ impl Calls {
     }
 
     /// Adds the headers that an object has in its bucket. `offset` is that of bytes which were just read, or else 0.
-    pub(super) async fn add_headers(
-        &self,
-        object: &mut Object,
-        offset: u64,
-    ) -> core::result::Result<(), citius_client::Error> {
+    pub(super) async fn add_headers(&self, object: &mut Object, offset: u64) -> Result<(), citius_client::Error> {
         if let Some(file) = &object.file {
             object.properties = self.outages.headers_of(file, object.info.mount, offset).await?;
         }
@@ -292,7 +288,7 @@ impl Calls {
         input: dto::GetObjectAttributesInput,
     ) -> Result<dto::GetObjectAttributesOutput> {
         let mut object = self.open_version(&input.bucket, &input.key, input.version_id.as_deref()).await?;
-        self.add_headers(&mut object, 0).await.map_err(|error| retry_if_changed(error.into()))?;
+        self.add_headers(&mut object, 0).await.map_err(retry_if_changed)?;
         let class = find(&object.properties, STORAGE_CLASS).unwrap_or(STORAGE_CLASS_DEFAULT);
         let counted = |parts: Vec<_>| dto::GetObjectAttributesParts {
             total_parts_count: Some(parts.len() as i32),
@@ -309,7 +305,7 @@ impl Calls {
         })
     }
 
-    pub(crate) async fn download(&self, mut reader: RangeReader) -> core::result::Result<Body, citius_client::Error> {
+    pub(crate) async fn download(&self, mut reader: RangeReader) -> Result<Body, citius_client::Error> {
         let first = self.next_piece(&mut reader, true).await?;
         if reader.remaining() == 0 {
             return Ok(first.into());
@@ -330,11 +326,7 @@ impl Calls {
         ))
     }
 
-    async fn next_piece(
-        &self,
-        reader: &mut RangeReader,
-        may_map: bool,
-    ) -> core::result::Result<Bytes, citius_client::Error> {
+    async fn next_piece(&self, reader: &mut RangeReader, may_map: bool) -> Result<Bytes, citius_client::Error> {
         let is_large = reader.remaining() > SMALL_PIECE_BYTES as u64;
         let share = is_large.then(|| Arc::clone(&self.pieces).try_acquire_owned().ok()).flatten();
         let bytes = reader.next(may_map, if share.is_some() { PIECE_BYTES } else { SMALL_PIECE_BYTES }).await?;

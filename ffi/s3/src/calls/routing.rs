@@ -60,7 +60,7 @@ pub(super) struct Router {
 }
 
 impl Router {
-    pub(super) fn route(&self, key: &str) -> core::result::Result<Route, Failure> {
+    pub(super) fn route(&self, key: &str) -> Result<Route, Failure> {
         let route = self.routes.of_key(&self.bucket, key)?;
         // Otherwise, mounting a bucket that happens to have a public name would publish it.
         if !self.is_signed && route.directory.names().next() != Some(&self.bucket) {
@@ -124,7 +124,7 @@ impl Calls {
         &self,
         bucket: &str,
         key: &str,
-        choose: impl Fn(&Router) -> core::result::Result<Route, Failure>,
+        choose: impl Fn(&Router) -> Result<Route, Failure>,
     ) -> Result<(Router, Route, FileInfo)> {
         let router = self.router(self.mounts.recent().await?, bucket);
         if let Ok(route) = choose(&router)

@@ -21,7 +21,7 @@ use crate::properties::{
     ENCRYPTION, PARTS, STORAGE_CLASS, STORAGE_CLASS_DEFAULT, encode_parts, find, properties_of, with_encryption,
 };
 use base64::prelude::{BASE64_STANDARD, Engine as _};
-use citius_client::{AsyncFile, AsyncWriter, CreateOptions, Status, WriteType};
+use citius_client::{AsyncFile, AsyncWriter, CreateOptions, Status, WriteType, none_if_missing};
 use citius_wire::{
     ObjectChange, PART_NUMBER_MAX, Part, UPLOAD_FILE_PREFIX, Upload, UploadId, UploadName, UploadPhase, WriteTerms,
 };
@@ -48,12 +48,8 @@ impl Calls {
         if key.is_directory {
             return Err(refusal!(InvalidRequest, "a key that ends with a slash is a directory, which has no parts"));
         }
-        self.client
-            .change_objects(ObjectChange::BeginUpload(
-                UploadName { path: key.path.into_string(), id },
-                properties.clone(),
-            ))
-            .await?;
+        let name = UploadName { path: key.path.into_string(), id };
+        self.client.change_objects(ObjectChange::BeginUpload(name, properties.clone())).await?;
         let output = dto::CreateMultipartUploadOutput {
             bucket: Some(input.bucket),
             key: Some(input.key),
@@ -296,9 +292,7 @@ impl Calls {
         for part in parts {
             let mut reader = RangeReader::new(self.open_part(upload, part).await?, 0..part.length);
             while reader.remaining() > 0 {
-                hasher.add(
-                    reader.next(false, PIECE_BYTES).await.map_err(|error| retry_if_changed(error.into()))?.as_ref(),
-                );
+                hasher.add(reader.next(false, PIECE_BYTES).await.map_err(retry_if_changed)?.as_ref());
             }
         }
         algorithm.verify(given, &hasher.finish())
@@ -423,18 +417,16 @@ impl Calls {
     /// Deletes the leftover part files of completed or aborted uploads, using one listing of their directory. Then
     /// removes the uploads from the masters' state.
     async fn forget_uploads(&self, directory: &str, uploads: Vec<Upload>) -> Result<()> {
-        let unless_gone =
-            |error: citius_client::Error| if error.status() == Status::NotFound { Ok(()) } else { Err(error) };
         let prefixes: Vec<_> = uploads.iter().map(Upload::file_prefix).collect();
         let mut listing = self.client.list_from(directory, UPLOAD_FILE_PREFIX, None)?;
         while let Some(entry) = listing.next().await {
-            match entry.map(|info| info.path) {
-                Ok(name) if prefixes.iter().any(|prefix| name.starts_with(prefix)) => {
-                    self.client.delete(&format!("{directory}/{name}"), false).await.or_else(unless_gone)?
+            match none_if_missing(entry)?.map(|info| info.path) {
+                Some(name) if prefixes.iter().any(|prefix| name.starts_with(prefix)) => {
+                    none_if_missing(self.client.delete(&format!("{directory}/{name}"), false).await)?;
                 }
-                Ok(name) if name.starts_with(UPLOAD_FILE_PREFIX) => {}
-                Ok(_) => break,
-                Err(error) => unless_gone(error)?,
+                Some(name) if name.starts_with(UPLOAD_FILE_PREFIX) => {}
+                Some(_) => break,
+                None => {}
             }
         }
         let forget = |upload: Upload| self.client.change_objects(ObjectChange::ForgetUpload(upload.name));

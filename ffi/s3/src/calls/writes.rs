@@ -152,7 +152,7 @@ impl Calls {
     pub(super) async fn describe_written(&self, key: &Key, version: FileKey) -> Result<Stored> {
         match self.open_key(key).await {
             Ok(mut object) if object.info.version == version => {
-                self.add_headers(&mut object, 0).await.map_err(|error| retry_if_changed(error.into()))?;
+                self.add_headers(&mut object, 0).await.map_err(retry_if_changed)?;
                 Ok(Stored { etag: etag_of(&object.info), encryption: object.properties })
             }
             Err(error) if !error.is_absent() => Err(error),
@@ -280,8 +280,7 @@ impl Calls {
             if find(&source.properties, TAGS).is_some() {
                 source = source.with_stored_metadata().await?;
             } else if let Some(file) = &source.file {
-                source.properties =
-                    file.metadata(TagLookup::IfCounted).await.map_err(|error| retry_if_changed(error.into()))?;
+                source.properties = file.metadata(TagLookup::IfCounted).await.map_err(retry_if_changed)?;
                 source.properties.retain(|(name, _)| name != TAGS);
             }
             target.terms.properties = self.properties_of_copy(&source, &target, given.clone(), replaced).await?;
@@ -344,7 +343,7 @@ impl Calls {
         let copy = || self.client.copy_in_store_with(file, key.path.as_str(), *options, terms, on_progress);
         match self.client.in_turn(copy).await {
             Err(error) if error.status() == Status::Unsupported => None,
-            Err(error) if error.status() == Status::VersionChanged => Some(Err(retry_if_changed(error.into()))),
+            Err(error) if error.status() == Status::VersionChanged => Some(Err(retry_if_changed(error))),
             copied => Some(copied.map(Stored::from).map_err(Error::from)),
         }
     }
@@ -391,7 +390,7 @@ pub(super) async fn append(
     while reader.remaining() > 0 {
         // Copy the source bytes instead of mapping them, because a mapped block could pin the worker memory that the
         // writer is waiting for.
-        let bytes = reader.next(false, PIECE_BYTES).await.map_err(|error| retry_if_changed(error.into()))?;
+        let bytes = reader.next(false, PIECE_BYTES).await.map_err(retry_if_changed)?;
         inspect(bytes.as_ref());
         writer.append(bytes.as_ref()).await?;
     }
@@ -419,8 +418,8 @@ fn retry_if_missing(error: Error) -> Error {
 
 /// Turns the error from another client's concurrent change into a retryable 503, so that it does not look like a failed
 /// precondition.
-pub(super) fn retry_if_changed(error: Error) -> Error {
-    match error {
+pub(super) fn retry_if_changed(error: impl Into<Error>) -> Error {
+    match error.into() {
         Error::Cluster(error) if matches!(error.status(), Status::VersionChanged | Status::NotFound) => {
             refusal!(ServiceUnavailable, "{error}")
         }
