@@ -162,10 +162,9 @@ pub(crate) fn mounted_directories() -> Vec<PathBuf> {
 
 fn raise_read_ahead(dir: &Path) {
     // Ignore errors: in a container /sys is not writable, and the default read-ahead stays.
-    drop(
-        device_number(dir)
-            .map(|device| std::fs::write(format!("/sys/class/bdi/{device}/read_ahead_kb"), READ_AHEAD_KIB)),
-    );
+    if let Some(device) = device_number(dir) {
+        drop(std::fs::write(format!("/sys/class/bdi/{device}/read_ahead_kb"), READ_AHEAD_KIB));
+    }
 }
 
 fn open_device() -> io::Result<File> {

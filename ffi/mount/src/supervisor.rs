@@ -18,7 +18,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use std::ffi::OsStr;
 use std::fmt::Display;
 use std::io;
-use std::os::fd::{AsFd, OwnedFd};
+use std::os::fd::AsFd;
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus};
@@ -54,10 +54,8 @@ enum Program {
 /// open files are then lost, and a write-back queue stays in the spool for the next mount.
 pub struct Supervisor {
     dir: PathBuf,
-    /// The device number, which distinguishes this mount from a later one at the same directory.
-    number: Option<String>,
-    device: OwnedFd,
-    nodes: OwnedFd,
+    /// Its device number distinguishes this mount from a later one at the same directory.
+    session: Session,
     command: Command,
     server: Child,
     program: Program,
@@ -76,15 +74,12 @@ impl Supervisor {
     /// If mounting or starting the server fails.
     pub fn start(dir: &Path, options: &MountOptions, spool_dir: &Path, mut command: Command) -> io::Result<Self> {
         let drafts = DraftsDir::create(spool_dir)?;
-        let Session { device, nodes, number } = mount(dir, options)?;
-        command.envs(number.iter().map(|number| (NUMBER_VARIABLE, number)));
-        let server =
-            spawn(command.get_program(), &command, [&device, &nodes], &drafts).inspect_err(|_| drop(unmount(dir)))?;
+        let session = mount(dir, options)?;
+        command.envs(session.number.iter().map(|number| (NUMBER_VARIABLE, number)));
+        let server = spawn(command.get_program(), &command, &session, &drafts).inspect_err(|_| drop(unmount(dir)))?;
         Ok(Self {
             dir: dir.to_owned(),
-            number,
-            device,
-            nodes,
+            session,
             command,
             server,
             program: Program::Original,
@@ -106,7 +101,7 @@ impl Supervisor {
             // to send them.
             let has_drafts = !self.drafts.is_empty();
             let has_refused = status.code().is_some_and(|code| code != 0 && !(code == PANIC_CODE && has_drafts));
-            let is_over = Device::is_unmounted(&self.device)? && (status.success() || !has_drafts);
+            let is_over = Device::is_unmounted(&self.session.device)? && (status.success() || !has_drafts);
             if has_refused && (is_over || self.program == Program::Original) {
                 return Err(io::Error::other(format!("the server of the mount has failed with {status}")));
             }
@@ -137,7 +132,7 @@ impl Supervisor {
 
     fn start_server(&mut self, program: Program) -> io::Result<()> {
         let path = if program == Program::Original { OWN_PROGRAM.as_ref() } else { self.command.get_program() };
-        let server = spawn(path, &self.command, [&self.device, &self.nodes], &self.drafts)?;
+        let server = spawn(path, &self.command, &self.session, &self.drafts)?;
         self.replaced.push(core::mem::replace(&mut self.server, server));
         self.program = program;
         self.started = Instant::now();
@@ -173,8 +168,8 @@ impl Supervisor {
     }
 
     fn unmount(&mut self) -> io::Result<()> {
-        let is_ours =
-            !Device::is_unmounted(&self.device)? && self.number.is_some() && self.number == device_number(&self.dir);
+        let Session { device, number, .. } = &self.session;
+        let is_ours = !Device::is_unmounted(device)? && number.is_some() && *number == device_number(&self.dir);
         if is_ours { unmount(&self.dir) } else { Ok(()) }
     }
 
@@ -198,8 +193,8 @@ impl Drop for Supervisor {
         drop(self.server.kill());
         self.drafts.remove();
         // Abort the FUSE connection, because a stuck server would keep the device open and its callers waiting.
-        if let Some(minor) = self.number.as_ref().and_then(|number| number.strip_prefix("0:"))
-            && matches!(Device::is_unmounted(&self.device), Ok(false))
+        if let Some(minor) = self.session.number.as_ref().and_then(|number| number.strip_prefix("0:"))
+            && matches!(Device::is_unmounted(&self.session.device), Ok(false))
         {
             drop(std::fs::write(format!("/sys/fs/fuse/connections/{minor}/abort"), "1"));
         }
@@ -207,7 +202,7 @@ impl Drop for Supervisor {
 }
 
 /// Starts a server with the arguments and the environment variables of `template`.
-fn spawn(program: &OsStr, template: &Command, [device, nodes]: [&OwnedFd; 2], drafts: &DraftsDir) -> io::Result<Child> {
+fn spawn(program: &OsStr, template: &Command, session: &Session, drafts: &DraftsDir) -> io::Result<Child> {
     let mut command = Command::new(program);
     command.arg0(template.get_program()).args(template.get_args());
     for (name, value) in template.get_envs() {
@@ -216,7 +211,8 @@ fn spawn(program: &OsStr, template: &Command, [device, nodes]: [&OwnedFd; 2], dr
             None => command.env_remove(name),
         };
     }
-    command.stdin(device.try_clone()?).stdout(nodes.try_clone()?).env(DRAFTS_VARIABLE, drafts.path());
+    command.stdin(session.device.try_clone()?).stdout(session.nodes.try_clone()?);
+    command.env(DRAFTS_VARIABLE, drafts.path());
     // Start the server in its own process group, so that Ctrl-C reaches only the supervisor.
     command.process_group(0).spawn()
 }

@@ -104,16 +104,12 @@ impl Process {
             let mounts = std::fs::read(self.0.join("mountinfo")).unwrap_or_default();
             number_of_mount(&String::from_utf8_lossy(&mounts), descriptor.mount_id) == Some(mount)
         };
-        let mut descriptors = entries.iter().filter_map(|entry| Descriptor::read(entry));
+        let mut descriptors = entries.iter().filter_map(|entry| Descriptor::parse(&read_head(entry)?));
         descriptors.any(|found| found.writes_to(node) && is_on_mount(&found))
     }
 }
 
 impl Descriptor {
-    fn read(entry: &Path) -> Option<Self> {
-        Self::parse(&read_head(entry)?)
-    }
-
     /// Parses an `fdinfo` entry. Returns `None` before Linux 5.14, where the entry has no inode number.
     fn parse(info: &str) -> Option<Self> {
         let field = |name| info.lines().find_map(|line| line.strip_prefix(name)).map(str::trim);

@@ -327,12 +327,8 @@ impl Server {
         let appends = flags & OFlags::APPEND.bits() != 0 && call.is_some();
         let offset = (!appends).then_some(offset);
         let author = (kind & WRITE_HAS_OWNER != 0).then_some(owner);
-        vfs.write(
-            request.node,
-            Handle(handle),
-            Write { bytes: arguments.0, offset, author, thread: request.thread, call },
-        )
-        .await?;
+        let write = Write { bytes: arguments.0, offset, author, thread: request.thread, call };
+        vfs.write(request.node, Handle(handle), write).await?;
         self.meter.count_written(arguments.0.len());
         // A synchronous write that bypasses the page cache must be synced here. Such writes come from `RWF_DSYNC` or
         // the `sync` mount option. After a write through the page cache, the kernel sends an fsync itself.

@@ -157,17 +157,7 @@ impl Server {
         session: Session,
         drafts_dir: &Path,
     ) -> io::Result<Arc<Self>> {
-        let ServerConfig {
-            root,
-            write_type,
-            holds_back_temporary,
-            writes_back,
-            spool,
-            attribute_timeout,
-            wants_passthrough,
-            wants_leases,
-            callers,
-        } = config;
+        let ServerConfig { attribute_timeout, callers, spool, .. } = config;
         let Session { device, nodes, number } = session;
         let acts_for_callers = callers == Callers::ClusterUsers;
         let [users, groups]: [Box<dyn Accounts>; 2] = match callers.common_ids() {
@@ -184,10 +174,10 @@ impl Server {
         let vfs = Vfs::new(
             client.clone(),
             crate::tree::Config {
-                root,
-                write_type,
-                holds_back_temporary,
-                writes_back,
+                root: config.root,
+                write_type: config.write_type,
+                holds_back_temporary: config.holds_back_temporary,
+                writes_back: config.writes_back,
                 spool,
                 users,
                 groups,
@@ -198,8 +188,6 @@ impl Server {
             },
             nodes.into(),
         )?;
-        let recall_turns = Semaphore::new(DIRECTORIES_MAX);
-        let meter = TrafficMeter::new(Interface::Fuse, None);
         // The kernel has one attribute cache for all users, so turn it off if users have different permissions.
         let attributes = if acts_for_callers { Duration::ZERO } else { attribute_timeout };
         let timeouts = Timeouts { names: attribute_timeout, attributes };
@@ -212,12 +200,12 @@ impl Server {
             device: Device::new(device)?,
             number,
             timeouts,
-            wants_passthrough,
-            wants_leases,
+            wants_passthrough: config.wants_passthrough,
+            wants_leases: config.wants_leases,
             retries,
-            recall_turns,
+            recall_turns: Semaphore::new(DIRECTORIES_MAX),
             recalling: Mutex::default(),
-            meter,
+            meter: TrafficMeter::new(Interface::Fuse, None),
             calls: Mutex::default(),
         });
         if server.vfs.is_taken_over() {

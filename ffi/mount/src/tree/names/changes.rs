@@ -269,10 +269,7 @@ impl Vfs {
         let ([one, other], _guard) =
             self.lock_names(names.map(|(parent, name)| (parent, Some(name))), Access::Change).await?;
         self.begin_change(&[&one, &other]).await?;
-        self.exchange_locked(names, [&one, &other], call).await
-    }
-
-    async fn exchange_locked(&self, names: [Name<'_>; 2], [one, other]: [&str; 2], call: Call) -> Result<()> {
+        let [one, other] = [one.as_str(), other.as_str()];
         let found =
             |(parent, name)| self.nodes.lock().child(parent, name).map(|node| (node.record.id, node.record.renamed_by));
         let [Some((first, renamed_by)), Some((second, _))] = names.map(found) else { return Err(Errno::NOENT.into()) };

@@ -188,14 +188,10 @@ impl Node {
         new.length = if self.record.handles > 0 { old.length } else { new.length };
         new.changed_ns = old.changed_ns;
         self.permissions.take_if(|_| new.mode != old.mode || !new.has_acl);
-        self.record.metadata = Metadata {
-            changed_ns: if old == (Metadata { has_permissions: old.has_permissions, ..new }) {
-                old.changed_ns
-            } else {
-                now_ns()
-            },
-            ..new
-        };
+        if old != (Metadata { has_permissions: old.has_permissions, ..new }) {
+            new.changed_ns = now_ns();
+        }
+        self.record.metadata = new;
     }
 
     /// Records that the node's unpublished writes are lost because of this error.

@@ -108,11 +108,9 @@ impl Nodes {
             }
         }
         let valid: HashSet<_> = nodes.saved_drafts().into_values().chain(queued).collect();
-        spool
-            .saved()
-            .into_iter()
-            .filter(|number| !valid.contains(number))
-            .for_each(|number| spool.remove_saved(number));
+        for number in spool.saved().into_iter().filter(|number| !valid.contains(number)) {
+            spool.remove_saved(number);
+        }
         nodes
     }
 
