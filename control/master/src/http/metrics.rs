@@ -6,12 +6,10 @@
 //!
 //! docs/reference/metrics.md is generated from this page.
 
-use std::fmt::Write;
+use std::fmt::{Display, Write};
+use std::sync::atomic::Ordering::Relaxed;
 
-use citius_wire::{
-    BacklogInfo, DeviceUsage, InterfaceTraffic, LATENCY_BUCKETS, Latency, LimitUse, MountInfo, MountTraffic,
-    ScratchUsage, TierUsage, WorkerInfo,
-};
+use citius_wire::{ClusterInfo, LATENCY_BUCKETS, Latency, MountInfo, WorkerInfo};
 
 use crate::callers::Viewer;
 use crate::cluster::masters;
@@ -51,393 +49,278 @@ const WORKER_FIELDS: &[(&str, &str, &str)] = &[
 /// Renders all metrics.
 pub(super) fn text(member: &Member) -> String {
     let mut metrics = MetricsPage::default();
-    let up = u64::from(member.raft.stopped_by().is_none() && member.raft.leader().is_some());
-    metrics.gauge("citius_master_up", "1 while this master leads or follows a leader", up);
-    metrics.gauge(
-        "citius_master_uptime_seconds",
-        "Seconds since this master started",
-        member.started.elapsed().as_secs(),
-    );
-
-    let rpc = member.rpc.totals();
-    metrics.gauge("citius_master_rpc_connections", "Open connections", member.config.connections.used());
-    metrics.counter("citius_master_rpc_accepted_total", "Connections accepted", rpc.accepted);
-    metrics.counter(
-        "citius_master_rpc_turned_away_total",
-        "Connections rejected because the limit was reached",
-        rpc.rejected,
-    );
-    metrics.counter(
-        "citius_master_rpc_unauthenticated_total",
-        "Connections without a valid token",
-        rpc.unauthenticated,
-    );
-    metrics.counter(
-        "citius_master_rpc_bad_frames_total",
-        "Connections closed because of an invalid frame",
-        rpc.bad_frames,
-    );
-    metrics.counter("citius_master_rpc_requests_total", "Requests received", rpc.requests);
-    let help = "Requests that could not be answered from memory";
-    metrics.counter("citius_master_rpc_requests_elsewhere_total", help, rpc.requests_deferred);
-    let help = "Operations in the process of the master that reached --slow-threshold";
-    metrics.counter("citius_master_slow_operations_total", help, citius_slow_log::count());
-
+    let is_stopped = member.raft.stopped_by().is_some();
+    let is_up = !is_stopped && member.raft.leader().is_some();
+    let rpc = &member.rpc;
+    let [accepted, rejected, unauthenticated, bad_frames, requests, deferred] =
+        [&rpc.accepted, &rpc.rejected, &rpc.unauthenticated, &rpc.bad_frames, &rpc.requests, &rpc.requests_deferred]
+            .map(|counter| counter.load(Relaxed));
     let log = member.raft.metrics();
-    metrics.counter("citius_master_log_entries_total", "Log entries written since the log was created", log.next_index);
-    metrics.counter(
-        "citius_master_log_applied_total",
-        "Log entries applied since the log was created",
-        log.applied_next_index,
-    );
-    metrics.counter("citius_master_log_syncs_total", "Syncs of the log since the master started", log.syncs);
-    let stopped = u64::from(member.raft.stopped_by().is_some());
-    metrics.gauge("citius_master_log_stopped", "1 while a full disk or another error has stopped the log", stopped);
-    metrics.gauge("citius_master_log_bytes", "Size of the log files", log.log_bytes);
-    metrics.gauge("citius_master_snapshot_bytes", "Size of the last snapshot", log.snapshot_bytes);
-
-    metrics.gauge("citius_master_term", "The Raft term, which grows with every election", log.term);
     let service = member.service();
-    metrics.gauge(
-        "citius_master_leader",
-        "1 on the leader, which alone has the metrics below",
-        service.is_some().into(),
-    );
+    metrics.values(&[
+        ("master_up", "1 while this master leads or follows a leader", is_up.into()),
+        ("master_uptime_seconds", "Seconds since this master started", member.started.elapsed().as_secs()),
+        ("master_rpc_connections", "Open connections", member.config.connections.used()),
+        ("master_rpc_accepted_total", "Connections accepted", accepted),
+        ("master_rpc_turned_away_total", "Connections rejected because the limit was reached", rejected),
+        ("master_rpc_unauthenticated_total", "Connections without a valid token", unauthenticated),
+        ("master_rpc_bad_frames_total", "Connections closed because of an invalid frame", bad_frames),
+        ("master_rpc_requests_total", "Requests received", requests),
+        ("master_rpc_requests_elsewhere_total", "Requests that could not be answered from memory", deferred),
+        (
+            "master_slow_operations_total",
+            "Operations in the process of the master that reached --slow-threshold",
+            citius_slow_log::count(),
+        ),
+        ("master_log_entries_total", "Log entries written since the log was created", log.next_index),
+        ("master_log_applied_total", "Log entries applied since the log was created", log.applied_next_index),
+        ("master_log_syncs_total", "Syncs of the log since the master started", log.syncs),
+        ("master_log_stopped", "1 while a full disk or another error has stopped the log", is_stopped.into()),
+        ("master_log_bytes", "Size of the log files", log.log_bytes),
+        ("master_snapshot_bytes", "Size of the last snapshot", log.snapshot_bytes),
+        ("master_term", "The Raft term, which grows with every election", log.term),
+        ("master_leader", "1 on the leader, which alone has the metrics below", service.is_some().into()),
+    ]);
     if let Some(service) = service {
-        of_leader(&mut metrics, &service);
-        metrics.users(&service.largest_uses());
+        let cluster = service.cluster.cluster_info(Viewer::SUPERUSER);
+        metrics.leader(&service, &cluster);
+        metrics.interfaces(&cluster);
+        metrics.backlog(&service, &cluster);
+        service.leader.state(|state| metrics.jobs(state));
+        metrics.workers(&cluster.workers);
+        metrics.storage(&cluster.workers);
+        metrics.mounts(&cluster.mounts);
+        metrics.scratch(&cluster.mounts);
+        metrics.requests(&cluster.mounts);
+        metrics.events(&service);
+        metrics.users(&service);
     }
     metrics.text
 }
 
-fn of_leader(metrics: &mut MetricsPage, service: &Service) {
-    let cluster = service.cluster.cluster_info(Viewer::SUPERUSER);
-    let masters = masters::health(&service.leader.raft);
-    let unreachable = masters.iter().filter(|master| master.info.is_reachable == Some(false)).count();
-    metrics.gauge("citius_masters", "Masters of the cluster", masters.len() as u64);
-    metrics.gauge("citius_masters_unreachable", "Masters that do not answer the leader", unreachable as u64);
-    let lagging = masters.iter().filter(|master| master.is_lagging).count();
-    metrics.gauge("citius_masters_lagging", "Masters that lack log entries older than 5 s", lagging as u64);
+/// The rows of a metric: the labels of each series, and the item that has its value.
+type Rows<T> = Vec<(String, T)>;
 
-    let cache = service.cluster.cache_figures();
-    metrics.counter("citius_master_cache_hits_total", "Lookups answered from the cache", cache.hits);
-    metrics.counter("citius_master_cache_misses_total", "Lookups that were sent to an under-store", cache.misses);
-    metrics.counter(
-        "citius_master_cache_joined_total",
-        "Lookups that shared the request of another lookup",
-        cache.joined,
-    );
-    metrics.gauge("citius_master_cache_entries", "Entries in the cache", cache.entries);
-    metrics.gauge(
-        "citius_master_metadata_leases",
-        "Leases of clients on directories",
-        service.leader.lease_count() as u64,
-    );
-
-    let (intents, publications, remains) = service.leader.state(|state| {
-        (state.intents().count() as u64, state.unsettled().count() as u64, state.orphaned_uploads().count() as u64)
-    });
-    metrics.gauge("citius_master_inodes", "Names in the replicated state", cluster.inodes);
-    metrics.gauge("citius_master_intents", "Pending directory creations, deletes and renames", intents);
-    metrics.gauge("citius_master_publications", "Files being published", publications);
-    metrics.gauge("citius_master_remains", "Aborted writes that must be cleaned up in under-stores", remains);
-    metrics.gauge("citius_master_tasks", "Tasks queued for workers", service.cluster.tasks_queued());
-    metrics.gauge("citius_ring_epoch", "The epoch of the ring", cluster.epoch.0);
-    let live = cluster.workers.iter().filter(|worker| worker.live).count() as u64;
-    metrics.gauge("citius_workers_live", "Workers in the ring", live);
-
-    metrics.interfaces(&cluster.interfaces);
-    metrics.backlog(&cluster.backlog);
-    let unsynced =
-        service.writes.unsynced_journals().values().fold(0, |sum, journal| journal.unsynced_bytes.saturating_add(sum));
-    metrics.gauge("citius_backlog_unsynced_bytes", "Acknowledged bytes that journals still lack", unsynced);
-    service.leader.state(|state| metrics.backlog_by_mount(state));
-    service.leader.state(|state| metrics.jobs(state));
-    metrics.workers(&cluster.workers);
-    let live_workers: Vec<_> = cluster.workers.iter().filter(|worker| worker.live).collect();
-    metrics.tiers(&live_workers);
-    metrics.devices(&live_workers);
-    metrics.mounts(&cluster.mounts);
-    metrics.events(service);
-}
-
+/// The text of the page. Its methods take names without the prefix `citius_`.
 #[derive(Default)]
 struct MetricsPage {
     text: String,
 }
 
 impl MetricsPage {
-    fn backlog(&mut self, backlog: &BacklogInfo) {
-        self.gauge("citius_backlog_files", "Files that wait to be persisted", backlog.files);
-        self.gauge("citius_backlog_bytes", "Bytes that wait to be persisted", backlog.bytes);
-        self.gauge(
-            "citius_backlog_limit_bytes",
-            "Size of the backlog of one mount at which its writers wait",
-            backlog.bytes_max,
-        );
-        self.gauge("citius_backlog_oldest_age_seconds", "Age of the oldest file", backlog.oldest_age_ms / 1000);
-        self.gauge("citius_backlog_failing_files", "Files whose last attempt failed", backlog.failing_files);
-    }
-
-    fn backlog_by_mount(&mut self, state: &State) {
-        let name = "citius_mount_backlog_bytes";
-        self.head(name, "Bytes that wait to be persisted in one mount", "gauge");
-        for mount in state.mounts() {
-            let (_, bytes) = state.backlog().size_of(mount.id);
-            self.line(format_args!("{name}{{mount=\"{}\"}} {bytes}", escaped(mount.path.as_str())));
-        }
-    }
-
-    fn events(&mut self, service: &Service) {
-        let count = "citius_mount_events_total";
-        let lag = "citius_mount_event_lag_seconds";
-        self.head(count, "Change events of the under-store", "counter");
-        for mounted in service.leader.stores.all() {
-            self.line(format_args!(
-                "{count}{{mount=\"{}\"}} {}",
-                escaped(mounted.path.as_str()),
-                mounted.events.lock().count
-            ));
-        }
-        self.head(lag, "Time from the oldest change in the last event message until all clients could see it", "gauge");
-        for mounted in service.leader.stores.all() {
-            let seconds = mounted.events.lock().lag_ms as f64 / 1000.0;
-            self.line(format_args!("{lag}{{mount=\"{}\"}} {seconds}", escaped(mounted.path.as_str())));
-        }
-    }
-
-    fn interfaces(&mut self, interfaces: &[InterfaceTraffic]) {
-        let mut counter = |name, help, count: fn(&InterfaceTraffic) -> u64| {
-            self.head(name, help, "counter");
-            for traffic in interfaces {
-                self.line(format_args!("{name}{{interface=\"{}\"}} {}", traffic.interface.name(), count(traffic)));
-            }
-        };
-        counter("citius_interface_requests_total", "Requests to S3 endpoints or POSIX mounts", |traffic| {
-            traffic.requests
+    fn leader(&mut self, Service { leader, resolver, .. }: &Service, cluster: &ClusterInfo) {
+        let masters = masters::health(&leader.raft);
+        let unreachable = masters.iter().filter(|master| master.info.is_reachable == Some(false)).count();
+        let lagging = masters.iter().filter(|master| master.is_lagging).count();
+        let cache = resolver.cache.figures();
+        let (intents, publications, remains) = leader.state(|state| {
+            (state.intents().count() as u64, state.unsettled().count() as u64, state.orphaned_uploads().count() as u64)
         });
-        counter("citius_interface_failures_total", "Requests that failed, not by their sender's mistake", |traffic| {
-            traffic.failures
-        });
-        counter("citius_interface_read_bytes_total", "Bytes sent to programs", |traffic| traffic.read_bytes);
-        counter(
-            "citius_interface_reread_bytes_total",
-            "Bytes sent again from mapped blocks, unseen by workers",
-            |traffic| traffic.reread_bytes,
-        );
-        counter("citius_interface_written_bytes_total", "Bytes received from programs", |traffic| {
-            traffic.written_bytes
+        self.values(&[
+            ("masters", "Masters of the cluster", masters.len() as u64),
+            ("masters_unreachable", "Masters that do not answer the leader", unreachable as u64),
+            ("masters_lagging", "Masters that lack log entries older than 5 s", lagging as u64),
+            ("master_cache_hits_total", "Lookups answered from the cache", cache.hits),
+            ("master_cache_misses_total", "Lookups that were sent to an under-store", cache.misses),
+            ("master_cache_joined_total", "Lookups that shared the request of another lookup", cache.joined),
+            ("master_cache_entries", "Entries in the cache", cache.entries),
+            ("master_metadata_leases", "Leases of clients on directories", leader.lease_count() as u64),
+            ("master_inodes", "Names in the replicated state", cluster.inodes),
+            ("master_intents", "Pending directory creations, deletes and renames", intents),
+            ("master_publications", "Files being published", publications),
+            ("master_remains", "Aborted writes that must be cleaned up in under-stores", remains),
+            ("master_tasks", "Tasks queued for workers", leader.registry.tasks_queued()),
+            ("ring_epoch", "The epoch of the ring", cluster.epoch.0),
+            ("workers_live", "Workers in the ring", cluster.workers.iter().filter(|worker| worker.live).count() as u64),
+        ]);
+    }
+
+    fn interfaces(&mut self, cluster: &ClusterInfo) {
+        let rows = &labelled(&cluster.interfaces, |traffic| label("interface", traffic.interface.name()));
+        self.series("interface_requests_total", "Requests to S3 endpoints or POSIX mounts", rows, |row| row.requests);
+        let help = "Requests that failed, not by their sender's mistake";
+        self.series("interface_failures_total", help, rows, |row| row.failures);
+        self.series("interface_read_bytes_total", "Bytes sent to programs", rows, |row| row.read_bytes);
+        let help = "Bytes sent again from mapped blocks, unseen by workers";
+        self.series("interface_reread_bytes_total", help, rows, |row| row.reread_bytes);
+        self.series("interface_written_bytes_total", "Bytes received from programs", rows, |row| row.written_bytes);
+    }
+
+    fn backlog(&mut self, service: &Service, ClusterInfo { backlog, .. }: &ClusterInfo) {
+        let journals = service.writes.unsynced_journals();
+        let unsynced = journals.values().fold(0, |sum, journal| journal.unsynced_bytes.saturating_add(sum));
+        self.values(&[
+            ("backlog_files", "Files that wait to be persisted", backlog.files),
+            ("backlog_bytes", "Bytes that wait to be persisted", backlog.bytes),
+            ("backlog_limit_bytes", "Size of the backlog of one mount at which its writers wait", backlog.bytes_max),
+            ("backlog_oldest_age_seconds", "Age of the oldest file", backlog.oldest_age_ms / 1000),
+            ("backlog_failing_files", "Files whose last attempt failed", backlog.failing_files),
+            ("backlog_unsynced_bytes", "Acknowledged bytes that journals still lack", unsynced),
+        ]);
+        service.leader.state(|state| {
+            let rows = &labelled(state.mounts(), |mount| label("mount", &mount.path));
+            let help = "Bytes that wait to be persisted in one mount";
+            self.series("mount_backlog_bytes", help, rows, |mount| state.backlog().size_of(mount.id).1);
         });
     }
 
     fn jobs(&mut self, state: &State) {
         let totals = state.job_totals();
         let running = state.active_jobs().flat_map(Job::attempts).count();
-        self.gauge("citius_jobs_active", "Jobs that have not ended", state.active_jobs().count() as u64);
-        self.gauge("citius_jobs_running_tasks", "Tasks that workers are running", running as u64);
-        self.counter("citius_jobs_submitted_total", "Jobs submitted", totals.submitted);
-        self.counter("citius_jobs_failed_total", "Jobs that ended with a failure", totals.failed);
-        self.counter("citius_jobs_cancelled_total", "Jobs cancelled", totals.cancelled);
-        self.counter(
-            "citius_jobs_broken_attempts_total",
-            "Attempts at tasks that failed or lost their worker",
-            totals.broken_attempts,
-        );
-        self.gauge("citius_master_ttls", "Paths with a TTL", state.ttl_count() as u64);
-    }
-
-    fn gauge(&mut self, name: &str, help: &str, value: u64) {
-        self.head(name, help, "gauge");
-        self.line(format_args!("{name} {value}"));
-    }
-
-    fn counter(&mut self, name: &str, help: &str, value: u64) {
-        self.head(name, help, "counter");
-        self.line(format_args!("{name} {value}"));
+        let broken = totals.broken_attempts;
+        self.values(&[
+            ("jobs_active", "Jobs that have not ended", state.active_jobs().count() as u64),
+            ("jobs_running_tasks", "Tasks that workers are running", running as u64),
+            ("jobs_submitted_total", "Jobs submitted", totals.submitted),
+            ("jobs_failed_total", "Jobs that ended with a failure", totals.failed),
+            ("jobs_cancelled_total", "Jobs cancelled", totals.cancelled),
+            ("jobs_broken_attempts_total", "Attempts at tasks that failed or lost their worker", broken),
+            ("master_ttls", "Paths with a TTL", state.ttl_count() as u64),
+        ]);
     }
 
     fn workers(&mut self, workers: &[WorkerInfo]) {
+        let rows = &labelled(workers, |worker| label("worker", worker.worker));
         for (i, &(field, kind, help)) in WORKER_FIELDS.iter().enumerate() {
             let suffix = if kind == "counter" { "_total" } else { "" };
-            let name = format!("citius_worker_{field}{suffix}");
-            self.head(&name, help, kind);
-            for worker in workers {
-                let value = worker.counters.each().nth(i).map_or(0, |(_, value)| value);
-                self.line(format_args!("{name}{{worker=\"{}\"}} {value}", worker.worker));
-            }
+            self.series(&format!("worker_{field}{suffix}"), help, rows, |worker| {
+                worker.counters.each().nth(i).map_or(0, |(_, value)| value)
+            });
         }
-        self.head("citius_worker_live", "1 while a worker is in the ring", "gauge");
-        for worker in workers {
-            self.line(format_args!("citius_worker_live{{worker=\"{}\"}} {}", worker.worker, u8::from(worker.live)));
-        }
+        self.series("worker_live", "1 while a worker is in the ring", rows, |worker| u8::from(worker.live));
     }
 
-    fn tiers(&mut self, workers: &[&WorkerInfo]) {
-        let mut by_tier = |name: &str, help: &str, read: fn(TierUsage<'_>) -> u64| {
-            self.head(name, help, "gauge");
-            for worker in workers {
-                for tier in worker.tiers() {
-                    let labels = format!("worker=\"{}\",tier=\"{}\"", worker.worker, escaped(tier.name));
-                    self.line(format_args!("{name}{{{labels}}} {}", read(tier)));
-                }
+    /// The tiers and devices of the live workers.
+    fn storage(&mut self, workers: &[WorkerInfo]) {
+        let (mut tiers, mut devices) = (Rows::new(), Rows::new());
+        for worker in workers.iter().filter(|worker| worker.live) {
+            let of_tier = |tier: &str| format!("{},{}", label("worker", worker.worker), label("tier", tier));
+            tiers.extend(worker.tiers().map(|tier| (of_tier(tier.name), tier)));
+            for device in &worker.devices {
+                devices.push((format!("{},{}", of_tier(&device.tier), label("device", &device.path)), device));
             }
-        };
-        by_tier("citius_tier_capacity_bytes", "Size of a tier, without failed devices", |tier| tier.capacity_bytes);
-        by_tier("citius_tier_used_bytes", "Bytes in a tier", |tier| tier.used_bytes);
-    }
-
-    fn devices(&mut self, workers: &[&WorkerInfo]) {
-        let mut by_device = |field: &str, help: &str, kind: &str, read: fn(&DeviceUsage) -> u64| {
-            let name = format!("citius_device_{field}");
-            self.head(&name, help, kind);
-            for worker in workers {
-                for device in &worker.devices {
-                    let tier = escaped(&device.tier);
-                    let path = escaped(&device.path);
-                    let labels = format!("worker=\"{}\",tier=\"{tier}\",device=\"{path}\"", worker.worker);
-                    self.line(format_args!("{name}{{{labels}}} {}", read(device)));
-                }
-            }
-        };
-        by_device("capacity_bytes", "Bytes that a device may hold", "gauge", |device| device.capacity_bytes);
-        by_device("used_bytes", "Bytes on a device", "gauge", |device| device.used_bytes);
-        by_device("blocks", "Blocks on a device", "gauge", |device| device.blocks);
-        by_device("read_bytes_total", "Bytes read from a device", "counter", |device| device.read_bytes);
-        by_device("written_bytes_total", "Bytes written to a device", "counter", |device| device.written_bytes);
-        by_device("failed", "1 if a device was taken out of use", "gauge", |device| {
-            u64::from(device.failure.is_some())
-        });
+        }
+        self.series("tier_capacity_bytes", "Size of a tier, without failed devices", &tiers, |row| row.capacity_bytes);
+        self.series("tier_used_bytes", "Bytes in a tier", &tiers, |row| row.used_bytes);
+        self.series("device_capacity_bytes", "Bytes that a device may hold", &devices, |row| row.capacity_bytes);
+        self.series("device_used_bytes", "Bytes on a device", &devices, |row| row.used_bytes);
+        self.series("device_blocks", "Blocks on a device", &devices, |row| row.blocks);
+        self.series("device_read_bytes_total", "Bytes read from a device", &devices, |row| row.read_bytes);
+        self.series("device_written_bytes_total", "Bytes written to a device", &devices, |row| row.written_bytes);
+        let help = "1 if a device was taken out of use";
+        self.series("device_failed", help, &devices, |row| u8::from(row.failure.is_some()));
     }
 
     fn mounts(&mut self, mounts: &[MountInfo]) {
-        let counters = [
-            ("read_requests", "Requests that read file content"),
-            ("read_bytes", "Bytes read from an under-store"),
-            ("other_requests", "All other requests: metadata, listings, writes"),
-            ("write_bytes", "Bytes written to an under-store"),
-            ("retries", "Requests retried after a failure"),
-            ("retries_denied", "Retries that the retry budget did not allow"),
-            ("hedges", "Hedged requests for slow reads"),
-            ("barred_requests", "Requests not sent because the circuit breaker was open"),
-            ("saved_requests", "Requests saved by a cache or by sharing another request"),
-        ];
-        let counts = |traffic: &MountTraffic| {
-            [
-                traffic.read_requests,
-                traffic.read_bytes,
-                traffic.other_requests,
-                traffic.write_bytes,
-                traffic.retries,
-                traffic.retries_denied,
-                traffic.hedges,
-                traffic.barred,
-                traffic.saved_requests,
-            ]
-        };
-        for (i, (field, help)) in counters.into_iter().enumerate() {
-            self.by_mount(&format!("citius_mount_{field}_total"), help, "counter", mounts, |traffic| {
-                counts(traffic)[i]
-            });
-        }
-        let limit = "Current limit of concurrent requests, summed over workers and master";
-        self.by_mount("citius_mount_concurrency_limit", limit, "gauge", mounts, |traffic| traffic.concurrency_limit);
-        self.by_mount("citius_mount_requests_in_flight", "Requests in flight", "gauge", mounts, |traffic| {
-            traffic.in_flight
-        });
-        let breaker =
+        let rows = &Rows::from_iter(mounts.iter().map(|mount| (label("mount", &mount.path), &mount.traffic)));
+        self.series("mount_read_requests_total", "Requests that read file content", rows, |row| row.read_requests);
+        self.series("mount_read_bytes_total", "Bytes read from an under-store", rows, |row| row.read_bytes);
+        let help = "All other requests: metadata, listings, writes";
+        self.series("mount_other_requests_total", help, rows, |row| row.other_requests);
+        self.series("mount_write_bytes_total", "Bytes written to an under-store", rows, |row| row.write_bytes);
+        self.series("mount_retries_total", "Requests retried after a failure", rows, |row| row.retries);
+        let help = "Retries that the retry budget did not allow";
+        self.series("mount_retries_denied_total", help, rows, |row| row.retries_denied);
+        self.series("mount_hedges_total", "Hedged requests for slow reads", rows, |row| row.hedges);
+        let help = "Requests not sent because the circuit breaker was open";
+        self.series("mount_barred_requests_total", help, rows, |row| row.barred);
+        let help = "Requests saved by a cache or by sharing another request";
+        self.series("mount_saved_requests_total", help, rows, |row| row.saved_requests);
+        let help = "Current limit of concurrent requests, summed over workers and master";
+        self.series("mount_concurrency_limit", help, rows, |row| row.concurrency_limit);
+        self.series("mount_requests_in_flight", "Requests in flight", rows, |row| row.in_flight);
+        let help =
             "State of the circuit breaker: 0 closed, 1 half-open (one probe is sent), 2 open (no requests are sent)";
-        self.by_mount("citius_mount_breaker", breaker, "gauge", mounts, |traffic| traffic.breaker as u64);
-        self.scratch(mounts);
-        self.failures(mounts);
-        self.latencies(mounts);
-    }
-
-    /// One series for each mount.
-    fn by_mount(
-        &mut self,
-        name: &str,
-        help: &str,
-        kind: &str,
-        mounts: &[MountInfo],
-        read: impl Fn(&MountTraffic) -> u64,
-    ) {
-        self.head(name, help, kind);
-        for mount in mounts {
-            self.line(format_args!("{name}{{mount=\"{}\"}} {}", escaped(&mount.path), read(&mount.traffic)));
-        }
+        self.series("mount_breaker", help, rows, |row| row.breaker as u64);
     }
 
     fn scratch(&mut self, mounts: &[MountInfo]) {
-        let mut series = |name, help, kind, value: fn(ScratchUsage) -> u64| {
-            self.head(name, help, kind);
-            for (path, usage) in mounts.iter().filter_map(|mount| Some((escaped(&mount.path), mount.scratch?))) {
-                self.line(format_args!("{name}{{mount=\"{path}\"}} {}", value(usage)));
-            }
-        };
-        series("citius_scratch_size_bytes", "Size of a scratch directory", "gauge", |usage| usage.size_bytes);
-        series("citius_scratch_used_bytes", "Bytes of its files", "gauge", |usage| usage.used_bytes);
-        series("citius_scratch_files", "Number of its files", "gauge", |usage| usage.files);
-        series("citius_scratch_evicted_files_total", "Files that it has evicted or lost", "counter", |usage| {
-            usage.evicted_files
-        });
+        let usages = mounts.iter().filter_map(|mount| Some((label("mount", &mount.path), mount.scratch?)));
+        let rows = &Rows::from_iter(usages);
+        self.series("scratch_size_bytes", "Size of a scratch directory", rows, |row| row.size_bytes);
+        self.series("scratch_used_bytes", "Bytes of its files", rows, |row| row.used_bytes);
+        self.series("scratch_files", "Number of its files", rows, |row| row.files);
+        self.series("scratch_evicted_files_total", "Files that it has evicted or lost", rows, |row| row.evicted_files);
     }
 
-    fn failures(&mut self, mounts: &[MountInfo]) {
-        let name = "citius_mount_failures_total";
-        self.head(name, "Failed requests", "counter");
-        for mount in mounts {
-            let path = escaped(&mount.path);
-            for (kind, count) in mount.traffic.each_failure() {
-                self.line(format_args!("{name}{{mount=\"{path}\",kind=\"{kind}\"}} {count}"));
-            }
-        }
-    }
-
-    fn users(&mut self, uses: &[LimitUse]) {
-        let mut series = |name, help, value: fn(&LimitUse) -> u64| {
-            self.head(name, help, "gauge");
-            for row in uses {
-                self.line(format_args!(
-                    "{name}{{user=\"{}\",limit=\"{}\"}} {}",
-                    escaped(&row.user),
-                    row.limit,
-                    value(row)
-                ));
-            }
-        };
-        series("citius_user_usage", "Amount that each of the 20 largest users holds of a shared limit", |row| row.used);
-        series("citius_user_allowance", "Amount that this user may hold of it now", |row| row.allowance);
-    }
-
-    fn latencies(&mut self, mounts: &[MountInfo]) {
-        let name = "citius_mount_request_seconds";
+    /// The failures and latencies of the requests to under-stores.
+    fn requests(&mut self, mounts: &[MountInfo]) {
+        let rows = &labelled(mounts, |mount| label("mount", &mount.path));
+        let failures = Rows::from_iter(rows.iter().flat_map(|(labels, mount)| {
+            mount.traffic.each_failure().map(move |(kind, count)| (format!("{labels},kind=\"{kind}\""), count))
+        }));
+        self.series("mount_failures_total", "Failed requests", &failures, |count| *count);
+        let name = "mount_request_seconds";
         self.head(name, "Time from a request to the head of its response", "histogram");
-        for mount in mounts {
-            let path = escaped(&mount.path);
+        for (labels, mount) in rows {
             // The series of an operation begins with its first request.
             for (operation, latency) in mount.traffic.each_latency().filter(|(_, latency)| latency.count() > 0) {
-                let labels = format!("mount=\"{path}\",operation=\"{operation}\"");
+                let labels = format!("{labels},operation=\"{operation}\"");
                 let mut cumulative = 0_u64;
                 for bucket in 0..LATENCY_BUCKETS {
                     cumulative = cumulative.saturating_add(latency.buckets.get(bucket).copied().unwrap_or(0));
                     let bound = Latency::upper_bound_us(bucket).map(|us| (us as f64 / 1e6).to_string());
                     let bound = bound.as_deref().unwrap_or("+Inf");
-                    self.line(format_args!("{name}_bucket{{{labels},le=\"{bound}\"}} {cumulative}"));
+                    self.line(format_args!("citius_{name}_bucket{{{labels},le=\"{bound}\"}} {cumulative}"));
                 }
-                self.line(format_args!("{name}_sum{{{labels}}} {}", latency.sum_us as f64 / 1e6));
-                self.line(format_args!("{name}_count{{{labels}}} {cumulative}"));
+                self.line(format_args!("citius_{name}_sum{{{labels}}} {}", latency.sum_us as f64 / 1e6));
+                self.line(format_args!("citius_{name}_count{{{labels}}} {cumulative}"));
             }
         }
     }
 
+    fn events(&mut self, service: &Service) {
+        let rows = &labelled(service.leader.stores.all(), |mounted| label("mount", &mounted.path));
+        self.series("mount_events_total", "Change events of the under-store", rows, |row| row.events.lock().count);
+        let help = "Time from the oldest change in the last event message until all clients could see it";
+        self.series("mount_event_lag_seconds", help, rows, |row| row.events.lock().lag_ms as f64 / 1000.0);
+    }
+
+    fn users(&mut self, service: &Service) {
+        let uses = service.largest_uses();
+        let rows = &labelled(&uses, |row| format!("{},limit=\"{}\"", label("user", &row.user), row.limit));
+        let help = "Amount that each of the 20 largest users holds of a shared limit";
+        self.series("user_usage", help, rows, |row| row.used);
+        self.series("user_allowance", "Amount that this user may hold of it now", rows, |row| row.allowance);
+    }
+
+    /// Adds metrics without labels, each with its name, help text and value.
+    fn values(&mut self, values: &[(&str, &str, u64)]) {
+        for (name, help, value) in values {
+            self.head(name, help, kind_of(name));
+            self.line(format_args!("citius_{name} {value}"));
+        }
+    }
+
+    /// Adds a metric with one series for each row.
+    fn series<T, V: Display>(&mut self, name: &str, help: &str, rows: &Rows<T>, read: impl Fn(&T) -> V) {
+        self.head(name, help, kind_of(name));
+        for (labels, row) in rows {
+            self.line(format_args!("citius_{name}{{{labels}}} {}", read(row)));
+        }
+    }
+
     fn head(&mut self, name: &str, help: &str, kind: &str) {
-        self.line(format_args!("# HELP {name} {help}"));
-        self.line(format_args!("# TYPE {name} {kind}"));
+        self.line(format_args!("# HELP citius_{name} {help}"));
+        self.line(format_args!("# TYPE citius_{name} {kind}"));
     }
 
     fn line(&mut self, line: std::fmt::Arguments<'_>) {
         writeln!(self.text, "{line}").expect("writing to a string cannot fail");
     }
+}
+
+/// By the convention of Prometheus, exactly the names of counters end with `_total`.
+fn kind_of(name: &str) -> &'static str {
+    if name.ends_with("_total") { "counter" } else { "gauge" }
+}
+
+fn labelled<T>(items: impl IntoIterator<Item = T>, labels_of: impl Fn(&T) -> String) -> Rows<T> {
+    items.into_iter().map(|item| (labels_of(&item), item)).collect()
+}
+
+fn label(name: &str, value: impl Display) -> String {
+    format!("{name}=\"{}\"", escaped(&value.to_string()))
 }
 
 /// Escapes the value of a label: a mount path may contain any character.
