@@ -6,6 +6,7 @@
 
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 use citius_wire::HandshakeLimiter;
 use futures::future::BoxFuture;
@@ -38,7 +39,7 @@ impl HostedMaster {
         Box::pin(async move {
             let service_config = service_config(&config, String::new());
             let listen_file = config.home.join(home::LISTEN_FILE);
-            let member = Member::new(raft, service_config, Addresses::default(), listen_file, config.token.clone());
+            let member = Member::new(raft, service_config, Addresses::default(), listen_file);
             let mut term = None;
             if let Some(service) = member.new_service() {
                 bootstrap(&service, &config, root_spec(&config, "")?).await?;
@@ -60,6 +61,6 @@ impl HostedMaster {
 
     /// The number of requests that this master has received as the leader.
     pub fn requests(&self) -> u64 {
-        self.shared.counters.totals().requests
+        self.shared.counters.requests.load(Relaxed)
     }
 }

@@ -15,17 +15,16 @@ use std::time::Duration;
 
 use citius_rpc::boxed;
 use citius_shares::{Pacer, SharedPool};
-use citius_understore::{FOLDERS, Registry};
+use citius_understore::{FOLDERS, Registry, redact};
 use citius_wire::{ClusterId, Failure, MacKey, NamespacePath, SCRATCH_URI, Secret, SharedLimit, Status, Token};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
 use crate::callers::Viewer;
-use crate::cluster::report::redacted_uri;
 use crate::error::Error;
 use crate::fault::FaultHook;
 use crate::flusher::status::BacklogScope;
-use crate::http::{AppState, HttpApplicationFactory, HttpServer, ListenAddresses};
+use crate::http::{AppState, HttpApplicationFactory, ListenAddresses};
 use crate::leader::{Addresses, ServiceConfig};
 use crate::member::transport::TcpTransport;
 use crate::member::{Member, Term, join};
@@ -36,7 +35,7 @@ use crate::service::Service;
 use crate::state::{Change, Command, LOG_FORMAT, MountOptions, MountSpec};
 use crate::state_machine::StateMachine;
 use crate::stores::table::{HOME_ROOT, check_options, folder_of, open_checked, resolve_home_root, store_spec};
-use crate::{home, raft, rpc};
+use crate::{home, http, raft, rpc};
 
 /// Default writer lease: a write is aborted if its client is silent for this long.
 const LEASE_MS_DEFAULT: u32 = 60_000;
@@ -86,7 +85,7 @@ pub struct RootSpec {
 
 impl std::fmt::Debug for RootSpec {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("RootSpec").field("uri", &redacted_uri(&self.uri)).finish_non_exhaustive()
+        f.debug_struct("RootSpec").field("uri", &redact(&self.uri)).finish_non_exhaustive()
     }
 }
 
@@ -203,7 +202,7 @@ pub struct Master {
     addresses: ListenAddresses,
     stop: watch::Sender<bool>,
     /// `None` once the master is closed.
-    servers: Option<(RpcServer, HttpServer)>,
+    servers: Option<(RpcServer, tokio::task::JoinHandle<()>)>,
     /// The configuration for a start after a full disk.
     config: MasterConfig,
 }
@@ -230,7 +229,6 @@ impl Master {
         let advertised = config.advertise.clone().unwrap_or_else(|| default_advertised(rpc_address));
         let (member, term) = open_member(&config, &rpc_listener, addresses, &advertised).await?;
 
-        let runtime = Handle::current();
         let (stop, stopped) = watch::channel(false);
         let running = Arc::clone(&member);
         spawn_until_stopped(&stop, async move {
@@ -252,15 +250,13 @@ impl Master {
         let http_state = AppState {
             application,
             member: Arc::clone(&member),
-            token: config.token.clone(),
             tls: config.tls.clone(),
             audit: config.audit.clone(),
             hosts: config.hosts.clone(),
             connections_max: config.http_connections_max,
             unauthenticated_max,
         };
-        let http = HttpServer::start(http_listener, http_state, &runtime, stopped)
-            .map_err(Error::listen("HTTP", http_address))?;
+        let http = http::start(http_listener, http_state, stopped).map_err(Error::listen("HTTP", http_address))?;
         let seeds = config.join.clone();
         // Adjust the configuration for a restart after a full disk. The restart keeps the same ports. It does not join
         // the cluster, because a master that was removed meanwhile must not come back.
@@ -390,7 +386,8 @@ impl Master {
         self.stop.send_replace(true);
         if let Some((rpc, http)) = self.servers.take() {
             drop(tokio::task::spawn_blocking(move || rpc.join()).await);
-            http.join().await;
+            // An error means a panic, which the panic hook has already reported.
+            drop(http.await);
         }
         self.member.raft.shutdown().await;
     }
@@ -415,7 +412,6 @@ pub(crate) fn rpc_shared(
 ) -> rpc::Shared {
     rpc::Shared {
         member: Arc::clone(member),
-        token: config.token.clone(),
         tls: config.tls.clone(),
         audit: config.audit.clone(),
         providers: config.providers.clone(),
@@ -535,7 +531,7 @@ async fn open_member(
     let raft = Raft::open(&raft_dir, log, StateMachine::default()).await?;
     let addresses = Addresses { rpc: addresses.rpc.to_string(), http: addresses.http.to_string() };
     let listen_file = raft_dir.join(home::LISTEN_FILE);
-    let member = Member::new(raft, service_config(config, home_root), addresses, listen_file, config.token.clone());
+    let member = Member::new(raft, service_config(config, home_root), addresses, listen_file);
     let Some(service) = member.new_service() else { return Ok((member, None)) };
     let founded = if config.join.is_some() && !config.is_founder && !is_joining && member.is_alone() {
         let message = "this home holds a cluster of its own: leave out --join, or choose an empty home";
@@ -601,7 +597,7 @@ pub(crate) async fn bootstrap(service: &Service, config: &MasterConfig, root: Mo
     if let Some(has) = has {
         return match &config.root {
             Some(asked) if folder_of(&asked.uri) != folder_of(&has) => {
-                Err(Error::OtherRoot { has: redacted_uri(&has), asked: redacted_uri(&asked.uri) })
+                Err(Error::OtherRoot { has: redact(&has), asked: redact(&asked.uri) })
             }
             _ => Ok(()),
         };

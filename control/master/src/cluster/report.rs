@@ -2,6 +2,7 @@
 
 use std::time::Instant;
 
+use citius_understore::Traffic;
 use citius_wire::{
     Account, BacklogInfo, BreakerState, CLIENT_USER, CacheRule, ClusterId, ClusterInfo, Failure, MountId, MountInfo,
     MountTraffic, NamespacePath, Status, Usage, WorkerInfo,
@@ -12,7 +13,7 @@ use crate::callers::Viewer;
 use crate::flusher::status::BacklogScope;
 use crate::leader::registry::LastSeen;
 use crate::leader::{Leader, RELEASE, wall_ms};
-use crate::metadata_cache::CacheFigures;
+use crate::mounts::access::some_of;
 use crate::state::{Presence, State};
 use crate::stores::table::Mounted;
 
@@ -21,11 +22,6 @@ use crate::stores::table::Mounted;
 const LOST_SEARCH_FILES_MAX: usize = 16_384;
 /// Limit for the mounts or S3 access keys that one warning names.
 const NAMED_MAX: usize = 8;
-
-/// The URI of a mount without its secrets.
-pub(crate) fn redacted_uri(uri: &str) -> String {
-    citius_understore::redact(uri)
-}
 
 impl Cluster {
     /// Information about all mounts.
@@ -42,11 +38,8 @@ impl Cluster {
 
     /// Information about one mount.
     pub(crate) fn mount_info(&self, id: MountId) -> Result<MountInfo, Failure> {
-        let mounted = self
-            .leader
-            .stores
-            .get(id)
-            .ok_or_else(|| Failure::new(Status::NotFound, format!("mount {id} has been removed")))?;
+        let removed = || Failure::new(Status::NotFound, format!("mount {id} has been removed"));
+        let mounted = self.leader.stores.get(id).ok_or_else(removed)?;
         Ok(self.describe(&mounted, self.leader.registry.traffic().get(&id)))
     }
 
@@ -213,21 +206,9 @@ impl Cluster {
         )
     }
 
-    /// Counters of the metadata cache.
-    pub(crate) fn cache_figures(&self) -> CacheFigures {
-        self.resolver.cache.figures()
-    }
-
-    /// The number of tasks that wait for workers.
-    pub(crate) fn tasks_queued(&self) -> u64 {
-        self.leader.registry.tasks_queued()
-    }
-
     fn describe(&self, mounted: &Mounted, worker_traffic: Option<&MountTraffic>) -> MountInfo {
-        let mut traffic = match mounted.traffic() {
-            Some(traffic) => MountTraffic { mount: mounted.id, ..traffic.totals() },
-            None => MountTraffic { mount: mounted.id, ..MountTraffic::default() },
-        };
+        let totals = mounted.traffic().map(Traffic::totals).unwrap_or_default();
+        let mut traffic = MountTraffic { mount: mounted.id, ..totals };
         traffic.saved_requests += self.resolver.cache.saved_requests(mounted.id);
         if let Some(worker_traffic) = worker_traffic {
             traffic.add(worker_traffic);
@@ -266,22 +247,15 @@ fn open_warnings(state: &State) -> Vec<String> {
     let open =
         Vec::from_iter(state.mounts().filter(|mount| state.is_without_mode(mount)).map(|mount| mount.path.as_str()));
     if !open.is_empty() {
-        warnings
-            .push(format!("every user can use the mounts at {}; give each a mode with `citius chmod`", some_of(&open)));
+        let open = some_of(&open, NAMED_MAX);
+        warnings.push(format!("every user can use the mounts at {open}; give each a mode with `citius chmod`"));
     }
     let keys = Vec::from_iter(state.access_keys().map(|key| key.name.as_str()));
     if !keys.is_empty() {
-        warnings
-            .push(format!("these S3 keys can use all files: {}; revoke them with `citius s3 key rm`", some_of(&keys)));
+        let keys = some_of(&keys, NAMED_MAX);
+        warnings.push(format!("these S3 keys can use all files: {keys}; revoke them with `citius s3 key rm`"));
     }
     warnings.iter().map(|warning| [ClusterInfo::STILL_OPEN, warning].concat()).collect()
-}
-
-fn some_of(names: &[&str]) -> String {
-    match names.split_at_checked(NAMED_MAX) {
-        Some((first, rest @ [_, ..])) => format!("{} and {} more", first.join(", "), rest.len()),
-        _ => names.join(", "),
-    }
 }
 
 fn loss_warning(leader: &Leader, state: &State, viewer: Viewer<'_>) -> Option<String> {

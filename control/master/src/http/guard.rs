@@ -35,7 +35,7 @@ pub(super) async fn check_host(State(state): State<Arc<AppState>>, request: Requ
 pub(super) async fn check_token(State(state): State<Arc<AppState>>, request: Request, next: Next) -> Response {
     let now_ms = state.member.raft.now_ms();
     let is_live = |id| state.member.raft.with_state(|machine| machine.state.token(id, now_ms).is_some());
-    if token_of(request.headers(), &state.token).is_some_and(|token| token.id().is_none_or(is_live)) {
+    if token_of(request.headers(), &state.member.config.token).is_some_and(|token| token.id().is_none_or(is_live)) {
         return next.run(request).await;
     }
     let message = "this page requires the token: send `Authorization: Bearer <content of <home>/token>`";

@@ -17,6 +17,7 @@ use hyper_util::service::TowerToHyperService;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
+use super::headers::token_of;
 use super::throttle::{Streak, Tarpit, Throttle};
 use super::{AppState, guard};
 use crate::callers::Peer;
@@ -33,7 +34,7 @@ pub(super) struct ConnectionLimiter {
 
 /// An HTTP connection.
 pub(super) struct Connection {
-    limiter: Arc<ConnectionLimiter>,
+    pub(super) limiter: Arc<ConnectionLimiter>,
     address: IpAddr,
     admission: Mutex<Admission>,
     anonymous_streak: Streak,
@@ -83,8 +84,7 @@ impl Connection {
         let (mut head, body) = request.into_parts();
         head.extensions.insert(self.address);
         let state = &self.limiter.state;
-        let token =
-            super::headers::token_of(&head.headers, &state.token).or_else(|| (state.application.token_of)(&head));
+        let token = token_of(&head.headers, &state.member.config.token).or_else(|| (state.application.token_of)(&head));
         let admitted = token.map(|token| self.try_authenticate(&token));
         if let Some(Err(Failure { message, .. })) = admitted {
             let mut error_response = guard::error_response(StatusCode::SERVICE_UNAVAILABLE, Status::Busy, &message);

@@ -18,7 +18,7 @@ mod server;
 mod throttle;
 
 pub use application::{HttpApplication, HttpApplicationFactory, ListenAddresses};
-pub(crate) use server::{AppState, HttpServer};
+pub(crate) use server::{AppState, start};
 
 use std::time::Duration;
 

@@ -12,16 +12,16 @@ use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use citius_tls::{Acceptor, HTTPS_REQUIRED, HttpStream};
-use citius_wire::{Status, Token};
+use citius_wire::Status;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use rustix::net::sockopt::{set_tcp_nodelay, set_tcp_user_timeout};
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::runtime::Handle;
-use tokio::sync::watch;
+use tokio::sync::watch::Receiver;
+use tokio::task::JoinHandle;
 
 use super::limiter::{Connection, ConnectionLimiter};
-use super::throttle::{Tarpit, Throttle};
+use super::throttle::Throttle;
 use super::{HEAD_BYTES_MAX, HEADER_TIMEOUT, HttpApplication, SEND_TIMEOUT, guard, metrics};
 use crate::member::Member;
 
@@ -33,7 +33,6 @@ const ACCEPT_QUEUE_MAX: i32 = 4096;
 /// The state that all routes share.
 pub(crate) struct AppState {
     pub(crate) member: Arc<Member>,
-    pub(crate) token: Token,
     pub(crate) tls: Acceptor,
     pub(crate) audit: Option<Arc<crate::AuditLog>>,
     pub(crate) application: HttpApplication,
@@ -45,46 +44,26 @@ pub(crate) struct AppState {
     pub(crate) unauthenticated_max: usize,
 }
 
-/// The server. It runs on the master's runtime, and ends when `stop` is set.
-pub(crate) struct HttpServer {
-    accepting: tokio::task::JoinHandle<()>,
-}
-
-impl HttpServer {
-    /// Serves `listener`.
-    ///
-    /// # Errors
-    /// If the listener cannot be used.
-    pub(crate) fn start(
-        listener: TcpListener,
-        state: AppState,
-        runtime: &Handle,
-        mut stop: watch::Receiver<bool>,
-    ) -> io::Result<Self> {
-        listener.set_nonblocking(true)?;
-        rustix::net::listen(&listener, ACCEPT_QUEUE_MAX)?;
-        // Accepted sockets inherit both options.
-        set_tcp_user_timeout(&listener, SEND_TIMEOUT.as_millis() as u32)?;
-        set_tcp_nodelay(&listener, true)?;
-        let _entered = runtime.enter();
-        let listener = tokio::net::TcpListener::from_std(listener)?;
-        let tls = state.tls.clone();
-        let state = Arc::new(state);
-        let limiter = ConnectionLimiter::new(Arc::clone(&state), router(state));
-        let accepting = runtime.spawn(async move {
-            tokio::select! {
-                () = accept(listener, tls, limiter) => {}
-                _ = stop.wait_for(|stop| *stop) => {}
-            }
-        });
-        Ok(Self { accepting })
-    }
-
-    /// Waits until the accept loop has ended.
-    pub(crate) async fn join(self) {
-        // An error means a panic, which the panic hook has already reported.
-        drop(self.accepting.await);
-    }
+/// Serves `listener` on the current runtime. Returns the task of the accept loop, which ends when `stop` is set.
+///
+/// # Errors
+/// If the listener cannot be used.
+pub(crate) fn start(listener: TcpListener, state: AppState, mut stop: Receiver<bool>) -> io::Result<JoinHandle<()>> {
+    listener.set_nonblocking(true)?;
+    rustix::net::listen(&listener, ACCEPT_QUEUE_MAX)?;
+    // Accepted sockets inherit both options.
+    set_tcp_user_timeout(&listener, SEND_TIMEOUT.as_millis() as u32)?;
+    set_tcp_nodelay(&listener, true)?;
+    let listener = tokio::net::TcpListener::from_std(listener)?;
+    let tls = state.tls.clone();
+    let state = Arc::new(state);
+    let limiter = ConnectionLimiter::new(Arc::clone(&state), router(state));
+    Ok(tokio::spawn(async move {
+        tokio::select! {
+            () = accept(listener, tls, limiter) => {}
+            _ = stop.wait_for(|stop| *stop) => {}
+        }
+    }))
 }
 
 fn router(state: Arc<AppState>) -> Router {
@@ -151,7 +130,7 @@ async fn accept(listener: tokio::net::TcpListener, tls: Acceptor, limiter: Arc<C
             }
         };
         let (connection, evicted) = limiter.admit(address.ip());
-        let serving = serve(stream, tls.clone(), connection, limiter.tarpit);
+        let serving = serve(stream, tls.clone(), connection);
         while connections.try_join_next().is_some() {}
         connections.spawn(async move {
             tokio::select! {
@@ -162,11 +141,11 @@ async fn accept(listener: tokio::net::TcpListener, tls: Acceptor, limiter: Arc<C
     }
 }
 
-async fn serve(stream: tokio::net::TcpStream, tls: Acceptor, connection: Arc<Connection>, tarpit: Tarpit) {
+async fn serve(stream: tokio::net::TcpStream, tls: Acceptor, connection: Arc<Connection>) {
     match tokio::time::timeout(HEADER_TIMEOUT, tls.accept_http(stream)).await {
-        Ok(Ok(HttpStream::Tls(stream))) => serve_requests(stream, false, connection, tarpit).await,
-        Ok(Ok(HttpStream::Plain(stream))) => serve_requests(stream, false, connection, tarpit).await,
-        Ok(Ok(HttpStream::Refused(stream))) => serve_requests(stream, true, connection, tarpit).await,
+        Ok(Ok(HttpStream::Tls(stream))) => serve_requests(stream, false, connection).await,
+        Ok(Ok(HttpStream::Plain(stream))) => serve_requests(stream, false, connection).await,
+        Ok(Ok(HttpStream::Refused(stream))) => serve_requests(stream, true, connection).await,
         Ok(Err(error)) => tracing::debug!(%error, "the TLS handshake of an HTTP connection failed"),
         Err(_) => tracing::debug!("an HTTP connection sent no request in time"),
     }
@@ -176,8 +155,8 @@ async fn serve_requests(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     lacks_tls: bool,
     connection: Arc<Connection>,
-    tarpit: Tarpit,
 ) {
+    let tarpit = connection.limiter.tarpit;
     let service = service_fn(move |mut request: axum::http::Request<_>| {
         if lacks_tls {
             request.extensions_mut().insert(LacksTls);

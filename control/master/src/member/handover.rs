@@ -10,11 +10,11 @@
 
 use std::time::{Duration, Instant};
 
-use citius_wire::{Batch, MasterInfo, MastersOperation, MastersOutcome, Operation, Outcome, ProbeTarget, Serial};
+use citius_wire::{MasterInfo, MastersOperation, MastersOutcome};
 use futures::future::join_all;
 use tokio::time::{sleep, timeout};
 
-use super::{Member, transport};
+use super::Member;
 use crate::cluster::masters;
 use crate::cluster::suspects::Targets;
 use crate::service::Service;
@@ -95,14 +95,9 @@ impl Member {
     /// Asks other masters to probe `targets`. Returns each master that answered, with the targets that it could not
     /// reach.
     async fn ask_all(&self, masters: Vec<MasterInfo>, targets: &Targets) -> Vec<(MasterInfo, Targets)> {
-        let probe = MastersOperation::Probe(targets.iter().cloned().collect::<Vec<ProbeTarget>>());
-        let batch = &Batch { first: Serial(0), operations: vec![Operation::Masters(Box::new(probe))] };
         let ask = |master: MasterInfo| async move {
-            let mut channel =
-                transport::connect(&master.address, &self.token, citius_wire::Target::Master).await.ok()?;
-            let mut reply = channel.call(batch).await.ok()?;
-            let Outcome::Masters(outcome) = reply.results.pop()?.ok()? else { return None };
-            let MastersOutcome::Unreached(unreached) = *outcome else { return None };
+            let probe = MastersOperation::Probe(targets.iter().cloned().collect());
+            let MastersOutcome::Unreached(unreached) = self.ask(&master.address, probe).await? else { return None };
             Some((master, Targets::from_iter(unreached)))
         };
         let asked: Vec<_> = masters.into_iter().map(|master| timeout(REPLY_TIMEOUT, ask(master))).collect();
@@ -122,7 +117,7 @@ fn choose<'a, M>(failing: &Targets, own: &Targets, others: &'a [(M, Targets)]) -
 #[cfg(test)]
 mod tests {
     use super::*;
-    use citius_wire::MountId;
+    use citius_wire::{MountId, ProbeTarget};
 
     fn chosen(failing: &[u32], own: &[u32], others: [&[u32]; 2]) -> Option<usize> {
         let set = |ids: &[u32]| ids.iter().map(|id| ProbeTarget::Mount(MountId(*id))).collect::<Targets>();

@@ -100,7 +100,7 @@ impl Member {
             return Ok(true);
         }
         let mut known = self.known_masters(seeds, address);
-        let current = timeout(LIST_TIMEOUT, list(&mut known, &self.token)).await.ok().and_then(Result::ok);
+        let current = timeout(LIST_TIMEOUT, list(&mut known, &self.config.token)).await.ok().and_then(Result::ok);
         let is_confirmed = current.is_some();
         let masters = current.map_or_else(|| masters::infos(&self.raft), |(masters, _)| masters);
         Ok(self.join_unless_voter(&masters, &mut known, seeds, address).await? || is_confirmed)
@@ -119,7 +119,7 @@ impl Member {
             };
             let listed = tokio::select! {
                 () = heartbeat => return,
-                listed = list(&mut known, &self.token) => listed,
+                listed = list(&mut known, &self.config.token) => listed,
             };
             let joined = match listed {
                 Ok((masters, _)) => self.join_unless_voter(&masters, &mut known, seeds, address).await,
@@ -157,7 +157,7 @@ impl Member {
         }
         let cluster = self.raft.with_state(|machine| machine.state.cluster());
         let join = MastersOperation::Join { id, address: address.to_owned(), cluster };
-        ask_leader(known, &self.token, Operation::Masters(Box::new(join))).await?;
+        ask_leader(known, &self.config.token, Operation::Masters(Box::new(join))).await?;
         // Waits for one round of heartbeats, so that the workers know this master before it may replace the leader.
         let has_workers = self.raft.with_state(|machine| !machine.state.ring().members.is_empty());
         let heartbeat = Duration::from_millis(if has_workers { self.config.heartbeat_ms.into() } else { 0 });

@@ -3,11 +3,11 @@
 
 use std::time::Duration;
 
-use citius_wire::{Batch, MastersOperation, MastersOutcome, Operation, Outcome, Serial, Target};
+use citius_wire::{MastersOperation, MastersOutcome};
 use futures::future::join_all;
 use tokio::time::{sleep, timeout};
 
-use super::{Member, transport};
+use super::Member;
 use crate::leader::Leader;
 use crate::state::{Change, LOG_FORMAT, State};
 
@@ -31,19 +31,12 @@ impl Member {
             return;
         }
         let others: Vec<_> = self.raft.members().into_iter().filter(|member| !member.is_leader).collect();
-        let asked: Vec<_> =
-            others.iter().map(|other| timeout(ASK_INTERVAL, self.log_format_of(&other.address))).collect();
-        if join_all(asked).await.into_iter().all(|format| format.ok().flatten() >= Some(LOG_FORMAT))
+        let asked = others.iter().map(|other| timeout(ASK_INTERVAL, self.ask(&other.address, MastersOperation::List)));
+        let supports = |answer| matches!(answer, Ok(Some(MastersOutcome::List { log_format: LOG_FORMAT.., .. })));
+        if join_all(asked.collect::<Vec<_>>()).await.into_iter().all(supports)
             && let Err(failure) = leader.propose(None, Change::SetLogFormat(LOG_FORMAT)).await
         {
             tracing::warn!(%failure, "cannot raise the format of the log; retrying");
         }
-    }
-
-    async fn log_format_of(&self, address: &str) -> Option<u32> {
-        let batch = Batch { first: Serial(0), operations: vec![Operation::Masters(Box::new(MastersOperation::List))] };
-        let mut channel = transport::connect(address, &self.token, Target::Master).await.ok()?;
-        let Outcome::Masters(outcome) = channel.call(&batch).await.ok()?.results.pop()?.ok()? else { return None };
-        if let MastersOutcome::List { log_format, .. } = *outcome { Some(log_format) } else { None }
     }
 }

@@ -23,7 +23,9 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Once};
 use std::time::{Duration, Instant};
 
-use citius_wire::{LeaderHint, Token, Welcome, WorkerId};
+use citius_wire::{
+    Batch, LeaderHint, MastersOperation, MastersOutcome, Operation, Outcome, Serial, Target, Welcome, WorkerId,
+};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
@@ -43,7 +45,6 @@ pub(crate) struct Member {
     pub(crate) config: ServiceConfig,
     pub(crate) rpc: Arc<RpcCounters>,
     pub(crate) started: Instant,
-    token: Token,
     probe_stores: probe::ProbeStores,
     addresses: Addresses,
     /// The file that records this master's listen address once the cluster has several masters. The other masters must
@@ -72,14 +73,12 @@ impl Member {
         config: ServiceConfig,
         addresses: Addresses,
         listen_file: PathBuf,
-        token: Token,
     ) -> Arc<Self> {
         Arc::new(Self {
             raft,
             config,
             rpc: Arc::default(),
             started: Instant::now(),
-            token,
             probe_stores: probe::ProbeStores::default(),
             addresses,
             listen_file,
@@ -127,6 +126,14 @@ impl Member {
         let masters = self.master_addresses();
         let hint = LeaderHint { is_leader, leader: self.raft.leader(), masters, cluster };
         (Welcome { worker: WorkerId(0), epoch, shards: 0, release: RELEASE.to_owned() }, hint.encode())
+    }
+
+    /// Sends an operation to one master, which need not be the leader. Returns `None` if that fails in any way.
+    async fn ask(&self, address: &str, operation: MastersOperation) -> Option<MastersOutcome> {
+        let batch = Batch { first: Serial(0), operations: vec![Operation::Masters(Box::new(operation))] };
+        let mut channel = transport::connect(address, &self.config.token, Target::Master).await.ok()?;
+        let Outcome::Masters(outcome) = channel.call(&batch).await.ok()?.results.pop()?.ok()? else { return None };
+        Some(*outcome)
     }
 
     fn master_addresses(&self) -> Vec<String> {

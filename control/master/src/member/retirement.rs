@@ -37,7 +37,7 @@ impl Member {
         loop {
             let mut pause = NOTICE_INTERVAL;
             if self.service().is_some() && !self.master_addresses().contains(&address) {
-                match timeout(NOTICE_TIMEOUT, transport::connect(&address, &self.token, target)).await {
+                match timeout(NOTICE_TIMEOUT, transport::connect(&address, &self.config.token, target)).await {
                     Ok(Ok(_)) => {
                         return tracing::warn!("the master at {address} is from before the recovery, and has retired");
                     }

@@ -217,10 +217,7 @@ impl Mounts {
         let fault_of = |(worker, entry): (_, &Entry)| Some((&*ring.member(worker)?.data_address, entry.fault.clone()?));
         let faults: Vec<(&str, String)> = table.of(mounted.id).filter_map(fault_of).collect();
         let reason = viewer.cause(&faults.first()?.1);
-        let mut names = faults.iter().take(NAMED_MAX).map(|(address, _)| *address).collect::<Vec<_>>().join(", ");
-        if faults.len() > NAMED_MAX {
-            names += &format!(" and {} more", faults.len() - NAMED_MAX);
-        }
+        let names = some_of(&Vec::from_iter(faults.iter().map(|(address, _)| *address)), NAMED_MAX);
         let noun = if faults.len() == 1 { "worker" } else { "workers" };
         let effect = if faults.len() < ring.members.len() { "other workers do that" } else { "no worker can" };
         Some(format!(
@@ -234,6 +231,14 @@ impl Mounts {
     /// to have.
     pub(crate) fn is_in_home(&self, mounted: &Mounted) -> bool {
         self.leader.state(|state| state.mount(mounted.id).is_some_and(|mount| mount.uri == HOME_ROOT))
+    }
+}
+
+/// Lists the first `named_max` names for a warning, and counts the others.
+pub(crate) fn some_of(names: &[&str], named_max: usize) -> String {
+    match names.split_at_checked(named_max) {
+        Some((first, rest @ [_, ..])) => format!("{} and {} more", first.join(", "), rest.len()),
+        _ => names.join(", "),
     }
 }
 

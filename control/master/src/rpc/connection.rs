@@ -106,7 +106,7 @@ async fn serve_as_leader(
             idle_timer.record_activity();
         }
         match next_step {
-            NextStep::Close => return close(stream).await,
+            NextStep::Close => break,
             NextStep::SendReplies => continue,
             NextStep::WaitForInput => {}
         }
@@ -137,6 +137,8 @@ async fn serve_as_leader(
             () = idle_timer.wait_until_idle(), if dispatcher.deferred == 0 => return Ok(()),
         }
     }
+    drain_input(&mut stream).await;
+    Ok(())
 }
 
 enum Admitted {
@@ -161,7 +163,7 @@ async fn handshake(
     let address = stream.peer_ip()?;
     let mut nonce = Nonce::default();
     getrandom::fill(&mut nonce).map_err(io::Error::other)?;
-    let mut handshake = ServerHandshake::new(&shared.token, nonce).over(terms.protection).with_sign_in();
+    let mut handshake = ServerHandshake::new(&shared.member.config.token, nonce).over(terms.protection).with_sign_in();
     let authenticated = timeout(terms.time_left, authenticate(stream, buffer, &mut handshake, &shared.member))
         .await
         .unwrap_or_else(|_| {
@@ -234,14 +236,10 @@ async fn check_user(
         Err(_) => Peer::unknown(address, ""),
     });
     let checked = authenticated.and_then(|client| {
-        match service
-            .filter(|_| client.hello.target == Target::Master)
-            .map(|service| (service, service.leader.principal_of(&peer)))
-        {
-            Some((service, Ok(principal))) => service.writes.client_addresses.record(principal.client, &peer),
+        if let Some(service) = service.filter(|_| client.hello.target == Target::Master) {
             // The status becomes `Unauthenticated`, because a handshake cannot fail with `PermissionDenied`.
-            Some((_, Err(refusal))) => return Err(Failure { status: Status::Unauthenticated, ..refusal }),
-            None => {}
+            let refused = |refusal| Failure { status: Status::Unauthenticated, ..refusal };
+            service.writes.client_addresses.record(service.leader.principal_of(&peer).map_err(refused)?.client, &peer);
         }
         Ok((client, Arc::clone(&peer)))
     });
@@ -304,11 +302,6 @@ fn take_connection_slot(peer: &Arc<Peer>, shared: &Shared) -> Result<Permit, Fai
 
 /// Closes a connection so that the last reply arrives: closing a socket with unread bytes resets the connection, and
 /// the peer might lose the reply.
-async fn close(mut stream: impl Stream) -> io::Result<()> {
-    drain_input(&mut stream).await;
-    Ok(())
-}
-
 async fn drain_input(stream: &mut impl Stream) {
     /// How long, and how much, the peer may go on sending.
     const DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
@@ -407,7 +400,7 @@ impl<'a> Dispatcher<'a> {
             if self.deferred >= DEFERRED_REQUESTS_MAX {
                 break NextStep::WaitForInput;
             }
-            let failure = match buffer.next_frame() {
+            let (kind, request_id, failure) = match buffer.next_frame() {
                 Ok(Some((head, _))) => {
                     requests += 1;
                     *longest_frame = (*longest_frame).max(head.prelude.frame_bytes());
@@ -419,7 +412,6 @@ impl<'a> Dispatcher<'a> {
                 Ok(None) => break NextStep::WaitForInput,
                 Err(error) => (Kind::Batch, 0, Failure::from(error)),
             };
-            let (kind, request_id, failure) = failure;
             self.shared.counters.bad_frames.fetch_add(1, Relaxed);
             self.encoder.failure(&mut self.out, kind, request_id, &failure);
             break NextStep::Close;
@@ -463,11 +455,11 @@ impl<'a> Dispatcher<'a> {
                 let list = head.read::<List>()?;
                 let admitted = self.admit(head, &mut std::iter::once(Rule::of_listing(&list.path)));
                 if let Some(principal) = admitted {
-                    self.defer(request_id, DeferredRequest::List(principal, list));
+                    self.defer(head, DeferredRequest::List(principal, list));
                 }
             }
-            Kind::Register => self.defer(request_id, DeferredRequest::Register(Box::new(head.read::<Register>()?))),
-            Kind::Heartbeat => self.defer(request_id, DeferredRequest::Heartbeat(Box::new(head.read::<Heartbeat>()?))),
+            Kind::Register => self.defer(head, DeferredRequest::Register(Box::new(head.read::<Register>()?))),
+            Kind::Heartbeat => self.defer(head, DeferredRequest::Heartbeat(Box::new(head.read::<Heartbeat>()?))),
             kind @ Kind::Unknown(_) => return Err(FrameError::Archive(kind)),
             other => {
                 let message = format!("a master does not serve {other:?}: ask the worker that owns the block");
@@ -487,26 +479,19 @@ impl<'a> Dispatcher<'a> {
             self.encoder.failure(&mut self.out, Kind::Batch, request_id, &failure);
             return Ok(());
         }
-        self.results.clear();
+        let results = &mut self.results;
+        results.clear();
         // Try the fast path for reads first. It writes no audit lines, so it must not answer opens if those are
         // audited. It also reads the batch in place, and cannot see fields that were added to the protocol later. So
         // requests with such fields (`Flags::ADDED`) skip it.
         let may_open = !self.shared.audit.as_ref().is_some_and(|log| log.has_opens);
-        if head.prelude.flags.has(Flags::ADDED)
-            || !self.principal.as_ref().is_ok_and(|principal| {
-                self.service.reader.try_answer(
-                    principal,
-                    &mut self.last_directory,
-                    may_open,
-                    batch,
-                    now_ms,
-                    &mut self.results,
-                )
-            })
-        {
+        let try_answer = |principal: &Principal| {
+            self.service.reader.try_answer(principal, &mut self.last_directory, may_open, batch, now_ms, results)
+        };
+        if head.prelude.flags.has(Flags::ADDED) || !self.principal.as_ref().is_ok_and(try_answer) {
             let batch = head.read::<Batch>()?;
             if let Some(principal) = self.admit(head, &mut batch.operations.iter().map(citius_wire::Operation::rule)) {
-                self.defer(request_id, DeferredRequest::Batch(principal, batch));
+                self.defer(head, DeferredRequest::Batch(principal, batch));
             }
             return Ok(());
         }
@@ -532,7 +517,7 @@ impl<'a> Dispatcher<'a> {
         None
     }
 
-    fn defer(&mut self, request_id: u64, request: DeferredRequest) {
+    fn defer(&mut self, head: &Head<'_>, request: DeferredRequest) {
         self.deferred += 1;
         self.shared.counters.requests_deferred.fetch_add(1, Relaxed);
         // A quick batch runs on this thread, because handing it to another thread and back would add a tenth to its
@@ -543,7 +528,8 @@ impl<'a> Dispatcher<'a> {
             }
             _ => false,
         };
-        let task = request.run(request_id, Arc::clone(&self.service), Arc::clone(self.shared), self.replies.clone());
+        let id = (head.prelude.kind, head.prelude.request_id);
+        let task = request.run(id, Arc::clone(&self.service), Arc::clone(self.shared), self.replies.clone());
         if is_quick {
             tokio::spawn(task);
         } else {

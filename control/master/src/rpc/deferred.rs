@@ -36,15 +36,6 @@ pub(super) enum DeferredRequest {
 }
 
 impl DeferredRequest {
-    const fn kind(&self) -> Kind {
-        match self {
-            Self::Batch(..) => Kind::Batch,
-            Self::List(..) => Kind::List,
-            Self::Register(_) => Kind::Register,
-            Self::Heartbeat(_) => Kind::Heartbeat,
-        }
-    }
-
     /// Returns the user account whose rate limit applies to this request, and how many operations count against it.
     /// Polls for lease recalls do not count, because other clients may be waiting for those recalls.
     fn load(&self) -> (Account, u32) {
@@ -62,12 +53,11 @@ impl DeferredRequest {
     /// disconnects.
     pub(super) async fn run(
         self,
-        request_id: u64,
+        (kind, request_id): (Kind, u64),
         service: Arc<Service>,
         shared: Arc<Shared>,
         replies: mpsc::Sender<ReplyFrame>,
     ) {
-        let kind = self.kind();
         let (account, count) = self.load();
         let execution = pin!(self.execute(request_id, &service, shared.audit.as_deref(), &replies));
         let executed = AssertUnwindSafe(shared.pacer.run(account, count, execution)).catch_unwind().await;
@@ -140,11 +130,8 @@ fn draft_of<'a>(log: &'a AuditLog, principal: &Principal, batch: &Batch) -> Opti
     for (number, operation) in batch.operations.iter().enumerate() {
         let rule = operation.rule();
         if log.wants(&rule) || !principal.user.is_superuser() || matches!(operation, Operation::PublishIntent { .. }) {
-            draft.get_or_insert_with(|| log.draft(&principal.peer, Some(principal))).add(
-                number,
-                &rule,
-                Some(operation),
-            );
+            let draft = draft.get_or_insert_with(|| log.draft(&principal.peer, Some(principal)));
+            draft.add(number, &rule, Some(operation));
         }
     }
     draft

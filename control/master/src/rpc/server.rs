@@ -8,7 +8,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use citius_shares::Pacer;
-use citius_wire::{HandshakeLimiter, HandshakeSlot, Protection, Token};
+use citius_wire::{HandshakeLimiter, HandshakeSlot, Protection};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::runtime::Handle;
 use tokio::sync::{oneshot, watch};
@@ -35,49 +35,23 @@ impl Stream for citius_rpc::Stream<tokio::net::TcpStream> {
 /// The counters of all connections.
 #[derive(Debug, Default)]
 pub(crate) struct RpcCounters {
-    pub(crate) accepted: AtomicU64,
-    pub(crate) rejected: AtomicU64,
-    pub(crate) unauthenticated: AtomicU64,
-    pub(crate) bad_frames: AtomicU64,
-    pub(crate) requests: AtomicU64,
-    pub(crate) requests_deferred: AtomicU64,
-}
-
-/// A snapshot of the counters.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct RpcTotals {
     /// Connections accepted.
-    pub(crate) accepted: u64,
+    pub(crate) accepted: AtomicU64,
     /// Connections rejected because the limit was reached.
-    pub(crate) rejected: u64,
+    pub(crate) rejected: AtomicU64,
     /// Connections without a valid token.
-    pub(crate) unauthenticated: u64,
+    pub(crate) unauthenticated: AtomicU64,
     /// Connections closed because of an invalid frame.
-    pub(crate) bad_frames: u64,
+    pub(crate) bad_frames: AtomicU64,
     /// Requests received.
-    pub(crate) requests: u64,
+    pub(crate) requests: AtomicU64,
     /// Requests that could not be answered from memory.
-    pub(crate) requests_deferred: u64,
-}
-
-impl RpcCounters {
-    /// Reads the counters.
-    pub(crate) fn totals(&self) -> RpcTotals {
-        RpcTotals {
-            accepted: self.accepted.load(Relaxed),
-            rejected: self.rejected.load(Relaxed),
-            unauthenticated: self.unauthenticated.load(Relaxed),
-            bad_frames: self.bad_frames.load(Relaxed),
-            requests: self.requests.load(Relaxed),
-            requests_deferred: self.requests_deferred.load(Relaxed),
-        }
-    }
+    pub(crate) requests_deferred: AtomicU64,
 }
 
 /// Shared by all connections.
 pub(crate) struct Shared {
     pub(crate) member: Arc<Member>,
-    pub(crate) token: Token,
     pub(crate) tls: citius_tls::Acceptor,
     pub(crate) audit: Option<Arc<crate::AuditLog>>,
     pub(crate) providers: Vec<crate::Provider>,
