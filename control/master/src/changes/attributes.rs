@@ -28,7 +28,7 @@ impl Settings {
         let content_modified_ms = match resolved.entry {
             PathEntry::Missing => 0,
             PathEntry::Directory { modified_ms, .. } => modified_ms,
-            PathEntry::MemoryFile(file) => file.modified_ms,
+            PathEntry::MemoryFile(file) => file.written.modified_ms,
             PathEntry::StoredFile(file) => file.modified_ms,
         };
         let path = path.as_str().to_owned();

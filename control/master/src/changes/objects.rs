@@ -227,7 +227,7 @@ fn version_of(entry: &PathEntry, path: &NamespacePath) -> Result<Option<FileKey>
     match entry {
         PathEntry::Missing => Err(not_found(path)),
         PathEntry::Directory { .. } => Ok(None),
-        PathEntry::MemoryFile(file) => Ok(Some(file.key)),
+        PathEntry::MemoryFile(file) => Ok(Some(file.written.key)),
         PathEntry::StoredFile(file) => Ok(Some(file.version)),
     }
 }

@@ -172,7 +172,7 @@ impl Jobs {
     /// Whether this is the file that was written under `key`, which may have been persisted since.
     fn was_written_as(&self, entry: &PathEntry, key: FileKey) -> bool {
         match entry {
-            PathEntry::MemoryFile(file) => file.key == key,
+            PathEntry::MemoryFile(file) => file.written.key == key,
             PathEntry::StoredFile(file) => {
                 self.leader.state(|state| state.write_outcome(key)) == Some(WriteOutcome::Persisted(file.version))
             }

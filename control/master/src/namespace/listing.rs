@@ -20,12 +20,12 @@ use citius_wire::{Failure, FileInfo, LIST_PAGE_ENTRIES_MAX, List, ListPage, Name
 use futures::future::try_join;
 
 use super::reading::list_entry;
-use super::resolve::{MemoryFile, PathEntry, not_a_directory, not_found};
+use super::resolve::{PathEntry, not_a_directory, not_found, state_entry};
 use super::store_listing::StoreListing;
 use super::{Reader, Resolver};
 use crate::callers::{Links, Parts};
 use crate::leader::leases::is_unsettled;
-use crate::leader::{Leader, wall_ms};
+use crate::leader::wall_ms;
 use crate::metadata_cache::{Found, SyncInterval, Trust};
 use crate::state::{Intent, Overlay, State};
 use crate::stores::table::Mounted;
@@ -36,15 +36,10 @@ pub(crate) trait PageSink: Send {
     fn page(&mut self, page: ListPage) -> impl Future<Output = Result<(), Failure>> + Send;
 }
 
-/// A directory entry from the replicated state, rather than from the under-store.
-struct StateEntry {
-    name: String,
-    entry: PathEntry,
-}
-
 /// A listing's position in the names from the replicated state, which are merged with those from the under-store.
 struct StateCursor {
-    chunk: VecDeque<StateEntry>,
+    /// The next directory entries from the replicated state, each with its name.
+    chunk: VecDeque<(String, PathEntry)>,
     /// The last name of the last chunk.
     after: String,
     is_finished: bool,
@@ -188,11 +183,12 @@ impl Reader {
     fn refill_from_state(&self, path: &NamespacePath, state_cursor: &mut StateCursor) {
         state_cursor.chunk = self.leader.state(|state| {
             let children = state.children(path, &state_cursor.after).take(LIST_PAGE_ENTRIES_MAX);
-            children.map(|(name, overlay)| state_entry(&self.leader, state, name, overlay)).collect()
+            let entry_of = |overlay| state_entry(&self.leader, state, overlay).unwrap_or(PathEntry::Missing);
+            children.map(|(name, overlay)| (name.to_owned(), entry_of(overlay))).collect()
         });
         state_cursor.is_finished = state_cursor.chunk.len() < LIST_PAGE_ENTRIES_MAX;
-        if let Some(last) = state_cursor.chunk.back() {
-            state_cursor.after.clone_from(&last.name);
+        if let Some((last, _)) = state_cursor.chunk.back() {
+            state_cursor.after.clone_from(last);
         }
     }
 
@@ -210,7 +206,7 @@ impl Reader {
             (None, None) => return Ok(None),
             (Some(_), None) => Ordering::Less,
             (None, Some(_)) => Ordering::Greater,
-            (Some(in_state), Some((name, _))) => in_state.name.cmp(name),
+            (Some((in_state, _)), Some((in_store, _))) => in_state.cmp(in_store),
         };
         let mut own_mode = None;
         if order != Ordering::Less {
@@ -222,28 +218,18 @@ impl Reader {
                 own_mode = own.mode;
             }
         }
-        let mut in_state = state_cursor.chunk.pop_front().expect("the state has the next name");
-        if let PathEntry::Directory { is_mount: false, own, .. } = &mut in_state.entry {
+        let (name, mut entry) = state_cursor.chunk.pop_front().expect("the state has the next name");
+        if let PathEntry::Directory { is_mount: false, own, .. } = &mut entry {
             own.mode = own_mode;
         }
-        let mount = match in_state.entry {
+        let mount = match entry {
             // A mount point belongs to the mount that begins there.
             PathEntry::Directory { is_mount: true, .. } => {
-                let at = path.join(&in_state.name)?;
+                let at = path.join(&name)?;
                 self.leader.state(|state| state.mount_of(&at).map_or(mounted.id, |mount| mount.id))
             }
             _ => mounted.id,
         };
-        Ok(Some(list_entry(mount, in_state.name, &in_state.entry, links)))
+        Ok(Some(list_entry(mount, name, &entry, links)))
     }
-}
-
-fn state_entry(leader: &Leader, state: &State, name: &str, overlay: Overlay<'_>) -> StateEntry {
-    let entry = match overlay {
-        Overlay::None | Overlay::Hidden => PathEntry::Missing,
-        Overlay::File(file) => PathEntry::MemoryFile(MemoryFile::from_state(leader, state, file)),
-        Overlay::Implied => PathEntry::directory(false),
-        Overlay::Mount(_) => PathEntry::directory(true),
-    };
-    StateEntry { name: name.to_owned(), entry }
 }

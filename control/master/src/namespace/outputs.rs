@@ -30,13 +30,18 @@ impl Reader {
     pub(super) fn open_output(&self, file: &MemoryFile, path: &NamespacePath) -> Result<(), Failure> {
         let readers = &self.output_readers;
         let is_lost = file.presence == Presence::Lost;
-        let Some(id) = self.leader.state(|state| state.lineage_of(file.key)) else {
-            let is_replaced = is_lost && self.leader.state(|state| state.file(file.key).is_none());
+        let Some(id) = self.leader.state(|state| state.lineage_of(file.written.key)) else {
+            let is_replaced = is_lost && self.leader.state(|state| state.file(file.written.key).is_none());
             let replaced = || Failure::new(Status::Busy, format!("{path} has just been replaced: try again"));
             return if is_replaced { Err(replaced()) } else { Ok(()) };
         };
         if !is_lost {
-            readers.opens.lock().entry(file.key).and_modify(|count| *count = count.saturating_add(1)).or_insert(1);
+            readers
+                .opens
+                .lock()
+                .entry(file.written.key)
+                .and_modify(|count| *count = count.saturating_add(1))
+                .or_insert(1);
             return Ok(());
         }
         let estimate_ms = self.leader.state(|state| state.recovery_estimate_ms(id)).map_err(|failure| {

@@ -16,7 +16,7 @@ use citius_wire::{
 use super::Reader;
 use super::last_directory::LastDirectory;
 use super::renamed::Blocks;
-use super::resolve::{MemoryFile, PathEntry, ResolvedPath, StateAnswer, not_found, parse_store_path, state_answer};
+use super::resolve::{MemoryFile, PathEntry, ResolvedPath, StateAnswer, not_found, parse_store_path, state_entry};
 use crate::callers::{Links, Principal, check_followed, may_be_guarded};
 use crate::failure;
 use crate::metadata_cache::{Found, FoundFile, SyncInterval};
@@ -37,7 +37,7 @@ type ArchivedOperation = <Operation as rkyv::Archive>::Archived;
 pub(super) enum Cached {
     /// The path's metadata, with the `path` field left empty.
     Info(FileInfo),
-    Unknown(MountId, StateAnswer),
+    Unknown(StateAnswer),
 }
 
 impl Reader {
@@ -211,12 +211,10 @@ impl Reader {
             let info = match cached {
                 None => return Ok(None),
                 Some(Cached::Info(info)) => info,
-                Some(Cached::Unknown(mount, answer)) => {
-                    match self.resolver.try_resolve(&path, (mount, answer), now_ms)? {
-                        Some(resolved) => self.resolved_info(&resolved, &path, links)?,
-                        None => return Ok(None),
-                    }
-                }
+                Some(Cached::Unknown(answer)) => match self.resolver.try_resolve(&path, answer, now_ms)? {
+                    Some(resolved) => self.resolved_info(&resolved, &path, links)?,
+                    None => return Ok(None),
+                },
             };
             Ok(Some(Outcome::Info(FileInfo { path: path.into_string(), ..info })))
         };
@@ -233,19 +231,18 @@ impl Reader {
         now_ms: u64,
     ) -> Result<Cached, Failure> {
         let mount = resolution.mount.id;
-        let info = match state_answer(&self.leader, state, resolution) {
-            implied if matches!(resolution.overlay, Overlay::Implied) => return Ok(Cached::Unknown(mount, implied)),
-            StateAnswer::Entry(entry) => entry_info(mount, &entry, links),
-            StateAnswer::AskStore if resolution.is_changing => {
-                return Ok(Cached::Unknown(mount, StateAnswer::AskStore));
-            }
-            StateAnswer::AskStore => {
+        let unknown = |entry| Ok(Cached::Unknown(StateAnswer { mount, entry, is_changing: resolution.is_changing }));
+        let info = match state_entry(&self.leader, state, resolution.overlay) {
+            implied if matches!(resolution.overlay, Overlay::Implied) => return unknown(implied),
+            Some(entry) => entry_info(mount, &entry, links),
+            None if resolution.is_changing => return unknown(None),
+            None => {
                 let interval = SyncInterval::from_ms(resolution.mount.sync_interval_ms)?;
                 let read =
                     |found: &Found| Some(FileInfo { etag: links.etag_of(found.file()), ..found_info(mount, found)? });
                 match self.resolver.cache.read_fresh(mount, resolution.store_path, interval, now_ms, read) {
                     Some(info) => info,
-                    None => return Ok(Cached::Unknown(mount, StateAnswer::AskStore)),
+                    None => return unknown(None),
                 }
             }
         };
@@ -265,13 +262,15 @@ impl Reader {
         Ok(info)
     }
 
+    /// Answers an `open` without waiting. Returns `None` while a rename has locked the path, or another change of it is
+    /// in progress.
     fn try_open(&self, path: &str, links: Links, now_ms: u64) -> Option<Result<Outcome, Failure>> {
         let answer = || {
             let path = NamespacePath::parse(path)?;
-            if !self.closing.closers(&path, now_ms).is_empty() {
+            if !self.closing.closers(&path, now_ms).is_empty() || !self.resolver.locks.is_readable(path.as_str()) {
                 return Ok(None);
             }
-            let Some(answer) = self.resolver.try_query_state(&path)? else { return Ok(None) };
+            let answer = self.resolver.query_state(&path)?;
             let Some(resolved) = self.resolver.try_resolve(&path, answer, now_ms)? else { return Ok(None) };
             self.note_open(&resolved, &path, now_ms);
             self.grant_read(&resolved, &path, links, now_ms).map(|opened| Some(Outcome::Opened(Box::new(opened))))
@@ -347,7 +346,7 @@ impl Reader {
                 );
                 return Err(Failure::new(Status::DataLost, message));
             }
-            PathEntry::MemoryFile(file) => (
+            PathEntry::MemoryFile(MemoryFile { written: file, .. }) => (
                 unpersisted_origin(file.write_type, file.epoch),
                 Blocks { key: file.key, place: file.place },
                 file.epoch,
@@ -418,20 +417,18 @@ fn entry_info(mount: MountId, entry: &PathEntry, links: Links) -> Option<FileInf
         PathEntry::Directory { modified_ms, is_mount, ref own } => {
             Some(FileInfo { is_mount, own: own.clone(), ..directory_info(mount, modified_ms) })
         }
-        PathEntry::MemoryFile(MemoryFile { key, length, modified_ms, block_bytes, write_type, presence, .. }) => {
-            Some(FileInfo {
-                kind: EntryKind::File,
-                length,
-                version: key,
-                persistence: match write_type {
-                    _ if presence == Presence::Lost => Persistence::Lost,
-                    WriteType::AsyncThrough => Persistence::Pending,
-                    _ => Persistence::MemoryOnly,
-                },
-                block_bytes,
-                ..directory_info(mount, modified_ms)
-            })
-        }
+        PathEntry::MemoryFile(MemoryFile { written, presence }) => Some(FileInfo {
+            kind: EntryKind::File,
+            length: written.length,
+            version: written.key,
+            persistence: match written.write_type {
+                _ if presence == Presence::Lost => Persistence::Lost,
+                WriteType::AsyncThrough => Persistence::Pending,
+                _ => Persistence::MemoryOnly,
+            },
+            block_bytes: written.block_bytes,
+            ..directory_info(mount, written.modified_ms)
+        }),
         PathEntry::StoredFile(ref file) => {
             Some(FileInfo { etag: links.etag_of(Some(file)), ..stored_file_info(mount, file) })
         }

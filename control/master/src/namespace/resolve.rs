@@ -13,8 +13,10 @@
 
 use std::sync::Arc;
 
-use citius_understore::{ATTRIBUTES_TREE, Kind, LocalDirectory, LocalStat, StorePath, UnderStore, VersionToken};
-use citius_wire::{Epoch, Failure, FileKey, MountId, NamespacePath, OwnAttributes, Place, Status, WriteType};
+use citius_understore::{
+    ATTRIBUTES_TREE, Error as StoreError, Kind, LocalDirectory, LocalStat, StorePath, UnderStore, VersionToken,
+};
+use citius_wire::{Failure, FileKey, MountId, NamespacePath, OwnAttributes, Status};
 
 use super::Resolver;
 use super::assumptions::Reliance;
@@ -49,37 +51,17 @@ pub(crate) enum PathEntry {
 /// The replicated state's metadata of a file that is completely written, but not persisted.
 #[derive(Clone, Copy)]
 pub(crate) struct MemoryFile {
-    pub(crate) key: FileKey,
-    pub(crate) place: Place,
-    pub(crate) epoch: Epoch,
-    pub(crate) length: u64,
-    pub(crate) modified_ms: u64,
-    pub(crate) block_bytes: u32,
-    pub(crate) write_type: WriteType,
+    pub(crate) written: WrittenFile,
     pub(crate) presence: Presence,
 }
 
 /// The result of looking up a path in the replicated state, before the under-store is consulted.
-pub(crate) enum StateAnswer {
-    /// The replicated state has the answer, which overrides whatever the under-store holds.
-    Entry(PathEntry),
-    /// The replicated state does not know the path, so the under-store must be asked.
-    AskStore,
-}
-
-impl MemoryFile {
-    pub(crate) fn from_state(leader: &Leader, state: &State, file: WrittenFile) -> Self {
-        Self {
-            key: file.key,
-            place: file.place,
-            epoch: file.epoch,
-            length: file.length,
-            modified_ms: file.modified_ms,
-            block_bytes: file.block_bytes,
-            write_type: file.write_type,
-            presence: leader.presence(state, file),
-        }
-    }
+pub(super) struct StateAnswer {
+    pub(super) mount: MountId,
+    /// The entry, which overrides whatever the under-store holds. `None` if the replicated state does not know the
+    /// path, so that the under-store must be asked.
+    pub(super) entry: Option<PathEntry>,
+    pub(super) is_changing: bool,
 }
 
 impl PathEntry {
@@ -155,22 +137,18 @@ pub(crate) fn parse_store_path(mounted: &Mounted, path: &NamespacePath) -> Resul
     StorePath::parse(relative_to_mount(mounted, path)).map_err(|error| failure::of_store("looking at", &error, path))
 }
 
-/// Looks up a path in the replicated state only.
-fn query_state(leader: &Leader, state: &State, path: &NamespacePath) -> Result<(MountId, StateAnswer), Failure> {
-    let resolution = state.resolve(path)?;
-    Ok((resolution.mount.id, state_answer(leader, state, &resolution)))
-}
-
-/// Converts the replicated state's resolution of a path into an entry, or into `AskStore` if the state has none.
+/// Converts what the replicated state has at a path into an entry, or into `None` if it has nothing.
 #[inline]
-pub(crate) fn state_answer(leader: &Leader, state: &State, resolution: &Resolution<'_>) -> StateAnswer {
-    match resolution.overlay {
-        Overlay::None => StateAnswer::AskStore,
-        Overlay::Hidden => StateAnswer::Entry(PathEntry::Missing),
-        Overlay::File(file) => StateAnswer::Entry(PathEntry::MemoryFile(MemoryFile::from_state(leader, state, file))),
-        Overlay::Implied => StateAnswer::Entry(PathEntry::directory(false)),
-        Overlay::Mount(_) => StateAnswer::Entry(PathEntry::directory(true)),
-    }
+pub(super) fn state_entry(leader: &Leader, state: &State, overlay: Overlay<'_>) -> Option<PathEntry> {
+    Some(match overlay {
+        Overlay::None => return None,
+        Overlay::Hidden => PathEntry::Missing,
+        Overlay::File(written) => {
+            PathEntry::MemoryFile(MemoryFile { written, presence: leader.presence(state, written) })
+        }
+        Overlay::Implied => PathEntry::directory(false),
+        Overlay::Mount(_) => PathEntry::directory(true),
+    })
 }
 
 /// Whether a cached listing no older than `age_max` shows that a path does not exist, which saves a stat. Returns false
@@ -236,7 +214,15 @@ pub(crate) async fn stat_store(
         (Some(Found::File(_)), _) | (None | Some(Found::Nothing), Likely::File) => store.stat(&store_path).await,
         _ => store.stat_by_listing(&store_path).await,
     };
-    convert_stat(answer, mount, store_path.as_str(), &path, previous.as_ref())
+    match answer {
+        Ok(stat) => {
+            debug_assert!(stat.kind == Kind::File || stat.len == 0);
+            Ok(Found::of_stat(mount, store_path.as_str(), &stat, previous.as_ref()))
+        }
+        // Nothing can exist below a file, so `NotADirectory` means that the path is missing.
+        Err(StoreError::NotFound { .. } | StoreError::NotADirectory { .. }) => Ok(Found::Nothing),
+        Err(error) => Err(failure::of_store("looking at", &error, &path)),
+    }
 }
 
 /// Converts the result of a stat in a local-folder under-store. Returns `None` if the path leads to another file
@@ -257,49 +243,29 @@ fn convert_local_stat(
     }
 }
 
-fn convert_stat(
-    answer: citius_understore::Result<citius_understore::Stat>,
-    mount: MountId,
-    store_path: &str,
-    path: &NamespacePath,
-    previous: Option<&Found>,
-) -> Result<Found, Failure> {
-    match answer {
-        Ok(stat) => {
-            debug_assert!(stat.kind == Kind::File || stat.len == 0);
-            Ok(Found::of_stat(mount, store_path, &stat, previous))
-        }
-        // Nothing can exist below a file, so `NotADirectory` means that the path is missing.
-        Err(citius_understore::Error::NotFound { .. } | citius_understore::Error::NotADirectory { .. }) => {
-            Ok(Found::Nothing)
-        }
-        Err(error) => Err(failure::of_store("looking at", &error, path)),
-    }
-}
-
 impl Resolver {
-    /// Resolves a path in the replicated state without waiting. Returns `None` while a rename has locked the path, or
-    /// another change of it is in progress.
-    pub(super) fn try_query_state(&self, path: &NamespacePath) -> Result<Option<(MountId, StateAnswer)>, Failure> {
-        if !self.locks.is_readable(path.as_str()) {
-            return Ok(None);
-        }
+    /// Looks up a path in the replicated state only.
+    #[inline]
+    pub(super) fn query_state(&self, path: &NamespacePath) -> Result<StateAnswer, Failure> {
         self.leader.state(|state| {
-            let resolution = state.resolve(path)?;
-            Ok((!resolution.is_changing).then(|| (resolution.mount.id, state_answer(&self.leader, state, &resolution))))
+            let Resolution { mount, overlay, is_changing, .. } = state.resolve(path)?;
+            Ok(StateAnswer { mount: mount.id, entry: state_entry(&self.leader, state, overlay), is_changing })
         })
     }
 
     /// Finishes resolving a path that was already looked up in the replicated state. Never waits: returns `None` if a
-    /// request to a remote store is needed.
+    /// request to a remote store is needed, or if a change of the path is in progress.
     pub(super) fn try_resolve(
         &self,
         path: &NamespacePath,
-        (id, answer): (MountId, StateAnswer),
+        StateAnswer { mount: id, entry, is_changing }: StateAnswer,
         now_ms: u64,
     ) -> Result<Option<ResolvedPath>, Failure> {
+        if is_changing {
+            return Ok(None);
+        }
         let mounted = self.leader.stores.find(id)?;
-        if let StateAnswer::Entry(entry) = answer {
+        if let Some(entry) = entry {
             return Ok(Some(ResolvedPath::current(mounted, entry)));
         }
         let store_path = relative_to_mount(&mounted, path);
@@ -335,13 +301,9 @@ impl Resolver {
         now_ms: u64,
     ) -> Result<ResolvedPath, Failure> {
         self.wait_for_locks(path, self.locks.wait_until_readable(path.as_str())).await?;
-        let (id, answer, is_changing) = self.leader.state(|state| {
-            state
-                .resolve(path)
-                .map(|found| (found.mount.id, state_answer(&self.leader, state, &found), found.is_changing))
-        })?;
+        let StateAnswer { mount: id, entry, is_changing } = self.query_state(path)?;
         let mounted = self.leader.stores.find(id)?;
-        if let StateAnswer::Entry(entry) = answer {
+        if let Some(entry) = entry {
             return Ok(ResolvedPath::current(mounted, entry));
         }
         let store_path = relative_to_mount(&mounted, path);
@@ -373,15 +335,15 @@ impl Resolver {
 
     /// Looks up a path in the replicated state, in preparation for changing it. A name that the under-store would
     /// reject is rejected now, even if its parent directory does not exist in the store yet.
-    async fn answer_for_change(&self, path: &NamespacePath) -> Result<(Arc<Mounted>, StateAnswer), Failure> {
-        let (id, answer) = self.leader.state(|state| query_state(&self.leader, state, path))?;
+    async fn answer_for_change(&self, path: &NamespacePath) -> Result<(Arc<Mounted>, Option<PathEntry>), Failure> {
+        let StateAnswer { mount: id, entry, .. } = self.query_state(path)?;
         let mounted = self.leader.stores.find(id)?;
-        if matches!(answer, StateAnswer::Entry(PathEntry::Missing))
+        if matches!(entry, Some(PathEntry::Missing))
             && mounted.open().is_some_and(|store| !is_valid_name(&**store, relative_to_mount(&mounted, path)))
         {
             Box::pin(self.stat_uncached(&mounted, path)).await?;
         }
-        Ok((mounted, answer))
+        Ok((mounted, entry))
     }
 
     /// Resolves a path by asking the under-store instead of the metadata cache, except for directories in the staging
@@ -392,10 +354,10 @@ impl Resolver {
 
     /// Like `resolve_uncached`, with a guess at the kind of entry, which can save a request.
     pub(crate) async fn resolve_likely(&self, path: &NamespacePath, likely: Likely) -> Result<ResolvedPath, Failure> {
-        let (mounted, answer) = self.answer_for_change(path).await?;
-        let entry = match answer {
-            StateAnswer::Entry(entry) => entry,
-            StateAnswer::AskStore => self.stat_for_change(&mounted, path, likely).await?.into(),
+        let (mounted, entry) = self.answer_for_change(path).await?;
+        let entry = match entry {
+            Some(entry) => entry,
+            None => self.stat_for_change(&mounted, path, likely).await?.into(),
         };
         Ok(ResolvedPath::current(mounted, entry))
     }
@@ -425,8 +387,8 @@ impl Resolver {
         path: &NamespacePath,
         batch_cache: &BatchCache,
     ) -> Result<(ResolvedPath, Option<Arc<Directory>>), Failure> {
-        let (mounted, answer) = self.answer_for_change(path).await?;
-        if let StateAnswer::Entry(entry) = answer {
+        let (mounted, entry) = self.answer_for_change(path).await?;
+        if let Some(entry) = entry {
             return Ok((ResolvedPath::current(mounted, entry), None));
         }
         let directory = match mounted.open().and_then(|store| store.local()) {
@@ -489,21 +451,19 @@ impl Resolver {
 
     pub(crate) async fn load_directory(&self, path: &NamespacePath) -> Directory {
         let load = async {
-            let (id, answer) = self.leader.state(|state| query_state(&self.leader, state, path))?;
+            let StateAnswer { mount: id, entry, .. } = self.query_state(path)?;
             let mounted = self.leader.stores.find(id)?;
-            let opened = match (&answer, mounted.open().and_then(|store| store.local())) {
-                (StateAnswer::AskStore | StateAnswer::Entry(PathEntry::Directory { .. }), Some(local)) => {
+            let opened = match (&entry, mounted.open().and_then(|store| store.local())) {
+                (None | Some(PathEntry::Directory { .. }), Some(local)) => {
                     local.open_local_dir(&parse_store_path(&mounted, path)?).ok()
                 }
                 _ => None,
             };
-            let entry = match (answer, &opened) {
-                (StateAnswer::Entry(entry), _) => entry,
-                (StateAnswer::AskStore, Some(_)) => PathEntry::directory(false),
+            let entry = match (entry, &opened) {
+                (Some(entry), _) => entry,
+                (None, Some(_)) => PathEntry::directory(false),
                 // The directory could not be opened: a stat finds out why.
-                (StateAnswer::AskStore, None) => {
-                    self.stat_for_change(&mounted, path, Likely::DirectoryOrNothing).await?.into()
-                }
+                (None, None) => self.stat_for_change(&mounted, path, Likely::DirectoryOrNothing).await?.into(),
             };
             match entry {
                 PathEntry::Directory { .. } => Ok(opened.map(|opened| (id, opened))),
