@@ -28,8 +28,9 @@ use hashbrown::HashMap;
 use lru::LruCache;
 use parking_lot::{Mutex, MutexGuard};
 
-use super::directories::{Directories, split};
+use super::directories::Directories;
 use super::{Found, FoundFile, SyncInterval};
+use crate::state::split;
 
 /// The size of a cache that is not configured.
 pub(crate) const CACHE_BYTES_DEFAULT: usize = 128 << 20;
@@ -52,7 +53,8 @@ pub(crate) struct MetadataCache {
     pub(super) directories: Mutex<Directories>,
     shards: Box<[Mutex<Shard>]>,
     hasher: SeedableRandomState,
-    figures: Figures,
+    misses: AtomicU64,
+    joined: AtomicU64,
 }
 
 struct Shard {
@@ -119,12 +121,6 @@ struct InFlight {
     fetch: WeakShared<Fetch>,
 }
 
-#[derive(Default)]
-struct Figures {
-    misses: AtomicU64,
-    joined: AtomicU64,
-}
-
 /// Counters of the cache.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct CacheFigures {
@@ -165,7 +161,8 @@ impl MetadataCache {
             directories: Mutex::new(Directories::new(listings_bytes)),
             shards: (0..SHARDS).map(|_| shard()).collect(),
             hasher: SeedableRandomState::with_seed(RandomState::new().hash_one(()), &HASH_SEED),
-            figures: Figures::default(),
+            misses: AtomicU64::new(0),
+            joined: AtomicU64::new(0),
         }
     }
 
@@ -267,7 +264,7 @@ impl MetadataCache {
         }
         let stamp = self.fetch_stamp(mount, path, now_ms);
         if interval == SyncInterval::Zero {
-            self.figures.misses.fetch_add(1, Relaxed);
+            self.misses.fetch_add(1, Relaxed);
             let answer = fetch.await;
             if let Ok(found) = &answer {
                 self.keep(stamp, mount, path, found.clone());
@@ -302,11 +299,11 @@ impl MetadataCache {
         let running = shard.in_flight.get(&key as &dyn KeyParts);
         let same = running.filter(|running| running.stamp.changes == stamp.changes);
         if let Some((stamp, fetch)) = same.and_then(|running| Some((running.stamp, running.fetch.upgrade()?))) {
-            self.figures.joined.fetch_add(1, Relaxed);
+            self.joined.fetch_add(1, Relaxed);
             shard.saved_requests.count(mount);
             return (stamp, fetch);
         }
-        self.figures.misses.fetch_add(1, Relaxed);
+        self.misses.fetch_add(1, Relaxed);
         let fetch: Shared<Fetch> = (Box::pin(fetch) as Fetch).shared();
         if let Some(weak) = fetch.downgrade() {
             shard.in_flight.insert(key.to_owned_key(), InFlight { stamp, fetch: weak });
@@ -335,12 +332,8 @@ impl MetadataCache {
         let (key, mut shard) = self.locate(mount, path);
         shard.changes += 1;
         match found {
-            Some(found) => {
-                shard.put(&key, Entry { found, requested_ms: now_ms });
-            }
-            None => {
-                shard.remove(&key);
-            }
+            Some(found) => shard.put(&key, Entry { found, requested_ms: now_ms }),
+            None => drop(shard.remove(&key)),
         }
     }
 
@@ -392,13 +385,9 @@ impl MetadataCache {
 
     /// Figures for the metrics.
     pub(crate) fn figures(&self) -> CacheFigures {
-        let Figures { misses, joined } = &self.figures;
-        let figures = CacheFigures { misses: misses.load(Relaxed), joined: joined.load(Relaxed), ..Default::default() };
-        self.shards.iter().map(|shard| shard.lock()).fold(figures, |figures, shard| CacheFigures {
-            hits: figures.hits + shard.hits,
-            entries: figures.entries + shard.entries.len() as u64,
-            ..figures
-        })
+        let sum = |count: fn(&Shard) -> u64| self.shards.iter().map(|shard| count(&shard.lock())).sum();
+        let (hits, entries) = (sum(|shard| shard.hits), sum(|shard| shard.entries.len() as u64));
+        CacheFigures { hits, misses: self.misses.load(Relaxed), joined: self.joined.load(Relaxed), entries }
     }
 
     #[inline(always)]
@@ -462,11 +451,8 @@ impl Shard {
     /// Removes a fetch when it has finished or no caller waits for it any more.
     fn remove_finished_fetch(&mut self, key: &BorrowedKey<'_>) {
         let name = key as &dyn KeyParts;
-        if self
-            .in_flight
-            .get(name)
-            .is_some_and(|running| running.fetch.upgrade().is_none_or(|fetch| fetch.peek().is_some()))
-        {
+        let is_over = |running: &InFlight| running.fetch.upgrade().is_none_or(|fetch| fetch.peek().is_some());
+        if self.in_flight.get(name).is_some_and(is_over) {
             self.in_flight.remove(name);
         }
     }
@@ -474,18 +460,14 @@ impl Shard {
 
 /// A cache key that owns its path. [`BorrowedKey`] borrows the path instead. Both implement [`KeyParts`], so that a
 /// lookup needs no copy of the path.
-#[derive(Clone)]
-struct Key {
+#[derive(Clone, PartialEq, Eq)]
+struct Key<P = Arc<str>> {
     hash: u64,
     mount: MountId,
-    path: Arc<str>,
+    path: P,
 }
 
-struct BorrowedKey<'a> {
-    hash: u64,
-    mount: MountId,
-    path: &'a str,
-}
+type BorrowedKey<'a> = Key<&'a str>;
 
 impl BorrowedKey<'_> {
     /// Selects the shard from the middle bits of the hash. The hash table within a shard uses the lowest bits and the
@@ -503,15 +485,9 @@ trait KeyParts {
     fn parts(&self) -> (u64, MountId, &str);
 }
 
-impl KeyParts for Key {
+impl<P: AsRef<str>> KeyParts for Key<P> {
     fn parts(&self) -> (u64, MountId, &str) {
-        (self.hash, self.mount, &self.path)
-    }
-}
-
-impl KeyParts for BorrowedKey<'_> {
-    fn parts(&self) -> (u64, MountId, &str) {
-        (self.hash, self.mount, self.path)
+        (self.hash, self.mount, self.path.as_ref())
     }
 }
 
@@ -534,14 +510,6 @@ impl Hash for Key {
         state.write_u64(self.hash);
     }
 }
-
-impl PartialEq for Key {
-    fn eq(&self, other: &Self) -> bool {
-        self.parts() == other.parts()
-    }
-}
-
-impl Eq for Key {}
 
 impl<'a> Borrow<dyn KeyParts + 'a> for Key {
     fn borrow(&self) -> &(dyn KeyParts + 'a) {

@@ -17,6 +17,7 @@ use citius_wire::{LIST_PAGE_ENTRIES_MAX, MountId, is_at_or_below};
 use lru::LruCache;
 
 use super::SyncInterval;
+use crate::state::split;
 
 /// The most recursive listings that are tracked at a time. The next constant limits how many directories may change
 /// during such a listing before the cache stops accepting its results.
@@ -63,6 +64,7 @@ impl Tree {
     }
 }
 
+#[derive(Default)]
 pub(super) struct Directory {
     /// The known names. The entry for the empty name describes the gap before the first real name.
     names: BTreeMap<Box<str>, Name>,
@@ -89,11 +91,6 @@ struct Name {
     gap_ms: Option<u64>,
 }
 
-/// The directory and the name of a path.
-pub(super) fn split(path: &str) -> (&str, &str) {
-    path.rsplit_once('/').unwrap_or(("", path))
-}
-
 impl Directories {
     pub(super) fn new(bytes_max: usize) -> Self {
         Self { by_path: LruCache::unbounded(), bytes: 0, bytes_max, serial: 0, trees: VecDeque::new() }
@@ -110,15 +107,7 @@ impl Directories {
         self.by_path.get_or_insert_mut_ref(directory, || {
             let bytes = DIRECTORY_BYTES + directory.1.len();
             self.bytes += bytes;
-            Directory {
-                bytes,
-                names: [Default::default()].into(),
-                serial_min: self.serial,
-                begun_ms: None,
-                has_missed_file: false,
-                read_ms: None,
-                claimed_until_ms: 0,
-            }
+            Directory { bytes, names: [Default::default()].into(), serial_min: self.serial, ..Directory::default() }
         })
     }
 

@@ -17,7 +17,7 @@ mod found;
 mod interval;
 mod pages;
 
-pub(crate) use cache::{BYTES_PER_NAME, CACHE_BYTES_DEFAULT, CacheFigures, MetadataCache};
+pub(crate) use cache::{BYTES_PER_NAME, CACHE_BYTES_DEFAULT, MetadataCache};
 pub(crate) use demand::{Readers, RevalidationId, WalkStep, Walks};
 pub(crate) use directories::ListingStamp;
 pub(crate) use found::{Found, FoundFile};

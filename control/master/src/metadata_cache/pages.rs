@@ -6,8 +6,9 @@ use std::ops::Range;
 use citius_understore::Entry;
 use citius_wire::{LIST_PAGE_ENTRIES_MAX, MountId};
 
-use super::directories::{Directory, ListingStamp, split};
+use super::directories::{Directory, ListingStamp};
 use super::{Found, MetadataCache, SyncInterval};
+use crate::state::{join, split};
 
 /// Consecutive entries of a directory. A page without entries ends its listing.
 pub(crate) struct ListedPage {
@@ -27,10 +28,6 @@ pub(crate) enum Trust {
     /// Like `Confirms`, but the listing is used only to validate namespace changes. It is not served to readers: they
     /// did not request it, and could get unexpectedly stale answers from it.
     Assumes,
-}
-
-fn join(directory: &str, name: &str) -> String {
-    if directory.is_empty() { name.to_owned() } else { format!("{directory}/{name}") }
 }
 
 /// Converts the entries of an under-store listing into metadata cache entries.
@@ -296,12 +293,9 @@ impl MetadataCache {
     /// The name after which a listing must begin to cover a path.
     pub(crate) fn name_before(&self, mount: MountId, path: &str) -> String {
         let (parent, name) = split(path);
-        self.directories
-            .lock()
-            .get(mount, parent)
-            .filter(|directory| !directory.fits_one_page())
-            .map_or("", |directory| directory.gap_at(name).0)
-            .to_owned()
+        let mut directories = self.directories.lock();
+        let large = directories.get(mount, parent).filter(|directory| !directory.fits_one_page());
+        large.map_or("", |directory| directory.gap_at(name).0).to_owned()
     }
 }
 
