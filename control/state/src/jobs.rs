@@ -16,8 +16,8 @@ use crate::State;
 use crate::command::{Caller, Change, Effect, Reply};
 use crate::files::{AbortReason, WrittenFile};
 use citius_wire::{
-    ClientId, Epoch, Failure, FileKey, JobId, JobInfo, JobKind, JobSpec, JobState, NamespacePath, Share, Status, Tally,
-    TaskId, TaskSpec, Ttl, TtlAction, WorkerId,
+    ClientId, Epoch, Failure, JobId, JobInfo, JobKind, JobSpec, JobState, NamespacePath, Share, Status, Tally, TaskId,
+    TaskSpec, Ttl, TtlAction, WorkerId,
 };
 use rkyv::{Archive, Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -508,11 +508,7 @@ impl State {
         let client = self.jobs.task(id).and_then(|task| task.attempt).expect("the task is running").client;
         self.jobs.fence(client);
         let is_its = |file: &WrittenFile| self.write_of(*file).is_some_and(|write| write.client == client);
-        let writes: Vec<FileKey> = self.files.leased().filter(is_its).map(|file| file.key).collect();
-        for key in writes {
-            let slot = self.files.find(key).expect("it was just found");
-            self.abort_write(slot, AbortReason::LeaseExpired, effects);
-        }
+        self.abort_writes(self.files.leased().filter(is_its).collect(), AbortReason::LeaseExpired, effects);
         self.jobs.job_mut(id.job).retry(id, tally, reason, now_ms);
         self.settle_job(id.job, now_ms, effects);
     }

@@ -112,7 +112,7 @@ impl Cluster {
         );
         let live: Vec<WorkerIncarnation> = self.leader.state(|state| {
             let live = state.workers().filter(|worker| worker.live).map(|worker| &worker.member);
-            live.map(|member| WorkerIncarnation { worker: member.worker, incarnation: member.incarnation }).collect()
+            live.map(WorkerIncarnation::from).collect()
         });
         for worker in live {
             let seen = self.leader.registry.last_seen(worker.worker, worker.incarnation, now);

@@ -534,11 +534,12 @@ impl State {
     /// Whether the path's recorded owner is an existing user. An inherited owner does not count. The record remains
     /// even if another program deletes the file from the under-store.
     pub fn has_user_as_owner(&self, path: &NamespacePath) -> bool {
-        let own = self
-            .locate_in_mount(path)
-            .ok()
-            .and_then(|(mount, store_path)| self.entries.attributes(mount.id, store_path));
-        own.and_then(|entry| self.user(entry.attributes.owner.as_ref()?)).is_some()
+        self.attributes_at(path).and_then(|entry| self.user(entry.attributes.owner.as_ref()?)).is_some()
+    }
+
+    fn attributes_at(&self, path: &NamespacePath) -> Option<&AttributeEntry> {
+        let (mount, store_path) = self.locate_in_mount(path).ok()?;
+        self.entries.attributes(mount.id, store_path)
     }
 
     /// Whether a directory above a path has a default ACL, which even the new files of superusers get.
@@ -556,8 +557,7 @@ impl State {
 
     /// Returns the user whose permissions apply when the path's TTL deletes it. `None` means a superuser's rights.
     pub fn ttl_owner(&self, path: &NamespacePath) -> Option<&str> {
-        let (mount, store_path) = self.locate_in_mount(path).ok()?;
-        self.entries.attributes(mount.id, store_path)?.text(TTL_OWNER)
+        self.attributes_at(path)?.text(TTL_OWNER)
     }
 
     pub(crate) fn set_permissions(

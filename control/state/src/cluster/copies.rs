@@ -211,7 +211,7 @@ impl State {
                 // wrongly be taken to be in its journal.
                 return None;
             }
-            let worker = WorkerIncarnation { worker: holder.member.worker, incarnation: holder.member.incarnation };
+            let worker = WorkerIncarnation::from(holder.member);
             if self.is_live(worker) && !workers.contains(&worker) {
                 workers.push(worker);
             }

@@ -16,7 +16,7 @@ use crate::command::{Effect, MountOptions, MountSpec, Reply};
 use crate::files::{AbortReason, WorkerIncarnation, WrittenFile};
 use crate::namespace::Inode;
 use crate::{Identity, State};
-use citius_wire::{Attributes, ClusterId, Failure, FileKey, MacKey, MountId, NamespacePath, Status, is_part_name};
+use citius_wire::{Attributes, ClusterId, Failure, MacKey, MountId, NamespacePath, Status, is_part_name};
 
 impl State {
     pub(crate) fn init(
@@ -215,16 +215,8 @@ impl State {
     fn insert_mount(&mut self, path: NamespacePath, spec: &MountSpec, effects: &mut Vec<Effect>) -> MountId {
         let id = self.mounts.next_id();
         self.namespace.link(&path, |links| links.mount = Some(id));
-        let mount = Mount {
-            id,
-            path,
-            uri: spec.uri.clone(),
-            options: spec.options.clone(),
-            read_only: spec.read_only,
-            sync_interval_ms: spec.sync_interval_ms,
-            generation: 0,
-        };
-        self.mounts.by_id.insert(id, mount);
+        let MountSpec { uri, options, read_only, sync_interval_ms } = spec.clone();
+        self.mounts.by_id.insert(id, Mount { id, path, uri, options, read_only, sync_interval_ms, generation: 0 });
         self.bump_view_version(effects);
         id
     }
@@ -255,10 +247,13 @@ impl State {
     pub(crate) fn abort_writes_published_by(&mut self, gone: WorkerIncarnation, effects: &mut Vec<Effect>) {
         self.fail_attempts_of(gone, effects);
         let is_its = |file: &WrittenFile| self.workers.is_publisher(file.epoch, file.place, gone);
-        let keys: Vec<FileKey> = self.files.leased().filter(is_its).map(|file| file.key).collect();
-        for key in keys {
-            let slot = self.files.find(key).expect("it was just found");
-            self.abort_write(slot, AbortReason::WorkerLost, effects);
+        self.abort_writes(self.files.leased().filter(is_its).collect(), AbortReason::WorkerLost, effects);
+    }
+
+    /// Aborts the writes of these files, which must have leases.
+    pub(crate) fn abort_writes(&mut self, files: Vec<WrittenFile>, reason: AbortReason, effects: &mut Vec<Effect>) {
+        for file in files {
+            self.abort_write(self.files.find(file.key).expect("it was just found"), reason, effects);
         }
     }
 

@@ -33,6 +33,12 @@ struct RetainedRing {
     gone: Vec<bool>,
 }
 
+impl From<&Member> for WorkerIncarnation {
+    fn from(member: &Member) -> Self {
+        Self { worker: member.worker, incarnation: member.incarnation }
+    }
+}
+
 /// All workers and rings.
 pub(crate) struct Workers {
     workers: BTreeMap<WorkerId, Worker>,
@@ -46,9 +52,7 @@ pub(crate) struct Workers {
 impl Workers {
     /// No workers, at epoch 0.
     pub(crate) fn new() -> Self {
-        let retained = RetainedRing { ring: Arc::new(Ring::default()), files: 0, gone: Vec::new() };
-        let rings = BTreeMap::from([(Epoch(0), retained)]);
-        Self { workers: BTreeMap::new(), draining: BTreeSet::new(), epoch: Epoch(0), rings }
+        Self::restore(Vec::new(), Vec::new(), vec![Ring::default()]).expect("there is a ring")
     }
 
     pub(crate) fn ring(&self) -> &Arc<Ring> {
@@ -103,9 +107,7 @@ impl Workers {
 
     /// Whether this incarnation of the worker is live.
     pub(crate) fn is_live(&self, publisher: WorkerIncarnation) -> bool {
-        self.workers
-            .get(&publisher.worker)
-            .is_some_and(|worker| worker.live && worker.member.incarnation == publisher.incarnation)
+        self.get(publisher.worker).is_some_and(|known| known.live && known.member.incarnation == publisher.incarnation)
     }
 
     /// Adds a worker, or its next incarnation. Returns the incarnation that this ends, if there is one, and whether the
@@ -132,10 +134,9 @@ impl Workers {
             self.remove(longest);
         }
         let before = self.workers.get(&member.worker);
-        let ended = before
-            .filter(|worker| worker.live && worker.member.incarnation != member.incarnation)
-            .map(|worker| WorkerIncarnation { worker: member.worker, incarnation: worker.member.incarnation });
-        if before.is_some_and(|worker| worker.member.incarnation != member.incarnation) {
+        let restarted = before.filter(|worker| worker.member.incarnation != member.incarnation);
+        let ended = restarted.filter(|worker| worker.live).map(|worker| WorkerIncarnation::from(&worker.member));
+        if restarted.is_some() {
             self.draining.remove(&member.worker);
         }
         let is_same = before.is_some_and(|worker| worker.live && worker.member == *member);
@@ -171,9 +172,7 @@ impl Workers {
         if self.epoch != other.epoch {
             self.begin_epoch(other.epoch);
         }
-        let incarnation =
-            |member: &Member| WorkerIncarnation { worker: member.worker, incarnation: member.incarnation };
-        before.members.iter().map(incarnation).filter(|worker| !self.is_live(*worker)).collect()
+        before.members.iter().map(WorkerIncarnation::from).filter(|worker| !self.is_live(*worker)).collect()
     }
 
     /// Counts a new file on the current ring, and returns its epoch.
@@ -229,8 +228,7 @@ impl Workers {
     /// Whether this incarnation of a worker owns block 0, and therefore publishes the file.
     pub(crate) fn is_publisher(&self, epoch: Epoch, place: Place, publisher: WorkerIncarnation) -> bool {
         let ring = &self.rings[&epoch].ring;
-        let owner = ring.owner(place, 0).map(|owner| &ring.members[owner.member]);
-        owner.is_some_and(|member| member.worker == publisher.worker && member.incarnation == publisher.incarnation)
+        ring.owner(place, 0).is_some_and(|owner| WorkerIncarnation::from(&ring.members[owner.member]) == publisher)
     }
 
     /// Begins the next epoch, with a ring of the live workers.
@@ -264,11 +262,7 @@ impl Workers {
     }
 
     fn gone_members(&self, ring: &Ring) -> Vec<bool> {
-        let gone: Vec<bool> = ring
-            .members
-            .iter()
-            .map(|member| !self.is_live(WorkerIncarnation { worker: member.worker, incarnation: member.incarnation }))
-            .collect();
+        let gone: Vec<bool> = ring.members.iter().map(|member| !self.is_live(member.into())).collect();
         if gone.contains(&true) { gone } else { Vec::new() }
     }
 
@@ -294,13 +288,9 @@ impl Workers {
 
     /// Counts files on their ring. Returns whether the ring exists.
     pub(crate) fn pin_ring(&mut self, epoch: Epoch, files: u64) -> bool {
-        match self.rings.get_mut(&epoch) {
-            Some(retained) => {
-                retained.files += files;
-                true
-            }
-            None => false,
-        }
+        let Some(retained) = self.rings.get_mut(&epoch) else { return false };
+        retained.files += files;
+        true
     }
 
     /// Checks that rings and workers agree.

@@ -154,10 +154,8 @@ impl ScratchState {
         let ended: Vec<_> = self.state.mounts().filter(|mount| logged.mount(mount.id).is_none()).cloned().collect();
         for mount in ended {
             let mut aborted = Vec::new();
-            for file in Vec::from_iter(self.state.being_written().filter(|file| file.mount == mount.id)) {
-                let slot = self.state.files.find(file.key).expect("it was just found");
-                self.state.abort_write(slot, AbortReason::Deleted, &mut aborted);
-            }
+            let written = self.state.being_written().filter(|file| file.mount == mount.id).collect();
+            self.state.abort_writes(written, AbortReason::Deleted, &mut aborted);
             effects.extend(self.settle(aborted));
             let files: Vec<_> = self.recency.oldest(mount.id).take(STEP_FILES).map(|(_, file)| file).collect();
             effects.extend(self.evict(files));
