@@ -7,7 +7,7 @@ use std::fs::File;
 use std::io::Read;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 use std::{fs, io};
 
 use citius_understore::{Condition, FileId, Registry, StorePath, UnderStore};
@@ -15,6 +15,7 @@ use citius_wire::{Cause, Failure, NamespacePath, Secret, Status, Token};
 use futures::future::join_all;
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 
+use crate::leader::wall_ms;
 use crate::member::transport;
 use crate::raft::offline;
 use crate::raft::offline::Coverage;
@@ -68,7 +69,7 @@ impl RecoveredState {
             let message = "this master never got the state of its cluster: recover from another one, or from a backup";
             return Err(Failure::new(Status::NotFound, message));
         }
-        let abandoned = machine.state.recover(coverage.members.clone(), coverage.time_ms, now_ms());
+        let abandoned = machine.state.recover(coverage.members.clone(), coverage.time_ms, wall_ms());
         Ok(Self { machine, coverage, abandoned })
     }
 
@@ -121,7 +122,7 @@ impl RecoveredState {
     /// `Aborted` if the directory cannot be written.
     pub fn install(&mut self, home: &Path) -> Result<Option<PathBuf>, Failure> {
         let current = home.join("raft");
-        let next = home.join(format!("raft-until-{}", now_ms()));
+        let next = home.join(format!("raft-until-{}", wall_ms()));
         home::check_format(&next).map_err(failed)?;
         offline::bootstrap(&next, &mut self.machine, &self.coverage).map_err(failed)?;
         // Carry over the file with the listen address. Its existence shows that this master has had peers. If a single
@@ -228,8 +229,4 @@ fn unusable(error: &io::Error) -> Failure {
 
 fn failed(error: impl std::fmt::Display) -> Failure {
     Failure::new(Status::Aborted, error.to_string())
-}
-
-fn now_ms() -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |elapsed| elapsed.as_millis() as u64)
 }

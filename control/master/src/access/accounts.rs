@@ -74,17 +74,11 @@ impl Access {
                 AccessChange::IssueToken(self.new_token(user, note, lifetime_ms)?)
             }
             AccessOperation::RevokeToken(id) => {
-                let is_allowed = |token| principal.peer.role == Role::Administrator || principal.can_see(token);
-                if !self
-                    .leader
-                    .state(|state| state.token(id, self.leader.now_ms()).cloned())
-                    .as_ref()
-                    .is_some_and(is_allowed)
-                {
-                    return Err(Failure::new(
-                        Status::NotFound,
-                        format!("there is no token {id}: see `citius token ls`"),
-                    ));
+                let is_allowed =
+                    |token: &TokenInfo| principal.peer.role == Role::Administrator || principal.can_see(token);
+                if !self.leader.state(|state| state.token(id, self.leader.now_ms()).is_some_and(is_allowed)) {
+                    let message = format!("there is no token {id}: see `citius token ls`");
+                    return Err(Failure::new(Status::NotFound, message));
                 }
                 AccessChange::RevokeToken(id)
             }

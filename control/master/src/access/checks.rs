@@ -426,12 +426,10 @@ impl Principal {
 }
 
 fn check_manages(principal: &Principal, owner: Option<&str>, work: &str) -> Result<(), Failure> {
-    match principal.can_manage(owner) {
-        true => Ok(()),
-        false => {
-            Err(Failure::new(Status::PermissionDenied, format!("{work} does not belong to {}", principal.user.name)))
-        }
+    if principal.can_manage(owner) {
+        return Ok(());
     }
+    Err(denied(format!("{work} does not belong to {}", principal.user.name)))
 }
 
 /// Checks that the caller began this S3 multipart upload or is a superuser. Nothing else protects the upload's parts,

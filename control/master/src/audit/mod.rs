@@ -168,7 +168,8 @@ impl AuditDraft<'_> {
 
         for (number, end, needs_refusal) in self.entries {
             let text = &self.text[std::mem::replace(&mut start, end)..end];
-            let status = failure_of(number).map(|failure| failure.status);
+            let failure = failure_of(number);
+            let status = failure.map(|failure| failure.status);
             let is_refusal = matches!(status, Some(Status::PermissionDenied | Status::Unauthenticated));
             if is_refusal || !needs_refusal && !matches!(status, Some(Status::Busy | Status::NotLeader)) {
                 lines.extend_from_slice(&self.head);
@@ -176,18 +177,10 @@ impl AuditDraft<'_> {
                 // If a superuser is refused an operation that is not normally audited, log the error message too. For
                 // example, a worker acts as a superuser when it asks to publish a user's file. If that is refused, only
                 // the message tells which user and path were involved.
-                field(
-                    &mut lines,
-                    "reason",
-                    failure_of(number)
-                        .filter(|_| needs_refusal && self.source == Source::Trusted)
-                        .map(|failure| failure.message.as_str()),
-                );
-                field(
-                    &mut lines,
-                    "result",
-                    Some(status.map(|status| format!("{status:?}")).as_deref().unwrap_or("Ok")),
-                );
+                let reason = failure.filter(|_| needs_refusal && self.source == Source::Trusted);
+                field(&mut lines, "reason", reason.map(|failure| failure.message.as_str()));
+                let result = status.map(|status| format!("{status:?}"));
+                field(&mut lines, "result", Some(result.as_deref().unwrap_or("Ok")));
                 lines.extend_from_slice(b"}\n");
             }
         }

@@ -50,12 +50,10 @@ impl Masters {
     /// the mount.
     pub(crate) fn check_no_former_requests(&self, change: &Change) -> Result<(), Failure> {
         let mounted = match change {
-            Change::Create(create) if self.began_recovering => self.leader.stores.find(create.mount)?,
-            Change::IntentBegin { mount, .. } if self.began_recovering => self.leader.stores.find(*mount)?,
-            Change::Exchange(change)
-                if self.began_recovering
-                    && let ExchangeChange::Begin([path, _]) = &**change =>
-            {
+            _ if !self.began_recovering => return Ok(()),
+            Change::Create(create) => self.leader.stores.find(create.mount)?,
+            Change::IntentBegin { mount, .. } => self.leader.stores.find(*mount)?,
+            Change::Exchange(change) if let ExchangeChange::Begin([path, _]) = &**change => {
                 self.leader.find_mount(&NamespacePath::parse(path)?)?
             }
             _ => return Ok(()),

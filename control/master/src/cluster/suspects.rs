@@ -47,14 +47,10 @@ impl Cluster {
     /// Names a target for a warning.
     pub(crate) fn describe_target(&self, target: &ProbeTarget) -> String {
         match target {
-            ProbeTarget::Mount(id) => {
-                let path = self
-                    .leader
-                    .stores
-                    .get(*id)
-                    .map_or_else(|| format!("mount {id}"), |mounted| mounted.path.to_string());
-                format!("the under-store of {path}")
-            }
+            ProbeTarget::Mount(id) => match self.leader.stores.get(*id) {
+                Some(mounted) => format!("the under-store of {}", mounted.path),
+                None => format!("the under-store of mount {id}"),
+            },
             ProbeTarget::Worker(address) => format!("the worker at {address}"),
         }
     }

@@ -60,10 +60,8 @@ impl Jobs {
             return Err(Failure::new(Status::InvalidArgument, message));
         }
         for input in &spec.inputs {
-            if matches!(
-                self.resolver.resolve(&NamespacePath::parse(input)?, self.leader.now_ms()).await?.entry,
-                PathEntry::Missing
-            ) {
+            let resolved = self.resolver.resolve(&NamespacePath::parse(input)?, self.leader.now_ms()).await?;
+            if matches!(resolved.entry, PathEntry::Missing) {
                 return Err(Failure::new(Status::NotFound, format!("the input {input} does not exist")));
             }
         }

@@ -5,10 +5,7 @@
 
 use std::time::Duration;
 
-use citius_wire::{
-    ClientId, Failure, JobId, JobInfo, JobOperation, JobOutcome, NamespacePath, Status, Tally, TaskId, TaskOffer,
-    WorkerId,
-};
+use citius_wire::{ClientId, Failure, JobId, JobInfo, JobOperation, JobOutcome, NamespacePath, Status, Tally, TaskId};
 use tokio::time::Instant;
 
 use super::Jobs;
@@ -72,7 +69,8 @@ impl Jobs {
                 JobOutcome::Claimed(Box::new(spec))
             }
             JobOperation::Poll { worker, abilities } => {
-                JobOutcome::Offer(self.wait_for_task(worker, &abilities).await?)
+                let offer = || self.with_board(|board, state, now_ms| board.offer(state, worker, &abilities, now_ms));
+                JobOutcome::Offer(self.wait_until(WAIT_MAX, offer).await?.map(Box::new))
             }
             JobOperation::Progress(task, tally) => {
                 JobOutcome::ShouldStop(self.record_progress(task, caller.client, *tally)?)
@@ -119,11 +117,6 @@ impl Jobs {
                 tracing::debug!(%failure, "a change of jobs was refused; it is repeated if it stays necessary");
             }
         }
-    }
-
-    async fn wait_for_task(&self, worker: WorkerId, abilities: &[String]) -> Result<Option<Box<TaskOffer>>, Failure> {
-        let offer = || self.with_board(|board, state, now_ms| board.offer(state, worker, abilities, now_ms));
-        Ok(self.wait_until(WAIT_MAX, offer).await?.map(Box::new))
     }
 
     /// Returns whether the attempt should stop.

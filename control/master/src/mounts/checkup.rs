@@ -40,7 +40,7 @@ impl Mounts {
         let diagnosis = match mounted.open() {
             Some(store) => diagnose_open(store, mounted.read_only, probe(may_write)).await,
             // The store is not open, so the diagnosis starts from its URI and options to find out why.
-            None => diagnose(&self.leader.config.under_stores, mounted.spec(), probe(may_write)).await,
+            None => diagnose(&self.leader.config.under_stores, &mounted.spec, probe(may_write)).await,
         };
         let mut checkup = to_checkup(diagnosis);
         let fault = if mounted.is_disputed() {

@@ -250,7 +250,7 @@ impl Side<'_> {
 /// differ and no sample file could be compared.
 async fn is_same_store(one: &Side<'_>, other: &Side<'_>) -> Option<bool> {
     let has_same_name = one.authority() == other.authority();
-    if has_same_name && one.mounted.spec().options == other.mounted.spec().options {
+    if has_same_name && one.mounted.spec.options == other.mounted.spec.options {
         return Some(true);
     }
     // A server can have many host names, but a bucket has only one name, so different names mean different buckets.

@@ -44,11 +44,6 @@ impl PendingIntents {
         self.0.lock().remove(&id);
     }
 
-    /// Why an intent on this path, its ancestors or its descendants is still pending.
-    pub(crate) fn reason_for(&self, path: &NamespacePath) -> Option<Failure> {
-        self.cause_for(path).map(|cause| unknown_result(&cause))
-    }
-
     /// Returns the last failure of a pending intent on this path, one of its ancestors or one of its descendants.
     pub(crate) fn cause_for(&self, path: &NamespacePath) -> Option<Failure> {
         let overlaps = |other: &NamespacePath| other == path || other.is_under(path) || path.is_under(other);

@@ -10,6 +10,7 @@ use parking_lot::Mutex;
 use tokio::time::timeout;
 
 use super::Resolver;
+use super::pending_intents::unknown_result;
 use crate::path_locks::{LockGuard, LockRequest, LockScope};
 use crate::state::{Caller, Intent, IntentId};
 
@@ -103,7 +104,7 @@ impl Resolver {
         *self.lock_waits.0.lock().entry(path.to_string()).or_default() += 1;
         let _waiting = Waiting(&self.lock_waits, path.as_str());
         timeout(LOCK_TIMEOUT - LONG_WAIT_MIN, locks).await.map_err(|_| {
-            let pending = self.pending_intents.reason_for(path);
+            let pending = self.pending_intents.cause_for(path).map(|cause| unknown_result(&cause));
             let reason = pending.map_or("try again when they have finished".to_owned(), |failure| failure.message);
             let seconds = LOCK_TIMEOUT.as_secs();
             let message = format!("{path} was being changed by other operations for {seconds} s: {reason}");

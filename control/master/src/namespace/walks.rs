@@ -94,11 +94,8 @@ impl Resolver {
             TreeListing::New => {
                 let first = parse_store_path(mounted, first).ok()?;
                 let pages = mounted.open()?.list_trees_from(&first)?;
-                (
-                    Arc::clone(mounted),
-                    cache.begin_tree(mounted.id, first.parent()?.as_str(), self.leader.now_ms()),
-                    pages,
-                )
+                let stamp = cache.begin_tree(mounted.id, first.parent()?.as_str(), self.leader.now_ms());
+                (Arc::clone(mounted), stamp, pages)
             }
             TreeListing::Running(mounted, stamp, pages) => (mounted, stamp, pages),
             TreeListing::Ended => return None,
@@ -109,12 +106,8 @@ impl Resolver {
         };
         let mut replaced = Vec::new();
         for (path, entries) in directories {
-            if cache.keep_directory(
-                &stamp,
-                path.as_str(),
-                &found_entries(mounted.id, path.as_str(), entries),
-                mounted.interval,
-            ) {
+            let entries = found_entries(mounted.id, path.as_str(), entries);
+            if cache.keep_directory(&stamp, path.as_str(), &entries, mounted.interval) {
                 replaced.extend(mounted.namespace_path(path.as_str()));
             }
         }

@@ -69,7 +69,8 @@ pub(crate) struct Mounted {
     /// The options without secrets.
     pub(crate) options_shown: Vec<(String, String)>,
     under_stores: Registry,
-    spec: StoreSpec,
+    /// The URI and options of the under-store.
+    pub(crate) spec: StoreSpec,
     catalog: Option<Arc<LoggedCatalog>>,
     /// Changes whenever the options are set; see [`Mount::generation`].
     generation: u64,
@@ -214,11 +215,8 @@ pub(crate) async fn open(
 }
 
 async fn check(store: &Arc<dyn UnderStore>, spec: &StoreSpec) -> Result<(), Failure> {
-    match tokio::time::timeout(CHECK_TIMEOUT, store.check()).await {
-        Ok(Ok(())) => Ok(()),
-        Ok(Err(error)) => Err(crate::failure::of_mount(&error)),
-        Err(_) => Err(timed_out(spec, "check that it runs")),
-    }
+    let checked = tokio::time::timeout(CHECK_TIMEOUT, store.check()).await;
+    checked.map_err(|_| timed_out(spec, "check that it runs"))?.map_err(|error| crate::failure::of_mount(&error))
 }
 
 fn timed_out(spec: &StoreSpec, advice: &str) -> Failure {
@@ -264,11 +262,6 @@ impl Mounted {
             events: Mutex::default(),
             is_disputed: AtomicBool::new(previous.is_some_and(Self::is_disputed)),
         })
-    }
-
-    /// The URI and options of the under-store.
-    pub(crate) fn spec(&self) -> &StoreSpec {
-        &self.spec
     }
 
     /// The store, if it is open.
