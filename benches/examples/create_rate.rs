@@ -192,6 +192,7 @@ impl Client {
                     write_type: WriteType::MustCache,
                     block_bytes: 0,
                     terms: None,
+                    claiming: Default::default(),
                 });
                 let batch = Batch { first: self.serials(load.batch), operations: operations.collect() };
                 let mut frame = Vec::new();

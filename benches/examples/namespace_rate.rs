@@ -144,7 +144,8 @@ fn create(number: u64) -> Command {
         block_bytes: BLOCK_BYTES_DEFAULT,
         overwrite: false,
         replaces: None,
-        lease_ms: 60_000,
+        epoch: None,
+        holder: None,
         terms: None,
     };
     let caller = Caller { client: ClientId([2; 16]), serial: Serial(number + 1) };

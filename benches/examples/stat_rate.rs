@@ -118,6 +118,7 @@ fn prepare(address: SocketAddr, home: &std::path::Path) {
         write_type: WriteType::MustCache,
         block_bytes: 0,
         terms: None,
+        claiming: Default::default(),
     };
     let Outcome::Created(created) = operate(&mut stream, 1, create) else { panic!("not created") };
     operate(&mut stream, 2, Operation::Complete { file: created.file, length: 5, attributes: None, after: None });

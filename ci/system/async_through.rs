@@ -281,8 +281,15 @@ fn long_listings_miss_no_file_while_it_is_persisted() {
     let client = local.client();
     let write_type = WriteType::MustCache;
     let paths = (0..FILES).map(|i| format!("/d/{i:04}"));
-    let create =
-        |path| Operation::Create { path, overwrite: false, parents: true, write_type, block_bytes: 0, terms: None };
+    let create = |path| Operation::Create {
+        path,
+        overwrite: false,
+        parents: true,
+        write_type,
+        block_bytes: 0,
+        terms: None,
+        claiming: Default::default(),
+    };
     let complete = |created| match created {
         Ok(Outcome::Created(created)) => {
             Operation::Complete { file: created.file, length: 0, attributes: None, after: None }

@@ -95,10 +95,10 @@ impl Interceptor for StepChecker {
             caller.client.0.reverse();
             caller.serial = Serial(at.index << 32 | u64::from(at.slot));
         }
-        if let Change::CreateReserved { create, .. } = &command.change
+        if let Change::Create(create) = &mut command.change
             && cluster().has_bug(Bug::ExclusiveGap)
         {
-            command.change = Change::Create((**create).clone());
+            create.holder = None;
         }
         let step = AppliedCommand { at, answer: state.apply(&command, at.time_ms), command };
         let mut applied = cluster().applied.lock();

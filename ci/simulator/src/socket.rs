@@ -225,7 +225,8 @@ fn without_recalls(mut frames: &[u8]) -> Vec<u8> {
         let frame = frames.split_off(..head.prelude.frame_bytes()).expect("the frame is whole");
         if head.prelude.kind == Kind::Batch
             && let Ok(BatchReply { mut results }) = head.read_reply::<Batch>()
-            && let [Ok(Outcome::Recalls(recalls))] = &mut results[..]
+            && let [Ok(Outcome::Polled(polled))] = &mut results[..]
+            && let Some(recalls) = &mut polled.recalls
         {
             recalls.directories = Some(Vec::new());
             Encoder::default().reply::<Batch>(&mut out, head.prelude.request_id, &Ok(BatchReply { results }));

@@ -38,7 +38,7 @@ const CASES: &[(&str, Build)] = &[
     ("reader file:r", |s| op(O::OpenIfCached(s.get("file")))),
     ("reader file:r", |s| op(O::OpenMoved(OpenVersion { path: s.get("file"), version: version(s), place: Place(0) }.into()))),
     ("reader dir:x", |s| op(O::Lease { path: s.get("file"), is_listing: false })),
-    ("reader | NotFound", |_| op(O::PollRecalls(RecallPoll { session: SessionId(0), acknowledged: 0, is_renewal: false, can_wait: false }))),
+    ("reader", |_| op(O::Poll(Box::default()))),
     ("reader dir:x", |s| op(O::LinkTarget { path: s.get("file") })),
     ("reader file:r", |s| op(O::ExtendedAttributes { path: s.get("file") })),
     ("reader dir:x", |s| op(O::Identify(s.get("file")))),
@@ -56,7 +56,7 @@ const CASES: &[(&str, Build)] = &[
     ("writer dir:wx", |s| op(create(s.get("new")))),
     ("writer dir:wx", |s| op(create(s.fill("{new}/a/b")))),
     ("writer file:w", |s| op(create(s.get("file")))),
-    ("writer dir:wx", |s| op(O::CreateReserved(citius_client::raw::wire::ReservedCreate { path: s.get("new"), write_type: WriteType::MustCache, holder: ClientId([1; 16]) }.into()))),
+    ("writer dir:wx", |s| op(O::Create { path: s.get("new"), overwrite: false, parents: false, write_type: WriteType::MustCache, block_bytes: 0, terms: None, claiming: citius_client::raw::wire::Claiming::Reserved(ClientId([1; 16])) })),
     ("writer file:w", |s| op(O::AnnounceClose { path: s.get("file"), is_closing: false })),
     ("writer dir:wx", |s| op(O::Mkdir { path: s.get("new"), parents: false, attributes: None })),
     ("writer dir:wx", |s| op(O::Delete { path: s.get("file"), recursive: false })),
@@ -66,7 +66,7 @@ const CASES: &[(&str, Build)] = &[
     ("writer dir:wx", |s| op(NameChange::Delete(s.get("file")).with(WriteType::AsyncThrough))),
     ("writer dir:wx", |s| op(NameChange::Rename(s.get("file"), s.fill("/{name}-moved"), false).with(WriteType::AsyncThrough))),
     ("writer dir:wx", |s| op(NameChange::DeleteSeen(s.get("file"), Some(version(s))).with(WriteType::AsyncThrough))),
-    ("writer", |_| op(O::WriteLease(WriteLeaseRequest { id: WriteLeaseId { holder: ClientId([7; 16]), number: 1 }, step: WriteLeaseStep::Poll }.into()))),
+    ("writer", |_| op(O::WriteLease(WriteLeaseRequest { id: WriteLeaseId { holder: ClientId([7; 16]), number: 1 }, step: WriteLeaseStep::Return }.into()))),
     ("writer dir:wx | NotFound", |s| op(O::Exchange(s.get("file"), s.get("new")))),
     ("writer dir:wx | Unsupported", |s| op(O::Link(s.get("dir"), s.get("new")))),
     ("writer owner", |s| set_attributes(s, mode(0o777))),
@@ -79,7 +79,6 @@ const CASES: &[(&str, Build)] = &[
     ("writer file:w", |s| op(O::RecordConflict { path: s.get("file"), name: "taken".into() })),
     ("superuser", |s| op(O::ListBacklog { path: s.get("dir") })),
     ("superuser", |s| op(O::Discard { path: s.get("new") })),
-    ("writer author", |_| Frame::OfWrite(|file| O::Renew { file })),
     ("writer author", |_| Frame::OfWrite(|file| O::Complete { file, length: 0, attributes: None, after: None })),
     ("reader author", |_| Frame::OfWrite(|file| O::Abort { file })),
     ("reader author", |_| Frame::OfWrite(|file| O::RestartWrite { file })),
@@ -94,7 +93,7 @@ const CASES: &[(&str, Build)] = &[
     ("superuser", |_| op(O::MountCheck { path: "/data".into(), may_write: false })),
     ("administrator", |s| op(O::MountAdd { path: s.fill("/{name}"), uri: s.get("folder"), options: vec![], read_only: false, sync_interval_ms: None, permissions: None })),
     ("administrator", |s| op(O::UpdateRevisions(s.get("mount")))),
-("reader", |_| op(O::UpdateHolds(Vec::new()))),
+    ("reader", |_| op(O::ReportLoss(citius_client::raw::wire::HoldId(1)))),
     ("administrator", |s| op(O::MountSet { path: s.get("mount"), options: vec![], unset: vec![], read_only: None, sync_interval_ms: None })),
     ("administrator", |s| op(O::MountRemove { path: s.get("mount") })),
     ("administrator", |s| op(O::SetQuota { path: s.get("dir"), quota_bytes: Some(1 << 30) })),
@@ -354,7 +353,15 @@ fn change(change: C) -> Frame {
 }
 
 fn create(path: String) -> Operation {
-    O::Create { path, overwrite: true, parents: true, write_type: WriteType::MustCache, block_bytes: 0, terms: None }
+    O::Create {
+        path,
+        overwrite: true,
+        parents: true,
+        write_type: WriteType::MustCache,
+        block_bytes: 0,
+        terms: None,
+        claiming: Default::default(),
+    }
 }
 
 fn set_attributes(scene: &Scene<'_>, attributes: Attributes) -> Frame {

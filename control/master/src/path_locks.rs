@@ -10,20 +10,14 @@
 
 use std::borrow::Borrow;
 use std::collections::BTreeMap;
-use std::hash::BuildHasher;
 use std::ops::Bound;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use citius_wire::NamespacePath;
-use hashbrown::{DefaultHashBuilder, HashSet};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::sync::futures::OwnedNotified;
-
-/// The most `SiblingLock`s that can be held at the same time. The number is small because each lock request is compared
-/// with all of them.
-const SIBLING_LOCKS_MAX: usize = 32;
 
 /// A path that a change needs to lock.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -51,33 +45,6 @@ struct LockTable {
     /// The reservations of the changes that are waiting to lock a subtree, in order of arrival. Usually there are none.
     reservations: Vec<Reservation>,
     next_turn: u64,
-    siblings: Vec<Arc<SiblingLock>>,
-    hasher: DefaultHashBuilder,
-}
-
-/// One lock on many names in one directory, with their subtrees.
-struct SiblingLock {
-    directory: NamespacePath,
-    /// The directory's path with a trailing slash, which is the common prefix of the locked paths.
-    prefix: String,
-    /// The hashes of the locked paths. A hash collision is harmless: it only makes another change wait needlessly.
-    hashes: HashSet<u64>,
-    released: Arc<Notify>,
-}
-
-impl SiblingLock {
-    /// Whether a path is one of the names, or below one.
-    fn covers(&self, path: &str, hasher: &DefaultHashBuilder) -> bool {
-        let Some(rest) = path.strip_prefix(&self.prefix) else { return false };
-        let end = self.prefix.len() + rest.find('/').unwrap_or(rest.len());
-        self.hashes.contains(&hasher.hash_one(&path[..end]))
-    }
-}
-
-/// Holds a lock on siblings until it is dropped.
-pub(crate) struct SiblingGuard<'a> {
-    shared: &'a Shared,
-    lock: Arc<SiblingLock>,
 }
 
 /// The subtrees that a waiting change needs.
@@ -120,9 +87,11 @@ pub(crate) struct LockGuard {
 impl LockRequest {
     /// Whether the two locks cannot be held at the same time.
     pub(crate) fn conflicts_with(&self, other: &Self) -> bool {
-        self.path == other.path
-            || self.scope >= LockScope::Tree && other.path.is_under(&self.path)
-            || other.scope >= LockScope::Tree && self.path.is_under(&other.path)
+        self.covers(&other.path) || other.covers(&self.path)
+    }
+
+    pub(crate) fn covers(&self, path: &NamespacePath) -> bool {
+        self.path == *path || self.scope >= LockScope::Tree && path.is_under(&self.path)
     }
 }
 
@@ -183,9 +152,6 @@ impl PathLocks {
             }
         }
         for request in requests {
-            if let Some(lock) = table.find_conflicting_siblings(request.borrow()) {
-                return Err(Arc::clone(&lock.released).notified_owned());
-            }
             if let Some(path) = table.find_conflict(request.borrow()) {
                 return Err(table.release_signal(&path));
             }
@@ -203,36 +169,6 @@ impl PathLocks {
             paths.push((path, request.scope));
         }
         Ok(LockGuard { shared: Arc::clone(&self.shared), paths })
-    }
-
-    /// Locks names in one directory, much cheaper than one by one; `None` if it would have to wait.
-    pub(crate) fn try_lock_siblings(&self, directory: &NamespacePath, paths: &[&str]) -> Option<SiblingGuard<'_>> {
-        let mut table = self.shared.table.lock();
-        let hashes: HashSet<u64> = paths.iter().map(|path| table.hasher.hash_one(path)).collect();
-        let lock = SiblingLock {
-            directory: directory.clone(),
-            prefix: prefix_below(directory),
-            hashes,
-            released: Arc::default(),
-        };
-        let covers = |path: &str| lock.covers(path, &table.hasher);
-        let is_reserved = |subtree: &LockRequest| directory.is_under(&subtree.path) || covers(subtree.path.as_str());
-        let overlaps = |other: &Arc<SiblingLock>| {
-            other.directory == *directory && !other.hashes.is_disjoint(&lock.hashes)
-                || covers(other.directory.as_str())
-                || other.covers(directory.as_str(), &table.hasher)
-        };
-        if table.siblings.len() == SIBLING_LOCKS_MAX
-            || table.reservations.iter().flat_map(|reservation| &reservation.subtrees).any(is_reserved)
-            || table.first_locked(ancestors(paths.first()?), LockScope::Tree).is_some()
-            || table.held_below(&lock.prefix).any(|path| covers(path))
-            || table.siblings.iter().any(overlaps)
-        {
-            return None;
-        }
-        let lock = Arc::new(lock);
-        table.siblings.push(Arc::clone(&lock));
-        Some(SiblingGuard { shared: &self.shared, lock })
     }
 
     /// Whether a reader of this path can go ahead because no rename covers it. Costs one atomic load if no rename runs.
@@ -293,13 +229,6 @@ impl LockTable {
         after.map(|(path, _)| path).take_while(move |path| path.starts_with(prefix))
     }
 
-    fn find_conflicting_siblings(&self, request: &LockRequest) -> Option<&Arc<SiblingLock>> {
-        self.siblings.iter().find(|lock| {
-            lock.covers(request.path.as_str(), &self.hasher)
-                || request.scope >= LockScope::Tree && lock.directory.is_under(&request.path)
-        })
-    }
-
     /// The path of the rename that covers this path.
     fn find_rename(&self, path: &str) -> Option<Arc<str>> {
         self.first_locked(std::iter::once(path).chain(ancestors(path)), LockScope::Rename)
@@ -343,13 +272,6 @@ impl Drop for ReservationGuard<'_> {
         let mut table = self.shared.table.lock();
         let at = table.reservations.iter().position(|reservation| reservation.turn == self.turn);
         table.reservations.remove(at.expect("a reservation ends once")).ended.notify_waiters();
-    }
-}
-
-impl Drop for SiblingGuard<'_> {
-    fn drop(&mut self) {
-        self.shared.table.lock().siblings.retain(|lock| !Arc::ptr_eq(lock, &self.lock));
-        self.lock.released.notify_waiters();
     }
 }
 
@@ -457,43 +379,12 @@ mod tests {
         assert!(is_free(&locks, "/a", LockScope::Rename));
     }
 
-    #[tokio::test]
-    async fn locks_on_siblings_exclude_each_other_and_let_a_rename_have_its_turn() {
-        let locks = PathLocks::default();
-        let directory = NamespacePath::parse("/a").unwrap();
-        let lock = |name: usize| locks.try_lock_siblings(&directory, &[&format!("/a/{name}")]);
-        let mut held: Vec<_> = (0..100).map_while(lock).collect();
-        assert_eq!(held.len(), SIBLING_LOCKS_MAX);
-        held.truncate(1);
-        assert!(locks.try_lock_siblings(&NamespacePath::parse("/a/0/d").unwrap(), &["/a/0/d/f"]).is_none());
-        assert!(locks.try_lock_siblings(&NamespacePath::root(), &["/a"]).is_none());
-        assert!(lock(0).is_none() && lock(1).is_some());
-        let requests = [request("/a", LockScope::Rename)];
-        let mut rename = std::pin::pin!(locks.lock(&requests));
-        assert!(futures::poll!(&mut rename).is_pending() && lock(1).is_none());
-        drop(held);
-        assert!(futures::poll!(&mut rename).is_ready());
-    }
-
     fn any_request() -> impl Strategy<Value = LockRequest> {
         let scope = prop_oneof![Just(LockScope::Name), Just(LockScope::Tree), Just(LockScope::Rename)];
         ("(/[ab!]){0,4}", scope).prop_map(|(path, scope)| request(if path.is_empty() { "/" } else { &path }, scope))
     }
 
     proptest! {
-        #[test]
-        fn a_lock_on_siblings_conflicts_like_locks_on_their_names(other in any_request(), prefix in "/([ab]/){0,2}") {
-            let locks = PathLocks::default();
-            let directory = NamespacePath::parse(&prefix).unwrap();
-            let paths = [&*format!("{prefix}a"), &*format!("{prefix}!")];
-            let conflicts = paths.iter().any(|path| other.conflicts_with(&request(path, LockScope::Tree)));
-            let siblings = locks.try_lock_siblings(&directory, &paths).unwrap();
-            prop_assert_eq!(locks.try_lock(&[&other], u64::MAX).is_err(), conflicts);
-            drop(siblings);
-            let _other = locks.try_lock(&[&other], u64::MAX).ok().unwrap();
-            prop_assert_eq!(locks.try_lock_siblings(&directory, &paths).is_none(), conflicts);
-        }
-
         /// The table agrees with the definition: a lock is granted if and only if it conflicts with no held lock.
         #[test]
         fn grants_locks_without_conflict(requests in prop::collection::vec(any_request(), 1..12)) {

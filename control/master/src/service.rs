@@ -15,7 +15,6 @@ use crate::leader::{Addresses, Leader};
 use crate::mounts::Mounts;
 use crate::namespace::{DirectoryTimes, Reader, Resolver};
 use crate::writes::Writes;
-use crate::writes::write_leases::WriteLeases;
 
 /// The parts of the service, shared by the RPC server, the HTTP server and the background tasks.
 pub(crate) struct Service {
@@ -28,7 +27,6 @@ pub(crate) struct Service {
     pub(crate) mounts: Arc<Mounts>,
     pub(crate) flusher: Arc<Flusher>,
     pub(crate) writes: Arc<Writes>,
-    pub(crate) write_leases: Arc<WriteLeases>,
     pub(crate) jobs: Arc<Jobs>,
     pub(crate) masters: Arc<Masters>,
     pub(crate) cluster: Arc<Cluster>,
@@ -60,7 +58,6 @@ impl Service {
         let mounts = Mounts::new(&leader, &resolver, &settings);
         let flusher = Flusher::new(&leader, &resolver, &intents, &mounts);
         let writes = Writes::new(&leader, &resolver, &reader, &access, &intents, &mounts, &flusher);
-        let write_leases = WriteLeases::new(&leader);
         let jobs = Jobs::new(&leader, &resolver, &reader, &access, &intents, &settings, &mounts);
         let masters = Masters::new(&leader, &resolver);
         let cluster = Cluster::new(&leader, &resolver, &mounts, &flusher, &writes, &masters, addresses);
@@ -74,7 +71,6 @@ impl Service {
             mounts,
             flusher,
             writes,
-            write_leases,
             jobs,
             masters,
             cluster,

@@ -5,7 +5,7 @@
 //! | version u8 | rkyv archive of Command  |
 //! +------------+--------------------------+
 //! ```
-//! In version 2 the archive follows the table of its [`Added`] fields. A command that needs none keeps version 1.
+//! If a command has [`Added`] fields, the archive follows their table, and the version is one higher.
 //!
 //! Time comes with the log entry. Ids, keys, tokens and placements come in the commands. Nothing else enters the state.
 
@@ -16,7 +16,6 @@ use crate::entries::BucketChange;
 use crate::files::{AbortReason, WorkerIncarnation};
 use crate::jobs::JobChange;
 use crate::lineage::LineageChange;
-use crate::writes::create_many::CreateMany;
 use citius_wire::{
     Attributes, ClientId, ClusterId, Epoch, ExtendedChange, Failure, FileKey, Incarnation, JobId, Layout, LineageId,
     LockChange, MacKey, Member, MountId, ObjectChange, Place, Ring, Secret, Serial, StableId, Status, WorkerId,
@@ -27,8 +26,8 @@ use rkyv::{Archive, Deserialize, Serialize};
 use std::sync::Arc;
 
 /// The versions of the binary form of commands.
-const VERSION_PLAIN: u8 = 3;
-const VERSION_WITH_TABLE: u8 = 4;
+const VERSION_PLAIN: u8 = 5;
+const VERSION_WITH_TABLE: u8 = 6;
 
 /// The error for bytes that have this version but are no known command.
 const NO_COMMAND: &str = "the log holds a command that this release does not know: run the release that wrote it";
@@ -95,13 +94,6 @@ pub enum Change {
     },
     /// Begins a write. Returns [`Reply::Created`].
     Create(Create),
-    /// Renews a writer's lease. Returns [`Reply::Done`].
-    Renew {
-        /// The file.
-        file: FileKey,
-        /// Duration of the lease, from now.
-        lease_ms: u32,
-    },
     /// Completes a must-cache or async-through file. Returns [`Reply::Done`].
     Complete {
         /// The file.
@@ -117,7 +109,7 @@ pub enum Change {
     Abort {
         /// The file.
         file: FileKey,
-        /// The reason. `LeaseExpired` is refused if the lease was renewed.
+        /// The reason.
         reason: AbortReason,
     },
     /// Records that a publisher has begun a staged write. Returns [`Reply::Done`].
@@ -236,9 +228,6 @@ pub enum Change {
         /// Whether no worker has a good copy of one of the file's blocks.
         is_lost: bool,
     },
-    /// Begins writes in one directory. They have consecutive serials, from the caller's on.
-    /// Returns [`Reply::CreatedMany`].
-    CreateMany(Box<CreateMany>),
     /// Changes jobs or TTLs.
     Job(Box<JobChange>),
     /// Changes lineage records.
@@ -266,7 +255,7 @@ pub enum Change {
         /// The change.
         change: Box<ExtendedChange>,
     },
-    /// Changes or renews advisory locks. Returns [`Reply::Done`].
+    /// Changes advisory locks. Returns [`Reply::Done`].
     SetLocks(Box<LockChange>),
     /// Gives this path an id, unless it has one. Returns [`Reply::Identified`].
     Identify(String),
@@ -274,13 +263,6 @@ pub enum Change {
     Object(Box<ObjectChange>),
     /// Changes users, tokens or permissions.
     Access(Box<AccessChange>),
-    /// As [`Change::Create`], and reserves the name.
-    CreateReserved {
-        /// The write.
-        create: Box<Create>,
-        /// See [`citius_wire::ReservedCreate::holder`].
-        holder: ClientId,
-    },
     /// Records that all masters know the commands of this [format](crate::LOG_FORMAT). Returns [`Reply::Done`].
     SetLogFormat(u32),
     /// Changes what the log has of the bucket of a mount.
@@ -296,11 +278,13 @@ pub enum Change {
 }
 
 impl Change {
-    /// The write that it begins, if it begins just one.
-    pub fn as_create(&self) -> Option<&Create> {
+    /// The write that it continues or ends, if that can be the first step after the create.
+    pub fn continued_write(&self) -> Option<FileKey> {
         match self {
-            Self::Create(create) => Some(create),
-            Self::CreateReserved { create, .. } => Some(create),
+            Self::Complete { file, .. }
+            | Self::Abort { file, .. }
+            | Self::StageStarted { file, .. }
+            | Self::PublishIntent { file, .. } => Some(*file),
             _ => None,
         }
     }
@@ -325,8 +309,10 @@ pub struct Create {
     pub overwrite: bool,
     /// The version token of the file that the under-store has at the path; `None` if there is none.
     pub replaces: Option<Vec<u8>>,
-    /// Duration of the lease, from now.
-    pub lease_ms: u32,
+    /// The ring that its writer was told to use, if it was answered already. The create fails if that has changed.
+    pub epoch: Option<Epoch>,
+    /// The client for which its name is [reserved](citius_wire::Claiming::Reserved).
+    pub holder: Option<ClientId>,
     /// Its condition, and what takes effect with its content.
     pub terms: Option<Box<WriteTerms>>,
 }
@@ -434,13 +420,6 @@ pub enum Reply {
     Persisted(FileKey),
     /// The intent is logged. Next, make the change in the under-store and log [`Change::IntentDone`].
     Intent(IntentId),
-    /// The first writes of a [`Change::CreateMany`] were created, and nothing was done for the others.
-    CreatedMany {
-        /// Their number.
-        count: u32,
-        /// The epoch of the ring that places their blocks.
-        epoch: Epoch,
-    },
     /// The job is recorded.
     Job(JobId),
     /// The id of a new lineage record.

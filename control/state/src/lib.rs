@@ -12,7 +12,7 @@
 //! | `changes/` | commands that change names: mkdir, delete, rename |
 //! | `pending/` | how each under-store differs from the namespace: unpersisted files, deferred mkdirs and deletes |
 //! | `entries/` | all that belongs to a path: id, attributes, stamp, properties, pin, quota, TTL |
-//! | `clients/` | the recorded answers, locks and write leases of clients |
+//! | `clients/` | the recorded answers, locks, write leases and other claims of clients |
 //! | `access/` | users, their rights, and their shares of the tables |
 //! | `objects/` | the terms of writes, multipart uploads and access keys |
 //! | `jobs` | jobs with their tasks |
@@ -59,6 +59,7 @@ pub use access::shares::account_of;
 pub use access::users::AccessChange;
 pub use changes::exchanges::{Exchange, ExchangeChange};
 pub use changes::intents::{INTENTS_MAX, Intent, IntentId};
+pub use clients::claims::{OwnedClaim, claim_of_locks};
 pub use clients::sessions::{ANSWERS_MAX, ANSWERS_PER_CLIENT_MAX, Answer, CLIENTS_MAX};
 pub use clients::write_leases::WriteLease;
 pub use cluster::catalogs::{Catalog, CatalogChange};
@@ -86,7 +87,6 @@ pub use scratch::ScratchState;
 pub use snapshot::NamelessState;
 pub use snapshot::frozen::Frozen;
 pub use snapshot::tree_snapshot::{NameLoader, TreeSection};
-pub use writes::create_many::{CreateMany, NewFile};
 
 use changes::Begun;
 use changes::intents::Intents;
@@ -204,9 +204,7 @@ impl State {
     /// The refusal, for the caller. Then nothing has changed, and there are no effects.
     pub fn apply(&mut self, command: &Command, now_ms: u64) -> Result<Applied, Failure> {
         self.applied_commands += 1;
-        // `CreateMany` stands for several operations, and records the answer to each of them itself.
-        let caller = command.caller.filter(|_| !matches!(command.change, Change::CreateMany(_)));
-        let Some(caller) = caller else { return self.change(command, now_ms) };
+        let Some(caller) = command.caller else { return self.change(command, now_ms) };
         if let Some(answer) = self.sessions.answer(caller)? {
             return answer.clone().map(|reply| Applied { reply, effects: Vec::new() });
         }
@@ -247,17 +245,12 @@ impl State {
             Change::WorkerGone { worker, incarnation } => {
                 self.worker_gone(WorkerIncarnation { worker: *worker, incarnation: *incarnation }, now_ms, out)
             }
-            Change::Create(create) => self.create(create, command.caller, None, now_ms, out)?,
-            Change::CreateReserved { create, holder } => {
-                self.create_reserved(create, *holder, command.caller, now_ms, out)?
-            }
-            Change::CreateMany(create) => self.create_many(create, command.caller, now_ms)?,
-            Change::Renew { file, lease_ms } => self.renew(*file, command.caller, now_ms + u64::from(*lease_ms))?,
+            Change::Create(create) => self.create(create, command.caller, now_ms)?,
             Change::Complete { file, length, attributes, after } => {
                 after.map_or(Ok(()), |earlier| self.check_completed(earlier))?;
                 self.complete(*file, *length, attributes.as_deref(), command.caller, now_ms, out)?
             }
-            Change::Abort { file, reason } => self.abort(*file, *reason, command.caller, now_ms, out)?,
+            Change::Abort { file, reason } => self.abort(*file, *reason, command.caller, out)?,
             Change::StageStarted { file, record, publisher } => self.stage_started(*file, record, *publisher)?,
             Change::PublishIntent { file, length, record, publisher, attributes } => {
                 self.publish_intent(*file, *length, record, *publisher, attributes.as_deref(), out)?
@@ -283,7 +276,7 @@ impl State {
             Change::Identify(path) => self.identify(path)?,
             Change::Object(change) => self.change_objects(change, command.caller, now_ms, &mut effects)?,
             Change::Access(change) => self.change_access(change, command.caller, now_ms, out)?,
-            Change::SetLocks(change) => self.set_locks(change, now_ms)?,
+            Change::SetLocks(change) => self.set_locks(change)?,
             Change::SetPinned { path, is_pinned } => self.set_pinned(path, *is_pinned, out)?,
             Change::SetQuota { path, quota_bytes } => self.set_quota(path, *quota_bytes, out)?,
             Change::FinishRecovery => self.finish_recovery(),

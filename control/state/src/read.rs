@@ -158,7 +158,7 @@ impl State {
         self.files.by_key(key)
     }
 
-    /// Writer, lease and phase of a file; `None` if it is complete.
+    /// Writer and phase of a file; `None` if it is complete.
     pub fn write_of(&self, file: WrittenFile) -> Option<&Write> {
         let writer = self.namespace.links(file.inode).writer.filter(|_| !file.is_complete());
         writer.map(|slot| self.files.write(slot))
@@ -256,11 +256,6 @@ impl State {
     /// `TimedOut` if the operation is too old to tell.
     pub fn answer(&self, caller: Caller) -> Result<Option<&Answer>, Failure> {
         self.sessions.answer(caller)
-    }
-
-    /// Files whose writer's lease has expired, the oldest expiry first. Allocates if there are any.
-    pub fn expired(&self, now_ms: u64) -> impl Iterator<Item = WrittenFile> {
-        self.files.leased_until(now_ms)
     }
 
     /// Intents in progress, in the order in which they were logged.

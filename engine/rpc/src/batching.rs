@@ -95,7 +95,6 @@ fn scope(operation: &Operation) -> Option<&str> {
         | Operation::Delete { path, recursive: false }
         | Operation::SetAttributes { path, .. } => path.rsplit_once('/').map(|(directory, _)| directory),
         Operation::Edit(edit) => edit.change.path().rsplit_once('/').map(|(directory, _)| directory),
-        Operation::CreateReserved(create) => create.path.rsplit_once('/').map(|(directory, _)| directory),
         Operation::PublishIntent { record, .. } => (record.len() <= RECORD_BYTES_MAX).then_some(""),
         Operation::PublishDone { .. } | Operation::Complete { .. } | Operation::Abort { .. } => Some(""),
         _ => None,

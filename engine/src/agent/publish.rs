@@ -479,14 +479,13 @@ impl WrittenFile<'_> {
     /// # Errors
     /// The master's reason why it is not.
     async fn check_not_aborted(&self) -> Result<(), Failure> {
-        let renew = Operation::Renew { file: self.claims.file };
-        match self.worker_state.master.operate(renew, MASTER_TIMEOUT).await {
-            Ok(_) => Ok(()),
-            // Only the writer may renew its lease, so this failure proves that the lease exists.
-            Err(failure) if failure.status == Status::PermissionDenied => Ok(()),
+        let file = self.claims.file;
+        match self.worker_state.master.operate(Operation::PersistedKey { file }, MASTER_TIMEOUT).await {
+            Err(failure) if matches!(failure.status, Status::Aborted | Status::NotFound) => {
+                Err(Failure { status: Status::Aborted, ..failure })
+            }
             // If the master does not answer, the file was not aborted.
-            Err(failure) if is_transient(&failure) => Ok(()),
-            Err(failure) => Err(failure),
+            _ => Ok(()),
         }
     }
 

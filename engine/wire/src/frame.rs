@@ -27,7 +27,7 @@ pub const PRELUDE_BYTES: usize = 32;
 pub const MAGIC: u32 = u32::from_le_bytes(*b"CTIU");
 /// The version of the frame format and of all messages. A peer with another version is refused with an error that names
 /// both.
-pub const PROTOCOL_VERSION: u8 = 8;
+pub const PROTOCOL_VERSION: u8 = 9;
 /// Headers are padded to a multiple of this.
 pub const HEADER_ALIGN: usize = 16;
 /// The longest header; listing pages and batches of operations are the longest ones.

@@ -31,7 +31,8 @@ pub struct LeaseGrant {
     pub valid_ms: u32,
 }
 
-/// A client's poll for lease recalls, which name the directories that it must drop from its metadata cache.
+/// The part of a [`Poll`](crate::Poll) that asks for recalls of metadata leases, which name the directories that the
+/// client must drop from its cache.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RecallPoll {
     /// The session.
@@ -40,8 +41,6 @@ pub struct RecallPoll {
     pub acknowledged: u64,
     /// Whether this poll renews the session.
     pub is_renewal: bool,
-    /// Whether the master may delay its reply for [`RECALL_POLL_INTERVAL`] while there are no recalls.
-    pub can_wait: bool,
 }
 
 /// The recalls that a client has not acknowledged.

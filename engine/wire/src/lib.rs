@@ -28,13 +28,13 @@
 //! | `data` | messages between a client and a shard |
 //! | `meta`, `listing` | messages between a client and a master |
 //! | `consistency` | what a client lets the master answer from its cache |
+//! | `sessions` | the poll by which a client renews its claims, and learns of recalls |
 //! | `leases` | metadata leases, under which clients cache |
 //! | `write_leases` | write leases, under which a mount changes trees by itself |
 //! | `deferrable` | changes of names that a bucket may get later |
 //! | `locks` | advisory locks on files |
 //! | `mounts` | a mount as users see it |
 //! | `scratch` | scratch directories, and the holds on their open files |
-//! | `open_files` | names that are reserved, and closes that are announced, for the files of a mount |
 //! | `writes` | a write, from the reply to its create until its close |
 //! | `objects` | properties, conditions, multipart uploads and access keys |
 //! | `report` | the state of the cluster, for people |
@@ -82,7 +82,6 @@ mod messages;
 mod meta;
 mod mounts;
 mod objects;
-mod open_files;
 mod path;
 mod protection;
 mod report;
@@ -90,6 +89,7 @@ mod ring;
 mod rules;
 mod scratch;
 mod secret;
+mod sessions;
 mod shares;
 mod sign_in;
 mod stat;
@@ -176,14 +176,14 @@ pub use objects::{
     TagLookup, UPLOAD_FILE_PREFIX, UPLOADS_LISTED_MAX, Upload, UploadName, UploadPhase, WriteTerms, etag_of_token,
     is_part_name, is_storage_property, is_storage_setting,
 };
-pub use open_files::{CLOSE_NOTICE, ReservedCreate};
 pub use path::{NAME_BYTES_MAX, NamespacePath, PATH_BYTES_MAX, SUCCESS_MARKER};
 pub use protection::{ChannelBinding, Protection};
 pub use report::{ClusterInfo, WorkerInfo};
 pub use ring::{Member, Owner, Ring, WORKERS_MAX};
 pub use rules::{Callers, Rule};
-pub use scratch::{HOLD_TIMEOUT, HoldUpdate, NEW_HOLD_TIMEOUT, SCRATCH_SIZE_OPTION, SCRATCH_URI, ScratchUsage};
+pub use scratch::{HOLD_TIMEOUT, NEW_HOLD_TIMEOUT, SCRATCH_SIZE_OPTION, SCRATCH_URI, ScratchUsage};
 pub use secret::Secret;
+pub use sessions::{CLOSE_NOTICE, Claim, Poll, Polled, Standing};
 pub use shares::{Account, FairShare, LimitUse, SharedLimit, Usage, unreserved};
 pub use sign_in::{ID_TOKEN_BYTES_MAX, SIGN_IN_TOKEN, SignIn, SignedIn};
 pub use stat::{SingleStat, StatAttributes};
@@ -197,7 +197,6 @@ pub use workers::{
     WorkersOperation, WorkersOutcome,
 };
 pub use write_leases::{
-    LeaseStanding, WRITE_LEASE_POLL_INTERVAL, WRITE_LEASE_TERM, WRITE_LEASE_TIMEOUT, WRITE_LEASE_TREES_MAX,
-    WriteLeaseId, WriteLeaseRequest, WriteLeaseStep,
+    WRITE_LEASE_TERM, WRITE_LEASE_TIMEOUT, WRITE_LEASE_TREES_MAX, WriteLeaseId, WriteLeaseRequest, WriteLeaseStep,
 };
-pub use writes::{Closing, Created, WriterAttributes, WriterInfo};
+pub use writes::{Claiming, Closing, Created, WriterAttributes, WriterInfo};

@@ -1,8 +1,8 @@
 //! Advisory `flock` and `fcntl` locks across hosts.
 //!
 //! A *holder* is a client, such as a FUSE mount, that locks files for its local processes and resolves conflicts among
-//! them itself. It sends the master its full set of locks on a file, and resends the set to renew its lease. After the
-//! lease expires, the locks remain until another holder requests a conflicting one.
+//! them itself. It sends the master its full set of locks on a file, and its [session](crate::Poll) renews them. After
+//! their lease expires, the locks remain until another holder requests a conflicting one.
 
 use crate::ids::ClientId;
 use core::time::Duration;

@@ -15,20 +15,19 @@ use crate::frame::Kind;
 use crate::ids::{ClientId, Epoch, FileKey, Incarnation, MountId, Place, Serial, StableId, WorkerId};
 use crate::interfaces::InterfaceTraffic;
 use crate::jobs::{JobOperation, JobOutcome};
-use crate::leases::{LeaseGrant, RecallPoll, Recalls};
+use crate::leases::LeaseGrant;
 use crate::lineage::{LineageInfo, LineageOperation};
 use crate::locks::{FileLocks, LockChange, LockedFile};
 use crate::masters::{MastersOperation, MastersOutcome};
 use crate::mounts::MountInfo;
 use crate::objects::{ObjectOperation, ObjectOutcome, Properties, WriteTerms};
-use crate::open_files::ReservedCreate;
 use crate::report::ClusterInfo;
 use crate::ring::Ring;
 use crate::secret::Secret;
 use crate::status::Failure;
 use crate::users::{AccessOperation, AccessOutcome};
 use crate::workers::{WorkersOperation, WorkersOutcome};
-use crate::writes::{Created, WriterAttributes, WriterInfo};
+use crate::writes::{Claiming, Created, WriterAttributes, WriterInfo};
 use core::fmt;
 use rkyv::{Archive, Deserialize, Serialize};
 
@@ -90,11 +89,8 @@ pub enum Operation {
         block_bytes: u32,
         /// Its condition, and what takes effect with its content.
         terms: Option<Box<WriteTerms>>,
-    },
-    /// Renews the writer lease. Returns [`Outcome::Done`].
-    Renew {
-        /// The file being written.
-        file: FileKey,
+        /// How firmly it takes its name.
+        claiming: Claiming,
     },
     /// Completes a `must-cache` or `async-through` file whose blocks are all sealed. Returns [`Outcome::Done`].
     Complete {
@@ -311,8 +307,8 @@ pub enum Operation {
         /// Whether it is listed. Then the lease is on the path itself, and otherwise on its parent.
         is_listing: bool,
     },
-    /// Returns [`Outcome::Recalls`], or fails with `NotFound` if the session has ended.
-    PollRecalls(RecallPoll),
+    /// Renews the claims and metadata leases of a client. Returns [`Outcome::Polled`].
+    Poll(Box<crate::Poll>),
     /// Returns [`Outcome::ExtendedAttributes`].
     ExtendedAttributes {
         /// The path. One that does not exist has none.
@@ -361,8 +357,6 @@ pub enum Operation {
     },
     /// An operation on users, tokens or ACLs. Returns [`Outcome::Access`] or [`Outcome::Done`].
     Access(Box<AccessOperation>),
-    /// Returns [`Outcome::Created`].
-    CreateReserved(Box<ReservedCreate>),
     /// As [`Operation::Abort`], but a reserved name stays reserved for the next write. Returns [`Outcome::Done`].
     RestartWrite {
         /// The file being written.
@@ -404,12 +398,12 @@ pub enum Operation {
     },
     /// Returns [`Outcome::Done`] when somebody waits for a file that this worker is to persist, or after some seconds.
     AwaitBacklog(WorkerId),
-    /// Takes, renews or returns a write lease. Returns [`Outcome::WriteLease`].
+    /// Takes or returns a write lease. Returns [`Outcome::Done`].
     WriteLease(Box<crate::WriteLeaseRequest>),
     /// Moves the branches around a path to their newest commits. Returns [`Outcome::Updated`].
     UpdateRevisions(String),
-    /// Renews or ends holds on files of scratch directories. Returns [`Outcome::Done`].
-    UpdateHolds(Vec<crate::HoldUpdate>),
+    /// Says that a worker has lost a block of this open scratch file, which is then removed. Returns [`Outcome::Done`].
+    ReportLoss(crate::HoldId),
 }
 
 /// A file as its reader has opened it.
@@ -443,7 +437,7 @@ impl Operation {
             Self::Stat { .. }
                 | Self::Open { .. }
                 | Self::Lease { .. }
-                | Self::PollRecalls(_)
+                | Self::Poll(_)
                 | Self::AwaitBacklog(_)
                 | Self::WriteLease(_)
                 | Self::ExtendedAttributes { .. }
@@ -453,7 +447,7 @@ impl Operation {
                 | Self::OpenIfCached(_)
                 | Self::ReportEvents { .. }
                 | Self::UpdateRevisions(_)
-                | Self::UpdateHolds(_)
+                | Self::ReportLoss(_)
                 | Self::ReportTraffic(_)
                 | Self::LinkTarget { .. }
                 | Self::AbortWrites(_)
@@ -478,80 +472,11 @@ impl Operation {
     }
 }
 
-/// Prints only the name of the operation and its path, file or epoch: the options and the URI of a mount may contain
-/// secrets.
+/// Prints only the name of the operation and its paths: the options and the URI of a mount may contain secrets.
 impl fmt::Debug for Operation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (name, subject): (&str, &dyn fmt::Debug) = match self {
-            Self::Stat { path } => ("Stat", path),
-            Self::Open { path, .. } => ("Open", path),
-            Self::Lease { path, .. } => ("Lease", path),
-            Self::Edit(edit) => ("Edit", edit),
-            Self::ListBacklog { path } => ("ListBacklog", path),
-            Self::Discard { path } => ("Discard", path),
-            Self::RecordConflict { path, .. } => ("RecordConflict", path),
-            Self::WriteLease(request) => ("WriteLease", &request.step),
-            Self::AwaitBacklog(worker) => ("AwaitBacklog", worker),
-            Self::PollRecalls(poll) => ("PollRecalls", poll),
-            Self::ExtendedAttributes { path } => ("ExtendedAttributes", path),
-            Self::SetExtendedAttribute(change) => ("SetExtendedAttribute", &change.path),
-            Self::LinkTarget { path } => ("LinkTarget", path),
-            Self::Identify(path) => ("Identify", path),
-            Self::Object(operation) => return f.debug_tuple("Object").field(&operation.changed_path()).finish(),
-            Self::ReportTraffic(traffic) => ("ReportTraffic", &traffic.interface),
-            Self::OpenMoved(file) => ("OpenMoved", &file.path),
-            Self::OpenIfCached(path) => ("OpenIfCached", path),
-            Self::ReportEvents { path, .. } => ("ReportEvents", path),
-            Self::Locate(id) => ("Locate", id),
-            Self::Locks(file) => ("Locks", &file.path),
-            Self::SetLocks(change) => ("SetLocks", &change.file.path),
-            Self::AbortWrites(client) => ("AbortWrites", client),
-            Self::Create { path, .. } => ("Create", path),
-            Self::CreateReserved(create) => ("CreateReserved", &create.path),
-            Self::RestartWrite { file } => ("RestartWrite", file),
-            Self::AnnounceClose { path, .. } => ("AnnounceClose", path),
-            Self::Renew { file } => ("Renew", file),
-            Self::Complete { file, .. } => ("Complete", file),
-            Self::Abort { file } => ("Abort", file),
-            Self::Mkdir { path, .. } => ("Mkdir", path),
-            Self::Delete { path, .. } => ("Delete", path),
-            Self::Rename { from, to, .. } => return f.debug_tuple("Rename").field(from).field(to).finish(),
-            Self::Exchange(one, other) => return f.debug_tuple("Exchange").field(one).field(other).finish(),
-            Self::Link(from, to) => return f.debug_tuple("Link").field(from).field(to).finish(),
-            Self::MountAdd { path, .. } => ("MountAdd", path),
-            Self::MountRemove { path } => ("MountRemove", path),
-            Self::MountCheck { path, .. } => ("MountCheck", path),
-            Self::MountSet { path, .. } => ("MountSet", path),
-            Self::UpdateRevisions(path) => ("UpdateRevisions", path),
-            Self::SetAttributes { path, .. } => ("SetAttributes", path),
-            Self::SetPinned { path, .. } => ("SetPinned", path),
-            Self::SetQuota { path, .. } => ("SetQuota", path),
-            Self::CompareFolder(comparison) => ("CompareFolder", &comparison.mount),
-            Self::ReportAccess(report) => ("ReportAccess", &report.worker),
-            Self::Access(operation) => ("Access", operation),
-            Self::UpdateHolds(_) => return f.write_str("UpdateHolds"),
-            Self::CacheRules => return f.write_str("CacheRules"),
-            Self::Lineage(_) => return f.write_str("Lineage"),
-            Self::Workers(_) => return f.write_str("Workers"),
-            Self::MountList => return f.write_str("MountList"),
-            Self::Masters(operation) => ("Masters", operation),
-            Self::Cluster => return f.write_str("Cluster"),
-            Self::Ring { epoch } => ("Ring", epoch),
-            Self::StageStarted { file, .. } => ("StageStarted", file),
-            Self::PublishIntent { file, .. } => ("PublishIntent", file),
-            Self::PublishDone { file, .. } => ("PublishDone", file),
-            Self::PublishFailed { file } => ("PublishFailed", file),
-            Self::Job(operation) => ("Job", operation),
-            Self::Persist { path } => ("Persist", path),
-            Self::Backlog { path, .. } => ("Backlog", path),
-            Self::CommittedBacklog { path, .. } => ("CommittedBacklog", path),
-            Self::Writers { path } => ("Writers", path),
-            Self::WallClock { worker, .. } => ("WallClock", worker),
-            Self::WaitReason { path } => ("WaitReason", path),
-            Self::PersistedKey { file } => ("PersistedKey", file),
-            Self::PersistReport(report) => ("PersistReport", &report.worker),
-        };
-        f.debug_tuple(name).field(subject).finish()
+        let rule = self.rule();
+        rule.paths.iter().flatten().fold(&mut f.debug_tuple(rule.action), |tuple, path| tuple.field(path)).finish()
     }
 }
 
@@ -611,8 +536,8 @@ pub enum Outcome {
     Progressing,
     /// A metadata lease, unless it was refused.
     Lease(Option<LeaseGrant>),
-    /// Recalled metadata leases.
-    Recalls(Recalls),
+    /// The recalls of a client, and the state of its claims.
+    Polled(Box<crate::Polled>),
     /// Names and values, sorted by name.
     ExtendedAttributes(Vec<(String, Vec<u8>)>),
     /// Advisory locks.
@@ -629,8 +554,6 @@ pub enum Outcome {
     Access(Box<AccessOutcome>),
     /// A staged file must get these attributes before its intent is logged.
     AttributesToSet(Box<crate::AttributeChange>),
-    /// The standing of a write lease after a request for it.
-    WriteLease(crate::LeaseStanding),
     /// The directories that show another commit now.
     Updated(Vec<String>),
 }
@@ -764,7 +687,7 @@ mod tests {
         };
         let batch = Batch { first: Serial(1), operations: vec![mount] };
         let printed = format!("{batch:?}");
-        assert!(printed.contains("MountAdd(\"/data\")") && !printed.contains("hunter2"), "{printed}");
+        assert!(printed.contains("mount-add(\"/data\")") && !printed.contains("hunter2"), "{printed}");
 
         let created = Created {
             copies_within: None,

@@ -100,15 +100,6 @@ impl NamespacePath {
         Self::parse(&format!("{}/{name}", self.prefix()))
     }
 
-    /// Whether [`NamespacePath::join`] would succeed. Does not allocate.
-    #[inline]
-    pub fn can_join(&self, name: &str) -> bool {
-        !matches!(name, "" | "." | "..")
-            && name.len() <= NAME_BYTES_MAX
-            && self.prefix().len() + name.len() < PATH_BYTES_MAX
-            && !name.bytes().any(|byte| matches!(byte, b'/' | 0))
-    }
-
     /// Its names, from the root down.
     pub fn names(&self) -> impl DoubleEndedIterator<Item = &str> {
         self.0.split('/').filter(|name| !name.is_empty())
@@ -297,11 +288,6 @@ mod tests {
                 prop_assert_eq!(&NamespacePath::parse(parsed.as_str()).unwrap(), &parsed);
                 prop_assert!(parsed.names().all(|name| name != "." && name != ".."));
             }
-        }
-
-        #[test]
-        fn can_join_predicts_join(directory in "/|(/d{255}){15}(/e)?", name in "(/|\\.|a|\0|b{253}){0,4}") {
-            prop_assert_eq!(path(&directory).can_join(&name), path(&directory).join(&name).is_ok());
         }
 
         /// The quick check accepts no path that `normalize` would change or refuse.

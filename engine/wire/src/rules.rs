@@ -100,8 +100,8 @@ impl Operation {
             // permissions are checked later, once the master has found it.
             Self::OpenMoved(_) => query("open-moved", Reader),
             Self::Lease { path, .. } => query("lease", Reader).on(path),
-            Self::UpdateHolds(_) => query("update-holds", Reader),
-            Self::PollRecalls(_) => query("poll-recalls", Reader),
+            Self::ReportLoss(_) => query("report-loss", Reader),
+            Self::Poll(_) => query("poll", Reader),
             Self::LinkTarget { path } => query("readlink", Reader).on(path),
             Self::ExtendedAttributes { path } => query("getxattr", Reader).on(path).needs(READ),
             Self::Identify(path) => query("identify", Reader).on(path),
@@ -116,7 +116,6 @@ impl Operation {
             Self::ReportEvents { path, .. } => query("report-events", Reader).on(path),
 
             Self::Create { path, .. } => change("create", Writer).on(path),
-            Self::CreateReserved(create) => change("create", Writer).on(&create.path),
             Self::Mkdir { path, .. } => change("mkdir", Writer).on(path),
             Self::Delete { path, .. } => change("delete", Writer).on(path),
             Self::Rename { from, to, .. } => change("rename", Writer).on(from).and(to),
@@ -138,7 +137,6 @@ impl Operation {
             Self::Persist { path } => change("persist", Writer).on(path),
             // These need no path check. They are accepted only from the client that writes the file, and a client's id
             // is secret.
-            Self::Renew { .. } => query("renew", Writer),
             Self::Complete { .. } => query("complete", Writer),
             Self::Abort { .. } | Self::RestartWrite { .. } | Self::AbortWrites(_) => query("abort", Reader),
             Self::AnnounceClose { path, .. } => query("announce-close", Writer).on(path).needs(WRITE),

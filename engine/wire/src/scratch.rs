@@ -2,7 +2,6 @@
 //!
 //! An open file is never evicted. Each open gets a *hold*, a lease on the file that the client renews until the close.
 
-use crate::ids::HoldId;
 use core::time::Duration;
 use rkyv::{Archive, Deserialize, Serialize};
 
@@ -15,17 +14,6 @@ pub const HOLD_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a newly opened scratch file is protected from eviction if the client never renews that protection. This is
 /// short, because a program that exits right after a read never reports the close.
 pub const NEW_HOLD_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// A client's update on a hold, the lease that protects an open scratch file from eviction. It is idempotent.
-#[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
-pub enum HoldUpdate {
-    /// The file is still open.
-    Renewed(HoldId),
-    /// The file was closed.
-    Released(HoldId),
-    /// A worker has lost a block of the file, so the file must be removed from the directory.
-    Lost(HoldId),
-}
 
 /// The size limit and the usage of a scratch directory.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, Default, PartialEq, Eq)]

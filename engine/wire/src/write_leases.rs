@@ -8,7 +8,7 @@
 //! ```
 //!
 //! A client that asks for a leased path waits until the lease has ended. Leases are in the log, so they survive a
-//! failover.
+//! failover. The [session](crate::Poll) of the holder renews them, and brings their recalls.
 
 use crate::ids::ClientId;
 use core::time::Duration;
@@ -19,8 +19,6 @@ pub const WRITE_LEASE_TERM: Duration = Duration::from_millis(5000);
 /// How long the master honours a lease after the holder's last request. This exceeds `WRITE_LEASE_TERM`, because the
 /// holder's and the master's clock rates may differ by 15%.
 pub const WRITE_LEASE_TIMEOUT: Duration = Duration::from_millis(5750);
-/// How long the master keeps a lease holder's long poll open while the lease is not recalled.
-pub const WRITE_LEASE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The maximum number of directory trees under one lease.
 pub const WRITE_LEASE_TREES_MAX: usize = 64;
 
@@ -53,21 +51,8 @@ pub enum WriteLeaseStep {
     Extend(String),
     /// Acquires a lease on the directory trees that the same FUSE mount had leased before it restarted.
     Inherit,
-    /// Renews the lease, and waits for a recall.
-    Poll,
     /// Ends the lease.
     Return,
-}
-
-/// The state of a write lease.
-#[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
-pub enum LeaseStanding {
-    /// The lease is valid, and no other client waits for it.
-    Held,
-    /// Another client waits for the lease to end.
-    Recalled,
-    /// The lease is no longer valid.
-    Ended,
 }
 
 impl WriteLeaseStep {
@@ -75,7 +60,7 @@ impl WriteLeaseStep {
     pub fn path(&self) -> Option<&str> {
         match self {
             Self::Take(path) | Self::Extend(path) => Some(path),
-            Self::Inherit | Self::Poll | Self::Return => None,
+            Self::Inherit | Self::Return => None,
         }
     }
 }

@@ -7,6 +7,23 @@ use crate::objects::Properties;
 use core::fmt;
 use rkyv::{Archive, Deserialize, Serialize};
 
+/// How firmly a create takes its name.
+#[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Claiming {
+    /// The master may answer before it has logged the create, which saves a sync. The name is taken all the same. But if
+    /// the leader or the ring changes within about a second, the write may be lost, so the writer must be able to repeat
+    /// it. Once [`PersistedKey`](crate::Operation::PersistedKey) has found the write, it is logged.
+    Provisional,
+    /// The create is logged. It excludes other writers while the write is in progress.
+    #[default]
+    Logged,
+    /// The create is logged, and its name stays taken even if the write fails because its client or worker dies, or the
+    /// under-store refuses it, as `O_EXCL` needs. The reservation ends when the file is closed, on an `Abort`, or when
+    /// the [claim](crate::Claim::Write) of the write expires. Until then, only the writer and the client with this id may
+    /// create the file again. That client may keep the id across restarts.
+    Reserved(ClientId),
+}
+
 /// A file created for writing.
 #[derive(Archive, Serialize, Deserialize, Clone, PartialEq, Eq)]
 pub struct Created {

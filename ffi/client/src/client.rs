@@ -1,6 +1,7 @@
 //! The client, and the state that it shares with its files, writers and listings.
 
 use crate::cluster::routes::Rings;
+use crate::cluster::session::Session;
 use crate::cluster::sign_in::{Renewal, keep_signed_in};
 use crate::cluster::wait::Questions;
 use crate::config::Config;
@@ -12,10 +13,8 @@ use crate::mapped::recall::RecallListeners;
 use crate::namespace::cache::MetadataCache;
 use crate::prefetch::Prefetcher;
 use crate::read::ahead::map_queue::MapQueue;
-use crate::read::holds::Holds;
 use crate::read::stale_versions::StaleVersions;
 use crate::stats::{ClientStats, Stats};
-use crate::write::lease::LeaseRenewer;
 use citius_rpc::{Deadline, Dialer, Fault, Masters, Peers, Runtime, Usage, boxed};
 use citius_wire::{ClientId, KnownMasters, MountId, Serial, Status};
 use core::fmt;
@@ -54,8 +53,7 @@ pub(crate) struct ClientInner {
     /// Each unfinished block holds a clone, so that they can be counted.
     pub(crate) unfinished_blocks: Arc<()>,
     pub(crate) file_maps: FileMaps,
-    pub(crate) leases: Arc<LeaseRenewer>,
-    pub(crate) holds: Arc<Holds>,
+    pub(crate) session: Arc<Session>,
     pub(crate) map_queue: Arc<MapQueue>,
     pub(crate) prefetcher: Mutex<Prefetcher>,
     pub(crate) recall_listeners: RecallListeners,
@@ -90,10 +88,13 @@ impl AsyncClient {
         let mut id = [0; 16];
         config.runtime.fill_random(&mut id).map_err(|error| Error::new(Status::Internal, error.to_string()))?;
         let dialer = Arc::new(config.dialer(endpoint.token, dead.unwrap_or(ClientId(id))));
-        let shared = Arc::new_cyclic(|client| ClientInner {
+        let masters = Arc::new(Masters::new(Arc::clone(&dialer), KnownMasters::new(&endpoint.master)));
+        let metadata = Arc::new(Mutex::new(MetadataCache::new(config.cached_names_max)));
+        let shared = Arc::new(ClientInner {
             renewal: Mutex::new(endpoint.renewal),
-            masters: Arc::new(Masters::new(Arc::clone(&dialer), KnownMasters::new(&endpoint.master))),
-            metadata: Arc::new(Mutex::new(MetadataCache::new(config.cached_names_max))),
+            session: Session::new(Arc::clone(&masters), Arc::clone(&metadata), config.runtime),
+            masters,
+            metadata,
             peers: Peers::new(Arc::clone(&dialer)),
             rings: Rings::default(),
             questions: Questions::default(),
@@ -103,8 +104,6 @@ impl AsyncClient {
             blocks: BlockCache::new(config.mapped_blocks_max.max(1)),
             unfinished_blocks: Arc::default(),
             file_maps: FileMaps::default(),
-            leases: Arc::default(),
-            holds: Holds::new(client.clone()),
             map_queue: Arc::default(),
             prefetcher: Mutex::default(),
             recall_listeners: RecallListeners::default(),

@@ -113,6 +113,7 @@ async fn send_queue(
     // Otherwise the writes and the lease of the dead mount would first have to expire.
     let lease = WriteLeaseId { holder: owner.holder, number: 0 };
     drop(client.write_lease(lease, WriteLeaseStep::Inherit).await);
+    let _claim = client.keep_claim(citius_wire::Claim::Trees(lease), citius_wire::WRITE_LEASE_TERM);
     drop(client.abort_writes_of(owner.client).await);
     queue.take_over()?;
     let count = queue.len();
@@ -124,9 +125,7 @@ async fn send_queue(
         loop {
             match queue.failure() {
                 Some((error, lasted)) if lasted >= FAILING_TIMEOUT => return Err(io::Error::other(error)),
-                _ if client.write_lease(lease, WriteLeaseStep::Poll).await.ok()
-                    == Some(citius_wire::LeaseStanding::Held) => {}
-                _ => tokio::time::sleep(citius_wire::WRITE_LEASE_POLL_INTERVAL).await,
+                _ => tokio::time::sleep(FAILING_TIMEOUT / 10).await,
             }
         }
     };

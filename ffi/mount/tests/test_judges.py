@@ -22,7 +22,7 @@ if os.environ.get("CITIUS_LONG"):
     FSX_OPERATIONS, FSX_RUNS = 10_000, 100
 else:
     FSX_OPERATIONS, FSX_RUNS = (10_000, 3) if os.environ.get("CITIUS_FULL_SIZE") else (3_000, 1)
-PROMISES = ["--write-type=cache-through", "--write-type=async-through", "--write-back"]
+PROMISES = ["--write-type=cache-through", "--write-type=async-through", "--write-back", "--write-type=must-cache"]
 # A run of pjdfstest can take minutes, so only `ci/test --all` runs it with every promise.
 PJDFSTEST_PROMISES = PROMISES if os.environ.get("CITIUS_FULL_SIZE") else PROMISES[:1]
 

@@ -1,6 +1,7 @@
 """A write carries its attributes: they cost no request of their own, and other hosts never see the file without them."""
 
 import os
+import shutil
 import subprocess
 
 import pytest
@@ -35,6 +36,18 @@ def test_a_file_of_tar_costs_three_log_entries_and_four_requests(cluster, fuse, 
     assert {(found.st_mode & 0o777, found.st_mtime_ns) for found in map(os.stat, (fuse() / "tree").iterdir())} == {
         (mode, TIME_NS)
     }
+
+
+@pytest.mark.parametrize(("write_type", "entries"), [("cache-through", 2), ("async-through", 1)])
+def test_a_small_file_waits_for_two_syncs(cluster, fuse, write_type, entries):
+    """Each entry of the log takes one sync. With async-through the other is the journal's, as its own tests count."""
+    # Files in a job's staging directory are not uploaded yet, which would add entries that nobody waits for.
+    staged = fuse("--write-type", write_type) / "_temporary"
+    staged.mkdir()
+    measure = cost_meter(cluster)
+    costs = [measure(lambda: (staged / str(number)).write_text("content"))[0] for number in range(FILES)]
+    shutil.rmtree(staged)
+    assert min(costs) == entries, costs
 
 
 @pytest.mark.parametrize("write_type", ["cache-through", "async-through"])

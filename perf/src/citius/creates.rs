@@ -77,6 +77,7 @@ impl Creates {
             write_type: WriteType::MustCache,
             block_bytes: 0,
             terms: None,
+            claiming: Default::default(),
         });
         let batch = Batch { first: Serial(self.serial_next), operations: operations.collect() };
         self.serial_next += self.workload.batch as u64;

@@ -78,6 +78,7 @@ fn write(client: &Client, directories: &[usize]) -> Result<()> {
             write_type: WriteType::MustCache,
             block_bytes: 0,
             terms: None,
+            claiming: Default::default(),
         });
         let completes = run(creates.collect())?.into_iter().map(|outcome| match outcome {
             Outcome::Created(created) => {

@@ -5,9 +5,8 @@ use crate::cpu;
 use crate::measure::Side;
 use anyhow::{Context as _, Result};
 use citius_control::raft::{Config, bench::RawLog};
-use citius_control::state::{Caller, Change, Command, CreateMany, NewFile};
+use citius_control::state::{Caller, Change, Command, Create};
 use citius_wire::{ClientId, FileKey, MountId, Place, Serial, WriteType};
-use std::ops::Range;
 use std::time::Instant;
 use tempfile::TempDir;
 
@@ -30,22 +29,23 @@ impl Log {
     }
 }
 
-/// The command for one batch of creates.
-fn command(directory: &str, numbers: Range<usize>) -> Vec<u8> {
-    let caller = Caller { client: ClientId([7; 16]), serial: Serial(numbers.start as u64) };
-    let names: Vec<_> = numbers.map(|number| path_of("", number).split_off(1)).collect();
-    let file = |name: &String| NewFile { key: FileKey([1; 16]), place: Place(1), name_bytes: name.len() as u8 };
-    let create = CreateMany {
-        directory: directory.to_owned(),
+/// The command for one create.
+fn command(directory: &str, number: usize) -> Vec<u8> {
+    let caller = Caller { client: ClientId([7; 16]), serial: Serial(number as u64) };
+    let create = Create {
+        path: path_of(directory, number),
         mount: MountId(1),
+        place: Place(1),
+        file: FileKey([1; 16]),
         write_type: WriteType::MustCache,
         block_bytes: 64 << 20,
         overwrite: false,
-        lease_ms: 60_000,
-        names: names.concat(),
-        files: names.iter().map(file).collect(),
+        replaces: None,
+        epoch: None,
+        holder: None,
+        terms: None,
     };
-    Command { caller: Some(caller), change: Change::CreateMany(Box::new(create)) }.encode()
+    Command { caller: Some(caller), change: Change::Create(create) }.encode()
 }
 
 impl Side for Log {
@@ -56,7 +56,7 @@ impl Side for Log {
         let group = self.group.creates();
         let Workload { batches, batch, .. } = workload;
         let commands: Vec<_> =
-            (0..batches).map(|i| (i * batch / group, command(&directory, i * batch..(i + 1) * batch))).collect();
+            (0..batches * batch).map(|i| (i / batch * batch / group, command(&directory, i))).collect();
         let log = &mut self.log;
         on_core(self.core, || {
             let start = Instant::now();
@@ -89,7 +89,7 @@ mod tests {
         let workload = Workload { batches: 3, batch: 4, depth: 1 };
         let mut log = Log::open(core, workload, SyncGroup::of_all_in_flight(workload)).unwrap();
         assert!(log.round(1).unwrap() > 0.0);
-        let command = Command::decode(&command("/d", 5..6)).unwrap();
-        assert!(matches!(command.change, Change::CreateMany(create) if create.names == "part-000005"));
+        let command = Command::decode(&command("/d", 5)).unwrap();
+        assert!(matches!(command.change, Change::Create(create) if create.path == "/d/part-000005"));
     }
 }

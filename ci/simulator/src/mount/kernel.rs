@@ -236,7 +236,7 @@ pub(crate) async fn serve(host: usize) {
     kernel.resend();
     let background = vfs.clone();
     spawn(async move {
-        futures::future::join3(background.resume_drafts(), background.renew_locks(), background.write_back()).await;
+        futures::future::join3(background.resume_drafts(), background.restore_locks(), background.write_back()).await;
     });
     loop {
         while let Some(mut call) = kernel.receive(&vfs) {

@@ -122,6 +122,7 @@ fn creates(client: &Client, dir: &str, count: u32) -> Result<Row, CliError> {
                 write_type: WriteType::MustCache,
                 block_bytes: 0,
                 terms: None,
+                claiming: Default::default(),
             })
             .collect();
         let size = batch.len() as f64;

@@ -5,15 +5,16 @@ use std::sync::Arc;
 
 use citius_understore::KeptAttributes;
 use citius_wire::{
-    AccessOperation, Account, Attributes, Claims, ClientId, Failure, FileKey, JobOperation, JobSpec, LineageOperation,
-    NamespacePath, ObjectChange, ObjectOperation, Opened, Operation, Origin, Outcome, READ, Rule, SEARCH, Status,
-    TtlAction, UploadName, User, UserRole, WRITE, WorkersOutcome, WriteTerms,
+    AccessOperation, Account, Attributes, Claiming, Claims, ClientId, Failure, FileKey, JobOperation, JobSpec,
+    LineageOperation, NamespacePath, ObjectChange, ObjectOperation, Opened, Operation, Origin, Outcome, READ, Rule,
+    SEARCH, Status, TtlAction, UploadName, User, UserRole, WRITE, WorkersOutcome, WriteTerms,
 };
 
 use super::Access;
 use super::hidden_directories::PathUse;
 use crate::callers::{Parts, Principal, Viewer, denied};
-use crate::state::{Action, Change, Mount, Rights, State, WrittenFile, split};
+use crate::leader::OpenWrite;
+use crate::state::{Action, Change, Mount, Rights, State, split};
 use crate::stored_attributes::Use;
 
 impl Access {
@@ -73,14 +74,13 @@ impl Access {
     /// Checks that the user who began a write may still write, just before the file becomes visible. The file's owner
     /// passes even after making it read-only, which tar does before the close.
     pub(crate) fn check_publication(&self, file: FileKey) -> Result<(), Failure> {
+        let Some(OpenWrite { path, account, is_replacing }) =
+            self.leader.open_write(file).filter(|write| write.account != Account::CLUSTER)
+        else {
+            return Ok(());
+        };
         self.leader.rights(|rights| {
             let state = rights.state;
-            let Some(file) = state.file(file).filter(WrittenFile::is_leased) else { return Ok(()) };
-            let account = state.write_of(file).map_or(Account::CLUSTER, |write| write.client.account());
-            if account == Account::CLUSTER {
-                return Ok(());
-            }
-            let path = state.path_of(file);
             let user = state.user_of(account).filter(|user| user.role >= UserRole::Writer);
             let user =
                 user.ok_or_else(|| denied(format!("the user who has begun to write {path} may no longer write")))?;
@@ -89,7 +89,7 @@ impl Access {
             if self.leader.needs_folders(state, path.as_str()) {
                 return Ok(());
             }
-            match path.parent().filter(|_| state.replaced_by(file).is_none()) {
+            match path.parent().filter(|_| !is_replacing) {
                 Some(directory) => rights.check_rights_or_owner(user, &directory, WRITE | SEARCH),
                 None => rights.check_rights_or_owner(user, &path, WRITE),
             }
@@ -295,12 +295,12 @@ impl Access {
         file: FileKey,
         attributes: &Attributes,
     ) -> Result<(), Failure> {
+        let write = attributes.has_rights().then(|| self.leader.open_write(file)).flatten();
+        let Some(OpenWrite { path, is_replacing, .. }) = write else { return Ok(()) };
         self.leader.rights(|rights| {
-            let Some(file) = rights.state.file(file).filter(|_| attributes.has_rights()) else { return Ok(()) };
             let user = rights.state.user(user).ok_or_else(|| denied(format!("the user {user} has been removed")))?;
-            let path = rights.state.path_of(file);
             check_attributes(rights, user, &path, attributes)?;
-            if rights.state.replaced_by(file).is_some() {
+            if is_replacing {
                 check_group_of_replacement(rights, user, &path, attributes)?;
             }
             Ok(())
@@ -416,7 +416,7 @@ impl Principal {
     pub(crate) fn translate(&self, operation: &mut Operation) {
         let id: &mut ClientId = match operation {
             Operation::AbortWrites(client) if !self.user.is_superuser() => client,
-            Operation::CreateReserved(create) => &mut create.holder,
+            Operation::Create { claiming: Claiming::Reserved(holder), .. } => holder,
             Operation::Locks(file) => &mut file.holder,
             Operation::SetLocks(change) => &mut change.file.holder,
             _ => return,

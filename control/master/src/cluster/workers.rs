@@ -66,8 +66,10 @@ impl Cluster {
         }
         // Ignore the files of other clusters, so that the worker is never told to drop them. A worker can hold such
         // files if it was moved to this cluster with `--cluster`.
+        let held = heartbeat.dirty.iter().chain(&heartbeat.journaled);
+        let held = Vec::from_iter(held.filter(|key| self.leader.provisional_create(**key).is_none()));
         let mut work: Vec<Work> = self.leader.state(|state| {
-            let held = heartbeat.dirty.iter().chain(&heartbeat.journaled).filter(|key| state.is_own_key(**key));
+            let held = held.into_iter().filter(|key| state.is_own_key(**key));
             held.filter_map(|key| work_for_dirty_file(state, *key)).collect()
         });
         self.masters.spare_unknown_files(heartbeat.worker, &mut work);
@@ -78,9 +80,7 @@ impl Cluster {
         // The worker asks for scratch files to be evicted. Do not evict any while it still has tasks to drop files,
         // because those tasks may free enough space.
         if heartbeat.scratch_excess_bytes > 0 && !tasks.iter().any(|task| matches!(task.work, Work::Drop { .. })) {
-            self.leader.change_scratch(|files, now_ms| {
-                files.evict_from(heartbeat.worker, heartbeat.scratch_excess_bytes, now_ms)
-            });
+            self.leader.change_scratch(|files, _| files.evict_from(heartbeat.worker, heartbeat.scratch_excess_bytes));
             tasks = self.leader.registry.next_tasks(&heartbeat);
         }
         // When `inventory` changes, the worker reports all its unpersisted files at once. The seed makes it change with

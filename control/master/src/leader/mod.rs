@@ -1,10 +1,12 @@
 //! This master as the leader of one Raft term: proposes log entries, and updates in-memory tables as they are applied.
 //!
 //! - `rights` looks up the user of a connection and the effective permissions of a path.
+//! - `claims` renews and ends what clients have claimed: writes, locks, write leases, closes and holds.
 //! - `leases` lets clients cache metadata, and recalls their leases before a change.
 //! - `scratch` serves scratch directories (mounts without an under-store) from unreplicated state.
 //! - `registry` tracks the workers that send heartbeats, and their task queues.
 
+mod claims;
 pub(crate) mod leases;
 pub(crate) mod registry;
 mod rights;
@@ -28,6 +30,8 @@ use crate::raft::Raft;
 use crate::state::{Applied, Caller, Change, Command, Effect, Presence, Reply, State, WrittenFile};
 use crate::state_machine::StateMachine;
 use crate::stores::table::{MountTable, Mounted};
+pub(crate) use claims::OpenWrite;
+use claims::{ClaimsOfClients, Provisional};
 use leases::Leases;
 use registry::WorkerRegistry;
 use scratch::Scratch;
@@ -92,6 +96,7 @@ pub(crate) struct Leader {
     pub(crate) runtime: Handle,
     pub(crate) stores: Arc<MountTable>,
     pub(crate) leases: Leases,
+    pub(crate) claims: ClaimsOfClients,
     pub(crate) registry: Arc<WorkerRegistry>,
     pub(crate) scope: Scope,
     pub(crate) scratch: Arc<Scratch>,
@@ -114,6 +119,7 @@ impl Leader {
             runtime,
             stores: Arc::new(MountTable::new(config.under_stores, config.home_root.clone(), Some(raft.for_term(term)))),
             leases: raft.with_state(|machine| Leases::new(&machine.state)),
+            claims: ClaimsOfClients::new(Duration::from_millis(config.lease_ms.into())),
             registry: Arc::default(),
             scope: Scope::Logged,
             scratch: Arc::default(),
@@ -172,7 +178,7 @@ impl Leader {
         if self.scope == Scope::Scratch {
             return self.apply_unlogged(&command);
         }
-        let _recalled = self.recall_for_changes(std::iter::once(&command.change)).await;
+        let _recalled = self.recall_for_changes(std::iter::once(&command.change), &[]).await;
         self.raft.propose(command.encode()).await.map_err(|error| failure::of_log(&error))?
     }
 
@@ -186,9 +192,16 @@ impl Leader {
         if self.scope == Scope::Scratch {
             return commands.iter().map(|command| self.apply_effects(self.apply_unlogged(command))).collect();
         }
-        let _recalled = self.recall_for_changes(commands.iter().map(|command| &command.change)).await;
-        let mut replies = Vec::with_capacity(commands.len());
-        let mut commands = encode_all(commands).peekable();
+        let create_of = |command: &Command| self.provisional_create(command.change.continued_write()?);
+        self.propose_after(&Vec::from_iter(commands.iter().filter_map(create_of)), commands).await
+    }
+
+    /// As [`Self::propose_all`], and logs these provisional creates before the commands.
+    async fn propose_after(&self, creates: &[Arc<Provisional>], commands: &[Command]) -> Vec<Result<Reply, Failure>> {
+        let _recalled = self.recall_for_changes(commands.iter().map(|command| &command.change), creates).await;
+        let mut replies = Vec::with_capacity(creates.len() + commands.len());
+        let first = Vec::from_iter(creates.iter().map(|create| create.command()));
+        let mut commands = encode_all(&first).chain(encode_all(commands)).peekable();
         while commands.peek().is_some() {
             let mut entry = Vec::new();
             let mut bytes = 0;
@@ -207,6 +220,8 @@ impl Leader {
                 }
             }
         }
+        creates.iter().for_each(|create| self.remove_provisional(create));
+        replies.drain(..creates.len());
         replies
     }
 

@@ -22,13 +22,11 @@
 //! | `attributes` | adds owner, mode and times to the replies of stats, opens and listings |
 //! | `directory_times` | supplies modification times for directories that have none in their under-store |
 //! | `renamed` | keeps the cached blocks and the open readers of renamed files |
-//! | `closes` | delays opens of a closed file while a POSIX mount is still uploading its data |
 //! | `outputs` | notices the readers of files that lineage can recompute |
 
 pub(crate) mod assumptions;
 mod attributes;
 pub(crate) mod batch_cache;
-mod closes;
 mod directory_times;
 pub(crate) mod last_directory;
 pub(crate) mod listing;
@@ -52,7 +50,6 @@ use crate::leader::Leader;
 use crate::metadata_cache::MetadataCache;
 use crate::path_locks::PathLocks;
 use crate::stored_attributes::StoredAttributes;
-use closes::ClosingFiles;
 pub(crate) use directory_times::DirectoryTimes;
 use outputs::OutputReaders;
 use pending_intents::PendingIntents;
@@ -101,7 +98,6 @@ pub(crate) struct Reader {
     leader: Arc<Leader>,
     resolver: Arc<Resolver>,
     renamed: RenamedFiles,
-    pub(crate) closing: ClosingFiles,
     pub(crate) output_readers: OutputReaders,
 }
 
@@ -111,7 +107,6 @@ impl Reader {
             leader: Arc::clone(leader),
             resolver: Arc::clone(resolver),
             renamed: RenamedFiles::default(),
-            closing: ClosingFiles::default(),
             output_readers: OutputReaders::default(),
         })
     }

@@ -139,7 +139,7 @@ impl Reader {
         now_ms: u64,
     ) -> Result<Outcome, Failure> {
         let path = NamespacePath::parse(path)?;
-        self.check_not_closing(principal.client, &path)?;
+        self.leader.check_not_closing(principal.client, &path)?;
         let mut resolved = self.resolver.resolve_for(Some(principal), &path, now_ms).await?;
         if matches!(&resolved.entry, PathEntry::StoredFile(file) if Some(file.version) == stale) {
             let found = self.resolver.stat_uncached(&resolved.mounted, &path).await?;
@@ -267,7 +267,7 @@ impl Reader {
     fn try_open(&self, path: &str, links: Links, now_ms: u64) -> Option<Result<Outcome, Failure>> {
         let answer = || {
             let path = NamespacePath::parse(path)?;
-            if !self.closing.closers(&path, now_ms).is_empty() || !self.resolver.locks.is_readable(path.as_str()) {
+            if !self.leader.closers(&path).is_empty() || !self.resolver.locks.is_readable(path.as_str()) {
                 return Ok(None);
             }
             let answer = self.resolver.query_state(&path)?;

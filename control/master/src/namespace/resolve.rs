@@ -431,7 +431,7 @@ impl Resolver {
 
     /// Drops the cached metadata of a path if it differs from `found`, the result of a stat through an open directory
     /// handle. `found` itself is not cached, because the directory may have been moved since it was opened.
-    pub(crate) fn drop_cached_unless(&self, mounted: &Mounted, store_path: &str, found: Option<&Found>) {
+    fn drop_cached_unless(&self, mounted: &Mounted, store_path: &str, found: Option<&Found>) {
         if mounted.interval != SyncInterval::Zero
             && self.cache.last(mounted.id, store_path).is_some_and(|cached| Some(&cached) != found)
         {
@@ -449,7 +449,7 @@ impl Resolver {
         Some(Box::pin(batch_cache.directory(&parent, self.load_directory(&parent))).await)
     }
 
-    pub(crate) async fn load_directory(&self, path: &NamespacePath) -> Directory {
+    async fn load_directory(&self, path: &NamespacePath) -> Directory {
         let load = async {
             let StateAnswer { mount: id, entry, .. } = self.query_state(path)?;
             let mounted = self.leader.stores.find(id)?;

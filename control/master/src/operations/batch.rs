@@ -12,8 +12,7 @@ use std::sync::Arc;
 
 use citius_understore::act_for;
 use citius_wire::{
-    Batch, BatchReply, ClientId, Edit, Failure, NameChange, NamespacePath, Operation, Outcome, ReservedCreate, Serial,
-    Status, WriteType,
+    Batch, BatchReply, Edit, Failure, NameChange, NamespacePath, Operation, Outcome, Serial, Status, WriteType,
 };
 use futures::future::BoxFuture;
 use hashbrown::{HashMap, HashSet};
@@ -43,35 +42,19 @@ struct Item<'a> {
     caller: Caller,
     operation: Operation,
     description: Description,
-    /// For an exclusive create that reserves its path: the client that holds the reservation. In all other respects it
-    /// is an ordinary create.
-    holder: Option<ClientId>,
     /// The original request, if it arrived as an [`Operation::Edit`].
     edit: Option<Box<Edit>>,
 }
 
 impl<'a> Item<'a> {
     fn new(principal: &'a Principal, serial: Serial, operation: Operation, writes: &Writes) -> Self {
-        let edit = if let Operation::Edit(edit) = &operation { Some(edit.clone()) } else { None };
-        let (operation, holder) = match operation {
-            Operation::Edit(edit) => (edit.change.into_operation(), None),
-            Operation::CreateReserved(create) => {
-                let ReservedCreate { path, write_type, holder } = *create;
-                let create = Operation::Create {
-                    path,
-                    overwrite: false,
-                    parents: false,
-                    write_type,
-                    block_bytes: 0,
-                    terms: None,
-                };
-                (create, Some(holder))
-            }
+        let (operation, edit) = match operation {
+            Operation::Edit(edit) => (edit.change.clone().into_operation(), Some(edit)),
             other => (other, None),
         };
         let caller = Caller { client: principal.client, serial };
         let description = Description::of(&operation, |file| writes.is_attempt(file));
-        Self { principal, caller, operation, description, holder, edit }
+        Self { principal, caller, operation, description, edit }
     }
 
     fn write_type(&self) -> Option<WriteType> {
@@ -107,17 +90,14 @@ impl Service {
         if !batch.operations.iter().all(|operation| matches!(operation, Operation::Cluster | Operation::Masters(_))) {
             self.leader.check_read_lease()?;
         }
-        self.write_leases.recall_for(client, &batch.operations).await?;
+        self.writes.recall_for(client, &batch.operations).await?;
         self.mounts.wait_for_first_comparisons(&batch.operations).await;
         let first = batch.first.0;
         let count = batch.operations.len();
         let serials = first..first + count as u64;
-        let created =
-            self.create_many(&principal.user, Caller { client, serial: batch.first }, &batch.operations).await;
-        let mut results = created.unwrap_or_else(|| Vec::with_capacity(count));
+        let mut results = Vec::with_capacity(count);
         let mut items = serials
             .zip(batch.operations)
-            .skip(results.len())
             .map(|(serial, operation)| Item::new(principal, Serial(serial), operation, &self.writes))
             .peekable();
         while let Some(item) = items.next() {
@@ -178,6 +158,7 @@ impl Service {
                 results
             }
             Class::Mount => {
+                self.leader.log_provisional(|_| true).await;
                 let mut results = Vec::new();
                 for item in group {
                     let reply = self.mounts.change_mounts(item.caller, item.operation).await;
@@ -288,8 +269,8 @@ impl Service {
                     }
                     // Matching file ids mean that this command created the file. A retried create gets the recorded
                     // reply of its first attempt, with a different file id, and is handled by a later arm.
-                    (Ok(Reply::Created { file, epoch }), Command { change, .. })
-                        if let Some(create) = change.as_create().filter(|create| create.file == file) =>
+                    (Ok(Reply::Created { file, epoch }), Command { change: Change::Create(create), .. })
+                        if create.file == file =>
                     {
                         let lock_requests =
                             group[i].description.locks.as_ref().expect("a create was logged only if its path is valid");
@@ -352,6 +333,9 @@ impl Service {
 
     /// Prepares an operation for the log. A retried operation gets the recorded reply of its first attempt.
     async fn prepare_or_replay(&self, item: &Item<'_>, batch_cache: &BatchCache) -> Prepared {
+        self.writes
+            .log_creates_in_the_way(&item.operation, item.description.locks.as_deref().unwrap_or_default())
+            .await;
         let recorded = self.leader.state(|state| match state.answer(item.caller) {
             Ok(Some(Ok(reply))) => Some(Ok(reply.clone())),
             Ok(Some(Err(failure))) => Some(Err(failure.clone())),
@@ -370,6 +354,12 @@ impl Service {
         });
         Prepared::Answered(match recorded {
             None => match self.prepare(item, batch_cache).await {
+                Ok(Some(Change::Create(create)))
+                    if let Some(created) =
+                        self.writes.create_provisionally(item.principal, item.caller, &item.operation, &create) =>
+                {
+                    created
+                }
                 Ok(Some(change)) => match self.writes.ask_for_attributes(&item.operation) {
                     Some(request) => Ok(request),
                     None => return Prepared::Change(change),
@@ -464,7 +454,9 @@ impl Service {
                     _ => Ok(Change::Identify(path.clone())),
                 }
             }
-            Operation::SetLocks(change) => Ok(Change::SetLocks(change.clone())),
+            Operation::SetLocks(change) => {
+                Box::pin(self.leader.prepare_locks(change)).await.map(|()| Change::SetLocks(change.clone()))
+            }
             Operation::SetPinned { path: _, is_pinned } => {
                 self.settings.prepare_set_pinned(&lock_requests[0].path, *is_pinned).await
             }
@@ -482,10 +474,7 @@ impl Service {
         self.masters.check_no_former_requests(&prepared)?;
         let prepared = self.intents.edit_if_possible(prepared, item.write_type());
         self.flusher.check_marker_order(item.caller, &prepared)?;
-        Ok(Some(match (prepared, item.holder) {
-            (Change::Create(create), Some(holder)) => Change::CreateReserved { create: Box::new(create), holder },
-            (prepared, _) => prepared,
-        }))
+        Ok(Some(prepared))
     }
 
     async fn prepare_rename(

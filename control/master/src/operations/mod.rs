@@ -5,15 +5,15 @@
 //! | `routing` | separates the operations on scratch directories from the others |
 //! | `description` | how each operation runs in a batch |
 //! | `batch` | batches, executed in groups that share one log entry |
-//! | `create_many` | a shortcut for batches that create many files in one directory |
+//! | `polls` | answers the poll of a client's session |
 //! | `reads` | read-only operations |
 //! | `usage` | reports how much of each shared resource limit users consume |
 //! | `outcomes` | converts the state machine's replies into results for clients |
 
 mod batch;
-mod create_many;
 mod description;
 mod outcomes;
+mod polls;
 mod reads;
 mod routing;
 mod usage;

@@ -19,7 +19,7 @@ impl Service {
     /// the recorded reply of the first attempt.
     pub(super) fn outcome(&self, principal: &Principal, reply: Reply) -> Result<Outcome, Failure> {
         match reply {
-            Reply::Done | Reply::Registered(_) | Reply::Intent(_) | Reply::CreatedMany { .. } => Ok(Outcome::Done),
+            Reply::Done | Reply::Registered(_) | Reply::Intent(_) => Ok(Outcome::Done),
             Reply::Created { file, .. } => self.writes.outcome_of_logged_create(principal, file),
             Reply::Condition { replaces } => {
                 Ok(Outcome::Intent { replaces: replaces.map(|token| self.intents.latest_token(token)) })

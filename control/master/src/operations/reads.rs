@@ -1,7 +1,7 @@
 //! Hands each read-only operation to the part of the service that answers it.
 
 use citius_wire::{
-    AccessOperation, ClientId, Failure, HoldUpdate, NamespacePath, ObjectOperation, ObjectOutcome, Operation, Outcome,
+    AccessOperation, ClientId, Failure, NamespacePath, ObjectOperation, ObjectOutcome, Operation, Outcome,
 };
 
 use crate::callers::{Links, Principal, Viewer};
@@ -75,13 +75,6 @@ impl Service {
         self.writes.abort_writes_of(client).await
     }
 
-    fn update_holds(&self, client: ClientId, updates: &[HoldUpdate]) -> Outcome {
-        self.leader.change_scratch(|files, now_ms| {
-            updates.iter().flat_map(|update| files.update_hold(client, *update, now_ms)).collect()
-        });
-        Outcome::Done
-    }
-
     /// Answers a read-only operation. It may wait for an under-store.
     async fn read(&self, principal: &Principal, caller: Caller, operation: &Operation) -> Result<Outcome, Failure> {
         let now_ms = self.leader.now_ms();
@@ -93,8 +86,8 @@ impl Service {
             Operation::Lease { path, is_listing } => {
                 self.leader.grant_lease(&self.resolver.cache, caller.client, path, *is_listing)
             }
-            Operation::WriteLease(request) => Box::pin(self.write_leases.execute(principal, request)).await,
-            Operation::PollRecalls(poll) => self.leader.leases.poll(caller.client, *poll).await,
+            Operation::WriteLease(request) => Box::pin(self.writes.change_write_lease(caller.client, request)).await,
+            Operation::Poll(poll) => Ok(self.poll(principal, poll).await),
             Operation::CompareFolder(comparison) => Box::pin(self.mounts.compare_folder(comparison)).await,
             Operation::ReportAccess(report) => Ok(self.mounts.record_access(report)),
             Operation::Open { path, stale } => self.reader.open(principal, path, *stale, now_ms).await,
@@ -116,12 +109,17 @@ impl Service {
             Operation::CommittedBacklog { path, until_ms } => {
                 Box::pin(self.flusher.awaited_backlog(path, *until_ms, BacklogScope::Committed, viewer)).await
             }
-            Operation::Writers { path } => Ok(Outcome::Writers(self.writes.writers(&NamespacePath::parse(path)?))),
+            Operation::Writers { path } => {
+                Ok(Outcome::Writers(self.writes.writers(&NamespacePath::parse(path)?).await))
+            }
             Operation::LinkTarget { path } => Box::pin(self.resolver.link_target(&NamespacePath::parse(path)?)).await,
             Operation::AbortWrites(client) => Box::pin(self.abort_writes_of(*client)).await,
-            Operation::UpdateHolds(updates) => Ok(self.update_holds(caller.client, updates)),
+            Operation::ReportLoss(id) => {
+                self.leader.change_scratch(|files, _| files.remove_lost(caller.client, *id));
+                Ok(Outcome::Done)
+            }
             Operation::AnnounceClose { path, is_closing } => {
-                Box::pin(self.reader.announce_close(caller.client, &NamespacePath::parse(path)?, *is_closing)).await
+                Box::pin(self.leader.announce_close(caller.client, &NamespacePath::parse(path)?, *is_closing)).await
             }
             Operation::ExtendedAttributes { path } => {
                 Box::pin(self.reader.extended_attributes(&NamespacePath::parse(path)?)).await
@@ -129,9 +127,7 @@ impl Service {
             Operation::Locate(id) => {
                 Ok(Outcome::Located(self.leader.state(|state| Some(state.locate(*id)?.to_string()))))
             }
-            Operation::Locks(file) => {
-                Ok(Outcome::Locks(Box::new(self.leader.state(|state| state.locks(file, now_ms)))))
-            }
+            Operation::Locks(file) => Ok(Outcome::Locks(Box::new(self.leader.locks(file)))),
             Operation::AwaitBacklog(worker) => Ok(self.flusher.await_urgent_files(*worker).await),
             Operation::ListBacklog { path } => Ok(self.flusher.list_backlog(&NamespacePath::parse(path)?)),
             Operation::WaitReason { path } => self.resolver.wait_reason(caller, &NamespacePath::parse(path)?),
@@ -139,7 +135,7 @@ impl Service {
                 self.masters.record_worker_clock(*worker, *time_ms);
                 Ok(Outcome::Done)
             }
-            Operation::PersistedKey { file } => self.writes.persisted_key(*file),
+            Operation::PersistedKey { file } => self.writes.persisted_key(*file).await,
             Operation::Masters(operation) => Box::pin(self.masters.execute_masters_operation(operation)).await,
             Operation::Workers(operation) => Box::pin(self.writes.operate_workers(operation)).await,
             Operation::Lineage(operation) => self.jobs.read_lineage(principal.restricted_name(), operation),

@@ -119,10 +119,8 @@ impl Service {
     /// write type `must-cache`, and every open protects its file from eviction.
     async fn execute_in_scratch(&self, principal: &Principal, mut batch: Batch) -> Result<BatchReply, Failure> {
         for operation in &mut batch.operations {
-            match operation {
-                Operation::Create { write_type, .. } => *write_type = WriteType::MustCache,
-                Operation::CreateReserved(create) => create.write_type = WriteType::MustCache,
-                _ => {}
+            if let Operation::Create { write_type, .. } = operation {
+                *write_type = WriteType::MustCache;
             }
         }
         let mut reply = self.execute_batch(principal, batch).await?;
@@ -186,14 +184,12 @@ impl Service {
             let has_write = |file| state.file(file).is_some() || state.write_outcome(file).is_some();
             match operation {
                 Operation::Complete { file, .. } => has_write(*file) || matches!(state.answer(caller), Ok(Some(_))),
-                Operation::Renew { file } | Operation::Abort { file } | Operation::RestartWrite { file } => {
-                    has_write(*file)
-                }
+                Operation::Abort { file } | Operation::RestartWrite { file } => has_write(*file),
                 Operation::PersistedKey { file } => has_write(*file) || self.writes.completed.contains(*file),
                 Operation::Locate(id) => state.locate(*id).is_some(),
                 Operation::Locks(file) => state.has_locks(file),
                 Operation::SetLocks(change) => change.is_held && state.has_locks(&change.file),
-                Operation::UpdateHolds(_) => true,
+                Operation::ReportLoss(_) => true,
                 Operation::Object(object) => match &**object {
                     ObjectOperation::Change(ObjectChange::SetTerms(file, _)) => has_write(*file),
                     ObjectOperation::ExpiredUploads(idle_ms) => !state.expired_uploads(*idle_ms, now_ms).is_empty(),

@@ -68,7 +68,7 @@ impl Service {
             SharedLimit::BacklogFiles => backlogs(0, BACKLOG_FILES_MAX as u64),
             SharedLimit::BacklogBytes => backlogs(1, leader.config.backlog_bytes_max),
             SharedLimit::PinnedBytes => vec![self.cluster.pinned_bytes()],
-            SharedLimit::Closes => vec![self.reader.closing.usage(now_ms)],
+            SharedLimit::Closes => vec![leader.usage_of_closes()],
             SharedLimit::Leases => vec![leader.leases.usage()],
             SharedLimit::Tokens => vec![leader.state(|state| state.token_usage(now_ms))],
             SharedLimit::Connections => vec![(leader.config.connections.size(), leader.config.connections.usage())],

@@ -522,12 +522,7 @@ impl<'a> Dispatcher<'a> {
         self.shared.counters.requests_deferred.fetch_add(1, Relaxed);
         // A quick batch runs on this thread, because handing it to another thread and back would add a tenth to its
         // cost.
-        let is_quick = match &request {
-            DeferredRequest::Batch(principal, batch) => {
-                self.service.is_quick(&batch.operations) || self.service.is_for_scratch(principal, batch)
-            }
-            _ => false,
-        };
+        let is_quick = matches!(&request, DeferredRequest::Batch(principal, batch) if self.service.is_for_scratch(principal, batch));
         let id = (head.prelude.kind, head.prelude.request_id);
         let task = request.run(id, Arc::clone(&self.service), Arc::clone(self.shared), self.replies.clone());
         if is_quick {

@@ -37,11 +37,11 @@ pub(super) enum DeferredRequest {
 
 impl DeferredRequest {
     /// Returns the user account whose rate limit applies to this request, and how many operations count against it.
-    /// Polls for lease recalls do not count, because other clients may be waiting for those recalls.
+    /// A session's polls do not count, because other clients may be waiting for those recalls.
     fn load(&self) -> (Account, u32) {
         match self {
             Self::Batch(principal, batch) => {
-                let paced = batch.operations.iter().filter(|operation| !matches!(operation, Operation::PollRecalls(_)));
+                let paced = batch.operations.iter().filter(|operation| !matches!(operation, Operation::Poll(_)));
                 (principal.client.account(), paced.count() as u32)
             }
             Self::List(principal, _) => (principal.client.account(), 1),
@@ -105,7 +105,7 @@ impl DeferredRequest {
                         principal: &principal,
                         path: &path,
                     };
-                    service.write_leases.recall(principal.client, &path, Reach::Path).await?;
+                    service.writes.recall(principal.client, &path, Reach::Path).await?;
                     service.access.authorize_listing(&principal, &path).await?;
                     let last =
                         service.reader.list(list, Parts::of(&principal), Links::of(&principal), &mut pages).await;

@@ -30,7 +30,6 @@ fn describe(operation: &Operation) -> Option<(&'static str, &str)> {
         Operation::Stat { path } => ("stat", path),
         Operation::Open { path, .. } => ("open", path),
         Operation::Create { path, .. } => ("create", path),
-        Operation::CreateReserved(create) => ("create", &create.path),
         Operation::Edit(edit) => (operation.rule().action, edit.change.path()),
         Operation::Mkdir { path, .. } => ("mkdir", path),
         Operation::Delete { path, .. } => ("delete", path),

@@ -19,7 +19,6 @@
 //!
 //! All tasks are idempotent, and no request waits for them. They log failures and retry.
 
-mod leases;
 mod write_recovery;
 
 use std::sync::Arc;
@@ -31,10 +30,10 @@ use tokio::sync::watch;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use crate::service::Service;
-use crate::state::{Change, JobChange, ScratchState};
+use crate::state::{Change, JobChange};
 use crate::stores::table::REOPEN_INTERVAL;
 
-/// How often writer leases and workers are checked for expiry.
+/// How often claims and workers are checked for expiry.
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Pause between two searches for files that need new copies.
 const COPIES_INTERVAL: Duration = Duration::from_secs(1);
@@ -63,7 +62,6 @@ pub(crate) fn start(service: &Arc<Service>, runtime: &Handle, stop: &watch::Rece
         ("lineage", Box::pin(Arc::clone(&service.jobs).run_lineage())),
         ("time", Box::pin(keep_time(Arc::clone(service)))),
         ("metadata leases", Box::pin(Arc::clone(&service.leader).expire_metadata_leases())),
-        ("write leases", Box::pin(Arc::clone(&service.write_leases).keep_ending_silent())),
         ("ttls", Box::pin(Arc::clone(&service.settings).watch_ttls())),
         ("outdated files", Box::pin(forget_outdated_files(Arc::clone(service)))),
         ("copies", Box::pin(run_copies(Arc::clone(service)))),
@@ -99,7 +97,7 @@ async fn run_expiry(service: Arc<Service>) {
     loop {
         ticks.tick().await;
         if service.leader.check_read_lease().is_ok() {
-            leases::expire(&service).await;
+            service.leader.tend_claims().await;
             service.cluster.expire_dead_workers().await;
             service.mounts.prune_access();
             service.jobs.tend_jobs().await;
@@ -115,8 +113,8 @@ async fn tend_scratch(service: Arc<Service>) {
         while scratch.leader.follow_log() {
             tokio::time::sleep(SCRATCH_STEP_INTERVAL).await;
         }
-        scratch.leader.change_scratch(ScratchState::tick);
-        leases::expire(scratch).await;
+        scratch.leader.tend_claims().await;
+        scratch.leader.change_scratch(|files, _| files.shrink());
         for change in scratch.leader.tend_directories() {
             if let Err(failure) = service.leader.propose(None, Change::Catalog(Box::new(change))).await {
                 tracing::debug!(%failure, "cannot save the directories of a scratch mount; retrying");

@@ -45,9 +45,11 @@ impl Writes {
 
     /// Returns the metadata for a new object, or `None` for a copy that keeps the metadata of its source.
     fn metadata(&self, id: FileKey, is_copy: bool) -> Result<Option<Properties>, Failure> {
-        let found = self.leader.state(|state| {
-            let file = state.file(state.backlog().attempt(id).map_or(id, |(file, _)| file))?;
-            Some((file.key, state.destination_of(file).0, state.properties_of_write(file).to_vec()))
+        let found = self.leader.provisional_create(id).map(|new| (id, new.path.clone(), Vec::new())).or_else(|| {
+            self.leader.state(|state| {
+                let file = state.file(state.backlog().attempt(id).map_or(id, |(file, _)| file))?;
+                Some((file.key, state.destination_of(file).0, state.properties_of_write(file).to_vec()))
+            })
         });
         let (file, path, mut metadata) = found.ok_or_else(|| {
             Failure::new(Status::Aborted, "the write was aborted, or its file was deleted or replaced: write it again")

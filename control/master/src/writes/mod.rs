@@ -1,7 +1,7 @@
 //! Manages files from their creation until they are persisted in their under-store.
 //!
 //! - `writers` reports the files that are being written, and the machines of their writers.
-//! - `writing` creates files, renews their writers' leases, and publishes them to the under-store.
+//! - `writing` creates files and publishes them to the under-store.
 //! - `write_leases` grants and recalls the leases that let a POSIX mount change a directory tree locally.
 //! - `publication` logs the steps by which a file becomes visible in its under-store.
 //! - `staged_attributes` sets a file's attributes before it becomes visible in a file-system under-store.

@@ -94,7 +94,8 @@ impl Writes {
         });
     }
 
-    pub(crate) fn persisted_key(&self, file: FileKey) -> Result<Outcome, Failure> {
+    pub(crate) async fn persisted_key(&self, file: FileKey) -> Result<Outcome, Failure> {
+        self.leader.log_provisional(|new| new.create.file == file).await;
         // Read the state before calling `latest_key`. In the opposite order, both lookups would miss a file that is
         // persisted between them.
         let (found, outcome) = self.leader.state(|state| (state.file(file), state.write_outcome(file)));
@@ -102,9 +103,7 @@ impl Writes {
             (Some(file), _) => Ok(Outcome::Persisted { file }),
             (None, Some(found)) if found.is_complete() => Ok(Outcome::Persisted { file }),
             (None, Some(_)) => Err(Failure::new(Status::FileBusy, format!("file {file} is being written"))),
-            _ if matches!(outcome, Some(WriteOutcome::Aborted(_))) => {
-                Err(Failure::new(Status::Aborted, format!("the write of file {file} was aborted")))
-            }
+            _ if let Some(WriteOutcome::Aborted(reason)) = outcome => Err(reason.failure()),
             _ if self.completed.contains(file) => Ok(Outcome::Persisted { file }),
             _ => Err(Failure::new(Status::NotFound, format!("file {file} was not written recently"))),
         }

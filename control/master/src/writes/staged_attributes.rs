@@ -38,10 +38,17 @@ impl Writes {
         let Operation::PublishIntent { file: id, attributes, staged_attributes: Some(staged), .. } = operation else {
             return None;
         };
+        let closing = attributes.as_ref().map(|given| &given.attributes);
+        let provisional = self.leader.provisional_create(*id);
         let wanted = self.leader.state(|state| {
-            let file = state.file(state.backlog().attempt(*id).map_or(*id, |(file, _)| file))?;
-            let kept = self.leader.stores.get(file.mount)?.kept_attributes();
-            let mut wanted = state.attributes_to_publish(file, attributes.as_ref().map(|given| &given.attributes));
+            let (mount, mut wanted) = match provisional {
+                Some(new) => (new.create.mount, state.attributes_of_new_file(new.create.mount, &new.path, closing)),
+                None => {
+                    let file = state.file(state.backlog().attempt(*id).map_or(*id, |(file, _)| file))?;
+                    (file.mount, state.attributes_to_publish(file, closing))
+                }
+            };
+            let kept = self.leader.stores.get(mount)?.kept_attributes();
             wanted.attributes.mode.take_if(|mode| *mode == SYMLINK_MODE && !makes_real_links(state, kept));
             Some(keep_settable(wanted, kept))
         })?;

@@ -97,6 +97,7 @@ impl Writes {
 
     /// Aborts the open writes of these clients. Files that are already being published are left to their workers.
     async fn abort_current_writes_of(&self, clients: &[ClientId]) -> Result<Outcome, Failure> {
+        self.leader.log_provisional(|_| true).await;
         let commands: Vec<_> = self.leader.state(|state| {
             let own = state
                 .being_written()
@@ -114,7 +115,8 @@ impl Writes {
     }
 
     /// Lists the files that are being written at or below `top`, sorted by path. Returns at most `WRITERS_LISTED_MAX`.
-    pub(crate) fn writers(&self, top: &NamespacePath) -> Vec<WriterInfo> {
+    pub(crate) async fn writers(&self, top: &NamespacePath) -> Vec<WriterInfo> {
+        self.leader.log_provisional(|new| new.path.is_under(top)).await;
         let mut writers: Vec<_> = self.leader.state(|state| {
             let below = state
                 .being_written()

@@ -1,11 +1,12 @@
-//! Handles the requests for a file that is being written: create, lease renewal, close, and publication to the
+//! Handles the requests for a file that is being written: create, close, and publication to the
 //! under-store.
 
 use citius_understore::{Bucket, VersionToken};
 use citius_wire::units::{BLOCK_BYTES_DEFAULT, is_block_bytes};
 use citius_wire::{
-    ADMIN_USER, Access, Claims, Created, EntryKind, Epoch, Failure, FileKey, MacKey, MountId, NamespacePath,
-    ObjectOperation, Operation, Origin, Outcome, Place, SharedLimit, Status, User, WriteTerms, WriteType,
+    ADMIN_USER, Access, Claiming, Claims, Created, EntryKind, Epoch, Failure, FileKey, MountId, NamespacePath,
+    ObjectChange, ObjectOperation, Operation, Origin, Outcome, Place, SUCCESS_MARKER, SharedLimit, Status, User,
+    WriteTerms, WriteType,
 };
 
 use super::Writes;
@@ -14,13 +15,13 @@ use crate::callers::Principal;
 use crate::changes::objects::check_storage_settings;
 use crate::changes::replaced_versions::check_replaceable;
 use crate::failure;
-use crate::leader::Leader;
+use crate::leader::Scope;
 use crate::metadata_cache::FoundFile;
 use crate::namespace::assumptions::Reliance;
 use crate::namespace::batch_cache::BatchCache;
 use crate::namespace::resolve::{PathEntry, ResolvedPath, relative_to_mount};
 use crate::path_locks::LockRequest;
-use crate::state::{AbortReason, Change, Create, Mount, Upload, WorkerIncarnation, WrittenFile};
+use crate::state::{AbortReason, Caller, Change, Create, Mount, Upload, WorkerIncarnation, WrittenFile};
 
 /// How long a write capability (the signed permission to write a file) is valid. This can be long, because an abandoned
 /// write already ends when its writer lease expires. It only keeps leftover capabilities from being valid for ever.
@@ -42,15 +43,18 @@ pub(crate) struct CreateOptions<'a> {
     /// The block size, or 0 for the default.
     pub(crate) block_bytes: u32,
     pub(crate) terms: Option<&'a WriteTerms>,
+    pub(crate) claiming: Claiming,
 }
 
 impl<'a> CreateOptions<'a> {
     /// The path and the options of an operation, if it is a `create`.
     pub(crate) fn of(operation: &'a Operation) -> Option<(&'a str, Self)> {
-        let Operation::Create { ref path, overwrite, parents, write_type, block_bytes, ref terms } = *operation else {
+        let Operation::Create { ref path, overwrite, parents, write_type, block_bytes, ref terms, claiming } =
+            *operation
+        else {
             return None;
         };
-        Some((path, Self { overwrite, parents, write_type, block_bytes, terms: terms.as_deref() }))
+        Some((path, Self { overwrite, parents, write_type, block_bytes, terms: terms.as_deref(), claiming }))
     }
 }
 
@@ -109,13 +113,51 @@ impl Writes {
             block_bytes,
             overwrite: options.overwrite,
             replaces,
-            lease_ms: self.leader.config.lease_ms,
+            epoch: None,
+            holder: if let Claiming::Reserved(holder) = options.claiming { Some(holder) } else { None },
             terms: terms.map(Box::new),
         };
         if principal.is_s3_endpoint() && resolved.mounted.is_remote() {
             self.endpoint_writes.0.lock().put(create.file, ());
         }
         Ok(Change::Create(create))
+    }
+
+    /// Answers a create before it is logged, if its writer allows that. Returns `None` if it must be logged now.
+    ///
+    /// Only a name at which nothing is stored or pending qualifies, because the version that a write replaces must be
+    /// logged while its path is locked. A `_SUCCESS` file does not either, because its close must wait for others.
+    pub(crate) fn create_provisionally(
+        &self,
+        principal: &Principal,
+        caller: Caller,
+        operation: &Operation,
+        create: &Create,
+    ) -> Option<Result<Outcome, Failure>> {
+        let is_allowed = matches!(operation, Operation::Create { claiming: Claiming::Provisional, terms: None, .. });
+        if !is_allowed || create.replaces.is_some() || self.leader.scope == Scope::Scratch {
+            return None;
+        }
+        let path = NamespacePath::parse(&create.path).ok().filter(|path| path.name() != Some(SUCCESS_MARKER))?;
+        let epoch = self.leader.state(|state| {
+            let is_free = state.file_at(&path).is_none() && state.deferred_at(path.as_str()).is_none();
+            (is_free && state.check_create(create, &path, caller.client).is_ok()).then(|| state.ring().epoch)
+        })?;
+        let is_kept =
+            self.leader.add_provisional(caller, path.clone(), Create { epoch: Some(epoch), ..create.clone() });
+        is_kept.then(|| self.outcome_of_create(principal, &path, create, epoch))
+    }
+
+    /// Logs the provisional creates that an operation with these locks must find in the state.
+    pub(crate) async fn log_creates_in_the_way(&self, operation: &Operation, locks: &[LockRequest]) {
+        let changed = match operation {
+            Operation::Object(object) if let ObjectOperation::Change(ObjectChange::SetTerms(file, _)) = **object => {
+                Some(file)
+            }
+            _ => None,
+        };
+        let meets = |path: &NamespacePath| locks.iter().any(|lock| lock.covers(path) || lock.path.is_under(path));
+        self.leader.log_provisional(|new| changed == Some(new.create.file) || meets(&new.path)).await;
     }
 
     /// Aborts the tentative writes that would make an operation such as a rename fail. A tentative write starts to
@@ -245,7 +287,7 @@ impl Writes {
         self.access.claim_name(user, new, batch_cache).await
     }
 
-    /// Converts an operation on a file that is being written, such as a lease renewal or a close, into the change to
+    /// Converts an operation on a file that is being written, such as a close, into the change to
     /// propose to Raft.
     pub(crate) fn prepare_file(&self, operation: &Operation) -> Result<Change, Failure> {
         if let Operation::PublishFailed { file } = operation
@@ -259,7 +301,6 @@ impl Writes {
             self.access.check_publication(*file)?;
         }
         Ok(match operation.clone() {
-            Operation::Renew { file } => Change::Renew { file, lease_ms: self.leader.config.lease_ms },
             Operation::Complete { file, length, attributes, after } => {
                 Change::Complete { file, length, attributes, after }
             }
@@ -337,18 +378,14 @@ impl Writes {
         epoch: Epoch,
     ) -> Result<Outcome, Failure> {
         let Create { file, mount, place, block_bytes, write_type, .. } = *create;
-        let store_path = relative_to_mount(&*self.leader.stores.find(mount)?, path).to_owned();
-        let started = StartedWrite { file, mount, place, epoch, block_bytes, write_type, path: store_path };
-        self.outcome_of_start(principal, path, started)
+        self.outcome_of_start(principal, path, StartedWrite { file, mount, place, epoch, block_bytes, write_type })
     }
 
     /// Builds the reply to a create that is already in the Raft log, possibly from an earlier try of the same request.
     pub(crate) fn outcome_of_logged_create(&self, principal: &Principal, file: FileKey) -> Result<Outcome, Failure> {
         let started = self.leader.state(|state| {
-            let WrittenFile { key, mount, place, epoch, block_bytes, write_type, .. } = state.file(file)?;
-            let path = state.path_of(state.file(file)?);
-            let store_path = path.relative_to(&state.mount(mount)?.path)?.to_owned();
-            Some((path, StartedWrite { file: key, mount, place, epoch, block_bytes, write_type, path: store_path }))
+            let written @ WrittenFile { mount, place, epoch, block_bytes, write_type, .. } = state.file(file)?;
+            Some((state.path_of(written), StartedWrite { file, mount, place, epoch, block_bytes, write_type }))
         });
         let (path, started) = started.ok_or_else(|| {
             let message = format!("the write of file {file} has been aborted: create the file again");
@@ -363,89 +400,49 @@ impl Writes {
         path: &NamespacePath,
         started: StartedWrite,
     ) -> Result<Outcome, Failure> {
-        let StartedWrite { file, mount, write_type, .. } = started;
-        let mut created = self.write_grantor(&principal.user)?.grant(started);
-        created.is_upload_overdue = write_type == WriteType::AsyncThrough && self.flusher.is_upload_overdue(path);
-        self.leader.state(|state| {
-            created.is_new_file = state.is_new_file_with_terms(file);
-            created.is_tentative = state.file(file).is_some_and(|file| state.is_tentative(file));
-        });
+        let StartedWrite { file, mount, place, epoch, block_bytes, write_type } = started;
         let mounted = self.leader.stores.find(mount)?;
-        if write_type.is_persisted_at_close() && mounted.is_remote() {
-            created.metadata = self.metadata_for_close(file);
-            let bucket = mounted.open().and_then(|store| store.bucket());
-            created.copies_within = bucket.is_some_and(Bucket::copies_ranges).then_some(mount);
-        }
-        Ok(Outcome::Created(created))
-    }
-
-    pub(crate) fn write_grantor<'a>(&'a self, user: &'a User) -> Result<WriteGrantor<'a>, Failure> {
-        Ok(WriteGrantor {
-            user,
-            leader: &self.leader,
-            key: self.leader.signing_key()?,
-            now_ms: self.leader.now_ms(),
-            lease_ms: self.leader.config.lease_ms,
-        })
-    }
-}
-
-/// Signs write capabilities for one user's new files, reusing one signing key and expiry time.
-pub(crate) struct WriteGrantor<'a> {
-    user: &'a User,
-    leader: &'a Leader,
-    key: MacKey,
-    now_ms: u64,
-    lease_ms: u32,
-}
-
-impl WriteGrantor<'_> {
-    pub(crate) fn grant(&self, started: StartedWrite) -> Box<Created> {
-        let StartedWrite { file, mount, place, epoch, block_bytes, write_type, path } = started;
         // With `permissions=folder`, a worker writes as the user. For a superuser it writes with its own rights
         // instead.
-        let has_all_rights = self.leader.stores.has_folder_permissions()
-            && self.user.is_superuser()
-            && self.leader.stores.get(mount).is_some_and(|mounted| mounted.folder_permissions.is_some());
+        let has_all_rights = principal.user.is_superuser() && mounted.folder_permissions.is_some();
         let claims = Claims {
             file,
             place,
             mount,
-            path,
+            path: relative_to_mount(&mounted, path).to_owned(),
             origin: Origin::Writer { write_type, epoch },
             length: 0,
             block_bytes,
             access: Access::Write,
-            user: if has_all_rights { ADMIN_USER } else { &self.user.name }.to_owned(),
-            expires_ms: self.now_ms + WRITE_MS_MAX,
+            user: if has_all_rights { ADMIN_USER } else { &principal.user.name }.to_owned(),
+            expires_ms: self.leader.now_ms() + WRITE_MS_MAX,
         };
-        let capability = claims.sign(&self.key);
-        let lease_ms = self.lease_ms;
-        Box::new(Created {
+        let is_uploaded = write_type.is_persisted_at_close() && mounted.is_remote();
+        let bucket = mounted.open().and_then(|store| store.bucket());
+        Ok(Outcome::Created(Box::new(Created {
             file,
             place,
             epoch,
             block_bytes,
             write_type,
-            capability,
-            lease_ms,
-            is_upload_overdue: false,
-            is_new_file: false,
-            metadata: None,
-            copies_within: None,
-            is_tentative: false,
-        })
+            capability: self.leader.sign(&claims)?,
+            lease_ms: self.leader.config.lease_ms,
+            is_upload_overdue: write_type == WriteType::AsyncThrough && self.flusher.is_upload_overdue(path),
+            is_new_file: self.leader.state(|state| state.is_new_file_with_terms(file)),
+            metadata: is_uploaded.then(|| self.metadata_for_close(file)).flatten(),
+            copies_within: (is_uploaded && bucket.is_some_and(Bucket::copies_ranges)).then_some(mount),
+            is_tentative: self.leader.state(|state| state.file(file).is_some_and(|file| state.is_tentative(file))),
+        })))
     }
 }
 
 /// A file whose write has started.
-pub(crate) struct StartedWrite {
-    pub(crate) file: FileKey,
-    pub(crate) mount: MountId,
-    pub(crate) place: Place,
-    pub(crate) epoch: Epoch,
-    pub(crate) block_bytes: u32,
-    pub(crate) write_type: WriteType,
-    /// The file's path, relative to the mount.
-    pub(crate) path: String,
+#[derive(Clone, Copy)]
+struct StartedWrite {
+    file: FileKey,
+    mount: MountId,
+    place: Place,
+    epoch: Epoch,
+    block_bytes: u32,
+    write_type: WriteType,
 }

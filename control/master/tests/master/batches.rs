@@ -18,6 +18,7 @@ fn create(path: &str, overwrite: bool, parents: bool) -> Operation {
         write_type: WriteType::MustCache,
         block_bytes: 0,
         terms: None,
+        claiming: Default::default(),
     }
 }
 

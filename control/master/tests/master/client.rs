@@ -132,6 +132,14 @@ impl Client {
         self.one(operation).map(|outcome| assert_eq!(outcome, Outcome::Done))
     }
 
+    pub(crate) fn renew(&mut self, claim: citius_wire::Claim) -> citius_wire::Standing {
+        let poll = citius_wire::Poll { claims: vec![claim], ..Default::default() };
+        match self.one(Operation::Poll(Box::new(poll))).unwrap() {
+            Outcome::Polled(mut polled) => polled.standings.remove(0),
+            other => panic!("{other:?}"),
+        }
+    }
+
     pub(crate) fn stat(&mut self, path: &str) -> Result<FileInfo, Failure> {
         match self.one(Operation::Stat { path: path.into() })? {
             Outcome::Info(info) => Ok(info),
@@ -181,8 +189,15 @@ impl Client {
         overwrite: bool,
         parents: bool,
     ) -> Result<citius_wire::Created, Failure> {
-        let operation =
-            Operation::Create { path: path.into(), overwrite, parents, write_type, block_bytes: 0, terms: None };
+        let operation = Operation::Create {
+            path: path.into(),
+            overwrite,
+            parents,
+            write_type,
+            block_bytes: 0,
+            terms: None,
+            claiming: Default::default(),
+        };
         match self.one(operation)? {
             Outcome::Created(created) => Ok(*created),
             other => panic!("{other:?}"),

@@ -26,6 +26,7 @@ fn merges_a_hundred_thousand_store_names_with_the_state() {
         write_type: WriteType::MustCache,
         block_bytes: 0,
         terms: None,
+        claiming: Default::default(),
     };
     let over = "f050000".to_owned();
     let all: Vec<_> = in_memory.iter().chain([&over]).map(create).collect();

@@ -4,6 +4,7 @@
 mod attributes;
 mod batches;
 mod cache_control;
+mod claims;
 mod client;
 mod frames;
 mod http;

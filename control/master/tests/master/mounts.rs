@@ -201,6 +201,7 @@ fn store_without_write_support_gets_no_write_requests() {
         write_type,
         block_bytes: 0,
         terms: None,
+        claiming: Default::default(),
     };
     let changes = [
         create("/web/new", WriteType::Through),

@@ -70,7 +70,15 @@ impl Race {
 }
 
 fn create(path: &str, write_type: WriteType) -> Operation {
-    Operation::Create { path: path.into(), overwrite: false, parents: true, write_type, block_bytes: 0, terms: None }
+    Operation::Create {
+        path: path.into(),
+        overwrite: false,
+        parents: true,
+        write_type,
+        block_bytes: 0,
+        terms: None,
+        claiming: Default::default(),
+    }
 }
 
 fn create_through(path: &str) -> Operation {

@@ -6,7 +6,7 @@ use crate::writes::{log_publish_intent, log_publish_intent_as};
 use citius_control::{FaultHook, FaultPoint};
 use citius_testbed::{Bucket, Fault, FaultyStore};
 use citius_understore::{Backend, FOLDERS, FileId, Registry};
-use citius_wire::{Failure, FileKey, Incarnation, Operation, Outcome, Status, WriteType};
+use citius_wire::{Claim, Failure, FileKey, Incarnation, Operation, Outcome, Standing, Status, WriteType};
 use std::fs;
 use std::path::Path;
 use std::sync::Arc;
@@ -224,10 +224,7 @@ fn settles_publications_of_gone_workers() {
         let mut client = rig.client();
         // A new incarnation of the worker: the one that published is gone.
         register(&mut client, 1, 2);
-        eventually("it is settled", || match client.done(Operation::Renew { file: created.file }) {
-            Ok(()) => false,
-            Err(failure) => matches!(failure.status, Status::Aborted | Status::InvalidArgument),
-        });
+        eventually("it is settled", || client.renew(Claim::Write(created.file)) != Standing::Held);
         assert_eq!(client.exists("/f"), is_published);
         assert_eq!(rig.root().join("f").exists(), is_published);
         eventually("no temporary file is left", || rig.temporary_files().is_empty());
@@ -265,9 +262,10 @@ fn a_publication_that_is_slow_to_settle_delays_no_later_one() {
     let later = client.create("/g", WriteType::CacheThrough).unwrap();
     log_publish_intent_as(Incarnation(2), &rig, &mut client, "/g", &later, b"content").unwrap();
     register(&mut client, 1, 3);
-    eventually("the later one is settled", || {
-        client.done(Operation::Renew { file: later.file }).is_err_and(|failure| failure.status == Status::Aborted)
-    });
+    eventually(
+        "the later one is settled",
+        || matches!(client.renew(Claim::Write(later.file)), Standing::Ended(failure) if failure.status == Status::Aborted),
+    );
     assert_eq!(SLOW_CALLS.load(Relaxed), 1);
 }
 

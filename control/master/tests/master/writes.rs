@@ -122,7 +122,7 @@ fn a_path_has_one_writer_at_a_time() {
         status(other.done(Operation::Complete { file: created.file, length: 1, attributes: None, after: None })),
         Status::PermissionDenied
     );
-    client.done(Operation::Renew { file: created.file }).unwrap();
+    assert_eq!(client.renew(citius_wire::Claim::Write(created.file)), citius_wire::Standing::Held);
     client.done(Operation::Abort { file: created.file }).unwrap();
     client.done(Operation::Abort { file: created.file }).unwrap();
     assert_eq!(
@@ -158,6 +158,7 @@ fn create_needs_an_existing_directory_or_parents() {
         write_type: WriteType::Through,
         block_bytes: 4096,
         terms: None,
+        claiming: Default::default(),
     };
     assert_eq!(status(client.one(odd)), Status::InvalidArgument);
 }
@@ -210,6 +211,7 @@ fn retry_returns_the_recorded_results() {
             write_type: WriteType::MustCache,
             block_bytes: 0,
             terms: None,
+            claiming: Default::default(),
         },
         Operation::Mkdir { path: "/d".into(), parents: false, attributes: None },
         Operation::Delete { path: "/x".into(), recursive: false },

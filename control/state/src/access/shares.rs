@@ -125,7 +125,7 @@ impl State {
         let client = caller.map_or(ClientId([0; 16]), |caller| caller.client);
         match change {
             _ if !self.has_added_users() => Account::CLUSTER,
-            _ if let Some(create) = change.as_create() => self.payer_of_file(&create.path, client),
+            Change::Create(create) => self.payer_of_file(&create.path, client),
             Change::PublishIntent { file, .. } | Change::PublishDone { file, .. } => {
                 self.file(*file).map_or(Account::CLUSTER, |file| file.account)
             }

@@ -91,7 +91,7 @@ impl State {
             Action::Mkdir { path, parents, attributes } => {
                 let path = NamespacePath::parse(path)?;
                 self.check_mkdir(&path, mount, *parents)?;
-                self.reservations.check_not_kept(path.as_str(), &[], begun.now_ms)?;
+                self.reservations.check_not_kept(path.as_str(), &[])?;
                 attributes.iter().try_for_each(|attributes| self.check_new_attributes(mount, &path, attributes))?;
                 let action =
                     Action::Mkdir { path: path.to_string(), parents: *parents, attributes: attributes.clone() };
@@ -101,7 +101,7 @@ impl State {
                 let [from, to] = [NamespacePath::parse(from)?, NamespacePath::parse(to)?];
                 self.find_writable(&from, mount)?;
                 self.check_mkdir(&to, mount, false)?;
-                self.check_not_reserved(&to, begun.now_ms)?;
+                self.check_not_reserved(&to)?;
                 self.check_room_for_attributes(mount, &to)?;
                 Ok(self.claim(begun, Action::Link { from: from.to_string(), to: to.to_string() }, &[to]))
             }
@@ -119,7 +119,7 @@ impl State {
                 let to = NamespacePath::parse(to)?;
                 let writers = self.check_rename(&from, &to, mount, *overwrite)?;
                 if !overwrite {
-                    self.check_not_reserved(&to, begun.now_ms)?;
+                    self.check_not_reserved(&to)?;
                 }
                 self.cancel_attempts_below(&from, effects);
                 self.cancel_attempts_below(&to, effects);

@@ -5,10 +5,11 @@
 //! Invariant: no two holders have locks on one path that exclude each other.
 
 use crate::State;
+use crate::clients::claims::{OwnedClaim, claim_of_locks};
 use crate::command::{Action, Reply};
 use citius_wire::{
-    ClientId, Failure, FileLocks, LOCK_LEASE, LOCKS_MAX, Lock, LockChange, LockedFile, NamespacePath, SharedLimit,
-    Status, is_at_or_below,
+    ClientId, Failure, FileLocks, LOCKS_MAX, Lock, LockChange, LockedFile, NamespacePath, SharedLimit, Status,
+    is_at_or_below,
 };
 use rkyv::{Archive, Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -26,7 +27,6 @@ pub(crate) struct HeldLocks {
     /// The file's current path, or `None` once the file is deleted or replaced by a rename.
     path: Option<String>,
     locks: Vec<Lock>,
-    until_ms: u64,
 }
 
 impl HeldLocks {
@@ -43,7 +43,7 @@ impl HeldLocks {
 pub(crate) struct LockTable(pub(crate) BTreeMap<LockKey, HeldLocks>);
 
 impl LockTable {
-    pub(crate) fn change(&mut self, change: &LockChange, now_ms: u64) -> Result<Reply, Failure> {
+    fn change(&mut self, change: &LockChange) -> Result<Reply, Failure> {
         let LockChange { file, locks, is_held } = change;
         let key = (file.holder, file.number);
         let name = NamespacePath::parse(&file.path)?;
@@ -56,27 +56,36 @@ impl LockTable {
             self.0.remove(&key);
             return Ok(Reply::Done);
         }
-        let path = if *is_held { self.0[&key].path.clone() } else { Some(name.to_string()) };
-        let rivals: Vec<_> = self.others(key, path.as_deref()).filter(|(_, held)| held.excludes(locks)).collect();
-        if rivals.iter().any(|(_, held)| now_ms < held.until_ms) {
+        if self.rivals(change).next().is_some() {
             return Err(Failure::new(Status::FileBusy, format!("{name} is locked by another mount: try again later")));
         }
-        let mut ended: Vec<_> = rivals.into_iter().map(|(key, _)| *key).collect();
-        let is_full = !is_known && self.0.len() == LOCKED_FILES_MAX;
-        if is_full {
-            ended.extend(self.0.iter().filter(|(_, held)| held.until_ms <= now_ms).map(|(key, _)| *key));
-        }
-        if locks.len() > LOCKS_MAX || is_full && ended.is_empty() {
+        if locks.len() > LOCKS_MAX || !is_known && self.0.len() == LOCKED_FILES_MAX {
             let text = format!("cannot lock {name}: the limits are {LOCKED_FILES_MAX} files of {LOCKS_MAX} locks each");
             return Err(Failure::new(Status::NoSpace, text));
         }
-        ended.iter().for_each(|key| drop(self.0.remove(key)));
-        self.0.insert(key, HeldLocks { path, locks: locks.clone(), until_ms: now_ms + LOCK_LEASE.as_millis() as u64 });
+        self.0.insert(key, HeldLocks { path: self.path_after(change), locks: locks.clone() });
         Ok(Reply::Done)
     }
 
-    pub(crate) fn is_locked(&self, path: &str, now_ms: u64) -> bool {
-        self.0.values().any(|held| held.path.as_deref() == Some(path) && now_ms < held.until_ms)
+    /// The path of the file that a change locks. A file that is locked already may have been renamed or deleted.
+    fn path_after(&self, LockChange { file, is_held, .. }: &LockChange) -> Option<String> {
+        match self.0.get(&(file.holder, file.number)) {
+            Some(held) if *is_held => held.path.clone(),
+            _ => NamespacePath::parse(&file.path).ok().map(NamespacePath::into_string),
+        }
+    }
+
+    /// The other holders whose locks exclude those of a change.
+    fn rivals(&self, change: &LockChange) -> impl Iterator<Item = LockKey> {
+        let (own, path) = ((change.file.holder, change.file.number), self.path_after(change));
+        let is_rival = move |key: &LockKey, held: &HeldLocks| {
+            *key != own && path.is_some() && held.path == path && held.excludes(&change.locks)
+        };
+        self.0.iter().filter(move |(key, held)| is_rival(key, held)).map(|(key, _)| *key)
+    }
+
+    pub(crate) fn is_locked(&self, path: &str) -> bool {
+        self.0.values().any(|held| held.path.as_deref() == Some(path))
     }
 
     /// Updates the paths of locked files after a rename or a delete, so that locks follow their files.
@@ -107,17 +116,20 @@ impl LockTable {
 }
 
 impl State {
-    pub(crate) fn set_locks(&mut self, change: &LockChange, now_ms: u64) -> Result<Reply, Failure> {
+    pub(crate) fn set_locks(&mut self, change: &LockChange) -> Result<Reply, Failure> {
         let is_new = !change.locks.is_empty() && !self.has_locks(&change.file);
-        let Err(refusal) = self.check_share(SharedLimit::Locks, is_new.into()) else {
-            return self.locks.change(change, now_ms);
-        };
-        // The user has reached their share of the lock table, so expired locks are removed to make room. They are put
-        // back if the request still fails, because a refused command must change nothing.
-        let expired = Vec::from_iter(self.locks.0.extract_if(.., |_, held| held.until_ms <= now_ms));
-        let changed =
-            self.check_share(SharedLimit::Locks, 1).or(Err(refusal)).and_then(|()| self.locks.change(change, now_ms));
-        changed.inspect_err(|_| self.locks.0.extend(expired))
+        self.check_share(SharedLimit::Locks, is_new.into())?;
+        self.locks.change(change)
+    }
+
+    /// The locks whose end could let a change succeed: those that exclude it, or all if there is no room for it.
+    pub fn locks_in_the_way(&self, change: &LockChange) -> Vec<OwnedClaim> {
+        let has_room = self.locks.0.len() < LOCKED_FILES_MAX
+            && self.check_share_of(change.file.holder.account(), SharedLimit::Locks, 1).is_ok();
+        if has_room || change.locks.is_empty() || self.has_locks(&change.file) {
+            return self.locks.rivals(change).map(claim_of_locks).collect();
+        }
+        self.locks.0.keys().copied().map(claim_of_locks).collect()
     }
 
     /// Whether the holder has locks on this file, even if the file has been renamed or deleted.
@@ -126,11 +138,11 @@ impl State {
     }
 
     /// Returns the advisory locks on a file: the caller's own, and up to `LOCKS_MAX` unexpired ones of other holders.
-    pub fn locks(&self, file: &LockedFile, now_ms: u64) -> FileLocks {
+    pub fn locks(&self, file: &LockedFile, has_expired: impl Fn(&OwnedClaim) -> bool) -> FileLocks {
         let key = (file.holder, file.number);
         let own = self.locks.0.get(&key);
         let others = self.locks.others(key, own.map_or(Some(&file.path), |held| held.path.as_deref()));
-        let others = others.filter(|(_, held)| now_ms < held.until_ms).flat_map(|(_, held)| &held.locks);
+        let others = others.filter(|(key, _)| !has_expired(&claim_of_locks(**key))).flat_map(|(_, held)| &held.locks);
         FileLocks {
             own: own.map(|held| held.locks.clone()).unwrap_or_default(),
             others: others.take(LOCKS_MAX).copied().collect(),

@@ -65,36 +65,18 @@ impl Sessions {
         }
     }
 
-    /// How many consecutive operations of a client, from this one on, have never been answered.
-    pub(crate) fn count_unanswered(&self, first: Caller) -> usize {
-        if !matches!(self.answer(first), Ok(None)) {
-            return 0;
-        }
-        let session = self.by_client.peek(&first.client);
-        let next = session.and_then(|session| session.answers.get(session.search(first.serial).err()?));
-        next.and_then(|(serial, _)| usize::try_from(serial.0 - first.serial.0).ok()).unwrap_or(usize::MAX)
-    }
-
     /// Records the answer to an operation that has none yet.
-    pub(crate) fn record(&mut self, caller: Caller, answer: Answer) {
-        self.record_all(caller.client, [(caller.serial, answer)]);
-    }
-
-    /// The same for several operations of a client, in order of their serials.
-    pub(crate) fn record_all(&mut self, client: ClientId, answers: impl IntoIterator<Item = (Serial, Answer)>) {
+    pub(crate) fn record(&mut self, Caller { client, serial }: Caller, answer: Answer) {
         let session = Arc::make_mut(self.by_client.get_or_insert_mut(client, Arc::default));
-        for (serial, answer) in answers {
-            match session.search(serial) {
-                Ok(_) => unreachable!("an operation is answered only once"),
-                Err(i) => session.answers.insert(i, (serial, answer)),
-            }
-            self.answers_count += 1;
-            if session.answers.len() > ANSWERS_PER_CLIENT_MAX
-                && let Some((dropped, _)) = session.answers.pop_front()
-            {
-                session.floor = dropped;
-                self.answers_count -= 1;
-            }
+        session
+            .answers
+            .insert(session.search(serial).expect_err("an operation is answered only once"), (serial, answer));
+        self.answers_count += 1;
+        if session.answers.len() > ANSWERS_PER_CLIENT_MAX
+            && let Some((dropped, _)) = session.answers.pop_front()
+        {
+            session.floor = dropped;
+            self.answers_count -= 1;
         }
         while self.by_client.len() > CLIENTS_MAX || self.answers_count > ANSWERS_MAX {
             let (_, inactive) = self.by_client.pop_lru().expect("there is a client");

@@ -8,9 +8,12 @@
 
 use crate::State;
 use crate::changes::exchanges::ExchangeChange;
+use crate::clients::claims::OwnedClaim;
 use crate::command::{Caller, Change, Reply};
 use crate::pending::PendingChange;
-use citius_wire::{ClientId, Failure, NamespacePath, Status, WRITE_LEASE_TREES_MAX, WriteLeaseId, WriteLeaseStep};
+use citius_wire::{
+    Claim, ClientId, Failure, NamespacePath, Status, WRITE_LEASE_TREES_MAX, WriteLeaseId, WriteLeaseStep,
+};
 use rkyv::{Archive, Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::iter::successors;
@@ -25,6 +28,13 @@ pub struct WriteLease {
     pub client: ClientId,
     /// The id of the lease.
     pub id: WriteLeaseId,
+}
+
+impl WriteLease {
+    /// The claim that its client must renew.
+    pub fn claim(self) -> OwnedClaim {
+        (Claim::Trees(self.id), self.client)
+    }
 }
 
 /// The write leases, indexed by holder and by the top directory of each leased tree. The key for `/` is the empty
@@ -123,7 +133,7 @@ impl State {
         let is_full = is_held && held.is_some_and(|(_, tops)| tops.len() >= WRITE_LEASE_TREES_MAX);
         let tops = match step {
             WriteLeaseStep::Return if is_held => return Ok(self.end_write_lease(holder)),
-            WriteLeaseStep::Return | WriteLeaseStep::Poll => return Ok(Reply::Done),
+            WriteLeaseStep::Return => return Ok(Reply::Done),
             WriteLeaseStep::Extend(_) if !is_held => return Err(ended()),
             _ if is_late || is_full && step.path().is_some() => return Err(ended()),
             WriteLeaseStep::Inherit => self.write_leases.remove(holder),
@@ -151,8 +161,7 @@ impl State {
     pub(crate) fn check_not_leased(&self, change: &Change, caller: Option<Caller>) -> Result<(), Failure> {
         let Some(caller) = caller.filter(|_| !self.write_leases.by_top.is_empty()) else { return Ok(()) };
         let paths: Vec<&str> = match change {
-            _ if let Some(create) = change.as_create() => vec![&create.path],
-            Change::CreateMany(create) => vec![&create.directory],
+            Change::Create(create) => vec![&create.path],
             Change::IntentBegin { action, .. } => action.paths().collect(),
             Change::Pending(change) if let PendingChange::Edit(_, action, _) = &**change => action.paths().collect(),
             Change::Exchange(change) if let ExchangeChange::Begin([one, other]) = &**change => vec![one, other],

@@ -25,7 +25,8 @@ use crate::access::permissions::{ACL_NAMES, acl_in};
 use crate::command::Reply;
 use crate::files::WrittenFile;
 use citius_wire::{
-    Acl, AttributeChange, Attributes, EntryKind, FileInfo, MountId, SYMLINK_MODE, Time, USER_ATTRIBUTE_PREFIX,
+    Acl, AttributeChange, Attributes, EntryKind, FileInfo, MountId, NamespacePath, SYMLINK_MODE, Time,
+    USER_ATTRIBUTE_PREFIX,
 };
 use rkyv::{Archive, Deserialize, Serialize};
 
@@ -73,6 +74,20 @@ impl AttributeEntry {
         let [access_acl, default_acl] = ACL_NAMES.map(|name| acl_in(self, name).filter(|_| attributes.mode.is_some()));
         let access_acl = access_acl.zip(attributes.mode).map(|(acl, mode)| acl.with_mode(mode));
         AttributeChange { attributes, access_acl, default_acl, extended }
+    }
+
+    fn to_change_with_times(&self) -> AttributeChange {
+        let mut change = self.to_change();
+        change.attributes.modified = self.attributes.modified;
+        change.attributes.accessed = self.attributes.modified.and(self.attributes.accessed);
+        change
+    }
+
+    /// Returns all that must be set on new content whose writer has asked for `attributes`.
+    fn at_close(mut self, attributes: &Attributes) -> AttributeChange {
+        self.content_changed();
+        self.set(attributes);
+        self.to_change_with_times()
     }
 
     fn forget_rights(&mut self) {
@@ -146,22 +161,30 @@ impl State {
     /// from the file that it replaces, and the returned ones override those. `closing` holds the attributes that the
     /// client sent with the close.
     pub fn attributes_to_publish(&self, file: WrittenFile, closing: Option<&Attributes>) -> AttributeChange {
-        let path = self.path_of(file);
-        let own = self.entries.attributes(file.mount, self.store_path(file.mount, &path));
-        let mut entry = own.cloned().unwrap_or_default();
-        entry.is_mode_on_file &= self.destination_of(file).1.is_some();
-        let modified = if file.is_complete() {
-            entry.modified(file.modified_ms).or(Some(Time::from_ms(file.modified_ms)))
-        } else {
-            let terms = self.objects.terms(file.key).map(|terms| terms.attributes.clone()).unwrap_or_default();
-            entry.content_changed();
-            entry.set(&closing.cloned().unwrap_or_default().or(terms));
-            entry.attributes.modified
-        };
-        let mut change = entry.to_change();
-        change.attributes.modified = modified;
-        change.attributes.accessed = entry.attributes.accessed.filter(|_| modified.is_some());
-        change
+        let mut entry = self.entry_to_publish(file.mount, &self.path_of(file), self.destination_of(file).1.is_some());
+        if file.is_complete() {
+            let modified = entry.modified(file.modified_ms).or(Some(Time::from_ms(file.modified_ms)));
+            entry.attributes.modified = modified;
+            return entry.to_change_with_times();
+        }
+        let terms = self.objects.terms(file.key).map(|terms| terms.attributes.clone()).unwrap_or_default();
+        entry.at_close(&closing.cloned().unwrap_or_default().or(terms))
+    }
+
+    /// As [`State::attributes_to_publish`], for a new file without terms whose create is not logged yet.
+    pub fn attributes_of_new_file(
+        &self,
+        mount: MountId,
+        path: &NamespacePath,
+        closing: Option<&Attributes>,
+    ) -> AttributeChange {
+        self.entry_to_publish(mount, path, false).at_close(&closing.cloned().unwrap_or_default())
+    }
+
+    fn entry_to_publish(&self, mount: MountId, path: &NamespacePath, is_replacing: bool) -> AttributeEntry {
+        let mut entry = self.entries.attributes(mount, self.store_path(mount, path)).cloned().unwrap_or_default();
+        entry.is_mode_on_file &= is_replacing;
+        entry
     }
 
     /// Returns the modification time to show for a directory that contains unpersisted files. This is the time that a

@@ -124,7 +124,7 @@ impl State {
         now_ms: u64,
     ) -> Result<(), Failure> {
         let slot = self.find_write(key)?;
-        self.check_writer(slot, caller)?;
+        self.check_writer(slot, caller.map(|caller| caller.client))?;
         let file = self.files.get(slot);
         if !file.is_leased() {
             return Err(Failure::new(Status::InvalidArgument, "the terms of a write must be set before its close"));

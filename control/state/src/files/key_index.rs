@@ -76,14 +76,6 @@ impl KeyIndex {
         self.shards[shard].matches(hash).map(|(_, slot)| slot).find(|slot| key_of(*slot) == key)
     }
 
-    /// Loads the entries of keys into the processor's cache. These loads overlap, unlike those of separate lookups.
-    pub(crate) fn prefetch(&self, keys: impl Iterator<Item = FileKey>) {
-        for (shard, hash) in keys.map(|key| self.locate(key)) {
-            let shard = &self.shards[shard];
-            std::hint::black_box(shard.entry(shard.home(hash)));
-        }
-    }
-
     /// Adds a key, which must be new.
     pub(crate) fn insert(&mut self, key: FileKey, slot: FileSlot) {
         let (shard, hash) = self.locate(key);

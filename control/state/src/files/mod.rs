@@ -20,7 +20,9 @@ pub(crate) mod key_index;
 pub(crate) mod table;
 
 use crate::namespace::Inode;
-use citius_wire::{Account, ClientId, Epoch, FileKey, Incarnation, MountId, Place, Ring, WorkerId, WriteType, units};
+use citius_wire::{
+    Account, ClientId, Epoch, Failure, FileKey, Incarnation, MountId, Place, Ring, Status, WorkerId, WriteType, units,
+};
 use hashbrown::HashMap;
 use rkyv::{Archive, Deserialize, Serialize};
 use std::collections::VecDeque;
@@ -123,10 +125,6 @@ pub struct WrittenFile {
 pub struct Write {
     /// The client that writes it.
     pub client: ClientId,
-    /// When the writer's lease expires.
-    pub lease_until_ms: u64,
-    /// Whether it may replace an existing file.
-    pub overwrite: bool,
     /// The phase of the write.
     pub phase: Phase,
 }
@@ -186,6 +184,11 @@ pub enum AbortReason {
 }
 
 impl AbortReason {
+    /// The error for the writer.
+    pub fn failure(self) -> Failure {
+        Failure::new(Status::Aborted, format!("the write was aborted: {}; write the file again", self.text()))
+    }
+
     /// The reason in words, to follow "the write was aborted: ".
     pub const fn text(self) -> &'static str {
         match self {

@@ -1,7 +1,7 @@
 //! The table of written files.
 //!
 //! ```text
-//!            ┌─▶ writes:    the file, its writer, lease and phase           at most WRITES_MAX
+//!            ┌─▶ writes:    the file, its writer and phase                  at most WRITES_MAX
 //!  by_key ───┤
 //!            └─▶ complete:  48 bytes each ──▶ profiles: mount, epoch, block size, write type, account
 //! ```
@@ -17,7 +17,7 @@ use citius_wire::{Account, Epoch, FileKey, MountId, Place, Usage, WriteType};
 use core::num::NonZeroU32;
 use hashbrown::HashMap;
 use rkyv::{Archive, Deserialize, Serialize};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 /// The position of a file: the lowest bit tells in which table. Never 0, so that an `Option` of it takes four bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -137,35 +137,6 @@ struct ProfileUse {
     files: u64,
 }
 
-/// Finds the writes that the master must attend to.
-#[derive(Debug, Default, PartialEq, Eq)]
-struct WriteIndex {
-    /// The number of leases that expire at each time. Few ever do, and only then are the writes searched.
-    expiries: BTreeMap<u64, usize>,
-    /// Files with a logged intent.
-    unsettled: BTreeSet<FileKey>,
-}
-
-impl WriteIndex {
-    fn add(&mut self, file: &WrittenFile, write: &Write) {
-        if file.is_unsettled() {
-            self.unsettled.insert(file.key);
-        } else {
-            *self.expiries.entry(write.lease_until_ms).or_default() += 1;
-        }
-    }
-
-    fn remove(&mut self, file: &WrittenFile, write: &Write) {
-        if file.is_unsettled() {
-            self.unsettled.remove(&file.key);
-        } else if let Some(count @ 2..) = self.expiries.get_mut(&write.lease_until_ms) {
-            *count -= 1;
-        } else {
-            self.expiries.remove(&write.lease_until_ms);
-        }
-    }
-}
-
 /// The files of each account.
 #[derive(Debug, Default, PartialEq)]
 pub(crate) struct FileUsage {
@@ -191,7 +162,8 @@ pub(crate) struct Files {
     rows: FileRows,
     by_key: KeyIndex,
     profile_uses: HashMap<Profile, ProfileUse>,
-    write_index: WriteIndex,
+    /// The files with a logged intent.
+    unsettled: BTreeSet<FileKey>,
     usage: FileUsage,
 }
 
@@ -218,11 +190,6 @@ impl Files {
         self.by_key.find(key, |slot| self.rows.key(slot))
     }
 
-    /// Makes the next lookups of these keys faster.
-    pub(crate) fn prefetch(&self, keys: impl Iterator<Item = FileKey>) {
-        self.by_key.prefetch(keys);
-    }
-
     pub(crate) fn by_key(&self, key: FileKey) -> Option<WrittenFile> {
         self.find(key).map(|slot| self.get(slot))
     }
@@ -241,23 +208,21 @@ impl Files {
         self.rows.writes.len()
     }
 
-    /// Files whose lease expires at or before a time, ordered by the expiry. Allocates if there are any.
-    pub(crate) fn leased_until(&self, time_ms: u64) -> impl Iterator<Item = WrittenFile> {
-        let count = self.write_index.expiries.range(..=time_ms).map(|(_, count)| count).sum();
-        let due = self.rows.writes().filter(|(file, write)| file.is_leased() && write.lease_until_ms <= time_ms);
-        let mut due: Vec<_> = due.take(count).collect();
-        due.sort_unstable_by_key(|(file, write)| (write.lease_until_ms, file.key));
-        due.into_iter().map(|(file, _)| *file)
+    /// The files that are not complete, in an order that differs between members.
+    pub(crate) fn writes(&self) -> impl Iterator<Item = &(WrittenFile, Write)> {
+        self.rows.writes()
     }
 
-    /// Files with a lease, ordered by its expiry. Allocates.
+    /// Files with a lease, by key. Allocates.
     pub(crate) fn leased(&self) -> impl Iterator<Item = WrittenFile> {
-        self.leased_until(u64::MAX)
+        let mut files = Vec::from_iter(self.writes().map(|(file, _)| *file).filter(WrittenFile::is_leased));
+        files.sort_unstable_by_key(|file| file.key);
+        files.into_iter()
     }
 
     /// Files with a logged intent, by key.
     pub(crate) fn unsettled(&self) -> impl Iterator<Item = WrittenFile> {
-        self.write_index.unsettled.iter().map(|key| self.by_key(*key).expect("an intent belongs to a file"))
+        self.unsettled.iter().map(|key| self.by_key(*key).expect("an intent belongs to a file"))
     }
 
     /// Numbers of files with the epoch that places them, in any order. An epoch may appear several times.
@@ -278,10 +243,10 @@ impl Files {
     pub(crate) fn change(&mut self, slot: FileSlot, change: impl FnOnce(&mut u64, &mut Write)) {
         assert!(slot.is_write(), "a complete file is immutable");
         let (file, write) = self.rows.writes[slot.index()].as_mut().expect("a linked slot holds a file");
-        self.write_index.remove(file, write);
+        self.unsettled.remove(&file.key);
         change(&mut file.length, write);
         file.progress = write.phase.progress();
-        self.write_index.add(file, write);
+        self.unsettled.extend(file.is_unsettled().then_some(file.key));
     }
 
     /// Replaces a write or a file with a complete file of the same key, and returns the slot of that.
@@ -302,7 +267,7 @@ impl Files {
 
     /// Stores a write without indexing its key; see [`Files::index_keys`].
     pub(crate) fn store_write(&mut self, file: WrittenFile, write: Write) -> FileSlot {
-        self.write_index.add(&file, &write);
+        self.unsettled.extend(file.is_unsettled().then_some(file.key));
         self.usage.count(&file, Usage::add);
         FileSlot::of_write(self.rows.writes.insert(Some((file, write))))
     }
@@ -326,8 +291,8 @@ impl Files {
     fn take(&mut self, slot: FileSlot) -> WrittenFile {
         self.usage.count(&self.rows.get(slot), Usage::remove);
         if slot.is_write() {
-            let (file, write) = self.rows.writes.remove(slot.index()).expect("a linked slot holds a file");
-            self.write_index.remove(&file, &write);
+            let (file, _) = self.rows.writes.remove(slot.index()).expect("a linked slot holds a file");
+            self.unsettled.remove(&file.key);
             return file;
         }
         let file = self.get(slot);
@@ -346,14 +311,12 @@ impl Files {
     pub(crate) fn validate(&self) {
         assert_eq!((self.by_key.len(), self.iter().count()), (self.len(), self.len()));
         assert!(self.rows.keys().all(|(slot, key)| self.find(key) == Some(slot)));
-        let mut write_index = WriteIndex::default();
         for (file, write) in self.rows.writes() {
-            write_index.add(file, write);
             assert!(file.progress == write.phase.progress() && !file.is_complete());
             let is_published = file.write_type.is_persisted_at_close();
             assert!(is_published || write.phase == Phase::Writing, "only the backlog publishes other files");
         }
-        assert_eq!(write_index, self.write_index);
+        assert_eq!(self.unsettled, self.iter().filter(WrittenFile::is_unsettled).map(|file| file.key).collect());
         let mut usage = FileUsage::default();
         self.iter().for_each(|file| usage.count(&file, Usage::add));
         assert_eq!(usage, self.usage);

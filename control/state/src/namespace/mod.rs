@@ -257,12 +257,6 @@ impl Namespace {
         })
     }
 
-    /// Adds a child with a new name, and links to it the file being written that `writer` returns.
-    pub(crate) fn add_writer(&mut self, parent: Inode, name: &str, writer: impl FnOnce(Inode) -> FileSlot) {
-        let slot = self.nodes.allocate();
-        self.attach(slot, name, Node { parent: parent.0, content: Content::Writer(writer(Inode(slot))) });
-    }
-
     /// Changes the links of an inode. The inode is removed if it has no links and no children left.
     pub(crate) fn relink(&mut self, Inode(slot): Inode, change: impl FnOnce(&mut Links)) {
         assert!(slot == ROOT || !self.names.get(slot).is_empty(), "inode {slot} exists");

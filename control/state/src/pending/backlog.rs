@@ -234,7 +234,7 @@ impl State {
         if !self.is_live(publisher) || !self.file(file).is_some_and(|file| self.can_persist(file)) {
             return Err(Failure::new(Status::Unavailable, format!("file {file} cannot be persisted now: try again")));
         }
-        self.check_room(id, false)?;
+        self.check_room(id)?;
         let attempt = PersistAttempt { id, publisher: Some(publisher), record: Vec::new(), has_intent: false };
         self.backlog.entry_mut(file).attempt = Some(attempt);
         self.backlog.attempts.insert(id, file);

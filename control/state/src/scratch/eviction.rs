@@ -19,13 +19,13 @@ const CROWDED_PERCENT: u64 = 40;
 impl ScratchState {
     /// Evicts the least recently used files with blocks on a worker, until `bytes` bytes are freed there or only files
     /// in use are left.
-    pub fn evict_from(&mut self, worker: WorkerId, bytes: u64, now_ms: u64) -> Vec<Effect> {
+    pub fn evict_from(&mut self, worker: WorkerId, bytes: u64) -> Vec<Effect> {
         let bytes_there = |file: WrittenFile| {
             let ring = self.state.ring_at(file.epoch);
             let own = blocks_of(file, &ring).filter(|(member, _)| ring.members[*member].worker == worker);
             own.map(|(_, length)| counted_bytes(length.into())).sum()
         };
-        let victims = self.oldest_of_all(bytes, bytes_there, now_ms);
+        let victims = self.oldest_of_all(bytes, bytes_there);
         self.evict(victims)
     }
 
@@ -46,7 +46,7 @@ impl ScratchState {
         };
         let replaced_bytes = self.state.complete_file_at(file.inode).map_or(0, weight);
         let needed = (usage.used_bytes - replaced_bytes).saturating_sub(room_for_others);
-        let victims = first_with(needed, self.unused(file.mount, now_ms), weight);
+        let victims = first_with(needed, self.unused(file.mount), weight);
         if victims.iter().map(|(_, victim)| weight(*victim)).sum::<u64>() >= needed {
             return Ok(keys_of(victims));
         }
@@ -55,19 +55,19 @@ impl ScratchState {
         refuse(if may_wait { Status::Busy } else { Status::NoSpace }, " beside its open files")
     }
 
-    pub(super) fn victims_over_size(&self, now_ms: u64) -> Vec<FileKey> {
+    pub(super) fn victims_over_size(&self) -> Vec<FileKey> {
         keys_of(self.recency.usages().flat_map(|(mount, usage)| {
-            first_with(usage.used_bytes.saturating_sub(usage.size_bytes), self.unused(mount, now_ms), weight)
+            first_with(usage.used_bytes.saturating_sub(usage.size_bytes), self.unused(mount), weight)
         }))
     }
 
     /// Chooses the two least recently used files for eviction if there are too many scratch files, or a metadata table
     /// is too full. This runs at each close. A close adds at most one file, so evicting two makes the total shrink.
-    pub(super) fn victims_for_tables(&self, now_ms: u64) -> Vec<FileKey> {
+    pub(super) fn victims_for_tables(&self) -> Vec<FileKey> {
         let mut tables = TABLES.into_iter().filter_map(|limit| self.state.usage(limit));
         let is_crowded = self.state.files.len() > SCRATCH_FILES_MAX
             || tables.any(|(size, usage)| usage.total() * 100 > size * CROWDED_PERCENT);
-        if is_crowded { self.oldest_of_all(2, |_| 1, now_ms) } else { Vec::new() }
+        if is_crowded { self.oldest_of_all(2, |_| 1) } else { Vec::new() }
     }
 
     pub(super) fn evict(&mut self, victims: impl IntoIterator<Item = FileKey>) -> Vec<Effect> {
@@ -96,18 +96,18 @@ impl ScratchState {
     }
 
     /// The files of a mount that nobody reads, replaces, renames or locks, the least recently used first.
-    fn unused(&self, mount: MountId, now_ms: u64) -> impl Iterator<Item = (UseNumber, WrittenFile)> {
+    fn unused(&self, mount: MountId) -> impl Iterator<Item = (UseNumber, WrittenFile)> {
         let state = &self.state;
         let closed = self.recency.oldest(mount).filter(|(_, key)| !self.holds.is_held(*key));
         closed.filter_map(|(used, key)| Some((used, state.file(key)?))).filter(move |(_, file)| {
             let links = state.namespace.links(file.inode);
-            let is_locked = !state.locks.0.is_empty() && state.locks.is_locked(state.path_of(*file).as_str(), now_ms);
+            let is_locked = !state.locks.0.is_empty() && state.locks.is_locked(state.path_of(*file).as_str());
             links.writer.is_none() && links.claim.is_none() && !is_locked
         })
     }
 
-    fn oldest_of_all(&self, amount: u64, measure: impl Fn(WrittenFile) -> u64, now_ms: u64) -> Vec<FileKey> {
-        let of_mount = |(mount, _)| first_with(amount, self.unused(mount, now_ms), &measure);
+    fn oldest_of_all(&self, amount: u64, measure: impl Fn(WrittenFile) -> u64) -> Vec<FileKey> {
+        let of_mount = |(mount, _)| first_with(amount, self.unused(mount), &measure);
         let mut candidates: Vec<_> = self.recency.usages().flat_map(of_mount).collect();
         candidates.sort_unstable_by_key(|(used, _)| *used);
         keys_of(first_with(amount, candidates.into_iter(), measure))

@@ -1,7 +1,8 @@
 //! A *hold* records that a client has a scratch file open, and protects the file from eviction. Each open has its own
 //! hold, so a repeated release cannot end the hold of another open.
 
-use citius_wire::{ClientId, FileKey, HOLD_TIMEOUT, HoldId, NEW_HOLD_TIMEOUT, Usage};
+use crate::OwnedClaim;
+use citius_wire::{Claim, ClientId, FileKey, HoldId, Usage};
 use hashbrown::HashMap;
 use std::collections::BTreeMap;
 
@@ -14,7 +15,7 @@ struct Hold {
     client: ClientId,
     file: FileKey,
     opened_ms: u64,
-    renewed_ms: Option<u64>,
+    is_renewed: bool,
 }
 
 pub(super) struct Holds {
@@ -45,28 +46,24 @@ impl Holds {
     /// Returns the open files that will probably become evictable soon: they were just opened, or their client may have
     /// exited.
     pub(super) fn short_lived(&self, now_ms: u64) -> impl Iterator<Item = FileKey> {
-        let is_short = move |hold: &&Hold| hold.renewed_ms.is_none() || now_ms < hold.opened_ms + SHORT_OPEN_MS;
+        let is_short = move |hold: &&Hold| !hold.is_renewed || now_ms < hold.opened_ms + SHORT_OPEN_MS;
         self.by_id.values().rev().filter(is_short).map(|hold| hold.file)
     }
 
-    pub(super) fn expired(&self, now_ms: u64) -> Vec<HoldId> {
-        let is_expired = |hold: &Hold| match hold.renewed_ms {
-            Some(renewed_ms) => now_ms >= renewed_ms + HOLD_TIMEOUT.as_millis() as u64,
-            None => now_ms >= hold.opened_ms + NEW_HOLD_TIMEOUT.as_millis() as u64,
-        };
-        self.by_id.iter().filter(|(_, hold)| is_expired(hold)).map(|(id, _)| *id).collect()
+    pub(super) fn claims(&self) -> impl Iterator<Item = OwnedClaim> {
+        self.by_id.iter().map(|(id, hold)| (Claim::Hold(*id), hold.client))
     }
 
     pub(super) fn insert(&mut self, client: ClientId, file: FileKey, now_ms: u64) -> HoldId {
         self.last_id.0 += 1;
-        self.by_id.insert(self.last_id, Hold { client, file, opened_ms: now_ms, renewed_ms: None });
+        self.by_id.insert(self.last_id, Hold { client, file, opened_ms: now_ms, is_renewed: false });
         *self.counts.entry(file).or_default() += 1;
         self.usage.add(client.account(), 1);
         self.last_id
     }
 
-    pub(super) fn renew(&mut self, id: HoldId, now_ms: u64) {
-        self.by_id.entry(id).and_modify(|hold| hold.renewed_ms = Some(now_ms));
+    pub(super) fn renew(&mut self, id: HoldId) {
+        self.by_id.entry(id).and_modify(|hold| hold.is_renewed = true);
     }
 
     /// Removes the record of one open, and returns the file that it protected from eviction.

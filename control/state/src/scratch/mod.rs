@@ -18,10 +18,8 @@ mod following;
 mod holds;
 mod recency;
 
-use crate::{Applied, Change, Command, Effect, Mount, State};
-use citius_wire::{
-    ClientId, Failure, FileKey, HoldId, HoldUpdate, MountId, Ring, ScratchUsage, SharedLimit, StableId, Status,
-};
+use crate::{Applied, Change, Command, Effect, Mount, OwnedClaim, State};
+use citius_wire::{ClientId, Failure, FileKey, HoldId, MountId, Ring, ScratchUsage, SharedLimit, StableId, Status};
 use following::Followed;
 use holds::{HOLDS_MAX, Holds};
 use recency::Recency;
@@ -93,7 +91,7 @@ impl ScratchState {
         let mut effects = self.settle(effects);
         if let Some(file) = closed.and_then(|(file, _)| self.state.file(file.key)).filter(|file| file.is_complete()) {
             effects.extend(self.evict(victims.unwrap_or_default()));
-            effects.extend(self.evict(self.victims_for_tables(now_ms)));
+            effects.extend(self.evict(self.victims_for_tables()));
             self.recency.insert(file);
         }
         Ok(Applied { reply, effects })
@@ -116,29 +114,35 @@ impl ScratchState {
         Ok(self.holds.insert(client, file, now_ms))
     }
 
-    /// Applies a client's report about a file that it has opened: the file is still open, was closed, or has lost a
-    /// block. The report names the hold (the lease that protects the file from eviction). It is ignored if that hold
-    /// has ended or belongs to another client.
-    pub fn update_hold(&mut self, client: ClientId, update: HoldUpdate, now_ms: u64) -> Vec<Effect> {
-        let (HoldUpdate::Renewed(id) | HoldUpdate::Released(id) | HoldUpdate::Lost(id)) = update;
-        let Some(file) = self.holds.file_of(client, id) else { return Vec::new() };
-        match update {
-            HoldUpdate::Renewed(_) => {
-                self.holds.renew(id, now_ms);
-                self.recency.touch(file);
-                Vec::new()
-            }
-            HoldUpdate::Released(_) => self.release(id).into_iter().collect(),
-            HoldUpdate::Lost(_) => self.evict([file]),
-        }
+    /// All claims that can expire: those of the inner state, and the holds of open files.
+    pub fn claims(&self) -> impl Iterator<Item = OwnedClaim> {
+        self.state.claims().chain(self.holds.claims())
     }
 
-    /// Releases the open files of clients that have stopped renewing them, and evicts files from mounts whose size
-    /// limit was lowered.
-    pub fn tick(&mut self, now_ms: u64) -> Vec<Effect> {
-        let mut effects: Vec<_> = self.holds.expired(now_ms).into_iter().filter_map(|id| self.release(id)).collect();
-        effects.extend(self.evict(self.victims_over_size(now_ms)));
-        effects
+    /// Records that a client still has a file open. Returns false if the hold has ended or belongs to another client.
+    pub fn renew(&mut self, client: ClientId, id: HoldId) -> bool {
+        let Some(file) = self.holds.file_of(client, id) else { return false };
+        self.holds.renew(id);
+        self.recency.touch(file);
+        true
+    }
+
+    /// Ends a hold of this client, because it has closed the file or stopped renewing the hold.
+    pub fn release(&mut self, client: ClientId, id: HoldId) -> Vec<Effect> {
+        let file = self.holds.file_of(client, id).and_then(|_| self.holds.remove(id));
+        let unlinked =
+            file.filter(|file| !self.holds.is_held(*file)).and_then(|file| self.unlinked.remove_entry(&file));
+        Vec::from_iter(unlinked.map(|(file, ring)| Effect::Forget { file, ring }))
+    }
+
+    /// Removes a file that this client has open, because a worker has lost a block of it.
+    pub fn remove_lost(&mut self, client: ClientId, id: HoldId) -> Vec<Effect> {
+        self.evict(self.holds.file_of(client, id))
+    }
+
+    /// Evicts files from mounts whose size limit was lowered.
+    pub fn shrink(&mut self) -> Vec<Effect> {
+        self.evict(self.victims_over_size())
     }
 
     /// Forgets the attributes of a directory if it has no files, and no write or other change is in progress in it.
@@ -160,11 +164,6 @@ impl ScratchState {
         self.state.validate();
         self.recency.validate(self.state.files.iter().filter(|file| file.is_complete()));
         assert!(self.unlinked.keys().all(|file| self.holds.is_held(*file) && self.state.file(*file).is_none()));
-    }
-
-    fn release(&mut self, id: HoldId) -> Option<Effect> {
-        let file = self.holds.remove(id).filter(|file| !self.holds.is_held(*file))?;
-        self.unlinked.remove(&file).map(|ring| Effect::Forget { file, ring })
     }
 
     /// Takes the files that `effects` remove out of the LRU order, and returns the effects that free their blocks. If

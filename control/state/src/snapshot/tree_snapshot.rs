@@ -63,11 +63,8 @@ struct FileRecord {
     block_bytes: u32,
     length: u64,
     client: ClientId,
-    lease_until_ms: u64,
     epoch: Epoch,
-    created_ms: u64,
     modified_ms: u64,
-    overwrite: bool,
     phase: Phase,
     account: Account,
 }
@@ -218,8 +215,8 @@ fn count_up(count: &mut u32) -> u32 {
 
 impl FileRecord {
     fn of((file, write): &(WrittenFile, Write)) -> Box<Self> {
-        let WrittenFile { key, mount, place, write_type, block_bytes, length, epoch, modified_ms, .. } = *file;
-        let Write { client, lease_until_ms, overwrite, phase } = write.clone();
+        let WrittenFile { key, mount, place, write_type, block_bytes, length, epoch, modified_ms, account, .. } = *file;
+        let Write { client, phase } = write.clone();
         Box::new(Self {
             key,
             mount,
@@ -228,36 +225,31 @@ impl FileRecord {
             block_bytes,
             length,
             client,
-            lease_until_ms,
             epoch,
-            created_ms: modified_ms,
             modified_ms,
-            overwrite,
             phase,
-            account: file.account,
+            account,
         })
     }
 
     fn into_file(self, inode: Inode) -> (WrittenFile, Write) {
-        let Self { key, mount, place, write_type, block_bytes, length, epoch, modified_ms, .. } = self;
-        let Self { client, lease_until_ms, overwrite, phase, account, .. } = self;
+        let Self { key, mount, place, write_type, block_bytes, length, client, epoch, modified_ms, phase, account } =
+            self;
         let progress = phase.progress();
-        (
-            WrittenFile {
-                key,
-                inode,
-                mount,
-                place,
-                write_type,
-                block_bytes,
-                length,
-                epoch,
-                modified_ms,
-                account,
-                progress,
-            },
-            Write { client, lease_until_ms, overwrite, phase },
-        )
+        let file = WrittenFile {
+            key,
+            inode,
+            mount,
+            place,
+            write_type,
+            block_bytes,
+            length,
+            epoch,
+            modified_ms,
+            account,
+            progress,
+        };
+        (file, Write { client, phase })
     }
 
     fn bytes(&self) -> usize {

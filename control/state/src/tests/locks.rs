@@ -1,15 +1,22 @@
 //! Tests of advisory locks.
 
 use super::*;
-use citius_wire::{LOCK_LEASE, Lock, LockChange, LockedFile};
+use citius_wire::{Lock, LockChange, LockedFile};
 
 const WRITE: Lock = Lock { owner: 1, first: 0, last: 9, pid: 1, is_exclusive: true, is_flock: false };
 const READ: Lock = Lock { is_exclusive: false, ..WRITE };
-const LOCK_MS: u64 = LOCK_LEASE.as_millis() as u64;
 
 fn set(holder: u8, path: &str, locks: &[Lock], is_held: bool) -> Change {
     let file = LockedFile { holder: ClientId([holder; 16]), number: 7, path: path.to_owned() };
     Change::SetLocks(Box::new(LockChange { file, locks: locks.to_vec(), is_held }))
+}
+
+/// Ends the locks that are in the way of a change, as the leader does if they have expired. Returns their number.
+fn end_locks_in_the_way(fixture: &mut Fixture, change: Change) -> usize {
+    let Change::SetLocks(change) = change else { unreachable!() };
+    let claims = fixture.state.locks_in_the_way(&change);
+    claims.iter().for_each(|claim| drop(fixture.apply(None, Change::ending(claim).unwrap()).unwrap()));
+    claims.len()
 }
 
 #[test]
@@ -27,11 +34,11 @@ fn only_overlapping_locks_of_one_kind_conflict_also_after_a_restart() {
 fn a_silent_holder_loses_its_locks_only_to_a_rival_and_is_told() {
     let mut fixture = Fixture::new();
     fixture.done(set(1, "/f", &[WRITE], false));
-    fixture.now_ms += 10 * LOCK_MS;
+    assert_eq!(end_locks_in_the_way(&mut fixture, set(2, "/g", &[WRITE], false)), 0);
+    assert_eq!(end_locks_in_the_way(&mut fixture, set(2, "/f", &[Lock { is_flock: true, ..WRITE }], false)), 0);
     fixture.done(set(1, "/f", &[WRITE], true));
-    fixture.now_ms += LOCK_MS - 1;
     assert_eq!(fixture.refused(set(2, "/f", &[READ], false)), Status::FileBusy);
-    fixture.now_ms += 1;
+    assert_eq!(end_locks_in_the_way(&mut fixture, set(2, "/f", &[READ], false)), 1);
     fixture.done(set(2, "/f", &[READ], false));
     fixture.done(set(2, "/f", &[], true));
     assert_eq!(fixture.refused(set(1, "/f", &[WRITE], true)), Status::Aborted);
@@ -53,10 +60,10 @@ fn locks_stay_with_a_renamed_or_deleted_file() {
 }
 
 #[test]
-fn a_full_table_drops_only_ended_leases() {
+fn in_a_full_table_all_locks_are_in_the_way() {
     let mut fixture = Fixture::new();
     (1..=4).for_each(|holder| drop(fixture.done(set(holder, "/f", &[READ], false))));
     assert_eq!(fixture.refused(set(5, "/g", &[READ], false)), Status::NoSpace);
-    fixture.now_ms += LOCK_MS;
+    assert_eq!(end_locks_in_the_way(&mut fixture, set(5, "/g", &[READ], false)), 4);
     fixture.done(set(5, "/g", &[READ], false));
 }

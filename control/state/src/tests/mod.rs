@@ -47,7 +47,6 @@ const BOB: ClientId = ClientId([0xb0; 16]);
 const ROOT: MountId = MountId(1);
 /// The mount at `/data`.
 const DATA: MountId = MountId(2);
-const LEASE_MS: u32 = 60_000;
 /// The real modification time of paths whose attributes are set.
 const CONTENT_MS: u64 = 500_000;
 const RECORD: &[u8] = b"upload 7";
@@ -132,7 +131,8 @@ fn create(file: FileKey, path: &str, write_type: WriteType) -> Create {
         block_bytes: BLOCK_BYTES_MIN,
         overwrite: false,
         replaces: None,
-        lease_ms: LEASE_MS,
+        epoch: None,
+        holder: None,
         terms: None,
     }
 }

@@ -19,9 +19,6 @@ enum Step {
         replaces: bool,
         old_key: Option<u8>,
     },
-    /// Creates files in a directory, with names of one letter.
-    CreateMany(usize, String),
-    Renew(u8),
     /// Closes a file, perhaps only after another one.
     Complete(u8, u64, Option<u8>),
     Abort(u8, bool),
@@ -91,8 +88,6 @@ fn any_step() -> impl Strategy<Value = Step> {
             .prop_map(|(client, path, write_type, overwrite, replaces, old_key)| Step::Create {
                 client, path, write_type, overwrite, replaces, old_key
             }),
-        3 => (path(), "[dfg.]{0,3}").prop_map(|(path, names)| Step::CreateMany(path, names)),
-        2 => any::<u8>().prop_map(Step::Renew),
         10 => (any::<u8>(), 0_u64..4, prop::option::weighted(0.1, any::<u8>()))
             .prop_map(|(file, blocks, after)| Step::Complete(file, blocks, after)),
         2 => (any::<u8>(), any::<bool>()).prop_map(|(file, expired)| Step::Abort(file, expired)),
@@ -191,8 +186,6 @@ impl Cluster {
                     ..create(file, PATHS[path], WriteType::ALL[write_type])
                 })
             }
-            Step::CreateMany(at, ref names) => return Some(self.create_many(PATHS[at], names)),
-            Step::Renew(file) => Change::Renew { file: of(self.pick(file)), lease_ms: LEASE_MS },
             Step::Complete(file, blocks, after) => Change::Complete {
                 file: of(self.pick(file)),
                 length: blocks * u64::from(BLOCK_BYTES_MIN),
@@ -252,36 +245,6 @@ impl Cluster {
         let serial = Serial(self.past.len() as u64 + 1);
         let caller = client.map(|client| Caller { client, serial });
         Some(Command { caller, change })
-    }
-
-    /// Returns the command, after checking on copies of the state that single creates have the same result.
-    fn create_many(&mut self, directory: &str, names: &str) -> Command {
-        let mount = self.mount_at(directory);
-        let write_type = WriteType::CacheThrough;
-        // Their serials overlap with those of the next command, if it is of this kind too.
-        let first = self.past.len() as u64;
-        let caller = |i: usize| Some(Caller { client: ClientId([0xcc; 16]), serial: Serial(first + i as u64) });
-        let single = |name| Create { mount, ..create(self.new_key(), &format!("{directory}/{name}"), write_type) };
-        let singles: Vec<Create> = names.chars().map(single).collect();
-        let many = CreateMany {
-            directory: directory.to_owned(),
-            mount,
-            write_type,
-            block_bytes: BLOCK_BYTES_MIN,
-            overwrite: false,
-            lease_ms: LEASE_MS,
-            names: names.to_owned(),
-            files: singles.iter().map(|one| NewFile { key: one.file, place: one.place, name_bytes: 1 }).collect(),
-        };
-        let command = Command { caller: caller(0), change: Change::CreateMany(Box::new(many)) };
-        let [mut together, mut apart] = [(); 2].map(|()| State::restore(&mut &*snapshot_of(&self.one)).unwrap());
-        if let Ok(Applied { reply: Reply::CreatedMany { count, .. }, .. }) = together.apply(&command, self.now_ms) {
-            for (i, single) in singles.into_iter().take(count as usize).enumerate() {
-                apart.apply(&Command { caller: caller(i), change: Change::Create(single) }, self.now_ms).unwrap();
-            }
-        }
-        assert!(snapshot_of(&together) == snapshot_of(&apart), "{command:?}");
-        command
     }
 
     fn new_key(&mut self) -> FileKey {
@@ -572,9 +535,6 @@ fn name_of(change: &Change) -> &'static str {
         Change::WorkerGone { .. } => "WorkerGone",
         Change::Workers(_) => "Workers",
         Change::Create(_) => "Create",
-        Change::CreateMany(_) => "CreateMany",
-        Change::CreateReserved { .. } => "CreateReserved",
-        Change::Renew { .. } => "Renew",
         Change::Complete { .. } => "Complete",
         Change::Abort { .. } => "Abort",
         Change::StageStarted { .. } => "StageStarted",
@@ -636,8 +596,6 @@ fn random_commands_reach_every_change() {
         "Lineage",
         "SetQuota",
         "Create",
-        "CreateMany",
-        "Renew",
         "Complete",
         "Abort",
         "StageStarted",

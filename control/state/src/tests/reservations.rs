@@ -7,7 +7,7 @@ const HOLDER: ClientId = ClientId([0x40; 16]);
 const SUCCESSOR: ClientId = ClientId([0x50; 16]);
 
 fn reserve(file: FileKey, holder: ClientId) -> Change {
-    Change::CreateReserved { create: Box::new(create(file, "/lock", WriteType::CacheThrough)), holder }
+    Change::Create(Create { holder: Some(holder), ..create(file, "/lock", WriteType::CacheThrough) })
 }
 
 /// Returns a state in which Alice has created a file with `O_EXCL`, and the command `fault` has aborted her write.
@@ -44,15 +44,14 @@ fn only_the_holder_gets_the_name_after_a_fault() {
 }
 
 #[test]
-fn a_kept_name_lasts_as_long_as_it_is_renewed() {
+fn a_kept_name_lasts_as_long_as_the_claim_of_its_write() {
     let mut fixture = after(restarted());
-    let renew = || Change::Renew { file: key(1), lease_ms: LEASE_MS };
-    fixture.now_ms += u64::from(LEASE_MS) - 1;
-    fixture.done(renew());
-    fixture.now_ms += u64::from(LEASE_MS) - 1;
-    assert_eq!(refusal_of_bob(&mut fixture, renew()), Some(Status::Aborted));
+    let claim = (citius_wire::Claim::Write(key(1)), ALICE);
+    assert_eq!(Vec::from_iter(fixture.state.claims()), std::slice::from_ref(&claim));
+    assert_eq!(fixture.state.check_claim(&claim), Ok(()));
+    assert_eq!(fixture.state.check_claim(&(claim.0.clone(), BOB)).unwrap_err().status, Status::Aborted);
     assert_eq!(refusal_of_bob(&mut fixture, reserve(key(2), BOB)), Some(Status::FileBusy));
-    fixture.now_ms += 1;
+    fixture.apply(None, Change::ending(&claim).unwrap()).unwrap();
     assert_eq!(refusal_of_bob(&mut fixture, reserve(key(2), BOB)), None);
 }
 

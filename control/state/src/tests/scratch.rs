@@ -2,7 +2,7 @@
 //! what survives a change of leader.
 
 use super::*;
-use citius_wire::{HOLD_TIMEOUT, HoldUpdate, SCRATCH_URI};
+use citius_wire::{Claim, HoldId, SCRATCH_URI};
 
 const KV: MountId = MountId(3);
 const PAGE: u64 = 4096;
@@ -60,17 +60,17 @@ impl Scratch {
         self.write_at(number, number, pages)
     }
 
-    fn open(&mut self, number: u8) -> citius_wire::HoldId {
+    fn open(&mut self, number: u8) -> HoldId {
         self.files.hold(BOB, key(number), self.log.now_ms).unwrap()
     }
 
-    fn update(&mut self, update: HoldUpdate) -> Vec<u8> {
-        dropped(self.files.update_hold(BOB, update, self.log.now_ms))
+    fn close(&mut self, hold: HoldId) -> Vec<u8> {
+        dropped(self.files.release(BOB, hold))
     }
 
     fn after(&mut self, ms: u64) -> Vec<u8> {
         self.log.now_ms += ms;
-        dropped(self.files.tick(self.log.now_ms))
+        dropped(self.files.shrink())
     }
 
     fn names(&self) -> Vec<&str> {
@@ -85,14 +85,14 @@ fn the_least_recently_used_files_go_but_no_open_one() {
     let kept = scratch.open(1);
     (2..=4).for_each(|number| assert_eq!(scratch.write(number, 1), Ok(vec![])));
     let read = scratch.open(2);
-    scratch.update(HoldUpdate::Released(read));
+    scratch.close(read);
     assert_eq!(scratch.write(5, 2), Ok(vec![3, 4]));
     assert_eq!(scratch.names(), ["1", "2", "5"]);
 
     assert_eq!(scratch.write(6, 5), Err(Status::NoSpace));
     assert_eq!(scratch.write(7, 4), Err(Status::Busy));
     scratch.after(5_000);
-    scratch.update(HoldUpdate::Renewed(kept));
+    assert!(scratch.files.renew(BOB, kept));
     assert_eq!(scratch.write(8, 4), Err(Status::NoSpace));
     assert_eq!(scratch.names(), ["1", "2", "5"], "a refused file evicts nothing");
 
@@ -102,17 +102,15 @@ fn the_least_recently_used_files_go_but_no_open_one() {
 
 #[test]
 fn a_replaced_file_keeps_its_blocks_until_its_last_hold_ends() {
-    let timeout_ms = HOLD_TIMEOUT.as_millis() as u64;
     let mut scratch = Scratch::new(1);
     scratch.write(1, 1).unwrap();
     let [first, second] = [scratch.open(1), scratch.open(1)];
     assert_eq!(scratch.write_at(1, 2, 1), Ok(vec![]));
-    (0..2).for_each(|_| assert_eq!(scratch.update(HoldUpdate::Released(first)), []));
-    assert_eq!(scratch.files.update_hold(ALICE, HoldUpdate::Released(second), 0), []);
-    scratch.after(5_000);
-    scratch.update(HoldUpdate::Renewed(second));
-    assert!(scratch.after(timeout_ms - 1).is_empty() && scratch.files.needs_blocks(key(1)));
-    assert_eq!(scratch.after(1), [1]);
+    (0..2).for_each(|_| assert_eq!(scratch.close(first), []));
+    assert!(scratch.files.release(ALICE, second).is_empty() && !scratch.files.renew(ALICE, second));
+    assert_eq!(Vec::from_iter(scratch.files.claims()), [(Claim::Hold(second), BOB)]);
+    assert!(scratch.files.needs_blocks(key(1)));
+    assert_eq!(scratch.close(second), [1]);
 }
 
 #[test]
@@ -122,10 +120,10 @@ fn files_go_with_their_worker_their_blocks_or_their_mount() {
     assert_eq!(scratch.log(register(1, 2)), [11, 12, 13, 14, 15]);
     (2..=5).for_each(|number| assert_eq!(scratch.write(number, 1), Ok(vec![])));
     assert_eq!(scratch.log(register(2, 1)), []);
-    assert_eq!(scratch.files.evict_from(WorkerId(2), PAGE, 0), []);
-    assert_eq!(dropped(scratch.files.evict_from(WorkerId(1), PAGE + 1, 0)), [2, 3]);
+    assert_eq!(scratch.files.evict_from(WorkerId(2), PAGE), []);
+    assert_eq!(dropped(scratch.files.evict_from(WorkerId(1), PAGE + 1)), [2, 3]);
     let hold = scratch.open(4);
-    scratch.update(HoldUpdate::Lost(hold));
+    scratch.files.remove_lost(BOB, hold);
     assert_eq!(scratch.names(), ["5"]);
     assert_eq!(scratch.log(Change::MountRemove { path: "/kv".to_owned() }), [5]);
 }

@@ -142,7 +142,7 @@ fn a_restored_state_behaves_like_the_original() {
 #[test]
 fn the_golden_snapshot_is_read_and_written() {
     let mut fixture = fixture_with_everything();
-    let golden = golden("snapshot-9.bin", &snapshot_of(&fixture.state));
+    let golden = golden("snapshot-10.bin", &snapshot_of(&fixture.state));
     let mut restored = State::restore(&mut golden.as_slice()).unwrap();
     restored.validate();
     assert!(snapshot_of(&fixture.state) == golden, "the format of snapshots has changed without a new version");
@@ -246,7 +246,7 @@ fn many_files_fill_several_sections() {
 fn golden_bytes_of_a_command() {
     let command = Command {
         caller: Some(Caller { client: ALICE, serial: Serial(7) }),
-        change: Change::Renew { file: key(0x11), lease_ms: LEASE_MS },
+        change: Change::Abort { file: key(0x11), reason: AbortReason::LeaseExpired },
     };
     let hex: String = command.encode().iter().map(|byte| format!("{byte:02x}")).collect();
     assert_eq!(hex, GOLDEN_COMMAND);
@@ -259,19 +259,13 @@ const GOLDEN_COMMAND: &str = "0301a1a1a1a1a1a1a1a1a1a1a1a1a1a1a1a107000000000000
 #[test]
 fn golden_commands_of_mounts_are_read_and_written() {
     let alice = Some(Caller { client: ALICE, serial: Serial(7) });
-    let many = CreateMany {
-        directory: "/data/table".to_owned(),
-        mount: DATA,
-        write_type: WriteType::MustCache,
-        block_bytes: BLOCK_BYTES_MIN,
-        overwrite: true,
-        lease_ms: LEASE_MS,
-        names: "abb".to_owned(),
-        files: [1, 2].map(|number| NewFile { key: key(number), place: Place(7), name_bytes: number }).into(),
-    };
     for (name, caller, change) in [
         ("init.command", None, init()),
-        ("create-many.command", alice, Change::CreateMany(Box::new(many))),
+        (
+            "create.command",
+            alice,
+            Change::Create(Create { holder: Some(BOB), ..create(key(1), "/data/f", WriteType::MustCache) }),
+        ),
         ("mount-add.command", alice, mount_add("/data")),
         ("mount-set.command", alice, mount_set("/data", "x")),
         ("set-attributes.command", alice, chmod("/data", 0o750)),

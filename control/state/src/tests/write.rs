@@ -1,7 +1,7 @@
 //! Tests of writes, from create to the end.
 
 use super::*;
-use citius_wire::units;
+use citius_wire::{Claim, units};
 
 fn abort(number: u8, reason: AbortReason) -> Change {
     Change::Abort { file: key(number), reason }
@@ -66,6 +66,7 @@ fn invalid_creates_are_refused() {
         (Create { block_bytes: BLOCK_BYTES_MIN + 1, ..base("/x") }, Status::InvalidArgument),
         (Create { replaces: Some(b"v1".to_vec()), ..base("/x") }, Status::AlreadyExists),
         (Create { overwrite: true, replaces: Some(token_too_long), ..base("/x") }, Status::InvalidArgument),
+        (Create { epoch: Some(Epoch(7)), ..base("/x") }, Status::Aborted),
         (Create { file: key(1), ..base("/x") }, Status::InvalidArgument),
         (Create { file: key(2), ..base("/x") }, Status::InvalidArgument),
     ] {
@@ -89,21 +90,14 @@ fn a_path_has_one_writer_until_its_lease_expires() {
     let again = fixture.done(Change::Create(create(key(1), "/f", WriteType::CacheThrough)));
     assert_eq!(again, [], "the same write with another serial");
 
-    fixture.now_ms += u64::from(LEASE_MS) - 1;
-    assert_eq!(fixture.state.expired(fixture.now_ms).count(), 0);
-    fixture.done(Change::Renew { file: key(1), lease_ms: LEASE_MS });
-    fixture.now_ms += 2;
-    assert_eq!(fixture.by(BOB, second(2)).unwrap_err().status, Status::FileBusy, "renewed");
-    let abort_expired = fixture.apply(None, abort(1, AbortReason::LeaseExpired));
-    assert_eq!(abort_expired.unwrap_err().status, Status::FileBusy);
-
     fixture.done(stage(key(1)));
-    fixture.now_ms += u64::from(LEASE_MS) - 2;
-    assert_eq!(fixture.state.expired(fixture.now_ms).map(|file| file.key).collect::<Vec<_>>(), [key(1)]);
-    let effects = fixture.by(BOB, second(2)).unwrap().effects;
+    let claim = (Claim::Write(key(1)), ALICE);
+    assert_eq!(Vec::from_iter(fixture.state.claims()), std::slice::from_ref(&claim));
+    let effects = fixture.apply(None, Change::ending(&claim).unwrap()).unwrap().effects;
+    fixture.by(BOB, second(2)).unwrap();
     assert_eq!(dropped_and_aborted(&effects), (vec![key(1)], vec![(key(1), AbortReason::LeaseExpired)]));
     assert!(effects.contains(&Effect::OrphanedUpload(key(1))));
-    let late = fixture.by(ALICE, Change::Renew { file: key(1), lease_ms: LEASE_MS }).unwrap_err();
+    let late = fixture.state.check_claim(&claim).unwrap_err();
     assert_eq!(late.status, Status::Aborted);
     assert!(late.message.contains("lease"), "{late}");
 }
@@ -180,8 +174,7 @@ fn a_logged_intent_is_settled_and_not_aborted() {
     let mut fixture = Fixture::new();
     fixture.done(Change::Create(create(key(1), "/f", WriteType::CacheThrough)));
     fixture.done(intend(key(1)));
-    fixture.now_ms += 10 * u64::from(LEASE_MS);
-    assert_eq!(fixture.state.expired(fixture.now_ms).count(), 0);
+    assert_eq!(fixture.state.claims().count(), 0, "its lease cannot expire");
     assert_eq!(fixture.refused(abort(1, AbortReason::Writer)), Status::Unavailable);
     assert_eq!(fixture.refused(Change::Create(create(key(2), "/f", WriteType::CacheThrough))), Status::FileBusy);
     assert_eq!(fixture.refused(delete("/f", false)), Status::Unavailable);
@@ -213,7 +206,7 @@ fn complete_is_idempotent_and_final() {
     let mut fixture = Fixture::new();
     fixture.file(key(1), "/f");
     assert_eq!(fixture.done(Change::Complete { file: key(1), length: 5, attributes: None, after: None }), []);
-    assert_eq!(fixture.done(Change::Renew { file: key(1), lease_ms: 1 }), []);
+    assert_eq!(fixture.state.check_claim(&(Claim::Write(key(1)), ALICE)), Ok(()));
     assert_eq!(
         fixture.refused(Change::Complete { file: key(1), length: 6, attributes: None, after: None }),
         Status::InvalidArgument
@@ -249,11 +242,10 @@ fn complete_fails_if_a_block_is_lost() {
 fn clients_can_change_only_their_own_writes() {
     let mut fixture = Fixture::new();
     fixture.done(Change::Create(create(key(1), "/f", WriteType::MustCache)));
-    for change in [
-        Change::Renew { file: key(1), lease_ms: 1 },
-        Change::Complete { file: key(1), length: 1, attributes: None, after: None },
-        abort(1, AbortReason::Writer),
-    ] {
+    assert_eq!(fixture.state.check_claim(&(Claim::Write(key(1)), BOB)).unwrap_err().status, Status::PermissionDenied);
+    for change in
+        [Change::Complete { file: key(1), length: 1, attributes: None, after: None }, abort(1, AbortReason::Writer)]
+    {
         assert_eq!(fixture.by(BOB, change).unwrap_err().status, Status::PermissionDenied);
     }
     fixture.apply(None, abort(1, AbortReason::Writer)).unwrap();

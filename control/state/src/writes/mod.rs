@@ -3,10 +3,8 @@
 //! Commands for an existing file are idempotent: a publisher that missed a reply, or whose master was replaced, repeats
 //! the command under another serial and gets the same reply.
 //!
-//! `create_many` creates many files with one command. `reservations` has the names of exclusive creates, which outlast a
-//! write that fails.
+//! `reservations` has the names of exclusive creates, which outlast a write that fails.
 
-pub(crate) mod create_many;
 pub(crate) mod reservations;
 
 use crate::State;
@@ -20,62 +18,56 @@ use crate::namespace::INODES_MAX;
 use citius_wire::{Attributes, ClientId, Failure, FileKey, NamespacePath, SharedLimit, Status, WriteType, units};
 
 impl State {
-    /// The path may be one that is kept for `holder`.
-    pub(crate) fn create(
-        &mut self,
-        create: &Create,
-        caller: Option<Caller>,
-        holder: Option<ClientId>,
-        now_ms: u64,
-        effects: &mut Vec<Effect>,
-    ) -> Result<Reply, Failure> {
-        let refuse = |status, text: String| Err(Failure::new(status, text));
-        let path = NamespacePath::parse(&create.path)?;
-        let Some(caller) = caller else {
-            return refuse(Status::InvalidArgument, format!("only a client can write {path}: send the command as one"));
-        };
+    /// Checks that a client could begin a write now.
+    ///
+    /// # Errors
+    /// The refusal that the command would get.
+    pub fn check_create(&self, create: &Create, path: &NamespacePath, client: ClientId) -> Result<(), Failure> {
         check_token(create.replaces.as_deref().unwrap_or_default())?;
-        self.check_create(create.block_bytes, &path)?;
-        let inode = self.find_writable(&path, create.mount)?;
-        self.check_file_caught_up(&path, create.write_type)?;
-        let mut expired = None;
+        self.check_blocks(create, path)?;
+        let inode = self.find_writable(path, create.mount)?;
+        self.check_file_caught_up(path, create.write_type)?;
         if let Some(inode) = inode {
             let links = self.namespace.links(inode);
             if links.mount.is_some() || self.namespace.has_children(inode) {
-                return refuse(Status::IsADirectory, format!("{path} is a directory: write to a name inside it"));
+                let text = format!("{path} is a directory: write to a name inside it");
+                return Err(Failure::new(Status::IsADirectory, text));
             }
             if links.claim.is_some() {
-                return Err(claimed_failure(&path));
+                return Err(claimed_failure(path));
             }
             if let Some(slot) = links.writer {
-                let writer = self.files.get(slot);
-                let write = self.files.write(slot);
-                if writer.key == create.file && write.client == caller.client {
-                    return Ok(Reply::Created { file: writer.key, epoch: writer.epoch });
-                }
-                if !writer.is_leased() || now_ms < write.lease_until_ms {
-                    return Err(self.busy_failure(slot, &path, now_ms));
-                }
-                expired = Some(slot);
+                return Err(self.busy_failure(slot, path));
             }
             if links.file.is_some() && !create.overwrite {
-                return Err(exists_failure(&path));
+                return Err(exists_failure(path));
             }
         }
         if create.replaces.is_some() && !create.overwrite {
-            return Err(exists_failure(&path));
+            return Err(exists_failure(path));
         }
-        self.reservations.check_not_kept(path.as_str(), &[caller.client, holder.unwrap_or(caller.client)], now_ms)?;
-        self.check_room(create.file, expired.is_some())?;
-        if let Some(terms) = &create.terms {
-            let replaced = self.version_at(create.mount, &path, create.replaces.as_deref());
-            self.check_terms(create.mount, &path, terms, replaced)?;
+        self.reservations.check_not_kept(path.as_str(), &[client, create.holder.unwrap_or(client)])?;
+        self.check_room(create.file)?;
+        let Some(terms) = &create.terms else { return Ok(()) };
+        self.check_terms(create.mount, path, terms, self.version_at(create.mount, path, create.replaces.as_deref()))
+    }
+
+    pub(crate) fn create(&mut self, create: &Create, caller: Option<Caller>, now_ms: u64) -> Result<Reply, Failure> {
+        let path = NamespacePath::parse(&create.path)?;
+        let Some(Caller { client, .. }) = caller else {
+            let text = format!("only a client can write {path}: send the command as one");
+            return Err(Failure::new(Status::InvalidArgument, text));
+        };
+        if let Some(file) = self.file(create.file)
+            && self.write_of(file).is_some_and(|write| write.client == client)
+            && self.path_of(file) == path
+        {
+            return Ok(Reply::Created { file: file.key, epoch: file.epoch });
         }
+        self.check_create(create, &path, client)?;
 
         self.reservations.kept.remove(path.as_str());
-        if let Some(slot) = expired {
-            self.abort_write(slot, AbortReason::LeaseExpired, effects);
-        }
+        self.reservations.writes.extend(create.holder.map(|holder| (create.file, holder)));
         if create.replaces.is_some() && self.file_at(&path).is_none() && self.deferred_at(path.as_str()).is_none() {
             self.note_stored_file(&path, create.replaces.as_deref(), self.stored_entry(&path), now_ms);
         }
@@ -94,13 +86,7 @@ impl State {
             account: self.entries.payer,
             progress: Progress::Leased,
         };
-        let write = Write {
-            client: caller.client,
-            lease_until_ms: now_ms + u64::from(create.lease_ms),
-            overwrite: create.overwrite,
-            phase: Phase::Writing,
-        };
-        let slot = self.files.insert(file, write);
+        let slot = self.files.insert(file, Write { client, phase: Phase::Writing });
         self.namespace.relink(inode, |links| links.writer = Some(slot));
         if let Some(terms) = &create.terms {
             self.accept_terms(file, terms, now_ms);
@@ -108,8 +94,8 @@ impl State {
         Ok(Reply::Created { file: create.file, epoch })
     }
 
-    /// Checks the block size, and that there is a worker to write to.
-    pub(crate) fn check_create(&self, block_bytes: u32, path: &NamespacePath) -> Result<(), Failure> {
+    /// Checks the block size, and that there are the workers to write to.
+    fn check_blocks(&self, &Create { block_bytes, epoch, .. }: &Create, path: &NamespacePath) -> Result<(), Failure> {
         if !units::is_block_bytes(block_bytes) {
             let text = format!(
                 "blocks cannot have {block_bytes} bytes: the size must be a multiple of {} bytes, from {} to {} bytes",
@@ -123,12 +109,14 @@ impl State {
             let text = format!("cannot write {path}: no worker is registered; start one with `citius worker`");
             return Err(Failure::new(Status::Unavailable, text));
         }
+        if epoch.is_some_and(|epoch| epoch != self.workers.ring().epoch) {
+            return Err(Failure::new(Status::Aborted, format!("the workers have changed since {path} was opened")));
+        }
         Ok(())
     }
 
-    /// Checks that another file fits, and that its key is new. A write that replaces an expired one needs no extra
-    /// room.
-    pub(crate) fn check_room(&self, key: FileKey, replaces_expired: bool) -> Result<(), Failure> {
+    /// Checks that another file fits, and that its key is new.
+    pub(crate) fn check_room(&self, key: FileKey) -> Result<(), Failure> {
         let is_used = self.files.find(key).is_some() || self.write_outcomes.get(key).is_some();
         if is_used || self.orphaned_uploads.contains_key(&key) || self.backlog.attempt(key).is_some() {
             return Err(Failure::new(
@@ -139,7 +127,7 @@ impl State {
         self.check_share(SharedLimit::Writes, 1)?;
         self.check_share(SharedLimit::UnpersistedFiles, 1)?;
         let writes = self.files.writes_count() + self.backlog.attempts().len();
-        if writes + self.orphaned_uploads.len() >= WRITES_MAX && !replaces_expired {
+        if writes + self.orphaned_uploads.len() >= WRITES_MAX {
             let text = format!("{WRITES_MAX} files are being written or cleaned up: try again when some are done");
             return Err(Failure::new(Status::Busy, text));
         }
@@ -152,24 +140,6 @@ impl State {
         Ok(())
     }
 
-    pub(crate) fn renew(
-        &mut self,
-        key: FileKey,
-        caller: Option<Caller>,
-        lease_until_ms: u64,
-    ) -> Result<Reply, Failure> {
-        if self.reservations.renew(key, caller, lease_until_ms) {
-            return Ok(Reply::Done);
-        }
-        let slot = self.find_write(key)?;
-        self.check_writer(slot, caller)?;
-        // A reserved name needs its lease again if the publication fails.
-        if self.files.get(slot).is_leased() || self.has_reserved_name(key) {
-            self.files.change(slot, |_, write| write.lease_until_ms = lease_until_ms.max(write.lease_until_ms));
-        }
-        Ok(Reply::Done)
-    }
-
     pub(crate) fn complete(
         &mut self,
         key: FileKey,
@@ -180,7 +150,7 @@ impl State {
         effects: &mut Vec<Effect>,
     ) -> Result<Reply, Failure> {
         let slot = self.find_write(key)?;
-        self.check_writer(slot, caller)?;
+        self.check_writer(slot, caller.map(|caller| caller.client))?;
         let file = self.files.get(slot);
         let path = || self.namespace.path(file.inode);
         if file.write_type.is_persisted_at_close() {
@@ -244,17 +214,16 @@ impl State {
         key: FileKey,
         reason: AbortReason,
         caller: Option<Caller>,
-        now_ms: u64,
         effects: &mut Vec<Effect>,
     ) -> Result<Reply, Failure> {
         // A write that is already gone needs no abort.
         let Some(slot) = self.files.find(key) else {
-            if reason == AbortReason::Writer {
+            if reason == AbortReason::LeaseExpired || reason == AbortReason::Writer && caller.is_some() {
                 self.reservations.release(key, caller);
             }
             return Ok(Reply::Done);
         };
-        self.check_writer(slot, caller)?;
+        self.check_writer(slot, caller.map(|caller| caller.client))?;
         let file = self.files.get(slot);
         let path = || self.namespace.path(file.inode);
         if file.is_complete() {
@@ -263,10 +232,6 @@ impl State {
         }
         if file.is_unsettled() {
             return Err(publishing_failure(&path()));
-        }
-        if reason == AbortReason::LeaseExpired && now_ms < self.files.write(slot).lease_until_ms {
-            let text = format!("the writer of {} has renewed its lease", path());
-            return Err(Failure::new(Status::FileBusy, text));
         }
         self.abort_write(slot, reason, effects);
         Ok(Reply::Done)
@@ -455,9 +420,7 @@ impl State {
     /// Finds a file by key. If it is gone, the error says how its write ended.
     pub(crate) fn find_write(&self, key: FileKey) -> Result<FileSlot, Failure> {
         self.files.find(key).ok_or_else(|| match self.write_outcomes.get(key) {
-            Some(WriteOutcome::Aborted(reason)) => {
-                Failure::new(Status::Aborted, format!("the write was aborted: {}; write the file again", reason.text()))
-            }
+            Some(WriteOutcome::Aborted(reason)) => reason.failure(),
             Some(WriteOutcome::Persisted(to)) => {
                 Failure::new(Status::InvalidArgument, format!("the file is already persisted, as {to}"))
             }
@@ -469,9 +432,9 @@ impl State {
     }
 
     /// Checks that a client changes only its own writes. The master may change any, and nobody a complete file.
-    pub(crate) fn check_writer(&self, slot: FileSlot, caller: Option<Caller>) -> Result<(), Failure> {
+    pub(crate) fn check_writer(&self, slot: FileSlot, client: Option<ClientId>) -> Result<(), Failure> {
         let file = self.files.get(slot);
-        if file.is_complete() || caller.is_none_or(|caller| caller.client == self.files.write(slot).client) {
+        if file.is_complete() || client.is_none_or(|client| client == self.files.write(slot).client) {
             return Ok(());
         }
         let text = format!("another client is writing {}", self.namespace.path(file.inode));
@@ -502,18 +465,16 @@ impl State {
         })
     }
 
-    pub(crate) fn busy_failure(&self, writer: FileSlot, path: &NamespacePath, now_ms: u64) -> Failure {
-        let write = self.files.write(writer);
+    fn busy_failure(&self, writer: FileSlot, path: &NamespacePath) -> Failure {
         if self.files.get(writer).is_unsettled() {
             return Failure::new(
                 Status::FileBusy,
                 format!("another write of {path} is being published: try again when it is done"),
             );
         }
-        let left_s = write.lease_until_ms.saturating_sub(now_ms).div_ceil(1000);
         let text = format!(
-            "client {} is writing {path}: wait until it closes the file, or {left_s} s if the client is gone",
-            write.client
+            "client {} is writing {path}: wait until it closes the file, or about 60 s if the client is gone",
+            self.files.write(writer).client
         );
         Failure::new(Status::FileBusy, text)
     }

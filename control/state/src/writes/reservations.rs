@@ -1,4 +1,4 @@
-//! The names that exclusive creates have reserved. [`citius_wire::ReservedCreate`] describes the protocol.
+//! The names that exclusive creates have reserved. [`citius_wire::Claiming::Reserved`] describes the protocol.
 //!
 //! While a file is being written, the write itself keeps other clients from its path. If a failure aborts the write,
 //! the path is *kept*: it stays taken until the reserving client creates the file again, releases the path, or stops
@@ -10,10 +10,11 @@
 //!   search.
 
 use crate::State;
-use crate::command::{Caller, Create, Effect, Reply};
+use crate::clients::claims::OwnedClaim;
+use crate::command::Caller;
 use crate::files::table::FileSlot;
 use crate::files::{AbortReason, WRITES_MAX};
-use citius_wire::{ClientId, Failure, FileKey, NamespacePath, Status};
+use citius_wire::{Claim, ClientId, Failure, FileKey, NamespacePath, Status};
 use rkyv::{Archive, Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -32,23 +33,16 @@ pub(crate) struct KeptName {
     /// The client whose write was aborted. It may create the path again, with or without `O_EXCL`.
     client: ClientId,
     holder: ClientId,
-    until_ms: u64,
-}
-
-impl KeptName {
-    fn is_of(&self, write: FileKey, caller: Option<Caller>) -> bool {
-        self.write == write && caller.is_some_and(|caller| caller.client == self.client)
-    }
 }
 
 impl Reservations {
     /// Refuses a path that an aborted `O_EXCL` write has left reserved for another client. `claimants` are the ids of
     /// the client that wants the path. One of them must match an id in the reservation: either the id of the client
     /// that wrote the file, or the `holder` id, which a client can keep across its restarts.
-    pub(crate) fn check_not_kept(&self, path: &str, claimants: &[ClientId], now_ms: u64) -> Result<(), Failure> {
+    pub(crate) fn check_not_kept(&self, path: &str, claimants: &[ClientId]) -> Result<(), Failure> {
         let is_foreign = |name: &KeptName| !claimants.contains(&name.client) && !claimants.contains(&name.holder);
         match self.kept.get(path) {
-            Some(name) if now_ms < name.until_ms && is_foreign(name) => {
+            Some(name) if is_foreign(name) => {
                 let text = format!("another host has created {path} exclusively, and has not closed it yet");
                 Err(Failure::new(Status::FileBusy, text))
             }
@@ -56,16 +50,15 @@ impl Reservations {
         }
     }
 
-    /// Extends the reservation that the aborted `O_EXCL` write `write` has left on its path, until `until_ms`. The path
-    /// must stay reserved because the program still has the file open. Returns false if the caller has no such
-    /// reservation.
-    pub(crate) fn renew(&mut self, write: FileKey, caller: Option<Caller>, until_ms: u64) -> bool {
-        let name = self.kept.values_mut().find(|name| name.is_of(write, caller));
-        name.map(|name| name.until_ms = name.until_ms.max(until_ms)).is_some()
+    /// The claims that keep paths reserved. Each has the key of the aborted write, which its client goes on renewing
+    /// because the program still has the file open.
+    pub(crate) fn claims(&self) -> impl Iterator<Item = OwnedClaim> {
+        self.kept.values().map(|name| (Claim::Write(name.write), name.client))
     }
 
+    /// Ends the reservation that an aborted write has left. A client may end only its own.
     pub(crate) fn release(&mut self, write: FileKey, caller: Option<Caller>) {
-        self.kept.retain(|_, name| !name.is_of(write, caller));
+        self.kept.retain(|_, name| name.write != write || caller.is_some_and(|caller| caller.client != name.client));
     }
 }
 
@@ -75,20 +68,6 @@ impl State {
         self.reservations.writes.contains_key(&write)
     }
 
-    pub(crate) fn create_reserved(
-        &mut self,
-        create: &Create,
-        holder: ClientId,
-        caller: Option<Caller>,
-        now_ms: u64,
-        effects: &mut Vec<Effect>,
-    ) -> Result<Reply, Failure> {
-        let reply = self.create(create, caller, Some(holder), now_ms, effects)?;
-        self.reservations.kept.retain(|_, name| now_ms < name.until_ms);
-        self.reservations.writes.insert(create.file, holder);
-        Ok(reply)
-    }
-
     /// Keeps the path of an `O_EXCL` write reserved for its client, if the write is about to be aborted because of a
     /// failure.
     pub(crate) fn keep_reserved_name(&mut self, slot: FileSlot, reason: AbortReason) {
@@ -96,19 +75,16 @@ impl State {
         let Some(holder) = self.reservations.writes.remove(&file.key) else { return };
         let is_fault = matches!(reason, AbortReason::WorkerLost | AbortReason::PublishFailed | AbortReason::Restarted);
         if is_fault && self.reservations.kept.len() < WRITES_MAX {
-            let write = self.files.write(slot);
-            let name = KeptName { write: file.key, client: write.client, holder, until_ms: write.lease_until_ms };
+            let name = KeptName { write: file.key, client: self.files.write(slot).client, holder };
             self.reservations.kept.insert(self.namespace.path(file.inode).into_string(), name);
         }
     }
 
     /// Refuses a non-overwriting rename whose target path is reserved by an `O_EXCL` create.
-    pub(crate) fn check_not_reserved(&self, path: &NamespacePath, now_ms: u64) -> Result<(), Failure> {
+    pub(crate) fn check_not_reserved(&self, path: &NamespacePath) -> Result<(), Failure> {
         let writer = self.namespace.find(path).and_then(|inode| self.namespace.links(inode).writer);
-        let is_written = writer.is_some_and(|slot| {
-            self.has_reserved_name(self.files.get(slot).key) && now_ms < self.files.write(slot).lease_until_ms
-        });
-        if is_written || self.reservations.check_not_kept(path.as_str(), &[], now_ms).is_err() {
+        let is_written = writer.is_some_and(|slot| self.has_reserved_name(self.files.get(slot).key));
+        if is_written || self.reservations.check_not_kept(path.as_str(), &[]).is_err() {
             return Err(crate::writes::exists_failure(path));
         }
         Ok(())

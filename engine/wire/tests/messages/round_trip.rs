@@ -73,10 +73,11 @@ fn operation() -> impl Strategy<Value = Operation> {
                 parents,
                 write_type,
                 block_bytes,
-                terms: None
+                terms: None,
+                claiming: Default::default()
             }
         ),
-        file_key().prop_map(|file| Operation::Renew { file }),
+        file_key().prop_map(|file| Operation::RestartWrite { file }),
         (file_key(), any::<u64>()).prop_map(|(file, length)| Operation::Complete {
             file,
             length,

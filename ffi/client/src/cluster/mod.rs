@@ -4,5 +4,6 @@
 pub(crate) mod master;
 pub(crate) mod retry;
 pub(crate) mod routes;
+pub(crate) mod session;
 pub(crate) mod sign_in;
 pub(crate) mod wait;

@@ -94,6 +94,8 @@ pub struct Draft {
     spool: Spool,
     /// The write in progress. While it exists, other clients cannot write the path.
     writer: Option<Box<AsyncWriter>>,
+    /// Whether the create of that write may be [provisional](citius_wire::Claiming::Provisional).
+    is_provisional: bool,
     /// The attributes to set when the draft is next published.
     attributes: Attributes,
     /// The attributes passed to [`Draft::create`]. They are kept because a restarted upload of the new file needs them
@@ -264,6 +266,7 @@ impl Draft {
             file,
             spool: Spool::new(space),
             writer: None,
+            is_provisional: false,
             attributes: Attributes::default(),
             created_with: Attributes::default(),
             rights: Attributes::default(),
@@ -354,8 +357,11 @@ impl Draft {
                     // The spool is full and must drop its copy of the written bytes, after which the upload cannot be
                     // restarted. So switch to a plain upload while that is still possible. A delayed upload would need
                     // a restart if a worker's journal fills up, and so would a server-side copy if the store refuses
-                    // it.
-                    if self.restart_if_held_back().await || self.restart_if_reusing().await {
+                    // it, or a provisional create if the leader changes.
+                    if self.restart_if_held_back().await
+                        || self.restart_if_reusing().await
+                        || self.restart_if_unconfirmed().await
+                    {
                         start = self.stream_until_done(bytes, offset).await?;
                     }
                     self.state.lose_spare_copy();

@@ -9,7 +9,7 @@ use super::streaming::End;
 use super::{Draft, Owner, open_if_there};
 use crate::{AsyncWriter, Attributes, CreateOptions, Error, FileKey, Status, WriteTerms, WriteType};
 use citius_rpc::{Runtime, boxed};
-use citius_wire::{ClientId, Expected};
+use citius_wire::{Claiming, ClientId, Expected};
 use std::time::{Duration, Instant};
 
 /// The retry state of one call, and the clock that it is measured by.
@@ -29,7 +29,7 @@ impl Draft {
     /// Starts a new file, and immediately acquires the writer lease on its path to keep other writers out.
     pub(super) async fn take_path(&mut self, overwrite: bool) -> Result<(), Error> {
         self.state = State::created(overwrite);
-        self.writer = Some(self.create_writer(overwrite, &self.created_with.clone().into()).await?);
+        self.writer = Some(self.create_first_writer(overwrite, &self.created_with.clone().into()).await?);
         Ok(())
     }
 
@@ -39,7 +39,7 @@ impl Draft {
     /// # Errors
     /// As [`Draft::open`].
     pub async fn create_unless_there(&mut self) -> Result<(), Error> {
-        match self.create_writer(false, &WriteTerms::default()).await {
+        match self.create_first_writer(false, &WriteTerms::default()).await {
             Ok(writer) => self.writer = Some(writer),
             Err(error) if matches!(error.status(), Status::AlreadyExists | Status::FileBusy) => {
                 let found = open_if_there(&self.file.client, &self.file.path).await?;
@@ -92,16 +92,37 @@ impl Draft {
         self.abort_writer().await;
     }
 
+    /// Starts the writer of an open. Its create need not wait for the log if the draft can repeat the write, and the
+    /// program does not rely on being the only one to create the file.
+    async fn create_first_writer(&mut self, overwrite: bool, terms: &WriteTerms) -> Result<Box<AsyncWriter>, Error> {
+        self.is_provisional = !self.state.is_exclusive() && self.spool.has_room(1);
+        self.create_writer(overwrite, terms).await
+    }
+
+    /// Makes sure that a change of leader cannot lose the writer's create. If it has already, aborts the writer and
+    /// returns true.
+    pub(super) async fn restart_if_unconfirmed(&mut self) -> bool {
+        let is_provisional = core::mem::take(&mut self.is_provisional);
+        let Some(writer) = &self.writer else { return false };
+        let is_lost = is_provisional && !writer.confirm().await;
+        if is_lost {
+            self.abort_writer().await;
+        }
+        is_lost
+    }
+
     #[boxed]
     pub(super) async fn create_writer(&self, overwrite: bool, terms: &WriteTerms) -> Result<Box<AsyncWriter>, Error> {
         let client = &self.file.client;
         let is_held_back = self.may_hold_back && client.can_hold_back(&self.file.path).await?;
         let write_type = if is_held_back { WriteType::AsyncThrough } else { self.write_type() };
         let options = CreateOptions { overwrite, write_type, ..self.options };
-        let created = match self.holder() {
-            Some(holder) => client.create_reserved(&self.file.path, options.write_type, holder).await,
-            None => client.create_with(&self.file.path, options, terms).await,
+        let (claiming, terms) = match self.holder() {
+            Some(holder) => (Claiming::Reserved(holder), &WriteTerms::default()),
+            None if self.is_provisional => (Claiming::Provisional, terms),
+            None => (Claiming::Logged, terms),
         };
+        let created = client.create_claiming(&self.file.path, options, terms, claiming).await;
         created.map(Box::new)
     }
 
@@ -261,6 +282,7 @@ impl Draft {
     /// writer.
     #[boxed]
     async fn start_writer(&mut self) -> Result<Box<AsyncWriter>, Error> {
+        self.is_provisional = false;
         while self.file.path().is_some() {
             let terms = self.terms();
             let overwrite = !self.state.is_exclusive();

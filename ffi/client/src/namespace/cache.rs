@@ -256,7 +256,7 @@ impl MetadataCache {
 
     /// Handles a failed poll of the master. If the session has expired, its leases are void. This then recalls all
     /// leases that were passed on to other caches, such as the kernel's.
-    pub(super) fn on_failed_poll(&mut self, now: Instant) {
+    pub(crate) fn on_failed_poll(&mut self, now: Instant) {
         if !self.is_live(now) {
             self.watches.recall_all();
         }
@@ -275,15 +275,14 @@ impl MetadataCache {
         self.was_useful && !core::mem::replace(&mut self.is_polling, true)
     }
 
-    pub(crate) fn next_poll(&mut self, now: Instant) -> Option<RecallPoll> {
+    /// Returns the part of the next poll that concerns metadata leases, and whether its reply can wait for a recall.
+    pub(crate) fn next_poll(&mut self, now: Instant) -> Option<(RecallPoll, bool)> {
         let is_renewal = core::mem::take(&mut self.was_useful) || self.watches.needs_session(now);
         let session = self.session.as_ref().filter(|session| is_renewal || now < session.awaited_until);
         self.is_polling = session.is_some();
-        session.map(|session| RecallPoll {
-            session: session.id,
-            acknowledged: session.acknowledged,
-            is_renewal,
-            can_wait: !is_renewal || now + SESSION_TERM / 2 < session.live_until,
+        session.map(|session| {
+            let poll = RecallPoll { session: session.id, acknowledged: session.acknowledged, is_renewal };
+            (poll, !is_renewal || now + SESSION_TERM / 2 < session.live_until)
         })
     }
 
@@ -398,7 +397,7 @@ mod tests {
         }
 
         fn poll(&mut self, recalled: &[&str]) {
-            let poll = self.cache.next_poll(self.now).unwrap();
+            let (poll, _) = self.cache.next_poll(self.now).unwrap();
             let directories = Some(recalled.iter().map(ToString::to_string).collect());
             let recalls = Recalls { count: poll.acknowledged + recalled.len() as u64, directories };
             self.cache.on_recalls(poll, self.now..self.now, Some(recalls));
@@ -448,7 +447,7 @@ mod tests {
             let mut renewed = 0;
             for path in (0..files).map(|number| NamespacePath::parse(&format!("/d/{number}")).unwrap()) {
                 rig.cache.on_recalls(
-                    RecallPoll { session: GRANT.session, acknowledged: 0, is_renewal: true, can_wait: false },
+                    RecallPoll { session: GRANT.session, acknowledged: 0, is_renewal: true },
                     rig.now..rig.now,
                     Some(Recalls { count: 0, directories: Some(Vec::new()) }),
                 );
@@ -488,7 +487,7 @@ mod tests {
     fn an_idle_client_stops_polling_and_keeps_what_was_not_recalled() {
         let mut rig = Rig::new();
         rig.now += SESSION_TERM;
-        assert!(!rig.cache.next_poll(rig.now).unwrap().is_renewal, "it listens while the master may wait for it");
+        assert!(!rig.cache.next_poll(rig.now).unwrap().0.is_renewal, "it listens while the master may wait for it");
         rig.now += SESSION_TERM;
         assert_eq!(rig.cache.next_poll(rig.now), None);
         assert!(!rig.hits("/b/x") && !rig.cache.start_polling(), "rare lookups are cheaper without a session");
@@ -502,7 +501,7 @@ mod tests {
         let mut rig = Rig::new();
         assert!(rig.hits("/a/x"));
         let sent = rig.now;
-        let poll = rig.cache.next_poll(rig.now).unwrap();
+        let (poll, _) = rig.cache.next_poll(rig.now).unwrap();
         rig.now += SESSION_TERM;
         rig.cache.on_recalls(poll, sent..rig.now, Some(Recalls { count: 0, directories: Some(Vec::new()) }));
         assert!(!rig.hits("/a/x"));

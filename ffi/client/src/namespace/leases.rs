@@ -1,22 +1,16 @@
-//! Reads metadata through the cache, and keeps the lease session with the master alive.
+//! Reads metadata through the cache.
 //!
 //! Cost: a hit takes no system call. A miss takes one round trip, which carries the lease request and then the read. A
-//! listing takes one more. While there are hits, a background task polls the master about three times a second.
+//! listing takes one more. While there are hits, the session polls the master about three times a second.
 
-use super::cache::{Answer, Lookup, MetadataCache, Query, Ticket};
+use super::cache::{Answer, Lookup, Query, Ticket};
 use crate::client::ClientInner;
+use crate::cluster::session::send_once;
 use crate::error::Error;
 use crate::stats::add;
-use citius_rpc::{Backoff, Deadline, Masters, Runtime, Usage, boxed};
-use citius_wire::{
-    Batch, Failure, LeaseGrant, NamespacePath, Operation, Outcome, RECALL_POLL_INTERVAL, SESSION_TERM, Serial, Status,
-};
-use core::time::Duration;
-use parking_lot::Mutex;
+use citius_rpc::{Deadline, boxed};
+use citius_wire::{Batch, Failure, LeaseGrant, NamespacePath, Operation, Outcome, SESSION_TERM, Status};
 use std::sync::Arc;
-
-/// The backoff after a failed poll of the master for lease recalls.
-const POLL_BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), RECALL_POLL_INTERVAL);
 
 impl ClientInner {
     pub(crate) fn look_up(&self, query: Query, path: &NamespacePath) -> Lookup {
@@ -26,7 +20,7 @@ impl ClientInner {
         let must_poll = cache.start_polling();
         drop(cache);
         if must_poll {
-            self.spawn_poller();
+            self.session.poll_for_leases();
         }
         add(&self.stats.metadata_hits, u64::from(matches!(lookup, Lookup::Hit(_))));
         lookup
@@ -37,17 +31,7 @@ impl ClientInner {
     pub(super) fn poll_for_watches(&self) {
         let must_poll = self.metadata.lock().start_watching();
         if must_poll {
-            self.spawn_poller();
-        }
-    }
-
-    /// Starts the task that polls the master for lease recalls. The cache may be used only while polls succeed, so if
-    /// the task cannot start, every call asks the master.
-    fn spawn_poller(&self) {
-        let runtime = self.config.runtime;
-        let poll = poll_recalls(Arc::clone(&self.metadata), Arc::clone(&self.masters), runtime);
-        if runtime.spawn(Box::pin(poll)).is_err() {
-            self.metadata.lock().watches.recall_all();
+            self.session.poll_for_leases();
         }
     }
 
@@ -143,38 +127,4 @@ impl ClientInner {
         self.metadata.lock().record(Query::List, path, ticket, None);
         Ok(None)
     }
-}
-
-/// Polls the master for lease recalls. The task outlives its client for as long as the master may wait for an
-/// acknowledgement.
-async fn poll_recalls(cache: Arc<Mutex<MetadataCache>>, masters: Arc<Masters>, runtime: &'static dyn Runtime) {
-    let mut backoff = POLL_BACKOFF;
-    loop {
-        let sent_at = runtime.lease_time();
-        let Some(poll) = cache.lock().next_poll(sent_at) else { return };
-        let results =
-            send_once(&masters, vec![Operation::PollRecalls(poll)], Deadline::on(runtime, SESSION_TERM)).await;
-        let recalls = match results.and_then(|mut results| results.pop()) {
-            Some(Ok(Outcome::Recalls(recalls))) => Some(recalls),
-            Some(Err(failure)) if failure.status == Status::NotFound => None,
-            _ => {
-                cache.lock().on_failed_poll(runtime.lease_time());
-                runtime.sleep(backoff.next_pause(runtime)).await;
-                continue;
-            }
-        };
-        cache.lock().on_recalls(poll, sent_at..runtime.lease_time(), recalls);
-        backoff = POLL_BACKOFF;
-    }
-}
-
-/// Sends a batch of metadata reads to the master, without retrying.
-async fn send_once(
-    masters: &Masters,
-    operations: Vec<Operation>,
-    deadline: Deadline,
-) -> Option<Vec<Result<Outcome, Failure>>> {
-    let batch = Batch { first: Serial(0), operations };
-    let mut leader = masters.checkout(Usage::Small, deadline).await.ok()?;
-    deadline.limit(masters.call(&mut leader, &batch)).await.ok().map(|reply| reply.results)
 }

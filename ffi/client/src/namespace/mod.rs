@@ -418,7 +418,6 @@ pub(crate) fn path_of(operation: &Operation) -> Option<&str> {
         | Operation::MountCheck { path, .. }
         | Operation::AnnounceClose { path, .. }
         | Operation::Persist { path } => Some(path),
-        Operation::CreateReserved(create) => Some(&create.path),
         Operation::Edit(edit) => Some(edit.change.path()),
         Operation::Object(operation) => operation.changed_path(),
         Operation::Job(operation) if let citius_wire::JobOperation::SetTtl(path, _) = &**operation => Some(path),

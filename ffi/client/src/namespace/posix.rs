@@ -3,13 +3,14 @@
 
 use super::parse_path;
 use crate::client::{AsyncClient, connect_patiently};
+use crate::cluster::session::KeptClaim;
 use crate::config::Config;
 use crate::error::Error;
 use citius_rpc::boxed;
 use citius_wire::{
-    Attributes, CLOSE_NOTICE, ClientId, EXTENDED_BYTES_MAX, ExtendedChange, FileKey, FileLocks, LOCKS_MAX,
-    LeaseStanding, LockChange, LockedFile, NameChange, NamespacePath, Operation, Outcome, Serial, StableId, Status,
-    WriteLeaseId, WriteLeaseRequest, WriteLeaseStep, WriteType,
+    Attributes, CLOSE_NOTICE, Claim, ClientId, EXTENDED_BYTES_MAX, ExtendedChange, FileKey, FileLocks, LOCKS_MAX,
+    LockChange, LockedFile, NameChange, NamespacePath, Operation, Outcome, Serial, StableId, Status, WriteLeaseId,
+    WriteLeaseRequest, WriteLeaseStep, WriteType,
 };
 
 /// A namespace change for [`AsyncClient::change_once`]. Each variant holds the arguments of the client method of the
@@ -130,7 +131,7 @@ impl AsyncClient {
         }
     }
 
-    /// Replaces or renews the advisory locks of a holder on a file. It does not wait for other holders.
+    /// Replaces the advisory locks of a holder on a file. It does not wait for other holders.
     ///
     /// # Errors
     /// `FileBusy` if another holder has a conflicting lock, `Aborted` if earlier locks were lost, `NoSpace` for too
@@ -190,16 +191,23 @@ impl AsyncClient {
         }
     }
 
-    /// Sends one step of the write lease protocol to the master, and returns the state of the lease.
+    /// Sends one step of the write lease protocol to the master.
     ///
     /// # Errors
     /// As [`WriteLeaseStep`] says, or another status that the master returns.
-    pub async fn write_lease(&self, id: WriteLeaseId, step: WriteLeaseStep) -> Result<LeaseStanding, Error> {
-        match self.0.execute(Operation::WriteLease(Box::new(WriteLeaseRequest { id, step })), self.0.deadline()).await?
-        {
-            Outcome::WriteLease(standing) => Ok(standing),
-            _ => Err(self.unexpected_outcome()),
-        }
+    pub async fn write_lease(&self, id: WriteLeaseId, step: WriteLeaseStep) -> Result<(), Error> {
+        self.0
+            .execute(Operation::WriteLease(Box::new(WriteLeaseRequest { id, step })), self.0.deadline())
+            .await
+            .map(drop)
+    }
+
+    /// Renews a claim that the master has just granted for `timeout`, until the returned value is dropped.
+    ///
+    /// # Errors
+    /// `Unavailable` if no thread can be started for that.
+    pub fn keep_claim(&self, claim: Claim, timeout: core::time::Duration) -> Result<KeptClaim, Error> {
+        self.0.session.keep(claim, timeout)
     }
 
     #[boxed]

@@ -389,8 +389,9 @@ impl FileState {
         }
         let deadline = retry.deadline();
         match error.status() {
-            Status::DataLost if let Some(hold) = &version.hold => {
-                hold.report_loss(&self.client).await;
+            Status::DataLost if let Some((hold, _)) = version.hold => {
+                // The master then deletes the file. If the report fails, the next reader sends it again.
+                drop(self.client.execute(citius_wire::Operation::ReportLoss(hold), self.client.deadline()).await);
                 let message = "the scratch file is gone with its worker, its disk or the leading master";
                 Err(Error::new(Status::NotFound, message).with_path(&version.path))
             }

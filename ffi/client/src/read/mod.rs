@@ -4,7 +4,6 @@
 pub(crate) mod ahead;
 pub(crate) mod dispatch;
 pub(crate) mod file;
-pub(crate) mod holds;
 mod pieces;
 mod posix;
 pub(crate) mod route;

@@ -2,18 +2,18 @@
 
 use crate::client::ClientInner;
 use crate::cluster::routes::Routes;
+use crate::cluster::session::KeptClaim;
 use crate::error::Error;
 use crate::mapped::blocks::SlotTable;
 use crate::namespace::cache::Query;
 use crate::read::ahead::method::wastes_memory;
-use crate::read::holds::Hold;
 use crate::read::route::Route;
 use crate::stats::add;
 use citius_rpc::{Deadline, boxed};
 use citius_wire::units::{block_count, block_length, is_block_bytes, is_packed};
 use citius_wire::{
-    EntryKind, Epoch, FileInfo, FileKey, NamespacePath, OpenVersion, Opened, Operation, Outcome, Persistence, Place,
-    Properties, ReadType, Status, WorkerId,
+    Claim, EntryKind, Epoch, FileInfo, FileKey, HoldId, NEW_HOLD_TIMEOUT, NamespacePath, OpenVersion, Opened,
+    Operation, Outcome, Persistence, Place, Properties, ReadType, Status, WorkerId,
 };
 use core::sync::atomic::AtomicBool;
 use parking_lot::Mutex;
@@ -34,7 +34,7 @@ pub(crate) struct Version {
     pub(crate) is_in_bucket: bool,
     /// Protects the file from eviction while it is open. Set only for files in scratch directories, which exist only in
     /// the cache.
-    pub(crate) hold: Option<Hold>,
+    pub(crate) hold: Option<(HoldId, Option<KeptClaim>)>,
     pub(crate) slots: SlotTable,
     /// Whether data or metadata of this version was returned to the caller. From then on, reads return this version's
     /// content or fail.
@@ -116,7 +116,7 @@ impl Version {
             is_read_only: opened.is_read_only,
             may_be_outdated: opened.may_be_outdated,
             is_in_bucket: opened.is_in_bucket,
-            hold: opened.hold.map(|id| client.holds.adopt(id, client.config.runtime)),
+            hold: opened.hold.map(|id| (id, client.session.keep(Claim::Hold(id), NEW_HOLD_TIMEOUT).ok())),
             is_pinned: AtomicBool::new(false),
             replacement: OnceLock::new(),
             redirections: Mutex::default(),

@@ -1,8 +1,6 @@
-//! Implements writing a file: sending and replicating its blocks, renewing its writer lease, and publishing it in the
-//! under-store.
+//! Implements writing a file: sending and replicating its blocks, and publishing it in the under-store.
 
 mod block_writer;
-pub(crate) mod lease;
 mod publisher;
 mod put;
 mod replication;

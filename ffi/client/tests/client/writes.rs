@@ -251,8 +251,6 @@ fn a_lost_lease_ends_the_file() {
     assert_eq!(gone.close().unwrap_err().status(), Status::Aborted);
     kept.append(b"still here").unwrap();
     kept.close().unwrap();
-    let renewals = |operation: &&Operation| matches!(operation, Operation::Renew { .. });
-    assert!(server.state.mutations.lock().unwrap().iter().filter(renewals).count() >= 1);
     assert_eq!(server.bytes_of("/kept").unwrap()[..], *b"still here");
 }
 

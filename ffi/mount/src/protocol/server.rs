@@ -237,7 +237,7 @@ impl Server {
         tokio::select! {
             served = serve => served?,
             () = self.vfs.write_back() => {}
-            _ = futures::future::join(self.vfs.resume_drafts(), self.vfs.renew_locks()) => {}
+            _ = futures::future::join(self.vfs.resume_drafts(), self.vfs.restore_locks()) => {}
             () = self.meter.keep_reporting(&self.client, || self.meter.note_spool(self.vfs.spool())) => {}
             () = self.follow_recalls() => {}
             () = self.publish_logs() => {}

@@ -13,17 +13,18 @@ mod table;
 
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher, RandomState};
+use std::sync::Arc;
 use std::time::Duration;
 
 use citius_wire::{
-    ClientId, Failure, FileKey, LeaseGrant, NamespacePath, ObjectChange, Outcome, RECALL_POLL_INTERVAL, RecallPoll,
-    SESSION_TIMEOUT, SharedLimit, Status, Usage,
+    ClientId, Failure, FileKey, LeaseGrant, NamespacePath, ObjectChange, Outcome, RecallPoll, Recalls, SESSION_TIMEOUT,
+    SharedLimit, Usage,
 };
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
-use tokio::time::{Instant, sleep_until, timeout, timeout_at};
+use tokio::time::{Instant, sleep_until, timeout_at};
 
-use super::Leader;
+use super::{Leader, Provisional};
 use crate::metadata_cache::{MetadataCache, SyncInterval};
 use crate::state::{AccessChange, Action, Change, Mount, PendingChange, State};
 use table::{LEASES_MAX, LeaseTable, PendingRecall};
@@ -36,9 +37,9 @@ const EXPIRY_INTERVAL: Duration = Duration::from_secs(30);
 /// The metadata leases (permissions for clients to cache a directory) that this leader has granted, and the requests
 /// that wait for their recall.
 pub(crate) struct Leases {
-    /// Lock order: this table is locked before the state and before `held_polls`.
+    /// Lock order: this table is locked before the state.
     table: Mutex<LeaseTable>,
-    /// The clients' waiting long polls for lease recalls. Dropping a sender wakes that client's poll.
+    /// The clients' waiting long polls for recalls. Dropping a sender wakes that client's poll.
     held_polls: Mutex<BTreeMap<ClientId, oneshot::Sender<()>>>,
     polled: Notify,
     /// The time after which no client can still use a lease from an earlier leader.
@@ -93,10 +94,8 @@ impl Leases {
     }
 
     fn begin_change(&self, path: &NamespacePath) -> Vec<PendingRecall> {
-        let mut table = self.table.lock();
-        let mut held_polls = self.held_polls.lock();
-        let pending = table.begin_change(path.as_str(), Instant::now());
-        pending.iter().for_each(|recall| drop(held_polls.remove(&recall.client)));
+        let pending = self.table.lock().begin_change(path.as_str(), Instant::now());
+        pending.iter().for_each(|recall| self.wake_poll(recall.client));
         pending
     }
 
@@ -110,23 +109,22 @@ impl Leases {
         }
     }
 
-    /// Answers a client's long poll for lease recalls. The reply is sent as soon as one of the client's leases is
-    /// recalled.
-    pub(crate) async fn poll(&self, client: ClientId, poll: RecallPoll) -> Result<Outcome, Failure> {
-        let ended = || Failure::new(Status::NotFound, "the session of these metadata leases has ended");
+    /// Answers the part of a client's poll that concerns its metadata leases. Returns `None` if they have all ended.
+    pub(crate) fn poll(&self, client: ClientId, poll: &RecallPoll) -> Option<Recalls> {
+        let recalls = self.table.lock().poll(client, poll, Instant::now());
+        self.polled.notify_waiters();
+        recalls
+    }
+
+    /// Returns a future that ends at the next recall for this client. Call it before looking for recalls.
+    pub(crate) fn hold_poll(&self, client: ClientId) -> oneshot::Receiver<()> {
         let (wake, woken) = oneshot::channel();
-        {
-            let mut table = self.table.lock();
-            let recalls = table.poll(client, &poll, Instant::now()).ok_or_else(ended)?;
-            self.polled.notify_waiters();
-            if !poll.can_wait || recalls.count != poll.acknowledged {
-                return Ok(Outcome::Recalls(recalls));
-            }
-            self.held_polls.lock().insert(client, wake);
-        }
-        drop(timeout(RECALL_POLL_INTERVAL, woken).await);
-        let recalls = self.table.lock().poll(client, &RecallPoll { is_renewal: false, ..poll }, Instant::now());
-        recalls.map(Outcome::Recalls).ok_or_else(ended)
+        self.held_polls.lock().insert(client, wake);
+        woken
+    }
+
+    pub(super) fn wake_poll(&self, client: ClientId) {
+        self.held_polls.lock().remove(&client);
     }
 }
 
@@ -173,9 +171,13 @@ impl Leader {
     }
 
     /// Recalls the metadata leases that `changes` affect. Keep the returned guard until the changes are applied: it
-    /// blocks new leases.
-    pub(super) async fn recall_for_changes(&self, changes: impl Iterator<Item = &Change>) -> ChangeGuard<'_> {
-        let paths = self.state(|state| changes.flat_map(|change| changed_paths(state, change)).collect());
+    /// blocks new leases. `creates` are logged with them.
+    pub(super) async fn recall_for_changes(
+        &self,
+        changes: impl Iterator<Item = &Change>,
+        creates: &[Arc<Provisional>],
+    ) -> ChangeGuard<'_> {
+        let paths = self.state(|state| changes.flat_map(|change| changed_paths(state, change, creates)).collect());
         self.leases.recall(paths).await
     }
 
@@ -191,7 +193,7 @@ impl Leader {
     }
 
     /// The background task that forgets ended leases.
-    pub(crate) async fn expire_metadata_leases(self: std::sync::Arc<Self>) {
+    pub(crate) async fn expire_metadata_leases(self: Arc<Self>) {
         loop {
             tokio::time::sleep(EXPIRY_INTERVAL).await;
             self.leases.table.lock().expire(Instant::now());
@@ -227,9 +229,11 @@ fn with_rights_at(state: &State, path: &str) -> Vec<NamespacePath> {
 }
 
 /// The paths at which a change alters what clients may have cached.
-fn changed_paths(state: &State, change: &Change) -> Vec<NamespacePath> {
+fn changed_paths(state: &State, change: &Change, creates: &[Arc<Provisional>]) -> Vec<NamespacePath> {
     let named = |path: &str| Vec::from_iter(NamespacePath::parse(path));
-    let of_file = |key: FileKey| state.file(key).map(|file| state.path_of(file)).into_iter().collect();
+    let of_new = |key| creates.iter().find(|new| new.create.file == key).map(|new| new.path.clone());
+    let of_file =
+        |key: FileKey| Vec::from_iter(state.file(key).map(|file| state.path_of(file)).or_else(|| of_new(key)));
     let mut paths: Vec<NamespacePath> = match change {
         Change::MountAdd { path, .. } | Change::MountRemove { path } | Change::MountSet { path, .. } => {
             return named(path);
@@ -270,9 +274,6 @@ fn changed_paths(state: &State, change: &Change) -> Vec<NamespacePath> {
         | Change::Exchange(_)
         | Change::PublishFailed { .. }
         | Change::Create(_)
-        | Change::CreateMany(_)
-        | Change::CreateReserved { .. }
-        | Change::Renew { .. }
         | Change::Abort { .. }
         | Change::StageStarted { .. }
         | Change::OrphanedUploadCleaned { .. }

@@ -230,7 +230,7 @@ mod tests {
     }
 
     fn renew(table: &mut LeaseTable, acknowledged: u64, now: Instant) -> Option<Recalls> {
-        table.poll(CLIENT, &RecallPoll { session: SessionId(1), acknowledged, is_renewal: true, can_wait: true }, now)
+        table.poll(CLIENT, &RecallPoll { session: SessionId(1), acknowledged, is_renewal: true }, now)
     }
 
     /// A table in which a live session holds leases.

@@ -61,7 +61,15 @@ pub(super) fn samples(s: &mut super::Samples) {
     let worker = WorkerId(1);
     let incarnation = Incarnation(5);
     let operations = vec![
-        Operation::Create { path: "/a".into(), overwrite: true, parents: false, write_type, block_bytes: 0, terms },
+        Operation::Create {
+            path: "/a".into(),
+            overwrite: true,
+            parents: false,
+            write_type,
+            block_bytes: 0,
+            terms,
+            claiming: Default::default(),
+        },
         Operation::Complete { file, length: 5, attributes: Some(attributes.clone().into()), after: None },
         Operation::Mkdir { path: "/d".into(), parents: false, attributes: Some(attributes.clone().into()) },
         Operation::PublishIntent {

@@ -373,6 +373,7 @@ pub(crate) fn batch() -> Batch {
                 write_type: WriteType::MustCache,
                 block_bytes: 2 << 20,
                 terms: None,
+                claiming: Default::default(),
             },
             Operation::MountList,
         ],
@@ -603,6 +604,7 @@ pub(crate) fn operations() -> Vec<Operation> {
             write_type: WriteType::CacheThrough,
             block_bytes: 0,
             terms: None,
+            claiming: Default::default(),
         },
         Operation::SetAttributes { path: path(), attributes: attributes() },
         Operation::SetPinned { path: path(), is_pinned: true },
@@ -617,7 +619,6 @@ pub(crate) fn operations() -> Vec<Operation> {
             running: vec![file],
             failed: vec![(FileKey([2; 16]), Failure::new(Status::UnderStore, "refused"))],
         })),
-        Operation::Renew { file },
         Operation::Complete { file, length: 5, attributes: None, after: None },
         Operation::Abort { file },
         Operation::Mkdir { path: path(), parents: true, attributes: None },
@@ -758,7 +759,18 @@ fn leases(s: &mut Samples) {
     let session = SessionId(7);
     let operations = vec![
         Operation::Lease { path: "/a/b".into(), is_listing: true },
-        Operation::PollRecalls(RecallPoll { session, acknowledged: 2, is_renewal: true, can_wait: false }),
+        Operation::Poll(Box::new(Poll {
+            leases: Some(RecallPoll { session, acknowledged: 2, is_renewal: true }),
+            claims: vec![
+                Claim::Write(FileKey([2; 16])),
+                Claim::Locks(ClientId([5; 16]), 3),
+                Claim::Trees(WriteLeaseId { holder: ClientId([5; 16]), number: 4 }),
+                Claim::Close("/a".into()),
+                Claim::Hold(HoldId(7)),
+            ],
+            released: vec![HoldId(6)],
+            can_wait: true,
+        })),
     ];
     s.ask(
         "list.cached",
@@ -783,7 +795,10 @@ fn leases(s: &mut Samples) {
     s.ask("batch.leases", &Batch { first: Serial(1), operations }, &[]);
     let results = vec![
         Ok(Outcome::Lease(Some(LeaseGrant { session, valid_ms: 30_000 }))),
-        Ok(Outcome::Recalls(Recalls { count: 3, directories: Some(vec!["/a".into()]) })),
+        Ok(Outcome::Polled(Box::new(Polled {
+            recalls: Some(Recalls { count: 3, directories: Some(vec!["/a".into()]) }),
+            standings: vec![Standing::Held, Standing::Recalled, Standing::Ended(Failure::new(Status::Aborted, "late"))],
+        }))),
     ];
     s.answer::<Batch>("batch.leases", Ok(BatchReply { results }), &[]);
 }

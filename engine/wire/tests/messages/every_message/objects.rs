@@ -64,8 +64,7 @@ pub(super) fn samples(s: &mut Samples) {
     s.answer::<Batch>("is_old_version", Ok(BatchReply { results }), &[]);
     s.ask("link", &Batch { first: Serial(1), operations: vec![Operation::Link(path(), "/data/c".into())] }, &[]);
     s.ask("update_revisions", &Batch { first: Serial(1), operations: vec![Operation::UpdateRevisions(path())] }, &[]);
-    let holds = [HoldUpdate::Renewed, HoldUpdate::Released, HoldUpdate::Lost].map(|update| update(HoldId(7)));
-    s.ask("update_holds", &Batch { first: Serial(1), operations: vec![Operation::UpdateHolds(holds.into())] }, &[]);
+    s.ask("report_loss", &Batch { first: Serial(1), operations: vec![Operation::ReportLoss(HoldId(7))] }, &[]);
     let reread = InterfaceTraffic { read_bytes: 3, reread_bytes: 2, ..InterfaceTraffic::none(Interface::S3) };
     s.ask("reread", &Batch { first: Serial(1), operations: vec![Operation::ReportTraffic(Box::new(reread))] }, &[]);
     let phase = UploadPhase::Completed(version, [3; 16]);

@@ -24,7 +24,15 @@ pub(super) fn samples(s: &mut Samples) {
     let write_type = WriteType::CacheThrough;
     let holder = ClientId([5; 16]);
     let operations = vec![
-        Operation::CreateReserved(Box::new(citius_wire::ReservedCreate { path: "/a".into(), write_type, holder })),
+        Operation::Create {
+            path: "/a".into(),
+            overwrite: false,
+            parents: false,
+            write_type,
+            block_bytes: 0,
+            terms: None,
+            claiming: citius_wire::Claiming::Reserved(holder),
+        },
         Operation::RestartWrite { file: FileKey([2; 16]) },
         Operation::AnnounceClose { path: "/a".into(), is_closing: true },
     ];

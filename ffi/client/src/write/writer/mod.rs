@@ -18,6 +18,7 @@ mod reuse;
 use crate::client::{AsyncClient, ClientInner};
 use crate::cluster::retry::Retry;
 use crate::cluster::routes::Routes;
+use crate::cluster::session::KeptClaim;
 use crate::config::{ABORT_TIMEOUT, WRITE_PIECE_BYTES};
 use crate::error::Error;
 use crate::namespace::parse_path;
@@ -25,7 +26,6 @@ use crate::read::file::AsyncFile;
 use crate::read::version::Version;
 use crate::transfer::copy::CopyTarget;
 use crate::write::block_writer::{BlockWriter, Target};
-use crate::write::lease::Lease;
 use crate::write::publisher::Publisher;
 use crate::write::put::put;
 use crate::write::replication;
@@ -33,9 +33,8 @@ use crate::write::unfinished::{self, Unfinished};
 use citius_rpc::{Deadline, boxed, yield_now};
 use citius_wire::units::is_block_bytes;
 use citius_wire::{
-    Attributes, ClientId, Closing, Created, FileKey, MountId, NamespacePath, ObjectChange, Operation, Outcome,
-    PUT_BYTES_MAX, Persistence, Properties, Published, ReservedCreate, Status, TRANSFER_BYTES_MAX, WriteTerms,
-    WriteType,
+    Attributes, Claim, Claiming, Closing, Created, FileKey, MountId, NamespacePath, ObjectChange, Operation, Outcome,
+    PUT_BYTES_MAX, Persistence, Properties, Published, Status, TRANSFER_BYTES_MAX, WriteTerms, WriteType,
 };
 use core::fmt;
 use parking_lot::Mutex;
@@ -86,7 +85,7 @@ pub struct AsyncWriter {
     path: NamespacePath,
     created: Created,
     routes: Arc<Routes>,
-    lease: Lease,
+    lease: KeptClaim,
     publisher: Publisher,
     /// One writer for each replica of the current block. They are opened once the block's data no longer fits in the
     /// buffer.
@@ -131,33 +130,38 @@ impl AsyncClient {
         options: CreateOptions,
         terms: &WriteTerms,
     ) -> Result<AsyncWriter, Error> {
+        self.create_claiming(path, options, terms, Claiming::Logged).await
+    }
+
+    /// As [`AsyncClient::create_with`], and says how firmly the name is taken.
+    pub(crate) async fn create_claiming(
+        &self,
+        path: &str,
+        options: CreateOptions,
+        terms: &WriteTerms,
+        claiming: Claiming,
+    ) -> Result<AsyncWriter, Error> {
         let terms = (*terms != WriteTerms::default()).then_some(terms);
         let mut may_give_way = true;
         loop {
             let path = parse_path(path)?;
             let CreateOptions { overwrite, parents, write_type, block_bytes } = options;
             let terms = terms.cloned().map(Box::new);
-            let create =
-                Operation::Create { path: path.to_string(), overwrite, parents, write_type, block_bytes, terms };
+            let create = Operation::Create {
+                path: path.to_string(),
+                overwrite,
+                parents,
+                write_type,
+                block_bytes,
+                terms,
+                claiming,
+            };
             let writer = self.begin_write(path, write_type, create).await?;
             if !writer.created.is_upload_overdue || !core::mem::take(&mut may_give_way) {
                 return Ok(writer);
             }
             self.give_way_to_upload(writer).await;
         }
-    }
-
-    /// Creates a file that must not exist, and reserves its name for `holder`; see [`ReservedCreate`].
-    #[boxed]
-    pub(crate) async fn create_reserved(
-        &self,
-        path: &str,
-        write_type: WriteType,
-        holder: ClientId,
-    ) -> Result<AsyncWriter, Error> {
-        let path = parse_path(path)?;
-        let create = ReservedCreate { path: path.to_string(), write_type, holder };
-        self.begin_write(path, write_type, Operation::CreateReserved(Box::new(create))).await
     }
 
     #[boxed]
@@ -201,6 +205,7 @@ impl AsyncClient {
             write_type,
             block_bytes: 0,
             terms: None,
+            claiming: Claiming::Logged,
         };
         let outcomes = self.batch(paths.clone().map(create).collect::<Vec<_>>()).await;
         let mut writers = Vec::new();
@@ -219,7 +224,7 @@ impl AsyncClient {
         let mut unfinished = Unfinished::new(&client, created.file);
         let prepared = client.routes_of_epoch(created.epoch, client.deadline()).await.and_then(|routes| {
             let lease = Duration::from_millis(u64::from(created.lease_ms));
-            Ok((routes, client.leases.start(&client, created.file, lease)?))
+            Ok((routes, client.session.keep(Claim::Write(created.file), lease)?))
         });
         let (routes, lease) = match prepared {
             Ok(prepared) => prepared,
@@ -511,6 +516,14 @@ impl AsyncWriter {
         self.unfinished.keep();
     }
 
+    /// Has the master log a [provisional](Claiming::Provisional) create. Returns whether the write is now certain to
+    /// outlast a change of leader.
+    #[boxed]
+    pub(crate) async fn confirm(&self) -> bool {
+        let outcome = self.client.execute(Operation::PersistedKey { file: self.key() }, self.client.deadline()).await;
+        outcome.is_err_and(|error| error.status() == Status::FileBusy)
+    }
+
     /// Makes all later calls fail, as if a call had been cancelled.
     pub(crate) fn mark_interrupted(&mut self) {
         self.is_interrupted = true;
@@ -538,7 +551,7 @@ impl AsyncWriter {
                 failed => failed,
             };
         }
-        let copied = copied.map_err(|error| lease.lost().cloned().unwrap_or(error));
+        let copied = copied.map_err(|error| lease.lost().unwrap_or(error));
         drop(self.record_failure(copied).await);
         self.length = source.info.length;
     }
@@ -707,7 +720,7 @@ impl AsyncWriter {
     pub(crate) fn check_failure(&mut self) -> Result<(), Error> {
         if self.failed.is_none() {
             let cancelled = || Error::new(Status::Aborted, "an earlier write was interrupted: write the file again");
-            let failure = self.lease.lost().cloned().or_else(|| self.is_interrupted.then(cancelled));
+            let failure = self.lease.lost().or_else(|| self.is_interrupted.then(cancelled));
             self.failed = failure.map(|error| error.with_path(&self.path));
         }
         self.failed.clone().map_or(Ok(()), Err)
@@ -733,11 +746,11 @@ impl AsyncWriter {
     }
 }
 
-/// Asks the master whether it has aborted a write.
+/// Asks the master whether it has aborted a write, or does not know it.
 #[boxed]
 async fn abort_reason(client: &ClientInner, file: FileKey) -> Option<Error> {
-    let renewed = client.execute(Operation::Renew { file }, client.deadline_after(ABORT_TIMEOUT)).await;
-    renewed.err().filter(|error| error.status() == Status::Aborted)
+    let outcome = client.execute(Operation::PersistedKey { file }, client.deadline_after(ABORT_TIMEOUT)).await;
+    outcome.err().filter(|error| matches!(error.status(), Status::Aborted | Status::NotFound))
 }
 
 impl fmt::Debug for AsyncWriter {

@@ -148,14 +148,25 @@ impl State {
                 self.files.lock().unwrap().insert(path, stored);
                 Ok(Outcome::Done)
             }
-            Operation::Renew { file } | Operation::Abort { file } => {
+            Operation::Poll(poll) => {
+                let standing = |claim: &citius_wire::Claim| match claim {
+                    citius_wire::Claim::Write(file) => match self.mutate(&Operation::PersistedKey { file: *file }) {
+                        Err(failure) if failure.status != Status::FileBusy => citius_wire::Standing::Ended(failure),
+                        _ => citius_wire::Standing::Held,
+                    },
+                    other => panic!("unexpected {other:?}"),
+                };
+                let standings = poll.claims.iter().map(standing).collect();
+                Ok(Outcome::Polled(Box::new(citius_wire::Polled { recalls: None, standings })))
+            }
+            Operation::PersistedKey { file } | Operation::Abort { file } => {
                 let mut writing = self.writing.lock().unwrap();
                 let file = writing.get_mut(file).ok_or_else(|| Failure::new(Status::NotFound, "no such write"))?;
                 if file.is_aborted {
                     return Err(Failure::new(Status::Aborted, "the file was deleted while it was written"));
                 }
-                file.is_aborted |= matches!(operation, Operation::Abort { .. });
-                Ok(Outcome::Done)
+                file.is_aborted = matches!(operation, Operation::Abort { .. });
+                if file.is_aborted { Ok(Outcome::Done) } else { Err(Failure::new(Status::FileBusy, "being written")) }
             }
             Operation::Delete { path, .. } => {
                 for file in self.writing.lock().unwrap().values_mut().filter(|file| file.path == *path) {

@@ -671,6 +671,9 @@ impl Session<'_> {
     }
 
     fn execute(&self, serial: u64, operation: Operation) -> Result<Outcome, Failure> {
+        if matches!(operation, Operation::Poll(_) | Operation::PersistedKey { .. }) {
+            return self.state.mutate(&operation);
+        }
         if !operation.is_mutation() {
             return self.state.read_metadata(&operation);
         }

@@ -21,8 +21,7 @@ use crate::tree::saved::record::{Record, Stage};
 use crate::tree::tables::path_locks::Access;
 use crate::tree::vfs::Vfs;
 use citius_client::AsyncClient;
-use citius_rpc::race;
-use citius_wire::CLOSE_NOTICE;
+use citius_wire::{CLOSE_NOTICE, Claim};
 use core::time::Duration;
 
 const ANNOUNCEMENT_INTERVAL: Duration = CLOSE_NOTICE.checked_div(4).expect("it is not 0");
@@ -224,13 +223,9 @@ impl Editor<'_> {
         let Some((client, path)) = self.place_to_announce().filter(|_| is_announced) else {
             return self.publish_draft(Publication::Requested).await;
         };
-        let keep_announcing = async {
-            loop {
-                client.config().runtime.sleep(ANNOUNCEMENT_INTERVAL).await;
-                announce(&client, &path, true).await;
-            }
-        };
-        let published = race(self.publish_draft(Publication::Requested), keep_announcing).await;
+        let claim = client.keep_claim(Claim::Close(path.clone()), CLOSE_NOTICE);
+        let published = self.publish_draft(Publication::Requested).await;
+        drop(claim);
         announce(&client, &path, false).await;
         published
     }

@@ -4,7 +4,7 @@
 //! As in NFS, locks also synchronize the content. Taking a lock switches to the newest version, and releasing a lock
 //! publishes the buffered writes. Writes made under locks that were lost are never published.
 //!
-//! Each lock change costs one entry in the master's log. Renewals add one entry per locked file every five seconds.
+//! Each lock change costs one entry in the master's log. The client's session renews the locks, without any.
 
 use crate::error::Result;
 use crate::tree::files::editor::Editor;
@@ -16,12 +16,13 @@ use crate::tree::nodes::open_file::LockState;
 use crate::tree::tables::path_locks::Access;
 use crate::tree::vfs::Vfs;
 use citius_client::{AsyncClient, Error, Status};
-use citius_wire::{LOCK_LEASE, Lock, LockChange, LockedFile};
+use citius_wire::{Claim, LOCK_LEASE, Lock, LockChange, LockedFile};
 use core::time::Duration;
 use rustix::io::Errno;
 use std::sync::Arc;
 
-const RENEWAL_INTERVAL: Duration = LOCK_LEASE.checked_div(4).expect("it is not 0");
+/// How long locks are relied on after the master has confirmed them.
+const CONFIRMED_FOR: Duration = LOCK_LEASE.checked_div(2).expect("it is not 0");
 
 impl Vfs {
     /// Returns another owner's lock that conflicts with the lock `wanted`, if any. A lock held through another mount is
@@ -98,19 +99,20 @@ impl Vfs {
         file.give_up_all_but(rest).await.and_then(|()| file.check(handle))
     }
 
-    /// Renews the leases of all locks, for ever.
-    pub async fn renew_locks(&self) {
+    /// For ever, sends the master the locks that the session does not renew: those of the previous server process, and
+    /// those whose last change has failed.
+    pub async fn restore_locks(&self) {
         loop {
             let locked: Vec<_> =
                 self.nodes.lock().open().filter(|node| node.record.uses_locks).map(|node| node.record.id).collect();
             // Ignore failures here. The next call that relies on these locks runs into them and reports them.
-            futures::future::join_all(locked.into_iter().map(|id| self.renew(id, Duration::ZERO))).await;
-            self.client().config().runtime.sleep(RENEWAL_INTERVAL).await;
+            futures::future::join_all(locked.into_iter().map(|id| self.confirm(id))).await;
+            self.client().config().runtime.sleep(CONFIRMED_FOR / 2).await;
         }
     }
 
-    /// Renews the locks on a file, unless that was done within `age_max`.
-    async fn renew(&self, id: NodeId, age_max: Duration) -> core::result::Result<(), Error> {
+    /// Sends the locks on a file again, unless the master has confirmed them lately.
+    async fn confirm(&self, id: NodeId) -> core::result::Result<(), Error> {
         let Ok(content) = self.nodes.lock().get(id).map(|node| Arc::clone(&node.content)) else { return Ok(()) };
         let mut state = content.locks.lock().await;
         let locks = self.own_locks(id, &mut state).await?.to_vec();
@@ -118,7 +120,11 @@ impl Vfs {
             return Err(Error::new(Status::Aborted, "another host has taken its locks while the mount had no server"));
         }
         let now = self.client().config().runtime.lease_time();
-        if locks.is_empty() || state.confirmed.is_some_and(|confirmed| now < confirmed + age_max) {
+        let confirmed = state.claim.as_ref().and_then(|claim| match claim.standing() {
+            None => state.confirmed,
+            Some((standing, sent)) => (standing == citius_wire::Standing::Held).then_some(sent),
+        });
+        if locks.is_empty() || confirmed.is_some_and(|confirmed| now < confirmed + CONFIRMED_FOR) {
             return Ok(());
         }
         self.send_locks(id, &mut state, locks).await
@@ -143,8 +149,10 @@ impl Vfs {
         let asked = self.client().config().runtime.lease_time();
         let client = self.client_of_locks(id, is_held).await?;
         client.set_locks(LockChange { file: self.locked_file(id), locks: locks.clone(), is_held }).await?;
+        // Without a claim, `restore_locks` renews them.
+        let claim = (!locks.is_empty()).then(|| client.keep_claim(Claim::Locks(self.holder, id.0), LOCK_LEASE).ok());
         drop(self.nodes.lock().update(id, |node| node.record.has_locks = !locks.is_empty()));
-        *state = LockState { locks: Some(locks), confirmed: Some(asked) };
+        *state = LockState { locks: Some(locks), confirmed: Some(asked), claim: claim.flatten() };
         Ok(())
     }
 
@@ -178,7 +186,7 @@ impl Editor<'_> {
 
     /// Verifies that this mount still holds its locks on the file. Call this before publishing changes.
     pub(crate) async fn confirm_locks(&mut self) -> Result<()> {
-        match self.vfs.renew(self.id, 2 * RENEWAL_INTERVAL).await {
+        match self.vfs.confirm(self.id).await {
             Ok(()) => Ok(()),
             Err(error) => self.lose_locks(error).await,
         }
@@ -207,8 +215,8 @@ impl Editor<'_> {
             return published;
         }
         let unlocked = self.set_locks(rest.clone()).await;
-        // Forget the released locks locally even if the request failed. The master drops them at the next renewal,
-        // which sends the full set of locks, or when their lease expires.
+        // Forget the released locks locally even if the request failed. The master drops them when `restore_locks`
+        // sends the full set of locks, or when their lease expires.
         if let Some(locks) = self.content.locks.lock().await.locks.as_mut().filter(|locks| !locks.is_empty()) {
             *locks = rest;
         }
@@ -227,8 +235,12 @@ impl Editor<'_> {
     }
 
     async fn set_locks(&mut self, locks: Vec<Lock>) -> Result<()> {
-        let sent = self.vfs.send_locks(self.id, &mut *self.content.locks.lock().await, locks).await;
-        let Err(error) = sent else { return Ok(()) };
+        let mut state = self.content.locks.lock().await;
+        let Err(error) = self.vfs.send_locks(self.id, &mut state, locks).await else { return Ok(()) };
+        if !matches!(error.status(), Status::FileBusy | Status::NoSpace) {
+            state.claim = None;
+        }
+        drop(state);
         match error.status() {
             Status::FileBusy => Err(Errno::AGAIN.into()),
             Status::NoSpace => Err(Errno::NOLCK.into()),
@@ -238,7 +250,7 @@ impl Editor<'_> {
     }
 
     async fn lose_locks(&mut self, error: Error) -> Result<()> {
-        self.content.locks.lock().await.locks = Some(Vec::new());
+        *self.content.locks.lock().await = LockState { locks: Some(Vec::new()), ..LockState::default() };
         // The locks are lost. If the file is open for writing, make its later writes fail too, even if nothing has been
         // written yet.
         let error = match self.record()?.writers {

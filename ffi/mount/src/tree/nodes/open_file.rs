@@ -33,6 +33,8 @@ pub(crate) struct LockState {
     pub(crate) locks: Option<Vec<Lock>>,
     /// The send time of the last lock request that the master granted.
     pub(crate) confirmed: Option<Instant>,
+    /// Renews the locks, as long as the master has exactly these.
+    pub(crate) claim: Option<citius_client::KeptClaim>,
 }
 
 /// The whole content of a small file, from its open until its first read.

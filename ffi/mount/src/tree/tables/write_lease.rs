@@ -13,7 +13,7 @@
 //!   names that are gone.
 
 use citius_client::QueuedChange;
-use citius_wire::{LeaseStanding, WRITE_LEASE_TERM, WRITE_LEASE_TREES_MAX, WriteLeaseStep, is_at_or_below};
+use citius_wire::{Standing, WRITE_LEASE_TERM, WRITE_LEASE_TREES_MAX, WriteLeaseStep, is_at_or_below};
 use core::time::Duration;
 use std::collections::{HashMap, HashSet};
 use std::time::Instant;
@@ -142,15 +142,15 @@ impl WriteLease {
 
     /// Records the master's answer to a poll, which renews the write lease or reports its end. `sent` is the time of
     /// the request, and `is_empty` is about the queue.
-    pub(crate) fn note_poll(&mut self, standing: LeaseStanding, sent: Instant, now: Instant, is_empty: bool) {
+    pub(crate) fn note_poll(&mut self, standing: &Standing, sent: Instant, now: Instant, is_empty: bool) {
         let Lease::Held(held) = &mut self.lease else { return };
         held.valid_until = sent + WRITE_LEASE_TERM;
         held.known.retain(|_, directory| now < directory.until);
-        if standing == LeaseStanding::Recalled {
+        if *standing == Standing::Recalled {
             let tops = core::mem::take(&mut held.tops);
             self.pause(tops, now);
             self.begin_return();
-        } else if standing == LeaseStanding::Ended || is_empty && now >= held.used_at + REST {
+        } else if *standing != Standing::Held || is_empty && now >= held.used_at + REST {
             self.begin_return();
         }
     }
@@ -165,7 +165,7 @@ impl WriteLease {
         self.begin_return();
     }
 
-    fn begin_return(&mut self) {
+    pub(crate) fn begin_return(&mut self) {
         if let Lease::Held(_) = self.lease {
             self.lease = Lease::Returning;
         }
@@ -285,9 +285,9 @@ mod tests {
         assert!(lease.is_empty_directory("/a", now) && !lease.covers("/ab", now));
         assert!(!lease.is_free("/a/new", later) && lease.need_of("/b", later) == Need::Impossible);
 
-        lease.note_poll(LeaseStanding::Held, later, later, false);
+        lease.note_poll(&Standing::Held, later, later, false);
         assert!(lease.is_free("/a/new", later));
-        lease.note_poll(LeaseStanding::Recalled, later, later, false);
+        lease.note_poll(&Standing::Recalled, later, later, false);
         assert!(lease.is_returning() && !lease.is_free("/a/new", later));
         lease.end_lease();
         assert_eq!(lease.need_of("/a", later), Need::Impossible);

@@ -6,13 +6,15 @@ use crate::tree::tables::write_lease::WriteLease;
 use crate::tree::vfs::Vfs;
 use citius_client::Reach;
 use citius_rpc::race;
-use citius_wire::{LeaseStanding, WRITE_LEASE_POLL_INTERVAL, WriteLeaseId, WriteLeaseStep};
+use citius_wire::{Claim, WRITE_LEASE_TERM, WriteLeaseId, WriteLeaseStep};
 use core::time::Duration;
 use futures::future::{join, join_all};
 
 /// If a queued change has kept failing for this long, the mount stops renewing its write lease, so that other
 /// hosts can proceed.
 const STUCK_MAX: Duration = Duration::from_secs(20);
+/// The pause before the mount looks again at something that has failed.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// The lease number used for a write lease that was taken over from the previous server process.
 const INHERITED_LEASE: u64 = 0;
 
@@ -61,7 +63,7 @@ impl Vfs {
                     && file.announce().await.is_err()
                 {
                     drop(file);
-                    self.client().config().runtime.sleep(WRITE_LEASE_POLL_INTERVAL).await;
+                    self.client().config().runtime.sleep(RETRY_INTERVAL).await;
                 }
             };
             join_all(unannounced.map(announce)).await;
@@ -73,21 +75,26 @@ impl Vfs {
     }
 
     async fn keep_renewing(&self, number: u64) {
+        let runtime = self.client().config().runtime;
+        let is_stuck = || self.write_back.queue.failure().is_some_and(|(_, lasted)| lasted >= STUCK_MAX);
+        let trees = Claim::Trees(WriteLeaseId { holder: self.holder, number });
         loop {
-            let sent = self.lease_time();
-            let is_stuck = self.write_back.queue.failure().is_some_and(|(_, lasted)| lasted >= STUCK_MAX);
-            let standing = match is_stuck {
-                true => Some(LeaseStanding::Ended),
-                false => self.ask_for_lease(number, WriteLeaseStep::Poll).await.ok(),
-            };
-            if let Some(standing) = standing {
-                let is_empty = !self.has_queued_changes();
-                self.lease().note_poll(standing, sent, self.lease_time(), is_empty);
-                self.write_back.changed.notify_waiters();
+            if !is_stuck()
+                && let Ok(claim) = self.root.client.keep_claim(trees.clone(), WRITE_LEASE_TERM)
+            {
+                while !is_stuck() {
+                    let answered = claim.next_answer();
+                    if let Some((standing, sent)) = claim.standing() {
+                        let is_empty = !self.has_queued_changes();
+                        self.lease().note_poll(&standing, sent, self.lease_time(), is_empty);
+                        self.write_back.changed.notify_waiters();
+                    }
+                    race(answered, runtime.sleep(RETRY_INTERVAL)).await;
+                }
             }
-            if standing != Some(LeaseStanding::Held) {
-                self.client().config().runtime.sleep(WRITE_LEASE_POLL_INTERVAL).await;
-            }
+            self.lease().begin_return();
+            self.write_back.changed.notify_waiters();
+            runtime.sleep(RETRY_INTERVAL).await;
         }
     }
 
@@ -101,7 +108,7 @@ impl Vfs {
         }
     }
 
-    pub(crate) async fn ask_for_lease(&self, number: u64, step: WriteLeaseStep) -> Result<LeaseStanding> {
+    pub(crate) async fn ask_for_lease(&self, number: u64, step: WriteLeaseStep) -> Result<()> {
         Ok(self.root.client.write_lease(WriteLeaseId { holder: self.holder, number }, step).await?)
     }
 }

@@ -21,7 +21,7 @@ use crate::tree::vfs::Vfs;
 use citius_client::{
     Attributes, CommitQueue, EntryKind, FileVersion, QueueEvent, QueuedChange, Reach, Status, Time, is_refusal,
 };
-use citius_wire::{LeaseStanding, WriteLeaseStep};
+use citius_wire::WriteLeaseStep;
 use parking_lot::MutexGuard;
 use rustix::fs::FileType;
 use std::collections::HashSet;
@@ -289,8 +289,7 @@ impl Vfs {
         }
         let sent = self.lease_time();
         let answer = self.ask_for_lease(number, step.clone()).await;
-        let is_granted = answer.as_ref().is_ok_and(|standing| *standing != LeaseStanding::Ended);
-        self.lease().note_answer((number, &step), is_granted, sent);
+        self.lease().note_answer((number, &step), answer.is_ok(), sent);
         self.write_back.changed.notify_waiters();
         match answer {
             Err(Error::Failed(reason)) if reason.status() == Status::Unsupported => {
@@ -302,7 +301,7 @@ impl Vfs {
             Err(Error::Failed(refusal)) if matches!(refusal.status(), Status::FileBusy | Status::PermissionDenied) => {
                 Ok(())
             }
-            answer => answer.map(drop),
+            answer => answer,
         }
     }
 

@@ -1,0 +1,55 @@
+//! Answers the poll of a client's session, which spans the logged state and that of scratch directories.
+
+use std::time::Duration;
+
+use citius_wire::{Claim, Outcome, Poll, Polled, RECALL_POLL_INTERVAL, RecallPoll, Standing};
+use tokio::time::timeout;
+
+use crate::callers::Principal;
+use crate::service::Service;
+
+/// How long an ordinary user can keep a write lease that was recalled. Its tree may contain other users' directories.
+const RECALL_TIMEOUT: Duration = Duration::from_secs(30);
+
+impl Service {
+    /// Renews the claims and the metadata leases of a client. If the poll can wait, the reply is held until one of them
+    /// is recalled.
+    pub(super) async fn poll(&self, principal: &Principal, poll: &Poll) -> Outcome {
+        let (client, leases) = (principal.client, &self.leader.leases);
+        if !poll.released.is_empty() {
+            self.leader
+                .change_scratch(|files, _| poll.released.iter().flat_map(|id| files.release(client, *id)).collect());
+        }
+        let woken = poll.can_wait.then(|| leases.hold_poll(client));
+        let mut polled = Polled {
+            recalls: poll.leases.and_then(|part| leases.poll(client, &part)),
+            standings: poll.claims.iter().map(|claim| self.renew(principal, claim)).collect(),
+        };
+        let has_news = polled.recalls.as_ref().map(|recalls| recalls.count)
+            != poll.leases.map(|part| part.acknowledged)
+            || polled.standings.iter().any(|standing| *standing != Standing::Held);
+        if let Some(woken) = woken.filter(|_| !has_news) {
+            drop(timeout(RECALL_POLL_INTERVAL, woken).await);
+            polled.recalls =
+                poll.leases.and_then(|part| leases.poll(client, &RecallPoll { is_renewal: false, ..part }));
+            let standing = |claim: &Claim| self.leader.claims.standing(&(claim.clone(), client));
+            polled.standings = poll.claims.iter().map(standing).collect();
+        }
+        Outcome::Polled(Box::new(polled))
+    }
+
+    fn renew(&self, principal: &Principal, claim: &Claim) -> Standing {
+        let owned = match *claim {
+            Claim::Locks(holder, number) => crate::state::claim_of_locks((principal.own_client(holder), number)),
+            _ => (claim.clone(), principal.client),
+        };
+        let grace = if principal.user.is_superuser() { Duration::MAX } else { RECALL_TIMEOUT };
+        let renewed = self.leader.renew_claim(&owned, grace).or_else(|failure| {
+            let scratch = &self.scratch.as_ref().ok_or_else(|| failure.clone())?.leader;
+            let was_there =
+                matches!(*claim, Claim::Write(file) if scratch.state(|state| state.write_outcome(file).is_some()));
+            scratch.renew_claim(&owned, grace).map_err(|own| if was_there { own } else { failure })
+        });
+        renewed.unwrap_or_else(Standing::Ended)
+    }
+}

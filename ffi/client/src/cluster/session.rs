@@ -1,0 +1,246 @@
+//! The client's session: one background task renews its claims and its metadata leases, and brings their recalls.
+//!
+//! No call waits for that task. It polls about three times a second while the client uses metadata leases or has a
+//! write lease, and otherwise only when a claim is due. It ends when there is nothing to renew.
+
+use crate::error::Error;
+use crate::namespace::cache::MetadataCache;
+use citius_rpc::{Backoff, Deadline, Masters, Runtime, Usage, race};
+use citius_wire::{
+    Batch, Claim, Failure, HoldId, Operation, Outcome, Poll, Polled, RECALL_POLL_INTERVAL, SESSION_TERM, Serial,
+    Standing, Status,
+};
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tokio::sync::Notify;
+
+/// How many times a claim is renewed within its timeout.
+const RENEWALS_PER_TIMEOUT: u32 = 4;
+/// How long the closes of scratch files are collected. A closed file stays protected from eviction for about this long.
+const RELEASE_INTERVAL: Duration = Duration::from_millis(20);
+/// The longest that the task sleeps, so that it ends soon after the last claim.
+const SLEEP_MAX: Duration = Duration::from_secs(1);
+/// Limit for the claims of one poll, and for its released holds. The others follow in the next one.
+const POLLED_MAX: usize = 10_000;
+/// A poll waits long enough to find the successor of a leader that has gone silent.
+const POLL_TIMEOUT: Duration = Duration::from_secs(4);
+/// The backoff after a failed poll.
+const POLL_BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), RECALL_POLL_INTERVAL);
+
+/// The session of one client. Its task outlives the client for as long as the master may wait for an acknowledgement.
+pub(crate) struct Session {
+    masters: Arc<Masters>,
+    metadata: Arc<Mutex<MetadataCache>>,
+    runtime: &'static dyn Runtime,
+    /// Lock order: this is locked before `metadata`.
+    table: Mutex<Table>,
+    woken: Notify,
+    answered: Notify,
+}
+
+#[derive(Default)]
+struct Table {
+    rows: BTreeMap<u64, Row>,
+    last_number: u64,
+    /// The holds whose release is still to be sent, and the time to send them.
+    released: Option<(Vec<HoldId>, Instant)>,
+    task: Task,
+}
+
+struct Row {
+    claim: Claim,
+    interval: Duration,
+    /// When the claim must be renewed; `None` once it has ended.
+    due: Option<Instant>,
+    /// The master's last answer, and when that poll was sent.
+    answer: Option<(Standing, Instant)>,
+}
+
+#[derive(Clone, Copy, Default)]
+enum Task {
+    #[default]
+    None,
+    /// It looks at the table again before it sleeps or ends.
+    Busy,
+    Sleeping(Instant),
+}
+
+/// A claim that is renewed until this is dropped.
+pub struct KeptClaim {
+    session: Arc<Session>,
+    number: u64,
+}
+
+impl Session {
+    pub(crate) fn new(
+        masters: Arc<Masters>,
+        metadata: Arc<Mutex<MetadataCache>>,
+        runtime: &'static dyn Runtime,
+    ) -> Arc<Self> {
+        let (woken, answered) = Default::default();
+        Arc::new(Self { masters, metadata, runtime, table: Mutex::default(), woken, answered })
+    }
+
+    /// Starts to renew a claim that the master has just granted for `timeout`.
+    ///
+    /// # Errors
+    /// `Unavailable` if no task can be started.
+    pub(crate) fn keep(self: &Arc<Self>, claim: Claim, timeout: Duration) -> Result<KeptClaim, Error> {
+        let interval = (timeout / RENEWALS_PER_TIMEOUT).max(RELEASE_INTERVAL);
+        let due = self.runtime.now() + if let Claim::Trees(_) = claim { Duration::ZERO } else { interval };
+        let mut table = self.table.lock();
+        self.run_by(&mut table, due)?;
+        table.last_number += 1;
+        let number = table.last_number;
+        table.rows.insert(number, Row { claim, interval, due: Some(due), answer: None });
+        Ok(KeptClaim { session: Arc::clone(self), number })
+    }
+
+    /// Starts to poll for recalls of metadata leases. The cache may be used only while polls succeed, so if the task
+    /// cannot start, every call asks the master.
+    pub(crate) fn poll_for_leases(self: &Arc<Self>) {
+        if self.run_by(&mut self.table.lock(), self.runtime.now()).is_err() {
+            self.metadata.lock().on_failed_poll(self.runtime.lease_time());
+        }
+    }
+
+    /// Makes sure that the task looks at the table no later than `due`.
+    fn run_by(self: &Arc<Self>, table: &mut Table, due: Instant) -> Result<(), Error> {
+        match table.task {
+            Task::None => self.runtime.spawn(Box::pin(Arc::clone(self).run())).map_err(|error| {
+                Error::new(Status::Unavailable, format!("cannot start a thread to renew leases: {error}"))
+            })?,
+            Task::Sleeping(until) if due < until => self.woken.notify_one(),
+            Task::Sleeping(_) | Task::Busy => return Ok(()),
+        }
+        table.task = Task::Busy;
+        Ok(())
+    }
+
+    async fn run(self: Arc<Self>) {
+        let mut backoff = POLL_BACKOFF;
+        loop {
+            let sent_at = self.runtime.lease_time();
+            let (poll, numbers) = match self.next_poll(sent_at) {
+                Ok(next) => next,
+                Err(None) => return,
+                Err(Some(until)) => {
+                    race(self.woken.notified(), self.runtime.sleep_until(until)).await;
+                    continue;
+                }
+            };
+            let leases = poll.leases;
+            let Some(Polled { recalls, standings }) = self.send(poll).await else {
+                self.metadata.lock().on_failed_poll(self.runtime.lease_time());
+                self.runtime.sleep(backoff.next_pause(self.runtime)).await;
+                continue;
+            };
+            backoff = POLL_BACKOFF;
+            if let Some(leases) = leases {
+                self.metadata.lock().on_recalls(leases, sent_at..self.runtime.lease_time(), recalls);
+            }
+            let mut table = self.table.lock();
+            for (number, standing) in numbers.into_iter().zip(standings) {
+                table.rows.entry(number).and_modify(|row| row.note_answer(standing, sent_at, self.runtime.now()));
+            }
+            self.answered.notify_waiters();
+        }
+    }
+
+    /// Returns the poll to send now, with the rows of its claims. If none is due, the error is the time until which the
+    /// task sleeps, or `None` if it ends.
+    fn next_poll(&self, sent_at: Instant) -> Result<(Poll, Vec<u64>), Option<Instant>> {
+        let now = self.runtime.now();
+        let mut table = self.table.lock();
+        let leases = self.metadata.lock().next_poll(sent_at);
+        let due = table.rows.iter().filter(|(_, row)| row.due.is_some_and(|due| due <= now)).take(POLLED_MAX);
+        let (numbers, claims): (Vec<_>, Vec<_>) = due.map(|(number, row)| (*number, row.claim.clone())).unzip();
+        let (mut released, release_at) = table.released.take_if(|(_, at)| *at <= now).unwrap_or((Vec::new(), now));
+        if released.len() > POLLED_MAX {
+            table.released = Some((released.split_off(POLLED_MAX), release_at));
+        }
+        if leases.is_none() && claims.is_empty() && released.is_empty() {
+            let dues = table.rows.values().filter_map(|row| row.due).chain(table.released.iter().map(|(_, at)| *at));
+            let until = dues.min().map(|due| due.min(now + SLEEP_MAX));
+            table.task = until.map_or(Task::None, Task::Sleeping);
+            return Err(until);
+        }
+        table.task = Task::Busy;
+        let expects_recall = claims.iter().any(|claim| matches!(claim, Claim::Trees(_)));
+        let can_wait = leases.map_or(expects_recall, |(_, can_wait)| can_wait) && claims.len() < POLLED_MAX;
+        Ok((Poll { leases: leases.map(|(leases, _)| leases), claims, released, can_wait }, numbers))
+    }
+
+    /// Sends a poll once. If it fails, its releases are lost, and those holds expire by themselves.
+    async fn send(&self, poll: Poll) -> Option<Polled> {
+        let deadline = Deadline::on(self.runtime, POLL_TIMEOUT);
+        let watch_leases = async {
+            self.runtime.sleep(SESSION_TERM).await;
+            loop {
+                self.metadata.lock().on_failed_poll(self.runtime.lease_time());
+                self.runtime.sleep(RECALL_POLL_INTERVAL).await;
+            }
+        };
+        let sent = send_once(&self.masters, vec![Operation::Poll(Box::new(poll))], deadline);
+        match race(sent, watch_leases).await?.pop()? {
+            Ok(Outcome::Polled(polled)) => Some(*polled),
+            _ => None,
+        }
+    }
+}
+
+impl Row {
+    /// A write lease is part of every poll until it is recalled, because the recall comes as the answer to one.
+    fn note_answer(&mut self, standing: Standing, sent_at: Instant, now: Instant) {
+        self.due = match (&standing, &self.claim) {
+            (Standing::Ended(_), _) => None,
+            (Standing::Held, Claim::Trees(_)) => Some(now),
+            _ => Some(now + self.interval),
+        };
+        self.answer = Some((standing, sent_at));
+    }
+}
+
+impl KeptClaim {
+    /// The master's answer to the last renewal, and the [lease time](Runtime::lease_time) at which that was sent. Failing
+    /// to reach the master does not end a claim. Only a reply of the master can.
+    pub fn standing(&self) -> Option<(Standing, Instant)> {
+        self.session.table.lock().rows[&self.number].answer.clone()
+    }
+
+    /// Waits until the master has answered a poll.
+    pub fn next_answer(&self) -> impl Future<Output = ()> {
+        self.session.answered.notified()
+    }
+
+    /// Why the claim was lost, if it was.
+    pub(crate) fn lost(&self) -> Option<Error> {
+        if let (Standing::Ended(reason), _) = self.standing()? { Some(reason.into()) } else { None }
+    }
+}
+
+impl Drop for KeptClaim {
+    fn drop(&mut self) {
+        let session = &self.session;
+        let mut table = session.table.lock();
+        if let Some(Row { claim: Claim::Hold(id), .. }) = table.rows.remove(&self.number) {
+            let due = session.runtime.now() + RELEASE_INTERVAL;
+            table.released.get_or_insert((Vec::new(), due)).0.push(id);
+            // Without a task, the hold expires by itself.
+            drop(session.run_by(&mut table, due));
+        }
+    }
+}
+
+/// Sends a batch of reads to the master, without retrying.
+pub(crate) async fn send_once(
+    masters: &Masters,
+    operations: Vec<Operation>,
+    deadline: Deadline,
+) -> Option<Vec<Result<Outcome, Failure>>> {
+    let batch = Batch { first: Serial(0), operations };
+    let mut leader = masters.checkout(Usage::Small, deadline).await.ok()?;
+    deadline.limit(masters.call(&mut leader, &batch)).await.ok().map(|reply| reply.results)
+}
