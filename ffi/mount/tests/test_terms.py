@@ -64,6 +64,22 @@ def test_nanoseconds_outlast_a_crash_a_rename_and_the_upload(cluster, directory,
     assert (found.st_atime_ns, found.st_mtime_ns) == (TIME_NS - 1, TIME_NS)
 
 
+@pytest.mark.parametrize("store", ["folder"])
+@pytest.mark.parametrize("promise", ["--write-type=async-through", "--write-type=must-cache", "--write-back"])
+def test_a_pending_file_takes_nothing_from_the_stored_one_that_it_is_renamed_onto(
+    cluster, directory, fuse, stored, promise
+):
+    """Regression: its upload took over the mode and the extended attributes of the target."""
+    (stored() / "target").write_text("old")
+    os.chmod(stored() / "target", 0o700)
+    os.setxattr(stored() / "target", "user.old", b"1")
+    # Nothing in a job's staging directory is uploaded before the rename.
+    shell("mkdir _temporary; echo new >_temporary/f; mv _temporary/f target", fuse(promise).path)
+    cluster.run("persist", directory)
+    assert shell("stat -c %a target; cat target", stored()) == "644\nnew\n"
+    assert os.listxattr(stored() / "target") == []
+
+
 def test_a_private_file_that_is_moved_away_under_its_writer_comes_back_private(here, there):
     """Regression: the new content had the mode 644."""
     shell("umask 077; echo old >f", here.path)

@@ -48,12 +48,11 @@ impl State {
         seen: &PriorVersions,
         must_store: bool,
     ) -> Upload {
-        // An upload follows a folder's symbolic link, whose token is empty. Only a rename replaces the link itself.
-        let replaces_link = seen.target.as_ref().is_some_and(Vec::is_empty);
+        let is_in_bucket = self.mount_of(to).is_some_and(|mount| self.is_bucket(mount.id));
+        let has_target = seen.target.is_some() || self.replaced_token(to).is_some();
         // The target takes the rights of the source, which must not open the content that its bucket still has.
         let exposes_target = || {
-            (seen.target.is_some() || self.replaced_token(to).is_some())
-                && self.mount_of(to).is_some_and(|mount| self.is_bucket(mount.id))
+            has_target
                 && self.stored_entry(to).filter(StoredEntry::is_private).is_some_and(|target| {
                     let source = self.stored_entry(from).unwrap_or_default();
                     source.clone().with_rights_of(&target) != source
@@ -61,7 +60,9 @@ impl State {
         };
         match self.file_at(from) {
             _ if !self.files_replacing_versions(from).is_empty() => Upload::ToSource,
-            Some(_) if replaces_link => Upload::ToSource,
+            // In a file system, an upload follows a symbolic link, and takes over the attributes of the file that it
+            // replaces. Only the store's own rename leaves nothing of the target.
+            Some(_) if has_target && !is_in_bucket => Upload::ToSource,
             Some(file) if self.backlog.get(file.key).is_some() && (must_store || exposes_target()) => Upload::ToTarget,
             Some(_) if exposes_target() => Upload::ToSource,
             _ => Upload::None,
