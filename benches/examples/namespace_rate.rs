@@ -144,6 +144,7 @@ fn create(number: u64) -> Command {
         block_bytes: BLOCK_BYTES_DEFAULT,
         overwrite: false,
         replaces: None,
+        replaced_mode: None,
         epoch: None,
         holder: None,
         terms: None,

@@ -309,6 +309,8 @@ pub struct Create {
     pub overwrite: bool,
     /// The version token of the file that the under-store has at the path; `None` if there is none.
     pub replaces: Option<Vec<u8>>,
+    /// The mode of that file, if its under-store keeps modes.
+    pub replaced_mode: Option<u16>,
     /// The ring that its writer was told to use, if it was answered already. The create fails if that has changed.
     pub epoch: Option<Epoch>,
     /// The client for which its name is [reserved](citius_wire::Claiming::Reserved).

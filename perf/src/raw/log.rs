@@ -41,6 +41,7 @@ fn command(directory: &str, number: usize) -> Vec<u8> {
         block_bytes: 64 << 20,
         overwrite: false,
         replaces: None,
+        replaced_mode: None,
         epoch: None,
         holder: None,
         terms: None,

@@ -113,6 +113,7 @@ impl Writes {
             block_bytes,
             overwrite: options.overwrite,
             replaces,
+            replaced_mode: if let PathEntry::StoredFile(file) = &resolved.entry { file.own.mode } else { None },
             epoch: None,
             holder: if let Claiming::Reserved(holder) = options.claiming { Some(holder) } else { None },
             terms: terms.map(Box::new),

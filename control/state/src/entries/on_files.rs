@@ -223,6 +223,14 @@ impl State {
         }
     }
 
+    /// Gives a file the mode that it would have inherited in its under-store, if that keeps somebody from reading and the
+    /// file has no mode of its own.
+    pub(crate) fn keep_private_mode(&mut self, mount: MountId, store_path: &str, own: Option<u16>) {
+        let Some(own) = own.map(u32::from).filter(|own| lacks_rights(*own)) else { return };
+        self.entries
+            .change_attributes(mount, store_path, |entry| entry.attributes.mode = entry.attributes.mode.or(Some(own)));
+    }
+
     fn has_public_root(&self, mount: MountId) -> bool {
         self.entries.attributes(mount, "").is_none_or(AttributeEntry::is_public)
     }

@@ -288,7 +288,7 @@ impl State {
         self.workers.unpin_ring(file.epoch);
         self.namespace.relink(file.inode, |links| links.file = None);
         // A writer that overwrites the file replaces this version.
-        self.note_stored_file(&path, Some(token), self.stored_entry(&path), now_ms);
+        self.note_stored_file(&path, Some(token), self.stored_entry(&path), None, now_ms);
         self.release_stored_file(&path);
         self.write_outcomes.record(id, WriteOutcome::Persisted(to));
         self.write_outcomes.record(key, WriteOutcome::Persisted(to));

@@ -62,7 +62,7 @@ impl State {
         }
         self.check_room_for_conflict(&from)?;
         self.cancel_attempt(key, effects);
-        self.pending.remove(from.as_str());
+        let own_mode = self.pending.remove(from.as_str()).and_then(|replaced| replaced.own_mode);
         self.set_conflict(&from, None)?;
         let inode = self.namespace.ensure(&to);
         let slot = self.files.find(key).expect("the file was just found");
@@ -77,6 +77,7 @@ impl State {
             entry.attributes = attributes.or(entry.attributes.take());
             entry.conflict = from.name().map(Box::from);
         });
+        self.keep_private_mode(file.mount, self.store_path(file.mount, &to), own_mode);
         self.lineage.path_changed(|| from);
         Ok(())
     }

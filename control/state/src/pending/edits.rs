@@ -88,7 +88,7 @@ impl State {
                 }
             }
             (_, [_, to]) if intent.moves_overlay_file => {
-                self.note_stored_file(to, intent.versions.target.as_deref(), replaced, intent.began_ms)
+                self.note_stored_file(to, intent.versions.target.as_deref(), replaced, None, intent.began_ms)
             }
             (_, [from, to]) => {
                 self.pending.remove(to.as_str());
@@ -146,7 +146,7 @@ impl State {
             }
             _ => return None,
         };
-        let left = Pending { stored, attributes: None, wanted, since_ms: 0 };
+        let left = Pending { stored, attributes: None, own_mode: None, wanted, since_ms: 0 };
         let can_wait = || self.deferred_count() < DEFERRED_MAX && !(left.is_removal() && self.must_see_removal(&path));
         (!self.adds_work(&path, &left) || can_wait()).then_some((path, left))
     }

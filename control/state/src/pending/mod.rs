@@ -77,6 +77,8 @@ pub struct Pending {
     /// The attributes that the stored content had, for a discard. Extended attributes are left out, because they can be
     /// large.
     pub attributes: Option<Box<StoredEntry>>,
+    /// The mode that the stored file has in a file system. An upload inherits it there, unless it meets a conflict.
+    pub own_mode: Option<u16>,
     /// The namespace's side.
     pub wanted: Wanted,
     /// When the change was made.
@@ -176,10 +178,12 @@ impl State {
         path: &NamespacePath,
         token: Option<&[u8]>,
         entry: Option<StoredEntry>,
+        own_mode: Option<u16>,
         now_ms: u64,
     ) {
         let (stored, attributes) = (Stored::of_file(token), kept_of(entry));
-        self.pending.set(path.as_str(), Pending { stored, attributes, wanted: Wanted::File, since_ms: now_ms });
+        self.pending
+            .set(path.as_str(), Pending { stored, attributes, own_mode, wanted: Wanted::File, since_ms: now_ms });
     }
 
     /// Returns the attributes of the content that the under-store has at a path.

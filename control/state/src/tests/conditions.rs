@@ -80,3 +80,18 @@ fn conflicts_are_bounded_and_follow_their_files_until_these_are_renamed_or_delet
     fixture.carry_out(delete("/e", true));
     assert!(fixture.kept_paths().is_empty());
 }
+
+/// Regression: the conflict file had the default mode, so everybody could read what was written into a private file.
+#[test]
+fn a_conflict_file_is_as_private_as_the_file_of_the_folder_that_it_was_to_replace() {
+    for (own, published) in [(0o600, Some(0o600)), (0o644, None)] {
+        let mut fixture = Fixture::new();
+        let create = overwrite(key(1), "/f", WriteType::AsyncThrough, Some(b"old"));
+        fixture.done(Change::Create(Create { replaced_mode: Some(own), ..create }));
+        fixture.done(Change::Complete { file: key(1), length: 5, attributes: None, after: None });
+        fixture.restart();
+        fixture.done(conflict(key(1), "kept"));
+        let file = fixture.state.file(key(1)).unwrap();
+        assert_eq!(fixture.state.attributes_to_publish(file, None).attributes.mode, published);
+    }
+}

@@ -131,6 +131,7 @@ fn create(file: FileKey, path: &str, write_type: WriteType) -> Create {
         block_bytes: BLOCK_BYTES_MIN,
         overwrite: false,
         replaces: None,
+        replaced_mode: None,
         epoch: None,
         holder: None,
         terms: None,

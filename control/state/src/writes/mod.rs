@@ -69,7 +69,13 @@ impl State {
         self.reservations.kept.remove(path.as_str());
         self.reservations.writes.extend(create.holder.map(|holder| (create.file, holder)));
         if create.replaces.is_some() && self.file_at(&path).is_none() && self.deferred_at(path.as_str()).is_none() {
-            self.note_stored_file(&path, create.replaces.as_deref(), self.stored_entry(&path), now_ms);
+            self.note_stored_file(
+                &path,
+                create.replaces.as_deref(),
+                self.stored_entry(&path),
+                create.replaced_mode,
+                now_ms,
+            );
         }
         let epoch = self.workers.pin_current_ring();
         let inode = self.namespace.ensure(&path);
