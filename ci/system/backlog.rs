@@ -102,7 +102,7 @@ fn the_copies_of_a_rename_that_may_not_delete_keep_their_rights() {
     let local = bucket.local_at(&proxy.endpoint());
     let client = local.client();
     for (from, to, private) in
-        [("kept-file", "new", 0o600), ("kept-file", "old", 0o600), ("kept-directory", "d", 0o700)]
+        [("kept-file", "kept-new", 0o600), ("kept-file", "old", 0o600), ("kept-directory", "d", 0o700)]
     {
         let [from, to] = [from, to].map(|name| format!("/data/{name}"));
         client.set_attributes(&from, mode(private)).unwrap();
@@ -111,6 +111,11 @@ fn the_copies_of_a_rename_that_may_not_delete_keep_their_rights() {
         assert!(refusal.message().ends_with(&format!("a copy stays at {to}")), "{refusal}");
         assert_eq!(client.stat(&to).unwrap().attributes.and_then(|attributes| attributes.mode), Some(private), "{to}");
     }
+    // If the keys may delete the copy, nothing of the rename stays.
+    let refusal = client.rename("/data/kept-file", "/data/new", false).unwrap_err();
+    assert!(refusal.status() == Status::PermissionDenied && !refusal.message().contains("a copy"), "{refusal}");
+    assert_eq!(client.stat("/data/new").unwrap_err().status(), Status::NotFound);
+    assert!(!bucket.entries("").iter().any(|(name, _)| name == "new"));
 }
 
 #[test]

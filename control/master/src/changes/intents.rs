@@ -319,15 +319,26 @@ impl Intents {
                 if !is_final || !matches!(fence.run(fence.wait_until_quiet(&*store)).await, Some(Ok(()))) {
                     return self.retry_later(&intent, &failure, failures);
                 }
-                Attempt::Finished(Err(Box::pin(self.abandon(change, &error, failure)).await))
+                Attempt::Finished(Err(Box::pin(self.abandon(change, fence, &error, failure)).await))
             }
         }
     }
 
     /// Gives up a change, and returns the failure for its client. Keys that may write but not delete leave the copies of
     /// a rename, which must not be more public than their sources.
-    async fn abandon(&self, change: StoreChange<'_>, error: &StoreError, mut failure: Failure) -> Failure {
+    async fn abandon(
+        &self,
+        change: StoreChange<'_>,
+        fence: &Fence,
+        error: &StoreError,
+        mut failure: Failure,
+    ) -> Failure {
         let Intent { mount, store_path, store_path_to, .. } = change.intent;
+        if error.status() == Status::PermissionDenied && change.has_left_copies(error).await {
+            fence.run(change.remove_copy()).await;
+            fence.run(fence.wait_until_quiet(change.store)).await;
+            self.invalidate_cache(change.intent, false, None);
+        }
         if change.has_left_copies(error).await {
             let duplicated = BucketChange::Duplicated(store_path.clone(), store_path_to.clone());
             // If this fails, so does the end of the intent, and the next leader gets here.

@@ -89,6 +89,20 @@ impl StoreChange<'_> {
         }
     }
 
+    /// Deletes the copy that the refused rename of a file has left under a new name. Only an object with the version of
+    /// the source is known to be that copy.
+    pub(super) async fn remove_copy(self) {
+        let Self { store, intent, to, .. } = self;
+        if let (Some(source), None) = (&intent.versions.source, &intent.versions.target)
+            && let Ok(Some(copy)) = find(store, to).await
+            && copy.token.as_bytes() == source
+            && find(store, self.at).await.is_ok_and(|left| left.is_some_and(|left| left.token == copy.token))
+        {
+            // If this is refused too, the caller finds the copy.
+            drop(store.delete_seen(to, &Seen { source: Some(copy.token), target: None }, Depth::Empty).await);
+        }
+    }
+
     /// Whether a rename by copy and delete has changed its target, although it has failed with `error`.
     pub(super) async fn has_left_copies(self, error: &StoreError) -> bool {
         let Self { store, intent, to, .. } = self;
