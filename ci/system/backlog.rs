@@ -67,6 +67,7 @@ fn changes_that_the_bucket_denies_are_listed_saved_and_discarded() {
 
     let folders = [(); 2].map(|()| tempfile::tempdir().unwrap());
     let [saved, discarded] = folders.each_ref().map(|folder| folder.path().to_str().unwrap());
+    local.fails(3, &["backlog", "save", "/data/mistyped", saved]);
     local.run(&["backlog", "save", "/data", saved]);
     // A discard is refused while a retry of the change may be reaching the bucket.
     poll("all changes are discarded", || {

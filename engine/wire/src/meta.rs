@@ -516,7 +516,7 @@ pub enum Outcome {
     CacheRules(Vec<CacheRuleInfo>),
     /// Files that wait to be persisted.
     Backlog(Box<BacklogInfo>),
-    /// Pending changes: first those that fail, then the oldest.
+    /// Pending changes: those that fail before the others, and in each group files before names and the oldest first.
     Pending(Vec<crate::PendingInfo>),
     /// The attempts that a worker must start and cancel.
     PersistOrders(Box<PersistOrders>),

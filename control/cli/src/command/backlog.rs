@@ -19,6 +19,7 @@ pub(crate) fn run(client: &Client, global: &GlobalArgs, command: &BacklogCommand
     let summary = match command {
         BacklogCommand::Ls { path } => return list(global, &pending(client, path)?),
         BacklogCommand::Save { path, folder } => {
+            pending(client, path)?;
             let changes = failing(client, path)?;
             if changes.len() == PENDING_LISTED_MAX && changes.iter().all(is_file) {
                 let text =

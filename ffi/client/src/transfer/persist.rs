@@ -91,8 +91,8 @@ impl AsyncClient {
         self.wait_for_backlog(self.backlog(query(u64::MAX)).await?, query, on_progress).await
     }
 
-    /// Lists the changes at and below a path that have not reached their under-store: first those that fail, then the
-    /// oldest, and at most [`PENDING_LISTED_MAX`](citius_wire::PENDING_LISTED_MAX).
+    /// Lists the changes at and below a path that have not reached their under-store: those that fail before the
+    /// others, and in each group files before names and the oldest first. There are at most [`PENDING_LISTED_MAX`](citius_wire::PENDING_LISTED_MAX).
     ///
     /// # Errors
     /// `PermissionDenied` for others than superusers.
