@@ -198,11 +198,13 @@ pub(super) struct Spool {
     /// The content while the spool is in memory. Empty after the spool has moved to a file.
     memory: Vec<u8>,
     file: Option<SpoolFile>,
+    /// The length of a prefix of the content, and its CRC32, so that a checksum need not read that prefix again.
+    hashed: (u64, crc32fast::Hasher),
 }
 
 impl Spool {
     pub(super) fn new(space: SpoolSpace) -> Self {
-        Self { space, ranges: RangeSet::new(), bytes: 0, memory: Vec::new(), file: None }
+        Self { space, ranges: RangeSet::new(), bytes: 0, memory: Vec::new(), file: None, hashed: Default::default() }
     }
 
     /// Loads a spool that an earlier process saved, and the state of its draft. The spool is accepted even if it
@@ -210,7 +212,14 @@ impl Spool {
     pub(super) fn load(space: &SpoolSpace, number: u64) -> Option<(Self, Vec<u8>)> {
         let Loaded { file, ranges, state } = SpoolFile::load(space.saved.as_ref()?, number).ok()?;
         let bytes = total(&ranges);
-        let spool = Self { space: space.clone(), ranges, bytes, memory: Vec::new(), file: Some(file) };
+        let spool = Self {
+            space: space.clone(),
+            ranges,
+            bytes,
+            memory: Vec::new(),
+            file: Some(file),
+            hashed: Default::default(),
+        };
         spool.count_with(Usage::add);
         Some((spool, state))
     }
@@ -264,6 +273,7 @@ impl Spool {
         if range.is_empty() {
             return Ok(());
         }
+        self.forget_checksum_from(offset);
         let added = self.ranges.gaps(&range).map(|gap| gap.end - gap.start).sum();
         let SpoolSpace { shared, holder, .. } = &self.space;
         if !shared.bytes.lock().try_add(holder, added, shared.bytes_max_for(need)) {
@@ -302,20 +312,35 @@ impl Spool {
         self.overlay(range.start, &mut bytes).map(|()| bytes)
     }
 
-    /// Calls `take` with the content of a new file of `length` bytes, piece by piece.
-    fn read_all(&self, length: u64, mut take: impl FnMut(&[u8]) -> io::Result<()>) -> Result<(), Error> {
-        (0..length).step_by(IN_MEMORY_BYTES_MAX as usize).try_for_each(|start| {
-            take(&self.read(start..length.min(start + IN_MEMORY_BYTES_MAX))?).map_err(|error| self.failed(&error))
+    /// Calls `take` with a range of a new file, piece by piece.
+    fn read_all(&self, range: Range<u64>, mut take: impl FnMut(&[u8]) -> io::Result<()>) -> Result<(), Error> {
+        range.clone().step_by(IN_MEMORY_BYTES_MAX as usize).try_for_each(|start| {
+            take(&self.read(start..range.end.min(start + IN_MEMORY_BYTES_MAX))?).map_err(|error| self.failed(&error))
         })
     }
 
+    /// Adds the bytes that were just written at `offset` to the checksum, if they continue it.
+    pub(super) fn extend_checksum(&mut self, offset: u64, bytes: &[u8]) {
+        if offset == self.hashed.0 {
+            self.hashed.0 += bytes.len() as u64;
+            self.hashed.1.update(bytes);
+        }
+    }
+
+    fn forget_checksum_from(&mut self, offset: u64) {
+        if offset < self.hashed.0 {
+            self.hashed = Default::default();
+        }
+    }
+
+    /// The CRC32 of a new file of `length` bytes.
     pub(super) fn checksum(&self, length: u64) -> Result<u32, Error> {
-        let mut crc = crc32fast::Hasher::new();
+        let (start, mut crc) = self.hashed.clone();
         let update = |bytes: &[u8]| {
             crc.update(bytes);
             Ok(())
         };
-        self.read_all(length, update).map(|()| crc.finalize())
+        self.read_all(start..length, update).map(|()| crc.finalize())
     }
 
     /// Copies a new file into a plain, private file in the spool's folder, which nothing removes.
@@ -325,13 +350,14 @@ impl Spool {
         let copy =
             tempfile::Builder::new().prefix("citius-refused-").suffix(&name).tempfile_in(&self.space.shared.folder);
         let mut copy = copy.map_err(failed)?;
-        self.read_all(length, |bytes| io::Write::write_all(&mut copy, bytes))?;
+        self.read_all(0..length, |bytes| io::Write::write_all(&mut copy, bytes))?;
         copy.as_file().sync_all().map_err(failed)?;
         copy.keep().map(|(_, path)| path).map_err(|error| failed(error.error))
     }
 
     /// Drops the bytes from `length` on.
     pub(super) fn truncate(&mut self, length: u64) -> Result<(), Error> {
+        self.forget_checksum_from(length);
         if !self.ranges.overlaps(&(length..u64::MAX)) {
             return Ok(());
         }
@@ -425,6 +451,23 @@ fn take(used: &AtomicU64, bytes: u64, limit: u64) -> bool {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
+
+    #[test]
+    fn the_checksum_follows_overwrites_gaps_and_truncations() {
+        let mut spool = Spool::new(SpoolSpace::new(std::env::temp_dir(), None));
+        let mut content = Vec::new();
+        for (offset, bytes) in [(0, "ab"), (2, "cd"), (6, "ef"), (1, "X"), (0, "ghi"), (2, ""), (2, "j")] {
+            if bytes.is_empty() {
+                spool.truncate(offset as u64).unwrap();
+                content.truncate(offset);
+            }
+            spool.write(offset as u64, bytes.as_bytes(), Need::OnlyCopy).unwrap();
+            spool.extend_checksum(offset as u64, bytes.as_bytes());
+            content.resize(content.len().max(offset + bytes.len()), 0);
+            content[offset..offset + bytes.len()].copy_from_slice(bytes.as_bytes());
+            assert_eq!(spool.checksum(content.len() as u64).unwrap(), crc32fast::hash(&content));
+        }
+    }
 
     #[test]
     fn bytes_move_to_disk_and_truncated_ones_do_not_come_back() {

@@ -22,6 +22,7 @@ impl Draft {
             && self.state.write(offset, bytes.len() as u64, progress).is_ok()
             && self.spool.write(start, bytes, Need::SpareCopy).is_ok();
         if is_written {
+            self.spool.extend_checksum(start, bytes);
             self.attributes.modified = None;
             self.state.written(start..start + bytes.len() as u64);
         }

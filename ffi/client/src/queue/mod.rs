@@ -225,7 +225,8 @@ impl CommitQueue {
     }
 
     /// Describes a new file for [`CommitQueue::push`]. `draft` must be saved as `number`. Once the change is in the
-    /// queue, the saved draft belongs to the queue, and the caller drops `draft`. Reads the whole content.
+    /// queue, the saved draft belongs to the queue, and the caller drops `draft`. Reads the content from the
+    /// first byte that was not written in order.
     pub fn put_of(draft: &Draft, number: u64, tag: u64) -> Option<QueuedChange> {
         let crc = draft.checksum().ok()?;
         Some(QueuedChange::Put(QueuedFile {
