@@ -415,6 +415,8 @@ pub enum Reply {
     },
     /// The file may be published if the under-store still has this version at the path.
     Condition {
+        /// The mount of the file.
+        mount: MountId,
         /// The version token that must be there; `None` if there must be no file.
         replaces: Option<Vec<u8>>,
     },

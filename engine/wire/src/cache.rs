@@ -93,6 +93,11 @@ pub fn is_at_or_below(path: &str, top: &str) -> bool {
     path.strip_prefix(top).is_some_and(|rest| top.is_empty() || rest.is_empty() || rest.starts_with('/'))
 }
 
+/// The directory and the name of a path. The root, of the namespace or of an under-store, is the empty string.
+pub fn split(path: &str) -> (&str, &str) {
+    path.rsplit_once('/').unwrap_or(("", path))
+}
+
 /// The pin and the quota of a path, as users see them.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct CacheRuleInfo {

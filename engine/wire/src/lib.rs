@@ -117,7 +117,7 @@ pub use backlog::{
 };
 pub use cache::{
     CACHE_RULES_MAX, CacheRule, CacheRuleInfo, CacheUsage, DeviceUsage, MEMORY_TIER, ReadType, RuleUsage, TierUsage,
-    is_at_or_below,
+    is_at_or_below, split,
 };
 pub use capability::{Access, CAPABILITY_BYTES_MAX, Claims, MAC_BYTES, MacKey, Origin, ShardAddress, WriteType};
 pub use checkup::{CheckedAbility, CheckedStep, MountCheckup, StepResult};

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use citius_understore::{Capabilities, ConditionalWrite, VersionToken};
-use citius_wire::{Failure, NamespacePath, PATH_BYTES_MAX, Status};
+use citius_wire::{Failure, MountId, NamespacePath, PATH_BYTES_MAX, Status};
 
 use super::Intents;
 use crate::namespace::assumptions::Reliance;
@@ -43,7 +43,7 @@ impl Intents {
         path: &NamespacePath,
     ) -> Result<(), Failure> {
         let Some(token) = self.leader.state(|state| state.replaced_token(path).map(Vec::from)) else { return Ok(()) };
-        let token = self.latest_token(token);
+        let token = self.latest_token(mounted.id, token);
         if self.resolver.stat_uncached(mounted, path).await?.file().is_none_or(|file| file.token.as_bytes() != token) {
             self.log_pending(PendingChange::Forget(path.to_string())).await?;
         }
@@ -52,10 +52,9 @@ impl Intents {
 
     /// Returns the version that a write must find in the under-store. In a folder, a change through another hard link
     /// alters the version token, so the newest equivalent token is used.
-    pub(crate) fn latest_token(&self, token: Vec<u8>) -> Vec<u8> {
-        let mounts = self.leader.stores.all();
-        let known = VersionToken::new(&token).ok();
-        let latest = mounts.iter().find_map(|mounted| mounted.open()?.versions_like(known.as_ref()?).pop());
+    pub(crate) fn latest_token(&self, mount: MountId, token: Vec<u8>) -> Vec<u8> {
+        let known = self.leader.stores.get(mount).zip(VersionToken::new(&token).ok());
+        let latest = known.and_then(|(mounted, known)| mounted.open()?.versions_like(&known).pop());
         latest.map_or(token, |latest| latest.as_bytes().to_vec())
     }
 

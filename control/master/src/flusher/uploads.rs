@@ -128,7 +128,7 @@ impl Flusher {
         self.leader.propose_all(&files.iter().zip(&ids).map(begin).collect::<Vec<_>>()).await;
         let jobs: Vec<_> = self.leader.state(|state| ids.iter().filter_map(|id| job(state, *id, now_ms)).collect());
         let latest = |job: PersistJob| PersistJob {
-            replaces: job.replaces.map(|token| self.intents.latest_token(token)),
+            replaces: job.replaces.map(|token| self.intents.latest_token(job.source.mount, token)),
             ..job
         };
         Ok(jobs.into_iter().map(latest).collect())

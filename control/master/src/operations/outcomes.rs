@@ -21,8 +21,8 @@ impl Service {
         match reply {
             Reply::Done | Reply::Registered(_) | Reply::Intent(_) => Ok(Outcome::Done),
             Reply::Created { file, .. } => self.writes.outcome_of_logged_create(principal, file),
-            Reply::Condition { replaces } => {
-                Ok(Outcome::Intent { replaces: replaces.map(|token| self.intents.latest_token(token)) })
+            Reply::Condition { mount, replaces } => {
+                Ok(Outcome::Intent { replaces: replaces.map(|token| self.intents.latest_token(mount, token)) })
             }
             Reply::Job(job) => Ok(Outcome::Job(Box::new(JobOutcome::Submitted(job)))),
             Reply::Token(id) => Ok(self.access.issued_token(id)),

@@ -16,6 +16,7 @@ use super::{AttributeEntry, CopiedFile, Entry, Stamp};
 use crate::access::permissions::ACL_NAMES;
 use crate::command::Reply;
 use crate::{Intent, Overlay, State};
+pub use citius_wire::split;
 use citius_wire::{Attributes, Failure, MountId, NamespacePath, Status, is_at_or_below};
 use rkyv::{Archive, Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -93,11 +94,6 @@ pub struct Unstored {
 pub(crate) struct Bucket {
     pub(super) last_change: u64,
     pub(super) directories: BTreeMap<String, Unstored>,
-}
-
-/// The directory and the name of a path that is relative to its mount.
-pub fn split(store_path: &str) -> (&str, &str) {
-    store_path.rsplit_once('/').unwrap_or(("", store_path))
 }
 
 /// The inverse of [`split`].

@@ -498,7 +498,7 @@ impl MountRecord {
 impl SessionRecord {
     fn bytes(&self) -> usize {
         let texts = self.answers.iter().map(|(_, answer)| match answer {
-            Ok(Reply::Condition { replaces: Some(token) }) => token.len(),
+            Ok(Reply::Condition { replaces: Some(token), .. }) => token.len(),
             Ok(_) => 0,
             Err(failure) => failure.message.len(),
         });

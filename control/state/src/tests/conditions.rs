@@ -54,7 +54,7 @@ fn new_condition_cancels_the_attempt_and_reaches_the_next_writer() {
     fixture.done(Change::Create(overwrite(key(3), "/f", WriteType::Through, Some(b"gone"))));
     fixture.done(forget("/f"));
     assert_eq!(fixture.refused(intend(key(2))), Status::Aborted);
-    assert_eq!(fixture.by(ALICE, intend(key(3))).unwrap().reply, Reply::Condition { replaces: None });
+    assert_eq!(fixture.by(ALICE, intend(key(3))).unwrap().reply, Reply::Condition { mount: ROOT, replaces: None });
 }
 
 #[test]

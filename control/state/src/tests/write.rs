@@ -124,7 +124,7 @@ fn a_persisted_overwrite_becomes_visible_at_publish_done() {
     fixture.done(Change::Create(overwrite(key(2), "/f", WriteType::CacheThrough, None)));
     fixture.done(stage(key(2)));
     let intent = fixture.by(BOB, intend(key(2))).unwrap();
-    assert_eq!(intent.reply, Reply::Condition { replaces: Some(b"v1".to_vec()) });
+    assert_eq!(intent.reply, Reply::Condition { mount: ROOT, replaces: Some(b"v1".to_vec()) });
     assert_eq!(fixture.seen("/f"), Seen::File(key(1)));
     let done = fixture.by(BOB, published(2)).unwrap();
     let to = FileKey::of_version(ROOT, "f", b"etag");
@@ -157,7 +157,7 @@ fn publishing_steps_can_be_repeated_with_other_serials() {
     };
     assert_eq!(fixture.refused(other_publisher.clone()), Status::Aborted, "this incarnation is not in the ring");
     for _ in 0..2 {
-        assert_eq!(fixture.by(BOB, intend(key(1))).unwrap().reply, Reply::Condition { replaces: None });
+        assert_eq!(fixture.by(BOB, intend(key(1))).unwrap().reply, Reply::Condition { mount: DATA, replaces: None });
     }
     assert_eq!(fixture.refused(other_publisher), Status::Unavailable, "another publisher has begun");
     let to = FileKey::of_version(DATA, "f", b"etag");

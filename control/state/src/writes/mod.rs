@@ -292,7 +292,7 @@ impl State {
         self.check_length(file, length)?;
         self.check_not_persisting(file.inode)?;
         let replaced = self.complete_file_at(file.inode).map(|old| old.key);
-        let condition = Reply::Condition { replaces: self.destination_of(file).1.map(Vec::from) };
+        let condition = Reply::Condition { mount: file.mount, replaces: self.destination_of(file).1.map(Vec::from) };
         match &self.files.write(slot).phase {
             Phase::Intent(intent)
                 if intent.publisher == publisher && intent.record == record && file.length == length => {}

@@ -7,7 +7,7 @@
 
 use super::{Entry, QueuedChange, QueuedFile};
 use crate::Error;
-use citius_wire::{SUCCESS_MARKER, is_at_or_below};
+use citius_wire::{split, SUCCESS_MARKER, is_at_or_below};
 use core::iter::successors;
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::time::{Duration, Instant};
@@ -83,10 +83,6 @@ enum Phase {
     PausedUntil(Instant),
 }
 
-fn parent(path: &str) -> &str {
-    path.rsplit_once('/').map_or("", |(parent, _)| parent)
-}
-
 fn ancestors(path: &str) -> impl Iterator<Item = &str> {
     successors(Some(path), |path| Some(path.rsplit_once('/')?.0))
 }
@@ -130,7 +126,7 @@ impl Schedule {
         self.last = entry.number;
         self.bytes += entry.bytes();
         self.last_at.insert(entry.path.clone(), entry.number);
-        self.last_in.insert(parent(&entry.path).to_owned(), entry.number);
+        self.last_in.insert(split(&entry.path).0.to_owned(), entry.number);
         let store = self.store_mut(&entry.path);
         if now.is_none() {
             store.begun = entry.number;
@@ -158,7 +154,8 @@ impl Schedule {
     pub(super) fn remove(&mut self, entry: &Entry) {
         self.store_mut(&entry.path).waiting.remove(&entry.number);
         self.bytes -= entry.bytes();
-        for (last, path) in [(&mut self.last_at, &*entry.path), (&mut self.last_in, parent(&entry.path))] {
+        for (last, path) in [(&mut self.last_at, &*entry.path), (&mut self.last_in, split(&entry.path).0)]
+        {
             if last.get(path) == Some(&entry.number) {
                 last.remove(path);
             }

@@ -13,7 +13,7 @@
 //!   names that are gone.
 
 use citius_client::QueuedChange;
-use citius_wire::{Standing, WRITE_LEASE_TERM, WRITE_LEASE_TREES_MAX, WriteLeaseStep, is_at_or_below};
+use citius_wire::{Standing, WRITE_LEASE_TERM, WRITE_LEASE_TREES_MAX, WriteLeaseStep, is_at_or_below, split};
 use core::time::Duration;
 use std::collections::{HashMap, HashSet};
 use std::time::Instant;
@@ -70,10 +70,6 @@ pub(crate) struct WriteLease {
     /// Whether write-back has ended, so that no new lease is requested.
     is_closed: bool,
     paused_until: HashMap<String, Instant>,
-}
-
-fn split(path: &str) -> (&str, &str) {
-    path.rsplit_once('/').unwrap_or(("", path))
 }
 
 fn trim(directory: &str) -> &str {
