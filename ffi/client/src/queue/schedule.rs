@@ -7,7 +7,7 @@
 
 use super::{Entry, QueuedChange, QueuedFile};
 use crate::Error;
-use citius_wire::{split, SUCCESS_MARKER, is_at_or_below};
+use citius_wire::{SUCCESS_MARKER, is_at_or_below, split};
 use core::iter::successors;
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::time::{Duration, Instant};
@@ -154,8 +154,7 @@ impl Schedule {
     pub(super) fn remove(&mut self, entry: &Entry) {
         self.store_mut(&entry.path).waiting.remove(&entry.number);
         self.bytes -= entry.bytes();
-        for (last, path) in [(&mut self.last_at, &*entry.path), (&mut self.last_in, split(&entry.path).0)]
-        {
+        for (last, path) in [(&mut self.last_at, &*entry.path), (&mut self.last_in, split(&entry.path).0)] {
             if last.get(path) == Some(&entry.number) {
                 last.remove(path);
             }
