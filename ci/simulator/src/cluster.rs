@@ -103,6 +103,7 @@ impl Cluster {
             snapshot_log_bytes: if is_scale { u64::MAX } else { choose(&[1000, 3000, u64::MAX]) },
             sync_interval_ms: match options.scenario {
                 Scenario::Scale => 30_000,
+                Scenario::SharedFolder => 0,
                 Scenario::SharedStore => choose(&[0, 1000, 5000, 30_000]),
                 _ => choose(&[0, 30_000, 30_000]),
             },

@@ -84,6 +84,8 @@ pub enum Scenario {
     /// Mounts of all write types, another program and a second cluster change the same names, while the store refuses,
     /// delays and throttles
     SharedStore,
+    /// The same in a folder instead of a bucket
+    SharedFolder,
     /// Conditional and multipart puts through two S3 endpoints, under the faults of `random`
     Endpoints,
     /// Programs store and load pages in a small scratch directory, under the faults of `random`
@@ -150,6 +152,8 @@ pub enum Bug {
     EarlyUnlock,
     /// The name of an exclusive create is free while the server of its mount restarts
     ExclusiveGap,
+    /// A file that is renamed in a folder takes the mode of the file that it replaces
+    InheritedMode,
 }
 
 /// Simulates one history. The same build, seed and options give the same report.

@@ -62,7 +62,7 @@ pub(crate) fn master_config() -> MasterConfig {
     // No file can be made in this home. The master only warns that it cannot record its address.
     let mut config = MasterConfig::new("/dev/null", TOKEN);
     let sync_interval_ms = Some(cluster().sync_interval_ms);
-    config.root = Some(RootSpec { uri: store::URI.to_owned(), options: Vec::new(), sync_interval_ms });
+    config.root = Some(RootSpec { uri: store::uri().to_owned(), options: Vec::new(), sync_interval_ms });
     config.under_stores = store::REGISTRY;
     config.rpc_connections_max = CONNECTIONS_MAX;
     if cluster().options.scenario.has_random_faults() {

@@ -121,6 +121,12 @@ fn writes_keep_their_rules_in_a_store_that_others_write_too() {
 }
 
 #[test]
+fn writes_keep_their_rules_in_a_folder_that_others_write_too() {
+    let expected = ["conflict file", "mode compared", "store request denied", "store request throttled"];
+    check_histories(Scenario::SharedFolder, INTERFACE_SEEDS, &expected);
+}
+
+#[test]
 fn the_conditions_of_endpoints_are_atomic() {
     check_histories(Scenario::Endpoints, INTERFACE_SEEDS, EXPECTED_EVENTS_OF_ENDPOINTS);
 }
@@ -266,6 +272,15 @@ fn an_unlock_before_the_publication_is_found() {
 #[test]
 fn a_gap_in_an_exclusive_create_at_a_restart_is_found() {
     assert_is_found(Bug::ExclusiveGap, Scenario::Mounts, |violation| matches!(violation, Violation::TwoWinners(_)));
+}
+
+#[test]
+fn a_rename_that_inherits_a_mode_is_found() {
+    assert_is_found(
+        Bug::InheritedMode,
+        Scenario::SharedFolder,
+        |violation| matches!(violation, Violation::BrokenRule(details) if details.starts_with("wrong mode")),
+    );
 }
 
 /// A worker sends a heartbeat each second, its time every five, and a poll for urgent uploads every ten.

@@ -98,7 +98,7 @@ pub(super) enum Kind {
 pub(super) fn kernel(host: usize) -> &'static Kernel {
     static KERNELS: LazyLock<Vec<Kernel>> = LazyLock::new(|| {
         let settings = match cluster().options.scenario {
-            Scenario::SharedStore => shared::settings().to_vec(),
+            Scenario::SharedStore | Scenario::SharedFolder => shared::settings().to_vec(),
             _ => (0..HOSTS).map(|_| Settings::random()).collect(),
         };
         settings.into_iter().enumerate().map(|(host, settings)| Kernel::new(host, settings)).collect()

@@ -1,10 +1,13 @@
-//! The under-store: an object store whose requests can be late, lost or repeated.
+//! The under-store: an object store or a folder, whose requests can be late, lost or repeated.
 //!
 //! ```text
-//!  ObjectStore (real) ──▶ protocol ──▶ Traffic: timeouts, retries, fences (real) ──▶ send: faults ──▶ bucket
+//!  ObjectStore (real) ──▶ protocol ──┬──▶ Traffic: timeouts, retries, fences (real) ──▶ send: faults ──┬──▶ bucket
+//!                     folder_store ──┘                                                                 └──▶ folder
 //! ```
 
 mod bucket;
+mod folder;
+mod folder_store;
 mod protocol;
 
 use std::ops::Range;
@@ -14,14 +17,20 @@ use citius_understore::{Backend, Condition, Error, Registry, Result};
 use futures::channel::oneshot;
 
 use self::bucket::Bucket;
-use crate::Violation;
+use self::folder::FileChange;
+pub(crate) use self::folder::{FILE_MODE, Folder};
 use crate::cluster::cluster;
 use crate::executor::{Process, WORLD, chance, choose, event, fail, now_us, sleep_ms};
 use crate::network::Machine;
+use crate::{Scenario, Violation};
 
-pub(crate) const URI: &str = "simulated://bucket";
-pub(crate) const REGISTRY: Registry =
-    Registry::new(&[&[Backend::new(&["simulated"], protocol::open)], citius_control::SCRATCH]);
+const BUCKET_URI: &str = "simulated://bucket";
+/// Masters know a folder by its scheme. With `file://`, they would also look at the real disk.
+const FOLDER_URI: &str = "file:/simulated";
+pub(crate) const REGISTRY: Registry = Registry::new(&[
+    &[Backend::new(&["simulated"], protocol::open), Backend::new(&["file"], folder_store::open)],
+    citius_control::SCRATCH,
+]);
 
 /// The timeout of a request. Citius also takes it as the request's lifetime, after which it can no longer take effect.
 const REQUEST_TIMEOUT_MS: u64 = 1500;
@@ -38,6 +47,7 @@ pub(crate) const LATE_COMPLETION_MS: Range<u64> = 100..3 * REQUEST_TIMEOUT_MS;
 #[derive(Default)]
 pub(crate) struct Store {
     pub(crate) bucket: Bucket,
+    folder: Folder,
     /// The share of requests with a fault.
     pub(crate) fault_percent: u64,
     /// The extra latency of each part of a multipart upload.
@@ -49,8 +59,12 @@ pub(crate) struct Store {
     pub(crate) refusal: Option<Refusal>,
     /// Whether every change is delayed. It is still answered within its timeout.
     pub(crate) is_slow: bool,
-    /// Every change of an object, in order. It is kept only if a scenario sets it.
+    /// Every change of an object or a file, in order. It is kept only if a scenario sets it.
     pub(crate) changes: Option<Vec<ObjectChange>>,
+    /// The paths whose attributes the folder has refused to set.
+    pub(crate) refused_attributes: Vec<String>,
+    /// The paths that the folder has refused to delete.
+    pub(crate) refused_deletes: Vec<String>,
 }
 
 /// An error with which the store answers requests without executing them.
@@ -62,13 +76,15 @@ pub(crate) enum Refusal {
     Throttled,
 }
 
-/// A write or a delete that the store has executed.
+/// A write, a delete or a change of attributes that the store has executed.
 pub(crate) struct ObjectChange {
     pub(crate) at_us: u64,
     pub(crate) sender: Machine,
     pub(crate) key: String,
     /// `None` for a delete.
     pub(crate) content: Option<Bytes>,
+    /// Whether the content has stayed. In a folder, the version changes all the same.
+    pub(crate) is_of_attributes: bool,
 }
 
 impl Store {
@@ -78,22 +94,58 @@ impl Store {
             Some(content) => bucket.put(key, content, None, &Condition::Any).map(drop),
             None => bucket.delete(key, None),
         };
-        self.execute(Machine::Operator, key, &change).expect("the request has no condition");
+        Bucket::execute(self, Machine::Operator, key, &change).expect("the request has no condition");
     }
 
-    fn execute<T>(&mut self, sender: Machine, key: &str, handler: &impl Handler<T>) -> Result<T> {
-        let Some(changes) = &mut self.changes else { return handler(&mut self.bucket, key) };
+    /// Changes the folder at once, as a program that bypasses Citius.
+    pub(crate) fn change_folder<T>(&mut self, change: impl FnOnce(&mut Folder) -> T) -> T {
+        let result = change(&mut self.folder);
+        self.record_folder_changes(Machine::Operator);
+        result
+    }
+
+    fn record_folder_changes(&mut self, sender: Machine) {
+        for FileChange { path, content, is_of_attributes } in self.folder.changed.drain(..) {
+            let change = ObjectChange { at_us: now_us(), sender, key: path, content, is_of_attributes };
+            self.changes.get_or_insert_default().push(change);
+        }
+    }
+}
+
+/// The part of the store that executes a request, and records what it has changed.
+trait Server: Sized + 'static {
+    fn execute<T>(store: &mut Store, sender: Machine, key: &str, handler: &impl Handler<T, Self>) -> Result<T>;
+}
+
+impl Server for Folder {
+    fn execute<T>(store: &mut Store, sender: Machine, key: &str, handler: &impl Handler<T, Self>) -> Result<T> {
+        let result = handler(&mut store.folder, key);
+        store.record_folder_changes(sender);
+        result
+    }
+}
+
+impl Server for Bucket {
+    fn execute<T>(store: &mut Store, sender: Machine, key: &str, handler: &impl Handler<T, Self>) -> Result<T> {
+        let Some(changes) = &mut store.changes else { return handler(&mut store.bucket, key) };
         let version = |bucket: &Bucket| bucket.objects.get(key).map(|stored| stored.object.version.clone());
-        let before = version(&self.bucket);
-        let result = handler(&mut self.bucket, key);
-        if version(&self.bucket) != before {
-            let content = self.bucket.objects.get(key).map(|stored| stored.content.clone());
-            changes.push(ObjectChange { at_us: now_us(), sender, key: key.to_owned(), content });
+        let before = version(&store.bucket);
+        let result = handler(&mut store.bucket, key);
+        if version(&store.bucket) != before {
+            let content = store.bucket.objects.get(key).map(|stored| stored.content.clone());
+            changes.push(ObjectChange {
+                at_us: now_us(),
+                sender,
+                key: key.to_owned(),
+                content,
+                is_of_attributes: false,
+            });
         }
         result
     }
 }
 
+/// In a folder, a temporary file takes the place of an upload, and a directory that of a marker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Request {
     Head,
@@ -107,6 +159,8 @@ enum Request {
     PutPart,
     CompleteUpload,
     AbortUpload,
+    Rename,
+    SetAttributes,
 }
 
 impl Request {
@@ -127,9 +181,18 @@ pub(crate) enum Fault {
 }
 
 /// The function with which the simulated server executes a request for a key.
-trait Handler<T>: Fn(&mut Bucket, &str) -> Result<T> + Clone + Send + Sync + 'static {}
+trait Handler<T, S = Bucket>: Fn(&mut S, &str) -> Result<T> + Clone + Send + Sync + 'static {}
 
-impl<T, F: Fn(&mut Bucket, &str) -> Result<T> + Clone + Send + Sync + 'static> Handler<T> for F {}
+impl<T, S, F: Fn(&mut S, &str) -> Result<T> + Clone + Send + Sync + 'static> Handler<T, S> for F {}
+
+/// Whether the under-store of this history is the folder.
+pub(crate) fn is_folder() -> bool {
+    cluster().options.scenario == Scenario::SharedFolder
+}
+
+pub(crate) fn uri() -> &'static str {
+    if is_folder() { FOLDER_URI } else { BUCKET_URI }
+}
 
 /// Injects `fault`, or a random fault, into the next request that changes a file. Waits for that request, and returns
 /// the machine that sent it. Returns `None` if this function is called again before such a request is sent.
@@ -140,7 +203,11 @@ pub(crate) async fn next_change(fault: Option<Fault>) -> Option<Machine> {
 }
 
 /// Sends a request once, and may never return if the request is lost. Returns `None` if the connection breaks.
-async fn send<T: Send + 'static>(request: Request, key: String, handler: impl Handler<T>) -> Option<Result<T>> {
+async fn send<T: Send + 'static, S: Server>(
+    request: Request,
+    key: String,
+    handler: impl Handler<T, S>,
+) -> Option<Result<T>> {
     let process = Process::current();
     let sender = process.machine();
     check_lease(sender, request, &key);
@@ -165,9 +232,9 @@ async fn send<T: Send + 'static>(request: Request, key: String, handler: impl Ha
         let store = &mut *cluster().store.lock();
         store.requests_in_transit -= 1;
         if fault == Some(Fault::Repeated) {
-            drop(store.execute(sender, &key, &handler));
+            drop(S::execute(store, sender, &key, &handler));
         }
-        let result = store.execute(sender, &key, &handler);
+        let result = S::execute(store, sender, &key, &handler);
         event("store request", format_args!("{sender}: {request:?} {key} -> {:?}", result.as_ref().map(|_| ())));
         process.wake_with(|| drop(answer.send(result)));
     }));
@@ -186,12 +253,17 @@ fn draw_refusal(sender: Machine, request: Request, key: &str) -> Option<Error> {
             ("store request denied", Error::PermissionDenied { path: key.to_owned(), reason: "AccessDenied".into() })
         }
         Refusal::Throttled if chance(50) => {
-            let error = Error::Throttled { endpoint: URI.to_owned(), reason: "SlowDown".into(), retry_after: None };
+            let error = Error::Throttled { endpoint: uri().to_owned(), reason: "SlowDown".into(), retry_after: None };
             ("store request throttled", error)
         }
         _ => return None,
     };
     event(kind, format_args!("{sender}: {request:?} {key}"));
+    match request {
+        Request::SetAttributes => cluster().store.lock().refused_attributes.push(key.to_owned()),
+        Request::Delete if is_folder() => cluster().store.lock().refused_deletes.push(key.to_owned()),
+        _ => {}
+    }
     Some(error)
 }
 
@@ -214,10 +286,12 @@ fn draw_fault(sender: Machine, request: Request, key: &str) -> Option<Fault> {
     })
 }
 
-/// Checks that a master sends PUT, DELETE and copy requests only while it holds the Raft leader's lease.
+/// Checks that a master sends PUT, DELETE, copy and rename requests only while it holds the Raft leader's lease.
 fn check_lease(sender: Machine, request: Request, key: &str) {
-    if let (Machine::Master(host), Request::Put | Request::PutMarker | Request::Delete | Request::Copy) =
-        (sender, request)
+    if let (
+        Machine::Master(host),
+        Request::Put | Request::PutMarker | Request::Delete | Request::Copy | Request::Rename,
+    ) = (sender, request)
         && cluster().master(host).is_none_or(|(_, log)| log.read_lease().is_err())
     {
         fail(Violation::Unfenced(format!("{sender} sent {request:?} {key}")));

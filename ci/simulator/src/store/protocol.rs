@@ -16,7 +16,7 @@ use citius_understore::{
 };
 use futures::{StreamExt, stream};
 
-use super::{Handler, REQUEST_TIMEOUT_MS, Request, URI, send};
+use super::{BUCKET_URI, Handler, REQUEST_TIMEOUT_MS, Request, Server, send, uri};
 use crate::Bug;
 use crate::cluster::cluster;
 use crate::executor::{event, true_wall_ms};
@@ -39,16 +39,12 @@ const RULES: Rules = Rules {
 };
 
 pub(super) fn open(_: &MountSpec) -> Result<Arc<dyn UnderStore>> {
-    let traffic = Traffic::new(TrafficSettings {
-        request_timeout: Duration::from_millis(REQUEST_TIMEOUT_MS),
-        retries_max: cluster().store_retries_max,
-        ..TrafficSettings::default()
-    });
-    Ok(Arc::new(ObjectStore::new(URI.to_owned(), String::new(), traffic.clone(), Box::new(StoreClient(traffic)))))
+    let client = StoreClient::new();
+    Ok(Arc::new(ObjectStore::new(BUCKET_URI.to_owned(), String::new(), client.0.clone(), Box::new(client))))
 }
 
 #[derive(Clone)]
-struct StoreClient(Traffic);
+pub(super) struct StoreClient(pub(super) Traffic);
 
 /// The reason why a request got no response. `None` means that the connection broke.
 struct Unanswered(Option<TrafficError>);
@@ -69,12 +65,32 @@ impl fmt::Display for Unanswered {
 }
 
 impl StoreClient {
+    pub(super) fn new() -> StoreClient {
+        StoreClient(Traffic::new(TrafficSettings {
+            request_timeout: Duration::from_millis(REQUEST_TIMEOUT_MS),
+            retries_max: cluster().store_retries_max,
+            ..TrafficSettings::default()
+        }))
+    }
+
     async fn request<T: Send + 'static>(&self, request: Request, key: &str, handler: impl Handler<T>) -> Result<T> {
+        self.request_to(request, key, handler).await
+    }
+
+    /// Sends a request to the bucket or to the folder, with timeouts and retries.
+    pub(super) async fn request_to<T: Send + 'static, S: Server>(
+        &self,
+        request: Request,
+        key: &str,
+        handler: impl Handler<T, S>,
+    ) -> Result<T> {
         let operation = match request {
             Request::Head => Operation::Stat,
             Request::Get => Operation::Read,
             Request::List => Operation::List,
-            Request::Delete | Request::Copy | Request::AbortUpload => Operation::Change,
+            Request::Delete | Request::Copy | Request::AbortUpload | Request::Rename | Request::SetAttributes => {
+                Operation::Change
+            }
             Request::Put | Request::PutMarker | Request::BeginUpload | Request::PutPart | Request::CompleteUpload => {
                 Operation::Write
             }
@@ -93,7 +109,7 @@ impl StoreClient {
             Err(Unanswered(Some(TrafficError::TimedOut { limit }))) => {
                 Err(Error::TimedOut { path: key.to_owned(), seconds: limit.as_secs() })
             }
-            Err(why) => Err(Error::Unreachable { endpoint: URI.to_owned(), reason: why.to_string(), advice: "wait" }),
+            Err(why) => Err(Error::Unreachable { endpoint: uri().to_owned(), reason: why.to_string(), advice: "wait" }),
         }
     }
 }
@@ -101,7 +117,7 @@ impl StoreClient {
 #[async_trait]
 impl Protocol for StoreClient {
     fn endpoint(&self) -> &str {
-        URI
+        BUCKET_URI
     }
 
     fn rules(&self) -> Rules {

@@ -14,11 +14,13 @@ use crate::executor::{choose, random, sleep_ms};
 use crate::mount::Result;
 use crate::mount::kernel::{Kernel, Settings};
 use crate::network::Machine;
+use crate::store::is_folder;
 
 pub(super) type Name = &'static str;
 
 pub(super) const NAMES: [Name; 3] = ["a", "b", TEMPORARY];
 const TEMPORARY: Name = "a.tmp";
+const MODES: [u32; 3] = [0o600, 0o644, 0o755];
 
 /// A party knows of the changes of another party only through the store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -85,15 +87,20 @@ impl Operation {
         Operation::Write { name, text: format!("<{}>", WRITES.fetch_add(1, Ordering::Relaxed)), how }
     }
 
+    pub(super) fn chmod(name: Name) -> Operation {
+        Operation::Chmod { name, mode: choose(&MODES) }
+    }
+
     /// The next one or two operations of a program.
     pub(super) fn random(caller: Caller) -> Vec<Operation> {
         let [name, other] =
             choose(&[["a", "b"], ["a", "b"], ["a", TEMPORARY], ["b", "a"], ["b", "a"], [TEMPORARY, "a"]]);
         if matches!(caller, Caller::OtherProgram) {
-            return vec![if random(0..5) == 0 {
-                Operation::Delete { name }
-            } else {
-                Operation::write(name, How::Replace)
+            return vec![match random(0..if is_folder() { 7 } else { 5 }) {
+                0 => Operation::Delete { name },
+                1..5 => Operation::write(name, How::Replace),
+                5 => Operation::write(name, How::Symlink),
+                _ => Operation::chmod(name),
             }];
         }
         let save = |how, replaces| {
@@ -112,7 +119,7 @@ impl Operation {
             10 => save(How::Symlink, true),
             11..14 => vec![Operation::Rename { from: name, to: other, replaces: choose(&[true, true, false]) }],
             14..17 => vec![Operation::Delete { name }],
-            17 => vec![Operation::Chmod { name, mode: choose(&[0o600, 0o644, 0o755]) }],
+            17 => vec![Operation::chmod(name)],
             _ => vec![Operation::Read { name }],
         }
     }

@@ -1,5 +1,5 @@
-//! Mounts of all write types, another program and a second cluster change the same names in one bucket, while the
-//! bucket refuses, delays and throttles. No process fails.
+//! Mounts of all write types, another program and a second cluster change the same names in one bucket or folder,
+//! while that store refuses, delays and throttles. No process fails.
 //!
 //! A history has many *rounds*. Each has a directory of its own, in which up to three programs make a few calls. With
 //! more calls in one directory, a later call would explain almost any loss, and a failure would be hard to read.
@@ -14,6 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use citius_client::{Config, Status, WriteType};
+use citius_wire::{Attributes, SYMLINK_MODE};
 use futures::future::{join_all, select};
 use parking_lot::Mutex;
 use rustix::io::Errno;
@@ -27,7 +28,7 @@ use crate::cluster::cluster;
 use crate::executor::{chance, choose, event, fail, now_us, random, random_index, sleep_ms};
 use crate::network::Machine;
 use crate::scenario::{LONG_TIMEOUT, Size, form, wait_for};
-use crate::store::{LATE_COMPLETION_MS, Refusal};
+use crate::store::{LATE_COMPLETION_MS, Refusal, is_folder};
 use crate::{Violation, other_cluster};
 
 const ROUNDS: usize = 24;
@@ -57,6 +58,9 @@ pub(super) fn settings() -> [Settings; OTHER_HOST + 1] {
 
 pub(crate) async fn run() {
     cluster().store.lock().changes = Some(Vec::new());
+    if is_folder() {
+        make_directory(PREFIX);
+    }
     let rounds: Vec<_> = (0..ROUNDS).map(Round::new).collect();
     form(Size { masters: 1, workers: choose(&[1, 2]) }).await;
     // A second cluster that has not taken part starts in the end, to see the store with no cache.
@@ -82,7 +86,8 @@ pub(crate) async fn run() {
     let mut breaches = Vec::new();
     for round in &rounds {
         let record = round.record();
-        for Breach { kind, details } in record.breaches().into_iter().chain(round.compare_trees(&record).await) {
+        let differences = [round.compare_trees(&record).await, round.compare_modes(&record).await];
+        for Breach { kind, details } in record.breaches().into_iter().chain(differences.into_iter().flatten()) {
             breaches.push(Breach { kind, details: format!("{details}, in {}:{record}", round.directory) });
         }
     }
@@ -90,6 +95,16 @@ pub(crate) async fn run() {
     for Breach { kind, details } in breaches.into_iter().chain(of_persist) {
         event(kind, format_args!("{details}"));
         fail(Violation::BrokenRule(format!("{kind}: {details}")));
+    }
+}
+
+/// Puts a directory into the store. Its key ends with a slash.
+fn make_directory(key: &str) {
+    let mut store = cluster().store.lock();
+    if is_folder() {
+        store.change_folder(|folder| folder.mkdir(key.trim_end_matches('/'))).expect("the directory is new");
+    } else {
+        store.change_directly(key, Some("".into()));
     }
 }
 
@@ -102,7 +117,7 @@ async fn start_mount(host: usize) {
 
 /// Gives the store one fault after another, for ever.
 async fn disturb_store() {
-    let loses_requests = chance(25);
+    let loses_requests = !is_folder() && chance(25);
     let pause_ms_max = choose(&[2000, 6000, 30_000]);
     loop {
         sleep_ms(0..pause_ms_max).await;
@@ -176,7 +191,8 @@ fn changes_below(prefix: &str) -> Vec<Change> {
     let below = files.filter_map(|change| {
         let name = change.key.strip_prefix(prefix)?.to_owned();
         let content = change.content.as_ref().map(|content| String::from_utf8_lossy(content).into_owned());
-        Some(Change { at_us: change.at_us, party: Party::of(change.sender), name, content })
+        let party = Party::of(change.sender);
+        Some(Change { at_us: change.at_us, party, name, content, is_of_attributes: change.is_of_attributes })
     });
     below.collect()
 }
@@ -185,10 +201,13 @@ impl Round {
     /// Puts the directory into the store, with some of its files.
     fn new(number: usize) -> Round {
         let round = Round { directory: format!("round-{number}"), calls: Mutex::default() };
-        cluster().store.lock().change_directly(&round.key(""), Some("".into()));
+        make_directory(&round.key(""));
         for (name, percent) in [("a", 70), ("b", 30)] {
             if chance(percent) {
                 round.call_store(Caller::Setup, Operation::write(name, How::Replace));
+                if is_folder() {
+                    round.call_store(Caller::Setup, Operation::chmod(name));
+                }
             }
         }
         round
@@ -233,20 +252,31 @@ impl Round {
     }
 
     fn call_store(&self, caller: Caller, operation: Operation) {
+        let result = if is_folder() { self.call_folder(&operation) } else { self.call_bucket(&operation) };
+        self.add(Call { caller, operation, began_us: now_us(), ended_us: now_us(), result, is_in_doubt: false });
+    }
+
+    fn call_folder(&self, operation: &Operation) -> Result<Option<String>, Errno> {
+        let result = cluster().store.lock().change_folder(|folder| match operation.clone() {
+            Operation::Write { name, text, how: How::Symlink } => folder.symlink(&self.key(name), text.into()),
+            Operation::Write { name, text, .. } => folder.write(&self.key(name), text.into()),
+            Operation::Delete { name } => folder.unlink(&self.key(name)),
+            Operation::Chmod { name, mode } => {
+                folder.set_attributes(&self.key(name), &Attributes::of_mode(Some(mode))).map(drop)
+            }
+            _ => unreachable!("only mounts {operation:?}"),
+        });
+        result.map(|()| None).map_err(|error| if error.is_not_found() { Errno::NOENT } else { Errno::EXIST })
+    }
+
+    fn call_bucket(&self, operation: &Operation) -> Result<Option<String>, Errno> {
         let (name, content) = match operation.clone() {
             Operation::Write { name, text, .. } => (name, Some(text.into())),
             Operation::Delete { name } => (name, None),
             _ => unreachable!("a bucket cannot {operation:?}"),
         };
         cluster().store.lock().change_directly(&self.key(name), content);
-        self.add(Call {
-            caller,
-            operation,
-            began_us: now_us(),
-            ended_us: now_us(),
-            result: Ok(None),
-            is_in_doubt: false,
-        });
+        Ok(None)
     }
 
     fn add(&self, call: Call) {
@@ -255,14 +285,34 @@ impl Round {
     }
 
     fn record(&self) -> Record {
-        Record { calls: self.calls.lock().clone(), changes: changes_below(&self.key("")) }
+        let is_refused = |name: &&str| cluster().store.lock().refused_deletes.contains(&self.key(name));
+        let refused_deletes = NAMES.into_iter().filter(is_refused).collect();
+        Record { calls: self.calls.lock().clone(), changes: changes_below(&self.key("")), refused_deletes }
+    }
+
+    /// Checks that the calls of a lone program in a folder leave the kinds and modes that they leave on a local disk.
+    async fn compare_modes(&self, record: &Record) -> Option<Breach> {
+        for (name, expected) in record.modes_on_local_disk().filter(|_| is_folder())? {
+            let path = format!("{}/{name}", self.directory);
+            let mode = kernel(0).stat(&path).await.ok()?.mode;
+            let shown = if mode == SYMLINK_MODE { mode } else { mode & 0o7777 };
+            event("mode compared", format_args!("{path}"));
+            if shown != expected {
+                let details = format!("{name} has the mode {shown:o} instead of {expected:o}");
+                return Some(Breach { kind: "wrong mode", details });
+            }
+        }
+        None
     }
 
     /// Checks that both clusters show the files of the store.
     ///
     /// Kinds and modes are compared only if one cluster has written alone. They are stored apart from the content, so
-    /// the changes of another party can separate the two.
+    /// the changes of another party can separate the two. Nor are they compared if a folder has refused an attribute,
+    /// which only the masters keep then.
     async fn compare_trees(&self, record: &Record) -> Option<Breach> {
+        let prefix = self.key("");
+        let has_refusal = cluster().store.lock().refused_attributes.iter().any(|path| path.starts_with(&prefix));
         let mut stored = BTreeMap::from(NAMES.map(|name| (name, None)));
         stored.extend(record.changes.iter().map(|change| (&*change.name, change.content.clone())));
         for (name, content) in stored {
@@ -275,7 +325,7 @@ impl Round {
                     let details = format!("mount-{host} shows {name} as {shown:?}, and the store has {expected:?}");
                     return Some(Breach { kind: "trees differ", details });
                 }
-                if shown.is_ok() && record.has_one_party() {
+                if shown.is_ok() && record.has_one_party() && !has_refusal {
                     modes.push(kernel(host).stat(&path).await.map(|metadata| format!("{:o}", metadata.mode)));
                 }
             }

@@ -8,14 +8,19 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use super::calls::{Call, Caller, How, Name, Operation, Party};
+use citius_wire::SYMLINK_MODE;
+use rustix::io::Errno;
 
-/// A write or a delete of an object.
+use super::calls::{Call, Caller, How, Name, Operation, Party};
+use crate::store::FILE_MODE;
+
+/// A write or a delete of an object, or a change of the attributes of a folder's file.
 pub(super) struct Change {
     pub(super) at_us: u64,
     pub(super) party: Party,
     pub(super) name: String,
     pub(super) content: Option<String>,
+    pub(super) is_of_attributes: bool,
 }
 
 /// A rule that is broken. Its `kind` is counted as an event.
@@ -28,6 +33,8 @@ pub(super) struct Breach {
 pub(super) struct Record {
     pub(super) calls: Vec<Call>,
     pub(super) changes: Vec<Change>,
+    /// The names that a folder has refused to delete.
+    pub(super) refused_deletes: Vec<Name>,
 }
 
 /// A name that a file may have had.
@@ -44,7 +51,7 @@ impl Record {
     pub(super) fn breaches(&self) -> Vec<Breach> {
         let mut found = Vec::new();
         let mut objects = BTreeMap::<&str, &Change>::new();
-        for change in &self.changes {
+        for change in self.changes.iter().filter(|change| !change.is_of_attributes) {
             let old = match change.content {
                 Some(_) => objects.insert(&change.name, change),
                 None => objects.remove(&*change.name),
@@ -67,6 +74,30 @@ impl Record {
     /// Whether only the first cluster has made calls.
     pub(super) fn has_one_party(&self) -> bool {
         self.calls.iter().all(|call| matches!(call.caller, Caller::Setup) || call.party() == Party::Cluster)
+    }
+
+    /// The permissions that a local disk would have in the end, or [`SYMLINK_MODE`]. Returns `None` unless one program
+    /// has made all calls, and the result of each is certain.
+    pub(super) fn modes_on_local_disk(&self) -> Option<BTreeMap<Name, u32>> {
+        let mut modes = BTreeMap::new();
+        let mut only_host = None;
+        for call in &self.calls {
+            match call.caller {
+                Caller::Setup => {}
+                Caller::Mount(host, _) if *only_host.get_or_insert(host) == host => {}
+                _ => return None,
+            }
+            match (&call.result, &call.operation) {
+                (Err(Errno::NOENT | Errno::EXIST | Errno::LOOP), _) | (_, Operation::Read { .. }) => None,
+                (Err(_), _) => return None,
+                (_, &Operation::Write { name, how: How::Symlink, .. }) => modes.insert(name, SYMLINK_MODE),
+                (_, &Operation::Write { name, .. }) => Some(*modes.entry(name).or_insert(FILE_MODE)),
+                (_, &Operation::Rename { from, to, .. }) => modes.remove(from).and_then(|mode| modes.insert(to, mode)),
+                (_, &Operation::Delete { name }) => modes.remove(name),
+                (_, &Operation::Chmod { name, mode }) => modes.insert(name, mode),
+            };
+        }
+        Some(modes)
     }
 
     /// Citius replaces or deletes only a version that was there when the program called.
@@ -121,12 +152,20 @@ impl Record {
     }
 
     /// There is no conflict without another writer.
+    ///
+    /// Citius has one known exception. Write-back drops a delete that a folder refuses, so the next file finds its name
+    /// taken.
     fn check_conflict(&self, change: &Change) -> Option<Breach> {
         let name = name_in_conflict(&change.name)?;
         let has_other_writer = self.changes.iter().any(|other| {
             other.party != change.party && other.name == name && (1..=change.at_us).contains(&other.at_us)
         });
-        breach_if(!has_other_writer, "conflict without another writer", || format!("[{change}]"))
+        let is_delete_dropped = self.refused_deletes.contains(&name)
+            && self.effective_calls().any(|call| {
+                matches!(call.operation, Operation::Delete { name: deleted } if deleted == name)
+                    && matches!(call.caller, Caller::Mount(_, settings) if settings.writes_back)
+            });
+        breach_if(!has_other_writer && !is_delete_dropped, "conflict without another writer", || format!("[{change}]"))
     }
 
     /// A call that waits for the store succeeds only if the store has its file under the name that it has asked for.
@@ -286,6 +325,7 @@ impl fmt::Display for Change {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:.3} store: {:?} ", self.at_us as f64 / 1e6, self.party)?;
         match &self.content {
+            Some(_) if self.is_of_attributes => write!(f, "sets attributes of {}", self.name),
             Some(content) => write!(f, "writes {} = {content:?}", self.name),
             None => write!(f, "deletes {}", self.name),
         }
