@@ -347,7 +347,12 @@ impl Draft {
         if self.state.phase() == Phase::Replacing {
             return Ok(());
         }
-        let Some(file) = self.file.content().await? else { return Ok(()) };
+        let Some(file) = self.file.content().await? else {
+            // In a folder, a link that leads nowhere looks like a missing file, but the writer would replace it.
+            let is_link = !writer.is_new_file()
+                && self.file.client.link_target(&self.file.path).await.is_ok_and(|target| target.is_some());
+            return if is_link { Err(changed_by_another_client()) } else { Ok(()) };
+        };
         self.metadata = match lasting_metadata(file).await {
             // The version whose metadata was being read has just been replaced or removed. This write will be aborted
             // or conflict, and the next writer reads the metadata again.
