@@ -260,7 +260,9 @@ fn draw_refusal(sender: Machine, request: Request, key: &str) -> Option<Error> {
     };
     event(kind, format_args!("{sender}: {request:?} {key}"));
     match request {
-        Request::SetAttributes => cluster().store.lock().refused_attributes.push(key.to_owned()),
+        Request::SetAttributes if matches!(refusal, Refusal::Denied) => {
+            cluster().store.lock().refused_attributes.push(key.to_owned())
+        }
         Request::Delete if is_folder() => cluster().store.lock().refused_deletes.push(key.to_owned()),
         _ => {}
     }
