@@ -196,10 +196,10 @@ fn backlog_waits_for_stopped_workers_and_a_killed_master() {
 #[test]
 fn only_last_names_and_versions_reach_the_under_store() {
     let store = Store::refusing();
-    ["deleted", "target"].iter().for_each(|name| put(store.path(name), b"old"));
+    ["deleted", "replaced"].iter().for_each(|name| put(store.path(name), b"old"));
     let mut local = Process::local(&[&store.mount()]);
     let client = local.client();
-    for name in ["deleted", "moved", "dir/f", "gone/f", "replaced", "orphan/f"] {
+    for name in ["deleted", "moved", "target", "dir/f", "gone/f", "replaced", "orphan/f"] {
         write(&client, &format!("/data/{name}"), name.as_bytes());
     }
     client.delete("/data/deleted", false).unwrap();

@@ -219,7 +219,7 @@ fn every_request_to_a_master_obeys_the_model() {
     };
 
     let others = OTHER_KINDS.split(' ').map(|kind| case(kind.to_owned(), &(NO_RIGHTS, |_| unreachable!())));
-    let cases = Vec::from_iter(CASES.iter().map(|row| case(describe(row.1(&scene)), row)).chain(others));
+    let cases = Vec::from_iter(CASES.iter().map(|row| case(describe(row.1(&scene), &operations), row)).chain(others));
     let address = team.local.endpoint();
     let owner = team.token("ada");
     check(
@@ -230,13 +230,24 @@ fn every_request_to_a_master_obeys_the_model() {
     );
 }
 
-/// The `Debug` text of a request, including the inner operations that the `Debug` text of [`Operation`] leaves out.
-fn describe(frame: Frame) -> String {
+/// Names a request as `variants` does. The `Debug` text of an [`Operation`] lacks its variant, so the variant is found
+/// by its position among the `operations`.
+fn describe(frame: Frame, operations: &[String]) -> String {
     match frame {
-        Frame::OfWrite(build) => describe(op(build(KEY))),
+        Frame::OfWrite(build) => describe(op(build(KEY)), operations),
+        Frame::Batch(O::Access(operation)) => format!("Batch(Access({operation:?}))"),
+        Frame::Batch(O::Job(operation)) => format!("Batch(Job({operation:?}))"),
         Frame::Batch(O::Lineage(operation)) => format!("Batch(Lineage({operation:?}))"),
+        Frame::Batch(O::Masters(operation)) => format!("Batch(Masters({operation:?}))"),
         Frame::Batch(O::Object(operation)) => format!("Batch(Object({operation:?}))"),
         Frame::Batch(O::Workers(operation)) => format!("Batch(Workers({operation:?}))"),
+        Frame::Batch(operation) => {
+            let mut names = Vec::from_iter(operations.iter().filter_map(|name| name.split('(').nth(1)));
+            names.dedup();
+            let position = format!("{:?}", std::mem::discriminant(&operation));
+            let position: usize = position.trim_matches(|character: char| !character.is_numeric()).parse().unwrap();
+            format!("Batch({} {operation:?})", names[position])
+        }
         frame => format!("{frame:?}"),
     }
 }

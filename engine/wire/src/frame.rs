@@ -364,7 +364,7 @@ mod tests {
     #[test]
     fn encodes_golden_bytes() {
         let expected: [u8; 32] = [
-            b'C', b'T', b'I', b'U', 8, 18, 1, 0, 16, 0, 0, 0, 0, 0, 0, 0, 0, 16, 0, 0, 0, 0, 0, 0, 8, 7, 6, 5, 4, 3, 2,
+            b'C', b'T', b'I', b'U', 9, 18, 1, 0, 16, 0, 0, 0, 0, 0, 0, 0, 0, 16, 0, 0, 0, 0, 0, 0, 8, 7, 6, 5, 4, 3, 2,
             1,
         ];
         let mut found = prelude().to_bytes();

@@ -178,8 +178,7 @@ fn operations_see_directories_created_in_the_same_batch() {
     assert!(rig.root().join("d/e/g").is_dir() && rig.root().join("a/b/c").is_dir());
 }
 
-/// Creates in one directory take a shortcut and share one log command, up to the first create that needs special
-/// handling. The results must be the same as without the shortcut.
+/// Creates in one directory have the same results in one batch as alone.
 #[test]
 fn creates_in_one_directory_have_the_results_of_single_ones() {
     let (mut rig, mut client) = rig();
@@ -225,17 +224,17 @@ fn creates_in_one_directory_have_the_results_of_single_ones() {
 }
 
 #[test]
-fn creates_in_one_directory_take_little_of_the_log() {
+fn a_batch_of_creates_takes_one_entry_of_the_log() {
     let (rig, mut client) = rig();
-    let log_bytes = || -> u64 {
+    let entries = || -> u64 {
         page(&rig, "/metrics")
             .lines()
-            .find_map(|line| line.strip_prefix("citius_master_log_bytes ")?.parse().ok())
+            .find_map(|line| line.strip_prefix("citius_master_log_entries_total ")?.parse().ok())
             .unwrap()
     };
-    let before = log_bytes();
+    let before = entries();
     assert_eq!(statuses(&client.batch((0..100).map(|i| new(format!("/part-{i:02}"))).collect())), [None; 100]);
-    assert!((3200..4000).contains(&(log_bytes() - before)));
+    assert!(entries() - before <= 2, "the leader may log the time of day meanwhile");
 }
 
 /// A pipelined stat reuses the path lookup of the stat before it. Its result must not depend on which stat that was, so

@@ -86,23 +86,26 @@ fn rename_moves_stored_and_memory_only_files() {
 /// deleted.
 #[test]
 fn hidden_old_version_is_deleted_with_its_memory_only_file() {
-    let rig = Rig::new();
-    let mut client = rig.client();
+    let rig = Rig::with(crate::rig::with_buckets);
+    let (mut client, bucket) = (rig.client(), citius_testbed::Bucket::default());
     register(&mut client, 1, 1);
-    for name in ["replaced", "goes"] {
-        fs::write(rig.root().join(name), "old").unwrap();
-        let created = client.create_as(&format!("/{name}"), WriteType::MustCache, true, false).unwrap();
-        assert_eq!(client.stat(&format!("/{name}")).unwrap().length, 3, "the old file until the new one is complete");
+    bucket.put_object("replaced", "old");
+    fs::write(rig.root().join("goes"), "old").unwrap();
+    crate::rig::mount_bucket(&mut client, "hidden-old-version", &bucket);
+    for path in ["/b/replaced", "/goes"] {
+        let created = client.create_as(path, WriteType::MustCache, true, false).unwrap();
+        assert_eq!(client.stat(path).unwrap().length, 3, "the old file until the new one is complete");
         client.done(Operation::Complete { file: created.file, length: 10, attributes: None, after: None }).unwrap();
-        assert_eq!(client.stat(&format!("/{name}")).unwrap().length, 10);
+        assert_eq!(client.stat(path).unwrap().length, 10);
     }
-    client.memory_file("/new", 7);
-    client.rename("/new", "/replaced", true).unwrap();
-    for path in ["/replaced", "/goes"] {
+    client.memory_file("/b/new", 7);
+    client.rename("/b/new", "/b/replaced", true).unwrap();
+    for path in ["/b/replaced", "/goes"] {
         client.delete(path, false).unwrap();
         assert!(!client.exists(path));
     }
-    assert_eq!(client.names("/"), [""; 0]);
+    assert_eq!(client.names("/"), ["b"]);
+    assert_eq!(bucket.object("replaced"), None);
 }
 
 #[test]

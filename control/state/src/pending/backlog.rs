@@ -288,7 +288,8 @@ impl State {
         self.workers.unpin_ring(file.epoch);
         self.namespace.relink(file.inode, |links| links.file = None);
         // A writer that overwrites the file replaces this version.
-        self.note_stored_file(&path, Some(token), self.stored_entry(&path), None, now_ms);
+        let own_mode = self.pending.get(path.as_str()).and_then(|replaced| replaced.own_mode);
+        self.note_stored_file(&path, Some(token), self.stored_entry(&path), own_mode, now_ms);
         self.release_stored_file(&path);
         self.write_outcomes.record(id, WriteOutcome::Persisted(to));
         self.write_outcomes.record(key, WriteOutcome::Persisted(to));

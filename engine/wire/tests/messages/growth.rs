@@ -115,7 +115,7 @@ fn default_values_change_no_byte() {
 fn the_table_has_golden_bytes() {
     assert_eq!(
         blake3::hash(&frame(&newest_page())).to_hex().as_str(),
-        "42398988b0f759b621afa40de6cafb57e5b01da7917a43c3655e0f9b0cb272ee"
+        "c8575622be10c44f450c366e721acb5ffb30b08c623a8d278021767da853b1aa"
     );
 }
 

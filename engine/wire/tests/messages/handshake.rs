@@ -169,7 +169,7 @@ fn a_handshake_has_golden_bytes() {
     let frames = record(TOKEN, &TOKEN).frames.concat();
     assert_eq!(
         blake3::hash(&frames).to_hex().as_str(),
-        "09ee21cdd159395bf1de2191a9c251eacdf2a843b74007467f7aa6704c87a91f"
+        "b87858d3e3ed43b738709b065c5371b541c1e635f1a316098f137cb32c5c2b86"
     );
 }
 
