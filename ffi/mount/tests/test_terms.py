@@ -38,15 +38,17 @@ def test_a_file_of_tar_costs_three_log_entries_and_four_requests(cluster, fuse, 
     }
 
 
-@pytest.mark.parametrize(("write_type", "entries"), [("cache-through", 2), ("async-through", 1)])
-def test_a_small_file_waits_for_two_syncs(cluster, fuse, write_type, entries):
+@pytest.mark.parametrize(
+    ("write_type", "name", "entries"), [("cache-through", "files", 2), ("async-through", "_temporary", 1)]
+)
+def test_a_small_file_waits_for_two_syncs(cluster, fuse, write_type, name, entries):
     """Each entry of the log takes one sync. With async-through the other is the journal's, as its own tests count."""
     # Files in a job's staging directory are not uploaded yet, which would add entries that nobody waits for.
-    staged = fuse("--write-type", write_type) / "_temporary"
-    staged.mkdir()
+    tree = fuse("--write-type", write_type) / name
+    tree.mkdir()
     measure = cost_meter(cluster)
-    costs = [measure(lambda: (staged / str(number)).write_text("content"))[0] for number in range(FILES)]
-    shutil.rmtree(staged)
+    costs = [measure(lambda: (tree / str(number)).write_text("content"))[0] for number in range(FILES)]
+    shutil.rmtree(tree)
     assert min(costs) == entries, costs
 
 

@@ -77,11 +77,14 @@ def test_a_full_queue_takes_few_entries_of_the_log(cluster, directory, fast):
         write_tree(staged, 3723)
         sync_directory(fast.path)
 
+    began = time.monotonic()
     entries, _ = cost_meter(cluster)(write)
+    seconds = time.monotonic() - began
     assert cluster.json("stat", f"{directory}/_temporary/372/3722")["length"] == 4
     cluster.run("rm", "-r", f"{directory}/_temporary")
     # Each entry takes at most one sync. With their 373 directories, the files are 4,096 changes.
-    assert entries < 100
+    # The queue sends what it has every 5 s, in fewer than 10 entries. So on a slow machine it never gets full.
+    assert entries < max(100, 10 * seconds / 5)
 
 
 def test_another_host_sees_each_change_at_once(fast, there):
