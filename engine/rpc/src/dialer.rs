@@ -27,7 +27,7 @@ pub struct Dialer {
     pub client: ClientId,
     /// The user who runs the client; empty for workers and masters.
     pub user: String,
-    /// What the handshake tells the server about the caller. The handshake sets `token` itself.
+    /// The caller, as the handshake describes it to the server. The handshake sets `token` itself.
     pub login: Login,
     /// The trusted CA certificates in PEM, for verifying the server. A caller with a secret token needs none, because
     /// the token authenticates the server.

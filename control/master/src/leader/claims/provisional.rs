@@ -35,7 +35,7 @@ pub(crate) struct Provisional {
     pub(crate) create: Create,
 }
 
-/// What the checks of a close must know of its write.
+/// An open write, as far as the checks of its close must know it.
 pub(crate) struct OpenWrite {
     pub(crate) path: NamespacePath,
     /// The account of its writer.

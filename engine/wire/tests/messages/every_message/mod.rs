@@ -9,6 +9,7 @@ mod jobs;
 mod lineage;
 mod objects;
 mod posix;
+mod sessions;
 mod users;
 mod workers;
 
@@ -177,7 +178,7 @@ fn master_samples(s: &mut Samples) {
     s.answer::<Batch>("batch.jobs", Ok(jobs::reply()), &[]);
     members_and_writers(s);
     pending_changes(s);
-    leases(s);
+    sessions::samples(s);
     posix::samples(s);
     objects::samples(s);
     objects::headers(s);
@@ -751,54 +752,4 @@ fn pending_changes(s: &mut Samples) {
     let changes = [(PendingKind::Upload(5), Some(refusal)), (PendingKind::Mkdir, None), (PendingKind::Delete, None)];
     let changes = changes.map(|(kind, failure)| PendingInfo { path: path(), kind, age_ms: 250, failure });
     s.answer::<Batch>("batch.pending", Ok(BatchReply { results: vec![Ok(Outcome::Pending(changes.into()))] }), &[]);
-}
-
-fn leases(s: &mut Samples) {
-    use citius_wire::{LeaseGrant, RecallPoll, Recalls, SessionId};
-
-    let session = SessionId(7);
-    let operations = vec![
-        Operation::Lease { path: "/a/b".into(), is_listing: true },
-        Operation::Poll(Box::new(Poll {
-            leases: Some(RecallPoll { session, acknowledged: 2, is_renewal: true }),
-            claims: vec![
-                Claim::Write(FileKey([2; 16])),
-                Claim::Locks(ClientId([5; 16]), 3),
-                Claim::Trees(WriteLeaseId { holder: ClientId([5; 16]), number: 4 }),
-                Claim::Close("/a".into()),
-                Claim::Hold(HoldId(7)),
-            ],
-            released: vec![HoldId(6)],
-            can_wait: true,
-        })),
-    ];
-    s.ask(
-        "list.cached",
-        &List { path: "/a".into(), after: String::new(), limit: 0, may_be_cached: true, begins_walk: false },
-        &[],
-    );
-    let walk = List { path: "/a".into(), after: String::new(), limit: 0, may_be_cached: true, begins_walk: true };
-    s.ask("list.walk", &walk, &[]);
-    let set = Operation::MountSet {
-        path: "/a".into(),
-        options: vec![],
-        unset: vec![],
-        read_only: Some(true),
-        sync_interval_ms: Some(-1),
-    };
-    s.ask("batch.mount-settings", &Batch { first: Serial(1), operations: vec![set] }, &[]);
-    s.ask(
-        "load.speculative",
-        &Load { capability: vec![7], index: 0, reason: citius_wire::LoadReason::Speculative },
-        &[],
-    );
-    s.ask("batch.leases", &Batch { first: Serial(1), operations }, &[]);
-    let results = vec![
-        Ok(Outcome::Lease(Some(LeaseGrant { session, valid_ms: 30_000 }))),
-        Ok(Outcome::Polled(Box::new(Polled {
-            recalls: Some(Recalls { count: 3, directories: Some(vec!["/a".into()]) }),
-            standings: vec![Standing::Held, Standing::Recalled, Standing::Ended(Failure::new(Status::Aborted, "late"))],
-        }))),
-    ];
-    s.answer::<Batch>("batch.leases", Ok(BatchReply { results }), &[]);
 }

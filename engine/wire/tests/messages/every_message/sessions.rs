@@ -1,0 +1,48 @@
+//! Samples of a client's session: its leases, and the poll that renews its claims.
+
+use super::Samples;
+use citius_wire::*;
+
+pub(super) fn samples(s: &mut Samples) {
+    let session = SessionId(7);
+    let operations = vec![
+        Operation::Lease { path: "/a/b".into(), is_listing: true },
+        Operation::Poll(Box::new(Poll {
+            leases: Some(RecallPoll { session, acknowledged: 2, is_renewal: true }),
+            claims: vec![
+                Claim::Write(FileKey([2; 16])),
+                Claim::Locks(ClientId([5; 16]), 3),
+                Claim::Trees(WriteLeaseId { holder: ClientId([5; 16]), number: 4 }),
+                Claim::Close("/a".into()),
+                Claim::Hold(HoldId(7)),
+            ],
+            released: vec![HoldId(6)],
+            can_wait: true,
+        })),
+    ];
+    s.ask(
+        "list.cached",
+        &List { path: "/a".into(), after: String::new(), limit: 0, may_be_cached: true, begins_walk: false },
+        &[],
+    );
+    let walk = List { path: "/a".into(), after: String::new(), limit: 0, may_be_cached: true, begins_walk: true };
+    s.ask("list.walk", &walk, &[]);
+    let set = Operation::MountSet {
+        path: "/a".into(),
+        options: vec![],
+        unset: vec![],
+        read_only: Some(true),
+        sync_interval_ms: Some(-1),
+    };
+    s.ask("batch.mount-settings", &Batch { first: Serial(1), operations: vec![set] }, &[]);
+    s.ask("load.speculative", &Load { capability: vec![7], index: 0, reason: LoadReason::Speculative }, &[]);
+    s.ask("batch.leases", &Batch { first: Serial(1), operations }, &[]);
+    let results = vec![
+        Ok(Outcome::Lease(Some(LeaseGrant { session, valid_ms: 30_000 }))),
+        Ok(Outcome::Polled(Box::new(Polled {
+            recalls: Some(Recalls { count: 3, directories: Some(vec!["/a".into()]) }),
+            standings: vec![Standing::Held, Standing::Recalled, Standing::Ended(Failure::new(Status::Aborted, "late"))],
+        }))),
+    ];
+    s.answer::<Batch>("batch.leases", Ok(BatchReply { results }), &[]);
+}
