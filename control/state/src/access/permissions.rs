@@ -25,7 +25,7 @@ use crate::State;
 use crate::cluster::mounts::Mount;
 use crate::entries::{AttributeEntry, split};
 use citius_wire::{
-    Acl, Attributes, EntryKind, Failure, FileInfo, MountId, NamespacePath, Permissions, READ, SEARCH, STICKY,
+    Acl, Attributes, EntryKind, Failure, FileInfo, MountId, NamespacePath, Permissions, Persistence, READ, SEARCH, STICKY,
     SYMLINK_MODE, Status, User, UserRole, WRITE, is_part_name, rights_text,
 };
 use std::sync::Arc;
@@ -261,6 +261,8 @@ impl Rights<'_> {
         let mut attributes = self.attributes(info.mount, store_path, info.kind, info.modified_ms);
         let own = self.state.entries.attributes(info.mount, store_path).map(|entry| &entry.attributes);
         match self.state.stamp(info.mount, store_path) {
+            // `info` was read before the upload of this file ended, which gave it the stamp of its stored version.
+            Some(_) if info.persistence != Persistence::Persisted => {}
             Some(stamp) if !stamp.describes(store_path, info) => {
                 if let Some(shown) = attributes.as_mut().filter(|shown| shown.mode == Some(SYMLINK_MODE)) {
                     shown.mode = self.state.inherited_from(info.mount, split(store_path).0).shown_mode(false);

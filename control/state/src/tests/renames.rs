@@ -108,6 +108,35 @@ fn a_late_upload_has_the_time_of_its_file_stored_again() {
     assert_eq!(fixture.state.unstored(DATA, "d").unwrap().change_of("f"), Some(Changed::Details));
 }
 
+/// Regression: a listing reads its names first, and their attributes later. If the upload of a link ended in between,
+/// the link was shown as a plain file.
+#[test]
+fn a_link_that_was_listed_before_its_upload_is_still_a_link() {
+    let mut fixture = Fixture::with_bucket();
+    let mode = Some(citius_wire::SYMLINK_MODE);
+    let terms = Some(Box::new(Attributes::of_mode(mode).into()));
+    fixture.done(Change::Create(Create { terms, ..create(FILE, "/data/link", WriteType::AsyncThrough) }));
+    fixture.done(Change::Complete { file: FILE, length: 1, attributes: None, after: None });
+    let mut listed = citius_wire::FileInfo {
+        path: "link".into(),
+        kind: citius_wire::EntryKind::File,
+        length: 1,
+        modified_ms: 0,
+        version: FILE,
+        persistence: citius_wire::Persistence::Pending,
+        block_bytes: 0,
+        mount: DATA,
+        is_mount: false,
+        attributes: None,
+        has_acl: false,
+        etag: None,
+        own: Default::default(),
+    };
+    fixture.upload(FILE, ATTEMPT, b"new");
+    crate::Rights { state: &fixture.state, folders: &|_, _| None }.describe("link", &mut listed);
+    assert_eq!(listed.attributes.unwrap().mode, mode);
+}
+
 #[test]
 fn other_files_move_in_the_log() {
     let mut fixture = Fixture::with_bucket();
