@@ -348,10 +348,15 @@ impl Draft {
             return Ok(());
         }
         let Some(file) = self.file.content().await? else {
+            if writer.is_new_file() {
+                return Ok(());
+            }
             // In a folder, a link that leads nowhere looks like a missing file, but the writer would replace it.
-            let is_link = !writer.is_new_file()
-                && self.file.client.link_target(&self.file.path).await.is_ok_and(|target| target.is_some());
-            return if is_link { Err(changed_by_another_client()) } else { Ok(()) };
+            return match self.file.client.link_target(&self.file.path).await {
+                Ok(Some(_)) => Err(changed_by_another_client()),
+                Err(error) if !matches!(error.status(), Status::Unsupported | Status::NotFound) => Err(error),
+                _ => Ok(()),
+            };
         };
         self.metadata = match lasting_metadata(file).await {
             // The version whose metadata was being read has just been replaced or removed. This write will be aborted
