@@ -9,8 +9,9 @@ use async_trait::async_trait;
 use bytes::Bytes;
 
 use citius_understore::{
-    Capabilities, Condition, Depth, Error, FileId, LocalReads, LocalVersion, OrphanedWrite, Pages, ReadSink, Result,
-    Settled, Staged, StagedRecord, Stat, StorePath, SweepReport, Traffic, UnderStore, VersionToken,
+    AttributeChange, Capabilities, Condition, Depth, Error, FileId, KeptAttributes, LocalReads, LocalVersion,
+    OrphanedWrite, Pages, ReadSink, Result, Settled, Staged, StagedRecord, Stat, StorePath, SweepReport, Traffic,
+    UnderStore, VersionToken,
 };
 
 /// The operations that a hook can disturb.
@@ -22,6 +23,8 @@ pub enum Operation {
     Read,
     /// [`UnderStore::mkdir`]
     Mkdir,
+    /// [`UnderStore::set_attributes`]
+    SetAttributes,
     /// [`UnderStore::delete_file`]
     DeleteFile,
     /// [`UnderStore::delete_dir`]
@@ -217,6 +220,14 @@ impl UnderStore for FaultyStore {
 
     async fn mkdir(&self, path: &StorePath) -> Result<()> {
         self.inject(Operation::Mkdir, path, self.inner.mkdir(path)).await
+    }
+
+    fn kept_attributes(&self) -> KeptAttributes {
+        self.inner.kept_attributes()
+    }
+
+    async fn set_attributes(&self, path: &StorePath, change: &AttributeChange) -> Result<()> {
+        self.inject(Operation::SetAttributes, path, self.inner.set_attributes(path, change)).await
     }
 
     async fn delete_file(&self, path: &StorePath) -> Result<()> {

@@ -57,8 +57,8 @@ impl Settings {
     ///
     /// # Errors
     /// A refusal by the store is normally ignored, because the masters keep the attributes. It is an error if the mount
-    /// has `permissions=folder`, or if the change removes an extended attribute. A transient failure is an error too, so
-    /// that the client retries.
+    /// has `permissions=folder`, or if the change removes an extended attribute. A transient failure is always an error.
+    /// If its status is retryable, the client repeats the request, which gets the recorded reply and comes here again.
     pub(crate) async fn set_on_file(&self, path: &NamespacePath, operation: &Operation) -> Result<(), Failure> {
         let mounted = self.leader.find_mount(path)?;
         let change = self.change_of_file(&mounted, path, operation);
@@ -77,9 +77,10 @@ impl Settings {
             Ok(()) => Ok(()),
             // The file is not persisted yet, and gets its attributes when it is.
             Err(StoreError::NotFound { .. }) => return Ok(()),
+            // This fails a mkdir too, although its directory exists. Success would end the retries, and leave the
+            // directory with a wider mode than was asked for.
             Err(error) if error.is_transient() => return Err(failure::of_store("changing", &error, path)),
-            // Do not fail a mkdir because its attributes could not be set. The directory has been created, and already
-            // belongs to the requesting user.
+            // No retry overcomes a refusal, and the new directory already belongs to the requesting user.
             Err(_) if is_required && matches!(operation, Operation::Mkdir { .. }) => Ok(()),
             Err(error) if is_required => Err(failure::of_store("changing", &error, path)),
             Err(error) => {

@@ -2,8 +2,13 @@
 
 use crate::client::{Client, status};
 use crate::rig::{Rig, register};
-use citius_wire::{Attributes, Failure, Operation, Status, WriteType};
+use citius_testbed::{Fault, FaultyStore};
+use citius_understore::{Backend, FOLDERS, MountSpec, Registry};
+use citius_wire::{Attributes, Failure, Operation, Outcome, Status, WriteType};
 use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, UNIX_EPOCH};
 
 fn sample() -> Attributes {
@@ -80,4 +85,30 @@ fn the_path_must_exist_or_have_a_writer() {
     set(&mut client, "/f").unwrap();
     client.done(Operation::Complete { file, length: 0, attributes: None, after: None }).unwrap();
     assert_eq!(*client.stat("/f").unwrap().attributes.unwrap(), Attributes { modified: None, ..sample() });
+}
+
+/// A private directory must not be reported as made while the store still has it with the default mode.
+#[test]
+fn a_mkdir_fails_until_its_retry_has_set_the_mode_in_the_store() {
+    static IS_DOWN: AtomicBool = AtomicBool::new(true);
+    const FLAKY: &[Backend] = &[Backend::new(&["flaky"], |spec| {
+        let folder = citius_testbed::open(&MountSpec::new(spec.uri.trim_start_matches("flaky://")))?;
+        Ok(Arc::new(FaultyStore::new(folder, |operation, _| match operation {
+            citius_testbed::Operation::SetAttributes if IS_DOWN.load(Relaxed) => Fault::Fail,
+            _ => Fault::None,
+        })))
+    })];
+    let folder = tempfile::tempdir().unwrap();
+    let rig = Rig::with(|config| config.under_stores = Registry::new(&[FOLDERS, FLAKY]));
+    rig.client().mount("/m", &format!("flaky://{}", folder.path().display()), None).unwrap();
+    let mut client = rig.client_as(2);
+    let attributes = Some(Attributes::of_mode(Some(0o710)).into());
+    let mkdir = Operation::Mkdir { path: "/m/d".into(), parents: false, attributes };
+    let stored_mode = || fs::metadata(folder.path().join("d")).unwrap().permissions().mode() & 0o777;
+
+    assert_eq!(status(client.batch_at(5, vec![mkdir.clone()]).remove(0)), Status::UnderStore);
+    assert_ne!(stored_mode(), 0o710);
+    IS_DOWN.store(false, Relaxed);
+    assert_eq!(client.batch_at(5, vec![mkdir]), [Ok(Outcome::Done)]);
+    assert_eq!(stored_mode(), 0o710);
 }
