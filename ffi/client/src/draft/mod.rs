@@ -94,8 +94,6 @@ pub struct Draft {
     spool: Spool,
     /// The write in progress. While it exists, other clients cannot write the path.
     writer: Option<Box<AsyncWriter>>,
-    /// Whether the create of that write may be [provisional](citius_wire::Claiming::Provisional).
-    is_provisional: bool,
     /// The attributes to set when the draft is next published.
     attributes: Attributes,
     /// The attributes passed to [`Draft::create`]. They are kept because a restarted upload of the new file needs them
@@ -266,7 +264,6 @@ impl Draft {
             file,
             spool: Spool::new(space),
             writer: None,
-            is_provisional: false,
             attributes: Attributes::default(),
             created_with: Attributes::default(),
             rights: Attributes::default(),

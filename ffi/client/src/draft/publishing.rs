@@ -95,16 +95,15 @@ impl Draft {
     /// Starts the writer of an open. Its create need not wait for the log if the draft can repeat the write, and the
     /// program does not rely on being the only one to create the file.
     async fn create_first_writer(&mut self, overwrite: bool, terms: &WriteTerms) -> Result<Box<AsyncWriter>, Error> {
-        self.is_provisional = !self.state.is_exclusive() && self.spool.has_room(1);
-        self.create_writer(overwrite, terms).await
+        let can_be_lost = !self.state.is_exclusive() && self.spool.has_room(1);
+        self.create_writer(overwrite, terms, if can_be_lost { Claiming::Provisional } else { Claiming::Logged }).await
     }
 
     /// Makes sure that a change of leader cannot lose the writer's create. If it has already, aborts the writer and
     /// returns true.
     pub(super) async fn restart_if_unconfirmed(&mut self) -> bool {
-        let is_provisional = core::mem::take(&mut self.is_provisional);
         let Some(writer) = &self.writer else { return false };
-        let is_lost = is_provisional && !writer.confirm().await;
+        let is_lost = !writer.confirm().await;
         if is_lost {
             self.abort_writer().await;
         }
@@ -112,15 +111,19 @@ impl Draft {
     }
 
     #[boxed]
-    pub(super) async fn create_writer(&self, overwrite: bool, terms: &WriteTerms) -> Result<Box<AsyncWriter>, Error> {
+    pub(super) async fn create_writer(
+        &self,
+        overwrite: bool,
+        terms: &WriteTerms,
+        claiming: Claiming,
+    ) -> Result<Box<AsyncWriter>, Error> {
         let client = &self.file.client;
         let is_held_back = self.may_hold_back && client.can_hold_back(&self.file.path).await?;
         let write_type = if is_held_back { WriteType::AsyncThrough } else { self.write_type() };
         let options = CreateOptions { overwrite, write_type, ..self.options };
         let (claiming, terms) = match self.holder() {
             Some(holder) => (Claiming::Reserved(holder), &WriteTerms::default()),
-            None if self.is_provisional => (Claiming::Provisional, terms),
-            None => (Claiming::Logged, terms),
+            None => (claiming, terms),
         };
         let created = client.create_claiming(&self.file.path, options, terms, claiming).await;
         created.map(Box::new)
@@ -282,11 +285,11 @@ impl Draft {
     /// writer.
     #[boxed]
     async fn start_writer(&mut self) -> Result<Box<AsyncWriter>, Error> {
-        self.is_provisional = false;
         while self.file.path().is_some() {
             let terms = self.terms();
             let overwrite = !self.state.is_exclusive();
-            let mut writer = match self.file.client.in_turn(|| self.create_writer(overwrite, &terms)).await {
+            let create = || self.create_writer(overwrite, &terms, Claiming::Logged);
+            let mut writer = match self.file.client.in_turn(create).await {
                 Ok(writer) => writer,
                 Err(refusal) => {
                     self.catch_up(&terms, refusal).await?;

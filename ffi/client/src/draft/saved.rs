@@ -6,7 +6,7 @@ use super::state::State;
 use super::{Draft, SpoolSpace};
 use crate::{Attributes, Error, FileKey, WriteTerms};
 use citius_rpc::boxed;
-use citius_wire::{Layout, append_archive, read_archive};
+use citius_wire::{Claiming, Layout, append_archive, read_archive};
 use rkyv::{Archive, Deserialize, Serialize};
 
 /// The magic prefix that marks a header as encoded with `Layout::WithTable`. A header with `Layout::Plain` has no
@@ -144,7 +144,7 @@ impl Draft {
     #[boxed]
     pub async fn take_path_again(&mut self) -> Result<(), Error> {
         if self.file.version().is_none() && self.is_dirty() && self.file.path().is_some() {
-            self.writer = Some(self.create_writer(false, &WriteTerms::default()).await?);
+            self.writer = Some(self.create_writer(false, &WriteTerms::default(), Claiming::Logged).await?);
         }
         Ok(())
     }

@@ -84,6 +84,8 @@ pub struct AsyncWriter {
     client: Arc<ClientInner>,
     path: NamespacePath,
     created: Created,
+    /// Whether the create may be [provisional](Claiming::Provisional).
+    is_provisional: bool,
     routes: Arc<Routes>,
     lease: KeptClaim,
     publisher: Publisher,
@@ -156,7 +158,8 @@ impl AsyncClient {
                 terms,
                 claiming,
             };
-            let writer = self.begin_write(path, write_type, create).await?;
+            let mut writer = self.begin_write(path, write_type, create).await?;
+            writer.is_provisional = claiming == Claiming::Provisional;
             if !writer.created.is_upload_overdue || !core::mem::take(&mut may_give_way) {
                 return Ok(writer);
             }
@@ -243,6 +246,7 @@ impl AsyncClient {
             client,
             path,
             created,
+            is_provisional: false,
             routes,
             lease,
             publisher: Publisher::default(),
@@ -520,8 +524,8 @@ impl AsyncWriter {
     /// outlast a change of leader.
     #[boxed]
     pub(crate) async fn confirm(&self) -> bool {
-        let outcome = self.client.execute(Operation::PersistedKey { file: self.key() }, self.client.deadline()).await;
-        outcome.is_err_and(|error| error.status() == Status::FileBusy)
+        let ask = || self.client.execute(Operation::PersistedKey { file: self.key() }, self.client.deadline());
+        !self.is_provisional || ask().await.is_err_and(|error| error.status() == Status::FileBusy)
     }
 
     /// Makes all later calls fail, as if a call had been cancelled.
