@@ -26,8 +26,10 @@ impl State {
     /// The reason why it has not.
     pub fn check_claim(&self, owned @ (claim, client): &OwnedClaim) -> Result<(), Failure> {
         let is_held = match *claim {
-            Claim::Write(_) if self.reservations.claims().any(|kept| kept == *owned) => true,
-            Claim::Write(file) => return self.check_writer(self.find_write(file)?, Some(*client)),
+            Claim::Write(file) => match self.find_write(file) {
+                Err(_) if self.reservations.claims().any(|kept| kept == *owned) => true,
+                found => return self.check_writer(found?, Some(*client)),
+            },
             Claim::Locks(holder, number) => self.locks.0.contains_key(&(holder, number)),
             Claim::Trees(id) => self.has_write_lease(WriteLease { client: *client, id }),
             Claim::Close(_) | Claim::Hold(_) => false,

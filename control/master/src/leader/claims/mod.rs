@@ -93,17 +93,17 @@ impl Leader {
     /// holder's way, because their end makes the writes of a program fail.
     pub(crate) async fn tend_claims(&self) {
         self.log_provisional(|_| true).await;
-        let mut claims: Vec<_> = match self.scope {
+        let claims = match self.scope {
             Scope::Logged => self.state(|state| state.claims().collect()),
             Scope::Scratch => self.scratch.files.read().claims().collect(),
         };
-        {
+        let mut expired = {
             let mut table = self.claims.table.lock();
-            table.keep_only(&mut claims, Instant::now());
             self.claims.may_have_closes.store(table.closes("", Instant::now()).next().is_some(), Ordering::Release);
-        }
-        claims.retain(|(claim, _)| self.scope == Scope::Scratch || !matches!(claim, Claim::Locks(..)));
-        if let Err(failure) = self.end_expired(claims).await {
+            table.keep_only(claims, Instant::now())
+        };
+        expired.retain(|(claim, _)| self.scope == Scope::Scratch || !matches!(claim, Claim::Locks(..)));
+        if let Err(failure) = self.end_expired(Vec::from_iter(expired)).await {
             tracing::debug!(%failure, "cannot end an expired claim; retrying");
         }
     }

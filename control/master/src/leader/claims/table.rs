@@ -6,7 +6,7 @@
 //! Invariant: once the leader has decided that a claim has expired, no renewal of it succeeds. The row says so until the
 //! end of the claim is in the log.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use citius_wire::{
@@ -96,13 +96,11 @@ impl ClaimTable {
         self.rows.get(owned).is_some_and(|row| row.until <= now)
     }
 
-    /// Gives each of `claims` a row, and drops the expired rows of all others.
-    pub(super) fn keep_only(&mut self, claims: &mut [OwnedClaim], now: Instant) {
-        claims.sort_unstable();
-        self.rows.retain(|owned, row| now < row.until || claims.binary_search(owned).is_ok());
-        for owned in claims {
-            self.row(owned, now);
-        }
+    /// Gives each of `claims` a row, and drops the expired rows of all others. Returns the expired ones of `claims`.
+    pub(super) fn keep_only(&mut self, claims: Vec<OwnedClaim>, now: Instant) -> BTreeSet<OwnedClaim> {
+        let expired = BTreeSet::from_iter(claims.into_iter().filter(|owned| self.row(owned, now).until <= now));
+        self.rows.retain(|owned, row| now < row.until || expired.contains(owned));
+        expired
     }
 
     /// The unexpired announcements of closes, from the path `first` on.
@@ -142,7 +140,7 @@ mod tests {
 
     fn table_with(owned: OwnedClaim) -> (ClaimTable, Instant) {
         let (mut table, now) = (ClaimTable::new(LEASE), Instant::now());
-        table.keep_only(&mut [owned], now);
+        table.keep_only(vec![owned], now);
         (table, now)
     }
 
@@ -183,10 +181,10 @@ mod tests {
         let (mut table, start) = table_with(WRITE);
         let close = (Claim::Close("/f".to_owned()), CLIENT);
         table.renew(&close, Duration::MAX, start);
-        table.keep_only(&mut [WRITE], start + CLOSE_NOTICE - MOMENT);
+        assert!(table.keep_only(vec![WRITE], start + CLOSE_NOTICE - MOMENT).is_empty());
         assert_eq!(Vec::from_iter(table.closes("/f", start)), [("/f", CLIENT)]);
         assert_eq!(table.closes("", start + CLOSE_NOTICE).count(), 0);
-        table.keep_only(&mut [WRITE], start + LEASE);
+        assert_eq!(table.keep_only(vec![WRITE], start + LEASE), BTreeSet::from([WRITE]));
         assert!(!table.contains(&close) && table.has_expired(&WRITE, start + LEASE));
     }
 }
