@@ -50,7 +50,7 @@ pub struct SavedDraft {
 impl SavedDraft {
     /// Loads the saved draft with this number. Returns `None` if its file is missing or damaged.
     pub fn load(space: &SpoolSpace, number: u64) -> Option<Self> {
-        let (spool, header) = Spool::load(space, number)?;
+        let (spool, header) = Spool::load(space, number).ok()?;
         Some(Self { header: Header::decode(&header)?, spool })
     }
 
@@ -67,10 +67,6 @@ impl SavedDraft {
     /// Reads a range of a new file.
     pub(crate) fn read(&self, range: core::ops::Range<u64>) -> Result<Vec<u8>, Error> {
         self.spool.read(range)
-    }
-
-    pub(super) fn checksum(&self) -> Result<u32, Error> {
-        self.spool.checksum(self.length())
     }
 
     /// Copies a new file into a plain file in the spool, and returns its path.

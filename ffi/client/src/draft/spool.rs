@@ -142,15 +142,12 @@ impl SpoolSpace {
         SpoolHold { space: self.clone(), bytes }
     }
 
-    /// Whether a saved draft is certainly gone, or has another content than the one with this checksum.
-    pub(crate) fn is_damaged(&self, number: u64, crc: u32) -> bool {
+    /// Whether a saved draft is certainly gone, or has another content than the one with this checksum and length.
+    pub(crate) fn is_damaged(&self, number: u64, crc: u32, length: u64) -> bool {
         use io::ErrorKind::{InvalidData, NotFound, UnexpectedEof};
-        match self.saved.as_ref().map(|folder| SpoolFile::load(folder, number)) {
-            Some(Err(error)) => matches!(error.kind(), NotFound | InvalidData | UnexpectedEof),
-            loaded => {
-                drop(loaded);
-                super::SavedDraft::load(self, number).is_some_and(|saved| saved.checksum().ok() != Some(crc))
-            }
+        match Spool::load(self, number) {
+            Ok((spool, _)) => spool.checksum(length).ok() != Some(crc),
+            Err(error) => matches!(error.kind(), NotFound | InvalidData | UnexpectedEof),
         }
     }
 
@@ -209,8 +206,9 @@ impl Spool {
 
     /// Loads a spool that an earlier process saved, and the state of its draft. The spool is accepted even if it
     /// exceeds the limit.
-    pub(super) fn load(space: &SpoolSpace, number: u64) -> Option<(Self, Vec<u8>)> {
-        let Loaded { file, ranges, state } = SpoolFile::load(space.saved.as_ref()?, number).ok()?;
+    pub(super) fn load(space: &SpoolSpace, number: u64) -> io::Result<(Self, Vec<u8>)> {
+        let folder = space.saved.as_ref().ok_or(io::ErrorKind::Unsupported)?;
+        let Loaded { file, ranges, state } = SpoolFile::load(folder, number)?;
         let bytes = total(&ranges);
         let spool = Self {
             space: space.clone(),
@@ -221,7 +219,7 @@ impl Spool {
             hashed: Default::default(),
         };
         spool.count_with(Usage::add);
-        Some((spool, state))
+        Ok((spool, state))
     }
 
     /// Transfers this spool's usage to the user or volume that `space` belongs to, even if that exceeds their quota.
@@ -525,13 +523,15 @@ mod tests {
         let mut read = [0; 4];
         Spool::load(&space, number).unwrap().0.overlay(0, &mut read).unwrap();
         assert_eq!(&read, b"kept");
+        let crc = crc32fast::hash(b"kept");
+        assert!(!space.is_damaged(number, crc, 4) && space.is_damaged(number, !crc, 4));
         assert_eq!([spool.save(Some(&[0; 4096])), spool.save(Some(b"state"))], [None; 2]);
         spool.clear();
         spool.write(IN_MEMORY_BYTES_MAX, b"z", Need::OnlyCopy).unwrap();
         assert_eq!([spool.save(None), spool.save(Some(b"state"))], [None; 2]);
         assert_eq!(space.saved(), [number]);
         std::fs::write(folder.path().join(number.to_string()), [0xff; 4096]).unwrap();
-        assert!(Spool::load(&space, number).is_none());
+        assert!(Spool::load(&space, number).is_err() && space.is_damaged(number, crc, 4));
     }
 
     #[test]

@@ -264,14 +264,15 @@ impl<'a> Sending<'a> {
             Err(forgotten) if forgotten.status() == Status::NotFound => {}
             known => return known,
         }
-        let Ok(found) = client.open(entry.target()).await else { return Ok(None) };
+        let found = client.open(entry.target()).await.ok();
+        let Some(found) = found.filter(|found| found.len() == file.length) else { return Ok(None) };
         let mut crc = crc32fast::Hasher::new();
-        for start in (0..file.length).step_by(CHUNK_BYTES as usize).filter(|_| found.len() == file.length) {
+        for start in (0..file.length).step_by(CHUNK_BYTES as usize) {
             let mut chunk = vec![0; CHUNK_BYTES.min(file.length - start) as usize];
             found.read_exact_at(&mut chunk, start).await?;
             crc.update(&chunk);
         }
-        Ok((found.len() == file.length && crc.finalize() == file.crc).then(|| found.info().version))
+        Ok((crc.finalize() == file.crc).then(|| found.info().version))
     }
 
     fn note_sent(&mut self, entry: &'a Entry, version: Option<FileKey>) {
@@ -294,7 +295,8 @@ impl<'a> Sending<'a> {
             Status::NotFound => !self.make_parents(entry.target()).await?,
             status => is_refusal(status),
         };
-        let is_damaged = error.status() == Status::DataLost && self.queue.spool.is_damaged(file.draft, file.crc);
+        let is_damaged =
+            error.status() == Status::DataLost && self.queue.spool.is_damaged(file.draft, file.crc, file.length);
         if !is_refused && !is_damaged {
             return Err(error);
         }
