@@ -109,9 +109,7 @@ impl Kernel {
     }
 
     pub(super) async fn mkdir(&'static self, path: &str) -> Result<()> {
-        let place = self.find_place(path).await?;
-        let _locked = lock_all([&place.directory]).await;
-        self.look_up(&place).await?.map_or(Ok(()), |_| Err(Errno::EXIST))?;
+        let (place, _locked) = self.lock_new_name(path).await?;
         let parent = place.directory.node;
         let name = place.name.clone();
         let entry = self.call(Kind::Mkdir, &path, move |vfs, call| async move {
@@ -123,9 +121,7 @@ impl Kernel {
 
     pub(super) async fn link(&'static self, from: &str, to: &str) -> Result<()> {
         let source = self.find(from).await?;
-        let place = self.find_place(to).await?;
-        let _locked = lock_all([&place.directory]).await;
-        self.look_up(&place).await?.map_or(Ok(()), |_| Err(Errno::EXIST))?;
+        let (place, _locked) = self.lock_new_name(to).await?;
         let _source_locked = lock_all([&source]).await;
         let node = source.node;
         let parent = place.directory.node;
@@ -138,9 +134,7 @@ impl Kernel {
     }
 
     pub(super) async fn symlink(&'static self, target: String, path: &str) -> Result<()> {
-        let place = self.find_place(path).await?;
-        let _locked = lock_all([&place.directory]).await;
-        self.look_up(&place).await?.map_or(Ok(()), |_| Err(Errno::EXIST))?;
+        let (place, _locked) = self.lock_new_name(path).await?;
         let parent = place.directory.node;
         let name = place.name.clone();
         let entry = self.call(Kind::Symlink, &path, move |vfs, call| async move {
@@ -274,6 +268,13 @@ impl Kernel {
             place = Place { directory: self.enter(&place).await?, name };
         }
         Ok(place)
+    }
+
+    /// Locks the directory of a name that is about to be made, and fails if the name exists.
+    async fn lock_new_name(&'static self, path: &str) -> Result<(Place, Vec<OwnedRwLockWriteGuard<()>>)> {
+        let place = self.find_place(path).await?;
+        let locked = lock_all([&place.directory]).await;
+        if self.look_up(&place).await?.is_some() { Err(Errno::EXIST) } else { Ok((place, locked)) }
     }
 
     async fn enter(&'static self, place: &Place) -> Result<Arc<Inode>> {
