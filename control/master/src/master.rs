@@ -618,3 +618,89 @@ pub(crate) async fn bootstrap(service: &Service, config: &MasterConfig, root: Mo
         .try_for_each(|reply| reply.map(drop))
         .map_err(Error::Refused)
 }
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+    use std::collections::BTreeSet;
+
+    use citius_wire::{
+        Batch, Claiming, ClientId, Incarnation, Login, Operation, Outcome, Register, Role, SCRATCH_SIZE_OPTION, Serial,
+        WorkerId, WriteType,
+    };
+
+    use super::*;
+    use crate::callers::Peer;
+
+    fn worker() -> Register {
+        let member = citius_wire::Member {
+            worker: WorkerId(1),
+            incarnation: Incarnation(1),
+            data_address: "127.0.0.1:1".into(),
+            socket_path: String::new(),
+            host: "here".into(),
+            shards: 2,
+            weight: 1 << 30,
+            disk_weight: 0,
+        };
+        Register { member, backing: "small".into(), memory_bytes: 1 << 30 }
+    }
+
+    /// The test polls the delete by hand, and makes another call in the same scratch directory at each of its pauses. A
+    /// delete that removed all files in one step would never be seen halfway.
+    #[tokio::test]
+    async fn other_calls_are_answered_while_a_large_scratch_tree_is_removed() {
+        const FILES: usize = 2_000;
+        let home = tempfile::tempdir().unwrap();
+        let config = MasterConfig { heartbeats_missed_max: 3_600, ..MasterConfig::new(home.path(), Token([7; 32])) };
+        let master = Master::start(config).await.unwrap();
+        let service = master.member.service().unwrap();
+        let (client, address) = (ClientId([1; 16]), master.rpc_address().ip());
+        let peer = Arc::new(Peer { client, role: Role::Administrator, login: Login::default(), address });
+        let principal = service.leader.state(|state| peer.principal(state, 0)).unwrap();
+        let serial = Cell::new(1);
+        let call = async |operation| {
+            let batch = Batch { first: Serial(serial.replace(serial.get() + 1)), operations: vec![operation] };
+            Box::pin(service.batch(&principal, batch)).await.unwrap().results.remove(0).unwrap()
+        };
+        call(Operation::MountAdd {
+            path: "/kv".into(),
+            uri: SCRATCH_URI.into(),
+            options: vec![(SCRATCH_SIZE_OPTION.into(), (64 << 20).to_string().into())],
+            read_only: false,
+            sync_interval_ms: None,
+            permissions: None,
+        })
+        .await;
+        service.cluster.register(worker()).await.unwrap();
+        call(Operation::Mkdir { path: "/kv/tree".into(), parents: false, attributes: None }).await;
+        for path in (0..FILES).map(|number| format!("/kv/tree/{number}")).chain(["/kv/other".into()]) {
+            let create = Operation::Create {
+                path,
+                overwrite: false,
+                parents: false,
+                write_type: WriteType::MustCache,
+                block_bytes: 0,
+                terms: None,
+                claiming: Claiming::Logged,
+            };
+            let Outcome::Created(created) = call(create).await else { panic!("no file was created") };
+            call(Operation::Complete { file: created.file, length: 1, attributes: None, after: None }).await;
+            tokio::task::yield_now().await;
+        }
+
+        let tree = NamespacePath::parse("/kv/tree").unwrap();
+        let files_left = || service.leader.scratch.files.read().state().files_below(&tree).count();
+        assert_eq!(files_left(), FILES);
+        let mut delete = Box::pin(call(Operation::Delete { path: tree.to_string(), recursive: true }));
+        let mut seen = BTreeSet::new();
+        while futures::poll!(&mut delete).is_pending() {
+            call(Operation::Stat { path: "/kv/other".into() }).await;
+            seen.insert(files_left());
+            tokio::task::yield_now().await;
+        }
+        assert!(seen.range(1..FILES).count() >= 4, "calls were answered only with {seen:?} files left");
+        assert_eq!(files_left(), 0);
+        master.shutdown().await;
+    }
+}
