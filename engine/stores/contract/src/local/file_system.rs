@@ -41,13 +41,6 @@ pub(super) fn is_local(magic: FsWord) -> bool {
         || matches!(magic, MSDOS | EXFAT | NTFS3 | ISOFS | UDF | SQUASHFS | EROFS)
 }
 
-/// Whether a name that is missing from a listing, ignoring case, is certain not to be found by a lookup either. That is
-/// false for FAT, where a lookup also finds short names. It is also false for Btrfs and tmpfs, where an entry may move
-/// when its file is replaced, so that a listing misses it.
-pub(super) fn lists_every_name(magic: FsWord) -> bool {
-    matches!(magic, EXT | XFS)
-}
-
 /// Whether the offsets in indexed directories are hashes of names, so that reading can begin at any offset.
 pub(super) fn orders_names_by_hash(magic: FsWord) -> bool {
     magic == EXT
@@ -103,10 +96,10 @@ mod tests {
         let unknown = 0x1234_5678;
         let lustre = 0x0bd0_0bd0;
         for magic in [nfs, fuse, ceph, plan9, smb, lustre, unknown] {
-            assert!(!is_local(magic) && !lists_every_name(magic), "{magic:x}");
+            assert!(!is_local(magic), "{magic:x}");
         }
-        assert!(is_local(OVERLAY) && !lists_every_name(OVERLAY));
-        assert!(is_local(EXT) && lists_every_name(EXT));
+        assert!(is_local(OVERLAY));
+        assert!(is_local(EXT));
     }
 
     #[test]

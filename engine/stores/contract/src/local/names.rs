@@ -119,7 +119,7 @@ impl Names {
     }
 
     /// All names, in any order. One may appear twice.
-    pub(super) fn iter(&self) -> impl Iterator<Item = &[u8]> {
+    fn iter(&self) -> impl Iterator<Item = &[u8]> {
         self.spans.iter().map(|at| span(&self.bytes, *at))
     }
 
@@ -160,7 +160,7 @@ fn run_on_idle_cores(threads_max: u64, work: impl Fn() -> Result<()> + Sync) -> 
 }
 
 /// Opens a directory again. The new descriptor has its own read offset.
-pub(super) fn reopen(dir: &OwnedFd) -> rustix::io::Result<OwnedFd> {
+fn reopen(dir: &OwnedFd) -> rustix::io::Result<OwnedFd> {
     fs::openat(dir, ".", OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())
 }
 

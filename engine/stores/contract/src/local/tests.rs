@@ -442,26 +442,6 @@ fn too_long_paths_are_refused_in_open_directories() {
     }
 }
 
-/// Covers both methods: with few names each one is looked up, and with many the whole directory is read. Once the
-/// directory contains a non-ASCII name, only lookups are used.
-#[test]
-fn counting_missing_names_agrees_with_single_lookups() {
-    let (outer, store) = folder();
-    let root = outer.path().join("mounted");
-    let opened = store.open_local_dir(&path("")).unwrap();
-    symlink("nothing", root.join("dangling")).unwrap();
-    for created in ["old", "Mixed", "ü"] {
-        fs::write(root.join(created), "").unwrap();
-        for name in ["old", "OLD", "Mixed", "mixed", "ü", "dangling", ".citius-staging-x", "..", "a/b", ""] {
-            for before in [1, 200] {
-                let names = [vec!["new"; before], vec![name, "new"]].concat();
-                let is_missing = matches!(opened.stat_local(name), Ok(LocalStat::Missing));
-                assert_eq!(opened.count_missing(&names), if is_missing { names.len() } else { before }, "{name}");
-            }
-        }
-    }
-}
-
 #[tokio::test]
 async fn a_file_appears_with_its_attributes_and_hands_them_on() {
     let (outer, store) = folder();
