@@ -208,7 +208,7 @@ impl Fixture {
         poll("no publication and no change of names is pending", || {
             let warnings = client.cluster().unwrap().warnings;
             let pending =
-                warnings.iter().find(|words| words.contains("published") || words.contains("namespace changes"));
+                warnings.iter().find(|words| words.contains("published") || words.contains("namespace change"));
             pending.map_or(Ok(()), |words| Err(words.clone()))
         });
     }

@@ -385,7 +385,7 @@ impl Workload<'_> {
     fn verify(&self) {
         poll("no change is pending", || {
             let warnings = self.client.cluster().unwrap().warnings;
-            let open = warnings.iter().find(|words| words.contains("published") || words.contains("namespace changes"));
+            let open = warnings.iter().find(|words| words.contains("published") || words.contains("namespace change"));
             open.map_or(Ok(()), |words| Err(words.clone()))
         });
         let mut existing = 0;

@@ -157,12 +157,13 @@ impl Cluster {
             .leader
             .state(|state| (state.intents().count(), state.unsettled().count(), state.orphaned_uploads().count()));
         let in_progress = [
-            (intents, "namespace changes wait for their under-stores"),
-            (unsettled, "files are being published"),
-            (remains, "aborted writes still have to be cleaned up in their under-stores"),
+            (intents, ["namespace change waits for its under-store", "namespace changes wait for their under-stores"]),
+            (unsettled, ["file is being published", "files are being published"]),
+            (remains, ["aborted write awaits cleanup in its store", "aborted writes await cleanup in their stores"]),
         ];
-        let in_progress = in_progress.into_iter().filter(|(count, _)| *count > 0);
-        warnings.extend(in_progress.map(|(count, text)| format!("{}{count} {text}", ClusterInfo::IN_PROGRESS)));
+        for (count, [one, many]) in in_progress.into_iter().filter(|(count, _)| *count > 0) {
+            warnings.push(format!("{}{count} {}", ClusterInfo::IN_PROGRESS, if count == 1 { one } else { many }));
+        }
         warnings
     }
 

@@ -92,7 +92,7 @@ fn retried_change_happens_once_after_a_crash_at_each_step() {
             eventually("no temporary file is left", || rig.temporary_files().is_empty());
             let Outcome::Cluster(cluster) = client.one(Operation::Cluster).unwrap() else { panic!() };
             assert!(
-                !cluster.warnings.iter().any(|warning| warning.contains("namespace changes")),
+                !cluster.warnings.iter().any(|warning| warning.contains("namespace change")),
                 "{:?}",
                 cluster.warnings
             );
@@ -194,7 +194,7 @@ fn restart_leaves_files_that_came_after_an_interrupted_change() {
         let mut client = rig.client();
         eventually("no intent is pending", || {
             let Outcome::Cluster(cluster) = client.one(Operation::Cluster).unwrap() else { panic!() };
-            !cluster.warnings.iter().any(|warning| warning.contains("namespace changes"))
+            !cluster.warnings.iter().any(|warning| warning.contains("namespace change"))
         });
         for (name, content) in after {
             assert_eq!(fs::read_to_string(root.join(name)).unwrap(), *content, "{name} after {ask:?}, {happened}");
@@ -338,7 +338,7 @@ fn cleans_up_aborted_writes() {
     client.done(Operation::Abort { file: created.file }).unwrap();
     eventually("the staged data is deleted", || rig.temporary_files().is_empty());
     eventually("the cleanup is logged", || match client.one(Operation::Cluster).unwrap() {
-        Outcome::Cluster(cluster) => !cluster.warnings.iter().any(|warning| warning.contains("aborted writes")),
+        Outcome::Cluster(cluster) => !cluster.warnings.iter().any(|warning| warning.contains("aborted write")),
         other => panic!("{other:?}"),
     });
     client.ask(&heartbeat(1, 1)).unwrap();
