@@ -56,6 +56,7 @@ fn one_surviving_master_continues_with_its_pending_files() {
     assert_eq!(masters[2].json(&["masters", "recover", "--dry-run"])["pending_files"], 1);
     let report = masters[2].text(&["masters", "recover"]);
     assert!(report.contains("1 pending file") && report.contains("may be missing"), "{report}");
+    assert!(report.contains("owners, modes and ACLs"), "{report}");
     masters[2].restart();
     std::fs::remove_file(dir.path().join("data").join(STAGING)).unwrap();
     masters[2].run(&["persist", "/data"]);

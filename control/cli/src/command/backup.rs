@@ -142,7 +142,10 @@ fn report(global: &GlobalArgs, state: &RecoveredState) -> Result<(), CliError> {
         out,
         "The state ends at {} with log entry {}. It has {}.\n\
          Later changes may be missing: unpersisted files and their renames and deletes, mounts and their options, attributes, \
-         pins, quotas, TTLs, jobs and lineage records. Files in under-stores are not affected.",
+         pins, quotas, TTLs, jobs and lineage records. The content of files in under-stores is not affected.\n\
+         Later rights may be missing too, so private paths may be open: users, groups and revoked tokens; in folders \
+         without permissions=folder, in HDFS and SFTP, and with attributes=masters, all owners, modes and ACLs; in \
+         buckets, those not yet stored. Set them again before you let users in.",
         format_time(state.last_change_ms()),
         coverage.last,
         counted(state.pending_files() as u64, "pending file"),
