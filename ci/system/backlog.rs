@@ -173,5 +173,5 @@ fn persist_leaves_modes_and_links_for_a_new_cluster() {
     for (path, mode) in [("/data/d", 0o775), ("/data/d/script", 0o755), ("/data/d/link", SYMLINK_MODE)] {
         assert_eq!(client.stat(path).unwrap().attributes.and_then(|attributes| attributes.mode), Some(mode), "{path}");
     }
-    assert_eq!(client.read_file("/data/d/link").unwrap(), b"script");
+    assert_eq!(client.read_file("/data/d/link").unwrap(), b"true");
 }

@@ -182,7 +182,7 @@ fn a_user_who_races_links_and_renames_changes_nothing_beyond_their_rights() {
 }
 
 #[test]
-fn the_links_of_users_lead_nowhere_where_citius_follows_links() {
+fn a_link_is_followed_with_the_rights_of_its_reader() {
     let team = Team::start(&[]);
     write(&team.client("ada"), "/data/team/secret").unwrap();
     let eve = team.client("eve");
@@ -190,7 +190,9 @@ fn the_links_of_users_lead_nowhere_where_citius_follows_links() {
     let mut writer = eve.create_with("/data/link", CreateOptions::default(), &terms).unwrap();
     std::io::Write::write_all(&mut writer, b"team/secret").unwrap();
     writer.close().unwrap();
-    assert_eq!(eve.read_file("/data/link").unwrap(), b"team/secret");
+    assert_eq!(eve.read_file("/data/link").unwrap_err().status(), Status::PermissionDenied);
+    assert_eq!(eve.stat("/data/link").unwrap().length, "team/secret".len() as u64);
+    assert_eq!(team.client("ada").read_file("/data/link").unwrap(), b"secret");
 }
 
 #[test]

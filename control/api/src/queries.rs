@@ -92,6 +92,7 @@ fn locate(client: &Client, path: &str) -> Result<(FileInfo, Vec<BlockCopy>), Err
     let file = match client.open(path) {
         // Metadata needs no right to read, but workers answer only those who have it.
         Err(error) if error.status() == Status::PermissionDenied => return Ok((info, Vec::new())),
+        Err(_) if citius_client::is_link(&info) => return Ok((info, Vec::new())),
         opened => opened?,
     };
     let resident = file.resident()?;

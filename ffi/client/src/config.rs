@@ -129,6 +129,12 @@ impl Config {
         Self { is_async_through: write_type == WriteType::AsyncThrough, shares_master_connection: true, ..self }
     }
 
+    /// Whether the client follows links that are stored as files. A mount leaves that to its kernel, the S3 endpoint
+    /// serves objects as the bucket has them, and a job acts on each link itself.
+    pub(crate) fn follows_links(&self) -> bool {
+        ![citius_wire::MOUNT_INTERFACE, "csi", "job", citius_wire::Interface::S3.name()].contains(&self.interface)
+    }
+
     pub(crate) fn dialer(&self, token: Token, client: ClientId) -> Dialer {
         let mut dialer = Dialer::new(self.runtime, token, client);
         (dialer.connect_timeout, dialer.connections_max) = (self.connect_timeout, self.connections_max.max(1));

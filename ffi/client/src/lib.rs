@@ -25,7 +25,7 @@
 //! | `config`, `endpoint` | configuration and internal limits; address and token of the master |
 //! | `cluster/` | signing in, calls to the master, the session that renews claims, routes to workers, retries, and why a call waits |
 //! | `namespace/` | stat, list, mkdir, delete, rename, mounts, batches; the cache of metadata and its leases |
-//! | `read/` | open files, and their requests to the owners of blocks |
+//! | `read/` | open files, their requests to the owners of blocks, and symbolic links |
 //! | `prefetch` | has workers fetch other files of a directory that is being read; `read/ahead` does so within a file |
 //! | `mapped/` | reads through memory that is shared with a local worker; the only unsafe code |
 //! | `write/` | files being written |
@@ -74,6 +74,7 @@ pub use namespace::watch::Lease;
 pub use namespace::{MountChange, MountOptions};
 pub use queue::{CommitQueue, QUEUE_FILE, QueueEvent, QueueOwner, QueuedChange, QueuedFile, Reach, is_refusal};
 pub use read::file::{AsyncFile, BlockLocation, BlockResidence};
+pub use read::links::is_link;
 pub use stats::ClientStats;
 pub use transfer::copy::CopyTarget;
 pub use transfer::loader::LoadScope;

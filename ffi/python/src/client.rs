@@ -167,7 +167,7 @@ impl Client {
 
     /// Drops the cached blocks of a file, or of all files below a directory. Returns the number of bytes.
     fn free(&self, py: Python<'_>, path: PathText) -> PyResult<u64> {
-        self.call(py, |client| files_below(client, &path)?.iter().map(|file| client.open(file)?.free()).sum())
+        self.call(py, |client| files_below(client, &path)?.iter().map(|file| client.open_no_follow(file)?.free()).sum())
     }
 
     /// Persists the must-cache files at and below a path, and waits for them and for the async-through files there.

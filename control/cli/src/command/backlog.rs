@@ -118,7 +118,7 @@ fn discard(client: &Client, global: &GlobalArgs, path: &str, folder: Option<&Pat
 fn save(client: &Client, path: &str, folder: &Path) -> Result<(), CliError> {
     let target = folder.join(path.trim_start_matches('/'));
     DirBuilder::new().recursive(true).mode(0o700).create(target.parent().unwrap_or(folder))?;
-    let source = client.open(path)?;
+    let source = client.open_no_follow(path)?;
     let mut copy = File::options().write(true).create(true).truncate(true).mode(0o600).open(&target)?;
     for start in (0..source.len()).step_by(CHUNK_BYTES as usize) {
         let mut chunk = vec![0; CHUNK_BYTES.min(source.len() - start) as usize];

@@ -46,6 +46,7 @@ impl Client {
         fn masters_after_fork() -> Option<String>;
 
         async fn open(path: &str) -> File;
+        async fn open_no_follow(path: &str) -> File;
         async fn open_with(path: &str, read_type: ReadType) -> File;
         async fn create(path: &str, options: CreateOptions) -> Writer;
         async fn create_with(path: &str, options: CreateOptions, terms: &crate::WriteTerms) -> Writer;
@@ -66,6 +67,7 @@ impl Client {
         async fn mkdir(path: &str, parents: bool) -> ();
         async fn mkdir_with(path: &str, parents: bool, attributes: &Attributes) -> ();
         async fn delete(path: &str, recursive: bool) -> ();
+        async fn delete_file(path: &str, expected: crate::Expected) -> ();
         async fn rename(from: &str, to: &str, overwrite: bool) -> ();
         async fn set_attributes(path: &str, attributes: Attributes) -> ();
         async fn copy_extended_attributes(from: &str, to: &str) -> ();

@@ -25,6 +25,7 @@ impl File {
         async fn read_exact_at(buffer: &mut [u8], offset: u64) -> ();
         async fn readv(ranges: &mut [(u64, &mut [u8])]) -> usize;
         async fn view(offset: u64, length: usize) -> View;
+        async fn read_link() -> String;
         async fn map() -> FileMap;
         async fn load() -> ();
         async fn free() -> u64;

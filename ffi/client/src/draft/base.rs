@@ -133,7 +133,16 @@ pub(crate) fn has_own_settings(metadata: &Properties) -> bool {
 /// Opens a file; `None` if nothing is at its path.
 ///
 /// # Errors
-/// As [`AsyncClient::open`], except for a missing file.
+/// As [`AsyncClient::open`], except for a missing file. `Unsupported` for a link, if the client follows links.
 pub async fn open_if_there(client: &AsyncClient, path: &str) -> Result<Option<AsyncFile>, Error> {
-    none_if_missing(client.open(path).await)
+    none_if_missing(open_to_edit(client, path).await)
+}
+
+/// Refuses a link that the client would follow: the next version would replace the link, and not its target.
+pub(super) async fn open_to_edit(client: &AsyncClient, path: &str) -> Result<AsyncFile, Error> {
+    let file = client.open_no_follow(path).await?;
+    if client.0.must_follow(&file.0.current().info) {
+        return Err(Error::new(Status::Unsupported, "it is a symbolic link: change its target instead").with_path(path));
+    }
+    Ok(file)
 }

@@ -54,7 +54,7 @@ pub use state::FILE_BYTES_MAX;
 pub use tracked::TrackedFile;
 
 use crate::{AsyncClient, AsyncFile, AsyncWriter, Attributes, CreateOptions, Error, FileKey, Status, WriteType};
-use base::Base;
+use base::{Base, open_to_edit};
 use citius_rpc::boxed;
 use citius_wire::{ClientId, Properties};
 use spool::{Need, Spool};
@@ -131,7 +131,7 @@ impl Draft {
         let mut draft = Self::new(TrackedFile::new(client, path), options, space, Owner::Program);
         match mode {
             OpenMode::Create => draft.take_path(options.overwrite).await?,
-            OpenMode::Existing => draft.reset(Some(Base::of(client.open(path).await?))),
+            OpenMode::Existing => draft.reset(Some(Base::of(open_to_edit(client, path).await?))),
             OpenMode::ExistingOrCreate => match open_if_there(client, path).await? {
                 Some(file) => draft.reset(Some(Base::of(file))),
                 None => draft.create_unless_there().await?,

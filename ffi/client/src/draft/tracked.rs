@@ -1,7 +1,7 @@
 //! Tracks which version of an open file is being read, and the file's path after renames. Files that are open read-only
 //! need only this state, and no draft.
 
-use super::base::{Base, FileVersion, open_if_there};
+use super::base::{Base, FileVersion, open_if_there, open_to_edit};
 use crate::{AsyncClient, AsyncFile, Error, NamespacePath, StableId, none_if_missing};
 use citius_rpc::boxed;
 
@@ -152,7 +152,7 @@ impl TrackedFile {
     #[boxed]
     pub async fn newer_version(&mut self) -> Result<Option<AsyncFile>, Error> {
         let Some(version) = self.version() else { return open_if_there(&self.client, &self.path).await };
-        let file = self.client.open(&self.path).await?;
+        let file = open_to_edit(&self.client, &self.path).await?;
         if !version.is(&file).await {
             return Ok(Some(file));
         }

@@ -264,7 +264,12 @@ impl MetadataCache {
 
     /// Drops the cached open result for a path, after a worker has reported that version as outdated.
     pub(crate) fn forget_open(&mut self, path: &NamespacePath) {
-        let (directory, name) = key(Query::Open, path);
+        self.forget(Query::Open, path);
+    }
+
+    /// Drops a cached answer.
+    pub(crate) fn forget(&mut self, query: Query, path: &NamespacePath) {
+        let (directory, name) = key(query, path);
         let removed = self.directories.get_mut(directory).and_then(|directory| directory.answers.remove(name));
         self.size -= removed.map_or(0, |(answer, _)| answer.size());
     }

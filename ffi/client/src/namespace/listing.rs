@@ -5,13 +5,17 @@ use crate::cluster::retry::Retry;
 use crate::cluster::wait::{Awaited, MasterWait};
 use crate::error::Error;
 use crate::namespace::cache::{Answer, Lookup, Query, Ticket};
+use crate::read::links::describe_target;
 use citius_rpc::{Checkout, Deadline, Fault, Usage, boxed, race};
 use citius_wire::{FileInfo, Flags, LeaseGrant, List, ListPage, NamespacePath};
+use futures::future::try_join_all;
 use futures::{Stream, stream};
 use std::sync::Arc;
 
 /// The client gives up caching a listing that is still incomplete after this many entries.
 const CACHED_ENTRIES_MAX: usize = 10_000;
+/// The most symbolic links that a listing follows at the same time.
+const LINKS_IN_FLIGHT_MAX: usize = 256;
 
 /// The entries of a directory, in the order of their names. In each entry, `path` is only the name.
 ///
@@ -25,6 +29,10 @@ pub struct AsyncListing {
     after: String,
     remaining: Option<u64>,
     page: std::vec::IntoIter<FileInfo>,
+    /// Whether links show the length of their targets.
+    pub(crate) follows_links: bool,
+    /// Whether the page has links that are still to be followed.
+    has_links: bool,
     stream: PageStream,
     unnameable: u64,
     /// See [`List::begins_walk`].
@@ -52,6 +60,8 @@ impl AsyncListing {
             _ => PageStream::NotRequested,
         };
         Self {
+            follows_links: client.config.follows_links(),
+            has_links: false,
             client,
             path,
             after,
@@ -72,6 +82,12 @@ impl AsyncListing {
     /// The next entry, or `None` at the end. Can be cancelled and repeated.
     pub async fn next(&mut self) -> Option<Result<FileInfo, Error>> {
         loop {
+            if self.has_links
+                && let Err(error) = self.follow_links().await
+            {
+                (self.page, self.has_links, self.stream) = (Vec::new().into_iter(), false, PageStream::Ended);
+                return Some(Err(error));
+            }
             if let Some(entry) = self.next_buffered() {
                 return Some(Ok(entry));
             }
@@ -87,6 +103,7 @@ impl AsyncListing {
                 self.stream = PageStream::Ended;
                 return Some(Err(error.with_path(&self.path)));
             }
+            self.has_links = self.follows_links && self.page.as_slice().iter().any(crate::is_link);
         }
     }
 
@@ -103,9 +120,28 @@ impl AsyncListing {
 
     /// Returns the next entry that has already been received, without fetching another page.
     pub(crate) fn next_buffered(&mut self) -> Option<FileInfo> {
+        if self.has_links {
+            return None;
+        }
         let entry = self.page.next()?;
         self.remaining = self.remaining.map(|remaining| remaining.saturating_sub(1));
         Some(entry)
+    }
+
+    #[boxed]
+    async fn follow_links(&mut self) -> Result<(), Error> {
+        let (client, directory) = (&self.client, &self.path);
+        let mut links = Vec::from_iter(self.page.as_mut_slice().iter_mut().filter(|info| crate::is_link(info)));
+        for part in links.chunks_mut(LINKS_IN_FLIGHT_MAX) {
+            let mut described = Vec::new();
+            for link in part {
+                let path = directory.join(&link.path)?;
+                described.push(async move { describe_target(client, &path, link).await });
+            }
+            try_join_all(described).await?;
+        }
+        self.has_links = false;
+        Ok(())
     }
 
     /// Receives the next page, with retries.

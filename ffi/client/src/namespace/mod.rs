@@ -13,6 +13,7 @@ use crate::cluster::retry::Retry;
 use crate::error::Error;
 use crate::namespace::cache::Query;
 use crate::namespace::listing::AsyncListing;
+use crate::read::links::describe_target;
 use citius_rpc::boxed;
 use citius_wire::{
     Attributes, Batch, ClusterInfo, Failure, FileInfo, HEADER_BYTES_MAX, MountCheckup, MountInfo, NamespacePath,
@@ -65,7 +66,8 @@ impl core::fmt::Debug for MountOptions {
 }
 
 impl AsyncClient {
-    /// The metadata of the file or directory at `path`.
+    /// The metadata of the file or directory at `path`. A [link](crate::is_link) to a file keeps its own mode, but
+    /// shows the length, version and time of its target, as it does in a listing.
     ///
     /// # Errors
     /// `NotFound`, or another status that the master returns.
@@ -73,6 +75,9 @@ impl AsyncClient {
         let path = parse_path(path)?;
         let stat = || Operation::Stat { path: path.to_string() };
         match self.0.read_metadata(Query::Stat, &path, stat).await.map_err(|error| error.with_path(&path))? {
+            Outcome::Info(mut info) if self.0.must_follow(&info) => {
+                describe_target(&self.0, &path, &mut info).await.map(|()| info)
+            }
             Outcome::Info(info) => Ok(info),
             _ => Err(self.unexpected_outcome()),
         }

@@ -29,7 +29,9 @@ impl AsyncFile {
             return Ok(self.properties().to_vec());
         }
         let client = AsyncClient(Arc::clone(&self.0.client));
-        let query = ObjectOperation::StoredMetadata(self.path().to_string(), self.info().version, tags);
+        let version = self.0.pinned();
+        let path = if version.is_link_target { &version.path } else { self.path() };
+        let query = ObjectOperation::StoredMetadata(path.to_string(), self.info().version, tags);
         match client.on_objects(query).await? {
             Some(ObjectOutcome::Properties(stored)) => Ok(self.merged_with(stored)),
             _ => Err(client.unexpected_outcome()),

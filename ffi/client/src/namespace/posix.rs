@@ -80,8 +80,8 @@ impl AsyncClient {
         Ok(())
     }
 
-    /// Reads the target of a symbolic link in a local-folder under-store. Returns `None` if the path is not a link. All
-    /// other calls follow links.
+    /// Reads the target of a real symbolic link in a folder, or of a link that an object has in its metadata. Returns
+    /// `None` if the path is neither. See also [`AsyncFile::read_link`](crate::AsyncFile::read_link).
     ///
     /// # Errors
     /// `Unsupported` for other under-stores, or another status that the master returns.

@@ -106,6 +106,7 @@ impl ClientInner {
 
     async fn list_siblings(self: &Arc<Self>, directory: &NamespacePath, after: String, limit: usize) {
         let mut listing = AsyncListing::new(Arc::clone(self), directory.clone(), after, Some(limit as u64));
+        listing.follows_links = false;
         let mut files = Vec::new();
         let mut entries = 0;
         while let Some(Ok(info)) = listing.next().await {

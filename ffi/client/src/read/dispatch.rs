@@ -272,7 +272,8 @@ impl Attempt<'_> {
             // Use a short timeout: a healthy worker answers immediately when a capability is attached to the
             // connection.
             let at_once = deadline.at_most(self.client.config.connect_timeout);
-            handle = at_once.limit(channel.attach(self.version.handle_key(), Access::Read, capability)).await?;
+            handle =
+                at_once.limit(channel.attach(self.version.handle_key(self.access), Access::Read, capability)).await?;
         }
         let first_id = channel.request_id_next();
         let mut sent = 0;
@@ -312,8 +313,8 @@ impl Attempt<'_> {
                     if let [holder] = &ring.members[..]
                         && tracked.request.redirect(self.routes, self.version, holder.worker) => {}
                 Err(fault) if fault.is_answer() => {
-                    if fault.status() == Status::CapabilityExpired {
-                        channel.forget(self.version.handle_key());
+                    if matches!(fault.status(), Status::CapabilityExpired | Status::VersionChanged) {
+                        channel.forget(self.version.handle_key(self.access));
                     }
                     add(&self.client.stats.wrong_epochs, (fault.status() == Status::WrongEpoch).into());
                     if !tracked.is_at_copy || fault.status() == Status::CapabilityExpired {

@@ -18,6 +18,7 @@ use crate::config::{READ_PIECE_BYTES, VERSIONS_MAX};
 use crate::error::Error;
 use crate::mapped::reads::{MappedRead, TimeBudget};
 use crate::mapped::view::View;
+use crate::namespace::cache::Query;
 use crate::namespace::parse_path;
 use crate::prefetch::ReadHistory;
 use crate::read::ahead::{Outlook, Pattern};
@@ -97,14 +98,15 @@ pub(crate) struct BlockSpan<'a> {
 
 impl AsyncClient {
     /// Opens a file for reading. Waits until the master answers, for at most
-    /// [`Config::timeout`](crate::Config::timeout); the file's content is not read yet.
+    /// [`Config::timeout`](crate::Config::timeout); the file's content is not read yet. A symbolic link is followed,
+    /// with this client's rights.
     ///
     /// # Errors
     /// `NotFound`, `IsADirectory`, `DataLost` if the only copies of an unpersisted file are gone, or another status
     /// that the master returns.
     pub async fn open(&self, path: &str) -> Result<AsyncFile, Error> {
-        let path = parse_path(path)?;
-        Ok(AsyncFile::from_version(&self.0, Version::open_leased(&self.0, &path).await?))
+        let opened = Version::open_leased(&self.0, &parse_path(path)?).await?;
+        Ok(AsyncFile::from_version(&self.0, self.0.follow_link(opened).await?))
     }
 
     /// Like [`AsyncClient::open`], but `read_type` overrides the read type set for the client or the mount.
@@ -115,7 +117,8 @@ impl AsyncClient {
     /// # Errors
     /// As [`AsyncClient::open`].
     pub async fn open_with(&self, path: &str, read_type: ReadType) -> Result<AsyncFile, Error> {
-        let mut version = Version::open_leased(&self.0, &parse_path(path)?).await?;
+        let opened = Version::open_leased(&self.0, &parse_path(path)?).await?;
+        let mut version = self.0.follow_link(opened).await?;
         version.read_type = read_type;
         Ok(AsyncFile::from_version(&self.0, version))
     }
@@ -158,7 +161,7 @@ impl AsyncFile {
             || is_same_content(client, earlier, current.key(), client.deadline()).await
     }
 
-    /// The path that was opened.
+    /// The path that was opened, or that of its target if it was known to be a symbolic link.
     pub fn path(&self) -> &NamespacePath {
         &self.0.first.path
     }
@@ -360,7 +363,7 @@ impl FileState {
                 Ok(result) if !returns_bytes(&result) || self.pin(version) => return Ok(result),
                 // Another call replaced the version in the meantime.
                 Ok(_) => {}
-                Err(error) => self.recover(version, error, &mut retry).await?,
+                Err(error) => self.recover(version, error, &mut retry, false).await?,
             }
         }
     }
@@ -382,7 +385,13 @@ impl FileState {
     /// # Errors
     /// If no other version can be read instead.
     #[boxed]
-    async fn recover(&self, version: &Version, error: Error, retry: &mut Retry<'_>) -> Result<(), Error> {
+    async fn recover(
+        &self,
+        version: &Version,
+        error: Error,
+        retry: &mut Retry<'_>,
+        may_follow_link: bool,
+    ) -> Result<(), Error> {
         if retry.deadline().remaining().is_none() {
             // Restart the timeout for the recovery steps, because the failed transfer may have used it up.
             retry.set_deadline(retry.deadline().renewed());
@@ -396,7 +405,7 @@ impl FileState {
                 Err(Error::new(Status::NotFound, message).with_path(&version.path))
             }
             _ if self.follow(version, &error, retry).await => Ok(()),
-            Status::VersionChanged => self.reopen(version, error, retry).await,
+            Status::VersionChanged => self.reopen(version, error, retry, may_follow_link).await,
             Status::DataLost => self.replace_lost_version(version, error, deadline).await,
             // `NotFound` may mean that this memory-only file was replaced. Its blocks are located with the hash
             // ring recorded for the file, and the master discards that ring when the file is replaced.
@@ -432,8 +441,11 @@ impl FileState {
     }
 
     /// Makes `next` the successor of `version`, unless there already is one. Returns `false` if `version` is pinned and
-    /// `next` has different content.
+    /// `next` has different content, or if the file has become a link.
     fn replace(&self, version: &Version, mut next: Version, has_same_bytes: bool) -> bool {
+        if version.became_link(&self.client, &next.info) {
+            return false;
+        }
         let _version_lock = self.version_lock.lock();
         let is_pinned = version.is_pinned.load(Ordering::Acquire);
         if version.replacement.get().is_none() && (has_same_bytes || !is_pinned) {
@@ -460,20 +472,31 @@ impl FileState {
             // The master reports the same path and version, yet the read failed. The worker may have joined the read to
             // a fetch that began before a rename, and so used the old path. Retry if the under-store confirms that the
             // version is unchanged.
-            Some(next) if (next.handle_key(), &next.path) == (version.handle_key(), &version.path) => {
+            Some(next) if (next.key(), next.place(), &next.path) == (version.key(), version.place(), &version.path) => {
                 self.client.stale_versions.insert(&version.path, version.key());
                 let stored = Version::open(&self.client, &version.path, retry.deadline()).await;
-                stored.is_ok_and(|stored| stored.key() == version.key()) && retry.wait(error.clone()).await.is_ok()
+                stored.is_ok_and(|stored| version.adopt(&self.client, &stored))
+                    && retry.wait(error.clone()).await.is_ok()
             }
             next => next.is_some_and(|next| self.replace(version, next, true)),
         }
     }
 
     /// Opens the path again and makes the result the current version, unless `version` is pinned.
-    async fn reopen(&self, version: &Version, error: Error, retry: &mut Retry<'_>) -> Result<(), Error> {
+    ///
+    /// The version can also be the same. A worker refuses an object that the master knew only from a listing, if the
+    /// object's metadata gives it another kind or other rights.
+    async fn reopen(
+        &self,
+        version: &Version,
+        error: Error,
+        retry: &mut Retry<'_>,
+        may_follow_link: bool,
+    ) -> Result<(), Error> {
         let error = error.with_path(&version.path);
         self.client.stale_versions.insert(&version.path, version.key());
-        if version.is_pinned.load(Ordering::Acquire) {
+        let is_pinned = version.is_pinned.load(Ordering::Acquire);
+        if is_pinned && !version.is_in_bucket {
             return Err(error);
         }
         if version.replacement.get().is_some() {
@@ -482,11 +505,24 @@ impl FileState {
         if self.versions().count() >= VERSIONS_MAX {
             return Err(version_changed(&version.path));
         }
-        let next = Version::open(&self.client, &version.path, retry.deadline()).await?;
-        if next.key() == version.key() {
-            // The worker has seen a change in the under-store that the master does not see yet.
+        let mut next = match Version::open(&self.client, &version.path, retry.deadline()).await {
+            Err(failed) if is_pinned && failed.status() != Status::PermissionDenied => return Err(error),
+            next => next?,
+        };
+        if version.adopt(&self.client, &next) {
             add(&self.client.stats.reopens, 1);
-            return retry.wait(error).await;
+            if version.is_in_bucket && retry.take_immediate_retry() {
+                return Ok(());
+            }
+            // The worker has seen a change in the under-store that the master does not see yet.
+            self.client.stale_versions.insert(&version.path, version.key());
+            return if is_pinned { Err(error) } else { retry.wait(error).await };
+        }
+        if version.became_link(&self.client, &next.info) {
+            version.path.parent().inspect(|directory| self.client.metadata.lock().forget(Query::List, directory));
+            if may_follow_link && !is_pinned {
+                next = self.client.follow_link(next).await?;
+            }
         }
         if self.replace(version, next, false) { Ok(()) } else { Err(error) }
     }
@@ -564,7 +600,14 @@ impl FileState {
                     return Ok(count);
                 }
                 Ok(_) => {}
-                Err(error) => self.recover(version, error, &mut retry).await?,
+                Err(error) => {
+                    // A caller that stops at the old length may have it from a `stat`, and would take the start of a
+                    // link's target for all of it.
+                    let passes_end =
+                        |(at, buffer): &(u64, &mut [u8])| at.saturating_add(buffer.len() as u64) > version.info.length;
+                    let may_follow_link = ranges.iter().any(passes_end);
+                    self.recover(version, error, &mut retry, may_follow_link).await?;
+                }
             }
         }
     }

@@ -4,6 +4,7 @@
 pub(crate) mod ahead;
 pub(crate) mod dispatch;
 pub(crate) mod file;
+pub(crate) mod links;
 mod pieces;
 mod posix;
 pub(crate) mod route;

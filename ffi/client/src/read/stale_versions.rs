@@ -27,9 +27,9 @@ impl StaleVersions {
 
     /// Drops the stale version of a path, unless the master still `returned` it. Sending it again would only make the
     /// master ask the under-store.
-    pub(crate) fn remove_unless(&self, path: &NamespacePath, returned: FileKey) {
+    pub(crate) fn remove_unless(&self, path: &NamespacePath, returned: Option<FileKey>) {
         let mut versions = self.0.lock();
-        if versions.get(path).is_some_and(|stale| *stale != returned) {
+        if versions.get(path).is_some_and(|stale| Some(*stale) != returned) {
             versions.remove(path);
         }
     }

@@ -7,13 +7,14 @@ use crate::error::Error;
 use crate::mapped::blocks::SlotTable;
 use crate::namespace::cache::Query;
 use crate::read::ahead::method::wastes_memory;
+use crate::read::links::is_link;
 use crate::read::route::Route;
 use crate::stats::add;
 use citius_rpc::{Deadline, boxed};
 use citius_wire::units::{block_count, block_length, is_block_bytes, is_packed};
 use citius_wire::{
-    Claim, EntryKind, Epoch, FileInfo, FileKey, HoldId, NEW_HOLD_TIMEOUT, NamespacePath, OpenVersion, Opened,
-    Operation, Outcome, Persistence, Place, Properties, ReadType, Status, WorkerId,
+    Claim, EntryKind, Epoch, FileInfo, FileKey, HoldId, Interface, NEW_HOLD_TIMEOUT, NamespacePath, OpenVersion,
+    Opened, Operation, Outcome, Persistence, Place, Properties, ReadType, Status, WorkerId, stable_hash,
 };
 use core::sync::atomic::AtomicBool;
 use parking_lot::Mutex;
@@ -32,6 +33,8 @@ pub(crate) struct Version {
     pub(crate) is_read_only: bool,
     pub(crate) may_be_outdated: bool,
     pub(crate) is_in_bucket: bool,
+    /// Whether the client has reached it through a symbolic link.
+    pub(crate) is_link_target: bool,
     /// Protects the file from eviction while it is open. Set only for files in scratch directories, which exist only in
     /// the cache.
     pub(crate) hold: Option<(HoldId, Option<KeptClaim>)>,
@@ -57,6 +60,8 @@ pub(crate) struct ReadAccess {
     persistence: Persistence,
     /// Number of renewals. When many readers find the capability expired, only the first renews it.
     generation: u64,
+    /// Changes when a worker has refused the capability, because other connections may still have handles for that one.
+    salt: u64,
 }
 
 /// Makes the operation that opens a path.
@@ -105,7 +110,7 @@ impl Version {
         let Some(block_count) = block_count.and_then(|count| u32::try_from(count).ok()) else {
             return Err(client.protocol_error("it opened a file with an invalid block size").with_path(path));
         };
-        let access = access_of(&opened, 0);
+        let access = access_of(&opened);
         Ok(Self {
             path: path.clone(),
             slots: SlotTable::new(opened.info.version, block_count),
@@ -116,6 +121,7 @@ impl Version {
             is_read_only: opened.is_read_only,
             may_be_outdated: opened.may_be_outdated,
             is_in_bucket: opened.is_in_bucket,
+            is_link_target: false,
             hold: opened.hold.map(|id| (id, client.session.keep(Claim::Hold(id), NEW_HOLD_TIMEOUT).ok())),
             is_pinned: AtomicBool::new(false),
             replacement: OnceLock::new(),
@@ -131,8 +137,8 @@ impl Version {
 
     /// The key under which a connection caches the handle for this version's capability. It combines the version key
     /// with the block placement, because the placement of a renamed file can change while its version stays the same.
-    pub(crate) fn handle_key(&self) -> FileKey {
-        FileKey((u128::from_le_bytes(self.key().0) ^ u128::from(self.place.0)).to_le_bytes())
+    pub(crate) fn handle_key(&self, access: &ReadAccess) -> FileKey {
+        FileKey((u128::from_le_bytes(self.key().0) ^ u128::from(self.place.0 ^ access.salt)).to_le_bytes())
     }
 
     pub(crate) fn place(&self) -> Place {
@@ -253,13 +259,34 @@ impl Version {
             return Ok(());
         }
         let opened = open_at_master(client, &self.path, deadline).await?;
-        if (opened.info.version, opened.place) != (self.key(), self.place) {
+        if (opened.info.version, opened.place) != (self.key(), self.place) || self.became_link(client, &opened.info) {
             return Err(version_changed(&self.path));
         }
         add(&client.stats.reopens, 1);
         let mut access = self.access.lock();
-        *access = access_of(&opened, access.generation + 1);
+        *access = ReadAccess { generation: access.generation + 1, salt: access.salt, ..access_of(&opened) };
         Ok(())
+    }
+
+    /// Whether this was opened as a plain file, and is `now` a link, whose content its reader must not get. The version
+    /// can be the same, because the listing of a bucket does not show links. To the S3 endpoint, both are objects.
+    pub(crate) fn became_link(&self, client: &ClientInner, now: &FileInfo) -> bool {
+        is_link(now) && !is_link(&self.info) && client.config.interface != Interface::S3.name()
+    }
+
+    /// Takes over the capability of a later open, after a worker has refused this one's. Returns false, and changes
+    /// nothing, unless `reopened` is the same file.
+    pub(crate) fn adopt(&self, client: &ClientInner, reopened: &Self) -> bool {
+        if reopened.key() != self.key() || self.became_link(client, &reopened.info) {
+            return false;
+        }
+        client.stale_versions.remove_unless(&self.path, None);
+        if reopened.place == self.place {
+            let new = reopened.access();
+            let mut access = self.access.lock();
+            *access = ReadAccess { generation: access.generation + 1, salt: stable_hash("", &new.capability), ..new };
+        }
+        true
     }
 }
 
@@ -288,12 +315,13 @@ pub(crate) fn version_changed(path: &NamespacePath) -> Error {
     Error::new(Status::VersionChanged, "the file was replaced while it was being read: open it again").with_path(path)
 }
 
-fn access_of(opened: &Opened, generation: u64) -> ReadAccess {
+fn access_of(opened: &Opened) -> ReadAccess {
     ReadAccess {
         capability: opened.capability.as_slice().into(),
         epoch: opened.epoch,
         persistence: opened.info.persistence,
-        generation,
+        generation: 0,
+        salt: 0,
     }
 }
 
@@ -318,7 +346,8 @@ pub(crate) fn parse_opened(
 ) -> Result<Opened, Error> {
     match outcome.map_err(|error| error.with_path(path))? {
         Outcome::Opened(opened) => {
-            client.stale_versions.remove_unless(path, opened.info.version);
+            // The version of a link was reported as stale only because it was taken for a plain file.
+            client.stale_versions.remove_unless(path, (!is_link(&opened.info)).then_some(opened.info.version));
             Ok(*opened)
         }
         _ => Err(client.protocol_error("its reply does not hold an opened file").with_path(path)),

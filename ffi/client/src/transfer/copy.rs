@@ -3,6 +3,7 @@
 use crate::client::AsyncClient;
 use crate::error::Error;
 use crate::read::file::AsyncFile;
+use crate::read::version::version_changed;
 use crate::write::writer::{AsyncWriter, CreateOptions, Written};
 use citius_wire::{Acl, AclChange, Attributes, FileKey, Permissions, Status, WriteTerms};
 
@@ -179,8 +180,13 @@ async fn append_file(
     // since. Without that call, the first read can still switch to the new version.
     let chunk_bytes = || from.0.current().info.length.saturating_add(1).min(CHUNK_BYTES) as usize;
     let mut buffer = vec![0; chunk_bytes()];
+    let was_link_target = from.0.current().is_link_target;
     loop {
         let count = from.read_at(&mut buffer, writer.position()).await?;
+        if from.0.current().is_link_target && !was_link_target {
+            // The copy has got the rights of the link, which may be more open than its target.
+            return Err(version_changed(from.path()));
+        }
         writer.append(&buffer[..count]).await?;
         if !on_progress(writer.position()) {
             return Err(Error::new(Status::Aborted, "the copy was cancelled").with_path(writer.path()));

@@ -45,7 +45,7 @@ impl AsyncClient {
 
 #[boxed]
 async fn read_whole(client: &Arc<ClientInner>, opened: Result<Version, Error>) -> Result<Vec<u8>, Error> {
-    let version = opened?;
+    let version = client.follow_link(opened?).await?;
     // Ask for one byte more than expected, so that a short read proves the end of the file.
     let mut content = vec![0; version.info.length as usize + 1];
     let file = AsyncFile::from_version(client, version);
