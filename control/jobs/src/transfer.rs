@@ -7,8 +7,8 @@ use crate::attempt::Attempt;
 use crate::modes::{closed_mode, copy_listed_directory};
 use crate::share::{self, Entry};
 use citius_client::{
-    Acl, AclChange, AclEdit, Attributes, Client, CreateOptions, EntryKind, Error, File, FileKey, Status, Time,
-    WriteType, none_if_missing,
+    Acl, AclChange, AclEdit, Attributes, Client, CreateOptions, EntryKind, Error, Expected, File, FileKey, Status,
+    Time, WriteType, is_link, none_if_missing,
 };
 use citius_wire::{AclTag, JobKind, JobOperation, Moved, SYMLINK_MODE, Tally, is_at_or_below};
 use std::cell::{Cell, RefCell};
@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 
 /// Size of a read or write.
 const CHUNK_BYTES: usize = 4 << 20;
-/// How often a move copies a file that changes meanwhile.
+/// How often a task copies a file that changes meanwhile.
 const COPIES_MAX: u32 = 3;
 /// How often a repeated task tries a target that is being written.
 const BUSY_INTERVAL: Duration = Duration::from_millis(100);
@@ -35,8 +35,7 @@ pub(crate) fn run(attempt: &Attempt) -> Result<(), Error> {
     attempt.for_each(&files, |file| {
         let to = target_of(attempt, file.root, &file.path);
         let mut transfer = Transfer { attempt, file, to, overwrite: attempt.job.overwrite, bytes_counted: 0 };
-        let result =
-            if attempt.job.kind == JobKind::Move { transfer.move_file() } else { transfer.copy_file().map(drop) };
+        let result = transfer.run();
         if result.is_err() {
             transfer.set_progress(0);
         }
@@ -146,8 +145,7 @@ fn copy_attributes(attempt: &Attempt, from: &Entry, to: &str) -> Result<(), Erro
                 .iter_mut()
                 .filter(|entry| entry.tag == AclTag::OwningGroup)
                 .for_each(|entry| entry.rights &= of_others);
-            attributes.mode =
-                attributes.mode.map(|mode| if mode == SYMLINK_MODE { mode } else { mode & (source.mode() | !0o070) });
+            attributes.mode = attributes.mode.map(|mode| mode & (source.mode() | !0o070));
         }
     }
     // Set the ACL before the mode. The mode's group bits hold the ACL's mask, and would otherwise apply to the group.
@@ -185,24 +183,18 @@ struct Transfer<'a> {
 }
 
 impl Transfer<'_> {
-    fn move_file(&mut self) -> Result<(), Error> {
+    /// Starts again if the source has changed, or if its first read has shown that it is a link.
+    fn run(&mut self) -> Result<(), Error> {
         let mut copies = 1;
         loop {
-            let moved = self.copy_file().and_then(|versions| {
-                // The target is the task's own from now on.
-                self.overwrite = true;
-                copy_attributes(self.attempt, self.file, &self.to)?;
-                delete_source(self.attempt, self.file.root, &self.file.path, Some(versions))
-            });
-            match moved {
+            match self.transfer_version() {
                 Err(error) if error.status() == Status::VersionChanged && copies < COPIES_MAX => copies += 1,
-                moved => return moved,
+                result => return result,
             }
         }
     }
 
-    /// Returns the versions of source and copy.
-    fn copy_file(&mut self) -> Result<(FileKey, FileKey), Error> {
+    fn transfer_version(&mut self) -> Result<(), Error> {
         let source = self.attempt.client.open(&self.file.path)?;
         let copy = match self.write_when_free(&source) {
             // An earlier attempt may have written it.
@@ -213,7 +205,18 @@ impl Transfer<'_> {
             }
             written => written?,
         };
-        Ok((source.info().version, copy))
+        if self.attempt.job.kind != JobKind::Move {
+            return Ok(());
+        }
+        // The target is the task's own from now on.
+        self.overwrite = true;
+        let read = source.info();
+        if is_link(&read) {
+            // The master cannot compare the copy, because a real link in a folder has the version of its target.
+            return self.attempt.client.delete_file(&self.file.path, Expected::Version(read.version));
+        }
+        copy_attributes(self.attempt, self.file, &self.to)?;
+        delete_source(self.attempt, self.file.root, &self.file.path, Some((read.version, copy)))
     }
 
     /// A write of an earlier attempt holds the target until the master has learnt whether it was published.
@@ -240,6 +243,9 @@ impl Transfer<'_> {
             ..CreateOptions::default()
         };
         let attributes = self.attributes_of_copy(source);
+        if is_link(&source.info()) {
+            return self.write_link(source, options, attributes);
+        }
         let counted = Cell::from_mut(&mut self.bytes_counted);
         let on_progress = |bytes| {
             attempt.recount(counted.replace(bytes), bytes);
@@ -252,6 +258,26 @@ impl Transfer<'_> {
             _ => attempt.client.copy_with_attributes(source, &self.to, options, &attributes, &on_progress),
         }?;
         self.set_progress(written.length);
+        Ok(written.version)
+    }
+
+    fn write_link(
+        &mut self,
+        source: &File,
+        options: CreateOptions,
+        mut attributes: Attributes,
+    ) -> Result<FileKey, Error> {
+        let client = &self.attempt.client;
+        let target = source.read_link()?;
+        attributes.mode = Some(SYMLINK_MODE);
+        if self.attempt.job.kind == JobKind::Move && client.whoami()?.is_superuser() {
+            let old = source.info().attributes.unwrap_or_default();
+            (attributes.owner, attributes.group) = (old.owner, old.group);
+        }
+        let mut writer = client.create_with(&self.to, options, &attributes.into())?;
+        writer.append(target.as_bytes())?;
+        let written = writer.close()?;
+        self.set_progress(source.len());
         Ok(written.version)
     }
 

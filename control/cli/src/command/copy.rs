@@ -12,7 +12,7 @@ use crate::error::CliError;
 use citius_api::cache::Progress as _;
 use citius_client::{
     Attributes, Client, CreateOptions, EntryKind, JobKind, JobSpec, MountInfo, NamespacePath, PUT_BYTES_MAX, TtlAction,
-    Walk, WriteType,
+    Walk, WriteType, is_link,
 };
 use citius_jobs::{closed_mode, mode_of_copy, read_chunks, with_buffer};
 use std::fs;
@@ -42,6 +42,8 @@ enum Task {
         /// That of the source.
         mode: Option<u32>,
     },
+    /// A symbolic link of the namespace, which becomes a link on this machine.
+    Link { from: String, to: PathBuf },
     /// Files of this machine that are short enough to be written together.
     SmallWrites(Vec<SmallFile<PathBuf, String>>),
     /// Files of the namespace that are short enough to be read together.
@@ -217,6 +219,7 @@ fn copy_directly(
             match task {
                 _ if interrupt.check().is_err() => vec![interrupt.check()],
                 Task::File { from, to, mode } => vec![copy(client, args, &from, &to, mode, on_progress)],
+                Task::Link { from, to } => vec![copy_link(client, args, &from, &to)],
                 Task::SmallWrites(files) => write_small_files(client, args, files, on_progress),
                 Task::SmallReads(files) => read_small_files(client, args, &files, on_progress),
             }
@@ -267,6 +270,10 @@ fn list_tasks(
                 let mode = entry.info.attributes.as_ref().and_then(|attributes| attributes.mode);
                 if entry.info.kind == EntryKind::Directory {
                     target.create_dir(client, mode)?;
+                } else if let CopyPath::Local(to) = &target
+                    && is_link(&entry.info)
+                {
+                    send(Ok(Task::Link { from: entry.path, to: to.clone() }))?;
                 } else {
                     progress.add_total(entry.info.length);
                     let task = match target {
@@ -429,6 +436,20 @@ fn copy(
         _ => unreachable!("a job copies within the namespace, and nothing copies within this machine"),
     }
     Ok(())
+}
+
+/// Makes a link on this machine. A device or a pipe cannot be replaced by one, so it gets the content of the target.
+fn copy_link(client: &Client, args: &CpArgs, from: &str, to: &Path) -> Result<(), CliError> {
+    if fs::metadata(to).is_ok_and(|found| !found.is_file() && !found.is_dir()) {
+        return write_local(args, to, None, |_| Ok(()), |write| read_chunks(&client.open(from)?, write));
+    }
+    let target = client.open_no_follow(from)?.read_link()?;
+    if !args.force && to.symlink_metadata().is_ok() {
+        return Err(already_exists(to));
+    }
+    let temporary = temporary_path(to);
+    std::os::unix::fs::symlink(target, &temporary).map_err(|error| local_error(to, &error))?;
+    rename_into_place(&temporary, to, args.force).inspect_err(|_| drop(fs::remove_file(&temporary)))
 }
 
 /// Writes a file of this machine, whose bytes `produce` passes on. It has a temporary name until it is complete. Links
