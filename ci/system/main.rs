@@ -33,6 +33,7 @@ mod large;
 mod late_requests;
 mod leases;
 mod lineage;
+mod links;
 mod linux_permissions;
 mod load;
 mod manual;

@@ -14,6 +14,7 @@ use super::Access;
 use super::hidden_directories::PathUse;
 use crate::callers::{Parts, Principal, Viewer, denied};
 use crate::leader::OpenWrite;
+use crate::namespace::real_links::LastName;
 use crate::state::{Action, Change, Mount, Rights, State, split};
 use crate::stored_attributes::Use;
 
@@ -23,7 +24,31 @@ impl Access {
         self.resolver.read_permissions(&[path], Use::Contents).await?;
         self.check_hidden_directory(path, PathUse::ReadOrRemove)?;
         self.leader.check_current(principal)?;
-        self.check_rule(&principal.user, &Rule::of_listing(path))
+        let rule = Rule::of_listing(path);
+        self.check_rule(&principal.user, &rule)?;
+        self.check_behind_links(&principal.user, path, rule.rights, LastName::Followed).await
+    }
+
+    /// Checks that the user also has the `wanted` rights where `path` leads through the real links of a folder.
+    async fn check_behind_links(&self, user: &User, path: &str, wanted: u8, last: LastName) -> Result<(), Failure> {
+        if user.is_superuser() {
+            return Ok(());
+        }
+        match Box::pin(self.resolver.behind_links(&NamespacePath::parse(path)?, last)).await? {
+            // The message does not name the real path, which may come from a link in a private directory.
+            Some(real) if self.leader.check_rights(user, real.as_str(), wanted).is_err() => {
+                Err(denied(format!("{path} leads through a symbolic link to a path that is closed to {}", user.name)))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Refuses a user's change behind a real link of a folder. Its permissions would be recorded for the wrong path.
+    async fn check_not_behind_link(&self, path: &NamespacePath) -> Result<(), Failure> {
+        if self.resolver.behind_links(path, LastName::Kept).await?.is_none() {
+            return Ok(());
+        }
+        Err(denied(format!("{path} lies behind a symbolic link: change it by its real path, or on a POSIX mount")))
     }
 
     /// Checks an operation's access rule: the user must have `rights` on the first path, and be able to traverse to the
@@ -176,6 +201,17 @@ impl Access {
     async fn authorize_further(&self, principal: &Principal, operation: &Operation) -> Result<(), Failure> {
         let user = &*principal.user;
         let parse = NamespacePath::parse;
+        let rule = operation.rule();
+        // The tasks of a job are checked one by one.
+        let is_change =
+            rule.is_audited && !matches!(operation, Operation::Job(job) if matches!(**job, JobOperation::Submit(_)));
+        for (path, wanted) in rule.paths.into_iter().zip([rule.rights, 0]) {
+            match path {
+                Some(path) if is_change => self.check_not_behind_link(&parse(path)?).await?,
+                Some(path) => self.check_behind_links(user, path, wanted, LastName::Kept).await?,
+                None => {}
+            }
+        }
         match operation {
             Operation::Delete { path, recursive } => self.check_removal(user, &parse(path)?, *recursive).await,
             Operation::Exchange(one, other) => {
@@ -340,7 +376,12 @@ impl Access {
             self.leader.state(|state| state.ttl_owner(path).map(|name| (name.to_owned(), state.user(name).cloned())));
         match owner {
             None => Ok(()),
-            Some((_, Some(user))) if user.role >= UserRole::Writer => self.check_removal(&user, path, true).await,
+            Some((_, Some(user))) if user.role >= UserRole::Writer => {
+                if !user.is_superuser() {
+                    self.check_not_behind_link(path).await?;
+                }
+                self.check_removal(&user, path, true).await
+            }
             Some((name, _)) => Err(denied(format!("{name} has set the TTL of {path}, and may no longer delete files"))),
         }
     }
@@ -396,6 +437,7 @@ impl Access {
         let path = NamespacePath::parse(&opened.info.path)?;
         self.resolver.stored.load_file((&opened.info).into()).await?;
         self.check_hidden_directory(path.as_str(), PathUse::ReadOrRemove)?;
+        self.check_behind_links(user, path.as_str(), READ, LastName::Followed).await?;
         self.leader.state(|state| {
             let folders = &|id, store_path: &str| Some(Arc::clone(&walks.get(&id)?.get(store_path)?.permissions));
             Rights { state, folders }.check_rights(user, &path, READ)?;

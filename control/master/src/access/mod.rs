@@ -5,7 +5,7 @@
 //! ```
 //!
 //! Cost: checking a superuser's request takes one scan of the path. For other users it takes one lookup for each
-//! directory in the path, and a log entry for each new name.
+//! directory in the path, in a folder also a stat, and a log entry for each new name.
 //!
 //! | file | content |
 //! |---|---|

@@ -3,10 +3,14 @@
 //! Programs go through a directory file by file. All files there that have no attributes of their own inherit the same
 //! permissions, so one check covers them all. The result is valid until the replicated state next changes.
 
+use std::sync::Arc;
+
 use citius_wire::{MountId, NamespacePath, StatAttributes, User};
 
+use super::real_links::may_be_link;
 use crate::leader::Leader;
 use crate::state::State;
+use crate::stores::table::Mounted;
 
 /// One user's cached permission checks for the directory that it used last. This must not be used in mounts with
 /// `permissions=folder`, whose permissions change without a log entry.
@@ -18,6 +22,7 @@ pub(super) struct Directory {
     /// The directory's normalized path, with a trailing slash.
     prefix: String,
     applied_commands: u64,
+    mounted: Arc<Mounted>,
     /// The directory's mount, and the offset at which the mount-relative part of a path begins. `None` if no path below
     /// the directory has attributes of its own in the replicated state.
     entries: Option<(MountId, usize)>,
@@ -30,7 +35,7 @@ pub(super) struct Directory {
 
 impl LastDirectory {
     /// Returns the cached checks for the parent directory of a normalized path, or `None` if the user may not traverse
-    /// that directory.
+    /// that directory. It is also `None` if a real link may be on the way, which only the full check follows.
     pub(super) fn enter(&mut self, leader: &Leader, state: &State, user: &User, path: &str) -> Option<&mut Directory> {
         if !self.0.as_ref().is_some_and(|last| last.applied_commands == state.applied_commands() && last.has(path)) {
             let parsed = NamespacePath::parse(path).ok().filter(|parsed| parsed.as_str() == path)?;
@@ -38,10 +43,16 @@ impl LastDirectory {
             let mount = state.mount_of(&parsed.parent()?)?;
             let start = mount.path.as_str().trim_end_matches('/').len() + 1;
             let prefix = path[..=path.rfind('/')?].to_owned();
+            let mounted = leader.stores.get(mount.id)?;
+            let inside = &prefix[start..];
+            if inside.match_indices('/').any(|(end, _)| may_be_link(&mounted, &inside[..end])) {
+                return None;
+            }
             let entries = state.has_entries_below(mount.id, &prefix[start..]).then_some((mount.id, start));
             self.0 = Some(Directory {
                 prefix,
                 applied_commands: state.applied_commands(),
+                mounted,
                 entries,
                 rights: 0,
                 attributes: None,
@@ -54,6 +65,10 @@ impl LastDirectory {
     /// reason.
     pub(super) fn allows(&mut self, leader: &Leader, state: &State, user: &User, path: &str, wanted: u8) -> bool {
         let Some(directory) = self.enter(leader, state, user, path) else { return false };
+        let start = directory.mounted.path.as_str().trim_end_matches('/').len() + 1;
+        if wanted != 0 && may_be_link(&directory.mounted, &path[start..]) {
+            return false;
+        }
         if wanted == 0 || wanted == directory.rights && directory.inherits_all(state, path) {
             return true;
         }

@@ -12,6 +12,7 @@
 //! | `assumptions` | lets changes in a bucket rely on the cache |
 //! | `staging` | saves requests in the staging directories of Hadoop and Spark jobs |
 //! | `overlap` | refuses to copy or move data into itself, by whichever paths |
+//! | `real_links` | finds where a path leads through the symbolic links of a folder |
 //! | `batch_cache` | shares parent directory lookups and new file ids among batched operations |
 //! | `waits`, `pending_intents` | wait for path locks; track slow operations and stalled changes, to explain delays |
 //! | `reading` | `stat`, `open` and `ring` |
@@ -35,6 +36,7 @@ pub(crate) mod overlap;
 pub(crate) mod pending_intents;
 mod pipelined_stats;
 pub(crate) mod reading;
+pub(crate) mod real_links;
 pub(crate) mod recent_mkdirs;
 pub(crate) mod renamed;
 pub(crate) mod resolve;

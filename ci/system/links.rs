@@ -1,0 +1,112 @@
+//! Symbolic links through the client and the commands: those that are stored as files, and the real ones of a folder.
+
+use crate::bucket::Prefix;
+use crate::support::{Process, put};
+use crate::users::{Team, mode, write};
+use citius_client::raw::wire::{MOUNT_INTERFACE, SYMLINK_MODE};
+use citius_client::{BlockingDraft, Client, Config, CreateOptions, OpenMode, SpoolSpace, Status};
+use std::fs;
+
+/// The links of `/data/tree` that lead to no file: name, target, and the status of an open.
+const BROKEN: [(&str, &str, Status); 4] = [
+    ("absolute", "/data/tree/blob", Status::EscapesMount),
+    ("dangling", "nothing", Status::NotFound),
+    ("directory", "../kept", Status::IsADirectory),
+    ("loop", "loop", Status::InvalidArgument),
+];
+
+fn link(client: &Client, path: &str, target: &str) {
+    let mut writer = client.create_with(path, CreateOptions::default(), &mode(SYMLINK_MODE).into()).unwrap();
+    writer.append(target.as_bytes()).unwrap();
+    writer.close().unwrap();
+}
+
+fn start_with_tree(bucket: &Prefix) -> (Process, Client) {
+    bucket.put("tree/blob", b"weights".to_vec());
+    bucket.put("kept/f", b"kept".to_vec());
+    let local = bucket.local();
+    let client = local.client();
+    link(&client, "/data/tree/model", "blob");
+    link(&client, "/data/tree/chain", "../tree/model");
+    BROKEN.iter().for_each(|(name, target, _)| link(&client, &format!("/data/tree/{name}"), target));
+    (local, client)
+}
+
+#[test]
+fn libraries_follow_a_link_or_fail() {
+    let bucket = Prefix::new("links/read");
+    let (local, client) = start_with_tree(&bucket);
+    // The second round is answered from the client's cache.
+    for _ in 0..2 {
+        assert_eq!(client.read_file("/data/tree/model").unwrap(), b"weights");
+        assert_eq!(client.read_files(&["/data/tree/chain"]).remove(0).unwrap(), b"weights");
+        assert_eq!(client.open("/data/tree/chain").unwrap().len(), 7);
+        assert_eq!(client.stat("/data/tree/chain").unwrap().length, 7);
+        let lengths = Vec::from_iter(client.list("/data/tree").unwrap().map(|info| info.unwrap().length));
+        assert_eq!(lengths, [15, 7, 7, 7, 7, 4, 7]);
+    }
+    for (name, _, status) in BROKEN {
+        assert_eq!(client.read_file(&format!("/data/tree/{name}")).unwrap_err().status(), status, "{name}");
+    }
+    let options = CreateOptions::default();
+    let edit = BlockingDraft::open(&client, "/data/tree/model", OpenMode::Existing, options, SpoolSpace::temporary());
+    assert_eq!(edit.err().map(|error| error.status()), Some(Status::Unsupported));
+    let mount = local.client_with(Config { interface: MOUNT_INTERFACE, ..Config::default() });
+    assert_eq!(mount.read_file("/data/tree/model").unwrap(), b"blob");
+
+    local.run(&["rm", "/data/tree/model", "/data/tree/dangling"]);
+    assert_eq!(local.text(&["cat", "/data/tree/blob"]), "weights");
+    local.run(&["rm", "-r", "/data/tree"]);
+    assert!(bucket.has("kept/f"));
+}
+
+#[test]
+fn copies_and_moves_keep_links() {
+    let bucket = Prefix::new("links/copy");
+    let (local, client) = start_with_tree(&bucket);
+    let [folder, out] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    local.run(&["mount", "add", "/folder", folder.path().to_str().unwrap()]);
+    local.run(&["cp", "-r", "/data/tree", "/data/copy"]);
+    local.run(&["cp", "-r", "/data/copy", &format!("file:{}/tree", out.path().display())]);
+    local.run(&["mv", "/data/copy", "/folder/tree"]);
+    assert!(!bucket.has("copy/model"));
+    for (name, target) in BROKEN.map(|(name, target, _)| (name, target)).into_iter().chain([("model", "blob")]) {
+        for top in [&folder, &out] {
+            assert_eq!(fs::read_link(top.path().join("tree").join(name)).unwrap().to_str(), Some(target));
+        }
+    }
+    assert_eq!(client.read_file("/folder/tree/model").unwrap(), b"weights");
+}
+
+/// Rights were once checked only for the path as written, so that a link from before the first user opened everything.
+#[test]
+fn real_links_lead_past_no_rights() {
+    let team = Team::start(&[]);
+    let at = |path: &str| team.folder.path().join(path);
+    write(&team.client("ada"), "/data/team/key").unwrap();
+    put(at("open/f"), b"public");
+    for (name, target) in [("current", "team"), ("key", "open/../current/key"), ("other", "open")] {
+        std::os::unix::fs::symlink(target, at(name)).unwrap();
+    }
+    let [bo, eve] = ["bo", "eve"].map(|user| team.client(user));
+    // These also fill the master's cache, from which its fast paths answer.
+    for path in ["/data/current/key", "/data/key"] {
+        assert_eq!(bo.read_file(path).unwrap(), b"secret");
+    }
+    assert_eq!(eve.read_file("/data/other/f").unwrap(), b"public");
+    let refused = [
+        eve.read_file("/data/current/key").map(drop),
+        eve.read_file("/data/key").map(drop),
+        eve.stat("/data/current/key").map(drop),
+        eve.list("/data/current").unwrap().next().unwrap().map(drop),
+        write(&eve, "/data/current/key"),
+        write(&eve, "/data/current/new"),
+        eve.delete("/data/current/key", false),
+        eve.rename("/data/current/key", "/data/taken", false),
+    ];
+    assert_eq!(refused.map(|result| result.err().map(|error| error.status())), [Some(Status::PermissionDenied); 8]);
+    drop(eve.delete("/data/current", true));
+    drop(write(&eve, "/data/key"));
+    assert_eq!(team.admin.permissions("/data/team/key").unwrap().owner.as_deref(), Some("ada"));
+    assert!(at("team/key").exists());
+}
