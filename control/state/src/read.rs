@@ -138,6 +138,16 @@ impl State {
         below.map(|(_, bytes)| bytes).max().unwrap_or(0).max(self.longest_deferred_below(directory))
     }
 
+    /// Whether a file is being written somewhere below a path in a bucket. The bucket may get that directory only with
+    /// the file, but its name and its permissions are taken already.
+    pub fn is_awaited_directory(&self, path: &NamespacePath) -> bool {
+        let has_writer_below = |top| {
+            self.namespace.subtree(top).any(|(inode, _)| inode != top && self.namespace.links(inode).writer.is_some())
+        };
+        self.mount_of(path).is_some_and(|mount| self.is_bucket(mount.id))
+            && self.namespace.find(path).is_some_and(has_writer_below)
+    }
+
     /// Checks that nothing above a path forbids a change of it.
     ///
     /// # Errors

@@ -278,3 +278,51 @@ def test_only_superusers_read_old_versions(lake, cluster, tmp_path):
     here.delete("f")
     here.s3.copy_object(**here.at("f"), CopySource={**here.at("f"), **version})
     assert direct.get("f") == b"old" and error_of(here.delete, "f", **version) == "InvalidArgument"
+
+
+def keys_of(direct):
+    return [key for key in direct.names() if not key.startswith(".citius-attributes/")]
+
+
+def test_the_bucket_has_only_the_keys_that_clients_name(lake):
+    here, direct = lake
+    direct.put("theirs/d/f"), direct.put("theirs/d/g")
+    here.put("put/d/f", b"content"), here.put("above/marker/"), here.put("exclusive/marker/", IfNoneMatch="*")
+    here.s3.copy_object(**here.at("copy/d/f"), CopySource=here.at("put/d/f"))
+    upload = begin_upload(here, "parts/d/f")
+    complete(here, upload, [part(here, upload, number, bytes(5 * MIB)) for number in (1, 2)])
+    here.put("put/"), here.put("copy/"), here.delete("copy/"), here.delete("theirs/d/g")
+    keys = ["above/marker/", "copy/d/f", "exclusive/marker/", "parts/d/f", "put/", "put/d/f", "theirs/d/f"]
+    assert keys_of(direct) == here.names() == keys
+    assert here.send("PUT", "put/d/f/below/g").status == 400
+    [here.delete(key) for key in keys if key != "put/"]
+    assert keys_of(direct) == ["put/"] and error_of(here.head, "theirs/") == "404"
+    assert here.s3.list_objects_v2(Bucket=here.bucket, Delimiter="/")["CommonPrefixes"] == [{"Prefix": "put/"}]
+
+
+def test_a_prefix_gets_a_marker_once_it_must_stay(lake, cluster):
+    here, direct = lake
+    files = ["implied/d/f", "made/d/f", "pinned/d/f"]
+    [here.put(key) for key in files]
+    cluster.run("mkdir", "-p", here.path + "made")
+    cluster.run("pin", here.path + "pinned")
+    assert keys_of(direct) == sorted([*files, "made/"])
+    [here.delete(key) for key in files]
+    assert keys_of(direct) == here.names() == ["made/", "pinned/"]
+    here.delete("pinned/")
+
+
+@on_a_remote_store
+def test_a_user_owns_a_new_prefix_while_its_first_object_arrives(cluster, here, direct, tmp_path):
+    first, second = [place_of(cluster, here, tmp_path, name)[0] for name in ("first", "second")]
+    here.put("")
+    cluster.run("chmod", "777", here.path)
+    slow = first.begin("PUT", first.path + "new/d/f", {"content-length": f"{40 * MIB + 1}"})
+    # This is more than the sockets hold, so the write has begun when it is sent.
+    slow.send(bytes(40 * MIB))
+    assert error_of(second.put, "new/g") == "AccessDenied"
+    slow.send(b"2")
+    assert slow.getresponse().status == 200 and direct.names() == ["", "new/d/f"]
+    first.delete("new/d/f")
+    second.put("new/g"), second.put("new/h")
+    assert direct.names() == ["", "new/g", "new/h"]

@@ -41,18 +41,19 @@ async fn concurrent_deletions_keep_their_directory_with_one_marker() {
 }
 
 #[tokio::test]
-async fn a_directory_is_only_a_prefix_until_any_tool_has_made_a_marker() {
+async fn deleting_a_key_lets_its_directory_vanish_unless_it_was_kept() {
     for emulated in [EmulatedStore::Amazon, EmulatedStore::Azure] {
         let bucket = Bucket::default().emulating(emulated);
-        ["a/", "b", "c_$folder$", "d/_$folder$"].iter().for_each(|marker| bucket.put_object(marker, ""));
         let store = bucket.mount("");
-        store.mkdir(&path("made")).await.unwrap();
-        for dir in ["a", "b", "c", "d", "made", "prefix"] {
-            bucket.put_object(&format!("{dir}/f"), "content");
-            assert_eq!(store.is_only_prefix(&path(dir)).await.unwrap(), dir == "prefix", "{dir}");
+        let files = ["kept/d/f", "prefix/d/f"];
+        files.iter().for_each(|file| bucket.put_object(file, "content"));
+        store.bucket().unwrap().keep_directory(&path("kept")).await.unwrap();
+        for file in files.map(path) {
+            let version = store.stat(&file).await.unwrap().token;
+            store.bucket().unwrap().delete_key(&file, Some(&version)).await.unwrap();
         }
-        store.delete_file(&path("prefix/f")).await.unwrap();
-        assert!(!store.is_only_prefix(&path("prefix")).await.unwrap());
+        assert_eq!(names(&*store, "").await, ["kept/"]);
+        assert_eq!(bucket.all_keys().len(), 1);
     }
 }
 

@@ -116,7 +116,7 @@ impl Access {
             self.leader.state(|state| state.check_caught_up(path))?;
         }
         let is_taken = is_secret && self.resolver.stat_uncached(mounted, path).await? != Found::Nothing;
-        if is_taken || self.has_writer(path) {
+        if is_taken || self.has_writer(path) || self.leader.state(|state| state.is_awaited_directory(path)) {
             let message = format!("another client or program is writing {path}: try again when it is done");
             return Err(Failure::new(Status::FileBusy, message));
         }

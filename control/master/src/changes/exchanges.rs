@@ -10,6 +10,7 @@ use citius_understore::current_user;
 use citius_wire::{Failure, NamespacePath, Status, User};
 
 use super::Intents;
+use super::intents::Actor;
 use crate::callers::Links;
 use crate::fault::FaultPoint;
 use crate::namespace::assumptions::Reliance;
@@ -132,7 +133,9 @@ impl Intents {
             .await?;
         self.leader.crashes_at(FaultPoint::ChangesPrepared);
         let Reply::Intent(intent) = self.leader.propose(None, rename).await? else { unreachable!("it is an intent") };
-        self.execute_intents(vec![(intent, current_user().as_deref())], Arc::clone(guard)).await.remove(0)
+        let user = current_user();
+        let actor = Actor { user: user.as_deref(), ..Actor::default() };
+        self.execute_intents(vec![(intent, actor)], Arc::clone(guard)).await.remove(0)
     }
 }
 

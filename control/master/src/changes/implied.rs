@@ -1,23 +1,31 @@
-//! Marks directories as implied: they exist only because an object was put below them, through an S3 endpoint or
-//! directly into a bucket. Only marked directories vanish with their last key.
+//! Marks directories as implied: they exist only because an S3 endpoint has put an object below them, and they vanish
+//! when an endpoint deletes their last key.
+//!
+//! In a folder, the endpoint then prunes the marked directories. In a bucket, it writes and deletes only the keys that
+//! its client names. An implied directory is only a prefix there, and gets a marker once it has a reason to stay.
 //!
 //! The mark is a property of the directory in the replicated state, so it moves when an ancestor is renamed, and is
 //! deleted with the directory. Marking can fail, through a crash or a full property table. At worst, an empty directory
-//! is then left behind.
+//! is then left behind in a folder, and a mkdir of an existing prefix writes no marker.
 //!
-//! Each of these costs one log entry: a put that creates directories, the first delete below a key prefix of a bucket,
-//! and a mkdir or rename of an implied directory.
+//! Each of these costs one log entry: a put that creates directories, and a mkdir or rename of an implied directory.
 
 use std::iter::successors;
 
-use citius_wire::{Failure, IMPLIED_PROPERTY, NamespacePath, ObjectChange};
+use citius_understore::{Bucket, Error as StoreError};
+use citius_wire::{Failure, IMPLIED_PROPERTY, NamespacePath, ObjectChange, User};
 
 use super::Intents;
 use crate::callers::Principal;
 use crate::failure;
-use crate::namespace::resolve::parse_store_path;
+use crate::namespace::resolve::{PathEntry, parse_store_path};
 use crate::state::{Change, Command};
 use crate::stores::table::Mounted;
+
+/// Returns the bucket of a mount, if the caller changes only the keys that it names there.
+pub(crate) fn bucket_of_keys<'a>(principal: &Principal, mounted: &'a Mounted) -> Option<&'a dyn Bucket> {
+    if principal.is_s3_endpoint() { mounted.open()?.bucket() } else { None }
+}
 
 impl Intents {
     /// Records whether newly created directories are *implied*, which means that they vanish with their last object. A
@@ -44,26 +52,38 @@ impl Intents {
         Ok(())
     }
 
-    /// Marks the parent of `entry` as implied (it vanishes with its last object) if it is only a key prefix in the
-    /// bucket. Call this before an S3 endpoint deletes `entry`: the delete adds a directory marker, after which the
-    /// prefix looks like an explicitly created directory.
-    pub(super) async fn note_prefix(
+    /// Call this before a key is deleted from a bucket, which may end all prefixes above it. Gives a marker to the
+    /// nearest directory that must stay: it has settings, a recent mkdir named it, or the user may not remove it.
+    pub(super) async fn keep_ancestor(
         &self,
-        principal: &Principal,
+        user: &User,
         mounted: &Mounted,
-        entry: &NamespacePath,
+        key: &NamespacePath,
     ) -> Result<(), Failure> {
-        let has_no_properties =
-            |path: &NamespacePath| self.leader.state(|state| state.properties(path, None, 0).is_empty());
-        let Some(directory) = entry.parent().filter(|path| principal.is_s3_endpoint() && has_no_properties(path))
-        else {
-            return Ok(());
+        let must_stay = |directory: &NamespacePath| {
+            directory.parent_str() == Some("/")
+                || self.recent_mkdirs.contains(directory, self.leader.now_ms())
+                || !self.leader.state(|state| state.may_vanish(directory))
+                || self.leader.rights(|rights| rights.check_unlink(user, directory)).is_err()
         };
-        match mounted.store()?.is_only_prefix(&parse_store_path(mounted, &directory)?).await {
-            Ok(true) => self.note_new_directories(principal, vec![directory]).await,
-            Ok(false) => Ok(()),
-            Err(error) => Err(failure::of_store("listing", &error, &directory)),
+        let ancestors = successors(key.parent(), NamespacePath::parent);
+        let Some(kept) = ancestors.take_while(|path| *path != mounted.path).find(must_stay) else { return Ok(()) };
+        self.write_marker(mounted, &kept).await
+    }
+
+    /// Gives an existing directory a marker object, if it is in a bucket and has none.
+    pub(super) async fn write_marker(&self, mounted: &Mounted, directory: &NamespacePath) -> Result<(), Failure> {
+        let Some(bucket) = mounted.store()?.bucket() else { return Ok(()) };
+        // The flusher writes the marker of a deferred mkdir.
+        if mounted.check_writable(directory).is_err()
+            || self.leader.state(|state| state.is_deferred_directory(directory))
+        {
+            return Ok(());
         }
+        let store_path = parse_store_path(mounted, directory)?;
+        let kept = self.leader.fence().run(bucket.keep_directory(&store_path)).await;
+        kept.unwrap_or_else(|| Err(StoreError::Cancelled { path: store_path.to_string() }))
+            .map_err(|error| failure::of_store("making", &error, directory))
     }
 
     /// Records that a user has explicitly created a directory, so that it stays when its last object is deleted. If
@@ -82,12 +102,21 @@ impl Intents {
             let change = ObjectChange::SetProperties { path: directory.to_string(), version: None, changes };
             Command { caller: None, change: Change::Object(Box::new(change)) }
         };
-        let commands: Vec<_> = self.leader.state(|state| {
-            directories.iter().filter(|directory| state.is_implied(directory) != is_implied).map(command).collect()
-        });
-        if commands.is_empty() {
+        let changed: Vec<_> =
+            self.leader.state(|state| directories.iter().filter(|path| state.is_implied(path) != is_implied).collect());
+        if changed.is_empty() {
             return Ok(());
         }
+        for &directory in &changed {
+            if !is_implied && self.leader.find_mount(directory)?.store()?.bucket().is_some() {
+                // The mark may have outlived its directory, which a marker would bring back.
+                let resolved = Box::pin(self.resolver.resolve_uncached(directory)).await?;
+                if matches!(resolved.entry, PathEntry::Directory { is_mount: false, .. }) {
+                    Box::pin(self.write_marker(&resolved.mounted, directory)).await?;
+                }
+            }
+        }
+        let commands: Vec<_> = changed.into_iter().map(command).collect();
         Box::pin(self.leader.propose_all(&commands)).await.into_iter().try_for_each(|result| result.map(drop))
     }
 }

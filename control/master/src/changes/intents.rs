@@ -51,10 +51,21 @@ const FAILURES_MAX: u32 = 24;
 /// transient too, so it gets some seconds of retries.
 const STORE_ERROR_WEIGHT: u32 = 3;
 
+/// The caller on whose behalf an intent is carried out. It is not logged, because only the first attempt needs it.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Actor<'a> {
+    /// The user to [act for](act_for).
+    pub(crate) user: Option<&'a str>,
+    /// Whether a bucket gets no markers for the directories above the path, as an S3 client expects.
+    pub(crate) changes_only_key: bool,
+}
+
 /// Whether an intent has been attempted before.
 #[derive(Clone, Copy)]
 enum Progress {
-    New,
+    New {
+        changes_only_key: bool,
+    },
     /// An earlier attempt may have carried out all or part of the intent.
     Interrupted,
     /// An earlier leader may have carried out all or part of the intent, and that leader's requests may still be in
@@ -81,10 +92,10 @@ impl Intents {
     /// not answer, its intent returns an error, and a background task keeps the locks until the outcome is known.
     pub(crate) async fn execute_intents(
         self: &Arc<Self>,
-        with_users: Vec<(IntentId, Option<&str>)>,
+        with_actors: Vec<(IntentId, Actor<'_>)>,
         guard: Arc<LockGuard>,
     ) -> Vec<Result<(), Failure>> {
-        let (ids, users): (Vec<_>, Vec<_>) = with_users.into_iter().unzip();
+        let (ids, actors): (Vec<_>, Vec<_>) = with_actors.into_iter().unzip();
         if ids.is_empty() {
             return Vec::new();
         }
@@ -93,7 +104,8 @@ impl Intents {
         }
         let fences: Vec<Fence> = ids.iter().map(|_| self.leader.fence()).collect();
         let attempts = join_bounded(ids.len(), CONCURRENT_MAX, |i| {
-            act_for(users[i], self.execute(ids[i], Progress::New, &fences[i]))
+            let Actor { user, changes_only_key } = actors[i];
+            act_for(user, self.execute(ids[i], Progress::New { changes_only_key }, &fences[i]))
         })
         .await;
         if self.leader.crashes_at(FaultPoint::IntentActed) {
@@ -217,7 +229,7 @@ impl Intents {
         if intent.upload == Upload::None {
             return self.execute_in_store(intent, progress, fence).await;
         }
-        if !matches!(progress, Progress::New) {
+        if !matches!(progress, Progress::New { .. }) {
             self.awaited_uploads.fail(id, interrupted_failure(&intent));
         }
         let running = self.resolver.running_intents.insert(&intent, fence);
@@ -248,7 +260,7 @@ impl Intents {
             Err(failure) if failure.status.is_retryable() => return self.retry_later(&intent, &failure, 0),
             Err(failure) => return Attempt::Finished(Err(failure)),
         };
-        if matches!(progress, Progress::New)
+        if matches!(progress, Progress::New { .. })
             && let Err(failure) = Box::pin(self.resolver.stored.protect_rename(&intent)).await
         {
             return Attempt::Finished(Err(failure));
@@ -267,7 +279,7 @@ impl Intents {
         let began = RenameStart { at_ms: self.leader.now_ms(), events: mounted.events.lock().count };
         let attempt = async {
             match progress {
-                Progress::New => return change.act(&mut copied).await,
+                Progress::New { changes_only_key } => return change.act(changes_only_key, &mut copied).await,
                 Progress::Interrupted => {}
                 Progress::Inherited => self.expect_inherited_requests(fence, &*store),
             }
@@ -284,7 +296,7 @@ impl Intents {
         if matches!(intent.action, Action::Link { .. }) {
             self.resolver.record_change(intent.mount, at.as_str(), None);
         }
-        let is_certain = matches!((progress, &outcome), (Progress::New, Ok(ChangedScope::Name)));
+        let is_certain = matches!((progress, &outcome), (Progress::New { .. }, Ok(ChangedScope::Name)));
         let known = if is_certain && stamp.is_some() {
             self.resolver.record_new_directory(intent.mount, &intent.store_path, stamp.as_ref());
             Vec::new()

@@ -5,7 +5,7 @@
 //! - `exchanges` swaps two paths by three renames, and `uploads` waits for the files that a rename stores first.
 //! - `replaced_versions` checks the stored versions that unpersisted files will overwrite.
 //! - `objects` handles S3-style operations, such as conditional deletes, tags and multipart uploads.
-//! - `implied` marks the directories that S3 puts create implicitly.
+//! - `implied` marks the directories that S3 puts create implicitly, and decides which of them get marker objects.
 //! - `attributes` changes owner, mode, times and extended attributes.
 //! - `on_files` applies these attributes to the files in under-stores that support them.
 //! - `cache_rules` sets and lists pins and quotas.
@@ -15,8 +15,8 @@
 mod attributes;
 mod cache_rules;
 mod exchanges;
-mod implied;
-mod intents;
+pub(crate) mod implied;
+pub(crate) mod intents;
 pub(crate) mod objects;
 pub(crate) mod on_files;
 mod prepare;

@@ -8,6 +8,7 @@ use citius_wire::{
 };
 
 use super::Intents;
+use super::implied::bucket_of_keys;
 use crate::callers::Principal;
 use crate::failure;
 use crate::namespace::assumptions::Reliance;
@@ -30,6 +31,12 @@ impl Intents {
                 if let Some((_, tags)) = changes.iter().rfind(|(name, _)| name == TAGS_PROPERTY) {
                     store_tags(&resolved, &path, tags.as_deref().unwrap_or_default()).await?;
                 }
+                // A put of the key `dir/` ends here, also if the directory existed as a prefix.
+                if matches!(resolved.entry, PathEntry::Directory { is_mount: false, .. })
+                    && changes.iter().any(|(name, value)| name != IMPLIED_PROPERTY && value.is_some())
+                {
+                    self.write_marker(&resolved.mounted, &path).await?;
+                }
             }
             if let ObjectChange::BeginUpload(name, properties) = change {
                 check_storage_settings(&*self.leader.find_mount(&NamespacePath::parse(&name.path)?)?, properties)?;
@@ -44,11 +51,29 @@ impl Intents {
                 (change, _) => Change::Object(Box::new(change)),
             });
         }
+        self.prepare_object_delete(principal, operation).await
+    }
+
+    async fn prepare_object_delete(
+        &self,
+        principal: &Principal,
+        operation: &ObjectOperation,
+    ) -> Result<Change, Failure> {
         let path = NamespacePath::parse(operation.changed_path().expect("it is a delete"))?;
         // Check for an open write before reading the file's version. Closing a write can replace the version without
         // taking the path lock, so the version is stable only if no write was open beforehand.
         let has_writer = self.leader.state(|state| state.resolve(&path).map(|found| found.writer.is_some()))?;
         let resolved = self.resolver.resolve_uncached(&path).await?;
+        let bucket = bucket_of_keys(principal, &resolved.mounted);
+        // A prefix has vanished with its last key. Deleting it all the same drops its permissions, its time and the
+        // cached metadata.
+        if matches!((operation, &resolved.entry), (ObjectOperation::PruneDirectory(_), PathEntry::Missing))
+            && bucket.is_some()
+            && !has_writer
+            && self.leader.state(|state| state.may_vanish(&path))
+        {
+            return self.prepare_delete_of(&resolved, &path, false, Reliance::Never).await;
+        }
         match (operation, version_of(&resolved.entry, &path)?) {
             (ObjectOperation::DeleteFile(..), None) => {
                 return Err(Failure::new(Status::IsADirectory, format!("{path} is a directory")));
@@ -71,9 +96,20 @@ impl Intents {
         let directory =
             if matches!(operation, ObjectOperation::DeleteFile(..)) { path.parent() } else { Some(path.clone()) };
         self.check_no_link(directory, &resolved.mounted.path).await?;
-        let delete = self.prepare_delete_of(&resolved, &path, false, Reliance::Never).await?;
-        self.note_prefix(principal, &resolved.mounted, &path).await?;
-        Ok(delete)
+        let delete = self.prepare_delete_of(&resolved, &path, false, Reliance::Never).await;
+        match (bucket, operation, &delete) {
+            (Some(_), _, Ok(_)) => self.keep_ancestor(&principal.user, &resolved.mounted, &path).await?,
+            // The directory stays for its entries, but the key `dir/` goes.
+            (Some(bucket), ObjectOperation::DeleteDirectory(_), Err(Failure { status: Status::NotEmpty, .. }))
+                if resolved.mounted.check_writable(&path).is_ok() =>
+            {
+                let store_path = parse_store_path(&resolved.mounted, &path)?;
+                let deleted = self.leader.fence().run(bucket.delete_marker(&store_path)).await;
+                deleted.transpose().map_err(|error| failure::of_store("deleting", &error, &path))?;
+            }
+            _ => {}
+        }
+        delete
     }
 
     /// Refuses a delete that a program made earlier, unless the path has no writer and still has the version that the

@@ -9,6 +9,7 @@ use futures::StreamExt;
 use futures::future::join;
 
 use super::Intents;
+use super::implied::bucket_of_keys;
 use super::on_files::makes_real_links;
 use super::replaced_versions::check_replaceable;
 use crate::access::names::{NewName, Parents};
@@ -65,26 +66,31 @@ impl Intents {
                 return Err(Failure::new(Status::AlreadyExists, format!("{path} already exists")));
             }
         }
-        if !parents {
+        // A key needs no parents, even if its put is exclusive.
+        let makes_parents = parents || principal.is_s3_endpoint();
+        if !makes_parents {
             self.resolver.check_parent(path, directory.clone(), batch_cache).await?;
         }
         if let Err(refusal) = resolved.mounted.check_writable(path) {
             return if matches!(resolved.entry, PathEntry::Missing) { Err(refusal) } else { Ok(None) };
         }
-        let attributes = attributes.filter(|_| matches!(resolved.entry, PathEntry::Missing));
-        if matches!(resolved.entry, PathEntry::Missing) {
+        let is_new = matches!(resolved.entry, PathEntry::Missing)
+            && !self.leader.state(|state| state.is_awaited_directory(path));
+        let attributes = attributes.filter(|_| is_new);
+        if is_new {
             let new = NewName {
                 mounted: &resolved.mounted,
                 path,
                 kind: EntryKind::Directory,
-                parents: Parents::of(parents),
+                parents: Parents::of(makes_parents),
                 attributes,
             };
             self.access.claim_name(user, new, batch_cache).await?;
             self.resolver.note_changed_entry(resolved.mounted.id, resolved.store_path(path));
-            if parents && principal.is_s3_endpoint() {
+            if principal.is_s3_endpoint() {
                 let mut made =
-                    Box::pin(self.ensure_parent(&resolved, path, directory, Some(reliance), batch_cache)).await?;
+                    Box::pin(self.ensure_parent(principal, &resolved, path, directory, Some(reliance), batch_cache))
+                        .await?;
                 made.push(path.clone());
                 self.note_new_directories(principal, made).await?;
             }
@@ -310,9 +316,10 @@ impl Intents {
     }
 
     /// Checks that the parent directory of a new name exists, or creates it if `parents` is set. Returns the
-    /// directories that it has made.
+    /// new directories. For an S3 endpoint in a bucket, they appear only with the new key.
     pub(crate) async fn ensure_parent(
         &self,
+        principal: &Principal,
         resolved: &ResolvedPath,
         path: &NamespacePath,
         directory: Option<Arc<Directory>>,
@@ -327,6 +334,11 @@ impl Intents {
         // Refuse if an ancestor of the path is an unpersisted file, which could never be persisted once a directory
         // took its place. The caller's path lock keeps such a file from appearing after this check.
         self.leader.state(|state| state.check_ancestors(path))?;
+        if let Some(reliance) = parents
+            && bucket_of_keys(principal, &resolved.mounted).is_some()
+        {
+            return Box::pin(self.find_new_prefixes(resolved, parent, reliance, batch_cache)).await;
+        }
         let store_path = parse_store_path(&resolved.mounted, &parent)?;
         let _recalled = Box::pin(self.leader.recall_for_path(&parent)).await;
         let has_parent = parents.is_some_and(|reliance| self.resolver.has_cached_parent(&parent, reliance))
@@ -349,6 +361,28 @@ impl Intents {
         batch_cache.invalidate(&parent);
         made.iter().for_each(|directory| self.resolver.note_changed_entry(resolved.mounted.id, directory.as_str()));
         made.iter().map(|directory| resolved.mounted.namespace_path(directory.as_str())).collect()
+    }
+
+    /// Returns a missing directory and its missing ancestors. Fails if they are below a file.
+    async fn find_new_prefixes(
+        &self,
+        resolved: &ResolvedPath,
+        deepest: NamespacePath,
+        reliance: Reliance,
+        batch_cache: &BatchCache,
+    ) -> Result<Vec<NamespacePath>, Failure> {
+        let mut missing = Vec::new();
+        let mut next = Some(deepest);
+        while let Some(directory) = next {
+            self.resolver.assume_parent(&directory, reliance, batch_cache);
+            next = match self.resolver.check_parent(&directory, None, batch_cache).await {
+                Err(failure) if failure.status == Status::NotFound => directory.parent(),
+                checked => checked.map(|()| None)?,
+            };
+            self.resolver.note_changed_entry(resolved.mounted.id, resolved.store_path(&directory));
+            missing.push(directory);
+        }
+        Ok(missing)
     }
 }
 

@@ -2,7 +2,7 @@
 //! interruption whether it took effect.
 
 use citius_understore::{
-    Condition, Depth, Error as StoreError, Kind, MovedFile, Seen, Stat, StorePath, UnderStore, VersionToken,
+    Bucket, Condition, Depth, Error as StoreError, Kind, MovedFile, Seen, Stat, StorePath, UnderStore, VersionToken,
 };
 
 use crate::state::{Action, Intent};
@@ -39,8 +39,9 @@ pub(super) struct StoreChange<'a> {
 }
 
 impl StoreChange<'_> {
-    /// Carries out the intent for the first time, and puts the files that it has copied into `copied`.
-    pub(super) async fn act(self, copied: &mut Vec<MovedFile>) -> StoreResult {
+    /// Carries out the intent for the first time, and puts the files that it has copied into `copied`. With
+    /// `changes_only_key`, a bucket gets no markers for the directories above the path.
+    pub(super) async fn act(self, changes_only_key: bool, copied: &mut Vec<MovedFile>) -> StoreResult {
         let Self { store, intent, at, to, may_be_missing, is_flush } = self;
         let token = |version: &Option<Vec<u8>>| version.as_deref().map(VersionToken::new).transpose();
         let seen = Seen { source: token(&intent.versions.source)?, target: token(&intent.versions.target)? };
@@ -51,8 +52,11 @@ impl StoreChange<'_> {
             matches!(intent.action, Action::Delete { recursive: false, .. }) && !store.capabilities().real_directories;
         let is_one_name = seen.source.is_some() && !has_link(intent) || is_empty_prefix;
         let scope = if is_one_name { ChangedScope::Name } else { ChangedScope::Tree };
+        let bucket_of_keys = store.bucket().filter(|_| changes_only_key);
         match &intent.action {
-            Action::Mkdir { parents: true, .. } => mkdir_all(store, at).await.map(|()| ChangedScope::Name),
+            Action::Mkdir { parents: true, .. } => {
+                mkdir_all(store, at, bucket_of_keys.and(at.parent()).as_ref()).await.map(|()| ChangedScope::Name)
+            }
             Action::Mkdir { .. } if is_flush => {
                 mkdir_all_missing(store, at, at.parent().as_ref()).await.map(|_| ChangedScope::Name)
             }
@@ -62,10 +66,16 @@ impl StoreChange<'_> {
                 store.link(at, &token, to).await.map(|()| ChangedScope::Name)
             }
             Action::Delete { .. } | Action::Rename { .. } if intent.moves_overlay_file => {
-                delete_hidden(store, at, intent.versions.source.as_deref()).await
+                delete_hidden(store, bucket_of_keys, at, intent.versions.source.as_deref()).await
             }
             Action::Delete { recursive, .. } => {
-                match store.delete_seen(at, &seen, if *recursive { Depth::Recursive } else { Depth::Empty }).await {
+                let deleted = match bucket_of_keys {
+                    Some(bucket) => bucket.delete_key(at, seen.source.as_ref()).await,
+                    None => {
+                        store.delete_seen(at, &seen, if *recursive { Depth::Recursive } else { Depth::Empty }).await
+                    }
+                };
+                match deleted {
                     // The path existed only in the replicated state, or another program deleted it first. Nothing is
                     // left below it either.
                     Err(error) if is_missing(&error) => Ok(ChangedScope::Name),
@@ -214,12 +224,16 @@ async fn find(store: &dyn UnderStore, path: &StorePath) -> citius_understore::Re
 }
 
 /// Creates a directory and its missing parents. Idempotent; a failure leaves at most some empty directories.
-pub(super) async fn mkdir_all(store: &dyn UnderStore, path: &StorePath) -> citius_understore::Result<()> {
-    if is_directory(store, path).await? { Ok(()) } else { mkdir_all_missing(store, path, None).await.map(drop) }
+/// `existing` is an ancestor that need not be created.
+async fn mkdir_all(
+    store: &dyn UnderStore,
+    path: &StorePath,
+    existing: Option<&StorePath>,
+) -> citius_understore::Result<()> {
+    if is_directory(store, path).await? { Ok(()) } else { mkdir_all_missing(store, path, existing).await.map(drop) }
 }
 
-/// Like `mkdir_all`, for a directory that was just found missing. `existing` is an ancestor that is known to exist.
-/// Returns the directories that were created.
+/// Like `mkdir_all`, for a directory that was just found missing. Returns the directories that were created.
 pub(super) async fn mkdir_all_missing(
     store: &dyn UnderStore,
     path: &StorePath,
@@ -259,10 +273,18 @@ async fn is_directory(store: &dyn UnderStore, path: &StorePath) -> citius_unders
 /// Deletes the version `hidden` from the store. An unpersisted file has overwritten that version in Citius, so it must
 /// not reappear when that file is deleted or renamed. Any other version at the path was written by another program, and
 /// is kept.
-async fn delete_hidden(store: &dyn UnderStore, path: &StorePath, hidden: Option<&[u8]>) -> StoreResult {
+async fn delete_hidden(
+    store: &dyn UnderStore,
+    bucket_of_keys: Option<&dyn Bucket>,
+    path: &StorePath,
+    hidden: Option<&[u8]>,
+) -> StoreResult {
     if let Some(hidden) = hidden
-        && find(store, path).await?.is_some_and(|stat| stat.is_file() && stat.token.as_bytes() == hidden)
-        && let Err(error) = store.delete_file(path).await
+        && let Some(stat) = find(store, path).await?.filter(|stat| stat.is_file() && stat.token.as_bytes() == hidden)
+        && let Err(error) = match bucket_of_keys {
+            Some(bucket) => bucket.delete_key(path, Some(&stat.token)).await,
+            None => store.delete_file(path).await,
+        }
         && !is_missing(&error)
     {
         return Err(error);
@@ -328,9 +350,9 @@ mod tests {
         let (at, to) = paths(&intent);
         let change =
             StoreChange { store: &*store, intent: &intent, at: &at, to: &to, may_be_missing: false, is_flush: false };
-        assert!(matches!(change.act(&mut Vec::new()).await, Err(StoreError::NotFound { .. })));
+        assert!(matches!(change.act(false, &mut Vec::new()).await, Err(StoreError::NotFound { .. })));
         assert_eq!(
-            StoreChange { may_be_missing: true, ..change }.act(&mut Vec::new()).await.unwrap(),
+            StoreChange { may_be_missing: true, ..change }.act(false, &mut Vec::new()).await.unwrap(),
             ChangedScope::Tree
         );
     }
@@ -346,7 +368,7 @@ mod tests {
             let store = bucket.mount("");
             let (at, to) = paths(&intent);
             StoreChange { store: &*store, intent: &intent, at: &at, to: &to, may_be_missing: true, is_flush: false }
-                .act(&mut Vec::new())
+                .act(false, &mut Vec::new())
                 .await
                 .unwrap();
             assert_eq!(bucket.all_keys(), ["from"]);
@@ -365,7 +387,7 @@ mod tests {
         let (at, to) = paths(&intent);
         let change =
             StoreChange { store: &*store, intent: &intent, at: &at, to: &to, may_be_missing: false, is_flush: false };
-        assert!(matches!(change.act(&mut Vec::new()).await, Err(StoreError::AlreadyExists { .. })));
+        assert!(matches!(change.act(false, &mut Vec::new()).await, Err(StoreError::AlreadyExists { .. })));
         assert_eq!(["from/f", "to/f"].map(|key| bucket.object(key).unwrap()), ["ours", "theirs"]);
     }
 

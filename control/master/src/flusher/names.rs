@@ -14,6 +14,7 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 
 use super::Flusher;
+use crate::changes::intents::Actor;
 use crate::join::join_bounded;
 use crate::metadata_cache::Found;
 use crate::namespace::resolve::{Likely, parse_store_path};
@@ -127,7 +128,7 @@ impl Flusher {
             let Reply::Intent(id) = self.intents.log_pending(PendingChange::Flush(path.to_string())).await? else {
                 unreachable!("a flush begins an intent")
             };
-            match self.intents.execute_intents(vec![(id, None)], Arc::clone(&guard)).await.remove(0) {
+            match self.intents.execute_intents(vec![(id, Actor::default())], Arc::clone(&guard)).await.remove(0) {
                 Err(failure) if failure.status == Status::NotEmpty => {}
                 executed => return executed.map(|()| true),
             }

@@ -462,6 +462,9 @@ impl Resolver {
             let entry = match (entry, &opened) {
                 (Some(entry), _) => entry,
                 (None, Some(_)) => PathEntry::directory(false),
+                (None, None) if self.leader.state(|state| state.is_awaited_directory(path)) => {
+                    PathEntry::directory(false)
+                }
                 // The directory could not be opened: a stat finds out why.
                 (None, None) => self.stat_for_change(&mounted, path, Likely::DirectoryOrNothing).await?.into(),
             };

@@ -19,6 +19,7 @@ use hashbrown::{HashMap, HashSet};
 
 use super::description::{Class, Description};
 use crate::callers::{Links, Principal};
+use crate::changes::intents::Actor;
 use crate::changes::on_files::sets_attributes;
 use crate::fault::FaultPoint;
 use crate::join::join_bounded;
@@ -68,6 +69,11 @@ impl<'a> Item<'a> {
             _ => self.write_type() != Some(WriteType::AsyncThrough),
         };
         Reliance::of(self.principal, self.caller.serial, waits_for_store)
+    }
+
+    fn actor<'u>(&self, user: Option<&'u str>) -> Actor<'u> {
+        let names_key = matches!(self.operation, Operation::Mkdir { .. } | Operation::Object(_));
+        Actor { user, changes_only_key: names_key && self.principal.is_s3_endpoint() }
     }
 }
 
@@ -291,8 +297,8 @@ impl Service {
             });
         }
         self.writes.abort_late_creates(group[0].caller.client, &results).await;
-        let with_users = intents.iter().map(|(i, id)| (*id, users[*i].as_deref())).collect();
-        let executed = self.intents.execute_intents(with_users, Arc::clone(&guard)).await;
+        let with_actors = intents.iter().map(|(i, id)| (*id, group[*i].actor(users[*i].as_deref()))).collect();
+        let executed = self.intents.execute_intents(with_actors, Arc::clone(&guard)).await;
         for ((i, _), result) in intents.into_iter().zip(executed) {
             results[i] = result.map(|()| Outcome::Done);
         }

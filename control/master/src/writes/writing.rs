@@ -12,6 +12,7 @@ use citius_wire::{
 use super::Writes;
 use crate::access::names::{NewName, Parents};
 use crate::callers::Principal;
+use crate::changes::implied::bucket_of_keys;
 use crate::changes::objects::check_storage_settings;
 use crate::changes::replaced_versions::check_replaceable;
 use crate::failure;
@@ -248,6 +249,9 @@ impl Writes {
                 self.intents.version_to_replace(&resolved, path, reliance).await?
             }
             PathEntry::Missing => {
+                // A tentative write must leave no trace. New parents leave none if they are prefixes without an owner.
+                let is_traceless = user.is_superuser() && bucket_of_keys(principal, &resolved.mounted).is_some();
+                let parents = parents || is_traceless && terms.is_some_and(|terms| terms.is_tentative);
                 let new = NewName {
                     mounted: &resolved.mounted,
                     path,
@@ -256,14 +260,9 @@ impl Writes {
                     attributes,
                 };
                 self.claim_name(user, new, terms, batch_cache).await?;
-                let may_lack_directory = terms.is_some_and(|terms| terms.is_tentative)
-                    && user.is_superuser()
-                    && self.leader.state(|state| state.is_bucket(resolved.mounted.id));
                 let parents = parents.then_some(reliance);
-                let made = match self.intents.ensure_parent(&resolved, path, directory, parents, batch_cache).await {
-                    Err(failure) if failure.status == Status::NotFound && may_lack_directory => Vec::new(),
-                    made => made?,
-                };
+                let made =
+                    self.intents.ensure_parent(principal, &resolved, path, directory, parents, batch_cache).await?;
                 if !made.is_empty() {
                     self.intents.note_new_directories(principal, made).await?;
                 }

@@ -99,8 +99,13 @@ impl State {
     /// Whether a directory may be removed automatically once it is empty: it was created only as the parent of S3 keys,
     /// and has no user settings that would be lost.
     pub fn may_prune(&self, path: &NamespacePath) -> bool {
-        matches!(self.properties(path, None, 0), [(name, _)] if name == IMPLIED_PROPERTY)
-            && matches!(self.entry_at(path), Some(Entry { rule: None, ttl: None, .. }))
+        self.is_implied(path) && self.may_vanish(path)
+    }
+
+    /// Whether a directory has no user settings that would be lost with it.
+    pub fn may_vanish(&self, path: &NamespacePath) -> bool {
+        self.properties(path, None, 0).iter().all(|(name, _)| name == IMPLIED_PROPERTY)
+            && matches!(self.entry_at(path), None | Some(Entry { rule: None, ttl: None, .. }))
             && self.has_only_initial_permissions(path)
     }
 

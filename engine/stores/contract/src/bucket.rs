@@ -67,6 +67,17 @@ pub trait Bucket: Send + Sync {
     /// even if the path turns out to exist.
     fn checks_new_directories(&self) -> bool;
 
+    /// Gives an existing directory a marker object, unless it has one.
+    async fn keep_directory(&self, dir: &StorePath) -> Result<()>;
+
+    /// Deletes the key `dir/` of a directory that has entries, if the store's markers are such keys.
+    async fn delete_marker(&self, dir: &StorePath) -> Result<()>;
+
+    /// Deletes the file with this version, or else an empty directory. Unlike
+    /// [`UnderStore::delete_seen`](crate::UnderStore::delete_seen), this writes no marker for the parent, which may
+    /// therefore vanish.
+    async fn delete_key(&self, path: &StorePath, version: Option<&VersionToken>) -> Result<()>;
+
     /// The metadata of one version of an object. Tags are included only if the store reports a tag count in its HEAD
     /// response.
     ///

@@ -3,6 +3,7 @@
 //! - Paths are [`StorePath`]s relative to the mount. A path names a file or a directory. Where a store allows both
 //!   under one name, the file wins unless it is empty, and the hidden directory is listed under an escaped name.
 //! - A directory stays until it is removed, also if the store has only keys and its last entry is deleted or renamed.
+//!   Only [`Bucket::delete_key`] lets it vanish.
 //! - A [`VersionToken`] is opaque, and equal only for equal content. Every read carries one, and fails with
 //!   [`Error::VersionChanged`](crate::Error::VersionChanged) rather than return bytes of another version.
 //! - Listings are sorted by name in byte order, contain each name once, and come in bounded pages. Names that cannot be
@@ -445,13 +446,6 @@ pub trait UnderStore: Send + Sync + fmt::Debug {
     /// Like [`Self::mkdir`], for a path that the caller has just found missing.
     async fn mkdir_missing(&self, path: &StorePath) -> Result<()> {
         self.mkdir(path).await
-    }
-
-    /// Whether a directory exists only as a key prefix, without a marker object. Removing an entry from such a
-    /// directory creates a marker.
-    async fn is_only_prefix(&self, dir: &StorePath) -> Result<bool> {
-        let _ = dir;
-        Ok(false)
     }
 
     /// Opens exactly this version for reading by io_uring. Returns `None` if the file is in no local file system: then

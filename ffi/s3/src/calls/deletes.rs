@@ -143,7 +143,10 @@ impl Calls {
             // List the directory first, instead of just trying the delete. A delete blocks writes into the directory
             // while it runs, even if it then fails.
             let Ok(mut listing) = self.client.list_from(path.as_str(), "", Some(1)) else { return };
-            if listing.next().await.is_some() || self.client.prune_directory(path.as_str()).await.is_err() {
+            // In a bucket, the directory is usually gone already, but the master still has to forget it.
+            let is_empty =
+                listing.next().await.is_none_or(|first| first.is_err_and(|error| error.status() == Status::NotFound));
+            if !is_empty || self.client.prune_directory(path.as_str()).await.is_err() {
                 return;
             }
             directory = path.parent();

@@ -11,7 +11,7 @@
 use super::Calls;
 use super::writes::{Shortcuts, Target};
 use crate::error::Result;
-use citius_client::{AsyncWriter, CreateOptions, Status};
+use citius_client::{AsyncWriter, CreateOptions};
 use citius_wire::{Part, Upload, UploadId, WriteTerms};
 use core::time::Duration;
 use parking_lot::Mutex;
@@ -124,22 +124,11 @@ impl Calls {
         let fits = chosen.iter().take(parts.len()).map(|part| &part.attempt).eq(&parts)
             && target.terms.sources.is_empty()
             && (target.options.overwrite || writer.is_new_file());
-        if fits && writer.set_terms(target.terms.clone()).await.is_ok() && self.make_directory_of(target).await.is_ok()
-        {
+        if fits && writer.set_terms(target.terms.clone()).await.is_ok() {
             return Some((writer, parts.len()));
         }
         writer.abort().await;
         None
-    }
-
-    /// Creates the parent directories of the object. A write that starts before `CompleteMultipartUpload` does not
-    /// create them, because listings must show no trace of an unfinished upload.
-    async fn make_directory_of(&self, target: &Target) -> Result<()> {
-        let Some(directory) = target.key.path.parent_str() else { return Ok(()) };
-        match self.client.stat(directory).await {
-            Err(error) if error.status() == Status::NotFound => Ok(self.client.mkdir(directory, true).await?),
-            found => Ok(found.map(drop)?),
-        }
     }
 
     async fn follow(self, upload: Upload, mut events: mpsc::UnboundedReceiver<Event>) {

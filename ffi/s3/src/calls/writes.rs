@@ -209,9 +209,6 @@ impl Calls {
         }
         // A directory has no content to encrypt. Clients such as S3A send these headers with every PUT.
         terms.properties.retain(|(name, _)| !is_storage_property(name));
-        if let Some(parent) = key.path.parent_str().filter(|_| !options.overwrite) {
-            self.client.mkdir(parent, true).await?;
-        }
         match self.client.mkdir(key.path.as_str(), options.overwrite).await {
             Err(error) if error.status() == Status::AlreadyExists && !options.overwrite => {
                 return Err(precondition_failed());

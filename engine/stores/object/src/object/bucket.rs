@@ -10,12 +10,14 @@ use futures::future::try_join_all;
 use super::{
     Inner, NewObject, Properties,
     list::KEYS_MAX,
-    protocol::{Key, ListStart, Object},
-    random_file_id, to_stat, token_of, version_text,
+    protocol::{DirectoryMarker, Key, ListStart, Object},
+    random_file_id, to_stat, token_of,
+    tree::Parent,
+    version_text,
 };
 use citius_understore::{
     ATTRIBUTES_BYTES_MAX, ATTRIBUTES_TREE, AttributeListing, AttributeObject, Bucket, Condition, ConditionalWrite,
-    Error, ObjectMetadata, Result, Stat, StorePath, TAGS, VersionToken,
+    Depth, Error, ObjectMetadata, Result, Stat, StorePath, TAGS, VersionToken,
 };
 
 /// The file name of an attribute object, the hidden object that stores the attributes of a directory's entries. The
@@ -133,6 +135,32 @@ impl Bucket for Inner {
 
     fn checks_new_directories(&self) -> bool {
         self.protocol.checks_markers()
+    }
+
+    async fn keep_directory(&self, dir: &StorePath) -> Result<()> {
+        self.find_long_segments(dir).await?;
+        self.ensure_marker(dir).await
+    }
+
+    async fn delete_marker(&self, dir: &StorePath) -> Result<()> {
+        self.find_long_segments(dir).await?;
+        self.markers.forget(dir);
+        match self.protocol.rules().directory_marker {
+            DirectoryMarker::WithSlash => self.protocol.delete(&self.dir_key(dir)?, None).await,
+            DirectoryMarker::WithoutSlash => Ok(()),
+        }
+    }
+
+    async fn delete_key(&self, path: &StorePath, version: Option<&VersionToken>) -> Result<()> {
+        self.find_long_segments(path).await?;
+        if let Some(token) = version {
+            return self.delete_file(path, token, Parent::MayVanish).await;
+        }
+        match self.delete_dir(path, Depth::Empty, Parent::MayVanish).await {
+            // SeaweedFS 4.48 lists a prefix for a while after its last key is gone, unless its marker is deleted.
+            Err(Error::NotFound { .. }) if self.protocol.needs_probes() => self.delete_marker(path).await,
+            deleted => deleted,
+        }
     }
 
     async fn metadata(&self, path: &StorePath, token: &VersionToken) -> Result<ObjectMetadata> {

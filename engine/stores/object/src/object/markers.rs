@@ -2,7 +2,7 @@
 //!
 //! A directory must exist until it is removed, but a key prefix vanishes with its last key. So a directory gets a
 //! marker before an entry is removed from it. Afterwards would be too late: a crash, or a rename into the directory,
-//! could come in between.
+//! could come in between. Deletes through the S3 endpoint are the exception: its clients expect a prefix to vanish.
 //!
 //! These keys are recognized as markers of the directory `dir`:
 //!
@@ -19,7 +19,7 @@ use std::{
     time::Duration,
 };
 
-use futures::future::{try_join, try_join_all};
+use futures::future::try_join;
 use tokio::{
     sync::{Mutex, MutexGuard},
     time::Instant,
@@ -151,29 +151,16 @@ impl Inner {
     pub(super) async fn keep_parent(&self, entry: &StorePath, to: Option<&StorePath>) -> Result<()> {
         let may_vanish = |dir: &StorePath| !dir.is_root() && !to.is_some_and(|to| dir.contains(to));
         let Some(dir) = entry.parent().filter(may_vanish) else { return Ok(()) };
-        let _turn = self.markers.lock(&dir).await;
-        if !self.has_marker(&dir).await? {
-            self.add_marker(&dir).await?;
-            self.markers.remember(&dir);
-        }
-        Ok(())
+        self.ensure_marker(&dir).await
     }
 
-    /// Whether a directory exists only as a key prefix, without any marker object. Citius' own kind of marker is looked
-    /// for first. Finding it takes one request, and is remembered for the next delete in the directory.
-    pub(super) async fn is_only_prefix(&self, dir: &StorePath) -> Result<bool> {
+    pub(super) async fn ensure_marker(&self, dir: &StorePath) -> Result<()> {
         let _turn = self.markers.lock(dir).await;
-        if dir.is_root() || self.has_marker(dir).await? {
-            return Ok(false);
+        if !self.has_marker(dir).await? {
+            self.add_marker(dir).await?;
+            self.markers.remember(dir);
         }
-        let key = self.key(dir)?;
-        let dir_key = self.dir_key(dir)?;
-        let mut other_kinds = vec![format!("{dir_key}{FOLDER_SUFFIX}"), format!("{key}{FOLDER_SUFFIX}"), key];
-        if self.protocol.rules().directory_marker == DirectoryMarker::WithoutSlash {
-            other_kinds.push(dir_key);
-        }
-        let markers = try_join_all(other_kinds.iter().map(|key| self.find_empty_object(key))).await?;
-        Ok(markers.iter().all(Option::is_none))
+        Ok(())
     }
 
     /// Creates a directory marker if the deleted file's key ends in a slash. Such a file also served as the marker of

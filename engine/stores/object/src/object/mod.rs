@@ -475,18 +475,13 @@ impl UnderStore for ObjectStore {
         self.inner.put_new_marker(path).await
     }
 
-    async fn is_only_prefix(&self, dir: &StorePath) -> Result<bool> {
-        self.inner.find_long_segments(dir).await?;
-        self.inner.is_only_prefix(dir).await
-    }
-
     async fn delete_file(&self, path: &StorePath) -> Result<()> {
         // Object stores report success when they delete a missing key, so check first.
         let stat = self.inner.stat(path).await?;
         if !stat.is_file() {
             return Err(Error::IsADirectory { path: path.to_string() });
         }
-        self.inner.delete_file(path, &stat.token).await
+        self.inner.delete_file(path, &stat.token, tree::Parent::Stays).await
     }
 
     async fn delete_dir(&self, path: &StorePath, depth: Depth) -> Result<()> {
@@ -494,13 +489,13 @@ impl UnderStore for ObjectStore {
             let reason = "it is the root of the mount, which cannot be created, moved or deleted".to_owned();
             return Err(Error::InvalidName { path: "/".into(), reason });
         }
-        self.inner.delete_dir(path, depth).await
+        self.inner.delete_dir(path, depth, tree::Parent::Stays).await
     }
 
     async fn delete_seen(&self, path: &StorePath, seen: &Seen, depth: Depth) -> Result<()> {
         self.inner.find_long_segments(path).await?;
         match &seen.source {
-            Some(token) => self.inner.delete_file(path, token).await,
+            Some(token) => self.inner.delete_file(path, token, tree::Parent::Stays).await,
             None => self.delete_dir(path, depth).await,
         }
     }

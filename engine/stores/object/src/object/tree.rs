@@ -66,6 +66,13 @@ pub(super) fn is_newer(object: &Object, than_ms: i64) -> bool {
     object.mtime_ms > than_ms.saturating_add(CLOCK_DIFFERENCE_MS_MAX)
 }
 
+/// Whether a delete gives the parent directory a marker first.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Parent {
+    Stays,
+    MayVanish,
+}
+
 /// One object that a directory rename moves, with its new key.
 struct MovedKey {
     key: String,
@@ -103,9 +110,11 @@ impl Inner {
         })
     }
 
-    pub(super) async fn delete_file(&self, path: &StorePath, token: &VersionToken) -> Result<()> {
+    pub(super) async fn delete_file(&self, path: &StorePath, token: &VersionToken, parent: Parent) -> Result<()> {
         let version = version_text(token).ok_or_else(|| Error::VersionChanged { path: path.to_string() })?;
-        self.keep_parent(path, None).await?;
+        if parent == Parent::Stays {
+            self.keep_parent(path, None).await?;
+        }
         let key = self.object_key(path)?;
         match self.protocol.check_key(&key) {
             Ok(()) => self.protocol.delete_seen(&key, version).await?,
@@ -115,7 +124,7 @@ impl Inner {
         self.restore_marker(&key).await
     }
 
-    pub(super) async fn delete_dir(&self, path: &StorePath, depth: Depth) -> Result<()> {
+    pub(super) async fn delete_dir(&self, path: &StorePath, depth: Depth, parent: Parent) -> Result<()> {
         let dir_key = self.dir_key(path)?;
         let is_only_marker = depth == Depth::Empty && self.is_only_marker(path).await?;
         if !is_only_marker && self.stat_by_listing(path).await?.is_file() {
@@ -128,7 +137,9 @@ impl Inner {
             }
             Depth::Recursive => None,
         };
-        self.keep_parent(path, None).await?;
+        if parent == Parent::Stays {
+            self.keep_parent(path, None).await?;
+        }
         self.markers.forget(path);
         if !is_only_marker {
             self.delete_markers_beside(&dir_key).await?;
