@@ -299,3 +299,17 @@ def test_linked_names_are_one_inode_until_either_changes(here):
         assert identity(f"b{number}") == (identity(f"a{number}")[0], 2)
         shell(change.format(number), here.path)
         assert identity(f"a{number}")[0] != identity(f"b{number}")[0] and identity(f"b{number}")[1] == 1
+
+
+def test_touch_and_chmod_record_only_what_changes_a_file(bucket, directory, other, tmp_path):
+    other.mount("/s3", bucket.direct, sync_interval="0")
+    with mounted(other, directory, tmp_path / "second") as second:
+        shell(
+            """umask 022; touch new; touch -d 2001-02-03 dated; mkdir d; chmod 755 d
+            echo x >same; chmod 644 same; echo x >reopened; chmod 600 reopened; chmod 644 reopened""",
+            second,
+        )
+        assert shell("stat -c %a new same reopened d", second).split() == ["644", "644", "644", "755"]
+    other.run("persist", directory)
+    entries = entries_in(bucket, directory)
+    assert {name for name, entry in entries.items() if entry.keys() - {"stamp"}} == {"dated", "reopened"}

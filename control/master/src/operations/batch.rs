@@ -446,7 +446,10 @@ impl Service {
                     // directory as explicitly created.
                     self.intents.set_implied(std::slice::from_ref(&lock_requests[0].path), false).await?;
                 }
-                self.settings.prepare_set_attributes(&lock_requests[0].path, attributes, reliance).await
+                let change =
+                    self.settings.prepare_set_attributes(principal, &lock_requests[0].path, attributes, reliance);
+                let Some(change) = change.await? else { return Ok(None) };
+                Ok(change)
             }
             Operation::SetExtendedAttribute(change) => {
                 self.settings.prepare_set_extended(&lock_requests[0].path, change, reliance).await

@@ -211,8 +211,18 @@ impl Server {
         let [valid, _] = arguments.u32s()?;
         let [handle, length, owner, accessed, modified, _] = arguments.u64s()?;
         let [accessed_ns, modified_ns, _, mode, _, uid, gid] = arguments.u32s()?;
-        let [has_mode, has_uid, has_gid, has_length, has_accessed, has_modified, has_handle, _, _, has_owner] =
-            core::array::from_fn(|bit| valid >> bit & 1 == 1);
+        let [
+            has_mode,
+            has_uid,
+            has_gid,
+            has_length,
+            has_accessed,
+            has_modified,
+            has_handle,
+            is_accessed_now,
+            is_modified_now,
+            has_owner,
+        ] = core::array::from_fn(|bit| valid >> bit & 1 == 1);
         // Times before 1970 and after 2554 are clamped, as by other file systems.
         let time = |seconds: u64, ns: u32| {
             seconds.cast_signed().max(0).cast_unsigned().saturating_mul(NS_PER_SECOND).saturating_add(ns.into())
@@ -225,6 +235,7 @@ impl Server {
             length: has_length.then_some(length),
             accessed_ns: has_accessed.then(|| time(accessed, accessed_ns)),
             modified_ns: (has_modified && !has_length).then(|| time(modified, modified_ns)),
+            is_touch: is_accessed_now && is_modified_now,
         };
         let handle = has_handle.then_some(Handle(handle));
         let author = has_owner.then_some(owner);

@@ -53,6 +53,8 @@ pub struct MetadataChange {
     pub length: Option<u64>,
     pub accessed_ns: Option<u64>,
     pub modified_ns: Option<u64>,
+    /// Whether the program has asked for the current time as both times, as `touch` does.
+    pub is_touch: bool,
 }
 
 impl Metadata {

@@ -169,7 +169,12 @@ impl Vfs {
             // master might refuse the writes, and they would be lost.
             must_publish = change.uid.or(change.gid).is_some() || locks_out && file.record()?.version.is_some();
         }
-        let attributes = change.to_attributes(&self.config)?;
+        let mut attributes = change.to_attributes(&self.config)?;
+        // A file that was only just created gets the current time anyway. A recorded one would add an attribute object
+        // to its bucket.
+        if change.is_touch && !file.was_queued && file.record()?.is_untouched() {
+            (attributes.accessed, attributes.modified) = (None, None);
+        }
         let set_in_queue = |path: &String| self.write_back.queue.set_attributes(id.0, path, &attributes);
         let is_set_in_queue =
             file.was_queued && !must_publish && !is_foreign && path.as_ref().is_some_and(set_in_queue);

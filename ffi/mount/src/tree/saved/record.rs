@@ -111,6 +111,12 @@ pub(crate) struct Record {
 }
 
 impl Record {
+    /// Whether this is a new file that is not published, and has had no write or change of attributes.
+    pub(crate) fn is_untouched(&self) -> bool {
+        let Metadata { accessed_ns, modified_ns, changed_ns, .. } = self.metadata;
+        self.is_private && self.version.is_none() && accessed_ns == changed_ns && modified_ns == changed_ns
+    }
+
     /// Returns a copy with `place` and `former_place` left empty, which avoids allocating their names.
     pub(crate) fn without_places(&self) -> Self {
         Self { place: None, former_place: None, ..*self }
