@@ -25,8 +25,8 @@ use crate::State;
 use crate::cluster::mounts::Mount;
 use crate::entries::{AttributeEntry, split};
 use citius_wire::{
-    Acl, Attributes, EntryKind, Failure, FileInfo, MountId, NamespacePath, Permissions, Persistence, READ, SEARCH, STICKY,
-    SYMLINK_MODE, Status, User, UserRole, WRITE, is_part_name, rights_text,
+    Acl, Attributes, EntryKind, Failure, FileInfo, MountId, NamespacePath, Permissions, Persistence, READ, SEARCH,
+    STICKY, SYMLINK_MODE, Status, User, UserRole, WRITE, is_part_name, rights_text,
 };
 use std::sync::Arc;
 
