@@ -156,7 +156,7 @@ fn capability(c: &mut Criterion) {
         place: Place(2),
         mount: MountId(1),
         path: "warehouse/table/part-00001.parquet".into(),
-        origin: Origin::UnderStore { token: b"\"d41d8cd98f00b204e9800998ecf8427e\"".to_vec() },
+        origin: Origin::UnderStore { token: b"\"d41d8cd98f00b204e9800998ecf8427e\"".to_vec(), is_checked: true },
         length: 64 << 20,
         block_bytes: 64 << 20,
         access: Access::Read,

@@ -4,6 +4,7 @@ needs() {
     need_root
     need_package fusermount3 fuse3
     need_package rsync
+    need_package s3fs
     need_package curl
     need_package setfacl acl
     need_servers seaweedfs

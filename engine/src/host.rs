@@ -101,7 +101,8 @@ impl HostedAgent {
         source: &Claims,
         (path, token): (StorePath, VersionToken),
     ) -> Result<(), Failure> {
-        let source = CopySource { mount: source.mount, path, token, length: source.length };
+        let source =
+            CopySource { mount: source.mount, path, token, length: source.length, is_checked: source.is_checked() };
         self.step(claims, |done| Step::Copy { source, done }).await
     }
 

@@ -96,7 +96,9 @@ impl Cluster {
             options,
             has_broken_clocks: options.scenario == Scenario::Random && chance(10),
             has_single_puts: (options.scenario == Scenario::RepeatedPut
-                || (options.scenario.has_random_faults() || options.scenario == Scenario::SharedStore) && chance(50))
+                || (options.scenario.has_random_faults()
+                    || matches!(options.scenario, Scenario::SharedStore | Scenario::Labels))
+                    && chance(50))
                 && has_all_clocks,
             has_large_files: options.scenario == Scenario::Random && chance(15),
             folder,
@@ -104,7 +106,7 @@ impl Cluster {
             sync_interval_ms: match options.scenario {
                 Scenario::Scale => 30_000,
                 Scenario::SharedFolder => 0,
-                Scenario::SharedStore => choose(&[0, 1000, 5000, 30_000]),
+                Scenario::SharedStore | Scenario::Labels => choose(&[0, 1000, 5000, 30_000]),
                 _ => choose(&[0, 30_000, 30_000]),
             },
             store_retries_max: choose(&[0, 2]),

@@ -26,6 +26,7 @@ mod executor;
 mod faults;
 mod file_disk;
 mod fork;
+mod labels;
 mod linearizability;
 mod log_disk;
 mod master;
@@ -86,6 +87,9 @@ pub enum Scenario {
     SharedStore,
     /// The same in a folder instead of a bucket
     SharedFolder,
+    /// Two clusters with users and another program write private files and links, while indexes are late, unreadable or
+    /// gone, and one cluster dies
+    Labels,
     /// Conditional and multipart puts through two S3 endpoints, under the faults of `random`
     Endpoints,
     /// Programs store and load pages in a small scratch directory, under the faults of `random`
@@ -154,6 +158,8 @@ pub enum Bug {
     ExclusiveGap,
     /// A file that is renamed in a folder takes the mode of the file that it replaces
     InheritedMode,
+    /// Objects lose their metadata, so that only the indexes have kinds and rights
+    DroppedLabel,
 }
 
 /// Simulates one history. The same build, seed and options give the same report.

@@ -25,6 +25,10 @@ pub struct Report {
 /// A broken guarantee, with its details.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Violation {
+    /// A user has read content that was written as private.
+    PrivateContentRead(String),
+    /// A read has returned the target of a link as content.
+    LinkReadAsFile(String),
     /// No order of the operations explains their results.
     NotLinearizable(String),
     /// Masters applied different commands, gave different replies, or ended with different states.
@@ -54,6 +58,8 @@ pub enum Violation {
 impl fmt::Display for Violation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+            Self::PrivateContentRead(details) => write!(f, "private content was read: {details}"),
+            Self::LinkReadAsFile(details) => write!(f, "a link was read as a file: {details}"),
             Self::NotLinearizable(details) => write!(f, "the history is not linearizable: {details}"),
             Self::Diverged(details) => write!(f, "the masters diverged: {details}"),
             Self::TwoLeaders(details) => write!(f, "two masters served at once: {details}"),

@@ -19,7 +19,7 @@ use citius_wire::{
 
 use crate::blocks::{Journal, Memory};
 use crate::cluster::{TOKEN, cluster};
-use crate::executor::{now_us, spawn};
+use crate::executor::{event, now_us, spawn};
 use crate::network::Machine;
 use crate::socket::{Connection, SimulatedRuntime};
 use crate::store;
@@ -238,12 +238,33 @@ impl Worker {
             None => return self.agent.read_unpersisted(claims, range).await,
         };
         let store = self.agent.store(claims.mount).await?;
-        let mut content = Vec::new();
-        let fetched = store.read(&path, &token, range, &mut |_, bytes: &[u8]| content.extend_from_slice(bytes)).await;
-        fetched.map(|()| content.into()).map_err(|error| {
+        let mut sink = Fetch { claims, content: Vec::new(), may_serve: true };
+        let fetched = store.read(&path, &token, range, &mut sink).await;
+        if !sink.may_serve {
+            event("object refused for its label", format_args!("{path}"));
+            return Err(Failure::new(Status::VersionChanged, "the master must check the object's label"));
+        }
+        fetched.map(|()| sink.content.into()).map_err(|error| {
             let failure = error.to_failure("reading", &claims.path);
             if error.is_not_found() { Failure { status: Status::VersionChanged, ..failure } } else { failure }
         })
+    }
+}
+
+/// Receives an object, and checks its label as in `engine/src/shard/fetch.rs`.
+struct Fetch<'a> {
+    claims: &'a Claims,
+    content: Vec<u8>,
+    may_serve: bool,
+}
+
+impl citius_understore::ReadSink for Fetch<'_> {
+    fn receive(&mut self, _: u64, bytes: &[u8]) {
+        self.content.extend_from_slice(bytes);
+    }
+
+    fn receive_headers(&mut self, metadata: citius_wire::Properties, _: i64) {
+        self.may_serve &= self.claims.may_serve(&metadata);
     }
 }
 
@@ -267,7 +288,7 @@ fn block_at(claims: &Claims, offset: u64) -> BlockId {
 
 /// The path and the version of a file in its under-store, or `None` if the file is not persisted.
 fn stored_version(claims: &Claims) -> Option<(StorePath, VersionToken)> {
-    let Origin::UnderStore { token } = &claims.origin else { return None };
+    let Origin::UnderStore { token, .. } = &claims.origin else { return None };
     let path = StorePath::parse(&claims.path).expect("masters sign valid paths");
     Some((path, VersionToken::new(token).expect("masters sign valid tokens")))
 }

@@ -283,6 +283,26 @@ fn a_rename_that_inherits_a_mode_is_found() {
     );
 }
 
+#[test]
+fn private_files_and_links_stay_so_in_a_shared_bucket() {
+    let expected = [
+        "private content read",
+        "public content read",
+        "object refused for its label",
+        "index archived",
+        "index deleted",
+    ];
+    check_histories(Scenario::Labels, INTERFACE_SEEDS, &expected);
+}
+
+#[test]
+fn objects_without_labels_are_found_to_leak_and_to_lose_their_kind() {
+    assert_is_found(Bug::DroppedLabel, Scenario::Labels, |violation| {
+        matches!(violation, Violation::PrivateContentRead(_))
+    });
+    assert_is_found(Bug::DroppedLabel, Scenario::Labels, |violation| matches!(violation, Violation::LinkReadAsFile(_)));
+}
+
 /// A worker sends a heartbeat each second, its time every five, and a poll for urgent uploads every ten.
 #[test]
 fn idle_clients_send_no_requests() {

@@ -28,7 +28,7 @@ pub(crate) use hub::HubCommand;
 pub(crate) use jobs::{FreeArgs, JobCommand, JobFlags, LoadArgs, PersistArgs, TtlActionFlag, TtlCommand, TtlFlags};
 pub(crate) use lineage::{LineageCommand, LineageCreateArgs, SuperviseArgs};
 pub(crate) use masters::{BackupLocation, MastersCommand, PlaygroundArgs};
-pub(crate) use mounts::{MountAddArgs, MountCheckArgs, MountCommand};
+pub(crate) use mounts::{MountAddArgs, MountAttributesArgs, MountCheckArgs, MountCommand};
 pub(crate) use operate::{CompletionArgs, DoctorArgs, LogFlags, ManArgs, TopArgs};
 pub(crate) use s3::{KeyCommand, S3Client, S3Command, S3Flags};
 pub(crate) use serve::{KeeperArgs, LocalArgs, MasterArgs, MasterFlags, MountArgs, WorkerArgs, WorkerFlags};

@@ -22,7 +22,7 @@ pub(crate) const LISTEN_FILE: &str = "listen";
 pub(crate) const HOME_ROOT_FILE: &str = "home-root";
 pub(crate) const RETIRED_FILE: &str = "retired";
 /// The format of the home that this release reads and writes.
-const FORMAT: &str = "citius-master 3";
+const FORMAT: &str = "citius-master 4";
 /// The format of version 0.1.0, whose state can be carried over only in a backup.
 const FORMAT_0_1_0: &str = "citius-master 1";
 const FORMAT_FILE: &str = "format";

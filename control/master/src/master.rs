@@ -368,7 +368,13 @@ impl Master {
         if let Some(service) = self.member.service() {
             // Try to write changed attributes to their buckets. Any that are not written stay in the Raft log, but a
             // cluster that later mounts the bucket with another home directory would not see them.
-            drop(tokio::time::timeout(STORE_ATTRIBUTES_TIMEOUT, service.resolver.stored.store_urgent()).await);
+            drop(
+                tokio::time::timeout(
+                    STORE_ATTRIBUTES_TIMEOUT,
+                    service.flusher.flush_indexes_around(&citius_wire::NamespacePath::root()),
+                )
+                .await,
+            );
         }
         self.close().await;
         if !self.config.ephemeral {

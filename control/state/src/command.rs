@@ -134,6 +134,8 @@ pub enum Change {
         publisher: WorkerIncarnation,
         /// They are added to those of its terms.
         attributes: Option<Box<Attributes>>,
+        /// Whether the staged file has its attributes. In a bucket, they then protect it without the path's.
+        is_labelled: bool,
     },
     /// Records that the file is persisted. Returns [`Reply::Persisted`].
     PublishDone {
@@ -420,8 +422,8 @@ pub enum Reply {
         /// The version token that must be there; `None` if there must be no file.
         replaces: Option<Vec<u8>>,
     },
-    /// The file is persisted, under this key.
-    Persisted(FileKey),
+    /// The file is persisted, under this key. The flag says whether it is [guarded](FileKey::of_blocks).
+    Persisted(FileKey, bool),
     /// The intent is logged. Next, make the change in the under-store and log [`Change::IntentDone`].
     Intent(IntentId),
     /// The job is recorded.

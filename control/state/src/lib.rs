@@ -71,8 +71,8 @@ pub use command::{
     Action, Applied, Caller, Change, Command, Create, Effect, MountOptions, MountSpec, PriorVersions, Reply,
 };
 pub use entries::{
-    BucketChange, Changed, CopiedFile, SetOccasion, SetOnFile, Stamp, Stamped, StoredEntry, TTLS_MAX, Unstored, join,
-    split,
+    Basis, BucketChange, Changed, CopiedFile, LabelledObject, Outgoing, SetOccasion, SetOnFile, Stamp, Stamped,
+    StoredEntry, TTLS_MAX, Unstored, join, split,
 };
 pub use files::{
     AbortReason, OrphanedUpload, Phase, PublishIntent, RECORD_BYTES_MAX, StagedWrite, TOKEN_BYTES_MAX,
@@ -252,8 +252,8 @@ impl State {
             }
             Change::Abort { file, reason } => self.abort(*file, *reason, command.caller, out)?,
             Change::StageStarted { file, record, publisher } => self.stage_started(*file, record, *publisher)?,
-            Change::PublishIntent { file, length, record, publisher, attributes } => {
-                self.publish_intent(*file, *length, record, *publisher, attributes.as_deref(), out)?
+            Change::PublishIntent { file, length, record, publisher, attributes, is_labelled } => {
+                self.publish_intent(*file, *length, record, *publisher, (attributes.as_deref(), *is_labelled), out)?
             }
             Change::PublishDone { file, token } => self.publish_done(*file, token, now_ms, out)?,
             Change::PublishFailed { file } => self.publish_failed(*file, out)?,

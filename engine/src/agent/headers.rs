@@ -88,7 +88,7 @@ impl HeaderCache {
 
 /// The version of the stored file that a capability names.
 pub(crate) fn stored_version(claims: &Claims) -> Option<FileKey> {
-    let Origin::UnderStore { token } = &claims.origin else { return None };
+    let Origin::UnderStore { token, .. } = &claims.origin else { return None };
     Some(FileKey::of_version(claims.mount, &claims.path, token))
 }
 

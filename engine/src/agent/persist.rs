@@ -116,8 +116,9 @@ impl Attempt {
                 return Err(failure_of(StepError::Store(publication.failure(PUBLISHING, &error))));
             }
         };
+        let [_, blocks_key] = publication.log_done(&token, MASTER_TIMEOUT).await?;
         // New readers use the new key at once. Other workers learn it with their next heartbeat.
-        self.worker_state.rekey(source.file, publication.log_done(&token, MASTER_TIMEOUT).await?);
+        self.worker_state.rekey(source.file, blocks_key);
         Ok(())
     }
 

@@ -21,8 +21,8 @@ use citius_understore::{
     StagedRecord, StorePath, UnderStore, VersionToken,
 };
 use citius_wire::{
-    Attributes, Failure, FileKey, MountId, ObjectOperation, ObjectOutcome, Operation, Outcome, Properties,
-    SYMLINK_MODE, Status, TAGS_PROPERTY, WriterAttributes,
+    Attributes, Failure, FileKey, LABEL_PROPERTY, Label, MountId, ObjectOperation, ObjectOutcome, Operation, Outcome,
+    Properties, SYMLINK_MODE, Status, TAGS_PROPERTY, WriterAttributes,
 };
 use std::ops::Range;
 use std::sync::Arc;
@@ -43,6 +43,8 @@ pub(crate) struct CopySource {
     pub(crate) path: StorePath,
     pub(crate) token: VersionToken,
     pub(crate) length: u64,
+    /// Whether the master has checked its label.
+    pub(crate) is_checked: bool,
 }
 
 /// A range of a new file that is copied from an existing file: a [`citius_wire::CopiedRange`] after validation.
@@ -96,6 +98,8 @@ pub(super) struct Publication<'a> {
     metadata: Metadata,
     /// The headers of the object, unless it has taken some from the source of a copy.
     headers: Option<Properties>,
+    /// The attributes in the object's label, if it has got one in time.
+    label: Option<Box<AttributeChange>>,
     encryption: Properties,
     /// Small files are written in batches that share their fsyncs. This is the permit of this file's batch, which is
     /// held until the file is published.
@@ -120,6 +124,7 @@ impl<'a> Publication<'a> {
             is_upload_logged: false,
             metadata: Metadata::Unknown,
             headers: None,
+            label: None,
             encryption: Properties::new(),
             turn: Turn::default(),
         }
@@ -152,25 +157,62 @@ impl<'a> Publication<'a> {
     async fn begin_with_metadata(&mut self, is_copy: bool) -> Result<&mut StagedWrite, StepError> {
         self.begin().await?;
         let is_object = self.staged.as_ref().is_some_and(|(store, _)| store.bucket().is_some());
-        let metadata = match &self.metadata {
+        let (metadata, label) = match &self.metadata {
             Metadata::Unknown if is_object => self.ask_for_metadata(is_copy).await?,
-            Metadata::Given(metadata) => Some(metadata.clone()),
-            Metadata::Unknown | Metadata::Set => None,
+            Metadata::Given(metadata) if is_object => split_label(metadata.clone()),
+            _ => return self.begin().await,
         };
         self.metadata = Metadata::Set;
-        if is_object && !is_copy && metadata.is_some() {
-            self.headers.clone_from(&metadata);
-        }
         let staged = self.begin().await?;
         metadata.iter().for_each(|metadata| staged.set_metadata(metadata));
-        Ok(staged)
+        self.headers = metadata.filter(|_| !is_copy);
+        self.set_label(label).await?;
+        self.begin().await
     }
 
-    async fn ask_for_metadata(&self, is_copy: bool) -> Result<Option<Properties>, StepError> {
+    /// Returns the metadata and the label of the new object. A copy that keeps the metadata of its source gets none.
+    async fn ask_for_metadata(&self, is_copy: bool) -> Result<(Option<Properties>, Box<AttributeChange>), StepError> {
         let query = Operation::Object(Box::new(ObjectOperation::MetadataOfWrite { id: self.id, is_copy }));
-        let outcome = self.worker_state.master.operate(query, MASTER_TIMEOUT).await.map_err(StepError::Master)?;
-        let Outcome::Object(outcome) = outcome else { return Ok(None) };
-        Ok(if let ObjectOutcome::Properties(metadata) = *outcome { Some(metadata) } else { None })
+        match self.worker_state.master.operate(query, MASTER_TIMEOUT).await.map_err(StepError::Master)? {
+            Outcome::AttributesToSet(label) => Ok((None, label)),
+            Outcome::Object(ref outcome) if let ObjectOutcome::Properties(metadata) = &**outcome => {
+                Ok(split_label(metadata.clone()))
+            }
+            other => Err(StepError::Master(unexpected_outcome(&other, self.id))),
+        }
+    }
+
+    /// Gives an object a label, and returns whether there was still time for that.
+    async fn set_label(&mut self, label: Box<AttributeChange>) -> Result<bool, StepError> {
+        let is_set = self.begin().await?.set_attributes(&label).await.is_ok();
+        if is_set {
+            self.label = Some(label);
+        }
+        Ok(is_set)
+    }
+
+    /// Adds the attributes of the writer's close to an object's label, which saves a request. The master checks them
+    /// before the object appears.
+    pub(super) async fn expect_attributes(&mut self, closing: &Attributes) -> Result<(), StepError> {
+        self.begin_with_metadata(false).await?;
+        let Some(mut label) = self.label.clone().filter(|_| !closing.is_empty()) else { return Ok(()) };
+        let mode = label.attributes.mode.filter(|mode| *mode == SYMLINK_MODE).or(closing.mode);
+        label.attributes = Attributes { mode, ..closing.clone() }.or(label.attributes);
+        self.set_label(Box::new(Label::held_of(&label))).await.map(drop)
+    }
+
+    /// Refuses to copy an object that is a link or private, if the master did not know that when it granted the read.
+    async fn check_label(&self, source: &CopySource) -> Result<(), StepError> {
+        if source.is_checked {
+            return Ok(());
+        }
+        let store = self.worker_state.store(source.mount).await.map_err(StepError::Store)?;
+        let Some(bucket) = store.bucket() else { return Ok(()) };
+        let label = bucket.label(&source.path, &source.token).await.map_err(|error| self.copy_error(&error))?;
+        if label.is_some_and(|label| label.guards()) {
+            return Err(self.copy_error(&StoreError::VersionChanged { path: source.path.to_string() }));
+        }
+        Ok(())
     }
 
     /// Appends bytes.
@@ -187,6 +229,7 @@ impl<'a> Publication<'a> {
         &mut self,
         CopiedRange { source, range, .. }: &CopiedRange,
     ) -> Result<(), StepError> {
+        self.check_label(source).await?;
         let staged = self.begin_with_metadata(false).await?;
         let copied = staged.append_copy(&source.path, &source.token, source.length, range.clone()).await;
         let logged = self.log_upload().await;
@@ -210,6 +253,7 @@ impl<'a> Publication<'a> {
 
     /// Asks the under-store to copy `source` into the file, and waits until the copy is complete.
     pub(super) async fn copy(&mut self, source: &CopySource) -> Result<(), StepError> {
+        self.check_label(source).await?;
         let from = if source.mount == self.mount { source.path.clone() } else { self.begin_beside(source).await? };
         let begun = self.begin_with_metadata(true).await?.copy(&from, &source.token, source.length).await;
         // Record the multipart upload in the master's log now, because waiting for the copy may take long.
@@ -243,7 +287,7 @@ impl<'a> Publication<'a> {
         attributes: Option<Box<WriterAttributes>>,
     ) -> Result<Outcome, StepError> {
         let kept = self.staged.as_ref().map_or(KeptAttributes::Nothing, |(store, _)| store.kept_attributes());
-        let mut staged_attributes = (kept != KeptAttributes::Nothing).then(Box::default);
+        let mut staged_attributes = (kept != KeptAttributes::Nothing).then(Box::default).or_else(|| self.label.clone());
         if let Some(likely) = attributes.as_ref().and_then(|given| likely_change(&given.attributes, kept)) {
             staged_attributes = self.set_attributes(Box::new(likely), record).await?;
         }
@@ -261,6 +305,9 @@ impl<'a> Publication<'a> {
         change: Box<AttributeChange>,
         record: &mut StagedRecord,
     ) -> Result<Option<Box<AttributeChange>>, StepError> {
+        if self.label.is_some() {
+            return Ok(self.set_label(change.clone()).await?.then_some(change));
+        }
         let set = self.begin().await?.set_attributes(&change).await;
         if let Err(error) = &set {
             if error.is_transient() {
@@ -335,20 +382,21 @@ impl<'a> Publication<'a> {
         let Some(mut headers) = self.headers.clone() else { return };
         headers.retain(|(name, _)| name != TAGS_PROPERTY && self.encryption.iter().all(|(own, _)| own != name));
         headers.extend(self.encryption.iter().cloned());
+        self.label.iter().for_each(|label| Label::write(label, &mut headers));
         let now_ms = UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64;
         self.worker_state.headers.insert(version, headers, now_ms);
     }
 
-    /// Has the master log that the file is in its under-store. Returns the cache key of the published version.
-    pub(super) async fn log_done(&self, token: &VersionToken, timeout: Duration) -> Result<FileKey, Failure> {
+    /// Has the master log that the file is in its under-store. Returns the published version, and the key of its blocks.
+    pub(super) async fn log_done(&self, token: &VersionToken, timeout: Duration) -> Result<[FileKey; 2], Failure> {
         let done = Operation::PublishDone { file: self.id, token: token.as_bytes().to_vec() };
-        match self.worker_state.master.operate(done, timeout).await? {
-            Outcome::Persisted { file } => {
-                self.cache_headers(file);
-                Ok(file)
-            }
-            other => Err(unexpected_outcome(&other, self.id)),
-        }
+        let (version, is_guarded) = match self.worker_state.master.operate(done, timeout).await? {
+            Outcome::Persisted { file } => (file, false),
+            Outcome::PersistedGuarded(file) => (file, true),
+            other => return Err(unexpected_outcome(&other, self.id)),
+        };
+        self.cache_headers(version);
+        Ok([version, version.of_blocks(is_guarded)])
     }
 
     /// Removes the staged data. May be cancelled and repeated.
@@ -425,6 +473,13 @@ impl<'a> Publication<'a> {
         let status = if error.is_not_found() { Status::VersionChanged } else { failure.status };
         StepError::Store(Failure { status, ..failure })
     }
+}
+
+/// Takes the label out of the metadata that a master has sent for a new object.
+fn split_label(mut metadata: Properties) -> (Option<Properties>, Box<AttributeChange>) {
+    let label = Box::new(Label::held_in(&metadata));
+    metadata.retain(|(name, _)| name != LABEL_PROPERTY);
+    (Some(metadata), label)
 }
 
 /// Predicts which attributes the master will tell this worker to set on a closed file. Setting them in advance saves a

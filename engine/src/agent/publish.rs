@@ -381,6 +381,7 @@ impl WrittenFile<'_> {
             ));
         }
         let file = self.claims.file;
+        self.publication.expect_attributes(&attributes).await?;
         // From here on the log may have the intent, even if the reply is lost.
         let record = self.unsettled_intent.insert(self.publication.seal().await?);
         let given =
@@ -410,13 +411,13 @@ impl WrittenFile<'_> {
             Err(PublishError::UnknownOutcome(failure)) => return Err(failure),
         };
         self.unsettled_intent = None;
-        let key = self.publication.log_done(&token, SETTLE_TIMEOUT).await?;
+        let [key, blocks_key] = self.publication.log_done(&token, SETTLE_TIMEOUT).await?;
         let etag = etag_of_token(token.as_bytes()).map(str::to_owned);
         let published = Published { file: key, etag, encryption: self.publication.encryption().clone() };
         // First, so that a repeated `Put` finds either the block or the key.
         self.worker_state.publisher.record_published(file, published.clone());
         if keeps_blocks(self.claims) {
-            self.worker_state.shards.rekey(file, key);
+            self.worker_state.shards.rekey(file, blocks_key);
         } else {
             self.worker_state.shards.drop_file(file);
         }

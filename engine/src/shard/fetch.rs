@@ -494,7 +494,7 @@ impl Shard {
             Some(headers) => headers,
             None => self.on_agent(move |agent| async move { agent.look_up_headers(version, request).await }).await?,
         };
-        Ok(Described { headers })
+        if file.claims.may_serve(&headers) { Ok(Described { headers }) } else { Err(version_changed(&file)) }
     }
 
     async fn read_remote(
@@ -509,12 +509,21 @@ impl Shard {
         let busy = || Failure::new(Status::Busy, "too many fetches from under-stores at once: try again");
         let length = into.len() as u64;
         let (loaned, loan) = self.loans.lend(into).map_err(|_| busy())?;
-        let crcs = Arc::new(Mutex::new(Vec::new()));
+        let crcs = Arc::new(Mutex::new(None));
         let (sender, receiver) = oneshot::channel();
         let headers = Arc::clone(&self.worker_state()?.headers);
         let claims = Arc::clone(&file.claims);
         let running = SectorCrcs::with_capacity(loaned.len());
-        let sink = PageSink { loaned, start: offset, at: 0, crcs: running, out: Arc::clone(&crcs), claims, headers };
+        let sink = PageSink {
+            loaned,
+            start: offset,
+            at: 0,
+            crcs: running,
+            out: Arc::clone(&crcs),
+            claims,
+            headers,
+            may_serve: true,
+        };
         let job = FetchJob {
             store: Arc::clone(store),
             path: file.path.clone(),
@@ -529,7 +538,7 @@ impl Shard {
         let span = loan
             .reclaim()
             .map_err(|_| Failure::new(Status::Internal, "a fetch ended while its buffer was still in use"))?;
-        let crcs = std::mem::take(&mut *crcs.lock());
+        let crcs = crcs.lock().take().ok_or_else(|| version_changed(file))?;
         self.counters.borrow_mut().fetched_bytes += length;
         Ok((span, crcs))
     }
@@ -578,7 +587,9 @@ struct PageSink {
     start: u64,
     at: usize,
     crcs: SectorCrcs,
-    out: Arc<Mutex<Vec<u32>>>,
+    /// Gets the checksums at the end, unless the object's label forbids serving it.
+    out: Arc<Mutex<Option<Vec<u32>>>>,
+    may_serve: bool,
     claims: Arc<Claims>,
     headers: Arc<HeaderCache>,
 }
@@ -596,6 +607,7 @@ impl ReadSink for PageSink {
     }
 
     fn receive_headers(&mut self, metadata: Properties, mtime_ms: i64) {
+        self.may_serve &= self.claims.may_serve(&metadata);
         if let Some(version) = stored_version(&self.claims) {
             self.headers.insert(version, metadata, u64::try_from(mtime_ms).unwrap_or(0));
         }
@@ -605,7 +617,7 @@ impl ReadSink for PageSink {
 impl Drop for PageSink {
     fn drop(&mut self) {
         let crcs = std::mem::take(&mut self.crcs).finish();
-        *self.out.lock() = crcs;
+        *self.out.lock() = self.may_serve.then_some(crcs);
     }
 }
 

@@ -113,7 +113,7 @@ impl AttachedFile {
         let claims = Claims::check(capability, keys, now_ms)?;
         let path = StorePath::parse(&claims.path).map_err(|error| store_failure(&claims, &error))?;
         let token = match &claims.origin {
-            Origin::UnderStore { token } => {
+            Origin::UnderStore { token, .. } => {
                 Some(VersionToken::new(token).map_err(|error| store_failure(&claims, &error))?)
             }
             Origin::Memory { .. } | Origin::Backlog { .. } | Origin::Writer { .. } | Origin::Handover(_) => None,
@@ -231,7 +231,7 @@ mod tests {
             place: Place(1),
             mount: MountId(1),
             path: "f".into(),
-            origin: Origin::UnderStore { token: vec![1] },
+            origin: Origin::UnderStore { token: vec![1], is_checked: true },
             length,
             block_bytes: 2 << 20,
             access: Access::Read,

@@ -654,7 +654,8 @@ impl Shard {
             let words = format!("{} is in no under-store", source.claims.path);
             return Err(Failure::new(Status::Unsupported, words));
         };
-        Ok(CopySource { mount: source.claims.mount, path: source.path, token, length: source.claims.length })
+        let (mount, length, is_checked) = (source.claims.mount, source.claims.length, source.claims.is_checked());
+        Ok(CopySource { mount, path: source.path, token, length, is_checked })
     }
 
     /// Makes a written file visible in its under-store, and returns its new key.

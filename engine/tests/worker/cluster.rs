@@ -178,7 +178,7 @@ impl Cluster {
             place: Place(1),
             mount: MOUNT,
             path: name.into(),
-            origin: Origin::UnderStore { token: stat.token.as_bytes().to_vec() },
+            origin: Origin::UnderStore { token: stat.token.as_bytes().to_vec(), is_checked: true },
             length: stat.len,
             block_bytes: BLOCK_BYTES,
             access: Access::Read,

@@ -40,17 +40,20 @@ pub struct Time {
     /// The nanoseconds after those, less than a million.
     #[rkyv(with = Added<22>)]
     pub extra_ns: u32,
+    /// Whether this is only the time of a file's last write, which no user has asked for. A bucket does not store it.
+    #[rkyv(with = Added<112>)]
+    pub is_automatic: bool,
 }
 
 impl Time {
     /// From milliseconds since 1970.
     pub const fn from_ms(ms: u64) -> Self {
-        Self { ms, extra_ns: 0 }
+        Self { ms, extra_ns: 0, is_automatic: false }
     }
 
     /// From nanoseconds since 1970.
     pub const fn from_ns(ns: u64) -> Self {
-        Self { ms: ns / NS_PER_MS as u64, extra_ns: (ns % NS_PER_MS as u64) as u32 }
+        Self { ms: ns / NS_PER_MS as u64, extra_ns: (ns % NS_PER_MS as u64) as u32, is_automatic: false }
     }
 
     /// Nanoseconds since 1970. They end in the year 2554.
@@ -185,7 +188,7 @@ impl Attributes {
         if let Some(mode) = self.mode.filter(|mode| *mode > MODE_MAX && *mode != SYMLINK_MODE) {
             return invalid(format!("the mode {mode:#o} is invalid: the largest is {MODE_MAX:#o}"));
         }
-        for Time { ms, extra_ns } in self.modified.into_iter().chain(self.accessed) {
+        for Time { ms, extra_ns, .. } in self.modified.into_iter().chain(self.accessed) {
             if ms > TIME_MS_MAX {
                 return invalid(format!("{ms} ms since 1970 is after the year 9999: check the unit of the time"));
             }
@@ -206,7 +209,7 @@ mod tests {
         for (excess, is_valid) in [(0_u8, true), (1, false)] {
             let name = Some("n".repeat(OWNER_BYTES_MAX + usize::from(excess)));
             let time = Some(Time::from_ms(TIME_MS_MAX + u64::from(excess)));
-            let fraction = Some(Time { ms: 0, extra_ns: NS_PER_MS - 1 + u32::from(excess) });
+            let fraction = Some(Time { extra_ns: NS_PER_MS - 1 + u32::from(excess), ..Time::from_ms(0) });
             for attributes in [
                 Attributes { owner: name.clone(), ..Attributes::default() },
                 Attributes { group: name, ..Attributes::default() },

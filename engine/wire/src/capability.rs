@@ -58,6 +58,9 @@ pub enum Origin {
     UnderStore {
         /// The version token; every fetch is conditional on it.
         token: Vec<u8>,
+        /// Whether the master knew the object's label. If not, workers refuse an object whose label
+        /// [guards](crate::Label::guards) it with `VersionChanged`, so that the client opens it again.
+        is_checked: bool,
     },
     /// No source: the file exists only in the memory of workers, so a missing block is lost.
     Memory {
@@ -166,6 +169,16 @@ pub struct Claims {
 }
 
 impl Claims {
+    /// Whether the master knew the label of the file's object, or the file can have none.
+    pub fn is_checked(&self) -> bool {
+        !matches!(self.origin, Origin::UnderStore { is_checked: false, .. })
+    }
+
+    /// Whether an object with this metadata may be served.
+    pub fn may_serve(&self, metadata: &[(String, String)]) -> bool {
+        self.is_checked() || crate::Label::read(metadata).is_none_or(|label| !label.guards())
+    }
+
     /// Signs it with `key` and returns the capability.
     pub fn sign(&self, key: &MacKey) -> Vec<u8> {
         /// Few capabilities are longer.
@@ -214,7 +227,7 @@ mod tests {
             place: Place(2),
             mount: MountId(3),
             path: "a/ü %#+".into(),
-            origin: Origin::UnderStore { token: b"etag".to_vec() },
+            origin: Origin::UnderStore { token: b"etag".to_vec(), is_checked: true },
             length: 5,
             block_bytes: 64 << 20,
             access: Access::Read,

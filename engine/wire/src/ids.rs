@@ -182,6 +182,13 @@ impl FileKey {
         hasher.update(token);
         Self(first_16(&hasher.finalize()))
     }
+
+    /// The key of the cached blocks of this version. A link or a private object is *guarded*, and has a key of its own.
+    /// So its blocks cannot be read with a capability that a master has signed without knowing its label.
+    #[must_use]
+    pub fn of_blocks(self, is_guarded: bool) -> Self {
+        if is_guarded { Self(self.0.map(|byte| !byte)) } else { self }
+    }
 }
 
 /// A 64-bit hash of a name and of further bytes that is the same in every process and release.

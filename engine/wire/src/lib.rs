@@ -71,8 +71,10 @@ mod handshake;
 mod hello;
 mod hex;
 mod ids;
+mod indexes;
 mod interfaces;
 mod jobs;
+mod label;
 mod leases;
 mod lineage;
 mod listing;
@@ -148,11 +150,13 @@ pub use ids::{
     BlockId, ClientId, ClusterId, Epoch, FileKey, Handle, HoldId, Incarnation, LineageId, MountId, Place, Serial,
     StableId, UploadId, WorkerId, stable_hash,
 };
+pub use indexes::{INDEXES_LISTED_MAX, IndexAction, IndexInfo, IndexOutcome};
 pub use interfaces::{Interface, InterfaceTraffic};
 pub use jobs::{
     Cursor, JobId, JobInfo, JobKind, JobOperation, JobOutcome, JobSpec, JobState, Moved, Share, Tally, TaskId,
     TaskOffer, TaskSpec, Ttl, TtlAction, TtlInfo, WORKER_TASKS_MAX,
 };
+pub use label::{LABEL_PROPERTY, Label, POSIX_PROPERTIES};
 pub use leases::{LeaseGrant, RECALL_POLL_INTERVAL, RecallPoll, Recalls, SESSION_TERM, SESSION_TIMEOUT, SessionId};
 pub use lineage::{
     LINEAGE_FILES_MAX, LINEAGE_PATHS_MAX, LINEAGE_SPEC_BYTES_MAX, LineageInfo, LineageOperation, LineageSpec,

@@ -154,6 +154,8 @@ pub enum Operation {
     MountRemove {
         /// The mount point.
         path: String,
+        /// Whether to drop attributes that the bucket does not take.
+        force: bool,
     },
     /// Lists all mounts, without secrets. Returns [`Outcome::Mounts`].
     MountList,
@@ -404,6 +406,8 @@ pub enum Operation {
     UpdateRevisions(String),
     /// Says that a worker has lost a block of this open scratch file, which is then removed. Returns [`Outcome::Done`].
     ReportLoss(crate::HoldId),
+    /// Acts on the indexes of a path in a bucket.
+    Index(String, crate::IndexAction),
 }
 
 /// A file as its reader has opened it.
@@ -448,6 +452,7 @@ impl Operation {
                 | Self::ReportEvents { .. }
                 | Self::UpdateRevisions(_)
                 | Self::ReportLoss(_)
+                | Self::Index(..)
                 | Self::ReportTraffic(_)
                 | Self::LinkTarget { .. }
                 | Self::AbortWrites(_)
@@ -510,6 +515,11 @@ pub enum Outcome {
         /// Its new key, which replaces the one it was written under.
         file: FileKey,
     },
+    /// The file has just been persisted as this version, and its blocks get the
+    /// [guarded key](FileKey::of_blocks).
+    PersistedGuarded(FileKey),
+    /// The result of an [`Operation::Index`].
+    Index(Box<crate::IndexOutcome>),
     /// The results of a mount check.
     Checkup(Box<MountCheckup>),
     /// All pins and quotas, sorted by path.
@@ -623,7 +633,7 @@ impl FileInfo {
         self.attributes
             .as_ref()
             .and_then(|set| set.modified)
-            .unwrap_or(Time { ms: self.modified_ms, extra_ns: self.own.extra_ns })
+            .unwrap_or(Time { extra_ns: self.own.extra_ns, ..Time::from_ms(self.modified_ms) })
     }
 }
 

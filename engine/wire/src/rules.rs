@@ -2,6 +2,7 @@
 //!
 //! The matches here have no default, so an operation without a rule does not compile.
 
+use crate::IndexAction;
 use crate::acl::{READ, WRITE};
 use crate::edits::NameChange;
 use crate::jobs::JobOperation;
@@ -149,7 +150,11 @@ impl Operation {
             Self::MountAdd { path, .. } => change("mount-add", Administrator).on(path),
             Self::UpdateRevisions(path) => change("update-revisions", Administrator).on(path),
             Self::MountSet { path, .. } => change("mount-set", Administrator).on(path),
-            Self::MountRemove { path } => change("mount-rm", Administrator).on(path),
+            Self::Index(path, IndexAction::Sync | IndexAction::SyncTree) => query("sync", Reader).on(path),
+            Self::Index(path, IndexAction::List | IndexAction::Inspect) => query("attributes", Superuser).on(path),
+            Self::Index(path, IndexAction::Rebuild) => change("attributes-repair", Administrator).on(path),
+            Self::Index(path, IndexAction::Remove) => change("attributes-remove", Administrator).on(path),
+            Self::MountRemove { path, .. } => change("mount-rm", Administrator).on(path),
             Self::SetQuota { path, .. } => change("quota", Administrator).on(path),
             Self::StageStarted { .. }
             | Self::PublishIntent { .. }

@@ -36,7 +36,7 @@ def mounted(citius, path, folder):
 
 
 def key_of(directory):
-    return f".citius-attributes/{directory.removeprefix('/s3/')}/.citius-attributes.json"
+    return f".citius-attributes/{directory.removeprefix('/s3/')}/.citius-attributes"
 
 
 def entries_in(bucket, directory):
@@ -115,7 +115,7 @@ pyarrow.parquet.write_to_dataset(rows, "plain", ["day"]); deltalake.write_deltal
 
 
 def test_private_files_are_private_as_soon_as_they_are_there(bucket, directory, here, other):
-    """The new cluster reads each attribute object right after the content has come, as if this one were lost then."""
+    """The bucket has the rights right after the content has come, as if this cluster were lost then."""
     other.run("user", "add", "eve")
     scripts = {
         "new": "umask 077; echo secret >new",
@@ -125,9 +125,10 @@ def test_private_files_are_private_as_soon_as_they_are_there(bucket, directory, 
     }
     for name, script in scripts.items():
         shell(script, here.path)
-        top = name if name != "d/inside" else "d"
-        entry = entries_in(bucket, os.path.dirname(f"{directory}/{top}")).get(os.path.basename(top), {})
-        assert entry.get("mode") in ("600", "700"), name
+        if name == "d/inside":
+            assert entries_in(bucket, directory)["d"]["mode"] == "700"
+        else:
+            assert bucket.Object(f"{directory.removeprefix('/s3/')}/{name}").metadata["mode"] == "0100600", name
     shell("echo public >open", here.path)
     other.mount("/s3", bucket.direct)
     other.mount("/part", dataclasses.replace(bucket.direct, name=f"{bucket.name}{directory.removeprefix('/s3')}/d"))
@@ -186,16 +187,27 @@ def test_a_bucket_that_refuses_for_a_while_opens_no_file(bucket, directory, here
         assert "eve lacks the right" in attempt(other, "eve", "cat", f"{directory}/f").stderr
 
 
-def test_a_damaged_attribute_object_closes_only_its_directory(bucket, directory, here, other):
-    shell("mkdir damaged intact; echo a >intact/f; umask 077; echo secret >damaged/f", here.path)
+def test_a_damaged_index_closes_only_its_directory_and_only_to_users(bucket, directory, other):
+    top = directory.removeprefix("/s3/")
+    for name, metadata in ("damaged/f", {"mode": "33152"}), ("damaged/open", {}), ("intact/f", {}):
+        bucket.put_object(Key=f"{top}/{name}", Body=b"a", Metadata=metadata)
     bucket.put_object(Key=key_of(f"{directory}/damaged"), Body=b'{"format":1,"entries":{"f":{"mode":')
     other.run("user", "add", "eve")
     other.mount("/s3", bucket.direct)
-    for command in ("cat", f"{directory}/damaged/f"), ("ls", f"{directory}/damaged"):
+    for command in ("cat", f"{directory}/damaged/open"), ("ls", f"{directory}/damaged"):
         refused = attempt(other, "eve", *command)
-        assert refused.returncode != 0 and "attribute object is damaged" in refused.stderr and not refused.stdout
-    assert attempt(other, "eve", "cat", f"{directory}/intact/f").stdout == "a\n"
-    bucket.Object(key_of(f"{directory}/damaged")).delete()
+        assert "--repair" in refused.stderr and not refused.stdout
+    assert attempt(other, "eve", "cat", f"{directory}/intact/f").stdout == "a"
+    assert attempt(other, "admin", "cat", f"{directory}/damaged/f").stdout == "a"
+    for command in "cluster", "doctor":
+        told = attempt(other, "admin", command)
+        assert f"{directory}/damaged below" in told.stdout + told.stderr, command
+    assert "could open it to users" in attempt(other, "admin", "mv", f"{directory}/damaged/f", directory).stderr
+
+    other.run("mount", "attributes", directory, "--repair")
+    assert entries_in(bucket, f"{directory}/damaged")["f"]["mode"] == "600"
+    assert attempt(other, "eve", "cat", f"{directory}/damaged/open").stdout == "a"
+    assert "eve lacks the right" in attempt(other, "eve", "cat", f"{directory}/damaged/f").stderr
 
 
 def test_two_clusters_keep_each_others_modes(bucket, cluster, directory, here, other):

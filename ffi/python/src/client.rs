@@ -299,7 +299,7 @@ fn time_of(seconds: f64) -> PyResult<Time> {
     if seconds >= 0.0 {
         // A float has about microseconds.
         let us = (seconds * 1e6).round() as u64;
-        return Ok(Time { ms: us / 1000, extra_ns: (us % 1000) as u32 * 1000 });
+        return Ok(Time { extra_ns: (us % 1000) as u32 * 1000, ..Time::from_ms(us / 1000) });
     }
     Err(PyValueError::new_err(format!("{seconds} is not a time in seconds since 1970")))
 }

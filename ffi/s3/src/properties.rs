@@ -99,7 +99,7 @@ pub(crate) fn of_copy(source: &Properties, given: Properties, replaced: Replaced
         _ => replaced.has_metadata,
     };
     let is_kept = |name: &str| {
-        !matches!(name, PARTS | MARKER | TAG_COUNT)
+        !matches!(name, PARTS | MARKER | TAG_COUNT | citius_wire::LABEL_PROPERTY)
             && !is_replaced(name)
             && (is_same_bucket || !is_storage_setting(name))
     };
@@ -133,7 +133,8 @@ pub(crate) fn collect(
         .into_iter()
         .chain([(TAGS, tags)])
         .filter_map(|(name, value)| Some((name.to_owned(), value.filter(|value| !value.is_empty())?)));
-    Ok(own.chain(user.into_iter().flatten().map(|(name, value)| (format!("{USER_PREFIX}{name}"), value))).collect())
+    let user = user.into_iter().flatten().map(|(name, value)| (format!("{USER_PREFIX}{name}"), value));
+    Ok(own.chain(user.filter(|(name, _)| !name.eq_ignore_ascii_case(citius_wire::LABEL_PROPERTY))).collect())
 }
 
 /// Removes `aws-chunked` from a `Content-Encoding`, because it describes the request and not the object.

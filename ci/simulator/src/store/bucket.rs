@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use citius_object_stores::object::{Key, Keys, ListQuery, ListStart, Object, Upload, version_text};
+use citius_object_stores::object::{Key, Keys, ListQuery, ListStart, Object, Properties, Upload, version_text};
 use citius_understore::{Condition, Error, FileId, Result};
 
 use crate::Bug;
@@ -28,11 +28,13 @@ pub(crate) struct Stored {
     pub(crate) content: Bytes,
     pub(super) object: Object,
     pub(super) file_id: Option<FileId>,
+    pub(super) properties: Properties,
     written_us: u64,
 }
 
 struct PendingUpload {
     key: String,
+    properties: Properties,
     parts: BTreeMap<u32, Bytes>,
 }
 
@@ -52,7 +54,7 @@ impl Bucket {
         &mut self,
         key: &str,
         content: Bytes,
-        file_id: Option<FileId>,
+        (file_id, properties): (Option<FileId>, Properties),
         condition: &Condition,
     ) -> Result<Object> {
         match condition {
@@ -68,7 +70,10 @@ impl Bucket {
             mtime_ms: true_wall_ms() as i64,
             properties: None,
         };
-        self.objects.insert(key.to_owned(), Stored { content, object: object.clone(), file_id, written_us: now_us() });
+        self.objects.insert(
+            key.to_owned(),
+            Stored { content, object: object.clone(), file_id, properties, written_us: now_us() },
+        );
         Ok(object)
     }
 
@@ -76,7 +81,20 @@ impl Bucket {
     /// caller cannot tell whether another writer or an earlier attempt of the same copy created the target.
     pub(super) fn copy(&mut self, from: &str, version: &str, to: &str, condition: &Condition) -> Result<Object> {
         let source = self.get(from, Some(version))?;
-        self.put(to, source.content, source.file_id, condition).map_err(|_| conflict(to))
+        self.put(to, source.content, (source.file_id, source.properties), condition).map_err(|_| conflict(to))
+    }
+
+    /// Copies an object with its metadata, if it exists, as another program.
+    pub(crate) fn copy_directly(&mut self, from: &str, to: &str) {
+        if let Ok(source) = self.get(from, None) {
+            self.copy(from, &source.object.version, to, &Condition::Any).expect("the request has no condition");
+        }
+    }
+
+    pub(crate) fn put_as_s3fs(&mut self, key: &str, content: Bytes, mode: u32) {
+        let mut properties = Properties::default();
+        properties.push("x-amz-meta-mode", mode.to_string());
+        self.put(key, content, (None, properties), &Condition::Any).expect("the request has no condition");
     }
 
     pub(super) fn delete(&mut self, key: &str, version: Option<&str>) -> Result<()> {
@@ -105,9 +123,9 @@ impl Bucket {
         Keys { keys: keys.take(query.count_max).collect(), next }
     }
 
-    pub(super) fn begin_upload(&mut self, key: &str) -> String {
+    pub(super) fn begin_upload(&mut self, key: &str, properties: Properties) -> String {
         let id = self.next_id();
-        self.uploads.insert(id.clone(), PendingUpload { key: key.to_owned(), parts: BTreeMap::new() });
+        self.uploads.insert(id.clone(), PendingUpload { key: key.to_owned(), properties, parts: BTreeMap::new() });
         id
     }
 
@@ -129,7 +147,7 @@ impl Bucket {
             reason: "the upload was aborted or completed".into(),
         })?;
         let content = Vec::from_iter(upload.parts.values().cloned()).concat();
-        let object = self.put(key, content.into(), Some(file_id), condition)?;
+        let object = self.put(key, content.into(), (Some(file_id), upload.properties.clone()), condition)?;
         self.uploads.remove(id);
         Ok(object)
     }

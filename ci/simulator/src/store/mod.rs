@@ -57,6 +57,7 @@ pub(crate) struct Store {
     watcher: Option<(oneshot::Sender<Machine>, Option<Fault>)>,
     pub(crate) requests_in_transit: usize,
     pub(crate) refusal: Option<Refusal>,
+    pub(crate) index_fault: Option<IndexFault>,
     /// Whether every change is delayed. It is still answered within its timeout.
     pub(crate) is_slow: bool,
     /// Every change of an object or a file, in order. It is kept only if a scenario sets it.
@@ -76,6 +77,15 @@ pub(crate) enum Refusal {
     Throttled,
 }
 
+/// A fault of the requests for indexes alone.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum IndexFault {
+    /// Their writes are throttled.
+    Late,
+    /// Their content cannot be read.
+    Archived,
+}
+
 /// A write, a delete or a change of attributes that the store has executed.
 pub(crate) struct ObjectChange {
     pub(crate) at_us: u64,
@@ -91,7 +101,7 @@ impl Store {
     /// Writes or deletes an object at once, as a program that bypasses Citius.
     pub(crate) fn change_directly(&mut self, key: &str, content: Option<Bytes>) {
         let change = move |bucket: &mut Bucket, key: &str| match content.clone() {
-            Some(content) => bucket.put(key, content, None, &Condition::Any).map(drop),
+            Some(content) => bucket.put(key, content, Default::default(), &Condition::Any).map(drop),
             None => bucket.delete(key, None),
         };
         Bucket::execute(self, Machine::Operator, key, &change).expect("the request has no condition");
@@ -247,15 +257,27 @@ async fn send<T: Send + 'static, S: Server>(
 }
 
 fn draw_refusal(sender: Machine, request: Request, key: &str) -> Option<Error> {
+    let slow_down = || Error::Throttled { endpoint: uri().to_owned(), reason: "SlowDown".into(), retry_after: None };
+    let index_fault =
+        cluster().store.lock().index_fault.filter(|_| key.starts_with(citius_understore::ATTRIBUTES_TREE));
+    match index_fault {
+        Some(IndexFault::Late) if request.is_change() => return Some(slow_down()),
+        Some(IndexFault::Archived) if request == Request::Get => {
+            event("index archived", format_args!("{sender}: {key}"));
+            return Some(Error::Unreadable {
+                path: key.to_owned(),
+                reason: "InvalidObjectState".into(),
+                advice: "restore it",
+            });
+        }
+        _ => {}
+    }
     let refusal = cluster().store.lock().refusal?;
     let (kind, error) = match refusal {
         Refusal::Denied if request.is_change() => {
             ("store request denied", Error::PermissionDenied { path: key.to_owned(), reason: "AccessDenied".into() })
         }
-        Refusal::Throttled if chance(50) => {
-            let error = Error::Throttled { endpoint: uri().to_owned(), reason: "SlowDown".into(), retry_after: None };
-            ("store request throttled", error)
-        }
+        Refusal::Throttled if chance(50) => ("store request throttled", slow_down()),
         _ => return None,
     };
     event(kind, format_args!("{sender}: {request:?} {key}"));

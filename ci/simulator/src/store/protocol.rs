@@ -6,9 +6,10 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use citius_object_stores::S3_METADATA;
 use citius_object_stores::object::{
-    Content, DirectoryMarker, Head, Keys, ListQuery, NewObject, Object, ObjectStore, Properties, Protocol, ReadRange,
-    Rules, UploadFencing, Uploads, UploadsStart,
+    Content, DirectoryMarker, Head, Keys, ListQuery, MetadataHeaders, NewObject, Object, ObjectStore, Properties,
+    Protocol, ReadRange, Rules, UploadFencing, Uploads, UploadsStart,
 };
 use citius_understore::{
     Call, Condition, ConditionalWrite, Error, Failure, Idempotency, MountSpec, Operation, Part, Result, Traffic,
@@ -114,6 +115,14 @@ impl StoreClient {
     }
 }
 
+fn kept_of(new: &NewObject) -> Properties {
+    if cluster().has_bug(Bug::DroppedLabel) { Properties::default() } else { new.properties.clone() }
+}
+
+fn headers_of(properties: &Properties) -> http::HeaderMap {
+    properties.headers().filter_map(|(name, value)| Some((name.parse().ok()?, value.parse().ok()?))).collect()
+}
+
 #[async_trait]
 impl Protocol for StoreClient {
     fn endpoint(&self) -> &str {
@@ -124,26 +133,39 @@ impl Protocol for StoreClient {
         if cluster().has_single_puts { RULES } else { Rules { small_bytes_max: 0, ..RULES } }
     }
 
+    fn metadata_headers(&self) -> Option<&'static MetadataHeaders> {
+        Some(&S3_METADATA)
+    }
+
     async fn check(&self, prefix: &str) -> Result<()> {
         self.request(Request::List, prefix, |_, _| Ok(())).await
     }
 
     async fn head(&self, key: &str) -> Result<Head> {
         let stored = self.request(Request::Head, key, |bucket, key| bucket.get(key, None)).await?;
-        Ok(Head { object: stored.object, file_id: stored.file_id, metadata: Vec::new() })
+        Ok(Head {
+            object: stored.object,
+            file_id: stored.file_id,
+            metadata: S3_METADATA.read(&headers_of(&stored.properties)),
+        })
     }
 
     async fn get(&self, _: &Call, key: &str, version: &str, ReadRange { range, .. }: ReadRange) -> Result<Content> {
         let version = version.to_owned();
         let stored = self.request(Request::Get, key, move |bucket, key| bucket.get(key, Some(&version))).await?;
         let chunks = stream::iter([Ok(stored.content.slice(range.start as usize..range.end as usize))]).boxed();
-        Ok(Content { range, version: stored.object.version, digest: None, headers: Default::default(), chunks })
+        Ok(Content {
+            range,
+            version: stored.object.version,
+            digest: None,
+            headers: headers_of(&stored.properties),
+            chunks,
+        })
     }
 
     async fn properties(&self, key: &str, version: &str) -> Result<Properties> {
         let version = version.to_owned();
-        self.request(Request::Head, key, move |bucket, key| bucket.get(key, Some(&version))).await?;
-        Ok(Properties::default())
+        Ok(self.request(Request::Head, key, move |bucket, key| bucket.get(key, Some(&version))).await?.properties)
     }
 
     async fn keys(&self, query: &ListQuery<'_>) -> Result<Keys> {
@@ -158,18 +180,20 @@ impl Protocol for StoreClient {
 
     async fn put(&self, key: &str, content: Vec<Bytes>, new: &NewObject, condition: &Condition) -> Result<String> {
         event("single put", format_args!("{key}"));
-        let file_id = Some(new.file_id);
+        let metadata = (Some(new.file_id), kept_of(new));
         let condition = condition.clone();
         let put = self.request(Request::Put, key, move |bucket, key| {
-            bucket.put(key, content.concat().into(), file_id, &condition)
+            bucket.put(key, content.concat().into(), metadata.clone(), &condition)
         });
         Ok(put.await?.version)
     }
 
     async fn put_marker(&self, key: &str) -> Result<()> {
-        self.request(Request::PutMarker, key, |bucket, key| bucket.put(key, Bytes::new(), None, &Condition::Any))
-            .await
-            .map(drop)
+        self.request(Request::PutMarker, key, |bucket, key| {
+            bucket.put(key, Bytes::new(), Default::default(), &Condition::Any)
+        })
+        .await
+        .map(drop)
     }
 
     async fn delete(&self, key: &str, version: Option<&str>) -> Result<()> {
@@ -193,8 +217,10 @@ impl Protocol for StoreClient {
         self.request(Request::Copy, to, move |bucket, to| bucket.copy(&from, &version, to, &condition)).await
     }
 
-    async fn begin_upload(&self, key: &str, _: &NewObject) -> Result<String> {
-        self.request(Request::BeginUpload, key, |bucket, key| Ok(bucket.begin_upload(key))).await
+    async fn begin_upload(&self, key: &str, new: &NewObject) -> Result<String> {
+        let properties = kept_of(new);
+        self.request(Request::BeginUpload, key, move |bucket, key| Ok(bucket.begin_upload(key, properties.clone())))
+            .await
     }
 
     async fn put_part(&self, key: &str, id: &str, number: u32, content: Vec<Bytes>, _: &NewObject) -> Result<Part> {

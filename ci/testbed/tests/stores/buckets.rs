@@ -9,7 +9,8 @@ use citius_testbed::{
     servers::{S3Bucket, SeaweedFs},
 };
 use citius_understore::{
-    Condition, Error, FileId, MountSpec, ObjectMetadata, Page, Stat, StorePath, TAGS, UnderStore, VersionToken,
+    AttributeChange, Attributes, Condition, Error, FileId, MountSpec, ObjectMetadata, Page, Stat, StorePath, TAGS,
+    UnderStore, VersionToken,
 };
 use futures::TryStreamExt;
 use http::Method;
@@ -106,6 +107,29 @@ async fn check_metadata(store: &dyn UnderStore, [unkept, unkept_of_large]: Unkep
     assert_eq!(read(store, "copy").await, GZIP);
 }
 
+/// A label must survive each kind of write and a rename, and a copy must not keep that of its source.
+async fn check_labels(store: &dyn UnderStore) {
+    let label_of = async |name: &str| {
+        let token = store.stat(&path(name)).await.unwrap().token;
+        store.bucket().unwrap().label(&path(name), &token).await.unwrap().map(|label| label.attributes)
+    };
+    let attributes = Attributes { owner: Some("zoë".into()), ..Attributes::of_mode(Some(0o600)) };
+    let label = AttributeChange { attributes: attributes.clone(), ..AttributeChange::default() };
+    for (id, name, bytes) in [(5, "private", 1), (6, "large-private", LARGE_BYTES)] {
+        let mut staged = store.stage(&path(name), FileId([id; 16]), None).await.unwrap();
+        staged.set_attributes(&label).await.unwrap();
+        staged.write(vec![0; bytes].into()).await.unwrap();
+        staged.publish(&Condition::MustNotExist).await.unwrap();
+        assert_eq!(label_of(name).await.as_ref(), Some(&attributes), "{name}");
+    }
+    let moved = store.rename(&path("private"), &path("moved"), &Condition::MustNotExist).await.unwrap();
+    assert_eq!(label_of("moved").await, Some(attributes));
+    let mut copy = store.stage(&path("public"), FileId([7; 16]), None).await.unwrap();
+    copy.copy(&path("moved"), &moved.token, moved.len).await.unwrap();
+    copy.publish(&Condition::MustNotExist).await.unwrap();
+    assert_eq!(label_of("public").await, None);
+}
+
 /// Checks the hidden objects that store file attributes, through two overlapping mounts: `outer` mounts a prefix, and
 /// `inner` mounts `d/e` below that prefix.
 async fn check_attribute_objects(outer: &dyn UnderStore, inner: &dyn UnderStore) {
@@ -151,6 +175,7 @@ async fn check(mount: impl Fn(&str) -> MountSpec, unkept: Unkept<'_>) -> Arc<dyn
     let store = open(mount("p")).await;
     check_attribute_objects(&*store, &*open(mount("p/d/e")).await).await;
     check_metadata(&*store, unkept).await;
+    check_labels(&*store).await;
     store
 }
 

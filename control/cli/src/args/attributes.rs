@@ -93,7 +93,10 @@ fn parse_time(text: &str) -> Result<Time, &'static str> {
         .or_else(|| DateTime::parse_from_rfc3339(text).ok().map(|time| time.to_utc()))
         .or_else(|| DateTime::from_timestamp(text.strip_prefix('@')?.parse().ok()?, 0));
     let since_1970 = |time: DateTime<Utc>| {
-        Some(Time { ms: time.timestamp_millis().try_into().ok()?, extra_ns: time.timestamp_subsec_nanos() % 1_000_000 })
+        Some(Time {
+            extra_ns: time.timestamp_subsec_nanos() % 1_000_000,
+            ..Time::from_ms(time.timestamp_millis().try_into().ok()?)
+        })
     };
     time.and_then(since_1970).ok_or("expected a time since 1970, such as 2026-11-22 or '2026-11-22 07:40:00'")
 }

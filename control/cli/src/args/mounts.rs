@@ -46,7 +46,44 @@ pub(crate) enum MountCommand {
         /// Path of the mount to remove.
         #[arg(value_name = "PATH")]
         path: String,
+        /// Remove it even if its bucket does not take the last changes of attributes, which are then lost.
+        #[arg(short, long)]
+        force: bool,
     },
+    /// Show, repair or remove the indexes of attributes that Citius has added to a bucket.
+    ///
+    /// A file's kind, rights and time are in its own object. An index repeats them for listings, and has those of
+    /// directories and later changes, such as a chmod. Without an option, this shows the indexes and what would be lost
+    /// with them. It costs one request for each entry.
+    Attributes(MountAttributesArgs),
+}
+
+#[derive(Args, Debug)]
+#[command(before_help = "Examples:
+  citius mount attributes /lake
+  citius mount attributes /lake --repair
+  citius mount attributes /lake/from-s3fs --scan
+  citius mount attributes /lake --remove")]
+pub(crate) struct MountAttributesArgs {
+    /// A mount of a bucket, or a directory in it.
+    #[arg(value_name = "PATH")]
+    pub(crate) path: String,
+    /// Replace the indexes that are archived or damaged, from what the objects say and the masters know.
+    ///
+    /// All else in them is lost, so restore them instead if you can.
+    #[arg(long, conflicts_with = "remove")]
+    pub(crate) repair: bool,
+    /// Ask every object for its kind and rights, and add them to the indexes. Implies --repair.
+    ///
+    /// Listings then show the links and modes of s3fs, GeeseFS and rclone, and those of a lost index.
+    #[arg(long, conflicts_with = "remove")]
+    pub(crate) scan: bool,
+    /// Delete the indexes. This fails if something would be lost with them.
+    #[arg(long)]
+    pub(crate) remove: bool,
+    /// With --remove, accept that loss.
+    #[arg(short, long, requires = "remove")]
+    pub(crate) force: bool,
 }
 
 #[derive(Args, Debug)]

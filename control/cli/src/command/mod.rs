@@ -23,6 +23,7 @@ mod local_mounts;
 mod manual;
 mod masters;
 mod mount;
+mod mount_attributes;
 mod namespace;
 mod pattern;
 mod persist;

@@ -35,14 +35,15 @@ pub(crate) fn run(client: &Client, global: &GlobalArgs, command: &MountCommand) 
                 citius_api::webhook_url(cluster, token, host, path)
             })?;
         }
-        MountCommand::Rm { path } => {
+        MountCommand::Attributes(args) => super::mount_attributes::run(client, global, args)?,
+        MountCommand::Rm { path, force } => {
             let mount_point = NamespacePath::parse(path)?;
             let mut settings = settings_below(client, mount_point.as_str())?;
             let mount = client.mounts()?.into_iter().find(|mount| mount.path == mount_point.as_str());
             if let Some(count @ 1..) = mount.map(|mount| mount.attributed_paths) {
                 settings.push(format!("all that was set on {count} of its paths (owners, modes, ACLs, links, times)"));
             }
-            client.mount_remove(path)?;
+            if *force { client.mount_remove_by_force(path) } else { client.mount_remove(path) }?;
             let ended = settings.iter().map(|setting| format!("{setting} has ended with the mount"));
             print_warnings(global, &Vec::from_iter(ended));
         }

@@ -105,12 +105,13 @@ fn paths_of(command: &mut Command) -> &mut [String] {
         Command::Unpin(args) => &mut args.paths,
         Command::Bench(args) => from_mut(&mut args.path),
         Command::Mount(MountCommand::Add(args)) => from_mut(&mut args.path),
+        Command::Mount(MountCommand::Attributes(args)) => from_mut(&mut args.path),
         Command::Mount(MountCommand::Set(args)) => from_mut(&mut args.path),
         Command::Ttl(TtlCommand::Rm { paths })
         | Command::Lineage(LineageCommand::Rm { records: paths } | LineageCommand::Recompute { records: paths, .. }) => {
             paths
         }
-        Command::Mount(MountCommand::Rm { path } | MountCommand::Webhook { path })
+        Command::Mount(MountCommand::Rm { path, .. } | MountCommand::Webhook { path })
         | Command::Quota(QuotaCommand::Set { path, .. } | QuotaCommand::Rm { path })
         | Command::Ttl(TtlCommand::Set { path, .. })
         | Command::Lineage(LineageCommand::Show { record: path })

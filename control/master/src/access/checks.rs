@@ -14,8 +14,9 @@ use super::Access;
 use super::hidden_directories::PathUse;
 use crate::callers::{Parts, Principal, Viewer, denied};
 use crate::leader::OpenWrite;
+use crate::namespace::labels::Ask;
 use crate::namespace::real_links::LastName;
-use crate::state::{Action, Change, Mount, Rights, State, split};
+use crate::state::{Action, Change, Mount, Overlay, Rights, State, split};
 use crate::stored_attributes::Use;
 
 impl Access {
@@ -79,7 +80,21 @@ impl Access {
             return Ok(());
         }
         self.check_rule(&principal.user, &operation.rule())?;
+        if let Some(path) = path_decided_by_label(operation).filter(|_| self.leader.stores.has_remote()) {
+            Box::pin(self.learn_label(&NamespacePath::parse(path)?)).await?;
+            self.check_rule(&principal.user, &operation.rule())?;
+        }
         Box::pin(self.authorize_further(principal, operation)).await
+    }
+
+    async fn learn_label(&self, path: &NamespacePath) -> Result<(), Failure> {
+        let mounted = self.leader.find_mount(path)?;
+        let is_written = |state: &State| state.resolve(path).is_ok_and(|found| found.overlay != Overlay::None);
+        if self.leader.state(|state| !state.is_bucket(mounted.id) || is_written(state)) {
+            return Ok(());
+        }
+        let resolved = self.resolver.resolve(path, self.leader.now_ms()).await?;
+        self.resolver.learn_label(&resolved, path, Ask::IfUnknown).await
     }
 
     /// Rechecks the caller's token and permissions after an operation may have waited. The user may have lost a right
@@ -441,13 +456,21 @@ impl Access {
         self.leader.state(|state| {
             let folders = &|id, store_path: &str| Some(Arc::clone(&walks.get(&id)?.get(store_path)?.permissions));
             Rights { state, folders }.check_rights(user, &path, READ)?;
-            let Some(walk) = walks.get(&opened.info.mount) else { return Ok(()) };
+            let replaced = || Err(Failure::new(Status::Busy, format!("{path} was replaced while it was opened")));
             let claims = Claims::check(&opened.capability, state.keys(), 0)?;
+            // An index that was loaded since the open may describe another version, and so have other rights.
+            if opened.is_in_bucket
+                && let Origin::UnderStore { token, is_checked: true } = &claims.origin
+                && !self.resolver.has_label_of(state, &claims, token, opened.info.version)
+            {
+                return replaced();
+            }
+            let Some(walk) = walks.get(&opened.info.mount) else { return Ok(()) };
             match (walk.get(&claims.path).and_then(|step| step.inode), claims.origin) {
                 // Verify that the checked inode is the opened one. In a local-folder under-store, a file's version
                 // token begins with its inode number, and workers serve only that version.
-                (Some(inode), Origin::UnderStore { token }) if token.starts_with(&inode.to_le_bytes()) => Ok(()),
-                _ => Err(Failure::new(Status::Busy, format!("{path} was replaced while it was opened"))),
+                (Some(inode), Origin::UnderStore { token, .. }) if token.starts_with(&inode.to_le_bytes()) => Ok(()),
+                _ => replaced(),
             }
         })
     }
@@ -464,6 +487,16 @@ impl Principal {
             _ => return,
         };
         *id = self.own_client(*id);
+    }
+}
+
+/// Returns the path of an operation that would show or change what only the label of an object may protect.
+fn path_decided_by_label(operation: &Operation) -> Option<&str> {
+    match operation {
+        Operation::SetAttributes { path, attributes } if attributes.has_rights() => Some(path),
+        Operation::Access(access) if let AccessOperation::ChangeAcl(path, _) = &**access => Some(path),
+        Operation::Object(object) if let ObjectOperation::StoredMetadata(path, ..) = &**object => Some(path),
+        _ => None,
     }
 }
 

@@ -1,13 +1,13 @@
 //! Prepares changes of owner, mode, times and extended attributes.
 
-use citius_wire::{Attributes, EntryKind, ExtendedChange, Failure, MountId, NamespacePath, Status};
+use citius_wire::{Attributes, EntryKind, ExtendedChange, Failure, NamespacePath, Status};
 
 use super::Settings;
 use crate::callers::Principal;
-use crate::metadata_cache::FoundFile;
 use crate::namespace::assumptions::Reliance;
+use crate::namespace::labels::Ask;
 use crate::namespace::resolve::{PathEntry, ResolvedPath};
-use crate::state::{BucketChange, Change, RESERVED_ATTRIBUTE_PREFIX, Stamp, Stamped};
+use crate::state::{Change, RESERVED_ATTRIBUTE_PREFIX};
 
 impl Settings {
     /// Validates a change of attributes before it is logged. The path must exist or be open for writing: Spark, for
@@ -24,13 +24,11 @@ impl Settings {
         // the path exists.
         let reliance = if attributes.modified.is_some() { reliance } else { reliance.for_directory() };
         let resolved = self.resolver.resolve_existing_or_written(path, reliance).await?;
+        self.resolver.learn_label(&resolved, path, Ask::IfLikely).await?;
         let is_default = |mode| principal.is_posix_mount() && self.shown_default_mode(&resolved, path) == Some(mode);
         let mut attributes = Box::new(attributes.clone());
         if attributes.mode.take_if(|mode| is_default(*mode)).is_some() && attributes.is_empty() {
             return Ok(None);
-        }
-        if let PathEntry::StoredFile(file) = &resolved.entry {
-            self.forget_replaced_content(resolved.mounted.id, resolved.store_path(path), file).await?;
         }
         let content_modified_ms = match resolved.entry {
             PathEntry::Missing => 0,
@@ -58,21 +56,8 @@ impl Settings {
                 && state.resolve(path).is_ok_and(|found| found.writer.is_none())
         });
         let recorded = self.leader.rights(|rights| rights.attributes(mount, resolved.store_path(path), kind, 0));
-        let has_mode = recorded.is_some_and(|recorded| recorded.mode.is_some())
-            || resolved.entry.own().is_some_and(|own| own.mode.is_some());
+        let has_mode = recorded.is_some_and(|recorded| recorded.mode.is_some());
         (is_plain && !has_mode).then_some(mode)
-    }
-
-    /// Clears the recorded modification time and the content-related attributes of a path if another program has
-    /// replaced its object. Otherwise a regular file that replaced a symbolic link would still appear as a link.
-    async fn forget_replaced_content(&self, mount: MountId, store_path: &str, file: &FoundFile) -> Result<(), Failure> {
-        let is_other =
-            |stamp: &Stamp| matches!(&stamp.subject, Stamped::Version(token) if token != file.token.as_bytes());
-        if !self.leader.state(|state| state.stamp(mount, store_path).is_some_and(is_other)) {
-            return Ok(());
-        }
-        let replaced = BucketChange::Replaced(store_path.to_owned());
-        self.leader.propose(None, Change::Bucket(mount, Box::new(replaced))).await.map(drop)
     }
 
     pub(crate) async fn prepare_set_extended(

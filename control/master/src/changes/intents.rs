@@ -260,7 +260,9 @@ impl Intents {
             Err(failure) if failure.status.is_retryable() => return self.retry_later(&intent, &failure, 0),
             Err(failure) => return Attempt::Finished(Err(failure)),
         };
+        // An upload to the target of a rename brings its rights along.
         if matches!(progress, Progress::New { .. })
+            && intent.upload != crate::state::Upload::ToTarget
             && let Err(failure) = Box::pin(self.resolver.stored.protect_rename(&intent)).await
         {
             return Attempt::Finished(Err(failure));

@@ -253,6 +253,18 @@ impl Intents {
                 Box::pin(self.resolver.stored.load_file(file)).await?;
             }
         }
+        // The rights that an unreadable index has for the source would stay behind.
+        let loses_rights = |state: &crate::state::State| {
+            state.has_added_users() && state.has_unreadable_index_around(source.mounted.id, source.store_path(from))
+        };
+        if !matches!(source.entry, PathEntry::MemoryFile(_)) && self.leader.state(loses_rights) {
+            let message = format!(
+                "renaming {from} could open it to users, because its rights cannot be read from the bucket: first run \
+                 `citius mount attributes {} --repair`",
+                source.mounted.path
+            );
+            return Err(Failure::new(Status::UnderStore, message));
+        }
         let from = from.as_str().to_owned();
         let to = to.as_str().to_owned();
         Ok(begin_intent(source.mounted.id, Action::Rename { from, to, overwrite }, versions))

@@ -144,6 +144,7 @@ impl Cluster {
             }
         }
         warnings.extend(self.flusher.conflict_warning(viewer).into_iter().chain(self.mounts.event_queue_warnings()));
+        warnings.extend(self.flusher.index_warnings(viewer));
         if let Some(failure) = &backlog.failure {
             warnings
                 .push(format!("retrying {} of the files in the backlog; last error: {failure}; test their mount with `citius mount check --write PATH`", backlog.failing_files));

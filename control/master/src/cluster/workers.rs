@@ -159,7 +159,7 @@ fn work_for_dirty_file(state: &State, file: FileKey) -> Option<Work> {
         return None;
     }
     Some(match state.write_outcome(file) {
-        Some(WriteOutcome::Persisted(to)) => Work::Rekey { from: file, to },
+        Some(WriteOutcome::Persisted(to, is_guarded)) => Work::Rekey { from: file, to: to.of_blocks(is_guarded) },
         Some(WriteOutcome::Aborted(_) | WriteOutcome::Recomputed(_)) | None => Work::Drop { file },
     })
 }

@@ -2,11 +2,13 @@
 //!
 //! - `plan` decides what is due. The order of changes is the state's.
 //! - `uploads` assigns files to workers, and `names` makes deferred mkdirs and deletes in buckets.
+//! - `indexes` writes changed attributes to buckets.
 //! - `conflicts` handles files whose path another program has written.
 //! - `markers` delays a `_SUCCESS` file whose writer waits for the store, until the earlier files are persisted.
 //! - `limits` keeps the backlog within its bounds, and `status` reports it.
 
 mod conflicts;
+mod indexes;
 pub(crate) mod limits;
 mod markers;
 mod names;
@@ -27,6 +29,7 @@ use crate::mounts::Mounts;
 use crate::namespace::Resolver;
 use crate::namespace::resolve::{PathEntry, not_found};
 use crate::state::{Change, State, WrittenFile};
+use indexes::WaitingIndexes;
 use markers::WaitingMarkers;
 use plan::Plan;
 use status::BacklogScope;
@@ -48,6 +51,7 @@ pub(crate) struct Flusher {
     /// Notified when a program waits for deferred changes.
     names_awaited: Notify,
     waiting_markers: WaitingMarkers,
+    waiting_indexes: Mutex<WaitingIndexes>,
 }
 
 impl Flusher {
@@ -66,12 +70,13 @@ impl Flusher {
             urgencies: Mutex::default(),
             names_awaited: Notify::new(),
             waiting_markers: WaitingMarkers::default(),
+            waiting_indexes: Mutex::default(),
         })
     }
 
     /// The background task. Uploads need none, because workers ask for them.
     pub(crate) async fn run(self: Arc<Self>) {
-        tokio::join!(self.keep_flushing_names(), self.keep_hastening_renames());
+        tokio::join!(self.keep_flushing_names(), self.keep_flushing_indexes(), self.keep_hastening_renames());
     }
 
     pub(crate) async fn request_persist(&self, path: &NamespacePath) -> Result<Outcome, Failure> {
@@ -84,18 +89,6 @@ impl Flusher {
         let mut plan = self.plan.lock();
         self.leader.state(|state| plan.end_pauses(state, path));
         Ok(Outcome::Done)
-    }
-
-    /// Writes the attribute objects at and below a path. Automatic times alone are not worth that.
-    async fn store_attributes(&self, path: &NamespacePath) -> Result<(), Failure> {
-        let tops: Vec<_> = self.leader.state(|state| {
-            let inner = state.mounts().map(|mount| &mount.path).filter(|top| top.is_under(path) && *top != path);
-            inner.chain([path]).cloned().collect()
-        });
-        for top in tops {
-            Box::pin(self.resolver.stored.store_all(&top, |unstored| unstored.last_urgent > 0)).await?;
-        }
-        Ok(())
     }
 
     /// Skips the initial delay of the changes at and below a path that were made by `until_ms`.

@@ -43,7 +43,7 @@ impl Flusher {
         let info = self.backlog_info(&path, until_ms, scope, viewer);
         if info.files == 0 {
             if scope == BacklogScope::All {
-                self.store_attributes(&path).await?;
+                self.flush_indexes_around(&path).await?;
             }
             self.check_no_conflict(&path, viewer)?;
         }

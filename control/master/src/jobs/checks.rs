@@ -11,7 +11,7 @@ use crate::failure;
 use crate::metadata_cache::FoundFile;
 use crate::namespace::assumptions::Reliance;
 use crate::namespace::resolve::{PathEntry, ResolvedPath, not_found, parse_store_path};
-use crate::state::{Change, JobChange, WriteOutcome};
+use crate::state::{Change, JobChange};
 use crate::stores::table::Mounted;
 
 /// Limits for the parallelism and the timeout of a job. For a load job, the parallelism is the number of blocks in
@@ -173,9 +173,7 @@ impl Jobs {
     fn was_written_as(&self, entry: &PathEntry, key: FileKey) -> bool {
         match entry {
             PathEntry::MemoryFile(file) => file.written.key == key,
-            PathEntry::StoredFile(file) => {
-                self.leader.state(|state| state.write_outcome(key)) == Some(WriteOutcome::Persisted(file.version))
-            }
+            PathEntry::StoredFile(file) => self.leader.state(|state| state.is_persisted_as(key, file.version)),
             PathEntry::Missing | PathEntry::Directory { .. } => false,
         }
     }

@@ -25,7 +25,7 @@ impl Mounts {
     /// Adds, changes or removes a mount.
     pub(crate) async fn change_mounts(&self, caller: Caller, operation: Operation) -> Result<Reply, Failure> {
         let (path, scope) = match &operation {
-            Operation::MountAdd { path, .. } | Operation::MountRemove { path } => (path, LockScope::Tree),
+            Operation::MountAdd { path, .. } | Operation::MountRemove { path, .. } => (path, LockScope::Tree),
             // Lock only the mount point, not its subtree. Operations inside the mount hold locks too, and may be
             // waiting for the credentials that this change sets.
             Operation::MountSet { path, .. } => (path, LockScope::Name),
@@ -63,8 +63,15 @@ impl Mounts {
             }
             _ => {
                 let id = self.mount_at(&path);
-                if id.is_some() {
-                    self.store_attributes(&path).await;
+                if id.is_some()
+                    && let Err(failure) = self.store_attributes(&path).await
+                    && !matches!(operation, Operation::MountRemove { force: true, .. })
+                {
+                    let message = format!(
+                        "only the masters have some attributes of {path}, which would be lost ({failure}); add --force \
+                         to remove the mount anyway"
+                    );
+                    return Err(Failure::new(Status::UnderStore, message));
                 }
                 let _no_new_jobs = if id.is_some() { Some(self.check_no_job(&path, "unmount").await?) } else { None };
                 let dropped: Vec<_> =
@@ -103,7 +110,8 @@ impl Mounts {
             self.check_has_mode(&mount.path)?;
         }
         if spec.read_only && !mount.read_only {
-            self.store_attributes(&mount.path).await;
+            // The masters keep what the bucket does not take.
+            drop(self.store_attributes(&mount.path).await);
         }
         let change =
             Change::MountSet { path: mount.path.into_string(), options: spec.options, read_only, sync_interval_ms };
@@ -141,12 +149,11 @@ impl Mounts {
     }
 
     /// Writes the unsaved file attributes (such as owners and modes) of a mount to its bucket, before it is removed or
-    /// becomes read-only. The bucket may be gone for good, so a failure prevents neither.
-    async fn store_attributes(&self, mount: &NamespacePath) {
-        let stored = timeout(STORE_ATTRIBUTES_TIMEOUT, self.resolver.stored.store_all(mount, |_| true)).await;
-        if !matches!(stored, Ok(Ok(()))) {
-            tracing::warn!(%mount, "cannot store the last changes of attributes in the bucket; only the masters have them");
-        }
+    /// becomes read-only.
+    async fn store_attributes(&self, mount: &NamespacePath) -> Result<(), Failure> {
+        let stored = self.resolver.stored.store_all(mount, |unstored| unstored.last_urgent > 0);
+        let late = |_| Failure::new(Status::TimedOut, "the bucket does not take them in time");
+        timeout(STORE_ATTRIBUTES_TIMEOUT, stored).await.map_err(late)?
     }
 
     /// Refuses to mount or unmount at a path on which a job is working. No job can be submitted while the returned

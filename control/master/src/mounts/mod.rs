@@ -11,6 +11,7 @@ mod changes;
 pub(crate) mod checkup;
 mod event_formats;
 mod events;
+mod indexes;
 
 use std::sync::Arc;
 

@@ -83,6 +83,12 @@ impl Resolver {
         self.assume_parent(path, reliance, batch_cache);
         let mounted = self.bucket_deciding(path, reliance).filter(|mounted| !is_staged(mounted, path))?;
         let store_path = relative_to_mount(&mounted, path);
+        // A new file drops the attributes that an earlier one has left. Only the store knows whether that is gone.
+        if self.cache.last(mounted.id, store_path).is_none_or(|last| last.file().is_none())
+            && self.leader.state(|state| state.has_vanished_file(mounted.id, path))
+        {
+            return None;
+        }
         if self.cache.directory_seen_ms(mounted.id, store_path).is_none()
             && let Err(failure) = self.check_parent(path, None, batch_cache).await
         {

@@ -20,14 +20,14 @@ use citius_wire::{Failure, FileInfo, LIST_PAGE_ENTRIES_MAX, List, ListPage, Name
 use futures::future::try_join;
 
 use super::reading::list_entry;
-use super::resolve::{PathEntry, not_a_directory, not_found, state_entry};
+use super::resolve::{PathEntry, not_a_directory, not_found, relative_to_mount, state_entry};
 use super::store_listing::StoreListing;
 use super::{Reader, Resolver};
 use crate::callers::{Links, Parts};
 use crate::leader::leases::is_unsettled;
 use crate::leader::wall_ms;
-use crate::metadata_cache::{Found, SyncInterval, Trust};
-use crate::state::{Intent, Overlay, State};
+use crate::metadata_cache::{Found, FoundFile, SyncInterval, Trust};
+use crate::state::{Intent, Overlay, State, join};
 use crate::stores::table::Mounted;
 
 /// Receives all pages of a listing except the last.
@@ -95,6 +95,10 @@ impl Reader {
         let mut remaining = if list.limit == 0 { u64::MAX } else { list.limit };
         let mut page = ListPage { entries: Vec::new(), unnameable: 0 };
         let mut hidden_links = 0;
+        // S3 listings show no attributes.
+        let may_have_labels = links != Links::FollowedAsObjects
+            && self.leader.state(|state| state.is_bucket(mount) && state.has_attributes(mount));
+        let mut unlabelled = Vec::new();
         while remaining > 0 {
             if state_cursor.chunk.is_empty() && !state_cursor.is_finished {
                 let rest = List { after: state_cursor.after.clone(), ..list.clone() };
@@ -109,6 +113,9 @@ impl Reader {
             if store_cursor.entries.is_empty() {
                 store_cursor.refill(&self.resolver).await?;
             }
+            if let Some((name, Found::File(file))) = store_cursor.entries.front().filter(|_| may_have_labels) {
+                self.collect_unlabelled(&mounted, &path, name, file, &mut unlabelled);
+            }
             let Some(info) = self.next_entry(&mounted, &path, links, &mut state_cursor, &mut store_cursor)? else {
                 break;
             };
@@ -120,6 +127,7 @@ impl Reader {
             };
             if page.entries.len() == LIST_PAGE_ENTRIES_MAX {
                 page.unnameable = store_cursor.unnameable + hidden_links;
+                Box::pin(self.resolver.learn_listed_labels(&mounted, &std::mem::take(&mut unlabelled))).await?;
                 self.add_listed_attributes(&mounted, &path, links, &mut page.entries).await?;
                 sink.page(std::mem::replace(&mut page, ListPage { entries: Vec::new(), unnameable: 0 })).await?;
             }
@@ -127,8 +135,25 @@ impl Reader {
             remaining -= 1;
         }
         page.unnameable = store_cursor.unnameable + hidden_links;
+        Box::pin(self.resolver.learn_listed_labels(&mounted, &unlabelled)).await?;
         self.add_listed_attributes(&mounted, &path, links, &mut page.entries).await?;
         Ok(page)
+    }
+
+    /// Adds a listed file to `files` if it probably has a label that is not known yet.
+    fn collect_unlabelled(
+        &self,
+        mounted: &Mounted,
+        directory: &NamespacePath,
+        name: &str,
+        file: &FoundFile,
+        files: &mut Vec<(String, FoundFile)>,
+    ) {
+        let store_path = join(relative_to_mount(mounted, directory), name);
+        let is_new = files.last().is_none_or(|(last, _)| *last != store_path);
+        if is_new && self.leader.state(|state| self.resolver.expects_label(state, mounted.id, &store_path, file)) {
+            files.push((store_path, file.clone()));
+        }
     }
 
     /// Waits for running renames of files into or out of a directory, so that they appear atomic. Another reader may

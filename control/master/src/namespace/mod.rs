@@ -21,6 +21,7 @@
 //! | `last_directory` | caches a connection's permission checks for its last directory |
 //! | `listing` | directory listings: pages of the under-store merged with names in the state |
 //! | `attributes` | adds owner, mode and times to the replies of stats, opens and listings |
+//! | `labels` | learns what objects say about themselves, and when that is worth a request |
 //! | `directory_times` | supplies modification times for directories that have none in their under-store |
 //! | `renamed` | keeps the cached blocks and the open readers of renamed files |
 //! | `outputs` | notices the readers of files that lineage can recompute |
@@ -29,6 +30,7 @@ pub(crate) mod assumptions;
 mod attributes;
 pub(crate) mod batch_cache;
 mod directory_times;
+pub(crate) mod labels;
 pub(crate) mod last_directory;
 pub(crate) mod listing;
 mod outputs;
@@ -69,6 +71,7 @@ pub(crate) struct Resolver {
     pub(crate) cache: MetadataCache,
     pub(crate) stored: Arc<StoredAttributes>,
     pub(crate) directory_times: Arc<DirectoryTimes>,
+    labels: labels::Labels,
     revalidations: Revalidations,
     walks: SharedWalks,
     pub(crate) locks: PathLocks,
@@ -86,6 +89,7 @@ impl Resolver {
             stored: StoredAttributes::new(leader),
             directory_times: Arc::clone(directory_times),
             revalidations: Revalidations::new(leader.config.cache_bytes_max),
+            labels: labels::Labels::default(),
             walks: SharedWalks::default(),
             locks: PathLocks::default(),
             lock_waits: LockWaits::default(),

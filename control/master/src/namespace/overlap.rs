@@ -127,6 +127,9 @@ impl Resolver {
     /// Returns the target of the symbolic link at `path`, as the under-store reports it. See
     /// [`citius_wire::Operation::LinkTarget`].
     pub(crate) async fn link_target(&self, path: &NamespacePath) -> Result<Outcome, Failure> {
+        if let Some(target) = self.link_target_in_label(path).await? {
+            return Ok(Outcome::LinkTarget(Some(target)));
+        }
         let mounted = self.leader.find_mount(path)?;
         let target = mounted.store()?.link_target(&parse_store_path(&mounted, path)?).await;
         target.map(Outcome::LinkTarget).map_err(|error| crate::failure::of_store("looking at", &error, path))

@@ -9,15 +9,16 @@ use std::cell::RefCell;
 use citius_understore::{Error as StoreError, LocalStat, Stat};
 use citius_wire::units::BLOCK_BYTES_DEFAULT;
 use citius_wire::{
-    Access, Claims, EntryKind, Epoch, Failure, FileInfo, FileKey, MountId, NamespacePath, Opened, Operation, Origin,
-    Outcome, Persistence, READ, Ring, Status, UserRole, WriteType,
+    Access, Claims, EntryKind, Epoch, Failure, FileInfo, FileKey, Label, MountId, NamespacePath, Opened, Operation,
+    Origin, Outcome, Persistence, READ, Ring, Status, User, UserRole, WriteType,
 };
 
 use super::Reader;
+use super::labels::{Ask, LINK_BYTES_MAX, LabelCheck};
 use super::last_directory::LastDirectory;
 use super::renamed::Blocks;
 use super::resolve::{MemoryFile, PathEntry, ResolvedPath, StateAnswer, not_found, parse_store_path, state_entry};
-use crate::callers::{Links, Principal, check_followed, may_be_guarded};
+use crate::callers::{Links, Principal, check_followed, denied, may_be_guarded};
 use crate::failure;
 use crate::metadata_cache::{Found, FoundFile, SyncInterval};
 use crate::state::{Overlay, Presence, Resolution, State};
@@ -126,6 +127,10 @@ impl Reader {
         if matches!(resolved.entry, PathEntry::StoredFile(_) | PathEntry::Missing) && !principal.asks_store() {
             self.resolver.note_reader(&resolved.mounted, &path, now_ms);
         }
+        let may_be_link = matches!(&resolved.entry, PathEntry::StoredFile(file) if file.length <= LINK_BYTES_MAX)
+            && principal.is_posix_mount()
+            && self.leader.state(|state| state.has_attributes(resolved.mounted.id));
+        self.resolver.learn_label(&resolved, &path, if may_be_link { Ask::IfUnknown } else { Ask::IfLikely }).await?;
         Ok(Outcome::Info(self.resolved_info(&resolved, &path, Links::of(principal))?))
     }
 
@@ -145,6 +150,12 @@ impl Reader {
             let found = self.resolver.stat_uncached(&resolved.mounted, &path).await?;
             resolved = ResolvedPath::current(resolved.mounted, found.into());
         }
+        let ask =
+            if is_empty_object(&resolved) && !principal.is_s3_endpoint() { Ask::IfUnknown } else { Ask::IfLikely };
+        self.resolver.learn_label(&resolved, &path, ask).await?;
+        if stale.is_some() {
+            Box::pin(self.resolver.check_label_is_known(&resolved, &path)).await?;
+        }
         if !principal.asks_store() {
             self.note_open(&resolved, &path, now_ms);
         }
@@ -152,7 +163,13 @@ impl Reader {
     }
 
     /// Answers [`OpenVersionId`](citius_wire::ObjectOperation::OpenVersionId). It costs one request, and caches nothing.
-    pub(crate) async fn open_version_id(&self, path: &str, id: &str, now_ms: u64) -> Result<Outcome, Failure> {
+    pub(crate) async fn open_version_id(
+        &self,
+        user: &User,
+        path: &str,
+        id: &str,
+        now_ms: u64,
+    ) -> Result<Outcome, Failure> {
         let path = NamespacePath::parse(path)?;
         let mounted = self.leader.find_mount(&path)?;
         let no_ids = || {
@@ -165,7 +182,14 @@ impl Reader {
             found => found.map_err(|error| failure::of_store("opening a version of", &error, &path))?,
         };
         let entry = Found::of_stat(mounted.id, store_path.as_str(), &stat, None).into();
-        let mut opened = self.grant_read(&ResolvedPath::current(mounted, entry), &path, Links::Followed, now_ms)?;
+        let resolved = ResolvedPath::current(mounted, entry);
+        let label = Label::read(&properties).unwrap_or_default();
+        if !user.is_superuser() && !label.is_readable_by(user) {
+            return Err(denied(format!("this version of {path} was private when it was written")));
+        }
+        let check = if label.guards() { LabelCheck::Guarded } else { LabelCheck::Plain };
+        let info = self.resolved_info(&resolved, &path, Links::Followed)?;
+        let mut opened = self.grant_checked_read(&resolved, &path, (info, check), now_ms)?;
         opened.info.etag = etag_of_version(&stat);
         opened.info.modified_ms = u64::try_from(stat.mtime_ms).unwrap_or(0);
         Ok(Outcome::Opened(Box::new(Opened { properties, is_in_bucket: false, may_prefetch: false, ..opened })))
@@ -212,8 +236,10 @@ impl Reader {
                 None => return Ok(None),
                 Some(Cached::Info(info)) => info,
                 Some(Cached::Unknown(answer)) => match self.resolver.try_resolve(&path, answer, now_ms)? {
-                    Some(resolved) => self.resolved_info(&resolved, &path, links)?,
-                    None => return Ok(None),
+                    Some(resolved) if !self.expects_label(&resolved, &path) => {
+                        self.resolved_info(&resolved, &path, links)?
+                    }
+                    _ => return Ok(None),
                 },
             };
             Ok(Some(Outcome::Info(FileInfo { path: path.into_string(), ..info })))
@@ -238,9 +264,12 @@ impl Reader {
             None if resolution.is_changing => return unknown(None),
             None => {
                 let interval = SyncInterval::from_ms(resolution.mount.sync_interval_ms)?;
-                let read =
-                    |found: &Found| Some(FileInfo { etag: links.etag_of(found.file()), ..found_info(mount, found)? });
-                match self.resolver.cache.read_fresh(mount, resolution.store_path, interval, now_ms, read) {
+                let read = |found: &Found| {
+                    let expects_label = |file| self.resolver.expects_label(state, mount, resolution.store_path, file);
+                    let info = || Some(FileInfo { etag: links.etag_of(found.file()), ..found_info(mount, found)? });
+                    (!found.file().is_some_and(expects_label)).then(info)
+                };
+                match self.resolver.cache.read_fresh(mount, resolution.store_path, interval, now_ms, read).flatten() {
                     Some(info) => info,
                     None => return unknown(None),
                 }
@@ -251,15 +280,40 @@ impl Reader {
         Ok(Cached::Info(info))
     }
 
+    fn expects_label(&self, resolved: &ResolvedPath, path: &NamespacePath) -> bool {
+        let PathEntry::StoredFile(file) = &resolved.entry else { return false };
+        resolved.mounted.is_remote()
+            && self
+                .leader
+                .state(|state| self.resolver.expects_label(state, resolved.mounted.id, resolved.store_path(path), file))
+    }
+
     /// The reply to `stat`.
     fn resolved_info(&self, resolved: &ResolvedPath, path: &NamespacePath, links: Links) -> Result<FileInfo, Failure> {
+        self.checked_info(resolved, path, links).map(|(info, _)| info)
+    }
+
+    /// The reply to `stat`, and whether its attributes take the object's label into account.
+    fn checked_info(
+        &self,
+        resolved: &ResolvedPath,
+        path: &NamespacePath,
+        links: Links,
+    ) -> Result<(FileInfo, LabelCheck), Failure> {
         let info = list_entry(resolved.mounted.id, path.as_str().to_owned(), &resolved.entry, links);
         let mut info = info.ok_or_else(|| not_found(path))?;
         if matches!(resolved.entry, PathEntry::Directory { modified_ms: 0, is_mount: false, .. }) {
             info.own.mode = info.own.mode.or_else(|| mode_of_implied_directory(&resolved.mounted, path));
         }
-        self.leader.state(|state| self.add_attributes(state, resolved.store_path(path), &mut info));
-        Ok(info)
+        let store_path = resolved.store_path(path);
+        let check = self.leader.state(|state| {
+            self.add_attributes(state, store_path, &mut info);
+            match &resolved.entry {
+                PathEntry::StoredFile(file) => self.resolver.label_check(state, info.mount, store_path, file),
+                _ => LabelCheck::Plain,
+            }
+        });
+        Ok((info, check))
     }
 
     /// Answers an `open` without waiting. Returns `None` while a rename has locked the path, or another change of it is
@@ -272,8 +326,16 @@ impl Reader {
             }
             let answer = self.resolver.query_state(&path)?;
             let Some(resolved) = self.resolver.try_resolve(&path, answer, now_ms)? else { return Ok(None) };
+            let checked = self.checked_info(&resolved, &path, links);
+            let must_ask = || {
+                is_empty_object(&resolved) && links != Links::FollowedAsObjects || self.expects_label(&resolved, &path)
+            };
+            if matches!(checked, Ok((_, LabelCheck::Missing))) && must_ask() {
+                return Ok(None);
+            }
             self.note_open(&resolved, &path, now_ms);
-            self.grant_read(&resolved, &path, links, now_ms).map(|opened| Some(Outcome::Opened(Box::new(opened))))
+            self.grant_checked_read(&resolved, &path, checked?, now_ms)
+                .map(|opened| Some(Outcome::Opened(Box::new(opened))))
         };
         answer().transpose()
     }
@@ -312,7 +374,16 @@ impl Reader {
         links: Links,
         now_ms: u64,
     ) -> Result<Opened, Failure> {
-        let info = self.resolved_info(resolved, path, links)?;
+        self.grant_checked_read(resolved, path, self.checked_info(resolved, path, links)?, now_ms)
+    }
+
+    fn grant_checked_read(
+        &self,
+        resolved: &ResolvedPath,
+        path: &NamespacePath,
+        (info, check): (FileInfo, LabelCheck),
+        now_ms: u64,
+    ) -> Result<Opened, Failure> {
         let mount = resolved.mounted.id;
         let store_path = resolved.store_path(path);
         if let PathEntry::MemoryFile(file) = &resolved.entry {
@@ -322,7 +393,10 @@ impl Reader {
             PathEntry::StoredFile(file) => {
                 check_followed(&info)?;
                 self.note_earlier_versions(&resolved.mounted, store_path, file);
-                let origin = Origin::UnderStore { token: file.token.as_bytes().to_vec() };
+                let origin = Origin::UnderStore {
+                    token: file.token.as_bytes().to_vec(),
+                    is_checked: check != LabelCheck::Missing,
+                };
                 (origin, self.blocks_of(mount, store_path, file.version), self.leader.state(|state| state.ring().epoch))
             }
             PathEntry::MemoryFile(MemoryFile { presence: Presence::Away(worker), .. }) => {
@@ -358,7 +432,7 @@ impl Reader {
         };
         let expires_ms = now_ms + self.leader.config.capability_ms;
         let claims = Claims {
-            file: key,
+            file: key.of_blocks(check == LabelCheck::Guarded),
             place,
             mount,
             path: store_path.to_owned(),
@@ -387,6 +461,10 @@ impl Reader {
             hold: None,
         })
     }
+}
+
+fn is_empty_object(resolved: &ResolvedPath) -> bool {
+    matches!(&resolved.entry, PathEntry::StoredFile(file) if file.length == 0)
 }
 
 /// The ETag in an object's version token, where a version id may follow it.

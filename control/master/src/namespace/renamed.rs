@@ -131,7 +131,10 @@ impl Reader {
         // Drop the blocks cached under the old path's key. The file is pinned, so it is loaded again under its new path
         // and nothing would use them.
         if blocks.write().pop(&version).is_some() && kept.key != version {
-            self.leader.registry.assign(&self.leader.current_ring(), &Work::Drop { file: kept.key });
+            let is_guarded = self.leader.state(|state| state.may_be_guarded(mount, store_path));
+            self.leader
+                .registry
+                .assign(&self.leader.current_ring(), &Work::Drop { file: kept.key.of_blocks(is_guarded) });
         }
         by_path
     }
@@ -172,7 +175,11 @@ impl Reader {
                 self.resolver.cache.changed(mount, &to, Some(Found::of_stat(mount, &to, copy, None)), began.at_ms);
             }
             drop(events);
+            let is_guarded = self.leader.state(|state| [&from, &to].iter().any(|at| state.may_be_guarded(mount, at)));
             self.announce_rename(blocks.key, mount, &to);
+            if is_guarded {
+                self.announce_rename(blocks.key.of_blocks(true), mount, &to);
+            }
         }
     }
 
@@ -214,7 +221,14 @@ impl Reader {
             renamed.add_successor(&mounted, file.key, (version, store_path));
             // Announce the new path twice: with the cache key that the file had while it was written, and with that of
             // the persisted version. A worker may have the blocks under either key.
-            [file.key, version].into_iter().for_each(|key| self.announce_rename(key, file.mount, store_path));
+            let is_guarded = self.leader.state(|state| {
+                let Some(source) = state.file(file.key).map(|file| state.path_of(file)) else { return false };
+                state.is_bucket(file.mount)
+                    && state.resolve(&source).is_ok_and(|found| state.may_be_guarded(file.mount, found.store_path))
+            });
+            [file.key, version.of_blocks(is_guarded)]
+                .into_iter()
+                .for_each(|key| self.announce_rename(key, file.mount, store_path));
         }
     }
 
@@ -263,7 +277,7 @@ impl Reader {
     /// persisted, or its attributes are set.
     pub(crate) fn latest_key(&self, file: FileKey) -> Option<FileKey> {
         let next = |key: &FileKey| match self.leader.state(|state| state.write_outcome(*key))? {
-            WriteOutcome::Persisted(next) | WriteOutcome::Recomputed(next) => Some(next),
+            WriteOutcome::Persisted(next, _) | WriteOutcome::Recomputed(next) => Some(next),
             WriteOutcome::Aborted(_) => None,
         };
         let written = std::iter::successors(next(&file), next).last();

@@ -21,6 +21,7 @@ use citius_wire::{Failure, FileKey, MountId, NamespacePath, OwnAttributes, Statu
 use super::Resolver;
 use super::assumptions::Reliance;
 use super::batch_cache::{BatchCache, Directory};
+use super::labels::Ask;
 use crate::callers::{Links, Principal};
 use crate::failure;
 use crate::leader::Leader;
@@ -524,6 +525,9 @@ impl Resolver {
         // that the file does not exist.
         if previous.map_or(found.file().is_some(), |previous| found.differs_from(&previous)) {
             drop(Box::pin(self.leader.recall_for_path(path)).await);
+        }
+        if let Some(file) = found.file().filter(|_| mounted.is_remote()) {
+            Box::pin(self.learn_labels(mounted, &[(store_path, file)], Ask::IfLikely)).await?;
         }
         Ok(found)
     }

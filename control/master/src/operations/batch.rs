@@ -186,7 +186,9 @@ impl Service {
             return results;
         }
         let protect = async |i: usize| match (&group[i].operation, &results[i]) {
-            (Operation::PublishIntent { file, .. }, Ok(_)) => self.writes.protect(*file).await,
+            (Operation::PublishIntent { file, staged_attributes, .. }, Ok(Outcome::Intent { .. })) => {
+                self.writes.protect(*file, staged_attributes.is_some()).await
+            }
             _ => Ok(()),
         };
         let protected = join_bounded(group.len(), CONCURRENT_MAX, protect).await;
@@ -515,8 +517,8 @@ impl Service {
             Operation::Persist { path } => self.flusher.request_persist(&NamespacePath::parse(path)?).await,
             Operation::PersistReport(report) => self.flusher.answer_persist_report(report).await,
             Operation::PublishIntent { file, .. } | Operation::PublishDone { file, .. } => {
-                if let Operation::PublishIntent { .. } = operation {
-                    self.writes.protect(*file).await?;
+                if let Operation::PublishIntent { staged_attributes, .. } = operation {
+                    self.writes.protect(*file, staged_attributes.is_some()).await?;
                 }
                 let step = self.writes.prepare_file(operation)?;
                 let guard = self.writes.lock_publication(*file, &step).await?;

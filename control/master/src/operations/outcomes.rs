@@ -27,7 +27,8 @@ impl Service {
             Reply::Job(job) => Ok(Outcome::Job(Box::new(JobOutcome::Submitted(job)))),
             Reply::Token(id) => Ok(self.access.issued_token(id)),
             Reply::Identified(id) => Ok(Outcome::Identified(id)),
-            Reply::Persisted(file) => Ok(Outcome::Persisted { file }),
+            Reply::Persisted(file, false) => Ok(Outcome::Persisted { file }),
+            Reply::Persisted(file, true) => Ok(Outcome::PersistedGuarded(file)),
             Reply::Lineage(id) => self.jobs.read_lineage(None, &citius_wire::LineageOperation::Get(id)),
             Reply::Mount(mount) => self.cluster.mount_info(mount).map(|info| Outcome::Mount(Box::new(info))),
         }

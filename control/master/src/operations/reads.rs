@@ -1,7 +1,8 @@
 //! Hands each read-only operation to the part of the service that answers it.
 
 use citius_wire::{
-    AccessOperation, ClientId, Failure, NamespacePath, ObjectOperation, ObjectOutcome, Operation, Outcome,
+    AccessOperation, ClientId, Failure, IndexAction, IndexOutcome, NamespacePath, ObjectOperation, ObjectOutcome,
+    Operation, Outcome,
 };
 
 use crate::callers::{Links, Principal, Viewer};
@@ -75,6 +76,21 @@ impl Service {
         self.writes.abort_writes_of(client).await
     }
 
+    async fn act_on_index(&self, path: &NamespacePath, action: IndexAction) -> Result<Outcome, Failure> {
+        let found = |outcome| Outcome::Index(Box::new(outcome));
+        let done = match action {
+            IndexAction::List => {
+                return Ok(found(IndexOutcome::Directories(self.resolver.stored.list_indexes(path).await?)));
+            }
+            IndexAction::Inspect => return Ok(found(IndexOutcome::Index(self.mounts.inspect_index(path).await?))),
+            IndexAction::Sync => self.resolver.stored.store_path(path).await,
+            IndexAction::SyncTree => self.flusher.flush_indexes_around(path).await,
+            IndexAction::Rebuild => self.mounts.rebuild_index(path).await,
+            IndexAction::Remove => self.mounts.remove_index(path).await,
+        };
+        done.map(|()| Outcome::Done)
+    }
+
     /// Answers a read-only operation. It may wait for an under-store.
     async fn read(&self, principal: &Principal, caller: Caller, operation: &Operation) -> Result<Outcome, Failure> {
         let now_ms = self.leader.now_ms();
@@ -97,6 +113,7 @@ impl Service {
             }
             Operation::ReportEvents { path, message } => Box::pin(self.mounts.receive_events(path, message)).await,
             Operation::UpdateRevisions(path) => Box::pin(self.mounts.update_revisions(path)).await,
+            Operation::Index(path, action) => Box::pin(self.act_on_index(&NamespacePath::parse(path)?, *action)).await,
             Operation::Ring { epoch } => self.reader.ring(*epoch),
             Operation::MountCheck { path, may_write } => {
                 let path = NamespacePath::parse(path)?;
@@ -149,7 +166,7 @@ impl Service {
                     Box::pin(self.intents.stored_metadata(&NamespacePath::parse(path)?, *version, *tags)).await
                 }
                 ObjectOperation::OpenVersionId(path, id) => {
-                    Box::pin(self.reader.open_version_id(path, id, now_ms)).await
+                    Box::pin(self.reader.open_version_id(&principal.user, path, id, now_ms)).await
                 }
                 ObjectOperation::IsOldVersion(path, id) => {
                     let is_old = Box::pin(self.reader.is_old_version(path, id)).await?;

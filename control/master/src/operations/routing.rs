@@ -156,6 +156,7 @@ impl Service {
             | Operation::Job(_)
             | Operation::ReportEvents { .. }
             | Operation::UpdateRevisions(_)
+            | Operation::Index(..)
             | Operation::MountAdd { .. }
             | Operation::MountSet { .. }
             | Operation::MountCheck { .. }

@@ -38,7 +38,7 @@ fn describe(operation: &Operation) -> Option<(&'static str, &str)> {
         Operation::SetAttributes { path, .. } => ("set-attributes", path),
         Operation::SetPinned { path, .. } => ("pin", path),
         Operation::SetQuota { path, .. } => ("quota", path),
-        Operation::MountAdd { path, .. } | Operation::MountSet { path, .. } | Operation::MountRemove { path } => {
+        Operation::MountAdd { path, .. } | Operation::MountSet { path, .. } | Operation::MountRemove { path, .. } => {
             ("mount", path)
         }
         _ => return None,

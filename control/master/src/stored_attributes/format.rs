@@ -8,13 +8,14 @@ use citius_understore::{TOKEN_BYTES_MAX, check_component};
 use citius_wire::{Attributes, Time};
 use serde::{Deserialize, Serialize};
 
-use crate::state::{Stamp, Stamped, StoredEntry};
+use crate::state::{Basis, Stamp, Stamped, StoredEntry};
 
-const FORMAT: u32 = 1;
+/// Citius 0.1.0 wrote format 1, whose stamps have fewer fields.
+const FORMAT: u32 = 2;
 
 /// The stored attributes of a directory's children, by name. If the directory is the root of a mount, its own
 /// attributes are under the empty name.
-pub(super) type Entries = BTreeMap<String, StoredEntry>;
+pub(crate) type Entries = BTreeMap<String, StoredEntry>;
 
 #[derive(Serialize, Deserialize)]
 struct Document {
@@ -56,6 +57,10 @@ struct StampRecord {
     mtime_ms: u64,
     at_ms: u64,
     of: Subject,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    guarded: bool,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    label_unknown: bool,
 }
 
 /// Identifies the directory or object version to which a stored modification time applies. A version's identifier, such
@@ -83,7 +88,7 @@ pub(super) fn decode(content: &[u8]) -> Result<Entries, String> {
         // read.
         format!("it is no document of format {FORMAT} (line {}, column {})", error.line(), error.column())
     })?;
-    if format != FORMAT {
+    if !(1..=FORMAT).contains(&format) {
         return Err(format!("it has the format {format}, and this release reads {FORMAT}"));
     }
     let decode_entry = |(name, record): (String, Record)| {
@@ -111,6 +116,8 @@ impl Record {
             stamp: stamp.map(|stamp| StampRecord {
                 mtime_ms: stamp.modified_ms,
                 at_ms: stamp.stamped_ms,
+                guarded: stamp.is_guarded,
+                label_unknown: stamp.basis == Basis::Rename,
                 of: match stamp.subject {
                     Stamped::Directory => Subject::Directory,
                     Stamped::Version(token) => Subject::Version(text(token)),
@@ -126,13 +133,14 @@ impl Record {
         let token = |text: String| (text.len() <= TOKEN_BYTES_MAX).then(|| text.into_bytes());
         let stamp = match self.stamp {
             None => None,
-            Some(StampRecord { mtime_ms, at_ms, of }) => {
+            Some(StampRecord { mtime_ms, at_ms, of, guarded, label_unknown }) => {
                 let subject = match of {
                     Subject::Directory => Stamped::Directory,
                     Subject::Version(text) => Stamped::Version(token(text)?),
                     Subject::CopyOf(text) => Stamped::CopyOf(token(text)?),
                 };
-                Some(Stamp { modified_ms: mtime_ms, stamped_ms: at_ms, subject })
+                let basis = if label_unknown { Basis::Rename } else { Basis::Write };
+                Some(Stamp { modified_ms: mtime_ms, stamped_ms: at_ms, subject, basis, is_guarded: guarded })
             }
         };
         Some(StoredEntry {
@@ -140,8 +148,12 @@ impl Record {
                 owner: self.owner,
                 group: self.group,
                 mode,
-                modified: self.mtime_ms.map(|ms| Time { ms, extra_ns: self.mtime_extra_ns.unwrap_or(0) }),
-                accessed: self.atime_ms.map(|ms| Time { ms, extra_ns: self.atime_extra_ns.unwrap_or(0) }),
+                modified: self
+                    .mtime_ms
+                    .map(|ms| Time { extra_ns: self.mtime_extra_ns.unwrap_or(0), ..Time::from_ms(ms) }),
+                accessed: self
+                    .atime_ms
+                    .map(|ms| Time { extra_ns: self.atime_extra_ns.unwrap_or(0), ..Time::from_ms(ms) }),
             },
             time_valid_until_ms: self.mtime_ms.map(|_| self.mtime_valid_until_ms.unwrap_or(0)),
             extended: extended.collect::<Option<_>>()?,
@@ -157,10 +169,10 @@ mod tests {
     use super::*;
 
     const GOLDEN: &str = concat!(
-        r#"{"format":1,"entries":{"d":{"stamp":{"mtime_ms":5,"at_ms":5,"of":"directory"}},"#,
+        r#"{"format":2,"entries":{"d":{"stamp":{"mtime_ms":5,"at_ms":5,"of":"directory"}},"#,
         r#""run":{"owner":"alice","group":"staff","mode":"750","mtime_ms":1,"mtime_extra_ns":6,"#,
         r#""mtime_valid_until_ms":2,"atime_ms":3,"#,
-        r#""xattrs":{"user.a":"AP8="},"stamp":{"mtime_ms":4,"at_ms":5,"of":{"version":"\"etag\""}}}}}"#,
+        r#""xattrs":{"user.a":"AP8="},"stamp":{"mtime_ms":4,"at_ms":5,"of":{"version":"\"etag\""},"guarded":true}}}}"#,
     );
 
     #[test]
@@ -169,12 +181,14 @@ mod tests {
         assert_eq!(entries["run"].attributes.mode, Some(0o750));
         assert_eq!(entries["run"].extended, [("user.a".to_owned(), vec![0, 255])]);
         assert_eq!(encode(&entries), GOLDEN.as_bytes());
+        let old = GOLDEN.replace(r#""format":2"#, r#""format":1"#).replace(r#","guarded":true"#, "");
+        assert_eq!(decode(old.as_bytes()).unwrap()["run"].attributes, entries["run"].attributes);
     }
 
     #[test]
     fn refuses_what_no_user_could_have_set() {
         let changes = [
-            (r#""format":1"#, r#""format":2"#),
+            (r#""format":2"#, r#""format":3"#),
             (r#""750""#, r#""17777""#),
             (r#"_ns":6"#, r#"_ns":1000000"#),
             (r#""mode""#, r#""mask""#),

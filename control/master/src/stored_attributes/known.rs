@@ -22,12 +22,18 @@ pub(super) struct Known {
     pub(super) away_until_ms: u64,
 }
 
+/// The rights that come from above the mounted prefix, or the reason why they cannot be read.
+pub(super) type Above = Result<Option<StoredEntry>, String>;
+
+/// How soon an unreadable attribute object is tried again. A restore from an archive does not change its version.
+const UNREADABLE_RETRY_INTERVAL_MS: u64 = 5000;
+
 struct Listing {
     objects: BTreeMap<String, Stat>,
     is_complete: bool,
     /// If only a prefix of the bucket is mounted, the attributes of the nearest directory above that prefix which some
     /// user may not read.
-    private_above: Option<StoredEntry>,
+    private_above: Above,
     /// When the listing was requested.
     at_ms: u64,
     expires_ms: u64,
@@ -57,7 +63,9 @@ pub(super) struct Loaded {
     pub(super) root: Option<StoredEntry>,
     /// For the root of this mount, the permissions of the nearest access-restricted directory above the mounted prefix,
     /// as known when the object was read.
-    pub(super) private_above: Option<StoredEntry>,
+    pub(super) private_above: Option<Above>,
+    /// Whether the object is archived, damaged or out of the keys' reach. It must not be replaced then.
+    pub(super) is_unreadable: bool,
     pub(super) at_ms: u64,
 }
 
@@ -65,13 +73,18 @@ impl Loaded {
     /// Returns the attributes that the mount's root inherits from an access-restricted directory above it, if the root
     /// has no mode of its own. Otherwise, mounting a prefix of a bucket would expose private files.
     pub(super) fn inherited(&self) -> Option<&StoredEntry> {
-        self.private_above.as_ref().filter(|_| self.root.as_ref().is_none_or(|root| root.attributes.mode.is_none()))
+        self.private_above
+            .as_ref()?
+            .as_ref()
+            .ok()?
+            .as_ref()
+            .filter(|_| self.root.as_ref().is_none_or(|root| root.attributes.mode.is_none()))
     }
 }
 
 impl Known {
-    pub(super) fn private_above(&self) -> Option<StoredEntry> {
-        self.listing.as_ref()?.private_above.clone()
+    pub(super) fn private_above(&self) -> Option<Above> {
+        Some(self.listing.as_ref()?.private_above.clone())
     }
 
     /// When the last listing was requested.
@@ -83,13 +96,7 @@ impl Known {
         self.listing.as_ref().is_some_and(|listing| now_ms < listing.expires_ms)
     }
 
-    pub(super) fn set_listing(
-        &mut self,
-        listed: AttributeListing,
-        private_above: Option<StoredEntry>,
-        at_ms: u64,
-        expires_ms: u64,
-    ) {
+    pub(super) fn set_listing(&mut self, listed: AttributeListing, private_above: Above, at_ms: u64, expires_ms: u64) {
         let objects = listed.directories.into_iter().map(|(path, stat)| (path.to_string(), stat)).collect();
         self.listing = Some(Listing { objects, is_complete: listed.is_complete, private_above, at_ms, expires_ms });
     }
@@ -108,8 +115,11 @@ impl Known {
         match self.directories.get_mut(directory) {
             Some(Directory { loaded: Some(loaded), used_ms, .. }) => {
                 *used_ms = now_ms;
+                if loaded.is_unreadable {
+                    return now_ms < loaded.at_ms + UNREADABLE_RETRY_INTERVAL_MS;
+                }
                 let is_current = loaded.at_ms > listing.at_ms || (is_listing_sure && listed == loaded.version.as_ref());
-                is_current && (!directory.is_empty() || loaded.private_above == listing.private_above)
+                is_current && (!directory.is_empty() || loaded.private_above.as_ref() == Some(&listing.private_above))
             }
             // A directory without an attribute object needs no loading, except for the root, which may inherit
             // permissions from above the mount.
@@ -148,7 +158,7 @@ impl Known {
     /// The attribute object that a write expects to replace; `None` if it must be read first.
     pub(super) fn base_of_write(&self, directory: &str) -> Option<Loaded> {
         let is_absent = !directory.is_empty() && self.listed(directory) == Some(None);
-        self.loaded(directory).or_else(|| is_absent.then(Loaded::default))
+        self.loaded(directory).or_else(|| is_absent.then(Loaded::default)).filter(|loaded| !loaded.is_unreadable)
     }
 
     /// Records that a directory's attributes are loaded into the replicated state. The caller holds the directory's
@@ -219,7 +229,7 @@ mod tests {
         let object = |(directory, token): &(&str, &str)| {
             (StorePath::parse(directory).unwrap(), Stat { token: version(token), ..Stat::dir(0) })
         };
-        AttributeListing { directories: objects.iter().map(object).collect(), is_complete }
+        AttributeListing { directories: objects.iter().map(object).collect(), is_complete, outer_refusal: None }
     }
 
     fn version(token: &str) -> VersionToken {
@@ -234,13 +244,13 @@ mod tests {
     fn a_directory_is_loaded_again_only_if_a_listing_leaves_doubt() {
         let mut known = Known::default();
         assert!(!known.is_loaded("a", 0));
-        known.set_listing(listing(&[("a", "1")], true), None, 1, 100);
+        known.set_listing(listing(&[("a", "1")], true), Ok(None), 1, 100);
         assert_eq!([known.is_loaded("a", 1), known.is_loaded("b", 1)], [false, true]);
         load(&mut known, "a", "1", 2);
         for (objects, is_complete, is_loaded) in
             [(&[("a", "1")][..], false, true), (&[("a", "2")], true, false), (&[], true, false), (&[], false, false)]
         {
-            known.set_listing(listing(objects, is_complete), None, 3, 100);
+            known.set_listing(listing(objects, is_complete), Ok(None), 3, 100);
             assert_eq!(known.is_loaded("a", 4), is_loaded, "{objects:?}");
         }
         assert!(!known.is_loaded("b", 4));
@@ -251,10 +261,10 @@ mod tests {
     #[test]
     fn the_turn_of_a_write_does_not_change_what_is_loaded() {
         let mut known = Known::default();
-        known.set_listing(listing(&[("a", "1")], true), None, 1, 100);
+        known.set_listing(listing(&[("a", "1")], true), Ok(None), 1, 100);
         let _turns = ["", "a", "b"].map(|directory| known.turn(directory));
         assert_eq!(["", "a", "b"].map(|directory| known.is_loaded(directory, 2)), [false, false, true]);
-        known.set_listing(listing(&[("b", "1")], true), None, 3, 100);
+        known.set_listing(listing(&[("b", "1")], true), Ok(None), 3, 100);
         assert!(!known.is_loaded("b", 4));
     }
 
@@ -263,7 +273,7 @@ mod tests {
     #[test]
     fn an_evicted_directory_is_not_taken_for_one_without_attributes() {
         let mut known = Known::default();
-        known.set_listing(listing(&[], true), None, 1, 100);
+        known.set_listing(listing(&[], true), Ok(None), 1, 100);
         load(&mut known, "a", "1", 2);
         known.set_written("a", 2);
         assert!(!known.unload_if_idle("a", 2) && known.unload_if_idle("a", 3));

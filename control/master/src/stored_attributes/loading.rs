@@ -1,16 +1,19 @@
 //! Lists a bucket's attribute objects (hidden per-directory metadata objects), and loads them into the replicated
 //! state.
 
+use std::collections::BTreeSet;
 use std::sync::atomic::Ordering::Relaxed;
 
-use citius_understore::{ATTRIBUTES_TREE, Stat, StorePath};
+use citius_understore::{ATTRIBUTES_TREE, Error as StoreError, Stat, StorePath, VersionToken};
 use citius_wire::{Failure, Status};
+use futures::TryStreamExt;
 
 use super::format::{self, Entries};
 use super::known::{Known, Loaded};
 use super::{CONCURRENT_MAX, MountedBucket, OPTIONAL_TIMEOUT};
 use crate::join::join_bounded;
-use crate::state::{BucketChange, StoredEntry, join, split};
+use crate::state::{BucketChange, Overlay, State, StoredEntry, join, split};
+use crate::stores::table::Mounted;
 
 /// The minimum time to cache the list of a bucket's attribute objects (hidden objects that store file attributes). It
 /// applies even if the mount's metadata sync interval is shorter.
@@ -53,21 +56,40 @@ impl MountedBucket {
         }
         let at_ms = self.leader.now_ms();
         let number = self.state.listings_begun.fetch_add(1, Relaxed) + 1;
+        self.store()?.set_inner_mounts(self.inner_mounts());
         let listed = self.store()?.list_attributes(&StorePath::root(), 1).await;
         let listed = listed.map_err(|error| self.failure("looking at", "", &error))?;
-        let private_above = self.read_private_above().await?;
+        let private_above = match (&listed.outer_refusal, self.read_private_above().await) {
+            (Some(refusal), _) => {
+                Err(format!("the keys may not read the attributes above {}: {refusal}", self.mounted.path))
+            }
+            (None, Err(failure)) if is_lasting(&failure) => Err(failure.message),
+            (None, above) => Ok(above?),
+        };
         let expires_ms = self.leader.now_ms().saturating_add(self.mounted.interval.as_ms().max(LISTING_AGE_MS_MIN));
         self.state.known.lock().set_listing(listed, private_above, at_ms, expires_ms);
         self.state.last_listing.store(number, Relaxed);
         Ok(())
     }
 
+    /// The directories of this mount that the cluster has also mounted by themselves. A bucket of the same name on
+    /// another server only costs a listing.
+    fn inner_mounts(&self) -> Vec<StorePath> {
+        let location = |mounted: &Mounted| {
+            let store = mounted.open().filter(|store| store.bucket().is_some())?;
+            Some(store.uri().split_once("://")?.1.trim_end_matches('/').to_owned() + "/")
+        };
+        let Some(own) = location(&self.mounted) else { return Vec::new() };
+        let inside =
+            |mounted: &Mounted| StorePath::parse(location(mounted)?.strip_prefix(&own)?.strip_suffix('/')?).ok();
+        self.leader.stores.all().iter().filter_map(|mounted| inside(mounted)).collect()
+    }
+
     /// A mount may cover only a subdirectory of a bucket. This reads the permissions of that subdirectory's nearest
     /// ancestor that restricts access. It contacts the store only if the mount's file attributes are stored in one of
     /// those ancestors.
     async fn read_private_above(&self) -> Result<Option<StoredEntry>, Failure> {
-        let outer =
-            self.store()?.read_outer_attributes().await.map_err(|error| self.failure("looking at", "", &error))?;
+        let outer = self.store()?.read_outer_attributes().await.map_err(|error| self.failure_of_read("", &error))?;
         let mut nearest = None;
         for (name, content) in outer {
             let mut entries = self.decode("", &content)?;
@@ -93,7 +115,6 @@ impl MountedBucket {
         let loading = self.leader.runtime.spawn(async move { bucket.load_all(directories).await });
         match tokio::time::timeout(OPTIONAL_TIMEOUT, loading).await {
             Ok(Ok(Ok(()))) => {}
-            Ok(Ok(Err(damage))) if damage.status == Status::Corrupt => return Err(damage),
             _ => self.state.known.lock().away_until_ms = self.leader.now_ms() + LISTING_AGE_MS_MIN,
         }
         Ok(())
@@ -119,22 +140,16 @@ impl MountedBucket {
         // `at_ms` says how fresh the result is. If the listing shows no attribute object, the store is not asked again.
         // Use 0 then, so that the result does not seem fresher than that listing.
         let at_ms = if listed == Some(None) { 0 } else { self.leader.now_ms() + 1 };
-        let store = self.store()?;
-        let failed = |error| self.failure("looking at", directory, &error);
-        let object = match listed {
-            Some(None) => None,
-            listed => {
-                store.read_attributes(&self.store_path(directory)?, listed.flatten().as_ref()).await.map_err(failed)?
+        let (version, mut stored) = match self.fetch(directory, listed).await {
+            Err(failure) if is_lasting(&failure) => {
+                self.set_fault(directory, Some(failure.message)).await?;
+                let loaded = Loaded { is_unreadable: true, at_ms: self.leader.now_ms(), ..Loaded::default() };
+                self.state.known.lock().set_loaded(directory, loaded.clone(), loaded.at_ms);
+                return Ok(loaded);
             }
+            fetched => fetched?,
         };
-        let mut stored =
-            object.as_ref().map(|object| self.decode(directory, &object.content)).transpose()?.unwrap_or_default();
-        let mut loaded = Loaded {
-            version: object.map(|object| object.token),
-            root: stored.get("").cloned(),
-            private_above: None,
-            at_ms,
-        };
+        let mut loaded = Loaded { version, root: stored.get("").cloned(), at_ms, ..Loaded::default() };
         let mut has_vanished = loaded.version.is_none();
         if directory.is_empty() {
             let known = self.state.known.lock();
@@ -147,9 +162,90 @@ impl MountedBucket {
             Box::pin(self.adopt_rights(directory, &inner_root)).await?;
         }
         let in_log = self.leader.state(|state| state.stored_entries(self.mounted.id, directory));
-        self.log(changes_to_load(directory, in_log, stored, has_vanished)).await?;
+        let kept = if has_vanished { self.names_to_keep(directory, &in_log).await? } else { BTreeSet::new() };
+        self.log(changes_to_load(directory, in_log, stored, &kept)).await?;
+        self.note_readable(directory, &loaded).await?;
         self.state.known.lock().set_loaded(directory, loaded.clone(), self.leader.now_ms());
         Ok(loaded)
+    }
+
+    async fn fetch(
+        &self,
+        directory: &str,
+        listed: Option<Option<Stat>>,
+    ) -> Result<(Option<VersionToken>, Entries), Failure> {
+        if listed == Some(None) {
+            return Ok(Default::default());
+        }
+        let (store, at, listed) = (self.store()?, self.store_path(directory)?, listed.flatten());
+        let mut object = store.read_attributes(&at, listed.as_ref()).await;
+        if let Err(StoreError::PermissionDenied { .. }) = object {
+            // A bucket that refuses all requests for a while says nothing about this object.
+            store.find_attributes(&at).await.map_err(|error| self.failure("looking at", directory, &error))?;
+            object = store.read_attributes(&at, listed.as_ref()).await;
+        }
+        match object {
+            Ok(None) => Ok(Default::default()),
+            Ok(Some(object)) => Ok((Some(object.token), self.decode(directory, &object.content)?)),
+            Err(error) => Err(self.failure_of_read(directory, &error)),
+        }
+    }
+
+    /// Gives an error that will not pass by itself the status `Corrupt`.
+    fn failure_of_read(&self, directory: &str, error: &StoreError) -> Failure {
+        let failure = self.failure("looking at", directory, error);
+        let is_lasting = matches!(
+            error,
+            StoreError::PermissionDenied { .. } | StoreError::Unreadable { .. } | StoreError::TooLarge { .. }
+        );
+        if is_lasting { Failure { status: Status::Corrupt, ..failure } } else { failure }
+    }
+
+    /// Returns the entries of a vanished attribute object that are written again: those whose paths still exist. The
+    /// object may also have gone with the directory's last file. Costs one listing, unless all entries are new.
+    async fn names_to_keep(&self, directory: &str, in_log: &Entries) -> Result<BTreeSet<String>, Failure> {
+        let (mut kept, mut doubtful): (BTreeSet<_>, BTreeSet<_>) = self.leader.state(|state| {
+            let unstored = state.unstored(self.mounted.id, directory);
+            let is_in_log = |name: &str| {
+                let path = state.path_in(self.mounted.id, &join(directory, name));
+                path.is_some_and(|path| state.resolve(&path).is_ok_and(|found| found.overlay != Overlay::None))
+            };
+            let is_new = |name: &str| unstored.is_some_and(|unstored| unstored.change_of(name).is_some());
+            in_log.keys().cloned().partition(|name| name.is_empty() || is_new(name) || is_in_log(name))
+        });
+        let mut pages = self.mounted.store()?.list(&self.store_path(directory)?, "");
+        while !doubtful.is_empty() {
+            match pages.try_next().await {
+                Ok(Some(page)) => kept.extend(page.entries.iter().filter_map(|entry| doubtful.take(&entry.name))),
+                Err(error) if !error.is_not_found() => return Err(self.failure("looking at", directory, &error)),
+                Ok(None) | Err(_) => break,
+            }
+        }
+        Ok(kept)
+    }
+
+    /// Opens a directory whose attribute object is readable. The root stays closed while it has no mode of its own, and
+    /// the rights from above the mounted prefix cannot be read.
+    pub(super) async fn note_readable(&self, directory: &str, loaded: &Loaded) -> Result<(), Failure> {
+        let has_mode = |state: &State| state.mount(self.mounted.id).is_some_and(|mount| !state.is_without_mode(mount));
+        let fault = loaded.private_above.clone().and_then(Result::err).filter(|_| !self.leader.state(has_mode));
+        self.set_fault(directory, fault).await
+    }
+
+    pub(super) fn fault_of(&self, directory: &str) -> Option<String> {
+        self.leader.state(|state| {
+            state.unreadable_indexes(self.mounted.id).find(|(at, _)| *at == directory).map(|(_, reason)| reason.clone())
+        })
+    }
+
+    async fn set_fault(&self, directory: &str, fault: Option<String>) -> Result<(), Failure> {
+        if self.fault_of(directory).is_some() == fault.is_some() {
+            return Ok(());
+        }
+        if let Some(reason) = &fault {
+            tracing::warn!(reason, "only superusers can use a directory until `citius mount attributes --repair`");
+        }
+        self.log([BucketChange::Unreadable(directory.to_owned(), fault)]).await
     }
 
     /// Gives a directory the permissions in `inner_root`, unless it already has a mode. `inner_root` comes from another
@@ -166,31 +262,35 @@ impl MountedBucket {
         self.log([adopted, BucketChange::Keep(directory.to_owned())]).await
     }
 
-    fn decode(&self, directory: &str, content: &[u8]) -> Result<Entries, Failure> {
+    pub(super) fn decode(&self, directory: &str, content: &[u8]) -> Result<Entries, Failure> {
         format::decode(content).map_err(|reason| {
             let path = format!("{}/{directory}", self.mounted.path.as_str().trim_end_matches('/'));
-            let message = format!(
-                "{path} is closed, because its attribute object is damaged: {reason}; restore that object below \
-                 {ATTRIBUTES_TREE}/ in the bucket, or delete it, which opens the files"
-            );
-            Failure::new(Status::Corrupt, message)
+            Failure::new(Status::Corrupt, format!("the index of {path} below {ATTRIBUTES_TREE}/ is damaged: {reason}"))
         })
     }
 }
 
-/// Returns the commands that make a directory's attributes in the replicated state match those in the bucket. If the
-/// bucket's attribute object has vanished, as after `aws s3 sync --delete`, the entries that restrict access are kept
-/// and written back. Private files thus stay private.
-fn changes_to_load(directory: &str, mut in_log: Entries, stored: Entries, has_vanished: bool) -> Vec<BucketChange> {
+fn is_lasting(failure: &Failure) -> bool {
+    failure.status == Status::Corrupt
+}
+
+/// Returns the commands that make a directory's attributes in the replicated state match those in the bucket. The
+/// entries in `kept` are written back instead, because their attribute object has vanished, as after
+/// `aws s3 sync --delete`.
+pub(super) fn changes_to_load(
+    directory: &str,
+    mut in_log: Entries,
+    stored: Entries,
+    kept: &BTreeSet<String>,
+) -> Vec<BucketChange> {
     let mut differences: Vec<(String, Option<StoredEntry>)> = Vec::new();
     for (name, entry) in stored {
         if in_log.remove(&name).as_ref() != Some(&entry) {
             differences.push((join(directory, &name), Some(entry)));
         }
     }
-    let (kept, removed): (Vec<_>, Vec<_>) =
-        in_log.into_iter().partition(|(_, entry)| has_vanished && entry.is_private());
-    differences.extend(removed.into_iter().map(|(name, _)| (join(directory, &name), None)));
+    let (kept, removed): (Vec<_>, Vec<_>) = in_log.into_keys().partition(|name| kept.contains(name));
+    differences.extend(removed.into_iter().map(|name| (join(directory, &name), None)));
     let loads = differences.chunks(COMMAND_ENTRIES_MAX).map(|entries| BucketChange::Load(entries.to_vec()));
-    loads.chain(kept.into_iter().map(|(name, _)| BucketChange::Keep(join(directory, &name)))).collect()
+    loads.chain(kept.into_iter().map(|name| BucketChange::Keep(join(directory, &name)))).collect()
 }

@@ -1,10 +1,11 @@
-//! Persists the attributes of files in a bucket (owner, mode, times) in *attribute objects*: one hidden object per
-//! directory. The replicated state caches them, by the rules in its module `entries/stored`.
+//! Keeps the attributes of a bucket's paths (owner, mode, times) in *indexes*: one hidden attribute object for each
+//! directory that needs one. The replicated state caches them, by the rules in its module `entries/stored`.
 //!
 //! - This file works out which directories a request needs loaded.
 //! - `loading` lists the attribute objects, and reads them into the replicated state.
 //! - `storing` writes changed attributes to the bucket.
-//! - `upkeep` decides which directories to write and to evict in the background.
+//! - `upkeep` evicts idle directories in the background. The flusher decides when to write.
+//! - `repair` has the steps of `citius mount attributes`.
 //! - `known` tracks which attribute objects exist, and which are loaded.
 //! - `format` encodes and decodes an attribute object.
 //!
@@ -15,6 +16,7 @@
 mod format;
 mod known;
 mod loading;
+mod repair;
 mod storing;
 mod upkeep;
 
@@ -150,9 +152,10 @@ impl StoredAttributes {
     /// stay for at least some seconds.
     ///
     /// # Errors
-    /// Fails if attributes cannot be read. The request must then fail too, because without its permissions a private
+    /// Fails if the bucket does not answer. The request must then fail too, because without its permissions a private
     /// file would be readable by everybody. Failures are ignored for an unpersisted file, and for a mount point if the
-    /// request only shows its metadata (`Use::Name`).
+    /// request only shows its metadata (`Use::Name`). An index that is unreadable for good is no error: the state
+    /// closes its directory to users.
     pub(crate) async fn load(&self, paths: &[impl AsRef<str> + Sync], purpose: Use) -> Result<(), Failure> {
         for path in paths.iter().map(AsRef::as_ref) {
             if path.contains(ESCAPE) {

@@ -4,38 +4,42 @@
 //! another cluster has written meanwhile, its entries are merged into the replicated state and the write is retried.
 
 use citius_understore::{ATTRIBUTES_TREE, Bucket, Error as StoreError, StorePath, VersionToken};
-use citius_wire::{Failure, NamespacePath, Status};
+use citius_wire::{Failure, MountId, NamespacePath, Status};
 use tokio::sync::OwnedMutexGuard;
 
 use super::format::{self, Entries};
 use super::known::Loaded;
 use super::{CONCURRENT_MAX, MountedBucket, StoredAttributes};
 use crate::join::join_bounded;
-use crate::state::{Action, BucketChange, Intent, State, StoredEntry, Unstored, split};
+use crate::state::{Action, BucketChange, Changed, Intent, State, StoredEntry, Unstored, split};
 
 /// The maximum number of attempts to write a directory's attributes to the bucket, if other clusters keep changing
 /// them.
 const ATTEMPTS_MAX: usize = 8;
 
 /// A completed write of an attribute object that is not yet recorded in the Raft log. It keeps the directory locked.
-struct Written {
+pub(super) struct Written {
+    entry_count: usize,
     /// The sequence number of the last change that the written object includes.
     last_change: Option<u64>,
     _turn: OwnedMutexGuard<()>,
 }
 
 impl StoredAttributes {
-    /// Writes the permissions that restrict a path to the bucket, before the file's content is uploaded. Otherwise, if
+    /// Writes the permissions that restrict a path to the indexes, before the file's content is uploaded. Otherwise, if
     /// this cluster were lost in between, the next cluster would show a private file to everybody.
     ///
-    /// This costs one write to the bucket if the file or an ancestor has become private since the last write.
-    /// Concurrent files share that write. A write for an ancestor is also recorded in the Raft log. A write for the
-    /// file itself is not, because the background task stores the file's attributes again anyway.
-    pub(crate) async fn protect(&self, path: &NamespacePath) -> Result<(), Failure> {
+    /// This costs one write if an ancestor has become private since the last one, which is also recorded in the Raft
+    /// log. The file's own permissions cost a write only if its object does not have them (`is_labelled`). Concurrent
+    /// files share these writes.
+    pub(crate) async fn protect(&self, path: &NamespacePath, is_labelled: bool) -> Result<(), Failure> {
         let Some((bucket, store_path)) = self.locate_writable(path).await? else { return Ok(()) };
         let ends = store_path.match_indices('/').map(|(slash, _)| slash).chain([0]);
         for (directory, name) in ends.map(|end| split(&store_path[..end])).collect::<Vec<_>>() {
             bucket.store_if(directory, |unstored| unstored.last_of_private(name).is_some()).await?;
+        }
+        if is_labelled {
+            return Ok(());
         }
         let (directory, name) = split(&store_path);
         let is_due = |change| !bucket.state.known.lock().is_stored(directory, change);
@@ -50,7 +54,7 @@ impl StoredAttributes {
         let (Action::Rename { to, .. }, false) = (&intent.action, is_only_in_log) else { return Ok(()) };
         let to = NamespacePath::parse(to)?;
         let Some((bucket, _)) = self.locate_writable(&to).await? else { return Ok(()) };
-        self.protect(&to).await?;
+        self.protect(&to, true).await?;
         let directories = self.leader.state(|state| state.directories_of_private_arrivals(intent));
         let store = async |i: usize| {
             let turn = bucket.state.known.lock().turn(&directories[i]);
@@ -77,13 +81,24 @@ impl StoredAttributes {
         stored.await.into_iter().collect()
     }
 
-    /// Writes changed attributes to all buckets, except in directories where only automatically recorded modification
-    /// times (stamps) have changed. Failures are ignored.
-    pub(crate) async fn store_urgent(&self) {
-        let mounts = self.leader.stores.all();
-        let stored: Vec<_> =
-            mounts.iter().map(|mounted| self.store_all(&mounted.path, |unstored| unstored.last_urgent > 0)).collect();
-        drop(futures::future::join_all(stored).await);
+    /// Writes the changed attributes of a path and of the directories above it, and those of a directory's entries.
+    pub(crate) async fn store_path(&self, path: &NamespacePath) -> Result<(), Failure> {
+        let Some((bucket, store_path)) = self.locate_writable(path).await? else { return Ok(()) };
+        // The attributes of an unpersisted file follow its upload.
+        let own = self.leader.state(|state| state.file_at(path).is_none()).then_some(store_path.len());
+        let ends = store_path.match_indices('/').map(|(slash, _)| slash).chain([0]).chain(own);
+        for (directory, name) in ends.map(|end| split(&store_path[..end])).collect::<Vec<_>>() {
+            bucket.store_if(directory, |unstored| unstored.change_of(name) > Some(Changed::Stamp)).await?;
+        }
+        bucket.store_if(&store_path, |unstored| unstored.last_urgent > 0).await
+    }
+
+    /// Writes the changed attributes of one directory. Returns the number of entries that it has sent.
+    pub(crate) async fn store_directory(&self, mount: MountId, directory: &str) -> Result<usize, Failure> {
+        let Some(bucket) = self.bucket(mount).await? else { return Ok(0) };
+        let written = bucket.write_if(directory, |_| true).await?;
+        let entry_count = written.as_ref().map_or(0, |written| written.entry_count);
+        bucket.log_stored(directory, written).await.map(|()| entry_count)
     }
 
     async fn locate_writable(&self, path: &NamespacePath) -> Result<Option<(MountedBucket, String)>, Failure> {
@@ -110,13 +125,13 @@ impl MountedBucket {
         if is_due() { self.write(directory, turn).await.map(Some) } else { Ok(None) }
     }
 
-    async fn log_stored(&self, directory: &str, written: Option<Written>) -> Result<(), Failure> {
+    pub(super) async fn log_stored(&self, directory: &str, written: Option<Written>) -> Result<(), Failure> {
         let last_change = written.as_ref().and_then(|written| written.last_change);
         self.log(last_change.map(|last| BucketChange::Stored(directory.to_owned(), last))).await
     }
 
     /// Writes the attribute object of a directory.
-    async fn write(&self, directory: &str, turn: OwnedMutexGuard<()>) -> Result<Written, Failure> {
+    pub(super) async fn write(&self, directory: &str, turn: OwnedMutexGuard<()>) -> Result<Written, Failure> {
         let mount = self.mounted.id;
         self.list_if_stale().await?;
         let mut loaded = self.state.known.lock().base_of_write(directory);
@@ -125,6 +140,14 @@ impl MountedBucket {
                 Some(loaded) => loaded,
                 None => self.read(directory, None).await?,
             };
+            if base.is_unreadable {
+                let message = format!(
+                    "cannot store attributes: {}; run `citius mount attributes {} --repair`",
+                    self.fault_of(directory).unwrap_or_default(),
+                    self.mounted.path
+                );
+                return Err(Failure::new(Status::UnderStore, message));
+            }
             let read = |state: &State| {
                 (
                     state.entries_to_store(mount, directory),
@@ -142,13 +165,11 @@ impl MountedBucket {
             self.state.known.lock().set_written(directory, now_ms);
             match written {
                 Ok(version) => {
-                    self.state.known.lock().set_loaded(
-                        directory,
-                        Loaded { version, root, at_ms: now_ms + 1, ..base },
-                        now_ms,
-                    );
+                    let loaded = Loaded { version, root, at_ms: now_ms + 1, ..base };
+                    self.state.known.lock().set_loaded(directory, loaded.clone(), now_ms);
                     self.state.known.lock().set_stored(directory, last_change.unwrap_or(0));
-                    return Ok(Written { last_change, _turn: turn });
+                    self.note_readable(directory, &loaded).await?;
+                    return Ok(Written { entry_count: entries.len(), last_change, _turn: turn });
                 }
                 Err(StoreError::Conflict { .. } | StoreError::AlreadyExists { .. }) => {}
                 Err(error @ StoreError::PermissionDenied { .. }) => {

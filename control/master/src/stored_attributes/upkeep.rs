@@ -1,7 +1,6 @@
-//! Writes changed attributes back to their buckets in the background, and evicts the attributes of idle directories
-//! when the replicated state caches too many.
+//! Evicts the attributes of idle directories when the replicated state caches too many.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use citius_wire::{Failure, MountId};
@@ -10,22 +9,13 @@ use futures::stream::FuturesUnordered;
 
 use super::{CONCURRENT_MAX, MountedBucket, StoredAttributes};
 use crate::join::join_bounded;
+use crate::leader::Leader;
 use crate::path_locks::{LockRequest, LockScope, PathLocks};
-use crate::state::{BucketChange, State, Unstored, split};
+use crate::state::{BucketChange, State, split};
 
 const UPKEEP_INTERVAL: Duration = Duration::from_millis(100);
-/// A directory's attributes are due to be written to the bucket after `REST_MS` without a change, or `DELAY_MS_MAX`
-/// after the first change, whichever comes first.
-const REST_MS: u64 = 1000;
-const DELAY_MS_MAX: u64 = 5000;
-/// The write-back delay for a directory in which only automatically recorded modification times (stamps) have changed.
-/// Most temporary files of a job are gone by then, so their times are never written.
-const STAMP_DELAY_MS: u64 = 60_000;
-/// The pause between two writes of an attribute object, as a multiple of the last write's duration. This throttles
-/// large directories, because each write sends the attributes of all children.
-const PAUSE_FACTOR: u64 = 4;
-/// The pause after a failed write.
-const RETRY_INTERVAL_MS: u64 = 5000;
+/// The interval for a mount that writes no attributes, where each round goes through all changed directories.
+const UNSTORED_UPKEEP_INTERVAL: Duration = Duration::from_secs(5);
 /// Limit for the paths of one bucket whose attributes or times stay cached in the replicated state. Paths that are in
 /// use or not yet written back may exceed it. A smaller metadata cache lowers this limit.
 const RESIDENT_PATHS_MAX: usize = 1 << 16;
@@ -35,46 +25,13 @@ const IDLE_MS_MIN: u64 = 10_000;
 /// How many entries one round scans to find directories to evict.
 const EVICTION_SCAN_PATHS_MAX: usize = 1 << 14;
 
-/// The write-back timer of a directory with changed attributes. Times use the Raft log's clock.
-#[derive(Clone, Copy, Default)]
-struct Waiting {
-    last_change: u64,
-    first_ms: u64,
-    last_ms: u64,
-    paused_until_ms: u64,
-}
-
-impl Waiting {
-    /// Updates the timer from a directory's unwritten changes, and returns whether to write them to the bucket now. If
-    /// too many entries are cached (`is_overfull`), even changes of timestamps are urgent, because only written entries
-    /// can be evicted.
-    fn observe(&mut self, unstored: &Unstored, is_overfull: bool, now_ms: u64) -> bool {
-        if self.last_change == 0 {
-            self.first_ms = now_ms;
-        }
-        if std::mem::replace(&mut self.last_change, unstored.last) != unstored.last {
-            self.last_ms = now_ms;
-        }
-        let due_ms = match unstored.last_urgent > 0 || is_overfull {
-            true => (self.last_ms + REST_MS).min(self.first_ms + DELAY_MS_MAX),
-            false => self.first_ms + STAMP_DELAY_MS,
-        };
-        now_ms >= due_ms.max(self.paused_until_ms)
-    }
-}
-
-/// The state that one bucket's write-back and eviction task keeps between rounds.
-#[derive(Default)]
-struct Upkeep {
-    waiting: BTreeMap<String, Waiting>,
-    /// The path after which the search for idle directories goes on.
-    eviction_cursor: String,
-    /// The message of the last logged write failure, kept so that the same warning is not repeated.
-    failure: Option<String>,
-}
-
 impl StoredAttributes {
-    /// The background task that stores and evicts attributes. Each bucket has rounds of its own, so that a slow one
+    /// Whether the replicated state should evict some entries of a mount.
+    pub(crate) fn is_overfull(&self, state: &State, mount: MountId) -> bool {
+        is_overfull(&self.leader, state, mount)
+    }
+
+    /// The background task that evicts attributes. Each bucket has rounds of its own, so that a slow one
     /// does not delay the others.
     pub(crate) async fn keep_up(&self, locks: &PathLocks) {
         let mut tended = BTreeSet::new();
@@ -100,22 +57,20 @@ impl StoredAttributes {
         }
     }
 
-    /// Stores and evicts the attributes of one bucket, until its mount is removed.
+    /// Evicts the attributes of one bucket, until its mount is removed.
     async fn tend(&self, mount: MountId, locks: &PathLocks) {
-        let mut upkeep = Upkeep::default();
+        let mut cursor = String::new();
         while self.leader.state(|state| state.is_bucket(mount)) {
             let mut pause = UPKEEP_INTERVAL;
             if self.leader.check_read_lease().is_ok()
                 && let Ok(Some(bucket)) = self.bucket(mount).await
                 && bucket.mounted.open().is_some()
             {
-                if bucket.mounted.stores_attributes() {
-                    bucket.store_due(&mut upkeep).await;
-                } else {
+                if !bucket.mounted.stores_attributes() {
                     drop(bucket.forget_removals().await);
-                    pause = Duration::from_millis(DELAY_MS_MAX);
+                    pause = UNSTORED_UPKEEP_INTERVAL;
                 }
-                bucket.evict_idle(&mut upkeep, locks).await;
+                bucket.evict_idle(&mut cursor, locks).await;
             }
             tokio::time::sleep(pause).await;
         }
@@ -123,45 +78,14 @@ impl StoredAttributes {
     }
 }
 
+fn is_overfull(leader: &Leader, state: &State, mount: MountId) -> bool {
+    state.described_paths(mount)
+        > RESIDENT_PATHS_MAX.min(leader.config.cache_bytes_max / crate::metadata_cache::BYTES_PER_NAME)
+}
+
 impl MountedBucket {
     fn is_overfull(&self) -> bool {
-        let paths_max =
-            RESIDENT_PATHS_MAX.min(self.leader.config.cache_bytes_max / crate::metadata_cache::BYTES_PER_NAME);
-        self.leader.state(|state| state.described_paths(self.mounted.id)) > paths_max
-    }
-
-    async fn store_due(&self, upkeep: &mut Upkeep) {
-        let mount = self.mounted.id;
-        let is_overfull = self.is_overfull();
-        let now_ms = self.leader.now_ms();
-        let mut due = Vec::new();
-        self.leader.state(|state| {
-            let is_needed = |directory: &String, waiting: &mut Waiting| {
-                now_ms < waiting.paused_until_ms || state.unstored(mount, directory).is_some()
-            };
-            upkeep.waiting.retain(is_needed);
-            for (directory, unstored) in state.unstored_directories(mount) {
-                if upkeep.waiting.entry(directory.clone()).or_default().observe(unstored, is_overfull, now_ms) {
-                    due.push(directory.clone());
-                }
-            }
-        });
-        let store = async |i: usize| {
-            let began_ms = self.leader.now_ms();
-            let stored = self.store_if(&due[i], |_| true).await;
-            let ended_ms = self.leader.now_ms();
-            let pause_ms = if stored.is_ok() { PAUSE_FACTOR * (ended_ms - began_ms) } else { RETRY_INTERVAL_MS };
-            (stored, ended_ms + pause_ms.min(STAMP_DELAY_MS))
-        };
-        let results = join_bounded(due.len(), CONCURRENT_MAX, store).await;
-        for (directory, (stored, paused_until_ms)) in due.into_iter().zip(results) {
-            upkeep.waiting.insert(directory, Waiting { paused_until_ms, ..Waiting::default() });
-            if let Err(failure) = stored
-                && upkeep.failure.replace(failure.message.clone()).as_ref() != Some(&failure.message)
-            {
-                tracing::warn!(%failure, "cannot store attributes in their bucket; the masters keep them, and retry");
-            }
-        }
+        self.leader.state(|state| is_overfull(&self.leader, state, self.mounted.id))
     }
 
     /// Discards unneeded tombstones in a mount that never writes attributes to its bucket. There, a tombstone only
@@ -180,7 +104,8 @@ impl MountedBucket {
             .await
     }
 
-    async fn evict_idle(&self, upkeep: &mut Upkeep, locks: &PathLocks) {
+    /// `cursor` is the path after which the search for idle directories goes on.
+    async fn evict_idle(&self, cursor: &mut String, locks: &PathLocks) {
         let mount = self.mounted.id;
         let idle_since_ms = self.leader.now_ms().saturating_sub(IDLE_MS_MIN);
         if self.state.known.lock().directory_count() > RESIDENT_PATHS_MAX {
@@ -190,15 +115,14 @@ impl MountedBucket {
             return;
         }
         let idle: Vec<String> = self.leader.state(|state| {
-            let paths: Vec<_> =
-                state.described_after(mount, &upkeep.eviction_cursor).take(EVICTION_SCAN_PATHS_MAX).collect();
+            let paths: Vec<_> = state.described_after(mount, cursor).take(EVICTION_SCAN_PATHS_MAX).collect();
             let directories: BTreeSet<_> = paths.iter().map(|path| split(path).0).collect();
             let known = self.state.known.lock();
             let is_idle =
                 |directory: &&str| !known.is_used_since(directory, idle_since_ms) && state.may_evict(mount, directory);
-            let cursor = paths.get(EVICTION_SCAN_PATHS_MAX - 1).map_or_else(String::new, |path| path.to_string());
+            let next = paths.get(EVICTION_SCAN_PATHS_MAX - 1).map_or_else(String::new, |path| path.to_string());
             let idle = directories.into_iter().filter(is_idle).map(str::to_owned).collect();
-            upkeep.eviction_cursor = cursor;
+            *cursor = next;
             idle
         });
         // Failures are ignored, because a later round tries these directories again.
@@ -215,8 +139,13 @@ impl MountedBucket {
         // it has vanished, the replicated state has the only copy.
         self.list_if_stale().await?;
         let listed = self.state.known.lock().listed(directory);
-        if self.state.known.lock().loaded(directory).is_none() || listed == Some(None) {
-            return self.read(directory, listed).await.map(drop);
+        let loaded = self.state.known.lock().loaded(directory);
+        let is_indexed = self.leader.state(|state| !state.stored_entries(self.mounted.id, directory).is_empty());
+        match loaded {
+            _ if !is_indexed => {}
+            Some(loaded) if loaded.is_unreadable => return Ok(()),
+            Some(_) if listed != Some(None) => {}
+            _ => return self.read(directory, listed).await.map(drop),
         }
         // A locked directory is not evicted, because a slow change may still need the attributes that it has loaded.
         let request = LockRequest { path: self.mounted.namespace_path(directory)?, scope: LockScope::Tree };

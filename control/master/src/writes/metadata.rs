@@ -1,14 +1,17 @@
-//! Builds the metadata of a new object in a bucket: the metadata and tags that the writer gave, and a content type
-//! guessed from the file name.
+//! Builds the metadata of a new object in a bucket: the metadata and tags that the writer gave, a content type
+//! guessed from the file name, and the label with the file's kind, rights and time.
 
 use std::num::NonZeroUsize;
 
 use citius_understore::{CONTENT_TYPE_DEFAULT, DESCRIBES_COPY};
-use citius_wire::{Failure, FileKey, ObjectOutcome, Outcome, Properties, Status};
+use citius_wire::{
+    AttributeChange, Failure, FileKey, LABEL_PROPERTY, Label, ObjectOutcome, Outcome, Properties, Status,
+};
 use lru::LruCache;
 use parking_lot::Mutex;
 
 use super::Writes;
+use crate::state::Outgoing;
 
 const CONTENT_TYPE: &str = "content-type";
 /// The most object metadata that a client passes to a worker when it closes a file. The request must also have room for
@@ -28,35 +31,38 @@ impl Default for EndpointWrites {
 }
 
 impl Writes {
-    /// Tells a worker which metadata to give the object that it writes to a bucket. `Outcome::Done` means that a copied
-    /// object keeps the metadata of its source.
+    /// Tells a worker which metadata to give the object that it writes to a bucket, including its label. A copy that
+    /// keeps the metadata of its source gets only its label, as `Outcome::AttributesToSet`.
     pub(crate) fn metadata_of_write(&self, id: FileKey, is_copy: bool) -> Result<Outcome, Failure> {
-        let metadata = self.metadata(id, is_copy)?;
-        Ok(metadata.map_or(Outcome::Done, |metadata| Outcome::Object(Box::new(ObjectOutcome::Properties(metadata)))))
+        Ok(match self.metadata(id, is_copy)? {
+            (None, label) => Outcome::AttributesToSet(Box::new(label)),
+            (Some(metadata), _) => Outcome::Object(Box::new(ObjectOutcome::Properties(metadata))),
+        })
     }
 
     /// Returns an object's metadata in advance, so that the writer can pass it to the worker with the close. Returns
     /// `None` if it is too long.
     pub(super) fn metadata_for_close(&self, file: FileKey) -> Option<Properties> {
         let bytes = |(name, value): &(String, String)| size_of::<(String, String)>() + name.len() + value.len();
-        let metadata = self.metadata(file, false).ok()??;
+        let metadata = self.metadata(file, false).ok()?.0?;
         (metadata.iter().map(bytes).sum::<usize>() <= PASSED_BYTES_MAX).then_some(metadata)
     }
 
-    /// Returns the metadata for a new object, or `None` for a copy that keeps the metadata of its source.
-    fn metadata(&self, id: FileKey, is_copy: bool) -> Result<Option<Properties>, Failure> {
-        let found = self.leader.provisional_create(id).map(|new| (id, new.path.clone(), Vec::new())).or_else(|| {
-            self.leader.state(|state| {
-                let file = state.file(state.backlog().attempt(id).map_or(id, |(file, _)| file))?;
-                Some((file.key, state.destination_of(file).0, state.properties_of_write(file).to_vec()))
-            })
+    /// Returns the metadata for a new object, or `None` for a copy that keeps the metadata of its source, and its label.
+    fn metadata(&self, id: FileKey, is_copy: bool) -> Result<(Option<Properties>, AttributeChange), Failure> {
+        let found = self.leader.with_outgoing(id, |state, outgoing| {
+            let (file, metadata) = match outgoing {
+                Outgoing::Logged(file) => (file.key, state.properties_of_write(file).to_vec()),
+                Outgoing::Provisional(..) => (id, Vec::new()),
+            };
+            (file, state.destination_of_outgoing(outgoing), metadata, state.label_to_publish(outgoing, None))
         });
-        let (file, path, mut metadata) = found.ok_or_else(|| {
+        let (file, path, mut metadata, label) = found.ok_or_else(|| {
             Failure::new(Status::Aborted, "the write was aborted, or its file was deleted or replaced: write it again")
         })?;
         if !self.endpoint_writes.0.lock().contains(&file) {
             if is_copy && metadata.is_empty() {
-                return Ok(None);
+                return Ok((None, label));
             }
             let by_name = mime_guess::from_path(path.as_str()).first_raw().filter(|name| *name != CONTENT_TYPE_DEFAULT);
             let has_type = metadata.iter().any(|(name, _)| name == CONTENT_TYPE);
@@ -64,6 +70,8 @@ impl Writes {
         } else if is_copy {
             metadata.push((DESCRIBES_COPY.to_owned(), String::new()));
         }
-        Ok(Some(metadata))
+        metadata.retain(|(name, _)| name != LABEL_PROPERTY);
+        metadata.extend(Label::own_property(&label));
+        Ok((Some(metadata), label))
     }
 }

@@ -1,10 +1,10 @@
-//! Sets a file's attributes while it is still staged (written but invisible) in a file-system under-store, so that it
-//! is never seen without them.
+//! Sets a file's attributes while it is still staged (written but invisible) in its under-store, so that it is never
+//! seen without them. An object gets them as its label.
 //!
 //! ```text
 //!  seal ──▶ PublishIntent ──AttributesToSet──▶ the worker sets them ──▶ PublishIntent, logged ──▶ publish ──▶ done, SetOnFile
 //! ```
-//! This costs one extra request from the worker, and no extra log entry. In a local-folder under-store, that request is
+//! This costs one extra request from the worker, and no extra log entry. In a local folder and in a bucket, that request is
 //! not needed if the client sent all attributes when it closed the file.
 
 use std::num::NonZeroUsize;
@@ -39,23 +39,19 @@ impl Writes {
             return None;
         };
         let closing = attributes.as_ref().map(|given| &given.attributes);
-        let provisional = self.leader.provisional_create(*id);
-        let wanted = self.leader.state(|state| {
-            let (mount, mut wanted) = match provisional {
-                Some(new) => (new.create.mount, state.attributes_of_new_file(new.create.mount, &new.path, closing)),
-                None => {
-                    let file = state.file(state.backlog().attempt(*id).map_or(*id, |(file, _)| file))?;
-                    (file.mount, state.attributes_to_publish(file, closing))
-                }
-            };
-            let kept = self.leader.stores.get(mount)?.kept_attributes();
+        let (wanted, is_label) = self.leader.with_outgoing(*id, |state, outgoing| {
+            let mounted = self.leader.stores.get(outgoing.mount())?;
+            if mounted.open().is_some_and(|store| store.bucket().is_some()) {
+                return Some((state.label_to_publish(outgoing, closing), true));
+            }
+            let (mut wanted, kept) = (state.attributes_to_publish(outgoing, closing), mounted.kept_attributes());
             wanted.attributes.mode.take_if(|mode| *mode == SYMLINK_MODE && !makes_real_links(state, kept));
-            Some(keep_settable(wanted, kept))
-        })?;
+            Some((keep_settable(wanted, kept), false))
+        })??;
         if wanted != **staged {
             return Some(Outcome::AttributesToSet(Box::new(wanted)));
         }
-        if !wanted.is_empty() {
+        if !wanted.is_empty() && !is_label {
             self.staged_attributes.0.lock().put(*id, wanted);
         }
         None

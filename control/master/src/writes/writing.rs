@@ -142,7 +142,9 @@ impl Writes {
         }
         let path = NamespacePath::parse(&create.path).ok().filter(|path| path.name() != Some(SUCCESS_MARKER))?;
         let epoch = self.leader.state(|state| {
-            let is_free = state.file_at(&path).is_none() && state.deferred_at(path.as_str()).is_none();
+            let is_free = state.file_at(&path).is_none()
+                && state.deferred_at(path.as_str()).is_none()
+                && !state.has_vanished_file(create.mount, &path);
             (is_free && state.check_create(create, &path, caller.client).is_ok()).then(|| state.ring().epoch)
         })?;
         let is_kept =
@@ -307,13 +309,20 @@ impl Writes {
             Operation::Abort { file } => Change::Abort { file, reason: AbortReason::Writer },
             Operation::RestartWrite { file } => Change::Abort { file, reason: AbortReason::Restarted },
             Operation::StageStarted { file, record } => Change::StageStarted { file, record, publisher: None },
-            Operation::PublishIntent { file, length, record, worker, incarnation, attributes, .. } => {
+            Operation::PublishIntent { file, length, record, worker, incarnation, attributes, staged_attributes } => {
                 if let Some(given) = &attributes {
                     self.access.check_attributes_of_write(&given.user, file, &given.attributes)?;
                 }
                 let publisher = WorkerIncarnation { worker, incarnation };
                 let attributes = attributes.map(|given| Box::new(given.attributes));
-                Change::PublishIntent { file, length, record, publisher, attributes }
+                Change::PublishIntent {
+                    file,
+                    length,
+                    record,
+                    publisher,
+                    attributes,
+                    is_labelled: staged_attributes.is_some(),
+                }
             }
             Operation::PublishDone { file, token } => Change::PublishDone { file, token },
             Operation::PublishFailed { file } => Change::PublishFailed { file },
@@ -347,17 +356,17 @@ impl Writes {
     }
 
     /// If not everybody may read a file, stores its permissions in its bucket. Called before the content appears there,
-    /// so that the content is never there without them.
-    pub(crate) async fn protect(&self, id: FileKey) -> Result<(), Failure> {
+    /// so that the content is never there without them. `is_labelled` says that the object will have the file's own.
+    pub(crate) async fn protect(&self, id: FileKey, is_labelled: bool) -> Result<(), Failure> {
         let found = self.leader.state(|state| {
             let file = state.file(state.backlog().attempt(id).map_or(id, |(file, _)| file))?;
             let rename = state.rename_awaiting(file).filter(|rename| rename.upload == Upload::ToTarget);
-            state.is_bucket(file.mount).then(|| (state.path_of(file), rename.cloned()))
+            state.is_bucket(file.mount).then(|| (state.destination_of(file).0, rename.cloned()))
         });
         match found {
             None => Ok(()),
-            Some((_, Some(rename))) => Box::pin(self.resolver.stored.protect_rename(&rename)).await,
-            Some((path, None)) => Box::pin(self.resolver.stored.protect(&path)).await,
+            Some((_, Some(rename))) if !is_labelled => Box::pin(self.resolver.stored.protect_rename(&rename)).await,
+            Some((path, _)) => Box::pin(self.resolver.stored.protect(&path, is_labelled)).await,
         }
     }
 

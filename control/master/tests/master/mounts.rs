@@ -70,7 +70,7 @@ fn mounts_can_be_nested_hide_the_store_below_and_be_removed() {
     assert_eq!(client.names("/m"), ["deep"]);
     let listed = client.list("/m/deep").unwrap();
     assert!(listed.len() == 1 && listed[0].is_mount && listed[0].path == "er");
-    let remove = |path: &str| Operation::MountRemove { path: path.into() };
+    let remove = |path: &str| Operation::MountRemove { path: path.into(), force: false };
     assert_eq!(status(client.one(remove("/m"))), Status::InvalidArgument);
     assert_eq!(status(client.one(remove("/"))), Status::InvalidArgument);
     assert_eq!(status(client.one(remove("/nothing"))), Status::NotFound);

@@ -111,7 +111,7 @@ fn the_log_keeps_a_bounded_number_of_paths_however_many_have_attributes() {
 }
 
 fn attribute_key(directory: usize) -> String {
-    format!("{ATTRIBUTES_TREE}/d{directory}/{ATTRIBUTES_TREE}.json")
+    format!("{ATTRIBUTES_TREE}/d{directory}/{ATTRIBUTES_TREE}")
 }
 
 /// Returns the peak resident memory of this process.

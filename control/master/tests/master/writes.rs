@@ -182,7 +182,7 @@ fn capabilities_have_all_that_a_worker_checks() {
     let claims = Claims::check(&opened.capability, &keys, opened.expires_ms - 1).unwrap();
     assert_eq!((claims.path.as_str(), claims.length, claims.access), ("d/f", 5, Access::Read));
     assert_eq!((claims.file, claims.place, claims.user.as_str()), (opened.info.version, opened.place, "owner"));
-    let Origin::UnderStore { token } = claims.origin else { panic!("{:?}", claims.origin) };
+    let Origin::UnderStore { token, .. } = claims.origin else { panic!("{:?}", claims.origin) };
     assert_eq!(FileKey::of_version(claims.mount, "d/f", &token), claims.file);
     let expired = Claims::check(&opened.capability, &keys, opened.expires_ms).unwrap_err();
     assert_eq!(expired.status, Status::CapabilityExpired);

@@ -32,7 +32,7 @@ use std::sync::Arc;
 
 /// The name prefix of extended attributes that only the master may set.
 pub const RESERVED_ATTRIBUTE_PREFIX: &str = "system.citius.";
-const ACCESS_ACL: &str = "system.citius.acl.access";
+pub(crate) const ACCESS_ACL: &str = "system.citius.acl.access";
 const DEFAULT_ACL: &str = "system.citius.acl.default";
 pub(crate) const ACL_NAMES: [&str; 2] = [ACCESS_ACL, DEFAULT_ACL];
 pub(crate) const TTL_OWNER: &str = "system.citius.ttl-owner";
@@ -306,6 +306,13 @@ impl Rights<'_> {
         if let Some(above) = mount.path.parent() {
             self.check_rights(user, &above, SEARCH)?;
         }
+        if self.state.unreadable_index_over(mount.id, store_path).is_some() {
+            return Err(denied(format!(
+                "{path} is closed, because its rights cannot be read from the bucket: an administrator must run `citius \
+                 mount attributes {} --repair`",
+                mount.path
+            )));
+        }
         let check = |end: usize, found: InForce<'_>| {
             let shown = if end == 0 {
                 mount.path.as_str()
@@ -395,6 +402,7 @@ impl Rights<'_> {
             let entries = &self.state.entries;
             is_open
                 && !store_path.is_empty()
+                && !self.state.has_unreadable_index_around(mount.id, store_path)
                 && entries.attributes(mount.id, store_path).is_none()
                 && !entries.has_attributes_below(mount.id, store_path)
         })
@@ -454,6 +462,19 @@ impl State {
     /// Returns the permissions that a child of `directory` inherits if the child has none of its own.
     fn inherited_from(&self, mount: MountId, directory: &str) -> InForce<'_> {
         InForce { is_inherited: true, ..self.in_force(mount, if self.inherits_permissions() { directory } else { "" }) }
+    }
+
+    /// Gives attributes without a mode the owner, group, mode and ACL that their path inherits.
+    pub(crate) fn inherit_rights(&self, mount: MountId, store_path: &str, own: &mut AttributeEntry) {
+        let inherited = self.inherited_from(mount, split(store_path).0);
+        let root = self.in_force(mount, "");
+        let kept = |name: Option<&str>, of_root| name.filter(|_| name != of_root).map(str::to_owned);
+        own.attributes = core::mem::take(&mut own.attributes).or(Attributes {
+            owner: kept(inherited.owner, root.owner),
+            group: kept(inherited.group, root.group),
+            ..Attributes::of_mode(Some(inherited.mode() & OPEN_MODE))
+        });
+        own.set_text(ACCESS_ACL, inherited.extended_acl().as_ref().map(Acl::to_string));
     }
 
     /// Whether a rename would change the permissions that a path inherits. Always false if the path has a mode of its
@@ -589,6 +610,12 @@ impl State {
             entry.set_text(DEFAULT_ACL, default);
         });
         Ok(())
+    }
+
+    /// Sets the permissions of a path that is about to be created.
+    pub(crate) fn claim_name(&mut self, path: &str, mount: MountId, permissions: &Permissions) -> Result<(), Failure> {
+        self.forget_vanished_file(mount, self.check_attributes_of(&NamespacePath::parse(path)?, mount)?);
+        self.set_permissions(path, mount, permissions, true)
     }
 
     pub(crate) fn clear_permissions(&mut self, path: &str, mount: MountId) -> Result<(), Failure> {

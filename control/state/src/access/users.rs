@@ -240,10 +240,10 @@ impl State {
             AccessChange::RemoveUser(name) => self.remove_user(name)?,
             AccessChange::IssueToken(token) => return self.issue_token(token, now_ms),
             AccessChange::RevokeToken(id) => drop(self.users.tokens.remove(id)),
-            AccessChange::SetPermissions(path, mount, permissions)
-            | AccessChange::ClaimName(path, mount, permissions) => {
+            AccessChange::SetPermissions(path, mount, permissions) => {
                 self.set_permissions(path, *mount, permissions, true)?
             }
+            AccessChange::ClaimName(path, mount, permissions) => self.claim_name(path, *mount, permissions)?,
             AccessChange::ClaimParent(path, mount, permissions) => {
                 self.set_permissions(path, *mount, permissions, false)?
             }

@@ -32,6 +32,9 @@ pub(crate) struct AttributeEntry {
     pub(crate) is_mode_on_file: bool,
     #[rkyv(with = Added<65>)]
     pub(super) account: Account,
+    /// Whether all of these attributes were read from the label of the path's object. No index needs them then.
+    #[rkyv(with = Added<111>)]
+    pub(super) is_from_label: bool,
 }
 
 /// The rarely used parts of a path's attributes.
@@ -171,11 +174,12 @@ impl StoredEntry {
             || self.extended.iter().any(|(name, _)| ACL_NAMES.contains(&&**name))
     }
 
-    pub(super) fn is_link(&self) -> bool {
+    /// Whether the path is a symbolic link.
+    pub fn is_link(&self) -> bool {
         self.attributes.mode == Some(SYMLINK_MODE)
     }
 
-    fn extended_bytes(&self) -> usize {
+    pub(super) fn extended_bytes(&self) -> usize {
         self.extended.iter().map(|(name, value)| name.len() + value.len()).sum()
     }
 

@@ -21,6 +21,7 @@
 //! - `attributes` handles owner, mode, times and extended attributes.
 //! - `on_files` tracks the attributes that a file-system under-store keeps on its own files.
 //! - `stamps` records the true modification times of files and directories in a bucket.
+//! - `labels` reconciles an entry with what the object in a bucket says about itself.
 //! - `stored` tracks which attributes must still be written to a bucket.
 //! - `properties` handles the object metadata and tags of file versions and directories.
 //! - `terms` handles the precondition of a write, and the metadata that takes effect with its content.
@@ -29,6 +30,7 @@
 
 mod attributes;
 mod cache_rules;
+mod labels;
 mod on_files;
 mod properties;
 mod records;
@@ -41,10 +43,11 @@ mod ttls;
 
 pub(crate) use attributes::{ALL_EXTENDED_BYTES_MAX, ATTRIBUTED_PATHS_MAX, AttributeEntry, Details};
 pub(crate) use cache_rules::Rule;
-pub use on_files::{SetOccasion, SetOnFile};
+pub use labels::LabelledObject;
+pub use on_files::{Outgoing, SetOccasion, SetOnFile};
 pub(crate) use properties::PropertyEntry;
 pub(crate) use records::{BucketRecord, EntryLoader, EntryRecord};
-pub use stamps::{CopiedFile, Stamp, Stamped};
+pub use stamps::{Basis, CopiedFile, Stamp, Stamped};
 pub use stored::{BucketChange, Changed, StoredEntry, Unstored, join, split};
 pub(crate) use table::Entries;
 pub use ttls::TTLS_MAX;
@@ -72,6 +75,9 @@ pub(crate) struct Entry {
     /// The file's intended name, if Citius had to store it under another name because another program had written to
     /// its path.
     pub(crate) conflict: Option<Box<str>>,
+    /// The attributes of a file that another cluster has stored at the path of a new file that is not stored yet. They
+    /// apply again if the new file loses.
+    pub(crate) rival: Option<Box<StoredEntry>>,
 }
 
 /// Whether a delete or a rename affects the entry of one path or the entries of a whole tree.
@@ -87,7 +93,16 @@ impl Entry {
     fn is_empty(&self) -> bool {
         matches!(
             self,
-            Self { id: None, attributes: None, stamp: None, properties: None, rule: None, ttl: None, conflict: None }
+            Self {
+                id: None,
+                attributes: None,
+                stamp: None,
+                properties: None,
+                rule: None,
+                ttl: None,
+                conflict: None,
+                rival: None
+            }
         )
     }
 
@@ -222,6 +237,7 @@ impl State {
             // A file that was moved aside after a write conflict loses its conflict record when a user renames the file
             // itself, but not when an ancestor is renamed.
             entry.conflict.take_if(|_| path == *from);
+            entry.rival = None;
             let path = format!("{to}{}", &path[from.len()..]);
             if entry.has_listed_fields() && self.path_in(mount, &path).is_none() {
                 entry.drop_listed_fields();
@@ -233,7 +249,8 @@ impl State {
     /// Whether a path in a bucket has its own mode or ACL that may deny some user read or search access. Always false
     /// for other under-stores.
     pub(crate) fn is_private(&self, mount: MountId, store_path: &str) -> bool {
-        self.entries.stored_at(mount, store_path).is_some_and(|entry| entry.is_private())
+        self.is_bucket(mount)
+            && self.entries.get(mount, store_path).and_then(StoredEntry::of).is_some_and(|entry| entry.is_private())
     }
 
     /// Whether any path at or below `top` in a bucket has a mode or ACL that may deny some user read or search access.

@@ -64,6 +64,25 @@ pub enum SetOccasion {
     },
 }
 
+/// A file on its way into its under-store.
+#[derive(Clone, Copy)]
+pub enum Outgoing<'a> {
+    /// A file that is being written, or an unpersisted one.
+    Logged(WrittenFile),
+    /// A new file without terms whose create is not logged yet.
+    Provisional(MountId, &'a NamespacePath),
+}
+
+impl Outgoing<'_> {
+    /// The mount of the file.
+    pub fn mount(self) -> MountId {
+        match self {
+            Self::Logged(file) => file.mount,
+            Self::Provisional(mount, _) => mount,
+        }
+    }
+}
+
 impl AttributeEntry {
     /// Returns the permissions and extended attributes that still have to be set on the file in the under-store.
     fn to_change(&self) -> AttributeChange {
@@ -81,13 +100,6 @@ impl AttributeEntry {
         change.attributes.modified = self.attributes.modified;
         change.attributes.accessed = self.attributes.modified.and(self.attributes.accessed);
         change
-    }
-
-    /// Returns all that must be set on new content whose writer has asked for `attributes`.
-    fn at_close(mut self, attributes: &Attributes) -> AttributeChange {
-        self.content_changed();
-        self.set(attributes);
-        self.to_change_with_times()
     }
 
     fn forget_rights(&mut self) {
@@ -160,31 +172,45 @@ impl State {
     /// Returns the attributes to set on a file when it is written to the under-store. A file may take over attributes
     /// from the file that it replaces, and the returned ones override those. `closing` holds the attributes that the
     /// client sent with the close.
-    pub fn attributes_to_publish(&self, file: WrittenFile, closing: Option<&Attributes>) -> AttributeChange {
-        let mut entry = self.entry_to_publish(file.mount, &self.path_of(file), self.destination_of(file).1.is_some());
-        if file.is_complete() {
-            let modified = entry.modified(file.modified_ms).or(Some(Time::from_ms(file.modified_ms)));
-            entry.attributes.modified = modified;
-            return entry.to_change_with_times();
+    pub fn attributes_to_publish(&self, outgoing: Outgoing<'_>, closing: Option<&Attributes>) -> AttributeChange {
+        let mut entry = self.entry_to_publish(outgoing, closing);
+        match outgoing {
+            Outgoing::Logged(file) => {
+                entry.is_mode_on_file &= self.destination_of(file).1.is_some();
+                if file.is_complete() {
+                    entry.attributes.modified =
+                        entry.modified(file.modified_ms).or(Some(Time::from_ms(file.modified_ms)));
+                }
+            }
+            Outgoing::Provisional(..) => entry.is_mode_on_file = false,
         }
-        let terms = self.objects.terms(file.key).map(|terms| terms.attributes.clone()).unwrap_or_default();
-        entry.at_close(&closing.cloned().unwrap_or_default().or(terms))
+        entry.to_change_with_times()
     }
 
-    /// As [`State::attributes_to_publish`], for a new file without terms whose create is not logged yet.
-    pub fn attributes_of_new_file(
-        &self,
-        mount: MountId,
-        path: &NamespacePath,
-        closing: Option<&Attributes>,
-    ) -> AttributeChange {
-        self.entry_to_publish(mount, path, false).at_close(&closing.cloned().unwrap_or_default())
-    }
-
-    fn entry_to_publish(&self, mount: MountId, path: &NamespacePath, is_replacing: bool) -> AttributeEntry {
-        let mut entry = self.entries.attributes(mount, self.store_path(mount, path)).cloned().unwrap_or_default();
-        entry.is_mode_on_file &= is_replacing;
+    /// Returns the attributes that a file will have once it is in its under-store.
+    pub(super) fn entry_to_publish(&self, outgoing: Outgoing<'_>, closing: Option<&Attributes>) -> AttributeEntry {
+        let at = |mount, path: &NamespacePath| self.entries.attributes(mount, self.store_path(mount, path)).cloned();
+        let (entry, terms) = match outgoing {
+            Outgoing::Logged(file) if file.is_complete() => {
+                return at(file.mount, &self.path_of(file)).unwrap_or_default();
+            }
+            Outgoing::Logged(file) => (at(file.mount, &self.path_of(file)), self.objects.terms(file.key)),
+            Outgoing::Provisional(mount, path) => (at(mount, path), None),
+        };
+        let mut entry = entry.unwrap_or_default();
+        entry.content_changed();
+        entry.set(
+            &closing.cloned().unwrap_or_default().or(terms.map(|terms| terms.attributes.clone()).unwrap_or_default()),
+        );
         entry
+    }
+
+    /// The path at which a file appears in its under-store.
+    pub fn destination_of_outgoing(&self, outgoing: Outgoing<'_>) -> NamespacePath {
+        match outgoing {
+            Outgoing::Logged(file) => self.destination_of(file).0,
+            Outgoing::Provisional(_, path) => path.clone(),
+        }
     }
 
     /// Returns the modification time to show for a directory that contains unpersisted files. This is the time that a

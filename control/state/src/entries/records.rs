@@ -2,7 +2,7 @@
 //! needs no new format.
 
 use super::stored::Bucket;
-use super::{AttributeEntry, Details, Entries, Entry, PropertyEntry, Rule, Stamp, TtlEntry, Unstored};
+use super::{AttributeEntry, Details, Entries, Entry, PropertyEntry, Rule, Stamp, StoredEntry, TtlEntry, Unstored};
 use crate::cluster::mounts::Mounts;
 use crate::cow::CowMap;
 use citius_wire::{MountId, StableId};
@@ -21,6 +21,7 @@ enum Field {
     Conflict(Box<str>),
     Stamp(Box<Stamp>),
     ModeOnFile,
+    Rival(Box<StoredEntry>),
 }
 
 /// The most names in one snapshot record of attribute changes that are not yet written to their bucket. The changes of
@@ -33,6 +34,8 @@ pub(crate) enum BucketRecord {
     /// A bucket's mount, and the sequence number of its last change.
     Bucket(MountId, u64),
     Unstored(MountId, String, Unstored),
+    /// A directory whose index cannot be read, with the reason.
+    Unreadable(MountId, String, String),
 }
 
 impl BucketRecord {
@@ -40,6 +43,7 @@ impl BucketRecord {
         match self {
             Self::Bucket(..) => 0,
             Self::Unstored(_, directory, unstored) => directory.len() + unstored.bytes(),
+            Self::Unreadable(_, directory, reason) => directory.len() + reason.len(),
         }
     }
 }
@@ -53,7 +57,7 @@ pub(crate) struct EntryRecord {
 
 impl EntryRecord {
     fn of(mount: MountId, path: String, entry: Entry) -> Self {
-        let Entry { id, mut attributes, stamp, properties, rule, ttl, conflict } = entry;
+        let Entry { id, mut attributes, stamp, properties, rule, ttl, conflict, rival } = entry;
         let details = attributes.as_mut().map(|attributes| core::mem::take(&mut attributes.details));
         let is_mode_on_file = attributes.as_ref().is_some_and(|attributes| attributes.is_mode_on_file);
         let fields = [
@@ -65,6 +69,7 @@ impl EntryRecord {
             ttl.map(Field::Ttl),
             conflict.map(Field::Conflict),
             stamp.map(Field::Stamp),
+            rival.map(Field::Rival),
             is_mode_on_file.then_some(Field::ModeOnFile),
         ];
         Self { mount, path, fields: fields.into_iter().flatten().collect() }
@@ -76,6 +81,7 @@ impl EntryRecord {
             Field::Details(details) => details.bytes(),
             Field::Properties(properties) => properties.weight(""),
             Field::Conflict(name) => name.len(),
+            Field::Rival(rival) => rival.extended_bytes(),
             Field::Id(_)
             | Field::Attributes(_)
             | Field::Rule(_)
@@ -97,6 +103,7 @@ impl Entry {
             Field::Rule(rule) => self.rule = Some(rule),
             Field::Ttl(ttl) => self.ttl = Some(ttl),
             Field::Conflict(name) => self.conflict = Some(name),
+            Field::Rival(rival) => self.rival = Some(rival),
             Field::Stamp(stamp) => self.stamp = Some(stamp),
             Field::ModeOnFile => self.attributes.iter_mut().for_each(|attributes| attributes.is_mode_on_file = true),
         }
@@ -126,7 +133,10 @@ impl Entries {
                     .pieces(UNSTORED_NAMES_MAX)
                     .map(|piece| BucketRecord::Unstored(*mount, directory.clone(), piece))
             });
-            core::iter::once(BucketRecord::Bucket(*mount, bucket.last_change)).chain(unstored)
+            let unreadable = bucket.unreadable.iter();
+            let unreadable = unreadable
+                .map(|(directory, reason)| BucketRecord::Unreadable(*mount, directory.clone(), reason.clone()));
+            core::iter::once(BucketRecord::Bucket(*mount, bucket.last_change)).chain(unstored).chain(unreadable)
         })
     }
 
@@ -150,7 +160,7 @@ impl EntryLoader {
     }
 
     pub(crate) fn load(&mut self, EntryRecord { mount, path, fields }: EntryRecord) {
-        self.entries.change(mount, &path, |entry| fields.into_iter().for_each(|field| entry.set(field)));
+        self.entries.change_in_log(mount, &path, |entry| fields.into_iter().for_each(|field| entry.set(field)));
     }
 
     pub(crate) fn load_bucket(&mut self, record: BucketRecord) {
@@ -160,6 +170,9 @@ impl EntryLoader {
             }
             BucketRecord::Unstored(mount, directory, piece) => {
                 self.buckets.entry(mount).or_default().directories.entry(directory).or_default().add_piece(piece);
+            }
+            BucketRecord::Unreadable(mount, directory, reason) => {
+                self.buckets.entry(mount).or_default().unreadable.insert(directory, reason);
             }
         }
     }

@@ -3,14 +3,14 @@
 //! A bucket dates an object by its last upload or copy, often in whole seconds, and has no time for a directory. So a
 //! file that Citius writes or renames gets a stamp with its true time, and a directory gets one when an entry comes or
 //! goes. The stamp of a file names the version that it describes, so it also shows when another program has replaced
-//! the object.
+//! the object. An index stores the stamp only of a path that has attributes; the masters keep the others.
 
 use super::AttributeEntry;
 use super::CLOCK_SKEW_MS_MAX;
 use crate::State;
 use crate::changes::intents::Intent;
 use crate::command::Action;
-use citius_wire::{EntryKind, FileInfo, FileKey, MountId};
+use citius_wire::{Added, EntryKind, FileInfo, FileKey, MountId};
 use rkyv::{Archive, Deserialize, Serialize};
 
 /// The limit, per mount, for paths that have attributes or a recorded modification time (stamp). Further files get no
@@ -27,6 +27,24 @@ pub struct Stamp {
     pub stamped_ms: u64,
     /// The object version or directory to which the time applies.
     pub subject: Stamped,
+    /// How the path's attributes relate to that version.
+    #[rkyv(with = Added<109>)]
+    pub basis: Basis,
+    /// Whether the version was a link or private when it got this stamp; see [`FileKey::of_blocks`].
+    #[rkyv(with = Added<110>)]
+    pub is_guarded: bool,
+}
+
+/// The source of a stamp.
+#[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Basis {
+    /// Citius has written the version with the attributes of its path.
+    #[default]
+    Write,
+    /// The attributes of the path agree with the label of the version.
+    Label,
+    /// A rename has kept the time of a version whose label is not known.
+    Rename,
 }
 
 /// Identifies the directory or object version to which a recorded modification time applies.
@@ -53,6 +71,14 @@ pub struct CopiedFile {
 }
 
 impl Stamp {
+    /// The token of the version to which it applies; `None` for a directory.
+    pub fn token(&self) -> Option<&[u8]> {
+        match &self.subject {
+            Stamped::Directory => None,
+            Stamped::Version(token) | Stamped::CopyOf(token) => Some(token),
+        }
+    }
+
     pub(super) fn moved(&mut self, now_ms: u64) {
         if let Stamped::Version(token) | Stamped::CopyOf(token) = &mut self.subject {
             self.subject = Stamped::CopyOf(core::mem::take(token));
@@ -89,9 +115,10 @@ impl State {
         self.entries.get(mount, store_path)?.stamp.as_deref()
     }
 
-    /// Whether the modification time recorded for a path belongs to `version`.
+    /// Whether the attributes of a path were recorded by the write of `version`.
     pub fn is_stamped(&self, mount: MountId, store_path: &str, version: FileKey) -> bool {
-        self.stamp(mount, store_path).is_some_and(|stamp| stamp.describes_file(mount, store_path, version))
+        let stamp = self.stamp(mount, store_path).filter(|stamp| stamp.basis == Basis::Write);
+        stamp.is_some_and(|stamp| stamp.describes_file(mount, store_path, version))
     }
 
     /// Returns when a directory's modification time was last recorded, by a user or automatically. This is the time of
@@ -103,13 +130,24 @@ impl State {
         set_ms.max(stamp.map(|stamp| stamp.stamped_ms))
     }
 
-    /// Records the true modification time of a file that was uploaded to its bucket as the version `token`.
-    pub(crate) fn stamp_file(&mut self, mount: MountId, store_path: &str, token: &[u8], modified_ms: u64, now_ms: u64) {
-        let stamp =
-            Stamp { modified_ms, stamped_ms: self.time_of_day_ms(now_ms), subject: Stamped::Version(token.to_vec()) };
-        if self.may_stamp(mount, store_path) {
-            self.entries.change(mount, store_path, |entry| entry.stamp = Some(Box::new(stamp)));
+    /// Records the true modification time of a file that was uploaded to its bucket as the version `token`. Returns
+    /// whether that version is guarded.
+    pub(crate) fn stamp_file(
+        &mut self,
+        mount: MountId,
+        store_path: &str,
+        token: &[u8],
+        modified_ms: u64,
+        now_ms: u64,
+    ) -> bool {
+        if !self.may_stamp(mount, store_path) {
+            return false;
         }
+        let is_guarded = self.needs_guard(mount, store_path);
+        let (stamped_ms, subject) = (self.time_of_day_ms(now_ms), Stamped::Version(token.to_vec()));
+        let stamp = Stamp { modified_ms, stamped_ms, subject, basis: Basis::Write, is_guarded };
+        self.entries.change(mount, store_path, |entry| (entry.stamp, entry.rival) = (Some(Box::new(stamp)), None));
+        is_guarded
     }
 
     /// Updates the time of the parent directory after a path was created or removed.
@@ -126,7 +164,9 @@ impl State {
             self.entries.change(mount, store_path, |entry| {
                 // Programs detect changes by comparing times, so the time must advance even within one millisecond.
                 let modified_ms = entry.stamp.as_ref().map_or(time_ms, |stamp| time_ms.max(stamp.modified_ms + 1));
-                entry.stamp = Some(Box::new(Stamp { modified_ms, stamped_ms: time_ms, subject: Stamped::Directory }));
+                let (subject, basis) = (Stamped::Directory, Basis::Write);
+                entry.stamp =
+                    Some(Box::new(Stamp { modified_ms, stamped_ms: time_ms, subject, basis, is_guarded: false }));
             });
         }
     }
@@ -148,21 +188,20 @@ impl State {
     /// has already moved to the new path.
     pub(super) fn stamp_copy(&mut self, mount: MountId, file: &CopiedFile, now_ms: u64) {
         let CopiedFile { path, source: (source_token, source_ms), copy: (token, copy_ms) } = file;
-        let modified_ms = match self.stamp(mount, path) {
+        let unknown = (*source_ms, Basis::Rename, false);
+        let (modified_ms, basis, is_guarded) = match self.stamp(mount, path) {
             // The file was written again after the rename, so keep the newer modification time that this write
             // recorded.
             Some(Stamp { subject: Stamped::Version(_), .. }) => return,
-            Some(Stamp { subject: Stamped::CopyOf(stamped), modified_ms, .. }) if stamped == source_token => {
-                *modified_ms
-            }
+            Some(old) if old.token() == Some(source_token) => (old.modified_ms, old.basis, old.is_guarded),
             Some(_) => {
                 self.forget_content(mount, path);
-                *source_ms
+                unknown
             }
-            None => *source_ms,
+            None => unknown,
         };
         let stamped_ms = self.time_of_day_ms(now_ms).max(*copy_ms);
-        let stamp = Stamp { modified_ms, stamped_ms, subject: Stamped::Version(token.clone()) };
+        let stamp = Stamp { modified_ms, stamped_ms, subject: Stamped::Version(token.clone()), basis, is_guarded };
         if self.may_stamp(mount, path) {
             self.entries.change(mount, path, |entry| entry.stamp = Some(Box::new(stamp)));
         }
@@ -175,6 +214,23 @@ impl State {
             entry.attributes.iter_mut().for_each(|attributes| attributes.content_changed());
             entry.stamp = None;
         });
+    }
+
+    /// Drops the attributes that a file has left at a path where a new file is about to be created. Another program or
+    /// cluster has removed that file.
+    pub(crate) fn forget_vanished_file(&mut self, mount: MountId, store_path: &str) {
+        if self.stamp(mount, store_path).is_some_and(|stamp| stamp.token().is_some()) {
+            self.entries.change(mount, store_path, |entry| {
+                (entry.attributes, entry.stamp) = (entry.attributes.take().and_then(|old| old.only_ttl_owner()), None);
+            });
+        }
+    }
+
+    /// Whether a new file at this path would drop attributes of an earlier one.
+    pub fn has_vanished_file(&self, mount: MountId, path: &citius_wire::NamespacePath) -> bool {
+        let store_path = self.store_path(mount, path);
+        self.has_own_attributes(mount, store_path)
+            && self.stamp(mount, store_path).is_some_and(|stamp| stamp.token().is_some())
     }
 
     fn may_stamp(&self, mount: MountId, store_path: &str) -> bool {

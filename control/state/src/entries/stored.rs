@@ -1,5 +1,5 @@
-//! A bucket stores the attributes and true modification times (stamps) of its files in hidden *attribute objects*, one
-//! for each directory. The replicated state is a write-back cache of these objects.
+//! A bucket has an *index* for each directory whose entries have attributes: a hidden object, also called its attribute
+//! object. The replicated state is a write-back cache of the indexes.
 //!
 //! ```text
 //!  attribute object ──Load──▶ entries ──any command──▶ unstored ──Stored──▶ entries ──Evict──▶ attribute object
@@ -10,10 +10,13 @@
 //!   or unpersisted files.
 //! - If this cluster and another one change the same path, the change that is stored later wins. Permissions, however,
 //!   are overwritten only by a change of permissions.
+//! - An automatic time alone never puts a path into an index.
+//! - While an index cannot be read, only superusers can use its directory.
 //! - The attributes of a mount's root are stored in the root's own attribute object, under the empty name.
 
-use super::{AttributeEntry, CopiedFile, Entry, Stamp};
-use crate::access::permissions::ACL_NAMES;
+use super::labels::narrow;
+use super::{AttributeEntry, CopiedFile, Entry, LabelledObject, Stamp};
+use crate::access::permissions::{ACCESS_ACL, ACL_NAMES};
 use crate::command::Reply;
 use crate::{Intent, Overlay, State};
 pub use citius_wire::split;
@@ -55,8 +58,10 @@ pub enum BucketChange {
     Evict(String),
     /// Preserves the modification times of files that a bucket has renamed by copying them.
     Copied(Vec<CopiedFile>),
-    /// Records that another program has replaced the object at this path.
-    Replaced(String),
+    /// Reconciles entries with the labels of their objects.
+    Labels(Vec<LabelledObject>),
+    /// Records why the index of a directory cannot be read, or that it can be read again.
+    Unreadable(String, Option<String>),
     /// Records that a rename from the first path to the second has failed, and has left copies there.
     Duplicated(String, String),
 }
@@ -94,6 +99,8 @@ pub struct Unstored {
 pub(crate) struct Bucket {
     pub(super) last_change: u64,
     pub(super) directories: BTreeMap<String, Unstored>,
+    /// The directories whose index cannot be read, with the reason.
+    pub(super) unreadable: BTreeMap<String, String>,
 }
 
 /// The inverse of [`split`].
@@ -106,6 +113,35 @@ impl StoredEntry {
         let of_attributes = entry.attributes.as_deref().map(AttributeEntry::to_stored).unwrap_or_default();
         Some(Self { stamp: entry.stamp.as_deref().cloned(), ..of_attributes })
             .filter(|stored| *stored != Self::default())
+    }
+
+    /// Returns what the index has to say about a path.
+    pub(super) fn indexed(entry: &Entry) -> Option<Self> {
+        let own = entry.attributes.as_deref().filter(|own| !own.is_from_label).map(AttributeEntry::to_stored);
+        let own = own.filter(Self::has_attributes).map(|own| Self { stamp: entry.stamp.as_deref().cloned(), ..own });
+        match entry.rival.as_deref() {
+            Some(rival) if rival.is_private() || own.as_ref().is_none_or(|own| !own.is_private()) => {
+                Some(rival.clone())
+            }
+            _ => own,
+        }
+    }
+
+    /// Whether it has more than automatic times.
+    pub fn has_attributes(&self) -> bool {
+        let Attributes { modified, accessed, .. } = self.attributes;
+        self.attributes.has_rights()
+            || modified.is_some_and(|time| !time.is_automatic)
+            || accessed.is_some()
+            || !self.extended.is_empty()
+    }
+
+    fn token(&self) -> Option<&[u8]> {
+        self.stamp.as_ref()?.token()
+    }
+
+    fn acl(&self) -> Option<&(String, Vec<u8>)> {
+        self.extended.iter().find(|(name, _)| name == ACCESS_ACL)
     }
 
     fn changed(before: Option<&Self>, after: Option<&Self>) -> Changed {
@@ -137,6 +173,20 @@ impl StoredEntry {
             Changed::Details => self.with_rights_of(&stored),
             Changed::Rights | Changed::Privacy => self,
         }
+    }
+
+    /// Merges the attributes of content that this cluster has written with those that the index has for other content.
+    /// The kind and the time stay, and so does whatever keeps a user out on either side.
+    fn merged_with_other_content(mut self, stored: &Self) -> Self {
+        if self.is_link() || stored.is_link() || !stored.attributes.has_rights() {
+            return self;
+        }
+        if !self.is_private() {
+            return self.with_rights_of(stored);
+        }
+        let has_same_acl = self.acl() == stored.acl();
+        narrow(&mut self.attributes, &stored.attributes, has_same_acl);
+        self
     }
 }
 
@@ -214,6 +264,24 @@ impl State {
         self.entries.indexes().described_paths.get(&mount).copied().unwrap_or(0)
     }
 
+    /// Returns the directories of a mount whose index cannot be read, with the reason.
+    pub fn unreadable_indexes(&self, mount: MountId) -> impl Iterator<Item = (&String, &String)> {
+        self.entries.buckets.get(&mount).into_iter().flat_map(|bucket| &bucket.unreadable)
+    }
+
+    /// Returns a directory at or above a path whose index cannot be read, so that the path's rights are unknown.
+    pub fn unreadable_index_over<'a>(&self, mount: MountId, store_path: &'a str) -> Option<&'a str> {
+        let unreadable = &self.entries.buckets.get(&mount).filter(|bucket| !bucket.unreadable.is_empty())?.unreadable;
+        let mut upwards = core::iter::successors(Some(store_path), |at| (!at.is_empty()).then(|| split(at).0));
+        upwards.find(|directory| unreadable.contains_key(*directory))
+    }
+
+    /// Whether the rights of a path, or of any path below it, are unknown because an index cannot be read.
+    pub fn has_unreadable_index_around(&self, mount: MountId, top: &str) -> bool {
+        self.unreadable_index_over(mount, top).is_some()
+            || self.unreadable_indexes(mount).any(|(directory, _)| is_at_or_below(directory, top))
+    }
+
     /// Returns the directories with attribute changes that are not yet written to the mount's bucket.
     pub fn unstored_directories(&self, mount: MountId) -> impl Iterator<Item = (&String, &Unstored)> {
         self.entries.buckets.get(&mount).into_iter().flat_map(|bucket| &bucket.directories)
@@ -228,7 +296,7 @@ impl State {
     /// updated yet.
     pub fn has_unstored_removals(&self, mount: MountId, directory: &str) -> bool {
         let is_removed =
-            |name: &String| self.entries.get(mount, &join(directory, name)).and_then(StoredEntry::of).is_none();
+            |name: &String| self.entries.get(mount, &join(directory, name)).and_then(StoredEntry::indexed).is_none();
         self.unstored(mount, directory).is_some_and(|unstored| unstored.names.keys().any(is_removed))
     }
 
@@ -243,6 +311,12 @@ impl State {
         let old = StoredEntry { extended: now.extended.clone(), ..old };
         let restored = if now.is_private() && !old.is_link() { old.with_rights_of(&now) } else { old };
         self.replace_entry(mount, store_path, &restored);
+    }
+
+    /// Takes the attributes of a new file from its path, because that file will not be stored there.
+    pub(crate) fn withdraw_entry(&mut self, mount: MountId, store_path: &str) {
+        let rival = self.entries.change(mount, store_path, |entry| entry.rival.take());
+        self.replace_entry(mount, store_path, &rival.unwrap_or_default());
     }
 
     /// Gives the objects that a failed rename has copied the attributes of their sources.
@@ -265,7 +339,14 @@ impl State {
     /// Returns the attributes of a directory's children by name, in the form in which a bucket stores them.
     pub fn stored_entries(&self, mount: MountId, directory: &str) -> BTreeMap<String, StoredEntry> {
         let children = self.entries.children(mount, directory);
-        children.filter_map(|(path, entry)| Some((split(path).1.to_owned(), StoredEntry::of(entry)?))).collect()
+        children.filter_map(|(path, entry)| Some((split(path).1.to_owned(), StoredEntry::indexed(entry)?))).collect()
+    }
+
+    /// Returns the names of a directory's children that have attributes from their labels alone.
+    pub fn labelled_names(&self, mount: MountId, directory: &str) -> Vec<String> {
+        let children = self.entries.children(mount, directory);
+        let labelled = children.filter(|(_, entry)| entry.attributes.as_ref().is_some_and(|own| own.is_from_label));
+        labelled.map(|(path, _)| split(path).1.to_owned()).collect()
     }
 
     /// Returns the entries to write to a directory's attribute object. These are the `stored_entries`, plus the entry
@@ -278,7 +359,7 @@ impl State {
             let Intent { store_path: source, store_path_to: target, .. } = intent;
             let arriving = match split(target) {
                 (parent, name) if parent == directory => {
-                    let moved = self.entries.get(mount, source).and_then(StoredEntry::of);
+                    let moved = self.entries.get(mount, source).and_then(StoredEntry::indexed);
                     moved.map(|entry| (name.to_owned(), entry)).into_iter().collect()
                 }
                 _ if is_at_or_below(directory, target) => {
@@ -298,7 +379,7 @@ impl State {
     /// Returns the directories into which a rename moves paths that some user may not read.
     pub fn directories_of_private_arrivals(&self, rename: &Intent) -> Vec<String> {
         let moved = self.entries.tree(rename.mount, &rename.store_path);
-        let private = moved.filter(|(_, entry)| StoredEntry::of(entry).is_some_and(|entry| entry.is_private()));
+        let private = moved.filter(|(_, entry)| StoredEntry::indexed(entry).is_some_and(|entry| entry.is_private()));
         let targets = private.map(|(path, _)| format!("{}{}", rename.store_path_to, &path[rename.store_path.len()..]));
         Vec::from_iter(targets.map(|path| split(&path).0.to_owned()).collect::<BTreeSet<_>>())
     }
@@ -343,8 +424,10 @@ impl State {
             BucketChange::Recognize => self.entries.recognize_bucket(mount),
             BucketChange::Load(entries) => self.load_entries(mount, entries)?,
             BucketChange::Keep(path) => {
-                let stored = self.entries.get(mount, path).and_then(StoredEntry::of);
-                self.entries.note(mount, path, None, stored.as_ref());
+                self.entries.change_in_log(mount, path, |entry| {
+                    entry.attributes.iter_mut().for_each(|own| own.is_from_label = false);
+                });
+                self.entries.note(mount, path, None, self.entries.stored_at(mount, path).as_ref());
             }
             BucketChange::Stored(directory, last) => {
                 self.forget_unstored(mount, directory, |_, number| number <= *last)
@@ -354,15 +437,22 @@ impl State {
                 self.forget_unstored(mount, directory, |name, number| number <= *last && !kept.contains_key(name));
             }
             BucketChange::Evict(directory) if self.may_evict(mount, directory) => {
-                for name in self.stored_entries(mount, directory).keys() {
-                    self.entries.set_stored(mount, &join(directory, name), None);
+                let children = self.entries.children(mount, directory).map(|(path, _)| path.to_owned());
+                for path in children.collect::<Vec<_>>() {
+                    self.entries.set_stored(mount, &path, None);
                 }
             }
             BucketChange::Evict(directory) => {
                 return Err(Failure::new(Status::FileBusy, format!("the attributes of {directory} are in use")));
             }
             BucketChange::Copied(files) => files.iter().for_each(|file| self.stamp_copy(mount, file, now_ms)),
-            BucketChange::Replaced(path) => self.forget_content(mount, path),
+            BucketChange::Labels(objects) => objects.iter().for_each(|object| self.adopt_label(mount, object)),
+            BucketChange::Unreadable(directory, reason) => {
+                if let Some(bucket) = self.entries.buckets.get_mut(&mount) {
+                    bucket.unreadable.remove(directory);
+                    bucket.unreadable.extend(reason.clone().map(|reason| (directory.clone(), reason)));
+                }
+            }
             BucketChange::Duplicated(from, to) => self.duplicate_entries(mount, from, to),
         }
         Ok(Reply::Done)
@@ -378,17 +468,37 @@ impl State {
         let loaded = || entries.iter().filter_map(|(_, stored)| stored.as_ref());
         loaded().try_for_each(StoredEntry::check)?;
         self.check_room_for(loaded())?;
-        for (path, stored) in entries {
-            let (directory, name) = split(path);
-            match self.unstored(mount, directory).and_then(|unstored| unstored.change_of(name)) {
-                None => self.entries.set_stored(mount, path, stored.as_ref()),
-                Some(changed) => {
-                    let own = self.entries.get(mount, path).and_then(StoredEntry::of).unwrap_or_default();
-                    let merged = own.merged(changed, stored.clone().unwrap_or_default());
-                    self.entries.set_stored(mount, path, Some(&merged));
-                }
-            }
-        }
+        entries.iter().for_each(|(path, stored)| self.load_entry(mount, path, stored.as_ref()));
         Ok(())
+    }
+
+    fn load_entry(&mut self, mount: MountId, store_path: &str, stored: Option<&StoredEntry>) {
+        let (directory, name) = split(store_path);
+        let changed = self.unstored(mount, directory).and_then(|unstored| unstored.change_of(name));
+        let own = self.entries.get(mount, store_path).and_then(StoredEntry::of).unwrap_or_default();
+        let path = self.path_in(mount, store_path);
+        let is_pending = path.as_ref().is_some_and(|path| self.file_at(path).is_some());
+        let is_new = path.is_some_and(|path| {
+            let is_written = is_pending || self.resolve(&path).is_ok_and(|found| found.writer.is_some());
+            is_written && self.replaced_token(&path).is_none()
+        });
+        let token = stored.and_then(StoredEntry::token);
+        if is_new {
+            let rival = stored.filter(|_| token.is_some()).cloned().map(Box::new);
+            return self.entries.change_in_log(mount, store_path, |entry| entry.rival = rival);
+        }
+        // Citius 0.1.0 stored automatic times too. Those in the log are newer.
+        if own.stamp.is_some() && !own.has_attributes() && stored.is_some_and(|stored| !stored.has_attributes()) {
+            return;
+        }
+        let has_other_content = is_pending || changed.is_some() && own.token().is_some_and(|own| Some(own) != token);
+        let merged = match changed {
+            _ if has_other_content && changed < Some(Changed::Rights) => {
+                Some(own.merged_with_other_content(&stored.cloned().unwrap_or_default()))
+            }
+            Some(changed) => Some(own.merged(changed, stored.cloned().unwrap_or_default())),
+            None => stored.cloned(),
+        };
+        self.entries.set_stored(mount, store_path, merged.as_ref());
     }
 }

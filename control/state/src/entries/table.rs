@@ -2,8 +2,8 @@
 //!
 //! Invariants:
 //! - No entry is empty, and no mount has an empty map.
-//! - In a bucket mount, each change of an attribute or a recorded modification time is marked for writing to the
-//!   bucket, unless it was read from there.
+//! - In a bucket mount, each change of an entry that has attributes is marked for writing to the bucket, unless it was
+//!   read from there.
 //! - The indexes follow from the entries. Only [`Indexes::add`] and [`Indexes::remove`] change them.
 
 use super::stored::Bucket;
@@ -176,12 +176,20 @@ impl Entries {
     /// Applies `change` to the entry of a path, starting from an empty entry if there is none.
     pub(crate) fn change<T>(&mut self, mount: MountId, path: &str, change: impl FnOnce(&mut Entry) -> T) -> T {
         let before = self.stored_at(mount, path);
-        let result = self.change_in_log(mount, path, change);
+        let result = self.change_in_log(mount, path, |entry| {
+            let labelled = entry.attributes.as_ref().filter(|own| own.is_from_label).cloned();
+            let result = change(entry);
+            if let (Some(old), Some(new)) = (labelled, &mut entry.attributes) {
+                new.is_from_label &= new.says_no_more_than(&old);
+            }
+            result
+        });
         self.note(mount, path, before.as_ref(), self.stored_at(mount, path).as_ref());
         result
     }
 
-    fn change_in_log<T>(&mut self, mount: MountId, path: &str, change: impl FnOnce(&mut Entry) -> T) -> T {
+    /// Like [`Self::change`], for what the bucket need not be told.
+    pub(super) fn change_in_log<T>(&mut self, mount: MountId, path: &str, change: impl FnOnce(&mut Entry) -> T) -> T {
         let mut entry = self.remove(mount, path).unwrap_or_default();
         let result = change(&mut entry);
         entry.attributes.take_if(|attributes| attributes.is_empty());
@@ -200,15 +208,15 @@ impl Entries {
                 attributes.inherit_ttl_owner(earlier);
                 attributes.account = earlier.account;
             }
-            entry.attributes = Some(attributes);
+            (entry.attributes, entry.rival) = (Some(attributes), None);
             entry.stamp = stored.and_then(|stored| stored.stamp.clone()).map(Box::new);
         });
     }
 
-    /// Returns the entry in the form that a bucket stores, or `None` if there is nothing to store or the mount is not a
+    /// Returns the entry in the form that an index stores, or `None` if there is nothing to store or the mount is not a
     /// bucket.
     pub(super) fn stored_at(&self, mount: MountId, path: &str) -> Option<StoredEntry> {
-        StoredEntry::of(self.buckets.get(&mount).and_then(|_| self.get(mount, path))?)
+        StoredEntry::indexed(self.buckets.get(&mount).and_then(|_| self.get(mount, path))?)
     }
 
     pub(super) fn note(
@@ -227,7 +235,7 @@ impl Entries {
         self.buckets.entry(mount).or_insert_with(|| {
             let mut bucket = Bucket::default();
             for (path, entry) in self.by_mount.get(&mount).into_iter().flat_map(CowMap::iter) {
-                bucket.note(path, None, StoredEntry::of(entry).as_ref());
+                bucket.note(path, None, StoredEntry::indexed(entry).as_ref());
             }
             bucket
         });
@@ -250,7 +258,7 @@ impl Entries {
     /// Adds the entry of a path that has none.
     pub(super) fn insert(&mut self, mount: MountId, path: String, entry: Entry) {
         if let Some(bucket) = self.buckets.get_mut(&mount) {
-            bucket.note(&path, None, StoredEntry::of(&entry).as_ref());
+            bucket.note(&path, None, StoredEntry::indexed(&entry).as_ref());
         }
         if !entry.is_empty() {
             self.add(mount, path, entry);
@@ -276,7 +284,7 @@ impl Entries {
             Extent::Tree => self.remove_tree(mount, top),
         };
         if let Some(bucket) = self.buckets.get_mut(&mount) {
-            taken.iter().for_each(|(path, entry)| bucket.note(path, StoredEntry::of(entry).as_ref(), None));
+            taken.iter().for_each(|(path, entry)| bucket.note(path, StoredEntry::indexed(entry).as_ref(), None));
         }
         taken
     }

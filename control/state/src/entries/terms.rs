@@ -7,7 +7,8 @@
 //! Invariants:
 //! - New content is never readable by more users than the write's terms allow. This needs care, because the content
 //!   appears in the under-store before the log records the end of the write. So a new file gets its permissions when
-//!   the write begins. An existing file has its permissions tightened before the under-store is asked to replace it.
+//!   the write begins. An existing file has its permissions tightened before the under-store is asked to replace it,
+//!   unless the new object has them in its label.
 //! - If a path's permissions are changed during a write, as by a chmod, the permissions in the write's terms are
 //!   dropped. The later change wins.
 
@@ -45,13 +46,16 @@ impl State {
             (Expected::File | Expected::Version(_), None) => {
                 Err(Failure::new(Status::NotFound, "the expected file does not exist"))
             }
-            (Expected::Version(version), Some(found))
-                if version != found && self.write_outcomes.get(version) != Some(WriteOutcome::Persisted(found)) =>
-            {
+            (Expected::Version(version), Some(found)) if version != found && !self.is_persisted_as(version, found) => {
                 Err(Failure::new(Status::VersionChanged, "the file has another version than the expected one"))
             }
             _ => Ok(()),
         }
+    }
+
+    /// Whether a written file was recently persisted as `version`.
+    pub fn is_persisted_as(&self, file: FileKey, version: FileKey) -> bool {
+        matches!(self.write_outcomes.get(file), Some(WriteOutcome::Persisted(to, _)) if to == version)
     }
 
     /// If `id` is given, checks that the file at `path` has this stable id.
@@ -161,6 +165,10 @@ impl State {
         }
         let path = self.path_of(file);
         let store_path = self.store_path(file.mount, &path);
+        // A link must stay one if the write fails.
+        if self.is_bucket(file.mount) && self.is_link(file.mount, store_path) {
+            return;
+        }
         let old_mode = self.in_force(file.mount, store_path).shown_mode(true).unwrap_or(ALL_RIGHTS);
         rights.mode = rights.mode.map(|mode| mode & old_mode & ALL_RIGHTS);
         self.entries.change_attributes(file.mount, store_path, |entry| entry.set_for_next_content(&rights));
@@ -216,9 +224,10 @@ impl State {
         self.entries.change(file.mount, store_path, |entry| {
             entry.attributes.iter_mut().for_each(|attributes| attributes.content_changed());
             entry.stamp = None;
-            entry.properties = PropertyEntry::of_version(version, terms.properties, file.account);
+            entry.properties = PropertyEntry::of_version(version, terms.properties.clone(), file.account);
         });
         self.set_initial_attributes(file.mount, store_path, &terms.attributes, modified_ms, now_ms);
+        self.apply_foreign_label(file.mount, store_path, &terms.properties);
         if let Some((id, digest)) = terms.completes {
             let upload = UploadName { path: path.into_string(), id };
             self.objects.set_phase(&upload, UploadPhase::Completed(version, digest), now_ms);

@@ -206,8 +206,8 @@ impl AbortReason {
 /// The outcome of a write.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WriteOutcome {
-    /// The file is persisted, under this key.
-    Persisted(FileKey),
+    /// The file is persisted, as this version. The flag says whether it is [guarded](FileKey::of_blocks).
+    Persisted(FileKey, bool),
     /// The write was aborted.
     Aborted(AbortReason),
     /// The file was lost, and the file with this key has the same bytes.

@@ -282,8 +282,8 @@ impl State {
         let store_path = self.store_path(file.mount, &path);
         let to = FileKey::of_version(file.mount, store_path, token);
         self.content_stored(file.mount, store_path, to, now_ms);
-        self.stamp_file(file.mount, store_path, token, file.modified_ms, now_ms);
-        effects.push(Effect::Rekey { from: key, to, ring: self.ring_at(file.epoch) });
+        let is_guarded = self.stamp_file(file.mount, store_path, token, file.modified_ms, now_ms);
+        effects.push(Effect::Rekey { from: key, to: to.of_blocks(is_guarded), ring: self.ring_at(file.epoch) });
         self.backlog.remove(file);
         self.workers.unpin_ring(file.epoch);
         self.namespace.relink(file.inode, |links| links.file = None);
@@ -291,9 +291,9 @@ impl State {
         let own_mode = self.pending.get(path.as_str()).and_then(|replaced| replaced.own_mode);
         self.note_stored_file(&path, Some(token), self.stored_entry(&path), own_mode, now_ms);
         self.release_stored_file(&path);
-        self.write_outcomes.record(id, WriteOutcome::Persisted(to));
-        self.write_outcomes.record(key, WriteOutcome::Persisted(to));
-        Ok(Reply::Persisted(to))
+        self.write_outcomes.record(id, WriteOutcome::Persisted(to, is_guarded));
+        self.write_outcomes.record(key, WriteOutcome::Persisted(to, is_guarded));
+        Ok(Reply::Persisted(to, is_guarded))
     }
 
     pub(crate) fn persist_failed(&mut self, id: FileKey, is_lost: bool, effects: &mut Vec<Effect>) -> Reply {

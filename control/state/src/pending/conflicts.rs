@@ -62,22 +62,31 @@ impl State {
         }
         self.check_room_for_conflict(&from)?;
         self.cancel_attempt(key, effects);
-        let own_mode = self.pending.remove(from.as_str()).and_then(|replaced| replaced.own_mode);
+        let replaced = self.pending.remove(from.as_str());
+        let has_writer = self.namespace.links(file.inode).writer.is_some();
         self.set_conflict(&from, None)?;
         let inode = self.namespace.ensure(&to);
         let slot = self.files.find(key).expect("the file was just found");
         let slot = self.files.complete(slot, WrittenFile { inode, ..file });
         self.namespace.relink(inode, |links| links.file = Some(slot));
         self.namespace.relink(file.inode, |links| links.file = None);
-        // The attributes are copied to the new name rather than moved. So the renamed file keeps its permissions, and
-        // they also still apply to the other program's file at the old path.
         let attributes = self.entry_at(&from).and_then(|entry| entry.attributes.clone());
         let attributes = attributes.filter(|_| self.has_room_for_attributes());
         self.entries.change(file.mount, self.store_path(file.mount, &to), |entry| {
             entry.attributes = attributes.or(entry.attributes.take());
             entry.conflict = from.name().map(Box::from);
         });
+        let own_mode = replaced.as_ref().and_then(|replaced| replaced.own_mode);
         self.keep_private_mode(file.mount, self.store_path(file.mount, &to), own_mode);
+        // The other program's file gets nothing from this one. Rights that the path had before stay, and so do those
+        // under which it is being written again.
+        let store_path = self.store_path(file.mount, &from);
+        match replaced {
+            None if !has_writer => self.withdraw_entry(file.mount, store_path),
+            _ => {
+                self.restore_entry(file.mount, store_path, *replaced.and_then(|old| old.attributes).unwrap_or_default())
+            }
+        }
         self.lineage.path_changed(|| from);
         Ok(())
     }

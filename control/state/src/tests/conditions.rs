@@ -92,6 +92,6 @@ fn a_conflict_file_is_as_private_as_the_file_of_the_folder_that_it_was_to_replac
         fixture.restart();
         fixture.done(conflict(key(1), "kept"));
         let file = fixture.state.file(key(1)).unwrap();
-        assert_eq!(fixture.state.attributes_to_publish(file, None).attributes.mode, published);
+        assert_eq!(fixture.state.attributes_to_publish(crate::Outgoing::Logged(file), None).attributes.mode, published);
     }
 }

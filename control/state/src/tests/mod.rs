@@ -147,7 +147,14 @@ fn stage(file: FileKey) -> Change {
 }
 
 fn intend(file: FileKey) -> Change {
-    Change::PublishIntent { file, length: 5, record: RECORD.to_vec(), publisher: publisher(1, 1), attributes: None }
+    Change::PublishIntent {
+        file,
+        length: 5,
+        record: RECORD.to_vec(),
+        publisher: publisher(1, 1),
+        attributes: None,
+        is_labelled: false,
+    }
 }
 
 fn delete(path: &str, recursive: bool) -> Change {

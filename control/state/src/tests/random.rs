@@ -201,6 +201,7 @@ impl Cluster {
                 record: RECORD.to_vec(),
                 publisher: publisher(worker, 1),
                 attributes: None,
+                is_labelled: false,
             },
             Step::Publish(file) => Change::PublishDone { file: self.pick(file).0, token: vec![file] },
             Step::Fail(file) => Change::PublishFailed { file: self.pick(file).0 },
@@ -263,9 +264,14 @@ impl Cluster {
             (Some(id), 0) => stage(id),
             (Some(id), 1) => Change::PersistFailed { attempt: id, is_lost: false },
             (Some(id), 2) => Change::PublishFailed { file: id },
-            (Some(id), 3..=5) => {
-                Change::PublishIntent { file: id, length: 5, record: RECORD.to_vec(), publisher, attributes: None }
-            }
+            (Some(id), 3..=5) => Change::PublishIntent {
+                file: id,
+                length: 5,
+                record: RECORD.to_vec(),
+                publisher,
+                attributes: None,
+                is_labelled: true,
+            },
             (Some(id), _) => Change::PublishDone { file: id, token: vec![number] },
         })
     }

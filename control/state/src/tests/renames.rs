@@ -162,7 +162,7 @@ fn the_upload_under_the_new_name_is_the_rename() {
     fixture.upload(FILE, ATTEMPT, b"new");
     assert_eq!((fixture.listed("/data", ""), fixture.state.intents().count()), (vec![], 0));
     let version = FileKey::of_version(DATA, "f", b"new");
-    assert_eq!(fixture.state.write_outcome(FILE), Some(WriteOutcome::Persisted(version)));
+    assert_eq!(fixture.state.write_outcome(FILE), Some(WriteOutcome::Persisted(version, false)));
     assert_eq!(fixture.state.answer(caller), Ok(Some(&Ok(Reply::Done))));
 }
 

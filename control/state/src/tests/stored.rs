@@ -2,7 +2,8 @@
 //! there.
 
 use super::*;
-use crate::{BucketChange, Changed, Stamped, StoredEntry};
+use crate::{BucketChange, Changed, LabelledObject, Stamped, StoredEntry};
+use citius_wire::{Label, SYMLINK_MODE};
 
 fn of_bucket(change: BucketChange) -> Change {
     Change::Bucket(DATA, Box::new(change))
@@ -66,6 +67,7 @@ fn a_directory_with_a_write_is_not_evicted() {
 #[test]
 fn a_new_time_does_not_undo_the_chmod_of_another_cluster() {
     let mut fixture = with_bucket();
+    fixture.done(of_bucket(BucketChange::Load(vec![("d".to_owned(), Some(with_mode(0o775)))])));
     fixture.file(key(1), "/data/d/f");
     fixture.done(chmod("/data/own", 0o640));
     let theirs = ["d", "own"].map(|name| (name.to_owned(), Some(with_mode(0o700))));
@@ -104,4 +106,87 @@ fn the_target_of_a_rename_is_private_in_the_bucket_for_as_long_as_the_rename_las
     assert_eq!(fixture.state.directories_of_private_arrivals(fixture.state.intent(of_directory).unwrap()), ["b/e"]);
     fixture.finish(of_file, Err(Failure::new(Status::UnderStore, "no")));
     assert!(names(&fixture, "b").is_empty());
+}
+
+#[test]
+fn automatic_times_never_reach_an_index() {
+    let mut fixture = with_bucket();
+    fixture.pending(key(1), "/data/d/f", None);
+    fixture.upload(key(1), key(2), b"v1");
+    assert!(fixture.state.stamp(DATA, "d/f").is_some() && fixture.state.stamp(DATA, "d").is_some());
+    assert_eq!(fixture.state.unstored_directories(DATA).count(), 0);
+    fixture.done(of_bucket(BucketChange::Evict("d".to_owned())));
+    assert!(fixture.state.stamp(DATA, "d/f").is_none());
+}
+
+fn rights(owner: Option<&str>, mode: u32) -> Attributes {
+    Attributes { owner: owner.map(str::to_owned), ..Attributes::of_mode(Some(mode)) }
+}
+
+fn rights_at(fixture: &Fixture, store_path: &str) -> Attributes {
+    let rights = crate::Rights { state: &fixture.state, folders: &|_, _| None };
+    rights.attributes(DATA, store_path, citius_wire::EntryKind::File, 0).unwrap_or_default().take_rights()
+}
+
+fn learn(fixture: &mut Fixture, token: &[u8], attributes: Attributes, is_own: bool) {
+    let label = Label { attributes, is_own, ..Label::default() };
+    let stamp = fixture.state.stamp(DATA, "f").cloned();
+    let object = LabelledObject { path: "f".into(), token: token.to_vec(), modified_ms: 1, label, stamp };
+    fixture.done(of_bucket(BucketChange::Labels(vec![object])));
+}
+
+#[test]
+fn a_label_describes_a_path_without_attributes_and_changes_no_index() {
+    let mut fixture = with_bucket();
+    learn(&mut fixture, b"v1", rights(Some("alice"), 0o600), true);
+    fixture.restart();
+    assert_eq!(rights_at(&fixture, "f"), rights(Some("alice"), 0o600));
+    assert!(fixture.state.stamp(DATA, "f").unwrap().is_guarded);
+    learn(&mut fixture, b"v2", rights(None, SYMLINK_MODE), false);
+    assert_eq!(rights_at(&fixture, "f"), rights(None, SYMLINK_MODE));
+    learn(&mut fixture, b"v3", Attributes::default(), false);
+    assert_eq!(rights_at(&fixture, "f"), Attributes::default());
+    assert!(fixture.state.unstored(DATA, "").is_none());
+}
+
+#[test]
+fn a_label_only_narrows_the_rights_of_its_path() {
+    let bobs = |mode| rights(Some("bob"), mode);
+    for (label, is_own, expected) in [
+        (rights(None, 0o777), false, bobs(0o640)),
+        (rights(None, 0o604), false, bobs(0o600)),
+        (rights(Some("alice"), 0o666), true, bobs(0o640)),
+        (bobs(0o600), true, bobs(0o600)),
+        (rights(Some("alice"), 0o600), true, rights(Some(citius_wire::ADMIN_USER), 0o600)),
+    ] {
+        let mut fixture = with_bucket();
+        fixture.done(set_attributes("/data/f", bobs(0o640)));
+        learn(&mut fixture, b"theirs", label, is_own);
+        assert_eq!(rights_at(&fixture, "f"), expected);
+    }
+}
+
+#[test]
+fn an_entry_counts_for_the_version_that_it_names() {
+    let mut fixture = with_bucket();
+    learn(&mut fixture, b"v1", rights(None, 0o600), true);
+    fixture.done(chmod("/data/f", 0o644));
+    learn(&mut fixture, b"v1", rights(None, 0o600), true);
+    assert_eq!(fixture.state.stored_entries(DATA, "")["f"].attributes.mode, Some(0o644));
+}
+
+/// Another cluster has stored a private file and its index while a file of the same name was pending here.
+#[test]
+fn the_winner_of_a_conflict_keeps_its_attributes() {
+    let mut fixture = with_bucket();
+    fixture.pending(key(1), "/data/f", None);
+    fixture.done(chmod("/data/f", 0o666));
+    let subject = Stamped::Version(b"theirs".to_vec());
+    let stamp = crate::Stamp { modified_ms: 1, stamped_ms: 1, subject, basis: crate::Basis::Write, is_guarded: false };
+    let theirs = StoredEntry { stamp: Some(stamp), ..with_mode(0o600) };
+    fixture.done(of_bucket(BucketChange::Load(vec![("f".to_owned(), Some(theirs.clone()))])));
+    fixture.restart();
+    assert_eq!(fixture.state.stored_entries(DATA, "")["f"], theirs);
+    fixture.done(pending(PendingChange::RecordConflict { file: key(1), name: "g".into() }));
+    assert_eq!(["f", "g"].map(|name| rights_at(&fixture, name).mode), [Some(0o600), Some(0o666)]);
 }

@@ -83,7 +83,14 @@ fn the_attributes_of_a_close_win_and_end_with_a_failed_publication() {
     fixture.done(create_with(1, WriteType::Through, None, dated(0o666).into()));
     let attributes = Some(Attributes::of_mode(Some(0o400)).into());
     let publisher = publisher(1, 1);
-    fixture.done(Change::PublishIntent { file: key(1), length: 5, record: RECORD.to_vec(), publisher, attributes });
+    fixture.done(Change::PublishIntent {
+        file: key(1),
+        length: 5,
+        record: RECORD.to_vec(),
+        publisher,
+        attributes,
+        is_labelled: false,
+    });
     assert_eq!(shown(fixture, CONTENT_MS), (Some(0o400), None));
     fixture.done(Change::PublishFailed { file: key(1) });
     assert_eq!(shown(fixture, CONTENT_MS), (None, None));

@@ -128,7 +128,7 @@ fn a_persisted_overwrite_becomes_visible_at_publish_done() {
     assert_eq!(fixture.seen("/f"), Seen::File(key(1)));
     let done = fixture.by(BOB, published(2)).unwrap();
     let to = FileKey::of_version(ROOT, "f", b"etag");
-    assert_eq!(done.reply, Reply::Persisted(to));
+    assert_eq!(done.reply, Reply::Persisted(to, false));
     let ring = fixture.state.ring().clone();
     assert_eq!(
         done.effects,
@@ -154,6 +154,7 @@ fn publishing_steps_can_be_repeated_with_other_serials() {
         record: RECORD.to_vec(),
         publisher: publisher(1, 9),
         attributes: None,
+        is_labelled: false,
     };
     assert_eq!(fixture.refused(other_publisher.clone()), Status::Aborted, "this incarnation is not in the ring");
     for _ in 0..2 {
@@ -162,10 +163,10 @@ fn publishing_steps_can_be_repeated_with_other_serials() {
     assert_eq!(fixture.refused(other_publisher), Status::Unavailable, "another publisher has begun");
     let to = FileKey::of_version(DATA, "f", b"etag");
     let first = fixture.by(BOB, published(1)).unwrap();
-    assert_eq!(first.reply, Reply::Persisted(to));
+    assert_eq!(first.reply, Reply::Persisted(to, false));
     assert!(matches!(first.effects[..], [Effect::Forget { .. }]), "a write-through file leaves nothing in memory");
-    assert_eq!(fixture.by(BOB, published(1)).unwrap(), Applied { reply: Reply::Persisted(to), effects: vec![] });
-    assert_eq!(fixture.state.write_outcome(key(1)), Some(WriteOutcome::Persisted(to)));
+    assert_eq!(fixture.by(BOB, published(1)).unwrap(), Applied { reply: Reply::Persisted(to, false), effects: vec![] });
+    assert_eq!(fixture.state.write_outcome(key(1)), Some(WriteOutcome::Persisted(to, false)));
     assert_eq!(fixture.done(abort(1, AbortReason::Writer)), [], "nothing is left to abort");
 }
 

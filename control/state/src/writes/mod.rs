@@ -77,6 +77,9 @@ impl State {
                 now_ms,
             );
         }
+        if create.replaces.is_none() && self.file_at(&path).is_none() {
+            self.forget_vanished_file(create.mount, self.store_path(create.mount, &path));
+        }
         let epoch = self.workers.pin_current_ring();
         let inode = self.namespace.ensure(&path);
         let file = WrittenFile {
@@ -279,7 +282,7 @@ impl State {
         length: u64,
         record: &[u8],
         publisher: WorkerIncarnation,
-        attributes: Option<&Attributes>,
+        (attributes, is_labelled): (Option<&Attributes>, bool),
         effects: &mut Vec<Effect>,
     ) -> Result<Reply, Failure> {
         check_record(record)?;
@@ -307,7 +310,9 @@ impl State {
             }
             _ => {
                 self.add_to_terms(file, attributes)?;
-                self.narrow_rights(file);
+                if !(is_labelled && self.is_bucket(file.mount)) {
+                    self.narrow_rights(file);
+                }
                 self.files.change(slot, |file_length, write| {
                     *file_length = length;
                     write.phase = Phase::Intent(Box::new(PublishIntent { record: record.to_vec(), publisher }));
@@ -331,8 +336,10 @@ impl State {
         if let Some((file, _)) = self.backlog.attempt(key) {
             return self.persist_done(file, token, now_ms, effects);
         }
-        if let (None, Some(WriteOutcome::Persisted(to))) = (self.files.find(key), self.write_outcomes.get(key)) {
-            return Ok(Reply::Persisted(to));
+        if let (None, Some(WriteOutcome::Persisted(to, is_guarded))) =
+            (self.files.find(key), self.write_outcomes.get(key))
+        {
+            return Ok(Reply::Persisted(to, is_guarded));
         }
         let slot = self.find_write(key)?;
         let file = self.files.get(slot);
@@ -345,7 +352,7 @@ impl State {
         let to = FileKey::of_version(file.mount, store_path, token);
 
         self.content_changed(file, to, None, now_ms);
-        self.stamp_file(file.mount, store_path, token, self.time_of_day_ms(now_ms), now_ms);
+        let is_guarded = self.stamp_file(file.mount, store_path, token, self.time_of_day_ms(now_ms), now_ms);
         self.reservations.writes.remove(&key);
         self.lineage.path_changed(|| path.clone());
         let inode = file.inode;
@@ -358,12 +365,12 @@ impl State {
         self.namespace.relink(inode, |links| links.writer = None);
         self.release_stored_file(&path);
         self.workers.unpin_ring(file.epoch);
-        self.write_outcomes.record(key, WriteOutcome::Persisted(to));
+        self.write_outcomes.record(key, WriteOutcome::Persisted(to, is_guarded));
         effects.push(match write_type {
             WriteType::Through => Effect::Forget { file: key, ring },
-            _ => Effect::Rekey { from: key, to, ring },
+            _ => Effect::Rekey { from: key, to: to.of_blocks(is_guarded), ring },
         });
-        Ok(Reply::Persisted(to))
+        Ok(Reply::Persisted(to, is_guarded))
     }
 
     pub(crate) fn publish_failed(&mut self, key: FileKey, effects: &mut Vec<Effect>) -> Result<Reply, Failure> {
@@ -395,11 +402,11 @@ impl State {
             self.orphaned_uploads.insert(key, upload);
             effects.push(Effect::OrphanedUpload(key));
         }
-        if self.has_attributes(mount)
+        if self.entries.has_mount(mount)
             && self.replaced_token(&path).is_none()
             && self.namespace.links(inode).file.is_none()
         {
-            self.entries.change(mount, self.store_path(mount, &path), |entry| entry.attributes = None);
+            self.withdraw_entry(mount, self.store_path(mount, &path));
         }
         self.objects.take_terms(key);
         self.keep_reserved_name(slot, reason);
@@ -427,7 +434,7 @@ impl State {
     pub(crate) fn find_write(&self, key: FileKey) -> Result<FileSlot, Failure> {
         self.files.find(key).ok_or_else(|| match self.write_outcomes.get(key) {
             Some(WriteOutcome::Aborted(reason)) => reason.failure(),
-            Some(WriteOutcome::Persisted(to)) => {
+            Some(WriteOutcome::Persisted(to, _)) => {
                 Failure::new(Status::InvalidArgument, format!("the file is already persisted, as {to}"))
             }
             Some(WriteOutcome::Recomputed(_)) | None => Failure::new(

@@ -3,15 +3,17 @@
 //!
 //! ```text
 //!  PREFIX/d/file                                         a user's object
-//!  PREFIX/.citius-attributes/d/.citius-attributes.json   the attributes of the entries of d
+//!  PREFIX/.citius-attributes/d/.citius-attributes        the index: the attributes of the entries of d
 //! ```
 //! The tree is kept apart from the users' objects, because query engines read every object in a table's directory.
 //! Clients cannot address it. A mount without a tree of its own uses the tree of a parent prefix, so that a part of a
-//! bucket keeps its attributes when it is mounted by itself. The under-store adapter treats the tree's objects as
+//! bucket keeps its attributes when it is mounted by itself, and a mount uses the trees of the mounts inside it.
+//! The under-store adapter treats the tree's objects as
 //! opaque bytes.
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use citius_wire::Label;
 
 use crate::{Result, Stat, StorePath, VersionToken};
 
@@ -45,6 +47,8 @@ pub struct AttributeListing {
     pub directories: Vec<(StorePath, Stat)>,
     /// Whether the listing is complete, so that no other directory has an attribute object.
     pub is_complete: bool,
+    /// The reason why the tree of an outer prefix is not used although it exists: the keys may not read it.
+    pub outer_refusal: Option<String>,
 }
 
 /// The content of the hidden object that stores the attributes of one directory's entries.
@@ -87,6 +91,15 @@ pub trait Bucket: Send + Sync {
     /// `VersionChanged` if the object has another version.
     async fn metadata(&self, path: &StorePath, token: &VersionToken) -> Result<ObjectMetadata>;
 
+    /// The label of one version of an object, or `None` if it has none. Costs one request, or none right after a stat.
+    ///
+    /// # Errors
+    /// `VersionChanged` if the object has another version.
+    async fn label(&self, path: &StorePath, token: &VersionToken) -> Result<Option<Label>>;
+
+    /// Whether a stat has just seen the metadata of this version, so that [`Self::label`] needs no request.
+    fn has_seen_label(&self, path: &StorePath, token: &VersionToken) -> bool;
+
     /// Whether objects can get the storage setting of this name, such as an encryption or a storage class.
     fn has_storage_setting(&self, name: &str) -> bool;
 
@@ -110,6 +123,10 @@ pub trait Bucket: Send + Sync {
     /// `NotSupported` if the store does not support tags.
     async fn set_tags(&self, path: &StorePath, tags: &str) -> Result<()>;
 
+    /// Names the directories that are also mounted by themselves. If such a mount has made a tree of its own, the next
+    /// listing finds it, and that tree is used for all directories in it. Each costs a request for each listing.
+    fn set_inner_mounts(&self, directories: Vec<StorePath>);
+
     /// Lists the directories at and below `top` whose entries have attributes stored in hidden objects. Makes at most
     /// `pages_max` sequential requests. The result is empty if the credentials may list the mount but not these
     /// objects.
@@ -118,6 +135,9 @@ pub trait Bucket: Send + Sync {
     /// Reads the hidden object with the attributes of a directory's entries. `listed` is the object's metadata from an
     /// earlier listing; if it is still current, one request is saved.
     async fn read_attributes(&self, directory: &StorePath, listed: Option<&Stat>) -> Result<Option<AttributeObject>>;
+
+    /// The version of a directory's attribute object, which need not be readable. Costs one request.
+    async fn find_attributes(&self, directory: &StorePath) -> Result<Option<VersionToken>>;
 
     /// Reads the attributes of the directories above the mounted prefix. They exist only if this mount shares the
     /// hidden attribute tree of a parent prefix. Returns one pair per directory, from the top down: the name of its

@@ -60,7 +60,10 @@ pub use bucket::{
     CONTENT_TYPE_DEFAULT, DESCRIBES_COPY, ObjectMetadata, TAGS, USER_METADATA_PREFIX,
 };
 pub use catalog::Catalog;
-pub use citius_wire::{AttributeChange, Attributes, SUCCESS_MARKER, Secret, Status, TAG_COUNT_PROPERTY as TAG_COUNT};
+pub use citius_wire::{
+    AttributeChange, Attributes, LABEL_PROPERTY, Label, POSIX_PROPERTIES, SUCCESS_MARKER, Secret, Status,
+    TAG_COUNT_PROPERTY as TAG_COUNT,
+};
 pub use diagnose::{Ability, Diagnosis, Evidence, Outcome, Probe, Step, declared, diagnose, diagnose_open};
 pub use disk_claim::DiskClaim;
 pub use error::{Advice, Error, Result, Source};

@@ -218,6 +218,9 @@ pub trait Staged: Send + Sync {
     /// Sets attributes on a sealed write. It first inherits the attributes of the file that it will replace, and then
     /// `change` is applied, as far as the store [keeps](crate::UnderStore::kept_attributes) such attributes. Seal the
     /// write again afterwards to get its new record, even if this call fails.
+    ///
+    /// In a bucket, `change` becomes the object's [label](citius_wire::Label). That can be done from the start, but
+    /// only until a multipart upload has begun.
     async fn set_attributes(&mut self, change: &AttributeChange) -> Result<()> {
         let _ = change;
         Err(Error::NotSupported { store: self.record().path.to_string(), operation: "set attributes" })

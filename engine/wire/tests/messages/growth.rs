@@ -115,7 +115,7 @@ fn default_values_change_no_byte() {
 fn the_table_has_golden_bytes() {
     assert_eq!(
         blake3::hash(&frame(&newest_page())).to_hex().as_str(),
-        "c8575622be10c44f450c366e721acb5ffb30b08c623a8d278021767da853b1aa"
+        "153324b01bb4a112fab30e4c591b2341d6ab65d2541dc1914fce0d1883b5778e"
     );
 }
 

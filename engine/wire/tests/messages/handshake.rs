@@ -169,7 +169,7 @@ fn a_handshake_has_golden_bytes() {
     let frames = record(TOKEN, &TOKEN).frames.concat();
     assert_eq!(
         blake3::hash(&frames).to_hex().as_str(),
-        "b87858d3e3ed43b738709b065c5371b541c1e635f1a316098f137cb32c5c2b86"
+        "62a2c1705a5bfdf6d28457c42785111a23c40076d800301f8c90aaea1cca7dfc"
     );
 }
 

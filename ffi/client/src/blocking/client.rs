@@ -79,6 +79,12 @@ impl Client {
         async fn mount_check(path: &str, may_write: bool) -> MountCheckup;
         async fn report_events(path: &str, message: &str) -> ();
         async fn update_revisions(path: &str) -> Vec<String>;
+        async fn mount_remove_by_force(path: &str) -> ();
+        async fn sync_attributes(path: &str) -> ();
+        async fn list_indexes(path: &str) -> Vec<String>;
+        async fn inspect_index(path: &str) -> citius_wire::IndexInfo;
+        async fn rebuild_index(path: &str) -> ();
+        async fn remove_index(path: &str) -> ();
         async fn mounts() -> Vec<MountInfo>;
 
         async fn cached(paths: impl Iterator<Item = impl AsRef<str>>) -> Cached;

@@ -6,7 +6,9 @@
 use crate::read::version::is_same_content;
 use crate::{AsyncClient, AsyncFile, Error, FileKey, Status, none_if_missing};
 use citius_rpc::boxed;
-use citius_wire::{PARTS_PROPERTY, Properties, TagLookup, is_storage_setting, stable_hash};
+use citius_wire::{
+    LABEL_PROPERTY, PARTS_PROPERTY, POSIX_PROPERTIES, Properties, TagLookup, is_storage_setting, stable_hash,
+};
 use rkyv::{Archive, Deserialize, Serialize};
 use tokio::sync::OnceCell;
 
@@ -120,7 +122,9 @@ impl Base {
 /// Returns the metadata that carries over from a file to an edited version or a copy.
 pub(crate) async fn lasting_metadata(file: &AsyncFile) -> Result<Properties, Error> {
     let mut metadata = file.metadata(TagLookup::IfCounted).await?;
-    metadata.retain(|(name, _)| name != SERIES_PROPERTY && name != PARTS_PROPERTY);
+    metadata.retain(|(name, _)| ![SERIES_PROPERTY, PARTS_PROPERTY, LABEL_PROPERTY].contains(&name.as_str()));
+    // The new object gets these from the attributes of its own path.
+    metadata.retain(|(name, _)| !POSIX_PROPERTIES.contains(&name.as_str()));
     Ok(metadata)
 }
 

@@ -63,6 +63,29 @@ impl Draft {
         Ok(())
     }
 
+    /// Starts the writer of a draft that has just emptied its file, as its first write would. Returns true, and starts
+    /// none, if that file turns out to be gone: it was opened from outdated metadata. Any failure is left to the write.
+    #[boxed]
+    pub async fn finds_file_gone(&mut self) -> bool {
+        if self.writer.is_some() || self.state.phase() != Phase::Replacing {
+            return false;
+        }
+        let Ok(writer) = self.create_writer(true, &self.terms(), Claiming::Logged).await else { return false };
+        if !writer.is_new_file() {
+            self.metadata.clear();
+            self.writer = Some(writer);
+            return false;
+        }
+        writer.abort().await;
+        self.file.client.forget_metadata(&self.file.path);
+        true
+    }
+
+    /// The modification time that was set for the next version.
+    pub fn set_time(&self) -> Option<crate::Time> {
+        self.attributes.modified
+    }
+
     pub(super) fn streamed(&self) -> u64 {
         self.writer.as_ref().map_or(0, |writer| writer.position())
     }

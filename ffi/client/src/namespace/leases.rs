@@ -128,3 +128,13 @@ impl ClientInner {
         Ok(None)
     }
 }
+
+impl crate::AsyncClient {
+    /// Drops the cached answers about a path that has changed in its under-store.
+    pub(crate) fn forget_metadata(&self, path: &str) {
+        let Ok(path) = NamespacePath::parse(path) else { return };
+        let mut cache = self.0.metadata.lock();
+        [Query::Stat, Query::Open].into_iter().for_each(|query| cache.forget(query, &path));
+        path.parent().inspect(|directory| cache.forget(Query::List, directory));
+    }
+}

@@ -207,7 +207,16 @@ impl AsyncClient {
     /// `NotFound`, or another status that the master returns.
     pub async fn mount_remove(&self, path: &str) -> Result<(), Error> {
         let path = parse_path(path)?;
-        self.execute_expecting_done(Operation::MountRemove { path: path.to_string() }, &path).await
+        self.execute_expecting_done(Operation::MountRemove { path: path.to_string(), force: false }, &path).await
+    }
+
+    /// Like [`Self::mount_remove`], but drops the attributes that the mount's bucket does not take.
+    ///
+    /// # Errors
+    /// As `mount_remove`.
+    pub async fn mount_remove_by_force(&self, path: &str) -> Result<(), Error> {
+        let path = parse_path(path)?;
+        self.execute_expecting_done(Operation::MountRemove { path: path.to_string(), force: true }, &path).await
     }
 
     /// Checks step by step whether the master can use the under-store of a mount. With `may_write`, also creates a
@@ -418,7 +427,7 @@ pub(crate) fn path_of(operation: &Operation) -> Option<&str> {
         | Operation::SetPinned { path, .. }
         | Operation::SetQuota { path, .. }
         | Operation::MountAdd { path, .. }
-        | Operation::MountRemove { path }
+        | Operation::MountRemove { path, .. }
         | Operation::MountSet { path, .. }
         | Operation::MountCheck { path, .. }
         | Operation::AnnounceClose { path, .. }

@@ -123,9 +123,7 @@ impl Server {
             Opcode::Fallocate => self.allocate(vfs, node, arguments).boxed(),
             Opcode::CopyRange | Opcode::CopyRange64 => self.copy(vfs, request).boxed(),
             Opcode::Flush | Opcode::Fsync => self.flush(vfs, request).boxed(),
-            Opcode::FsyncDir if vfs.writes_back() => {
-                vfs.sync_directory(node).map(|synced| synced.map(|()| Reply::default())).boxed()
-            }
+            Opcode::FsyncDir => vfs.sync_directory(node).map(|synced| synced.map(|()| Reply::default())).boxed(),
             Opcode::Release => self.release(vfs, request).boxed(),
             Opcode::GetXattr | Opcode::ListXattr => self.get_extended(vfs, request).boxed(),
             Opcode::SetXattr | Opcode::RemoveXattr => self.set_extended(vfs, request).boxed(),

@@ -63,7 +63,7 @@ impl Metadata {
         let set = info.attributes.as_deref().unwrap_or(&unset);
         let default = if info.kind == EntryKind::File { FILE_MODE } else { DIRECTORY_MODE };
         let mode = match set.mode {
-            Some(SYMLINK_MODE) if (1..=TARGET_BYTES_MAX).contains(&info.length) => SYMLINK_MODE,
+            Some(SYMLINK_MODE) if info.length <= TARGET_BYTES_MAX => SYMLINK_MODE,
             Some(SYMLINK_MODE) | None => default,
             Some(mode) => default & !PERMISSIONS | mode,
         };

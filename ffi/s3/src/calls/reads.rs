@@ -198,6 +198,7 @@ impl Object {
     fn user_metadata(&self) -> dto::Metadata {
         self.properties
             .iter()
+            .filter(|(name, _)| name != citius_wire::LABEL_PROPERTY)
             .filter_map(|(name, value)| Some((name.strip_prefix(USER_PREFIX)?.to_owned(), value.clone())))
             .collect()
     }

@@ -20,7 +20,7 @@ use citius_wire::{Account, FileKey, NamespacePath};
 use parking_lot::Mutex;
 
 use crate::leader::Leader;
-use crate::state::{Caller, Change, Command, Create};
+use crate::state::{Caller, Change, Command, Create, Outgoing, State};
 
 /// Further creates are logged at once. The limit is low, because each change of a name is compared with all of them.
 const PROVISIONAL_MAX: usize = 256;
@@ -60,6 +60,18 @@ impl Leader {
 
     pub(crate) fn provisional_create(&self, file: FileKey) -> Option<Arc<Provisional>> {
         self.claims.provisional.0.lock().get(&file).cloned()
+    }
+
+    /// Calls `read` with the file that a worker is putting into its under-store, under the id of a write or of an upload.
+    pub(crate) fn with_outgoing<T>(&self, id: FileKey, read: impl FnOnce(&State, Outgoing<'_>) -> T) -> Option<T> {
+        let provisional = self.provisional_create(id);
+        self.state(|state| {
+            let outgoing = match &provisional {
+                Some(new) => Outgoing::Provisional(new.create.mount, &new.path),
+                None => Outgoing::Logged(state.file(state.backlog().attempt(id).map_or(id, |(file, _)| file))?),
+            };
+            Some(read(state, outgoing))
+        })
     }
 
     /// Describes a write that is not closed yet, whether or not it is logged.

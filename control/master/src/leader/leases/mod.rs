@@ -26,7 +26,7 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::{Leader, Provisional};
 use crate::metadata_cache::{MetadataCache, SyncInterval};
-use crate::state::{AccessChange, Action, Change, Mount, PendingChange, State};
+use crate::state::{AccessChange, Action, BucketChange, Change, Mount, PendingChange, State};
 use table::{LEASES_MAX, LeaseTable, PendingRecall};
 
 /// The maximum duration of a metadata lease. It applies to mounts whose sync interval is longer than this.
@@ -248,6 +248,9 @@ fn changed_paths(state: &State, change: &Change, creates: &[Arc<Provisional>]) -
         },
         Change::Object(change) if let ObjectChange::SetProperties { path, version: Some(_), .. } = &**change => {
             named(path)
+        }
+        Change::Bucket(mount, change) if let BucketChange::Labels(objects) = &**change => {
+            objects.iter().filter_map(|object| state.path_in(*mount, &object.path)).collect()
         }
         Change::SetOnFile(set) => state.path_in(set.mount, &set.store_path).into_iter().collect(),
         Change::IntentBegin { action: Action::Link { from, to }, .. } => [named(from), named(to)].concat(),

@@ -145,7 +145,7 @@ fn safe_mode(mode: u32, now: &fs::Stat) -> Mode {
 
 fn timespec(time: Option<Time>) -> Timespec {
     match time {
-        Some(Time { ms, extra_ns }) => {
+        Some(Time { ms, extra_ns, .. }) => {
             Timespec { tv_sec: (ms / 1000) as i64, tv_nsec: (ms % 1000 * 1_000_000 + u64::from(extra_ns)) as _ }
         }
         None => Timespec { tv_sec: 0, tv_nsec: UTIME_OMIT },

@@ -283,7 +283,7 @@ pub(super) fn stat_of_link(path: &StorePath, link: &fs::Stat, target: Result<fs:
         ) => (itself(), LinkEnd::Outside),
         Err(other) => return Err(other),
     };
-    let modified = Time { ms: u64::try_from(mtime_ms(link)).unwrap_or(0), extra_ns: extra_ns(link) };
+    let modified = Time { extra_ns: extra_ns(link), ..Time::from_ms(u64::try_from(mtime_ms(link)).unwrap_or(0)) };
     stat.own.link = Some(Box::new(Link { length, modified, end }));
     Ok(stat)
 }

@@ -11,7 +11,10 @@ use http::{HeaderMap, HeaderName};
 use super::Properties;
 use crate::s3::{S3_ENCRYPTION, S3_STORAGE_CLASS};
 use citius_store_http::header_of;
-use citius_understore::{CONTENT_HEADERS, CONTENT_TYPE_DEFAULT, ObjectMetadata, TAG_COUNT, TAGS, USER_METADATA_PREFIX};
+use citius_understore::{
+    AttributeChange, CONTENT_HEADERS, CONTENT_TYPE_DEFAULT, LABEL_PROPERTY, Label, ObjectMetadata, POSIX_PROPERTIES,
+    TAG_COUNT, TAGS, USER_METADATA_PREFIX,
+};
 
 /// The storage class of an object that was given none.
 const STORAGE_CLASS_DEFAULT: &str = "STANDARD";
@@ -58,7 +61,7 @@ pub(crate) struct TagHeaders {
 impl MetadataHeaders {
     /// Extracts the metadata from a HEAD response. Such a response has only the number of tags, not the tags
     /// themselves. If there are any, the result gets an empty `TAGS` entry as a placeholder.
-    pub(crate) fn read(&self, headers: &HeaderMap) -> ObjectMetadata {
+    pub fn read(&self, headers: &HeaderMap) -> ObjectMetadata {
         let mut metadata = ObjectMetadata::new();
         for (name, value) in headers {
             let name = name.as_str();
@@ -156,6 +159,24 @@ impl MetadataHeaders {
             }
         }
         properties
+    }
+
+    /// Returns `properties` with the label for these attributes. The label of a copy's source is dropped.
+    pub(super) fn with_label(&self, properties: &Properties, label: &AttributeChange) -> Properties {
+        let is_user = |name: &str| name.starts_with(self.user_prefix) && self.is_metadata(name);
+        let user_name =
+            |name: &str| format!("{USER_METADATA_PREFIX}{}", self.names.decode(&name[self.user_prefix.len()..]));
+        let user = properties.headers().filter(|(name, _)| is_user(name));
+        let mut metadata: ObjectMetadata = user.map(|(name, value)| (user_name(name), value.to_owned())).collect();
+        if metadata.iter().any(|(name, _)| name == LABEL_PROPERTY) {
+            metadata.retain(|(name, _)| !POSIX_PROPERTIES.contains(&name.as_str()));
+        } else if label.is_empty() {
+            return properties.clone();
+        }
+        Label::write(label, &mut metadata);
+        let mut labelled = properties.without(is_user);
+        labelled.append(self.write(&metadata));
+        labelled
     }
 
     /// Whether a request header carries object metadata, as opposed to a storage setting such as encryption.

@@ -47,6 +47,7 @@ mod tree;
 mod write;
 
 use std::{
+    collections::BTreeMap,
     fmt,
     num::NonZeroUsize,
     ops::Range,
@@ -112,6 +113,8 @@ struct Inner {
     /// The length of the key prefix under which the hidden tree of file attributes is stored. Set once that tree has
     /// been found.
     tree_top_bytes: OnceLock<usize>,
+    /// The directories that are also mounted by themselves, each with whether it has a tree of attributes of its own.
+    inner_mounts: Mutex<BTreeMap<StorePath, bool>>,
 }
 
 /// Written by hand, because the derived output of the clients would contain key ids, proxies and more.
@@ -141,6 +144,7 @@ impl ObjectStore {
             long_segments: LongSegments::default(),
             seen_objects: Mutex::new(LruCache::sparse(SEEN_OBJECTS_MAX)),
             tree_top_bytes: OnceLock::new(),
+            inner_mounts: Mutex::default(),
         };
         Self { inner: Arc::new(inner) }
     }

@@ -34,7 +34,8 @@ impl Properties {
         )
     }
 
-    pub(crate) fn push(&mut self, name: impl Into<String>, value: impl Into<String>) {
+    /// Adds a header.
+    pub fn push(&mut self, name: impl Into<String>, value: impl Into<String>) {
         self.0.push((name.into(), value.into()));
     }
 
@@ -55,7 +56,7 @@ impl Properties {
     }
 
     /// Iterates over the properties as HTTP header names and values.
-    pub(crate) fn headers(&self) -> impl Iterator<Item = (&str, &str)> {
+    pub fn headers(&self) -> impl Iterator<Item = (&str, &str)> {
         self.0.iter().map(|(name, value)| (name.as_str(), value.as_str()))
     }
 

@@ -95,6 +95,21 @@ impl Version {
     }
 }
 
+/// The headers in which S3 has the metadata of objects.
+pub const S3_METADATA: MetadataHeaders = MetadataHeaders {
+    content_prefix: "",
+    user_prefix: "x-amz-meta-",
+    reserved: &["x-amz-meta-citius-file"],
+    names: UserNames::Headers,
+    name_bytes_max: usize::MAX,
+    value_bytes_max: usize::MAX,
+    // The limit is 2 KiB, of which the rest is needed for Citius' file id.
+    user_bytes_max: 2000,
+    tags: Some(TagHeaders { request: "x-amz-tagging", count: "x-amz-tagging-count" }),
+    encryption: encryption::HEADERS,
+    storage_class: Some(STORAGE_CLASS),
+};
+
 /// Amazon S3 and compatible stores. Parts have at least 5 MiB.
 ///
 /// Requests are signed with the SHA-256 of their content, which Amazon and Ceph check (SeaweedFS 4.48 does not). No
@@ -107,19 +122,7 @@ impl Version {
 /// so `complete` is raised only for Amazon's own endpoints.
 pub(super) static S3: Dialect = Dialect {
     version: Version::Etag,
-    metadata: MetadataHeaders {
-        content_prefix: "",
-        user_prefix: "x-amz-meta-",
-        reserved: &["x-amz-meta-citius-file"],
-        names: UserNames::Headers,
-        name_bytes_max: usize::MAX,
-        value_bytes_max: usize::MAX,
-        // The limit is 2 KiB, of which the rest is needed for Citius' file id.
-        user_bytes_max: 2000,
-        tags: Some(TagHeaders { request: "x-amz-tagging", count: "x-amz-tagging-count" }),
-        encryption: encryption::HEADERS,
-        storage_class: Some(STORAGE_CLASS),
-    },
+    metadata: S3_METADATA,
     file_id: "x-amz-meta-citius-file",
     uncopied_headers: &["x-amz-website-redirect-location"],
     has_grants: true,

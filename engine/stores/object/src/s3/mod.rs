@@ -89,6 +89,7 @@ use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 
 pub use self::buckets::{ListedBucket, list_buckets};
+pub use self::dialect::S3_METADATA;
 pub(crate) use self::{
     alias::{ALIASES as AWS_ALIASES, translate as translate_aws},
     aws::open as open_aws,

@@ -386,7 +386,7 @@ pub(crate) fn key() -> MacKey {
 }
 
 pub(crate) fn capability() -> Vec<u8> {
-    claims(Origin::UnderStore { token: b"\"etag-1\"".to_vec() }).sign(&key())
+    claims(Origin::UnderStore { token: b"\"etag-1\"".to_vec(), is_checked: true }).sign(&key())
 }
 
 const NOW_MS: u64 = 1_800_000_000_000;
@@ -633,7 +633,7 @@ pub(crate) fn operations() -> Vec<Operation> {
             sync_interval_ms: Some(-1),
             permissions: None,
         },
-        Operation::MountRemove { path: "/data".into() },
+        Operation::MountRemove { path: "/data".into(), force: false },
         Operation::MountList,
         Operation::Cluster,
         Operation::Ring { epoch: Epoch(0) },

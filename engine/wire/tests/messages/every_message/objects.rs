@@ -64,6 +64,18 @@ pub(super) fn samples(s: &mut Samples) {
     s.answer::<Batch>("is_old_version", Ok(BatchReply { results }), &[]);
     s.ask("link", &Batch { first: Serial(1), operations: vec![Operation::Link(path(), "/data/c".into())] }, &[]);
     s.ask("update_revisions", &Batch { first: Serial(1), operations: vec![Operation::UpdateRevisions(path())] }, &[]);
+    s.ask(
+        "index",
+        &Batch { first: Serial(1), operations: vec![Operation::Index(path(), citius_wire::IndexAction::Inspect)] },
+        &[],
+    );
+    let index =
+        citius_wire::IndexInfo { bytes: 1, entries: 2, only_private: 3, only_links: 4, only_others: 5, fault: None };
+    let results = vec![
+        Ok(Outcome::Index(Box::new(citius_wire::IndexOutcome::Index(index)))),
+        Ok(Outcome::PersistedGuarded(version)),
+    ];
+    s.answer::<Batch>("index", Ok(BatchReply { results }), &[]);
     s.ask("report_loss", &Batch { first: Serial(1), operations: vec![Operation::ReportLoss(HoldId(7))] }, &[]);
     let reread = InterfaceTraffic { read_bytes: 3, reread_bytes: 2, ..InterfaceTraffic::none(Interface::S3) };
     s.ask("reread", &Batch { first: Serial(1), operations: vec![Operation::ReportTraffic(Box::new(reread))] }, &[]);

@@ -54,8 +54,11 @@ impl State {
                     return Err(Failure::new(Status::DataLost, "its only copies are gone"));
                 }
                 let epoch = if is_persisted { self.ring().epoch } else { stored.epoch };
-                let origin =
-                    if is_persisted { Origin::UnderStore { token: vec![1] } } else { Origin::Memory { epoch } };
+                let origin = if is_persisted {
+                    Origin::UnderStore { token: vec![1], is_checked: true }
+                } else {
+                    Origin::Memory { epoch }
+                };
                 let claims = self.claims(path, &stored, origin, Access::Read);
                 Ok(Outcome::Opened(Box::new(Opened {
                     may_prefetch: false,

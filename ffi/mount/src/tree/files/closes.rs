@@ -110,7 +110,8 @@ impl Vfs {
         if let Some(open) = file.open.as_mut().filter(|_| handle.can_write()) {
             open.tracked_mut().identify().await?;
         }
-        Ok(())
+        drop(file);
+        self.sync_attributes(id).await
     }
 
     /// Releases a handle after its last descriptor and mapping are gone. `flock_owner` is the owner of its `flock`, if

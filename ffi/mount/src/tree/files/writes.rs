@@ -253,6 +253,23 @@ impl Editor<'_> {
         }
     }
 
+    /// Empties the file. Fails with `ESTALE` if another program has removed it from its bucket. The kernel then creates
+    /// it, with the mode that the program has asked for, which an open does not tell.
+    async fn truncate_at_open(&mut self, flags: OpenFlags) -> Result<()> {
+        let may_retry = flags.attempt != Attempt::Last && self.record()?.handles == 0 && !self.vfs.config.writes_back;
+        let is_doubtful = may_retry && self.opened()?.published().await?.is_some_and(|file| file.may_be_outdated());
+        let draft = self.draft()?;
+        draft.set_length(0).await?;
+        if !draft.is_dirty() {
+            let modified = Some(Time { is_automatic: true, ..Time::from_ns(now_ns()) });
+            draft.set_attributes(Attributes { modified, ..Attributes::default() }).await?;
+        } else if is_doubtful && draft.finds_file_gone().await {
+            *self.open = None;
+            return Err(Errno::STALE.into());
+        }
+        Ok(())
+    }
+
     async fn add_handle(&mut self, flags: OpenFlags, call: Call) -> Result<Opened> {
         let vfs = self.vfs;
         if flags.is_appender() {
@@ -267,12 +284,7 @@ impl Editor<'_> {
             }
         }
         if flags.truncates {
-            let draft = self.draft()?;
-            draft.set_length(0).await?;
-            if !draft.is_dirty() {
-                let now = Attributes { modified: Some(Time::from_ns(now_ns())), ..Attributes::default() };
-                draft.set_attributes(now).await?;
-            }
+            self.truncate_at_open(flags).await?;
             vfs.nodes.lock().change(self.id, |node| node.record.metadata.touch())?;
         }
         let is_dirty = self.opened()?.is_dirty();

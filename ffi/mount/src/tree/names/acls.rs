@@ -55,6 +55,7 @@ impl Vfs {
     /// Replaces an ACL, or removes it if `value` is `None`.
     pub(crate) async fn set_acl(&self, id: NodeId, kind: AclKind, value: Option<&[u8]>) -> Result<()> {
         let ([path], guard) = self.lock_names([(id, None)], Access::Use).await?;
+        self.left_in_backlog.lock().note(&path);
         let old = self.acl(id, kind).await?;
         let shown = self.nodes.lock().get(id)?.record.metadata;
         let new = match (value, kind) {

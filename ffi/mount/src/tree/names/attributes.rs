@@ -175,6 +175,7 @@ impl Vfs {
         if change.is_touch && !file.was_queued && file.record()?.is_untouched() {
             (attributes.accessed, attributes.modified) = (None, None);
         }
+        path.iter().for_each(|path| self.left_in_backlog.lock().note(path));
         let set_in_queue = |path: &String| self.write_back.queue.set_attributes(id.0, path, &attributes);
         let is_set_in_queue =
             file.was_queued && !must_publish && !is_foreign && path.as_ref().is_some_and(set_in_queue);
@@ -289,6 +290,7 @@ impl Vfs {
             return Err(Errno::OPNOTSUPP.into());
         }
         let ([path], _guard) = self.lock_names([(id, None)], Access::Use).await?;
+        self.left_in_backlog.lock().note(&path);
         self.wait_for_queue(id).await?;
         let mut file = self.edit(id).await?;
         if file.is_new() {

@@ -110,9 +110,7 @@ impl Vfs {
         if Metadata::of(&file.info(), &self.config).kind() != FileType::Symlink {
             return Err(Errno::STALE.into());
         }
-        let mut target = vec![0; file.len() as usize];
-        file.read_exact_at(&mut target, 0).await?;
-        Ok(target)
+        Ok(file.read_link().await?.into())
     }
 
     /// Gives a file a second name, which must not exist yet. This is atomic across hosts. A closed file in a

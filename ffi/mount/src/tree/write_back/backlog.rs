@@ -2,6 +2,7 @@
 //! files with temporary names on a `cache-through` mount.
 
 use crate::error::{Error, Result};
+use crate::tree::id::NodeId;
 use crate::tree::tables::backlog::LeftInBacklog;
 use crate::tree::vfs::Vfs;
 use citius_client::{AsyncClient, Status, Uploads, WriteType};
@@ -13,8 +14,8 @@ use citius_wire::{
 const TEMPORARY_DIRECTORIES_MAX: usize = 64;
 
 impl Vfs {
-    /// Waits until all changes made through this mount are persisted in their under-stores. It also waits for files
-    /// that other hosts wrote earlier in the same directories.
+    /// Waits until all changes made through this mount are persisted in their under-stores, with their attributes. It
+    /// also waits for files that other hosts wrote earlier in the same directories.
     ///
     /// # Errors
     /// As [`AsyncClient::persist`], but a conflict is only logged.
@@ -27,18 +28,32 @@ impl Vfs {
             },
             false => self.left_in_backlog.lock().clone(),
         };
-        let Some(top) = left.top else { return Ok(()) };
-        let report = |left: &BacklogInfo| {
-            on_progress(left);
-            Ok(())
-        };
-        Ok(wait_for_uploads(&self.root.client, if top.is_empty() { "/" } else { &top }, left.uploads, report).await?)
+        if let Some(top) = left.top {
+            let report = |left: &BacklogInfo| {
+                on_progress(left);
+                Ok(())
+            };
+            wait_for_uploads(&self.root.client, if top.is_empty() { "/" } else { &top }, left.uploads, report).await?;
+        }
+        let changed = self.left_in_backlog.lock().top_of_all.clone();
+        let changed = if self.is_taken_over() { Some(self.config.root.to_string()) } else { changed };
+        let Some(top) = changed.filter(|_| self.config.write_type != WriteType::MustCache) else { return Ok(()) };
+        Ok(self.root.client.sync_attributes_below(if top.is_empty() { "/" } else { &top }).await?)
+    }
+
+    /// Waits until a bucket has the attributes of a node, if this mount's writes wait for the under-store.
+    pub(crate) async fn sync_attributes(&self, id: NodeId) -> Result<()> {
+        match self.last_path(id).filter(|_| self.config.write_type.is_persisted_at_close()) {
+            Some(path) => Ok(self.client().sync_attributes(&path).await?),
+            None => Ok(()),
+        }
     }
 
     /// Records that a path changes, and must be called for every such path. The write-back queue then no longer treats
     /// the name as free. If the change is uploaded in the background, `wait_for_backlog` also waits for it.
     pub(crate) fn note_change(&self, path: &str) {
         self.lease().note_name(path);
+        self.left_in_backlog.lock().note(path);
         if self.is_async() || self.holds_back() && is_temporary_path(path) {
             self.left_in_backlog.lock().add(path);
         }

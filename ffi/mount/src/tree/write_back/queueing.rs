@@ -57,16 +57,12 @@ impl Vfs {
         self.write_back.changed.notify_waiters();
     }
 
-    /// Whether write-back is on. Without it, the fsync of a directory has nothing to do.
-    pub fn writes_back(&self) -> bool {
-        self.config.writes_back
-    }
-
     /// Handles the fsync of a directory by sending the write-back queue. Fails if, since the previous call, the cluster
     /// refused a queued change or a file had to be stored under another name.
     pub async fn sync_directory(&self, id: NodeId) -> Result<()> {
         self.wait_for_queue(id).await?;
-        self.write_back.refusal.lock().take().map_or(Ok(()), Err)
+        self.write_back.refusal.lock().take().map_or(Ok(()), Err)?;
+        self.sync_attributes(id).await
     }
 
     pub(crate) fn lease(&self) -> MutexGuard<'_, WriteLease> {
@@ -354,7 +350,8 @@ impl Editor<'_> {
             return Ok(false);
         };
         // Keep the modification time that the program has seen. git and make would treat a later time as a change.
-        let modified = Some(Time::from_ns(record.metadata.modified_ns));
+        let is_automatic = draft.set_time().is_none_or(|time| time.is_automatic);
+        let modified = Some(Time { is_automatic, ..Time::from_ns(record.metadata.modified_ns) });
         draft.set_attributes(Attributes { modified, ..Attributes::default() }).await?;
         self.update_node();
         let (id, saved_as) = (self.id, self.record()?.saved_as);

@@ -38,9 +38,9 @@ use super::{
     to_stat, token_of, version_text,
 };
 use citius_understore::{
-    Condition, ConditionCheck, ConditionalRequest, ConditionalWrite, DESCRIBES_COPY, Error, FileId, ObjectMetadata,
-    OrphanedWrite, PARTS_MAX, Part, Result, Settled, Staged, StagedBody, StagedRecord, Status, StorePath, SweepReport,
-    VersionToken, catch_up_time, ordered_parts, steady_now_ms, time_to_send,
+    AttributeChange, Condition, ConditionCheck, ConditionalRequest, ConditionalWrite, DESCRIBES_COPY, Error, FileId,
+    ObjectMetadata, OrphanedWrite, PARTS_MAX, Part, Result, Settled, Staged, StagedBody, StagedRecord, Status,
+    StorePath, SweepReport, VersionToken, catch_up_time, ordered_parts, steady_now_ms, time_to_send,
 };
 
 /// The time after its seal within which a write must be published, if only a deadline can stop it. That applies to
@@ -61,6 +61,9 @@ pub(super) struct StagedObject {
     path: StorePath,
     key: String,
     new: Arc<NewObject>,
+    /// The properties of `new` without its label, and the attributes for that label.
+    unlabelled: Properties,
+    label: AttributeChange,
     /// Whether the caller has set the metadata in `new`.
     has_own_metadata: bool,
     /// A storage setting that the caller has asked for, and that the store does not have. It fails the write.
@@ -98,6 +101,8 @@ impl StagedObject {
             path,
             key,
             new: Arc::new(NewObject { file_id, properties: Properties::default() }),
+            unlabelled: Properties::default(),
+            label: AttributeChange::default(),
             has_own_metadata: false,
             unsupported_setting: None,
             describes_copy: false,
@@ -138,7 +143,11 @@ impl StagedObject {
         Ok(self.upload_id.clone().expect("the upload was just started"))
     }
 
-    fn set_properties(&mut self, properties: Properties) {
+    fn set_properties(&mut self, unlabelled: Properties) {
+        let headers = self.inner.protocol.metadata_headers();
+        let properties =
+            headers.map_or_else(|| unlabelled.clone(), |headers| headers.with_label(&unlabelled, &self.label));
+        self.unlabelled = unlabelled;
         self.new = Arc::new(NewObject { file_id: self.new.file_id, properties });
     }
 
@@ -146,9 +155,9 @@ impl StagedObject {
     /// servers do not support tags, and some credentials may not set them. The content must be stored anyway.
     fn drop_tags_after(&mut self, error: &Error) -> bool {
         let tags = self.inner.protocol.metadata_headers().and_then(|headers| headers.tags);
-        let rest = self.new.properties.without(|name| tags.is_some_and(|tags| tags.request == name));
+        let rest = self.unlabelled.without(|name| tags.is_some_and(|tags| tags.request == name));
         let is_refusal = matches!(error.status(), Status::PermissionDenied | Status::UnderStore);
-        if !self.has_own_metadata || !is_refusal || rest == self.new.properties {
+        if !self.has_own_metadata || !is_refusal || rest == self.unlabelled {
             return false;
         }
         tracing::warn!(key = self.key, %error, "the store refuses an object with tags; sending it without them");
@@ -160,7 +169,7 @@ impl StagedObject {
     async fn take_properties_of(&mut self, source: &Source) -> Result<()> {
         let mut properties = self.inner.protocol.properties(&source.key, &source.object.version).await?;
         if let Some(headers) = self.inner.protocol.metadata_headers().filter(|_| self.has_own_metadata) {
-            properties = headers.of_copy(&properties, &self.new.properties);
+            properties = headers.of_copy(&properties, &self.unlabelled);
         }
         self.set_properties(properties);
         Ok(())
@@ -306,6 +315,15 @@ impl Staged for StagedObject {
             self.describes_copy = metadata.iter().any(|(name, _)| name == DESCRIBES_COPY);
             self.unsupported_setting = headers.unsupported_setting(metadata);
         }
+    }
+
+    async fn set_attributes(&mut self, label: &AttributeChange) -> Result<()> {
+        if self.upload_id.is_some() || self.inner.protocol.metadata_headers().is_none() {
+            return Err(Error::NotSupported { store: self.inner.uri.clone(), operation: "change an upload's label" });
+        }
+        self.label = label.clone();
+        self.set_properties(self.unlabelled.clone());
+        Ok(())
     }
 
     fn take_encryption(&mut self) -> ObjectMetadata {

@@ -95,7 +95,7 @@ final class BucketTests {
             }
         }
         // A change of modes reaches the bucket within seconds.
-        Path stored = new Path(lake.direct + "/.citius-attributes/table/month=12/day=1/.citius-attributes.json");
+        Path stored = new Path(lake.direct + "/.citius-attributes/table/month=12/day=1/.citius-attributes");
         assertTimeoutPreemptively(Duration.ofMinutes(1), () -> {
             while (!lake.store().exists(stored)) {
                 Thread.sleep(100);

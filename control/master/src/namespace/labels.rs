@@ -1,0 +1,246 @@
+//! Learns the labels of objects: the kind, rights and time in their metadata. `entries/labels` in `citius_state` has the
+//! rules by which a label changes the attributes of its path.
+//!
+//! A listing has no metadata, so a file may be opened before its label is known. Its capability then says so, and
+//! workers refuse to serve a link or a private object with it. The client opens the file again, and the master asks
+//! for the label.
+//!
+//! Budget: a label comes with the HEAD or GET that is sent anyway. An object gets a HEAD of its own only if
+//! - a worker has refused it, or its path has attributes for another version;
+//! - another object in its directory has a label that no index has;
+//! - it is empty and is opened, because no GET would show that it is a link of GeeseFS;
+//! - it is short enough for a link and a stat has found it by a listing, in a mount that has attributes;
+//! - a user is about to change its rights.
+
+use std::num::NonZeroUsize;
+
+use citius_understore::{Error as StoreError, StorePath};
+use citius_wire::{Claims, Failure, FileKey, Label, MountId, NamespacePath, Status};
+use lru::LruCache;
+use parking_lot::RwLock;
+
+use super::Resolver;
+use super::resolve::{PathEntry, ResolvedPath};
+use crate::failure;
+use crate::join::join_bounded;
+use crate::metadata_cache::{Found, FoundFile};
+use crate::state::{BucketChange, Change, LabelledObject, State, split};
+use crate::stores::table::Mounted;
+
+/// The most labels that are asked for at once, and logged together.
+pub(crate) const LABELS_AT_ONCE_MAX: usize = 32;
+/// The longest target of a symbolic link.
+pub(super) const LINK_BYTES_MAX: u64 = 4095;
+const PLAIN_VERSIONS_MAX: NonZeroUsize = NonZeroUsize::new(1 << 16).expect("it is not zero");
+const DIRECTORIES_MAX: NonZeroUsize = NonZeroUsize::new(1 << 12).expect("it is not zero");
+
+/// What the leader knows of labels beyond the replicated state.
+pub(super) struct Labels {
+    /// The versions whose label says nothing, each with the second in which it was stored.
+    plain: RwLock<LruCache<FileKey, u64>>,
+    /// The directories in which an object had a label that no index has.
+    unindexed: RwLock<LruCache<(MountId, String), ()>>,
+}
+
+impl Default for Labels {
+    fn default() -> Self {
+        let (plain, unindexed) = (LruCache::sparse(PLAIN_VERSIONS_MAX), LruCache::sparse(DIRECTORIES_MAX));
+        Self { plain: plain.into(), unindexed: unindexed.into() }
+    }
+}
+
+/// The master's knowledge of one version's label.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum LabelCheck {
+    Missing,
+    Plain,
+    /// The version is a link or private, and its blocks have a [key of their own](FileKey::of_blocks).
+    Guarded,
+}
+
+/// When a label is worth a request.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Ask {
+    /// If there is a reason to expect one.
+    IfLikely,
+    IfUnknown,
+}
+
+impl Resolver {
+    #[inline]
+    pub(crate) fn label_check(&self, state: &State, mount: MountId, store_path: &str, file: &FoundFile) -> LabelCheck {
+        let is_plain = || self.labels.plain.read().peek(&file.version) == Some(&(file.modified_ms / 1000));
+        match state.stamp_of_version(mount, store_path, file.token.as_bytes(), file.modified_ms) {
+            Some(stamp) if stamp.is_guarded => LabelCheck::Guarded,
+            Some(_) => LabelCheck::Plain,
+            None if !state.is_bucket(mount) => LabelCheck::Plain,
+            None if is_plain() && !state.describes_other_version(mount, store_path, file.token.as_bytes()) => {
+                LabelCheck::Plain
+            }
+            None => LabelCheck::Missing,
+        }
+    }
+
+    /// Whether the rights of a path still take the label of the version in a capability into account.
+    pub(crate) fn has_label_of(&self, state: &State, claims: &Claims, token: &[u8], version: FileKey) -> bool {
+        state.stamp_of_version(claims.mount, &claims.path, token, 0).is_some()
+            || self.labels.plain.read().contains(&version)
+    }
+
+    /// Whether an object's label is unknown, and there is a reason to expect one.
+    #[inline]
+    pub(super) fn expects_label(&self, state: &State, mount: MountId, store_path: &str, file: &FoundFile) -> bool {
+        let is_beside_label = || self.labels.unindexed.read().contains(&(mount, split(store_path).0.to_owned()));
+        state.has_attributes(mount)
+            && self.label_check(state, mount, store_path, file) == LabelCheck::Missing
+            && (state.describes_other_version(mount, store_path, file.token.as_bytes()) || is_beside_label())
+    }
+
+    /// Makes the attributes of a resolved path agree with the label of its object.
+    pub(crate) async fn learn_label(
+        &self,
+        resolved: &ResolvedPath,
+        path: &NamespacePath,
+        ask: Ask,
+    ) -> Result<(), Failure> {
+        match &resolved.entry {
+            PathEntry::StoredFile(file) if resolved.mounted.is_remote() => {
+                Box::pin(self.learn_labels(&resolved.mounted, &[(resolved.store_path(path), file)], ask))
+                    .await
+                    .map(drop)
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Like [`Self::learn_label`], for the files of one listing. It stops where many objects in a row have no label.
+    pub(super) async fn learn_listed_labels(
+        &self,
+        mounted: &Mounted,
+        files: &[(String, FoundFile)],
+    ) -> Result<(), Failure> {
+        for files in files.chunks(LABELS_AT_ONCE_MAX) {
+            let files: Vec<_> = files.iter().map(|(store_path, file)| (store_path.as_str(), file)).collect();
+            if self.learn_labels(mounted, &files, Ask::IfLikely).await? == 0 && files.len() == LABELS_AT_ONCE_MAX {
+                self.labels.unindexed.write().pop(&(mounted.id, split(files[0].0).0.to_owned()));
+            }
+        }
+        Ok(())
+    }
+
+    /// Learns the labels of up to [`LABELS_AT_ONCE_MAX`] objects, with at most one log entry. Returns how many were
+    /// found.
+    pub(crate) async fn learn_labels(
+        &self,
+        mounted: &Mounted,
+        files: &[(&str, &FoundFile)],
+        ask: Ask,
+    ) -> Result<usize, Failure> {
+        let read =
+            join_bounded(files.len(), files.len(), |i| self.read_label(mounted, files[i].0, files[i].1, ask)).await;
+        let mut found = 0;
+        let mut objects = Vec::new();
+        for (&(store_path, file), read) in files.iter().zip(read) {
+            let Some(label) = read? else { continue };
+            found += usize::from(label.is_some());
+            objects.extend(self.object_to_log(mounted.id, store_path, file, label.unwrap_or_default()));
+        }
+        if !objects.is_empty() {
+            self.leader.propose(None, Change::Bucket(mounted.id, Box::new(BucketChange::Labels(objects)))).await?;
+        }
+        Ok(found)
+    }
+
+    /// Returns `None` if the label is known already or not worth a request, or if the version is gone.
+    async fn read_label(
+        &self,
+        mounted: &Mounted,
+        store_path: &str,
+        file: &FoundFile,
+        ask: Ask,
+    ) -> Result<Option<Option<Label>>, Failure> {
+        let Some(bucket) = mounted.open().and_then(|store| store.bucket()) else { return Ok(None) };
+        let at = StorePath::parse(store_path).map_err(|error| failure::of_mount(&error))?;
+        let is_wanted = self.leader.state(|state| {
+            self.label_check(state, mounted.id, store_path, file) == LabelCheck::Missing
+                && (ask == Ask::IfUnknown
+                    || self.expects_label(state, mounted.id, store_path, file)
+                    || bucket.has_seen_label(&at, &file.token))
+        });
+        if !is_wanted {
+            return Ok(None);
+        }
+        match bucket.label(&at, &file.token).await {
+            Ok(label) => Ok(Some(label)),
+            Err(StoreError::VersionChanged { .. } | StoreError::NotFound { .. } | StoreError::IsADirectory { .. }) => {
+                self.record_change(mounted.id, store_path, None);
+                Ok(None)
+            }
+            // The workers still check the label before they serve anything.
+            Err(_) if ask == Ask::IfLikely => Ok(None),
+            Err(error) => Err(failure::of_store("looking at", &error, &mounted.namespace_path(store_path)?)),
+        }
+    }
+
+    /// Returns `None` if a label changes nothing in the replicated state, or its version has been replaced.
+    fn object_to_log(
+        &self,
+        mount: MountId,
+        store_path: &str,
+        file: &FoundFile,
+        label: Label,
+    ) -> Option<LabelledObject> {
+        let token = file.token.as_bytes();
+        let (stamp, has_attributes) = self
+            .leader
+            .state(|state| (state.stamp(mount, store_path).cloned(), state.has_own_attributes(mount, store_path)));
+        if label.is_empty() && !(has_attributes && stamp.is_some()) {
+            self.labels.plain.write().put(file.version, file.modified_ms / 1000);
+            return None;
+        }
+        // A change through Citius reaches the metadata cache before the state. So if the cache still has this version,
+        // the stamp that was read above is not of a later one.
+        if self.cache.last(mount, store_path).is_some_and(|last| last.differs_from(&Found::File(file.clone()))) {
+            return None;
+        }
+        if !has_attributes {
+            self.labels.unindexed.write().put((mount, split(store_path).0.to_owned()), ());
+        }
+        Some(LabelledObject {
+            path: store_path.to_owned(),
+            token: token.to_vec(),
+            modified_ms: file.modified_ms,
+            label,
+            stamp,
+        })
+    }
+
+    /// Refuses to open a link or a private object whose label could not be logged, because its path is changing.
+    pub(super) async fn check_label_is_known(
+        &self,
+        resolved: &ResolvedPath,
+        path: &NamespacePath,
+    ) -> Result<(), Failure> {
+        let PathEntry::StoredFile(file) = &resolved.entry else { return Ok(()) };
+        let label = self.read_label(&resolved.mounted, resolved.store_path(path), file, Ask::IfLikely).await?;
+        if label.flatten().is_some_and(|label| label.guards()) {
+            return Err(Failure::new(Status::Unavailable, format!("{path} has just been replaced: try again")));
+        }
+        Ok(())
+    }
+
+    /// Returns the target that a link of GeeseFS has in its label, or `None` for any other path.
+    pub(super) async fn link_target_in_label(&self, path: &NamespacePath) -> Result<Option<String>, Failure> {
+        let is_link =
+            |state: &State| state.resolve(path).is_ok_and(|found| state.is_link(found.mount.id, found.store_path));
+        if !self.leader.state(is_link) {
+            return Ok(None);
+        }
+        let resolved = self.resolve(path, self.leader.now_ms()).await?;
+        let (PathEntry::StoredFile(file), Some(bucket)) = (&resolved.entry, resolved.mounted.store()?.bucket()) else {
+            return Ok(None);
+        };
+        let label = bucket.label(&super::resolve::parse_store_path(&resolved.mounted, path)?, &file.token).await;
+        Ok(label.map_err(|error| failure::of_store("looking at", &error, path))?.and_then(|label| label.link_target))
+    }
+}

@@ -1,0 +1,122 @@
+//! The steps with which an administrator finds, replaces and removes indexes.
+
+use std::collections::BTreeSet;
+
+use citius_wire::{Failure, INDEXES_LISTED_MAX, NamespacePath, Status, is_at_or_below};
+
+use super::format::Entries;
+use super::known::Loaded;
+use super::{MountedBucket, StoredAttributes};
+use crate::state::{BucketChange, join};
+
+/// The mode that the root of a mount gets in place of the unreadable rights of an outer prefix.
+const CLOSED_MODE: u32 = 0o700;
+
+impl StoredAttributes {
+    /// Returns the directories at and below a path that have an index, or whose index cannot be read.
+    pub(crate) async fn list_indexes(&self, path: &NamespacePath) -> Result<Vec<String>, Failure> {
+        let (bucket, top) = self.locate_bucket(path).await?;
+        bucket.list_afresh().await?;
+        bucket.load("").await?;
+        let pages_max = INDEXES_LISTED_MAX / citius_understore::PAGE_ENTRIES_MAX;
+        let listing = bucket.store()?.list_attributes(&bucket.store_path(&top)?, pages_max).await;
+        let listing = listing.map_err(|error| bucket.failure("looking at", &top, &error))?;
+        let mut directories: BTreeSet<_> = listing.directories.iter().map(|(at, _)| at.to_string()).collect();
+        self.leader.state(|state| {
+            let unreadable = state.unreadable_indexes(bucket.mounted.id).map(|(directory, _)| directory);
+            directories.extend(unreadable.filter(|at| top.is_empty() || is_at_or_below(at, &top)).cloned());
+        });
+        let paths = directories.iter().map(|directory| bucket.mounted.namespace_path(directory));
+        Ok(paths.flatten().map(NamespacePath::into_string).take(INDEXES_LISTED_MAX).collect())
+    }
+
+    /// Returns the size and the entries of a directory's index, as the bucket has it now.
+    pub(crate) async fn read_index(&self, path: &NamespacePath) -> Result<(u64, Entries), Failure> {
+        let (bucket, directory) = self.locate_bucket(path).await?;
+        let turn = bucket.state.known.lock().turn(&directory);
+        let _turn = turn.lock().await;
+        bucket.read(&directory, None).await?;
+        if let Some(reason) = bucket.fault_of(&directory) {
+            return Err(Failure::new(Status::Corrupt, reason));
+        }
+        let object = bucket.store()?.read_attributes(&bucket.store_path(&directory)?, None).await;
+        let Some(object) = object.map_err(|error| bucket.failure("looking at", &directory, &error))? else {
+            return Ok(Default::default());
+        };
+        Ok((object.content.len() as u64, bucket.decode(&directory, &object.content)?))
+    }
+
+    /// Writes a directory's index with all that the masters know, including what labels have said. An unreadable index
+    /// is replaced.
+    pub(crate) async fn rewrite_index(&self, path: &NamespacePath) -> Result<(), Failure> {
+        let (bucket, directory) = self.locate_bucket(path).await?;
+        let mount = bucket.mounted.id;
+        let turn = bucket.state.known.lock().turn(&directory);
+        let turn = turn.lock_owned().await;
+        let loaded = bucket.read(&directory, None).await?;
+        let has_fault = bucket.fault_of(&directory).is_some();
+        let labelled = self.leader.state(|state| state.labelled_names(mount, &directory));
+        if !has_fault && labelled.is_empty() {
+            return Ok(());
+        }
+        bucket.log(labelled.iter().map(|name| BucketChange::Keep(join(&directory, name)))).await?;
+        if has_fault && directory.is_empty() {
+            bucket.close_root_without_mode().await?;
+        }
+        let version = if loaded.is_unreadable { bucket.version_of_index(&directory).await? } else { loaded.version };
+        let base = Loaded { version, is_unreadable: false, ..loaded };
+        bucket.state.known.lock().set_loaded(&directory, base, self.leader.now_ms());
+        let written = bucket.write(&directory, turn).await?;
+        bucket.log_stored(&directory, Some(written)).await?;
+        bucket.log([BucketChange::Unreadable(directory, None)]).await
+    }
+
+    /// Deletes the index of a directory, and drops its entries from the replicated state, which would otherwise write
+    /// it again.
+    pub(crate) async fn remove_index(&self, path: &NamespacePath) -> Result<(), Failure> {
+        let (bucket, directory) = self.locate_bucket(path).await?;
+        let turn = bucket.state.known.lock().turn(&directory);
+        let _turn = turn.lock().await;
+        if let Some(version) = bucket.version_of_index(&directory).await? {
+            let at = bucket.store_path(&directory)?;
+            let deleted = self.leader.fence().run(bucket.store()?.delete_attributes(&at, &version)).await;
+            let deleted = deleted.ok_or_else(|| Failure::new(Status::NotLeader, "this master no longer leads"))?;
+            deleted.map_err(|error| bucket.failure("removing", &directory, &error))?;
+        }
+        let now_ms = self.leader.now_ms();
+        bucket.state.known.lock().set_written(&directory, now_ms);
+        bucket.state.known.lock().set_loaded(&directory, Loaded { at_ms: now_ms + 1, ..Loaded::default() }, now_ms);
+        let in_log = self.leader.state(|state| state.stored_entries(bucket.mounted.id, &directory));
+        let dropped = super::loading::changes_to_load(&directory, in_log, Entries::new(), &BTreeSet::new());
+        let forgotten = [BucketChange::Stored(directory.clone(), u64::MAX), BucketChange::Unreadable(directory, None)];
+        bucket.log(forgotten.into_iter().chain(dropped)).await
+    }
+
+    async fn locate_bucket(&self, path: &NamespacePath) -> Result<(MountedBucket, String), Failure> {
+        self.locate(path).await?.ok_or_else(|| {
+            Failure::new(Status::InvalidArgument, format!("{path} is in no bucket, and only buckets have indexes"))
+        })
+    }
+}
+
+impl MountedBucket {
+    /// Finds the version of an index without reading it.
+    async fn version_of_index(&self, directory: &str) -> Result<Option<citius_understore::VersionToken>, Failure> {
+        let found = self.store()?.find_attributes(&self.store_path(directory)?).await;
+        found.map_err(|error| self.failure("looking at", directory, &error))
+    }
+
+    /// The rights of the root are lost with its index, and all other paths inherit from them. In a cluster with users,
+    /// the root is therefore closed until an administrator opens it.
+    async fn close_root_without_mode(&self) -> Result<(), Failure> {
+        let mount = self.mounted.id;
+        let (has_users, root) =
+            self.leader.state(|state| (state.has_added_users(), state.stored_entries(mount, "").remove("")));
+        let mut root = root.unwrap_or_default();
+        if !has_users || root.attributes.mode.is_some() {
+            return Ok(());
+        }
+        root.attributes.mode = Some(CLOSED_MODE);
+        self.log([BucketChange::Load(vec![(String::new(), Some(root))]), BucketChange::Keep(String::new())]).await
+    }
+}
