@@ -22,6 +22,7 @@ from writes import MEMORY_MIB, THREAD_FILES, THREADS, Sources, mounted, run
 
 DELAY = 0.02
 ARCHIVE_FILES, FEW_ARCHIVE_FILES = 2000, 200
+PRIVATE_FILES = 1000
 
 
 def unpack(sources: Sources, copies: int, top: Path) -> int:
@@ -35,6 +36,14 @@ def write_from_threads(top: Path) -> int:
     content = os.urandom(FILE_BYTES)
     with ThreadPoolExecutor(THREADS) as threads:
         return len(list(threads.map(lambda number: (top / str(number)).write_bytes(content), range(THREAD_FILES))))
+
+
+def write_private_files(top: Path) -> int:
+    for number in range(PRIVATE_FILES):
+        with open(top / str(number), "wb", opener=partial(os.open, mode=0o600)) as file:
+            file.write(bytes(100))
+    run("sync .", top)
+    return PRIVATE_FILES
 
 
 def files_per_second(program: str, flag: str, bucket: Bucket, work) -> float:
@@ -70,6 +79,7 @@ def main() -> None:
             ("--write-type=async-through", "untar of 2,000 files", partial(unpack, many, 1)),
             ("--write-type=cache-through", "8 threads, files of 100 KB", write_from_threads),
             ("--write-type=cache-through", "untar of 200 files", partial(unpack, few, 1)),
+            ("--write-type=cache-through", "1,000 private files of 100 bytes", write_private_files),
         ]
         print("| mount | workload | before, files/s | after, files/s | ratio |\n|---|---|--:|--:|--:|")
         for flag, workload, work in (row for row in rows if options.only in f"{row[0]} {row[1]}"):

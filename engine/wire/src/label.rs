@@ -28,6 +28,7 @@ const VALUE_BYTES_MAX: usize = 256;
 
 const TYPE_BITS: u32 = 0o170_000;
 const REGULAR_FILE: u32 = 0o100_000;
+const DIRECTORY: u32 = 0o040_000;
 const DEFAULT_MODE: u32 = 0o644;
 const OWNER_ONLY: u32 = 0o700;
 const NS_PER_SECOND: u64 = 1_000_000_000;
@@ -41,6 +42,8 @@ pub struct Label {
     pub acl: Option<Acl>,
     /// Whether Citius has written it, so that it has all rights of the file.
     pub is_own: bool,
+    /// Whether another program has taken rights away since Citius wrote it.
+    pub is_narrowed: bool,
     /// The target of a link that does not have it as content.
     pub link_target: Option<String>,
 }
@@ -54,7 +57,9 @@ impl Label {
         // Another program may have changed its own key since.
         if let Some(theirs) = Self::read_foreign(metadata) {
             label.link_target = theirs.link_target;
-            label.attributes.mode = match (label.attributes.mode, theirs.attributes.mode) {
+            let (own, foreign) = (label.attributes.mode, theirs.attributes.mode);
+            label.is_narrowed = foreign.is_some_and(|foreign| own.unwrap_or(DEFAULT_MODE) & 0o777 & !foreign != 0);
+            label.attributes.mode = match (own, foreign) {
                 (Some(SYMLINK_MODE), _) | (_, Some(SYMLINK_MODE)) => Some(SYMLINK_MODE),
                 (Some(own), Some(theirs)) => Some(own & (theirs | 0o7000)),
                 (own, theirs) => own.or(theirs.map(|mode| mode & DEFAULT_MODE)),
@@ -70,6 +75,15 @@ impl Label {
         let mode = if mode & TYPE_BITS == SYMLINK_MODE & TYPE_BITS { SYMLINK_MODE } else { mode & 0o777 };
         let attributes = Attributes::of_mode(Some(mode).filter(|mode| *mode != DEFAULT_MODE));
         Some(Self { attributes, link_target, ..Self::default() })
+    }
+
+    /// Reads the rights that another program has put into a directory's marker. s3fs 1.90 writes them in decimal, and
+    /// after a mkdir without the type.
+    pub fn mode_of_marker(metadata: &[(String, String)]) -> Option<u32> {
+        let text = find(metadata, MODE)?;
+        let decimal =
+            text.parse::<u32>().ok().filter(|mode| !text.starts_with('0') && mode & TYPE_BITS & !DIRECTORY == 0);
+        Some(decimal.or_else(|| u32::from_str_radix(text, 8).ok())? & 0o777)
     }
 
     /// Returns the part of a file's attributes that its label holds. If they do not fit, the label leaves only the
@@ -137,7 +151,7 @@ impl Label {
     }
 
     fn own(attributes: Attributes, acl: Option<Acl>) -> Self {
-        Self { attributes, acl, is_own: true, link_target: None }
+        Self { attributes, acl, is_own: true, ..Self::default() }
     }
 
     fn into_change(self) -> AttributeChange {

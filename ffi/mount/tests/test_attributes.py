@@ -204,7 +204,8 @@ def test_a_damaged_index_closes_only_its_directory_and_only_to_users(bucket, dir
         assert f"{directory}/damaged below" in told.stdout + told.stderr, command
     assert "could open it to users" in attempt(other, "admin", "mv", f"{directory}/damaged/f", directory).stderr
 
-    other.run("mount", "attributes", directory, "--repair")
+    assert "add --force" in attempt(other, "admin", "mount", "attributes", directory, "--repair").stderr
+    other.run("mount", "attributes", directory, "--repair", "--force")
     assert entries_in(bucket, f"{directory}/damaged")["f"]["mode"] == "600"
     assert attempt(other, "eve", "cat", f"{directory}/damaged/open").stdout == "a"
     assert "eve lacks the right" in attempt(other, "eve", "cat", f"{directory}/damaged/f").stderr

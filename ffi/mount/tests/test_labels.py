@@ -37,7 +37,9 @@ def copy_objects(bucket, source, target):
 
 
 @pytest.mark.parametrize("promise", PROMISES)
-def test_a_copy_without_indexes_keeps_links_rights_and_times(bucket, cluster, directory, fuse, promise, other, tmp_path):
+def test_a_copy_without_indexes_keeps_links_rights_and_times(
+    bucket, cluster, directory, fuse, promise, other, tmp_path
+):
     shell(f"SOURCE={tmp_path}; mkdir tree; cd tree; {TREE}; sync .", fuse(promise).path)
     cluster.run("persist", directory)
     copy = f"{directory}/copy"
@@ -126,7 +128,9 @@ def test_fsync_and_an_unmount_wait_for_the_index(bucket, cluster, directory, her
 def test_an_index_of_0_1_0_is_honoured_and_then_replaced(bucket, directory, other):
     for name in "fg":
         bucket.put_object(Key=f"{top_of(directory)}/{name}", Body=b"x")
-    bucket.put_object(Key=key_of(directory) + ".json", Body=json.dumps({"format": 1, "entries": {"f": {"mode": "600"}}}))
+    bucket.put_object(
+        Key=key_of(directory) + ".json", Body=json.dumps({"format": 1, "entries": {"f": {"mode": "600"}}})
+    )
     other.mount("/s3", bucket.direct)
     assert other.json("getfacl", f"{directory}/f")["mode"] == 0o600
     other.run("chmod", "640", f"{directory}/g")
@@ -195,3 +199,51 @@ def test_a_file_that_is_created_where_one_has_just_vanished_gets_its_mode(bucket
         shell("ls -l; stat key", second)
         key.delete()
         assert shell("umask 077; echo secret >key; stat -c %a key", second) == "600\n"
+
+
+def test_a_large_file_gets_the_mode_of_its_open_in_its_label(bucket, directory, here):
+    shell("umask 077; head -c 17M /dev/zero >key", here.path)
+    assert bucket.Object(f"{top_of(directory)}/key").metadata["mode"] == "0100600"
+
+
+def test_persist_restores_the_deleted_index_of_an_idle_directory(bucket, directory, other):
+    bucket.put_object(Key=f"{top_of(directory)}/idle/private/f", Body=b"x")
+    other.mount("/s3", bucket.direct)
+    other.run("chmod", "700", f"{directory}/idle/private")
+    other.run("persist", directory)
+    bucket.Object(key_of(f"{directory}/idle")).delete()
+    other.run("persist", directory)
+    assert entries_in(bucket, f"{directory}/idle")["private"]["mode"] == "700"
+
+
+def test_a_stored_chmod_applies_at_once_in_an_overlapping_mount(bucket, directory, other):
+    bucket.put_object(Key=f"{top_of(directory)}/f", Body=b"secret")
+    other.run("user", "add", "eve")
+    other.mount("/s3", bucket.direct, sync_interval="1h")
+    other.mount("/team", part(bucket, directory), sync_interval="1h")
+    assert attempt(other, "eve", "cat", f"{directory}/f").stdout == "secret"
+    other.run("chmod", "600", "/team/f")
+    other.run("persist", "/team")
+    assert "eve lacks the right" in attempt(other, "eve", "cat", f"{directory}/f").stderr
+
+
+def test_a_scan_finds_the_private_directories_of_s3fs(bucket, directory, other, tmp_path):
+    bucket.put_object(Key=f"{top_of(directory)}/")
+    with s3fs(bucket, directory, tmp_path / "s3fs") as theirs:
+        shell("mkdir -m 700 home; mkdir -m 755 open; echo notes | tee home/f >open/f", theirs)
+    other.run("user", "add", "eve")
+    other.mount("/s3", bucket.direct)
+    other.run("mount", "attributes", directory, "--scan")
+    assert "eve lacks the right" in attempt(other, "eve", "cat", f"{directory}/home/f").stderr
+    assert attempt(other, "eve", "cat", f"{directory}/open/f").stdout == "notes\n"
+
+
+def test_a_damaged_index_stops_no_write_without_users_and_fails_an_unmount(bucket, directory, other, tmp_path):
+    bucket.put_object(Key=f"{top_of(directory)}/d/f", Body=b"x")
+    damaged = bucket.put_object(Key=key_of(f"{directory}/d"), Body=b"damaged")
+    other.mount("/s3", bucket.direct)
+    with mounted(other, directory, tmp_path / "second") as second:
+        assert shell("mkdir -m 700 d/private; cp d/f d/private; cat d/private/f", second) == "x"
+        assert "not all of its changes" in attempt(other, "admin", "umount", str(second)).stderr
+        other.run("mount", "attributes", directory, "--repair")
+    damaged.delete()

@@ -414,6 +414,18 @@ def test_a_wrong_checksum_leaves_nothing(here, length):
     assert here.names() == ["good"] and crc32(here.get("good")) == crc32(content)
 
 
+@on_a_remote_store
+def test_an_upload_that_is_cut_off_leaves_the_old_object(here, cluster):
+    here.put("f", b"old")
+    connection = here.begin("PUT", here.path + "f", {"content-length": f"{9 * MIB}"})
+    connection.send(bytes(5 * MIB))
+    wait_until(lambda: cluster.json("stat", here.path + "f").get("writer"))
+    connection.close()
+    wait_until(lambda: not cluster.json("stat", here.path + "f").get("writer"))
+    assert here.names() == ["f"] and here.head("f")["ContentLength"] == 3
+
+
+@on_a_folder
 def test_an_upload_that_is_cut_off_leaves_nothing(here):
     connection = here.begin("PUT", here.path + "d/f", {"content-length": f"{9 * MIB}"})
     connection.send(bytes(5 * MIB))

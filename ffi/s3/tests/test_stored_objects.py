@@ -326,3 +326,13 @@ def test_a_user_owns_a_new_prefix_while_its_first_object_arrives(cluster, here, 
     first.delete("new/d/f")
     second.put("new/g"), second.put("new/h")
     assert direct.names() == ["", "new/g", "new/h"]
+
+
+@on_a_remote_store
+def test_a_listed_link_or_private_object_has_headers(here, direct):
+    """A worker refuses such an object until the master has learned its label."""
+    modes = {"private/f": "33152", "link/f": "41471"}
+    for name, mode in modes.items():
+        direct.put(name, b"x", Metadata={"mode": mode})
+    here.names()
+    assert {name: here.head(name)["Metadata"]["mode"] for name in modes} == modes

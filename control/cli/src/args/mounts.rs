@@ -81,8 +81,8 @@ pub(crate) struct MountAttributesArgs {
     /// Delete the indexes. This fails if something would be lost with them.
     #[arg(long)]
     pub(crate) remove: bool,
-    /// With --remove, accept that loss.
-    #[arg(short, long, requires = "remove")]
+    /// Accept the loss of --remove, or that of --repair in a cluster with users.
+    #[arg(short, long)]
     pub(crate) force: bool,
 }
 

@@ -34,23 +34,16 @@ struct Unreadable {
 
 pub(super) fn run(client: &Client, global: &GlobalArgs, args: &MountAttributesArgs) -> Result<(), CliError> {
     let path = &args.path;
-    if args.scan {
-        scan(client, path)?;
-    }
+    client.stat(path)?;
     let (mut directories, mut report) = inspect(client, path)?;
-    if args.repair && !report.unreadable.is_empty() {
-        let mut warnings = Vec::new();
-        for Unreadable { path, .. } in &report.unreadable {
-            client.rebuild_index(path)?;
-            warnings.push(format!(
-                "replaced the index of {path}; rights that neither the objects nor the masters had are lost, so check them \
-                 with `citius ls -l {}`",
-                quoted_for_shell(path)
-            ));
+    if args.repair || args.scan {
+        repair(client, global, &report.unreadable, args.force)?;
+        if args.scan {
+            scan(client, path)?;
         }
-        print_warnings(global, &warnings);
         (directories, report) = inspect(client, path)?;
     }
+    let mut removed = 0;
     while args.remove && !directories.is_empty() {
         if let Some(loss) = report.loss().filter(|_| !args.force) {
             return Err(CliError::failure(format!(
@@ -58,13 +51,38 @@ pub(super) fn run(client: &Client, global: &GlobalArgs, args: &MountAttributesAr
             )));
         }
         directories.iter().try_for_each(|directory| client.remove_index(directory))?;
+        removed += report.indexes;
         let was_complete = report.is_complete;
         (directories, report) = inspect(client, path)?;
         if was_complete {
             break;
         }
     }
-    print_value(global, &report, |out| writeln!(out, "{}", report.to_text(path)))
+    let done = if removed > 0 { format!("Removed {}. ", counted(removed, "index object")) } else { String::new() };
+    print_value(global, &report, |out| writeln!(out, "{done}{}", report.to_text(path)))
+}
+
+/// Replaces unreadable indexes. In a cluster with users that needs `force`, because it may open private paths.
+fn repair(client: &Client, global: &GlobalArgs, indexes: &[Unreadable], force: bool) -> Result<(), CliError> {
+    if let Some(Unreadable { path, .. }) = indexes.first().filter(|_| !force)
+        && client.users()?.iter().any(|user| !user.is_superuser())
+    {
+        return Err(CliError::failure(format!(
+            "the rights in {} would be lost, which may open subdirectories of {path} to users: restore them in the \
+             bucket, or add --force to accept that",
+            counted(indexes.len() as u64, "unreadable index object")
+        )));
+    }
+    for Unreadable { path, .. } in indexes {
+        client.rebuild_index(path)?;
+        let warning = format!(
+            "replaced the index of {path}; rights that neither the objects nor the masters had are lost, so check them \
+             with `citius ls -l {}`",
+            quoted_for_shell(path)
+        );
+        print_warnings(global, &[warning]);
+    }
+    Ok(())
 }
 
 /// Rebuilds the index of each directory in a tree.

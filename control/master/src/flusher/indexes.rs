@@ -157,9 +157,10 @@ impl Flusher {
                 |reason: &str| if viewer.is_superuser() { reason.to_owned() } else { Viewer::HIDDEN.to_owned() };
             if let Some((_, reason)) = state.unreadable_indexes(mount).next() {
                 let count = state.unreadable_indexes(mount).count();
+                let effect = if state.has_added_users() { ", so only superusers can use them" } else { "" };
                 return Some(format!(
-                    "the attributes of {count} of the directories in {top} cannot be read, so only superusers can use \
-                     them: {}; run `citius mount attributes {top} --repair`",
+                    "the attributes of {count} of the directories in {top} cannot be read{effect}: {}; if the index cannot be restored, run \
+                     `citius mount attributes {top} --repair`",
                     shown(reason)
                 ));
             }

@@ -56,6 +56,7 @@ impl Mounts {
         let mounted = self.leader.find_mount(path)?;
         check_indexes_are_writable(&mounted)?;
         self.resolver.stored.load_directory(path).await?;
+        self.resolver.stored.adopt_mode_of_marker(path).await?;
         let directory = parse_store_path(&mounted, path)?;
         let mut pages = mounted.store()?.list(&directory, "");
         loop {

@@ -34,7 +34,7 @@ pub(super) const LINK_BYTES_MAX: u64 = 4095;
 const PLAIN_VERSIONS_MAX: NonZeroUsize = NonZeroUsize::new(1 << 16).expect("it is not zero");
 const DIRECTORIES_MAX: NonZeroUsize = NonZeroUsize::new(1 << 12).expect("it is not zero");
 
-/// What the leader knows of labels beyond the replicated state.
+/// The leader's knowledge of labels beyond the replicated state.
 pub(super) struct Labels {
     /// The versions whose label says nothing, each with the second in which it was stored.
     plain: RwLock<LruCache<FileKey, u64>>,

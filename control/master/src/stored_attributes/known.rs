@@ -106,6 +106,10 @@ impl Known {
         self.listing.iter_mut().for_each(|listing| listing.expires_ms = listing.expires_ms.max(expires_ms));
     }
 
+    pub(super) fn expire_listing(&mut self) {
+        self.listing.iter_mut().for_each(|listing| listing.expires_ms = 0);
+    }
+
     /// Whether the replicated state has the current attributes of a directory, judging by the last listing of attribute
     /// objects. This also marks the directory as used.
     pub(super) fn is_loaded(&mut self, directory: &str, now_ms: u64) -> bool {

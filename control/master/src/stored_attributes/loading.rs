@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::atomic::Ordering::Relaxed;
 
 use citius_understore::{ATTRIBUTES_TREE, Error as StoreError, Stat, StorePath, VersionToken};
-use citius_wire::{Failure, Status};
+use citius_wire::{Failure, Status, is_at_or_below};
 use futures::TryStreamExt;
 
 use super::format::{self, Entries};
@@ -75,14 +75,53 @@ impl MountedBucket {
     /// The directories of this mount that the cluster has also mounted by themselves. A bucket of the same name on
     /// another server only costs a listing.
     fn inner_mounts(&self) -> Vec<StorePath> {
-        let location = |mounted: &Mounted| {
-            let store = mounted.open().filter(|store| store.bucket().is_some())?;
-            Some(store.uri().split_once("://")?.1.trim_end_matches('/').to_owned() + "/")
-        };
         let Some(own) = location(&self.mounted) else { return Vec::new() };
         let inside =
             |mounted: &Mounted| StorePath::parse(location(mounted)?.strip_prefix(&own)?.strip_suffix('/')?).ok();
         self.leader.stores.all().iter().filter_map(|mounted| inside(mounted)).collect()
+    }
+
+    /// Makes the cluster's other mounts of the same keys look at the indexes again.
+    pub(super) fn tell_overlapping_mounts(&self) {
+        let Some(own) = location(&self.mounted) else { return };
+        let overlaps = |other: String| other.starts_with(&own) || own.starts_with(&other);
+        for other in self.leader.stores.all().iter().filter(|other| other.id != self.mounted.id) {
+            let state = self.all.read().get(&other.id).cloned();
+            if let Some(state) = state.filter(|_| location(other).is_some_and(overlaps)) {
+                state.known.lock().expire_listing();
+            }
+        }
+    }
+
+    /// Returns the directories at and below `top` that should have an index. Those with urgent changes are left out,
+    /// because their next write finds out whether they have.
+    pub(super) fn indexed_directories(&self, top: &str) -> Vec<String> {
+        let mount = self.mounted.id;
+        self.leader.state(|state| {
+            let was_read = |at: &str| self.state.known.lock().loaded(at).is_some_and(|read| read.version.is_some());
+            let is_indexed = |at: &&str| match state.unstored(mount, at) {
+                None => was_read(at) || !state.stored_entries(mount, at).is_empty(),
+                Some(unstored) => unstored.last_urgent == 0 && was_read(at),
+            };
+            let directories: BTreeSet<_> = state.described_after(mount, "").map(|path| split(path).0).collect();
+            let root = state.has_own_attributes(mount, "").then_some("").filter(|root| !directories.contains(root));
+            let below = directories.into_iter().chain(root).filter(|at| top.is_empty() || is_at_or_below(at, top));
+            below.filter(is_indexed).map(str::to_owned).collect()
+        })
+    }
+
+    /// Schedules the writing of those indexes that the last listing lacks, although nobody uses their directories.
+    pub(super) async fn restore_vanished(&self, directories: &[String]) -> Result<(), Failure> {
+        let restore = async |i: usize| {
+            let has_vanished = || self.state.known.lock().listed(&directories[i]) == Some(None);
+            if !has_vanished() {
+                return Ok(());
+            }
+            let turn = self.state.known.lock().turn(&directories[i]);
+            let _turn = turn.lock().await;
+            if has_vanished() { self.read(&directories[i], Some(None)).await.map(drop) } else { Ok(()) }
+        };
+        join_bounded(directories.len(), CONCURRENT_MAX, restore).await.into_iter().collect()
     }
 
     /// A mount may cover only a subdirectory of a bucket. This reads the permissions of that subdirectory's nearest
@@ -250,7 +289,7 @@ impl MountedBucket {
 
     /// Gives a directory the permissions in `inner_root`, unless it already has a mode. `inner_root` comes from another
     /// cluster, which mounts this directory and has stored permissions for the root of that mount.
-    async fn adopt_rights(&self, directory: &str, inner_root: &StoredEntry) -> Result<(), Failure> {
+    pub(super) async fn adopt_rights(&self, directory: &str, inner_root: &StoredEntry) -> Result<(), Failure> {
         let (parent, name) = split(directory);
         self.load(parent).await?;
         let own =
@@ -268,6 +307,12 @@ impl MountedBucket {
             Failure::new(Status::Corrupt, format!("the index of {path} below {ATTRIBUTES_TREE}/ is damaged: {reason}"))
         })
     }
+}
+
+/// The bucket and prefix of a mount, with a trailing slash.
+fn location(mounted: &Mounted) -> Option<String> {
+    let store = mounted.open().filter(|store| store.bucket().is_some())?;
+    Some(store.uri().split_once("://")?.1.trim_end_matches('/').to_owned() + "/")
 }
 
 fn is_lasting(failure: &Failure) -> bool {

@@ -52,10 +52,12 @@ const CHECKED_VERSIONS_MAX: NonZeroUsize = NonZeroUsize::new(1 << 16).expect("it
 /// The most concurrent reads or writes of the hidden objects that store file attributes.
 const CONCURRENT_MAX: usize = 32;
 
+type Buckets = Arc<RwLock<HashMap<MountId, Arc<BucketState>>>>;
+
 /// Loads and stores the attribute objects (hidden per-directory metadata objects) of all mounted buckets.
 pub(crate) struct StoredAttributes {
     leader: Arc<Leader>,
-    buckets: RwLock<HashMap<MountId, Arc<BucketState>>>,
+    buckets: Buckets,
     /// The file versions for which the bucket was already checked for newly stored permissions. Looking one of them up
     /// again does not repeat that check, which costs a listing.
     checked: Mutex<LruCache<FileKey, ()>>,
@@ -94,6 +96,7 @@ struct MountedBucket {
     leader: Arc<Leader>,
     mounted: Arc<Mounted>,
     state: Arc<BucketState>,
+    all: Buckets,
 }
 
 /// How a request uses its paths. This decides whether it can go on if a mount point's attributes cannot be loaded.
@@ -125,7 +128,7 @@ fn directories_above<'a>(state: &State, path: &'a NamespacePath) -> Vec<(MountId
 impl StoredAttributes {
     pub(crate) fn new(leader: &Arc<Leader>) -> Arc<Self> {
         let checked = Mutex::new(LruCache::sparse(CHECKED_VERSIONS_MAX));
-        Arc::new(Self { leader: Arc::clone(leader), buckets: RwLock::default(), checked })
+        Arc::new(Self { leader: Arc::clone(leader), buckets: Buckets::default(), checked })
     }
 
     /// Whether the attributes that govern a path are already in memory, so that a request can skip [`Self::load`].
@@ -288,7 +291,7 @@ impl StoredAttributes {
         }
         let known = self.buckets.read().get(&mount).cloned();
         let state = known.unwrap_or_else(|| Arc::clone(self.buckets.write().entry(mount).or_default()));
-        Ok(Some(MountedBucket { leader: Arc::clone(&self.leader), mounted, state }))
+        Ok(Some(MountedBucket { leader: Arc::clone(&self.leader), mounted, state, all: Arc::clone(&self.buckets) }))
     }
 }
 

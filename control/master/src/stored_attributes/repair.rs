@@ -2,12 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use citius_wire::{Failure, INDEXES_LISTED_MAX, NamespacePath, Status, is_at_or_below};
+use citius_wire::{Attributes, Failure, INDEXES_LISTED_MAX, NamespacePath, Status, is_at_or_below};
 
 use super::format::Entries;
 use super::known::Loaded;
 use super::{MountedBucket, StoredAttributes};
-use crate::state::{BucketChange, join};
+use crate::state::{BucketChange, StoredEntry, join};
 
 /// The mode that the root of a mount gets in place of the unreadable rights of an outer prefix.
 const CLOSED_MODE: u32 = 0o700;
@@ -16,6 +16,8 @@ impl StoredAttributes {
     /// Returns the directories at and below a path that have an index, or whose index cannot be read.
     pub(crate) async fn list_indexes(&self, path: &NamespacePath) -> Result<Vec<String>, Failure> {
         let (bucket, top) = self.locate_bucket(path).await?;
+        // Best effort: an index that cannot be written is reported by `citius cluster`.
+        drop(self.store_all(path, |unstored| unstored.last_urgent > 0).await);
         bucket.list_afresh().await?;
         bucket.load("").await?;
         let pages_max = INDEXES_LISTED_MAX / citius_understore::PAGE_ENTRIES_MAX;
@@ -69,6 +71,20 @@ impl StoredAttributes {
         let written = bucket.write(&directory, turn).await?;
         bucket.log_stored(&directory, Some(written)).await?;
         bucket.log([BucketChange::Unreadable(directory, None)]).await
+    }
+
+    /// Closes a directory without a mode of its own, if another program has made its marker private.
+    pub(crate) async fn adopt_mode_of_marker(&self, path: &NamespacePath) -> Result<(), Failure> {
+        let (bucket, directory) = self.locate_bucket(path).await?;
+        if directory.is_empty() {
+            return Ok(());
+        }
+        let mode = bucket.store()?.mode_of_marker(&bucket.store_path(&directory)?).await;
+        let mode = mode.map_err(|error| bucket.failure("looking at", &directory, &error))?;
+        let Some(mode) = mode.filter(|mode| mode & 0o005 != 0o005) else { return Ok(()) };
+        let closed =
+            StoredEntry { attributes: Attributes::of_mode(Some(mode & CLOSED_MODE)), ..StoredEntry::default() };
+        bucket.adopt_rights(&directory, &closed).await
     }
 
     /// Deletes the index of a directory, and drops its entries from the replicated state, which would otherwise write

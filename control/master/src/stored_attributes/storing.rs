@@ -6,10 +6,11 @@
 use citius_understore::{ATTRIBUTES_TREE, Bucket, Error as StoreError, StorePath, VersionToken};
 use citius_wire::{Failure, MountId, NamespacePath, Status};
 use tokio::sync::OwnedMutexGuard;
+use tokio::time::timeout;
 
 use super::format::{self, Entries};
 use super::known::Loaded;
-use super::{CONCURRENT_MAX, MountedBucket, StoredAttributes};
+use super::{CONCURRENT_MAX, MountedBucket, OPTIONAL_TIMEOUT, StoredAttributes};
 use crate::join::join_bounded;
 use crate::state::{Action, BucketChange, Changed, Intent, State, StoredEntry, Unstored, split};
 
@@ -35,13 +36,18 @@ impl StoredAttributes {
     pub(crate) async fn protect(&self, path: &NamespacePath, is_labelled: bool) -> Result<(), Failure> {
         let Some((bucket, store_path)) = self.locate_writable(path).await? else { return Ok(()) };
         let ends = store_path.match_indices('/').map(|(slash, _)| slash).chain([0]);
-        for (directory, name) in ends.map(|end| split(&store_path[..end])).collect::<Vec<_>>() {
+        // An unreadable index closes its directory to the users of all clusters. It stops no cluster without users.
+        let has_users = self.leader.state(State::has_added_users);
+        let is_closed =
+            |at: &str| !has_users && bucket.state.known.lock().loaded(at).is_some_and(|at| at.is_unreadable);
+        let above = ends.map(|end| split(&store_path[..end])).filter(|(directory, _)| !is_closed(directory));
+        for (directory, name) in above.collect::<Vec<_>>() {
             bucket.store_if(directory, |unstored| unstored.last_of_private(name).is_some()).await?;
         }
-        if is_labelled {
+        let (directory, name) = split(&store_path);
+        if is_labelled || is_closed(directory) {
             return Ok(());
         }
-        let (directory, name) = split(&store_path);
         let is_due = |change| !bucket.state.known.lock().is_stored(directory, change);
         bucket.write_if(directory, |unstored| unstored.last_of_private(name).is_some_and(is_due)).await.map(drop)
     }
@@ -65,13 +71,18 @@ impl StoredAttributes {
     }
 
     /// Writes the changed attributes above, at and below a path to the bucket of its mount, for the directories that
-    /// `is_due` selects. Returns the first failure.
+    /// `is_due` selects, and the indexes that have been deleted. Returns the first failure.
     pub(crate) async fn store_all(
         &self,
         top: &NamespacePath,
         is_due: impl Fn(&Unstored) -> bool + Sync,
     ) -> Result<(), Failure> {
         let Some((bucket, top)) = self.locate_writable(top).await? else { return Ok(()) };
+        let indexed = bucket.indexed_directories(&top);
+        // A bucket that cannot be listed may be gone for good. That must not prevent the removal of its mount.
+        if !indexed.is_empty() && matches!(timeout(OPTIONAL_TIMEOUT, bucket.list_afresh()).await, Ok(Ok(()))) {
+            bucket.restore_vanished(&indexed).await?;
+        }
         let directories: Vec<String> = self.leader.state(|state| {
             let is_below = |path: &str, top: &str| top.is_empty() || citius_wire::is_at_or_below(path, top);
             let all = state.unstored_directories(bucket.mounted.id).map(|(directory, _)| directory);
@@ -168,6 +179,7 @@ impl MountedBucket {
                     let loaded = Loaded { version, root, at_ms: now_ms + 1, ..base };
                     self.state.known.lock().set_loaded(directory, loaded.clone(), now_ms);
                     self.state.known.lock().set_stored(directory, last_change.unwrap_or(0));
+                    self.tell_overlapping_mounts();
                     self.note_readable(directory, &loaded).await?;
                     return Ok(Written { entry_count: entries.len(), last_change, _turn: turn });
                 }

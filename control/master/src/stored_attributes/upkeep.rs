@@ -57,18 +57,23 @@ impl StoredAttributes {
         }
     }
 
-    /// Evicts the attributes of one bucket, until its mount is removed.
+    /// Evicts the attributes of one bucket and restores its deleted indexes, until its mount is removed.
     async fn tend(&self, mount: MountId, locks: &PathLocks) {
         let mut cursor = String::new();
+        let mut checked_listing = None;
         while self.leader.state(|state| state.is_bucket(mount)) {
             let mut pause = UPKEEP_INTERVAL;
             if self.leader.check_read_lease().is_ok()
                 && let Ok(Some(bucket)) = self.bucket(mount).await
                 && bucket.mounted.open().is_some()
             {
+                let listing = bucket.state.known.lock().listed_ms();
                 if !bucket.mounted.stores_attributes() {
                     drop(bucket.forget_removals().await);
                     pause = UNSTORED_UPKEEP_INTERVAL;
+                } else if listing != checked_listing {
+                    checked_listing = listing;
+                    drop(bucket.restore_vanished(&bucket.indexed_directories("")).await);
                 }
                 bucket.evict_idle(&mut cursor, locks).await;
             }

@@ -52,9 +52,8 @@ impl State {
     pub fn stamp_of_version(&self, mount: MountId, store_path: &str, token: &[u8], modified_ms: u64) -> Option<&Stamp> {
         self.stamp(mount, store_path).filter(|stamp| match stamp.basis {
             _ if stamp.token() != Some(token) => false,
-            Basis::Write => true,
             // Other programs change a label by writing the same content again, which may keep the version token.
-            Basis::Label => stamp.covers(modified_ms),
+            Basis::Write | Basis::Label => stamp.covers(modified_ms),
             Basis::Rename => false,
         })
     }
@@ -107,8 +106,15 @@ impl State {
         }
         // A rename has kept the time of this version, and somebody may have set another one since.
         let is_replaced = stamp.as_ref().is_some_and(|old| old.token() != Some(token) || !old.covers(modified_ms));
-        let mut own = self.with_label(mount, path, label, is_replaced);
-        if own.attributes.modified.is_none() && label.attributes.modified.is_some() {
+        // The entry of content that Citius has written outranks Citius' own label, also in a copy of the bucket.
+        let is_own_content = stamp.as_ref().is_some_and(|old| old.basis == Basis::Write && old.token() == Some(token));
+        let mut own = if is_own_content {
+            let mode = label.attributes.mode.filter(|_| !label.is_own || label.is_narrowed);
+            self.with_label(mount, path, &Label { attributes: Attributes::of_mode(mode), ..Label::default() }, false)
+        } else {
+            self.with_label(mount, path, label, is_replaced)
+        };
+        if own.attributes.modified.is_none() && label.attributes.modified.is_some() && !is_own_content {
             own.attributes.modified = label.attributes.modified;
             own.date_content(modified_ms, Some(modified_ms));
         }

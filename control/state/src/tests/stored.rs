@@ -175,6 +175,22 @@ fn an_entry_counts_for_the_version_that_it_names() {
     assert_eq!(fixture.state.stored_entries(DATA, "")["f"].attributes.mode, Some(0o644));
 }
 
+/// s3fs changes a mode by copying the object onto itself, and a copy of the bucket is younger too.
+#[test]
+fn only_another_program_narrows_a_younger_object_with_the_content_of_a_write() {
+    for (is_narrowed, expected) in [(false, 0o664), (true, 0o600)] {
+        let mut fixture = with_bucket();
+        let (subject, basis) = (Stamped::Version(b"v1".to_vec()), crate::Basis::Write);
+        let stamp = Some(crate::Stamp { modified_ms: 1, stamped_ms: 1, subject, basis, is_guarded: false });
+        let entry = StoredEntry { stamp: stamp.clone(), ..with_mode(0o664) };
+        fixture.done(of_bucket(BucketChange::Load(vec![("f".to_owned(), Some(entry))])));
+        let label = Label { attributes: rights(None, 0o600), is_own: true, is_narrowed, ..Label::default() };
+        let object = LabelledObject { path: "f".into(), token: b"v1".to_vec(), modified_ms: 60_000, label, stamp };
+        fixture.done(of_bucket(BucketChange::Labels(vec![object])));
+        assert_eq!(rights_at(&fixture, "f").mode, Some(expected));
+    }
+}
+
 /// Another cluster has stored a private file and its index while a file of the same name was pending here.
 #[test]
 fn the_winner_of_a_conflict_keeps_its_attributes() {

@@ -97,6 +97,9 @@ pub trait Bucket: Send + Sync {
     /// `VersionChanged` if the object has another version.
     async fn label(&self, path: &StorePath, token: &VersionToken) -> Result<Option<Label>>;
 
+    /// The mode that s3fs or GeeseFS has put into the marker of a directory. Costs one request.
+    async fn mode_of_marker(&self, dir: &StorePath) -> Result<Option<u32>>;
+
     /// Whether a stat has just seen the metadata of this version, so that [`Self::label`] needs no request.
     fn has_seen_label(&self, path: &StorePath, token: &VersionToken) -> bool;
 

@@ -438,7 +438,7 @@ impl Draft {
         self.writer().await?;
         let start = offset.unwrap_or(self.length());
         self.stream_until(End::Before(start)).await?;
-        self.writer().await?.append(bytes).await.map(|()| start)
+        self.send(bytes).await.map(|()| start)
     }
 
     pub(super) async fn write_out(

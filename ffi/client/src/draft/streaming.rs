@@ -34,9 +34,18 @@ impl Draft {
             let chunk_end = (start + 1).next_multiple_of(CHUNK_BYTES).min(self.offset_of(end));
             chunk.resize((chunk_end - start) as usize, 0);
             self.fill(&mut chunk, start).await?;
-            self.writer().await?.append(&chunk).await?;
+            self.send(&chunk).await?;
         }
         self.writer().await?.flush_patches().await
+    }
+
+    /// Appends bytes to the writer. An object gets its label when its upload begins, so the master must know the rights
+    /// of a large new file before the close. If that fails, the index protects the file.
+    pub(super) async fn send(&mut self, bytes: &[u8]) -> Result<(), Error> {
+        if self.writer().await?.starts_upload(bytes.len()) {
+            drop(Box::pin(self.announce_attributes()).await);
+        }
+        self.writer().await?.append(bytes).await
     }
 
     /// If the current writer has copied bytes from the previous version instead of sending them, disables that

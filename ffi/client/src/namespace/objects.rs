@@ -47,9 +47,12 @@ impl AsyncFile {
     pub async fn headers(&self, offset: u64) -> Result<Properties, Error> {
         let (client, version) = (&self.0.client, self.0.pinned());
         if version.is_in_bucket && version.info.persistence == Persistence::Persisted {
-            let request = DescribeRequest { version, index: version.block_index(offset), headers: None };
-            let mut answered = dispatch(client, version, vec![Tracked::new(request)], client.deadline()).await?;
-            if let Some(stored) = answered.pop().and_then(|request| request.headers) {
+            let describe = |version| async move {
+                let request = DescribeRequest { version, index: Version::block_index(version, offset), headers: None };
+                let mut answered = dispatch(client, version, vec![Tracked::new(request)], client.deadline()).await?;
+                Ok(answered.pop().and_then(|request| request.headers))
+            };
+            if let Some(stored) = self.0.with_version(client.deadline(), describe, |_| true).await? {
                 return Ok(self.merged_with(stored));
             }
         }

@@ -277,6 +277,15 @@ impl Bucket for Inner {
         Ok(Label::read(&self.head_of_version(path, token).await?.metadata))
     }
 
+    async fn mode_of_marker(&self, dir: &StorePath) -> Result<Option<u32>> {
+        self.find_long_segments(dir).await?;
+        match self.protocol.head(&self.dir_key(dir)?).await {
+            Ok(head) => Ok(Label::mode_of_marker(&head.metadata)),
+            Err(Error::NotFound { .. } | Error::IsADirectory { .. }) => Ok(None),
+            Err(other) => Err(other),
+        }
+    }
+
     fn has_seen_label(&self, path: &StorePath, token: &VersionToken) -> bool {
         self.seen_head(path, token).is_some()
     }

@@ -298,6 +298,12 @@ pub trait Protocol: Send + Sync {
         false
     }
 
+    /// Whether a common prefix stays listed for minutes after its last key is deleted, unless the key of its marker is
+    /// deleted too. SeaweedFS 4.48 does that.
+    fn keeps_emptied_prefixes(&self) -> bool {
+        false
+    }
+
     /// Whether a listing may show a common prefix whose keys are all deleted, as far as the answers so far show.
     fn lists_deleted_prefixes(&self) -> bool {
         false

@@ -9,7 +9,10 @@
 //! plus one listing and one bulk delete per 1,000 objects. `markers.rs`, `conditional_copy.rs` and the store protocols
 //! may send further requests.
 
-use std::{collections::HashMap, time::Duration};
+use std::{
+    collections::{BTreeSet, HashMap},
+    time::Duration,
+};
 
 use futures::{StreamExt, stream::FuturesUnordered};
 
@@ -145,7 +148,7 @@ impl Inner {
             self.delete_markers_beside(&dir_key).await?;
         }
         let Some(objects) = hidden else { return self.delete_tree(&dir_key).await };
-        self.delete_listed(ListedTree { objects, markers: Vec::new() }).await?;
+        self.delete_listed(&dir_key, ListedTree { objects, markers: Vec::new() }).await?;
         self.protocol.delete(&dir_key, None).await
     }
 
@@ -325,6 +328,7 @@ impl Inner {
         }
         moved.extend(self.copy_all(&from_key, &copied_last, condition).await?);
         self.delete_markers_beside(&from_key).await?;
+        deletions.extend(self.unmarked_prefixes(&from_key, deletions.iter().map(|(key, _)| key)));
         self.delete_copied(deletions).await?;
         if is_emptied {
             self.delete_marker_without_slash(&from_key).await?;
@@ -432,6 +436,23 @@ impl Inner {
         self.delete_markers(markers).await
     }
 
+    /// Returns the keys of the markers that the directories of `keys` lack, from `dir_key` down, if the store would go on
+    /// listing those directories after `keys` are deleted.
+    fn unmarked_prefixes<'a>(
+        &self,
+        dir_key: &str,
+        keys: impl Iterator<Item = &'a String>,
+    ) -> Vec<(String, Option<String>)> {
+        if !self.protocol.keeps_emptied_prefixes() {
+            return Vec::new();
+        }
+        let keys: BTreeSet<_> = keys.map(String::as_str).collect();
+        let prefixes = keys.iter().flat_map(|key| key.match_indices('/').map(|(slash, _)| &key[..=slash]));
+        let prefixes: BTreeSet<_> = prefixes.filter(|prefix| prefix.len() >= dir_key.len()).collect();
+        let unmarked = prefixes.difference(&keys).filter(|prefix| self.protocol.check_key(prefix).is_ok());
+        unmarked.map(|prefix| ((*prefix).to_owned(), None)).collect()
+    }
+
     /// Deletes keys that end in a slash, deepest first, because a store with real directories keeps a directory that
     /// has entries.
     async fn delete_markers(&self, mut markers: Vec<(String, Option<String>)>) -> Result<()> {
@@ -455,17 +476,19 @@ impl Inner {
         let mut next = Some(ListStart::First);
         while let Some(from) = next {
             if listed.objects.len() + listed.markers.len() >= LISTED_KEYS_MAX {
-                self.delete_listed(std::mem::take(&mut listed)).await?;
+                self.delete_listed(dir_key, std::mem::take(&mut listed)).await?;
             }
             let (keys, more) = self.keys(dir_key, false, KEYS_MAX, &from).await?;
             listed.add(keys)?;
             next = more.map(ListStart::Token);
         }
-        self.delete_listed(listed).await?;
+        self.delete_listed(dir_key, listed).await?;
         self.delete_emptied_tree(dir_key).await
     }
 
-    async fn delete_listed(&self, ListedTree { objects, markers }: ListedTree) -> Result<()> {
+    async fn delete_listed(&self, dir_key: &str, ListedTree { objects, mut markers }: ListedTree) -> Result<()> {
+        let keys = objects.iter().map(|(key, _)| key).chain(markers.iter().map(|(key, _)| key));
+        markers.extend(self.unmarked_prefixes(dir_key, keys));
         let keys_max = self.protocol.rules().delete_keys_max;
         // Keys with characters that XML cannot hold are deleted one by one instead of in bulk.
         let (batched, single): (Vec<_>, Vec<_>) =
@@ -505,7 +528,7 @@ impl Inner {
             }
             if left.objects.is_empty() {
                 last_markers.clone_from(&left.markers);
-                self.delete_listed(left).await?;
+                self.delete_listed(dir_key, left).await?;
             }
         }
     }

@@ -151,6 +151,7 @@ pub(crate) struct S3 {
     has_no_part_copy: AtomicBool,
     probes: Probes,
     rclone: RcloneSigns,
+    is_seaweedfs: AtomicBool,
     acl_setting: AclSetting,
     versioning: Versioning,
     /// The encryption that the store has reported for recent writes.
@@ -178,6 +179,7 @@ impl S3 {
             has_no_part_copy: AtomicBool::new(false),
             probes: Probes::new(has_guaranteed_conditions),
             rclone: RcloneSigns::default(),
+            is_seaweedfs: AtomicBool::new(false),
             acl_setting: AclSetting::default(),
             versioning: Versioning::default(),
             encryptions: Mutex::new(LruCache::sparse(ENCRYPTIONS_MAX)),
@@ -451,6 +453,10 @@ impl Protocol for S3 {
 
     fn has_empty_folders(&self) -> bool {
         self.is_rclone()
+    }
+
+    fn keeps_emptied_prefixes(&self) -> bool {
+        self.is_seaweedfs.load(Relaxed)
     }
 
     fn lists_deleted_prefixes(&self) -> bool {

@@ -45,7 +45,9 @@ impl S3 {
     }
 
     pub(super) fn examine_listing(&self, answer: &BufferedResponse, page: &ListAnswer) {
-        let poses_as_amazon = header_of(&answer.headers, "server") == Some("AmazonS3") && page.lacks_key_count();
+        let server = header_of(&answer.headers, "server").unwrap_or_default();
+        self.is_seaweedfs.store(server.starts_with("SeaweedFS"), Relaxed);
+        let poses_as_amazon = server == "AmazonS3" && page.lacks_key_count();
         if self.needs_probes() && (poses_as_amazon || page.has_unquoted_etags()) {
             self.rclone.is_recognized.store(true, Relaxed);
         }

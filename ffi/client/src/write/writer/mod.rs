@@ -42,6 +42,9 @@ use reuse::Reused;
 use std::sync::Arc;
 use std::time::Duration;
 
+/// Less than the smallest part of a multipart upload.
+const EARLY_UPLOAD_BYTES_MIN: u32 = 4 << 20;
+
 /// Options for creating a file.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct CreateOptions {
@@ -435,6 +438,13 @@ impl AsyncWriter {
         let written = self.complete(Attributes::default()).await;
         self.discard().await;
         written
+    }
+
+    /// Whether `more` bytes take the file past the length from which its upload may begin before the close.
+    pub(crate) fn starts_upload(&self, more: usize) -> bool {
+        let threshold = self.created.block_bytes.min(EARLY_UPLOAD_BYTES_MIN).into();
+        self.created.write_type.is_persisted_at_close()
+            && (self.length + 1..=self.length + more as u64).contains(&threshold)
     }
 
     pub(crate) fn write_type(&self) -> WriteType {

@@ -35,18 +35,24 @@ impl Vfs {
             };
             wait_for_uploads(&self.root.client, if top.is_empty() { "/" } else { &top }, left.uploads, report).await?;
         }
+        self.sync_changed_attributes().await
+    }
+
+    async fn sync_changed_attributes(&self) -> Result<()> {
         let changed = self.left_in_backlog.lock().top_of_all.clone();
         let changed = if self.is_taken_over() { Some(self.config.root.to_string()) } else { changed };
         let Some(top) = changed.filter(|_| self.config.write_type != WriteType::MustCache) else { return Ok(()) };
         Ok(self.root.client.sync_attributes_below(if top.is_empty() { "/" } else { &top }).await?)
     }
 
-    /// Waits until a bucket has the attributes of a node, if this mount's writes wait for the under-store.
+    /// Waits until a bucket has the attributes of a node, if this mount's writes wait for the under-store. The root
+    /// stands for all nodes, because `citius umount` syncs it.
     pub(crate) async fn sync_attributes(&self, id: NodeId) -> Result<()> {
         match self.last_path(id).filter(|_| self.config.write_type.is_persisted_at_close()) {
-            Some(path) => Ok(self.client().sync_attributes(&path).await?),
-            None => Ok(()),
+            Some(path) => self.client().sync_attributes(&path).await?,
+            None => return Ok(()),
         }
+        if id == NodeId::ROOT { self.sync_changed_attributes().await } else { Ok(()) }
     }
 
     /// Records that a path changes, and must be called for every such path. The write-back queue then no longer treats
