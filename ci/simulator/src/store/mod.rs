@@ -64,7 +64,7 @@ pub(crate) struct Store {
     pub(crate) changes: Option<Vec<ObjectChange>>,
     /// The paths whose attributes the folder has refused to set.
     pub(crate) refused_attributes: Vec<String>,
-    /// The paths that the folder has refused to delete.
+    /// The paths that the store has refused to delete.
     pub(crate) refused_deletes: Vec<String>,
 }
 
@@ -285,7 +285,7 @@ fn draw_refusal(sender: Machine, request: Request, key: &str) -> Option<Error> {
         Request::SetAttributes if matches!(refusal, Refusal::Denied) => {
             cluster().store.lock().refused_attributes.push(key.to_owned())
         }
-        Request::Delete if is_folder() => cluster().store.lock().refused_deletes.push(key.to_owned()),
+        Request::Delete => cluster().store.lock().refused_deletes.push(key.to_owned()),
         _ => {}
     }
     Some(error)

@@ -33,7 +33,7 @@ pub(super) struct Breach {
 pub(super) struct Record {
     pub(super) calls: Vec<Call>,
     pub(super) changes: Vec<Change>,
-    /// The names that a folder has refused to delete.
+    /// The names that the store has refused to delete.
     pub(super) refused_deletes: Vec<Name>,
 }
 
@@ -153,8 +153,8 @@ impl Record {
 
     /// There is no conflict without another writer.
     ///
-    /// Citius has one known exception. Write-back drops a delete that a folder refuses, so the next file finds its name
-    /// taken.
+    /// Citius has one known exception. Write-back drops a delete that the store refuses, so the next file finds its
+    /// name taken.
     fn check_conflict(&self, change: &Change) -> Option<Breach> {
         let name = name_in_conflict(&change.name)?;
         let has_other_writer = self.changes.iter().any(|other| {
