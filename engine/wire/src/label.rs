@@ -260,6 +260,13 @@ mod tests {
     }
 
     #[test]
+    fn the_modes_of_markers_are_read_in_all_forms() {
+        for mode in ["448", "16832", "40700", "040700"] {
+            assert_eq!(Label::mode_of_marker(&metadata(&[(MODE, mode)])), Some(0o700), "{mode}");
+        }
+    }
+
+    #[test]
     fn writes_and_reads_the_documented_form() {
         let mut written = metadata(&[("content-type", "text/plain")]);
         Label::write(&Label::held_of(&shared_with(1)), &mut written);

@@ -203,3 +203,12 @@ def there(fuse):
 
 
 on_a_folder = pytest.mark.parametrize("store", ["folder"])
+
+
+@pytest.fixture
+def other(cluster, bucket, tmp_path):
+    """Another cluster, without mounts."""
+    (tmp_path / "other").mkdir()
+    with servers.citius_local(tmp_path / "other", 128, "--shards=1", "--hugepage-pool=false") as citius:
+        os.environ["CITIUS_HOME"] = str(cluster.home)
+        yield citius

@@ -13,16 +13,6 @@ import pytest
 from conftest import is_mounted, servers, shell, wait_until
 
 pytestmark = pytest.mark.parametrize("store", ["s3"])
-FLAGS = ["--shards=1", "--hugepage-pool=false"]
-
-
-@pytest.fixture
-def other(cluster, bucket, tmp_path):
-    """Another cluster, without mounts."""
-    (tmp_path / "other").mkdir()
-    with servers.citius_local(tmp_path / "other", 128, *FLAGS) as citius:
-        os.environ["CITIUS_HOME"] = str(cluster.home)
-        yield citius
 
 
 @contextlib.contextmanager

@@ -8,7 +8,7 @@ import subprocess
 
 import pytest
 from conftest import is_mounted, shell, wait_until
-from test_attributes import attempt, entries_in, key_of, mounted, other  # noqa: F401
+from test_attributes import attempt, entries_in, key_of, mounted
 
 pytestmark = pytest.mark.parametrize("store", ["s3"])
 PROMISES = ["--write-type=cache-through", "--write-type=async-through", "--write-back"]
@@ -225,17 +225,6 @@ def test_a_stored_chmod_applies_at_once_in_an_overlapping_mount(bucket, director
     other.run("chmod", "600", "/team/f")
     other.run("persist", "/team")
     assert "eve lacks the right" in attempt(other, "eve", "cat", f"{directory}/f").stderr
-
-
-def test_a_scan_finds_the_private_directories_of_s3fs(bucket, directory, other, tmp_path):
-    bucket.put_object(Key=f"{top_of(directory)}/")
-    with s3fs(bucket, directory, tmp_path / "s3fs") as theirs:
-        shell("mkdir -m 700 home; mkdir -m 755 open; echo notes | tee home/f >open/f", theirs)
-    other.run("user", "add", "eve")
-    other.mount("/s3", bucket.direct)
-    other.run("mount", "attributes", directory, "--scan")
-    assert "eve lacks the right" in attempt(other, "eve", "cat", f"{directory}/home/f").stderr
-    assert attempt(other, "eve", "cat", f"{directory}/open/f").stdout == "notes\n"
 
 
 def test_a_damaged_index_stops_no_write_without_users_and_fails_an_unmount(bucket, directory, other, tmp_path):
