@@ -308,7 +308,8 @@ impl Server {
                 continue;
             };
             match Errno::from_io_error(&error) {
-                Some(Errno::NODEV) => return Ok(()),
+                // A read that has just taken a request when the mount ends gets `ECONNABORTED`.
+                Some(Errno::NODEV | Errno::CONNABORTED) => return Ok(()),
                 Some(Errno::AGAIN | Errno::NOMEM | Errno::NOSPC) => {
                     if !core::mem::replace(&mut has_warned, true) {
                         tracing::warn!(%error, "a mount waits for a thread or for memory: raise the limits of this process");
