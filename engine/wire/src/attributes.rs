@@ -15,6 +15,10 @@ const NS_PER_MS: u32 = 1_000_000;
 
 /// The mode of a file that POSIX mounts show as a symbolic link to its content: `S_IFLNK | 0o777`.
 pub const SYMLINK_MODE: u32 = 0o120_777;
+/// The longest target of a symbolic link, as on Linux.
+pub const LINK_BYTES_MAX: u64 = 4095;
+/// The most symbolic links that are followed in one path, as on Linux.
+pub const LINKS_MAX: usize = 40;
 /// Bytes of all names and values of the extended attributes of a path.
 pub const EXTENDED_BYTES_MAX: usize = 64 << 10;
 

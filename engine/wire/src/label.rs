@@ -40,12 +40,23 @@ pub struct Label {
     pub attributes: Attributes,
     /// An extended access ACL.
     pub acl: Option<Acl>,
-    /// Whether Citius has written it, so that it has all rights of the file.
-    pub is_own: bool,
-    /// Whether another program has taken rights away since Citius wrote it.
-    pub is_narrowed: bool,
+    /// The program that has written it.
+    pub author: LabelAuthor,
     /// The target of a link that does not have it as content.
     pub link_target: Option<String>,
+}
+
+/// The program that has written a label.
+#[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum LabelAuthor {
+    /// s3fs, GeeseFS or rclone, whose keys can only narrow rights.
+    #[default]
+    Other,
+    /// Citius, whose label has all rights of the file.
+    Citius {
+        /// Whether another program has taken rights away since.
+        is_narrowed: bool,
+    },
 }
 
 impl Label {
@@ -58,7 +69,8 @@ impl Label {
         if let Some(theirs) = Self::read_foreign(metadata) {
             label.link_target = theirs.link_target;
             let (own, foreign) = (label.attributes.mode, theirs.attributes.mode);
-            label.is_narrowed = foreign.is_some_and(|foreign| own.unwrap_or(DEFAULT_MODE) & 0o777 & !foreign != 0);
+            let is_narrowed = foreign.is_some_and(|foreign| own.unwrap_or(DEFAULT_MODE) & 0o777 & !foreign != 0);
+            label.author = LabelAuthor::Citius { is_narrowed };
             label.attributes.mode = match (own, foreign) {
                 (Some(SYMLINK_MODE), _) | (_, Some(SYMLINK_MODE)) => Some(SYMLINK_MODE),
                 (Some(own), Some(theirs)) => Some(own & (theirs | 0o7000)),
@@ -151,7 +163,7 @@ impl Label {
     }
 
     fn own(attributes: Attributes, acl: Option<Acl>) -> Self {
-        Self { attributes, acl, is_own: true, ..Self::default() }
+        Self { attributes, acl, author: LabelAuthor::Citius { is_narrowed: false }, link_target: None }
     }
 
     fn into_change(self) -> AttributeChange {

@@ -111,7 +111,7 @@ pub use acl::{
 };
 pub use added::{Added, FromArchive, Layout, Serialized, ToArchive, append_archive, read_archive};
 pub use attributes::{
-    AttributeChange, Attributes, EXTENDED_BYTES_MAX, ExtendedChange, Link, LinkEnd, OwnAttributes, SYMLINK_MODE, Time,
+    AttributeChange, Attributes, EXTENDED_BYTES_MAX, ExtendedChange, LINKS_MAX, LINK_BYTES_MAX, Link, LinkEnd, OwnAttributes, SYMLINK_MODE, Time,
     USER_ATTRIBUTE_PREFIX,
 };
 pub use backlog::{
@@ -156,7 +156,7 @@ pub use jobs::{
     Cursor, JobId, JobInfo, JobKind, JobOperation, JobOutcome, JobSpec, JobState, Moved, Share, Tally, TaskId,
     TaskOffer, TaskSpec, Ttl, TtlAction, TtlInfo, WORKER_TASKS_MAX,
 };
-pub use label::{LABEL_PROPERTY, Label, POSIX_PROPERTIES};
+pub use label::{LABEL_PROPERTY, Label, LabelAuthor, POSIX_PROPERTIES};
 pub use leases::{LeaseGrant, RECALL_POLL_INTERVAL, RecallPoll, Recalls, SESSION_TERM, SESSION_TIMEOUT, SessionId};
 pub use lineage::{
     LINEAGE_FILES_MAX, LINEAGE_PATHS_MAX, LINEAGE_SPEC_BYTES_MAX, LineageInfo, LineageOperation, LineageSpec,

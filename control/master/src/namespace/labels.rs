@@ -29,8 +29,6 @@ use crate::stores::table::Mounted;
 
 /// The most labels that are asked for at once, and logged together.
 pub(crate) const LABELS_AT_ONCE_MAX: usize = 32;
-/// The longest target of a symbolic link.
-pub(super) const LINK_BYTES_MAX: u64 = 4095;
 const PLAIN_VERSIONS_MAX: NonZeroUsize = NonZeroUsize::new(1 << 16).expect("it is not zero");
 const DIRECTORIES_MAX: NonZeroUsize = NonZeroUsize::new(1 << 12).expect("it is not zero");
 
@@ -83,7 +81,7 @@ impl Resolver {
 
     /// Whether the rights of a path still take the label of the version in a capability into account.
     pub(crate) fn has_label_of(&self, state: &State, claims: &Claims, token: &[u8], version: FileKey) -> bool {
-        state.stamp_of_version(claims.mount, &claims.path, token, 0).is_some()
+        state.stamp_of_token(claims.mount, &claims.path, token).is_some()
             || self.labels.plain.read().contains(&version)
     }
 

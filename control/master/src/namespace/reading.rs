@@ -9,12 +9,12 @@ use std::cell::RefCell;
 use citius_understore::{Error as StoreError, LocalStat, Stat};
 use citius_wire::units::BLOCK_BYTES_DEFAULT;
 use citius_wire::{
-    Access, Claims, EntryKind, Epoch, Failure, FileInfo, FileKey, Label, MountId, NamespacePath, Opened, Operation,
+    Access, Claims, EntryKind, Epoch, Failure, FileInfo, FileKey, LINK_BYTES_MAX, Label, MountId, NamespacePath, Opened, Operation,
     Origin, Outcome, Persistence, READ, Ring, Status, User, UserRole, WriteType,
 };
 
 use super::Reader;
-use super::labels::{Ask, LINK_BYTES_MAX, LabelCheck};
+use super::labels::{Ask, LabelCheck};
 use super::last_directory::LastDirectory;
 use super::renamed::Blocks;
 use super::resolve::{MemoryFile, PathEntry, ResolvedPath, StateAnswer, not_found, parse_store_path, state_entry};

@@ -4,15 +4,12 @@
 //! Cost: one stat in the folder for each name of the path. Superusers need none.
 
 use citius_understore::{LocalStat, StorePath};
-use citius_wire::{Failure, NamespacePath};
+use citius_wire::{Failure, LINKS_MAX, NamespacePath};
 
 use super::Resolver;
 use super::resolve::relative_to_mount;
 use crate::failure;
 use crate::stores::table::Mounted;
-
-/// The most links that Linux follows in one path.
-const LINKS_MAX: usize = 40;
 
 /// Whether to follow a link that is the last name of a path.
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -103,7 +103,8 @@ impl MountedBucket {
                 None => was_read(at) || !state.stored_entries(mount, at).is_empty(),
                 Some(unstored) => unstored.last_urgent == 0 && was_read(at),
             };
-            let directories: BTreeSet<_> = state.described_after(mount, "").map(|path| split(path).0).collect();
+            let paths = state.described_after(mount, top).take_while(|path| path.starts_with(top));
+            let directories: BTreeSet<_> = paths.map(|path| split(path).0).collect();
             let root = state.has_own_attributes(mount, "").then_some("").filter(|root| !directories.contains(root));
             let below = directories.into_iter().chain(root).filter(|at| top.is_empty() || is_at_or_below(at, top));
             below.filter(is_indexed).map(str::to_owned).collect()

@@ -9,7 +9,6 @@ use futures::stream::FuturesUnordered;
 
 use super::{CONCURRENT_MAX, MountedBucket, StoredAttributes};
 use crate::join::join_bounded;
-use crate::leader::Leader;
 use crate::path_locks::{LockRequest, LockScope, PathLocks};
 use crate::state::{BucketChange, State, split};
 
@@ -28,7 +27,8 @@ const EVICTION_SCAN_PATHS_MAX: usize = 1 << 14;
 impl StoredAttributes {
     /// Whether the replicated state should evict some entries of a mount.
     pub(crate) fn is_overfull(&self, state: &State, mount: MountId) -> bool {
-        is_overfull(&self.leader, state, mount)
+        let paths_max = self.leader.config.cache_bytes_max / crate::metadata_cache::BYTES_PER_NAME;
+        state.described_paths(mount) > RESIDENT_PATHS_MAX.min(paths_max)
     }
 
     /// The background task that evicts attributes. Each bucket has rounds of its own, so that a slow one
@@ -75,7 +75,7 @@ impl StoredAttributes {
                     checked_listing = listing;
                     drop(bucket.restore_vanished(&bucket.indexed_directories("")).await);
                 }
-                bucket.evict_idle(&mut cursor, locks).await;
+                bucket.evict_idle(&mut cursor, locks, || self.leader.state(|state| self.is_overfull(state, mount))).await;
             }
             tokio::time::sleep(pause).await;
         }
@@ -83,16 +83,7 @@ impl StoredAttributes {
     }
 }
 
-fn is_overfull(leader: &Leader, state: &State, mount: MountId) -> bool {
-    state.described_paths(mount)
-        > RESIDENT_PATHS_MAX.min(leader.config.cache_bytes_max / crate::metadata_cache::BYTES_PER_NAME)
-}
-
 impl MountedBucket {
-    fn is_overfull(&self) -> bool {
-        self.leader.state(|state| is_overfull(&self.leader, state, self.mounted.id))
-    }
-
     /// Discards unneeded tombstones in a mount that never writes attributes to its bucket. There, a tombstone only
     /// hides the bucket's copy of removed attributes. So it can go if the bucket stores no attributes for its
     /// directory.
@@ -110,13 +101,13 @@ impl MountedBucket {
     }
 
     /// `cursor` is the path after which the search for idle directories goes on.
-    async fn evict_idle(&self, cursor: &mut String, locks: &PathLocks) {
+    async fn evict_idle(&self, cursor: &mut String, locks: &PathLocks, is_overfull: impl Fn() -> bool + Sync) {
         let mount = self.mounted.id;
         let idle_since_ms = self.leader.now_ms().saturating_sub(IDLE_MS_MIN);
         if self.state.known.lock().directory_count() > RESIDENT_PATHS_MAX {
             self.state.known.lock().forget_idle(idle_since_ms);
         }
-        if !self.is_overfull() {
+        if !is_overfull() {
             return;
         }
         let idle: Vec<String> = self.leader.state(|state| {
@@ -131,13 +122,14 @@ impl MountedBucket {
             idle
         });
         // Failures are ignored, because a later round tries these directories again.
-        drop(join_bounded(idle.len(), CONCURRENT_MAX, |i| self.evict(&idle[i], idle_since_ms, locks)).await);
+        let evict = async |i: usize| is_overfull() && self.evict(&idle[i], idle_since_ms, locks).await.is_ok();
+        join_bounded(idle.len(), CONCURRENT_MAX, evict).await;
     }
 
     async fn evict(&self, directory: &str, idle_since_ms: u64, locks: &PathLocks) -> Result<(), Failure> {
         let turn = self.state.known.lock().turn(directory);
         let _turn = turn.lock().await;
-        if !self.is_overfull() || self.state.known.lock().is_used_since(directory, idle_since_ms) {
+        if self.state.known.lock().is_used_since(directory, idle_since_ms) {
             return Ok(());
         }
         // Before evicting the directory's attributes, check that the bucket still has the object that stores them. If

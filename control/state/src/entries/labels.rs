@@ -11,7 +11,7 @@
 use super::{AttributeEntry, Basis, Outgoing, Stamp, Stamped};
 use crate::State;
 use crate::access::permissions::{ACCESS_ACL, acl_in};
-use citius_wire::{ADMIN_USER, AttributeChange, Attributes, Label, MountId, SYMLINK_MODE};
+use citius_wire::{ADMIN_USER, AttributeChange, Attributes, Label, LabelAuthor, MountId, SYMLINK_MODE};
 use rkyv::{Archive, Deserialize, Serialize};
 
 const OWNER_ONLY: u32 = 0o700;
@@ -50,12 +50,13 @@ pub(super) fn narrow(own: &mut Attributes, other: &Attributes, has_same_acl: boo
 impl State {
     /// Returns the stamp of a path, if the path's entry counts for this version of its object.
     pub fn stamp_of_version(&self, mount: MountId, store_path: &str, token: &[u8], modified_ms: u64) -> Option<&Stamp> {
-        self.stamp(mount, store_path).filter(|stamp| match stamp.basis {
-            _ if stamp.token() != Some(token) => false,
-            // Other programs change a label by writing the same content again, which may keep the version token.
-            Basis::Write | Basis::Label => stamp.covers(modified_ms),
-            Basis::Rename => false,
-        })
+        // Other programs change a label by writing the same content again, which may keep the version token.
+        self.stamp_of_token(mount, store_path, token).filter(|stamp| stamp.covers(modified_ms))
+    }
+
+    /// Returns the stamp of a path, if the path's entry has taken a label of this content into account.
+    pub fn stamp_of_token(&self, mount: MountId, store_path: &str, token: &[u8]) -> Option<&Stamp> {
+        self.stamp(mount, store_path).filter(|stamp| stamp.token() == Some(token) && stamp.basis != Basis::Rename)
     }
 
     /// Whether a path has attributes that were recorded for another version of its object.
@@ -109,7 +110,8 @@ impl State {
         // The entry of content that Citius has written outranks Citius' own label, also in a copy of the bucket.
         let is_own_content = stamp.as_ref().is_some_and(|old| old.basis == Basis::Write && old.token() == Some(token));
         let mut own = if is_own_content {
-            let mode = label.attributes.mode.filter(|_| !label.is_own || label.is_narrowed);
+            let is_unchanged = label.author == LabelAuthor::Citius { is_narrowed: false };
+            let mode = if is_unchanged { None } else { label.attributes.mode };
             self.with_label(mount, path, &Label { attributes: Attributes::of_mode(mode), ..Label::default() }, false)
         } else {
             self.with_label(mount, path, label, is_replaced)
@@ -122,7 +124,7 @@ impl State {
             modified_ms: stamp.as_ref().filter(|_| !is_replaced).map_or(modified_ms, |old| old.modified_ms),
             stamped_ms: modified_ms,
             subject: Stamped::Version(token.clone()),
-            basis: Basis::Label,
+            basis: if is_own_content { Basis::Write } else { Basis::Label },
             is_guarded: label.guards(),
         };
         self.entries.change_in_log(mount, path, |entry| {
@@ -149,7 +151,8 @@ impl State {
         }
         let theirs = label.attributes.clone().take_rights();
         let acl = label.acl.as_ref().map(ToString::to_string);
-        if label.is_own && !own.attributes.has_rights() {
+        let is_own = label.author != LabelAuthor::Other;
+        if is_own && !own.attributes.has_rights() {
             own.attributes = theirs.or(own.attributes);
             own.set_text(ACCESS_ACL, acl);
         } else if label.is_link() {
@@ -158,7 +161,7 @@ impl State {
             if own.attributes.mode.is_none() {
                 self.inherit_rights(mount, store_path, &mut own);
             }
-            if label.is_own {
+            if is_own {
                 let own_acl = acl_in(&own, ACCESS_ACL).map(|acl| acl.with_mode(mode));
                 narrow(&mut own.attributes, &theirs, own_acl == label.acl);
             } else {

@@ -219,7 +219,7 @@ impl State {
     /// Drops the attributes that a file has left at a path where a new file is about to be created. Another program or
     /// cluster has removed that file.
     pub(crate) fn forget_vanished_file(&mut self, mount: MountId, store_path: &str) {
-        if self.stamp(mount, store_path).is_some_and(|stamp| stamp.token().is_some()) {
+        if self.stamp(mount, store_path).and_then(Stamp::token).is_some() {
             self.entries.change(mount, store_path, |entry| {
                 (entry.attributes, entry.stamp) = (entry.attributes.take().and_then(|old| old.only_ttl_owner()), None);
             });
@@ -230,7 +230,7 @@ impl State {
     pub fn has_vanished_file(&self, mount: MountId, path: &citius_wire::NamespacePath) -> bool {
         let store_path = self.store_path(mount, path);
         self.has_own_attributes(mount, store_path)
-            && self.stamp(mount, store_path).is_some_and(|stamp| stamp.token().is_some())
+            && self.stamp(mount, store_path).and_then(Stamp::token).is_some()
     }
 
     fn may_stamp(&self, mount: MountId, store_path: &str) -> bool {

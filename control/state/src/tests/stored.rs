@@ -3,7 +3,7 @@
 
 use super::*;
 use crate::{BucketChange, Changed, LabelledObject, Stamped, StoredEntry};
-use citius_wire::{Label, SYMLINK_MODE};
+use citius_wire::{Label, LabelAuthor, SYMLINK_MODE};
 
 fn of_bucket(change: BucketChange) -> Change {
     Change::Bucket(DATA, Box::new(change))
@@ -129,7 +129,8 @@ fn rights_at(fixture: &Fixture, store_path: &str) -> Attributes {
 }
 
 fn learn(fixture: &mut Fixture, token: &[u8], attributes: Attributes, is_own: bool) {
-    let label = Label { attributes, is_own, ..Label::default() };
+    let author = if is_own { LabelAuthor::Citius { is_narrowed: false } } else { LabelAuthor::Other };
+    let label = Label { attributes, author, ..Label::default() };
     let stamp = fixture.state.stamp(DATA, "f").cloned();
     let object = LabelledObject { path: "f".into(), token: token.to_vec(), modified_ms: 1, label, stamp };
     fixture.done(of_bucket(BucketChange::Labels(vec![object])));
@@ -182,12 +183,16 @@ fn only_another_program_narrows_a_younger_object_with_the_content_of_a_write() {
         let mut fixture = with_bucket();
         let (subject, basis) = (Stamped::Version(b"v1".to_vec()), crate::Basis::Write);
         let stamp = Some(crate::Stamp { modified_ms: 1, stamped_ms: 1, subject, basis, is_guarded: false });
-        let entry = StoredEntry { stamp: stamp.clone(), ..with_mode(0o664) };
+        let entry = StoredEntry { stamp, ..with_mode(0o664) };
         fixture.done(of_bucket(BucketChange::Load(vec![("f".to_owned(), Some(entry))])));
-        let label = Label { attributes: rights(None, 0o600), is_own: true, is_narrowed, ..Label::default() };
-        let object = LabelledObject { path: "f".into(), token: b"v1".to_vec(), modified_ms: 60_000, label, stamp };
-        fixture.done(of_bucket(BucketChange::Labels(vec![object])));
-        assert_eq!(rights_at(&fixture, "f").mode, Some(expected));
+        for modified_ms in [60_000, 120_000] {
+            let author = LabelAuthor::Citius { is_narrowed };
+            let label = Label { attributes: rights(None, 0o600), author, ..Label::default() };
+            let stamp = fixture.state.stamp(DATA, "f").cloned();
+            let object = LabelledObject { path: "f".into(), token: b"v1".to_vec(), modified_ms, label, stamp };
+            fixture.done(of_bucket(BucketChange::Labels(vec![object])));
+            assert_eq!(rights_at(&fixture, "f").mode, Some(expected), "stored at {modified_ms}");
+        }
     }
 }
 

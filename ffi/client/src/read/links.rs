@@ -11,13 +11,8 @@ use crate::client::{AsyncClient, ClientInner};
 use crate::error::Error;
 use crate::namespace::parse_path;
 use citius_rpc::boxed;
-use citius_wire::{EntryKind, FileInfo, NamespacePath, SYMLINK_MODE, Status};
+use citius_wire::{EntryKind, FileInfo, LINKS_MAX, LINK_BYTES_MAX, NamespacePath, SYMLINK_MODE, Status};
 use std::sync::Arc;
-
-/// The most links in a chain, as on Linux.
-const LINKS_MAX: usize = 40;
-/// The longest target, as on Linux.
-const TARGET_BYTES_MAX: u64 = 4095;
 
 /// Whether an entry is a symbolic link that is stored as a file.
 pub fn is_link(info: &FileInfo) -> bool {
@@ -49,7 +44,7 @@ impl AsyncFile {
                 Err(error) if error.status() == Status::Unsupported => None,
                 target => target?,
             },
-            1..=TARGET_BYTES_MAX => {
+            1..=LINK_BYTES_MAX => {
                 let mut target = vec![0; info.length as usize];
                 self.read_exact_at(&mut target, 0).await?;
                 String::from_utf8(target).ok()

@@ -5,7 +5,7 @@ use crate::tree::call::NewNode;
 use crate::tree::config::{Accounts, Config};
 use crate::tree::id::NodeId;
 use citius_client::{Attributes, EntryKind, FileInfo, Time};
-use citius_wire::{SETGID, SYMLINK_MODE};
+use citius_wire::{SETGID, LINK_BYTES_MAX, SYMLINK_MODE};
 use core::time::Duration;
 use rkyv::{Archive, Deserialize, Serialize};
 use rustix::fs::FileType;
@@ -15,8 +15,6 @@ pub(crate) const PERMISSIONS: u32 = 0o7777;
 /// The default modes of files and directories. The master does not have to store them.
 const FILE_MODE: u32 = 0o100_644;
 pub(crate) const DIRECTORY_MODE: u32 = 0o040_755;
-/// The longest target of a symbolic link.
-const TARGET_BYTES_MAX: u64 = 4095;
 
 /// The result of `stat`. Times are in nanoseconds since 1970. The cluster keeps only whole milliseconds, unless a user
 /// has set the time.
@@ -63,7 +61,7 @@ impl Metadata {
         let set = info.attributes.as_deref().unwrap_or(&unset);
         let default = if info.kind == EntryKind::File { FILE_MODE } else { DIRECTORY_MODE };
         let mode = match set.mode {
-            Some(SYMLINK_MODE) if info.length <= TARGET_BYTES_MAX => SYMLINK_MODE,
+            Some(SYMLINK_MODE) if info.length <= LINK_BYTES_MAX => SYMLINK_MODE,
             Some(SYMLINK_MODE) | None => default,
             Some(mode) => default & !PERMISSIONS | mode,
         };

@@ -2,7 +2,7 @@
 
 use std::{fs::File, io::Read, os::fd::OwnedFd};
 
-use citius_wire::{AttributeChange, SYMLINK_MODE};
+use citius_wire::{AttributeChange, LINK_BYTES_MAX, SYMLINK_MODE};
 use rustix::{
     fs::{self, AtFlags, FileType, Mode, OFlags},
     io::Errno,
@@ -18,8 +18,6 @@ use crate::{Error, Result, StagedBody, StagedRecord, account::user_of_thread, st
 /// The name suffix of a temporary symbolic link. A link is first written as a temporary file that contains the target
 /// path. The real link is then created with this suffix, and renamed over that file.
 pub(super) const LINK_SUFFIX: &str = ".link";
-/// The longest target of a symbolic link.
-const TARGET_BYTES_MAX: u64 = 4095;
 /// The maximum number of attempts to read the attributes of the file being overwritten, which other writers may keep
 /// replacing.
 const LOOKUPS_MAX: usize = 64;
@@ -110,7 +108,7 @@ impl Temp {
             return Ok(());
         }
         let mut target = String::new();
-        let read = File::from(attributes::open_readable(&self.fd)?).take(TARGET_BYTES_MAX).read_to_string(&mut target);
+        let read = File::from(attributes::open_readable(&self.fd)?).take(LINK_BYTES_MAX).read_to_string(&mut target);
         if read.ok() != usize::try_from(len).ok() {
             return Err(Errno::INVAL);
         }

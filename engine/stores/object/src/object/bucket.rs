@@ -258,8 +258,7 @@ impl Bucket for Inner {
             return self.delete_file(path, token, Parent::MayVanish).await;
         }
         match self.delete_dir(path, Depth::Empty, Parent::MayVanish).await {
-            // SeaweedFS 4.48 lists a prefix for a while after its last key is gone, unless its marker is deleted.
-            Err(Error::NotFound { .. }) if self.protocol.needs_probes() => self.delete_marker(path).await,
+            Err(Error::NotFound { .. }) if self.protocol.keeps_emptied_prefixes() => self.delete_marker(path).await,
             deleted => deleted,
         }
     }

@@ -160,6 +160,13 @@ pub(crate) struct S3 {
 }
 
 impl S3 {
+    /// Recognizes the servers that need workarounds.
+    fn examine_listing(&self, answer: &BufferedResponse, page: &ListAnswer) {
+        let server = header_of(&answer.headers, "server").unwrap_or_default();
+        self.is_seaweedfs.store(server.starts_with("SeaweedFS"), Relaxed);
+        self.look_for_rclone(server, page);
+    }
+
     fn new(client: Client, rules: Rules) -> Self {
         // A guarantee of one service does not hold for others with the same protocol; those are probed.
         let has_guaranteed_conditions =

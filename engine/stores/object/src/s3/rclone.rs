@@ -22,7 +22,6 @@ use super::{
     xml::ListAnswer,
 };
 use crate::object::{FOLDER_SUFFIX, ListQuery, ListStart, Protocol};
-use citius_store_http::{BufferedResponse, header_of};
 use citius_understore::{Condition, Error, Operation, Result};
 
 const MARKER_TYPE: (&str, &str) = ("content-type", "application/x-directory");
@@ -44,9 +43,7 @@ impl S3 {
         self.rclone.is_recognized.load(Relaxed)
     }
 
-    pub(super) fn examine_listing(&self, answer: &BufferedResponse, page: &ListAnswer) {
-        let server = header_of(&answer.headers, "server").unwrap_or_default();
-        self.is_seaweedfs.store(server.starts_with("SeaweedFS"), Relaxed);
+    pub(super) fn look_for_rclone(&self, server: &str, page: &ListAnswer) {
         let poses_as_amazon = server == "AmazonS3" && page.lacks_key_count();
         if self.needs_probes() && (poses_as_amazon || page.has_unquoted_etags()) {
             self.rclone.is_recognized.store(true, Relaxed);
