@@ -3,6 +3,7 @@
 //! | file | content |
 //! |---|---|
 //! | `run` | one run, from the checks of its inputs to the appearance of its outputs |
+//! | `room` | frees memory for a rerun |
 //! | `runner` | the runners that an administrator can offer |
 //! | `launch` | a command with its real paths, its time limit and its log |
 //! | `process`, `supervisor` | local processes, which never outlive their worker |
@@ -13,6 +14,7 @@ mod external;
 mod kubernetes;
 mod launch;
 mod process;
+mod room;
 mod run;
 mod runner;
 mod sandbox;

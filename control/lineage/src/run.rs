@@ -2,12 +2,13 @@
 //! output stays as it is until the run has succeeded, and a run that was taken for dead disturbs no other.
 
 use crate::launch::{Launch, check_attempt};
+use crate::room::make_room;
 use crate::{Runner, failed};
 use citius_client::{Client, EntryKind, Error, ExitCode, File, FileKey, Persistence, Status, Walk, none_if_missing};
 use citius_jobs::Attempt;
 use citius_wire::{
     Epoch, LINEAGE_FILES_MAX, LineageId, LineageInfo, LineageState, OutputFile, RUN_DIRECTORY_PREFIX, RunPhase,
-    RunReport,
+    RunReport, SUCCESS_MARKER,
 };
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -102,6 +103,9 @@ impl Run<'_> {
         if self.number > 1 {
             self.remove_directories();
         }
+        if !self.is_first() {
+            make_room(self.attempt, self.record)?;
+        }
         let external_id = self.runner.is_external().then(|| self.external_id.clone());
         for directory in self.directories() {
             self.client.mkdir(&format!("{directory}/{}", self.number), true)?;
@@ -152,6 +156,9 @@ impl Run<'_> {
             let missing = || failed(format!("the command wrote nothing to the path that replaces {{{name}}}"));
             none_if_missing(self.client.stat(path))?.ok_or_else(missing)?;
         }
+        if self.is_first() {
+            self.persist_marked_tables(&staged)?;
+        }
         let mut files = Vec::new();
         // The master refuses a list with one too many.
         for entry in Walk::files(self.client, &staged).take(LINEAGE_FILES_MAX + 1) {
@@ -164,6 +171,20 @@ impl Run<'_> {
             files.push(output);
         }
         Ok(files)
+    }
+
+    /// A `_SUCCESS` file that is not `must-cache` reaches the under-store without a checkpoint, so its directory must
+    /// be there before it is published.
+    fn persist_marked_tables(&self, staged: &[String]) -> Result<(), Error> {
+        for entry in Walk::files(self.client, staged) {
+            let entry = entry?;
+            let (directory, name) = citius_wire::split(&entry.path);
+            if name == SUCCESS_MARKER && matches!(entry.info.persistence, Persistence::Persisted | Persistence::Pending)
+            {
+                self.client.persist(directory)?;
+            }
+        }
+        Ok(())
     }
 
     fn digest(&self, file: &File) -> Result<OutputFile, Error> {

@@ -102,6 +102,11 @@ impl Cluster {
         self.started.elapsed()
     }
 
+    /// The program under test.
+    pub(crate) fn program(&self) -> &Path {
+        &self.citius
+    }
+
     pub(crate) fn server(&self, host: Host) -> &Server {
         self.servers.iter().find(|server| server.host == host).expect("the host runs a master or a worker")
     }

@@ -49,6 +49,7 @@ impl Server {
         } else {
             command.args(["worker", "--data-listen", &format!("{address}:7701"), "--master", &master_addresses()]);
             command.args(["--memory", "512MiB", "--shards", "1", "--s3-listen", &endpoint::ADDRESS.to_string()]);
+            command.args(["--runner", "local"]);
         }
         command.arg("--home").arg(self.home()).arg("--token-file").arg(state("token"));
         command.env("FAKETIME_TIMESTAMP_FILE", self.clock_file()).envs([

@@ -2,6 +2,7 @@
 //!
 //! - `scenarios`, `mounts` and `endpoints` have the scenarios for Rust clients, programs on FUSE mounts and S3 clients.
 //! - `scratch` has programs that share files in a scratch directory, which has no under-store.
+//! - `pipelines` has commands whose outputs only lineage protects.
 //! - `session` makes and records the calls of one client.
 //! - `program` makes and records the system calls of one program.
 //! - `content` generates file contents, and `format` defines how programs store their append-only lists.
@@ -12,6 +13,7 @@ mod content;
 mod endpoints;
 mod format;
 mod mounts;
+mod pipelines;
 mod program;
 mod scenarios;
 mod scratch;
@@ -26,6 +28,7 @@ use citius_client::Client;
 use parking_lot::Mutex;
 
 pub(crate) use self::audit::{audit, await_backlog};
+use self::pipelines::Pipelines;
 use self::scenarios::{RACE, SCENARIOS, Scenario};
 use self::scratch::Scratch;
 pub(crate) use self::session::Directory;
@@ -97,6 +100,7 @@ pub(crate) struct Workload<'a> {
     clients: Vec<Clients>,
     operator: Client,
     pub(crate) scratch: Scratch,
+    pub(crate) pipelines: Pipelines,
     /// The directories whose scenarios have ended.
     pub(crate) directories: Mutex<Vec<Directory>>,
     pub(crate) acknowledged: AtomicU64,
@@ -126,6 +130,7 @@ impl<'a> Workload<'a> {
             clients,
             operator,
             scratch: Scratch::mount(&cluster.connect(LONG_TIMEOUT)?)?,
+            pipelines: Pipelines::default(),
             directories: Mutex::default(),
             acknowledged: AtomicU64::new(0),
             written_us: Default::default(),
@@ -147,6 +152,11 @@ impl<'a> Workload<'a> {
             for fuse in self.cluster.fuses().iter().filter(|_| self.interfaces.contains(&Interface::Mounts)) {
                 let random = random.fork();
                 scope.spawn(move || self.scratch.use_pages(fuse, random, is_over));
+            }
+            if self.interfaces.contains(&Interface::Clients) {
+                let random = random.fork();
+                let Clients { host, patient, .. } = &self.clients[0];
+                scope.spawn(move || host.enter().map(|()| self.pipelines.run(self.cluster, patient, random, is_over)));
             }
             let mut running: Vec<Running<'_>> = Vec::new();
             let mut number = 0;

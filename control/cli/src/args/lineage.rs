@@ -31,7 +31,7 @@ pub(crate) enum LineageCommand {
     },
     /// Remove lineage records.
     ///
-    /// Cancels their runs. Their outputs stay and are persisted in the background. Recompute or delete lost ones first.
+    /// Cancels their runs. Their outputs stay and are persisted first. Recompute or delete lost ones first.
     #[command(before_help = "Example:
   citius lineage rm 7 8")]
     Rm {

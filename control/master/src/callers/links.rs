@@ -29,6 +29,12 @@ impl Links {
         }
     }
 
+    /// Like [`Links::of`], for a delete. `java.nio.file` tells links from directories, and deletes a link whatever its
+    /// target holds. Other libraries take it for the directory, which must then be empty.
+    pub(crate) fn of_delete(principal: &Principal) -> Self {
+        if principal.peer.login.interface == "java" { Self::Seen } else { Self::of(principal) }
+    }
+
     /// Filters an entry of a listing. For a caller that follows links, this drops links that dangle, leave the mount or
     /// lead to an ancestor.
     pub(crate) fn listed(self, info: FileInfo) -> Option<FileInfo> {

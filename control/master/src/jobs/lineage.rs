@@ -11,7 +11,7 @@ use citius_wire::{Failure, LineageId, LineageOperation, LineageSpec, NamespacePa
 use super::Jobs;
 use crate::callers::Principal;
 use crate::namespace::resolve::PathEntry;
-use crate::state::{AccessChange, Change, LineageChange};
+use crate::state::{AccessChange, Change, LineageChange, State};
 
 /// How often the master checks whether a command must be run or an output must be persisted.
 const ADVANCE_INTERVAL: Duration = Duration::from_millis(200);
@@ -36,8 +36,12 @@ impl Jobs {
         operation: &LineageOperation,
     ) -> Result<Change, Failure> {
         let change = match operation.clone() {
-            LineageOperation::Create(spec) => {
+            LineageOperation::Create(mut spec) => {
                 self.check_new_record(&spec.normalized()?).await?;
+                if self.reads_through_link(&spec).await? {
+                    // A change under the input's real name would not wait for this record.
+                    spec.recovery_bound_ms = 0;
+                }
                 // Only administrators create records without an owner. Even a superuser's command must be limited to
                 // that user's rights, because it runs on a worker, whose home directory holds the cluster's token.
                 if principal.user.role != citius_wire::UserRole::Administrator {
@@ -51,6 +55,26 @@ impl Jobs {
             LineageOperation::Get(_) | LineageOperation::List(_) => unreachable!("the batch executes reads elsewhere"),
         };
         Ok(Change::Lineage(Box::new(change)))
+    }
+
+    /// Whether an input is a symbolic link, or lies behind one.
+    async fn reads_through_link(&self, spec: &LineageSpec) -> Result<bool, Failure> {
+        for input in &spec.inputs {
+            let input = NamespacePath::parse(input)?;
+            let mounted = self.leader.find_mount(&input)?;
+            for path in
+                std::iter::successors(Some(input), NamespacePath::parent).take_while(|path| *path != mounted.path)
+            {
+                let is_stored_link =
+                    |state: &State| state.resolve(&path).is_ok_and(|found| state.is_link(mounted.id, found.store_path));
+                if self.leader.state(is_stored_link)
+                    || matches!(self.resolver.link_target(&path).await, Ok(Outcome::LinkTarget(Some(_))))
+                {
+                    return Ok(true);
+                }
+            }
+        }
+        Ok(false)
     }
 
     /// Refuses a record whose first run would fail.
@@ -88,7 +112,7 @@ impl Jobs {
     /// The background task that starts recoveries and checkpoints.
     pub(crate) async fn run_lineage(self: Arc<Self>) {
         loop {
-            let _ = tokio::time::timeout(ADVANCE_INTERVAL, self.reader.output_readers.has_wanted.notified()).await;
+            let _ = tokio::time::timeout(ADVANCE_INTERVAL, self.reader.lineage_demand.has_wanted.notified()).await;
             if self.leader.check_read_lease().is_ok()
                 && let Some(change) = self.next_lineage_change()
                 && let Err(failure) = self.leader.propose(None, Change::Lineage(Box::new(change))).await
@@ -98,16 +122,27 @@ impl Jobs {
         }
     }
 
+    fn note_missing_runners(&self) {
+        let missing = self.with_board(|board, state, _| {
+            let needed = state.active_jobs().filter_map(|job| job.spec.ability.as_ref());
+            let missing = needed.filter(|runner| board.has_ability(state, runner) == Some(false));
+            (state.ring().epoch, missing.cloned().collect())
+        });
+        *self.reader.lineage_demand.missing_runners.lock() = missing;
+    }
+
     fn next_lineage_change(&self) -> Option<LineageChange> {
         let now_ms = self.leader.now_ms();
-        let wanted = Vec::from_iter(std::mem::take(&mut *self.reader.output_readers.wanted.lock()));
-        let mut opens = self.reader.output_readers.opens.lock();
+        let wanted = Vec::from_iter(std::mem::take(&mut *self.reader.lineage_demand.wanted.lock()));
+        let mut checkpoints = Vec::from_iter(std::mem::take(&mut *self.reader.lineage_demand.checkpoints.lock()));
+        self.note_missing_runners();
+        let mut opens = self.reader.lineage_demand.opens.lock();
         self.leader.state(|state| {
             opens.retain(|file, _| state.lineage_of(*file).is_some());
             let hot = opens.iter().filter(|(_, count)| **count > COLD_OPENS_MAX);
             let hot: BTreeSet<LineageId> = hot.filter_map(|(file, _)| state.lineage_of(*file)).collect();
             drop(opens);
-            let checkpoints = state.next_checkpoints(now_ms, |id| hot.contains(&id));
+            checkpoints.extend(state.next_checkpoints(now_ms, |id| hot.contains(&id)));
             let is_due = !wanted.is_empty() || !checkpoints.is_empty() || state.is_lineage_due();
             is_due.then_some(LineageChange::Advance { wanted, checkpoints })
         })

@@ -81,8 +81,7 @@ impl Resolver {
 
     /// Whether the rights of a path still take the label of the version in a capability into account.
     pub(crate) fn has_label_of(&self, state: &State, claims: &Claims, token: &[u8], version: FileKey) -> bool {
-        state.stamp_of_token(claims.mount, &claims.path, token).is_some()
-            || self.labels.plain.read().contains(&version)
+        state.stamp_of_token(claims.mount, &claims.path, token).is_some() || self.labels.plain.read().contains(&version)
     }
 
     /// Whether an object's label is unknown, and there is a reason to expect one.

@@ -24,7 +24,7 @@
 //! | `labels` | learns what objects say about themselves, and when that is worth a request |
 //! | `directory_times` | supplies modification times for directories that have none in their under-store |
 //! | `renamed` | keeps the cached blocks and the open readers of renamed files |
-//! | `outputs` | notices the readers of files that lineage can recompute |
+//! | `outputs` | notices the readers of lineage outputs, and changes of their inputs |
 
 pub(crate) mod assumptions;
 mod attributes;
@@ -55,7 +55,7 @@ use crate::metadata_cache::MetadataCache;
 use crate::path_locks::PathLocks;
 use crate::stored_attributes::StoredAttributes;
 pub(crate) use directory_times::DirectoryTimes;
-use outputs::OutputReaders;
+use outputs::LineageDemand;
 use pending_intents::PendingIntents;
 use renamed::RenamedFiles;
 use revalidation::Revalidations;
@@ -104,7 +104,7 @@ pub(crate) struct Reader {
     leader: Arc<Leader>,
     resolver: Arc<Resolver>,
     renamed: RenamedFiles,
-    pub(crate) output_readers: OutputReaders,
+    pub(crate) lineage_demand: LineageDemand,
 }
 
 impl Reader {
@@ -113,7 +113,7 @@ impl Reader {
             leader: Arc::clone(leader),
             resolver: Arc::clone(resolver),
             renamed: RenamedFiles::default(),
-            output_readers: OutputReaders::default(),
+            lineage_demand: LineageDemand::default(),
         })
     }
 }

@@ -1,23 +1,26 @@
-//! Tracks reads of files that can be recomputed by rerunning the recorded command that produced them (their lineage).
-//! Reading such a file after it was lost starts the recomputation.
+//! Connects requests to lineage: reading a lost output starts its recomputation, and changing an input starts the
+//! checkpoint of the outputs that need it. Both then wait.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use citius_wire::{Failure, FileKey, LineageId, NamespacePath, Status};
+use citius_wire::{Epoch, Failure, FileKey, LineageId, NamespacePath, Status};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::Reader;
 use super::resolve::MemoryFile;
-use crate::state::Presence;
+use crate::state::{Dependant, Presence, State};
 
-/// Tracks the opens of files that can be recomputed from their lineage. This is not replicated, because a waiting
-/// reader repeats its open at the next leader.
+/// The work that requests ask of the lineage task. This is not replicated, because a waiting client repeats its request at the
+/// next leader.
 #[derive(Default)]
-pub(crate) struct OutputReaders {
+pub(crate) struct LineageDemand {
     pub(crate) opens: Mutex<BTreeMap<FileKey, u32>>,
     pub(crate) wanted: Mutex<BTreeSet<LineageId>>,
+    pub(crate) checkpoints: Mutex<BTreeSet<LineageId>>,
     pub(crate) has_wanted: Notify,
+    /// The runners that jobs wait for, and that no worker in this version of the ring offers.
+    pub(crate) missing_runners: Mutex<(Epoch, BTreeSet<String>)>,
 }
 
 impl Reader {
@@ -28,33 +31,71 @@ impl Reader {
     /// For such a lost file: `Busy`, which clients of all releases retry, while it is being recomputed, or `DataLost`
     /// if that is impossible. Also `Busy` if a lost file has just been replaced.
     pub(super) fn open_output(&self, file: &MemoryFile, path: &NamespacePath) -> Result<(), Failure> {
-        let readers = &self.output_readers;
-        let is_lost = file.presence == Presence::Lost;
-        let Some(id) = self.leader.state(|state| state.lineage_of(file.written.key)) else {
-            let is_replaced = is_lost && self.leader.state(|state| state.file(file.written.key).is_none());
+        let demand = &self.lineage_demand;
+        let key = file.written.key;
+        let Some(id) = self.leader.state(|state| state.lineage_of(key)) else {
+            let is_replaced = file.presence == Presence::Lost && self.leader.state(|state| state.file(key).is_none());
             let replaced = || Failure::new(Status::Busy, format!("{path} has just been replaced: try again"));
             return if is_replaced { Err(replaced()) } else { Ok(()) };
         };
-        if !is_lost {
-            readers
-                .opens
-                .lock()
-                .entry(file.written.key)
-                .and_modify(|count| *count = count.saturating_add(1))
-                .or_insert(1);
-            return Ok(());
-        }
-        let estimate_ms = self.leader.state(|state| state.recovery_estimate_ms(id)).map_err(|failure| {
-            Failure::new(Status::DataLost, format!("{path} is lost and cannot be recomputed: {failure}"))
+        let unless = match file.presence {
+            Presence::Lost => String::new(),
+            Presence::Away(worker) => format!(", unless worker {worker} returns with its memory,"),
+            Presence::Present | Presence::Outdated => {
+                demand.opens.lock().entry(key).and_modify(|count| *count = count.saturating_add(1)).or_insert(1);
+                return Ok(());
+            }
+        };
+        let estimate_ms = self.leader.state(|state| self.recovery_estimate_ms(state, id)).map_err(|failure| {
+            Failure::new(Status::DataLost, format!("{path} is lost{unless} and cannot be recomputed: {failure}"))
         })?;
         if !self.leader.state(|state| state.is_lineage_wanted(id)) {
-            readers.wanted.lock().insert(id);
-            readers.has_wanted.notify_one();
+            demand.wanted.lock().insert(id);
+            demand.has_wanted.notify_one();
         }
         let message = format!(
             "{path} was lost and is being recomputed, which takes about {} s once a worker is free: wait for it with \
              `citius lineage recompute {id}`",
             estimate_ms.div_ceil(1000)
+        );
+        Err(Failure::new(Status::Busy, message))
+    }
+
+    fn recovery_estimate_ms(&self, state: &State, id: LineageId) -> Result<u64, Failure> {
+        let (epoch, missing) = &*self.lineage_demand.missing_runners.lock();
+        if *epoch == state.ring().epoch
+            && !missing.is_empty()
+            && let Some(runner) = state.recovery_runners(id).find(|runner| missing.contains(*runner))
+        {
+            let message = format!("no worker offers the runner {runner}: start one with `--runner {runner}`");
+            return Err(Failure::new(Status::Unsupported, message));
+        }
+        state.recovery_estimate_ms(id)
+    }
+
+    /// Starts the checkpoints of the records that a change has to wait for.
+    ///
+    /// # Errors
+    /// `Busy`, which clients retry, if there is such a record; `Conflict` if the recovery of one has failed.
+    pub(crate) fn wait_for_checkpoints(&self, dependants: &[Dependant]) -> Result<(), Failure> {
+        let Some(Dependant { id, path, has_failed }) = dependants.iter().max_by_key(|one| one.has_failed) else {
+            return Ok(());
+        };
+        let subject = path
+            .as_ref()
+            .map_or(format!("lineage record {id} is needed"), |path| format!("lineage record {id} needs {path}"));
+        if *has_failed {
+            let message = format!(
+                "{subject} for lost outputs, whose recovery has failed: try again with `citius lineage recompute {id}`, \
+                 or give them up with `citius lineage rm {id}`"
+            );
+            return Err(Failure::new(Status::Conflict, message));
+        }
+        self.lineage_demand.checkpoints.lock().extend(dependants.iter().map(|one| one.id));
+        self.lineage_demand.has_wanted.notify_one();
+        let message = format!(
+            "{subject} until its outputs are persisted, which has begun: try again, or delete the outputs first; see \
+             `citius lineage show {id}`"
         );
         Err(Failure::new(Status::Busy, message))
     }

@@ -9,8 +9,8 @@ use std::cell::RefCell;
 use citius_understore::{Error as StoreError, LocalStat, Stat};
 use citius_wire::units::BLOCK_BYTES_DEFAULT;
 use citius_wire::{
-    Access, Claims, EntryKind, Epoch, Failure, FileInfo, FileKey, LINK_BYTES_MAX, Label, MountId, NamespacePath, Opened, Operation,
-    Origin, Outcome, Persistence, READ, Ring, Status, User, UserRole, WriteType,
+    Access, Claims, EntryKind, Epoch, Failure, FileInfo, FileKey, LINK_BYTES_MAX, Label, MountId, NamespacePath,
+    Opened, Operation, Origin, Outcome, Persistence, READ, Ring, Status, User, UserRole, WriteType,
 };
 
 use super::Reader;

@@ -167,8 +167,7 @@ impl Service {
                 self.leader.log_provisional(|_| true).await;
                 let mut results = Vec::new();
                 for item in group {
-                    let reply = self.mounts.change_mounts(item.caller, item.operation).await;
-                    results.push(reply.and_then(|reply| self.outcome(item.principal, reply)));
+                    results.push(self.change_mounts(item).await);
                 }
                 results
             }
@@ -401,6 +400,14 @@ impl Service {
         Box::pin(self.prepare_relying(item, Reliance::Recent, batch_cache)).await
     }
 
+    async fn change_mounts(&self, item: Item<'_>) -> Result<Outcome, Failure> {
+        if let Operation::MountAdd { path, .. } | Operation::MountRemove { path, force: false } = &item.operation {
+            let path = NamespacePath::parse(path)?;
+            self.reader.wait_for_checkpoints(&self.leader.state(|state| state.dependants_of_mount(&path)))?;
+        }
+        self.outcome(item.principal, self.mounts.change_mounts(item.caller, item.operation).await?)
+    }
+
     async fn prepare_relying(
         &self,
         item: &Item<'_>,
@@ -428,7 +435,7 @@ impl Service {
                     Some(Edit { change: NameChange::DeleteSeen(_, seen), .. }) => Some(*seen),
                     _ => None,
                 };
-                self.intents.prepare_delete(path, *recursive, Links::of(principal), reliance, seen).await
+                self.intents.prepare_delete(path, *recursive, Links::of_delete(principal), reliance, seen).await
             }
             Operation::RecordConflict { path, name } => {
                 Ok(Change::Pending(Box::new(PendingChange::SetConflict(path.clone(), Some(name.clone())))))
@@ -475,7 +482,8 @@ impl Service {
                 self.settings.prepare_set_quota(&lock_requests[0].path, *quota_bytes).await
             }
             Operation::Job(operation) => {
-                return Box::pin(self.jobs.prepare_job_operation(principal, operation, &lock_requests[0].path)).await;
+                let change = Box::pin(self.jobs.prepare_job_operation(principal, operation, &lock_requests[0].path));
+                return change.await?.map(|change| self.after_dependants(change)).transpose();
             }
             Operation::Lineage(operation) => Box::pin(self.jobs.prepare_lineage(principal, operation)).await,
             Operation::Object(operation) => Box::pin(self.intents.prepare_object(principal, operation)).await,
@@ -485,7 +493,13 @@ impl Service {
         self.masters.check_no_former_requests(&prepared)?;
         let prepared = self.intents.edit_if_possible(prepared, item.write_type());
         self.flusher.check_marker_order(item.caller, &prepared)?;
-        Ok(Some(prepared))
+        self.after_dependants(prepared).map(Some)
+    }
+
+    /// Lets a change pass once no lineage record needs what it changes.
+    fn after_dependants(&self, change: Change) -> Result<Change, Failure> {
+        self.reader.wait_for_checkpoints(&self.leader.state(|state| state.dependants_of_change(&change)))?;
+        Ok(change)
     }
 
     async fn prepare_rename(

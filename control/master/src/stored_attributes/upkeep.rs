@@ -75,7 +75,9 @@ impl StoredAttributes {
                     checked_listing = listing;
                     drop(bucket.restore_vanished(&bucket.indexed_directories("")).await);
                 }
-                bucket.evict_idle(&mut cursor, locks, || self.leader.state(|state| self.is_overfull(state, mount))).await;
+                bucket
+                    .evict_idle(&mut cursor, locks, || self.leader.state(|state| self.is_overfull(state, mount)))
+                    .await;
             }
             tokio::time::sleep(pause).await;
         }

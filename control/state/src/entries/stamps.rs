@@ -229,8 +229,7 @@ impl State {
     /// Whether a new file at this path would drop attributes of an earlier one.
     pub fn has_vanished_file(&self, mount: MountId, path: &citius_wire::NamespacePath) -> bool {
         let store_path = self.store_path(mount, path);
-        self.has_own_attributes(mount, store_path)
-            && self.stamp(mount, store_path).and_then(Stamp::token).is_some()
+        self.has_own_attributes(mount, store_path) && self.stamp(mount, store_path).and_then(Stamp::token).is_some()
     }
 
     fn may_stamp(&self, mount: MountId, store_path: &str) -> bool {

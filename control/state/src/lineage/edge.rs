@@ -27,9 +27,9 @@ pub(crate) struct Node {
 pub(crate) enum Progress {
     /// It has not begun.
     Waiting,
-    /// The files are in the backlog.
+    /// The files are in the backlog. Lost ones are being recomputed.
     Persisting,
-    /// The files that are left are lost.
+    /// It cannot end, because files are lost for good. It does not keep other checkpoints waiting.
     Lost,
 }
 

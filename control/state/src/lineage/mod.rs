@@ -5,6 +5,7 @@
 //! | `table` | the records, and changes of their paths |
 //! | `recovery` | which records must run, and in which order |
 //! | `runs` | the reports of workers; replacing lost files |
+//! | `inputs` | which changes must wait for a checkpoint |
 //! | `edge` | which outputs are persisted next |
 //! | `queries` | the graph for `edge`, and records as users see them |
 //!
@@ -12,16 +13,18 @@
 //! deterministic can make a recovery fail, but cannot change what a reader gets.
 
 pub(crate) mod edge;
+mod inputs;
 mod queries;
 mod recovery;
 mod runs;
 mod table;
 
+pub use inputs::Dependant;
 pub use table::LINEAGE_RECORDS_MAX;
 pub(crate) use table::{Record, Records};
 
 use crate::{Effect, Reply, State, WrittenFile};
-use citius_wire::{Failure, FileKey, LineageId, LineageSpec, NamespacePath, RunReport, SharedLimit, Status, WriteType};
+use citius_wire::{Failure, LineageId, LineageSpec, NamespacePath, RunReport, SharedLimit, Status, WriteType};
 use rkyv::{Archive, Deserialize, Serialize};
 use std::collections::BTreeSet;
 use table::{is_in_run_directory, overlap};
@@ -129,13 +132,13 @@ impl State {
         Err(Failure::new(Status::Conflict, text))
     }
 
-    /// Adds the outputs of a record to the backlog.
+    /// Adds the outputs of a record to the backlog, where a lost one asks for its recomputation. One that cannot be
+    /// recomputed enters only with a `_SUCCESS` marker, which it then holds back.
     fn checkpoint(&mut self, id: LineageId, now_ms: u64) {
         let Ok(record) = self.record(id) else { return };
-        let keys: Vec<FileKey> =
-            self.output_files(record).filter(|file| !self.is_lost(*file)).map(|file| file.key).collect();
-        for file in keys.into_iter().filter_map(|key| self.files.by_key(key)) {
-            self.backlog.add(file, now_ms);
+        let can_recover = self.recovery_plan(record).is_ok();
+        for file in Vec::from_iter(self.output_files(record).filter(|file| can_recover || !self.is_lost(*file))) {
+            self.add_to_backlog(file, now_ms);
         }
     }
 
@@ -148,6 +151,10 @@ impl State {
     /// The outputs of a record that only memory holds, or held.
     fn output_files<'a>(&'a self, record: &'a Record) -> impl Iterator<Item = WrittenFile> {
         record.files.iter().filter_map(|file| self.file(file.key))
+    }
+
+    fn has_lost_output(&self, record: &Record) -> bool {
+        self.output_files(record).any(|file| self.is_lost(file))
     }
 
     /// The inputs of a command that only memory holds, or held.

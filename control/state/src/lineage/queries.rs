@@ -41,6 +41,12 @@ impl State {
         Ok(plan.keys().map(|id| self.lineage.by_id[id].rerun_ms()).sum())
     }
 
+    /// The runners that the recovery of a record needs.
+    pub fn recovery_runners(&self, id: LineageId) -> impl Iterator<Item = &str> {
+        let plan = self.record(id).and_then(|record| self.recovery_plan(record)).unwrap_or_default();
+        plan.into_keys().map(|id| self.lineage.by_id[&id].spec.runner.as_str())
+    }
+
     /// The records whose outputs should enter the backlog now. `is_hot` tells those that are read often.
     pub fn next_checkpoints(&self, now_ms: u64, is_hot: impl Fn(LineageId) -> bool) -> Vec<LineageId> {
         edge::next_checkpoints(&self.lineage_graph(), now_ms, is_hot)
@@ -77,23 +83,27 @@ impl State {
 
     fn lineage_graph(&self) -> Graph {
         let published = || self.lineage.iter().filter_map(|record| Some((record, record.published_ms?)));
-        let progress_of = |file: WrittenFile| match self.backlog.get(file.key) {
-            _ if self.is_lost(file) => Progress::Lost,
-            Some(_) => Progress::Persisting,
-            None => Progress::Waiting,
-        };
+        let mut hopeless = BTreeSet::new();
         let mut graph = Graph::new();
         for (record, published_ms) in published() {
             for parent in &record.parents {
                 graph.entry(*parent).and_modify(|node| node.is_leaf = false);
             }
+            let is_hopeless = self.has_lost_output(record)
+                && !self.lost_parents(record).is_ok_and(|parents| parents.is_disjoint(&hopeless));
+            hopeless.extend(is_hopeless.then_some(record.id));
+            let progress_of = |file: WrittenFile| match self.backlog.get(file.key) {
+                None if !(is_hopeless && self.is_lost(file)) => Progress::Waiting,
+                _ if is_hopeless => Progress::Lost,
+                _ => Progress::Persisting,
+            };
             let files = self.output_files(record).map(|file| (progress_of(file), file.mount));
             let Some((progress, mount)) = files.min() else { continue };
             let parent_node = |file| self.parent_for(record, file).filter(|id| graph.contains_key(id));
             let parents: Option<BTreeSet<LineageId>> = self.input_files(&record.spec).map(parent_node).collect();
-            let can_repeat = record.spec.is_deterministic && record.changed_input.is_none() && record.failure.is_none();
             let node = Node {
-                run_ms: (can_repeat && parents.is_some()).then_some(record.rerun_ms()),
+                run_ms: (record.can_repeat() && record.failure.is_none() && parents.is_some())
+                    .then_some(record.rerun_ms()),
                 parents: parents.unwrap_or_default(),
                 bound_ms: record.spec.recovery_bound_ms,
                 mount,

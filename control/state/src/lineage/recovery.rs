@@ -97,7 +97,7 @@ impl State {
     /// # Errors
     /// The reason why one of them cannot succeed.
     pub(super) fn recovery_plan(&self, target: &Record) -> Result<Plan, Failure> {
-        let must_run = target.published_ms.is_none() || self.output_files(target).any(|file| self.is_lost(file));
+        let must_run = target.published_ms.is_none() || self.has_lost_output(target);
         let mut open = BTreeSet::from_iter(must_run.then_some(target.id));
         let mut plan = Plan::new();
         // Parents have smaller ids, so each record is visited once.
@@ -109,7 +109,7 @@ impl State {
         Ok(plan)
     }
 
-    fn lost_parents(&self, record: &Record) -> Result<BTreeSet<LineageId>, Failure> {
+    pub(super) fn lost_parents(&self, record: &Record) -> Result<BTreeSet<LineageId>, Failure> {
         let lost = |reason: &str| {
             let text = format!("lineage record {} {reason}: delete the lost files and make them anew", record.id);
             Failure::new(Status::DataLost, text)

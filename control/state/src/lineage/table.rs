@@ -43,6 +43,11 @@ impl Record {
         self.files.is_empty() && !self.is_wanted && self.job.is_none()
     }
 
+    /// Whether another run that succeeds is expected to give the same outputs.
+    pub(super) fn can_repeat(&self) -> bool {
+        self.spec.is_deterministic && self.changed_input.is_none()
+    }
+
     /// Its approximate size in a message, without its files.
     pub(super) fn message_bytes(&self) -> usize {
         const FIXED_BYTES: usize = 16 << 10;

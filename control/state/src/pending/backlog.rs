@@ -218,9 +218,8 @@ impl State {
     }
 
     pub(crate) fn persist_request(&mut self, path: &str, now_ms: u64) -> Result<Reply, Failure> {
-        let keys: Vec<FileKey> = self.files_below(&NamespacePath::parse(path)?).map(|file| file.key).collect();
-        for file in keys.into_iter().filter_map(|key| self.files.by_key(key)) {
-            self.backlog.add(file, now_ms);
+        for file in Vec::from_iter(self.files_below(&NamespacePath::parse(path)?)) {
+            self.add_to_backlog(file, now_ms);
         }
         Ok(Reply::Done)
     }

@@ -142,6 +142,45 @@ fn output_that_is_lost_during_its_checkpoint_needs_no_reader() {
 }
 
 #[test]
+fn checkpoint_recomputes_what_was_lost_before_it_began() {
+    let mut fixture = Fixture::new();
+    fixture.make(&[], "/a");
+    fixture.done(register(1, 2));
+    let checkpoints = fixture.state.next_checkpoints(fixture.now_ms, |_| false);
+    assert_eq!(checkpoints, [LineageId(1)]);
+    fixture.done(change(LineageChange::Advance { wanted: Vec::new(), checkpoints }));
+    fixture.run_record(1);
+    assert!(fixture.state.backlog().get(key(21)).is_some());
+}
+
+#[test]
+fn record_that_cannot_recover_holds_back_no_checkpoint_and_keeps_its_inputs() {
+    let mut fixture = Fixture::new();
+    fixture.make(&["/in"], "/a");
+    fixture.make(&["/a"], "/b");
+    fixture.done(change(LineageChange::Advance { wanted: Vec::new(), checkpoints: vec![LineageId(2)] }));
+    fixture.lose_and_read(2);
+    fixture.done(JobChange::Cancel(fixture.lineage(1).job.unwrap()).into());
+    fixture.make(&[], "/c");
+    assert_eq!(fixture.state.next_checkpoints(fixture.now_ms, |_| false), [LineageId(3)]);
+    for path in ["/in", "/a"] {
+        assert!(fixture.state.dependants_of_change(&delete(path, false))[0].has_failed);
+        assert_eq!(fixture.state.dependants_of_change(&rename("/restored", path, true)), []);
+    }
+}
+
+#[test]
+fn changes_of_an_input_wait_unless_they_delete_its_outputs_too() {
+    let mut fixture = Fixture::new();
+    fixture.make(&["/p/in"], "/p/out");
+    let waits = |change: Change| !fixture.state.dependants_of_change(&change).is_empty();
+    assert!(waits(delete("/p/in", true)) && waits(delete("/p/in/x", false)));
+    assert!(waits(rename("/p", "/q", false)) && waits(rename("/x", "/p/in/x", false)));
+    assert!(!waits(delete("/p", true)) && !waits(delete("/p/out", true)) && !waits(rename("/p/out", "/q", false)));
+    assert!(!waits(delete("/p/in/.lineage-run-2", true)) && !waits(delete("/p/in2", true)));
+}
+
+#[test]
 fn cycle_of_paths_is_no_cycle_of_records() {
     let mut fixture = Fixture::new();
     fixture.make(&["/x"], "/y");

@@ -112,7 +112,7 @@ impl AsyncClient {
         self.lineage_call(LineageOperation::Recompute(id)).await.map(drop)
     }
 
-    /// Removes a record and cancels its run. Its outputs stay, and are persisted in the background.
+    /// Removes a record and cancels its run. Its outputs stay, and are persisted first.
     ///
     /// # Errors
     /// As [`AsyncClient::lineage`].

@@ -92,7 +92,7 @@ class Client:
         """Recomputes the lost outputs of a record, also after a failure, and waits for them."""
 
     def lineage_remove(self, id: int) -> None:
-        """Removes a record and cancels its run. Its outputs stay, and are persisted in the background."""
+        """Removes a record and cancels its run. Its outputs stay, and are persisted first."""
 
     def read_files(self, paths: Sequence[StrPath]) -> builtins.list[bytes]:
         """The contents of whole files, in the order of the paths. For small files this is faster than opening each."""

@@ -1,6 +1,8 @@
 //! Tests lineage: files that are lost with a worker are recomputed, and read the same as before. Each command appends
 //! the name of its output to the file `runs`, so that the tests can count how often it ran.
 
+mod recovery;
+
 use crate::http_api::Api;
 use crate::support::{Process, TIMEOUT, citius, noise, poll, put};
 use citius_client::{Client, Config, LineageId, LineageSpec, LineageState, Persistence, Status};
@@ -39,10 +41,14 @@ impl Cluster {
     }
 
     fn add_worker(&mut self, runner: &str) {
+        self.add_worker_with(runner, "256MiB");
+    }
+
+    fn add_worker_with(&mut self, runner: &str, memory: &str) {
         let endpoint = self.master.endpoint();
         let token = self.master.home.join("token").display().to_string();
         let reach = ["worker", "--master", &endpoint, "--token-file", &token, "--runner", runner];
-        let flags = ["--data-listen", "127.0.0.1:0", "--memory", "256MiB", "--shards", "1"];
+        let flags = ["--data-listen", "127.0.0.1:0", "--memory", memory, "--shards", "1"];
         let path = format!("{}:{}", self.local("bin").display(), std::env::var("PATH").unwrap());
         let environment = [("AWS_SECRET_ACCESS_KEY", "hunter2"), ("PATH", &*path.leak())];
         self.workers.push(Process::start_in(&environment, &[&reach[..], &flags].concat()));
@@ -230,10 +236,10 @@ fn outputs_are_persisted_when_lineage_cannot_protect_them_and_else_in_the_backgr
     assert_eq!(cluster.wait_for_text("data/leaf"), "source\n1\nleaf\n");
     cluster.create(&cluster.step("1", "removed"));
     cluster.master.run(&["lineage", "rm", "/data/removed"]);
-    cluster.wait_for_text("data/removed");
+    assert!(cluster.local("data/removed").exists(), "the record has protected it until then");
     assert_eq!(cluster.persistence("1"), Persistence::MemoryOnly);
     cluster.client.delete("/data/0", false).unwrap();
-    assert_eq!(cluster.wait_for_text("data/1"), "source\n1\n");
+    assert_eq!(std::fs::read(cluster.local("data/1")).unwrap(), b"source\n1\n", "the delete has waited for it");
 }
 
 /// Regression: `lineage rm` silently removed the record that was needed to recompute a lost output. Also, `persist`
