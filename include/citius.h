@@ -70,7 +70,7 @@ typedef struct citius_file citius_file;
 // The entries of a directory, one after the other.
 typedef struct citius_listing citius_listing;
 
-// A whole file in contiguous memory.
+// A whole file, or a part of one, in contiguous memory.
 typedef struct citius_mapping citius_mapping;
 
 // A queue of asynchronous reads, used like io_uring: submit a batch of reads, do something else, and take the
@@ -238,10 +238,16 @@ int64_t citius_preadv(const citius_file *file, const citius_range *ranges, size_
 // citius_pread() works in both cases. Otherwise as citius_pread().
 int citius_map(const citius_file *file, citius_mapping **mapping);
 
-// Returns the first byte of a mapped file. Not NULL for an empty file, but then nothing may be read there.
+// Like citius_map(), for up to length bytes from offset on. The mapping ends at the latest where the block or the file
+// ends: see citius_mapping_size(). The worker needs room only for that block, so the file can have any size.
+//
+// Errors: as citius_map().
+int citius_view(const citius_file *file, uint64_t offset, size_t length, citius_mapping **mapping);
+
+// Returns the first byte of a mapping. Not NULL for an empty file, but then nothing may be read there.
 const uint8_t *citius_mapping_data(const citius_mapping *mapping);
 
-// Returns the size of a mapped file in bytes.
+// Returns the size of a mapping in bytes.
 size_t citius_mapping_size(const citius_mapping *mapping);
 
 // Frees a map. Its bytes must not be used any more. NULL is ignored.

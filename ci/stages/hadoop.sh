@@ -1,4 +1,4 @@
-# Hadoop's suites and programs, Flink, Spark, Hive, Delta Lake, Iceberg and Paimon on citius-hadoop.jar.
+# The Java API, Hadoop's suites and programs, Flink, Spark, Hive, Delta Lake, Iceberg and Paimon on citius.jar.
 
 needs() {
     need_java
@@ -7,7 +7,7 @@ needs() {
 
 run() {
     local log="$scratch/hadoop.log" status=0
-    build_crates -p citius-java
+    build_crates -p citius-c
     bash ffi/java/test "$(target_directory)/debug" 2>&1 | tee "$log" || status=$?
     count "$(tests_of_junit successful "$log")" "$(tests_of_junit failed "$log")"
     return "$status"

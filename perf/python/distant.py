@@ -4,7 +4,7 @@
     citius-perf distant [--only read,walk] [--rclone PROGRAM] [--peer NAME=COMMAND]
 
 The bucket is SeaweedFS behind a proxy that adds 20 ms to each response, limits a connection to 90 MB/s and counts requests. Needs the
-packages citius, boto3 and pyarrow, and root; the part `spark` also Java and `cargo build --release -p citius-java`.
+packages citius, boto3 and pyarrow, and root; the part `spark` also Java and `cargo build --release -p citius-c`.
 A side whose reads are slow stops after --seconds, and its speed is that of this part.
 """
 

@@ -1,4 +1,4 @@
-"""Runs the jobs of perf/spark. The native library of `cargo build -p citius-java` must lie beside the program."""
+"""Runs the jobs of perf/spark. The native library of `cargo build -p citius-c` must lie beside the program."""
 
 import os
 import subprocess
@@ -31,7 +31,7 @@ def start(
 ) -> subprocess.Popen[str]:
     """Builds and starts the class `main`, with a pipe from its output. `release` can end with further libraries."""
     spark, *others = map(libraries, release)
-    jar, job, classes = folder / "citius-hadoop.jar", folder / "job.jar", folder / "classes"
+    jar, job, classes = folder / "citius.jar", folder / "job.jar", folder / "classes"
     subprocess.run([PROJECT / "ffi/java/build", "--built", program.parent, jar], check=True)
     subprocess.run(
         ["javac", "-proc:none", "-cp", spark / "*", "-d", classes, PROJECT / f"perf/spark/{main}.java"], check=True

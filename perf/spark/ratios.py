@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Measures Spark on Citius beside Spark without it, in one run, interleaved.
 
-    cargo build --release -p citius -p citius-java
+    cargo build --release -p citius -p citius-c
     CITIUS_BIN=target/release/citius perf/spark/ratios.py [--rounds 21] [--mib 2048]
 
 spark.scan  sums over 3 of the 20 columns of a Parquet table, with Spark 4 in local mode: through S3A from SeaweedFS, through

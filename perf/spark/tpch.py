@@ -2,7 +2,7 @@
 """Measures TPC-H on Iceberg in Spark: on tmpfs, through S3A, and through the jar under s3a://, in one run, interleaved.
 
     pip install duckdb duckdb-extension-tpch
-    cargo build --release -p citius && cargo build --release -p citius-java
+    cargo build --release -p citius && cargo build --release -p citius-c
     CITIUS_BIN=target/release/citius perf/spark/tpch.py [--scale 1] [--rounds 3] [--queries 1,6] [--delays 20,100]
 
 DuckDB's extension gives the data and the queries. Spark 3.5 runs in local mode, with a Hadoop catalog and the defaults of Iceberg

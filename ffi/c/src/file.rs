@@ -3,7 +3,7 @@
 use crate::arguments::{array, array_mut, check, free, give, object, text};
 use crate::client::CitiusClient;
 use crate::error::{Failure, call};
-use citius_client::{File, FileMap};
+use citius_client::File;
 use core::ffi::{c_char, c_int, c_void};
 
 /// Ranges of one citius_preadv() at most.
@@ -12,8 +12,18 @@ pub const CITIUS_RANGES_MAX: usize = 65536;
 /// A file open for reading. It stays at the version that it first returned bytes or the size of.
 pub struct CitiusFile(pub(crate) File);
 
-/// A whole file in contiguous memory.
-pub struct CitiusMapping(FileMap);
+/// A whole file, or a part of one, in contiguous memory.
+pub struct CitiusMapping(Box<dyn AsRef<[u8]> + Send + Sync>);
+
+impl CitiusMapping {
+    pub(crate) fn of(mapped: impl AsRef<[u8]> + Send + Sync + 'static) -> Self {
+        Self(Box::new(mapped))
+    }
+
+    pub(crate) fn bytes(&self) -> &[u8] {
+        (*self.0).as_ref()
+    }
+}
 
 /// A part of a file, and the buffer for its bytes.
 #[repr(C)]
@@ -137,29 +147,54 @@ pub unsafe extern "C" fn citius_map(file: *const CitiusFile, mapping: *mut *mut 
         check(mapping, "mapping")?;
         let map = file.0.map()?;
         // SAFETY: The caller passes a valid pointer.
-        unsafe { give(mapping, CitiusMapping(map)) };
+        unsafe { give(mapping, CitiusMapping::of(map)) };
         Ok(0)
     })
 }
 
-/// Returns the first byte of a mapped file. Not NULL for an empty file, but then nothing may be read there.
+/// Like citius_map(), for up to length bytes from offset on. The mapping ends at the latest where the block or the file
+/// ends: see citius_mapping_size(). The worker needs room only for that block, so the file can have any size.
+///
+/// Errors: as citius_map().
+///
+/// # Safety
+/// Pointers must be valid or NULL.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn citius_view(
+    file: *const CitiusFile,
+    offset: u64,
+    length: usize,
+    mapping: *mut *mut CitiusMapping,
+) -> c_int {
+    call(|| {
+        // SAFETY: The caller passes a valid pointer or NULL.
+        let file = unsafe { object(file, "file") }?;
+        check(mapping, "mapping")?;
+        let view = file.0.view(offset, length)?;
+        // SAFETY: The caller passes a valid pointer.
+        unsafe { give(mapping, CitiusMapping::of(view)) };
+        Ok(0)
+    })
+}
+
+/// Returns the first byte of a mapping. Not NULL for an empty file, but then nothing may be read there.
 ///
 /// # Safety
 /// `mapping` must be a handle that was not freed, or NULL.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn citius_mapping_data(mapping: *const CitiusMapping) -> *const u8 {
     // SAFETY: The caller passes a valid pointer or NULL.
-    unsafe { object(mapping, "mapping") }.map_or(core::ptr::null(), |mapping| mapping.0.as_ptr())
+    unsafe { object(mapping, "mapping") }.map_or(core::ptr::null(), |mapping| mapping.bytes().as_ptr())
 }
 
-/// Returns the size of a mapped file in bytes.
+/// Returns the size of a mapping in bytes.
 ///
 /// # Safety
 /// `mapping` must be a handle that was not freed, or NULL.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn citius_mapping_size(mapping: *const CitiusMapping) -> usize {
     // SAFETY: The caller passes a valid pointer or NULL.
-    unsafe { object(mapping, "mapping") }.map_or(0, |mapping| mapping.0.len())
+    unsafe { object(mapping, "mapping") }.map_or(0, |mapping| mapping.bytes().len())
 }
 
 /// Frees a map. Its bytes must not be used any more. NULL is ignored.

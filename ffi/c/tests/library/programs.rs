@@ -161,6 +161,10 @@ fn guide_is_right() {
     assert_eq!(outputs, expected.map(|output| [output.to_owned(), output.to_owned()]));
     assert_eq!(fs::read(server.stored("greeting")).unwrap(), b"good morning");
 
+    let scripts =
+        blocks("python").into_iter().map(|script| run(installation.command("python3", &server).arg("-c").arg(script)));
+    assert_eq!(Vec::from_iter(scripts), ["b'world'\n"]);
+
     let commands = blocks("sh");
     assert_eq!(commands.len(), 1, "the command that compiles the first program");
     let mut shell = installation.command("sh", &server);
@@ -174,7 +178,10 @@ fn library_exports_only_its_interface() {
     let symbols = run(Command::new("nm").args(["-D", "--defined-only"]).arg(&library));
     let header = fs::read_to_string(checkout().join("include/citius.h")).unwrap();
     let names: Vec<_> = symbols.lines().filter_map(|line| line.split(' ').next_back()).collect();
-    let unknown: Vec<_> = names.iter().filter(|name| !header.contains(&format!("{name}("))).collect();
+    let unknown: Vec<_> = names
+        .iter()
+        .filter(|name| !header.contains(&format!("{name}(")) && !name.starts_with("Java_org_citius_Native_"))
+        .collect();
     assert!(names.contains(&"citius_connect") && unknown.is_empty(), "{unknown:?}");
     let soname = format!("[libcitius.so.{}]", citius::CITIUS_API_VERSION);
     let dynamic = run(Command::new("readelf").arg("-d").arg(&library));

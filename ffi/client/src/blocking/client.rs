@@ -64,6 +64,7 @@ impl Client {
 
         async fn stat(path: &str) -> FileInfo;
         async fn read_file(path: &str) -> Vec<u8>;
+        async fn link_target(path: &str) -> Option<String>;
         async fn mkdir(path: &str, parents: bool) -> ();
         async fn mkdir_with(path: &str, parents: bool, attributes: &Attributes) -> ();
         async fn delete(path: &str, recursive: bool) -> ();
@@ -182,6 +183,11 @@ impl Client {
     /// As [`AsyncClient::eviction_mark`], blocking.
     pub fn eviction_mark(&self) -> Option<EvictionMark> {
         wait(self.0.eviction_mark()).ok()?
+    }
+
+    /// As [`AsyncClient::worker_counters`], blocking.
+    pub fn worker_counters(&self) -> Option<citius_wire::Counters> {
+        wait(self.0.worker_counters()).ok()?
     }
 
     /// As [`AsyncClient::has_evicted_since`], blocking.

@@ -11,7 +11,7 @@ use crate::client::{AsyncClient, ClientInner};
 use crate::error::Error;
 use crate::namespace::parse_path;
 use citius_rpc::boxed;
-use citius_wire::{EntryKind, FileInfo, LINKS_MAX, LINK_BYTES_MAX, NamespacePath, SYMLINK_MODE, Status};
+use citius_wire::{EntryKind, FileInfo, LINK_BYTES_MAX, LINKS_MAX, NamespacePath, SYMLINK_MODE, Status};
 use std::sync::Arc;
 
 /// Whether an entry is a symbolic link that is stored as a file.

@@ -8,14 +8,14 @@ use crate::read::file::load_blocks;
 use crate::read::shard_requests::FileRequest;
 use crate::read::version::Version;
 use citius_rpc::{Usage, boxed};
-use citius_wire::{CountersRequest, Epoch, ExitCode, Resident};
+use citius_wire::{Counters, CountersRequest, Epoch, ExitCode, Resident};
 use futures::{StreamExt as _, stream};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// The most files that are queried at the same time.
 const FILES_MAX: usize = 16;
-/// Time limit for asking all shards about their evictions.
+/// Time limit for asking all shards for their counters.
 const MARK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How much of a set of files is cached, in any tier.
@@ -33,19 +33,29 @@ pub struct Cached {
 pub struct EvictionMark(Epoch, u64);
 
 impl AsyncClient {
-    /// Takes a snapshot of the cluster's eviction count. It asks every shard directly, because the master's figures lag
-    /// by a heartbeat. Returns `None` if a shard does not answer promptly.
+    /// Takes a snapshot of the cluster's eviction count, from [`AsyncClient::worker_counters`].
     pub async fn eviction_mark(&self) -> Option<EvictionMark> {
+        self.count_in_shards().await.map(|(epoch, counters)| EvictionMark(epoch, counters.evictions))
+    }
+
+    /// The sums of the counters of all workers. It asks every shard directly, because the master's figures lag by a
+    /// heartbeat. Returns `None` if a shard does not answer promptly.
+    pub async fn worker_counters(&self) -> Option<Counters> {
+        self.count_in_shards().await.map(|(_, counters)| counters)
+    }
+
+    #[boxed]
+    async fn count_in_shards(&self) -> Option<(Epoch, Counters)> {
         let deadline = self.0.deadline().at_most(MARK_TIMEOUT);
         let routes = self.0.fetch_ring(Epoch(0), deadline).await.ok()?;
         let shards: Vec<_> = routes.shards().collect();
-        let mut evictions = 0;
+        let mut sum = Counters::default();
         for (worker, shard) in shards {
             let mut channel =
                 routes.checkout(routes.shard(worker, shard)?, &self.0.peers, Usage::Small, deadline).await.ok()?;
-            evictions += deadline.timeout(channel.call(&CountersRequest {})).await?.ok()?.evictions;
+            sum.add(&deadline.timeout(channel.call(&CountersRequest {})).await?.ok()?);
         }
-        Some(EvictionMark(routes.epoch(), evictions))
+        Some((routes.epoch(), sum))
     }
 
     /// Whether cached blocks may have been displaced or lost since a result of [`AsyncClient::eviction_mark`].

@@ -11,21 +11,17 @@ import org.apache.hadoop.fs.permission.AclEntryType;
 import org.apache.hadoop.fs.permission.AclStatus;
 import org.apache.hadoop.fs.permission.FsAction;
 import org.apache.hadoop.fs.permission.FsPermission;
+import org.citius.Metadata;
 
 /** Converts between Hadoop's ACLs and those of the native library, which are text such as {@code user::rwx,group:ml:r-x}. */
 final class Acls {
-    // The kinds of ACL change. The numbers must match src/permissions.rs.
-    static final int MODIFY = 0;
-    static final int REPLACE = 1;
-    static final int REMOVE = 2;
-
     private Acls() {}
 
     /**
      * Builds Hadoop's ACL status. As in HDFS, it omits the entries that the mode already shows. A missing owner or
      * group is reported as {@code user}.
      */
-    static AclStatus status(Record.Permissions found, String user) {
+    static AclStatus status(Metadata.Permissions found, String user) {
         FsPermission mode = new FsPermission((short) found.mode);
         AclStatus.Builder status = new AclStatus.Builder().setPermission(mode).stickyBit(mode.getStickyBit())
                 .owner(found.owner.isEmpty() ? user : found.owner).group(found.group.isEmpty() ? user : found.group);

@@ -6,6 +6,9 @@ import org.apache.hadoop.conf.Configuration;
 import org.apache.hadoop.fs.CompositeCrcFileChecksum;
 import org.apache.hadoop.fs.FileChecksum;
 import org.apache.hadoop.util.DataChecksum;
+import org.citius.Client;
+import org.citius.Cluster;
+import org.citius.FileInput;
 
 /**
  * The checksums of files: the CRC32C of the content, which Hadoop calls {@code COMPOSITE-CRC32C}. It does not depend on the size
@@ -27,7 +30,7 @@ final class Checksums {
     private Checksums() {}
 
     /** The checksum of the first bytes of a file. Null if DistCp would compare it with that of another file system. */
-    static FileChecksum ofStart(long client, String name, long length, Configuration conf) throws IOException {
+    static FileChecksum ofStart(Client client, String name, long length, Configuration conf) throws IOException {
         if (length < 0) {
             throw new IllegalArgumentException("the length " + length + " is negative");
         }
@@ -44,16 +47,16 @@ final class Checksums {
     }
 
     /** The checksum of a whole file. Null if DistCp would compare it with that of another file system. */
-    static FileChecksum ofWhole(long client, String name) throws IOException {
+    static FileChecksum ofWhole(Client client, String name) throws IOException {
         boolean isComparable = IS_SOURCE_IN_CITIUS.get() || !Callers.include(Callers.DISTCP);
         IS_SOURCE_IN_CITIUS.remove();
         return isComparable ? compute(client, name, Long.MAX_VALUE) : null;
     }
 
-    private static FileChecksum compute(long client, String name, long length) throws IOException {
+    private static FileChecksum compute(Client client, String name, long length) throws IOException {
         CRC32C crc = new CRC32C();
         byte[] buffer = new byte[BUFFER_BYTES];
-        try (CitiusInputStream in = new CitiusInputStream(Native.open(client, name), name, null)) {
+        try (FileInput in = new FileInput(client.open(name))) {
             long left = length;
             for (int count; (count = in.read(buffer, 0, (int) Math.min(left, buffer.length))) > 0; left -= count) {
                 crc.update(buffer, 0, count);

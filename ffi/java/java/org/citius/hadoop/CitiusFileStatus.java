@@ -6,6 +6,7 @@ import org.apache.hadoop.fs.FileStatus;
 import org.apache.hadoop.fs.LocatedFileStatus;
 import org.apache.hadoop.fs.Path;
 import org.apache.hadoop.fs.permission.FsPermission;
+import org.citius.Metadata;
 
 /** A status whose etag is the version of the file, as {@code citius stat} and the HTTP API show it. */
 final class CitiusFileStatus extends FileStatus implements EtagSource {
@@ -16,7 +17,7 @@ final class CitiusFileStatus extends FileStatus implements EtagSource {
     private final boolean hasAcl;
 
     /** Builds a status. An owner or a group that was never set is reported as {@code user}. */
-    CitiusFileStatus(Record.Entry entry, FsPermission permission, String user, Path path) {
+    CitiusFileStatus(Metadata.Entry entry, FsPermission permission, String user, Path path) {
         super(entry.length, entry.isDirectory, 1, entry.blockBytes, entry.modifiedMs, entry.accessedMs, permission,
                 entry.owner.isEmpty() ? user : entry.owner, entry.group.isEmpty() ? user : entry.group, path);
         versionHigh = entry.versionHigh;

@@ -38,6 +38,12 @@ import org.apache.hadoop.security.UserGroupInformation;
 import org.apache.hadoop.security.token.DelegationTokenIssuer;
 import org.apache.hadoop.util.Progressable;
 import org.apache.hadoop.util.functional.RemoteIterators;
+import org.citius.Client;
+import org.citius.Cluster;
+import org.citius.Lineages;
+import org.citius.Metadata;
+import org.citius.ReadableFile;
+import org.citius.WritableFile;
 import org.slf4j.Logger;
 import org.slf4j.LoggerFactory;
 
@@ -67,7 +73,7 @@ public class CitiusFileSystem extends FileSystem {
 
     private String scheme;
     private URI uri;
-    private long client;
+    private Client client;
     private Namespace namespace;
     private TableGuard tables;
     private UserGroupInformation caller;
@@ -118,7 +124,7 @@ public class CitiusFileSystem extends FileSystem {
     }
 
     private Cluster cluster(URI name) throws IOException {
-        Cluster cluster = new Cluster(name, getConf()::get);
+        Cluster cluster = HadoopFailures.cluster(name, getConf()::get);
         if (caller.getRealUser() != null) {
             cluster.actForProxyUser(user);
         }
@@ -146,7 +152,7 @@ public class CitiusFileSystem extends FileSystem {
     }
 
     /** Returns the client that {@link #close} releases. */
-    long connect(Cluster cluster) throws IOException {
+    Client connect(Cluster cluster) throws IOException {
         return cluster.connect();
     }
 
@@ -155,7 +161,7 @@ public class CitiusFileSystem extends FileSystem {
         try {
             super.close();
         } finally {
-            Native.release(client);
+            client.close();
             closeOriginal();
         }
     }
@@ -238,7 +244,7 @@ public class CitiusFileSystem extends FileSystem {
 
     /** The commands of this cluster whose outputs are recomputed when they are lost. */
     public Lineages lineages() {
-        return new Lineages(client);
+        return client.lineages();
     }
 
     // --- files
@@ -247,7 +253,7 @@ public class CitiusFileSystem extends FileSystem {
     public FSDataInputStream open(Path path, int bufferSize) throws IOException {
         return read(path, route -> {
             tables.checkOpen(route.name);
-            long file = Native.open(client, route.name);
+            ReadableFile file = client.open(route.name);
             statistics.incrementReadOps(1);
             return new FSDataInputStream(new CitiusInputStream(file, route.name, statistics));
         }, (fs, at) -> fs.open(at, bufferSize));
@@ -278,8 +284,8 @@ public class CitiusFileSystem extends FileSystem {
     private FSDataOutputStream create(Path path, String name, FsPermission permission, boolean overwrite, boolean parents)
             throws IOException {
         String type = uploadsAtCommit && isUncommitted(makeQualified(path).getParent()) ? "async-through" : writeType;
-        int mode = isChosen(permission, FILE_PERMISSION) ? initialMode(name, false, permission) : Native.NO_MODE;
-        CitiusOutputStream out = CitiusOutputStream.create(client, toChange(name), overwrite, parents, mode, type);
+        int mode = isChosen(permission, FILE_PERMISSION) ? initialMode(name, false, permission) : Client.NO_MODE;
+        WritableFile out = client.create(toChange(name), overwrite, parents, mode, type);
         statistics.incrementWriteOps(1);
         return new HadoopOutputStream(out, statistics, 0, getConf().getBoolean("fs.citius.syncable", false));
     }
@@ -289,7 +295,8 @@ public class CitiusFileSystem extends FileSystem {
         return change(path, route -> {
             long length = getFileStatus(path).getLen();
             statistics.incrementWriteOps(1);
-            return new HadoopOutputStream(CitiusOutputStream.append(client, toChange(route.name), writeType), statistics, length, true);
+            WritableFile out = client.edit(toChange(route.name), Client.Start.EXISTING, writeType);
+            return new HadoopOutputStream(out, statistics, length, true);
         }, (fs, at) -> fs.append(at, bufferSize, progress));
     }
 
@@ -301,12 +308,12 @@ public class CitiusFileSystem extends FileSystem {
                 throw new IllegalArgumentException("cannot truncate " + path + " of " + before + " bytes to " + length);
             }
             statistics.incrementWriteOps(1);
-            long writer = Native.edit(client, toChange(route.name), writeType);
+            WritableFile out = client.edit(toChange(route.name), Client.Start.EXISTING, writeType);
             try {
-                Native.truncate(writer, length);
-                Native.complete(writer);
+                out.setSize(length);
+                out.close();
             } finally {
-                Native.release(writer);
+                out.discard();
             }
             return true;
         }, (fs, at) -> fs.truncate(at, length));
@@ -409,22 +416,22 @@ public class CitiusFileSystem extends FileSystem {
     private void rename(String source, String target, boolean overwrite) throws IOException {
         statistics.incrementWriteOps(1);
         if (source.equals(target)) {
-            Native.stat(client, source);
+            client.stat(source);
             throw new FileAlreadyExistsException(source + " cannot be renamed to itself");
         }
         try {
-            Native.rename(client, source, target, overwrite);
+            client.rename(source, target, overwrite);
         } catch (FileAlreadyExistsException error) {
             if (!overwrite || isFile(source) || isFile(target)) {
                 throw error;
             }
-            Native.delete(client, target, false);
-            Native.rename(client, source, target, false);
+            client.delete(target, false);
+            client.rename(source, target, false);
         }
     }
 
     private boolean isFile(String name) throws IOException {
-        return !new Record(Native.stat(client, name)).nextEntry().isDirectory;
+        return !client.stat(name).isDirectory;
     }
 
     @Override
@@ -437,7 +444,7 @@ public class CitiusFileSystem extends FileSystem {
             Path deleted = makeQualified(path);
             // A commit ends by deleting its staging directory, whichever process has renamed the files out of it.
             if (uploadsAtCommit && existed && isUncommitted(deleted) && !isUncommitted(deleted.getParent())) {
-                Native.waitForCommit(client, Route.parentOf(route.name));
+                client.waitForCommit(Route.parentOf(route.name));
             }
             return existed;
         }, (fs, at) -> {
@@ -457,8 +464,8 @@ public class CitiusFileSystem extends FileSystem {
         return change(path, route -> {
             statistics.incrementWriteOps(1);
             try {
-                int mode = isChosen(permission, DIRECTORY_PERMISSION) ? initialMode(route.name, true, permission) : Native.NO_MODE;
-                Native.mkdirs(client, route.name, mode);
+                int mode = isChosen(permission, DIRECTORY_PERMISSION) ? initialMode(route.name, true, permission) : Client.NO_MODE;
+                client.mkdir(route.name, true, mode);
             } catch (ParentNotDirectoryException error) {
                 // Hadoop allows both, but the trash of 3.3 chooses another name only after this one.
                 throw new FileAlreadyExistsException(error.getMessage());
@@ -468,7 +475,7 @@ public class CitiusFileSystem extends FileSystem {
     }
 
     private int initialMode(String name, boolean isDirectory, FsPermission permission) throws IOException {
-        return Native.initialMode(client, name, isDirectory, masked(permission), unmasked(permission));
+        return client.initialMode(name, isDirectory, masked(permission), unmasked(permission));
     }
 
     /**
@@ -485,7 +492,7 @@ public class CitiusFileSystem extends FileSystem {
 
     private boolean isSuperuser() throws IOException {
         if (isSuperuser == null) {
-            isSuperuser = Native.isSuperuser(client);
+            isSuperuser = client.isSuperuser();
         }
         return isSuperuser;
     }
@@ -501,19 +508,19 @@ public class CitiusFileSystem extends FileSystem {
 
     @Override
     public void setTimes(Path path, long modified, long accessed) throws IOException {
-        setAttribute(path, route -> Native.setTimes(client, route.name, modified, accessed),
+        setAttribute(path, route -> client.setTimes(route.name, modified, accessed),
                 (fs, at) -> fs.setTimes(at, modified, accessed));
     }
 
     @Override
     public void setPermission(Path path, FsPermission permission) throws IOException {
-        setAttribute(path, route -> Native.setMode(client, route.name, permission.toShort()),
+        setAttribute(path, route -> client.setMode(route.name, permission.toShort()),
                 (fs, at) -> fs.setPermission(at, permission));
     }
 
     @Override
     public void setOwner(Path path, String owner, String group) throws IOException {
-        setAttribute(path, route -> Native.setOwner(client, route.name, owner, group), (fs, at) -> fs.setOwner(at, owner, group));
+        setAttribute(path, route -> client.setOwner(route.name, owner, group), (fs, at) -> fs.setOwner(at, owner, group));
     }
 
     private void setAttribute(Path path, MountedUpdate mounted, OriginalUpdate unmounted) throws IOException {
@@ -529,7 +536,7 @@ public class CitiusFileSystem extends FileSystem {
     public FileStatus getFileStatus(Path path) throws IOException {
         return read(path, route -> {
             statistics.incrementReadOps(1);
-            return status(new Record(Native.stat(client, route.name)).nextEntry(), makeQualified(path));
+            return status(client.stat(route.name), makeQualified(path));
         }, (fs, at) -> fs.getFileStatus(at));
     }
 
@@ -543,7 +550,7 @@ public class CitiusFileSystem extends FileSystem {
         statistics.incrementReadOps(1);
         List<FileStatus> entries = new ArrayList<>();
         try {
-            for (Record.Entry entry : namespace.list(route)) {
+            for (Metadata.Entry entry : namespace.list(route)) {
                 entries.add(status(entry, child(directory, entry.name)));
             }
         } catch (ParentNotDirectoryException error) {
@@ -609,7 +616,7 @@ public class CitiusFileSystem extends FileSystem {
                 .toArray(BlockLocation[]::new), (fs, at) -> fs.getFileBlockLocations(status, start, length));
     }
 
-    private FileStatus status(Record.Entry entry, Path path) {
+    private FileStatus status(Metadata.Entry entry, Path path) {
         FsPermission unset = entry.isDirectory ? DIRECTORY_PERMISSION : FILE_PERMISSION;
         FsPermission permission = entry.mode < 0 ? unset : new FsPermission((short) entry.mode);
         return new CitiusFileStatus(entry, permission, user, path);
@@ -621,34 +628,34 @@ public class CitiusFileSystem extends FileSystem {
     public AclStatus getAclStatus(Path path) throws IOException {
         return read(path, route -> {
             statistics.incrementReadOps(1);
-            return Acls.status(new Record(Native.permissions(client, route.name)).nextPermissions(), user);
+            return Acls.status(client.permissions(route.name), user);
         }, (fs, at) -> fs.getAclStatus(at));
     }
 
     /** As in HDFS, the access or the default ACL stays if there is no entry for it. */
     @Override
     public void setAcl(Path path, List<AclEntry> entries) throws IOException {
-        update(path, route -> changeAcl(route, Acls.REPLACE, entries), (fs, at) -> fs.setAcl(at, entries));
+        update(path, route -> changeAcl(route, Client.AclChange.REPLACE, entries), (fs, at) -> fs.setAcl(at, entries));
     }
 
     @Override
     public void modifyAclEntries(Path path, List<AclEntry> entries) throws IOException {
-        update(path, route -> changeAcl(route, Acls.MODIFY, entries), (fs, at) -> fs.modifyAclEntries(at, entries));
+        update(path, route -> changeAcl(route, Client.AclChange.MODIFY, entries), (fs, at) -> fs.modifyAclEntries(at, entries));
     }
 
     @Override
     public void removeAclEntries(Path path, List<AclEntry> entries) throws IOException {
-        update(path, route -> changeAcl(route, Acls.REMOVE, entries), (fs, at) -> fs.removeAclEntries(at, entries));
+        update(path, route -> changeAcl(route, Client.AclChange.REMOVE, entries), (fs, at) -> fs.removeAclEntries(at, entries));
     }
 
     @Override
     public void removeDefaultAcl(Path path) throws IOException {
-        update(path, route -> changeAcl(route, Acls.REPLACE, null, ""), (fs, at) -> fs.removeDefaultAcl(at));
+        update(path, route -> changeAcl(route, Client.AclChange.REPLACE, null, ""), (fs, at) -> fs.removeDefaultAcl(at));
     }
 
     @Override
     public void removeAcl(Path path) throws IOException {
-        update(path, route -> changeAcl(route, Acls.REPLACE, "", ""), (fs, at) -> fs.removeAcl(at));
+        update(path, route -> changeAcl(route, Client.AclChange.REPLACE, "", ""), (fs, at) -> fs.removeAcl(at));
     }
 
     /** The inherited method knows neither ACLs nor the cluster's users and groups. */
@@ -656,20 +663,20 @@ public class CitiusFileSystem extends FileSystem {
     public void access(Path path, FsAction rights) throws IOException {
         update(path, route -> {
             statistics.incrementReadOps(1);
-            Native.access(client, route.name, rights.ordinal());
+            client.access(route.name, rights.ordinal());
         }, (fs, at) -> fs.access(at, rights));
     }
 
-    private void changeAcl(Route route, int kind, List<AclEntry> entries) throws IOException {
+    private void changeAcl(Route route, Client.AclChange kind, List<AclEntry> entries) throws IOException {
         changeAcl(route, kind, Acls.text(entries, AclEntryScope.ACCESS), Acls.text(entries, AclEntryScope.DEFAULT));
     }
 
-    private void changeAcl(Route route, int kind, String access, String defaults) throws IOException {
+    private void changeAcl(Route route, Client.AclChange kind, String access, String defaults) throws IOException {
         if (isBucket()) {
             throw new UnsupportedOperationException(uri + " has no ACLs: set those of Citius with `citius setfacl`");
         }
         statistics.incrementWriteOps(1);
-        Native.changeAcl(client, route.name, kind, access, defaults);
+        client.changeAcl(route.name, kind, access, defaults);
     }
 
     // --- what only the original file system can do
@@ -721,7 +728,7 @@ public class CitiusFileSystem extends FileSystem {
     }
 
     private TrashRoots trashRoots() throws IOException {
-        return new TrashRoots(this, super.getTrashRoot(null), new Record(Native.mounts(client)));
+        return new TrashRoots(this, super.getTrashRoot(null), client.mounts());
     }
 
     // --- paths

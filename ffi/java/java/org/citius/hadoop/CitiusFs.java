@@ -13,6 +13,8 @@ import org.apache.hadoop.fs.RemoteIterator;
 import org.apache.hadoop.fs.permission.AclEntry;
 import org.apache.hadoop.fs.permission.AclStatus;
 import org.apache.hadoop.fs.permission.FsAction;
+import org.citius.Client;
+import org.citius.Cluster;
 
 /** Citius for programs that use {@link org.apache.hadoop.fs.FileContext}. */
 public class CitiusFs extends DelegateToFileSystem {
@@ -83,7 +85,7 @@ public class CitiusFs extends DelegateToFileSystem {
         }
 
         @Override
-        long connect(Cluster cluster) throws IOException {
+        Client connect(Cluster cluster) throws IOException {
             return cluster.sharedClient();
         }
 

@@ -2,148 +2,88 @@ package org.citius.hadoop;
 
 import java.io.EOFException;
 import java.io.IOException;
-import java.lang.ref.Cleaner;
-import java.lang.ref.Reference;
 import java.nio.ByteBuffer;
-import java.nio.ReadOnlyBufferException;
+import java.util.EnumSet;
+import java.util.IdentityHashMap;
 import java.util.List;
-import java.util.Objects;
+import java.util.Map;
+import java.util.Optional;
 import java.util.concurrent.atomic.LongAdder;
 import java.util.function.IntFunction;
 import org.apache.hadoop.fs.ByteBufferPositionedReadable;
 import org.apache.hadoop.fs.ByteBufferReadable;
+import org.apache.hadoop.fs.ByteBufferUtil;
 import org.apache.hadoop.fs.CanUnbuffer;
 import org.apache.hadoop.fs.FSExceptionMessages;
 import org.apache.hadoop.fs.FSInputStream;
 import org.apache.hadoop.fs.FileRange;
 import org.apache.hadoop.fs.FileSystem;
+import org.apache.hadoop.fs.HasEnhancedByteBufferAccess;
+import org.apache.hadoop.fs.ReadOption;
 import org.apache.hadoop.fs.StreamCapabilities;
 import org.apache.hadoop.fs.statistics.IOStatistics;
 import org.apache.hadoop.fs.statistics.IOStatisticsSource;
 import org.apache.hadoop.fs.statistics.StreamStatisticNames;
 import org.apache.hadoop.fs.statistics.impl.IOStatisticsBinding;
+import org.apache.hadoop.io.ByteBufferPool;
+import org.citius.FileInput;
+import org.citius.ReadableFile;
 
 /**
- * Reads a file. Small reads come out of a buffer in Java; only when it is used up, the native library is called.
+ * Adds Hadoop's interfaces to a {@link FileInput}.
  *
- * <p>Positioned reads neither use nor change the position and the buffer, and any number of threads can make them at the
- * same time.
+ * <p>Positioned reads neither use nor change the position, and any number of threads can make them at the same time.
  */
-final class CitiusInputStream extends FSInputStream
-        implements ByteBufferReadable, ByteBufferPositionedReadable, CanUnbuffer, StreamCapabilities, IOStatisticsSource {
-    /** A larger read goes past the buffer. */
-    private static final int BUFFER_BYTES = 64 << 10;
-
-    private final long file;
-    private final Cleaner.Cleanable release;
+final class CitiusInputStream extends FSInputStream implements ByteBufferReadable, ByteBufferPositionedReadable, CanUnbuffer,
+        HasEnhancedByteBufferAccess, StreamCapabilities, IOStatisticsSource {
+    private final ReadableFile file;
+    private final FileInput in;
     private final String path;
     private final FileSystem.Statistics statistics;
-    private volatile boolean isClosed;
-    /** Negative until it is needed. */
-    private volatile long knownLength = -1;
-    private long position;
-    /** Null until it is needed. Holds the bytes from bufferStart to bufferEnd. */
-    private byte[] buffer;
-    private long bufferStart;
-    private long bufferEnd;
-    /** Counted apart from the other bytes, under the lock, so that reading one byte needs no atomic addition. */
-    private long bytesFromBuffer;
-    private final LongAdder bytesPastBuffer = new LongAdder();
+    /** The bytes that did not pass through {@link #in}. */
+    private final LongAdder bytesPastInput = new LongAdder();
+    /** The buffers that were copied to because nothing could be mapped, until they are released. */
+    private final Map<ByteBuffer, ByteBufferPool> pooled = new IdentityHashMap<>(0);
     private long seeks;
 
-    CitiusInputStream(long file, String path, FileSystem.Statistics statistics) {
+    CitiusInputStream(ReadableFile file, String path, FileSystem.Statistics statistics) {
         this.file = file;
-        this.release = Native.releaseWith(this, file);
+        this.in = new FileInput(file);
         this.path = path;
         this.statistics = statistics;
     }
 
     @Override
-    public synchronized int read() throws IOException {
-        checkOpen();
-        if (!fillBuffer()) {
-            return -1;
-        }
-        countFromBuffer(1);
-        return buffer[(int) (position++ - bufferStart)] & 0xff;
+    public int read() throws IOException {
+        int value = in.read();
+        count(value < 0 ? 0 : 1);
+        return value;
     }
 
     @Override
-    public synchronized int read(byte[] target, int offset, int length) throws IOException {
-        Objects.checkFromIndexSize(offset, length, target.length);
-        checkOpen();
-        if (length == 0) {
-            return 0;
-        }
-        if (length >= BUFFER_BYTES && !isBuffered()) {
-            int count = read(position, target, offset, length);
-            position += Math.max(count, 0);
-            return count;
-        }
-        if (!fillBuffer()) {
-            return -1;
-        }
-        int count = (int) Math.min(length, bufferEnd - position);
-        System.arraycopy(buffer, (int) (position - bufferStart), target, offset, count);
-        position += count;
-        countFromBuffer(count);
-        return count;
+    public int read(byte[] target, int offset, int length) throws IOException {
+        return count(in.read(target, offset, length));
     }
 
     @Override
-    public synchronized int read(ByteBuffer target) throws IOException {
-        checkOpen();
-        if (!target.hasRemaining()) {
-            return 0;
-        }
-        if (isBuffered()) {
-            int count = (int) Math.min(target.remaining(), bufferEnd - position);
-            target.put(buffer, (int) (position - bufferStart), count);
-            position += count;
-            countFromBuffer(count);
-            return count;
-        }
-        int count = read(position, target);
-        position += Math.max(count, 0);
-        return count;
+    public int read(ByteBuffer target) throws IOException {
+        return count(in.read(target));
     }
 
     @Override
     public int read(long position, byte[] target, int offset, int length) throws IOException {
-        checkOpen();
+        in.checkOpen();
         validatePositionedReadArgs(position, target, offset, length);
-        Objects.checkFromIndexSize(offset, length, target.length);
-        if (length == 0) {
-            return 0;
-        }
-        int count = Native.read(file, position, target, offset, length);
-        Reference.reachabilityFence(this);
-        count(count);
-        return count == 0 ? -1 : count;
+        return length == 0 ? 0 : countPastInput(file.read(position, target, offset, length));
     }
 
     @Override
     public int read(long position, ByteBuffer target) throws IOException {
-        checkOpen();
-        checkPosition(position);
-        if (!target.hasRemaining()) {
-            return 0;
+        in.checkOpen();
+        if (position < 0) {
+            throw new EOFException(FSExceptionMessages.NEGATIVE_SEEK + ": " + position);
         }
-        // Native code would write to a direct buffer regardless, even to a read-only mapping.
-        if (target.isReadOnly()) {
-            throw new ReadOnlyBufferException();
-        }
-        int count;
-        if (target.isDirect()) {
-            count = Native.readDirect(file, position, target, target.position(), target.remaining());
-        } else {
-            int start = target.arrayOffset() + target.position();
-            count = Native.read(file, position, target.array(), start, target.remaining());
-        }
-        Reference.reachabilityFence(this);
-        target.position(target.position() + count);
-        count(count);
-        return count == 0 ? -1 : count;
+        return target.hasRemaining() ? countPastInput(file.read(position, target)) : 0;
     }
 
     @Override
@@ -151,7 +91,7 @@ final class CitiusInputStream extends FSInputStream
         while (target.hasRemaining()) {
             int count = read(position, target);
             if (count < 0) {
-                throw new EOFException(path + " ends at offset " + length() + ", before the buffer is full");
+                throw new EOFException(path + " ends at offset " + file.size() + ", before the buffer is full");
             }
             position += count;
         }
@@ -159,25 +99,50 @@ final class CitiusInputStream extends FSInputStream
 
     /** Overrides a method that Hadoop has from 3.3.5 on. */
     public void readVectored(List<? extends FileRange> ranges, IntFunction<ByteBuffer> allocate) throws IOException {
-        checkOpen();
-        VectoredRead.read(file, length(), ranges, allocate, this::count);
-        Reference.reachabilityFence(this);
+        in.checkOpen();
+        VectoredRead.read(file, ranges, allocate, this::countPastInput);
+    }
+
+    /**
+     * Returns the memory of this host's worker, whose checksums are verified whatever the options. If that cannot be mapped, this
+     * copies to a buffer of the pool.
+     */
+    @Override
+    public synchronized ByteBuffer read(ByteBufferPool pool, int lengthMax, EnumSet<ReadOption> options) throws IOException {
+        if (lengthMax < 0) {
+            throw new IllegalArgumentException("the length " + lengthMax + " is negative");
+        }
+        if (in.available() == 0 || lengthMax == 0) {
+            return lengthMax == 0 ? ByteBuffer.allocate(0) : null;
+        }
+        Optional<ByteBuffer> view = file.view(in.position(), lengthMax);
+        if (view.isPresent()) {
+            countPastInput((int) in.skip(view.get().remaining()));
+            return view.get();
+        }
+        ByteBuffer copy = ByteBufferUtil.fallbackRead(this, pool, lengthMax);
+        pooled.put(copy, pool);
+        return copy;
+    }
+
+    /** A mapped buffer stays valid. It is unmapped when it is garbage. */
+    @Override
+    public synchronized void releaseBuffer(ByteBuffer buffer) {
+        ByteBufferPool pool = pooled.remove(buffer);
+        if (pool != null) {
+            pool.putBuffer(buffer);
+        }
     }
 
     @Override
     public synchronized void seek(long position) throws IOException {
-        checkOpen();
-        checkPosition(position);
-        if (position > length()) {
-            throw new EOFException(FSExceptionMessages.CANNOT_SEEK_PAST_EOF + ": " + path + " has " + length() + " bytes");
-        }
-        this.position = position;
+        in.seek(position);
         seeks++;
     }
 
     @Override
-    public synchronized long getPos() {
-        return position;
+    public long getPos() {
+        return in.position();
     }
 
     @Override
@@ -186,32 +151,24 @@ final class CitiusInputStream extends FSInputStream
     }
 
     @Override
-    public synchronized long skip(long count) throws IOException {
-        checkOpen();
-        long skipped = Math.max(0, Math.min(count, length() - position));
-        position += skipped;
-        return skipped;
+    public long skip(long count) throws IOException {
+        return in.skip(count);
     }
 
     @Override
-    public synchronized int available() throws IOException {
-        checkOpen();
-        return (int) Math.min(Integer.MAX_VALUE, length() - position);
+    public int available() throws IOException {
+        return in.available();
     }
 
     @Override
-    public synchronized void unbuffer() {
-        buffer = null;
-        bufferStart = bufferEnd = 0;
+    public void unbuffer() {
+        in.unbuffer();
     }
 
     @Override
-    public synchronized void close() {
-        if (!isClosed) {
-            isClosed = true;
-            unbuffer();
-            release.clean();
-        }
+    public void close() {
+        in.close();
+        in.unbuffer();
     }
 
     @Override
@@ -231,68 +188,19 @@ final class CitiusInputStream extends FSInputStream
     @Override
     public IOStatistics getIOStatistics() {
         return IOStatisticsBinding.dynamicIOStatistics()
-                .withLongFunctionCounter(StreamStatisticNames.STREAM_READ_BYTES, name -> bytesFromBuffer + bytesPastBuffer.sum())
+                .withLongFunctionCounter(StreamStatisticNames.STREAM_READ_BYTES, name -> in.bytesRead() + bytesPastInput.sum())
                 .withLongFunctionCounter(StreamStatisticNames.STREAM_READ_SEEK_OPERATIONS, name -> seeks)
                 .build();
     }
 
-    /**
-     * Asked for as late as possible. Until the client has returned the length or data, it switches to the new version of a
-     * file that is replaced; after that, reads may fail.
-     */
-    private long length() throws IOException {
-        if (knownLength < 0) {
-            knownLength = Native.length(file);
-        }
-        return knownLength;
+    /** Returns the count, or -1 for none. */
+    private int countPastInput(int count) {
+        bytesPastInput.add(count);
+        return count == 0 ? -1 : count(count);
     }
 
-    private boolean isBuffered() {
-        return position >= bufferStart && position < bufferEnd;
-    }
-
-    /** Makes the buffer contain the position. Returns false at the end of the file. */
-    private boolean fillBuffer() throws IOException {
-        if (isBuffered()) {
-            return true;
-        }
-        if (position > 0 && position >= length()) {
-            return false;
-        }
-        if (buffer == null) {
-            buffer = new byte[BUFFER_BYTES];
-        }
-        // Valid also if the read fails.
-        bufferStart = bufferEnd = position;
-        bufferEnd += Native.read(file, position, buffer, 0, buffer.length);
-        return isBuffered();
-    }
-
-    private void checkOpen() throws IOException {
-        if (isClosed) {
-            throw new IOException(path + ": " + FSExceptionMessages.STREAM_IS_CLOSED);
-        }
-    }
-
-    private void checkPosition(long position) throws EOFException {
-        if (position < 0) {
-            throw new EOFException(FSExceptionMessages.NEGATIVE_SEEK + ": " + position);
-        }
-    }
-
-    private void countFromBuffer(int bytes) {
-        bytesFromBuffer += bytes;
-        countInFileSystem(bytes);
-    }
-
-    private void count(long bytes) {
-        bytesPastBuffer.add(bytes);
-        countInFileSystem(bytes);
-    }
-
-    private void countInFileSystem(long bytes) {
-        if (statistics != null) {
-            statistics.incrementBytesRead(bytes);
-        }
+    private int count(int count) {
+        statistics.incrementBytesRead(Math.max(count, 0));
+        return count;
     }
 }

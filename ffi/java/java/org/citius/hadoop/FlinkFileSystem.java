@@ -13,12 +13,15 @@ import org.apache.flink.core.fs.FileStatus;
 import org.apache.flink.core.fs.FileSystem;
 import org.apache.flink.core.fs.Path;
 import org.apache.flink.core.fs.RecoverableWriter;
+import org.citius.Client;
+import org.citius.Cluster;
+import org.citius.Metadata;
 
 /** Citius as a file system of Flink, or a store under its own URIs; see {@link Namespace}. */
 final class FlinkFileSystem extends FileSystem {
     private static final int WRITE_AND_EXECUTE = 3;
 
-    private final long client;
+    private final Client client;
     private final Namespace namespace;
     private final String scheme;
     /** Null if settings or environment name the cluster. */
@@ -28,7 +31,7 @@ final class FlinkFileSystem extends FileSystem {
     /** Null for the paths of Citius. */
     private final FlinkOriginal original;
 
-    FlinkFileSystem(long client, Namespace namespace, URI name, FlinkOriginal original) {
+    FlinkFileSystem(Client client, Namespace namespace, URI name, FlinkOriginal original) {
         this.client = client;
         this.namespace = namespace;
         this.scheme = name.getScheme();
@@ -60,7 +63,7 @@ final class FlinkFileSystem extends FileSystem {
 
     @Override
     public FSDataInputStream open(Path path) throws IOException {
-        return namespace.read(nameOf(path), route -> new FlinkInputStream(Native.open(client, route.name), route.name),
+        return namespace.read(nameOf(path), route -> new FlinkInputStream(client.open(route.name)),
                 () -> original.get().open(path));
     }
 
@@ -85,7 +88,7 @@ final class FlinkFileSystem extends FileSystem {
         tables.checkChange(route.name);
         boolean overwrite = mode == WriteMode.OVERWRITE;
         String type = namespace.isStore() ? Namespace.STORE_WRITE_TYPE : null;
-        return new FlinkOutputStream(CitiusOutputStream.create(client, route.name, overwrite, true, Native.NO_MODE, type));
+        return new FlinkOutputStream(client.create(route.name, overwrite, true, Client.NO_MODE, type));
     }
 
     @Override
@@ -104,7 +107,7 @@ final class FlinkFileSystem extends FileSystem {
             }
             for (String directory = Route.parentOf(route.name);; directory = Route.parentOf(directory)) {
                 try {
-                    Native.access(client, directory, WRITE_AND_EXECUTE);
+                    client.access(directory, WRITE_AND_EXECUTE);
                     return true;
                 } catch (FileNotFoundException error) {
                     if (directory.equals("/")) {
@@ -118,7 +121,7 @@ final class FlinkFileSystem extends FileSystem {
     @Override
     public boolean mkdirs(Path path) throws IOException {
         return namespace.change(nameOf(path), route -> {
-            Native.mkdirs(client, route.name, Native.NO_MODE);
+            client.mkdir(route.name, true, Client.NO_MODE);
             return true;
         }, () -> original.get().mkdirs(path));
     }
@@ -140,7 +143,7 @@ final class FlinkFileSystem extends FileSystem {
         try {
             return renameOrThrow(from, to);
         } catch (IOException error) {
-            if (error instanceof FileNotFoundException || Failures.isAlreadyExists(error)) {
+            if (error instanceof FileNotFoundException || HadoopFailures.isAlreadyExists(error)) {
                 return false;
             }
             throw error;
@@ -165,7 +168,7 @@ final class FlinkFileSystem extends FileSystem {
     @Override
     public FileStatus getFileStatus(Path path) throws IOException {
         return namespace.read(nameOf(path),
-                route -> new Status(new Record(Native.stat(client, route.name)).nextEntry(), pathOf(route.path)),
+                route -> new Status(client.stat(route.name), pathOf(route.path)),
                 () -> original.get().getFileStatus(path));
     }
 
@@ -177,7 +180,7 @@ final class FlinkFileSystem extends FileSystem {
                 return new FileStatus[] {status};
             }
             List<FileStatus> entries = new ArrayList<>();
-            for (Record.Entry entry : namespace.list(route)) {
+            for (Metadata.Entry entry : namespace.list(route)) {
                 entries.add(new Status(entry, pathOf(Route.childOf(route.path, entry.name))));
             }
             for (String edge : Namespace.edgesIn(route)) {
@@ -220,10 +223,10 @@ final class FlinkFileSystem extends FileSystem {
     }
 
     private static final class Status implements FileStatus {
-        private final Record.Entry entry;
+        private final Metadata.Entry entry;
         private final Path path;
 
-        Status(Record.Entry entry, Path path) {
+        Status(Metadata.Entry entry, Path path) {
             this.entry = entry;
             this.path = path;
         }
@@ -265,9 +268,9 @@ final class FlinkFileSystem extends FileSystem {
     }
 
     private static final class Block implements BlockLocation {
-        private final Record.Location location;
+        private final Metadata.Location location;
 
-        Block(Record.Location location) {
+        Block(Metadata.Location location) {
             this.location = location;
         }
 

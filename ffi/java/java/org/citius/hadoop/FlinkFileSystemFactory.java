@@ -5,6 +5,8 @@ import java.net.URI;
 import org.apache.flink.configuration.Configuration;
 import org.apache.flink.core.fs.FileSystem;
 import org.apache.flink.core.fs.FileSystemFactory;
+import org.citius.Client;
+import org.citius.Cluster;
 
 /**
  * The Flink plugin for {@code citius://HOST:PORT/PATH}.
@@ -27,7 +29,7 @@ public final class FlinkFileSystemFactory implements FileSystemFactory {
 
     @Override
     public FileSystem create(URI uri) throws IOException {
-        long client = new Cluster(uri, name -> settings.getString(name, null)).sharedClient();
+        Client client = HadoopFailures.cluster(uri, name -> settings.getString(name, null)).sharedClient();
         return new FlinkFileSystem(client, new Namespace(client), uri, null);
     }
 }

@@ -2,13 +2,14 @@ package org.citius.hadoop;
 
 import java.io.IOException;
 import org.apache.flink.core.fs.FSDataOutputStream;
+import org.citius.WritableFile;
 
 /** Writes a file for Flink. The file is durable and visible once it is closed. */
 final class FlinkOutputStream extends FSDataOutputStream {
-    private final CitiusOutputStream out;
+    private final WritableFile out;
     private long position;
 
-    FlinkOutputStream(CitiusOutputStream out) {
+    FlinkOutputStream(WritableFile out) {
         this.out = out;
     }
 

@@ -48,7 +48,7 @@ final class FlinkSegments {
         // Checked after the create, which keeps other writers out.
         if (lengthAt(0) != 0) {
             out.discard();
-            throw Failures.alreadyExists("another task has continued to write " + target);
+            throw HadoopFailures.alreadyExists("another task has continued to write " + target);
         }
         return out;
     }

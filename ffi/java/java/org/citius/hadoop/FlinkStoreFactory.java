@@ -6,6 +6,8 @@ import java.util.Arrays;
 import org.apache.flink.configuration.Configuration;
 import org.apache.flink.core.fs.FileSystem;
 import org.apache.flink.core.fs.FileSystemFactory;
+import org.citius.Client;
+import org.citius.Cluster;
 
 /**
  * The Flink plugin for a store's own URIs. Flink wants a class for each scheme, and registers every one that it finds. So a
@@ -41,12 +43,12 @@ public abstract class FlinkStoreFactory implements FileSystemFactory {
     public FileSystem create(URI uri) throws IOException {
         Cluster cluster = cluster();
         cluster.askStore();
-        long client = cluster.sharedClient();
+        Client client = cluster.sharedClient();
         return new FlinkFileSystem(client, new Namespace(client, uri, cluster()), uri, new FlinkOriginal(uri, settings));
     }
 
     private Cluster cluster() throws IOException {
-        return new Cluster(Namespace.CLUSTER_OF_SETTINGS, name -> settings.getString(name, null));
+        return HadoopFailures.cluster(Namespace.CLUSTER_OF_SETTINGS, name -> settings.getString(name, null));
     }
 
     /** Serves {@code s3://}. */

@@ -7,12 +7,13 @@ import org.apache.hadoop.fs.StreamCapabilities;
 import org.apache.hadoop.fs.statistics.IOStatistics;
 import org.apache.hadoop.fs.statistics.StreamStatisticNames;
 import org.apache.hadoop.fs.statistics.impl.IOStatisticsBinding;
+import org.citius.WritableFile;
 
 /**
- * Adds Hadoop's interfaces to a {@link CitiusOutputStream}, which lacks them so that Flink can use it without Hadoop.
+ * Adds Hadoop's interfaces to a {@link WritableFile}, which lacks them so that Flink can use it without Hadoop.
  */
 final class HadoopOutputStream extends FSDataOutputStream {
-    private final CitiusOutputStream file;
+    private final WritableFile file;
     private final long start;
     /**
      * Whether hflush and hsync publish the file. For a new file this needs {@code fs.citius.syncable}, because Spark
@@ -20,7 +21,7 @@ final class HadoopOutputStream extends FSDataOutputStream {
      */
     private final boolean isSyncable;
 
-    HadoopOutputStream(CitiusOutputStream file, FileSystem.Statistics statistics, long start, boolean isSyncable) {
+    HadoopOutputStream(WritableFile file, FileSystem.Statistics statistics, long start, boolean isSyncable) {
         super(file, statistics, start);
         this.file = file;
         this.start = start;

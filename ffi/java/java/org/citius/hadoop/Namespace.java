@@ -5,6 +5,11 @@ import java.io.IOException;
 import java.net.URI;
 import java.util.ArrayList;
 import java.util.List;
+import org.citius.Client;
+import org.citius.Cluster;
+import org.citius.Listing;
+import org.citius.Metadata;
+import org.citius.ReadableFile;
 import org.slf4j.Logger;
 import org.slf4j.LoggerFactory;
 
@@ -22,22 +27,22 @@ final class Namespace {
     static final String STORE_WRITE_TYPE = "cache-through";
 
     private static final Logger LOG = LoggerFactory.getLogger(Namespace.class);
-    private static final List<Record.Mount> ALL_OF_CITIUS = List.of(new Record.Mount("/", false, Cluster.SCHEME + "://", ""));
+    private static final List<Metadata.Mount> ALL_OF_CITIUS = List.of(new Metadata.Mount("/", false, Cluster.SCHEME + "://", ""));
 
-    private final long client;
+    private final Client client;
     private final String store;
     /** Its clients do not ask the store. Null for the paths of Citius. */
     private final Cluster forLocations;
 
     /** The paths of Citius. */
-    Namespace(long client) {
+    Namespace(Client client) {
         this.client = client;
         this.store = Route.storeOf(Cluster.SCHEME, null);
         this.forLocations = null;
     }
 
     /** The paths of a store. The client asks the store, and those of the cluster do not. */
-    Namespace(long client, URI store, Cluster forLocations) {
+    Namespace(Client client, URI store, Cluster forLocations) {
         this.client = client;
         this.store = Route.storeOf(store.getScheme(), store.getAuthority());
         this.forLocations = forLocations;
@@ -56,7 +61,7 @@ final class Namespace {
     }
 
     Route route(String path) throws IOException {
-        return new Route(store, isStore() ? new Record(Native.mounts(client)).allMounts() : ALL_OF_CITIUS, path);
+        return new Route(store, isStore() ? client.mounts() : ALL_OF_CITIUS, path);
     }
 
     /** Makes a call that changes nothing. */
@@ -83,24 +88,19 @@ final class Namespace {
     }
 
     private void checkStillMounted(Route route) throws IOException {
-        if (isStore() && !new Record(Native.mounts(client)).allMounts().contains(route.mount)) {
+        if (isStore() && !client.mounts().contains(route.mount)) {
             throw new IOException(store + route.path + ": its mount " + route.mount.path
                     + " was removed during the call, which may not have reached the store: repeat it");
         }
     }
 
     /** The entries of a directory. Those that are edges are left out, and {@link #edgesIn} has them. */
-    List<Record.Entry> list(Route directory) throws IOException {
-        List<Record.Entry> entries = new ArrayList<>();
-        long listing = Native.list(client, directory.name);
-        try {
-            for (Record page; (page = new Record(Native.nextPage(listing))).hasNext();) {
-                while (page.hasNext()) {
-                    entries.add(page.nextEntry());
-                }
+    List<Metadata.Entry> list(Route directory) throws IOException {
+        List<Metadata.Entry> entries = new ArrayList<>();
+        try (Listing listing = client.list(directory.name)) {
+            for (List<Metadata.Entry> page; !(page = listing.nextPage()).isEmpty();) {
+                entries.addAll(page);
             }
-        } finally {
-            Native.release(listing);
         }
         for (String edge : edgesIn(directory)) {
             entries.removeIf(entry -> Route.childOf(directory.path, entry.name).equals(edge));
@@ -121,17 +121,17 @@ final class Namespace {
             route.checkNoEdges("delete");
         }
         if (!route.isMountPoint()) {
-            return Native.delete(client, route.name, recursive);
+            return client.delete(route.name, recursive);
         }
-        List<Record.Entry> entries = list(route);
+        List<Metadata.Entry> entries = list(route);
         if (!recursive && !entries.isEmpty()) {
             throw new IOException("the directory " + route.path + " is not empty");
         }
         if (route.path.equals("/")) {
             return false;
         }
-        for (Record.Entry entry : entries) {
-            Native.delete(client, Route.childOf(route.name, entry.name), true);
+        for (Metadata.Entry entry : entries) {
+            client.delete(Route.childOf(route.name, entry.name), true);
         }
         return true;
     }
@@ -146,14 +146,14 @@ final class Namespace {
     /** Renames to a path that must be free. In S3 its directory need not exist, as with S3A. */
     void rename(String source, String target) throws IOException {
         try {
-            Native.rename(client, source, target, false);
+            client.rename(source, target, false);
         } catch (FileNotFoundException error) {
             if (!store.startsWith(Route.S3 + ":")) {
                 throw error;
             }
-            Native.stat(client, source);
-            Native.mkdirs(client, Route.parentOf(target), Native.NO_MODE);
-            Native.rename(client, source, target, false);
+            client.stat(source);
+            client.mkdir(Route.parentOf(target), true, Client.NO_MODE);
+            client.rename(source, target, false);
         }
     }
 
@@ -161,31 +161,18 @@ final class Namespace {
      * The locations of a range of a file. Schedulers want them for each file of a listing, and they are only hints. So the store
      * is not asked again as long as the master knows a file of the listed length.
      */
-    List<Record.Location> locations(String name, long listedLength, long start, long length) throws IOException {
+    List<Metadata.Location> locations(String name, long listedLength, long start, long length) throws IOException {
         if (isStore()) {
-            try {
-                long file = Native.open(forLocations.sharedClient(), name);
-                if (Native.length(file) == listedLength) {
-                    return takeLocations(file, start, length);
+            try (ReadableFile file = forLocations.sharedClient().open(name)) {
+                if (file.size() == listedLength) {
+                    return file.locations(start, length);
                 }
-                Native.release(file);
             } catch (IOException error) {
                 LOG.debug("Asking the store for {}", name, error);
             }
         }
-        return takeLocations(Native.open(client, name), start, length);
-    }
-
-    /** Releases the file. */
-    private static List<Record.Location> takeLocations(long file, long start, long length) throws IOException {
-        try {
-            List<Record.Location> locations = new ArrayList<>();
-            for (Record record = new Record(Native.locations(file, start, length)); record.hasNext();) {
-                locations.add(record.nextLocation());
-            }
-            return locations;
-        } finally {
-            Native.release(file);
+        try (ReadableFile file = client.open(name)) {
+            return file.locations(start, length);
         }
     }
 }

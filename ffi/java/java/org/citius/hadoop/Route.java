@@ -9,6 +9,7 @@ import java.util.Map;
 import java.util.Objects;
 import java.util.Set;
 import java.util.TreeSet;
+import org.citius.Metadata;
 
 /**
  * Where a path of a store is in Citius, according to one list of mounts. This class does no I/O.
@@ -31,26 +32,26 @@ final class Route {
     private static final Map<String, String> SYNONYMS = Map.of("s3a", S3, "s3n", S3, "gcs", "gs",
             "abfs", AZURE, "abfss", AZURE, "wasb", AZURE, "wasbs", AZURE, "azure", AZURE);
     /** Between mounts of one prefix, the choice must be the same in every process, and in the S3 endpoint. */
-    private static final Comparator<Record.Mount> BEST_FIRST = Comparator.<Record.Mount>comparingInt(mount -> -prefixOf(mount).length())
+    private static final Comparator<Metadata.Mount> BEST_FIRST = Comparator.<Metadata.Mount>comparingInt(mount -> -prefixOf(mount).length())
             .thenComparing(mount -> mount.isReadOnly).thenComparing(mount -> mount.path);
 
     /** The path within the store. */
     final String path;
     /** Null if the path is not mounted, as is the name. */
-    final Record.Mount mount;
+    final Metadata.Mount mount;
     /** The path within Citius. */
     final String name;
 
     private final String store;
-    private final List<Record.Mount> mounts;
-    private final List<Record.Mount> mountsOfStore = new ArrayList<>();
+    private final List<Metadata.Mount> mounts;
+    private final List<Metadata.Mount> mountsOfStore = new ArrayList<>();
 
     /** The store is as of {@link #storeOf}. Throws if its name does not tell which server is meant. */
-    Route(String store, List<Record.Mount> mounts, String path) throws IOException {
+    Route(String store, List<Metadata.Mount> mounts, String path) throws IOException {
         this.store = store;
         this.mounts = mounts;
         this.path = path;
-        for (Record.Mount candidate : mounts) {
+        for (Metadata.Mount candidate : mounts) {
             String[] parts = candidate.uri.split("://|/", 3);
             if (candidate.uri.contains("://") && storeOf(parts[0], parts[1]).equals(store)) {
                 mountsOfStore.add(candidate);
@@ -94,9 +95,9 @@ final class Route {
     /** The edges below this path, at any depth. */
     Set<String> edges() {
         Set<String> edges = new TreeSet<>();
-        for (Record.Mount outer : mountsOfStore) {
+        for (Metadata.Mount outer : mountsOfStore) {
             edges.add(prefixOf(outer));
-            for (Record.Mount inner : mounts) {
+            for (Metadata.Mount inner : mounts) {
                 if (contains(outer.path, inner.path)) {
                     edges.add(move(inner.path, outer.path, prefixOf(outer)));
                 }
@@ -137,7 +138,7 @@ final class Route {
         String named = store.substring(store.indexOf("://") + 2);
         mountsOfStore.stream().filter(own -> move(prefixOf(own), "/", named).equals(own.path)).findFirst()
                 .ifPresent(own -> mountsOfStore.removeIf(other -> !other.server.equals(own.server)));
-        for (Record.Mount other : mountsOfStore) {
+        for (Metadata.Mount other : mountsOfStore) {
             if (!other.server.equals(mountsOfStore.get(0).server)) {
                 throw new IOException("the mounts at " + mountsOfStore.get(0).path + " and " + other.path + " have " + store
                         + " on different servers: choose one with `citius mount add " + named + " " + store + "`");
@@ -145,8 +146,8 @@ final class Route {
         }
     }
 
-    private Record.Mount mountOf(String storePath) {
-        for (Record.Mount candidate : mountsOfStore) {
+    private Metadata.Mount mountOf(String storePath) {
+        for (Metadata.Mount candidate : mountsOfStore) {
             if (contains(prefixOf(candidate), storePath)) {
                 String inCitius = move(storePath, prefixOf(candidate), candidate.path);
                 if (mounts.stream().noneMatch(inner -> inner.path.length() > candidate.path.length() && contains(inner.path, inCitius))) {
@@ -157,7 +158,7 @@ final class Route {
         return null;
     }
 
-    private static String prefixOf(Record.Mount mount) {
+    private static String prefixOf(Metadata.Mount mount) {
         String[] parts = mount.uri.split("://|/", 3);
         return parts.length < 3 ? "/" : "/" + parts[2].replaceAll("^/+|/+$", "");
     }

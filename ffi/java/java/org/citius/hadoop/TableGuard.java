@@ -21,6 +21,11 @@ import java.util.regex.Matcher;
 import java.util.regex.Pattern;
 import java.util.zip.GZIPInputStream;
 import java.util.zip.ZipException;
+import org.citius.Client;
+import org.citius.Cluster;
+import org.citius.FileInput;
+import org.citius.Listing;
+import org.citius.Metadata;
 
 /**
  * Protects a table that records another form of its path than the caller's {@code citius://} path, such as {@code s3a://}.
@@ -46,13 +51,13 @@ final class TableGuard {
     /** When each table passed the check, by {@link System#nanoTime}. Shared, since each FileContext has a new file system. */
     private static final Map<List<Object>, Long> PASSED = new ConcurrentHashMap<>();
 
-    private final long client;
+    private final Client client;
     private final boolean isCitius;
     /** Empty if the caller's paths have none. */
     private final String authority;
 
     /** Allows everything unless the file system has the scheme {@code citius}. */
-    TableGuard(long client, URI fileSystem) {
+    TableGuard(Client client, URI fileSystem) {
         this.client = client;
         this.isCitius = Cluster.SCHEME.equalsIgnoreCase(fileSystem.getScheme());
         this.authority = Objects.toString(fileSystem.getAuthority(), "");
@@ -144,7 +149,7 @@ final class TableGuard {
 
     private String withinMount(String name) throws IOException {
         int mountLength = 0;
-        for (Record.Mount mount : new Record(Native.mounts(client)).allMounts()) {
+        for (Metadata.Mount mount : client.mounts()) {
             if ((name + "/").startsWith(mount.path + "/")) {
                 mountLength = Math.max(mountLength, mount.path.length());
             }
@@ -189,17 +194,10 @@ final class TableGuard {
     /** Empty if the directory is missing or forbidden: a caller who cannot read a table's metadata cannot commit to it. */
     private List<String> firstNames(String directory) throws IOException {
         List<String> names = new ArrayList<>();
-        try {
-            long listing = Native.list(client, directory);
-            try {
-                for (Record page = new Record(Native.nextPage(listing)); page.hasNext();) {
-                    names.add(page.nextEntry().name);
-                }
-            } finally {
-                Native.release(listing);
-            }
+        try (Listing listing = client.list(directory)) {
+            listing.nextPage().forEach(entry -> names.add(entry.name));
         } catch (IOException error) {
-            if (!Failures.isMissingOrForbidden(error)) {
+            if (!HadoopFailures.isMissingOrForbidden(error)) {
                 throw error;
             }
         }
@@ -210,17 +208,10 @@ final class TableGuard {
     private String readStart(String name) throws IOException {
         byte[] bytes = new byte[READ_BYTES_MAX];
         int length = 0;
-        try {
-            long file = Native.open(client, name);
-            try {
-                for (int count = 1; count > 0 && length < bytes.length; length += count) {
-                    count = Native.read(file, length, bytes, length, bytes.length - length);
-                }
-            } finally {
-                Native.release(file);
-            }
+        try (FileInput in = new FileInput(client.open(name))) {
+            length = in.readNBytes(bytes, 0, bytes.length);
         } catch (IOException error) {
-            if (!Failures.isMissingOrForbidden(error)) {
+            if (!HadoopFailures.isMissingOrForbidden(error)) {
                 throw error;
             }
         }

@@ -7,6 +7,7 @@ import java.util.List;
 import org.apache.hadoop.fs.FileStatus;
 import org.apache.hadoop.fs.FileSystem;
 import org.apache.hadoop.fs.Path;
+import org.citius.Metadata;
 import org.slf4j.Logger;
 import org.slf4j.LoggerFactory;
 
@@ -21,13 +22,13 @@ final class TrashRoots {
     private final FileSystem fs;
     private final Path homeTrash;
     private final String user;
-    private final List<Record.Mount> mounts;
+    private final List<Metadata.Mount> mounts;
 
-    TrashRoots(FileSystem fs, Path homeTrash, Record mounts) {
+    TrashRoots(FileSystem fs, Path homeTrash, List<Metadata.Mount> mounts) {
         this.fs = fs;
         this.homeTrash = homeTrash;
         this.user = homeTrash.getParent().getName();
-        this.mounts = mounts.allMounts();
+        this.mounts = mounts;
     }
 
     /** The user's trash for a path within Citius. */
@@ -42,7 +43,7 @@ final class TrashRoots {
      */
     List<FileStatus> inMounts(boolean allUsers) {
         List<FileStatus> roots = new ArrayList<>();
-        for (Record.Mount mount : mounts) {
+        for (Metadata.Mount mount : mounts) {
             if (mount.isReadOnly) {
                 continue;
             }
@@ -69,7 +70,7 @@ final class TrashRoots {
     /** The innermost mount point at or above a path. */
     private String mountOf(String name) {
         String innermost = "/";
-        for (Record.Mount mount : mounts) {
+        for (Metadata.Mount mount : mounts) {
             if (mount.path.length() > innermost.length() && (name + "/").startsWith(mount.path + "/")) {
                 innermost = mount.path;
             }

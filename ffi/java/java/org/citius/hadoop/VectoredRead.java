@@ -7,9 +7,10 @@ import java.util.ArrayList;
 import java.util.Comparator;
 import java.util.List;
 import java.util.concurrent.CompletableFuture;
+import java.util.function.IntConsumer;
 import java.util.function.IntFunction;
-import java.util.function.LongConsumer;
 import org.apache.hadoop.fs.FileRange;
+import org.citius.ReadableFile;
 
 /**
  * Reads many ranges of a file with one call of the native library, which asks all workers at the same time.
@@ -19,9 +20,9 @@ import org.apache.hadoop.fs.FileRange;
 final class VectoredRead {
     private VectoredRead() {}
 
-    static void read(long file, long fileLength, List<? extends FileRange> ranges, IntFunction<ByteBuffer> allocate,
-            LongConsumer counter) throws IOException {
-        check(fileLength, ranges);
+    static void read(ReadableFile file, List<? extends FileRange> ranges, IntFunction<ByteBuffer> allocate,
+            IntConsumer counter) throws IOException {
+        check(file.size(), ranges);
         List<ByteBuffer> buffers = new ArrayList<>();
         int count = ranges.size();
         long[] positions = new long[count];
@@ -40,7 +41,7 @@ final class VectoredRead {
             offsets[i] = isArray ? buffer.arrayOffset() + buffer.position() : 0;
         }
         try {
-            Native.readRanges(file, positions, targets, offsets, lengths);
+            file.readRanges(positions, targets, offsets, lengths);
         } catch (IOException error) {
             ranges.forEach(range -> range.getData().completeExceptionally(error));
             return;

@@ -12,6 +12,8 @@ import java.util.List;
 import org.apache.hadoop.conf.Configuration;
 import org.apache.hadoop.fs.FileSystem;
 import org.apache.hadoop.fs.Path;
+import org.citius.Lineage;
+import org.citius.Lineages;
 import org.junit.jupiter.api.Test;
 
 /** Lineage records from Java. */

@@ -6,19 +6,20 @@ import static org.junit.jupiter.api.Assertions.assertThrows;
 import java.io.IOException;
 import java.net.URI;
 import java.util.List;
+import org.citius.Metadata;
 import org.junit.jupiter.api.Test;
 
 /** The URIs of every kind of store find their mounts. The suite uris has the stores that tests can run. */
 final class StoreUriTests {
-    private static final List<Record.Mount> MOUNTS = List.of(
-            new Record.Mount("/", false, "s3://root/", ""),
-            new Record.Mount("/folder", false, "/data/bucket", ""),
-            new Record.Mount("/a-copy", true, "s3://bucket/team", ""),
-            new Record.Mount("/team", false, "s3a://***@bucket/team/", ""),
-            new Record.Mount("/google", false, "gcs://bucket", ""),
-            new Record.Mount("/alibaba", false, "oss://bucket/x", ""),
-            new Record.Mount("/azure", false, "wasbs://box@one.blob.core.windows.net", ""),
-            new Record.Mount("/hdfs", false, "hdfs://Node/data", ""));
+    private static final List<Metadata.Mount> MOUNTS = List.of(
+            new Metadata.Mount("/", false, "s3://root/", ""),
+            new Metadata.Mount("/folder", false, "/data/bucket", ""),
+            new Metadata.Mount("/a-copy", true, "s3://bucket/team", ""),
+            new Metadata.Mount("/team", false, "s3a://***@bucket/team/", ""),
+            new Metadata.Mount("/google", false, "gcs://bucket", ""),
+            new Metadata.Mount("/alibaba", false, "oss://bucket/x", ""),
+            new Metadata.Mount("/azure", false, "wasbs://box@one.blob.core.windows.net", ""),
+            new Metadata.Mount("/hdfs", false, "hdfs://Node/data", ""));
 
     private static void assertName(String expected, String path) throws IOException {
         URI uri = URI.create(path);
@@ -44,10 +45,10 @@ final class StoreUriTests {
 
     @Test
     void bucketsOfOneNameOnTwoServersAreRefusedUntilOneIsMountedUnderThatName() throws IOException {
-        Record.Mount amazon = new Record.Mount("/amazon", false, "s3://b", "");
-        Record.Mount other = new Record.Mount("/other", false, "s3://b/p", "http://other");
+        Metadata.Mount amazon = new Metadata.Mount("/amazon", false, "s3://b", "");
+        Metadata.Mount other = new Metadata.Mount("/other", false, "s3://b/p", "http://other");
         assertThrows(IOException.class, () -> new Route("s3://b", List.of(amazon, other), "/p/k"));
-        Record.Mount named = new Record.Mount("/b", true, "s3://b", "");
+        Metadata.Mount named = new Metadata.Mount("/b", true, "s3://b", "");
         assertEquals("/amazon/p/k", new Route("s3://b", List.of(amazon, other, named), "/p/k").name);
     }
 }

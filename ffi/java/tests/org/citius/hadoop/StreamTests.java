@@ -102,15 +102,30 @@ final class StreamTests {
         assertEquals(0, buffer.get(0));
     }
 
+    @Test
+    void zeroCopyReadGivesMappedBytesThatOutliveTheStream() throws Exception {
+        Path path = FILE.suffix("-mapped");
+        try (OutputStream out = fs.create(path)) {
+            out.write(new byte[] {1, 2, 3, 4, 5});
+        }
+        ByteBuffer mapped;
+        try (FSDataInputStream in = fs.open(path)) {
+            in.seek(1);
+            mapped = in.read(null, 3);
+            assertEquals(5, in.read());
+            assertEquals(null, in.read(null, 3));
+            in.releaseBuffer(mapped);
+        }
+        assertTrue(mapped.isDirect() && mapped.isReadOnly());
+        assertEquals(ByteBuffer.wrap(new byte[] {2, 3, 4}), mapped);
+    }
+
     /** A forgotten writer used to renew its lease, and so to block its path, until the process ended. */
     @Test
-    void forgottenStreamsAreReleased() throws Exception {
-        long client = new Cluster(FILE.toUri(), name -> null).sharedClient();
-        long file = Native.open(client, FILE.toUri().getPath());
-        assertEquals(1, new CitiusInputStream(file, "forgotten", null).read());
+    void forgottenWriterIsReleased() throws Exception {
         Path path = FILE.suffix("-forgotten");
         fs.create(path, false).write(2);
-        while (!fails(() -> Native.length(file)) || fails(() -> fs.createNewFile(path))) {
+        while (fails(() -> fs.createNewFile(path))) {
             System.gc();
             Thread.sleep(50);
         }

@@ -1,6 +1,7 @@
 package org.citius.spark;
 
 import static org.citius.spark.SparkTests.assertRows;
+import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTimeoutPreemptively;
 import static org.junit.jupiter.api.Assertions.assertTrue;
@@ -80,6 +81,24 @@ final class BucketTests {
         lake.close();
         assertRows("[0,0][1,1][2,0][3,1]", spark.read().parquet(direct));
         lake.add();
+    }
+
+    @Test
+    void jobLeavesTheSameKeysAsWithS3a() throws IOException {
+        Mount plain = new Mount("/never-mounted");
+        lake.add();
+        for (String table : List.of(plain.direct + "/table", mounted)) {
+            spark.range(0, 4, 1, 2).selectExpr("id", "id % 2 AS shop").write().partitionBy("shop").parquet(table);
+        }
+        // The removal of a mount first stores all that it still owes the bucket.
+        lake.close();
+        assertEquals(5, plain.keys().size());
+        assertEquals(withoutJobIds(plain.keys()), withoutJobIds(lake.keys()));
+        lake.add();
+    }
+
+    private static String withoutJobIds(List<String> keys) {
+        return keys.toString().replaceAll("[0-9a-f]{8}-[0-9a-f-]{27}", "ID");
     }
 
     @Test

@@ -43,7 +43,7 @@ public final class LineageTests {
     private void start() throws Exception {
         String runner = String.join(" ", "spark=env", "LIBRARIES=" + System.getenv("LIBRARIES"),
                 "SPARK_DIST_CLASSPATH=" + FOLDER.resolve("tests"), "JDK_JAVA_OPTIONS=-XX:TieredStopAtLevel=1",
-                "spark-submit --master local --jars", FOLDER.resolve("citius-hadoop.jar").toString(),
+                "spark-submit --master local --jars", FOLDER.resolve("citius.jar").toString(),
                 "--conf spark.hadoop.fs.citius.impl=org.citius.hadoop.CitiusFileSystem");
         server = citius("local", "--listen=127.0.0.1:0", "--memory=256MiB", "--shards=1", "--keep-memory=0", "--runner", runner)
                 .inheritIO().start();

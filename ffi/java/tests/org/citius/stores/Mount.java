@@ -10,6 +10,8 @@ import java.nio.file.Paths;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.UUID;
+import java.util.regex.Matcher;
+import java.util.regex.Pattern;
 import org.apache.hadoop.conf.Configuration;
 import org.apache.hadoop.fs.FileSystem;
 import org.apache.hadoop.fs.Path;
@@ -105,6 +107,17 @@ public final class Mount implements AutoCloseable {
         request.setDoOutput(true);
         request.getOutputStream().close();
         request.getInputStream().close();
+    }
+
+    /** The keys below the directory, without those of directory markers. */
+    public List<String> keys() throws IOException {
+        String[] place = uri.split("/", 4);
+        URI url = URI.create(S3_ENDPOINT + "/" + place[2] + "?list-type=2&prefix=" + place[3] + "/");
+        try (var in = url.toURL().openStream()) {
+            Matcher keys = Pattern.compile("<Key>" + Pattern.quote(place[3]) + "/([^<]*[^</])</Key>")
+                    .matcher(new String(in.readAllBytes(), StandardCharsets.UTF_8));
+            return keys.results().map(key -> key.group(1)).toList();
+        }
     }
 
     /** Records the requests of Citius to the bucket. Call it before {@link #add}, which then turns read-ahead off. */

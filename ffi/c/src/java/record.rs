@@ -1,4 +1,4 @@
-//! Metadata as bytes, which `Record` in Java decodes: one call and one array for a whole page of a listing.
+//! Metadata as bytes, which `Metadata` in Java decodes: one call and one array for a whole page of a listing.
 //!
 //! ```text
 //! entry     kind u8 (1 file, 2 directory) | length i64 | modified i64, ms since 1970 | block size i32 | name
@@ -12,13 +12,13 @@
 //!
 //! Numbers are big-endian.
 
-use crate::error::Failure;
+use super::error::Failure;
 use citius_client::{BlockLocation, EntryKind, FileInfo, MountInfo, Permissions};
 use jni::Env;
 use jni::objects::JByteArray;
 
 /// A Java array with one record for each item.
-pub(crate) fn array<'a, T>(
+pub(super) fn array<'a, T>(
     env: &mut Env<'a>,
     items: &[T],
     put: fn(&mut Vec<u8>, &T),
@@ -28,7 +28,7 @@ pub(crate) fn array<'a, T>(
     Ok(env.byte_array_from_slice(&bytes)?)
 }
 
-pub(crate) fn put_entry(out: &mut Vec<u8>, info: &FileInfo) {
+pub(super) fn put_entry(out: &mut Vec<u8>, info: &FileInfo) {
     out.push(match info.kind {
         EntryKind::File => 1,
         EntryKind::Directory => 2,
@@ -46,14 +46,14 @@ pub(crate) fn put_entry(out: &mut Vec<u8>, info: &FileInfo) {
     out.push(info.has_acl.into());
 }
 
-pub(crate) fn put_mount(out: &mut Vec<u8>, mount: &MountInfo) {
+pub(super) fn put_mount(out: &mut Vec<u8>, mount: &MountInfo) {
     put_name(out, &mount.path);
     out.push(mount.read_only.into());
     put_name(out, &mount.uri);
     put_name(out, &mount.server());
 }
 
-pub(crate) fn put_permissions(out: &mut Vec<u8>, permissions: &Permissions) {
+pub(super) fn put_permissions(out: &mut Vec<u8>, permissions: &Permissions) {
     out.extend(permissions.mode().to_be_bytes());
     put_name(out, permissions.owner.as_deref().unwrap_or_default());
     put_name(out, permissions.group.as_deref().unwrap_or_default());
@@ -61,7 +61,7 @@ pub(crate) fn put_permissions(out: &mut Vec<u8>, permissions: &Permissions) {
     put_name(out, &permissions.default.to_string());
 }
 
-pub(crate) fn put_location(out: &mut Vec<u8>, location: &BlockLocation) {
+pub(super) fn put_location(out: &mut Vec<u8>, location: &BlockLocation) {
     out.extend(location.offset.to_be_bytes());
     out.extend(u64::from(location.length).to_be_bytes());
     put_name(out, &location.host);

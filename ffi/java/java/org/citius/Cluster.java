@@ -1,4 +1,4 @@
-package org.citius.hadoop;
+package org.citius;
 
 import java.io.IOException;
 import java.net.InetAddress;
@@ -19,17 +19,18 @@ import java.util.regex.Pattern;
  *
  * <p>The host of a URI is the name of a cluster if {@code fs.citius.cluster.NAME.master} is set, and otherwise a master.
  */
-final class Cluster {
-    static final String SCHEME = "citius";
+public final class Cluster {
+    /** The scheme of URIs. */
+    public static final String SCHEME = "citius";
     /** The port of {@code citius master} unless it is told another one. */
-    static final int DEFAULT_PORT = 7700;
+    public static final int DEFAULT_PORT = 7700;
 
     /** Hadoop writes {@code 5m}, and Flink {@code 5 min}. */
     private static final Pattern DURATION = Pattern.compile("([1-9][0-9]{0,8}) *([a-z]+)");
     private static final Map<String, Long> UNIT_MS =
             Map.of("ms", 1L, "s", 1000L, "m", 60_000L, "min", 60_000L, "h", 3_600_000L, "d", 86_400_000L);
 
-    private static final Map<List<Object>, Long> SHARED_CLIENTS = new ConcurrentHashMap<>();
+    private static final Map<List<Object>, Client> SHARED_CLIENTS = new ConcurrentHashMap<>();
 
     private final String master;
     private final String home;
@@ -40,9 +41,10 @@ final class Cluster {
     /** Patterns of the names of files that never change, or null. */
     private final String immutable;
     private boolean asksStore;
+    private Failures failures = Failures.JDK;
 
     /** The settings map a name to its value, or to null. */
-    Cluster(URI uri, UnaryOperator<String> settings) throws IOException {
+    public Cluster(URI uri, UnaryOperator<String> settings) throws IOException {
         String named = prefixOfNamedCluster(uri, settings);
         if (named != null) {
             master = setting(settings, named + "master");
@@ -108,46 +110,56 @@ final class Cluster {
      * Gives later clients the rights of a proxy user, so they are refused unless the token may impersonate. The built-in users
      * are the exception: Hive has proxy users by default, and must work on a cluster without users.
      */
-    void actForProxyUser(String user) throws IOException {
+    public void actForProxyUser(String user) throws IOException {
         if (actsFor != null || !ignoresProxyUsers()) {
             actsFor = user;
         }
     }
 
     /** Makes later clients as consistent as the under-store, whatever the sync interval of a mount. */
-    void askStore() {
+    public void askStore() {
         asksStore = true;
+    }
+
+    /** Makes later clients serve Hadoop or Flink: they throw its exceptions, and show as {@code hadoop} in logs and metrics. */
+    public void serveFramework(Failures ofFramework) {
+        failures = ofFramework;
     }
 
     /** Does not use the shared client, whose token may have been replaced in its file. */
     private boolean ignoresProxyUsers() throws IOException {
-        long client = connect();
-        try {
-            return Native.ignoresProxyUsers(client);
-        } finally {
-            Native.release(client);
+        try (Client client = connect()) {
+            return client.call(null, () -> Native.ignoresProxyUsers(client.handle));
         }
     }
 
-    /** Returns a new client, which the caller releases. */
-    long connect() throws IOException {
-        return Native.connect(master, home, tokenFile, actsFor, timeoutsMs, asksStore, immutable);
+    /** Returns a new client, which the caller closes. */
+    public Client connect() throws IOException {
+        try {
+            boolean isHadoop = failures != Failures.JDK;
+            return new Client(Native.connect(master, home, tokenFile, actsFor, timeoutsMs, asksStore, immutable, isHadoop), failures);
+        } catch (Native.Failure failure) {
+            // A missing home or token must not pass for a missing file.
+            boolean isMissing = failure.reason == Failures.Reason.NOT_FOUND && failures == Failures.JDK;
+            throw failures.of(isMissing ? Failures.Reason.OTHER : failure.reason, null, failure.getMessage());
+        }
     }
 
-    /** Returns a client that lives as long as the process, for file systems that are never closed. */
-    long sharedClient() throws IOException {
-        List<Object> key = Arrays.asList(master, home, tokenFile, actsFor, Arrays.toString(timeoutsMs), asksStore, immutable);
+    /** Returns a client that lives as long as the process, for file systems that are never closed. Do not close it. */
+    public Client sharedClient() throws IOException {
+        List<Object> key =
+                Arrays.asList(master, home, tokenFile, actsFor, Arrays.toString(timeoutsMs), asksStore, immutable, failures);
         if (!SHARED_CLIENTS.containsKey(key)) {
-            long client = connect();
+            Client client = connect();
             if (SHARED_CLIENTS.putIfAbsent(key, client) != null) {
-                Native.release(client);
+                client.close();
             }
         }
         return SHARED_CLIENTS.get(key);
     }
 
     /** Throws if a path has a scheme or an address, and they are not those of the file system. */
-    static void checkPath(URI fileSystem, URI path) {
+    public static void checkPath(URI fileSystem, URI path) {
         if (path.getScheme() == null && path.getAuthority() == null) {
             return;
         }
@@ -180,7 +192,8 @@ final class Cluster {
         return Long.parseLong(duration.group(1)) * UNIT_MS.get(duration.group(2));
     }
 
-    static String setting(UnaryOperator<String> settings, String name) {
+    /** Returns a setting without spaces around it, or null if it is missing or blank. */
+    public static String setting(UnaryOperator<String> settings, String name) {
         String value = settings.apply(name);
         return value == null || value.isBlank() ? null : value.trim();
     }

@@ -6,76 +6,85 @@ use jni::errors::ErrorPolicy;
 use jni::objects::{JClass, JString};
 use jni::{Env, EnvUnowned, jni_sig, jni_str};
 
-/// The exception to throw. `Failures` in Java has the same numbers.
+/// Why a call has failed. `Failures.Reason` in Java has the same order.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Exception {
-    Io = 0,
-    FileNotFound = 1,
-    FileAlreadyExists = 2,
-    ParentNotDirectory = 3,
-    AccessControl = 4,
-    EndOfFile = 5,
-    FileBusy = 6,
+pub(super) enum Reason {
+    Other,
+    NotFound,
+    AlreadyExists,
+    NotADirectory,
+    IsADirectory,
+    NotEmpty,
+    AccessDenied,
+    EndOfFile,
+    FileBusy,
+    CrossMount,
+    NoSpace,
+    Unsupported,
 }
 
 /// A failed call.
 #[derive(Debug)]
-pub(crate) struct Failure {
-    exception: Exception,
+pub(super) struct Failure {
+    reason: Reason,
     message: String,
 }
 
 impl Failure {
-    pub(crate) fn new(exception: Exception, message: impl Into<String>) -> Self {
-        Self { exception, message: message.into() }
+    pub(super) fn new(reason: Reason, message: impl Into<String>) -> Self {
+        Self { reason, message: message.into() }
     }
 }
 
 /// The failure of a call that puts a file or directory at a path. A directory there is in the way, as a file would be.
-pub(crate) fn placing(error: Error) -> Failure {
+pub(super) fn placing(error: Error) -> Failure {
     match error.status() {
-        Status::IsADirectory => Failure::new(Exception::FileAlreadyExists, error.to_string()),
+        Status::IsADirectory => Failure::new(Reason::AlreadyExists, error.to_string()),
         _ => error.into(),
     }
 }
 
 /// The failure of a call that looks for a path. Nothing exists below a file, and `exists` expects to hear just that.
-pub(crate) fn finding(error: Error) -> Failure {
+pub(super) fn finding(error: Error) -> Failure {
     match error.status() {
-        Status::NotADirectory => Failure::new(Exception::FileNotFound, error.to_string()),
+        Status::NotADirectory => Failure::new(Reason::NotFound, error.to_string()),
         _ => error.into(),
     }
 }
 
 impl From<Error> for Failure {
     fn from(error: Error) -> Self {
-        let exception = match error.status() {
-            // Hadoop programs expect this exception if they open a directory.
-            Status::NotFound | Status::IsADirectory => Exception::FileNotFound,
-            Status::AlreadyExists => Exception::FileAlreadyExists,
-            Status::FileBusy => Exception::FileBusy,
-            Status::NotADirectory => Exception::ParentNotDirectory,
+        let reason = match error.status() {
+            Status::NotFound => Reason::NotFound,
+            Status::AlreadyExists => Reason::AlreadyExists,
+            Status::NotADirectory => Reason::NotADirectory,
+            Status::IsADirectory => Reason::IsADirectory,
+            Status::NotEmpty => Reason::NotEmpty,
+            Status::FileBusy => Reason::FileBusy,
+            Status::CrossMount => Reason::CrossMount,
+            Status::NoSpace => Reason::NoSpace,
+            Status::Unsupported => Reason::Unsupported,
             Status::EscapesMount
             | Status::Unauthenticated
             | Status::PermissionDenied
             | Status::CapabilityForged
-            | Status::CapabilityExpired => Exception::AccessControl,
-            _ => Exception::Io,
+            | Status::CapabilityExpired => Reason::AccessDenied,
+            _ => Reason::Other,
         };
-        Self::new(exception, error.to_string())
+        Self::new(reason, error.to_string())
     }
 }
 
 /// The Java VM failed. It has thrown an exception already, or this describes a defect of this library.
 impl From<jni::errors::Error> for Failure {
     fn from(error: jni::errors::Error) -> Self {
-        Self::new(Exception::Io, format!("a call from Citius to Java failed: {error}"))
+        Self::new(Reason::Other, format!("a call from Citius to Java failed: {error}"))
     }
 }
 
 /// Runs the body of a native method. An error or a panic becomes a pending exception, and the result a default value,
 /// which Java never sees.
-pub(crate) fn call<'local, T: Default>(
+pub(super) fn call<'local, T: Default>(
     mut env: EnvUnowned<'local>,
     class: &JClass<'_>,
     body: impl FnOnce(&mut Env<'local>) -> Result<T, Failure>,
@@ -95,7 +104,7 @@ impl<T: Default> ErrorPolicy<T, Failure> for Throw {
         failure: Failure,
     ) -> jni::errors::Result<T> {
         if !env.exception_check() {
-            throw(env, class, failure.exception, &failure.message);
+            throw(env, class, failure.reason, &failure.message);
         }
         Ok(T::default())
     }
@@ -105,14 +114,14 @@ impl<T: Default> ErrorPolicy<T, Failure> for Throw {
         class: &mut &'method JClass<'method>,
         payload: Box<dyn Any + Send>,
     ) -> jni::errors::Result<T> {
-        throw(env, class, Exception::Io, &Error::from_panic(&*payload).to_string());
+        throw(env, class, Reason::Other, &Error::from_panic(&*payload).to_string());
         Ok(T::default())
     }
 }
 
-fn throw(env: &mut Env<'_>, class: &JClass<'_>, exception: Exception, message: &str) {
+fn throw(env: &mut Env<'_>, class: &JClass<'_>, reason: Reason, message: &str) {
     let thrown = JString::from_str(env, message).and_then(|message| {
-        let arguments = [(exception as i32).into(), (&message).into()];
+        let arguments = [(reason as i32).into(), (&message).into()];
         env.call_static_method(class, jni_str!("fail"), jni_sig!("(ILjava/lang/String;)V"), &arguments)
     });
     // The call always ends with an exception, which is the purpose.

@@ -1,11 +1,13 @@
 //! Open files.
 
-use crate::error::{Exception, Failure, call};
-use crate::{handles, record};
-use citius_client::{Client, File};
+use super::error::{Failure, Reason, call};
+use super::{handles, record};
+use citius_client::File;
 use jni::objects::{JByteArray, JByteBuffer, JClass, JIntArray, JLongArray, JObjectArray, JString};
 use jni::{Env, EnvUnowned, jni_mangle};
 use std::cell::RefCell;
+use std::os::fd::AsRawFd as _;
+use std::os::unix::fs::FileExt as _;
 
 /// Bytes that one call of `read` returns at most. Each thread that reads keeps a buffer of up to this size.
 const READ_BYTES_MAX: usize = 1 << 20;
@@ -19,17 +21,19 @@ thread_local! {
     static BUFFER: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
 }
 
-#[jni_mangle("org.citius.hadoop.Native")]
+#[jni_mangle("org.citius.Native")]
 pub fn open(env: EnvUnowned<'_>, class: JClass<'_>, client: i64, path: JString<'_>) -> i64 {
-    call(env, &class, |env| Ok(handles::keep(handles::get::<Client>(client)?.open(&path.try_to_string(env)?)?)))
+    call(env, &class, |env| {
+        Ok(handles::keep(crate::CitiusFile(handles::client(client)?.open(&path.try_to_string(env)?)?)))
+    })
 }
 
-#[jni_mangle("org.citius.hadoop.Native")]
+#[jni_mangle("org.citius.Native")]
 pub fn length(env: EnvUnowned<'_>, class: JClass<'_>, file: i64) -> i64 {
-    call(env, &class, |_| Ok(handles::get::<File>(file)?.len() as i64))
+    call(env, &class, |_| Ok(handles::file(file)?.len() as i64))
 }
 
-#[jni_mangle("org.citius.hadoop.Native")]
+#[jni_mangle("org.citius.Native")]
 pub fn read(
     env: EnvUnowned<'_>,
     class: JClass<'_>,
@@ -40,7 +44,7 @@ pub fn read(
     length: i32,
 ) -> i32 {
     call(env, &class, |env| {
-        let file = handles::get::<File>(file)?;
+        let file = handles::file(file)?;
         let length = (length.max(0) as usize).min(READ_BYTES_MAX);
         if let Some(count) = copy_mapped(env, &file, position as u64, &target, offset, length)? {
             return Ok(count as i32);
@@ -56,7 +60,7 @@ pub fn read(
     })
 }
 
-#[jni_mangle("org.citius.hadoop.Native")]
+#[jni_mangle("org.citius.Native")]
 pub fn read_direct(
     env: EnvUnowned<'_>,
     class: JClass<'_>,
@@ -67,12 +71,12 @@ pub fn read_direct(
     length: i32,
 ) -> i32 {
     call(env, &class, |env| {
-        let file = handles::get::<File>(file)?;
+        let file = handles::file(file)?;
         let offset = offset.max(0) as usize;
         let length = length.max(0) as usize;
         let capacity = env.get_direct_buffer_capacity(&target)?;
         if offset > capacity || length > capacity - offset {
-            return Err(Failure::new(Exception::Io, "the range is not within the buffer"));
+            return Err(Failure::new(Reason::Other, "the range is not within the buffer"));
         }
         let address = env.get_direct_buffer_address(&target)?;
         // SAFETY: The range is within the buffer, which `target` keeps alive until this function returns, and whose
@@ -82,7 +86,7 @@ pub fn read_direct(
     })
 }
 
-#[jni_mangle("org.citius.hadoop.Native")]
+#[jni_mangle("org.citius.Native")]
 pub fn read_ranges(
     env: EnvUnowned<'_>,
     class: JClass<'_>,
@@ -93,7 +97,7 @@ pub fn read_ranges(
     lengths: JIntArray<'_>,
 ) {
     call(env, &class, |env| {
-        let file = handles::get::<File>(file)?;
+        let file = handles::file(file)?;
         let count = targets.len(env)?;
         let mut starts = vec![0; count];
         let mut at = vec![0; count];
@@ -111,7 +115,7 @@ pub fn read_ranges(
             .collect();
         if ranges.iter().any(|range| range.position + range.length as u64 > file.len()) {
             let message = format!("{} ends within a range to read: it has {} bytes", file.path(), file.len());
-            return Err(Failure::new(Exception::EndOfFile, message));
+            return Err(Failure::new(Reason::EndOfFile, message));
         }
         let mut piece_bytes_max = PROBE_BYTES;
         loop {
@@ -208,7 +212,7 @@ fn copy_mapped(
     let offset = offset.max(0) as usize;
     let capacity = target.len(env)?;
     if offset > capacity || length > capacity - offset {
-        return Err(Failure::new(Exception::Io, "the range is not within the array"));
+        return Err(Failure::new(Reason::Other, "the range is not within the array"));
     }
     let env = env.get_raw();
     let array = target.as_raw();
@@ -240,15 +244,34 @@ impl Drop for CriticalElements {
     }
 }
 
-#[jni_mangle("org.citius.hadoop.Native")]
+#[jni_mangle("org.citius.Native")]
 pub fn locations<'a>(env: EnvUnowned<'a>, class: JClass<'_>, file: i64, start: i64, length: i64) -> JByteArray<'a> {
     call(env, &class, |env| {
         let range = start as u64..(start as u64).saturating_add(length as u64);
-        record::array(env, &handles::get::<File>(file)?.locations(range)?, record::put_location)
+        record::array(env, &handles::file(file)?.locations(range)?, record::put_location)
     })
 }
 
-fn set_region(env: &Env<'_>, target: &JByteArray<'_>, offset: i32, bytes: &[u8]) -> Result<(), Failure> {
+#[jni_mangle("org.citius.Native")]
+pub fn copy_to_temporary(env: EnvUnowned<'_>, class: JClass<'_>, file: i64) -> i64 {
+    call(env, &class, |_| {
+        let failure = |error| Failure::new(Reason::Other, format!("cannot copy the file to TMPDIR: {error}"));
+        let (file, copy) = (handles::file(file)?, tempfile::tempfile().map_err(failure)?);
+        let mut buffer = vec![0; file.len().min(VECTORED_BYTES_MAX as u64) as usize];
+        for offset in (0..file.len()).step_by(VECTORED_BYTES_MAX) {
+            let count = file.read_at(&mut buffer, offset)?;
+            copy.write_all_at(&buffer[..count], offset).map_err(failure)?;
+        }
+        Ok(handles::keep(copy))
+    })
+}
+
+#[jni_mangle("org.citius.Native")]
+pub fn descriptor(env: EnvUnowned<'_>, class: JClass<'_>, temporary: i64) -> i32 {
+    call(env, &class, |_| Ok(handles::get::<std::fs::File>(temporary)?.as_raw_fd()))
+}
+
+pub(super) fn set_region(env: &Env<'_>, target: &JByteArray<'_>, offset: i32, bytes: &[u8]) -> Result<(), Failure> {
     // SAFETY: Every byte is valid as either type, and the slice has the same address and length.
     let bytes = unsafe { core::slice::from_raw_parts(bytes.as_ptr().cast::<i8>(), bytes.len()) };
     Ok(target.set_region(env, offset, bytes)?)

@@ -1,10 +1,11 @@
 //! Files being written.
 
-use crate::client::optional_text;
-use crate::error::{Exception, Failure, call, placing};
-use crate::handles;
-use crate::permissions::initial_attributes;
-use citius_client::{Attributes, BlockingDraft, Client, CreateOptions, Error, OpenMode, SpoolSpace, Status, WriteType};
+use super::client::optional_text;
+use super::error::{Failure, call, placing};
+use super::file::set_region;
+use super::handles::{self, closed};
+use super::permissions::initial_attributes;
+use citius_client::{Attributes, BlockingDraft, CreateOptions, Error, OpenMode, SpoolSpace, Status, WriteType};
 use jni::objects::{JByteArray, JClass, JString};
 use jni::{EnvUnowned, jni_mangle};
 use parking_lot::Mutex;
@@ -15,7 +16,7 @@ const PIECE_BYTES: usize = 1 << 20;
 /// `None` once it was closed.
 type SharedWriter = Mutex<Option<BlockingDraft>>;
 
-#[jni_mangle("org.citius.hadoop.Native")]
+#[jni_mangle("org.citius.Native")]
 pub fn create(
     env: EnvUnowned<'_>,
     class: JClass<'_>,
@@ -28,7 +29,7 @@ pub fn create(
 ) -> i64 {
     call(env, &class, |env| {
         let options = CreateOptions { overwrite, parents, ..options(optional_text(env, &write_type)?)? };
-        let client = handles::get::<Client>(client)?;
+        let client = handles::client(client)?;
         let path = path.try_to_string(env)?;
         let create = |attributes| BlockingDraft::create(&client, &path, options, attributes);
         let created = match create(initial_attributes(mode)) {
@@ -42,34 +43,56 @@ pub fn create(
     })
 }
 
-#[jni_mangle("org.citius.hadoop.Native")]
-pub fn edit(env: EnvUnowned<'_>, class: JClass<'_>, client: i64, path: JString<'_>, write_type: JString<'_>) -> i64 {
+#[jni_mangle("org.citius.Native")]
+pub fn edit(
+    env: EnvUnowned<'_>,
+    class: JClass<'_>,
+    client: i64,
+    path: JString<'_>,
+    start: i32,
+    write_type: JString<'_>,
+) -> i64 {
     call(env, &class, |env| {
-        let options = options(optional_text(env, &write_type)?)?;
-        let client = handles::get::<Client>(client)?;
+        // `Client.Start` in Java has this order.
+        let (mode, overwrite) = match start {
+            0 => (OpenMode::Existing, false),
+            1 => (OpenMode::ExistingOrCreate, false),
+            _ => (OpenMode::Create, start == 3),
+        };
+        let options = CreateOptions { overwrite, ..options(optional_text(env, &write_type)?)? };
+        let client = handles::client(client)?;
         let path = path.try_to_string(env)?;
-        let opened = BlockingDraft::open(&client, &path, OpenMode::Existing, options, SpoolSpace::temporary())?;
+        let opened = BlockingDraft::open(&client, &path, mode, options, SpoolSpace::temporary());
+        let opened = if mode == OpenMode::Create { opened.map_err(placing) } else { opened.map_err(Failure::from) }?;
         Ok(handles::keep(SharedWriter::new(Some(opened))))
     })
 }
 
-#[jni_mangle("org.citius.hadoop.Native")]
+#[jni_mangle("org.citius.Native")]
 pub fn truncate(env: EnvUnowned<'_>, class: JClass<'_>, writer: i64, length: i64) {
     call(env, &class, |_| with_draft(writer, |draft| draft.set_length(length.cast_unsigned())))
 }
 
-#[jni_mangle("org.citius.hadoop.Native")]
+#[jni_mangle("org.citius.Native")]
 pub fn publish(env: EnvUnowned<'_>, class: JClass<'_>, writer: i64) {
     call(env, &class, |_| with_draft(writer, BlockingDraft::publish))
 }
 
-#[jni_mangle("org.citius.hadoop.Native")]
-pub fn write(env: EnvUnowned<'_>, class: JClass<'_>, writer: i64, source: JByteArray<'_>, offset: i32, length: i32) {
+#[jni_mangle("org.citius.Native")]
+pub fn write(
+    env: EnvUnowned<'_>,
+    class: JClass<'_>,
+    writer: i64,
+    position: i64,
+    source: JByteArray<'_>,
+    offset: i32,
+    length: i32,
+) {
     call(env, &class, |env| {
         let shared = handles::get::<SharedWriter>(writer)?;
         let mut writer = shared.lock();
         let writer = writer.as_mut().ok_or_else(closed)?;
-        let mut offset = offset;
+        let (mut offset, mut position) = (offset, u64::try_from(position).ok());
         let mut left = length.max(0) as usize;
         let mut piece = vec![0_i8; left.min(PIECE_BYTES)];
         while left > 0 {
@@ -77,7 +100,8 @@ pub fn write(env: EnvUnowned<'_>, class: JClass<'_>, writer: i64, source: JByteA
             source.get_region(env, offset, piece)?;
             // SAFETY: Every byte is valid as either type, and the slice has the same address and length.
             let bytes = unsafe { core::slice::from_raw_parts(piece.as_ptr().cast::<u8>(), piece.len()) };
-            writer.write(bytes, None)?;
+            writer.write(bytes, position)?;
+            position = position.map(|position| position + bytes.len() as u64);
             offset += piece.len() as i32;
             left -= piece.len();
         }
@@ -85,7 +109,22 @@ pub fn write(env: EnvUnowned<'_>, class: JClass<'_>, writer: i64, source: JByteA
     })
 }
 
-#[jni_mangle("org.citius.hadoop.Native")]
+#[jni_mangle("org.citius.Native")]
+pub fn written_length(env: EnvUnowned<'_>, class: JClass<'_>, writer: i64) -> i64 {
+    call(env, &class, |_| with_draft(writer, |draft| Ok(draft.length() as i64)))
+}
+
+#[jni_mangle("org.citius.Native")]
+pub fn read_written(env: EnvUnowned<'_>, class: JClass<'_>, writer: i64, position: i64, target: JByteArray<'_>) -> i32 {
+    call(env, &class, |env| {
+        let mut bytes = vec![0; target.len(env)?];
+        let count = with_draft(writer, |draft| draft.read_at(&mut bytes, position as u64))?;
+        set_region(env, &target, 0, &bytes[..count])?;
+        Ok(count as i32)
+    })
+}
+
+#[jni_mangle("org.citius.Native")]
 pub fn complete(env: EnvUnowned<'_>, class: JClass<'_>, writer: i64) {
     call(env, &class, |_| {
         let shared = handles::get::<SharedWriter>(writer)?;
@@ -101,10 +140,6 @@ fn options(write_type: Option<String>) -> Result<CreateOptions, Error> {
     Ok(CreateOptions { write_type, ..CreateOptions::default() })
 }
 
-fn with_draft(writer: i64, change: impl FnOnce(&mut BlockingDraft) -> Result<(), Error>) -> Result<(), Failure> {
+fn with_draft<T>(writer: i64, change: impl FnOnce(&mut BlockingDraft) -> Result<T, Error>) -> Result<T, Failure> {
     Ok(change(handles::get::<SharedWriter>(writer)?.lock().as_mut().ok_or_else(closed)?)?)
-}
-
-fn closed() -> Failure {
-    Failure::new(Exception::Io, "the file was closed")
 }

@@ -1,4 +1,4 @@
-package org.citius.hadoop;
+package org.citius;
 
 import java.io.IOException;
 import java.io.InterruptedIOException;
@@ -9,7 +9,8 @@ import java.util.Objects;
 import java.util.UUID;
 
 /** Writes a file, which readers see once it is closed or published. A stream that the program does not close discards the rest. */
-final class CitiusOutputStream extends OutputStream {
+public final class WritableFile extends OutputStream {
+    private static final long AT_END = -1;
     private static final int BUFFER_BYTES = 64 << 10;
     /** How long an overwrite waits for another writer of the path. */
     private static final Duration BUSY_TIMEOUT = Duration.ofSeconds(5);
@@ -18,7 +19,7 @@ final class CitiusOutputStream extends OutputStream {
     private static final int CALLERS_MAX = 16;
     private static final String FLINK_SAFETY_NET = "org.apache.flink.core.fs.SafetyNetCloseableRegistry";
 
-    private final long client;
+    private final Client client;
     private final long writer;
     private final Cleaner.Cleanable release;
     private final String path;
@@ -28,7 +29,7 @@ final class CitiusOutputStream extends OutputStream {
     private int buffered;
     private boolean isClosed;
 
-    private CitiusOutputStream(long client, long writer, String path, String stagingPath) {
+    private WritableFile(Client client, long writer, String path, String stagingPath) {
         this.client = client;
         this.writer = writer;
         this.release = Native.releaseWith(this, writer);
@@ -43,16 +44,16 @@ final class CitiusOutputStream extends OutputStream {
      * other writer. If that takes too long, as after the crash of a task, it writes a hidden file and renames it at the end,
      * which aborts the other writer.
      */
-    static CitiusOutputStream create(long client, String path, boolean overwrite, boolean parents, int mode, String writeType)
+    static WritableFile create(Client client, String path, boolean overwrite, boolean parents, int mode, String writeType)
             throws IOException {
         long start = System.nanoTime();
         do {
             try {
-                long writer = Native.create(client, path, overwrite, parents, mode, writeType);
-                return new CitiusOutputStream(client, writer, path, path);
-            } catch (Failures.FileBusyException error) {
-                if (!overwrite) {
-                    throw Failures.alreadyExists(error.getMessage());
+                long writer = Native.create(client.handle, path, overwrite, parents, mode, writeType);
+                return new WritableFile(client, writer, path, path);
+            } catch (Native.Failure failure) {
+                if (!overwrite || failure.reason != Failures.Reason.FILE_BUSY) {
+                    throw ofCreate(client, path, failure);
                 }
             }
             try {
@@ -63,19 +64,56 @@ final class CitiusOutputStream extends OutputStream {
             }
         } while (System.nanoTime() - start < BUSY_TIMEOUT.toNanos());
         String hidden = path.substring(0, path.lastIndexOf('/')) + "/.overwrite." + UUID.randomUUID();
-        return new CitiusOutputStream(client, Native.create(client, hidden, false, parents, mode, writeType), path, hidden);
+        long writer = client.call(path, () -> Native.create(client.handle, hidden, false, parents, mode, writeType));
+        return new WritableFile(client, writer, path, hidden);
     }
 
-    /** Opens an existing file, to append to it. */
-    static CitiusOutputStream append(long client, String path, String writeType) throws IOException {
-        return new CitiusOutputStream(client, Native.edit(client, path, writeType), path, path);
+    static WritableFile edit(Client client, String path, Client.Start start, String writeType) throws IOException {
+        try {
+            return new WritableFile(client, Native.edit(client.handle, path, start.ordinal(), writeType), path, path);
+        } catch (Native.Failure failure) {
+            throw start == Client.Start.NEW ? ofCreate(client, path, failure) : client.exception(path, failure);
+        }
+    }
+
+    /** To an exclusive create, a file that another writer has open exists. */
+    private static IOException ofCreate(Client client, String path, Native.Failure failure) {
+        boolean isBusy = failure.reason == Failures.Reason.FILE_BUSY;
+        return client.failures.of(isBusy ? Failures.Reason.ALREADY_EXISTS : failure.reason, path, failure.getMessage());
     }
 
     /** Makes all bytes so far durable and visible, by writing the whole file anew. */
-    synchronized void publish() throws IOException {
+    public synchronized void publish() throws IOException {
+        afterBuffer(() -> Native.publish(writer));
+    }
+
+    /** The length with all changes, in bytes. */
+    public synchronized long size() throws IOException {
+        checkOpen();
+        return client.call(path, () -> Native.writtenLength(writer)) + buffered;
+    }
+
+    /** Cuts a file from {@link Client#edit}, or extends it with zeros. */
+    public synchronized void setSize(long size) throws IOException {
+        afterBuffer(() -> Native.truncate(writer, size));
+    }
+
+    /** Writes to any position of a file from {@link Client#edit}. A gap before it reads as zeros. */
+    synchronized void write(long position, byte[] source, int offset, int length) throws IOException {
+        afterBuffer(() -> Native.write(writer, position, source, offset, length));
+    }
+
+    /** Reads a file from {@link Client#edit} with its changes. Returns the number of bytes, which is 0 at its end. */
+    synchronized int read(long position, byte[] target) throws IOException {
         checkOpen();
         writeBuffer();
-        Native.publish(writer);
+        return client.call(path, () -> Native.readWritten(writer, position, target));
+    }
+
+    private void afterBuffer(Client.Action action) throws IOException {
+        checkOpen();
+        writeBuffer();
+        client.run(path, action);
     }
 
     @Override
@@ -95,7 +133,7 @@ final class CitiusOutputStream extends OutputStream {
             writeBuffer();
         }
         if (length >= buffer.length) {
-            Native.write(writer, source, offset, length);
+            client.run(path, () -> Native.write(writer, AT_END, source, offset, length));
         } else {
             System.arraycopy(source, offset, buffer, buffered, length);
             buffered += length;
@@ -112,25 +150,26 @@ final class CitiusOutputStream extends OutputStream {
         if (isClosed) {
             return;
         }
-        if (isClosedAsLeak()) {
+        if (client.failures != Failures.JDK && isClosedAsLeak()) {
             discard();
             throw new IOException(path + " is discarded, because the program did not close it");
         }
         isClosed = true;
         try {
             writeBuffer();
-            Native.complete(writer);
+            client.run(path, () -> Native.complete(writer));
         } finally {
             release.clean();
         }
         if (!stagingPath.equals(path)) {
-            Native.rename(client, stagingPath, path, true);
+            client.rename(stagingPath, path, true);
         }
     }
 
     /**
      * Whether close is called to clean up after the program: by a finalizer, or by Flink when a task ends. Neither knows
-     * whether the file is complete, and only the stack tells them from the program.
+     * whether the file is complete, and only the stack tells them from the program. With {@code java.nio.file}, every close
+     * counts, as on a local disk.
      */
     private static boolean isClosedAsLeak() {
         return StackWalker.getInstance().walk(callers -> callers.limit(CALLERS_MAX).anyMatch(
@@ -138,7 +177,7 @@ final class CitiusOutputStream extends OutputStream {
     }
 
     /** Discards the file. Returns false, and does nothing, if it was closed or discarded before. */
-    synchronized boolean discard() {
+    public synchronized boolean discard() {
         boolean wasOpen = !isClosed;
         isClosed = true;
         release.clean();
@@ -149,7 +188,7 @@ final class CitiusOutputStream extends OutputStream {
         if (buffered > 0) {
             int length = buffered;
             buffered = 0;
-            Native.write(writer, buffer, 0, length);
+            client.run(path, () -> Native.write(writer, AT_END, buffer, 0, length));
         }
     }
 

@@ -4,53 +4,53 @@
 //! list  count u32 | texts        text  bytes u32 | UTF-8        (big-endian)
 //! ```
 
-use crate::error::{Exception, Failure, call};
-use crate::handles;
-use citius_client::{Client, LineageId, LineageInfo, LineageSpec};
+use super::error::{Failure, Reason, call};
+use super::handles;
+use citius_client::{LineageId, LineageInfo, LineageSpec};
 use jni::objects::{JByteArray, JClass};
 use jni::{EnvUnowned, jni_mangle};
 use std::time::Duration;
 
-#[jni_mangle("org.citius.hadoop.Native")]
+#[jni_mangle("org.citius.Native")]
 pub fn lineage_submit(env: EnvUnowned<'_>, class: JClass<'_>, client: i64, spec: JByteArray<'_>) -> i64 {
     call(env, &class, |env| {
         let spec = decode(&env.convert_byte_array(&spec)?);
         let spec =
-            spec.ok_or_else(|| Failure::new(Exception::Io, "the durations of a lineage record cannot be negative"))?;
-        Ok(handles::get::<Client>(client)?.lineage_submit(&spec)?.id.0.cast_signed())
+            spec.ok_or_else(|| Failure::new(Reason::Other, "the durations of a lineage record cannot be negative"))?;
+        Ok(handles::client(client)?.lineage_submit(&spec)?.id.0.cast_signed())
     })
 }
 
-#[jni_mangle("org.citius.hadoop.Native")]
+#[jni_mangle("org.citius.Native")]
 pub fn lineage_wait<'a>(env: EnvUnowned<'a>, class: JClass<'_>, client: i64, id: i64, wait_ms: i64) -> JByteArray<'a> {
     call(env, &class, |env| {
         let wait = Duration::from_millis(wait_ms.unsigned_abs());
-        let record = handles::get::<Client>(client)?.lineage_wait_for(LineageId(id.cast_unsigned()), wait)?;
+        let record = handles::client(client)?.lineage_wait_for(LineageId(id.cast_unsigned()), wait)?;
         Ok(env.byte_array_from_slice(&encode(record))?)
     })
 }
 
-#[jni_mangle("org.citius.hadoop.Native")]
+#[jni_mangle("org.citius.Native")]
 pub fn lineage<'a>(env: EnvUnowned<'a>, class: JClass<'_>, client: i64, id: i64) -> JByteArray<'a> {
     call(env, &class, |env| {
-        let record = handles::get::<Client>(client)?.lineage(LineageId(id.cast_unsigned()))?;
+        let record = handles::client(client)?.lineage(LineageId(id.cast_unsigned()))?;
         Ok(env.byte_array_from_slice(&encode([record]))?)
     })
 }
 
-#[jni_mangle("org.citius.hadoop.Native")]
+#[jni_mangle("org.citius.Native")]
 pub fn lineages<'a>(env: EnvUnowned<'a>, class: JClass<'_>, client: i64) -> JByteArray<'a> {
-    call(env, &class, |env| Ok(env.byte_array_from_slice(&encode(handles::get::<Client>(client)?.lineages()?))?))
+    call(env, &class, |env| Ok(env.byte_array_from_slice(&encode(handles::client(client)?.lineages()?))?))
 }
 
-#[jni_mangle("org.citius.hadoop.Native")]
+#[jni_mangle("org.citius.Native")]
 pub fn lineage_recompute(env: EnvUnowned<'_>, class: JClass<'_>, client: i64, id: i64) {
-    call(env, &class, |_| Ok(handles::get::<Client>(client)?.lineage_start_recompute(LineageId(id.cast_unsigned()))?))
+    call(env, &class, |_| Ok(handles::client(client)?.lineage_start_recompute(LineageId(id.cast_unsigned()))?))
 }
 
-#[jni_mangle("org.citius.hadoop.Native")]
+#[jni_mangle("org.citius.Native")]
 pub fn lineage_remove(env: EnvUnowned<'_>, class: JClass<'_>, client: i64, id: i64) {
-    call(env, &class, |_| Ok(handles::get::<Client>(client)?.lineage_remove(LineageId(id.cast_unsigned()))?))
+    call(env, &class, |_| Ok(handles::client(client)?.lineage_remove(LineageId(id.cast_unsigned()))?))
 }
 
 fn decode(mut bytes: &[u8]) -> Option<LineageSpec> {

@@ -1,4 +1,4 @@
-package org.citius.hadoop;
+package org.citius;
 
 import java.io.IOException;
 import java.io.InterruptedIOException;
@@ -6,30 +6,31 @@ import java.nio.ByteBuffer;
 import java.util.ArrayList;
 import java.util.List;
 
-/** The lineage records of a cluster; see docs/lineage.md. Valid until its {@link CitiusFileSystem} is closed. */
+/** The lineage records of a cluster; see docs/lineage.md. Valid until its file system or client is closed. */
 public final class Lineages {
     /** How often a waiting thread checks whether it was interrupted. */
     private static final long INTERRUPT_INTERVAL_MS = 1000;
 
-    private final long client;
+    private final Client client;
 
-    Lineages(long client) {
+    Lineages(Client client) {
         this.client = client;
     }
 
     /** Has a worker run a command, and waits until its outputs are persisted or can be recomputed within the bound. */
     public Lineage create(Lineage.Spec spec) throws IOException {
-        return await(Native.lineageSubmit(client, spec.encode()));
+        byte[] encoded = spec.encode();
+        return await(client.call(null, () -> Native.lineageSubmit(client.handle, encoded)));
     }
 
     public Lineage get(long id) throws IOException {
-        return new Lineage(ByteBuffer.wrap(Native.lineage(client, id)));
+        return new Lineage(ByteBuffer.wrap(client.call(null, () -> Native.lineage(client.handle, id))));
     }
 
     /** All records, parents before their children. */
     public List<Lineage> list() throws IOException {
         List<Lineage> records = new ArrayList<>();
-        ByteBuffer bytes = ByteBuffer.wrap(Native.lineages(client));
+        ByteBuffer bytes = ByteBuffer.wrap(client.call(null, () -> Native.lineages(client.handle)));
         while (bytes.hasRemaining()) {
             records.add(new Lineage(bytes));
         }
@@ -38,18 +39,18 @@ public final class Lineages {
 
     /** Recomputes lost outputs, also after a failure, and waits for them. */
     public Lineage recompute(long id) throws IOException {
-        Native.lineageRecompute(client, id);
+        client.run(null, () -> Native.lineageRecompute(client.handle, id));
         return await(id);
     }
 
-    /** Removes a record and cancels its run. Its outputs stay, and are persisted in the background. */
+    /** Removes a record and cancels its run. Its outputs stay, and are persisted first. */
     public void remove(long id) throws IOException {
-        Native.lineageRemove(client, id);
+        client.run(null, () -> Native.lineageRemove(client.handle, id));
     }
 
     private Lineage await(long id) throws IOException {
         while (!Thread.currentThread().isInterrupted()) {
-            byte[] record = Native.lineageWait(client, id, INTERRUPT_INTERVAL_MS);
+            byte[] record = client.call(null, () -> Native.lineageWait(client.handle, id, INTERRUPT_INTERVAL_MS));
             if (record.length > 0) {
                 return new Lineage(ByteBuffer.wrap(record));
             }

@@ -3,40 +3,45 @@ package org.citius.hadoop;
 import java.io.EOFException;
 import java.io.FileNotFoundException;
 import java.io.IOException;
+import java.net.URI;
 import java.nio.file.AccessDeniedException;
 import java.nio.file.FileAlreadyExistsException;
 import java.nio.file.NotDirectoryException;
+import java.util.function.UnaryOperator;
 import org.apache.hadoop.fs.ParentNotDirectoryException;
 import org.apache.hadoop.security.AccessControlException;
+import org.citius.Cluster;
+import org.citius.Failures;
 
-/** The exceptions for errors of the native library: those of Hadoop, or those of Java in a Flink plugin, which has no Hadoop. */
-final class Failures {
-    // The same numbers as in src/error.rs.
-    private static final int FILE_NOT_FOUND = 1;
-    private static final int FILE_ALREADY_EXISTS = 2;
-    private static final int PARENT_NOT_DIRECTORY = 3;
-    private static final int ACCESS_CONTROL = 4;
-    private static final int END_OF_FILE = 5;
-    private static final int FILE_BUSY = 6;
-
+/** The exceptions that Hadoop's programs expect. A Flink plugin has no Hadoop, and gets those of Java in their place. */
+final class HadoopFailures implements Failures {
+    private static final HadoopFailures ONLY = new HadoopFailures();
     private static final boolean HAS_HADOOP = hasHadoop();
 
-    private Failures() {}
+    private HadoopFailures() {}
 
-    static IOException of(int number, String message) {
-        switch (number) {
-            case FILE_NOT_FOUND:
+    /** A cluster whose clients throw these exceptions. */
+    static Cluster cluster(URI uri, UnaryOperator<String> settings) throws IOException {
+        Cluster cluster = new Cluster(uri, settings);
+        cluster.serveFramework(ONLY);
+        return cluster;
+    }
+
+    @Override
+    public IOException of(Reason reason, String path, String message) {
+        switch (reason) {
+            case NOT_FOUND:
+            // Programs expect this exception also if they open a directory.
+            case IS_A_DIRECTORY:
                 return new FileNotFoundException(message);
-            case FILE_ALREADY_EXISTS:
+            case ALREADY_EXISTS:
                 return alreadyExists(message);
-            case PARENT_NOT_DIRECTORY:
+            case NOT_A_DIRECTORY:
                 return HAS_HADOOP ? Hadoop.parentNotDirectory(message) : new NotDirectoryException(message);
-            case ACCESS_CONTROL:
+            case ACCESS_DENIED:
                 return HAS_HADOOP ? Hadoop.accessControl(message) : new AccessDeniedException(message);
             case END_OF_FILE:
                 return new EOFException(message);
-            case FILE_BUSY:
-                return new FileBusyException(message);
             default:
                 return new IOException(message);
         }
@@ -61,15 +66,6 @@ final class Failures {
             return true;
         } catch (ClassNotFoundException error) {
             return false;
-        }
-    }
-
-    /** Another writer has the path. */
-    static final class FileBusyException extends IOException {
-        private static final long serialVersionUID = 1;
-
-        FileBusyException(String message) {
-            super(message);
         }
     }
 

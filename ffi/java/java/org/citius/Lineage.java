@@ -1,4 +1,4 @@
-package org.citius.hadoop;
+package org.citius;
 
 import java.io.ByteArrayOutputStream;
 import java.io.DataOutputStream;
@@ -33,7 +33,7 @@ public final class Lineage {
     /** The time to recompute the outputs if all memory is lost; empty if that may be impossible. */
     public final Optional<Duration> recoveryTime;
 
-    /** {@code src/lineage.rs} describes the format. */
+    /** {@code ffi/c/src/java/lineage.rs} describes the format. */
     Lineage(ByteBuffer bytes) {
         List<String> scalars = nextList(bytes);
         id = Long.parseLong(scalars.get(0));

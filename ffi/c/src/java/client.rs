@@ -1,7 +1,7 @@
 //! Connecting to a cluster, and releasing objects.
 
-use crate::error::{Failure, call};
-use crate::handles;
+use super::error::{Failure, call};
+use super::handles;
 use citius_client::raw::wire::{ADMIN_USER, CLIENT_USER};
 use citius_client::{Client, Config, Consistency, Error, Location, WaitObserver};
 use core::time::Duration;
@@ -10,14 +10,14 @@ use jni::{Env, EnvUnowned, jni_mangle};
 use std::io::Write;
 
 /// The version of the native methods. `Native.VERSION` in Java has the same number.
-const VERSION: i32 = 7;
+const VERSION: i32 = 8;
 
-#[jni_mangle("org.citius.hadoop.Native")]
+#[jni_mangle("org.citius.Native")]
 pub fn version(_env: EnvUnowned<'_>, _class: JClass<'_>) -> i32 {
     VERSION
 }
 
-#[jni_mangle("org.citius.hadoop.Native")]
+#[jni_mangle("org.citius.Native")]
 pub fn connect(
     env: EnvUnowned<'_>,
     class: JClass<'_>,
@@ -28,6 +28,7 @@ pub fn connect(
     timeouts_ms: JLongArray<'_>,
     asks_store: bool,
     immutable: JString<'_>,
+    is_hadoop: bool,
 ) -> i64 {
     call(env, &class, |env| {
         let location = Location {
@@ -45,7 +46,7 @@ pub fn connect(
         let default = Config::default();
         let config = Config {
             acts_for: optional_text(env, &acts_for)?,
-            interface: "hadoop",
+            interface: if is_hadoop { "hadoop" } else { "java" },
             consistency: Consistency { asks_store, immutable },
             timeout: timeout.unwrap_or(default.timeout),
             transfer_timeout: transfer_timeout.unwrap_or(default.transfer_timeout),
@@ -54,19 +55,19 @@ pub fn connect(
             on_wait: Some(WaitObserver::reporting(|line| drop(writeln!(std::io::stderr(), "citius: {line}")))),
             ..default
         };
-        Ok(handles::keep(Client::connect(endpoint, config)?))
+        Ok(handles::keep(crate::CitiusClient(Client::connect(endpoint, config)?)))
     })
 }
 
-#[jni_mangle("org.citius.hadoop.Native")]
+#[jni_mangle("org.citius.Native")]
 pub fn ignores_proxy_users(env: EnvUnowned<'_>, class: JClass<'_>, client: i64) -> bool {
     call(env, &class, |_| {
-        let user = handles::get::<Client>(client)?.whoami()?;
+        let user = handles::client(client)?.whoami()?;
         Ok([ADMIN_USER, CLIENT_USER].contains(&user.name.as_str()) && !user.can_impersonate)
     })
 }
 
-#[jni_mangle("org.citius.hadoop.Native")]
+#[jni_mangle("org.citius.Native")]
 pub fn release(env: EnvUnowned<'_>, class: JClass<'_>, handle: i64) {
     call(env, &class, |_| {
         handles::release(handle);
@@ -74,6 +75,6 @@ pub fn release(env: EnvUnowned<'_>, class: JClass<'_>, handle: i64) {
     })
 }
 
-pub(crate) fn optional_text(env: &Env<'_>, text: &JString<'_>) -> Result<Option<String>, Failure> {
+pub(super) fn optional_text(env: &Env<'_>, text: &JString<'_>) -> Result<Option<String>, Failure> {
     if text.is_null() { Ok(None) } else { Ok(Some(text.try_to_string(env)?)) }
 }

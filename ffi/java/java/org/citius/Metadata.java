@@ -1,4 +1,4 @@
-package org.citius.hadoop;
+package org.citius;
 
 import java.nio.ByteBuffer;
 import java.nio.charset.StandardCharsets;
@@ -6,11 +6,12 @@ import java.util.ArrayList;
 import java.util.List;
 import java.util.Objects;
 
-/** Decodes the metadata that native functions return. {@code src/record.rs} describes the format. */
-final class Record {
+/** The metadata that a {@link Client} returns. */
+public final class Metadata {
     private final ByteBuffer bytes;
 
-    Record(byte[] bytes) {
+    /** Decodes what a native function has returned. {@code ffi/c/src/java/record.rs} describes the format. */
+    Metadata(byte[] bytes) {
         this.bytes = ByteBuffer.wrap(bytes);
     }
 
@@ -45,66 +46,66 @@ final class Record {
     }
 
     /** A file or directory. */
-    static final class Entry {
-        final boolean isDirectory;
-        final long length;
-        final long modifiedMs;
-        final int blockBytes;
-        final String name;
-        final long accessedMs;
+    public static final class Entry {
+        public final boolean isDirectory;
+        public final long length;
+        public final long modifiedMs;
+        public final int blockBytes;
+        public final String name;
+        public final long accessedMs;
         /** Negative if it was never set. */
-        final int mode;
+        public final int mode;
         /** Empty if it was never set, as is the group. */
-        final String owner;
-        final String group;
+        public final String owner;
+        public final String group;
         /** The two halves of the version of a file. Both are 0 if there is none. */
-        final long versionHigh;
-        final long versionLow;
-        final boolean hasAcl;
+        public final long versionHigh;
+        public final long versionLow;
+        public final boolean hasAcl;
 
-        private Entry(Record record) {
-            isDirectory = record.bytes.get() == 2;
-            length = record.bytes.getLong();
-            modifiedMs = record.bytes.getLong();
-            blockBytes = record.bytes.getInt();
-            name = record.nextName();
-            accessedMs = record.bytes.getLong();
-            mode = record.bytes.getInt();
-            owner = record.nextName();
-            group = record.nextName();
-            versionHigh = record.bytes.getLong();
-            versionLow = record.bytes.getLong();
-            hasAcl = record.bytes.get() != 0;
+        private Entry(Metadata from) {
+            isDirectory = from.bytes.get() == 2;
+            length = from.bytes.getLong();
+            modifiedMs = from.bytes.getLong();
+            blockBytes = from.bytes.getInt();
+            name = from.nextName();
+            accessedMs = from.bytes.getLong();
+            mode = from.bytes.getInt();
+            owner = from.nextName();
+            group = from.nextName();
+            versionHigh = from.bytes.getLong();
+            versionLow = from.bytes.getLong();
+            hasAcl = from.bytes.get() != 0;
         }
     }
 
     /** The mode, owner, group and ACLs of a path. Missing ones are empty. */
-    static final class Permissions {
-        final int mode;
-        final String owner;
-        final String group;
-        final String access;
-        final String defaults;
+    public static final class Permissions {
+        public final int mode;
+        public final String owner;
+        public final String group;
+        public final String access;
+        public final String defaults;
 
-        private Permissions(Record record) {
-            mode = record.bytes.getInt();
-            owner = record.nextName();
-            group = record.nextName();
-            access = record.nextName();
-            defaults = record.nextName();
+        private Permissions(Metadata from) {
+            mode = from.bytes.getInt();
+            owner = from.nextName();
+            group = from.nextName();
+            access = from.nextName();
+            defaults = from.nextName();
         }
     }
 
     /** An under-store in the namespace. */
-    static final class Mount {
-        final String path;
-        final boolean isReadOnly;
+    public static final class Mount {
+        public final String path;
+        public final boolean isReadOnly;
         /** The URI of the store, without secrets. */
-        final String uri;
+        public final String uri;
         /** The address of the store, if the mount's options give one. */
-        final String server;
+        public final String server;
 
-        Mount(String path, boolean isReadOnly, String uri, String server) {
+        public Mount(String path, boolean isReadOnly, String uri, String server) {
             this.path = path;
             this.isReadOnly = isReadOnly;
             this.uri = uri;
@@ -124,11 +125,11 @@ final class Record {
     }
 
     /** A block of a file, and the worker that owns it. */
-    static final class Location {
-        final long offset;
-        final long length;
-        final String host;
-        final String address;
+    public static final class Location {
+        public final long offset;
+        public final long length;
+        public final String host;
+        public final String address;
 
         Location(long offset, long length, String host, String address) {
             this.offset = offset;

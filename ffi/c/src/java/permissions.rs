@@ -1,8 +1,8 @@
 //! The JNI functions for file modes, ACLs and access checks.
 
-use crate::client::optional_text;
-use crate::error::{Exception, Failure, call, finding};
-use crate::{handles, record};
+use super::client::optional_text;
+use super::error::{Failure, Reason, call, finding};
+use super::{handles, record};
 use citius_client::raw::wire::{SETGID, WRITE, rights_text};
 use citius_client::{
     Acl, AclChange, AclEdit, AclTag, Attributes, Client, EntryKind, Error, NamespacePath, Permissions, Status, User,
@@ -11,21 +11,21 @@ use citius_client::{
 use jni::objects::{JByteArray, JClass, JString};
 use jni::{EnvUnowned, jni_mangle};
 
-// Codes for the kinds of ACL change. Any other code means "modify". The Java class `Acls` uses the same numbers.
+// Codes for the kinds of ACL change. Any other code means "modify". `Client.AclChange` in Java has this order.
 const REPLACE: i32 = 1;
 const REMOVE: i32 = 2;
 
 const NO_MODE: i32 = -1;
 
-#[jni_mangle("org.citius.hadoop.Native")]
+#[jni_mangle("org.citius.Native")]
 pub fn permissions<'a>(env: EnvUnowned<'a>, class: JClass<'_>, client: i64, path: JString<'_>) -> JByteArray<'a> {
     call(env, &class, |env| {
-        let found = handles::get::<Client>(client)?.permissions(&path.try_to_string(env)?).map_err(finding)?;
+        let found = handles::client(client)?.permissions(&path.try_to_string(env)?).map_err(finding)?;
         record::array(env, &[found], record::put_permissions)
     })
 }
 
-#[jni_mangle("org.citius.hadoop.Native")]
+#[jni_mangle("org.citius.Native")]
 pub fn change_acl(
     env: EnvUnowned<'_>,
     class: JClass<'_>,
@@ -40,14 +40,14 @@ pub fn change_acl(
             access: edit_of(kind, optional_text(env, &access)?.as_deref())?,
             default: edit_of(kind, optional_text(env, &defaults)?.as_deref())?,
         };
-        Ok(handles::get::<Client>(client)?.change_acl(&path.try_to_string(env)?, change)?)
+        Ok(handles::client(client)?.change_acl(&path.try_to_string(env)?, change)?)
     })
 }
 
-#[jni_mangle("org.citius.hadoop.Native")]
+#[jni_mangle("org.citius.Native")]
 pub fn access(env: EnvUnowned<'_>, class: JClass<'_>, client: i64, path: JString<'_>, rights: i32) {
     call(env, &class, |env| {
-        let client = handles::get::<Client>(client)?;
+        let client = handles::client(client)?;
         let path = path.try_to_string(env)?;
         // Only the path itself is checked here. The master checks the directories above it in `permissions`.
         let found = client.permissions(&path).map_err(finding)?;
@@ -62,19 +62,19 @@ pub fn access(env: EnvUnowned<'_>, class: JClass<'_>, client: i64, path: JString
             let letters = rights_text(wanted).replace('-', "");
             format!("{name} lacks the right {letters} on {path}: see `citius getfacl {path}`")
         };
-        Err(Failure::new(Exception::AccessControl, refusal))
+        Err(Failure::new(Reason::AccessDenied, refusal))
     })
 }
 
-#[jni_mangle("org.citius.hadoop.Native")]
+#[jni_mangle("org.citius.Native")]
 pub fn is_superuser(env: EnvUnowned<'_>, class: JClass<'_>, client: i64) -> bool {
-    call(env, &class, |_| Ok(handles::get::<Client>(client)?.whoami()?.is_superuser()))
+    call(env, &class, |_| Ok(handles::client(client)?.whoami()?.is_superuser()))
 }
 
-#[jni_mangle("org.citius.hadoop.Native")]
+#[jni_mangle("org.citius.Native")]
 pub fn set_mode(env: EnvUnowned<'_>, class: JClass<'_>, client: i64, path: JString<'_>, mode: i32) {
     call(env, &class, |env| {
-        let client = handles::get::<Client>(client)?;
+        let client = handles::client(client)?;
         let path = path.try_to_string(env)?;
         let old = match client.stat(&path) {
             Ok(info) if info.kind == EntryKind::Directory => info.attributes.and_then(|set| set.mode),
@@ -89,7 +89,7 @@ pub fn set_mode(env: EnvUnowned<'_>, class: JClass<'_>, client: i64, path: JStri
 }
 
 /// Computes the mode of a new file or directory. Returns [`NO_MODE`] if the master would assign that mode anyway.
-#[jni_mangle("org.citius.hadoop.Native")]
+#[jni_mangle("org.citius.Native")]
 pub fn initial_mode(
     env: EnvUnowned<'_>,
     class: JClass<'_>,
@@ -100,7 +100,7 @@ pub fn initial_mode(
     unmasked: i32,
 ) -> i32 {
     call(env, &class, |env| {
-        let parent = permissions_above(&*handles::get::<Client>(client)?, &path.try_to_string(env)?)?;
+        let parent = permissions_above(&*handles::client(client)?, &path.try_to_string(env)?)?;
         // Compute the mode that the master would assign. It does not depend on the user, so pass a dummy user.
         let given = parent.of_new_entry(&User::new("", UserRole::Writer), is_directory);
         let mode = match parent.default.0.is_empty() {
@@ -112,7 +112,7 @@ pub fn initial_mode(
 }
 
 /// The attributes of a new path, from the result of [`initial_mode`].
-pub(crate) fn initial_attributes(mode: i32) -> Attributes {
+pub(super) fn initial_attributes(mode: i32) -> Attributes {
     Attributes::of_mode(mode.try_into().ok())
 }
 

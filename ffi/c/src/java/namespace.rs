@@ -1,10 +1,10 @@
 //! Operations on the namespace.
 
-use crate::client::optional_text;
-use crate::error::{call, finding, placing};
-use crate::permissions::initial_attributes;
-use crate::{handles, record};
-use citius_client::{Attributes, Client, Listing, Status, Time};
+use super::client::optional_text;
+use super::error::{call, finding, placing};
+use super::permissions::initial_attributes;
+use super::{handles, record};
+use citius_client::{Attributes, Listing, Status, Time, is_link};
 use jni::objects::{JByteArray, JClass, JString};
 use jni::{EnvUnowned, jni_mangle};
 use parking_lot::Mutex;
@@ -12,23 +12,39 @@ use parking_lot::Mutex;
 /// Entries that one call returns at most.
 const PAGE_ENTRIES_MAX: usize = 1024;
 
-#[jni_mangle("org.citius.hadoop.Native")]
+#[jni_mangle("org.citius.Native")]
 pub fn stat<'a>(env: EnvUnowned<'a>, class: JClass<'_>, client: i64, path: JString<'_>) -> JByteArray<'a> {
     call(env, &class, |env| {
-        let info = handles::get::<Client>(client)?.stat(&path.try_to_string(env)?).map_err(finding)?;
+        let info = handles::client(client)?.stat(&path.try_to_string(env)?).map_err(finding)?;
         record::array(env, &[info], record::put_entry)
     })
 }
 
-#[jni_mangle("org.citius.hadoop.Native")]
+#[jni_mangle("org.citius.Native")]
+pub fn read_link<'a>(env: EnvUnowned<'a>, class: JClass<'_>, client: i64, path: JString<'_>) -> JString<'a> {
+    call(env, &class, |env| {
+        let (client, path) = (handles::client(client)?, path.try_to_string(env)?);
+        let target = match client.link_target(&path) {
+            Ok(Some(target)) => target,
+            Err(error) if !matches!(error.status(), Status::Unsupported | Status::NotFound) => {
+                return Err(finding(error));
+            }
+            _ if is_link(&client.stat(&path).map_err(finding)?) => client.open_no_follow(&path)?.read_link()?,
+            _ => return Ok(JString::default()),
+        };
+        Ok(JString::from_str(env, target)?)
+    })
+}
+
+#[jni_mangle("org.citius.Native")]
 pub fn list(env: EnvUnowned<'_>, class: JClass<'_>, client: i64, path: JString<'_>) -> i64 {
     call(env, &class, |env| {
-        let listing = handles::get::<Client>(client)?.list(&path.try_to_string(env)?)?;
+        let listing = handles::client(client)?.list(&path.try_to_string(env)?)?;
         Ok(handles::keep(Mutex::new(listing)))
     })
 }
 
-#[jni_mangle("org.citius.hadoop.Native")]
+#[jni_mangle("org.citius.Native")]
 pub fn next_page<'a>(env: EnvUnowned<'a>, class: JClass<'_>, listing: i64) -> JByteArray<'a> {
     call(env, &class, |env| {
         let listing = handles::get::<Mutex<Listing>>(listing)?;
@@ -40,26 +56,26 @@ pub fn next_page<'a>(env: EnvUnowned<'a>, class: JClass<'_>, listing: i64) -> JB
     })
 }
 
-#[jni_mangle("org.citius.hadoop.Native")]
+#[jni_mangle("org.citius.Native")]
 pub fn mounts<'a>(env: EnvUnowned<'a>, class: JClass<'_>, client: i64) -> JByteArray<'a> {
-    call(env, &class, |env| record::array(env, &handles::get::<Client>(client)?.mounts()?, record::put_mount))
+    call(env, &class, |env| record::array(env, &handles::client(client)?.mounts()?, record::put_mount))
 }
 
-#[jni_mangle("org.citius.hadoop.Native")]
-pub fn mkdirs(env: EnvUnowned<'_>, class: JClass<'_>, client: i64, path: JString<'_>, mode: i32) {
+#[jni_mangle("org.citius.Native")]
+pub fn mkdir(env: EnvUnowned<'_>, class: JClass<'_>, client: i64, path: JString<'_>, parents: bool, mode: i32) {
     call(env, &class, |env| {
-        Ok(handles::get::<Client>(client)?.mkdir_with(&path.try_to_string(env)?, true, &initial_attributes(mode))?)
+        Ok(handles::client(client)?.mkdir_with(&path.try_to_string(env)?, parents, &initial_attributes(mode))?)
     })
 }
 
-#[jni_mangle("org.citius.hadoop.Native")]
+#[jni_mangle("org.citius.Native")]
 pub fn wait_for_commit(env: EnvUnowned<'_>, class: JClass<'_>, client: i64, path: JString<'_>) {
-    call(env, &class, |env| Ok(handles::get::<Client>(client)?.wait_for_commit(&path.try_to_string(env)?)?))
+    call(env, &class, |env| Ok(handles::client(client)?.wait_for_commit(&path.try_to_string(env)?)?))
 }
 
-#[jni_mangle("org.citius.hadoop.Native")]
+#[jni_mangle("org.citius.Native")]
 pub fn delete(env: EnvUnowned<'_>, class: JClass<'_>, client: i64, path: JString<'_>, recursive: bool) -> bool {
-    call(env, &class, |env| match handles::get::<Client>(client)?.delete(&path.try_to_string(env)?, recursive) {
+    call(env, &class, |env| match handles::client(client)?.delete(&path.try_to_string(env)?, recursive) {
         Ok(()) => Ok(true),
         // Hadoop programs often delete what may not be there. Below a file there is nothing either.
         Err(error) if matches!(error.status(), Status::NotFound | Status::NotADirectory) => Ok(false),
@@ -67,7 +83,7 @@ pub fn delete(env: EnvUnowned<'_>, class: JClass<'_>, client: i64, path: JString
     })
 }
 
-#[jni_mangle("org.citius.hadoop.Native")]
+#[jni_mangle("org.citius.Native")]
 pub fn rename(
     env: EnvUnowned<'_>,
     class: JClass<'_>,
@@ -79,11 +95,11 @@ pub fn rename(
     call(env, &class, |env| {
         let from = from.try_to_string(env)?;
         let to = to.try_to_string(env)?;
-        handles::get::<Client>(client)?.rename(&from, &to, overwrite).map_err(placing)
+        handles::client(client)?.rename(&from, &to, overwrite).map_err(placing)
     })
 }
 
-#[jni_mangle("org.citius.hadoop.Native")]
+#[jni_mangle("org.citius.Native")]
 pub fn set_owner(
     env: EnvUnowned<'_>,
     class: JClass<'_>,
@@ -98,11 +114,11 @@ pub fn set_owner(
             group: optional_text(env, &group)?,
             ..Attributes::default()
         };
-        Ok(handles::get::<Client>(client)?.set_attributes(&path.try_to_string(env)?, attributes)?)
+        Ok(handles::client(client)?.set_attributes(&path.try_to_string(env)?, attributes)?)
     })
 }
 
-#[jni_mangle("org.citius.hadoop.Native")]
+#[jni_mangle("org.citius.Native")]
 pub fn set_times(
     env: EnvUnowned<'_>,
     class: JClass<'_>,
@@ -117,6 +133,6 @@ pub fn set_times(
             accessed: accessed_ms.try_into().ok().map(Time::from_ms),
             ..Attributes::default()
         };
-        Ok(handles::get::<Client>(client)?.set_attributes(&path.try_to_string(env)?, attributes)?)
+        Ok(handles::client(client)?.set_attributes(&path.try_to_string(env)?, attributes)?)
     })
 }
