@@ -455,19 +455,6 @@ fn closed_pipes_are_not_errors() {
 }
 
 #[test]
-fn bench_prints_results_and_removes_its_files() {
-    let data = tempfile::tempdir().unwrap();
-    let local = start_with(&data);
-    let said = local.text(&["bench", "--path", "/data", "--bytes", "8MiB", "--count", "50"]);
-    for word in ["write", "cold", "warm", "stat", "create", "memcpy", "loopback"] {
-        assert!(said.to_lowercase().contains(word), "no {word} in:\n{said}");
-    }
-    json_lines(&local.text(&["--json", "bench", "--bytes", "8MiB", "--count", "10"]));
-    assert!(crate::support::files_below(data.path()).is_empty() && local.text(&["ls", "/data"]).is_empty());
-    assert_eq!(local.text(&["ls", "/"]), "data/\n");
-}
-
-#[test]
 fn errors_without_a_cluster_name_the_next_command() {
     let dir = tempfile::tempdir().unwrap();
     let home = dir.path().join("h");

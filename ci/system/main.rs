@@ -7,6 +7,7 @@ mod access;
 mod async_through;
 mod backlog;
 mod bad_input;
+mod bench;
 mod bucket;
 mod cache_control;
 mod clocks;

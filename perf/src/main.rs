@@ -4,7 +4,8 @@
 //!
 //! Each ratio measures Citius and a raw baseline in the same run, in alternating rounds. Both read the same offsets of
 //! working sets of the same size and kind of page; the ratio is that of the medians. A baseline does only the job that
-//! is measured, as carefully written code would do it. The baselines are in `raw`.
+//! is measured, as carefully written code would do it. The baselines are in `raw`. The workloads, their
+//! content and their offsets come from `citius_bench`, as those of `citius bench` do.
 //!
 //! | file | contents |
 //! |---|---|
@@ -14,11 +15,10 @@
 //! | `raw` | the baselines: memcpy, a blocking TCP server, an echo server, one GET, the log alone |
 //! | `citius` | the Citius side: the real program in a separate process, and its client |
 //! | `context` | settings shared by all ratios: rounds, cores, kind of page |
-//! | `measure` | rounds, medians, percentiles |
+//! | `measure` | rounds and medians |
 //! | `cpu` | pinning to cores, and the CPU time of processes |
 //! | `pool` | grows the hugepage pool and restores it |
 //! | `memory` | a working set in memory |
-//! | `offsets` | the offsets to read, the same on both sides |
 //! | `child` | a server in a separate process |
 //! | `report` | the results as a table and as JSON |
 
@@ -29,7 +29,6 @@ mod context;
 mod cpu;
 mod measure;
 mod memory;
-mod offsets;
 mod policies;
 mod pool;
 mod ratios;

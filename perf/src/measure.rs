@@ -1,7 +1,6 @@
-//! Runs the rounds of a ratio and computes medians and percentiles.
+//! Runs the rounds of a ratio and computes medians.
 
 use anyhow::Result;
-use std::time::{Duration, Instant};
 
 /// One side of a ratio. Set up once, then measured in each round.
 pub(crate) trait Side {
@@ -85,43 +84,6 @@ pub(crate) fn median(values: &mut [f64]) -> f64 {
     if values.len() % 2 == 1 { values[middle] } else { f64::midpoint(values[middle - 1], values[middle]) }
 }
 
-/// Times of single requests, or of batches of equal size.
-#[derive(Debug, Default)]
-pub(crate) struct Latencies {
-    nanoseconds: Vec<u64>,
-}
-
-impl Latencies {
-    /// Allocates space for `count` times in advance, so that no measurement includes an allocation.
-    pub(crate) fn with_capacity(count: usize) -> Self {
-        Self { nanoseconds: Vec::with_capacity(count) }
-    }
-
-    /// Runs `call` and records how long it took.
-    pub(crate) fn time<T>(&mut self, call: impl FnOnce() -> T) -> T {
-        let start = Instant::now();
-        let result = call();
-        self.add(start.elapsed());
-        result
-    }
-
-    /// Records a time that was measured elsewhere.
-    pub(crate) fn add(&mut self, time: Duration) {
-        self.nanoseconds.push(u64::try_from(time.as_nanos()).unwrap_or(u64::MAX));
-    }
-
-    /// The percentile by nearest rank, in nanoseconds.
-    ///
-    /// # Panics
-    /// If no time was recorded, or `percent` is not between 0 and 100.
-    pub(crate) fn percentile(&mut self, percent: f64) -> u64 {
-        assert!(!self.nanoseconds.is_empty() && (0.0..=100.0).contains(&percent));
-        self.nanoseconds.sort_unstable();
-        let rank = (percent / 100.0 * self.nanoseconds.len() as f64).ceil() as usize;
-        self.nanoseconds[rank.saturating_sub(1)]
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -170,15 +132,5 @@ mod tests {
         assert_eq!(median(&mut [3.0, 1.0, 2.0]), 2.0);
         assert_eq!(median(&mut [4.0, 1.0, 2.0, 3.0]), 2.5);
         assert_eq!(median(&mut [1.0]), 1.0);
-    }
-
-    #[test]
-    fn percentiles_by_nearest_rank() {
-        let mut latencies = Latencies::default();
-        for nanoseconds in (1..=200).rev() {
-            latencies.add(Duration::from_nanos(nanoseconds));
-        }
-        let found = [0.0, 0.5, 50.0, 99.0, 100.0].map(|percent| latencies.percentile(percent));
-        assert_eq!(found, [1, 1, 100, 198, 200]);
     }
 }

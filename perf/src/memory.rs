@@ -2,8 +2,8 @@
 
 #![allow(unsafe_code)]
 
-use crate::offsets::mix;
 use anyhow::{Context as _, Result};
+use citius_bench::Content;
 use clap::ValueEnum;
 use core::fmt;
 use memmap2::{MmapMut, MmapOptions};
@@ -56,18 +56,9 @@ impl WorkingSet {
         fallocate(&memory, FallocateFlags::empty(), 0, bytes as u64).with_context(what)?;
         // SAFETY: nothing else refers to the memfd, so nothing else changes it.
         let mut set = unsafe { MmapOptions::new().populate().map_mut(&memory) }.with_context(what)?;
-        for (index, word) in (0..).zip(set.as_chunks_mut().0) {
-            *word = word_at(index).to_le_bytes();
-        }
+        Content(0).fill(&mut set, 0);
         Ok(Self(set))
     }
-}
-
-/// The expected 8-byte word at offset `8 * index` of every working set. Readers use it to check that they got the right
-/// bytes.
-pub(crate) const fn word_at(index: u64) -> u64 {
-    // Mixes `index + 1`, since `mix(0)` is 0 and unwritten memory would match the first word.
-    mix(index + 1)
 }
 
 impl Deref for WorkingSet {
@@ -86,9 +77,7 @@ mod tests {
     fn every_word_matches_its_position() {
         let set = WorkingSet::new(HUGEPAGE_BYTES, PageKind::Small).unwrap();
         assert_eq!(set.len(), HUGEPAGE_BYTES);
-        for (index, word) in set.chunks_exact(8).enumerate() {
-            assert_eq!(word, word_at(index as u64).to_le_bytes());
-        }
+        assert!(Content(0).matches(&set, 0));
     }
 
     #[test]

@@ -5,7 +5,7 @@
 //!             engine, control ──► wire, understore        control ──► raft, state ──► wire
 //!             object-stores, network-stores ──► store-http ──► understore ──► wire
 //!             cli, engine, control ──► slow-log
-//!             c, java, python ──► client ──► wire         client, engine, control ──► rpc ──► wire
+//!             c, python ──► client ──► wire               client, engine, control ──► rpc ──► wire
 //!             cli, engine, control, s3 ──► tls ──► rpc, wire
 //!             object-store ──► client, rpc, wire
 //!   perf, benches, ci ──► any room; nothing ──► them, but tests ──► ci/testbed, ci/features
@@ -62,12 +62,12 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("citius-client", &["citius-rpc", "citius-wire"]),
     ("citius-jobs", &["citius-client", "citius-wire"]),
     ("citius-api", &["citius-client", "citius-jobs", "citius-shares", "citius-wire"]),
+    ("citius-bench", &["citius-client", "citius-understore"]),
     ("citius-lineage", &["citius-client", "citius-jobs", "citius-wire"]),
     ("citius-mount", &["citius-client", "citius-rpc", "citius-wire"]),
     ("citius-csi", &["citius-client", "citius-mount", "citius-keeper", "citius-rpc"]),
     ("citius-c", &["citius-client"]),
     ("citius-python", &["citius-client"]),
-    ("citius-java", &["citius-client"]),
     ("citius-s3", &["citius-client", "citius-hub", "citius-shares", "citius-tls", "citius-wire"]),
     ("citius-object-store", &["citius-client", "citius-rpc", "citius-wire"]),
     (
@@ -77,6 +77,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "citius-slow-log",
             "citius-tls",
             "citius-api",
+            "citius-bench",
             "citius-csi",
             "citius-keeper",
             "citius-mount",

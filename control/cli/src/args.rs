@@ -2,6 +2,7 @@
 
 mod attributes;
 mod backlog;
+mod bench;
 mod cache_control;
 mod csi;
 mod fuse;
@@ -21,6 +22,7 @@ mod workers;
 
 pub(crate) use attributes::{ChmodArgs, ChownArgs, Targets, TouchArgs};
 pub(crate) use backlog::BacklogCommand;
+pub(crate) use bench::{BenchArgs, InterfaceFlag, WorkloadFlag};
 pub(crate) use cache_control::{PinArgs, QuotaCommand, ReadFlags, UnpinArgs};
 pub(crate) use csi::CsiArgs;
 pub(crate) use fuse::{FuseArgs, FuseServerArgs, SpoolFlags, UmountArgs, from_fstab};
@@ -42,7 +44,7 @@ use clap::builder::styling::{AnsiColor, Styles};
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use std::path::PathBuf;
 use std::time::Duration;
-use values::{parse_bench_size, parse_count, parse_timeout};
+use values::{parse_count, parse_timeout};
 
 const STYLES: Styles = Styles::styled()
     .header(AnsiColor::Green.on_default().bold())
@@ -406,9 +408,10 @@ pub(crate) enum Command {
     ///
     /// On a terminal it fills the screen until you press q. In a pipe it prints one update after another.
     Top(TopArgs),
-    /// Measure the throughput and latency of the running cluster.
+    /// Measure the running cluster beside its under-store, and find the size and concurrency at which the gain ends.
     ///
-    /// The same run measures memory copies and TCP loopback of this machine, for comparison.
+    /// It verifies what it reads and writes, and counts only finished operations. A row is `warm` only if no worker
+    /// fetched anything meanwhile. With the defaults it takes about two minutes.
     Bench(BenchArgs),
     /// Find what is slow or missing on this machine and in the cluster, and show how to fix it.
     ///
@@ -597,22 +600,6 @@ pub(crate) struct StatArgs {
     /// Files or directories to show.
     #[arg(value_name = "PATH", required = true)]
     pub(crate) paths: Vec<String>,
-}
-
-#[derive(Args, Debug)]
-#[command(before_help = "Examples:
-  citius bench
-  citius bench --path /data --bytes 1GiB")]
-pub(crate) struct BenchArgs {
-    /// Directory for the test files, which are removed at the end.
-    #[arg(long, value_name = "PATH", default_value = "/")]
-    pub(crate) path: String,
-    /// Size of the file to write and read.
-    #[arg(long, value_name = "SIZE", default_value = "256MiB", value_parser = parse_bench_size)]
-    pub(crate) bytes: u64,
-    /// Number of small reads, stats and creates to measure.
-    #[arg(long, value_name = "N", default_value_t = 2000)]
-    pub(crate) count: u32,
 }
 
 #[cfg(test)]

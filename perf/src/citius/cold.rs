@@ -1,13 +1,13 @@
 //! Reads of data that is only in the under-store, an S3 server on this machine. Both sides read the same object.
 
 use super::Citius;
-use super::server::{has_expected_words, write_words};
+use super::server::one_file;
 use crate::context::Context;
 use crate::cpu::{Stopwatch, TimeSpent};
 use crate::measure::Side;
-use crate::offsets::Offsets;
 use anyhow::{Context as _, Result, bail, ensure};
-use citius_client::{Client, Config, CreateOptions, MountOptions, MountTraffic};
+use citius_bench::{Content, Offsets, Run};
+use citius_client::{Client, Config, MountOptions, MountTraffic, WriteType};
 use citius_testbed::servers::SeaweedFs;
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,7 +17,7 @@ const CALL_BYTES: usize = 4 << 20;
 /// Path of the mount of the bucket.
 pub(crate) const MOUNT: &str = "/s3";
 /// Key of the object in the bucket.
-pub(crate) const KEY: &str = "object";
+pub(crate) const KEY: &str = "object-0";
 /// Interval between queries of the mount's traffic. It is longer than a heartbeat, with which workers report the
 /// traffic.
 const TRAFFIC_POLL_INTERVAL: Duration = Duration::from_millis(1200);
@@ -45,7 +45,8 @@ impl Cold {
     fn start_with(citius: Option<Citius>, server: &Arc<SeaweedFs>, bytes: usize) -> Result<Option<Self>> {
         let Some(citius) = citius else { return Ok(None) };
         mount(&citius, server)?;
-        write_words(&citius.client(Config::default())?, &Self::path(), bytes, CreateOptions::default())?;
+        let (library, files) = one_file(citius.client(Config::default())?, &Self::path(), bytes, WriteType::default());
+        Run::new(&library, &files).create()?;
         Ok(Some(Self { citius, bytes, _server: Arc::clone(server) }))
     }
 
@@ -154,7 +155,7 @@ impl Side for Sequential {
         let stopwatch = Stopwatch::start(Some(self.cold.citius.process()))?;
         Cold::read(&client, &mut self.buffer)?;
         let time_spent = self.time_spent.insert(stopwatch.stop()?);
-        ensure!(has_expected_words(&self.buffer, 0), "the bytes read differ from those written");
+        ensure!(Content(0).matches(&self.buffer, 0), "the bytes read differ from those written");
         Ok(self.buffer.len() as f64 / time_spent.seconds)
     }
 
@@ -192,7 +193,7 @@ impl Side for Requests {
         let before = Cold::requests(&client)?;
         self.buffer.fill(1);
         Cold::read(&client, &mut self.buffer)?;
-        ensure!(has_expected_words(&self.buffer, 0), "the bytes read differ from those written");
+        ensure!(Content(0).matches(&self.buffer, 0), "the bytes read differ from those written");
         Ok((Cold::requests(&client)? - before) as f64)
     }
 }
@@ -204,11 +205,11 @@ impl Side for Small {
     fn round(&mut self, seed: u64) -> Result<f64> {
         let client = self.0.evict()?;
         let before = Cold::bytes_fetched(&client)?;
-        let offset = Offsets::new(seed, self.0.bytes, SMALL_BYTES).next();
+        let offset = Offsets::new(seed, self.0.bytes, SMALL_BYTES).next_offset();
         let mut target = [0; SMALL_BYTES];
         let file = client.open(&Cold::path())?;
         ensure!(
-            file.read_at(&mut target, offset)? == SMALL_BYTES && has_expected_words(&target, offset),
+            file.read_at(&mut target, offset)? == SMALL_BYTES && Content(0).matches(&target, offset),
             "the bytes read differ from those written"
         );
         Ok(Cold::bytes_fetched_since(&client, before)? as f64)

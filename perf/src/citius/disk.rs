@@ -1,18 +1,17 @@
 //! Reads from a disk tier over TCP. The reader verifies the checksums, as all readers of Citius do.
 
 use super::Citius;
-use super::server::{CALL_TIMEOUT, has_expected_words};
+use super::server::CALL_TIMEOUT;
 use crate::context::Context;
 use crate::measure::Side;
-use crate::memory::word_at;
-use crate::offsets::Offsets;
 use crate::raw::tcp::Workload;
 use anyhow::{Context as _, Result, ensure};
+use citius_bench::target::Folder;
+use citius_bench::{Content, Files, Offsets, Run};
 use citius_client::raw::Deadline;
 use citius_wire::{CountersRequest, Free, Load, Read, ReadMode};
 use std::collections::HashMap;
 use std::fs::File;
-use std::io::{BufWriter, Write as _};
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
@@ -30,14 +29,13 @@ impl DataSet {
     pub(crate) fn new() -> Result<Self> {
         let set = Self(tempfile::Builder::new().prefix("citius-perf-disk-").tempdir().context("making a folder")?);
         File::create(set.0.path().join("filler"))?.set_len(u64::from(FILLER_BLOCKS) << 26)?;
-        let mut file = BufWriter::with_capacity(1 << 20, File::create(set.file())?);
-        (0..SET_BYTES as u64 / 8).try_for_each(|index| file.write_all(&word_at(index).to_le_bytes()))?;
-        file.into_inner()?.sync_all()?;
+        let folder = Folder { directory: set.0.path().to_owned(), must_sync: true };
+        Run::new(&folder, &Files { prefix: "set-".to_owned(), count: 1, length: SET_BYTES as u64 }).create()?;
         Ok(set)
     }
 
     pub(crate) fn file(&self) -> PathBuf {
-        self.0.path().join("set")
+        self.0.path().join("set-0")
     }
 }
 
@@ -52,7 +50,7 @@ impl DiskTier {
         let Some(citius) = Citius::start_with(context, &[context.cores.server], MEMORY_BYTES, &flags)? else {
             return Ok(None);
         };
-        citius.run_command(context, &["load", "/data/set"])?;
+        citius.run_command(context, &["load", "/data/set-0"])?;
         let tier = Self(citius);
         tier.push_down(|index| index < 3)?;
         Ok(Some(tier))
@@ -77,7 +75,7 @@ impl DiskTier {
 
     /// Returns reads per second.
     fn read(&self, Workload { requests, length, depth }: Workload, seed: u64) -> Result<f64> {
-        let (mut connection, handle) = self.0.attach("/data/set")?;
+        let (mut connection, handle) = self.0.attach("/data/set-0")?;
         let deadline = Deadline::after(CALL_TIMEOUT);
         let mut offsets = Offsets::new(seed, SET_BYTES, length);
         let mut in_flight = HashMap::new();
@@ -87,7 +85,7 @@ impl DiskTier {
         for received in 0..requests {
             if connection.buffered() < length || in_flight.len() <= depth - depth / 4 {
                 while in_flight.len() < depth.min(requests - received) {
-                    let offset = offsets.next();
+                    let offset = offsets.next_offset();
                     in_flight.insert(
                         connection.queue(&Read { handle, length: length as u32, offset, mode: ReadMode::Cache }),
                         offset,
@@ -99,7 +97,7 @@ impl DiskTier {
                 .remove(&connection.receive(length, deadline)?.request_id)
                 .context("a reply without a request")?;
             connection.read_sectors(offset..offset + length as u64, 0, &mut target, deadline)?;
-            ensure!(has_expected_words(&target[..64], offset), "the bytes read differ from those written");
+            ensure!(Content(0).matches(&target[..64], offset), "the bytes read differ from those written");
         }
         let rate = requests as f64 / started.elapsed().as_secs_f64();
         let disk_hits = connection.call(&CountersRequest {}, deadline)?.disk_hits - before;

@@ -2,20 +2,18 @@
 
 use super::Citius;
 use super::cold::{MOUNT, mount};
+use super::server::write_seconds;
 use crate::context::Context;
 use crate::cpu::{Stopwatch, TimeSpent};
 use crate::measure::Side;
 use crate::raw::plain::RETAINED_BYTES_MAX;
 use anyhow::Result;
-use citius_client::{Client, Config, CreateOptions, WriteType};
+use citius_client::{Config, WriteType};
 use citius_testbed::servers::SeaweedFs;
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 
 /// Files loaded at the same time.
 const JOBS: &str = "64";
-
-/// Bytes of each write call, as in the baseline.
-const APPEND_BYTES: usize = 4 << 20;
 
 /// Loads a directory of objects that are not cached, with `citius load`.
 pub(crate) struct Load<'a> {
@@ -56,17 +54,6 @@ impl Side for Load<'_> {
     }
 }
 
-/// Writes a file of equal bytes, so that generating the data is not part of a measurement.
-pub(crate) fn write_constant(client: &Client, path: &str, bytes: usize, write_type: WriteType) -> Result<()> {
-    static CONTENT: LazyLock<Vec<u8>> = LazyLock::new(|| vec![7; APPEND_BYTES]);
-    let mut writer = client.create(path, CreateOptions { write_type, ..CreateOptions::default() })?;
-    for start in (0..bytes).step_by(APPEND_BYTES) {
-        writer.append(&CONTENT[..APPEND_BYTES.min(bytes - start)])?;
-    }
-    writer.close()?;
-    Ok(())
-}
-
 /// Writes a file through to the under-store.
 pub(crate) struct Stream {
     citius: Citius,
@@ -89,10 +76,10 @@ impl Stream {
 impl Side for Stream {
     /// Returns bytes per second.
     fn round(&mut self, _seed: u64) -> Result<f64> {
-        let path = format!("{MOUNT}/stream");
+        let path = format!("{MOUNT}/stream-0");
         let client = self.citius.client(Config::default())?;
         let stopwatch = Stopwatch::start(Some(self.citius.process()))?;
-        write_constant(&client, &path, self.bytes, WriteType::CacheThrough)?;
+        write_seconds(&client, &path, self.bytes, WriteType::CacheThrough)?;
         let speed = self.bytes as f64 / self.time_spent.insert(stopwatch.stop()?).seconds;
         client.delete(&path, false)?;
         self.runtime.block_on(self.server.reclaim(RETAINED_BYTES_MAX))?;

@@ -1,22 +1,21 @@
 //! Reads of mapped blocks, with the calls that programs use.
 
 use super::Citius;
-use super::server::has_expected_words;
+use super::server::{WORKING_SET, one_file};
 use crate::context::Context;
-use crate::measure::{Latencies, Side};
-use crate::offsets::Offsets;
+use crate::measure::Side;
 use crate::raw::memcpy::BATCH_COPIES;
-use anyhow::{Result, ensure};
-use citius_client::{Config, File};
+use anyhow::Result;
+use citius_bench::target::Library;
+use citius_bench::{Files, Latencies, Offsets, Run, Workload};
+use citius_client::{Config, File, WriteType};
 use std::hint::black_box;
-use std::time::Instant;
-
-/// Bytes of each read that maps and verifies the working set.
-const PASS_BYTES: usize = 4 << 20;
 
 /// The working set in the memory of Citius, mapped into this process.
 pub(crate) struct Mapped {
     file: File,
+    library: Library,
+    files: Files,
     _citius: Citius,
 }
 
@@ -29,26 +28,16 @@ impl Mapped {
     /// The same on a Citius that runs.
     pub(crate) fn on(citius: Citius, context: &Context) -> Result<Self> {
         citius.fill(context.working_set_bytes)?;
-        let file = citius.working_set(Config::default())?;
-        let mut pass = vec![0; PASS_BYTES.min(context.working_set_bytes)];
-        for offset in (0..file.len()).step_by(PASS_BYTES) {
-            let count = file.read_at(&mut pass, offset)?;
-            ensure!(
-                has_expected_words(&pass[..count], offset),
-                "the bytes at offset {offset} differ from those written"
-            );
-        }
-        Ok(Self { file, _citius: citius })
-    }
-
-    fn read(&self, offset: u64, target: &mut [u8]) -> Result<()> {
-        ensure!(self.file.read_at(target, offset)? == target.len(), "short read at offset {offset}");
-        black_box(target);
-        Ok(())
+        let client = citius.client(Config::default())?;
+        let file = client.open(WORKING_SET)?;
+        let (library, files) = one_file(client, WORKING_SET, context.working_set_bytes, WriteType::MustCache);
+        Run::new(&library, &files).verify()?;
+        Ok(Self { file, library, files, _citius: citius })
     }
 }
 
-/// Median time of one read of `length` bytes in nanoseconds, measured in batches.
+/// Median time of one read of `length` bytes in nanoseconds. A read takes about as long as reading the clock, so this
+/// times batches, unlike [`Workload::Random`].
 pub(crate) struct ReadLatency {
     /// The working set to read.
     pub(crate) mapped: Mapped,
@@ -60,11 +49,13 @@ pub(crate) struct ReadLatency {
 
 impl Side for ReadLatency {
     fn round(&mut self, seed: u64) -> Result<f64> {
-        let mut offsets = Offsets::new(seed, self.mapped.file.len() as usize, self.length);
+        let file = &self.mapped.file;
+        let mut offsets = Offsets::new(seed, file.len() as usize, self.length);
         let mut target = vec![0; self.length];
-        let mut latencies = Latencies::with_capacity(self.batches);
+        let mut read = |_| file.read_exact_at(black_box(&mut target), offsets.next_offset());
+        let mut latencies = Latencies::default();
         for _ in 0..self.batches {
-            latencies.time(|| (0..BATCH_COPIES).try_for_each(|_| self.mapped.read(offsets.next(), &mut target)))?;
+            latencies.time(|| (0..BATCH_COPIES).try_for_each(&mut read))?;
         }
         Ok(latencies.percentile(50.0) as f64 / BATCH_COPIES as f64)
     }
@@ -82,12 +73,7 @@ pub(crate) struct ReadThroughput {
 
 impl Side for ReadThroughput {
     fn round(&mut self, seed: u64) -> Result<f64> {
-        let mut offsets = Offsets::new(seed, self.mapped.file.len() as usize, self.length);
-        let mut target = vec![0; self.length];
-        let start = Instant::now();
-        for _ in 0..self.reads {
-            self.mapped.read(offsets.next(), &mut target)?;
-        }
-        Ok((self.reads * self.length) as f64 / start.elapsed().as_secs_f64())
+        let run = Run { operations_max: self.reads as u64, seed, ..Run::new(&self.mapped.library, &self.mapped.files) };
+        Ok((self.reads * self.length) as f64 / run.measure(Workload::Random, self.length as u64)?.seconds)
     }
 }

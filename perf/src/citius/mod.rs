@@ -22,7 +22,7 @@ pub(crate) mod many;
 pub(crate) mod mapped;
 pub(crate) mod namespace;
 pub(crate) mod reads;
-mod server;
+pub(crate) mod server;
 pub(crate) mod small_files;
 
 pub(crate) use server::Citius;

@@ -3,14 +3,15 @@
 //! Both verify the checksums of the data, as all readers of Citius do.
 
 use super::Citius;
-use super::server::{CALL_TIMEOUT, WORKING_SET, has_expected_words};
+use super::server::{CALL_TIMEOUT, WORKING_SET, one_file};
 use crate::context::Context;
-use crate::measure::{Latencies, Side};
-use crate::offsets::Offsets;
+use crate::measure::Side;
 use crate::raw::tcp::{Metric, Workload};
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Context as _, Result, bail};
+use citius_bench::target::Library;
+use citius_bench::{Files, Latencies, Offsets, Run};
 use citius_client::raw::{Connection, Deadline};
-use citius_client::{Config, File, Local};
+use citius_client::{Config, Local, WriteType};
 use citius_wire::{Handle, Read, ReadMode};
 use std::collections::VecDeque;
 use std::hint::black_box;
@@ -20,10 +21,11 @@ fn remote() -> Config {
     Config { local: Local::Never, ..Config::default() }
 }
 
-/// Reads with [`File::read_at`].
+/// Reads with the library, one at a time.
 pub(crate) struct Calls {
     citius: Citius,
-    file: File,
+    library: Library,
+    files: Files,
     workload: Workload,
 }
 
@@ -32,11 +34,9 @@ impl Calls {
     pub(crate) fn new(context: &Context, workload: Workload) -> Result<Option<Self>> {
         let Some(citius) = Citius::start(context)? else { return Ok(None) };
         citius.fill(context.working_set_bytes)?;
-        let file = citius.working_set(remote())?;
-        let mut first = vec![0; workload.length];
-        let count = file.read_at(&mut first, 0)?;
-        ensure!(count == workload.length && has_expected_words(&first, 0), "the bytes read differ from those written");
-        Ok(Some(Self { citius, file, workload }))
+        let client = citius.client(remote())?;
+        let (library, files) = one_file(client, WORKING_SET, context.working_set_bytes, WriteType::MustCache);
+        Ok(Some(Self { citius, library, files, workload }))
     }
 
     pub(crate) fn http_address(&self) -> Result<std::net::SocketAddr> {
@@ -45,19 +45,10 @@ impl Calls {
 
     /// Times each read of one round.
     pub(crate) fn latencies(&self, seed: u64) -> Result<Latencies> {
-        let workload = self.workload;
-        let mut offsets = Offsets::new(seed, self.file.len() as usize, workload.length);
-        let mut latencies = Latencies::with_capacity(workload.requests);
-        let mut target = vec![0; workload.length];
         // Fails early if the server process has ended, at the cost of one check each round.
         self.citius.cpu_time()?;
-        for _ in 0..workload.requests {
-            let offset = offsets.next();
-            let count = latencies.time(|| self.file.read_at(&mut target, offset))?;
-            ensure!(count == workload.length, "short read at offset {offset}");
-            black_box(&mut target);
-        }
-        Ok(latencies)
+        let run = Run { operations_max: self.workload.requests as u64, seed, ..Run::new(&self.library, &self.files) };
+        Ok(run.measure(citius_bench::Workload::Random, self.workload.length as u64)?.latencies)
     }
 }
 
@@ -105,7 +96,7 @@ impl Pipeline {
         let mut to_receive = workload.requests;
         while to_receive > 0 {
             while to_send > 0 && in_flight.len() < workload.depth {
-                let offset = offsets.next();
+                let offset = offsets.next_offset();
                 self.queue(offset);
                 in_flight.push_back(offset);
                 to_send -= 1;

@@ -2,10 +2,11 @@
 
 use crate::context::Context;
 use crate::cpu;
-use crate::memory::word_at;
 use anyhow::{Context as _, Result, bail, ensure};
+use citius_bench::target::Library;
+use citius_bench::{Files, Run};
 use citius_client::raw::{Address, Connection, Deadline};
-use citius_client::{Client, Config, CreateOptions, Endpoint, File, Operation, Outcome, WriteType};
+use citius_client::{Client, Config, Endpoint, Operation, Outcome, WriteType};
 use citius_wire::{Access, ClientId, Credentials, Handle, Opened, Target};
 use rustix::process::{Pid, Signal, kill_process};
 use std::io::{Read as _, Write as _};
@@ -22,10 +23,8 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(120);
 /// Memory in addition to the working set, for slabs and for blocks being written.
 const EXTRA_BYTES: usize = 256 << 20;
-/// Bytes of each write call.
-const CHUNK_BYTES: usize = 4 << 20;
 /// Path of the file with the working set.
-pub(crate) const WORKING_SET: &str = "/working-set";
+pub(crate) const WORKING_SET: &str = "/working-set-0";
 /// Client id of the raw connections.
 const CLIENT: ClientId = ClientId([7; 16]);
 
@@ -214,14 +213,8 @@ impl Citius {
 
     /// Writes a working set into the memory of Citius, with the same content as that of the baselines.
     pub(crate) fn fill(&self, bytes: usize) -> Result<()> {
-        let client = self.client(Config::default())?;
-        let options = CreateOptions { write_type: WriteType::MustCache, ..CreateOptions::default() };
-        write_words(&client, WORKING_SET, bytes, options)
-    }
-
-    /// Opens the working set.
-    pub(crate) fn working_set(&self, config: Config) -> Result<File> {
-        Ok(self.client(config)?.open(WORKING_SET)?)
+        let (library, files) = one_file(self.client(Config::default())?, WORKING_SET, bytes, WriteType::MustCache);
+        Ok(Run::new(&library, &files).create()?)
     }
 
     /// Connects to the master.
@@ -283,36 +276,14 @@ impl Drop for Citius {
     }
 }
 
-/// Writes a file whose content depends on the position.
-pub(crate) fn write_words(client: &Client, path: &str, bytes: usize, options: CreateOptions) -> Result<()> {
-    ensure!(bytes.is_multiple_of(8), "{bytes} bytes are not a whole number of words");
-    let mut writer = client.create(path, options)?;
-    let mut chunk = Vec::with_capacity(CHUNK_BYTES);
-    let words = (bytes / 8) as u64;
-    let mut next = 0;
-    while next < words {
-        let end = words.min(next + (CHUNK_BYTES / 8) as u64);
-        chunk.clear();
-        chunk.extend((next..end).flat_map(|index| word_at(index).to_le_bytes()));
-        writer.append(&chunk)?;
-        next = end;
-    }
-    writer.close()?;
-    Ok(())
+/// The target and the files of a workload on one file. Its path ends with its number, which is 0.
+pub(crate) fn one_file(client: Client, path: &str, bytes: usize, write_type: WriteType) -> (Library, Files) {
+    let prefix = path[1..].strip_suffix('0').expect("the path ends with 0").to_owned();
+    (Library { client, directory: String::new(), write_type }, Files { prefix, count: 1, length: bytes as u64 })
 }
 
-/// Whether `bytes`, read from `offset` on, are those that [`write_words`] wrote.
-pub(crate) fn has_expected_words(bytes: &[u8], offset: u64) -> bool {
-    bytes.chunks_exact(8).zip(offset / 8..).all(|(word, index)| word == word_at(index).to_le_bytes())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn recognizes_expected_words() {
-        let bytes: Vec<u8> = (3..9).flat_map(|index| word_at(index).to_le_bytes()).collect();
-        assert!(has_expected_words(&bytes, 24) && !has_expected_words(&bytes, 32) && !has_expected_words(&[0; 8], 0));
-    }
+/// Times the writing of one file of `bytes` bytes, whose path ends with 0.
+pub(crate) fn write_seconds(client: &Client, path: &str, bytes: usize, write_type: WriteType) -> Result<f64> {
+    let (library, files) = one_file(client.clone(), path, bytes, write_type);
+    Ok(Run::new(&library, &files).measure(citius_bench::Workload::Write, files.length)?.seconds)
 }

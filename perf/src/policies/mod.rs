@@ -1,11 +1,11 @@
 //! `citius-perf policies`: replays traces through the worker's eviction policies, and compares their hit ratios with
 //! the optimum. Nothing is timed, so the results do not depend on the machine or the build.
 
-mod plot;
 mod replay;
 mod traces;
 
 use anyhow::{Context as _, Result};
+use citius_bench::plot::{self, Axis, Panel, Plot};
 use citius_engine::cache::policy::Eviction;
 use clap::Args;
 use comfy_table::{CellAlignment, Table, presets};
@@ -58,6 +58,22 @@ impl Comparison {
         Self { trace: trace.name, description: trace.description, curves }
     }
 
+    fn panel(&self) -> Panel {
+        let percents = || (0..=100).step_by(20).map(|percent| (f64::from(percent), percent.to_string())).collect();
+        let curves = self.curves.iter().map(|curve| plot::Curve {
+            name: curve.name.to_owned(),
+            is_reference: curve.name == OPTIMUM,
+            points: SIZES_PERCENT.map(|size| size as f64).into_iter().zip(curve.hit_percent).collect(),
+        });
+        Panel {
+            title: self.trace.to_owned(),
+            subtitle: self.description.to_owned(),
+            x: Axis { title: "cache size, % of the data set".to_owned(), ticks: percents() },
+            y: Axis { title: "hit ratio, %".to_owned(), ticks: percents() },
+            curves: curves.collect(),
+        }
+    }
+
     fn mean_of(&self, eviction: Eviction) -> f64 {
         self.curves.iter().find(|curve| curve.name == eviction.name()).expect("every policy has a curve").mean()
     }
@@ -81,11 +97,11 @@ pub(crate) fn run(args: &PoliciesArgs) -> Result<()> {
     )?;
     let mixed = comparisons.iter().find(|comparison| comparison.trace == "mixed").expect("it is one of the traces");
     let default = Eviction::default();
-    let lead = mixed.mean_of(default) - mixed.mean_of(Eviction::Lru);
+    let lead = mixed.mean_of(default) - mixed.mean_of(Eviction::LRU);
     let verdict = if lead >= GOAL_POINTS { "met" } else { "NOT met" };
     writeln!(out, "mixed, mean: {default} (the default) is {lead:.1} points above lru; goal {GOAL_POINTS}, {verdict}")?;
     if let Some(path) = &args.svg {
-        std::fs::write(path, plot::Plot(&comparisons).to_string())
+        std::fs::write(path, Plot(comparisons.iter().map(Comparison::panel).collect()).to_string())
             .with_context(|| format!("writing {}", path.display()))?;
     }
     Ok(())

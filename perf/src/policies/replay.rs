@@ -68,7 +68,7 @@ mod tests {
     #[test]
     fn the_textbook_trace_has_its_known_misses() {
         let reads = [7, 0, 1, 2, 0, 3, 0, 4, 2, 3, 0, 3, 2, 1, 2, 0, 1, 7, 0, 1];
-        assert_eq!(reads.len() - hits(Eviction::Lru, &reads, 3), 12);
+        assert_eq!(reads.len() - hits(Eviction::LRU, &reads, 3), 12);
         assert_eq!(reads.len() - optimal_hits(&reads, 3), 9);
     }
 }

@@ -1,7 +1,7 @@
 //! Synthetic traces: the blocks that a workload reads, in order. One read is one pass over a block, as a policy sees
 //! it.
 
-use crate::offsets::Offsets;
+use citius_bench::Offsets;
 
 /// The length of a trace, in reads for each block of the data set. Cold misses then cost at most 2 points.
 const READS_PER_BLOCK: u64 = 50;
@@ -74,7 +74,7 @@ impl Jobs {
 
     /// A block of the data set, by Zipf's law; block 0 is the most popular.
     fn query(&mut self) -> u64 {
-        let point = self.random.next() as f64 / FRACTIONS as f64 * self.cumulative[self.cumulative.len() - 1];
+        let point = self.random.next_offset() as f64 / FRACTIONS as f64 * self.cumulative[self.cumulative.len() - 1];
         self.cumulative.partition_point(|sum| *sum < point) as u64
     }
 
@@ -88,7 +88,7 @@ impl Jobs {
         if self.unread.is_empty() {
             self.unread.extend(0..self.blocks);
         }
-        self.unread.swap_remove(self.random.next() as usize % self.unread.len())
+        self.unread.swap_remove(self.random.next_offset() as usize % self.unread.len())
     }
 
     /// A block that is never read again.

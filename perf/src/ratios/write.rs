@@ -7,14 +7,14 @@ use super::Spec;
 use super::cold::start_server;
 use crate::citius::Citius;
 use crate::citius::cold::{MOUNT, mount};
-use crate::citius::many::write_constant;
+use crate::citius::server::write_seconds;
 use crate::context::Context;
 use crate::cpu;
 use crate::measure::{Constant, Side};
 use crate::report::{Goal, Row};
 use anyhow::{Result, ensure};
 use citius_client::{Config, Persistence, WriteType};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// The S3 server is on this machine, and shares the disk with the journal.
 pub(super) const ASYNC: Spec = Spec { name: "write.async", unit: "B/s", goal: Goal::AtLeast(10.0) };
@@ -51,7 +51,7 @@ impl Side for Write<'_> {
     /// Returns bytes per second until close. Then waits for the file and the disk, so that no round slows the next.
     fn round(&mut self, _seed: u64) -> Result<f64> {
         let client = self.citius.client(Config::default())?;
-        let path = format!("{MOUNT}/written");
+        let path = format!("{MOUNT}/written-0");
         // A new server for each round, because it takes far longer to reclaim the space of deleted objects than to
         // start.
         let server = start_server()?;
@@ -62,10 +62,8 @@ impl Side for Write<'_> {
         }
         // The worker learns of the option with its next heartbeat.
         std::thread::sleep(Duration::from_millis(1500));
-        write_constant(&client, &format!("{MOUNT}/warm-up"), 32 << 20, WriteType::Through)?;
-        let start = Instant::now();
-        write_constant(&client, &path, bytes, self.write_type)?;
-        let speed = bytes as f64 / start.elapsed().as_secs_f64();
+        write_seconds(&client, &format!("{MOUNT}/warm-up-0"), 32 << 20, WriteType::Through)?;
+        let speed = bytes as f64 / write_seconds(&client, &path, bytes, self.write_type)?;
         client.persist(&path)?;
         ensure!(client.stat(&path)?.persistence == Persistence::Persisted, "{path} is not persisted");
         client.open(&path)?.free()?;

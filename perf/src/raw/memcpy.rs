@@ -1,9 +1,10 @@
 //! Copies out of mapped memory: the minimal cost of a local read.
 
-use crate::measure::{Latencies, Side};
+use crate::measure::Side;
 use crate::memory::WorkingSet;
-use crate::offsets::Offsets;
 use anyhow::Result;
+use citius_bench::Latencies;
+use citius_bench::Offsets;
 use std::hint::black_box;
 use std::time::Instant;
 
@@ -25,11 +26,11 @@ impl Side for CopyLatency {
     fn round(&mut self, seed: u64) -> Result<f64> {
         let mut offsets = Offsets::new(seed, self.set.len(), self.length);
         let mut target = vec![0; self.length];
-        let mut latencies = Latencies::with_capacity(self.batches);
+        let mut latencies = Latencies::default();
         for _ in 0..self.batches {
             latencies.time(|| {
                 for _ in 0..BATCH_COPIES {
-                    copy(&self.set, offsets.next(), &mut target);
+                    copy(&self.set, offsets.next_offset(), &mut target);
                 }
             });
         }
@@ -54,7 +55,7 @@ impl Side for CopyThroughput {
         let mut target = vec![0; self.length];
         let start = Instant::now();
         for _ in 0..self.copies {
-            copy(&self.set, offsets.next(), &mut target);
+            copy(&self.set, offsets.next_offset(), &mut target);
         }
         Ok((self.copies * self.length) as f64 / start.elapsed().as_secs_f64())
     }
@@ -70,14 +71,14 @@ fn copy(set: &[u8], offset: u64, target: &mut [u8]) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::memory::{HUGEPAGE_BYTES, PageKind, word_at};
+    use crate::memory::{HUGEPAGE_BYTES, PageKind};
 
     #[test]
     fn copies_from_the_given_offset() {
         let set = WorkingSet::new(HUGEPAGE_BYTES, PageKind::Small).unwrap();
         let mut target = [0; 16];
         copy(&set, 4096, &mut target);
-        assert_eq!(target, [word_at(512).to_le_bytes(), word_at(513).to_le_bytes()].as_flattened());
+        assert!(citius_bench::Content(0).matches(&target, 4096));
     }
 
     #[test]

@@ -9,9 +9,9 @@
 //! requests that arrive together.
 
 use crate::child::Server;
-use crate::measure::{Latencies, Side};
-use crate::offsets::Offsets;
+use crate::measure::Side;
 use anyhow::{Context as _, Result, bail, ensure};
+use citius_bench::{Latencies, Offsets};
 use std::collections::VecDeque;
 use std::io::{IoSlice, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -175,7 +175,7 @@ impl<S: Read + Write> Client<S> {
     fn send_requests(&mut self, count: usize, workload: Workload, offsets: &mut Offsets) -> Result<()> {
         self.requests.clear();
         for _ in 0..count {
-            let offset = offsets.next();
+            let offset = offsets.next_offset();
             self.id += 1;
             self.requests.extend_from_slice(&offset.to_le_bytes());
             self.requests.extend_from_slice(&(workload.length as u32).to_le_bytes());
@@ -216,7 +216,7 @@ impl<S: Read + Write> Side for Reads<S> {
     fn round(&mut self, seed: u64) -> Result<f64> {
         let workload = self.workload;
         let mut offsets = Offsets::new(seed, self.set_bytes, workload.length);
-        let mut latencies = Latencies::with_capacity(workload.requests);
+        let mut latencies = Latencies::default();
         let before = self.server.cpu_time()?;
         self.client.run(workload, &mut offsets, |_, _, time| latencies.add(time))?;
         let server_seconds = (self.server.cpu_time()? - before).as_secs_f64();
@@ -258,7 +258,7 @@ mod tests {
                 let mut expected = Offsets::new(seed, set.len(), length);
                 client
                     .run(Workload { requests, length, depth }, &mut offsets, |offset, bytes, _| {
-                        assert_eq!(offset, expected.next());
+                        assert_eq!(offset, expected.next_offset());
                         assert!(bytes == &set[offset as usize..][..length], "{offset}");
                         replies += 1;
                     })

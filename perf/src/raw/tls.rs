@@ -47,8 +47,8 @@ pub(crate) fn connect(mut socket: TcpStream) -> Result<ClientStream> {
 mod tests {
     use super::*;
     use crate::memory::{PageKind, WorkingSet};
-    use crate::offsets::Offsets;
     use crate::raw::tcp::{Client, Workload, serve};
+    use citius_bench::Offsets;
     use std::net::{Ipv4Addr, TcpListener};
 
     #[test]

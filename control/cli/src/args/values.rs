@@ -3,15 +3,6 @@
 pub(crate) use citius_client::parse_size;
 use std::time::Duration;
 
-/// Parses the size of the file that `bench` writes and reads. It must be at least 1 MiB, so that the throughput can be
-/// measured.
-pub(super) fn parse_bench_size(text: &str) -> Result<u64, String> {
-    match parse_size(text)? {
-        bytes if bytes >= 1 << 20 => Ok(bytes),
-        _ => Err("must be at least 1MiB, to measure its throughput".to_owned()),
-    }
-}
-
 /// Parses a duration such as 500ms, 30s, 5m or 1h, and refuses zero.
 pub(super) fn parse_timeout(text: &str) -> Result<Duration, String> {
     match parse_duration(text)? {
@@ -61,7 +52,6 @@ mod tests {
     #[test]
     fn parses_sizes_and_durations() {
         assert_eq!(parse_size("512"), Ok(512));
-        assert!(parse_bench_size("0").is_err() && parse_bench_size("1MiB") == Ok(1 << 20));
         assert_eq!(parse_size("1.5GiB"), Ok(3 << 29));
         assert_eq!(parse_size("2 mb"), Ok(2_000_000));
         assert!(parse_size("x").is_err() && parse_size("1q").is_err() && parse_size("99999999TiB").is_err());

@@ -18,13 +18,13 @@ const CLEANUP_TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) struct Interrupt(Arc<AtomicBool>);
 
 impl Interrupt {
-    /// Handles SIGINT and SIGTERM from now on. The second signal exits the process immediately, and so does
+    /// Handles SIGINT, SIGTERM and SIGHUP from now on. The second signal exits the process immediately, and so does
     /// [`CLEANUP_TIMEOUT`]. `cleanup` tells the user what happens until then.
     pub(crate) fn watch(cleanup: &'static str) -> Result<Self, CliError> {
         let is_interrupted = Arc::new(AtomicBool::new(false));
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let guard = runtime.enter();
-        let mut stop = StopSignals::listen()?;
+        let mut stop = StopSignals::listen()?.with_hangup()?;
         drop(guard);
         let flag = Arc::clone(&is_interrupted);
         std::thread::spawn(move || {

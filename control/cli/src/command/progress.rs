@@ -12,9 +12,18 @@ pub(crate) struct Progress(ProgressBar);
 impl Progress {
     /// Creates a bar with a label such as `copying`. Its total grows while files are found.
     pub(crate) fn new(global: &GlobalArgs, label: &str) -> Self {
+        Self::with_template(global, label, TEMPLATE)
+    }
+
+    /// Creates a bar that counts steps instead of bytes.
+    pub(crate) fn of_steps(global: &GlobalArgs, label: &str) -> Self {
+        Self::with_template(global, label, "{msg} {wide_bar} {pos}/{len}  {elapsed}")
+    }
+
+    fn with_template(global: &GlobalArgs, label: &str, template: &str) -> Self {
         let is_shown = !global.quiet && !global.json && std::io::stderr().is_terminal();
         let target = if is_shown { ProgressDrawTarget::stderr() } else { ProgressDrawTarget::hidden() };
-        let style = ProgressStyle::with_template(TEMPLATE).unwrap_or_else(|_| ProgressStyle::default_bar());
+        let style = ProgressStyle::with_template(template).unwrap_or_else(|_| ProgressStyle::default_bar());
         let bar = ProgressBar::with_draw_target(Some(0), target).with_style(style);
         bar.set_message(label.to_owned());
         Self(bar)

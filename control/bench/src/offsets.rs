@@ -1,8 +1,8 @@
-//! The offsets to read: a seeded random sequence over a working set, the same for both sides of a ratio.
+//! The offsets to read: a seeded random sequence over a working set, the same for both sides of a comparison.
 
 /// An endless sequence of offsets. They are uniformly distributed multiples of the read's length.
 #[derive(Clone, Debug)]
-pub(crate) struct Offsets {
+pub struct Offsets {
     state: u64,
     slots: u64,
     length: u64,
@@ -13,13 +13,13 @@ impl Offsets {
     ///
     /// # Panics
     /// If the working set is smaller than one read.
-    pub(crate) fn new(seed: u64, bytes: usize, length: usize) -> Self {
+    pub fn new(seed: u64, bytes: usize, length: usize) -> Self {
         assert!(length > 0 && bytes >= length, "reads of {length} bytes in {bytes}");
         Self { state: seed, slots: (bytes / length) as u64, length: length as u64 }
     }
 
     /// The next offset.
-    pub(crate) fn next(&mut self) -> u64 {
+    pub fn next_offset(&mut self) -> u64 {
         // SplitMix64 (Steele, Lea and Flood 2014), scaled without a division.
         self.state = self.state.wrapping_add(0x9e37_79b9_7f4a_7c15);
         ((u128::from(mix(self.state)) * u128::from(self.slots)) >> 64) as u64 * self.length
@@ -44,11 +44,11 @@ mod tests {
         let mut second = Offsets::new(3, 10 * 4096 + 5, 4096);
         let mut seen = BTreeSet::new();
         for _ in 0..1_000 {
-            let offset = first.next();
-            assert_eq!(offset, second.next());
+            let offset = first.next_offset();
+            assert_eq!(offset, second.next_offset());
             seen.insert(offset);
         }
         assert_eq!(seen, (0..10).map(|slot| slot * 4096).collect());
-        assert_ne!(Offsets::new(3, 1 << 30, 4096).next(), Offsets::new(4, 1 << 30, 4096).next());
+        assert_ne!(Offsets::new(3, 1 << 30, 4096).next_offset(), Offsets::new(4, 1 << 30, 4096).next_offset());
     }
 }
