@@ -592,3 +592,23 @@ fn an_ephemeral_cluster_does_not_wait_for_the_commit_of_a_job() {
     assert_eq!(local.terminate(), Some(0));
     assert_eq!(std::fs::read(folder.path().join("d/_temporary/f")).unwrap(), b"ours");
 }
+
+/// Regression: `citius bench` reported thousands of creates a second, and finished no file.
+#[test]
+fn bench_counts_the_files_that_the_bucket_gets() {
+    let distant = Distant::new("distant-bench", (0, 0), &[]);
+    let command = "bench --path /data --no-store --workload write --size 4KiB --concurrency 1,8 --time 500ms";
+    let counted =
+        crate::bench::rows(&distant.local, command).into_iter().map(|row| row["operations"].as_u64().unwrap());
+    let is_file = |line: &String| line.starts_with("PUT") && line.contains("/written-") && !line.contains("/ HTTP");
+    assert_eq!(counted.sum::<u64>(), distant.lines.try_iter().filter(is_file).count() as u64);
+}
+
+#[test]
+fn stat_shows_the_uri_in_the_store() {
+    let distant = Distant::new("distant-uri", (1, 5), &[]);
+    let top = distant.local.json(&["stat", "/data"])["uri"].as_str().unwrap().trim_end_matches('/').to_owned();
+    assert!(
+        top.starts_with("s3://") && distant.local.text(&["stat", "/data/d/000"]).contains(&format!("{top}/d/000\n"))
+    );
+}

@@ -5,7 +5,7 @@ use crate::agent::{
     CopySource, SharedWorkerState, Step, WorkerStateConfig, report_wall_clock, run_access_checks, run_copier,
     run_persister,
 };
-use crate::cache::policy::Eviction;
+use crate::cache::policy::{Eviction, NextTier};
 use crate::error::stopping;
 use crate::shard::SharedCache;
 use bytes::Bytes;
@@ -53,7 +53,7 @@ impl HostedAgent {
         let AgentConfig { member, master, token, under_stores, network, shards, journal } = config;
         let memory_bytes = member.weight * PAGE_BYTES as u64;
         let worker_state = SharedWorkerState::new(WorkerStateConfig {
-            cache: SharedCache::open(&[], Eviction::default(), memory_bytes, member.weight)?,
+            cache: SharedCache::open(&[], Eviction::default(), &NextTier, memory_bytes, member.weight)?,
             registration: Register { member, backing: String::new(), memory_bytes },
             master,
             cluster: None,

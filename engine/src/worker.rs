@@ -7,7 +7,7 @@
 use crate::agent::{
     SharedWorkerState, WorkerStateConfig, report_wall_clock, run_access_checks, run_copier, run_persister,
 };
-use crate::cache::policy::Eviction;
+use crate::cache::policy::{Eviction, TierChoice};
 use crate::cache::{Cache, Event, PinListing, PinState};
 use crate::error::{Error, Result};
 use crate::executor::ShardThread;
@@ -88,6 +88,8 @@ pub struct WorkerConfig {
     pub eviction: Eviction,
     /// The tiers below memory, the fastest first.
     pub tiers: Vec<TierConfig>,
+    /// Chooses among them for each evicted block.
+    pub tier_choice: &'static dyn TierChoice,
     /// `None` if the memory tier has nothing to do with earlier and later workers.
     pub keeper: Option<KeeperConfig>,
     /// The kinds of under-stores that can be mounted.
@@ -417,7 +419,13 @@ struct Shards {
 async fn start_shards(config: &WorkerConfig, grant: &Grant, journal: &Arc<Journal>) -> Result<Shards> {
     let bridge = Bridge::new(&Handle::current(), FETCHES_PER_SHARD * usize::from(config.shards));
     let bytes = u64::from(grant.pages) * PAGE_BYTES as u64;
-    let cache = SharedCache::open(&config.tiers, config.eviction, bytes, Limits::of_process().blocks_max(1) as u64)?;
+    let cache = SharedCache::open(
+        &config.tiers,
+        config.eviction,
+        config.tier_choice,
+        bytes,
+        Limits::of_process().blocks_max(1) as u64,
+    )?;
     let (mut threads, mut inboxes) = (Vec::new(), Vec::new());
     let mut notes = Vec::from_iter(grant.note.clone());
     let mut io_engine = config.io_engine;

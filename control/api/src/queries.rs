@@ -1,9 +1,12 @@
 //! Questions to a cluster. All of them block, and return the errors of the client.
 
 use crate::{Block, BlockCopy, BlockPage, Cluster, File, Master, Metadata, Mount, Pin, Quota, Writer};
-use citius_client::{Client, EntryKind, Error, FileInfo, MEMORY_TIER, Persistence, Status};
+use citius_client::{Client, EntryKind, Error, FileInfo, MEMORY_TIER, MountInfo, Persistence, Status};
 use std::collections::BTreeMap;
 use std::ops::Range;
+
+/// The files that one query looks up at the same time. A lookup may wait for a distant store.
+const LOOKUPS_MAX: usize = 8;
 
 /// The state of the cluster.
 pub fn status(client: &Client) -> Result<Cluster, Error> {
@@ -57,18 +60,47 @@ pub fn file(client: &Client, path: &str) -> Result<File, Error> {
     for (tier, bytes) in copies.iter().flat_map(|copy| &copy.tiers) {
         *tiers.entry(tier.clone()).or_default() += bytes;
     }
-    let by_block = copies.chunk_by(|one, other| one.index == other.index);
+    let mount = client.mounts()?.into_iter().find(|mount| mount.mount == info.mount);
     Ok(File {
         metadata: Metadata::new(&info.path, &info),
         mount: info.mount.0.into(),
+        uri: mount.and_then(|mount| uri_in(&mount, &info.path)),
         block_bytes: info.block_bytes,
         block_count: block_count(&info),
-        cached_bytes: by_block.filter_map(|copies| copies.iter().map(|copy| copy.cached_bytes).max()).sum(),
+        cached_bytes: count_once(&copies),
         tiers,
         pinned_by: citius_jobs::pinned_by(&client.cache_rules()?, &info.path, &info).map(str::to_owned),
         writer: if info.kind == EntryKind::File { writers(client, &info.path)?.pop() } else { None },
         copies,
     })
+}
+
+/// The URI of a path in the under-store of its mount.
+fn uri_in(mount: &MountInfo, path: &str) -> Option<String> {
+    if mount.scratch.is_some() {
+        return None;
+    }
+    let top = if mount.uri.starts_with('/') { format!("file://{}", mount.uri) } else { mount.uri.clone() };
+    Some(match path.strip_prefix(&mount.path)?.trim_start_matches('/') {
+        "" => top,
+        below => format!("{}/{below}", top.strip_suffix('/').unwrap_or(&top)),
+    })
+}
+
+/// The cached bytes of each file, as in [`file`]. `None` for a path that cannot be looked up.
+pub(crate) fn cached_bytes(client: &Client, paths: &[String]) -> Vec<Option<u64>> {
+    let of_path = |path: &String| locate(client, path).ok().map(|(_, copies)| count_once(&copies));
+    std::thread::scope(|scope| {
+        let parts = paths.chunks(paths.len().div_ceil(LOOKUPS_MAX).max(1));
+        let threads = Vec::from_iter(parts.map(|part| scope.spawn(|| Vec::from_iter(part.iter().map(of_path)))));
+        threads.into_iter().flat_map(|thread| thread.join().expect("a lookup does not panic")).collect()
+    })
+}
+
+/// The cached bytes of copies that are sorted by block, with each block counted once.
+fn count_once(copies: &[BlockCopy]) -> u64 {
+    let by_block = copies.chunk_by(|one, other| one.index == other.index);
+    by_block.filter_map(|copies| copies.iter().map(|copy| copy.cached_bytes).max()).sum()
 }
 
 /// The blocks of a file with an index in `page`, cached or not.

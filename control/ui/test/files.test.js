@@ -48,6 +48,15 @@ test("filter, sort, search, and changes by others", { folder: "find", files: TRE
   await user.seesNames("sub/b.log");
 });
 
+test("how much is cached, and the URI", { folder: "share", files: TREE }, async (user, page) => {
+  await server.run("load", "/data/share/b.txt");
+  await page.reload();
+  const shares = () => page.locator("[role=gridcell].entry-cached", { hasText: "%" }).allTextContents();
+  await eventually(async () => assert.deepEqual(await shares(), ["0%", "100%", "0%"]));
+  await user.follow("b.txt");
+  await user.sees(`file://${server.path("data/share/b.txt")}`);
+});
+
 test(
   "upload, replace, drop and download",
   { folder: "io", files: { old: "old" }, failures: /409/ },

@@ -66,7 +66,7 @@ pub(crate) use scratch::ScratchRoom;
 use citius_wire::{BlockId, FileKey, MountId, RuleUsage};
 use entries::{Entries, Entry, FirstVictim, Location, State};
 use memory::Budget;
-use policy::Eviction;
+use policy::{Eviction, TierChoice};
 use preload::Preloaded;
 use spill::Spills;
 use std::sync::Arc;
@@ -82,6 +82,9 @@ pub(crate) struct CacheConfig {
     pub(crate) eviction: Eviction,
     /// Sorted by tier.
     pub(crate) devices: Vec<DeviceLimits>,
+    /// The names of the tiers below memory.
+    pub(crate) tier_names: Vec<String>,
+    pub(crate) tier_choice: &'static dyn TierChoice,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -152,7 +155,7 @@ impl Cache {
             budget: Budget::new(config.memory_bytes, config.memfds_max),
             writers: Writers::default(),
             spills: Spills::default(),
-            tiers: Tiers::new(config.devices.iter().map(|device| (device.tier, device.capacity_bytes))),
+            tiers: Tiers::new(config),
             preloaded: Preloaded::new(),
             now_ms: 0,
             events: 0,

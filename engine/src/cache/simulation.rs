@@ -5,6 +5,7 @@
 //!
 //! `CITIUS_CACHE_EVENTS` sets the number of events.
 
+use super::policy::{NextTier, TierChoice, Victim};
 use super::*;
 use citius_wire::{CacheRule, MountId};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -159,7 +160,10 @@ impl Simulation {
             }
         }
         let memory_bytes = (BLOCK_PAGES + random.below(48)) * PAGE;
-        let config = CacheConfig { memory_bytes, memfds_max: 4 + random.below(20), eviction, devices };
+        let tier_names = vec![String::new(); 3];
+        let tier_choice: &dyn TierChoice = if random.below(3) == 0 { &ByPath } else { &NextTier };
+        let config =
+            CacheConfig { memory_bytes, memfds_max: 4 + random.below(20), eviction, devices, tier_names, tier_choice };
         Self {
             cache: Cache::new(&config),
             config,
@@ -607,4 +611,14 @@ fn the_same_seed_gives_the_same_commands() {
     let digests = || (0..6).map(|seed| run(seed).digest.finish()).collect::<BTreeSet<_>>();
     let first = digests();
     assert_eq!((first.len(), digests()), (6, first));
+}
+
+/// Drops some blocks, lets others skip a tier, and names tiers that do not exist.
+#[derive(Debug)]
+struct ByPath;
+
+impl TierChoice for ByPath {
+    fn choose(&self, victim: Victim<'_>, _below: &[String]) -> Option<usize> {
+        (victim.path.bytes().map(usize::from).sum::<usize>() % 4).checked_sub(1)
+    }
 }

@@ -31,13 +31,20 @@ fn rule(path: &str, is_pinned: bool, quota_bytes: Option<u64>) -> Event {
 impl Rig {
     /// Memory, and tiers of one device each, in MiB.
     fn new(memory: u64, tiers: &[u64]) -> Self {
-        Self::with_policy(Eviction::Lru, memory, tiers)
+        Self::with_policy(Eviction::LRU, memory, tiers)
     }
 
     fn with_policy(eviction: Eviction, memory: u64, tiers: &[u64]) -> Self {
         let devices =
             tiers.iter().enumerate().map(|(tier, mib)| DeviceLimits { tier, capacity_bytes: mib * MIB, eviction });
-        let config = CacheConfig { memory_bytes: memory * MIB, memfds_max: 100, eviction, devices: devices.collect() };
+        let config = CacheConfig {
+            memory_bytes: memory * MIB,
+            memfds_max: 100,
+            eviction,
+            devices: devices.collect(),
+            tier_names: Vec::new(),
+            tier_choice: &policy::NextTier,
+        };
         let cache = Cache::new(&config);
         let answers = BTreeMap::new();
         let spilled = Vec::new();
@@ -390,7 +397,7 @@ fn a_full_device_keeps_its_size_for_a_while() {
 #[test]
 fn a_load_displaces_popular_blocks_and_a_scan_does_not() {
     for (eviction, is_load) in
-        [Eviction::Reuse, Eviction::S3Fifo, Eviction::Lrfu].into_iter().flat_map(|one| [(one, false), (one, true)])
+        [Eviction::REUSE, Eviction::S3_FIFO, Eviction::LRFU].into_iter().flat_map(|one| [(one, false), (one, true)])
     {
         let mut rig = Rig::with_policy(eviction, 20 * 64, &[]);
         rig.scan(0..20);

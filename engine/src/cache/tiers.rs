@@ -4,9 +4,10 @@
 //! nothing, unless it has grown or its file is in a lower tier. Then a new file replaces the old one; this is how
 //! blocks move up from one disk tier to another.
 
-use super::Cache;
 use super::entries::{Class, Entry, Location, State};
 use super::event::{Command, EntryId, Key, Retention, Size};
+use super::policy::{TierChoice, Victim};
+use super::{Cache, CacheConfig, DeviceLimits};
 use crate::block_format;
 use crate::index::key_hash;
 use citius_wire::units::SECTOR_BYTES;
@@ -38,6 +39,8 @@ struct Move {
 pub(super) struct Tiers {
     /// Sorted by tier.
     devices: Vec<Device>,
+    names: Vec<String>,
+    choice: &'static dyn TierChoice,
     /// For each disk tier, the victims of the tier above that wait for room.
     queues: Vec<VecDeque<EntryId>>,
     /// By target.
@@ -58,14 +61,26 @@ impl Tiers {
         self.devices.iter().map(|device| device.limit_bytes)
     }
 
-    /// `devices` has the tier and the capacity in bytes of each.
-    pub(super) fn new(devices: impl Iterator<Item = (usize, u64)>) -> Self {
-        let device =
-            |(tier, bytes)| Device { tier, capacity_bytes: bytes, limit_bytes: bytes, full_until_ms: 0, moves: 0 };
-        let devices: Vec<_> = devices.map(device).collect();
+    pub(super) fn new(config: &CacheConfig) -> Self {
+        let device = |&DeviceLimits { tier, capacity_bytes, .. }| Device {
+            tier,
+            capacity_bytes,
+            limit_bytes: capacity_bytes,
+            full_until_ms: 0,
+            moves: 0,
+        };
+        let devices: Vec<_> = config.devices.iter().map(device).collect();
         assert!(devices.is_sorted_by_key(|device| device.tier));
         let queues = vec![VecDeque::new(); devices.last().map_or(0, |device| device.tier + 1)];
-        Self { devices, queues, moves: BTreeMap::new(), target_next: EntryId::OWN_MIN, failed: VecDeque::new() }
+        Self {
+            devices,
+            names: config.tier_names.clone(),
+            choice: config.tier_choice,
+            queues,
+            moves: BTreeMap::new(),
+            target_next: EntryId::OWN_MIN,
+            failed: VecDeque::new(),
+        }
     }
 
     /// The number of the first disk tier below a location.
@@ -74,6 +89,17 @@ impl Tiers {
             Location::Memory { .. } => 0,
             Location::Device(device) => self.devices[device].tier + 1,
         }
+    }
+
+    /// The number of the best tier to which a copy may move.
+    fn destination(&self, entry: &Entry) -> Option<usize> {
+        let first = self.below(entry.location);
+        let below = self.names.get(first..).unwrap_or_default();
+        if entry.is_pinned || below.is_empty() {
+            return Some(first);
+        }
+        let victim = Victim { mount: entry.file.mount.0.into(), path: &entry.file.path, bytes: entry.size.bytes };
+        first.checked_add(self.choice.choose(victim, below)?)
     }
 }
 
@@ -96,7 +122,7 @@ impl Cache {
 
     /// The devices below a copy that could make room for it, best tier first.
     fn devices_below(&self, entry: &Entry) -> impl Iterator<Item = (usize, &Device)> + Clone {
-        let tier = self.tiers.below(entry.location);
+        let tier = self.tiers.destination(entry).unwrap_or(usize::MAX);
         let bytes = file_bytes(entry);
         self.tiers.devices.iter().enumerate().filter(move |(number, device)| {
             device.tier >= tier && self.entries.device(*number).of(Class::Pinned) + bytes <= device.limit_bytes

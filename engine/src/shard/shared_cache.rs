@@ -6,7 +6,7 @@
 use super::join_schedule::JoinSchedule;
 use super::{ShardInbox, ShardMessage};
 use crate::agent::HeldBlock;
-use crate::cache::policy::Eviction;
+use crate::cache::policy::{Eviction, TierChoice};
 use crate::cache::{
     Cache, CacheConfig, Command, DeviceLimits, DeviceRead, EntryId, Event, FilePath, Heat, Purpose, Refusal, Ticket,
 };
@@ -105,6 +105,7 @@ impl SharedCache {
     pub(crate) fn open(
         tiers: &[TierConfig],
         eviction: Eviction,
+        tier_choice: &'static dyn TierChoice,
         memory_bytes: u64,
         memfds_max: u64,
     ) -> Result<Arc<Self>> {
@@ -128,7 +129,8 @@ impl SharedCache {
                 });
             }
         }
-        let cache = Cache::new(&CacheConfig { memory_bytes, memfds_max, eviction, devices });
+        let tier_names = tiers.iter().map(|tier| tier.name.clone()).collect();
+        let cache = Cache::new(&CacheConfig { memory_bytes, memfds_max, eviction, devices, tier_names, tier_choice });
         let this = Arc::new(Self {
             state: Mutex::new(State { cache, shards: Vec::new(), waiters: HashMap::new(), stored: HashMap::new() }),
             disks,

@@ -1,7 +1,7 @@
 //! A worker with a folder as its under-store, and a small master for it.
 
 use crate::peer::Peer;
-use citius_engine::cache::policy::Eviction;
+use citius_engine::cache::policy::{Eviction, NextTier};
 use citius_engine::{Worker, WorkerConfig};
 use citius_understore::{FOLDERS, MountSpec, Registry, StorePath};
 use citius_wire::{
@@ -108,7 +108,8 @@ impl Cluster {
             memory_bytes: MEMORY_BYTES,
             // Tests that run at the same time would take hugepages from each other.
             backing: citius_engine::tier::mem::BackingChoice::OutsidePool,
-            eviction: Eviction::Lru,
+            eviction: Eviction::LRU,
+            tier_choice: &NextTier,
             tiers: Vec::new(),
             under_stores: Registry::new(&[FOLDERS]),
         };

@@ -25,7 +25,7 @@ struct Rig {
 fn tiers(root: &Path, capacities: &[usize], faults: Option<&Arc<Faults>>) -> Vec<TierConfig> {
     let tier = |(mib, name): (&usize, &str)| TierConfig {
         name: name.into(),
-        eviction: Eviction::Lru,
+        eviction: Eviction::LRU,
         devices: vec![DeviceConfig {
             path: root.join(name),
             capacity_bytes: (mib * MIB) as u64,

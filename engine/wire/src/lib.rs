@@ -111,8 +111,8 @@ pub use acl::{
 };
 pub use added::{Added, FromArchive, Layout, Serialized, ToArchive, append_archive, read_archive};
 pub use attributes::{
-    AttributeChange, Attributes, EXTENDED_BYTES_MAX, ExtendedChange, LINKS_MAX, LINK_BYTES_MAX, Link, LinkEnd, OwnAttributes, SYMLINK_MODE, Time,
-    USER_ATTRIBUTE_PREFIX,
+    AttributeChange, Attributes, EXTENDED_BYTES_MAX, ExtendedChange, LINK_BYTES_MAX, LINKS_MAX, Link, LinkEnd,
+    OwnAttributes, SYMLINK_MODE, Time, USER_ATTRIBUTE_PREFIX,
 };
 pub use backlog::{
     BacklogInfo, PENDING_LISTED_MAX, PendingInfo, PendingKind, PersistJob, PersistOrders, PersistReport, conflict_name,

@@ -22,6 +22,7 @@ pub(super) fn routes() -> Routes {
         .routes(routes!(entries))
         .routes(routes!(file, delete_file))
         .routes(routes!(blocks))
+        .routes(routes!(cached_bytes))
         .routes(routes!(writers))
         .routes(routes!(create_directory))
         .routes(routes!(rename))
@@ -85,6 +86,26 @@ struct Rename {
     /// Replace an existing file.
     #[serde(default)]
     overwrite: bool,
+}
+
+/// Files to look up.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+struct Paths {
+    /// Their paths.
+    #[schema(max_items = 100)]
+    paths: Vec<String>,
+}
+
+/// The cached bytes of some files.
+///
+/// The answer has the order of the paths, and null for one that cannot be looked up. Nothing is changed or fetched.
+#[utoipa::path(post, path = "/cached-bytes", tag = "files", request_body = Paths, responses((status = OK, body = Vec<Option<u64>>)))]
+async fn cached_bytes(caller: Caller, Body(Paths { paths }): Body<Paths>) -> Reply<Json<Vec<Option<u64>>>> {
+    if paths.len() > PAGE_ITEMS_DEFAULT as usize {
+        return Err(ApiError::invalid(format!("{} paths are too many: at most {PAGE_ITEMS_DEFAULT}", paths.len())));
+    }
+    caller.query(move |client| Ok(crate::queries::cached_bytes(client, &paths))).await
 }
 
 /// One page of a directory, or of a search below it.

@@ -70,6 +70,8 @@ pub struct File {
     pub metadata: Metadata,
     /// The id of its mount.
     pub mount: u64,
+    /// Where it is, or will be, in its under-store, such as `s3://bucket/key`. Null in a scratch mount.
+    pub uri: Option<String>,
     /// The size of its blocks; 0 for a directory.
     pub block_bytes: u32,
     /// The number of its blocks.

@@ -36,6 +36,9 @@ fn describe_tiers(tiers: &BTreeMap<String, u64>) -> String {
 fn print(file: &File, out: &mut impl Write) -> io::Result<()> {
     let metadata = &file.metadata;
     writeln!(out, "{}", escape_unprintable(&metadata.path))?;
+    if let Some(uri) = &file.uri {
+        field(out, "uri", escape_unprintable(uri))?;
+    }
     if metadata.kind == Kind::Directory {
         field(out, "kind", if metadata.is_mount { "directory (mount)" } else { "directory" })?;
         print_attributes(metadata, out)?;

@@ -354,6 +354,7 @@ fn worker_config(
         backing: if flags.hugepage_pool { BackingChoice::Best } else { BackingChoice::OutsidePool },
         eviction,
         tiers,
+        tier_choice: crate::Program::running().tier_choice,
         keeper: warm_restart::config(home, flags),
         under_stores: UNDER_STORES,
     })

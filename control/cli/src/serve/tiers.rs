@@ -1,5 +1,6 @@
 //! `--tier` and `--eviction`.
 
+use crate::Program;
 use crate::args::parse_size;
 use crate::error::CliError;
 use crate::output::human_bytes;
@@ -48,7 +49,7 @@ pub(crate) fn parse_tier(text: &str) -> Result<TierConfig, String> {
 /// Parses `[TIER=]POLICY`.
 pub(crate) fn parse_eviction(text: &str) -> Result<EvictionArg, String> {
     let (tier, policy) = text.split_once('=').map_or((None, text), |(tier, policy)| (Some(tier.to_owned()), policy));
-    Ok(EvictionArg { tier, eviction: policy.parse()? })
+    Ok(EvictionArg { tier, eviction: Program::running().eviction(policy)? })
 }
 
 /// The policy of the memory, and the disk tiers with theirs.
@@ -92,7 +93,7 @@ mod tests {
         let (memory, resolved) = resolve(&tiers, &evictions).unwrap();
         assert_eq!(
             [memory, resolved[0].eviction, resolved[1].eviction],
-            [Eviction::Lru, Eviction::Lru, Eviction::Lrfu]
+            [Eviction::LRU, Eviction::LRU, Eviction::LRFU]
         );
         assert!(resolve(&tiers[..1], &evictions).is_err(), "there is no hdd");
         assert!(resolve(&[tiers[0].clone(), tiers[0].clone()], &[]).is_err());

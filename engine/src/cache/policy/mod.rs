@@ -1,12 +1,10 @@
-//! Eviction policies: which block leaves a full tier next.
+//! The policies of the cache: which block leaves a full tier next, and which tier it goes to.
 //!
 //! A policy only orders items. The cache decides when to evict, and keeps dirty and pinned blocks away from it.
 //! Policies read no clock and use no randomness, so the same calls give the same victims.
 //!
-//! docs/adding-a-policy.md shows how to add one; `clock` is its example.
+//! docs/adding-a-policy.md shows how another crate adds its own.
 
-#[cfg(test)]
-mod clock;
 mod ghosts;
 mod lrfu;
 mod lru;
@@ -15,10 +13,13 @@ mod reuse;
 mod s3_fifo;
 #[cfg(test)]
 mod tests;
+mod tier_choice;
+
+pub use queue::Queue;
+pub use tier_choice::{NextTier, TierChoice, Victim};
 
 use citius_wire::units::SECTOR_BYTES;
 use std::fmt;
-use std::str::FromStr;
 
 /// A cached block, as a policy sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,58 +52,56 @@ pub trait Policy: Send {
     fn evict(&mut self, can_evict: &dyn Fn(u64) -> bool) -> Option<u64>;
 }
 
-/// The policies that `--eviction` selects from.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Eviction {
-    /// Least recently used.
-    Lru,
-    /// Least recently and frequently used: every read counts, and counts less as it ages.
-    Lrfu,
-    /// Three FIFO queues, which evict blocks early that are read only once.
-    S3Fifo,
-    /// Like that, and keeps a part of a data set that is read in epochs and does not fit.
-    #[default]
-    Reuse,
+/// A kind of [`Policy`], which `--eviction` selects by its name.
+#[derive(Clone, Copy, Debug)]
+pub struct Eviction {
+    name: &'static str,
+    build: fn(u64) -> Box<dyn Policy>,
 }
 
 impl Eviction {
-    /// All policies, in the order of the documentation.
-    pub const ALL: [Self; 4] = [Self::Lru, Self::Lrfu, Self::S3Fifo, Self::Reuse];
+    /// Least recently used.
+    pub const LRU: Self = Self::new("lru", |_| Box::new(lru::Lru::default()));
+    /// Least recently and frequently used: every read counts, and counts less as it ages.
+    pub const LRFU: Self = Self::new("lrfu", |bytes| Box::new(lrfu::Lrfu::new(bytes)));
+    /// Three FIFO queues, which evict blocks early that are read only once.
+    pub const S3_FIFO: Self = Self::new("s3-fifo", |bytes| Box::new(s3_fifo::S3Fifo::new(bytes)));
+    /// Like that, and keeps a part of a data set that is read in epochs and does not fit. The default.
+    pub const REUSE: Self = Self::new("reuse", |bytes| Box::new(reuse::Reuse::new(bytes)));
+    /// The policies of Citius, in the order of the documentation.
+    pub const ALL: [Self; 4] = [Self::LRU, Self::LRFU, Self::S3_FIFO, Self::REUSE];
+
+    /// `build` creates the policy for an empty tier of so many bytes.
+    pub const fn new(name: &'static str, build: fn(u64) -> Box<dyn Policy>) -> Self {
+        Self { name, build }
+    }
 
     /// The name used by the command line and the documentation.
     pub const fn name(self) -> &'static str {
-        match self {
-            Self::Lru => "lru",
-            Self::Lrfu => "lrfu",
-            Self::S3Fifo => "s3-fifo",
-            Self::Reuse => "reuse",
-        }
+        self.name
     }
 
     /// Creates the policy for an empty tier of this size.
     pub fn build(self, capacity_bytes: u64) -> Box<dyn Policy> {
-        match self {
-            Self::Lru => Box::new(lru::Lru::default()),
-            Self::Lrfu => Box::new(lrfu::Lrfu::new(capacity_bytes)),
-            Self::S3Fifo => Box::new(s3_fifo::S3Fifo::new(capacity_bytes)),
-            Self::Reuse => Box::new(reuse::Reuse::new(capacity_bytes)),
-        }
+        (self.build)(capacity_bytes)
+    }
+}
+
+impl Default for Eviction {
+    fn default() -> Self {
+        Self::REUSE
+    }
+}
+
+impl PartialEq for Eviction {
+    fn eq(&self, other: &Self) -> bool {
+        self.name == other.name
     }
 }
 
 impl fmt::Display for Eviction {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.pad(self.name())
-    }
-}
-
-impl FromStr for Eviction {
-    type Err = String;
-
-    fn from_str(name: &str) -> Result<Self, String> {
-        Self::ALL.into_iter().find(|eviction| eviction.name().eq_ignore_ascii_case(name)).ok_or_else(|| {
-            format!("`{name}` is not an eviction policy: use one of {}", Self::ALL.map(Self::name).join(", "))
-        })
     }
 }
 

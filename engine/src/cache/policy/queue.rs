@@ -4,7 +4,7 @@
 use hashbrown::HashMap;
 
 /// Values in the order of their arrival.
-pub(super) struct Queue<V> {
+pub struct Queue<V> {
     nodes: HashMap<u64, Node<V>>,
     /// The list is a circle, so the newest entry is the one before this.
     oldest: Option<u64>,
@@ -27,12 +27,13 @@ impl<V> Queue<V> {
         self.nodes.len()
     }
 
-    pub(super) fn get_mut(&mut self, id: u64) -> Option<&mut V> {
+    /// The value of an entry.
+    pub fn get_mut(&mut self, id: u64) -> Option<&mut V> {
         self.nodes.get_mut(&id).map(|node| &mut node.value)
     }
 
     /// Adds the newest entry.
-    pub(super) fn push(&mut self, id: u64, value: V) {
+    pub fn push(&mut self, id: u64, value: V) {
         let next = *self.oldest.get_or_insert(id);
         let previous = self.nodes.get(&next).map_or(id, |oldest| oldest.previous);
         assert!(self.nodes.insert(id, Node { previous, next, value }).is_none(), "item {id} is inserted twice");
@@ -40,7 +41,8 @@ impl<V> Queue<V> {
         self.node(next).previous = id;
     }
 
-    pub(super) fn remove(&mut self, id: u64) -> Option<V> {
+    /// Removes an entry, and returns its value.
+    pub fn remove(&mut self, id: u64) -> Option<V> {
         let Node { previous, next, value } = self.nodes.remove(&id)?;
         if self.nodes.is_empty() {
             self.oldest = None;
@@ -55,13 +57,13 @@ impl<V> Queue<V> {
     }
 
     /// The oldest entry whose id passes a test.
-    pub(super) fn peek(&self, passes: impl Fn(u64) -> bool) -> Option<(u64, &V)> {
+    pub fn peek(&self, passes: impl Fn(u64) -> bool) -> Option<(u64, &V)> {
         let circle = std::iter::successors(self.oldest, |id| Some(self.nodes[id].next));
         circle.take(self.len()).find(|&id| passes(id)).map(|id| (id, &self.nodes[&id].value))
     }
 
     /// Removes that entry. The others keep their places.
-    pub(super) fn pop(&mut self, passes: impl Fn(u64) -> bool) -> Option<(u64, V)> {
+    pub fn pop(&mut self, passes: impl Fn(u64) -> bool) -> Option<(u64, V)> {
         let (id, _) = self.peek(passes)?;
         Some((id, self.remove(id)?))
     }

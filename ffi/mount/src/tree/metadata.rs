@@ -5,7 +5,7 @@ use crate::tree::call::NewNode;
 use crate::tree::config::{Accounts, Config};
 use crate::tree::id::NodeId;
 use citius_client::{Attributes, EntryKind, FileInfo, Time};
-use citius_wire::{SETGID, LINK_BYTES_MAX, SYMLINK_MODE};
+use citius_wire::{LINK_BYTES_MAX, SETGID, SYMLINK_MODE};
 use core::time::Duration;
 use rkyv::{Archive, Deserialize, Serialize};
 use rustix::fs::FileType;

@@ -1,6 +1,6 @@
 // A directory: its entries, and the files that are being written into it.
 
-import { get } from "../../api.js";
+import { get, post } from "../../api.js";
 import {
   Badge,
   Button,
@@ -29,6 +29,9 @@ import { Listing } from "./listing.js";
 const WRITERS_MAX = 3;
 const OUTDATED_MS = 60_000;
 const TYPING_TIMEOUT_MS = 200;
+const SCROLLING_TIMEOUT_MS = 300;
+const CACHED_PATHS_MAX = 100;
+const CACHED_INTERVAL_MS = 30_000;
 
 function Writers({ path }) {
   const { data = [] } = useLiveQuery((signal) => get("/writers", { path }, signal), [path]);
@@ -38,7 +41,25 @@ function Writers({ path }) {
     ${writers.length > WRITERS_MAX && html`<small>and ${count(writers.length - WRITERS_MAX)} more</small>`}`;
 }
 
-function Cells({ entry, isActive }) {
+/** The cached bytes of some entries, by path. They are asked for when the user has stopped scrolling. */
+function useCachedBytes(entries) {
+  const files = entries.filter((entry) => entry?.kind === "file" && entry.length > 0);
+  const paths = files.slice(0, CACHED_PATHS_MAX).map((entry) => entry.path);
+  async function load(signal) {
+    await new Promise((resolve) => setTimeout(resolve, SCROLLING_TIMEOUT_MS));
+    const answer = paths.length && !signal.aborted ? await post("/cached-bytes", { paths }, signal) : [];
+    return new Map(answer.map((cached, index) => [paths[index], cached]));
+  }
+  return useLiveQuery(load, [paths.join("\0")], CACHED_INTERVAL_MS).data;
+}
+
+/** Only a file that is cached in full shows 100%, and only one without a cached byte 0%. */
+function share(part, whole) {
+  if (part === null || part === undefined) return NONE;
+  return `${part === 0 ? 0 : Math.max(1, Math.floor((100 * Math.min(part, whole)) / whole))}%`;
+}
+
+function Cells({ entry, cachedBytes, isActive }) {
   const canEdit = useRole("writer") && !entry.is_mount;
   const isFile = entry.kind === "file";
   const button = (icon, verb, action) => html`
@@ -54,6 +75,7 @@ function Cells({ entry, isActive }) {
       </a>
     </div>
     <div role="gridcell" class="entry-size number muted">${isFile ? bytes(entry.length) : NONE}</div>
+    <div role="gridcell" class="entry-cached number muted wide-only">${share(cachedBytes, entry.length)}</div>
     <div role="gridcell" class="entry-modified number muted wide-only"><${Time} ms=${entry.modified_ms} /></div>
     <div role="gridcell" class="entry-actions wide-only">
       ${isActive && isFile && button("Download", "Download", download)}
@@ -63,19 +85,25 @@ function Cells({ entry, isActive }) {
 
 function Entries({ path, listing, order, onOrder }) {
   const { total, view, is_complete, error } = listing.value;
+  const [[first, end], setRange] = useState([0, 0]);
+  function at(index) {
+    const entry = total && listing.at(index);
+    return entry ? { ...entry, path: join(path, entry.name) } : undefined;
+  }
+  function onRange(...range) {
+    listing.setRange(...range);
+    setRange(range);
+  }
+  const cached = useCachedBytes(Array.from({ length: end - first }, (_, offset) => at(first + offset)));
   if (!total && error) return null;
   if (!total && !is_complete) return html`<${Pending} />`;
   if (!total && (view.filter || view.search)) return html`<${Empty} icon="Search" title="No name matches" />`;
   if (!total)
     return html`<${Empty} icon="Folder" title="This folder is empty"><${ForRole} role="writer">Drop files here to upload them.<//><//>`;
 
-  function at(index) {
-    const entry = listing.at(index);
-    return entry && { ...entry, path: join(path, entry.name) };
-  }
   const cells = (index, isActive) =>
     at(index)
-      ? html`<${Cells} entry=${at(index)} isActive=${isActive} />`
+      ? html`<${Cells} entry=${at(index)} cachedBytes=${cached?.get(at(index).path)} isActive=${isActive} />`
       : html`<div role="gridcell" class="muted">…</div>`;
   const keys = {
     Enter: (index) => at(index) && navigate(fileLink(at(index).path)),
@@ -87,11 +115,12 @@ function Entries({ path, listing, order, onOrder }) {
   const header = html`
     <${SortHeader} ...${sorting} by="name" class="entry-name">Name<//>
     <${SortHeader} ...${sorting} by="length" class="entry-size number">Size<//>
+    <div role="columnheader" class="entry-cached number wide-only">Cached</div>
     <${SortHeader} ...${sorting} by="modified" class="entry-modified number wide-only">Modified<//>
     <div role="columnheader" class="entry-actions wide-only"><span class="visually-hidden">Actions</span></div>`;
   return html`
     <${VirtualGrid} label="Entries" source=${view} total=${total} header=${header} cells=${cells} keys=${keys}
-      onRange=${listing.setRange} />`;
+      onRange=${onRange} />`;
 }
 
 function summary({ total, scanned, skipped, is_complete, is_truncated, startedMs }) {

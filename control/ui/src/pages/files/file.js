@@ -1,7 +1,7 @@
 // A file: its contents, its state, and where its blocks are cached.
 
 import { Button, Card, Facts, Time, Usage } from "../../components/elements.js";
-import { bytes, plural } from "../../format.js";
+import { bytes, plural, visible } from "../../format.js";
 import { Preview } from "../../preview/index.js";
 import { fileLink } from "../../router.js";
 import { html } from "../../vendor/preact.js";
@@ -14,6 +14,7 @@ const facts = (file) => ({
   Size: html`<span title=${plural(file.length, "byte")}>${bytes(file.length)}</span>`,
   Modified: html`<${Time} ms=${file.modified_ms} />`,
   "Pinned by": file.pinned_by && html`<a href=${fileLink(file.pinned_by)}>${file.pinned_by}</a>`,
+  URI: file.uri && html`<code class="version">${visible(file.uri)}</code>`,
   Owner: file.owner,
   Group: file.group,
   Mode: file.mode?.replace(/^0/, ""),

@@ -3,7 +3,6 @@
 mod conformance;
 mod naive;
 
-use super::clock::Clock;
 use super::{Eviction, Item, Policy};
 use naive::Naive;
 
@@ -56,22 +55,12 @@ fn all_policies_agree_with_their_naive_twins() {
 #[test]
 #[should_panic(expected = "evictions test too many items")]
 fn a_policy_that_searches_all_items_does_not_conform() {
-    conformance::check(&|bytes| Box::new(Naive::new(Eviction::Lru, bytes)));
-}
-
-#[test]
-fn the_example_of_the_guide_conforms() {
-    assert!(include_str!("../../../../../docs/adding-a-policy.md").contains(include_str!("../clock.rs")));
-    conformance::check(&|_| Box::new(Clock::default()));
-    let mut clock = Clock::default();
-    (0..3).for_each(|id| clock.insert(block(id)));
-    clock.touch(0);
-    assert_eq!(std::iter::from_fn(|| clock.evict(&|_| true)).collect::<Vec<_>>(), [1, 2, 0]);
+    conformance::check(&|bytes| Box::new(Naive::new(Eviction::LRU, bytes)));
 }
 
 #[test]
 fn a_block_that_was_read_twice_survives_a_scan_except_with_lru() {
-    for (eviction, survives) in [(Eviction::Lru, false), (Eviction::Lrfu, true), (Eviction::S3Fifo, true)] {
+    for (eviction, survives) in [(Eviction::LRU, false), (Eviction::LRFU, true), (Eviction::S3_FIFO, true)] {
         // With 25 reads in between, it is evicted before its second read, and only its ghost tells of the first.
         for between in [5, 25] {
             let keys = (0..=between).chain([0]).chain(100..200);
@@ -86,10 +75,4 @@ fn a_new_working_set_replaces_a_popular_old_one() {
         let cached = cached_after(eviction, (0..20).cycle().take(2000).chain((100..115).cycle().take(600)));
         assert!((100..115).all(|key| cached.contains(&key)), "{eviction}: {cached:?}");
     }
-}
-
-#[test]
-fn names_parse() {
-    assert_eq!(Eviction::ALL.map(|eviction| eviction.name().parse()), Eviction::ALL.map(Ok));
-    assert!("arc".parse::<Eviction>().unwrap_err().contains("lru, lrfu, s3-fifo"));
 }

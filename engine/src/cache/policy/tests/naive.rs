@@ -103,7 +103,7 @@ impl Policy for Naive {
         if let Some(at) = self.resident.iter().position(|block| block.item.id == id) {
             self.resident[at].rounds = 3.min(self.resident[at].rounds + 1);
             self.read(at);
-            if self.eviction == Eviction::Reuse {
+            if self.eviction == Eviction::REUSE {
                 let block = self.resident.remove(at);
                 self.resident.push(Block { is_main: true, ..block });
             }
@@ -121,23 +121,24 @@ impl Policy for Naive {
     fn evict(&mut self, can_evict: &dyn Fn(u64) -> bool) -> Option<u64> {
         let now = self.now;
         let capacity_bytes = self.capacity_bytes;
-        Some(match self.eviction {
-            Eviction::Lru => self.take_lowest(can_evict, |read_at| read_at[read_at.len() - 1])?.item.id,
-            Eviction::Lrfu => {
+        Some(match self.eviction.name() {
+            "lru" => self.take_lowest(can_evict, |read_at| read_at[read_at.len() - 1])?.item.id,
+            "lrfu" => {
                 let crf = |read_at: &[f64]| read_at.iter().map(|time| 0.5_f64.powf(now - time)).sum();
                 let block = self.take_lowest(can_evict, crf)?;
                 self.add_ghost(block, capacity_bytes)
             }
-            Eviction::Reuse => {
+            "reuse" => {
                 let block = self.take_least_reused(can_evict)?;
                 self.add_ghost(block, capacity_bytes.saturating_mul(16))
             }
-            Eviction::S3Fifo => {
+            "s3-fifo" => {
                 let small_bytes = bytes_of(self.resident.iter().filter(|block| !block.is_main));
                 let queues = [small_bytes < bytes_of(self.resident.iter()) / 10, false, true];
                 let block = queues.into_iter().find_map(|is_main| self.take_from_queue(is_main, can_evict))?;
                 if block.is_main { block.item.id } else { self.add_ghost(block, capacity_bytes - capacity_bytes / 10) }
             }
+            other => panic!("{other} needs a naive twin"),
         })
     }
 }

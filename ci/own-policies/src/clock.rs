@@ -2,11 +2,10 @@
 //!
 //! Source: Corbató, "A paging experiment with the Multics system", MIT Project MAC, 1968.
 
-use super::queue::Queue;
-use super::{Item, Policy};
+use citius_cli::policy::{Item, Policy, Queue};
 
 #[derive(Default)]
-pub(super) struct Clock {
+pub(crate) struct Clock {
     /// Whether each block was read since it entered the queue.
     queue: Queue<bool>,
 }
