@@ -76,15 +76,19 @@ final class Mapping {
 
     /** Notes bytes that are garbage, or soon will be. */
     static synchronized void count(long bytes) {
-        if (uncollectedBytes >= UNCOLLECTED_BYTES_MAX && System.nanoTime() - collectedNs > COLLECTION_INTERVAL.toNanos()) {
+        if (uncollectedBytes >= UNCOLLECTED_BYTES_MAX && isIntervalOver()) {
             collect();
         }
         uncollectedBytes += bytes;
     }
 
-    /** Returns false if nothing was mapped or closed since the last time. */
+    private static boolean isIntervalOver() {
+        return System.nanoTime() - collectedNs > COLLECTION_INTERVAL.toNanos();
+    }
+
+    /** Returns false if the last time was a moment ago, and nothing was mapped or closed since. */
     private static synchronized boolean collect() {
-        if (uncollectedBytes == 0) {
+        if (uncollectedBytes == 0 && !isIntervalOver()) {
             return false;
         }
         uncollectedBytes = 0;
