@@ -33,7 +33,7 @@ run() {
 # Prints the crates whose sources ci/tidy/unsafe.txt lists, except for these:
 # - benches, ci and perf are not shipped.
 # - control/cli allocates with mimalloc, which AddressSanitizer cannot check. Its only unsafe code is a call of mimalloc.
-# - ffi/java and ffi/python have no tests in Rust.
+# - ffi/c/src/java and ffi/python have no tests in Rust.
 crates_to_sanitize() {
     local folder
     sed -n 's|^\([^ #]*\)/src/.*|\1|p' ci/tidy/unsafe.txt | sort -u | grep -Evx 'ci/.*|perf|control/cli|ffi/(java|python)' |

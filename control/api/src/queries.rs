@@ -1,7 +1,7 @@
 //! Questions to a cluster. All of them block, and return the errors of the client.
 
 use crate::{Block, BlockCopy, BlockPage, Cluster, File, Master, Metadata, Mount, Pin, Quota, Writer};
-use citius_client::{Client, EntryKind, Error, FileInfo, MEMORY_TIER, MountInfo, Persistence, Status};
+use citius_client::{Client, EntryKind, Error, FileInfo, MEMORY_TIER, MountInfo, Persistence, Status, none_if_missing};
 use std::collections::BTreeMap;
 use std::ops::Range;
 
@@ -87,9 +87,9 @@ fn uri_in(mount: &MountInfo, path: &str) -> Option<String> {
     })
 }
 
-/// The cached bytes of each file, as in [`file`]. `None` for a path that cannot be looked up.
-pub(crate) fn cached_bytes(client: &Client, paths: &[String]) -> Vec<Option<u64>> {
-    let of_path = |path: &String| locate(client, path).ok().map(|(_, copies)| count_once(&copies));
+/// The cached bytes of each file, as in [`file`]. `None` for a path that does not exist.
+pub(crate) fn cached_bytes(client: &Client, paths: &[String]) -> Result<Vec<Option<u64>>, Error> {
+    let of_path = |path: &String| Ok(none_if_missing(locate(client, path))?.map(|(_, copies)| count_once(&copies)));
     std::thread::scope(|scope| {
         let parts = paths.chunks(paths.len().div_ceil(LOOKUPS_MAX).max(1));
         let threads = Vec::from_iter(parts.map(|part| scope.spawn(|| Vec::from_iter(part.iter().map(of_path)))));

@@ -99,13 +99,13 @@ struct Paths {
 
 /// The cached bytes of some files.
 ///
-/// The answer has the order of the paths, and null for one that cannot be looked up. Nothing is changed or fetched.
+/// The answer has the order of the paths, and null for one that does not exist. Nothing is changed or fetched.
 #[utoipa::path(post, path = "/cached-bytes", tag = "files", request_body = Paths, responses((status = OK, body = Vec<Option<u64>>)))]
 async fn cached_bytes(caller: Caller, Body(Paths { paths }): Body<Paths>) -> Reply<Json<Vec<Option<u64>>>> {
     if paths.len() > PAGE_ITEMS_DEFAULT as usize {
         return Err(ApiError::invalid(format!("{} paths are too many: at most {PAGE_ITEMS_DEFAULT}", paths.len())));
     }
-    caller.query(move |client| Ok(crate::queries::cached_bytes(client, &paths))).await
+    caller.query(move |client| crate::queries::cached_bytes(client, &paths)).await
 }
 
 /// One page of a directory, or of a search below it.
