@@ -4,8 +4,9 @@
 use crate::offsets::mix;
 
 pub(crate) const WORD_BYTES: usize = 8;
-/// [`Content::matches_samples`] checks one word in this many bytes.
+/// [`Content::matches_samples`] checks one word in this many bytes, but no more than [`SAMPLES_MAX`].
 const SAMPLE_INTERVAL_BYTES: usize = 4096;
+const SAMPLES_MAX: usize = 16;
 
 /// The content of the file with this number. Offsets are multiples of 8.
 #[derive(Clone, Copy, Debug, Default)]
@@ -29,9 +30,13 @@ impl Content {
         self.matches_every(WORD_BYTES, bytes, offset)
     }
 
-    /// Like [`Self::matches`], for one word in each 4 KiB. That is cheap enough for a timed read from memory.
+    /// Like [`Self::matches`], for a few evenly spaced words. That is cheap enough for a timed read from memory.
     pub fn matches_samples(self, bytes: &[u8], offset: u64) -> bool {
-        self.matches_every(SAMPLE_INTERVAL_BYTES, bytes, offset)
+        self.matches_every(
+            bytes.len().div_ceil(SAMPLES_MAX).max(1).next_multiple_of(SAMPLE_INTERVAL_BYTES),
+            bytes,
+            offset,
+        )
     }
 
     fn matches_every(self, interval: usize, bytes: &[u8], offset: u64) -> bool {

@@ -1,7 +1,7 @@
 //! The operations of each workload, and the threads that repeat them.
 //!
-//! An operation counts when it has returned, and the clock runs until the last one has. A timed read checks one word of
-//! each 4 KiB; [`Run::verify`] checks every byte, outside the measurement.
+//! An operation counts when it has returned, and the clock runs until the last one has. A timed read checks up to 16
+//! words; [`Run::verify`] checks every byte, outside the measurement.
 
 use crate::content::WORD_BYTES;
 use crate::target::Target;
