@@ -17,7 +17,7 @@ pub struct Dependant {
     pub has_failed: bool,
 }
 
-/// What happens to a path.
+/// The kind of change to a path.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Fate {
     Written,
