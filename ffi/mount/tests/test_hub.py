@@ -42,7 +42,7 @@ def hub(monkeypatch, tmp_path):
 def cluster(hub, tmp_path, monkeypatch):
     """Each test has its own, because the endpoint uses all mounts of the Hub."""
     monkeypatch.setenv("CITIUS_HOME", "")
-    monkeypatch.setenv("CITIUS_LOG", "warn,citius::serve::hub_hashes=info")
+    monkeypatch.setenv("CITIUS_LOG", "warn,citius_cli::serve::hub_hashes=info")
     with servers.citius_local(tmp_path, 256, "--shards=1", "--hugepage-pool=false") as citius:
         yield citius
 
