@@ -90,10 +90,32 @@ fn input_is_protected_under_its_other_names() {
     cluster.client.delete("/alias/in", false).unwrap();
     assert!(cluster.local("data/b").exists());
 
+    put(cluster.local("data/real/in"), b"in\n");
+    assert_eq!(cluster.create(&cluster.step("real/in", "d")), LineageState::MemoryOnly);
+    cluster.client.delete("/data/link/in", false).unwrap();
+    assert!(cluster.local("data/d").exists());
+
+    put(cluster.local("data/real/other"), b"other\n");
+    std::fs::create_dir_all(cluster.local("data/set/deep")).unwrap();
+    std::os::unix::fs::symlink("../../real/other", cluster.local("data/set/deep/link")).unwrap();
+    let of_link = cluster.script("set", "e", &format!("$CITIUS cat {{input}}/deep/link | {STORE}"));
+    assert_eq!(cluster.create(&of_link), LineageState::Persisted);
+    cluster.master.run(&["rm", "/data/link"]);
+    assert!(cluster.local("data/real/other").exists());
+
     // A move between mounts is a job, which deletes its source in a way of its own.
     cluster.create(&cluster.step("0", "c"));
     cluster.master.run(&["mv", "/data/0", "/moved"]);
     assert!(cluster.local("data/c").exists());
+}
+
+#[test]
+fn change_through_a_link_during_the_first_run_persists_the_outputs() {
+    let cluster = Cluster::start(1);
+    put(cluster.local("data/real/in"), b"in\n");
+    std::os::unix::fs::symlink("real", cluster.local("data/link")).unwrap();
+    let script = format!("$CITIUS cat {{input}} | {STORE}; $CITIUS rm /data/link/in");
+    assert_eq!(cluster.create(&cluster.script("real/in", "a", &script)), LineageState::Persisted);
 }
 
 #[test]

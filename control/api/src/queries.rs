@@ -81,7 +81,7 @@ fn uri_in(mount: &MountInfo, path: &str) -> Option<String> {
         return None;
     }
     let top = if mount.uri.starts_with('/') { format!("file://{}", mount.uri) } else { mount.uri.clone() };
-    Some(match path.strip_prefix(&mount.path)?.trim_start_matches('/') {
+    Some(match mount.store_path(path)? {
         "" => top,
         below => format!("{}/{below}", top.strip_suffix('/').unwrap_or(&top)),
     })

@@ -4,7 +4,9 @@
 use crate::launch::{Launch, check_attempt};
 use crate::room::make_room;
 use crate::{Runner, failed};
-use citius_client::{Client, EntryKind, Error, ExitCode, File, FileKey, Persistence, Status, Walk, none_if_missing};
+use citius_client::{
+    Client, EntryKind, Error, ExitCode, File, FileKey, Persistence, Status, Walk, WalkEntry, none_if_missing,
+};
 use citius_jobs::Attempt;
 use citius_wire::{
     Epoch, LINEAGE_FILES_MAX, LineageId, LineageInfo, LineageState, OutputFile, RUN_DIRECTORY_PREFIX, RunPhase,
@@ -156,13 +158,12 @@ impl Run<'_> {
             let missing = || failed(format!("the command wrote nothing to the path that replaces {{{name}}}"));
             none_if_missing(self.client.stat(path))?.ok_or_else(missing)?;
         }
-        if self.is_first() {
-            self.persist_marked_tables(&staged)?;
+        let mut entries = self.list_outputs(&staged)?;
+        if self.is_first() && self.persist_marked_tables(&entries)? {
+            entries = self.list_outputs(&staged)?;
         }
         let mut files = Vec::new();
-        // The master refuses a list with one too many.
-        for entry in Walk::files(self.client, &staged).take(LINEAGE_FILES_MAX + 1) {
-            let entry = entry?;
+        for entry in entries {
             let mut output = OutputFile { key: entry.info.version, length: entry.info.length, digest: [0; 32] };
             if spec.is_deterministic && matches!(entry.info.persistence, Persistence::MemoryOnly | Persistence::Lost) {
                 output = self.digest(&self.client.open(&entry.path)?)?;
@@ -173,18 +174,24 @@ impl Run<'_> {
         Ok(files)
     }
 
+    /// The master refuses a list with one too many.
+    fn list_outputs(&self, staged: &[String]) -> Result<Vec<WalkEntry>, Error> {
+        Walk::files(self.client, staged).take(LINEAGE_FILES_MAX + 1).map(|entry| Ok(entry?)).collect()
+    }
+
     /// A `_SUCCESS` file that is not `must-cache` reaches the under-store without a checkpoint, so its directory must
-    /// be there before it is published.
-    fn persist_marked_tables(&self, staged: &[String]) -> Result<(), Error> {
-        for entry in Walk::files(self.client, staged) {
-            let entry = entry?;
+    /// be there before it is published. Returns whether there was such a file.
+    fn persist_marked_tables(&self, entries: &[WalkEntry]) -> Result<bool, Error> {
+        let mut has_marker = false;
+        for entry in entries {
             let (directory, name) = citius_wire::split(&entry.path);
             if name == SUCCESS_MARKER && matches!(entry.info.persistence, Persistence::Persisted | Persistence::Pending)
             {
                 self.client.persist(directory)?;
+                has_marker = true;
             }
         }
-        Ok(())
+        Ok(has_marker)
     }
 
     fn digest(&self, file: &File) -> Result<OutputFile, Error> {

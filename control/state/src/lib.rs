@@ -79,7 +79,7 @@ pub use files::{
     WRITE_OUTCOMES_MAX, WRITES_MAX, WorkerIncarnation, Write, WriteOutcome, WrittenFile,
 };
 pub use jobs::{JOBS_ACTIVE_MAX, JOBS_ENDED_MAX, Job, JobChange, JobTotals, Task, TaskAttempt};
-pub use lineage::{Dependant, LINEAGE_RECORDS_MAX, LineageChange};
+pub use lineage::{Dependant, Fate, LINEAGE_RECORDS_MAX, LineageChange};
 pub use namespace::{INODES_MAX, Inode};
 pub use pending::{Backlog, BacklogEntry, Conflict, Pending, PendingChange, PersistAttempt, Stored, Upload, Wanted};
 pub use read::{Overlay, Presence, Resolution};

@@ -266,7 +266,7 @@ pub struct LineageInfo {
     pub parents: Vec<LineageId>,
     /// For each input that was a persisted file at the first run, its version then.
     pub input_versions: Vec<Option<FileKey>>,
-    /// A path among the inputs that was changed through Citius since.
+    /// A path among the inputs that was changed through Citius since, or is a symbolic link.
     pub changed_input: Option<String>,
     /// The number of files that the first run wrote.
     pub files: u64,

@@ -56,6 +56,12 @@ impl MountInfo {
         self.options.iter().filter(|(name, _)| is_address(name)).map(|(_, url)| url.trim_end_matches('/')).collect()
     }
 
+    /// A path of the namespace relative to the mount point, or `None` if it lies elsewhere.
+    pub fn store_path<'a>(&self, path: &'a str) -> Option<&'a str> {
+        let top = self.path.trim_end_matches('/');
+        crate::is_at_or_below(path, top).then(|| path[top.len()..].trim_start_matches('/'))
+    }
+
     /// The bucket or server that its URI names.
     pub fn bucket(&self) -> Option<&str> {
         self.uri.split_once("://")?.1.split('/').next().filter(|name| !name.is_empty())

@@ -147,7 +147,7 @@ pub(crate) fn wait_until(timeout: Duration, mut condition: impl FnMut() -> bool)
     Ok(())
 }
 
-fn state(name: &str) -> PathBuf {
+pub(crate) fn state(name: &str) -> PathBuf {
     Path::new(STATE).join(name)
 }
 

@@ -153,9 +153,9 @@ impl<'a> Workload<'a> {
                 let random = random.fork();
                 scope.spawn(move || self.scratch.use_pages(fuse, random, is_over));
             }
-            if self.interfaces.contains(&Interface::Clients) {
+            let has_clients = self.interfaces.contains(&Interface::Clients);
+            for Clients { host, patient, .. } in if has_clients { &self.clients[..] } else { &[] } {
                 let random = random.fork();
-                let Clients { host, patient, .. } = &self.clients[0];
                 scope.spawn(move || host.enter().map(|()| self.pipelines.run(self.cluster, patient, random, is_over)));
             }
             let mut running: Vec<Running<'_>> = Vec::new();

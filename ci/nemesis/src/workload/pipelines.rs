@@ -3,7 +3,7 @@
 //! No history is recorded. The checks are that a table with `_SUCCESS` in the under-store is whole, and that each table
 //! whose record was acknowledged, and that was not deleted, reaches the store without a reader.
 
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::thread;
 use std::time::Duration;
 
@@ -36,6 +36,7 @@ struct Table {
 
 #[derive(Default)]
 pub(crate) struct Pipelines {
+    begun: AtomicU64,
     /// The acknowledged tables that were not seen in the store yet.
     awaited: Mutex<Vec<Table>>,
     whole: Mutex<u64>,
@@ -45,7 +46,8 @@ pub(crate) struct Pipelines {
 impl Pipelines {
     /// Runs pipelines until the run is over. One that fails is given up, because any call may fail during a fault.
     pub(super) fn run(&self, cluster: &Cluster, client: &Client, mut random: Random, is_over: &AtomicBool) {
-        for number in (0..).take_while(|_| !is_over.load(Relaxed)) {
+        while !is_over.load(Relaxed) {
+            let number = self.begun.fetch_add(1, Relaxed);
             let directory = format!("/{}/pipeline-{number}", random.pick(&Mount::ALL).name());
             let delays_ms = [(); STEPS].map(|()| random.pick(&[0, 2_000, 15_000]));
             drop(self.run_one(cluster, client, &directory, delays_ms));
@@ -110,8 +112,9 @@ impl Pipelines {
             self.note(Kind::Lost, table, &format!("never reached the store; its record is {found:?}"));
         }
         let summary = format!(
-            "{} tables of pipelines were compared; {} needed `lineage recompute`",
+            "{} tables of {} pipelines were compared; {} needed `lineage recompute`",
             self.whole.lock(),
+            self.begun.load(Relaxed),
             repeated.len()
         );
         Ok((summary, self.violations.into_inner()))

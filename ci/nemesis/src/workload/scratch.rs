@@ -6,15 +6,17 @@
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
-use std::{fs, io, thread};
+use std::{fs, thread};
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use citius_client::{Client, MountOptions, SCRATCH_SIZE_OPTION};
 use parking_lot::Mutex;
 
 use super::content::{Contents, Size};
 use crate::checker::{Kind, Violation};
-use crate::cluster::{Cluster, Fuse};
+use crate::cluster::{Cluster, Fuse, state};
+use crate::faults::RECOVERY_TIMEOUT;
+use crate::process::{Answer, Failure, Process, SystemCall};
 use crate::random::Random;
 
 const DIRECTORY: &str = "/scratch/pages";
@@ -22,12 +24,20 @@ const DIRECTORY: &str = "/scratch/pages";
 const SIZE_BYTES: u64 = 8 << 20;
 const PAGES: usize = 60;
 const CALL_INTERVAL: Duration = Duration::from_millis(200);
+/// The local folder with the right content of each page.
+const ORIGINALS: &str = "pages";
 
 pub(crate) struct Scratch {
-    pages: Vec<&'static [u8]>,
     /// The number of successful file reads, each of which was compared with the expected content.
     pub(crate) loads: AtomicU64,
     violations: Mutex<Vec<Violation>>,
+}
+
+/// A program on one mount.
+struct PageUser<'a> {
+    scratch: &'a Scratch,
+    fuse: &'a Fuse,
+    process: Process,
 }
 
 impl Scratch {
@@ -37,63 +47,78 @@ impl Scratch {
         operator.mkdir(DIRECTORY, false)?;
         let mut contents = Contents::default();
         let mut random = Random::new(0);
-        let page = |number| contents.add(if number == 0 { Size::SeveralBlocks } else { Size::Medium }, &mut random).1;
-        Ok(Self { pages: (0..PAGES).map(page).collect(), loads: AtomicU64::new(0), violations: Mutex::default() })
+        fs::create_dir(state(ORIGINALS))?;
+        for page in 0..PAGES {
+            let size = if page == 0 { Size::SeveralBlocks } else { Size::Medium };
+            fs::write(state(ORIGINALS).join(page.to_string()), contents.add(size, &mut random).1)?;
+        }
+        Ok(Self { loads: AtomicU64::new(0), violations: Mutex::default() })
     }
 
     /// Stores and loads random pages until the run is over. Errors are ignored, because any call may fail during a
     /// fault.
     pub(super) fn use_pages(&self, fuse: &Fuse, mut random: Random, is_over: &AtomicBool) {
+        let mut user = self.start_user(fuse);
         while !is_over.load(Relaxed) {
             let page = random.within(0..PAGES);
-            drop(if random.percent(50) { self.store(fuse, page) } else { self.load(fuse, page) });
+            let answer = if random.percent(50) { user.store(page) } else { user.load(page) };
+            if answer == Err(Failure::Hung) {
+                return self.note(Kind::NoRecovery, &format!("a call of {} hangs", fuse.host));
+            }
             thread::sleep(CALL_INTERVAL);
         }
     }
 
     /// Returns the violations of the whole run.
     pub(crate) fn audit(self, cluster: &Cluster) -> Vec<Violation> {
-        if let Err(error) = self.check_recovery(&cluster.fuses()[0]) {
+        if let Err(error) = self.start_user(&cluster.fuses()[0]).check_recovery() {
             self.note(Kind::NoRecovery, &format!("after the faults: {error}"));
         }
         self.violations.into_inner()
     }
 
-    fn check_recovery(&self, fuse: &Fuse) -> io::Result<()> {
-        self.store(fuse, 0)?;
-        let mut bytes = 0;
-        for entry in fs::read_dir(fuse.path_of(DIRECTORY))? {
-            if let Ok(page) = entry?.file_name().to_string_lossy().parse() {
-                self.load(fuse, page)?;
-                bytes += self.pages[page].len() as u64;
-            }
+    fn start_user<'a>(&'a self, fuse: &'a Fuse) -> PageUser<'a> {
+        PageUser {
+            scratch: self,
+            fuse,
+            process: Process::start(RECOVERY_TIMEOUT).expect("the nemesis can start itself"),
         }
-        if (1..=SIZE_BYTES).contains(&bytes) { Ok(()) } else { Err(io::Error::other(format!("it has {bytes} bytes"))) }
-    }
-
-    fn store(&self, fuse: &Fuse, page: usize) -> io::Result<()> {
-        let temporary = fuse.path_of(&format!("{DIRECTORY}/{page}.{}.tmp", fuse.host));
-        let mut file = fs::File::create(&temporary)?;
-        io::Write::write_all(&mut file, self.pages[page])?;
-        // Sync first, because dropping the file would hide an error of its close.
-        file.sync_all()?;
-        drop(file);
-        fs::rename(temporary, fuse.path_of(&format!("{DIRECTORY}/{page}")))
-    }
-
-    fn load(&self, fuse: &Fuse, page: usize) -> io::Result<()> {
-        let bytes = fs::read(fuse.path_of(&format!("{DIRECTORY}/{page}")))?;
-        self.loads.fetch_add(1, Relaxed);
-        if bytes != self.pages[page] {
-            self.note(
-                Kind::WrongBytes,
-                &format!("{} has read {} bytes that are not page {page}", fuse.host, bytes.len()),
-            );
-        }
-        Ok(())
     }
 
     fn note(&self, kind: Kind, evidence: &str) {
         self.violations.lock().push(Violation { kind, evidence: format!("{DIRECTORY}: {evidence}") });
+    }
+}
+
+impl PageUser<'_> {
+    fn check_recovery(&mut self) -> Result<()> {
+        self.store(0)?;
+        let mut bytes = 0;
+        for page in self.run("ls".to_owned())?.lines().filter_map(|name| name.parse::<usize>().ok()) {
+            self.load(page)?;
+            bytes += fs::metadata(state(ORIGINALS).join(page.to_string()))?.len();
+        }
+        ensure!((1..=SIZE_BYTES).contains(&bytes), "it has {bytes} bytes");
+        Ok(())
+    }
+
+    fn store(&mut self, page: usize) -> Answer {
+        let temporary = format!("{page}.{}.tmp", self.fuse.host);
+        self.run(format!("cp {}/{page} {temporary}; mv {temporary} {page}", state(ORIGINALS).display()))
+    }
+
+    fn load(&mut self, page: usize) -> Answer {
+        // `cmp` exits with 1 for a difference, and with 2 for an error.
+        let script = format!("cmp {}/{page} {page} 2>&1 || [ $? = 1 ]", state(ORIGINALS).display());
+        let difference = self.run(script)?;
+        self.scratch.loads.fetch_add(1, Relaxed);
+        if !difference.is_empty() {
+            self.scratch.note(Kind::WrongBytes, &format!("{} has read a wrong page: {difference}", self.fuse.host));
+        }
+        Ok(difference)
+    }
+
+    fn run(&mut self, script: String) -> Answer {
+        self.process.call(&SystemCall::Run(self.fuse.path_of(DIRECTORY), script))
     }
 }

@@ -102,8 +102,10 @@ struct Paths {
 /// The answer has the order of the paths, and null for one that does not exist. Nothing is changed or fetched.
 #[utoipa::path(post, path = "/cached-bytes", tag = "files", request_body = Paths, responses((status = OK, body = Vec<Option<u64>>)))]
 async fn cached_bytes(caller: Caller, Body(Paths { paths }): Body<Paths>) -> Reply<Json<Vec<Option<u64>>>> {
-    if paths.len() > PAGE_ITEMS_DEFAULT as usize {
-        return Err(ApiError::invalid(format!("{} paths are too many: at most {PAGE_ITEMS_DEFAULT}", paths.len())));
+    // The schema of `Paths` repeats it.
+    const PATHS: usize = 100;
+    if paths.len() > PATHS {
+        return Err(ApiError::invalid(format!("{} paths are too many: at most {PATHS}", paths.len())));
     }
     caller.query(move |client| crate::queries::cached_bytes(client, &paths)).await
 }

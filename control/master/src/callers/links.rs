@@ -29,10 +29,10 @@ impl Links {
         }
     }
 
-    /// Like [`Links::of`], for a delete. `java.nio.file` tells links from directories, and deletes a link whatever its
-    /// target holds. Other libraries take it for the directory, which must then be empty.
+    /// Like [`Links::of`], for a delete, which removes a link whatever its target holds. Only an S3 client takes it for
+    /// the marker of a directory.
     pub(crate) fn of_delete(principal: &Principal) -> Self {
-        if principal.peer.login.interface == "java" { Self::Seen } else { Self::of(principal) }
+        if principal.is_s3_endpoint() { Self::FollowedAsObjects } else { Self::Seen }
     }
 
     /// Filters an entry of a listing. For a caller that follows links, this drops links that dangle, leave the mount or

@@ -163,9 +163,9 @@ fn backlog_failure(state: &State, file: WrittenFile, cause: WrittenFile, failure
     let path = state.path_of(cause);
     let last = &failures.last;
     // A worker only knows that the blocks are gone, and would advise to delete the file.
-    let of_recovery = state.lineage_of(cause.key).and_then(|id| state.recovery_estimate_ms(id).err());
-    let mut message =
-        format!("cannot persist {path}: {}", of_recovery.as_ref().filter(|_| state.is_lost(cause)).unwrap_or(last));
+    let record = if state.is_lost(cause) { state.lineage_of(cause.key) } else { None };
+    let of_recovery = record.and_then(|id| state.recovery_estimate_ms(id).err());
+    let mut message = format!("cannot persist {path}: {}", of_recovery.as_ref().unwrap_or(last));
     if is_obstructed(last) {
         message +=
             &format!("; if something of another program is in its way, `citius mv {path} NEW` moves only the file");

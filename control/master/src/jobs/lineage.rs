@@ -6,12 +6,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use citius_wire::{Failure, LineageId, LineageOperation, LineageSpec, NamespacePath, Outcome, Status};
+use citius_wire::{Failure, LineageId, LineageOperation, LineageSpec, NamespacePath, Outcome, RunReport, Status};
 
 use super::Jobs;
 use crate::callers::Principal;
 use crate::namespace::resolve::PathEntry;
-use crate::state::{AccessChange, Change, LineageChange, State};
+use crate::state::{AccessChange, Change, LineageChange};
 
 /// How often the master checks whether a command must be run or an output must be persisted.
 const ADVANCE_INTERVAL: Duration = Duration::from_millis(200);
@@ -36,12 +36,8 @@ impl Jobs {
         operation: &LineageOperation,
     ) -> Result<Change, Failure> {
         let change = match operation.clone() {
-            LineageOperation::Create(mut spec) => {
+            LineageOperation::Create(spec) => {
                 self.check_new_record(&spec.normalized()?).await?;
-                if self.reads_through_link(&spec).await? {
-                    // A change under the input's real name would not wait for this record.
-                    spec.recovery_bound_ms = 0;
-                }
                 // Only administrators create records without an owner. Even a superuser's command must be limited to
                 // that user's rights, because it runs on a worker, whose home directory holds the cluster's token.
                 if principal.user.role != citius_wire::UserRole::Administrator {
@@ -49,32 +45,21 @@ impl Jobs {
                 }
                 LineageChange::Create(spec)
             }
-            LineageOperation::Remove(id) => LineageChange::Remove(id),
+            LineageOperation::Remove(id) => {
+                self.reader
+                    .wait_for_checkpoints(self.leader.state(|state| state.dependant_of_removal(id)).as_slice())?;
+                LineageChange::Remove(id)
+            }
             LineageOperation::Recompute(id) => LineageChange::Recompute(id),
-            LineageOperation::Report(id, run, report) => LineageChange::Report(id, run, report),
+            LineageOperation::Report(id, run, report) => {
+                if matches!(*report, RunReport::Published) {
+                    self.reader.check_inputs_for_links(id).await?;
+                }
+                LineageChange::Report(id, run, report)
+            }
             LineageOperation::Get(_) | LineageOperation::List(_) => unreachable!("the batch executes reads elsewhere"),
         };
         Ok(Change::Lineage(Box::new(change)))
-    }
-
-    /// Whether an input is a symbolic link, or lies behind one.
-    async fn reads_through_link(&self, spec: &LineageSpec) -> Result<bool, Failure> {
-        for input in &spec.inputs {
-            let input = NamespacePath::parse(input)?;
-            let mounted = self.leader.find_mount(&input)?;
-            for path in
-                std::iter::successors(Some(input), NamespacePath::parent).take_while(|path| *path != mounted.path)
-            {
-                let is_stored_link =
-                    |state: &State| state.resolve(&path).is_ok_and(|found| state.is_link(mounted.id, found.store_path));
-                if self.leader.state(is_stored_link)
-                    || matches!(self.resolver.link_target(&path).await, Ok(Outcome::LinkTarget(Some(_))))
-                {
-                    return Ok(true);
-                }
-            }
-        }
-        Ok(false)
     }
 
     /// Refuses a record whose first run would fail.
@@ -135,7 +120,11 @@ impl Jobs {
         let now_ms = self.leader.now_ms();
         let wanted = Vec::from_iter(std::mem::take(&mut *self.reader.lineage_demand.wanted.lock()));
         let mut checkpoints = Vec::from_iter(std::mem::take(&mut *self.reader.lineage_demand.checkpoints.lock()));
-        self.note_missing_runners();
+        if self.leader.state(|state| state.active_jobs().any(|job| job.spec.ability.is_some())) {
+            self.note_missing_runners();
+        } else {
+            self.reader.lineage_demand.missing_runners.lock().1.clear();
+        }
         let mut opens = self.reader.lineage_demand.opens.lock();
         self.leader.state(|state| {
             opens.retain(|file, _| state.lineage_of(*file).is_some());

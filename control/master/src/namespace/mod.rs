@@ -24,12 +24,13 @@
 //! | `labels` | learns what objects say about themselves, and when that is worth a request |
 //! | `directory_times` | supplies modification times for directories that have none in their under-store |
 //! | `renamed` | keeps the cached blocks and the open readers of renamed files |
-//! | `outputs` | notices the readers of lineage outputs, and changes of their inputs |
+//! | `outputs`, `inputs` | notice the readers of lineage outputs, and changes of their inputs |
 
 pub(crate) mod assumptions;
 mod attributes;
 pub(crate) mod batch_cache;
 mod directory_times;
+mod inputs;
 pub(crate) mod labels;
 pub(crate) mod last_directory;
 pub(crate) mod listing;

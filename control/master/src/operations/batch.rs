@@ -28,7 +28,7 @@ use crate::namespace::batch_cache::BatchCache;
 use crate::namespace::resolve::{PathEntry, not_found};
 use crate::path_locks::{LockRequest, LockScope, ancestors};
 use crate::service::Service;
-use crate::state::{AccessChange, Caller, Change, Command, IntentId, PendingChange, Reply};
+use crate::state::{AccessChange, Caller, Change, Command, Fate, IntentId, PendingChange, Reply};
 use crate::writes::Writes;
 use crate::writes::writing::CreateOptions;
 
@@ -403,7 +403,8 @@ impl Service {
     async fn change_mounts(&self, item: Item<'_>) -> Result<Outcome, Failure> {
         if let Operation::MountAdd { path, .. } | Operation::MountRemove { path, force: false } = &item.operation {
             let path = NamespacePath::parse(path)?;
-            self.reader.wait_for_checkpoints(&self.leader.state(|state| state.dependants_of_mount(&path)))?;
+            self.reader
+                .wait_for_checkpoints(&self.leader.state(|state| state.dependants(path.as_str(), Fate::Deleted)))?;
         }
         self.outcome(item.principal, self.mounts.change_mounts(item.caller, item.operation).await?)
     }
@@ -483,7 +484,8 @@ impl Service {
             }
             Operation::Job(operation) => {
                 let change = Box::pin(self.jobs.prepare_job_operation(principal, operation, &lock_requests[0].path));
-                return change.await?.map(|change| self.after_dependants(change)).transpose();
+                let Some(change) = change.await? else { return Ok(None) };
+                return self.reader.after_dependants(change).await.map(Some);
             }
             Operation::Lineage(operation) => Box::pin(self.jobs.prepare_lineage(principal, operation)).await,
             Operation::Object(operation) => Box::pin(self.intents.prepare_object(principal, operation)).await,
@@ -493,13 +495,7 @@ impl Service {
         self.masters.check_no_former_requests(&prepared)?;
         let prepared = self.intents.edit_if_possible(prepared, item.write_type());
         self.flusher.check_marker_order(item.caller, &prepared)?;
-        self.after_dependants(prepared).map(Some)
-    }
-
-    /// Lets a change pass once no lineage record needs what it changes.
-    fn after_dependants(&self, change: Change) -> Result<Change, Failure> {
-        self.reader.wait_for_checkpoints(&self.leader.state(|state| state.dependants_of_change(&change)))?;
-        Ok(change)
+        self.reader.after_dependants(prepared).await.map(Some)
     }
 
     async fn prepare_rename(

@@ -85,6 +85,19 @@ impl State {
         self.entries.attributes(mount, store_path).is_some_and(|own| own.attributes.mode == Some(SYMLINK_MODE))
     }
 
+    /// The first path at or below `top` whose entry marks it as a symbolic link.
+    pub fn first_link_in(&self, mount: MountId, top: &str) -> Option<citius_wire::NamespacePath> {
+        let is_link = |entry: &super::Entry| {
+            entry.attributes.as_ref().is_some_and(|own| own.attributes.mode == Some(SYMLINK_MODE))
+        };
+        let found = if top.is_empty() {
+            self.entries.iter().find(|(of, _, entry)| *of == mount && is_link(entry)).map(|(_, path, _)| path.as_str())
+        } else {
+            self.entries.tree(mount, top).find(|(_, entry)| is_link(entry)).map(|(path, _)| path)
+        };
+        self.path_in(mount, found?)
+    }
+
     /// Returns the attributes for the label of a file that is being written or uploaded. `closing` has those that its
     /// writer has sent with the close.
     pub fn label_to_publish(&self, outgoing: Outgoing<'_>, closing: Option<&Attributes>) -> AttributeChange {

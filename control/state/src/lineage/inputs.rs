@@ -1,10 +1,10 @@
 //! Finds the records whose outputs would lose their protection if a path changed. The master holds such a change back
-//! until their checkpoints are done.
+//! until their checkpoints are done. Paths are compared by name; the master finds the other names of a file.
 
 use super::Record;
 use super::table::{is_in_run_directory, overlap};
-use crate::{Action, Change, ExchangeChange, LineageChange, Mount, PendingChange, State};
-use citius_wire::{LineageId, NamespacePath, WriteType, is_at_or_below};
+use crate::{Action, Change, ExchangeChange, PendingChange, State};
+use citius_wire::{LineageId, WriteType, is_at_or_below};
 
 /// A record that a change has to wait for.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -18,78 +18,86 @@ pub struct Dependant {
 }
 
 /// The kind of change to a path.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Fate {
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Fate {
+    /// It gets new content.
     Written,
+    /// It gets another name.
     Moved,
+    /// It is deleted, or hidden by a mount.
     Deleted,
 }
 
 impl State {
-    /// The records that need what a change would replace, move or delete.
-    pub fn dependants_of_change(&self, change: &Change) -> Vec<Dependant> {
-        if self.lineage.by_id.is_empty() {
+    /// The paths that a change would replace, move or delete; none while no record has anything to lose.
+    pub fn paths_at_stake(&self, change: &Change) -> Vec<(String, Fate)> {
+        if !self.lineage.has_active() {
             return Vec::new();
         }
-        let written = |path: &str| self.dependants(path, Fate::Written);
+        let written = |path: &str| (path.to_owned(), Fate::Written);
         let of_action = |action: &Action| match action {
             Action::Mkdir { .. } => Vec::new(),
-            Action::Delete { path, .. } => self.dependants(path, Fate::Deleted),
-            Action::Rename { from, to, .. } => [self.dependants(from, Fate::Moved), written(to)].concat(),
-            Action::Link { to, .. } => written(to),
+            Action::Delete { path, .. } => vec![(path.clone(), Fate::Deleted)],
+            Action::Rename { from, to, .. } => vec![(from.clone(), Fate::Moved), written(to)],
+            Action::Link { to, .. } => vec![written(to)],
         };
         match change {
             // A write is checked again at its close, because a record may have been created meanwhile.
-            Change::Create(create) => written(&create.path),
+            Change::Create(create) => vec![written(&create.path)],
             Change::Complete { file, .. } | Change::PublishIntent { file, .. } => {
                 let open = self.file(*file).filter(|file| file.is_leased());
-                open.map_or_else(Vec::new, |file| written(self.path_of(file).as_str()))
+                Vec::from_iter(open.map(|file| written(self.path_of(file).as_str())))
             }
             Change::IntentBegin { action, .. } => of_action(action),
             Change::Pending(pending) if let PendingChange::Edit(_, action, _) = &**pending => of_action(action),
             Change::Exchange(exchange) if let ExchangeChange::Begin(paths) = &**exchange => {
-                paths.iter().flat_map(|path| written(path)).collect()
-            }
-            // The state itself refuses to remove a record that could still recompute a lost file.
-            Change::Lineage(change) if let LineageChange::Remove(id) = **change => {
-                let needs = |record: &&Record| self.relies_on_rerun(record, None) && !self.has_lost_output(record);
-                self.record(id)
-                    .iter()
-                    .copied()
-                    .filter(needs)
-                    .map(|_| Dependant { id, path: None, has_failed: false })
-                    .collect()
+                paths.iter().map(|path| written(path)).collect()
             }
             _ => Vec::new(),
         }
     }
 
-    /// The records that need a path that a mount would hide, or that would go with its mount.
-    pub fn dependants_of_mount(&self, path: &NamespacePath) -> Vec<Dependant> {
-        self.dependants_by_name(path.as_str(), Fate::Deleted)
+    /// The record itself, if its removal has to wait. The state refuses to remove one that could still recompute a lost
+    /// file.
+    pub fn dependant_of_removal(&self, id: LineageId) -> Option<Dependant> {
+        let record = self.record(id).ok()?;
+        let must_wait = self.relies_on_rerun(record, None) && !self.has_lost_output(record);
+        must_wait.then_some(Dependant { id, path: None, has_failed: false })
     }
 
-    fn dependants(&self, path: &str, fate: Fate) -> Vec<Dependant> {
-        let others = self.names_in_other_mounts(path);
-        [path]
-            .into_iter()
-            .chain(others.iter().map(String::as_str))
-            .flat_map(|name| self.dependants_by_name(name, fate))
-            .collect()
-    }
-
-    fn dependants_by_name(&self, path: &str, fate: Fate) -> Vec<Dependant> {
-        let dependant = |id| {
-            let record = &self.lineage.by_id[&id];
-            let is_input = record.spec.inputs.iter().any(|input| overlap(input, path)) && !is_in_run_directory(path);
-            if !is_input || !self.relies_on_rerun(record, (fate == Fate::Deleted).then_some(path)) {
+    /// The records that need a path as it is.
+    pub fn dependants(&self, path: &str, fate: Fate) -> Vec<Dependant> {
+        let dependant = |record: &Record| {
+            if !self.relies_on_rerun(record, (fate == Fate::Deleted).then_some(path)) {
                 return None;
             }
             let has_failed = self.recovery_plan(record).is_err();
             // A write may be what restores the input for another try.
-            (!has_failed || fate != Fate::Written).then(|| Dependant { id, path: Some(path.to_owned()), has_failed })
+            let must_wait = !has_failed || fate != Fate::Written;
+            must_wait.then(|| Dependant { id: record.id, path: Some(path.to_owned()), has_failed })
         };
-        self.lineage.overlapping(path).into_iter().filter_map(dependant).collect()
+        self.readers_of(path).filter_map(dependant).collect()
+    }
+
+    /// The records whose first run may be reading a path, and knows of no changed input.
+    pub fn first_readers_of(&self, path: &str) -> Vec<LineageId> {
+        let is_reading =
+            |record: &&Record| record.published_ms.is_none() && record.job.is_some() && record.can_repeat();
+        self.readers_of(path).filter(is_reading).map(|record| record.id).collect()
+    }
+
+    /// The inputs of a record, if it would rely on them for a rerun.
+    pub fn inputs_for_rerun(&self, id: LineageId) -> &[String] {
+        match self.record(id) {
+            Ok(record) if record.can_repeat() && !record.files.is_empty() => &record.spec.inputs,
+            _ => &[],
+        }
+    }
+
+    fn readers_of<'a>(&'a self, path: &'a str) -> impl Iterator<Item = &'a Record> {
+        let records = self.lineage.overlapping(path).into_iter().map(|id| &*self.lineage.by_id[&id]);
+        records
+            .filter(|record| record.spec.inputs.iter().any(|input| overlap(input, path)) && !is_in_run_directory(path))
     }
 
     /// Whether a record has an output that only a rerun could bring back, other than those in a tree that is deleted.
@@ -99,23 +107,5 @@ impl State {
         record.published_ms.is_some()
             && record.can_repeat()
             && self.output_files(record).any(|file| file.write_type == WriteType::MustCache && !goes_too(file))
-    }
-
-    /// The paths at which other mounts show the same files, judging by their URIs. If two servers have buckets of one
-    /// name, a checkpoint merely comes early.
-    fn names_in_other_mounts(&self, path: &str) -> Vec<String> {
-        fn top_of(mount: &Mount) -> &str {
-            mount.uri.trim_start_matches("file://").trim_start_matches("file:").trim_end_matches('/')
-        }
-        let Some(own) = NamespacePath::parse(path).ok().and_then(|path| self.mount_of(&path)) else {
-            return Vec::new();
-        };
-        let stored = format!("{}{}", top_of(own), &path[own.path.as_str().trim_end_matches('/').len()..]);
-        let name_in = |mount: &Mount| {
-            let below = stored.get(top_of(mount).len()..).unwrap_or_default();
-            let name = format!("{}{below}", mount.path.as_str().trim_end_matches('/'));
-            overlap(&stored, top_of(mount)).then_some(name)
-        };
-        self.mounts().filter(|mount| mount.id != own.id).filter_map(name_in).collect()
     }
 }

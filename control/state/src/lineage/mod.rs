@@ -19,7 +19,7 @@ mod recovery;
 mod runs;
 mod table;
 
-pub use inputs::Dependant;
+pub use inputs::{Dependant, Fate};
 pub use table::LINEAGE_RECORDS_MAX;
 pub(crate) use table::{Record, Records};
 
@@ -47,6 +47,8 @@ pub enum LineageChange {
         /// Records whose outputs enter the backlog.
         checkpoints: Vec<LineageId>,
     },
+    /// Records that an input can differ at a rerun: it has changed under another name, or this path is a symbolic link.
+    ChangedInput(LineageId, String),
 }
 
 impl State {
@@ -79,6 +81,11 @@ impl State {
                     }
                 }
                 checkpoints.iter().for_each(|id| self.checkpoint(*id, now_ms));
+            }
+            LineageChange::ChangedInput(id, path) => {
+                if self.record(*id).is_ok() {
+                    self.lineage.get_mut(*id).changed_input.get_or_insert_with(|| path.clone());
+                }
             }
         }
         self.advance_lineage(now_ms, effects);

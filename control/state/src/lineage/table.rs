@@ -75,6 +75,11 @@ impl Records {
         self.by_id.values().map(Arc::as_ref)
     }
 
+    /// Whether a record has unpersisted outputs, or is in its first run. Such a record is usually among the newest.
+    pub(super) fn has_active(&self) -> bool {
+        !self.by_file.is_empty() || self.by_id.values().rev().any(|record| record.job.is_some())
+    }
+
     /// The record that has written a file.
     pub(super) fn producer(&self, file: FileKey) -> Option<LineageId> {
         self.by_file.get(&file).copied()

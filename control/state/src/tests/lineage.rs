@@ -164,8 +164,8 @@ fn record_that_cannot_recover_holds_back_no_checkpoint_and_keeps_its_inputs() {
     fixture.make(&[], "/c");
     assert_eq!(fixture.state.next_checkpoints(fixture.now_ms, |_| false), [LineageId(3)]);
     for path in ["/in", "/a"] {
-        assert!(fixture.state.dependants_of_change(&delete(path, false))[0].has_failed);
-        assert_eq!(fixture.state.dependants_of_change(&rename("/restored", path, true)), []);
+        assert!(fixture.dependants(&delete(path, false))[0].has_failed);
+        assert_eq!(fixture.dependants(&rename("/restored", path, true)), []);
     }
 }
 
@@ -173,7 +173,7 @@ fn record_that_cannot_recover_holds_back_no_checkpoint_and_keeps_its_inputs() {
 fn changes_of_an_input_wait_unless_they_delete_its_outputs_too() {
     let mut fixture = Fixture::new();
     fixture.make(&["/p/in"], "/p/out");
-    let waits = |change: Change| !fixture.state.dependants_of_change(&change).is_empty();
+    let waits = |change: Change| !fixture.dependants(&change).is_empty();
     assert!(waits(delete("/p/in", true)) && waits(delete("/p/in/x", false)));
     assert!(waits(rename("/p", "/q", false)) && waits(rename("/x", "/p/in/x", false)));
     assert!(!waits(delete("/p", true)) && !waits(delete("/p/out", true)) && !waits(rename("/p/out", "/q", false)));
@@ -220,4 +220,10 @@ fn full_table_drops_only_records_that_protect_nothing() {
     }
     fixture.state.validate();
     assert_eq!([1, 2, 3].map(|id| fixture.state.lineage_info(LineageId(id), 0).is_ok()), [true, false, true]);
+}
+
+impl Fixture {
+    fn dependants(&self, change: &Change) -> Vec<crate::Dependant> {
+        self.state.paths_at_stake(change).iter().flat_map(|(path, fate)| self.state.dependants(path, *fate)).collect()
+    }
 }

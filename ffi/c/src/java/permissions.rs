@@ -56,6 +56,8 @@ pub fn access(env: EnvUnowned<'_>, class: JClass<'_>, client: i64, path: JString
         let wanted = rights as u8;
         let refusal = if wanted & WRITE != 0 && user.role < UserRole::Writer {
             format!("{name} has the role {}, and writing {path} needs the role writer", user.role.name())
+        } else if wanted & WRITE != 0 && is_read_only(&client, &path)? {
+            format!("the mount of {path} is read-only")
         } else if allows(&found, &user, wanted) {
             return Ok(());
         } else {
@@ -64,6 +66,11 @@ pub fn access(env: EnvUnowned<'_>, class: JClass<'_>, client: i64, path: JString
         };
         Err(Failure::new(Reason::AccessDenied, refusal))
     })
+}
+
+fn is_read_only(client: &citius_client::Client, path: &str) -> Result<bool, citius_client::Error> {
+    let id = client.stat(path)?.mount;
+    Ok(client.mounts()?.iter().any(|mount| mount.mount == id && mount.read_only))
 }
 
 #[jni_mangle("org.citius.Native")]

@@ -17,6 +17,42 @@ const PIECE_BYTES: usize = 1 << 20;
 type SharedWriter = Mutex<Option<BlockingDraft>>;
 
 #[jni_mangle("org.citius.Native")]
+#[allow(clippy::too_many_arguments, reason = "those of the Java method")]
+pub fn copy(
+    env: EnvUnowned<'_>,
+    class: JClass<'_>,
+    client: i64,
+    file: i64,
+    to: JString<'_>,
+    overwrite: bool,
+    mode: i32,
+    write_type: JString<'_>,
+) {
+    call(env, &class, |env| {
+        let options = CreateOptions { overwrite, ..options(optional_text(env, &write_type)?)? };
+        let (client, from, to) = (handles::client(client)?, handles::file(file)?, to.try_to_string(env)?);
+        let copy = |attributes| client.copy_with_attributes(&from, &to, options, &attributes, &|_| true).map(drop);
+        with_mode(&client, &to, mode, copy)
+    })
+}
+
+/// Creates a file with a mode. The file of another owner keeps its mode, as with open(2).
+fn with_mode<T>(
+    client: &citius_client::Client,
+    path: &str,
+    mode: i32,
+    create: impl Fn(Attributes) -> Result<T, Error>,
+) -> Result<T, Failure> {
+    match create(initial_attributes(mode)) {
+        Err(error) if error.status() == Status::PermissionDenied && mode >= 0 && client.stat(path).is_ok() => {
+            create(Attributes::default())
+        }
+        created => created,
+    }
+    .map_err(placing)
+}
+
+#[jni_mangle("org.citius.Native")]
 pub fn create(
     env: EnvUnowned<'_>,
     class: JClass<'_>,
@@ -32,14 +68,7 @@ pub fn create(
         let client = handles::client(client)?;
         let path = path.try_to_string(env)?;
         let create = |attributes| BlockingDraft::create(&client, &path, options, attributes);
-        let created = match create(initial_attributes(mode)) {
-            // The file of another owner keeps its mode, as with open(2).
-            Err(error) if error.status() == Status::PermissionDenied && mode >= 0 && client.stat(&path).is_ok() => {
-                create(Attributes::default())
-            }
-            created => created,
-        };
-        Ok(handles::keep(SharedWriter::new(Some(created.map_err(placing)?))))
+        Ok(handles::keep(SharedWriter::new(Some(with_mode(&client, &path, mode, create)?))))
     })
 }
 

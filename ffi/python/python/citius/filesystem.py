@@ -293,6 +293,9 @@ class CitiusFileSystem(AbstractFileSystem, metaclass=_CachedByUser):
             # Raises FileNotFoundError if there is nothing.
             self.info(path)
             raise NotADirectoryError(errno.ENOTDIR, f"{path} is a file")
+        # A delete would also remove a symbolic link to a directory that has entries.
+        if self.client.list(self._strip_protocol(path)):
+            raise OSError(errno.ENOTEMPTY, f"{path} is not empty")
         self.client.delete(self._strip_protocol(path))
 
     def rm_file(self, path):

@@ -202,7 +202,7 @@ impl Setup<'_> {
         let id = client.stat(self.directory)?.mount;
         let mount = client.mounts()?.into_iter().find(|mount| mount.mount == id && mount.scratch.is_none());
         let Some(mount) = mount else { return Ok(None) };
-        let below = self.directory[mount.path.len()..].trim_start_matches('/');
+        let below = mount.store_path(self.directory).unwrap_or_default();
         let target: Box<dyn Target> = match citius_control::mounted_folder(&mount.uri) {
             Some(folder) => Box::new(Folder { directory: folder.join(below), must_sync: true }),
             None => {

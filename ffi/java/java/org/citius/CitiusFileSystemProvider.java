@@ -6,7 +6,6 @@ import java.io.OutputStream;
 import java.net.URI;
 import java.nio.channels.FileChannel;
 import java.nio.channels.SeekableByteChannel;
-import java.nio.file.AccessDeniedException;
 import java.nio.file.AccessMode;
 import java.nio.file.AtomicMoveNotSupportedException;
 import java.nio.file.CopyOption;
@@ -34,7 +33,6 @@ import java.nio.file.attribute.FileAttributeView;
 import java.nio.file.attribute.PosixFileAttributes;
 import java.nio.file.spi.FileSystemProvider;
 import java.util.Arrays;
-import java.util.Comparator;
 import java.util.HashMap;
 import java.util.HashSet;
 import java.util.List;
@@ -281,6 +279,10 @@ public final class CitiusFileSystemProvider extends FileSystemProvider {
     }
 
     private void copyContent(CitiusPath source, CitiusPath target, boolean replaces, int mode, String writeType) throws IOException {
+        if (source.getFileSystem() == target.getFileSystem()) {
+            target.client().copy(source.name(), target.name(), replaces, mode, writeType);
+            return;
+        }
         try (InputStream in = newInputStream(source)) {
             WritableFile out = target.client().create(target.name(), replaces, false, mode, writeType);
             try {
@@ -404,15 +406,6 @@ public final class CitiusFileSystemProvider extends FileSystemProvider {
         } else {
             checked.client().access(checked.name(), rights);
         }
-        if (List.of(modes).contains(AccessMode.WRITE) && isReadOnly(checked)) {
-            throw new AccessDeniedException(path.toString(), null, "its mount is read-only");
-        }
-    }
-
-    private static boolean isReadOnly(CitiusPath path) throws IOException {
-        Path absolute = path.toAbsolutePath().normalize();
-        return path.client().mounts().stream().filter(mount -> absolute.startsWith(mount.path))
-                .max(Comparator.comparingInt(mount -> mount.path.length())).orElseThrow().isReadOnly;
     }
 
     @Override

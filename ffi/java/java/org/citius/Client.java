@@ -103,6 +103,17 @@ public final class Client implements Closeable {
         return WritableFile.create(this, path, overwrite, parents, mode, writeType);
     }
 
+    /** Copies a file, within its under-store if that can. The mode is as of {@link #initialMode}. */
+    public void copy(String from, String to, boolean overwrite, int mode, String writeType) throws IOException {
+        long source = call(from, () -> Native.open(handle, from));
+        try (ReadableFile file = new ReadableFile(this, source, from)) {
+            call(to, () -> {
+                Native.copy(handle, source, to, overwrite, mode, writeType);
+                return file;
+            });
+        }
+    }
+
     /** Opens a file to append to it, write anywhere in it or truncate it. The changes wait in {@code TMPDIR}. */
     public WritableFile edit(String path, Start start, String writeType) throws IOException {
         return WritableFile.edit(this, path, start, writeType);

@@ -129,6 +129,8 @@ final class Native {
     static native boolean delete(long client, String path, boolean recursive) throws Failure;
 
     /** Renames atomically. Without overwrite, fails if anything is at the new path. */
+    static native void copy(long client, long file, String to, boolean overwrite, int mode, String writeType) throws Failure;
+
     static native void rename(long client, String from, String to, boolean overwrite) throws Failure;
 
     /** Waits until the output that jobs have committed to a directory is in its under-store. */
