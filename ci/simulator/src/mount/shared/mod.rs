@@ -156,7 +156,8 @@ async fn persist(hosts: usize) -> Vec<Breach> {
     for (host, party) in [(0, Party::Cluster), (OTHER_HOST, Party::OtherCluster)] {
         if host < hosts {
             let endpoint = || kernel(host).settings.endpoint();
-            let client = Client::connect_to(endpoint, Config::default(), LONG_TIMEOUT).await.0;
+            // The master may wait out the deadline of a refused PUT, of about 30 s, before the next attempt.
+            let client = Client::connect_to(endpoint, Config::default(), 2 * LONG_TIMEOUT).await.0;
             results.push((party, client.persist(&format!("/{PREFIX}")).await, now_us()));
         }
     }
@@ -290,11 +291,19 @@ impl Round {
         Record { calls: self.calls.lock().clone(), changes: changes_below(&self.key("")), refused_deletes }
     }
 
+    fn has_refused_attribute(&self) -> bool {
+        let prefix = self.key("");
+        cluster().store.lock().refused_attributes.iter().any(|path| path.starts_with(&prefix))
+    }
+
     /// Checks that the calls of a lone program in a folder leave the kinds and modes that they leave on a local disk.
     async fn compare_modes(&self, record: &Record) -> Option<Breach> {
+        // An attribute that the folder has refused is known only to the writer's cluster.
+        let is_by_other = |call: &Call| matches!(call.caller, Caller::Mount(OTHER_HOST, _));
+        let host = if self.has_refused_attribute() && record.calls.iter().any(is_by_other) { OTHER_HOST } else { 0 };
         for (name, expected) in record.modes_on_local_disk().filter(|_| is_folder())? {
             let path = format!("{}/{name}", self.directory);
-            let mode = kernel(0).stat(&path).await.ok()?.mode;
+            let mode = kernel(host).stat(&path).await.ok()?.mode;
             let shown = if mode == SYMLINK_MODE { mode } else { mode & 0o7777 };
             event("mode compared", format_args!("{path}"));
             if shown != expected {
@@ -311,8 +320,6 @@ impl Round {
     /// the changes of another party can separate the two. Nor are they compared if a folder has refused an attribute,
     /// which only the masters keep then.
     async fn compare_trees(&self, record: &Record) -> Option<Breach> {
-        let prefix = self.key("");
-        let has_refusal = cluster().store.lock().refused_attributes.iter().any(|path| path.starts_with(&prefix));
         let mut stored = BTreeMap::from(NAMES.map(|name| (name, None)));
         stored.extend(record.changes.iter().map(|change| (&*change.name, change.content.clone())));
         for (name, content) in stored {
@@ -325,7 +332,7 @@ impl Round {
                     let details = format!("mount-{host} shows {name} as {shown:?}, and the store has {expected:?}");
                     return Some(Breach { kind: "trees differ", details });
                 }
-                if shown.is_ok() && record.has_one_party() && !has_refusal {
+                if shown.is_ok() && record.has_one_party() && !self.has_refused_attribute() {
                     modes.push(kernel(host).stat(&path).await.map(|metadata| format!("{:o}", metadata.mode)));
                 }
             }
