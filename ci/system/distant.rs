@@ -497,11 +497,11 @@ fn a_task_of_a_job_costs_few_requests_and_replaces_no_foreign_file() {
 }
 
 #[test]
-fn missing_names_after_the_first_cost_one_request_each() {
+fn the_second_missing_name_lists_its_directory() {
     let bucket = Distant::new("far-missing", (1, 10), &[HOUR]);
     let client = bucket.local.client();
     let probe = |name| bucket.count(|| assert!(client.stat(&format!("/data/d/{name}")).is_err()));
-    assert_eq!(["a", "b", "c"].map(probe), [2, 1, 1]);
+    assert_eq!(["a", "b", "c"].map(probe), [2, 1, 0]);
     read(&client, 0);
 }
 

@@ -142,7 +142,7 @@ fn secrets_on_the_wire(settings: &[(&'static str, &'static str)], scheme: &str) 
     }
 
     let packets = capture.finish();
-    let secrets = [("token", &token[..]), ("key", key), ("path", PATH), ("content", LINE), ("frames", "CTIU\x0a")];
+    let secrets = [("token", &token[..]), ("key", key), ("path", PATH), ("content", LINE), ("frames", "CTIU\x0b")];
     secrets.into_iter().filter(|(_, secret)| packets.contains(secret)).map(|(name, _)| name).collect()
 }
 

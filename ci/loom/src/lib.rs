@@ -32,6 +32,7 @@ mod shared_block;
 mod stubs;
 
 // The included files look for these modules at the root of their crate.
+use std::process::id as process_id;
 use stubs::{index, io_thread, spin};
 
 /// The most times that loom preempts a runnable thread in one execution. `LOOM_MAX_PREEMPTIONS` overrides it.

@@ -68,7 +68,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("citius-csi", &["citius-client", "citius-mount", "citius-keeper", "citius-rpc"]),
     ("citius-c", &["citius-client"]),
     ("citius-python", &["citius-client"]),
-    ("citius-s3", &["citius-client", "citius-hub", "citius-shares", "citius-tls", "citius-wire"]),
+    ("citius-s3", &["citius-client", "citius-hub", "citius-rpc", "citius-shares", "citius-tls", "citius-wire"]),
     ("citius-object-store", &["citius-client", "citius-rpc", "citius-wire"]),
     (
         "citius",

@@ -433,6 +433,7 @@ pub(crate) fn rpc_shared(
 
 pub(crate) fn service_config(config: &MasterConfig, home_root: String) -> ServiceConfig {
     ServiceConfig {
+        audits_opens: config.audit.as_ref().is_some_and(|log| log.has_opens),
         home_root,
         token: config.token.clone(),
         lease_ms: config.lease_ms,

@@ -51,8 +51,7 @@ pub use fault::Fault;
 pub use masters::Masters;
 pub use peer::{Checkout, Peer, Peers, Usage};
 pub use runtime::{Address, Runtime, Socket, race, yield_now};
-pub use spin::Spin;
-pub use system::{STOP_CHECK_INTERVAL, System, Watched, block_on, block_on_until, unblock};
+pub use system::{STOP_CHECK_INTERVAL, System, Watched, block_on, block_on_until, process_id, unblock};
 pub use tls::{Route, Stream, TlsMode, TlsSession};
 
 /// Makes an `async fn` return a boxed future, at the cost of one allocation for each call.

@@ -15,7 +15,7 @@ const WAITS_PER_PROBE: u8 = 64;
 
 /// Tracks whether spinning shortens the waits of one thread.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Spin {
+pub(crate) struct Spin {
     credit: u8,
     waits: u8,
 }
@@ -23,7 +23,7 @@ pub struct Spin {
 impl Spin {
     /// Busy-polls `is_ready` until it returns true, for up to `SPIN_TIMEOUT`. Returns false if the caller should sleep:
     /// the time has run out, or spinning was skipped because it has not paid off lately.
-    pub fn until(&mut self, mut is_ready: impl FnMut() -> bool) -> bool {
+    pub(crate) fn until(&mut self, mut is_ready: impl FnMut() -> bool) -> bool {
         self.waits = (self.waits + 1) % WAITS_PER_PROBE;
         if self.credit == 0 && self.waits != 0 {
             return false;

@@ -1,17 +1,19 @@
-//! The runtime of masters and workers.
+//! The runtime of masters, workers and S3 endpoints. The thread that a reply wakes also runs the task that waits for it.
 
 use crate::fault::Fault;
 use crate::runtime::{Address, Runtime, Socket};
+use crate::system::socket::{SystemSocket, connect_unix};
 use crate::tls::{Route, Stream};
 use core::pin::Pin;
-use core::task::{Context, Poll};
+use core::task::{Context, Poll, ready};
 use futures::future::BoxFuture;
 use std::io::{self, IoSlice};
+use std::os::fd::{AsFd, OwnedFd};
 use std::time::Instant;
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::TcpStream;
+use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
+use tokio::net::{TcpStream, UnixStream};
 
-/// The tokio runtime of the calling task. It connects only over TCP.
+/// The tokio runtime of the calling task.
 #[derive(Clone, Copy, Debug)]
 pub struct Tokio;
 
@@ -20,13 +22,24 @@ impl Runtime for Tokio {
         tokio::time::Instant::now().into_std()
     }
 
+    fn lease_time(&self) -> Instant {
+        crate::System.lease_time()
+    }
+
     fn sleep_until(&self, at: Instant) -> BoxFuture<'static, ()> {
         Box::pin(tokio::time::sleep_until(at.into()))
     }
 
     fn connect<'a>(&self, address: &'a Address) -> BoxFuture<'a, io::Result<Box<dyn Socket>>> {
         Box::pin(async move {
-            let Address::Tcp(address) = address else { return Err(io::ErrorKind::Unsupported.into()) };
+            let address = match address {
+                Address::Tcp(address) => address,
+                Address::Unix(path) => {
+                    let socket = connect_unix(path).await?;
+                    let watched = UnixStream::from_std(socket.as_fd().try_clone_to_owned()?.into())?;
+                    return Ok(Box::new(UnixSocket { socket, watched }) as Box<dyn Socket>);
+                }
+            };
             let stream = TcpStream::connect(address).await?;
             stream.set_nodelay(true)?;
             Ok(Box::new(stream) as Box<dyn Socket>)
@@ -36,6 +49,40 @@ impl Runtime for Tokio {
     fn spawn(&self, task: BoxFuture<'static, ()>) -> io::Result<()> {
         tokio::spawn(task);
         Ok(())
+    }
+}
+
+/// A Unix socket, which can receive descriptors. Tokio watches a duplicate of it.
+struct UnixSocket {
+    socket: SystemSocket,
+    watched: UnixStream,
+}
+
+impl Socket for UnixSocket {
+    fn poll_receive(&mut self, context: &mut Context<'_>, buffer: &mut [u8]) -> Poll<Result<usize, Fault>> {
+        loop {
+            ready!(self.watched.poll_read_ready(context)).map_err(Fault::Broken)?;
+            let receive = || match self.socket.receive_with_descriptors(buffer) {
+                Ok(received) => received.map(Ok).map_err(io::Error::from),
+                Err(fault) => Ok(Err(fault)),
+            };
+            match self.watched.try_io(Interest::READABLE, receive) {
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
+                received => return Poll::Ready(received.map_err(Fault::Broken)?),
+            }
+        }
+    }
+
+    fn poll_send(&mut self, context: &mut Context<'_>, parts: &[IoSlice<'_>]) -> Poll<Result<usize, Fault>> {
+        Pin::new(&mut self.watched).poll_write_vectored(context, parts).map_err(Fault::Broken)
+    }
+
+    fn take_descriptor(&mut self) -> Option<OwnedFd> {
+        self.socket.take_descriptor()
+    }
+
+    fn route(&self) -> Route {
+        Route::Direct
     }
 }
 

@@ -29,6 +29,11 @@ pub struct LeaseGrant {
     pub session: SessionId,
     /// How long the client may use the metadata that it caches under this lease, counted from when it sent its request.
     pub valid_ms: u32,
+    /// About how many names the directory has, if the master has cached its listing and the client may list it.
+    /// Otherwise 0.
+    pub listed_names: u32,
+    /// Whether a short file in a listing may be a symbolic link that only a stat would reveal.
+    pub may_hide_links: bool,
 }
 
 /// The part of a [`Poll`](crate::Poll) that asks for recalls of metadata leases, which name the directories that the

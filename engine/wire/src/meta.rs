@@ -340,8 +340,8 @@ pub enum Operation {
     /// Opens the content of an open file where it is now. Returns [`Outcome::Opened`], or fails with `NotFound` unless
     /// a rename has moved it lately.
     OpenMoved(Box<OpenVersion>),
-    /// Opens this path if that needs no request to its under-store. Returns [`Outcome::Opened`], or else
-    /// [`Outcome::Done`].
+    /// Opens a persisted file ahead of a program, if that needs no request to its under-store and opens are not
+    /// audited. Returns [`Outcome::Opened`], or else [`Outcome::Done`].
     OpenIfCached(String),
     /// Drops the cached metadata that a message of an under-store names. Returns [`Outcome::Done`].
     ReportEvents {

@@ -42,6 +42,9 @@ pub struct Rule<'a> {
 }
 
 impl<'a> Rule<'a> {
+    /// The action of an open that no program has asked for yet.
+    pub const PREFETCH: &'static str = "prefetch";
+
     /// The access rule for listing the directory `path`.
     pub const fn of_listing(path: &'a str) -> Self {
         query("list", Reader).on(path).needs(READ)
@@ -96,7 +99,8 @@ impl Operation {
     pub fn rule(&self) -> Rule<'_> {
         match self {
             Self::Stat { path } => query("stat", Reader).on(path),
-            Self::Open { path, .. } | Self::OpenIfCached(path) => query("open", Reader).on(path).needs(READ),
+            Self::Open { path, .. } => query("open", Reader).on(path).needs(READ),
+            Self::OpenIfCached(path) => query(Rule::PREFETCH, Reader).on(path).needs(READ),
             // This reopens a file that was renamed while it was open. The client does not know the new path, so
             // permissions are checked later, once the master has found it.
             Self::OpenMoved(_) => query("open-moved", Reader),

@@ -168,7 +168,8 @@ impl AsyncClient {
 
     /// A snapshot of the client's counters.
     pub fn stats(&self) -> ClientStats {
-        ClientStats { connects: self.0.dialer.connects(), ..self.0.stats.snapshot() }
+        let opens_ahead_used = self.0.metadata.lock().used_opens;
+        ClientStats { connects: self.0.dialer.connects(), opens_ahead_used, ..self.0.stats.snapshot() }
     }
 
     /// `HOST:PORT` of the master that led at the last call.

@@ -57,7 +57,7 @@ pub use blocking::{
     BlockingDraft, Client, File, Listing, QueuedRead, ReadQueue, Views, Walk, WalkEntry, WalkError, Writer,
     interruptible, is_interrupted, wait,
 };
-pub use citius_rpc::TlsMode;
+pub use citius_rpc::{TlsMode, process_id};
 pub use client::{AsyncClient, connect_patiently};
 pub use cluster::session::KeptClaim;
 pub use cluster::sign_in::Identity;

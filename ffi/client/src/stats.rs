@@ -10,6 +10,8 @@ macro_rules! stats {
         pub struct ClientStats {
             /// Connections made.
             pub connects: u64,
+            /// Those of `opens_ahead` that a program has opened.
+            pub opens_ahead_used: u64,
             $($(#[$doc])* pub $name: u64,)*
         }
 
@@ -21,14 +23,14 @@ macro_rules! stats {
 
         impl Stats {
             pub(crate) fn snapshot(&self) -> ClientStats {
-                ClientStats { connects: 0, $($name: self.$name.load(Ordering::Relaxed),)* }
+                ClientStats { connects: 0, opens_ahead_used: 0, $($name: self.$name.load(Ordering::Relaxed),)* }
             }
         }
 
         impl ClientStats {
             /// Names and values of all counters, in declaration order, for metrics and tables.
             pub fn each(&self) -> impl Iterator<Item = (&'static str, u64)> + '_ {
-                [("connects", self.connects), $((stringify!($name), self.$name),)*].into_iter()
+                [("connects", self.connects), $((stringify!($name), self.$name),)* ("opens_ahead_used", self.opens_ahead_used)].into_iter()
             }
         }
     };
@@ -46,6 +48,12 @@ stats! {
     refetches,
     /// Stats, opens and listings that were answered under a lease, without the master.
     metadata_hits,
+    /// Directories that were listed ahead of a program, from the master's cache.
+    listings_ahead,
+    /// Files that the client has asked to open ahead of a program.
+    opens_ahead,
+    /// Small files that the client has had workers fetch ahead of a program.
+    files_ahead,
     /// Blocks mapped.
     maps,
     /// Blocks mapped ahead of a sequential reader; included in `maps`.

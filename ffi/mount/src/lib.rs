@@ -28,7 +28,7 @@ pub use mount::{Callers, MountOptions, Session, check_access, device_number, is_
 pub use protocol::{Server, ServerConfig, can_die_in_recall, can_pass_through, flag_of_mounts};
 pub use supervisor::{Supervisor, serve_supervised};
 pub use tree::{
-    Accounts, Attempt, BackingFiles, BackingId, Call, Close, CloseQuestion, Config, DirEntry, Entry, Handle,
+    Accounts, Attempt, BackingId, Call, Close, CloseQuestion, Config, DirEntry, Entry, Handle, Kernel,
     LOG_CHECK_INTERVAL, LeasedName, ListingCache, LogKind, Metadata, MetadataChange, NewNode, NodeId, OpenFlags,
     Opened, StatPurpose, Vfs, Write,
 };

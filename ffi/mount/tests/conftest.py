@@ -8,7 +8,6 @@ import subprocess
 import sys
 import tempfile
 import time
-import urllib.request
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -54,23 +53,6 @@ def stopped(pid):
         yield
     finally:
         os.kill(pid, signal.SIGCONT)
-
-
-def cost_meter(cluster):
-    """Returns a function that runs another, and returns the log entries and the requests to the master meanwhile."""
-    token, address = (cluster.home / "token").read_text().strip(), cluster.json("cluster")["endpoints"]["http"]
-
-    def totals():
-        request = urllib.request.Request(f"http://{address}/metrics", headers={"Authorization": f"Bearer {token}"})
-        values = dict(line.rsplit(" ", 1) for line in urllib.request.urlopen(request).read().decode().splitlines())
-        return [int(values[f"citius_master_{name}_total"]) for name in ("log_entries", "rpc_requests")]
-
-    def measure(work):
-        before = totals()
-        work()
-        return [after - earlier for after, earlier in zip(totals(), before)]
-
-    return measure
 
 
 def children(pid):

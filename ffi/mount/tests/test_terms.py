@@ -5,7 +5,8 @@ import shutil
 import subprocess
 
 import pytest
-from conftest import cost_meter, shell
+from conftest import shell
+from costs import cost_meter
 
 FILES = 30
 TIME_NS = 1_580_608_922_123_456_789
@@ -32,7 +33,7 @@ def test_a_file_of_tar_costs_three_log_entries_and_four_requests(cluster, fuse, 
         return measure(lambda: subprocess.run(["tar", "xf", tmp_path / "files.tar", name], cwd=tree, check=True))
 
     costs = [cost_of(name) for name in names]
-    assert [min(counts) for counts in zip(*costs)] == [3, 4], costs
+    assert (min(cost.log_entries for cost in costs), min(cost.calls for cost in costs)) == (3, 4), costs
     assert {(found.st_mode & 0o777, found.st_mtime_ns) for found in map(os.stat, (fuse() / "tree").iterdir())} == {
         (mode, TIME_NS)
     }
@@ -47,7 +48,7 @@ def test_a_small_file_waits_for_two_syncs(cluster, fuse, write_type, name, entri
     tree = fuse("--write-type", write_type) / name
     tree.mkdir()
     measure = cost_meter(cluster)
-    costs = [measure(lambda: (tree / str(number)).write_text("content"))[0] for number in range(FILES)]
+    costs = [measure(lambda: (tree / str(number)).write_text("content")).log_entries for number in range(FILES)]
     shutil.rmtree(tree)
     assert min(costs) == entries, costs
 

@@ -9,7 +9,8 @@ import subprocess
 import time
 
 import pytest
-from conftest import cost_meter, folder_cluster, on_a_folder, raises, shell, stopped, wait_until
+from conftest import folder_cluster, on_a_folder, raises, shell, stopped, wait_until
+from costs import cost_meter
 
 
 @pytest.fixture
@@ -78,7 +79,7 @@ def test_a_full_queue_takes_few_entries_of_the_log(cluster, directory, fast):
         sync_directory(fast.path)
 
     began = time.monotonic()
-    entries, _ = cost_meter(cluster)(write)
+    entries = cost_meter(cluster)(write).log_entries
     seconds = time.monotonic() - began
     assert cluster.json("stat", f"{directory}/_temporary/372/3722")["length"] == 4
     cluster.run("rm", "-r", f"{directory}/_temporary")

@@ -4,7 +4,7 @@
 //! client: a lock may be held by a thread that does not exist there, and its requests would mix with those of the
 //! parent.
 
-use std::process;
+use citius_client::process_id;
 
 /// A value that belongs to one process. Forked processes leak it instead of dropping it.
 pub(crate) struct ProcessOwned<T> {
@@ -16,12 +16,12 @@ pub(crate) struct ProcessOwned<T> {
 impl<T> ProcessOwned<T> {
     /// A value that belongs to this process.
     pub(crate) fn new(value: T) -> Self {
-        Self { process: process::id(), value: Some(value) }
+        Self { process: process_id(), value: Some(value) }
     }
 
     /// The value; `None` in a forked process.
     pub(crate) fn get(&self) -> Option<&T> {
-        self.value.as_ref().filter(|_| self.process == process::id())
+        self.value.as_ref().filter(|_| self.process == process_id())
     }
 
     /// The value, even in a forked process, which must not wait for any of its locks.
@@ -32,7 +32,7 @@ impl<T> ProcessOwned<T> {
 
 impl<T> Drop for ProcessOwned<T> {
     fn drop(&mut self) {
-        if self.process != process::id() {
+        if self.process != process_id() {
             core::mem::forget(self.value.take());
         }
     }

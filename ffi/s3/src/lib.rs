@@ -47,3 +47,6 @@ pub use server::{Config, Server};
 
 /// The region of all buckets. Requests may be signed for any other too.
 pub const REGION: &str = "us-east-1";
+
+/// The runtime for the endpoint's client. With it, the thread that a reply wakes also answers the request.
+pub const CLIENT_RUNTIME: &dyn citius_rpc::Runtime = &citius_rpc::Tokio;

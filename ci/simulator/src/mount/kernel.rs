@@ -11,7 +11,7 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 use citius_client::{Endpoint, NamespacePath, WriteType};
-use citius_mount::{Accounts, BackingFiles, BackingId, Call, Config, SpoolSpace, Vfs};
+use citius_mount::{Accounts, BackingId, Call, Config, SpoolSpace, Vfs};
 use futures::channel::mpsc;
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt};
@@ -211,7 +211,7 @@ impl Kernel {
             spool: spool.saving_in(&drafts).expect("the folder of the history can be written"),
             users: Box::new(OnlyRoot),
             groups: Box::new(OnlyRoot),
-            backing_files: Box::new(NoPassthrough),
+            kernel: Box::new(NoPassthrough),
             acts_for_callers: false,
             attribute_timeout: Duration::ZERO,
             kernel_checks_modes: true,
@@ -280,14 +280,22 @@ impl Accounts for OnlyRoot {
 
 struct NoPassthrough;
 
-impl BackingFiles for NoPassthrough {
-    fn is_available(&self) -> bool {
+impl citius_mount::Kernel for NoPassthrough {
+    fn has_read_shortcuts(&self) -> bool {
         false
     }
 
-    fn open(&self, _: BorrowedFd<'_>) -> Option<BackingId> {
+    fn store_pages(&self, _: citius_mount::NodeId, _: &[u8]) {
+        unreachable!("it has no shortcuts");
+    }
+
+    fn can_pass_through(&self) -> bool {
+        false
+    }
+
+    fn open_backing(&self, _: BorrowedFd<'_>) -> Option<BackingId> {
         None
     }
 
-    fn close(&self, _: BackingId) {}
+    fn close_backing(&self, _: BackingId) {}
 }

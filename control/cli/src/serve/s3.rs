@@ -73,7 +73,12 @@ pub(super) async fn start(prepared: Option<Prepared>, endpoint: Endpoint) -> Res
     let Some(Prepared(listener, config)) = prepared else { return Ok(None) };
     // The master recognizes an S3 endpoint by this interface name.
     let interface = citius_client::raw::wire::Interface::S3.name();
-    let limits = citius_client::Config { interface, wait_timeout: Some(WAIT_TIMEOUT), ..Default::default() };
+    let limits = citius_client::Config {
+        interface,
+        wait_timeout: Some(WAIT_TIMEOUT),
+        runtime: citius_s3::CLIENT_RUNTIME,
+        ..Default::default()
+    };
     let client = AsyncClient::connect(endpoint, limits).await?;
     let server = Server::start(listener, client, config)
         .map_err(|error| CliError::failure(format!("cannot start the S3 endpoint: {error}")))?;

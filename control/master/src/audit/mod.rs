@@ -154,6 +154,10 @@ impl AuditDraft<'_> {
 
     /// Adds an audit line for an operation. `number` is the operation's index in its request.
     pub(crate) fn add(&mut self, number: usize, rule: &Rule<'_>, operation: Option<&Operation>) {
+        // No program has asked for it, and its refusal tells no more than the file's mode.
+        if rule.action == Rule::PREFETCH {
+            return;
+        }
         field(&mut self.text, "action", Some(rule.action));
         field(&mut self.text, "path", rule.paths[0]);
         field(&mut self.text, "target", rule.paths[1]);

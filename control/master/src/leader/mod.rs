@@ -53,6 +53,8 @@ pub(crate) type KeyPrefix = [u8; 4];
 /// The part of [`crate::MasterConfig`] that the service uses.
 #[derive(Clone)]
 pub(crate) struct ServiceConfig {
+    /// Whether the audit log has a line for each open.
+    pub(crate) audits_opens: bool,
     /// The cluster's secret token, from which user tokens are derived.
     pub(crate) token: citius_wire::Token,
     pub(crate) lease_ms: u32,

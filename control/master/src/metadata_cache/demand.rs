@@ -19,30 +19,35 @@ const PAGES_MAX: usize = 128;
 const DIRECTORIES_MAX: NonZeroUsize = NonZeroUsize::new(2048).expect("it is not 0");
 /// A directory is idle when nobody has used it for this long.
 const IDLE_TIMEOUT_MS: u64 = 120_000;
-/// A tree walk is detected when this many sibling directories are listed in ascending order.
-const WALK_DIRECTORIES: u32 = 3;
-/// Credits limit the prefetching for a tree walk. The walk earns one credit for each listing served from the cache,
-/// pays `WALK_PAGE_COST` for each prefetched page, and can save up to `WALK_CREDIT_MAX`.
-const WALK_PAGE_COST: i32 = 2;
-const WALK_CREDIT_MAX: i32 = 8;
-/// Some programs walk a tree in unsorted order, for example through a POSIX mount. Such a walk is detected once this
-/// many sibling directories were listed. At that count, and each time it doubles, the whole tree's listing is
-/// prefetched if that takes at most `SHUFFLED_PAGES_PER_MISS` pages per sibling listed so far.
-const SHUFFLED_DIRECTORIES: u32 = 6;
-const SHUFFLED_PAGES_PER_MISS: u32 = 4;
-/// A tree walk in unsorted order is also detected after this many listings of directories two or more levels below the
-/// tree's root. This catches source code trees, which are deep and have few sibling directories. The size of such a
-/// tree is hard to estimate, so prefetching may spend only as many requests as those listings have cost, plus the
-/// requests that it saves later.
-const DEEPER_DIRECTORIES: u32 = 8;
-/// When a program walks a tree in unsorted order, a request to list one directory waits for at most this many pages of
-/// the tree's prefetched listing.
-const SHUFFLED_PAGES_MAX: usize = 32;
+/// A tree is listed from the current subdirectory on, once this many subdirectories were used in ascending order.
+const ASCENDING_MIN: u32 = 3;
+/// A tree is listed from its start, once programs have waited for this many of its directories in any order.
+const WAITS_MIN: u32 = 6;
+/// The pages that a tree gets on trial. A listing that is served from the cache earns it one credit, and a page costs
+/// `PAGE_COST`. It can save up to `CREDIT_MAX`.
+const TRIAL_PAGES: u32 = 2;
+const PAGE_COST: i32 = 2;
+const CREDIT_MAX: i32 = 8;
+/// A tree whose size can be estimated gets all its pages, if it has at most this many for each subdirectory that was
+/// waited for.
+const PAGES_PER_BRANCH: u32 = 4;
+/// A tree of up to this many pages, which have paid off, is listed again at the first wait after they have expired.
+const REPEATED_PAGES_MAX: u32 = 4;
+/// A request waits for at most this many pages of a tree that is listed from its start.
+const AWAITED_PAGES_MAX: usize = 32;
 /// The name after which the listing of a whole tree starts. It sorts before the first subdirectory, because SeaweedFS
 /// 4.48 omits the contents of a directory whose name is given as the start.
 const FIRST_NAME: &str = "!";
-/// The most directory trees that are watched for recursive traversals (walks) at the same time.
-const WALKS_MAX: NonZeroUsize = NonZeroUsize::new(64).expect("it is not 0");
+/// The most directory trees whose waits are counted at the same time.
+const WALKS_MAX: NonZeroUsize = NonZeroUsize::new(1024).expect("it is not 0");
+
+/// On whose behalf a file is opened.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Opener {
+    Program,
+    /// A client that expects a program to open the file. That keeps a background listing going, but starts none.
+    Prefetch,
+}
 
 /// Identifies a background task that keeps listing a busy directory to refresh its cached metadata.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -71,7 +76,16 @@ impl Default for Readers {
 impl Readers {
     /// Counts a read of the file `name` in `directory`. Returns a task id if the caller must now start listing the
     /// directory in the background.
-    pub(crate) fn on_use(&mut self, directory: &str, name: &str, now_ms: u64) -> Option<RevalidationId> {
+    pub(crate) fn on_use(
+        &mut self,
+        directory: &str,
+        name: &str,
+        opener: Opener,
+        now_ms: u64,
+    ) -> Option<RevalidationId> {
+        if opener == Opener::Prefetch && self.directories.peek(directory).is_none_or(|usage| usage.task.is_none()) {
+            return None;
+        }
         let usage = self.directories.get_or_insert_mut_ref(directory, Usage::default);
         if now_ms > usage.used_ms + IDLE_TIMEOUT_MS {
             *usage = Usage::default();
@@ -110,24 +124,44 @@ impl Readers {
     }
 }
 
-/// Detects tree walks, in which a program lists the subdirectories of a directory one after another. `T` is the
-/// recursive listing that prefetches such a tree.
+/// Decides which trees are listed recursively. Each wait for a directory, in a listing or in the stat of one of its
+/// files, counts for all trees around it. `T` is the recursive listing of a tree.
+///
+/// The waste is bounded: in one period a tree gets `TRIAL_PAGES` twice, at most `PAGES_PER_BRANCH` for each wait, and one for
+/// every two listings that it has saved.
 pub(crate) struct Walks<T>(LruCache<String, Walk<T>>);
 
 #[derive(Default)]
 struct Walk<T> {
-    /// The subdirectory at which the prefetched listing of the tree starts. Until a tree walk is detected, it is the
-    /// last subdirectory that was listed in ascending order.
-    first: String,
-    directories: u32,
-    credit: i32,
     until_ms: u64,
+    demand: Demand,
+    extent: Extent,
     listing: T,
-    /// The number of subdirectories that were listed individually, in any order.
-    misses: u32,
-    /// The number of directories two or more levels below the tree's root that were listed individually.
-    deeper_misses: u32,
-    is_shuffled: bool,
+    credit: i32,
+    pages: u32,
+    hits: u32,
+}
+
+/// The waits in a tree during one period.
+#[derive(Default)]
+struct Demand {
+    /// The directory of the last wait.
+    last: String,
+    waits: u32,
+    /// The waits that were in another subtree than the one before.
+    branches: u32,
+    /// The greatest of the subdirectories that were waited for in ascending order, and their number.
+    greatest: String,
+    ascending: u32,
+}
+
+/// The part of a tree that its listing covers.
+#[derive(Default, PartialEq, Eq)]
+enum Extent {
+    #[default]
+    Nothing,
+    From(String),
+    Whole,
 }
 
 /// Tells the caller which recursive listing to continue, because its next pages may contain the requested directory.
@@ -140,33 +174,42 @@ pub(crate) struct WalkStep<'a, T> {
     pub(crate) pages_max: usize,
 }
 
-impl<T: Clone + Default> Walk<T> {
-    /// Switches to prefetching the whole tree below `top`, for a walk that visits directories in no particular order.
-    /// Returns false if that has already begun, or if the tree's estimated size is unknown or above `pages_max` pages.
-    fn begin_shuffled(
-        &mut self,
-        top: &str,
-        pages_of: impl Fn(&str) -> Option<usize>,
-        pages_max: u32,
-        until_ms: u64,
-    ) -> bool {
-        if self.is_shuffled || pages_of(top).is_none_or(|pages| pages > pages_max as usize) {
-            return false;
+impl Demand {
+    /// Counts a wait for a directory below `top`. Returns whether it is in another subtree than the last one.
+    fn add(&mut self, top: &str, directory: &str) -> bool {
+        fn subtree<'a>(top: &str, directory: &'a str) -> Option<&'a str> {
+            directory.get(top.len() + 1..)?.split('/').next()
         }
-        *self = Self {
-            first: format!("{top}/{FIRST_NAME}"),
-            directories: WALK_DIRECTORIES,
-            credit: pages_max.cast_signed() * WALK_PAGE_COST,
-            until_ms,
-            is_shuffled: true,
-            ..Self::default()
-        };
-        true
+        let is_branch = subtree(top, directory) != subtree(top, &self.last);
+        self.waits += u32::from(directory != self.last);
+        self.branches += u32::from(is_branch);
+        directory.clone_into(&mut self.last);
+        if ancestors(directory).next_back() == Some(top) && *directory > *self.greatest {
+            (self.greatest, self.ascending) = (directory.to_owned(), self.ascending + 1);
+        }
+        is_branch
+    }
+}
+
+impl<T: Clone + Default> Walk<T> {
+    /// Begins a new period if the last one is over.
+    fn renew(&mut self, period_ms: &Range<u64>) {
+        if period_ms.start < self.until_ms {
+            return;
+        }
+        let Self { extent, pages, hits, .. } = core::mem::take(self);
+        self.until_ms = period_ms.end;
+        if extent == Extent::Whole && (1..=REPEATED_PAGES_MAX).contains(&pages) && hits >= 2 * pages {
+            self.begin(Extent::Whole, pages, period_ms);
+        }
     }
 
-    fn step<'a>(&self, top: &'a str) -> WalkStep<'a, T> {
-        let pages_max = if self.is_shuffled { SHUFFLED_PAGES_MAX } else { 1 };
-        WalkStep { top, first: self.first.clone(), listing: self.listing.clone(), pages_max }
+    /// Grants pages for a part of the tree. A listing of that part goes on.
+    fn begin(&mut self, extent: Extent, pages: u32, period_ms: &Range<u64>) {
+        if self.extent != extent {
+            (self.extent, self.listing, self.until_ms) = (extent, T::default(), period_ms.end);
+        }
+        self.credit = self.credit.max(pages.cast_signed() * PAGE_COST);
     }
 }
 
@@ -182,74 +225,80 @@ fn ancestors(path: &str) -> impl DoubleEndedIterator<Item = &str> {
 }
 
 impl<T: Clone + Default> Walks<T> {
-    /// Records a cache miss for a directory listing. If the miss is part of a tree walk, returns the recursive listing
-    /// whose next page may contain the directory. A newly detected walk lasts for `period_ms`.
-    pub(crate) fn on_miss<'a>(
-        &mut self,
-        directory: &'a str,
-        period_ms: Range<u64>,
-        pages_of: impl Fn(&str) -> Option<usize>,
-    ) -> Option<WalkStep<'a, T>> {
-        let covers = |walk: &Walk<T>| walk.credit > 0 && period_ms.start < walk.until_ms && *directory >= *walk.first;
-        if let Some(top) = ancestors(directory).find(|top| self.0.get(*top).is_some_and(covers)) {
-            return Some(self.0.peek(top)?.step(top));
-        }
-        let top = ancestors(directory).next_back()?;
-        for above in ancestors(top) {
-            let Some(walk) = self.0.peek_mut(above).filter(|walk| period_ms.start < walk.until_ms) else { continue };
-            walk.deeper_misses += 1;
-            let pages_max = DEEPER_DIRECTORIES / WALK_PAGE_COST.cast_unsigned();
-            if walk.deeper_misses == DEEPER_DIRECTORIES
-                && walk.begin_shuffled(above, &pages_of, pages_max, period_ms.end)
-            {
-                return Some(walk.step(above));
-            }
-        }
-        let walk = self.0.get_or_insert_mut_ref(top, Walk::default);
-        if period_ms.start >= walk.until_ms {
-            *walk = Walk::default();
-        }
-        walk.misses += 1;
-        let has_doubled =
-            walk.misses.is_multiple_of(SHUFFLED_DIRECTORIES) && (walk.misses / SHUFFLED_DIRECTORIES).is_power_of_two();
-        let pages_max = walk.misses * SHUFFLED_PAGES_PER_MISS;
-        if has_doubled && walk.begin_shuffled(top, pages_of, pages_max, period_ms.end) {
-            return Some(walk.step(top));
-        }
-        if walk.directories == WALK_DIRECTORIES || *directory <= *walk.first {
-            return None;
-        }
-        (walk.first, walk.directories, walk.until_ms) = (directory.to_owned(), walk.directories + 1, period_ms.end);
-        (walk.directories == WALK_DIRECTORIES).then(|| {
-            walk.credit = WALK_PAGE_COST + 1;
-            walk.step(top)
+    /// Returns the recursive listing whose next pages may contain a directory, if one has credit.
+    pub(crate) fn step<'a>(&mut self, directory: &'a str, period_ms: &Range<u64>) -> Option<WalkStep<'a, T>> {
+        ancestors(directory).find_map(|top| {
+            let walk = self.0.get_mut(top)?;
+            walk.renew(period_ms);
+            let (first, pages_max) = match &walk.extent {
+                _ if walk.credit <= 0 => return None,
+                Extent::Whole => (format!("{top}/{FIRST_NAME}"), AWAITED_PAGES_MAX),
+                Extent::From(first) if *directory >= **first => (first.clone(), 1),
+                Extent::From(_) | Extent::Nothing => return None,
+            };
+            Some(WalkStep { top, first, listing: walk.listing.clone(), pages_max })
         })
+    }
+
+    /// Counts a wait for a directory in the mount at `root`. The largest tree that has earned it gets pages, which last
+    /// for `period_ms`. `pages_of` estimates the size of a tree.
+    pub(crate) fn on_wait(
+        &mut self,
+        (root, directory): (&str, &str),
+        period_ms: &Range<u64>,
+        pages_of: impl Fn(&str) -> Option<usize>,
+    ) {
+        for top in ancestors(directory).filter(|top| top.len() >= root.trim_end_matches('/').len()) {
+            let walk = self.0.get_or_insert_mut_ref(top, Walk::default);
+            walk.renew(period_ms);
+            let is_branch = walk.demand.add(top, directory);
+            let Demand { waits, branches, ascending, .. } = walk.demand;
+            let has_doubled =
+                is_branch && branches.is_multiple_of(WAITS_MIN) && (branches / WAITS_MIN).is_power_of_two();
+            let pages_max = branches * PAGES_PER_BRANCH;
+            let is_scattered = waits >= WAITS_MIN && (2..waits).contains(&branches);
+            let (extent, pages) = match &walk.extent {
+                _ if has_doubled && pages_of(top).is_some_and(|pages| pages <= pages_max as usize) => {
+                    (Extent::Whole, pages_max)
+                }
+                Extent::Nothing if ascending >= ASCENDING_MIN => (Extent::From(directory.to_owned()), TRIAL_PAGES),
+                Extent::Nothing if is_scattered => (Extent::Whole, TRIAL_PAGES),
+                Extent::From(first) if is_scattered && *directory < **first => (Extent::Whole, TRIAL_PAGES),
+                _ => continue,
+            };
+            return walk.begin(extent, pages, period_ms);
+        }
     }
 
     /// Records that a program has announced a walk of the whole tree below `top`, so that it need not be detected. A
     /// recursive listing that is under way goes on, and serves both programs.
-    pub(crate) fn on_announced(&mut self, top: &str, period_ms: Range<u64>) {
+    pub(crate) fn on_announced(&mut self, top: &str, period_ms: &Range<u64>) {
         let walk = self.0.get_or_insert_mut_ref(top, Walk::default);
-        if period_ms.start >= walk.until_ms {
-            *walk = Walk::default();
-        }
-        walk.begin_shuffled(top, |_| Some(0), PAGES_MAX as u32, period_ms.end);
+        walk.renew(period_ms);
+        walk.begin(Extent::Whole, PAGES_MAX as u32, period_ms);
     }
 
     /// Records that a directory listing was served from the cache. That suggests that prefetching pays off, so each
-    /// tree walk that covers the directory may prefetch a little more.
+    /// tree around the directory may get a little more.
     pub(crate) fn on_hit(&mut self, directory: &str) {
         for top in ancestors(directory) {
-            if let Some(walk) = self.0.peek_mut(top).filter(|walk| walk.directories == WALK_DIRECTORIES) {
-                walk.credit += i32::from(walk.credit < WALK_CREDIT_MAX);
+            if let Some(walk) = self.0.peek_mut(top).filter(|walk| walk.extent != Extent::Nothing) {
+                walk.credit += i32::from(walk.credit < CREDIT_MAX);
+                walk.hits = walk.hits.saturating_add(1);
             }
         }
     }
 
-    /// Deducts the cost of one listing page from the prefetch credit of the tree walk below `top`. Returns false if no
-    /// credit is left.
+    /// Pays for one page of the tree below `top`. Returns false if no credit is left.
     pub(crate) fn take_page(&mut self, top: &str) -> bool {
-        self.0.peek_mut(top).filter(|walk| walk.credit > 0).map(|walk| walk.credit -= WALK_PAGE_COST).is_some()
+        let Some(walk) = self.0.peek_mut(top).filter(|walk| walk.credit > 0) else { return false };
+        walk.credit -= PAGE_COST;
+        true
+    }
+
+    /// Records that a page of the tree below `top` has arrived.
+    pub(crate) fn on_page(&mut self, top: &str) {
+        self.0.peek_mut(top).into_iter().for_each(|walk| walk.pages += 1);
     }
 }
 
@@ -257,11 +306,40 @@ impl<T: Clone + Default> Walks<T> {
 mod tests {
     use super::*;
 
+    fn wait<'a>(
+        walks: &mut Walks<()>,
+        directory: &'a str,
+        now_ms: u64,
+        size: impl Fn(&str) -> Option<usize>,
+    ) -> Option<WalkStep<'a, ()>> {
+        let period_ms = now_ms..now_ms + 1;
+        walks.step(directory, &period_ms).or_else(|| {
+            walks.on_wait(("/", directory), &period_ms, size);
+            walks.step(directory, &period_ms)
+        })
+    }
+
+    #[test]
+    fn a_tree_of_small_directories_gets_a_trial_and_is_listed_again_only_if_that_has_paid() {
+        for (hits, is_repeated) in [(1, false), (2, true)] {
+            let mut walks = Walks::default();
+            let waits = ["/a/env/z", "/a/env/z/c", "/a/env/y", "/a/env/y/c", "/a/env/y/d", "/a/env/y/d/c"];
+            let tops = waits.map(|directory| wait(&mut walks, directory, 0, |_| None).map(|step| step.top));
+            assert_eq!(tops, [None, None, None, None, None, Some("/a/env")]);
+            assert!(walks.take_page("/a/env"));
+            walks.on_page("/a/env");
+            (0..hits).for_each(|_| walks.on_hit("/a/env/x"));
+            assert_eq!(wait(&mut walks, "/a/env/z", 1_000_000, |_| None).is_some(), is_repeated);
+        }
+    }
+
     #[test]
     fn only_different_files_earn_pages_and_only_until_they_are_idle() {
         let mut readers = Readers::default();
-        assert!((0..100).all(|_| readers.on_use("/d", "0", 0).is_none()));
-        let tasks: Vec<_> = (0..40).filter_map(|name| readers.on_use("/d", &name.to_string(), 0)).collect();
+        assert!((0..100).all(|_| readers.on_use("/d", "0", Opener::Program, 0).is_none()));
+        assert!((0..100).all(|name| readers.on_use("/d", &name.to_string(), Opener::Prefetch, 0).is_none()));
+        let tasks: Vec<_> =
+            (0..40).filter_map(|name| readers.on_use("/d", &name.to_string(), Opener::Program, 0)).collect();
         let [task] = tasks[..] else { panic!("{tasks:?}") };
         assert_eq!([0, 1].map(|late_ms| readers.pages_earned("/d", task, IDLE_TIMEOUT_MS + late_ms)), [Some(2), None]);
     }
@@ -272,7 +350,8 @@ mod tests {
             let mut walks = Walks::<()>::default();
             let size = |_: &str| Some(pages);
             (1..200).find(|miss| {
-                walks.on_miss(&format!("/top/{}", 999 - miss), 0..1, size).is_some_and(|step| step.first == "/top/!")
+                let path = format!("/top/{}", 999 - miss);
+                wait(&mut walks, &path, 0, size).is_some_and(|step| step.first == "/top/!")
             })
         };
         assert_eq!([1, 21, 90, 1000].map(misses), [Some(6), Some(6), Some(24), None]);
@@ -286,7 +365,7 @@ mod tests {
             let mut pages = 0;
             for (number, path) in order.map(|number| (number, format!("/top/{number:03}"))) {
                 if !cached.contains(&number)
-                    && walks.on_miss(&path, 0..1, |_| None).is_some_and(|step| walks.take_page(step.top))
+                    && wait(&mut walks, &path, 0, |_| None).is_some_and(|step| walks.take_page(step.top))
                 {
                     let start = if pages == 0 { number } else { cached.end };
                     (cached, pages) = (start..start + directories_per_page, pages + 1);
@@ -297,10 +376,10 @@ mod tests {
             }
             pages
         };
-        assert_eq!([10, 1, 0].map(|per_page| pages(&mut (0..202), per_page)), [20, 3, 2]);
+        assert_eq!([10, 1, 0].map(|per_page| pages(&mut (0..202), per_page)), [20, 4, 2]);
         assert_eq!(
             [pages(&mut (0..2), 10), pages(&mut (0..200).rev(), 10), pages(&mut (0..900).step_by(50), 10)],
-            [0, 0, 2]
+            [0, 0, 3]
         );
     }
 }

@@ -214,6 +214,12 @@ impl Directory {
         self.names.len() < LIST_PAGE_ENTRIES_MAX && self.names.values().all(|name| name.gap_ms.is_some())
     }
 
+    /// The number of names, if a listing for readers has recently shown both ends of the directory.
+    pub(super) fn listed_names(&self, is_fresh: impl Fn(u64) -> bool) -> Option<usize> {
+        let ends = [self.names.first_key_value()?.1.gap_ms, self.names.last_key_value()?.1.gap_ms, self.read_ms];
+        ends.into_iter().all(|at_ms| at_ms.is_some_and(&is_fresh)).then(|| self.names.len() - 1)
+    }
+
     /// Returns when a listing last showed that `name` does not exist.
     pub(super) fn missing_since(&self, name: &str) -> Option<u64> {
         let (before, gap_ms) = self.gap_at(name);

@@ -236,6 +236,16 @@ impl MetadataCache {
         read_ms.is_some_and(|read_ms| interval.is_fresh(read_ms, now_ms))
     }
 
+    /// The number of names in a directory, if its listing was cached to its end for readers, within the sync interval.
+    pub(crate) fn listed_names(
+        &self,
+        (mount, path): (MountId, &str),
+        interval: SyncInterval,
+        now_ms: u64,
+    ) -> Option<usize> {
+        self.directories.lock().get(mount, path)?.listed_names(|at_ms| interval.is_fresh(at_ms, now_ms))
+    }
+
     /// Reserves the listing of the parent of `path` for `period_ms`, so that only one caller lists it in that period.
     /// Returns false if an earlier reservation is still running.
     pub(crate) fn claim_listing(&self, mount: MountId, path: &str, period_ms: Range<u64>) -> bool {

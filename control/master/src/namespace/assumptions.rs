@@ -171,7 +171,7 @@ impl Resolver {
                 && self.list_and_look_up(mounted, path, reliance).await == Some(Found::Nothing)
     }
 
-    fn is_read_beside(&self, mounted: &Mounted, path: &NamespacePath) -> bool {
+    pub(super) fn is_read_beside(&self, mounted: &Mounted, path: &NamespacePath) -> bool {
         let directory = (mounted.id, split(relative_to_mount(mounted, path)).0);
         self.cache.is_listed_for_readers(directory, mounted.interval, self.leader.now_ms())
     }
@@ -233,7 +233,7 @@ impl Resolver {
         found.or_else(|| listed_as_missing(&self.cache, mounted, path, age_max, now_ms).then_some(Found::Nothing))
     }
 
-    fn may_list(&self, mounted: &Mounted, path: &NamespacePath) -> bool {
+    pub(super) fn may_list(&self, mounted: &Mounted, path: &NamespacePath) -> bool {
         let now_ms = self.leader.now_ms();
         self.cache.claim_listing(mounted.id, relative_to_mount(mounted, path), now_ms..now_ms + LISTING_INTERVAL_MS)
     }

@@ -20,7 +20,7 @@ use super::renamed::Blocks;
 use super::resolve::{MemoryFile, PathEntry, ResolvedPath, StateAnswer, not_found, parse_store_path, state_entry};
 use crate::callers::{Links, Principal, check_followed, denied, may_be_guarded};
 use crate::failure;
-use crate::metadata_cache::{Found, FoundFile, SyncInterval};
+use crate::metadata_cache::{Found, FoundFile, Opener, SyncInterval};
 use crate::state::{Overlay, Presence, Resolution, State};
 use crate::stores::table::Mounted;
 
@@ -48,7 +48,6 @@ impl Reader {
         &self,
         principal: &Principal,
         last: &mut LastDirectory,
-        may_open: bool,
         batch: &ArchivedBatch,
         now_ms: u64,
         results: &mut Vec<Result<Outcome, Failure>>,
@@ -93,22 +92,21 @@ impl Reader {
         // Permissions are checked before and after the open, because a rename may put another file at the path
         // meanwhile.
         let open = |path: &str, open: &dyn Fn() -> Option<Result<Outcome, Failure>>| {
-            (may_open && is_allowed(path, READ))
-                .then(open)?
-                .filter(|result| is_allowed(path, READ) && is_decided(result))
+            is_allowed(path, READ).then(open)?.filter(|result| is_allowed(path, READ) && is_decided(result))
         };
         for operation in batch.operations.iter() {
             let result = match operation {
                 ArchivedOperation::Stat { path } if is_allowed(path, 0) => {
                     self.try_stat(path.as_str(), links, now_ms).filter(|_| user.is_superuser() || is_allowed(path, 0))
                 }
-                ArchivedOperation::Open { path, stale } if stale.is_none() => {
-                    open(path, &|| self.try_open(path, links, now_ms))
+                // Only the general path writes lines of the audit log.
+                ArchivedOperation::Open { path, stale } if stale.is_none() && !self.leader.config.audits_opens => {
+                    open(path, &|| self.try_open(path, (Opener::Program, links), now_ms))
                 }
                 ArchivedOperation::OpenIfCached(path) => open(path, &|| Some(self.open_if_cached(path, links, now_ms))),
                 ArchivedOperation::Ring { epoch } => Some(self.ring(Epoch(epoch.0.into()))),
                 ArchivedOperation::Lease { path, is_listing } if is_allowed(path, 0) => {
-                    Some(self.leader.grant_lease(&self.resolver.cache, client, path, *is_listing))
+                    Some(self.leader.grant_lease(&self.resolver.cache, principal, path, *is_listing))
                 }
                 _ => None,
             };
@@ -125,7 +123,7 @@ impl Reader {
         let path = NamespacePath::parse(path)?;
         let resolved = self.resolver.resolve_for(Some(principal), &path, now_ms).await?;
         if matches!(resolved.entry, PathEntry::StoredFile(_) | PathEntry::Missing) && !principal.asks_store() {
-            self.resolver.note_reader(&resolved.mounted, &path, now_ms);
+            self.resolver.note_reader(&resolved.mounted, &path, Opener::Program, now_ms);
         }
         let may_be_link = matches!(&resolved.entry, PathEntry::StoredFile(file) if file.length <= LINK_BYTES_MAX)
             && principal.is_posix_mount()
@@ -157,7 +155,7 @@ impl Reader {
             Box::pin(self.resolver.check_label_is_known(&resolved, &path)).await?;
         }
         if !principal.asks_store() {
-            self.note_open(&resolved, &path, now_ms);
+            self.note_open(&resolved, &path, Opener::Program, now_ms);
         }
         Ok(Outcome::Opened(Box::new(self.grant_read(&resolved, &path, Links::of(principal), now_ms)?)))
     }
@@ -318,7 +316,7 @@ impl Reader {
 
     /// Answers an `open` without waiting. Returns `None` while a rename has locked the path, or another change of it is
     /// in progress.
-    fn try_open(&self, path: &str, links: Links, now_ms: u64) -> Option<Result<Outcome, Failure>> {
+    fn try_open(&self, path: &str, (opener, links): (Opener, Links), now_ms: u64) -> Option<Result<Outcome, Failure>> {
         let answer = || {
             let path = NamespacePath::parse(path)?;
             if !self.leader.closers(&path).is_empty() || !self.resolver.locks.is_readable(path.as_str()) {
@@ -326,6 +324,9 @@ impl Reader {
             }
             let answer = self.resolver.query_state(&path)?;
             let Some(resolved) = self.resolver.try_resolve(&path, answer, now_ms)? else { return Ok(None) };
+            if opener == Opener::Prefetch && !matches!(resolved.entry, PathEntry::StoredFile(_)) {
+                return Ok(None);
+            }
             let checked = self.checked_info(&resolved, &path, links);
             let must_ask = || {
                 is_empty_object(&resolved) && links != Links::FollowedAsObjects || self.expects_label(&resolved, &path)
@@ -333,21 +334,23 @@ impl Reader {
             if matches!(checked, Ok((_, LabelCheck::Missing))) && must_ask() {
                 return Ok(None);
             }
-            self.note_open(&resolved, &path, now_ms);
+            self.note_open(&resolved, &path, opener, now_ms);
             self.grant_checked_read(&resolved, &path, checked?, now_ms)
                 .map(|opened| Some(Outcome::Opened(Box::new(opened))))
         };
         answer().transpose()
     }
 
-    fn note_open(&self, resolved: &ResolvedPath, path: &NamespacePath, now_ms: u64) {
+    fn note_open(&self, resolved: &ResolvedPath, path: &NamespacePath, opener: Opener, now_ms: u64) {
         if matches!(resolved.entry, PathEntry::StoredFile(_)) {
-            self.resolver.note_reader(&resolved.mounted, path, now_ms);
+            self.resolver.note_reader(&resolved.mounted, path, opener, now_ms);
         }
     }
 
     pub(crate) fn open_if_cached(&self, path: &str, links: Links, now_ms: u64) -> Result<Outcome, Failure> {
-        self.try_open(path, links, now_ms).unwrap_or(Ok(Outcome::Done))
+        let opened =
+            if self.leader.config.audits_opens { None } else { self.try_open(path, (Opener::Prefetch, links), now_ms) };
+        opened.unwrap_or(Ok(Outcome::Done))
     }
 
     pub(crate) fn ring(&self, epoch: Epoch) -> Result<Outcome, Failure> {

@@ -324,13 +324,20 @@ impl Resolver {
             let found = Box::pin(self.stat_likely(&mounted, path, likely)).await?;
             return Ok(ResolvedPath::current(mounted, found.into()));
         }
-        if let Some(reader) = reader.filter(|reader| !is_changing && self.leader.leases.has_session(reader.client))
-            && self.is_missing_for(reader, &mounted, path, now_ms).await
-        {
-            return Ok(ResolvedPath::cached(mounted, Found::Nothing));
+        let caching_reader = reader.filter(|reader| !is_changing && self.leader.leases.has_session(reader.client));
+        if let Some(reader) = caching_reader {
+            Box::pin(self.list_before_stat(&mounted, path)).await;
+            if self.is_missing_for(reader, &mounted, path, now_ms).await {
+                return Ok(ResolvedPath::cached(mounted, Found::Nothing));
+            }
         }
+        let is_listed = self.cache.fresh(id, store_path, interval, now_ms).is_some();
         let answer = stat_store(Arc::clone(mounted.store()?), id, parsed, path.clone(), previous, likely);
         let found = self.cache.get(id, store_path, interval, now_ms, answer).await?;
+        // A missing name is not counted, because it may be about to be created.
+        if caching_reader.is_some() && !is_listed && found.file().is_some() {
+            path.parent().inspect(|directory| self.note_wait(&mounted, directory));
+        }
         Ok(ResolvedPath { mounted, entry: found.into(), is_from_cache: interval != SyncInterval::Zero })
     }
 

@@ -14,7 +14,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use super::Resolver;
 use super::resolve::relative_to_mount;
 use super::store_listing::StoreListing;
-use crate::metadata_cache::{BYTES_PER_NAME, Readers, RevalidationId, SyncInterval, Trust};
+use crate::metadata_cache::{BYTES_PER_NAME, Opener, Readers, RevalidationId, SyncInterval, Trust};
 use crate::stores::table::Mounted;
 
 /// Limit for background listing requests in flight, so that they do not slow down the requests that programs wait for.
@@ -88,11 +88,11 @@ pub(super) async fn page_around(
 impl Resolver {
     /// Counts an open, or a stat that has missed the cache, towards the threshold at which the parent directory is
     /// listed in the background.
-    pub(crate) fn note_reader(&self, mounted: &Mounted, path: &NamespacePath, now_ms: u64) {
+    pub(crate) fn note_reader(&self, mounted: &Mounted, path: &NamespacePath, opener: Opener, now_ms: u64) {
         if is_worth_listing(mounted)
             && let (Some(directory), Some(name)) = (path.parent_str(), path.name())
             && !mounted.immutable.matches(name)
-            && let Some(task) = self.revalidations.readers.lock().on_use(directory, name, now_ms)
+            && let Some(task) = self.revalidations.readers.lock().on_use(directory, name, opener, now_ms)
             && let Some(directory) = path.parent()
         {
             self.leader.runtime.spawn(revalidate(Weak::clone(&self.weak), directory, task));

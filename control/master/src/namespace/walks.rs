@@ -1,10 +1,10 @@
-//! Lists many directories of an object store with one request, once a program has begun to walk a tree.
+//! Lists many directories of an object store with one request, once programs have waited for several in one tree.
 //!
-//! Nothing runs in the background: a listing that misses the cache fetches the next page. A walk costs one request per
+//! Nothing runs in the background: a listing or stat that misses the cache fetches the next page. A walk costs one request per
 //! 1,000 objects. A few requests are wasted if the directories are large or the program skips most of them.
 //!
 //! Two other modules also list ahead of requests, for different access patterns. This one lists a whole tree for a
-//! program that lists its directories. `revalidation` lists one directory again and again for programs that only open
+//! program that uses many directories. `revalidation` lists one directory again and again for programs that only open
 //! its files. `staging` lists the directory of a job for tasks that create names in it.
 
 use std::ops::Range;
@@ -17,16 +17,17 @@ use futures::future::join_all;
 use parking_lot::Mutex;
 
 use super::Resolver;
-use super::resolve::parse_store_path;
-use super::revalidation::is_worth_listing;
-use crate::metadata_cache::{ListedPage, ListingStamp, WalkStep, Walks, found_entries};
+use super::resolve::{parse_store_path, relative_to_mount};
+use super::revalidation::{is_listed_object_store, is_worth_listing, page_around};
+use crate::metadata_cache::{ListedPage, ListingStamp, Trust, WalkStep, Walks, found_entries};
 use crate::stores::table::Mounted;
 
 /// How long a tree walk may keep fetching pages from one recursive listing. Half of the mount's sync interval applies
 /// if that is shorter. Every page is cached with the listing's start time, so later pages would expire too soon.
 const WALK_MS_MAX: u64 = 15_000;
 
-pub(super) type SharedWalks = Mutex<Walks<Arc<tokio::sync::Mutex<TreeListing>>>>;
+type SharedListing = Arc<tokio::sync::Mutex<TreeListing>>;
+pub(super) type SharedWalks = Mutex<Walks<SharedListing>>;
 
 #[derive(Default)]
 pub(super) enum TreeListing {
@@ -45,40 +46,84 @@ impl Resolver {
     /// Notes that a client is about to list all directories below `top`. Costs no request until one of them misses the
     /// cache.
     pub(super) fn expect_walk(&self, mounted: &Mounted, top: &NamespacePath) {
-        self.walks.lock().on_announced(top.as_str().trim_end_matches('/'), period_ms(mounted, self.leader.now_ms()));
+        self.walks.lock().on_announced(top.as_str().trim_end_matches('/'), &period_ms(mounted, self.leader.now_ms()));
     }
 
-    /// Returns the first page of a directory from `cached_page`. On a miss during a tree walk, it fetches the walk's
-    /// next pages and tries again.
+    /// Returns the first page of a directory from `cached_page`. A miss counts as a wait, and may make it list a tree.
     pub(super) async fn first_cached_page(
         &self,
         mounted: &Arc<Mounted>,
         directory: &NamespacePath,
         cached_page: impl Fn() -> Option<ListedPage>,
     ) -> Option<ListedPage> {
-        let walks = &self.walks;
-        let now_ms = self.leader.now_ms();
         let mut page = cached_page();
-        if page.is_none() && is_worth_listing(mounted) && *directory != mounted.path {
-            let size = |top: &str| {
-                let top = NamespacePath::parse(if top.is_empty() { "/" } else { top }).ok()?;
-                self.cache.tree_pages((mounted.id, top.relative_to(&mounted.path)?), mounted.interval, now_ms)
-            };
-            let WalkStep { top, first, listing, pages_max } =
-                walks.lock().on_miss(directory.as_str(), period_ms(mounted, now_ms), size)?;
-            // Give up if the walk began in a mount above this one, because a listing covers only one mount.
-            let first = NamespacePath::parse(&first).ok().filter(|first| first.is_under(&mounted.path))?;
-            let mut listing = listing.lock().await;
-            page = cached_page();
-            for _ in 0..pages_max {
-                if page.is_some() || !walks.lock().take_page(top) {
-                    break;
-                }
-                self.list_next_page(&mut listing, mounted, &first).await?;
-                page = cached_page();
-            }
+        if page.is_none() {
+            let step = self.walk_around(mounted, directory).or_else(|| {
+                self.note_wait(mounted, directory);
+                self.walk_around(mounted, directory)
+            });
+            page = self.list_until(mounted, step?, cached_page).await;
         }
-        page.inspect(|_| walks.lock().on_hit(directory.as_str()))
+        page.inspect(|_| self.walks.lock().on_hit(directory.as_str()))
+    }
+
+    /// Before a stat, lists the tree around the path if that has credit. Otherwise lists its directory if the last name
+    /// there was missing, because a program that searches goes on, and each such stat is a listing anyway.
+    pub(super) async fn list_before_stat(&self, mounted: &Arc<Mounted>, path: &NamespacePath) {
+        let is_listed = || self.is_read_beside(mounted, path).then_some(());
+        let Some(directory) = path.parent().filter(|_| is_listed().is_none() && *path != mounted.path) else { return };
+        if let Some(step) = self.walk_around(mounted, &directory)
+            && self.list_until(mounted, step, is_listed).await.is_some()
+        {
+            return;
+        }
+        let store_path = relative_to_mount(mounted, path);
+        if is_listed_object_store(mounted)
+            && !self.cache.has_found_file_beside(mounted.id, store_path)
+            && self.cache.listed_around_ms(mounted.id, store_path).is_none()
+            && self.may_list(mounted, path)
+            && page_around(self, mounted, path, Trust::Replaces).await.is_ok()
+        {
+            self.note_wait(mounted, &directory);
+        }
+    }
+
+    /// Counts a request to the store that a listing of `directory` would have saved.
+    pub(super) fn note_wait(&self, mounted: &Mounted, directory: &NamespacePath) {
+        let now_ms = self.leader.now_ms();
+        let size = |top: &str| {
+            let top = NamespacePath::parse(if top.is_empty() { "/" } else { top }).ok()?;
+            self.cache.tree_pages((mounted.id, top.relative_to(&mounted.path)?), mounted.interval, now_ms)
+        };
+        if is_worth_listing(mounted) {
+            self.walks.lock().on_wait((mounted.path.as_str(), directory.as_str()), &period_ms(mounted, now_ms), size);
+        }
+    }
+
+    fn walk_around<'a>(&self, mounted: &Mounted, directory: &'a NamespacePath) -> Option<WalkStep<'a, SharedListing>> {
+        let may_walk = is_worth_listing(mounted) && *directory != mounted.path;
+        may_walk.then(|| self.walks.lock().step(directory.as_str(), &period_ms(mounted, self.leader.now_ms())))?
+    }
+
+    /// Continues a recursive listing until `look_up` finds something in the cache, or the tree has no credit left.
+    async fn list_until<T>(
+        &self,
+        mounted: &Arc<Mounted>,
+        WalkStep { top, first, listing, pages_max }: WalkStep<'_, SharedListing>,
+        look_up: impl Fn() -> Option<T>,
+    ) -> Option<T> {
+        // Give up if the walk began in a mount above this one, because a listing covers only one mount.
+        let first = NamespacePath::parse(&first).ok().filter(|first| first.is_under(&mounted.path))?;
+        let mut listing = listing.lock().await;
+        for _ in 0..pages_max {
+            let found = look_up();
+            if found.is_some() || !self.walks.lock().take_page(top) {
+                return found;
+            }
+            self.list_next_page(&mut listing, mounted, &first).await?;
+            self.walks.lock().on_page(top);
+        }
+        look_up()
     }
 
     /// Fetches and caches the next page of a tree listing. A failure or a cancellation ends the listing, and each

@@ -100,7 +100,7 @@ impl Service {
             // Granting a metadata lease never waits, so the lease is in place before the reads that follow it in the
             // batch, although they run concurrently.
             Operation::Lease { path, is_listing } => {
-                self.leader.grant_lease(&self.resolver.cache, caller.client, path, *is_listing)
+                self.leader.grant_lease(&self.resolver.cache, principal, path, *is_listing)
             }
             Operation::WriteLease(request) => Box::pin(self.writes.change_write_lease(caller.client, request)).await,
             Operation::Poll(poll) => Ok(self.poll(principal, poll).await),

@@ -481,12 +481,10 @@ impl<'a> Dispatcher<'a> {
         }
         let results = &mut self.results;
         results.clear();
-        // Try the fast path for reads first. It writes no audit lines, so it must not answer opens if those are
-        // audited. It also reads the batch in place, and cannot see fields that were added to the protocol later. So
-        // requests with such fields (`Flags::ADDED`) skip it.
-        let may_open = !self.shared.audit.as_ref().is_some_and(|log| log.has_opens);
+        // Try the fast path for reads first. It reads the batch in place, and cannot see fields that were added to the
+        // protocol later. So requests with such fields (`Flags::ADDED`) skip it.
         let try_answer = |principal: &Principal| {
-            self.service.reader.try_answer(principal, &mut self.last_directory, may_open, batch, now_ms, results)
+            self.service.reader.try_answer(principal, &mut self.last_directory, batch, now_ms, results)
         };
         if head.prelude.flags.has(Flags::ADDED) || !self.principal.as_ref().is_ok_and(try_answer) {
             let batch = head.read::<Batch>()?;

@@ -166,7 +166,7 @@ impl Driver {
     /// is out of file descriptors.
     fn eventfd(&self) -> Option<Arc<OwnedFd>> {
         let mut known = self.eventfd.lock();
-        let process = std::process::id();
+        let process = super::process_id();
         if known.as_ref().is_none_or(|(owner, _)| *owner != process) {
             *known = eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK).ok().map(|fd| (process, Arc::new(fd)));
         }

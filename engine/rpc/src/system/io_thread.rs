@@ -37,7 +37,7 @@ impl IoThread {
     /// Returns the I/O thread of this process, without starting it.
     pub(super) fn get() -> &'static Self {
         static FIRST: OnceBox<IoThread> = OnceBox::new();
-        let process = std::process::id();
+        let process = super::process_id();
         let new =
             || Box::new(Self { process, driver: Arc::default(), state: Mutex::default(), of_child: OnceBox::new() });
         let mut thread = FIRST.get_or_init(new);

@@ -10,9 +10,11 @@
 //! nothing with the drivers of its parent, and can make calls on new connections.
 
 mod driver;
+mod host;
 mod io_thread;
-mod socket;
-mod uptime;
+pub(crate) mod socket;
+
+pub use host::process_id;
 
 use crate::runtime::{Address, Runtime, Socket};
 use core::pin::pin;
@@ -44,7 +46,7 @@ impl Runtime for System {
 
     fn lease_time(&self) -> Instant {
         static ORIGIN: OnceBox<Instant> = OnceBox::new();
-        *ORIGIN.get_or_init(|| Box::new(Instant::now())) + uptime::uptime()
+        *ORIGIN.get_or_init(|| Box::new(Instant::now())) + host::uptime()
     }
 
     fn sleep_until(&self, at: Instant) -> BoxFuture<'static, ()> {
@@ -72,8 +74,7 @@ pub fn block_on_until<T>(future: impl Future<Output = T>, should_stop: impl FnMu
     run(future, Some(STOP_CHECK_INTERVAL), should_stop)
 }
 
-/// A descriptor from which a thread reads requests. Watching it lets the thread stop waiting for a future when a new
-/// request arrives.
+/// A descriptor from which a thread reads requests, while the same thread runs their futures in [`block_on`].
 pub struct Watched(Arc<Source>);
 
 impl Watched {
@@ -82,18 +83,16 @@ impl Watched {
         Self(Arc::new(Source { socket: descriptor, is_readable: false.into() }))
     }
 
-    /// Like [`block_on`], but returns `None` as soon as the future is pending and the watched descriptor is readable.
-    /// The caller can then hand the unfinished future to any executor.
-    pub fn block_on<T>(&self, future: &mut (impl Future<Output = T> + Unpin)) -> Option<T> {
-        self.0.is_readable.store(false, Ordering::Relaxed);
-        block_on(core::future::poll_fn(|context| {
-            if let Poll::Ready(output) = pin!(&mut *future).poll(context) {
-                return Poll::Ready(Some(output));
-            }
-            let can_wait = !self.0.is_readable.load(Ordering::Relaxed)
-                && Driver::watch(&self.0, PollFlags::IN, context.waker(), &mut Vec::new()).is_ok();
-            if can_wait { Poll::Pending } else { Poll::Ready(None) }
-        }))
+    /// Ready once for each time that the descriptor was found readable, or has ended.
+    ///
+    /// # Errors
+    /// Only outside `block_on`, if the I/O thread cannot be started.
+    pub fn poll_readable(&self, context: &Context<'_>) -> Poll<io::Result<()>> {
+        if self.0.is_readable.swap(false, Ordering::Acquire) {
+            return Poll::Ready(Ok(()));
+        }
+        Driver::watch(&self.0, PollFlags::IN, context.waker(), &mut Vec::new())?;
+        Poll::Pending
     }
 }
 

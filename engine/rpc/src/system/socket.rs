@@ -19,7 +19,7 @@ use rustix::net::{
 use std::collections::VecDeque;
 use std::io::{self, IoSlice, IoSliceMut};
 use std::net::{SocketAddr, ToSocketAddrs as _};
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::path::Path;
 use std::sync::{Arc, Weak};
 use std::time::Instant;
@@ -34,9 +34,10 @@ const DESCRIPTORS_PER_CALL: usize = 4;
 /// Pause between attempts to connect to a Unix socket whose backlog is full. The kernel has no event that signals room
 /// in the backlog.
 const BACKLOG_PAUSE: Duration = Duration::from_millis(5);
+const UNIX_BUFFER_BYTES: usize = 1 << 20;
 
 /// A socket, with the file descriptors received on it.
-pub(super) struct SystemSocket {
+pub(crate) struct SystemSocket {
     source: Arc<Source>,
     /// The event loops that have polled this socket. It is removed from all of them when it is dropped.
     watchers: Vec<Weak<Driver>>,
@@ -80,7 +81,7 @@ async fn connect_tcp(address: SocketAddr) -> io::Result<SystemSocket> {
     Ok(this)
 }
 
-async fn connect_unix(path: &str) -> io::Result<SystemSocket> {
+pub(crate) async fn connect_unix(path: &str) -> io::Result<SystemSocket> {
     let address = net::SocketAddrUnix::new(path)?;
     let this = SystemSocket::new(AddressFamily::UNIX)?;
     while let Err(error) = net::connect(&this.source.socket, &address) {
@@ -89,6 +90,8 @@ async fn connect_unix(path: &str) -> io::Result<SystemSocket> {
         }
         Sleep::until(Instant::now() + BACKLOG_PAUSE).await;
     }
+    // The kernel caps the size. A larger buffer saves wake-ups when a file of a few MiB is sent.
+    sockopt::set_socket_send_buffer_size(&this.source.socket, UNIX_BUFFER_BYTES)?;
     // Check which user is listening, because the socket may be in a folder that all users can write to.
     let peer = sockopt::socket_peercred(&this.source.socket)?.uid;
     if peer != rustix::process::geteuid() && !peer.is_root() && !is_reserved_for(peer, Path::new(path)) {
@@ -121,7 +124,7 @@ impl SystemSocket {
 
     /// Calls `recvmsg` once. The inner result is that of the system call; the outer one is an error if the peer
     /// violated the protocol.
-    fn receive_with_descriptors(&mut self, buffer: &mut [u8]) -> Result<Result<usize, Errno>, Fault> {
+    pub(crate) fn receive_with_descriptors(&mut self, buffer: &mut [u8]) -> Result<Result<usize, Errno>, Fault> {
         let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(DESCRIPTORS_PER_CALL))];
         let mut control = RecvAncillaryBuffer::new(&mut space);
         let mut slices = [IoSliceMut::new(buffer)];
@@ -138,6 +141,12 @@ impl SystemSocket {
             return Err(Fault::Unexpected("it sent unexpected file descriptors"));
         }
         Ok(Ok(message.bytes))
+    }
+}
+
+impl AsFd for SystemSocket {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        self.source.socket.as_fd()
     }
 }
 

@@ -115,7 +115,7 @@ fn default_values_change_no_byte() {
 fn the_table_has_golden_bytes() {
     assert_eq!(
         blake3::hash(&frame(&newest_page())).to_hex().as_str(),
-        "153324b01bb4a112fab30e4c591b2341d6ab65d2541dc1914fce0d1883b5778e"
+        "6294cf49b38324734303a22821b476fbb8ec149f175c10b49279e27817a66af3"
     );
 }
 

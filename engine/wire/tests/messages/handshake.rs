@@ -169,7 +169,7 @@ fn a_handshake_has_golden_bytes() {
     let frames = record(TOKEN, &TOKEN).frames.concat();
     assert_eq!(
         blake3::hash(&frames).to_hex().as_str(),
-        "62a2c1705a5bfdf6d28457c42785111a23c40076d800301f8c90aaea1cca7dfc"
+        "e173f2398c06b933bc1f91db3daac9f686ed913eaf48d6ad278f3fd91a972e84"
     );
 }
 

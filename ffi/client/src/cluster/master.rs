@@ -69,7 +69,7 @@ impl ClientInner {
         batch: &Batch,
         mut deadline: Deadline,
         is_retried: fn(Status) -> bool,
-        mut on_others: impl FnMut(&[Result<Outcome, Failure>]),
+        mut on_others: impl FnMut(Vec<Result<Outcome, Failure>>),
     ) -> Result<Outcome, Error> {
         let (operation, others) = batch.operations.split_last().expect("the batch has an operation");
         let mut retry = Retry::new(deadline, self);
@@ -95,7 +95,7 @@ impl ClientInner {
             let Some(result) = results.pop().filter(|_| results.len() == others.len()) else {
                 return Err(self.protocol_error("its reply to a batch has another number of results"));
             };
-            on_others(&results);
+            on_others(results);
             match result {
                 Err(failure) if is_retried(failure.status) => retry.wait(failure.into()).await?,
                 result => return Ok(result?),

@@ -235,7 +235,7 @@ impl Drop for KeptClaim {
 }
 
 /// Sends a batch of reads to the master, without retrying.
-pub(crate) async fn send_once(
+async fn send_once(
     masters: &Masters,
     operations: Vec<Operation>,
     deadline: Deadline,

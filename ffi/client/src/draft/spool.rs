@@ -402,7 +402,7 @@ impl Spool {
         let space = &self.space.shared;
         let growth = range.end.saturating_sub(self.memory.len() as u64);
         if range.end <= IN_MEMORY_BYTES_MAX && take(&space.memory_bytes, growth, MEMORY_BYTES_MAX) {
-            self.memory.extend_from_slice(&vec![0; growth as usize]);
+            self.memory.resize(self.memory.len() + growth as usize, 0);
             self.memory[range.start as usize..range.end as usize].copy_from_slice(bytes);
             return Ok(());
         }

@@ -1,15 +1,17 @@
 //! Reads metadata through the cache.
 //!
 //! Cost: a hit takes no system call. A miss takes one round trip, which carries the lease request and then the read. A
-//! listing takes one more. While there are hits, the session polls the master about three times a second.
+//! listing takes one more. A directory of 1,000 files whose listing the master has takes about 12 for all its files.
+//! While there are hits, the session polls the master about three times a second.
 
-use super::cache::{Answer, Lookup, Query, Ticket};
+use super::cache::{Ahead, Answer, Lookup, MetadataCache, Query, Ticket};
+use super::listing::AsyncListing;
 use crate::client::ClientInner;
-use crate::cluster::session::send_once;
 use crate::error::Error;
 use crate::stats::add;
 use citius_rpc::{Deadline, boxed};
-use citius_wire::{Batch, Failure, LeaseGrant, NamespacePath, Operation, Outcome, SESSION_TERM, Status};
+use citius_wire::{Batch, LeaseGrant, NamespacePath, Operation, Outcome, Status};
+use parking_lot::MutexGuard;
 use std::sync::Arc;
 
 impl ClientInner {
@@ -17,13 +19,17 @@ impl ClientInner {
         let runtime = self.config.runtime;
         let mut cache = self.metadata.lock();
         let lookup = cache.look_up(query, path, runtime.lease_time());
+        self.poll_if_useful(cache);
+        add(&self.stats.metadata_hits, u64::from(matches!(lookup, Lookup::Hit(_))));
+        lookup
+    }
+
+    fn poll_if_useful(&self, mut cache: MutexGuard<'_, MetadataCache>) {
         let must_poll = cache.start_polling();
         drop(cache);
         if must_poll {
             self.session.poll_for_leases();
         }
-        add(&self.stats.metadata_hits, u64::from(matches!(lookup, Lookup::Hit(_))));
-        lookup
     }
 
     /// Starts polling the master for lease recalls, unless polling is already running. Called after passing a lease on
@@ -37,79 +43,78 @@ impl ClientInner {
 
     /// Answers a stat or an open from the cache, or else by executing `operation`.
     pub(crate) async fn read_metadata(
-        &self,
+        self: &Arc<Self>,
         query: Query,
         path: &NamespacePath,
         operation: impl FnOnce() -> Operation,
     ) -> Result<Outcome, Error> {
         match self.look_up(query, path) {
-            Lookup::Hit(Answer::Missing(error)) => Err(error),
-            Lookup::Hit(Answer::Info(info)) => Ok(Outcome::Info((*info).clone())),
-            Lookup::Hit(Answer::Opened(opened)) if query == Query::Stat => Ok(Outcome::Info(opened.info.clone())),
-            Lookup::Hit(Answer::Opened(opened)) => Ok(Outcome::Opened(Box::new((*opened).clone()))),
-            Lookup::Hit(Answer::Listing(_)) => unreachable!("listings have a key of their own"),
-            Lookup::Miss(ticket) => self.read_under_lease(query, path, operation(), ticket).await,
+            Lookup::Hit(answer) => outcome_of(query, answer),
+            Lookup::Miss(ticket) => Arc::clone(self).read_under_lease(query, path, operation(), ticket).await,
             Lookup::Uncacheable => self.execute(operation(), self.deadline()).await,
         }
     }
 
     #[boxed]
     async fn read_under_lease(
-        &self,
+        self: Arc<Self>,
         query: Query,
         path: &NamespacePath,
         operation: Operation,
         ticket: Ticket,
     ) -> Result<Outcome, Error> {
-        let expired = self.metadata.lock().take_expired_siblings(path, ticket);
-        if let Some(paths) = expired {
-            self.renew_opens(&paths, ticket).await;
+        let plan = self.metadata.lock().plan_ahead(query, path, self.config.runtime.lease_time());
+        let mut ahead = match plan {
+            Ahead::Opens(paths) => paths,
+            Ahead::Listing => {
+                self.list_ahead(&path.parent().unwrap_or_else(NamespacePath::root)).await;
+                if let Lookup::Hit(answer) = self.look_up(query, path) {
+                    return outcome_of(query, answer);
+                }
+                Vec::new()
+            }
+        };
+        add(&self.stats.opens_ahead, ahead.len() as u64);
+        // An open often follows a stat, always on a mount.
+        if query == Query::Stat {
+            ahead.push(path.clone());
         }
         let lease = Operation::Lease { path: path.to_string(), is_listing: false };
-        let expects_open = query == Query::Stat && self.metadata.lock().expects_open(path);
-        let open = expects_open.then(|| Operation::OpenIfCached(path.to_string()));
-        let operations = [lease].into_iter().chain(open).chain([operation]).collect();
+        let opens = ahead.iter().map(|path| Operation::OpenIfCached(path.to_string()));
+        let operations = [lease].into_iter().chain(opens).chain([operation]).collect();
         let batch = Batch { first: self.reserve_serials(0), operations };
-        let mut opened = None;
-        let mut grant = None;
-        let on_lease = |results: &[Result<Outcome, Failure>]| {
-            grant = if let [Ok(Outcome::Lease(grant)), ..] = results { *grant } else { None };
-            opened = if let [_, Ok(Outcome::Opened(opened))] = results { Some(opened.clone()) } else { None };
-        };
-        let result = self.execute_last(&batch, self.deadline(), Status::is_retryable, on_lease).await;
+        let mut others = Vec::new();
+        let result = self.execute_last(&batch, self.deadline(), Status::is_retryable, |results| others = results).await;
+        let mut others = others.into_iter();
+        let grant = if let Some(Ok(Outcome::Lease(grant))) = others.next() { grant } else { None };
+        let mut opened = ahead.iter().zip(others).filter_map(|(path, result)| match result {
+            Ok(Outcome::Opened(opened)) => Some((path, *opened)),
+            _ => None,
+        });
         let answer = match &result {
-            Ok(Outcome::Info(info)) => match opened.filter(|opened| opened.info == *info) {
-                Some(opened) => Answer::Opened(opened.into()),
+            Ok(Outcome::Info(info)) => match opened.next().filter(|(_, opened)| opened.info == *info) {
+                Some((_, opened)) => Answer::Opened(opened.into()),
                 None => Answer::Info(Arc::new(info.clone())),
             },
             Ok(Outcome::Opened(opened)) => Answer::Opened(opened.clone().into()),
             Err(error) if error.status() == Status::NotFound => Answer::Missing(error.clone()),
             _ => return result,
         };
-        self.metadata.lock().record(query, path, ticket, grant.zip(Some(answer)));
+        let mut cache = self.metadata.lock();
+        cache.record(query, path, ticket, grant.zip(Some(answer)));
+        opened.for_each(|(path, opened)| cache.record_ahead(path, ticket, opened));
+        self.poll_if_useful(cache);
         result
     }
 
-    /// Refreshes the cached opens of those `paths` that the master can open without asking the under-store. Errors are
-    /// ignored, and show up when a program opens the file.
-    async fn renew_opens(&self, paths: &[NamespacePath], ticket: Ticket) -> Option<()> {
-        let pair = |path: &NamespacePath| {
-            [Operation::Lease { path: path.to_string(), is_listing: false }, Operation::OpenIfCached(path.to_string())]
-        };
-        let mut results =
-            send_once(&self.masters, paths.iter().flat_map(pair).collect(), self.deadline().at_most(SESSION_TERM))
-                .await?
-                .into_iter();
-        let mut cache = self.metadata.lock();
-        for path in paths {
-            match (results.next()?, results.next()?) {
-                (Ok(Outcome::Lease(Some(grant))), Ok(Outcome::Opened(opened))) => {
-                    cache.record(Query::Open, path, ticket, Some((grant, Answer::Opened(opened.into()))));
-                }
-                _ => cache.forget_open(path),
-            }
+    /// Lists a directory into the cache. Errors are ignored, because no program has asked for the listing.
+    async fn list_ahead(self: &Arc<Self>, directory: &NamespacePath) {
+        add(&self.stats.listings_ahead, 1);
+        let mut listing = AsyncListing::new(Arc::clone(self), directory.clone(), String::new(), None);
+        listing.follows_links = false;
+        if listing.is_cached().await {
+            while let Some(Ok(_)) = listing.next().await {}
         }
-        Some(())
     }
 
     /// Requests a lease on a directory whose listing is not cached, so that the listing can be cached once it is
@@ -119,10 +124,13 @@ impl ClientInner {
         path: &NamespacePath,
         ticket: Ticket,
         deadline: Deadline,
-    ) -> Result<Option<LeaseGrant>, Error> {
+    ) -> Result<Option<(Ticket, LeaseGrant)>, Error> {
+        if let Some(unused) = self.metadata.lock().take_unused_lease(path, self.config.runtime.lease_time()) {
+            return Ok(Some(unused));
+        }
         let lease = Operation::Lease { path: path.to_string(), is_listing: true };
         if let Outcome::Lease(Some(grant)) = self.execute(lease, deadline).await? {
-            return Ok(Some(grant));
+            return Ok(Some((ticket, grant)));
         }
         self.metadata.lock().record(Query::List, path, ticket, None);
         Ok(None)
@@ -132,9 +140,18 @@ impl ClientInner {
 impl crate::AsyncClient {
     /// Drops the cached answers about a path that has changed in its under-store.
     pub(crate) fn forget_metadata(&self, path: &str) {
-        let Ok(path) = NamespacePath::parse(path) else { return };
-        let mut cache = self.0.metadata.lock();
-        [Query::Stat, Query::Open].into_iter().for_each(|query| cache.forget(query, &path));
-        path.parent().inspect(|directory| cache.forget(Query::List, directory));
+        if let Ok(path) = NamespacePath::parse(path) {
+            self.0.metadata.lock().forget(&path);
+        }
+    }
+}
+
+fn outcome_of(query: Query, answer: Answer) -> Result<Outcome, Error> {
+    match answer {
+        Answer::Missing(error) => Err(error),
+        Answer::Info(info) => Ok(Outcome::Info((*info).clone())),
+        Answer::Opened(opened) if query == Query::Stat => Ok(Outcome::Info(opened.info.clone())),
+        Answer::Opened(opened) => Ok(Outcome::Opened(Box::new((*opened).clone()))),
+        Answer::Listing(_) => unreachable!("only a listing asks for one"),
     }
 }

@@ -4,7 +4,7 @@ use crate::client::ClientInner;
 use crate::cluster::retry::Retry;
 use crate::cluster::wait::{Awaited, MasterWait};
 use crate::error::Error;
-use crate::namespace::cache::{Answer, Lookup, Query, Ticket};
+use crate::namespace::cache::{Answer, LISTED_NAMES_MAX, Lookup, Query, Ticket};
 use crate::read::links::describe_target;
 use citius_rpc::{Checkout, Deadline, Fault, Usage, boxed, race};
 use citius_wire::{FileInfo, Flags, LeaseGrant, List, ListPage, NamespacePath};
@@ -12,8 +12,6 @@ use futures::future::try_join_all;
 use futures::{Stream, stream};
 use std::sync::Arc;
 
-/// The client gives up caching a listing that is still incomplete after this many entries.
-const CACHED_ENTRIES_MAX: usize = 10_000;
 /// The most symbolic links that a listing follows at the same time.
 const LINKS_IN_FLIGHT_MAX: usize = 256;
 
@@ -144,6 +142,31 @@ impl AsyncListing {
         Ok(())
     }
 
+    /// Before the first entry: whether this client or the master has the listing, so that no store is asked.
+    pub(crate) async fn is_cached(&mut self) -> bool {
+        self.consult_cache(self.client.deadline()).await.is_ok()
+            && (matches!(self.stream, PageStream::Ended)
+                || self.leased.as_ref().is_some_and(|(_, grant, _)| grant.listed_names > 0))
+    }
+
+    /// Takes the whole listing from the cache, or else asks for a lease under which to cache it.
+    async fn consult_cache(&mut self, deadline: Deadline) -> Result<(), Error> {
+        match self.client.look_up(Query::List, &self.path) {
+            Lookup::Hit(Answer::Listing(listing)) => {
+                let ListPage { entries, unnameable } = Arc::unwrap_or_clone(listing);
+                (self.page, self.unnameable, self.stream) = (entries.into_iter(), unnameable, PageStream::Ended);
+                return Ok(());
+            }
+            Lookup::Miss(ticket) => {
+                let leased = self.client.lease_listing(&self.path, ticket, deadline).await?;
+                self.leased = leased.map(|(ticket, grant)| (ticket, grant, Vec::new()));
+            }
+            Lookup::Hit(_) | Lookup::Uncacheable => {}
+        }
+        self.stream = PageStream::NotRequested;
+        Ok(())
+    }
+
     /// Receives the next page, with retries.
     #[boxed]
     async fn fetch_page(&mut self) -> Result<(), Error> {
@@ -151,18 +174,10 @@ impl AsyncListing {
         let path = self.path.clone();
         let deadline = client.deadline();
         if matches!(self.stream, PageStream::Cacheable) {
-            match client.look_up(Query::List, &path) {
-                Lookup::Hit(Answer::Listing(listing)) => {
-                    let ListPage { entries, unnameable } = Arc::unwrap_or_clone(listing);
-                    (self.page, self.unnameable, self.stream) = (entries.into_iter(), unnameable, PageStream::Ended);
-                    return Ok(());
-                }
-                Lookup::Miss(ticket) => {
-                    let grant = client.lease_listing(&path, ticket, deadline).await?;
-                    self.leased = grant.map(|grant| (ticket, grant, Vec::new()));
-                }
-                Lookup::Hit(_) | Lookup::Uncacheable => {}
-            }
+            self.consult_cache(deadline).await?;
+        }
+        if matches!(self.stream, PageStream::Ended) {
+            return Ok(());
         }
         let mut retry = Retry::new(deadline, &client);
         let mut wait = MasterWait::new(&client, Awaited::Listing(path.as_str()), deadline);
@@ -192,7 +207,7 @@ impl AsyncListing {
         if !has_more {
             let listing = Answer::Listing(Arc::new(ListPage { entries, unnameable: self.unnameable }));
             self.client.metadata.lock().record(Query::List, &self.path, ticket, Some((grant, listing)));
-        } else if entries.len() < CACHED_ENTRIES_MAX {
+        } else if entries.len() < LISTED_NAMES_MAX {
             self.leased = Some((ticket, grant, entries));
         }
     }

@@ -47,12 +47,21 @@ impl AsyncFile {
     pub async fn headers(&self, offset: u64) -> Result<Properties, Error> {
         let (client, version) = (&self.0.client, self.0.pinned());
         if version.is_in_bucket && version.info.persistence == Persistence::Persisted {
+            let now = || client.config.runtime.lease_time();
+            if let Some(known) =
+                client.metadata.lock().headers(&version.path, &version.info, now()).and_then(|known| known.clone())
+            {
+                return Ok(self.merged_with(known));
+            }
             let describe = |version| async move {
                 let request = DescribeRequest { version, index: Version::block_index(version, offset), headers: None };
                 let mut answered = dispatch(client, version, vec![Tracked::new(request)], client.deadline()).await?;
                 Ok(answered.pop().and_then(|request| request.headers))
             };
             if let Some(stored) = self.0.with_version(client.deadline(), describe, |_| true).await? {
+                if let Some(known) = client.metadata.lock().headers(&version.path, &version.info, now()) {
+                    *known = Some(stored.clone());
+                }
                 return Ok(self.merged_with(stored));
             }
         }

@@ -90,19 +90,23 @@ impl AsyncClient {
         Some(lease)
     }
 
-    /// Requests a lease that lets the caller cache a directory listing. Fetch the listing after this call, and pass a
-    /// limit on the number of entries, which makes the listing bypass the client's own cache.
+    /// Requests a lease that lets the caller cache a directory listing. Fetch the listing after this call.
     ///
-    /// Returns `None` while the directory is changing, or if its mount has a sync interval of 0. Also returns `None` if
-    /// the client's own cache already has the listing or is disabled.
+    /// Returns `None` while the directory is changing, if its mount has a sync interval of 0, or if the client's own
+    /// cache is disabled.
     ///
     /// # Errors
     /// Any status that the master returns.
     pub async fn lease_directory(&self, path: &str) -> Result<Option<Lease>, Error> {
         let path = parse_path(path)?;
-        let Lookup::Miss(ticket) = self.0.look_up(Query::List, &path) else { return Ok(None) };
-        let Some(grant) = self.0.lease_listing(&path, ticket, self.0.deadline()).await? else { return Ok(None) };
-        let lease = self.0.metadata.lock().watch_directory(&path, ticket, grant);
+        let lease = match self.0.look_up(Query::List, &path) {
+            Lookup::Hit(_) => self.0.metadata.lock().watch_listing(&path),
+            Lookup::Miss(ticket) => {
+                let leased = self.0.lease_listing(&path, ticket, self.0.deadline()).await?;
+                leased.and_then(|(ticket, grant)| self.0.metadata.lock().watch_directory(&path, ticket, grant))
+            }
+            Lookup::Uncacheable => None,
+        };
         Ok(lease.inspect(|_| self.0.poll_for_watches()))
     }
 

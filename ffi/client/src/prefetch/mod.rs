@@ -1,5 +1,6 @@
-//! Prefetches other small files of a directory when a reader has to wait for the under-store. The `siblings` module
-//! chooses the files. Errors are ignored, and show up when a file is read.
+//! Prefetches other small files when a reader has to wait for the under-store. A wait counts for the file's directory,
+//! and for the files with the same extension in each tree around it. The `siblings` module chooses the files. Errors
+//! are ignored, and show up when a file is read.
 //!
 //! The overhead is two clock readings for each cached read, and one table lookup for each small file. Prefetching
 //! starts only after reads have had to wait.
@@ -8,10 +9,12 @@ mod siblings;
 
 use crate::client::ClientInner;
 use crate::namespace::listing::AsyncListing;
+use crate::namespace::parse_path;
 use crate::read::dispatch::{Tracked, dispatch};
 use crate::read::file::FileState;
 use crate::read::shard_requests::LoadRequest;
 use crate::read::version::{Version, open_listed_operation};
+use crate::stats::add;
 use citius_wire::{EntryKind, LoadReason, NamespacePath, Persistence, ReadType, Status};
 use futures::future::join_all;
 use siblings::{Action, FILE_BYTES_MAX, Listed, Sibling, Siblings};
@@ -28,11 +31,20 @@ const SIBLINGS_MAX: usize = 1 << 20;
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The most files being prefetched across all directories. It is low because the reader's own misses queue behind them.
 const FILES_IN_FLIGHT_MAX: usize = 64;
+/// A tree is prefetched only if the master has cached its listings, but for one in this many names that may be listed.
+const NAMES_PER_STORE_LISTING: usize = 1024;
 
-/// The directories in which reads were slow, each with its prefetch state and the time of its last read.
+/// The files of a directory; or, with an extension, those of that kind at any depth below it.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct Group {
+    top: NamespacePath,
+    extension: Option<String>,
+}
+
+/// The groups in which reads were slow, each with its prefetch state and the time of its last read.
 #[derive(Default)]
 pub(crate) struct Prefetcher {
-    directories: BTreeMap<String, (Siblings, Instant)>,
+    groups: BTreeMap<Group, (Siblings, Instant)>,
     files_in_flight: usize,
 }
 
@@ -43,29 +55,50 @@ pub(crate) struct ReadHistory {
     has_waited: bool,
 }
 
+fn extension_of(path: &str) -> &str {
+    let name = path.rsplit('/').next().unwrap_or_default();
+    name.rsplit_once('.').map_or("", |(_, extension)| extension)
+}
+
 impl Prefetcher {
-    fn on_file_read(&mut self, path: &NamespacePath, has_waited: bool, now: Instant) -> Option<Action> {
-        let directory = path.parent_str()?;
-        if self.directories.get(directory).is_none_or(|(_, read_at)| now > *read_at + IDLE_TIMEOUT) {
+    /// The largest group that has something to do gets its turn.
+    fn on_file_read(&mut self, path: &NamespacePath, has_waited: bool, now: Instant) -> Option<(Group, Action)> {
+        if !has_waited && self.groups.is_empty() {
+            return None;
+        }
+        let directory = path.parent()?;
+        let above = core::iter::successors(directory.parent().filter(|_| has_waited), NamespacePath::parent);
+        let trees = above.map(|top| Group { top, extension: Some(extension_of(path.as_str()).to_owned()) });
+        let groups = Vec::from_iter([Group { top: directory, extension: None }].into_iter().chain(trees));
+        groups
+            .into_iter()
+            .rev()
+            .find_map(|group| self.on_read_in(&group, path, has_waited, now).map(|action| (group, action)))
+    }
+
+    fn on_read_in(&mut self, group: &Group, path: &NamespacePath, has_waited: bool, now: Instant) -> Option<Action> {
+        if self.groups.get(group).is_none_or(|(_, read_at)| now > *read_at + IDLE_TIMEOUT) {
             if !has_waited {
                 return None;
             }
-            self.directories.retain(|_, (_, read_at)| now <= *read_at + IDLE_TIMEOUT);
-            if self.directories.len() < DIRECTORIES_MAX {
-                self.directories.insert(directory.to_owned(), (Siblings::default(), now));
+            self.groups.retain(|_, (_, read_at)| now <= *read_at + IDLE_TIMEOUT);
+            if self.groups.len() < DIRECTORIES_MAX {
+                let siblings = if group.extension.is_some() { Siblings::of_tree() } else { Siblings::default() };
+                self.groups.insert(group.clone(), (siblings, now));
             }
         }
-        let (siblings, read_at) = self.directories.get_mut(directory)?;
+        let (siblings, read_at) = self.groups.get_mut(group)?;
         *read_at = now;
-        let action = siblings.on_read(path.name()?, has_waited, FILES_IN_FLIGHT_MAX - self.files_in_flight)?;
+        let action =
+            siblings.on_read(path.relative_to(&group.top)?, has_waited, FILES_IN_FLIGHT_MAX - self.files_in_flight)?;
         if let Action::Load(names, _) = &action {
             self.files_in_flight += names.len();
         }
         Some(action)
     }
 
-    fn siblings(&mut self, directory: &NamespacePath) -> Option<&mut Siblings> {
-        self.directories.get_mut(directory.as_str()).map(|(siblings, _)| siblings)
+    fn siblings(&mut self, group: &Group) -> Option<&mut Siblings> {
+        self.groups.get_mut(group).map(|(siblings, _)| siblings)
     }
 }
 
@@ -85,14 +118,12 @@ impl FileState {
         let has_waited = history.has_waited;
         drop(history);
         let report = || self.client.prefetcher.lock().on_file_read(&version.path, has_waited, now);
-        if let Some(action) = read.contains(&(version.info.length / 2)).then(report).flatten()
-            && let Some(directory) = version.path.parent()
-        {
+        if let Some((group, action)) = read.contains(&(version.info.length / 2)).then(report).flatten() {
             let client = Arc::clone(&self.client);
             drop(runtime.spawn(Box::pin(async move {
                 match action {
-                    Action::List { after, limit } => client.list_siblings(&directory, after, limit).await,
-                    Action::Load(names, reason) => client.load_siblings(&directory, &names, reason).await,
+                    Action::List { after, limit } => client.list_siblings(&group, after, limit).await,
+                    Action::Load(names, reason) => client.load_siblings(&group, &names, reason).await,
                 }
             })));
         }
@@ -104,38 +135,79 @@ impl ClientInner {
         self.rings.newest().map_or(0, |routes| routes.memory_bytes())
     }
 
-    async fn list_siblings(self: &Arc<Self>, directory: &NamespacePath, after: String, limit: usize) {
-        let mut listing = AsyncListing::new(Arc::clone(self), directory.clone(), after, Some(limit as u64));
-        listing.follows_links = false;
-        let mut files = Vec::new();
-        let mut entries = 0;
-        while let Some(Ok(info)) = listing.next().await {
-            entries += 1;
-            let is_stored = info.kind == EntryKind::File && info.persistence == Persistence::Persisted;
-            if is_stored && (1..=FILE_BYTES_MAX).contains(&info.length) {
-                files.push(Sibling { name: info.path, bytes: info.length });
-            }
-        }
+    async fn list_siblings(self: &Arc<Self>, group: &Group, after: String, limit: usize) {
+        let (mut files, is_complete) = self.list_group(group, after, limit).await;
+        files.sort_unstable_by(|one, other| one.name.cmp(&other.name));
         let memory_bytes = self.memory_bytes();
         let mut prefetcher = self.prefetcher.lock();
-        let known_files = prefetcher.directories.values().map(|(siblings, _)| siblings.known_files()).sum();
+        let known_files = prefetcher.groups.values().map(|(siblings, _)| siblings.known_files()).sum();
         files.truncate(SIBLINGS_MAX.saturating_sub(known_files));
-        if let Some(siblings) = prefetcher.siblings(directory) {
-            siblings.on_listed(Listed { files, is_complete: entries < limit, memory_bytes });
+        if let Some(siblings) = prefetcher.siblings(group) {
+            siblings.on_listed(Listed { files, is_complete, memory_bytes });
         }
     }
 
-    async fn load_siblings(&self, directory: &NamespacePath, names: &[String], reason: LoadReason) {
-        let paths = names.iter().map(|name| Ok(directory.join(name)?)).collect();
+    /// Returns the small files among the first `limit` names of a group, and whether it has no further names.
+    async fn list_group(self: &Arc<Self>, group: &Group, after: String, limit: usize) -> (Vec<Sibling>, bool) {
+        let is_tree = group.extension.is_some();
+        let mut files = Vec::new();
+        let mut names = 0;
+        let mut store_listings = 0;
+        let mut pending = vec![group.top.clone()];
+        while let Some(directory) = pending.pop() {
+            let mut listing = AsyncListing::new(
+                Arc::clone(self),
+                directory.clone(),
+                after.clone(),
+                (!is_tree).then_some(limit as u64),
+            );
+            listing.follows_links = false;
+            store_listings += usize::from(is_tree && !listing.is_cached().await);
+            if store_listings > limit / NAMES_PER_STORE_LISTING {
+                return (files, false);
+            }
+            while let Some(Ok(info)) = listing.next().await {
+                let Ok(path) = directory.join(&info.path) else { continue };
+                let is_of_kind = group.extension.as_ref().is_none_or(|extension| extension == extension_of(&info.path));
+                if info.kind == EntryKind::Directory {
+                    pending.extend((is_tree && !info.is_mount).then_some(path));
+                } else if is_of_kind
+                    && info.persistence == Persistence::Persisted
+                    && (1..=FILE_BYTES_MAX).contains(&info.length)
+                {
+                    files.extend(
+                        path.relative_to(&group.top).map(|name| Sibling { name: name.to_owned(), bytes: info.length }),
+                    );
+                }
+                names += 1;
+                if names == limit {
+                    return (files, false);
+                }
+            }
+        }
+        (files, true)
+    }
+
+    async fn load_siblings(&self, group: &Group, names: &[String], reason: LoadReason) {
+        add(&self.stats.files_ahead, names.len() as u64);
+        let (mut versions, mut unopened) = (Vec::new(), Vec::new());
+        for path in names.iter().map(|name| parse_path(&format!("{}/{name}", group.top))) {
+            let now = self.config.runtime.lease_time();
+            match path.as_ref().ok().and_then(|path| Some((path, self.metadata.lock().opened(path, now)?))) {
+                Some((path, opened)) => versions.push(Version::from_opened(self, path, Arc::unwrap_or_clone(opened))),
+                None => unopened.push(path),
+            }
+        }
+        versions.extend(Version::open_all(self, unopened, open_listed_operation).await);
         let load = |opened: Result<Version, _>| async move {
             let request = vec![Tracked::new(LoadRequest::at_owner(0, reason))];
             let loaded = async { dispatch(self, &opened?, request, self.deadline()).await }.await;
             let mut prefetcher = self.prefetcher.lock();
             prefetcher.files_in_flight -= 1;
             if loaded.is_err_and(|error| !matches!(error.status(), Status::NotFound | Status::VersionChanged)) {
-                prefetcher.siblings(directory).into_iter().for_each(Siblings::end_pattern);
+                prefetcher.siblings(group).into_iter().for_each(Siblings::end_pattern);
             }
         };
-        join_all(Version::open_all(self, paths, open_listed_operation).await.into_iter().map(load)).await;
+        join_all(versions.into_iter().map(load)).await;
     }
 }

@@ -1,10 +1,10 @@
-//! Decides which files of one directory to prefetch. This module does no I/O. A read is *slow* if it took at least
-//! `SLOW_READ_MIN`, which suggests a cache miss.
+//! Decides which files of one directory or tree to prefetch. This module does no I/O. A read is *slow* if it took at
+//! least `SLOW_READ_MIN`, which suggests a cache miss. In a tree, a name is a path below its top.
 //!
-//! - Ordered access is assumed after five slow reads in ascending name order. While the reader skips no files, the next
-//!   files are prefetched, as many as it has read since the pattern was detected.
-//! - Random access is assumed after at least 24 slow reads, and at least one per 256 files in the directory. Each
-//!   further slow read prefetches more of the remaining files.
+//! - Ordered access to a directory is assumed after five slow reads in ascending name order. While the reader skips no
+//!   files, the next files are prefetched, as many as it has read since the pattern was detected.
+//! - Random access is assumed after at least 12 slow reads, and more if there are many files. Each further slow read
+//!   prefetches more of the remaining files.
 //!
 //! Only reads trigger prefetching, so it stops when the reader stops.
 
@@ -15,8 +15,13 @@ use std::collections::VecDeque;
 /// read-ahead within the file applies.
 pub(super) const FILE_BYTES_MAX: u64 = 4 << 20;
 const ASCENDING_WAITS_MIN: usize = 5;
-const SHUFFLED_WAITS_MIN: usize = 24;
+const SHUFFLED_WAITS_MIN: usize = 12;
+/// The most names that are listed for each slow read. Of these, at most `FILES_PER_SQUARED_WAIT` times the square of the
+/// slow reads may be files to prefetch, so that few reads start only a small prefetch.
 const FILES_PER_WAIT_MAX: usize = 256;
+const FILES_PER_SQUARED_WAIT: usize = 8;
+/// Each slow read of a random-order reader prefetches this many files more than the one before.
+const GROWTH_FILES: usize = 4;
 /// For a reader in random order, a directory is prefetched only if it has at most this many files.
 const SHUFFLED_FILES_MAX: usize = 200_000;
 /// The most files prefetched ahead of an ordered reader, or after each slow read of a random-order reader.
@@ -50,6 +55,7 @@ pub(super) struct Listed {
 
 #[derive(Default)]
 pub(super) struct Siblings {
+    scope: Scope,
     pattern: Pattern,
     /// The files that the reader is expected to read next.
     files: VecDeque<Sibling>,
@@ -64,6 +70,15 @@ pub(super) struct Siblings {
     /// pattern again.
     ordered_failures: usize,
     shuffled_failures: u32,
+}
+
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+enum Scope {
+    #[default]
+    Directory,
+    /// A tree whose reads were all in one subtree, which is then the better one to prefetch.
+    Trunk,
+    Tree,
 }
 
 #[derive(Default)]
@@ -87,6 +102,11 @@ struct Order {
 }
 
 impl Siblings {
+    /// For the files of one kind in a tree. It is told only of slow reads.
+    pub(super) fn of_tree() -> Self {
+        Self { scope: Scope::Trunk, ..Self::default() }
+    }
+
     pub(super) fn known_files(&self) -> usize {
         self.files.len()
     }
@@ -98,6 +118,9 @@ impl Siblings {
             return None;
         }
         self.ascending_waits = usize::from(has_waited) + if *name > *self.last_name { self.ascending_waits } else { 0 };
+        if self.scope == Scope::Trunk && self.waits > 0 && name.split('/').next() != self.last_name.split('/').next() {
+            self.scope = Scope::Tree;
+        }
         name.clone_into(&mut self.last_name);
         match &mut self.pattern {
             _ if self.is_listing && self.files.is_empty() => None,
@@ -106,7 +129,7 @@ impl Siblings {
             Pattern::None => self.find_pattern(),
             Pattern::Shuffled { waits } => {
                 *waits += 1;
-                let count = window(&self.files, room.min(*waits), self.window_bytes);
+                let count = window(&self.files, room.min(*waits * GROWTH_FILES), self.window_bytes);
                 let names = self.files.drain(..count).map(|file| file.name).collect();
                 if self.files.is_empty() {
                     self.end_pattern();
@@ -127,7 +150,9 @@ impl Siblings {
             // Prefetch the directory only if it fits into memory. Otherwise its files would evict each other before
             // they are read.
             Pattern::Shuffled { .. }
-                if is_complete && files.iter().map(|file| file.bytes).sum::<u64>() <= memory_bytes =>
+                if is_complete
+                    && files.len() <= FILES_PER_SQUARED_WAIT * self.waits.pow(2)
+                    && files.iter().map(|file| file.bytes).sum::<u64>() <= memory_bytes =>
             {
                 // Start after the file that was read last, so that concurrent readers prefetch different files.
                 files.rotate_left(passed);
@@ -139,10 +164,12 @@ impl Siblings {
 
     fn find_pattern(&mut self) -> Option<Action> {
         self.waits += 1;
-        let action = if self.ascending_waits >= ASCENDING_WAITS_MIN << self.ordered_failures.min(8) {
+        let action = if self.scope == Scope::Directory
+            && self.ascending_waits >= ASCENDING_WAITS_MIN << self.ordered_failures.min(8)
+        {
             self.pattern = Pattern::Ordered(Order::default());
             Action::List { after: self.last_name.clone(), limit: LIST_PAGE_ENTRIES_MAX / 2 }
-        } else if self.waits >= SHUFFLED_WAITS_MIN << self.shuffled_failures.min(32) {
+        } else if self.scope != Scope::Trunk && self.waits >= SHUFFLED_WAITS_MIN << self.shuffled_failures.min(32) {
             self.pattern = Pattern::Shuffled { waits: 0 };
             Action::List { after: String::new(), limit: SHUFFLED_FILES_MAX.min(self.waits * FILES_PER_WAIT_MAX) }
         } else {

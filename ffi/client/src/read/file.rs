@@ -18,7 +18,6 @@ use crate::config::{READ_PIECE_BYTES, VERSIONS_MAX};
 use crate::error::Error;
 use crate::mapped::reads::{MappedRead, TimeBudget};
 use crate::mapped::view::View;
-use crate::namespace::cache::Query;
 use crate::namespace::parse_path;
 use crate::prefetch::ReadHistory;
 use crate::read::ahead::{Outlook, Pattern};
@@ -519,7 +518,7 @@ impl FileState {
             return if is_pinned { Err(error) } else { retry.wait(error).await };
         }
         if version.became_link(&self.client, &next.info) {
-            version.path.parent().inspect(|directory| self.client.metadata.lock().forget(Query::List, directory));
+            self.client.metadata.lock().forget(&version.path);
             if may_follow_link && !is_pinned {
                 next = self.client.follow_link(next).await?;
             }

@@ -36,6 +36,11 @@ impl AsyncFile {
         self.0.current().is_read_only
     }
 
+    /// Whether the file is in a scratch directory.
+    pub fn is_scratch(&self) -> bool {
+        self.0.current().hold.is_some()
+    }
+
     /// Whether the open may have used cached metadata, so that the under-store may have another version already.
     pub fn may_be_outdated(&self) -> bool {
         self.0.current().may_be_outdated

@@ -69,9 +69,9 @@ type OpenOperation = fn(&ClientInner, &NamespacePath) -> Operation;
 
 impl Version {
     /// Opens a path, using a cached result instead of asking the master if a metadata lease covers the path.
-    pub(crate) async fn open_leased(client: &ClientInner, path: &NamespacePath) -> Result<Self, Error> {
+    pub(crate) async fn open_leased(client: &Arc<ClientInner>, path: &NamespacePath) -> Result<Self, Error> {
         if client.stale_versions.get(path).is_some() {
-            client.metadata.lock().forget_open(path);
+            client.metadata.lock().forget(path);
         }
         let outcome = client.read_metadata(Query::Open, path, || open_operation(client, path)).await;
         Self::from_opened(client, path, parse_opened(client, path, outcome)?)
@@ -355,6 +355,6 @@ pub(crate) fn parse_opened(
 }
 
 async fn open_at_master(client: &ClientInner, path: &NamespacePath, deadline: Deadline) -> Result<Opened, Error> {
-    client.metadata.lock().forget_open(path);
+    client.metadata.lock().forget(path);
     parse_opened(client, path, client.execute(open_operation(client, path), deadline).await)
 }

@@ -199,7 +199,7 @@ impl Reply {
 }
 
 /// An open /dev/fuse.
-pub(crate) struct Device(File);
+pub(crate) struct Device(pub(super) File);
 
 impl Device {
     pub(crate) fn new(device: OwnedFd) -> io::Result<Self> {
@@ -268,13 +268,12 @@ impl Device {
         self.send(NOTIFY_INVALIDATE_INODE, 0, &range).is_ok()
     }
 
-    /// Stores a byte in the kernel's page cache, which extends the cached file size to include it. Blocks while that
-    /// page is being read.
-    pub(crate) fn store(&self, node: NodeId, offset: u64, byte: u8) {
-        let mut stored = Reply::default().u64s(&[node.0, offset]).u32s(&[1, 0]);
-        stored.0.push(byte);
+    /// Stores bytes in the kernel's page cache, which extends the cached file size to include them. Blocks while one of
+    /// those pages is being read.
+    pub(crate) fn store(&self, node: NodeId, offset: u64, bytes: &[u8]) {
+        let range = Reply::default().u64s(&[node.0, offset]).u32s(&[bytes.len() as u32, 0]);
         // The notification fails if the kernel has forgotten the node, which is harmless.
-        drop(self.send(NOTIFY_STORE, 0, &stored));
+        drop(self.send_parts(NOTIFY_STORE, 0, &range.0, bytes));
     }
 
     /// Expires a name in the kernel's cache. Blocks while calls in the parent directory are running.
@@ -286,11 +285,14 @@ impl Device {
     }
 
     fn send(&self, code: i32, unique: u64, Reply(body, view): &Reply) -> io::Result<()> {
-        let mapped = view.as_deref().unwrap_or_default();
+        self.send_parts(code, unique, body, view.as_deref().unwrap_or_default())
+    }
+
+    fn send_parts(&self, code: i32, unique: u64, body: &[u8], content: &[u8]) -> io::Result<()> {
         let mut header = [0; REPLY_HEADER_BYTES];
-        header[..4].copy_from_slice(&((REPLY_HEADER_BYTES + body.len() + mapped.len()) as u32).to_ne_bytes());
+        header[..4].copy_from_slice(&((REPLY_HEADER_BYTES + body.len() + content.len()) as u32).to_ne_bytes());
         header[4..8].copy_from_slice(&code.to_ne_bytes());
         header[8..].copy_from_slice(&unique.to_ne_bytes());
-        (&self.0).write_vectored(&[IoSlice::new(&header), IoSlice::new(body), IoSlice::new(mapped)]).map(drop)
+        (&self.0).write_vectored(&[IoSlice::new(&header), IoSlice::new(body), IoSlice::new(content)]).map(drop)
     }
 }

@@ -516,7 +516,7 @@ impl Server {
         let refresh = async {
             if let Some((offset, byte)) = self.vfs.last_locked_byte(node).await {
                 let server = Arc::clone(self);
-                drop(tokio::task::spawn_blocking(move || server.device.store(node, offset, byte)).await);
+                drop(tokio::task::spawn_blocking(move || server.device.store(node, offset, &[byte])).await);
             }
             self.drop_pages(node).await;
         };

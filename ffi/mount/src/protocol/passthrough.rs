@@ -1,9 +1,10 @@
-//! Supports FUSE passthrough, in which the kernel reads a backing file directly. Detects the feature and registers the
-//! backing files.
+//! Supports FUSE passthrough, in which the kernel reads a backing file directly. Detects the feature, registers the
+//! backing files, and fills the page cache.
 #![allow(unsafe_code)]
 
+use super::messages::Device;
 use crate::mount::mounted_directories;
-use crate::tree::{BackingFiles, BackingId};
+use crate::tree::{BackingId, Kernel, NodeId};
 use core::time::Duration;
 use nix::errno::Errno;
 use rustix::ioctl::opcode;
@@ -18,34 +19,52 @@ const KERNEL_MIN: [u32; 2] = [6, 9];
 /// How long to wait for a mount to answer a `getxattr` for a status flag such as `user.citius.passthrough`.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Registers and unregisters backing files, which the kernel reads directly in FUSE passthrough, through ioctls on an
-/// open /dev/fuse.
-pub(crate) struct KernelBackingFiles(pub(crate) OwnedFd);
+/// Before this version, the kernel did not zero the rest of a page that was stored in part, and could not map a file
+/// that is open for direct I/O.
+const KERNEL_OF_SHORTCUTS_MIN: [u32; 2] = [6, 11];
 
-impl KernelBackingFiles {
+/// The kernel behind an open /dev/fuse.
+pub(crate) struct HostKernel {
+    device: Device,
+    has_read_shortcuts: bool,
+}
+
+impl HostKernel {
+    pub(crate) fn new(device: OwnedFd) -> std::io::Result<Self> {
+        Ok(Self { device: Device::new(device)?, has_read_shortcuts: is_kernel_at_least(KERNEL_OF_SHORTCUTS_MIN) })
+    }
+
     fn control<const N: usize>(&self, number: u8, argument: [u32; N]) -> Result<i32, Errno> {
         let request = opcode::write::<[u32; N]>(IOCTL_GROUP, number);
         // SAFETY: the descriptor is open, and the kernel only reads the argument, whose size is part of the request.
-        Errno::result(unsafe { nix::libc::ioctl(self.0.as_raw_fd(), request as _, argument.as_ptr()) })
+        Errno::result(unsafe { nix::libc::ioctl(self.device.0.as_raw_fd(), request as _, argument.as_ptr()) })
     }
 }
 
-impl BackingFiles for KernelBackingFiles {
+impl Kernel for HostKernel {
+    fn has_read_shortcuts(&self) -> bool {
+        self.has_read_shortcuts
+    }
+
+    fn store_pages(&self, node: NodeId, content: &[u8]) {
+        self.device.store(node, 0, content);
+    }
+
     /// Probes for passthrough by closing the invalid backing id 0. The kernel answers `EINVAL` only if the feature was
     /// negotiated and the process is privileged. A probe is needed because a restarted server has not seen the `INIT`
     /// negotiation.
-    fn is_available(&self) -> bool {
+    fn can_pass_through(&self) -> bool {
         self.control(BACKING_CLOSE, [0]) == Err(Errno::EINVAL)
     }
 
-    fn open(&self, file: BorrowedFd<'_>) -> Option<BackingId> {
+    fn open_backing(&self, file: BorrowedFd<'_>) -> Option<BackingId> {
         let opened = self.control(BACKING_OPEN, [file.as_raw_fd().cast_unsigned(), 0, 0, 0]);
         let id =
             opened.inspect_err(|error| tracing::warn!(%error, "the kernel refuses to pass a file through")).ok()?;
         Some(BackingId(id.cast_unsigned()))
     }
 
-    fn close(&self, id: BackingId) {
+    fn close_backing(&self, id: BackingId) {
         // Ignore errors: the previous server may have closed this backing file just before it ended.
         let _ = self.control(BACKING_CLOSE, [id.0]);
     }

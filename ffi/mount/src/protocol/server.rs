@@ -1,26 +1,30 @@
 //! Serves a mount until it is unmounted, or until it is asked to make way for the next server.
 //!
 //! One thread reads and starts all requests, so they queue for the locks of the `Vfs` in the kernel's order. So later
-//! calls cannot overtake a FUSE `RELEASE`, which the kernel sends asynchronously after a close. A request that has to
-//! wait, or copies many bytes, continues as a task.
+//! calls cannot overtake a FUSE `RELEASE`, which the kernel sends asynchronously after a close.
 //!
-//! If a lookup, stat, open or small read is the only running request, it stays on the reader thread until it completes
-//! or the next request arrives. That saves waking two other threads.
+//! That thread also finishes them: it waits for /dev/fuse and for the sockets of all running requests in one `poll`, so
+//! a reply wakes no other thread. A request that copies many bytes, or keeps the thread busy, continues as a task of
+//! tokio, so that it delays no other.
 
 use super::interrupts::OnSignal;
 use super::messages::{Device, Opcode, REQUEST_BYTES_MAX, Request, Timeouts};
-use super::passthrough::KernelBackingFiles;
+use super::passthrough::HostKernel;
 use super::recalls::DIRECTORIES_MAX;
 use super::retries::Retries;
 use crate::accounts::{CommonAccount, HostAccounts};
 use crate::mount::{Callers, Session};
-use crate::tree::{Accounts, NodeId, Vfs};
+use crate::tree::{Accounts, Handle, NodeId, Vfs};
 use citius_client::{AsyncClient, NamespacePath, SpoolSpace, TrafficMeter, WriteType};
-use citius_rpc::{Spin, Watched, boxed};
+use citius_rpc::{Runtime, System, Watched, block_on, boxed};
 use citius_wire::{BacklogInfo, Interface};
 use core::panic::AssertUnwindSafe;
+use core::pin::Pin;
+use core::task::{Context, Poll, ready};
 use core::time::Duration;
-use futures::FutureExt;
+use futures::future::BoxFuture;
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt, StreamExt};
 use parking_lot::Mutex;
 use rustix::event::Timespec;
 use rustix::io::Errno;
@@ -35,7 +39,9 @@ use tokio::sync::{Notify, Semaphore, oneshot};
 const INLINE_BYTES_MAX: u32 = 128 << 10;
 /// The reader thread of a mount exits after this long without a request, which frees its buffer and its allocator
 /// cache.
-const THREAD_TIMEOUT: Timespec = Timespec { tv_sec: 1, tv_nsec: 0 };
+const THREAD_TIMEOUT: Duration = Duration::from_secs(1);
+/// A request leaves the reader thread when it has used that thread for this long.
+const READER_TIMEOUT: Duration = Duration::from_millis(1);
 /// The pause before a retry when the process cannot get a thread or memory for a mount.
 const SHORTAGE_INTERVAL: Duration = Duration::from_millis(200);
 const JOIN_REQUEST_INTERVAL: Duration = Duration::from_secs(60);
@@ -74,8 +80,7 @@ pub struct Server {
     pub(crate) callers: Callers,
     pub(crate) vfs: Vfs,
     pub(crate) device: Device,
-    /// A second descriptor of /dev/fuse. While the thread that reads requests is waiting for a call to finish, it
-    /// watches this descriptor for new requests.
+    /// A second descriptor of /dev/fuse, which the reader thread watches.
     requests: Watched,
     /// See [`Session::number`].
     pub(crate) number: Option<String>,
@@ -121,6 +126,34 @@ struct RunningCall {
     /// Whether the call is currently just waiting for a file lock, and so is safe to abandon. At other times, the same
     /// call may be publishing buffered writes.
     is_waiting: bool,
+}
+
+/// A request that runs on the reader thread. If that thread gives it up or ends, it continues as a task.
+struct LocalCall {
+    answer: Option<BoxFuture<'static, ()>>,
+    busy_time: Duration,
+}
+
+type LocalCalls = FuturesUnordered<LocalCall>;
+
+impl Future for LocalCall {
+    type Output = ();
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
+        let began = Instant::now();
+        if self.answer.as_mut().is_none_or(|answer| answer.poll_unpin(context).is_ready()) {
+            self.answer = None;
+            return Poll::Ready(());
+        }
+        self.busy_time += began.elapsed();
+        if self.busy_time < READER_TIMEOUT { Poll::Pending } else { Poll::Ready(()) }
+    }
+}
+
+impl Drop for LocalCall {
+    fn drop(&mut self) {
+        self.answer.take().map(tokio::spawn);
+    }
 }
 
 impl RunningCall {
@@ -170,7 +203,7 @@ impl Server {
             tracing::warn!(%error, "files that are open for writing will not outlast a crash: check --spool-dir");
             spool
         });
-        let backing_files = Box::new(KernelBackingFiles(device.try_clone()?));
+        let kernel = Box::new(HostKernel::new(device.try_clone()?)?);
         let vfs = Vfs::new(
             client.clone(),
             crate::tree::Config {
@@ -181,7 +214,7 @@ impl Server {
                 spool,
                 users,
                 groups,
-                backing_files,
+                kernel,
                 acts_for_callers,
                 attribute_timeout,
                 kernel_checks_modes: callers.common_ids().is_none(),
@@ -335,29 +368,39 @@ impl Server {
         ended.await.map_err(io::Error::other)?
     }
 
-    /// Reads and starts requests until the mount is idle. This costs one `read` for each request, and a `poll` before
-    /// each sleep.
+    /// Reads and runs requests until the mount is idle. This costs one `poll` and one `read` for each request.
     fn read_requests(self: &Arc<Self>) -> io::Result<()> {
         // Pre-fault the buffer. If the process were killed during a page fault in it, the request being copied would
         // fail with EIO instead of going to the next server.
         let mut buffer = memmap2::MmapOptions::new().len(REQUEST_BYTES_MAX).populate().map_anon()?;
-        let mut spin = Spin::default();
-        loop {
-            match self.device.receive(&mut buffer)? {
-                Some(request) if request.call().is_resent => self.accept_resent(request, &mut buffer)?,
-                Some(request) => self.accept(request)?,
-                None => {}
+        let mut calls = LocalCalls::new();
+        let mut timer = System.sleep_until(Instant::now() + THREAD_TIMEOUT);
+        let mut is_idle = true;
+        block_on(core::future::poll_fn(|context| {
+            loop {
+                while calls.poll_next_unpin(context) == Poll::Ready(Some(())) {}
+                if self.requests.poll_readable(context)?.is_pending() {
+                    ready!(timer.poll_unpin(context));
+                    if core::mem::replace(&mut is_idle, true) {
+                        return Poll::Ready(Ok(()));
+                    }
+                    timer = System.sleep_until(Instant::now() + THREAD_TIMEOUT);
+                    continue;
+                }
+                is_idle = false;
+                match self.device.receive(&mut buffer)? {
+                    Some(request) if request.call().is_resent => self.accept_resent(request, &mut buffer, &calls)?,
+                    Some(request) => self.accept(request, &calls)?,
+                    None => {}
+                }
             }
-            if !spin.until(|| self.device.is_ready(Timespec::default())) && !self.device.is_ready(THREAD_TIMEOUT) {
-                return Ok(());
-            }
-        }
+        }))
     }
 
     /// Collects the requests that the kernel resends after a server restart, and starts them in their original order.
     /// They arrive before new requests, but in hash table order. The order matters: a close that overtook a half-done
     /// rename would publish the file that the rename has replaced.
-    fn accept_resent(self: &Arc<Self>, first: Request, buffer: &mut [u8]) -> io::Result<()> {
+    fn accept_resent(self: &Arc<Self>, first: Request, buffer: &mut [u8], calls: &LocalCalls) -> io::Result<()> {
         let may_precede_more = |request: &Request| {
             request.call().is_resent || matches!(request.opcode, Opcode::Forget | Opcode::BatchForget)
         };
@@ -368,10 +411,10 @@ impl Server {
             requests.push(request);
         }
         requests.sort_by_key(|request| request.call().id);
-        requests.into_iter().try_for_each(|request| self.accept(request))
+        requests.into_iter().try_for_each(|request| self.accept(request, calls))
     }
 
-    fn accept(self: &Arc<Self>, request: Request) -> io::Result<()> {
+    fn accept(self: &Arc<Self>, request: Request, calls: &LocalCalls) -> io::Result<()> {
         let mut arguments = request.arguments();
         match request.opcode {
             Opcode::Forget => self.vfs.forget(request.node, arguments.u64s::<1>()?[0]),
@@ -385,14 +428,17 @@ impl Server {
                     call.signalled.notify_one();
                 }
             }
-            // Run a large write inline if nothing else is running. Handing it off would only add the time to wake
-            // another core and move the bytes there.
-            Opcode::Write if arguments.u32s::<5>()?[4] > INLINE_BYTES_MAX => self.begin(request, self.is_idle()),
-            Opcode::Read if arguments.u32s::<5>()?[4] > INLINE_BYTES_MAX => self.begin(request, false),
+            Opcode::Read | Opcode::Write if arguments.u32s::<5>()?[4] > INLINE_BYTES_MAX => {
+                // If nothing else runs or is about to come, handing it off would only add the time to wake another core
+                // and move the bytes there. Reads into the page cache come in bursts.
+                let is_alone =
+                    request.opcode == Opcode::Write || Handle(request.arguments().u64s::<1>()?[0]).is_direct();
+                self.begin(request, (is_alone && self.is_idle()).then_some(calls));
+            }
             // Reject unsupported requests right here, because they are frequent: Python sends an ioctl for each file
             // that it opens.
             Opcode::Unsupported => drop(self.device.reply(request.unique, Err(Errno::NOSYS))),
-            _ => self.begin(request, true),
+            _ => self.begin(request, Some(calls)),
         }
         Ok(())
     }
@@ -402,7 +448,8 @@ impl Server {
         self.calls.lock().running.is_empty() && !self.device.is_ready(Timespec::default())
     }
 
-    fn begin(self: &Arc<Self>, request: Request, is_inline: bool) {
+    /// Starts a request among the `local` ones, or else as a task.
+    fn begin(self: &Arc<Self>, request: Request, local: Option<&LocalCalls>) {
         let signalled = Arc::new(Notify::new());
         let mut calls = self.calls.lock();
         if !calls.admits(request.opcode) {
@@ -410,13 +457,11 @@ impl Server {
         }
         let call = RunningCall { opcode: request.opcode, signalled: Arc::clone(&signalled), is_waiting: false };
         calls.running.insert(request.unique, call);
-        let is_short = matches!(request.opcode, Opcode::Lookup | Opcode::GetAttr | Opcode::Open | Opcode::Read);
-        let waits_here = is_short && calls.running.len() == 1;
         drop(calls);
-        let mut call = Box::pin(Arc::clone(self).answer(request, signalled));
-        let mut run = || if waits_here { self.requests.block_on(&mut call) } else { call.as_mut().now_or_never() };
-        if !is_inline || run().is_none() {
-            tokio::spawn(call);
+        let answer = Arc::clone(self).answer(request, signalled).boxed();
+        match local {
+            Some(local) => local.push(LocalCall { answer: Some(answer), busy_time: Duration::ZERO }),
+            None => drop(tokio::spawn(answer)),
         }
     }
 

@@ -1,5 +1,6 @@
 //! The settings of a mount, and what it needs from its host.
 
+use crate::tree::id::NodeId;
 use citius_client::{NamespacePath, SpoolSpace, WriteType};
 use core::time::Duration;
 use rkyv::{Archive, Deserialize, Serialize};
@@ -24,8 +25,8 @@ pub struct Config {
     pub users: Box<dyn Accounts>,
     /// The groups of this host.
     pub groups: Box<dyn Accounts>,
-    /// Registers backing files with the kernel for FUSE passthrough.
-    pub backing_files: Box<dyn BackingFiles>,
+    /// Saves requests for reads.
+    pub kernel: Box<dyn Kernel>,
     /// Whether this is a multi-user mount, where each call has the permissions of the cluster user with the caller's
     /// name; see `Vfs::for_user`. The kernel must then cache no metadata.
     pub acts_for_callers: bool,
@@ -50,12 +51,16 @@ pub trait Accounts: Send + Sync {
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BackingId(pub u32);
 
-/// The kernel's registry of backing files for FUSE passthrough.
-pub trait BackingFiles: Send + Sync {
+/// The kernel's means to serve reads by itself: its page cache, and backing files for FUSE passthrough.
+pub trait Kernel: Send + Sync {
+    /// Whether pages may be stored, and a file that is open for direct I/O can still be mapped.
+    fn has_read_shortcuts(&self) -> bool;
+    /// Puts the whole content of a file into the page cache. The file must not be open, or this could wait for a read.
+    fn store_pages(&self, node: NodeId, content: &[u8]);
     /// Whether this mount may register backing files.
-    fn is_available(&self) -> bool;
+    fn can_pass_through(&self) -> bool;
     /// Registers a backing file with the kernel. Returns `None` if the kernel refuses it.
-    fn open(&self, file: BorrowedFd<'_>) -> Option<BackingId>;
+    fn open_backing(&self, file: BorrowedFd<'_>) -> Option<BackingId>;
     /// Unregisters a backing file. Existing mappings of it stay valid.
-    fn close(&self, id: BackingId);
+    fn close_backing(&self, id: BackingId);
 }

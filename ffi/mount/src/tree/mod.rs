@@ -29,7 +29,7 @@ mod vfs;
 mod write_back;
 
 pub use call::{Call, NewNode, Write};
-pub use config::{Accounts, BackingFiles, BackingId, Config};
+pub use config::{Accounts, BackingId, Config, Kernel};
 pub use files::closes::{Close, CloseQuestion};
 pub use files::logs::{LOG_CHECK_INTERVAL, LogKind};
 pub use files::versions::StatPurpose;

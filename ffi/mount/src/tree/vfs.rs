@@ -157,7 +157,7 @@ impl Vfs {
     /// per-user limit of `uid`, unless that user is root.
     pub(crate) fn new_draft(&self, file: TrackedFile, uid: u32) -> Draft {
         let mut draft = Draft::of_mount(file, self.config.write_type, self.config.spool.for_user(uid), self.holder);
-        if draft.file().path().is_some_and(|path| self.is_temporary(path)) {
+        if draft.file().path().is_some_and(|path| self.is_temporary(path) && !self.is_known_scratch(path)) {
             draft.hold_back_temporary();
         }
         draft

@@ -17,14 +17,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use citius_wire::{
-    ClientId, Failure, FileKey, LeaseGrant, NamespacePath, ObjectChange, Outcome, RecallPoll, Recalls, SESSION_TIMEOUT,
-    SharedLimit, Usage,
+    ClientId, Failure, FileKey, LeaseGrant, NamespacePath, ObjectChange, Outcome, READ, RecallPoll, Recalls,
+    SESSION_TIMEOUT, SharedLimit, Usage,
 };
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::{Leader, Provisional};
+use crate::callers::Principal;
 use crate::metadata_cache::{MetadataCache, SyncInterval};
 use crate::state::{AccessChange, Action, BucketChange, Change, Mount, PendingChange, State};
 use table::{LEASES_MAX, LeaseTable, PendingRecall};
@@ -139,22 +140,23 @@ impl Leader {
     pub(crate) fn grant_lease(
         &self,
         cache: &MetadataCache,
-        client: ClientId,
+        principal: &Principal,
         path: &str,
         is_listing: bool,
     ) -> Result<Outcome, Failure> {
+        let client = principal.client;
         let path = NamespacePath::parse(path)?;
         let directory = path.parent().filter(|_| !is_listing).unwrap_or_else(|| path.clone());
         let now_ms = self.now_ms();
         let mut table = self.leases.table.lock();
-        self.state(|state| {
+        let mut grant = self.state(|state| {
             let resolution = state.resolve(&path)?;
             let interval = SyncInterval::from_ms(resolution.mount.sync_interval_ms)?;
             let share = table.usage.share(SharedLimit::Leases, LEASES_MAX as u64, client.account());
             if interval == SyncInterval::Zero
                 || state.user_of(client.account()).is_some_and(|user| share.used >= share.allowance(user))
             {
-                return Ok(Outcome::Lease(None));
+                return Ok::<_, Failure>(None);
             }
             let age_ms = if is_listing { MetadataCache::listing_age_ms } else { MetadataCache::age_ms };
             let age_ms = age_ms(cache, resolution.mount.id, resolution.store_path, interval, now_ms);
@@ -166,8 +168,24 @@ impl Leader {
             let session = table.grant(client, directory.as_str(), now..now + term, || {
                 is_unsettled(state, &directory) || state.write_leases_around(directory.as_str()).next().is_some()
             });
-            Ok(Outcome::Lease(session.map(|session| LeaseGrant { session, valid_ms: valid_ms as u32 })))
-        })
+            let mount = resolution.mount;
+            let listed = |listed| cache.listed_names((mount.id, listed), interval, now_ms);
+            Ok(session.map(|session| LeaseGrant {
+                session,
+                valid_ms: valid_ms as u32,
+                listed_names: directory.relative_to(&mount.path).and_then(listed).unwrap_or(0) as u32,
+                may_hide_links: state.is_bucket(mount.id) && state.has_attributes(mount.id),
+            }))
+        })?;
+        drop(table);
+        if let Some(grant) = &mut grant
+            && grant.listed_names > 0
+            && !principal.user.is_superuser()
+            && self.check_rights(&principal.user, directory.as_str(), READ).is_err()
+        {
+            grant.listed_names = 0;
+        }
+        Ok(Outcome::Lease(grant))
     }
 
     /// Recalls the metadata leases that `changes` affect. Keep the returned guard until the changes are applied: it

@@ -38,7 +38,7 @@ pub(super) fn samples(s: &mut Samples) {
     s.ask("load.speculative", &Load { capability: vec![7], index: 0, reason: LoadReason::Speculative }, &[]);
     s.ask("batch.leases", &Batch { first: Serial(1), operations }, &[]);
     let results = vec![
-        Ok(Outcome::Lease(Some(LeaseGrant { session, valid_ms: 30_000 }))),
+        Ok(Outcome::Lease(Some(LeaseGrant { session, valid_ms: 30_000, listed_names: 7, may_hide_links: true }))),
         Ok(Outcome::Polled(Box::new(Polled {
             recalls: Some(Recalls { count: 3, directories: Some(vec!["/a".into()]) }),
             standings: vec![Standing::Held, Standing::Recalled, Standing::Ended(Failure::new(Status::Aborted, "late"))],

@@ -19,7 +19,7 @@ const STEADY_READS_MIN: u64 = 5;
 const STEADY_WINDOW_BYTES_MIN: u64 = 1 << 20;
 /// A sequential run of this length and at least `STEADY_READS_MIN` reads is probably a full scan. Its read-ahead window
 /// is 16 times its length.
-const SCAN_BYTES_MIN: u64 = 8 << 20;
+const SCAN_BYTES_MIN: u64 = 4 << 20;
 /// The read-ahead window when the caller consumes a known byte range as a stream. If the caller stops early, up to this
 /// much was fetched in vain.
 const STREAM_WINDOW_BYTES: u64 = 32 << 20;

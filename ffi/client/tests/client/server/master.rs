@@ -44,7 +44,7 @@ impl State {
             })),
             Operation::Stat { path } => Ok(Outcome::Info(info(path, &find(path)?))),
             Operation::Ring { epoch } => Ok(Outcome::Ring(Box::new(self.ring_of(*epoch)?))),
-            Operation::WaitReason { .. } => Ok(Outcome::Done),
+            Operation::WaitReason { .. } | Operation::OpenIfCached(_) => Ok(Outcome::Done),
             Operation::Lease { .. } => Ok(Outcome::Lease(None)),
             Operation::MountList => Ok(Outcome::Mounts(Vec::new())),
             Operation::Open { path, .. } => {

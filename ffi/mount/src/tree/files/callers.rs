@@ -159,6 +159,9 @@ impl Vfs {
         let is_overtaken = node.changed_at > asked_at && permissions(metadata) != permissions(node.record.metadata);
         node.observe(info, metadata);
         node.observed_at = Some(asked_at).filter(|_| info.own.link.is_none());
+        if metadata.kind() == FileType::Directory {
+            node.compared_at = Some(self.now());
+        }
         if self.config.acts_for_callers && !is_overtaken {
             let uid = self.caller.uid;
             let now = self.now();

@@ -12,6 +12,7 @@
 use crate::error::{Error, Result};
 use crate::tree::call::Call;
 use crate::tree::files::editor::Editor;
+use crate::tree::files::writes::PAGE_FILE_BYTES;
 use crate::tree::handle::Handle;
 use crate::tree::id::NodeId;
 use crate::tree::nodes::log::Log;
@@ -21,7 +22,7 @@ use crate::tree::saved::record::{Record, Stage};
 use crate::tree::tables::path_locks::Access;
 use crate::tree::vfs::Vfs;
 use citius_client::AsyncClient;
-use citius_wire::{CLOSE_NOTICE, Claim};
+use citius_wire::{CLOSE_NOTICE, Claim, has_temporary_name};
 use core::time::Duration;
 
 const ANNOUNCEMENT_INTERVAL: Duration = CLOSE_NOTICE.checked_div(4).expect("it is not 0");
@@ -68,10 +69,16 @@ impl Vfs {
     /// Returns what the caller must find out about the closing process's descriptors before it calls `flush`. Returns
     /// `None` if they do not affect whether this close publishes the file.
     pub fn question_of_close(&self, id: NodeId, handle: Handle, owner: u64) -> Option<CloseQuestion> {
+        let is_harmless = |path: String| has_temporary_name(&path) && self.is_known_scratch(&path);
+        let may_publish_early = handle.can_write() && self.path((id, None)).is_some_and(is_harmless);
         let nodes = self.nodes.lock();
         let node = nodes.get(id).ok().filter(|node| handle.can_write() && node.record.stage != Stage::Queued)?;
         if node.authors.is_empty() {
             return node.opener.map(CloseQuestion::IsLastOfOpener);
+        }
+        // An early version of a small scratch file under a temporary name harms nobody, and costs less than the search.
+        if may_publish_early && node.record.metadata.length <= *PAGE_FILE_BYTES.end() {
+            return None;
         }
         (node.has_author(owner) && nodes.has_one_writer(id)).then_some(CloseQuestion::IsOfDuplicate)
     }

@@ -149,7 +149,6 @@ impl Drop for Editor<'_> {
             self.vfs.close_unused_backing(&mut nodes, self.id);
             nodes.forget(self.id, 0);
             drop(nodes);
-            *self.content.preread.lock() = None;
             *self.open = None;
         } else if record.stage == Stage::Queued && record.handles == 1 {
             *self.open = None;

@@ -36,7 +36,7 @@ impl Vfs {
         if let Some(backing) =
             nodes.get(id).ok().and_then(|node| node.record.backing.filter(|_| node.record.handles == 0))
         {
-            self.config.backing_files.close(backing);
+            self.config.kernel.close_backing(backing);
             drop(nodes.update(id, |node| node.record.backing = None));
         }
     }
@@ -82,7 +82,7 @@ impl Editor<'_> {
     async fn pass_through(&mut self) -> Result<()> {
         let vfs = self.vfs;
         let open = self.opened()?;
-        if open.length() < JOINED_BYTES_MIN || !vfs.config.backing_files.is_available() {
+        if open.length() < JOINED_BYTES_MIN || !vfs.config.kernel.can_pass_through() {
             return Ok(());
         }
         let Some(file) = open.published().await? else { return Ok(()) };
@@ -95,7 +95,7 @@ impl Editor<'_> {
         rustix::io::pread(&descriptor, &mut header, 0)?;
         if DATABASE_MARKS.iter().any(|(offset, mark)| header[*offset..].starts_with(mark)) {
             vfs.nodes.lock().mark_mutable(self.id);
-        } else if let Some(backing) = vfs.config.backing_files.open(descriptor.as_fd())
+        } else if let Some(backing) = vfs.config.kernel.open_backing(descriptor.as_fd())
             && let Some(OpenFile::Reading(file)) = self.open.take()
         {
             *self.open = Some(OpenFile::PassedThrough(file));

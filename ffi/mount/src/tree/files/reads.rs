@@ -10,7 +10,7 @@ use crate::tree::files::versions::Occasion;
 use crate::tree::handle::Handle;
 use crate::tree::id::NodeId;
 use crate::tree::nodes::node::Node;
-use crate::tree::nodes::open_file::{OpenFile, Preread};
+use crate::tree::nodes::open_file::OpenFile;
 use crate::tree::tables::path_locks::Access;
 use crate::tree::vfs::Vfs;
 use citius_client::{Persistence, ReadBytes, Status};
@@ -18,11 +18,8 @@ use rustix::io::Errno;
 use std::sync::Arc;
 
 /// An open makes a test read to check that the version still exists in the under-store. A file up to this length is
-/// read whole, so that the kernel's following read needs no further request to the under-store.
-const WHOLE_FILE_BYTES_MAX: u64 = 512 << 10;
-/// For a file up to this length, the bytes that the open has read are kept in memory, so that the kernel's first read
-/// needs no request to a worker.
-const KEPT_BYTES_MAX: u64 = 128 << 10;
+/// read whole, with one request, and put into the kernel's page cache, so that no `READ` follows.
+const WHOLE_FILE_BYTES_MAX: u64 = 1 << 20;
 
 impl Vfs {
     /// Counts the bytes returned for a FUSE read, for the estimate of page cache hits.
@@ -60,13 +57,6 @@ impl Vfs {
         let content = Arc::clone(&self.nodes.lock().get(id)?.content);
         if let Some(open) = &*content.file.read().await {
             self.check_read(id, handle, open, offset + length as u64)?;
-            let preread = content.preread.lock().take().filter(|_| offset == 0 && !open.is_private());
-            if let Some(Preread { version, mut bytes }) = preread
-                && open.tracked().version().is_some_and(|read| read.key == version)
-            {
-                bytes.truncate(length);
-                return Ok(ReadBytes::Copied(bytes));
-            }
             match open.read(offset, length).await {
                 Err(error) if error.errno() == Errno::STALE => {}
                 read => return read,
@@ -109,8 +99,14 @@ impl Editor<'_> {
         }
         let mut bytes = vec![0; if info.length <= WHOLE_FILE_BYTES_MAX { info.length as usize } else { 1 }];
         let read = file.read_exact_at(&mut bytes, 0).await;
-        if read.is_ok() && info.length <= KEPT_BYTES_MAX {
-            *self.content.preread.lock() = Some(Preread { version: info.version, bytes });
+        let kernel = &self.vfs.config.kernel;
+        if read.is_ok() && bytes.len() as u64 == info.length && info.length > 0 && kernel.has_read_shortcuts() {
+            // Save the version first, so that the next server of the mount knows what the pages hold.
+            self.update_node();
+            if !self.record()?.has_stale_pages {
+                kernel.store_pages(self.id, &bytes);
+                self.vfs.note_given_to_kernel(self.id, bytes.len());
+            }
         }
         // Other errors do not fail the open. The program gets them if it reads.
         Ok(read.is_err_and(|error| matches!(error.status(), Status::VersionChanged | Status::NotFound)))

@@ -18,6 +18,8 @@ use rustix::io::Errno;
 
 /// The minimum file size for a server-side copy in the under-store. Smaller files are copied faster through the cache.
 const STORE_COPY_BYTES_MIN: u64 = 1 << 20;
+/// The lengths of scratch files that are read without the page cache. The kernel reads a shorter one in one request anyway.
+pub(crate) const PAGE_FILE_BYTES: core::ops::RangeInclusive<u64> = (128 << 10) + 1..=4 << 20;
 const WRITE_RIGHTS: u32 = 0o222;
 
 impl Vfs {
@@ -54,7 +56,8 @@ impl Vfs {
             }
         }
         file.choose_backing(flags).await?;
-        file.add_handle(flags, call).await
+        let is_direct = flags.is_direct || !flags.may_change() && !flags.executes && file.is_read_once().await?;
+        file.add_handle(OpenFlags { is_direct, ..flags }, call).await
     }
 
     /// Creates a file and opens it. Other hosts see the file only once it is published. Until then the name is
@@ -65,6 +68,10 @@ impl Vfs {
             self.undo_create(&new, call).await?;
         }
         let (metadata, attributes) = self.describe_new(&path, FileType::RegularFile, &new).await?;
+        if self.is_temporary(&path) {
+            // Learn whether it is in a scratch directory, which has nothing to hold back.
+            self.scratch_usage(new.parent).await;
+        }
         let mut draft = self.new_file(&path);
         // Bypass the write-back queue for a file opened with `O_APPEND`. It is typically a log file, which stays open
         // for long and to which other hosts may append too.
@@ -212,6 +219,16 @@ impl Editor<'_> {
             is_read_only = newest.is_read_only();
         }
         if is_read_only { Err(Errno::ROFS.into()) } else { Ok(()) }
+    }
+
+    /// Whether a reader should bypass the page cache, because the file is like a page of a KV cache, which is read whole
+    /// and seldom again.
+    async fn is_read_once(&mut self) -> Result<bool> {
+        let may_bypass = self.vfs.config.kernel.has_read_shortcuts() && self.record()?.writers == 0;
+        let open = self.opened()?;
+        Ok(may_bypass
+            && PAGE_FILE_BYTES.contains(&open.length())
+            && open.published().await?.is_some_and(AsyncFile::is_scratch))
     }
 
     /// Whether the node is open but no longer has a path, for example because a newer version has replaced it.

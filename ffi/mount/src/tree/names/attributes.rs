@@ -112,7 +112,12 @@ impl Vfs {
             if let Some(entry) = self.leased_entry(node) {
                 return Ok(entry);
             }
-            if node.record.is_private || is_ahead || self.is_viewer(node) {
+            let is_in_scratch = || path.as_ref().is_some_and(|path| self.is_known_scratch(path));
+            if node.record.is_private
+                || is_ahead
+                || self.is_viewer(node)
+                || self.is_recent_directory(node) && is_in_scratch()
+            {
                 return Ok(node.entry());
             }
             (node.record.without_places(), node.source_of_times.is_some(), nodes.stamp)
@@ -137,6 +142,14 @@ impl Vfs {
             }
             Ok(node.entry())
         })?
+    }
+
+    /// Whether the kernel could still have the attributes of a directory, had this mount not changed its entries. It asks
+    /// again after each such change. In a scratch directory the mount's own time of the change will do.
+    fn is_recent_directory(&self, node: &Node) -> bool {
+        !self.config.acts_for_callers
+            && node.record.metadata.kind() == FileType::Directory
+            && node.compared_at.is_some_and(|time| self.age(time) < self.config.attribute_timeout)
     }
 
     /// Changes a node's metadata. A truncation by path is published to the cluster at once. A truncation through a
@@ -262,7 +275,7 @@ impl Vfs {
                 let rules = self.client().cache_rules().await?;
                 rules.iter().any(|rule| rule.is_pinned && is_at_or_below(&path, rule.path.trim_end_matches('/'))).into()
             }
-            "passthrough" if id == NodeId::ROOT => self.config.backing_files.is_available().into(),
+            "passthrough" if id == NodeId::ROOT => self.config.kernel.can_pass_through().into(),
             "wants_write_back" => self.write_back.pace.lock().is_brisk().into(),
             "passthrough" => record.backing.is_some().into(),
             _ if record.metadata.kind() != FileType::RegularFile => return Err(Errno::NODATA.into()),

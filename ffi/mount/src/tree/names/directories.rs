@@ -257,7 +257,7 @@ impl Vfs {
         let dots = [(".", id), ("..", parent)].map(|(name, node)| Listed::Local(name.into(), node, DIRECTORY_MODE));
         let drafts =
             nodes.drafts_in(id).map(|(name, record)| Listed::Local(name.into(), record.id, record.metadata.mode));
-        let published = self.client().list_from(path, "", Some(u64::MAX))?;
+        let published = self.client().list(path)?;
         Ok(Unfinished {
             path: path.to_owned(),
             published,

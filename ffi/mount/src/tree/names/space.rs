@@ -12,6 +12,11 @@ const USAGE_INTERVAL: Duration = Duration::from_secs(1);
 const USAGE_TIMEOUT: Duration = Duration::from_millis(500);
 
 impl Vfs {
+    /// Whether a path was in a scratch directory when the master was last asked.
+    pub(crate) fn is_known_scratch(&self, path: &str) -> bool {
+        self.scratch_usages.lock().usage_of(path).is_some()
+    }
+
     /// Returns the size and use of the scratch directory that contains a node, if there is one. If the master does not
     /// answer, its previous answer is used.
     pub(crate) async fn scratch_usage(&self, id: NodeId) -> Option<ScratchUsage> {

@@ -61,7 +61,7 @@ pub(crate) struct Node {
     /// briefly delays other clients' opens, so that they see those changes.
     pub(crate) announced_at: Option<Instant>,
     pub(crate) opened_at: Option<Instant>,
-    /// When the open file was last compared with the newest version.
+    /// When the directory or the open file was last compared with the newest version.
     pub(crate) compared_at: Option<Instant>,
     /// The path to which another host has moved the open file.
     pub(crate) moved_to: Option<String>,

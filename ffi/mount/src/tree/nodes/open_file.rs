@@ -10,7 +10,7 @@
 
 use crate::error::Result;
 use citius_client::{AsyncFile, Draft, Error, TrackedFile};
-use citius_wire::{FileKey, Lock};
+use citius_wire::Lock;
 use std::sync::Arc;
 use std::time::Instant;
 use tokio::sync::{Mutex, RwLock};
@@ -21,7 +21,6 @@ pub(crate) struct Content {
     /// The open file. It is `None` while the node is closed, and after a server restart until the node is first used.
     pub(crate) file: Arc<RwLock<Option<OpenFile>>>,
     pub(crate) locks: Mutex<LockState>,
-    pub(crate) preread: parking_lot::Mutex<Option<Preread>>,
     /// Held while the file's pages in the kernel's page cache are being invalidated.
     pub(crate) refreshing: Mutex<()>,
 }
@@ -35,12 +34,6 @@ pub(crate) struct LockState {
     pub(crate) confirmed: Option<Instant>,
     /// Renews the locks, as long as the master has exactly these.
     pub(crate) claim: Option<citius_client::KeptClaim>,
-}
-
-/// The whole content of a small file, from its open until its first read.
-pub(crate) struct Preread {
-    pub(crate) version: FileKey,
-    pub(crate) bytes: Vec<u8>,
 }
 
 pub(crate) enum OpenFile {
