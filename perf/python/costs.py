@@ -1,0 +1,89 @@
+"""Counts what a piece of work costs the master and the bucket. The tests of all interfaces share these budgets."""
+
+import contextlib
+import multiprocessing
+import os
+import random
+import time
+import urllib.request
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+from pathlib import Path
+from unittest import mock
+
+import servers
+
+EPOCH_FILES = 1000
+# Polls for recalls, heartbeats and reports make 9 to 12 calls a second, however many files are read.
+BACKGROUND_CALLS_PER_SECOND = 16
+
+
+@dataclass
+class Cost:
+    log_entries: int
+    # To the master.
+    calls: int
+    # To the bucket, and those of them that read content.
+    requests: int = 0
+    fetches: int = 0
+    seconds: float = 0
+
+    def own_calls(self) -> float:
+        """The calls without those that an idle cluster would have made meanwhile."""
+        return self.calls - BACKGROUND_CALLS_PER_SECOND * self.seconds
+
+
+def cost_meter(cluster: servers.Citius, *store_counters) -> Callable[[Callable], Cost]:
+    """Returns a function that runs another, and returns the cost."""
+    token, address = (cluster.home / "token").read_text().strip(), cluster.json("cluster")["endpoints"]["http"]
+
+    def totals() -> list[int]:
+        request = urllib.request.Request(f"http://{address}/metrics", headers={"Authorization": f"Bearer {token}"})
+        values = dict(line.rsplit(" ", 1) for line in urllib.request.urlopen(request).read().decode().splitlines())
+        of_master = [int(values[f"citius_master_{name}_total"]) for name in ("log_entries", "rpc_requests")]
+        return of_master + [counter.value for counter in store_counters]
+
+    def measure(work: Callable) -> Cost:
+        began, before = time.monotonic(), totals()
+        work()
+        return Cost(*(after - earlier for after, earlier in zip(totals(), before)), seconds=time.monotonic() - began)
+
+    return measure
+
+
+@dataclass
+class Lake:
+    """A cluster with a distant bucket at /lake, whose metadata does not expire during a test."""
+
+    cluster: servers.Citius
+    direct: servers.Bucket
+    cost: Callable[[Callable], Cost]
+
+
+@contextlib.contextmanager
+def lake(folder: Path, *flags: str) -> Iterator[Lake]:
+    counters = {name: multiprocessing.Value("q") for name in ("requests", "fetches")}
+    with (
+        mock.patch.dict(os.environ),
+        servers.seaweedfs(folder) as direct,
+        servers.delayed(direct, 0.005, **counters) as distant,
+        servers.citius_local(folder, 256, "--shards=1", "--hugepage-pool=false", *flags) as cluster,
+    ):
+        cluster.mount("/lake", distant)
+        yield Lake(cluster, direct, cost_meter(cluster, *counters.values()))
+
+
+def check_epoch(lake: Lake, list_names: Callable, read: Callable, exists: Callable) -> None:
+    """Fills /lake/set. An interface then lists it, reads its cached files in any order, and looks for their sidecars."""
+    (local := lake.cluster.home.parent / "set").mkdir()
+    for number in range(EPOCH_FILES):
+        (local / str(number)).write_text(f"{number:>4096}")
+    lake.cluster.run("cp", "-r", f"file:{local}", "/lake/set")
+    lake.cluster.run("load", "/lake/set")
+
+    def epoch() -> None:
+        names = random.Random(1).sample(list_names(), EPOCH_FILES)
+        assert all(int(read(name)) == int(name) and not exists(f"{name}.json") for name in names)
+
+    cost = lake.cost(epoch)
+    assert cost.own_calls() <= 0.02 * EPOCH_FILES and cost.requests <= 3 and cost.fetches == 0, cost

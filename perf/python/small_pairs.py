@@ -1,0 +1,124 @@
+#!/usr/bin/env python3
+"""Compares how two builds serve small cached files, with default settings. Needs root and boto3.
+
+Each build has a cluster with two mounts. The builds take turns, and each round has files that no mount has seen.
+"""
+
+import argparse
+import http.client
+import multiprocessing
+import os
+import random
+import statistics
+import tempfile
+import time
+import urllib.parse
+from collections import defaultdict
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
+from functools import partial
+from pathlib import Path
+
+import boto3
+import botocore.config
+from servers import Bucket, citius_local, seaweedfs
+from writes import mounted
+
+FILES, PROCESSES = 512, 8
+SETS = {"tiny": 4096, "small": 100_000}
+PAGES = {"256 KiB": (256 << 10, 48), "2 MiB": (2 << 20, 12)}
+NAMES = [str(number) for number in random.Random(1).sample(range(FILES), FILES)]
+
+
+def read(top: str, length: int, name: str) -> None:
+    file = os.open(f"{top}/{name}", os.O_RDONLY)
+    assert len(os.read(file, os.fstat(file).st_size)) == length
+    os.close(file)
+
+
+def store(top: str, content: bytes, name: str) -> None:
+    file = os.open(f"{top}/{name}.tmp", os.O_WRONLY | os.O_CREAT | os.O_TRUNC)
+    assert os.write(file, content) == len(content)
+    os.close(file)
+    os.rename(f"{top}/{name}.tmp", f"{top}/{name}")
+
+
+def miss(top: str, name: str) -> None:
+    assert not os.access(f"{top}/{name}.json", os.F_OK)
+
+
+def micros(action: Callable, names: list[str], first: Callable = lambda: None, each: Callable = map) -> float:
+    """The mean time for each name, which includes its share of `first`."""
+    began = time.perf_counter()
+    first()
+    list(each(action, names))
+    return 1e6 * (time.perf_counter() - began) / len(names)
+
+
+def s3_client(endpoint: str, key: str, secret: str):
+    config = botocore.config.Config(signature_version="s3v4", region_name="us-east-1")
+    return boto3.client("s3", endpoint_url=endpoint, aws_access_key_id=key, aws_secret_access_key=secret, config=config)
+
+
+class Build:
+    def __init__(self, stack: ExitStack, program: str, bucket: Bucket):
+        os.environ["CITIUS_BIN"] = program
+        top = Path(stack.enter_context(tempfile.TemporaryDirectory()))
+        self.citius = stack.enter_context(citius_local(top, 1024, "--hugepage-pool=false"))
+        self.citius.mount("/lake", bucket, sync_interval=None)
+        self.citius.run("mount", "add", "/kv", "scratch:", "--size=96MiB")
+        commands = {top / name: [program, "--quiet", "fuse", f"--spool-dir={top}", top / name] for name in "ab"}
+        self.here, self.there = [stack.enter_context(mounted(command, at, bucket)) for at, command in commands.items()]
+        names = ["AWS_ENDPOINT_URL", "AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"]
+        self.s3 = s3_client(*map(self.citius.json("s3", "env").get, names))
+
+    def measure(self, turn: int, pool) -> Iterator[tuple[str, float]]:
+        self.citius.run("load", f"/lake/{turn}")
+        tiny, small = [f"{self.here}/lake/{turn}/{name}" for name in SETS]
+        yield "first read of 4 KiB, listed", micros(partial(read, tiny, 4096), NAMES, partial(os.listdir, tiny))
+        yield "missing name, listed", micros(partial(miss, tiny), NAMES)
+        in_parallel = micros(partial(read, small, SETS["small"]), NAMES, partial(os.listdir, small), pool.map)
+        yield f"first read of 100 KB, {PROCESSES} processes", in_parallel
+        for title, (length, count) in PAGES.items():
+            os.mkdir(f"{self.here}/{(pages := f'kv/{turn}-{length}')}")
+            yield f"store {title}", micros(partial(store, f"{self.here}/{pages}", os.urandom(length)), NAMES[:count])
+            yield f"load {title}", micros(partial(read, f"{self.there}/{pages}", length), NAMES[:count])
+        url = self.s3.generate_presigned_url("get_object", {"Bucket": "lake", "Key": f"{turn}/tiny/0"})
+        connection = http.client.HTTPConnection(urllib.parse.urlsplit(url).netloc)
+
+        def get(_: str) -> None:
+            connection.request("GET", "/" + url.split("/", 3)[3])
+            assert len(connection.getresponse().read()) == 4096
+
+        get("")
+        yield "endpoint: repeated GET of 4 KiB", micros(get, NAMES)
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("before", type=os.path.abspath, help="the citius program to compare with")
+    parser.add_argument("after", type=os.path.abspath, help="the citius program to measure")
+    parser.add_argument("--rounds", type=int, default=7)
+    options = parser.parse_args()
+    with ExitStack() as stack:
+        pool = stack.enter_context(multiprocessing.get_context("fork").Pool(PROCESSES))
+        bucket = stack.enter_context(seaweedfs(Path(stack.enter_context(tempfile.TemporaryDirectory()))))
+        put = partial(s3_client(bucket.endpoint, bucket.key, bucket.secret).put_object, Bucket=bucket.name)
+        keys = [(turn, kind, name) for turn in range(options.rounds) for kind in SETS for name in NAMES]
+        with ThreadPoolExecutor(4) as threads:
+            list(threads.map(lambda key: put(Key="/".join(map(str, key)), Body=bytes(SETS[key[1]])), keys))
+        builds = [Build(stack, program, bucket) for program in (options.before, options.after)]
+        times = defaultdict(lambda: {build: [] for build in builds})
+        for turn in range(options.rounds):
+            for build in builds[:: 1 if turn % 2 else -1]:
+                for title, time_for_each in build.measure(turn, pool):
+                    times[title][build].append(time_for_each)
+    print("| for each file | before, µs | after, µs | speed |\n|---|--:|--:|--:|")
+    for title, samples in times.items():
+        before, after = map(statistics.median, samples.values())
+        print(f"| {title} | {before:,.0f} | {after:,.0f} | {before / after:.2f}x |")
+
+
+if __name__ == "__main__":
+    main()
