@@ -351,6 +351,42 @@ fn a_sequential_reader_on_another_host_is_kept_ahead_of() {
     bucket.wait_for_total("fetched_bytes", |bytes| bytes == 48 << 20);
 }
 
+/// The store sends the first 5 MiB of a request for 16, and then nothing until the reader has got four of them. Then
+/// the connection breaks, and the request goes on in the middle of a MiB.
+#[test]
+fn cold_bytes_are_served_before_their_request_ends() {
+    let prefix = Prefix::new("far-arriving");
+    let content = noise(20 << 20, 0);
+    prefix.put_all([("f".to_owned(), content.clone())]);
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let endpoint = format!("http://{}", listener.local_addr().unwrap());
+    let store = prefix.endpoint().replace("http://", "");
+    let (stalled, stalls) = channel();
+    std::thread::spawn(move || {
+        for mut client in listener.incoming().flatten() {
+            let (store, stalled) = (TcpStream::connect(&store).unwrap(), stalled.clone());
+            relay(&client, &store, |_| {});
+            std::thread::spawn(move || {
+                if std::io::copy(&mut store.take(5 << 20), &mut client).is_ok_and(|sent| sent == 5 << 20) {
+                    drop(stalled.send(client));
+                }
+            });
+        }
+    });
+    let local = Process::start(&["local", "--listen=127.0.0.1:0", "--memory=512MiB"]);
+    prefix.mount_through(&endpoint, &local, "/data", &[]);
+    let file = local.client_with(Config { local: Local::Never, ..Config::default() }).open("/data/f").unwrap();
+    file.read_ahead(0..16 << 20);
+    let connection = stalls.recv().unwrap();
+    let mut read = vec![0; 7 << 20];
+    file.read_exact_at(&mut read[..4 << 20], 0).unwrap();
+    let fetched = local.json(&["cluster"])["totals"]["fetched_bytes"].as_u64().unwrap();
+    assert!(read[..4 << 20] == content[..4 << 20] && fetched <= 5 << 20, "{fetched} bytes were fetched");
+    connection.shutdown(Shutdown::Both).unwrap();
+    file.read_exact_at(&mut read, 0).unwrap();
+    assert!(read == content[..7 << 20]);
+}
+
 /// Regression: each 300 kB file took a whole 2 MiB page of cache memory, because a local reader memory-mapped it.
 #[test]
 fn files_of_300_kb_share_their_pages() {

@@ -50,7 +50,7 @@ impl Entry {
 }
 
 impl HeaderCache {
-    pub(super) fn new(memory_bytes: u64) -> Self {
+    pub(crate) fn new(memory_bytes: u64) -> Self {
         let entries = Mutex::new(Entries { by_version: LruCache::unbounded(), bytes: 0 });
         Self { bytes_max: (memory_bytes / MEMORY_PARTS) as usize, entries }
     }

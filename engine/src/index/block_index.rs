@@ -299,6 +299,21 @@ impl<M> BlockIndex<M> {
         Some(Fetch { slot, generation, grains, bytes })
     }
 
+    /// Splits the first `bytes` bytes off a fetch, so that they can end on their own.
+    ///
+    /// # Panics
+    /// Unless they are whole grains, and both parts have some.
+    pub fn split_fetch(&mut self, fetch: &mut Fetch, bytes: u32) -> Fetch {
+        let (start, end) = (fetch.bytes.start, fetch.bytes.start + bytes);
+        assert!(bytes > 0 && (bytes as usize).is_multiple_of(GRAIN_BYTES) && end < fetch.bytes.end);
+        let first = Fetch { grains: grains_of(&(start..end)), bytes: start..end, ..*fetch };
+        (fetch.grains.start, fetch.bytes.start) = (first.grains.end, end);
+        if let Some(entry) = self.entry_of(fetch) {
+            entry.fetches += 1;
+        }
+        first
+    }
+
     /// Ends a successful fetch, whose bytes are in the block's memory. `crcs` are the checksums of its sectors.
     ///
     /// # Panics
@@ -339,8 +354,7 @@ impl<M> BlockIndex<M> {
 
     /// Takes the grains of a fetch out of flight, and returns its block, if that is still resident.
     fn end_fetch(&mut self, fetch: &Fetch) -> Option<&mut Entry<M>> {
-        let slot = &mut self.slots[fetch.slot as usize];
-        let entry = slot.entry.as_deref_mut().filter(|_| slot.generation == fetch.generation)?;
+        let entry = self.entry_of(fetch)?;
         assert!(entry.in_flight.contains_all(fetch.grains.clone()), "a fetch ends once");
         entry.in_flight.remove(fetch.grains.clone());
         entry.fetches -= 1;
@@ -349,6 +363,11 @@ impl<M> BlockIndex<M> {
 }
 
 impl<M> BlockIndex<M> {
+    fn entry_of(&mut self, fetch: &Fetch) -> Option<&mut Entry<M>> {
+        let slot = &mut self.slots[fetch.slot as usize];
+        if slot.generation == fetch.generation { slot.entry.as_deref_mut() } else { None }
+    }
+
     fn find(&self, id: BlockId) -> Option<u32> {
         self.by_id.find(key_hash::of_block(id), |slot| self.entry(*slot).id == id).copied()
     }

@@ -55,6 +55,11 @@ impl SectorCrcs {
         self.sector_bytes = tail.len();
     }
 
+    /// Removes and returns the checksums of the first `bytes` bytes, which must be whole sectors that were added.
+    pub fn take_first(&mut self, bytes: usize) -> Vec<u32> {
+        self.crcs.drain(..bytes / SECTOR_BYTES).collect()
+    }
+
     /// Returns the checksums of all added bytes. The last sector may be short.
     pub fn finish(mut self) -> Vec<u32> {
         if self.sector_bytes > 0 {

@@ -286,7 +286,11 @@ fn run(history: Vec<Step>) {
                 }
             }
             Step::End { which, is_good } if !fetches.is_empty() => {
-                let (fetch, generation) = fetches.swap_remove(which % fetches.len());
+                let (mut fetch, generation) = fetches.swap_remove(which % fetches.len());
+                if time % 2 == 1 && fetch.bytes().len() > GRAIN as usize {
+                    let first = index.split_fetch(&mut fetch, GRAIN);
+                    fetches.push((std::mem::replace(&mut fetch, first), generation));
+                }
                 let bytes = fetch.bytes();
                 let crcs = crcs_for(&bytes, time as u32);
                 let at = model.with_generation(generation);

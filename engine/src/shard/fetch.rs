@@ -8,6 +8,8 @@
 //! Only a file system on this machine counts as local. One that asks a server is treated like a network store, because
 //! neither this core nor the kernel threads of its I/O queue may wait for a server: other files need them.
 //!
+//! Bytes that a remote store confirms become valid a MiB at a time, so a reader need not wait for the whole request.
+//!
 //! Other workers are asked before a remote store (`peer_fetch`). A local store is as fast as any peer.
 //!
 //! A fetch belongs to the shard and not to the reader that caused it: it continues if the reader disconnects.
@@ -16,26 +18,26 @@ use super::cached_block::{CachedBlock, Hold};
 use super::disk::DiskFile;
 use super::files::{self, OpenFile};
 use super::join::Layout;
+use super::page_sink::{Arrival, PageSink};
 use super::relay::explain;
 use super::{AttachedFile, BlockRange, Shard};
-use crate::agent::{HeaderCache, stored_version, subject_of};
+use crate::agent::{stored_version, subject_of};
 use crate::cache::{EntryId, Event, FilePath, Purpose};
 use crate::error::stopping;
 use crate::executor::{Queue, catch_panic};
 use crate::fault;
 use crate::index::{Fetch, SectorCrcs};
 use crate::io_queue::{Fd, SpanMut};
-use crate::tier::mem::{self, Memory};
+use crate::tier::mem::Memory;
 use citius_slow_log::Timer;
-use citius_understore::{FetchJob, ReadSink, Stability, UnderStore};
-use citius_wire::units::GRAIN_BYTES;
-use citius_wire::{BlockId, Claims, Describe, Described, Failure, Origin, Properties, Status};
-use parking_lot::Mutex;
+use citius_understore::{FetchJob, Stability, UnderStore};
+use citius_wire::units::{GRAIN_BYTES, SECTOR_BYTES};
+use citius_wire::{BlockId, Describe, Described, Failure, Origin, Status};
 use rustix::io::Errno;
 use std::ops::Range;
 use std::rc::Rc;
 use std::sync::Arc;
-use tokio::sync::oneshot;
+use tokio::sync::mpsc;
 
 /// Bytes of one read of a local under-store: long enough for a disk, short enough not to block the core.
 const LOCAL_READ_BYTES_MAX: u32 = 512 << 10;
@@ -153,14 +155,20 @@ impl Shard {
         wanted: &BlockRange,
         fill: Fill,
     ) -> Result<(Hold, Memory), Failure> {
-        let find =
-            || self.blocks.borrow().memory(wanted.block).map(|cached| (cached.entry.hold(), cached.memory.clone()));
-        if let Some(found) = find() {
+        if let Some(found) = self.find_and_hold(wanted.block) {
             return Ok(found);
         }
         let memory = self.new_memory(wanted.block_length as usize, fill.purpose(None)).await?;
-        // Another reader may have been quicker.
-        Ok(find().unwrap_or_else(|| {
+        Ok(self.add_block(file, wanted, memory))
+    }
+
+    fn find_and_hold(&self, block: BlockId) -> Option<(Hold, Memory)> {
+        self.blocks.borrow().memory(block).map(|cached| (cached.entry.hold(), cached.memory.clone()))
+    }
+
+    /// Adds a block with nothing valid yet, unless another reader was quicker, and holds it.
+    pub(super) fn add_block(&self, file: &AttachedFile, wanted: &BlockRange, memory: Memory) -> (Hold, Memory) {
+        self.find_and_hold(wanted.block).unwrap_or_else(|| {
             let hold = self.cache.insert_fetched(
                 wanted.block,
                 self.key_of(&file.claims, wanted.block.index, wanted.block_length),
@@ -173,7 +181,7 @@ impl Shard {
             let inserted = self.blocks.borrow_mut().insert(wanted.block, wanted.block_length, cached);
             debug_assert!(inserted.is_ok(), "it was not found");
             (hold, memory)
-        }))
+        })
     }
 
     /// Gets all pages for a fetch at once, so that loads cannot each hold a part of their block and wait for the rest.
@@ -270,8 +278,8 @@ impl Shard {
         }
     }
 
-    async fn run_fetch(self: &Rc<Self>, task: &FetchTask, fetch: Fetch) {
-        let fetched = catch_panic(self.fetch(task, fetch.bytes())).await.unwrap_or_else(|| {
+    async fn run_fetch(self: &Rc<Self>, task: &FetchTask, mut fetch: Fetch) {
+        let fetched = catch_panic(self.fetch(task, &mut fetch)).await.unwrap_or_else(|| {
             Err(Failure::new(Status::Internal, "a fetch failed because of a bug in the worker: see its log"))
         });
         self.end_fetch(task, fetch, fetched);
@@ -299,17 +307,16 @@ impl Shard {
         self.in_flight.finish(task.block, result);
     }
 
-    /// Fetches a range of a block into its memory, and returns the checksums of its sectors.
-    async fn fetch(self: &Rc<Self>, task: &FetchTask, range: Range<u32>) -> Result<Vec<u32>, Failure> {
+    /// Fetches a range of a block into its memory. Returns the checksums of the sectors that are not valid yet.
+    async fn fetch(self: &Rc<Self>, task: &FetchTask, fetch: &mut Fetch) -> Result<Vec<u32>, Failure> {
+        let range = fetch.bytes();
         self.allocate_for(task, &range).await?;
-        let into = || task.span(&range);
         if let Some(disk_file) = &task.disk_file
-            && let Some(crcs) = self.promote_from_disk(disk_file, &range, into()?).await
+            && let Some(crcs) = self.promote_from_disk(disk_file, &range, task.span(&range)?).await
         {
             return Ok(crcs);
         }
-        let offset = task.block_start + u64::from(range.start);
-        let (mut pieces, crcs) = self.fetch_into(&task.file, offset, into, Use::Cache).await?;
+        let (mut pieces, crcs) = self.fetch_into(&task.file, &mut Destination::Block(task, fetch)).await?;
         self.cache.send([Event::Filled(task.hold.id)]);
         fault::inject(&mut pieces);
         Ok(crcs)
@@ -322,54 +329,49 @@ impl Shard {
         Ok(())
     }
 
-    /// Fetches into any memory, and returns its pieces with the checksums. `into` gives that memory to each attempt.
+    /// Fetches from the best source, and returns the pieces of the memory with their checksums.
     pub(super) async fn fetch_into(
         self: &Rc<Self>,
         file: &AttachedFile,
-        offset: u64,
-        into: impl Fn() -> Result<SpanMut, Failure>,
-        purpose: Use,
+        into: &mut Destination<'_>,
     ) -> Result<Fetched, Failure> {
-        let mut span = into()?;
-        let length = span.len();
+        let range = into.range();
         let mount = file.claims.mount;
-        let _timer = Timer::start("fetch", || format!("{}, {length} bytes at {offset}", subject_of(&file.claims)));
+        let _timer = Timer::start("fetch", || {
+            format!("{}, {} bytes at {}", subject_of(&file.claims), range.end - range.start, range.start)
+        });
         if file.is_pending() {
-            return self.fetch_unpersisted(file, offset, span).await;
+            return self.fetch_unpersisted(file, range.start, into.span()?).await;
         }
-        if let Some(holder) = self.former_owner(file, offset..offset + length as u64).await {
-            match self.fetch_from(holder, file, offset, span).await {
-                Some(fetched) => return Ok(fetched),
-                None => span = into()?,
-            }
+        if let Some(holder) = self.former_owner(file, range.clone()).await
+            && let Some(fetched) = self.fetch_from(holder, file, range.start, into.span()?).await
+        {
+            return Ok(fetched);
         }
         if file.is_handed_on() {
             // A reader who shares this fetch tries again.
             return Err(Failure::new(Status::Busy, format!("a draining worker has not sent {}", file.claims.path)));
         }
         if let Some(fault) = self.view().fault(mount) {
-            if let Some(relayed) = self.fetch_relayed(file, offset, span, purpose).await {
+            if let Some(relayed) = self.fetch_relayed(file, into).await {
                 return relayed;
             }
             // No worker can do better, and the store may be back.
-            let fetched = self.fetch_from_store(file, offset, into()?, purpose).await;
-            return fetched.map_err(|failure| explain(failure, fault));
+            return self.fetch_from_store(file, into).await.map_err(|failure| explain(failure, fault));
         }
-        let failure = match self.fetch_from_store(file, offset, span, purpose).await {
+        let failure = match self.fetch_from_store(file, into).await {
             Ok(fetched) => return Ok(fetched),
             Err(failure) => failure,
         };
         let Some(fault) = self.diagnose(mount, &failure).await else { return Err(failure) };
-        self.fetch_relayed(file, offset, into()?, purpose).await.unwrap_or_else(|| Err(explain(failure, fault)))
+        self.fetch_relayed(file, into).await.unwrap_or_else(|| Err(explain(failure, fault)))
     }
 
     /// Fetches from the under-store, through no other worker.
     pub(super) async fn fetch_from_store(
         self: &Rc<Self>,
         file: &AttachedFile,
-        offset: u64,
-        into: SpanMut,
-        purpose: Use,
+        into: &mut Destination<'_>,
     ) -> Result<Fetched, Failure> {
         let store = &self.store(file.claims.mount).await?;
         if store.capabilities().descriptors
@@ -378,13 +380,12 @@ impl Shard {
             // Many fetches may have waited for the file together.
             self.executor.step(START_COST_BYTES).await;
             // Asked before and after: before, it saves reading bytes that cannot be cached.
-            self.check_open(file, &open, purpose)?;
-            let read = self.read_local(file, &open, offset, into).await?;
-            self.check_open(file, &open, purpose)?;
+            self.check_open(file, &open, into.purpose())?;
+            let read = self.read_local(file, &open, into.range().start, into.span()?).await?;
+            self.check_open(file, &open, into.purpose())?;
             return Ok(read);
         }
-        let (span, crcs) = self.read_remote(file, store, offset, into).await?;
-        Ok((vec![span], crcs))
+        self.read_remote(file, store, into).await
     }
 
     /// Checks that an open file still shows the version that the reader wants.
@@ -498,49 +499,57 @@ impl Shard {
     }
 
     async fn read_remote(
-        &self,
+        self: &Rc<Self>,
         file: &AttachedFile,
         store: &Arc<dyn UnderStore>,
-        offset: u64,
-        into: SpanMut,
-    ) -> Result<(SpanMut, Vec<u32>), Failure> {
+        into: &mut Destination<'_>,
+    ) -> Result<Fetched, Failure> {
         let token =
             file.token.clone().ok_or_else(|| no_source_failure(file, BlockId { file: file.claims.file, index: 0 }))?;
         let busy = || Failure::new(Status::Busy, "too many fetches from under-stores at once: try again");
-        let length = into.len() as u64;
-        let (loaned, loan) = self.loans.lend(into).map_err(|_| busy())?;
-        let crcs = Arc::new(Mutex::new(None));
-        let (sender, receiver) = oneshot::channel();
+        let range = into.range();
+        let (loaned, loan) = self.loans.lend(into.span()?).map_err(|_| busy())?;
+        // It holds at most a message for each MiB, and two more.
+        let (sender, mut arrivals) = mpsc::unbounded_channel();
         let headers = Arc::clone(&self.worker_state()?.headers);
-        let claims = Arc::clone(&file.claims);
-        let running = SectorCrcs::with_capacity(loaned.len());
-        let sink = PageSink {
-            loaned,
-            start: offset,
-            at: 0,
-            crcs: running,
-            out: Arc::clone(&crcs),
-            claims,
-            headers,
-            may_serve: true,
-        };
         let job = FetchJob {
             store: Arc::clone(store),
             path: file.path.clone(),
             token,
-            range: offset..offset + length,
-            is_whole: offset == 0 && length == file.claims.length,
-            sink: Box::new(sink),
-            done: Box::new(move |result| drop(sender.send(result))),
+            range: range.clone(),
+            is_whole: range == (0..file.claims.length),
+            sink: Box::new(PageSink::new(loaned, range.start, Arc::clone(&file.claims), headers, sender.clone())),
+            done: Box::new(move |result| drop(sender.send(Arrival::End(result)))),
         };
         self.bridge.fetch(job).map_err(|rejected| rejected.error.to_failure(READING, &file.claims.path))?;
-        receiver.await.map_err(|_| stopping())?.map_err(|error| changed_if_missing(file, &error))?;
+        let (mut crcs, mut may_serve) = (Vec::new(), false);
+        loop {
+            match (arrivals.recv().await.ok_or_else(stopping)?, &mut *into) {
+                (Arrival::Confirmed(first), Destination::Block(task, fetch)) => self.end_first(task, fetch, first),
+                (Arrival::Confirmed(first), Destination::Buffer(..)) => crcs.extend(first),
+                (Arrival::Rest(rest), _) => (crcs, may_serve) = ([crcs, rest].concat(), true),
+                (Arrival::End(result), _) => break result.map_err(|error| changed_if_missing(file, &error))?,
+            }
+        }
         let span = loan
             .reclaim()
             .map_err(|_| Failure::new(Status::Internal, "a fetch ended while its buffer was still in use"))?;
-        let crcs = crcs.lock().take().ok_or_else(|| version_changed(file))?;
-        self.counters.borrow_mut().fetched_bytes += length;
-        Ok((span, crcs))
+        if !may_serve {
+            return Err(version_changed(file));
+        }
+        let (_, rest) = span.split_at((into.range().start - range.start) as usize);
+        self.counters.borrow_mut().fetched_bytes += rest.len() as u64;
+        Ok((vec![rest], crcs))
+    }
+
+    /// Makes the first sectors of a running fetch valid.
+    fn end_first(self: &Rc<Self>, task: &FetchTask, fetch: &mut Fetch, crcs: Vec<u32>) {
+        let bytes = crcs.len() * SECTOR_BYTES;
+        let first = self.blocks.borrow_mut().split_fetch(fetch, bytes as u32);
+        self.counters.borrow_mut().fetched_bytes += bytes as u64;
+        self.cache.send([Event::Filled(task.hold.id)]);
+        self.in_flight.start(task.block);
+        self.end_fetch(task, first, Ok(crcs));
     }
 }
 
@@ -554,6 +563,40 @@ pub(super) enum Use {
     Cache,
     /// They are sent to one reader.
     Reply,
+}
+
+/// The memory that a fetch fills.
+pub(super) enum Destination<'a> {
+    /// A new buffer for these bytes, which lives as long as the reply.
+    Buffer(&'a BlockRange, Use),
+    /// The pages of a block. The fetch shrinks as its first bytes become valid.
+    Block(&'a FetchTask, &'a mut Fetch),
+}
+
+impl Destination<'_> {
+    /// The missing bytes, as offsets in the file.
+    pub(super) fn range(&self) -> Range<u64> {
+        let (block_start, Range { start, end }) = match self {
+            Self::Buffer(wanted, _) => (wanted.block_start, wanted.range.clone()),
+            Self::Block(task, fetch) => (task.block_start, fetch.bytes()),
+        };
+        block_start + u64::from(start)..block_start + u64::from(end)
+    }
+
+    /// The memory of the missing bytes, for one attempt.
+    pub(super) fn span(&self) -> Result<SpanMut, Failure> {
+        match self {
+            Self::Buffer(wanted, _) => Ok(SpanMut::from(vec![0; wanted.range.len()])),
+            Self::Block(task, fetch) => task.span(&fetch.bytes()),
+        }
+    }
+
+    pub(super) fn purpose(&self) -> Use {
+        match self {
+            Self::Buffer(_, purpose) => *purpose,
+            Self::Block(..) => Use::Cache,
+        }
+    }
 }
 
 /// A fetch into a block.
@@ -577,47 +620,6 @@ impl FetchTask {
     pub(super) fn span(&self, range: &Range<u32>) -> Result<SpanMut, Failure> {
         let span = self.memory.span_mut(range.start as usize..range.end as usize);
         span.map_err(|error| Failure::new(Status::Internal, format!("{error}: grains {range:?} of {}", self.block)))
-    }
-}
-
-/// Receives bytes from a network: copies them once into the page and computes their checksums, on tokio's thread.
-struct PageSink {
-    loaned: mem::LoanedRange,
-    /// Offset of the range in its file.
-    start: u64,
-    at: usize,
-    crcs: SectorCrcs,
-    /// Gets the checksums at the end, unless the object's label forbids serving it.
-    out: Arc<Mutex<Option<Vec<u32>>>>,
-    may_serve: bool,
-    claims: Arc<Claims>,
-    headers: Arc<HeaderCache>,
-}
-
-impl ReadSink for PageSink {
-    fn receive(&mut self, offset: u64, bytes: &[u8]) {
-        if offset == self.start && self.at > 0 {
-            (self.at, self.crcs) = (0, SectorCrcs::with_capacity(self.loaned.len()));
-        }
-        let end = self.at + bytes.len();
-        // Checksums the source, which is in the CPU cache. The page is not, and need not be.
-        self.crcs.push(bytes);
-        self.loaned.bytes_mut()[self.at..end].copy_from_slice(bytes);
-        self.at = end;
-    }
-
-    fn receive_headers(&mut self, metadata: Properties, mtime_ms: i64) {
-        self.may_serve &= self.claims.may_serve(&metadata);
-        if let Some(version) = stored_version(&self.claims) {
-            self.headers.insert(version, metadata, u64::try_from(mtime_ms).unwrap_or(0));
-        }
-    }
-}
-
-impl Drop for PageSink {
-    fn drop(&mut self) {
-        let crcs = std::mem::take(&mut self.crcs).finish();
-        *self.out.lock() = self.may_serve.then_some(crcs);
     }
 }
 

@@ -221,11 +221,11 @@ impl AttachedFile {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use super::*;
     use citius_wire::{FileKey, MountId, Place};
 
-    fn claims(length: u64) -> Claims {
+    pub(crate) fn claims(length: u64) -> Claims {
         Claims {
             file: FileKey([1; 16]),
             place: Place(1),

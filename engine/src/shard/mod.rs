@@ -10,6 +10,7 @@
 //! | `in_flight` | which readers wait for which fetch (pure) |
 //! | `read` | serves warm and cold reads |
 //! | `fetch` | fetches missing grains into pages |
+//! | `page_sink` | receives them from a remote store, on tokio's thread |
 //! | `peer_fetch` | fetches them from other workers that have them |
 //! | `extras` | keeps copies of other workers' blocks, and spreads its own |
 //! | `relay` | fetches through other workers while this one cannot use an under-store, and does so for them |
@@ -54,6 +55,7 @@ mod map;
 mod memory;
 mod message;
 mod must_cache;
+mod page_sink;
 mod peer_fetch;
 mod put;
 mod read;

@@ -8,12 +8,12 @@
 
 use super::cached_block::CachedBlock;
 use super::disk::DiskFile;
-use super::fetch::{Fetched, Fill, Use, no_source_failure, pieces};
+use super::fetch::{Destination, Fetched, Fill, Use, no_source_failure, pieces};
 use super::{AttachedFile, BlockRange, Shard};
 use crate::cache::{FilePath, Purpose};
 use crate::executor::Queue;
 use crate::index::{Located, verify_sectors};
-use crate::io_queue::{Span, SpanMut};
+use crate::io_queue::Span;
 use crate::net::outbox::Outbox;
 use citius_wire::units::SECTOR_BYTES;
 use citius_wire::{Failure, Kind, Read, ReadAhead, ReadMode, ReadReply, ReadReplyView, Status};
@@ -247,8 +247,7 @@ impl Shard {
         if !file.has_source() {
             return Err(no_source_failure(file, wanted.block));
         }
-        let into = || Ok(SpanMut::from(vec![0; wanted.range.len()]));
-        let fetched = self.fetch_into(file, wanted.offset(), into, Use::Reply).await?;
+        let fetched = self.fetch_into(file, &mut Destination::Buffer(wanted, Use::Reply)).await?;
         self.counters.borrow_mut().read_bytes += wanted.range.len() as u64;
         self.cache.missed_bytes.update(|sum| sum + wanted.range.len() as u64);
         Ok(ColdReply::of(wanted, fetched))

@@ -7,11 +7,10 @@
 //! The ring stays as it is, so the worker keeps its cache and its other mounts, and clients notice nothing.
 
 use super::Shard;
-use super::fetch::{Fetched, Use};
+use super::fetch::{Destination, Fetched, Use};
 use super::read::ColdReply;
 use super::{AttachedFile, BlockRange};
 use crate::agent::SharedWorkerState;
-use crate::io_queue::SpanMut;
 use citius_understore::UnderStore;
 use citius_wire::{Failure, MountId, ReadMode, Status};
 use std::rc::Rc;
@@ -41,17 +40,15 @@ impl Shard {
     pub(super) async fn fetch_relayed(
         &self,
         file: &AttachedFile,
-        offset: u64,
-        into: SpanMut,
-        purpose: Use,
+        into: &Destination<'_>,
     ) -> Option<Result<Fetched, Failure>> {
-        let mode = if purpose == Use::Cache { ReadMode::RelayToCache } else { ReadMode::Relay };
+        let mode = if into.purpose() == Use::Cache { ReadMode::RelayToCache } else { ReadMode::Relay };
         let claims = Arc::clone(&file.claims);
         let read = move |worker_state: Arc<SharedWorkerState>, range| {
             let claims = Arc::clone(&claims);
             async move { worker_state.read_relayed(&claims, range, mode).await }
         };
-        match self.fetch_on_agent(offset, into, read).await {
+        match async { self.fetch_on_agent(into.range().start, into.span()?, read).await }.await {
             Err(failure) if failure.status == Status::Unavailable => None,
             fetched => Some(fetched),
         }
@@ -68,8 +65,7 @@ impl Shard {
             return Err(Failure::new(Status::Unavailable, fault));
         }
         let purpose = if mode == ReadMode::RelayToCache { Use::Cache } else { Use::Reply };
-        let into = SpanMut::from(vec![0; wanted.range.len()]);
-        match self.fetch_from_store(file, wanted.offset(), into, purpose).await {
+        match self.fetch_from_store(file, &mut Destination::Buffer(wanted, purpose)).await {
             Ok(fetched) => Ok(ColdReply::of(wanted, fetched)),
             Err(failure) => match self.diagnose(file.claims.mount, &failure).await {
                 Some(fault) => Err(Failure::new(Status::Unavailable, fault)),

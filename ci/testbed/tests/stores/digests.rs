@@ -9,7 +9,7 @@ use citius_testbed::{
     open,
     servers::{Azurite, CephGateway, CephStore, CorruptingProxy, Dialect, Direction, Emulator, SeaweedFs},
 };
-use citius_understore::{Condition, Error, FileId, MountSpec, StorePath, UnderStore, VersionToken};
+use citius_understore::{Condition, Error, FileId, MountSpec, ReadSink, StorePath, UnderStore, VersionToken};
 
 /// Creates the mount of a server from its URL.
 type Mount = fn(&str) -> MountSpec;
@@ -131,6 +131,24 @@ async fn received_bytes_are_checked_against_their_digest() {
         let store = open(&without_retries(&endpoint)).unwrap();
         let error = read_version(&store, "f", &token, 0..7, 7).await.unwrap_err();
         assert!(matches!(&error, Error::ChecksumMismatch { path, .. } if path == "f"), "{name}: {error}");
+    }
+}
+
+/// Confirmed bytes are served at once, so a digest must not be able to refute them later.
+#[tokio::test(flavor = "multi_thread")]
+async fn only_bytes_without_a_digest_are_confirmed() {
+    struct Confirmed(u64);
+    impl ReadSink for Confirmed {
+        fn receive(&mut self, _: u64, _: &[u8]) {}
+        fn confirm(&mut self, end: u64) {
+            self.0 = end;
+        }
+    }
+    for (digests, expected) in [(&[("x-amz-checksum-crc32c", "Ya91Mw==")][..], 0), (&[], 7)] {
+        let (store, token, _requests) = mounted(s3, vec![whole(digests, "content")]);
+        let mut confirmed = Confirmed(0);
+        store.read_whole(&path("f"), &token, 7, &mut confirmed).await.unwrap();
+        assert_eq!(confirmed.0, expected);
     }
 }
 

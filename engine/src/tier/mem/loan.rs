@@ -17,6 +17,8 @@
 //!   borrows the `LoanedRange`, so no slice outlives the store.
 //! - A load that sees the store orders every write before every use by the shard (release/acquire). The threads share
 //!   nothing else.
+//! - [`LoanedRange::give_back`] returns the first bytes early. The range can no longer reach them, and the message that
+//!   tells the shard so orders the writes before its reads.
 //! - The memory outlives `LoanedRange`, because an unreturned span is never dropped: a dropped `Loan` leaves it with
 //!   [`Loans`], and if [`Loans`] are dropped while ranges are lent, they leak them.
 
@@ -46,6 +48,16 @@ impl LoanedRange {
     pub fn bytes_mut(&mut self) -> &mut [u8] {
         // SAFETY: mapped, initialised, and exclusive to this value until it is dropped, as the module explains.
         unsafe { core::slice::from_raw_parts_mut(self.start.as_ptr(), self.len) }
+    }
+
+    /// Gives up the first `count` bytes, which the shard may read once it is told.
+    ///
+    /// # Panics
+    /// If the range is shorter.
+    pub fn give_back(&mut self, count: usize) {
+        self.len = self.len.checked_sub(count).expect("only lent bytes are given back");
+        // SAFETY: `count` is at most the former length, so the address stays within the range or one past its end.
+        self.start = unsafe { self.start.add(count) };
     }
 
     /// Length in bytes.

@@ -149,11 +149,17 @@ pub type TreePages = BoxStream<'static, Result<Vec<(StorePath, Vec<Entry>)>>>;
 ///
 /// `receive` is called with consecutive offsets, from the start of the range to its end, on the thread that received
 /// the bytes from the network. It should copy them, compute checksums, and return. The offset may return to the start
-/// of the range once: then the bytes received so far were damaged in transit and must be discarded. If the read fails,
-/// no received byte may be used.
+/// of the range: then the bytes received so far may be damaged and must be discarded. If the read fails, no received
+/// byte may be used. Neither applies to bytes that were confirmed.
 pub trait ReadSink: Send {
     /// Receives bytes that start at `offset` of the file.
     fn receive(&mut self, offset: u64, bytes: &[u8]);
+
+    /// Confirms the received bytes before the offset `end`, which may then be used at once. The store has checked their
+    /// version, and has no digest to compare them with later. A store need not confirm anything.
+    fn confirm(&mut self, end: u64) {
+        let _ = end;
+    }
 
     /// Receives the metadata that an object store has sent in front of the bytes, with the number of tags in place of
     /// the tags. `mtime_ms` is the time at which the object was written.

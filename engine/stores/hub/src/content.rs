@@ -130,9 +130,12 @@ impl Content {
                 if got > expected {
                     return Err(Error::WrongLength { path, expected, got });
                 }
-                verifier.iter_mut().for_each(|verifier| verifier.update(&chunk));
                 sink.receive(rest.start, &chunk);
                 rest.start += chunk.len() as u64;
+                match &mut verifier {
+                    Some(verifier) => verifier.update(&chunk),
+                    None => sink.confirm(rest.start),
+                }
                 self.count(&chunk).await;
             }
             if rest.is_empty() {

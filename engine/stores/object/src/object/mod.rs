@@ -355,12 +355,13 @@ impl Inner {
             if len > end - progress.left.start {
                 return Err(wrong_length(progress.left.start - start + len).into());
             }
-            if let Some(check) = &mut progress.check {
-                check.update(&chunk);
-            }
             landing.receive(progress.left.start, &chunk);
             self.traffic.count_read(len);
             progress.left.start += len;
+            match &mut progress.check {
+                Some(check) => check.update(&chunk),
+                None => landing.confirm(progress.left.start),
+            }
             self.traffic.pace_read(len).await;
         }
         if !progress.left.is_empty() {
