@@ -2,10 +2,11 @@
 //!
 //! ```text
 //!  the joining shard:   Find ──▶ Lend ──▶ for each block: reserve, copy, verify, Move ──▶ seal
+//!  after a load:        Find ──▶ Lend ──▶ for each block: verify ──▶ Seal
 //!  an open:             Find ──▶ Open ──▶ Mark
 //! ```
-//! `Find`, `Lend`, `Move`, `Open` and `Mark` are requests to the shard that has a block; see `JoinStep`. Other threads
-//! copy and verify.
+//! The steps with capital letters are requests to the shard that has a block; see `JoinStep`. Other threads copy and
+//! verify.
 //!
 //! A join copies the file once, and needs spare memory for one block. A client that opens the file never waits for a
 //! join. Opening a joined file costs two messages between shards for each block.
@@ -14,17 +15,19 @@
 //! evicting one block of a joined file evicts the whole memfd. The blocks that this worker owns should survive that. So
 //! in such a file they are copied into the memfd, but keep their old memory too.
 //!
-//! Files are not fetched into one memfd from the start, for two reasons. Clients may only map a sealed memfd, so they
-//! would have to wait for the last block. And files that never use passthrough could no longer be evicted block by
-//! block.
+//! A load of a file that is not cached fetches straight into the memfd, which then is only verified and sealed. Reads do
+//! not, for two reasons. Clients may only map a sealed memfd, so they would have to wait for the last block. And files
+//! that never use passthrough could no longer be evicted block by block.
 
+use super::cached_block::Hold;
 use super::map::no_descriptor;
 use super::memory::failure_of;
-use super::{AttachedFile, Shard, ShardMessage, SharedBlock};
+use super::{AttachedFile, BlockRange, Shard, ShardMessage, SharedBlock};
 use crate::cache::{Cache, Purpose};
 use crate::error::stopping;
+use crate::index::verify_sectors;
 use crate::tier::mem::{Backing, FilePart, JoinState, JoinedFile, Memory};
-use citius_wire::units::{PAGE_BYTES, block_count};
+use citius_wire::units::{PAGE_BYTES, SECTOR_BYTES, block_count};
 use citius_wire::{BlockId, Claims, Failure, FileKey, Place, Status};
 use core::ops::Range;
 use std::io;
@@ -80,14 +83,16 @@ pub(crate) enum JoinStep {
     /// The block is not evicted until that memfd is sealed or given up. The reply says whether a client still maps the
     /// old memory.
     Move(Arc<JoinedFile>, Range<usize>, SharedBlock, Sender<bool>),
+    /// Seals the memfd with this inode, which loads have filled, unless another shard is doing so.
+    Seal(u64, Sender<()>),
     /// Sets or clears the flag that says that a client has the whole-file memfd open. The reply says whether it
     /// changed.
     Mark(bool, Sender<bool>),
 }
 
 pub(crate) struct FoundBlock {
-    joined_inode: Option<u64>,
-    is_part: bool,
+    /// The inode and state of the whole-file memfd that the block is in.
+    memfd: Option<(u64, JoinState)>,
     is_in_file_map: bool,
     is_extra: bool,
 }
@@ -96,12 +101,19 @@ pub(crate) struct FoundBlock {
 struct Parts {
     indexes: Vec<u32>,
     are_extras: bool,
-    are_joined: bool,
+    /// Set if they are all in the same memfd.
+    memfd: Option<(u64, JoinState)>,
     /// Whether a client might still have the whole file mapped. Moving the blocks would then not free their old memory.
     may_be_held: bool,
     /// The number of blocks that are still in an earlier whole-file memfd. That memfd is freed only when all of them
     /// have moved out.
     stranded: u64,
+}
+
+impl Parts {
+    fn are_joined(&self) -> bool {
+        matches!(self.memfd, Some((_, JoinState::Sealed)))
+    }
 }
 
 impl Shard {
@@ -115,7 +127,7 @@ impl Shard {
         file.whole_block(0)?;
         let layout = Layout::of(&file.claims);
         let parts = self.find_parts(layout).await?;
-        if !parts.are_joined {
+        if !parts.are_joined() {
             // Do not check for free memory while any file is being moved into one memfd. A move briefly takes extra
             // memory, so the check could fail needlessly. The file being moved may even be this one.
             if self.file_being_joined().is_none() {
@@ -151,19 +163,27 @@ impl Shard {
         let found = self.ask_shards(file, JoinStep::Find).await?;
         let are_extras = found.iter().any(|block| block.is_extra);
         let may_be_held = found.iter().any(|block| block.is_in_file_map);
-        let stranded = found.iter().filter(|block| block.is_part).count() as u64;
+        let stranded = found.iter().filter(|block| block.memfd.is_some()).count() as u64;
         let parts = (0..).zip(found).filter(|(_, block)| block.is_extra == are_extras);
-        let (indexes, inodes): (Vec<u32>, Vec<_>) = parts.map(|(index, block)| (index, block.joined_inode)).unzip();
-        let are_joined = inodes.iter().all(|inode| inode.is_some() && *inode == inodes[0]);
-        Ok(Parts { indexes, are_extras, are_joined, may_be_held, stranded })
+        let (indexes, memfds): (Vec<u32>, Vec<_>) = parts.map(|(index, block)| (index, block.memfd)).unzip();
+        let memfd = if memfds.iter().all(|memfd| *memfd == memfds[0]) { memfds[0] } else { None };
+        Ok(Parts { indexes, are_extras, memfd, may_be_held, stranded })
     }
 
     /// Moves a file's blocks into one memfd, unless that is done already. With `Room::Spare`, skips a file that a
     /// client might still have mapped. After a failure, the blocks that have moved go on serving reads.
     pub(super) async fn join(&self, file: Layout, mut room: Room) -> Result<(), Failure> {
         let parts = self.find_parts(file).await?;
-        if parts.are_joined || parts.may_be_held && matches!(room, Room::Spare) {
+        if parts.are_joined() || parts.may_be_held && matches!(room, Room::Spare) {
             return Ok(());
+        }
+        if let Some((inode, JoinState::Loading)) = parts.memfd
+            && parts.indexes.len() as u64 == block_count(file.length, file.block_bytes)
+        {
+            let blocks = self.ask_shards(file, JoinStep::Lend).await?;
+            self.on_other_thread(move || blocks.iter().try_for_each(|block| verify(block.as_ref(), block.crcs())))
+                .await?;
+            return self.ask_shards(file, |reply| JoinStep::Seal(inode, reply)).await.map(drop);
         }
         self.check_joinable(file, &parts)?;
         let blocks = self.ask_shards(file, JoinStep::Lend).await?;
@@ -177,9 +197,17 @@ impl Shard {
             self.reserve_for_join(pages, room, if index == 0 { 1 } else { ROOM_ATTEMPTS_MAX }).await?;
             owner.file().add_granted(pages as u32);
             let copied;
-            (filler, copied) = self
-                .on_other_thread(move || filler.append(block.as_ref(), block.crcs()).map(|()| (filler, block)))
-                .await?;
+            let taken = filler.take(range.clone()).expect("each block comes once");
+            let copy = move || {
+                let (bytes, crcs) = (block.as_ref(), block.crcs());
+                // Each page is still in the CPU cache when it is verified.
+                let copy_page = |offset: usize, page: &mut [u8]| {
+                    page.copy_from_slice(&bytes[offset..][..page.len()]);
+                    verify(page, &crcs[offset / SECTOR_BYTES..][..page.len().div_ceil(SECTOR_BYTES)])
+                };
+                filler.write(taken, copy_page).map(|()| (filler, block))
+            };
+            (filler, copied) = self.on_other_thread(copy).await?;
             if parts.indexes.binary_search(&index).is_ok() {
                 let step = |reply| JoinStep::Move(Arc::clone(owner.file()), range, copied, reply);
                 // Decide which memory the next block may take. Moving this block normally frees its old memory, but
@@ -192,10 +220,49 @@ impl Shard {
         self.on_other_thread(|| filler.seal()).await
     }
 
+    /// Gives a block that is about to be loaded its range of the file's memfd, so that it need not be copied there.
+    /// Returns `None` if the block is to get memory of its own.
+    pub(super) async fn place_in_joined_file(&self, file: &AttachedFile, wanted: &BlockRange) -> Option<Hold> {
+        let layout = Layout::of(&file.claims);
+        if file.token.is_none() || file.is_pending() || self.blocks.borrow().stat(wanted.block).is_some() {
+            return None;
+        }
+        let owner = FilePart::new(&self.pool, self.memfd_of_loads(layout, || self.create_for_loads(layout))?, 0..0);
+        let filler = owner.file().filler_of_loads()?;
+        let range = layout.range_of(wanted.block.index);
+        let taken = filler.take(range.clone())?;
+        let pages = range.len().div_ceil(PAGE_BYTES);
+        self.reserve_for_join(pages, Room::OfAnyBlock, 1).await.ok()?;
+        owner.file().add_granted(pages as u32);
+        self.on_other_thread(move || filler.write(taken, |_, _| Ok(()))).await.ok()?;
+        let part = FilePart::new(&self.pool, Arc::clone(owner.file()), range);
+        Some(self.add_block(file, wanted, Memory::Part(part)).0)
+    }
+
+    /// Creates the memfd of a file if this worker owns all of its blocks and has none yet. The memory must hold the file
+    /// twice, because a block that a client maps during the load is copied out.
+    fn create_for_loads(&self, file: Layout) -> Option<JoinedFile> {
+        let (worker, ring) = (self.worker_state().ok()?.worker, &self.view().ring);
+        let is_own =
+            |index| ring.owner(file.place, index).is_some_and(|owner| ring.members[owner.member].worker == worker);
+        let fits =
+            |cache: &Cache| cache.bytes_in_memory(file.key) == 0 && cache.has_room_to_join(file.key, 2 * file.length);
+        let mut indexes = 0..block_count(file.length, file.block_bytes) as u32;
+        if !self.cache.shared.ask(fits) || !indexes.all(is_own) || !self.can_join() {
+            return None;
+        }
+        let (joined, filler) = JoinedFile::create(file.length as usize, self.pool.backing()).ok()?;
+        Some(joined.for_loads(filler))
+    }
+
+    fn can_join(&self) -> bool {
+        self.pool.backing() != Backing::Hugetlb && JoinedFile::is_supported()
+    }
+
     /// Checks up front that the file can be moved into one memfd, so that nothing is evicted for an attempt that must
     /// fail.
     fn check_joinable(&self, file: Layout, parts: &Parts) -> Result<(), Failure> {
-        if self.pool.backing() == Backing::Hugetlb || !JoinedFile::is_supported() {
+        if !self.can_join() {
             let text = "passthrough needs a worker with --hugepage-pool=false, and the sysctl fs.leases-enable=1";
             return Err(Failure::new(Status::Unsupported, text));
         }
@@ -238,12 +305,12 @@ impl Shard {
     }
 
     /// Sends a request to the shard of each block of the file, and returns the replies in block order.
-    async fn ask_shards<T>(&self, file: Layout, step: fn(Sender<T>) -> JoinStep) -> Result<Vec<T>, Failure> {
+    async fn ask_shards<T>(&self, file: Layout, step: impl Fn(Sender<T>) -> JoinStep) -> Result<Vec<T>, Failure> {
         if file.length > self.cache.shared.memory_bytes {
             return Err(not_cached());
         }
         let indexes = 0..block_count(file.length, file.block_bytes) as u32;
-        futures::future::try_join_all(indexes.map(|index| self.ask_shard(file, index, step))).await
+        futures::future::try_join_all(indexes.map(|index| self.ask_shard(file, index, &step))).await
     }
 
     async fn ask_shard<T>(
@@ -268,16 +335,16 @@ impl Shard {
             JoinStep::Find(reply) => {
                 let blocks = self.blocks.borrow();
                 let Some(cached) = blocks.crcs(block).and(blocks.memory(block)) else { return };
-                let joined_inode = sealed_file(&cached.memory).map(JoinedFile::inode);
                 let _ = reply.send(FoundBlock {
-                    joined_inode,
-                    is_part: matches!(cached.memory, Memory::Part(_)),
+                    memfd: joined_file(&cached.memory).map(|file| (file.inode(), file.state())),
                     is_in_file_map: cached.entry.is_in_file_map(),
                     is_extra: cached.entry.is_extra(),
                 });
             }
             JoinStep::Open(reply) => {
-                if let Some(file) = self.blocks.borrow().memory(block).and_then(|cached| sealed_file(&cached.memory)) {
+                if let Some(file) = self.blocks.borrow().memory(block).and_then(|cached| joined_file(&cached.memory))
+                    && file.state() == JoinState::Sealed
+                {
                     drop(reply.send(file.descriptor().map_err(|error| no_descriptor(&error))));
                 }
             }
@@ -290,6 +357,16 @@ impl Shard {
                 }
             }
             JoinStep::Lend(reply) => drop(self.lend_for_join(block).map(|lent| reply.send(lent))),
+            JoinStep::Seal(inode, reply) => {
+                let Some(cached) = self.blocks.borrow().memory(block).cloned() else { return };
+                let Some(file) = joined_file(&cached.memory).filter(|file| file.inode() == inode) else { return };
+                if let Some(filler) = file.end_loading() {
+                    drop(self.on_other_thread(|| filler.seal()).await);
+                }
+                file.until_ended().await;
+                self.keep(block);
+                let _ = reply.send(());
+            }
             JoinStep::Move(file, range, lent, reply) => {
                 drop(lent);
                 self.move_into(block, FilePart::new(&self.pool, file, range), reply).await;
@@ -335,9 +412,13 @@ impl Shard {
     }
 }
 
-fn sealed_file(memory: &Memory) -> Option<&JoinedFile> {
-    let Memory::Part(part) = memory else { return None };
-    (part.file().state() == JoinState::Sealed).then_some(part.file())
+fn joined_file(memory: &Memory) -> Option<&JoinedFile> {
+    if let Memory::Part(part) = memory { Some(part.file()) } else { None }
+}
+
+fn verify(bytes: &[u8], crcs: &[u32]) -> io::Result<()> {
+    verify_sectors(bytes, crcs)
+        .map_err(|_| io::Error::new(io::ErrorKind::InvalidData, "a sector does not match its checksum"))
 }
 
 #[allow(clippy::needless_pass_by_value, reason = "it is passed to map_err")]

@@ -1,7 +1,7 @@
 //! Decides when cached files are *joined*: moved into one memfd, as FUSE passthrough requires. The aim is to do so
 //! before a program opens them.
 //!
-//! - A large file that is cached by an explicit load is joined before the load returns.
+//! - A large file that is cached by an explicit load is joined before the load returns, if possible without a copy.
 //! - A large file that is cached by reads or a `cache-through` write is joined when such traffic pauses, if there is
 //!   room.
 //! - Any other fully cached file is joined on demand, when a FUSE mount asks for its memfd.
@@ -12,12 +12,15 @@
 use super::Shard;
 use super::join::{Layout, Room};
 use crate::executor::catch_panic;
+use crate::tier::mem::JoinedFile;
 use citius_wire::FileKey;
 use citius_wire::units::JOINED_BYTES_MIN;
 use lru::LruCache;
 use parking_lot::{Mutex, MutexGuard};
+use std::collections::HashMap;
 use std::num::NonZeroUsize;
 use std::rc::Rc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 /// The maximum number of files that wait to be joined (moved into one memfd each). Beyond it, the oldest are forgotten.
@@ -32,6 +35,8 @@ pub(super) struct JoinSchedule {
     /// Locked while a file is moved into one memfd. Two such moves could deadlock, each holding the blocks that the
     /// other needs to evict.
     turn: tokio::sync::Mutex<()>,
+    /// The memfds that loads are fetching into.
+    loading: Mutex<HashMap<FileKey, Weak<JoinedFile>>>,
 }
 
 struct State {
@@ -55,7 +60,7 @@ impl Default for JoinSchedule {
     fn default() -> Self {
         let state =
             State { joiner: Joiner::Unwanted, current: None, waiting: LruCache::new(WAITING_MAX), has_arrivals: false };
-        Self { state: Mutex::new(state), turn: Default::default() }
+        Self { state: Mutex::new(state), turn: Default::default(), loading: Default::default() }
     }
 }
 
@@ -89,11 +94,33 @@ impl Shard {
     /// move the file into one memfd for passthrough. If no mount does, only queues the file. Files smaller than
     /// `JOINED_BYTES_MIN` are skipped.
     pub(super) async fn join_loaded(self: &Rc<Self>, file: Layout) {
-        if file.length >= JOINED_BYTES_MIN && self.joins().joiner != Joiner::Unwanted {
+        if self.is_joined_by_load(file) {
             Box::pin(self.join_in_turn(file, Room::OfAnyBlock)).await;
         } else {
             self.join_in_a_pause(file);
         }
+    }
+
+    /// The memfd that the loads of a file fetch into. The first of them calls `create`.
+    pub(super) fn memfd_of_loads(
+        &self,
+        file: Layout,
+        create: impl FnOnce() -> Option<JoinedFile>,
+    ) -> Option<Arc<JoinedFile>> {
+        if !self.is_joined_by_load(file) {
+            return None;
+        }
+        let mut loading = self.cache.shared.joins.loading.lock();
+        loading.get(&file.key).and_then(Weak::upgrade).or_else(|| {
+            let created = Arc::new(create()?);
+            loading.retain(|_, memfd| memfd.strong_count() > 0);
+            loading.insert(file.key, Arc::downgrade(&created));
+            Some(created)
+        })
+    }
+
+    fn is_joined_by_load(&self, file: Layout) -> bool {
+        file.length >= JOINED_BYTES_MIN && self.joins().joiner != Joiner::Unwanted
     }
 
     /// Called when a FUSE mount has opened a fully cached file whose blocks are not in one memfd yet. Starts to move
@@ -143,8 +170,9 @@ impl Shard {
         self.joins().current = Some(file.key);
         let joined = catch_panic(self.join(file, room)).await;
         self.joins().current = None;
-        if let Some(Err(failure)) = joined {
-            tracing::debug!(file = %file.key, %failure, "a file is not joined");
+        match joined {
+            Some(Err(failure)) => tracing::debug!(file = %file.key, %failure, "a file is not joined"),
+            _ => drop(self.cache.shared.joins.loading.lock().remove(&file.key)),
         }
     }
 

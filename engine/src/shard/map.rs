@@ -94,13 +94,14 @@ impl Shard {
             LoadReason::Upcoming => return self.fetch_ahead(file, &wanted, Fill::Ahead(Purpose::Read)).await,
             LoadReason::Speculative => return self.fetch_ahead(file, &wanted, Fill::Ahead(Purpose::Speculation)).await,
         };
+        let placed = self.place_in_joined_file(file, &wanted).await;
         let hold = self.retry_after_refresh(async || self.load_rested(file, &wanted, mode, Fill::Load).await).await?;
         self.cache.send([Event::Loaded(hold.id, FilePath::new(file.claims.mount, &file.claims.path))]);
         if let Some(refusal) = self.cache.shared.ask(|cache| cache.pin_refusal(hold.id)) {
             self.cache.shared.ask(|cache| cache.check_pin_share(hold.id))?;
             return Err(failure_of(&refusal));
         }
-        drop(hold);
+        drop((hold, placed));
         self.join_loaded(Layout::of(&file.claims)).await;
         Ok(())
     }

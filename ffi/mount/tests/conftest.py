@@ -157,10 +157,10 @@ def fuse(cluster, directory, tmp_path, public):
     """Mounts the directory, with flags."""
     mounts = []
 
-    def start(*flags, program=cluster.program):
+    def start(*flags, program=cluster.program, root=directory):
         path = (public if {"--allow-other", "--multi-user"} & set(flags) else tmp_path) / f"mount-{next(NUMBERS)}"
         with open(tmp_path / f"{path.name}.log", "w") as log:
-            supervisor = subprocess.Popen([program, "fuse", path, "--path", directory, *flags], stderr=log)
+            supervisor = subprocess.Popen([program, "fuse", path, "--path", root, *flags], stderr=log)
         mounts.append(Mount(path, supervisor, Path(log.name)))
         wait_until(lambda: is_mounted(path) or supervisor.poll() is not None)
         assert supervisor.poll() is None

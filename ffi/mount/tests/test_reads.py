@@ -5,6 +5,7 @@ import ctypes
 import errno
 import fcntl
 import mmap
+import multiprocessing
 import os
 import random
 import shutil
@@ -151,7 +152,8 @@ def test_passthrough_can_be_turned_off_and_doctor_says_so(here, fuse, cluster, c
     assert f"passthrough is on at {here.path}" in said and f"passthrough is off at {plain.path}" in said
 
 
-def test_a_file_of_several_shards_stays_joined_through_a_restart(tmp_path, monkeypatch):
+@pytest.mark.parametrize("is_copied", [True, False])
+def test_a_file_of_several_shards_stays_joined_through_a_restart(tmp_path, monkeypatch, is_copied):
     monkeypatch.setenv("CITIUS_HOME", "")
     (tmp_path / "f").write_bytes(DATA * 15)
     inodes, flags = [], ["--shards=2", "--hugepage-pool=false"]
@@ -169,6 +171,9 @@ def test_a_file_of_several_shards_stays_joined_through_a_restart(tmp_path, monke
                     )
                     stack.callback(shell, f"umount --lazy {name}", tmp_path)
                     shell(f"cmp f {name}/f", tmp_path)
+                if is_first and not is_copied:
+                    local.run("free", "/f")
+                    wait_until(lambda: not joined_files(local, 15 * len(DATA)))
                 local.run("load", "/f")
                 inodes.append(joined_files(local, 15 * len(DATA)))
             (local.home / "endpoint").unlink()
@@ -176,6 +181,29 @@ def test_a_file_of_several_shards_stays_joined_through_a_restart(tmp_path, monke
         # The keeper ends without its socket.
         [path.unlink() for path in tmp_path.glob("home/**/keeper.sock")]
     assert len(inodes[0]) == 1 and inodes[0] == inodes[1]
+
+
+@pytest.mark.parametrize("store", ["s3"])
+@pytest.mark.parametrize("is_read_meanwhile", [False, True])
+def test_a_load_fetches_into_the_joined_file_and_may_be_interrupted(cluster, bucket, fuse, is_read_meanwhile):
+    name, content = f"loaded-{is_read_meanwhile}", random.randbytes(64 * MIB + 1 + is_read_meanwhile)
+    bucket.put_object(Key=f"{name}/f", Body=content)
+    refuses = multiprocessing.Value("b", True)
+    with servers.delayed(bucket.direct, 0, refuses=refuses, refused_text=b"bytes=%d-" % (64 * MIB)) as picky:
+        cluster.mount(f"/{name}", picky)
+        top = fuse(root=f"/{name}") / name
+        with pytest.raises(subprocess.CalledProcessError):
+            cluster.run("load", f"/{name}/{name}/f")
+        refuses.value = False
+        (loading,) = joined_files(cluster, len(content))
+        if is_read_meanwhile:
+            # The mount maps the first block, which the worker then has to copy out.
+            assert (top / "f").read_bytes() == content
+        cluster.run("load", f"/{name}/{name}/f")
+        with open(top / "f", "rb") as file:
+            assert is_passed_through(file) and file.read() == content
+        wait_until(lambda: (loading in joined_files(cluster, len(content))) != is_read_meanwhile)
+        cluster.run("mount", "rm", f"/{name}")
 
 
 @pytest.mark.parametrize("store", ["s3"])

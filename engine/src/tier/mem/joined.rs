@@ -15,15 +15,16 @@ use super::mapping::Mapping;
 use super::memfd::{Memfd, SEALS_IMMUTABLE};
 use super::pages::Pages;
 use super::pool::PagePool;
-use crate::index::verify_sectors;
-use crate::io_queue::Span;
+use super::range_lock::{RangeLock, RangeLocked, RangeLocks};
+use crate::io_queue::{Span, SpanMut};
 use crate::warm_restart::{HeldMemfd, Keeper, MemfdId, Record};
-use citius_wire::units::{PAGE_BYTES, SECTOR_BYTES};
+use citius_wire::units::PAGE_BYTES;
 use core::ops::Range;
 use parking_lot::Mutex;
 use rustix::fs::{self, FallocateFlags};
 use rustix::mm::{Advice, madvise};
 use std::cell::RefCell;
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
@@ -56,10 +57,14 @@ pub(crate) struct JoinedFile {
     granted_pages: AtomicU32,
     /// Set to true by the [`Filler`] when the file is sealed.
     is_sealed: watch::Receiver<bool>,
+    /// Set while loads fetch straight into the memfd.
+    filler_of_loads: Mutex<Option<Arc<Filler>>>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum JoinState {
+    /// Loads fetch into the memfd. Nobody may wait for that to end, because a load can be cancelled.
+    Loading,
     Filling,
     /// The file is complete, and may be given to clients.
     Sealed,
@@ -68,23 +73,25 @@ pub(crate) enum JoinState {
     Abandoned,
 }
 
-/// Writes a file's blocks into its memfd, in order. If it is dropped before sealing the memfd, clients never get the
+/// Writes a file's blocks into its memfd. If it is dropped before sealing the memfd, clients never get the
 /// memfd. Its methods block the thread.
 pub(crate) struct Filler {
     fd: OwnedFd,
     map: Mapping,
     backing: Backing,
-    /// The bytes that are still to be written.
-    rest: Range<usize>,
+    /// The offsets of the blocks that have got their range. Each gets it once, because readers may outlast a block.
+    taken: Mutex<BTreeSet<usize>>,
     is_sealed: watch::Sender<bool>,
 }
 
 // SAFETY: a memory mapping is not tied to the thread that created it.
 unsafe impl Send for Filler {}
+// SAFETY: each range of the mapping is given to one writer.
+unsafe impl Sync for Filler {}
 
 // SAFETY: a memory mapping is not tied to the thread that created it.
 unsafe impl Send for JoinedFile {}
-// SAFETY: the bytes of a part never change, and all other fields are `Sync`.
+// SAFETY: the valid bytes of a part never change, and all other fields are `Sync`.
 unsafe impl Sync for JoinedFile {}
 
 impl JoinedFile {
@@ -99,7 +106,7 @@ impl JoinedFile {
         let (sender, is_sealed) = watch::channel(false);
         let opened = Self::open(memfd.reopen_read_only()?.duplicate()?, None, backing)?;
         let file = Self { granted_pages: AtomicU32::new(0), is_sealed, ..opened };
-        Ok((file, Filler { fd, map, backing, rest: 0..length, is_sealed: sender }))
+        Ok((file, Filler { fd, map, backing, taken: Mutex::default(), is_sealed: sender }))
     }
 
     /// Maps a sealed, read-only memfd whose pages are already counted against the cache's capacity.
@@ -117,6 +124,7 @@ impl JoinedFile {
             is_leaving: AtomicBool::new(false),
             granted_pages: AtomicU32::new(length.div_ceil(PAGE_BYTES) as u32),
             is_sealed: watch::channel(true).1,
+            filler_of_loads: Mutex::default(),
         })
     }
 
@@ -125,8 +133,24 @@ impl JoinedFile {
         match *self.is_sealed.borrow() {
             true => JoinState::Sealed,
             false if has_ended => JoinState::Abandoned,
+            false if self.filler_of_loads.lock().is_some() => JoinState::Loading,
             false => JoinState::Filling,
         }
+    }
+
+    /// Lets the parts of this file be written, until `end_loading`.
+    pub(crate) fn for_loads(self, filler: Filler) -> Self {
+        Self { filler_of_loads: Mutex::new(Some(Arc::new(filler))), ..self }
+    }
+
+    /// Returns `None` unless loads fill this file, and none of its blocks was evicted.
+    pub(crate) fn filler_of_loads(&self) -> Option<Arc<Filler>> {
+        self.filler_of_loads.lock().clone().filter(|_| !self.is_leaving.load(Ordering::Relaxed))
+    }
+
+    /// Returns the filler for sealing. If a writer still has it, the file is abandoned instead.
+    pub(crate) fn end_loading(&self) -> Option<Filler> {
+        Arc::into_inner(self.filler_of_loads.lock().take()?)
     }
 
     /// Waits until the file is sealed or abandoned.
@@ -190,15 +214,17 @@ pub struct FilePart {
     /// `None` only during drop.
     file: Option<Arc<JoinedFile>>,
     range: Range<usize>,
+    range_locks: RangeLocks,
     pool: PagePool,
 }
 
 impl FilePart {
-    /// Creates a block's view of `range` in a whole-file memfd. These bytes must have been written, and their pages
-    /// must have been reserved from the cache.
+    /// Creates a block's view of `range` in a whole-file memfd. These bytes must have been written or allocated, and
+    /// their pages must have been reserved from the cache.
     pub(crate) fn new(pool: &PagePool, file: Arc<JoinedFile>, range: Range<usize>) -> Rc<Self> {
         assert!(range.start.is_multiple_of(PAGE_BYTES) && range.end <= file.length, "{range:?} of {}", file.length);
-        let part = Self { record: RefCell::default(), file: Some(file), range, pool: pool.clone() };
+        let (record, range_locks) = Default::default();
+        let part = Self { record, file: Some(file), range, range_locks, pool: pool.clone() };
         pool.core().add_used(part.page_count());
         Rc::new(part)
     }
@@ -222,10 +248,27 @@ impl FilePart {
 
     pub(super) fn span(self: &Rc<Self>, range: Range<usize>) -> Span {
         assert!(range.start <= range.end && range.end <= self.length(), "bytes {range:?} of {}", self.length());
-        // SAFETY: the range is written and never changes, and the file is mapped while the span holds this part.
+        // SAFETY: users of a `Span` read only valid bytes, which never change, and the file is mapped while the span holds this part.
         unsafe {
             Span::new(self.file().map.start().add(self.offset() + range.start), range.len(), Rc::clone(self) as _)
         }
+    }
+
+    pub(super) fn span_mut(self: &Rc<Self>, range: Range<usize>) -> Result<SpanMut, MemError> {
+        assert!(range.start <= range.end && range.end <= self.length(), "bytes {range:?} of {}", self.length());
+        let filler = self.file().filler_of_loads.lock().clone().ok_or(MemError::Busy)?;
+        let lock = RangeLock::new(self, range.clone())?;
+        // SAFETY: this part alone has the range, whose pages are allocated, and the lock excludes its other writers. The
+        // span holds the writable mapping, so the memfd cannot be sealed meanwhile.
+        Ok(unsafe {
+            SpanMut::new(filler.map.start().add(self.offset() + range.start), range.len(), Rc::new((lock, filler)))
+        })
+    }
+}
+
+impl RangeLocked for FilePart {
+    fn range_locks(&self) -> &RangeLocks {
+        &self.range_locks
     }
 }
 
@@ -246,25 +289,53 @@ impl Drop for FilePart {
 }
 
 impl Filler {
-    /// Copies the next block, and verifies the copy by its checksums. All blocks but the last consist of whole pages.
+    /// Allocates the pages of a block, and gives each to `fill` with its offset in the block. All blocks but the last
+    /// consist of whole pages.
     ///
     /// # Errors
-    /// `InvalidData` if a sector is corrupt; otherwise the error of the system.
-    pub(crate) fn append(&mut self, block: &[u8], crcs: &[u32]) -> io::Result<()> {
-        let start = self.rest.start;
-        assert!(start.is_multiple_of(PAGE_BYTES) && block.len() <= self.rest.len(), "{} bytes at {start}", block.len());
-        // SAFETY: the range lies within the memfd, which cannot shrink, and no `FilePart` refers to it yet.
-        let target = unsafe { core::slice::from_raw_parts_mut(self.map.start().as_ptr().add(start), block.len()) };
-        let sources = block.chunks(PAGE_BYTES).zip(crcs.chunks(PAGE_BYTES / SECTOR_BYTES));
-        let pages = (start / PAGE_BYTES..(start + block.len()).div_ceil(PAGE_BYTES))
-            .zip(target.chunks_mut(PAGE_BYTES).zip(sources));
-        fill(&self.fd, self.backing, pages)?;
-        self.rest.start += block.len();
-        Ok(())
+    /// The error of `fill`, or of the system.
+    pub(crate) fn write(
+        &self,
+        Taken(range): Taken,
+        fill: impl Fn(usize, &mut [u8]) -> io::Result<()> + Sync,
+    ) -> io::Result<()> {
+        // SAFETY: the range lies within the memfd, which cannot shrink. It is taken once, and no `FilePart` refers to it
+        // yet.
+        let block = unsafe { core::slice::from_raw_parts_mut(self.map.start().as_ptr().add(range.start), range.len()) };
+        let pages = Mutex::new((0..).step_by(PAGE_BYTES).zip(block.chunks_mut(PAGE_BYTES)));
+        let next = || pages.lock().next();
+        let work = || -> io::Result<()> {
+            while let Some((offset, page)) = next() {
+                if self.backing == Backing::Collapsed {
+                    // Allocate one byte first, because `MADV_COLLAPSE` makes no hugepage from an empty range. If no
+                    // hugepage is available, small pages work too.
+                    let _ = fs::fallocate(&self.fd, FallocateFlags::empty(), (range.start + offset) as u64, 1);
+                    let _ = advise(page, MADV_COLLAPSE);
+                }
+                advise(page, libc::MADV_POPULATE_WRITE)?;
+                fill(offset, page)?;
+            }
+            Ok(())
+        };
+        let cores = std::thread::available_parallelism().map_or(1, usize::from);
+        let count = (range.len() / PAGE_BYTES / PAGES_PER_THREAD).min(cores).min(THREADS_MAX);
+        std::thread::scope(|scope| {
+            let others: Vec<_> =
+                (1..count).flat_map(|_| std::thread::Builder::new().spawn_scoped(scope, work)).collect();
+            work()?;
+            others
+                .into_iter()
+                .try_for_each(|thread| thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
+        })
+    }
+
+    /// Takes the range of a block for writing. Returns `None` if it was taken before.
+    pub(crate) fn take(&self, range: Range<usize>) -> Option<Taken> {
+        assert!(range.start.is_multiple_of(PAGE_BYTES) && range.end <= self.map.bytes(), "bytes {range:?}");
+        self.taken.lock().insert(range.start).then_some(Taken(range))
     }
 
     pub(crate) fn seal(self) -> io::Result<()> {
-        assert!(self.rest.is_empty(), "the bytes {:?} are missing", self.rest);
         drop(self.map);
         let mut attempts = 1..SEAL_ATTEMPTS_MAX;
         while let Err(error) = fs::fcntl_add_seals(&self.fd, SEALS_IMMUTABLE) {
@@ -277,41 +348,8 @@ impl Filler {
     }
 }
 
-/// One page to copy: its index in the file, the destination memory, and the source bytes with their checksums.
-type PageCopy<'a> = (usize, (&'a mut [u8], (&'a [u8], &'a [u32])));
-
-/// Copies and verifies the pages one by one, so that each page is still in the CPU cache when it is verified.
-fn fill<'a>(
-    fd: &OwnedFd,
-    backing: Backing,
-    pages: impl ExactSizeIterator<Item = PageCopy<'a>> + Send,
-) -> io::Result<()> {
-    let page_count = pages.len();
-    let pages = Mutex::new(pages);
-    let next = || pages.lock().next();
-    let work = || -> io::Result<()> {
-        while let Some((number, (page, (source, crcs)))) = next() {
-            if backing == Backing::Collapsed {
-                // Allocate one byte first, because `MADV_COLLAPSE` makes no hugepage from an empty range. If no
-                // hugepage is available, small pages work too.
-                let _ = fs::fallocate(fd, FallocateFlags::empty(), (number * PAGE_BYTES) as u64, 1);
-                let _ = advise(page, MADV_COLLAPSE);
-            }
-            advise(page, libc::MADV_POPULATE_WRITE)?;
-            page.copy_from_slice(source);
-            let corrupt = |_| io::Error::new(io::ErrorKind::InvalidData, "a sector does not match its checksum");
-            verify_sectors(page, crcs).map_err(corrupt)?;
-        }
-        Ok(())
-    };
-    let cores = std::thread::available_parallelism().map_or(1, usize::from);
-    let count = (page_count / PAGES_PER_THREAD).min(cores).min(THREADS_MAX);
-    std::thread::scope(|scope| {
-        let others: Vec<_> = (1..count).flat_map(|_| std::thread::Builder::new().spawn_scoped(scope, work)).collect();
-        work()?;
-        others.into_iter().try_for_each(|thread| thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
-    })
-}
+/// The range of a block in a [`Filler`]. Only the holder may write it.
+pub(crate) struct Taken(Range<usize>);
 
 fn advise(bytes: &mut [u8], advice: i32) -> io::Result<()> {
     // SAFETY: the range is mapped, and this module passes only `madvise` values that leave its content unchanged.

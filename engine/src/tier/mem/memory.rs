@@ -106,7 +106,7 @@ impl Memory {
         match self {
             Self::Block(block) => block.span_mut(range),
             Self::Object(object) => object.span_mut(range),
-            Self::Part(_) => Err(MemError::Busy),
+            Self::Part(part) => part.span_mut(range),
         }
     }
 }
