@@ -1,10 +1,12 @@
 #!/usr/bin/env python3
 """Measures the first read through the mounts of two builds, with the open, in alternating rounds. Needs root.
 
-Each build has a cluster of its own, on one bucket. The part `cold` needs the Python package.
+Each build has a cluster of its own, on one bucket. The parts `cold` and `parquet` need the Python package
+of the second build, and pyarrow.
 """
 
 import argparse
+import math
 import multiprocessing
 import os
 import random
@@ -77,6 +79,7 @@ class Run:
         write: Callable[[Path], object],
         hosts: int = 1,
         delay: float = 0,
+        bytes_per_second: float = math.inf,
     ):
         folder, self.tmpfs = [
             Path(stack.enter_context(tempfile.TemporaryDirectory(dir=top))) for top in (None, "/dev/shm")
@@ -84,7 +87,9 @@ class Run:
         self.rounds = options.rounds
         self.fetches = multiprocessing.Value("q")
         bucket = stack.enter_context(seaweedfs(folder))
-        bucket = stack.enter_context(delayed(bucket, delay, fetches=self.fetches)) if delay else bucket
+        if delay:
+            bucket = stack.enter_context(delayed(bucket, delay, bytes_per_second, fetches=self.fetches))
+        self.bucket = bucket
         self.builds = [
             Build(stack, name, getattr(options, name), bucket, 3 * options.mib, hosts) for name in ("after", "before")
         ]
@@ -98,6 +103,22 @@ class Run:
             for build in reversed(self.builds) if number % 2 else self.builds:
                 results[build.name].append(measure(build))
         return results
+
+    def compare_cold(self, title: str, work: Callable[[Path], object], baseline: Callable[[], object]) -> None:
+        """Times `work` on a mount of each build, and `baseline`, all with empty caches."""
+
+        def cold(*call: object) -> float:
+            for build in self.builds:
+                build.citius.run("free", "/s3")
+            return seconds(*call)
+
+        def measure(build: Build) -> tuple[float, float]:
+            with build.mounted() as top:
+                own = cold(work, top)
+            return own, cold(baseline)
+
+        for name, rounds in self.alternate(measure).items():
+            ratio(f"cold, {title}: {name}", rounds)
 
 
 def write_model(mib: int, top: Path) -> None:
@@ -132,28 +153,48 @@ def cached(stack: ExitStack, options: argparse.Namespace, hosts: int = 1) -> Non
 
 
 def cold(stack: ExitStack, options: argparse.Namespace) -> None:
-    import citius
+    import citius.safetensors
 
-    run = Run(stack, options, lambda top: write_in_order(open, top / "large", options.mib), delay=STORE_DELAY)
+    run = Run(stack, options, partial(write_model, options.mib), delay=STORE_DELAY, bytes_per_second=options.store_speed)
+    os.environ["CITIUS_HOME"] = str(run.builds[0].citius.home)
 
-    def read_with_package(build: Build) -> None:
-        os.environ["CITIUS_HOME"] = str(build.citius.home)
+    def read_with_package() -> None:
         reader = citius.Client().open_reader("/s3/large")
         buffer = bytearray(MIB)
         for offset in range(0, reader.size(), MIB):
             reader.read_into(buffer, offset)
 
-    def measure(build: Build) -> tuple[float, float]:
-        build.citius.run("free", "/s3/large")
-        with build.mounted() as top:
-            own = seconds(read_in_order, top)
-        build.citius.run("free", "/s3/large")
-        base = seconds(read_with_package, build)
-        build.citius.run("free", "/s3/large")
-        return own, base
+    def load_with_package() -> None:
+        for tensor in citius.safetensors.load("/s3/large", citius.Client(), framework="numpy").values():
+            tensor.copy()
 
-    for name, rounds in run.alternate(measure).items():
-        ratio(f"cold, {STORE_DELAY * 1000:.0f} ms away: {name} to the Python package", rounds)
+    run.compare_cold("reads of 1 MiB to the Python package", read_in_order, read_with_package)
+    run.compare_cold("safetensors to the Python package", load_model, load_with_package)
+
+
+def parquet(stack: ExitStack, options: argparse.Namespace) -> None:
+    def write_table(top: Path) -> None:
+        import pyarrow.compute
+        import pyarrow.parquet
+
+        (top / "table").mkdir()
+        table = pyarrow.table({f"c{column}": pyarrow.compute.random(400_000) for column in range(20)})
+        for number in range(8):
+            pyarrow.parquet.write_table(table, top / f"table/{number}", row_group_size=50_000, use_dictionary=False)
+
+    run = Run(stack, options, write_table, delay=STORE_DELAY, bytes_per_second=options.store_speed)
+    # It starts threads, so it is imported after the proxy has forked.
+    import pyarrow.fs
+    import pyarrow.parquet
+
+    def scan(top: Path | str, system=None) -> None:
+        pyarrow.parquet.read_table(f"{top}/table", columns=["c2", "c9", "c15"], filesystem=system)
+
+    bucket = run.bucket
+    s3 = pyarrow.fs.S3FileSystem(
+        endpoint_override=bucket.endpoint, access_key=bucket.key, secret_key=bucket.secret, region=bucket.region
+    )
+    run.compare_cold("3 of 20 Parquet columns to pyarrow on the bucket", scan, partial(scan, bucket.name, s3))
 
 
 def records(stack: ExitStack, options: argparse.Namespace) -> None:
@@ -200,6 +241,7 @@ def small(stack: ExitStack, options: argparse.Namespace) -> None:
 
 def main() -> None:
     parts = {"cached": cached, "hosts": partial(cached, hosts=4), "cold": cold, "records": records, "small": small}
+    parts["parquet"] = parquet
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("before", help="the program to compare with")
     parser.add_argument("after", help="the program to measure")
@@ -207,6 +249,9 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=5, metavar="N", help="default: %(default)s")
     parser.add_argument(
         "--mib", type=int, default=1024, metavar="N", help="size of the large file; default: %(default)s"
+    )
+    parser.add_argument(
+        "--store-speed", type=float, default=math.inf, metavar="N", help="bytes a second for each request of cold parts"
     )
     options = parser.parse_args()
     print("| measurement | speed (range); median times |\n|---|---|")

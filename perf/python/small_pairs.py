@@ -10,6 +10,8 @@ import multiprocessing
 import os
 import random
 import statistics
+import subprocess
+import sys
 import tempfile
 import time
 import urllib.parse
@@ -28,6 +30,20 @@ from writes import mounted
 FILES, PROCESSES = 512, 8
 SETS = {"tiny": 4096, "small": 100_000}
 PAGES = {"256 KiB": (256 << 10, 48), "2 MiB": (2 << 20, 12)}
+# Leases and connections have ended after this long without a call.
+SETTLE_SECONDS, IDLE_SECONDS = 60, 30
+# Runs in a process of its own, because each build needs its own package.
+PYTHON_READS = """
+import citius, random, sys, time
+client = citius.connect()
+client.stat(sys.argv[1])
+began = time.perf_counter()
+names = [entry.path for entry in client.list(sys.argv[1])]
+for name in random.sample(names, len(names)):
+    with client.open(name) as file:
+        assert len(file.read()) == 4096
+print(1e6 * (time.perf_counter() - began) / len(names))
+"""
 NAMES = [str(number) for number in random.Random(1).sample(range(FILES), FILES)]
 
 
@@ -62,8 +78,9 @@ def s3_client(endpoint: str, key: str, secret: str):
 
 
 class Build:
-    def __init__(self, stack: ExitStack, program: str, bucket: Bucket):
+    def __init__(self, stack: ExitStack, program: str, package: str | None, bucket: Bucket):
         os.environ["CITIUS_BIN"] = program
+        self.program, self.package = program, package
         top = Path(stack.enter_context(tempfile.TemporaryDirectory()))
         self.citius = stack.enter_context(citius_local(top, 1024, "--hugepage-pool=false"))
         self.citius.mount("/lake", bucket, sync_interval=None)
@@ -72,6 +89,12 @@ class Build:
         self.here, self.there = [stack.enter_context(mounted(command, at, bucket)) for at, command in commands.items()]
         names = ["AWS_ENDPOINT_URL", "AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"]
         self.s3 = s3_client(*map(self.citius.json("s3", "env").get, names))
+
+    def cpu_micros(self, command: str) -> float:
+        """The CPU time of this build's processes that run `command`."""
+        pids = subprocess.check_output(["pgrep", "-f", f"^{self.program} .*{command} "]).split()
+        # This is how Linux numbers the CPU clock of a process.
+        return 1e6 * sum(time.clock_gettime(~int(pid) << 3 | 2) for pid in pids)
 
     def measure(self, turn: int, pool) -> Iterator[tuple[str, float]]:
         self.citius.run("load", f"/lake/{turn}")
@@ -93,12 +116,17 @@ class Build:
 
         get("")
         yield "endpoint: repeated GET of 4 KiB", micros(get, NAMES)
+        if self.package:
+            variables = {**os.environ, "PYTHONPATH": self.package, "CITIUS_HOME": str(self.citius.home)}
+            command = [sys.executable, "-c", PYTHON_READS, f"/lake/{turn}/tiny"]
+            yield "Python: first read of 4 KiB, listed", float(subprocess.check_output(command, env=variables))
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("before", type=os.path.abspath, help="the citius program to compare with")
     parser.add_argument("after", type=os.path.abspath, help="the citius program to measure")
+    parser.add_argument("--packages", nargs=2, default=[None] * 2, metavar="DIR", help="with their Python packages")
     parser.add_argument("--rounds", type=int, default=7)
     options = parser.parse_args()
     with ExitStack() as stack:
@@ -108,12 +136,17 @@ def main() -> None:
         keys = [(turn, kind, name) for turn in range(options.rounds) for kind in SETS for name in NAMES]
         with ThreadPoolExecutor(4) as threads:
             list(threads.map(lambda key: put(Key="/".join(map(str, key)), Body=bytes(SETS[key[1]])), keys))
-        builds = [Build(stack, program, bucket) for program in (options.before, options.after)]
+        builds = [Build(stack, *build, bucket) for build in zip((options.before, options.after), options.packages)]
         times = defaultdict(lambda: {build: [] for build in builds})
         for turn in range(options.rounds):
             for build in builds[:: 1 if turn % 2 else -1]:
                 for title, time_for_each in build.measure(turn, pool):
                     times[title][build].append(time_for_each)
+        time.sleep(SETTLE_SECONDS)
+        idle = {(command, build): build.cpu_micros(command) for command in ("fuse", "local") for build in builds}
+        time.sleep(IDLE_SECONDS)
+        for (command, build), before in idle.items():
+            times[f"CPU for an idle second: `{command}`"][build].append((build.cpu_micros(command) - before) / IDLE_SECONDS)
     print("| for each file | before, µs | after, µs | speed |\n|---|--:|--:|--:|")
     for title, samples in times.items():
         before, after = map(statistics.median, samples.values())
