@@ -10,8 +10,9 @@ use futures::future::BoxFuture;
 use std::io::{self, IoSlice};
 use std::os::fd::{AsFd, OwnedFd};
 use std::time::Instant;
-use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
-use tokio::net::{TcpStream, UnixStream};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::net::TcpStream;
+use tokio::net::unix::pipe::Receiver;
 
 /// The tokio runtime of the calling task.
 #[derive(Clone, Copy, Debug)]
@@ -36,7 +37,7 @@ impl Runtime for Tokio {
                 Address::Tcp(address) => address,
                 Address::Unix(path) => {
                     let socket = connect_unix(path).await?;
-                    let watched = UnixStream::from_std(socket.as_fd().try_clone_to_owned()?.into())?;
+                    let watched = Receiver::from_owned_fd_unchecked(socket.as_fd().try_clone_to_owned()?)?;
                     return Ok(Box::new(UnixSocket { socket, watched }) as Box<dyn Socket>);
                 }
             };
@@ -52,10 +53,11 @@ impl Runtime for Tokio {
     }
 }
 
-/// A Unix socket, which can receive descriptors. Tokio watches a duplicate of it.
+/// A Unix socket, which can receive descriptors. Tokio watches a duplicate of it, as it would a pipe: only for
+/// reading. Otherwise the peer would wake this side whenever it takes a request, because that makes room for writing.
 struct UnixSocket {
     socket: SystemSocket,
-    watched: UnixStream,
+    watched: Receiver,
 }
 
 impl Socket for UnixSocket {
@@ -66,7 +68,7 @@ impl Socket for UnixSocket {
                 Ok(received) => received.map(Ok).map_err(io::Error::from),
                 Err(fault) => Ok(Err(fault)),
             };
-            match self.watched.try_io(Interest::READABLE, receive) {
+            match self.watched.try_io(receive) {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
                 received => return Poll::Ready(received.map_err(Fault::Broken)?),
             }
@@ -74,7 +76,7 @@ impl Socket for UnixSocket {
     }
 
     fn poll_send(&mut self, context: &mut Context<'_>, parts: &[IoSlice<'_>]) -> Poll<Result<usize, Fault>> {
-        Pin::new(&mut self.watched).poll_write_vectored(context, parts).map_err(Fault::Broken)
+        self.socket.poll_send(context, parts)
     }
 
     fn take_descriptor(&mut self) -> Option<OwnedFd> {
