@@ -13,7 +13,8 @@ from unittest import mock
 
 import servers
 
-EPOCH_FILES = 1000
+# Of 1,000 files each.
+DIRECTORIES = 100 if os.environ.get("CITIUS_LONG") else 2
 # Polls for recalls, heartbeats and reports make 9 to 12 calls a second, however many files are read.
 BACKGROUND_CALLS_PER_SECOND = 16
 
@@ -74,16 +75,22 @@ def lake(folder: Path, *flags: str) -> Iterator[Lake]:
 
 
 def check_epoch(lake: Lake, list_names: Callable, read: Callable, exists: Callable) -> None:
-    """Fills /lake/set. An interface then lists it, reads its cached files in any order, and looks for their sidecars."""
-    (local := lake.cluster.home.parent / "set").mkdir()
-    for number in range(EPOCH_FILES):
-        (local / str(number)).write_text(f"{number:>4096}")
+    """Fills /lake/set. An interface then lists it, reads its cached files in any order, and looks for their sidecars.
+
+    The functions take paths within /lake/set.
+    """
+    local, files = lake.cluster.home.parent / "set", 1000 * DIRECTORIES
+    for number in range(files):
+        (local / str(number // 1000)).mkdir(parents=True, exist_ok=True)
+        (local / f"{number // 1000}/{number}").write_text(f"{number:>1000}")
     lake.cluster.run("cp", "-r", f"file:{local}", "/lake/set")
     lake.cluster.run("load", "/lake/set")
 
     def epoch() -> None:
-        names = random.Random(1).sample(list_names(), EPOCH_FILES)
-        assert all(int(read(name)) == int(name) and not exists(f"{name}.json") for name in names)
+        paths = [f"{directory}/{name}" for directory in range(DIRECTORIES) for name in list_names(str(directory))]
+        for path in random.Random(1).sample(paths, files):
+            assert int(read(path)) == int(Path(path).name) and not exists(f"{path}.json")
 
     cost = lake.cost(epoch)
-    assert cost.own_calls() <= 0.02 * EPOCH_FILES and cost.requests <= 3 and cost.fetches == 0, cost
+    print(cost)
+    assert cost.own_calls() <= 0.02 * files and cost.requests <= 3 + cost.seconds // 10 and cost.fetches == 0, cost

@@ -5,16 +5,15 @@ Each build has a cluster with two mounts. The builds take turns, and each round 
 """
 
 import argparse
-import http.client
 import multiprocessing
 import os
 import random
+import socket
 import statistics
 import subprocess
 import sys
 import tempfile
 import time
-import urllib.parse
 from collections import defaultdict
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -108,11 +107,16 @@ class Build:
             yield f"store {title}", micros(partial(store, f"{self.here}/{pages}", os.urandom(length)), NAMES[:count])
             yield f"load {title}", micros(partial(read, f"{self.there}/{pages}", length), NAMES[:count])
         url = self.s3.generate_presigned_url("get_object", {"Bucket": "lake", "Key": f"{turn}/tiny/0"})
-        connection = http.client.HTTPConnection(urllib.parse.urlsplit(url).netloc)
+        _, _, host, target = url.split("/", 3)
+        connection = socket.create_connection(host.split(":"))
 
+        # Python's HTTP client would take as long as the endpoint.
         def get(_: str) -> None:
-            connection.request("GET", "/" + url.split("/", 3)[3])
-            assert len(connection.getresponse().read()) == 4096
+            connection.sendall(f"GET /{target} HTTP/1.1\r\nhost: {host}\r\n\r\n".encode())
+            response = connection.recv(1 << 16)
+            assert response.startswith(b"HTTP/1.1 200")
+            while not response.endswith(bytes(4096)):
+                response += connection.recv(1 << 16)
 
         get("")
         yield "endpoint: repeated GET of 4 KiB", micros(get, NAMES)

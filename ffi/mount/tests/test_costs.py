@@ -45,7 +45,7 @@ def put(lake):
 def test_an_epoch_over_cached_files_leaves_master_and_bucket_alone(lake, here):
     top = here / "lake/set"
     costs.check_epoch(
-        lake, lambda: os.listdir(top), lambda name: (top / name).read_bytes(), lambda name: (top / name).exists()
+        lake, lambda name: os.listdir(top / name), lambda name: (top / name).read_bytes(), lambda name: (top / name).exists()
     )
 
 
@@ -57,10 +57,11 @@ def test_a_file_of_one_megabyte_takes_one_get(lake, here, put):
 
 
 def test_scattered_reads_fetch_nothing_else(lake, here, put):
-    names = [f"tree/{directory}/{file}.jpg" for directory in range(30) for file in range(40)]
+    names = [f"tree/{directory}/{file}.jpg" for directory in range(30) for file in range(34 * costs.DIRECTORIES)]
     put(names, b"x")
-    chosen = random.Random(2).sample(names, 10)
+    put(chosen := random.Random(2).sample(names, 10), bytes(100_000))
     cost = lake.cost(lambda: [(here / "lake" / name).read_bytes() for name in chosen])
+    print(cost)
     # A lookup of a directory takes a HEAD and a listing, and that of a file a HEAD.
     assert cost.fetches == 10 and cost.requests - cost.fetches <= 40, cost
 

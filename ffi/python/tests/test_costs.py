@@ -15,7 +15,7 @@ def test_an_epoch_over_cached_files_leaves_master_and_bucket_alone(tmp_path):
         files = fsspec.filesystem("citius", address=address, token=token)
         costs.check_epoch(
             lake,
-            lambda: [Path(path).name for path in files.ls("/lake/set", detail=False)],
+            lambda name: [Path(path).name for path in files.ls(f"/lake/set/{name}", detail=False)],
             lambda name: files.cat_file(f"/lake/set/{name}"),
             lambda name: files.exists(f"/lake/set/{name}"),
         )
