@@ -20,6 +20,8 @@ const STEADY_WINDOW_BYTES_MIN: u64 = 1 << 20;
 /// A sequential run of this length and at least `STEADY_READS_MIN` reads is probably a full scan. Its read-ahead window
 /// is 16 times its length.
 const SCAN_BYTES_MIN: u64 = 4 << 20;
+/// A run of this length gets the whole window. A local reader then waits for its block, and could not widen it meanwhile.
+const FULL_WINDOW_BYTES_MIN: u64 = 8 << 20;
 /// The read-ahead window when the caller consumes a known byte range as a stream. If the caller stops early, up to this
 /// much was fetched in vain.
 const STREAM_WINDOW_BYTES: u64 = 32 << 20;
@@ -124,7 +126,8 @@ impl Sequence {
                 self.window_end(length.clamp(STEP_BYTES_MIN, STEP_BYTES_MAX), horizon)
             }
             1..SCAN_BYTES_MIN => self.window_end((2 * length).max(STEADY_WINDOW_BYTES_MIN), horizon),
-            _ => self.window_end(length.saturating_mul(16), horizon),
+            SCAN_BYTES_MIN..FULL_WINDOW_BYTES_MIN => self.window_end(16 * length, horizon),
+            _ => self.window_end(u64::MAX, horizon),
         };
         let end = match outlook {
             Outlook::Unknown => guessed,
