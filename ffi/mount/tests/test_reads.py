@@ -274,6 +274,21 @@ def test_a_delete_does_not_download_an_open_file(fuse, bucket, cluster, director
         cluster.run("mount", "rm", f"{directory}/slow")
 
 
+@pytest.mark.parametrize("store", ["s3"])
+def test_a_first_read_that_the_open_has_finished_is_no_reread(store, other, bucket, tmp_path):
+    def counts():
+        interfaces = other.json("cluster")["interfaces"]
+        return [sum(interface[name] for interface in interfaces) for name in ("read_bytes", "reread_bytes")]
+
+    bucket.put_object(Key="read-once", Body=bytes(1000))
+    other.mount("/s3", bucket.direct)
+    other.run("fuse", tmp_path / "mount", "--background", f"--log-file={tmp_path}/log")
+    with contextlib.ExitStack() as stack:
+        stack.callback(shell, "umount --lazy mount", tmp_path)
+        assert (tmp_path / "mount/s3/read-once").read_bytes() == bytes(1000)
+        assert wait_until(lambda: (found := counts())[0] and found) == [1000, 0]
+
+
 @on_a_folder
 def test_reads_from_the_kernels_cache_count_as_hits(cluster, cached, here):
     def reread_bytes():

@@ -38,12 +38,12 @@ impl TrafficMeter {
         }
     }
 
-    /// Counts bytes that a program has read again without reaching this server, for example from the kernel's page
-    /// cache in front of a FUSE mount.
-    pub fn count_reread(&self, bytes: u64) {
+    /// Counts bytes that a program has read without reaching this server, for example from the kernel's page cache in
+    /// front of a FUSE mount. `is_reread` says that no worker has counted them.
+    pub fn count_unseen(&self, bytes: u64, is_reread: bool) {
         let mut traffic = self.0.lock();
         traffic.read_bytes += bytes;
-        traffic.reread_bytes += bytes;
+        traffic.reread_bytes += if is_reread { bytes } else { 0 };
     }
 
     /// Counts bytes that a program has sent.

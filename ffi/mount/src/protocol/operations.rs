@@ -5,8 +5,8 @@ use super::messages::{Fields, NS_PER_SECOND, Opcode, Reply, Request, TRANSFER_BY
 use super::server::Server;
 use crate::error::Error;
 use crate::tree::{
-    Attempt, Close, Entry, Handle, ListingCache, MetadataChange, NewNode, NodeId, OpenFlags, Opened, StatPurpose, Vfs,
-    Write,
+    Attempt, Close, Entry, Filling, Handle, ListingCache, MetadataChange, NewNode, NodeId, OpenFlags, Opened,
+    StatPurpose, Vfs, Write,
 };
 use citius_client::ReadBytes;
 use citius_rpc::{Backoff, System};
@@ -319,7 +319,7 @@ impl Server {
         let [length] = arguments.u32s()?;
         let bytes = vfs.read(node, Some(Handle(handle)), offset, length as usize).await?;
         self.meter.count_read(&bytes);
-        vfs.note_given_to_kernel(node, bytes.as_ref().len());
+        vfs.note_given_to_kernel(node, bytes.as_ref().len(), Filling::ByReads);
         Ok(match bytes {
             ReadBytes::Mapped(view) => view.into(),
             ReadBytes::Copied(bytes) => bytes.into(),
@@ -393,7 +393,8 @@ impl Server {
         let [handle] = arguments.u64s()?;
         let [_, flags] = arguments.u32s()?;
         let [owner] = arguments.u64s()?;
-        self.meter.count_reread(vfs.bytes_read_in_kernel(node, Handle(handle)));
+        let (bytes, filling) = vfs.bytes_read_in_kernel(node, Handle(handle));
+        self.meter.count_unseen(bytes, filling == Filling::Earlier);
         vfs.release(node, Handle(handle), (flags & RELEASE_FLOCK != 0).then_some(owner), request.call()).await?;
         Ok(Reply::default())
     }

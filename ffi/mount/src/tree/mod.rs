@@ -38,4 +38,5 @@ pub use id::NodeId;
 pub use metadata::{Entry, Metadata, MetadataChange};
 pub use names::directories::{DirEntry, ListingCache};
 pub use names::leases::LeasedName;
+pub(crate) use nodes::node::Filling;
 pub use vfs::Vfs;

@@ -16,7 +16,7 @@ use crate::tree::files::writes::PAGE_FILE_BYTES;
 use crate::tree::handle::Handle;
 use crate::tree::id::NodeId;
 use crate::tree::nodes::log::Log;
-use crate::tree::nodes::node::Node;
+use crate::tree::nodes::node::{Filling, Node};
 use crate::tree::nodes::tree::Nodes;
 use crate::tree::saved::record::{Record, Stage};
 use crate::tree::tables::path_locks::Access;
@@ -151,6 +151,9 @@ impl Vfs {
             node.record_stale_readers();
             if writers == 0 {
                 node.log = Log::default();
+            }
+            if handles == 0 {
+                node.kernel_pages.filling = Filling::Earlier;
             }
             let record = &mut node.record;
             // The queue may have given up its own handle meanwhile.

@@ -9,7 +9,7 @@ use crate::tree::files::editor::Editor;
 use crate::tree::files::versions::Occasion;
 use crate::tree::handle::Handle;
 use crate::tree::id::NodeId;
-use crate::tree::nodes::node::Node;
+use crate::tree::nodes::node::{Filling, Node};
 use crate::tree::nodes::open_file::OpenFile;
 use crate::tree::tables::path_locks::Access;
 use crate::tree::vfs::Vfs;
@@ -22,26 +22,26 @@ use std::sync::Arc;
 const WHOLE_FILE_BYTES_MAX: u64 = 1 << 20;
 
 impl Vfs {
-    /// Counts the bytes returned for a FUSE read, for the estimate of page cache hits.
-    pub fn note_given_to_kernel(&self, id: NodeId, bytes: usize) {
+    /// Counts bytes that the kernel gets, for the estimate of page cache hits.
+    pub(crate) fn note_given_to_kernel(&self, id: NodeId, bytes: usize, filling: Filling) {
         if let Some(pages) = self.nodes.lock().kernel_pages(id) {
             pages.given_bytes += bytes as u64;
-            pages.has_missed = true;
+            pages.filling = filling;
         }
     }
 
     /// Estimates how many bytes a closing handle has read from the kernel's page cache. The mount never sees those
     /// reads. If no FUSE read arrived while the file was open, the handle is assumed to have read everything that
-    /// earlier FUSE reads put into that cache. Otherwise, and for writable or passthrough handles, the result is 0.
-    pub fn bytes_read_in_kernel(&self, id: NodeId, handle: Handle) -> u64 {
-        let is_served =
-            |node: &&Node| !handle.can_write() && !node.kernel_pages.has_missed && node.record.backing.is_none();
-        let nodes = self.nodes.lock();
-        nodes
-            .get(id)
-            .ok()
-            .filter(is_served)
-            .map_or(0, |node| node.kernel_pages.given_bytes.min(node.record.metadata.length))
+    /// was put into that cache. Otherwise, and for writable or passthrough handles, the count is 0.
+    pub(crate) fn bytes_read_in_kernel(&self, id: NodeId, handle: Handle) -> (u64, Filling) {
+        match self.nodes.lock().get(id) {
+            Ok(Node { record, kernel_pages: pages, .. })
+                if !handle.can_write() && pages.filling != Filling::ByReads && record.backing.is_none() =>
+            {
+                (pages.given_bytes.min(record.metadata.length), pages.filling)
+            }
+            _ => (0, Filling::ByReads),
+        }
     }
 
     /// Fails with `ESTALE` if this handle may have read unpublished appends that have since moved to higher offsets,
@@ -105,7 +105,7 @@ impl Editor<'_> {
             self.update_node();
             if !self.record()?.has_stale_pages {
                 kernel.store_pages(self.id, &bytes);
-                self.vfs.note_given_to_kernel(self.id, bytes.len());
+                self.vfs.note_given_to_kernel(self.id, bytes.len(), Filling::AtOpen);
             }
         }
         // Other errors do not fail the open. The program gets them if it reads.

@@ -313,7 +313,6 @@ impl Editor<'_> {
             let record = &mut node.record;
             node.opened_at = Some(vfs.now());
             node.compared_at = node.opened_at;
-            node.kernel_pages.has_missed &= record.handles > 0;
             node.expects_close |= flags.can_write && record.writers == 0;
             if flags.can_write && is_dirty {
                 node.opener = Some(flags.thread);

@@ -96,8 +96,19 @@ pub(crate) struct Viewer {
 #[derive(Default)]
 pub(crate) struct KernelPages {
     pub(crate) given_bytes: u64,
-    /// Whether the kernel has asked for bytes since the file was opened.
-    pub(crate) has_missed: bool,
+    pub(crate) filling: Filling,
+}
+
+/// When the kernel last got bytes of an open file.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Filling {
+    /// Before the file was opened.
+    #[default]
+    Earlier,
+    /// The open has stored them in the page cache.
+    AtOpen,
+    /// It has asked for them since.
+    ByReads,
 }
 
 impl Node {
@@ -111,7 +122,7 @@ impl Node {
     }
 
     pub(crate) fn wake(Dormant { record, changed_at, source_of_times, given_bytes }: Dormant) -> Self {
-        let kernel_pages = KernelPages { given_bytes, has_missed: false };
+        let kernel_pages = KernelPages { given_bytes, filling: Filling::Earlier };
         Self { changed_at, source_of_times, kernel_pages, ..Self::of(record) }
     }
 
