@@ -51,14 +51,14 @@ fn lookups(c: &mut Criterion) {
 
 fn fetches(c: &mut Criterion) {
     let one = crcs(1);
-    c.bench_function("index/fetch one grain: missing, begin, complete, invalidate", |b| {
+    c.bench_function("index/fetch one grain: insert, missing, begin, complete, remove", |b| {
         let mut index: BlockIndex<u32> = BlockIndex::default();
-        assert!(index.insert(block(0), BLOCK_BYTES, 0).is_ok());
         b.iter(|| {
+            assert!(index.insert(block(0), BLOCK_BYTES, 0).is_ok());
             let range = index.missing(block(0), 0..4096).remove(0);
-            let flight = index.begin_fetch(block(0), range.clone()).expect("it was missing");
-            black_box(index.complete_fetch(flight, &one));
-            index.invalidate(block(0), range);
+            let flight = index.begin_fetch(block(0), range).expect("it was missing");
+            index.complete_fetch(flight, &one);
+            black_box(index.remove(block(0)));
         });
     });
 }

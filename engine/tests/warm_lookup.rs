@@ -4,7 +4,7 @@
 
 #![allow(unsafe_code)]
 
-use citius_engine::index::{BlockIndex, Fetched, sector_crcs, verify_sectors};
+use citius_engine::index::{BlockIndex, sector_crcs, verify_sectors};
 use citius_engine::io_queue::{IoEngine, IoQueue};
 use citius_engine::tier::mem::{Backing, BackingChoice, Memory, PagePool, Slab};
 use citius_wire::units::PAGE_BYTES;
@@ -71,7 +71,7 @@ fn warm_lookup_allocates_nothing() {
         drop(fill);
         index.insert(id, length as u32, memory.clone()).ok().unwrap();
         let fetch = index.begin_fetch(id, 0..length as u32).unwrap();
-        assert_eq!(index.complete_fetch(fetch, &crcs), Fetched::Completed);
+        index.complete_fetch(fetch, &crcs);
     }
 
     let before = ALLOCATIONS.get();

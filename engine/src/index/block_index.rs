@@ -3,9 +3,8 @@
 //! ```text
 //!            insert            begin_fetch         complete_fetch
 //! (absent) ---------> missing ------------> in flight ------------> valid       each grain
-//!                        ^                     |                      |
-//!                        +----- fail_fetch ----+                      |
-//!                        +------------------- invalidate -------------+
+//!                        ^                     |
+//!                        +----- fail_fetch ----+
 //! ```
 //!
 //! Invariants, which [`BlockIndex::validate`] checks:
@@ -88,17 +87,6 @@ impl Fetch {
     pub fn bytes(&self) -> Range<u32> {
         self.bytes.clone()
     }
-}
-
-/// Result of a completed fetch.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Fetched {
-    /// The bytes are valid now, and other parts of the block are still missing.
-    Stored,
-    /// The bytes are valid now, and with them the whole block.
-    Completed,
-    /// The block was removed meanwhile, so the bytes are not cached.
-    BlockRemoved,
 }
 
 impl<M> Default for BlockIndex<M> {
@@ -222,14 +210,6 @@ impl<M> BlockIndex<M> {
         Some(std::mem::replace(&mut entry.memory, memory))
     }
 
-    /// Marks a complete block as exported to clients. Returns false if it is not resident or not complete.
-    pub fn set_exported(&mut self, id: BlockId) -> bool {
-        let Some(slot) = self.find(id) else { return false };
-        let entry = self.entry_mut(slot);
-        entry.is_exported |= entry.is_complete;
-        entry.is_exported
-    }
-
     /// Removes a block, even if it is being fetched.
     pub fn remove(&mut self, id: BlockId) -> Option<M> {
         let slot = self.find(id)?;
@@ -319,37 +299,19 @@ impl<M> BlockIndex<M> {
     /// # Panics
     /// If there is not one checksum for each sector.
     #[allow(clippy::needless_pass_by_value, reason = "a fetch ends once")]
-    pub fn complete_fetch(&mut self, fetch: Fetch, crcs: &[u32]) -> Fetched {
+    pub fn complete_fetch(&mut self, fetch: Fetch, crcs: &[u32]) {
         let sectors = sectors_of(&fetch.bytes);
         assert_eq!(crcs.len(), sectors.len(), "one checksum for each sector of {:?}", fetch.bytes);
-        let Some(entry) = self.end_fetch(&fetch) else { return Fetched::BlockRemoved };
+        let Some(entry) = self.end_fetch(&fetch) else { return };
         entry.valid.insert(fetch.grains);
         entry.crcs[sectors].copy_from_slice(crcs);
         entry.is_complete = entry.valid.len() == entry.grain_count();
-        if entry.is_complete { Fetched::Completed } else { Fetched::Stored }
     }
 
-    /// Ends a failed fetch: its grains are missing again. Returns false if the block was removed meanwhile.
+    /// Ends a failed fetch: its grains are missing again.
     #[allow(clippy::needless_pass_by_value, reason = "a fetch ends once")]
-    pub fn fail_fetch(&mut self, fetch: Fetch) -> bool {
-        self.end_fetch(&fetch).is_some()
-    }
-
-    /// Marks the grains of `range` as missing, because their bytes do not match their checksums.
-    ///
-    /// Returns false if the block is not resident, or is exported. An exported block can only be removed.
-    pub fn invalidate(&mut self, id: BlockId, range: Range<u32>) -> bool {
-        let Some(slot) = self.find(id) else { return false };
-        let entry = self.entry_mut(slot);
-        if entry.is_exported {
-            return false;
-        }
-        let grains = grains_of(&clip(range.start, range.end.saturating_sub(range.start), entry.length));
-        if !grains.is_empty() {
-            entry.valid.remove(grains);
-            entry.is_complete = false;
-        }
-        true
+    pub fn fail_fetch(&mut self, fetch: Fetch) {
+        self.end_fetch(&fetch);
     }
 
     /// Takes the grains of a fetch out of flight, and returns its block, if that is still resident.
@@ -452,7 +414,6 @@ impl<M> BlockIndex<M> {
             assert!(grains.clone().all(|grain| !(entry.valid.contains(grain) && entry.in_flight.contains(grain))));
             assert_eq!(entry.is_complete, entry.valid.contains_all(grains.clone()));
             assert_eq!(entry.fetches == 0, !entry.in_flight.contains_any(grains));
-            assert!(entry.is_complete || !entry.is_exported);
             assert_eq!(entry.crcs.len(), (entry.length as usize).div_ceil(SECTOR_BYTES));
         }
     }

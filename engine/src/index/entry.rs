@@ -5,17 +5,6 @@ use citius_wire::BlockId;
 use citius_wire::units::{GRAIN_BYTES, SECTOR_BYTES};
 use core::ops::Range;
 
-/// State of a resident block.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum BlockState {
-    /// Some grains are missing.
-    Filling,
-    /// All grains are valid.
-    Complete,
-    /// Complete, and clients may have it mapped.
-    Exported,
-}
-
 /// Properties of a resident block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BlockStat {
@@ -25,8 +14,8 @@ pub struct BlockStat {
     pub length: u32,
     /// Number of valid bytes.
     pub bytes_valid: u32,
-    /// State of the block.
-    pub state: BlockState,
+    /// Whether all grains are valid.
+    pub is_complete: bool,
 }
 
 /// A resident block in the index.
@@ -40,7 +29,6 @@ pub(super) struct Entry<M> {
     pub(super) fetches: u32,
     pub(super) crcs: Box<[u32]>,
     pub(super) is_complete: bool,
-    pub(super) is_exported: bool,
     /// Neighbours in the list of the file's blocks.
     pub(super) older_sibling: Option<u32>,
     pub(super) newer_sibling: Option<u32>,
@@ -58,7 +46,6 @@ impl<M> Entry<M> {
             fetches: 0,
             crcs: vec![0; (length as usize).div_ceil(SECTOR_BYTES)].into(),
             is_complete: grains == 0,
-            is_exported: false,
             older_sibling: None,
             newer_sibling: None,
         }
@@ -73,14 +60,6 @@ impl<M> Entry<M> {
         self.is_complete || self.valid.contains_all(grains_of(range))
     }
 
-    pub(super) fn state(&self) -> BlockState {
-        match (self.is_exported, self.is_complete) {
-            (true, _) => BlockState::Exported,
-            (false, true) => BlockState::Complete,
-            (false, false) => BlockState::Filling,
-        }
-    }
-
     pub(super) fn stat(&self) -> BlockStat {
         let grain = GRAIN_BYTES as u32;
         let mut bytes_valid = self.valid.len() * grain;
@@ -89,7 +68,7 @@ impl<M> Entry<M> {
         if self.length > 0 && self.valid.contains(last) {
             bytes_valid -= (last + 1) * grain - self.length;
         }
-        BlockStat { id: self.id, length: self.length, bytes_valid, state: self.state() }
+        BlockStat { id: self.id, length: self.length, bytes_valid, is_complete: self.is_complete }
     }
 
     /// The bytes of ascending grains. Adjacent grains are merged.

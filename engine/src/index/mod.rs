@@ -13,7 +13,7 @@ mod prefetch;
 #[cfg(test)]
 mod tests;
 
-pub use block_index::{BlockIndex, Fetch, Fetched, Hit, Located, Miss};
+pub use block_index::{BlockIndex, Fetch, Hit, Located, Miss};
 pub use checksum::{SectorCrcs, sector_crcs, verify_sectors};
+pub use entry::BlockStat;
 pub(crate) use entry::sectors_of;
-pub use entry::{BlockStat, BlockState};

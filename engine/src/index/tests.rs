@@ -25,10 +25,10 @@ fn only(range: Range<u32>) -> Vec<Range<u32>> {
     std::iter::once(range).collect()
 }
 
-fn fetch_range(index: &mut Index, id: BlockId, range: Range<u32>, seed: u32) -> Fetched {
+fn fetch_range(index: &mut Index, id: BlockId, range: Range<u32>, seed: u32) {
     let fetch = index.begin_fetch(id, range).unwrap();
     let crcs = crcs_for(&fetch.bytes(), seed);
-    index.complete_fetch(fetch, &crcs)
+    index.complete_fetch(fetch, &crcs);
 }
 
 #[test]
@@ -41,14 +41,14 @@ fn cold_read_fetches_its_grains_and_then_hits() {
     let at = 10 * GRAIN + 5000;
     assert_eq!(index.lookup(block, at, 4096).unwrap_err(), Miss::Partial);
     assert_eq!(index.missing(block, at..at + 4096), only(10 * GRAIN..11 * GRAIN), "one grain for one small read");
-    assert_eq!(fetch_range(&mut index, block, 10 * GRAIN..11 * GRAIN, 100), Fetched::Stored);
+    fetch_range(&mut index, block, 10 * GRAIN..11 * GRAIN, 100);
     let hit = index.lookup(block, at, 4096).unwrap();
     let sector = SECTOR_BYTES as u32;
     assert_eq!((hit.memory, hit.range), (&77, 10 * GRAIN + sector..10 * GRAIN + 3 * sector), "widened to sectors");
     let first = 10 * SECTORS_PER_GRAIN as u32 + 1;
     assert_eq!(hit.crcs, [100 + first, 100 + first + 1]);
     let stat = index.stat(block).unwrap();
-    assert_eq!((stat.bytes_valid, stat.state), (GRAIN, BlockState::Filling));
+    assert_eq!((stat.bytes_valid, stat.is_complete), (GRAIN, false));
 }
 
 /// Several reads are located before the first is answered. If a block changes in between, its old bytes must not be
@@ -63,10 +63,7 @@ fn located_bytes_hit_only_while_valid() {
         index.locate(block, 0, 10, |_| {}).unwrap()
     };
     let first = filled(&mut index, 5);
-    let last = index.locate(block, GRAIN + 1, GRAIN, |_| {}).unwrap();
     assert_eq!(index.hit(&first).unwrap().crcs, [5]);
-    assert!(index.invalidate(block, GRAIN..GRAIN + 1));
-    assert!(index.hit(&last).is_none(), "not valid any more");
     assert_eq!(*index.hit(&first).unwrap().memory, 5);
     index.remove(block).unwrap();
     assert!(index.hit(&first).is_none(), "gone");
@@ -88,13 +85,13 @@ fn missing_merges_adjacent_grains_and_skips_those_in_flight() {
     assert_eq!(index.missing(block, 0..u32::MAX), [0..4 * GRAIN, 6 * GRAIN..9 * GRAIN, 10 * GRAIN..length]);
     assert_eq!(index.valid_ranges(block), only(9 * GRAIN..10 * GRAIN));
     assert!(index.is_in_flight(block, 5 * GRAIN..5 * GRAIN + 1) && !index.is_in_flight(block, 6 * GRAIN..7 * GRAIN));
-    assert!(index.fail_fetch(fetch));
+    index.fail_fetch(fetch);
     assert_eq!(index.missing(block, 4 * GRAIN..6 * GRAIN), only(4 * GRAIN..6 * GRAIN));
     for range in index.missing(block, 0..length) {
         fetch_range(&mut index, block, range, 0);
     }
     let stat = index.stat(block).unwrap();
-    assert_eq!((stat.bytes_valid, stat.state), (length, BlockState::Complete));
+    assert_eq!((stat.bytes_valid, stat.is_complete), (length, true));
     let hit = index.lookup(block, length - 1, 100).unwrap();
     assert_eq!((hit.range, hit.crcs.len()), (20 * GRAIN..length, 1), "the last sector is short");
     assert_eq!(index.lookup(block, length, 10).unwrap().crcs, [0u32; 0]);
@@ -113,9 +110,10 @@ fn fetch_of_a_removed_block_changes_no_other() {
     index.insert(block, GRAIN, 2).unwrap();
     let second = index.begin_fetch(block, 0..GRAIN).unwrap();
     let crcs = crcs_for(&fetch.bytes(), 0);
-    assert_eq!(index.complete_fetch(fetch, &crcs), Fetched::BlockRemoved);
+    index.complete_fetch(fetch, &crcs);
     assert_eq!(index.lookup(block, 0, 1).unwrap_err(), Miss::Partial);
-    assert_eq!(index.complete_fetch(second, &crcs), Fetched::Completed);
+    index.complete_fetch(second, &crcs);
+    assert!(index.stat(block).unwrap().is_complete);
     index.validate();
 }
 
@@ -138,26 +136,21 @@ fn rekey_moves_blocks_of_a_persisted_file() {
     assert_eq!(indexes, [0, 1, 2, 7]);
     assert_eq!(index.lookup(id(2, 1), 0, 1).unwrap().memory, &1);
     let crcs = crcs_for(&fetch.bytes(), 0);
-    assert_eq!(index.complete_fetch(fetch, &crcs), Fetched::Completed, "fetches in flight continue");
-    assert!(index.lookup(id(2, 2), 0, GRAIN).is_ok());
+    index.complete_fetch(fetch, &crcs);
+    assert!(index.lookup(id(2, 2), 0, GRAIN).is_ok(), "fetches in flight continue");
     assert!(index.rekey(FileKey([2; 16]), FileKey([2; 16])).is_empty());
     index.validate();
 }
 
 #[test]
-fn invalidates_corrupt_grains_unless_exported() {
+fn gives_all_checksums_only_of_a_complete_block() {
     let mut index = Index::default();
     let block = id(1, 0);
     index.insert(block, 3 * GRAIN, 0).unwrap();
-    assert!(!index.set_exported(block), "not before it is complete");
-    fetch_range(&mut index, block, 0..3 * GRAIN, 0);
-    assert!(index.invalidate(block, GRAIN + 5..GRAIN + 6));
-    assert_eq!(index.missing(block, 0..3 * GRAIN), only(GRAIN..2 * GRAIN));
+    fetch_range(&mut index, block, 0..2 * GRAIN, 0);
     assert!(index.crcs(block).is_none());
-    fetch_range(&mut index, block, GRAIN..2 * GRAIN, 0);
+    fetch_range(&mut index, block, 2 * GRAIN..3 * GRAIN, 0);
     assert_eq!(index.crcs(block).unwrap().len(), 3 * SECTORS_PER_GRAIN);
-    assert!(index.set_exported(block));
-    assert!(!index.invalidate(block, 0..1));
     assert_eq!(index.replace_memory(block, 5), Some(0));
     assert_eq!(index.memory(block), Some(&5));
     index.validate();
@@ -170,7 +163,6 @@ enum Step {
     Lookup { file: u8, block: u32, offset: u32, len: u32 },
     Begin { file: u8, block: u32, offset: u32, len: u32 },
     End { which: usize, is_good: bool },
-    Invalidate { file: u8, block: u32, offset: u32, len: u32 },
     Remove { file: u8, block: u32 },
     Rekey { old: u8, new: u8 },
 }
@@ -185,9 +177,8 @@ fn steps() -> impl Strategy<Value = Step> {
     prop_oneof![
         3 => (at.clone(), 1..LENGTH_MAX).prop_map(|((file, block), length)| Step::Insert { file, block, length }),
         4 => (at.clone(), range.clone()).prop_map(|((file, block), (offset, len))| Step::Lookup { file, block, offset, len }),
-        6 => (at.clone(), range.clone()).prop_map(|((file, block), (offset, len))| Step::Begin { file, block, offset, len }),
+        6 => (at.clone(), range).prop_map(|((file, block), (offset, len))| Step::Begin { file, block, offset, len }),
         6 => (any::<usize>(), prop::bool::weighted(0.8)).prop_map(|(which, is_good)| Step::End { which, is_good }),
-        1 => (at.clone(), range).prop_map(|((file, block), (offset, len))| Step::Invalidate { file, block, offset, len }),
         1 => at.prop_map(|(file, block)| Step::Remove { file, block }),
         1 => (file.clone(), file).prop_map(|(old, new)| Step::Rekey { old, new }),
     ]
@@ -305,28 +296,16 @@ fn run(history: Vec<Step>) {
                     });
                 }
                 if is_good {
-                    let expected = match at {
-                        None => Fetched::BlockRemoved,
-                        Some(at) if model.blocks[&at].grains.iter().all(|g| *g == Grain::Valid) => Fetched::Completed,
-                        Some(_) => Fetched::Stored,
-                    };
-                    assert_eq!(index.complete_fetch(fetch, &crcs), expected);
+                    index.complete_fetch(fetch, &crcs);
                 } else {
-                    assert_eq!(index.fail_fetch(fetch), at.is_some());
+                    index.fail_fetch(fetch);
+                }
+                if let Some(at) = at {
+                    let is_complete = model.blocks[&at].grains.iter().all(|g| *g == Grain::Valid);
+                    assert_eq!(index.stat(at).unwrap().is_complete, is_complete);
                 }
             }
             Step::End { .. } => {}
-            Step::Invalidate { file, block, offset, len } => {
-                let at = id(file, block);
-                let is_there = model.change(at, |b| {
-                    for g in b.grains_in(offset, len) {
-                        if b.grains[g] == Grain::Valid {
-                            b.grains[g] = Grain::Missing;
-                        }
-                    }
-                });
-                assert_eq!(index.invalidate(at, offset..offset.saturating_add(len)), is_there);
-            }
             Step::Remove { file, block } => {
                 assert_eq!(index.remove(id(file, block)), model.remove(id(file, block)));
             }

@@ -8,7 +8,7 @@ use super::shared_block::SharedBlocks;
 use super::shared_cache::{DEVICE_TIMEOUT, Move, StoredBlock};
 use super::{AttachedFile, BlockRange, Shard};
 use crate::cache::{EntryId, Event};
-use crate::index::{BlockState, sectors_of};
+use crate::index::sectors_of;
 use crate::io_queue::SpanMut;
 use crate::tier::disk::{DiskError, Piece, ReadBuffers, is_aligned, verify};
 use citius_wire::units::SECTOR_BYTES;
@@ -214,7 +214,7 @@ impl Shard {
         for stat in index.blocks_of(key) {
             let block = blocks.entry(stat.id.index).or_insert_with(|| absent(stat.id.index));
             (block.memory_bytes, block.cached_bytes) = (stat.bytes_valid.into(), stat.bytes_valid.into());
-            block.complete = stat.state != BlockState::Filling;
+            block.complete = stat.is_complete;
             block.dirty = index.memory(stat.id).is_some_and(|cached| cached.entry.is_dirty());
         }
         for (number, stored) in self.own_stored_blocks(file) {

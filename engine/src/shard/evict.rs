@@ -7,7 +7,7 @@
 use super::cached_block::CachedBlock;
 use super::{AttachedFile, Shard};
 use crate::cache::{EntryId, Event, Key, Retention};
-use crate::index::{BlockStat, BlockState};
+use crate::index::BlockStat;
 use crate::tier::mem::Memory;
 use citius_wire::units::BLOCK_BYTES_DEFAULT;
 use citius_wire::{BlockId, Claims, FileKey, Freed, Origin, Recalled};
@@ -147,8 +147,7 @@ impl Shard {
         self.writes.forget(from);
         self.remove_blocks(from, |stat| {
             // Readers of the new key could not wait for fetches that run under the old one.
-            stat.state == BlockState::Filling
-                || !block_bytes.is_some_and(|bytes| survives_rekey(bytes, stat.id.index, stat.length))
+            !stat.is_complete || !block_bytes.is_some_and(|bytes| survives_rekey(bytes, stat.id.index, stat.length))
         });
         let moving: Vec<_> = self.blocks.borrow().blocks_of(from).map(|stat| BlockId { file: to, ..stat.id }).collect();
         moving.iter().for_each(|block| self.remove_block(*block));

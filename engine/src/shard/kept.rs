@@ -158,9 +158,6 @@ impl Shard {
             let fetch = blocks.begin_fetch(block, range).expect("the ranges are distinct grains of a new block");
             blocks.complete_fetch(fetch, &crcs);
         }
-        if is_immutable(memory) {
-            blocks.set_exported(block);
-        }
         self.mark_if_extra(&hold);
         self.cache.send([Event::Filled(hold.id)]);
     }

@@ -155,7 +155,7 @@ impl Shard {
         let memory = match memory {
             Memory::Part(part) if part.file().state() == JoinState::Sealed => {
                 let descriptor = part.file().descriptor().map_err(|error| no_descriptor(&error))?;
-                return Ok(self.mark_exported(hold, length, part.offset() as u64).zip(Some(descriptor)));
+                return Ok(self.mapped(hold, length, part.offset() as u64).zip(Some(descriptor)));
             }
             // The memfd must have exactly the length of its block, so that a client sees no page of another block.
             Memory::Block(memory) if memory.is_exported() || memory.length() == length as usize => memory,
@@ -170,14 +170,12 @@ impl Shard {
             Err(error) => return Err(Failure::new(Status::Internal, error.to_string())),
         }
         let descriptor = memory.descriptor().map_err(|error| no_descriptor(&error))?;
-        Ok(self.mark_exported(hold, length, 0).zip(Some(descriptor)))
+        Ok(self.mapped(hold, length, 0).zip(Some(descriptor)))
     }
 
-    fn mark_exported(&self, hold: &Hold, length: u32, offset: u64) -> Option<Mapped> {
-        let mut blocks = self.blocks.borrow_mut();
-        let block = hold.block.get();
-        blocks.set_exported(block);
-        Some(Mapped { length, crcs: blocks.crcs(block)?.to_vec(), offset })
+    /// The reply for a block whose bytes begin at `offset` of its memfd. `None` if the block is not complete.
+    fn mapped(&self, hold: &Hold, length: u32, offset: u64) -> Option<Mapped> {
+        Some(Mapped { length, crcs: self.blocks.borrow().crcs(hold.block.get())?.to_vec(), offset })
     }
 
     fn complete_memory(&self, hold: &Hold) -> Option<(Memory, u32)> {

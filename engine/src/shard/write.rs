@@ -24,7 +24,7 @@ use crate::cache::{Arrival, FilePath, Key, Purpose, Retention, WriterId};
 use crate::error::stopping;
 use crate::executor::STEP_BYTES_MAX;
 use crate::fault;
-use crate::index::{BlockState, SectorCrcs};
+use crate::index::SectorCrcs;
 use crate::io_queue::SpanMut;
 use crate::tier::mem::{BlockMem, LocalWrite, MemError, Memory};
 use citius_slow_log::Timer;
@@ -413,7 +413,7 @@ impl Shard {
         let Some(open) = open else {
             let sealed = self.blocks.borrow().stat(block);
             return match sealed {
-                Some(stat) if stat.length == length && stat.state != BlockState::Filling => Ok(()),
+                Some(stat) if stat.length == length && stat.is_complete => Ok(()),
                 Some(_) => Err(Failure::new(
                     Status::InvalidArgument,
                     format!("block {index} of {} was sealed with another length", claims.path),
@@ -556,7 +556,6 @@ impl Shard {
         {
             fault::inject(&mut [run]);
         }
-        let is_immutable = matches!(&memory, Memory::Block(memory) if memory.is_exported());
         let key = self.key_of(claims, block.index, length);
         let retention = match key {
             Key::Scratch => {
@@ -574,9 +573,6 @@ impl Shard {
         debug_assert!(inserted.is_ok(), "it was just removed");
         let fetch = blocks.begin_fetch(block, 0..length).expect("a new block has no valid grains and no fetches");
         blocks.complete_fetch(fetch, crcs);
-        if is_immutable {
-            blocks.set_exported(block);
-        }
         drop(blocks);
         drop(replaced);
         // Recorded again, because the file may have been forgotten meanwhile. Then the master is eventually asked about
@@ -591,7 +587,7 @@ impl Shard {
     /// Shares a sealed block with the publisher.
     pub(super) fn share_block(&self, block: BlockId) -> Result<SharedBlock, Failure> {
         let blocks = self.blocks.borrow();
-        let stat = blocks.stat(block).filter(|stat| stat.state != BlockState::Filling);
+        let stat = blocks.stat(block).filter(|stat| stat.is_complete);
         let (Some(stat), Some(cached), Some(crcs)) = (stat, blocks.memory(block), blocks.crcs(block)) else {
             return Err(Failure::new(
                 Status::Aborted,
