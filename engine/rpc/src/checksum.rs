@@ -21,13 +21,6 @@ impl<'a> SectorVerifier<'a> {
     /// Processes the next bytes.
     pub(crate) fn update(&mut self, mut bytes: &[u8]) {
         while !bytes.is_empty() {
-            if self.hashed_bytes == 0
-                && let Some((sector, rest)) = bytes.split_first_chunk::<SECTOR_BYTES>()
-            {
-                self.compare(crc32fast::hash(sector));
-                bytes = rest;
-                continue;
-            }
             let (part, rest) = bytes.split_at(bytes.len().min(SECTOR_BYTES - self.hashed_bytes));
             self.hasher.update(part);
             self.hashed_bytes += part.len();
@@ -48,12 +41,8 @@ impl<'a> SectorVerifier<'a> {
     }
 
     fn end_sector(&mut self) {
-        let hasher = core::mem::take(&mut self.hasher);
+        let actual = core::mem::take(&mut self.hasher).finalize();
         self.hashed_bytes = 0;
-        self.compare(hasher.finalize());
-    }
-
-    fn compare(&mut self, actual: u32) {
         if self.crcs.get(self.sector).is_none_or(|expected| expected.to_native() != actual) {
             self.first_mismatch.get_or_insert(self.sector);
         }

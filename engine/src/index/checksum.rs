@@ -16,10 +16,7 @@ pub fn sector_crcs(bytes: &[u8]) -> Vec<u32> {
 /// different.
 pub fn verify_sectors(bytes: &[u8], crcs: &[u32]) -> Result<(), usize> {
     let differs = |(sector, chunk): (usize, &[u8])| crcs.get(sector) != Some(&crc32fast::hash(chunk));
-    match bytes.chunks(SECTOR_BYTES).enumerate().position(differs) {
-        Some(sector) => Err(sector),
-        None => Ok(()),
-    }
+    bytes.chunks(SECTOR_BYTES).enumerate().position(differs).map_or(Ok(()), Err)
 }
 
 /// Computes the checksums of sectors whose bytes arrive in pieces of any size.
@@ -38,21 +35,15 @@ impl SectorCrcs {
 
     /// Adds the next bytes.
     pub fn push(&mut self, mut bytes: &[u8]) {
-        if self.sector_bytes > 0 {
-            let (head, rest) = bytes.split_at(bytes.len().min(SECTOR_BYTES - self.sector_bytes));
-            self.sector.update(head);
-            self.sector_bytes += head.len();
+        while !bytes.is_empty() {
+            let (part, rest) = bytes.split_at(bytes.len().min(SECTOR_BYTES - self.sector_bytes));
+            self.sector.update(part);
+            self.sector_bytes += part.len();
             bytes = rest;
-            if self.sector_bytes < SECTOR_BYTES {
-                return;
+            if self.sector_bytes == SECTOR_BYTES {
+                self.close_sector();
             }
-            self.close_sector();
         }
-        let sectors = bytes.chunks_exact(SECTOR_BYTES);
-        let tail = sectors.remainder();
-        self.crcs.extend(sectors.map(crc32fast::hash));
-        self.sector.update(tail);
-        self.sector_bytes = tail.len();
     }
 
     /// Removes and returns the checksums of the first `bytes` bytes, which must be whole sectors that were added.
