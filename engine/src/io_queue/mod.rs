@@ -32,12 +32,13 @@ pub(crate) mod tests;
 mod uring;
 
 pub use driver::IoEngine;
-pub use op::{Op, Read};
+pub use op::Op;
 pub use span::{Fd, Owner, Span, SpanMut};
 
 use core::ops::Deref;
 use core::task::Waker;
 use driver::{Call, Driver, Request};
+use futures::FutureExt as _;
 use op::{OnDrop, result_of};
 use rustix::fs::FallocateFlags;
 use slots::{Done, Finished, Guard, Slots};
@@ -202,14 +203,22 @@ impl IoHandle {
 /// Operations. Each is queued, normally without a system call, and runs after the next submit whether it is awaited or
 /// not. Dropping the future of a read or of a socket wait requests its cancellation; other operations run on.
 impl IoHandle {
-    /// Reads a file at `offset` into `into`. See [`Read`] for short reads.
-    pub fn read_at(&self, fd: impl Into<Fd>, into: SpanMut, offset: u64) -> Read {
+    /// Reads a file at `offset` into `into`. The output is the number of bytes read, and the destination.
+    ///
+    /// A count below the length of the destination is a short read; for a file that means its end. If the future is
+    /// dropped, the destination is released only when the operation has completed.
+    pub fn read_at<F: Into<Fd>>(
+        &self,
+        fd: F,
+        into: SpanMut,
+        offset: u64,
+    ) -> impl Future<Output = (io::Result<usize>, SpanMut)> + Unpin + use<F> {
         let fd = fd.into();
         let request =
             Request::Call(Call::Read { fd: fd.raw(), into: into.start().as_ptr(), len: op_length(into.len()), offset });
         // The guard keeps the destination buffer alive until the read completes, even if the future is dropped.
         let guard = Guard { fd: Some(fd.into_owner()), memory: Some(Rc::clone(into.owner())), ..Guard::default() };
-        Read::new(self.start(request, guard, OnDrop::Cancel), into)
+        self.start(request, guard, OnDrop::Cancel).map(move |result| (result.map(|count| count as usize), into))
     }
 
     /// Writes `from` to a file at `offset`. Returns the number of written bytes.
@@ -313,24 +322,17 @@ impl IoHandle {
 impl Core {
     fn push(&self, request: Request, guard: Guard, done: Option<Done>) -> io::Result<u32> {
         if self.closed.get() {
-            drop(guard);
             return Err(io::Error::new(io::ErrorKind::BrokenPipe, "the shard's I/O queue is closed"));
         }
-        let inserted = self.slots.borrow_mut().insert(guard, done);
-        let slot = match inserted {
-            Ok(slot) => slot,
-            Err((guard, done)) => {
-                drop(guard);
-                drop(done);
-                return Err(io::Error::new(io::ErrorKind::ResourceBusy, "too many operations in flight on this shard"));
-            }
-        };
+        if self.slots.borrow().is_full() {
+            return Err(io::Error::new(io::ErrorKind::ResourceBusy, "too many operations in flight on this shard"));
+        }
+        let slot = self.slots.borrow_mut().insert(guard, done);
         // SAFETY: the slot holds the request's memory and descriptor until the completion is read.
         let pushed = unsafe { self.driver.borrow_mut().push(slot, request) };
         if let Err(error) = pushed {
-            let (guard, done) = self.slots.borrow_mut().withdraw(slot);
-            drop(guard);
-            drop(done);
+            let withdrawn = self.slots.borrow_mut().withdraw(slot);
+            drop(withdrawn);
             return Err(error);
         }
         Ok(slot)

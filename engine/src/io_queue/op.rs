@@ -2,7 +2,6 @@
 //! an orphan.
 
 use super::IoHandle;
-use super::span::SpanMut;
 use core::future::Future;
 use core::pin::Pin;
 use core::task::{Context, Poll};
@@ -61,32 +60,6 @@ impl Drop for Op {
         if let State::InFlight { io, slot } = &self.state {
             io.orphan_op(*slot, self.on_drop);
         }
-    }
-}
-
-/// A read. Its output is the number of bytes read, and the destination.
-///
-/// A count below the length of the destination is a short read; for a file that means its end. If the future is
-/// dropped, the destination is released only when the operation has completed.
-#[must_use = "the bytes are available only after awaiting the read"]
-pub struct Read {
-    op: Op,
-    into: Option<SpanMut>,
-}
-
-impl Read {
-    pub(super) fn new(op: Op, into: SpanMut) -> Self {
-        Self { op, into: Some(into) }
-    }
-}
-
-impl Future for Read {
-    type Output = (io::Result<usize>, SpanMut);
-
-    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
-        let Poll::Ready(result) = Pin::new(&mut self.op).poll(cx) else { return Poll::Pending };
-        let into = self.into.take().expect("a read polled after it was done");
-        Poll::Ready((result.map(|count| count as usize), into))
     }
 }
 

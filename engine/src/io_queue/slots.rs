@@ -75,12 +75,12 @@ impl Slots {
         self.slots.iter().filter(is_ending).count()
     }
 
-    /// Takes a slot for an operation of a future, or of `done` if there is one. Returns both arguments when the table
-    /// is full.
-    pub(super) fn insert(&mut self, guard: Guard, done: Option<Done>) -> Result<u32, (Guard, Option<Done>)> {
-        if self.in_flight >= OPS_IN_FLIGHT_MAX {
-            return Err((guard, done));
-        }
+    pub(super) fn is_full(&self) -> bool {
+        self.in_flight >= OPS_IN_FLIGHT_MAX
+    }
+
+    /// Takes a slot for an operation of a future, or of `done` if there is one. The table must not be full.
+    pub(super) fn insert(&mut self, guard: Guard, done: Option<Done>) -> u32 {
         let slot = match done {
             Some(done) => Slot::Detached { guard, done },
             None => Slot::Waiting { guard, waker: None },
@@ -93,11 +93,11 @@ impl Slots {
                 };
                 self.vacant = next;
                 self.slots[index as usize] = slot;
-                Ok(index)
+                index
             }
             None => {
                 self.slots.push(slot);
-                Ok(self.slots.len() as u32 - 1)
+                self.slots.len() as u32 - 1
             }
         }
     }
