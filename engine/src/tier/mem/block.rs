@@ -12,7 +12,7 @@ use super::extent::{Extent, pages_of};
 use super::local_write::check_immutable;
 use super::memfd::{Memfd, SEALS_IMMUTABLE};
 use super::pool::PagePool;
-use super::range_lock::{RangeLock, RangeLocked, RangeLocks};
+use super::range_lock::{RangeLock, RangeLocks};
 use crate::io_queue::{Span, SpanMut};
 use crate::warm_restart::Record;
 use citius_wire::units::PAGE_BYTES;
@@ -123,7 +123,7 @@ impl BlockMem {
             return Err(MemError::Busy);
         }
         let start = self.extent.address(&range);
-        let lock = RangeLock::new(self, range.clone())?;
+        let lock = RangeLock::new(self, |block| &block.range_locks, range.clone())?;
         // SAFETY: the pages are present and writable while the range lock holds the block, and the block is not
         // exported before the lock is released. The lock excludes other writers, and users of a `Span` must read only
         // valid bytes.
@@ -190,12 +190,6 @@ impl BlockMem {
         // SAFETY: the whole block is present and writable (it is not exported), nothing else writes it, and nobody
         // reads past its length.
         unsafe { start.add(tail.start).write_bytes(0, tail.end - tail.start) };
-    }
-}
-
-impl RangeLocked for BlockMem {
-    fn range_locks(&self) -> &RangeLocks {
-        &self.range_locks
     }
 }
 

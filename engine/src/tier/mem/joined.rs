@@ -15,7 +15,7 @@ use super::mapping::Mapping;
 use super::memfd::{Memfd, SEALS_IMMUTABLE};
 use super::pages::Pages;
 use super::pool::PagePool;
-use super::range_lock::{RangeLock, RangeLocked, RangeLocks};
+use super::range_lock::{RangeLock, RangeLocks};
 use crate::io_queue::{Span, SpanMut};
 use crate::warm_restart::{HeldMemfd, Keeper, MemfdId, Record};
 use citius_wire::units::PAGE_BYTES;
@@ -257,18 +257,12 @@ impl FilePart {
     pub(super) fn span_mut(self: &Rc<Self>, range: Range<usize>) -> Result<SpanMut, MemError> {
         assert!(range.start <= range.end && range.end <= self.length(), "bytes {range:?} of {}", self.length());
         let filler = self.file().filler_of_loads.lock().clone().ok_or(MemError::Busy)?;
-        let lock = RangeLock::new(self, range.clone())?;
+        let lock = RangeLock::new(self, |part| &part.range_locks, range.clone())?;
         // SAFETY: this part alone has the range, whose pages are allocated, and the lock excludes its other writers. The
         // span holds the writable mapping, so the memfd cannot be sealed meanwhile.
         Ok(unsafe {
             SpanMut::new(filler.map.start().add(self.offset() + range.start), range.len(), Rc::new((lock, filler)))
         })
-    }
-}
-
-impl RangeLocked for FilePart {
-    fn range_locks(&self) -> &RangeLocks {
-        &self.range_locks
     }
 }
 

@@ -37,26 +37,26 @@ impl RangeLocks {
     }
 }
 
-/// Memory with range locks.
-pub(super) trait RangeLocked: 'static {
-    fn range_locks(&self) -> &RangeLocks;
-}
-
 /// A locked range. The owner of a `SpanMut` holds it, and it keeps the memory alive.
-pub(super) struct RangeLock<M: RangeLocked> {
+pub(super) struct RangeLock<M> {
     memory: Rc<M>,
+    locks_of: fn(&M) -> &RangeLocks,
     range: Range<usize>,
 }
 
-impl<M: RangeLocked> RangeLock<M> {
-    pub(super) fn new(memory: &Rc<M>, range: Range<usize>) -> Result<Rc<Self>, MemError> {
-        memory.range_locks().lock(range.clone())?;
-        Ok(Rc::new(Self { memory: Rc::clone(memory), range }))
+impl<M> RangeLock<M> {
+    pub(super) fn new(
+        memory: &Rc<M>,
+        locks_of: fn(&M) -> &RangeLocks,
+        range: Range<usize>,
+    ) -> Result<Rc<Self>, MemError> {
+        locks_of(memory).lock(range.clone())?;
+        Ok(Rc::new(Self { memory: Rc::clone(memory), locks_of, range }))
     }
 }
 
-impl<M: RangeLocked> Drop for RangeLock<M> {
+impl<M> Drop for RangeLock<M> {
     fn drop(&mut self) {
-        self.memory.range_locks().unlock(&self.range);
+        (self.locks_of)(&self.memory).unlock(&self.range);
     }
 }

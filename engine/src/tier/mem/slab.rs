@@ -9,7 +9,7 @@ use super::arena::{Arena, ObjectSlot, PageId, SEGMENT_PAGES};
 use super::error::MemError;
 use super::extent::Extent;
 use super::pool::PagePool;
-use super::range_lock::{RangeLock, RangeLocked, RangeLocks};
+use super::range_lock::{RangeLock, RangeLocks};
 use crate::io_queue::{Span, SpanMut};
 use crate::warm_restart::Record;
 use citius_wire::units::PAGE_BYTES;
@@ -235,7 +235,7 @@ impl SlabObject {
     /// If `range` is not within the object.
     pub fn span_mut(self: &Rc<Self>, range: Range<usize>) -> Result<SpanMut, MemError> {
         let start = self.extent.address(&self.within_segment(&range));
-        let lock = RangeLock::new(self, range.clone())?;
+        let lock = RangeLock::new(self, |object| &object.range_locks, range.clone())?;
         // SAFETY: the pages are present and writable while the range lock holds the object. The lock excludes other
         // writers, and users of a `Span` must read only valid bytes.
         Ok(unsafe { SpanMut::new(start, range.end - range.start, lock) })
@@ -245,12 +245,6 @@ impl SlabObject {
         assert!(range.start <= range.end && range.end <= self.length, "bytes {range:?} of {}", self.length);
         let start = self.slot.bytes().start;
         start + range.start..start + range.end
-    }
-}
-
-impl RangeLocked for SlabObject {
-    fn range_locks(&self) -> &RangeLocks {
-        &self.range_locks
     }
 }
 
