@@ -6,7 +6,6 @@ use crate::agent::{
     run_persister,
 };
 use crate::cache::policy::{Eviction, NextTier};
-use crate::error::stopping;
 use crate::shard::SharedCache;
 use bytes::Bytes;
 use citius_rpc::Runtime;
@@ -18,7 +17,6 @@ use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::Arc;
 use tokio::runtime::Handle;
-use tokio::sync::oneshot;
 
 pub use crate::agent::{JournaledBlocks, ReadPiece, SealedBlock, Shards};
 
@@ -91,7 +89,7 @@ impl HostedAgent {
 
     /// Uploads a completely written block to the under-store. The file stays invisible there until it is published.
     pub async fn stage(&self, claims: &Arc<Claims>, index: u32, length: u32) -> Result<(), Failure> {
-        self.step(claims, |done| Step::Stage { index, length, copied: Vec::new(), done }).await
+        self.0.publisher.step(&self.0, claims, |done| Step::Stage { index, length, copied: Vec::new(), done }).await
     }
 
     /// Has the under-store copy a version of `source` into the file being written.
@@ -103,23 +101,13 @@ impl HostedAgent {
     ) -> Result<(), Failure> {
         let source =
             CopySource { mount: source.mount, path, token, length: source.length, is_checked: source.is_checked() };
-        self.step(claims, |done| Step::Copy { source, done }).await
+        self.0.publisher.step(&self.0, claims, |done| Step::Copy { source, done }).await
     }
 
     /// Makes a file visible in the under-store. Its blocks must have been uploaded, except that a small file's only
     /// block may still be in memory.
     pub async fn publish(&self, claims: &Arc<Claims>, length: u64, closing: Closing) -> Result<Published, Failure> {
-        self.step(claims, |done| Step::Publish { length, closing: closing.into(), done }).await
-    }
-
-    async fn step<T>(
-        &self,
-        claims: &Arc<Claims>,
-        step: impl FnOnce(oneshot::Sender<Result<T, Failure>>) -> Step,
-    ) -> Result<T, Failure> {
-        let (done, answer) = oneshot::channel();
-        self.0.publisher.step(&self.0, claims, step(done));
-        answer.await.map_err(|_| stopping())?
+        self.0.publisher.step(&self.0, claims, |done| Step::Publish { length, closing: closing.into(), done }).await
     }
 
     /// Returns the result of a write, if this worker published it recently.

@@ -23,6 +23,7 @@
 use crate::agent::SharedWorkerState;
 use crate::agent::master::is_transient;
 use crate::agent::publication::{CopiedRange, CopySource, MASTER_TIMEOUT, PUBLISHING, Publication, StepError};
+use crate::error::stopping;
 use crate::shard::keeps_blocks;
 use bytes::Bytes;
 use citius_rpc::{Backoff, Tokio};
@@ -31,9 +32,10 @@ use citius_wire::{
     Attributes, Claims, Closing, Failure, FileKey, Operation, PUT_BYTES_MAX, Published, Status, WriterAttributes,
     etag_of_token,
 };
+use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::ops::Range;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep, timeout};
@@ -97,26 +99,38 @@ pub(crate) struct Publisher {
 }
 
 impl Publisher {
-    /// Sends a step to the task of its file. The first step starts the task. Never blocks, so shards may call it.
-    pub(crate) fn step(&self, worker_state: &Arc<SharedWorkerState>, claims: &Arc<Claims>, step: Step) {
+    /// Sends a step to the task of its file, and waits for its result. Never blocks, so shards may call it.
+    pub(crate) async fn step<T>(
+        &self,
+        worker_state: &Arc<SharedWorkerState>,
+        claims: &Arc<Claims>,
+        step: impl FnOnce(oneshot::Sender<Result<T, Failure>>) -> Step,
+    ) -> Result<T, Failure> {
+        let (done, answer) = oneshot::channel();
         if let Some(published) = self.published(claims.file) {
-            return step.succeed(published);
+            step(done).succeed(published);
+        } else if self.task_of(worker_state, claims)?.try_send(step(done)).is_err() {
+            let text = format!("more than {STEPS_MAX} blocks of one file are waiting to be staged: try again later");
+            return Err(Failure::new(Status::Busy, text));
         }
-        let mut files = self.files.lock().unwrap_or_else(PoisonError::into_inner);
-        let sender = match files.get(&claims.file) {
+        answer.await.map_err(|_| stopping())?
+    }
+
+    /// The queue of the task of a file. The first call starts the task.
+    fn task_of(
+        &self,
+        worker_state: &Arc<SharedWorkerState>,
+        claims: &Arc<Claims>,
+    ) -> Result<mpsc::Sender<Step>, Failure> {
+        let mut files = self.files.lock();
+        match files.get(&claims.file) {
             // A second task would stage data again while the first one removes it.
-            Some(sender) if sender.is_closed() => {
-                drop(files);
-                return step.fail(Failure::new(Status::UnderStore, WRITE_FAILED));
-            }
-            Some(sender) => sender.clone(),
-            None if files.len() >= FILES_MAX => {
-                drop(files);
-                return step.fail(Failure::new(
-                    Status::Busy,
-                    format!("this worker is publishing {FILES_MAX} files, its limit: try again later"),
-                ));
-            }
+            Some(sender) if sender.is_closed() => Err(Failure::new(Status::UnderStore, WRITE_FAILED)),
+            Some(sender) => Ok(sender.clone()),
+            None if files.len() >= FILES_MAX => Err(Failure::new(
+                Status::Busy,
+                format!("this worker is publishing {FILES_MAX} files, its limit: try again later"),
+            )),
             None => {
                 let (sender, steps) = mpsc::channel(STEPS_MAX);
                 files.insert(claims.file, sender.clone());
@@ -126,30 +140,23 @@ impl Publisher {
                     let file = claims.file;
                     let user = Some(claims.user.as_str()).filter(|user| *user != citius_wire::ADMIN_USER);
                     citius_understore::act_for(user, run(&worker_state, &claims, steps)).await;
-                    let mut files = worker_state.publisher.files.lock().unwrap_or_else(PoisonError::into_inner);
+                    let mut files = worker_state.publisher.files.lock();
                     if files.get(&file).is_some_and(mpsc::Sender::is_closed) {
                         files.remove(&file);
                     }
                 });
-                sender
+                Ok(sender)
             }
-        };
-        drop(files);
-        if let Err(error) = sender.try_send(step) {
-            error.into_inner().fail(Failure::new(
-                Status::Busy,
-                format!("more than {STEPS_MAX} blocks of one file are waiting to be staged: try again later"),
-            ));
         }
     }
 
     /// The result for a file that was published here recently.
     pub(crate) fn published(&self, file: FileKey) -> Option<Published> {
-        self.published.lock().unwrap_or_else(PoisonError::into_inner).iter().find_map(|keys| keys.get(&file).cloned())
+        self.published.lock().iter().find_map(|keys| keys.get(&file).cloned())
     }
 
     fn record_published(&self, file: FileKey, published: Published) {
-        let [newer, older] = &mut *self.published.lock().unwrap_or_else(PoisonError::into_inner);
+        let [newer, older] = &mut *self.published.lock();
         if newer.len() >= PUBLISHED_MAX {
             *older = std::mem::take(newer);
         }
@@ -159,7 +166,7 @@ impl Publisher {
     /// Aborts the publication of a file, on request of the master. The task finishes the steps that it already has, and
     /// then removes its staged data.
     pub(crate) fn forget(&self, file: FileKey) {
-        self.files.lock().unwrap_or_else(PoisonError::into_inner).remove(&file);
+        self.files.lock().remove(&file);
     }
 }
 

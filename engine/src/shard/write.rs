@@ -21,7 +21,6 @@ use super::spill::{self, SpillFile};
 use super::{AttachedFile, Shard, SharedBlock};
 use crate::agent::{CopiedRange, CopySource, Step, subject_of};
 use crate::cache::{Arrival, FilePath, Key, Purpose, Retention, WriterId};
-use crate::error::stopping;
 use crate::executor::STEP_BYTES_MAX;
 use crate::fault;
 use crate::index::SectorCrcs;
@@ -683,9 +682,7 @@ impl Shard {
             return Err(Failure::new(Status::PermissionDenied, format!("{} is not being written", claims.path)));
         }
         let worker_state = self.worker_state()?;
-        let (done, answer) = oneshot::channel();
-        worker_state.publisher.step(worker_state, claims, step(done));
-        answer.await.map_err(|_| stopping())?
+        worker_state.publisher.step(worker_state, claims, step).await
     }
 }
 
