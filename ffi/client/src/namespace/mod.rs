@@ -333,40 +333,28 @@ impl ClientInner {
         let mut retry = Retry::new(deadline, self);
         let first_serial = self.reserve_serials(operations.len());
         let mut results: Vec<Option<Result<Outcome, Failure>>> = vec![None; operations.len()];
-        loop {
+        let failed_call = loop {
             if let Err(call) = self.execute_pending(first_serial, operations, &mut results, &mut deadline).await {
-                // Results received so far are valid. Whether the other operations were executed is unknown.
-                return results
-                    .into_iter()
-                    .zip(operations)
-                    .map(|(result, operation)| match result {
-                        Some(Err(failure)) if failure.status.is_retryable() => {
-                            Err(call.add_doubt(operation, error_at(failure, path_of(operation))))
-                        }
-                        Some(result) => result.map_err(|failure| error_at(failure, path_of(operation))),
-                        None => Err(call.add_doubt(operation, call.error.clone())),
-                    })
-                    .collect();
+                break Some(call);
             }
-            let is_retryable = |failure: &&Failure| failure.status.is_retryable();
-            let retryable =
-                results.iter().flatten().filter_map(|result| result.as_ref().err()).find(is_retryable).cloned();
+            let mut failures = results.iter().flatten().filter_map(|result| result.as_ref().err());
+            let Some(retryable) = failures.find(|failure| failure.status.is_retryable()).cloned() else { break None };
             retry.set_deadline(deadline);
-            let retries = match retryable {
-                Some(failure) => retry.wait(failure.into()).await.is_ok(),
-                None => false,
-            };
-            if !retries {
-                return results
-                    .into_iter()
-                    .zip(operations)
-                    .map(|(result, operation)| {
-                        let result = result.expect("every operation of the frame was answered");
-                        result.map_err(|failure| error_at(failure, path_of(operation)))
-                    })
-                    .collect();
+            if retry.wait(retryable.into()).await.is_err() {
+                break None;
             }
-        }
+        };
+        // After a failed call, results received so far are valid. Whether the other operations were executed is
+        // unknown.
+        let conclude = |(result, operation): (Option<Result<Outcome, Failure>>, _)| match (result, &failed_call) {
+            (Some(Err(failure)), Some(call)) if failure.status.is_retryable() => {
+                Err(call.add_doubt(operation, error_at(failure, path_of(operation))))
+            }
+            (Some(result), _) => result.map_err(|failure| error_at(failure, path_of(operation))),
+            (None, Some(call)) => Err(call.add_doubt(operation, call.error.clone())),
+            (None, None) => unreachable!("every operation of the frame was answered"),
+        };
+        results.into_iter().zip(operations).map(conclude).collect()
     }
 
     /// Sends the operations that have no result yet or failed with a retryable status. Each run of consecutive ones is
