@@ -3,7 +3,6 @@
 use crate::client::AsyncClient;
 use crate::cluster::retry::BACKOFF;
 use crate::error::Error;
-use crate::namespace::parse_path;
 use citius_wire::{CacheRuleInfo, Operation, Outcome, Status};
 
 impl AsyncClient {
@@ -72,8 +71,7 @@ impl AsyncClient {
     }
 
     async fn change_rule(&self, path: &str, operation: impl FnOnce(String) -> Operation) -> Result<(), Error> {
-        let path = parse_path(path)?;
-        self.execute_expecting_done(operation(path.to_string()), &path).await?;
+        self.change_at(path, operation).await?;
         self.wait_for_workers().await
     }
 }

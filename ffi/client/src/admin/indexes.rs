@@ -1,6 +1,5 @@
 //! The indexes in which a bucket has the attributes of its paths.
 
-use crate::namespace::parse_path;
 use crate::{AsyncClient, Error};
 use citius_wire::{IndexAction, IndexInfo, IndexOutcome, Operation, Outcome};
 
@@ -62,12 +61,7 @@ impl AsyncClient {
     }
 
     async fn act_on_index(&self, path: &str, action: IndexAction) -> Result<Option<IndexOutcome>, Error> {
-        let path = parse_path(path)?;
-        let outcome = self.0.execute(Operation::Index(path.to_string(), action), self.0.deadline()).await;
-        Ok(if let Outcome::Index(outcome) = outcome.map_err(|error| error.with_path(&path))? {
-            Some(*outcome)
-        } else {
-            None
-        })
+        let outcome = self.execute_at(path, |path| Operation::Index(path, action)).await?;
+        Ok(if let Outcome::Index(outcome) = outcome { Some(*outcome) } else { None })
     }
 }

@@ -2,7 +2,6 @@
 
 use crate::client::AsyncClient;
 use crate::error::Error;
-use crate::namespace::parse_path;
 use citius_wire::{JobId, JobInfo, JobOperation, JobOutcome, JobSpec, Outcome, Ttl, TtlInfo};
 use core::time::Duration;
 
@@ -61,8 +60,7 @@ impl AsyncClient {
     /// `NotFound` if the path does not exist, or has no TTL to remove. A TTL that deletes is refused for a mount point
     /// and in a read-only mount.
     pub async fn set_ttl(&self, path: &str, ttl: Option<Ttl>) -> Result<(), Error> {
-        let path = parse_path(path)?;
-        self.execute_expecting_done(JobOperation::SetTtl(path.to_string(), ttl).into(), &path).await
+        self.change_at(path, |path| JobOperation::SetTtl(path, ttl).into()).await
     }
 
     /// All TTLs, by mount and path.

@@ -124,8 +124,7 @@ impl AsyncClient {
     /// # Errors
     /// `NotFound`, `NotEmpty`, or another status that the master returns.
     pub async fn delete(&self, path: &str, recursive: bool) -> Result<(), Error> {
-        let path = parse_path(path)?;
-        self.execute_expecting_done(Operation::Delete { path: path.to_string(), recursive }, &path).await
+        self.change_at(path, |path| Operation::Delete { path, recursive }).await
     }
 
     /// Renames a file or directory. With `overwrite`, replaces an existing file at `to`.
@@ -157,8 +156,7 @@ impl AsyncClient {
     /// # Errors
     /// Any status that the master returns.
     pub async fn writers(&self, path: &str) -> Result<Vec<WriterInfo>, Error> {
-        let path = parse_path(path)?;
-        match self.execute(Operation::Writers { path: path.to_string() }, &path).await? {
+        match self.execute_at(path, |path| Operation::Writers { path }).await? {
             Outcome::Writers(writers) => Ok(writers),
             _ => Err(self.unexpected_outcome()),
         }
@@ -169,16 +167,15 @@ impl AsyncClient {
     /// # Errors
     /// Any status that the master returns.
     pub async fn mount_add(&self, path: &str, uri: &str, options: MountOptions) -> Result<MountInfo, Error> {
-        let path = parse_path(path)?;
-        let operation = Operation::MountAdd {
-            path: path.to_string(),
+        let operation = |path| Operation::MountAdd {
+            path,
             uri: uri.to_owned(),
             options: options.options,
             read_only: options.read_only,
             sync_interval_ms: options.sync_interval_ms,
             permissions: options.permissions.has_rights().then(|| Box::new(options.permissions)),
         };
-        match self.execute(operation, &path).await? {
+        match self.execute_at(path, operation).await? {
             Outcome::Mount(mount) => Ok(*mount),
             _ => Err(self.unexpected_outcome()),
         }
@@ -192,10 +189,9 @@ impl AsyncClient {
     /// `FileBusy` if the mount is to become read-only while its under-store lacks a change; `NotFound`,
     /// `InvalidArgument`, or another status that the master returns; as [`AsyncClient::wait_for_workers`].
     pub async fn mount_set(&self, path: &str, change: MountChange) -> Result<MountInfo, Error> {
-        let path = parse_path(path)?;
         let MountChange { options, unset, read_only, sync_interval_ms } = change;
-        let operation = Operation::MountSet { path: path.to_string(), options, unset, read_only, sync_interval_ms };
-        match self.execute(operation, &path).await? {
+        let operation = |path| Operation::MountSet { path, options, unset, read_only, sync_interval_ms };
+        match self.execute_at(path, operation).await? {
             Outcome::Mount(mount) => self.wait_for_workers().await.map(|()| *mount),
             _ => Err(self.unexpected_outcome()),
         }
@@ -206,8 +202,7 @@ impl AsyncClient {
     /// # Errors
     /// `NotFound`, or another status that the master returns.
     pub async fn mount_remove(&self, path: &str) -> Result<(), Error> {
-        let path = parse_path(path)?;
-        self.execute_expecting_done(Operation::MountRemove { path: path.to_string(), force: false }, &path).await
+        self.change_at(path, |path| Operation::MountRemove { path, force: false }).await
     }
 
     /// Like [`Self::mount_remove`], but drops the attributes that the mount's bucket does not take.
@@ -215,8 +210,7 @@ impl AsyncClient {
     /// # Errors
     /// As `mount_remove`.
     pub async fn mount_remove_by_force(&self, path: &str) -> Result<(), Error> {
-        let path = parse_path(path)?;
-        self.execute_expecting_done(Operation::MountRemove { path: path.to_string(), force: true }, &path).await
+        self.change_at(path, |path| Operation::MountRemove { path, force: true }).await
     }
 
     /// Checks step by step whether the master can use the under-store of a mount. With `may_write`, also creates a
@@ -225,8 +219,7 @@ impl AsyncClient {
     /// # Errors
     /// `NotFound`, or another status that the master returns. Failed steps are not errors; they are part of the result.
     pub async fn mount_check(&self, path: &str, may_write: bool) -> Result<MountCheckup, Error> {
-        let path = parse_path(path)?;
-        match self.execute(Operation::MountCheck { path: path.to_string(), may_write }, &path).await? {
+        match self.execute_at(path, |path| Operation::MountCheck { path, may_write }).await? {
             Outcome::Checkup(checkup) => Ok(*checkup),
             _ => Err(self.unexpected_outcome()),
         }
@@ -289,8 +282,7 @@ impl AsyncClient {
     /// # Errors
     /// `PermissionDenied` for others than administrators; the failure of the Hub, after which some may have moved.
     pub async fn update_revisions(&self, path: &str) -> Result<Vec<String>, Error> {
-        let path = parse_path(path)?;
-        match self.execute(Operation::UpdateRevisions(path.to_string()), &path).await? {
+        match self.execute_at(path, Operation::UpdateRevisions).await? {
             Outcome::Updated(directories) => Ok(directories),
             _ => Err(self.unexpected_outcome()),
         }
@@ -302,19 +294,30 @@ impl AsyncClient {
     /// # Errors
     /// `NotFound` if the path is no mount; `InvalidArgument` for another kind of store or of message.
     pub async fn report_events(&self, path: &str, message: &str) -> Result<(), Error> {
-        let path = parse_path(path)?;
-        self.execute_expecting_done(
-            Operation::ReportEvents { path: path.to_string(), message: message.to_owned() },
-            &path,
-        )
-        .await
+        self.change_at(path, |path| Operation::ReportEvents { path, message: message.to_owned() }).await
     }
 
     async fn execute(&self, operation: Operation, path: &NamespacePath) -> Result<Outcome, Error> {
         self.0.execute(operation, self.0.deadline()).await.map_err(|error| error.with_path(path))
     }
 
-    pub(crate) async fn execute_expecting_done(&self, operation: Operation, path: &NamespacePath) -> Result<(), Error> {
+    /// Executes an operation on `path`, which `operation` gets in its normal form. Errors name the path.
+    pub(crate) async fn execute_at(
+        &self,
+        path: &str,
+        operation: impl FnOnce(String) -> Operation,
+    ) -> Result<Outcome, Error> {
+        let path = parse_path(path)?;
+        self.execute(operation(path.to_string()), &path).await
+    }
+
+    /// As [`Self::execute_at`], for an operation that returns nothing.
+    pub(crate) async fn change_at(&self, path: &str, operation: impl FnOnce(String) -> Operation) -> Result<(), Error> {
+        let path = parse_path(path)?;
+        self.execute_expecting_done(operation(path.to_string()), &path).await
+    }
+
+    async fn execute_expecting_done(&self, operation: Operation, path: &NamespacePath) -> Result<(), Error> {
         match self.execute(operation, path).await? {
             Outcome::Done => Ok(()),
             _ => Err(self.unexpected_outcome()),

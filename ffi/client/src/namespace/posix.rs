@@ -46,8 +46,7 @@ impl AsyncClient {
     /// # Errors
     /// Any status that the master returns.
     pub async fn extended_attributes(&self, path: &str) -> Result<Vec<(String, Vec<u8>)>, Error> {
-        let path = parse_path(path)?;
-        match self.execute(Operation::ExtendedAttributes { path: path.to_string() }, &path).await? {
+        match self.execute_at(path, |path| Operation::ExtendedAttributes { path }).await? {
             Outcome::ExtendedAttributes(attributes) => Ok(attributes),
             _ => Err(self.unexpected_outcome()),
         }
@@ -86,8 +85,7 @@ impl AsyncClient {
     /// # Errors
     /// `Unsupported` for other under-stores, or another status that the master returns.
     pub async fn link_target(&self, path: &str) -> Result<Option<String>, Error> {
-        let path = parse_path(path)?;
-        match self.execute(Operation::LinkTarget { path: path.to_string() }, &path).await? {
+        match self.execute_at(path, |path| Operation::LinkTarget { path }).await? {
             Outcome::LinkTarget(target) => Ok(target),
             _ => Err(self.unexpected_outcome()),
         }
@@ -99,8 +97,7 @@ impl AsyncClient {
     /// # Errors
     /// `NotFound`, also for a new file that is still being written; or another status that the master returns.
     pub async fn identify(&self, path: &str) -> Result<StableId, Error> {
-        let path = parse_path(path)?;
-        match self.execute(Operation::Identify(path.to_string()), &path).await? {
+        match self.execute_at(path, Operation::Identify).await? {
             Outcome::Identified(id) => Ok(id),
             _ => Err(self.unexpected_outcome()),
         }
