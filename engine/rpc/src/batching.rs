@@ -119,7 +119,7 @@ impl Masters {
                 if joined.is_empty() {
                     return SharedCall::Alone;
                 }
-                let results = self.send(&Batch { first: serial, operations }, deadline).await;
+                let results = self.send_once(&Batch { first: serial, operations }, deadline).await;
                 let mut results = results.unwrap_or_default().into_iter();
                 let own = results.next();
                 joined.into_iter().zip(results).for_each(|(call, result)| drop(call.send(result)));
@@ -129,8 +129,12 @@ impl Masters {
         result.map_or(SharedCall::Unanswered, SharedCall::Answered)
     }
 
+    /// Sends a batch to the leader, without retrying. Returns one result for each operation.
+    ///
+    /// # Errors
+    /// If no leader answers before the deadline, or its reply does not fit the batch.
     #[boxed]
-    async fn send(&self, batch: &Batch, deadline: Deadline) -> Result<Vec<Result<Outcome, Failure>>, Fault> {
+    pub async fn send_once(&self, batch: &Batch, deadline: Deadline) -> Result<Vec<Result<Outcome, Failure>>, Fault> {
         let mut leader = self.checkout(Usage::Small, deadline).await?;
         let results = deadline.limit(self.call(&mut leader, batch)).await?.results;
         if results.len() != batch.operations.len() {

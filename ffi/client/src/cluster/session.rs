@@ -5,10 +5,10 @@
 
 use crate::error::Error;
 use crate::namespace::cache::MetadataCache;
-use citius_rpc::{Backoff, Deadline, Masters, Runtime, Usage, race};
+use citius_rpc::{Backoff, Deadline, Masters, Runtime, race};
 use citius_wire::{
-    Batch, Claim, Failure, HoldId, Operation, Outcome, Poll, Polled, RECALL_POLL_INTERVAL, SESSION_TERM, Serial,
-    Standing, Status,
+    Batch, Claim, HoldId, Operation, Outcome, Poll, Polled, RECALL_POLL_INTERVAL, SESSION_TERM, Serial, Standing,
+    Status,
 };
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -183,8 +183,8 @@ impl Session {
                 self.runtime.sleep(RECALL_POLL_INTERVAL).await;
             }
         };
-        let sent = send_once(&self.masters, vec![Operation::Poll(Box::new(poll))], deadline);
-        match race(sent, watch_leases).await?.pop()? {
+        let batch = Batch { first: Serial(0), operations: vec![Operation::Poll(Box::new(poll))] };
+        match race(self.masters.send_once(&batch, deadline), watch_leases).await.ok()?.pop()? {
             Ok(Outcome::Polled(polled)) => Some(*polled),
             _ => None,
         }
@@ -232,15 +232,4 @@ impl Drop for KeptClaim {
             drop(session.run_by(&mut table, due));
         }
     }
-}
-
-/// Sends a batch of reads to the master, without retrying.
-async fn send_once(
-    masters: &Masters,
-    operations: Vec<Operation>,
-    deadline: Deadline,
-) -> Option<Vec<Result<Outcome, Failure>>> {
-    let batch = Batch { first: Serial(0), operations };
-    let mut leader = masters.checkout(Usage::Small, deadline).await.ok()?;
-    deadline.limit(masters.call(&mut leader, &batch)).await.ok().map(|reply| reply.results)
 }
