@@ -3,8 +3,7 @@
 use crate::AsyncFile;
 use crate::client::AsyncClient;
 use crate::error::Error;
-use crate::read::dispatch::{Tracked, dispatch};
-use crate::read::shard_requests::DescribeRequest;
+use crate::read::shard_requests::describe;
 use crate::read::version::{Version, parse_opened};
 use citius_rpc::boxed;
 use citius_wire::{
@@ -53,12 +52,8 @@ impl AsyncFile {
             {
                 return Ok(self.merged_with(known));
             }
-            let describe = |version| async move {
-                let request = DescribeRequest { version, index: Version::block_index(version, offset), headers: None };
-                let mut answered = dispatch(client, version, vec![Tracked::new(request)], client.deadline()).await?;
-                Ok(answered.pop().and_then(|request| request.headers))
-            };
-            if let Some(stored) = self.0.with_version(client.deadline(), describe, |_| true).await? {
+            let ask = |version| describe(client, version, Version::block_index(version, offset));
+            if let Some(stored) = self.0.with_version(client.deadline(), ask, |_| true).await? {
                 if let Some(known) = client.metadata.lock().headers(&version.path, &version.info, now()) {
                     *known = Some(stored.clone());
                 }

@@ -10,9 +10,9 @@ mod siblings;
 use crate::client::ClientInner;
 use crate::namespace::listing::AsyncListing;
 use crate::namespace::parse_path;
-use crate::read::dispatch::{Tracked, dispatch};
+use crate::read::dispatch::dispatch;
 use crate::read::file::FileState;
-use crate::read::shard_requests::LoadRequest;
+use crate::read::shard_requests::load_at_owner;
 use crate::read::version::{Version, open_listed_operation};
 use crate::stats::add;
 use citius_wire::{EntryKind, LoadReason, NamespacePath, Persistence, ReadType, Status};
@@ -200,7 +200,7 @@ impl ClientInner {
         }
         versions.extend(Version::open_all(self, unopened, open_listed_operation).await);
         let load = |opened: Result<Version, _>| async move {
-            let request = vec![Tracked::new(LoadRequest::at_owner(0, reason))];
+            let request = vec![load_at_owner(0, reason)];
             let loaded = async { dispatch(self, &opened?, request, self.deadline()).await }.await;
             let mut prefetcher = self.prefetcher.lock();
             prefetcher.files_in_flight -= 1;

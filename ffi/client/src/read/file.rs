@@ -22,7 +22,7 @@ use crate::namespace::parse_path;
 use crate::prefetch::ReadHistory;
 use crate::read::ahead::{Outlook, Pattern};
 use crate::read::dispatch::{Tracked, dispatch, no_worker_running};
-use crate::read::shard_requests::{FileRequest, LoadRequest, ReadRequest};
+use crate::read::shard_requests::{ReadRequest, Replies, ask_shards, load_at_owner};
 use crate::read::version::{Version, is_same_content, version_changed};
 use crate::stats::add;
 use citius_rpc::{Deadline, boxed, yield_now};
@@ -276,8 +276,8 @@ impl AsyncFile {
     #[boxed]
     pub async fn free(&self) -> Result<u64, Error> {
         self.0.client.blocks.unmap_file(self.0.current().key());
-        let requests = self.0.ask_shards(|handle| Free { handle }).await?;
-        Ok(requests.into_iter().filter_map(|request| request.reply).map(|freed| freed.bytes).sum())
+        let replies = self.0.ask_shards(|handle| Free { handle }).await?;
+        Ok(replies.into_iter().map(|(_, freed)| freed.bytes).sum())
     }
 
     /// The blocks that workers have in any tier, completely or in part, sorted by block index.
@@ -287,9 +287,8 @@ impl AsyncFile {
     #[boxed]
     pub async fn resident(&self) -> Result<Vec<BlockResidence>, Error> {
         let mut blocks = Vec::new();
-        for FileRequest { worker, shard, reply, .. } in self.0.ask_shards(|handle| Resident { handle }).await? {
-            let of_shard = reply.into_iter().flat_map(|reply| reply.blocks);
-            blocks.extend(of_shard.map(|block| BlockResidence { worker, shard, block }));
+        for ((worker, shard), reply) in self.0.ask_shards(|handle| Resident { handle }).await? {
+            blocks.extend(reply.blocks.into_iter().map(|block| BlockResidence { worker, shard, block }));
         }
         blocks.sort_by_key(|residence| (residence.block.index, residence.worker));
         Ok(blocks)
@@ -368,13 +367,12 @@ impl FileState {
     }
 
     /// Sends a request to each shard that may hold blocks of the file.
-    async fn ask_shards<R: Request<Reply: Send>>(&self, build: fn(Handle) -> R) -> Result<Vec<FileRequest<R>>, Error> {
+    async fn ask_shards<R: Request<Reply: Send>>(&self, build: fn(Handle) -> R) -> Result<Replies<R>, Error> {
         let client = &self.client;
         let deadline = self.client.deadline();
         let ask = |version| async move {
             let shards = Version::live_shards(version, client, deadline).await?;
-            let request = |(worker, shard)| Tracked::new(FileRequest { worker, shard, build, reply: None });
-            dispatch(client, version, shards.into_iter().map(request).collect(), deadline).await
+            ask_shards(client, version, shards, build, deadline).await
         };
         self.with_version(deadline, ask, |_| false).await
     }
@@ -707,8 +705,7 @@ fn split_by_blocks<'a>(
 #[boxed]
 pub(crate) async fn load_blocks(client: &ClientInner, version: &Version, indexes: Vec<u32>) -> Result<(), Error> {
     for part in indexes.chunks(LOAD_BLOCKS_MAX) {
-        let requests =
-            part.iter().map(|&index| Tracked::new(LoadRequest::at_owner(index, LoadReason::Requested))).collect();
+        let requests = part.iter().map(|&index| load_at_owner(index, LoadReason::Requested)).collect();
         dispatch(client, version, requests, client.transfer_deadline()).await?;
     }
     Ok(())

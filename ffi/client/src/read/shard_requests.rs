@@ -1,11 +1,13 @@
 //! The requests that files send to shards: reading, mapping, loading and freeing blocks, and listing what is resident.
 
+use crate::client::ClientInner;
 use crate::cluster::routes::Routes;
-use crate::read::dispatch::{ShardRequest, Target};
+use crate::error::Error;
+use crate::read::dispatch::{ShardRequest, Target, Tracked, dispatch};
 use crate::read::route::Route;
 use crate::read::version::Version;
 use crate::stats::{Stats, add};
-use citius_rpc::{Channel, Fault};
+use citius_rpc::{Channel, Deadline, Fault};
 use citius_wire::units::SECTOR_BYTES;
 use citius_wire::{
     Attach, Describe, Failure, Get, Handle, Load, LoadReason, Map, MapMode, Mapped, Properties, Read, ReadAhead,
@@ -170,86 +172,27 @@ impl ShardRequest for MapRequest {
     }
 }
 
-/// Loads a block into the worker's memory.
-pub(crate) struct LoadRequest {
-    pub(crate) index: u32,
-    pub(crate) reason: LoadReason,
-    pub(crate) target: Target,
+/// A request that has a fixed target, and whose reply has neither a payload nor a descriptor.
+struct PlainRequest<R: Request, Build> {
+    target: Target,
+    needs_handle: bool,
+    /// Makes the message from the handle or from the capability of the file.
+    build: Build,
+    /// Stays `None` if the target is a worker that has left the hash ring.
+    reply: Option<R::Reply>,
 }
 
-impl LoadRequest {
-    pub(crate) fn at_owner(index: u32, reason: LoadReason) -> Self {
-        Self { index, reason, target: Target::Block(index) }
-    }
-}
-
-impl ShardRequest for LoadRequest {
+impl<R: Request<Reply: Send>, Build: Fn(Handle, &[u8]) -> R + Send> ShardRequest for PlainRequest<R, Build> {
     fn needs_handle(&self) -> bool {
-        false
+        self.needs_handle
     }
 
     fn target(&self) -> Target {
         self.target
     }
 
-    fn queue(&self, channel: &mut Channel, _: Handle, capability: &[u8]) {
-        channel.queue(&Load { capability: capability.to_vec(), index: self.index, reason: self.reason });
-    }
-
-    async fn receive(&mut self, channel: &mut Channel) -> Result<(), Fault> {
-        channel.reply::<Load>().map(drop)
-    }
-}
-
-/// Asks the owner of a block for the headers of the object.
-pub(crate) struct DescribeRequest<'a> {
-    pub(crate) version: &'a Version,
-    pub(crate) index: u32,
-    pub(crate) headers: Option<Properties>,
-}
-
-impl ShardRequest for DescribeRequest<'_> {
-    fn needs_handle(&self) -> bool {
-        false
-    }
-
-    fn target(&self) -> Target {
-        Target::Block(self.index)
-    }
-
-    fn queue(&self, channel: &mut Channel, _: Handle, capability: &[u8]) {
-        let Version { path, info, properties, .. } = self.version;
-        let hashes = properties.iter().map(|(name, value)| citius_wire::stable_hash(name, value.as_bytes()));
-        channel.queue(&Describe {
-            file: Attach { capability: capability.to_vec() },
-            path: path.to_string(),
-            modified_ms: info.modified_ms,
-            properties_hash: hashes.fold(0, u64::wrapping_add),
-        });
-    }
-
-    async fn receive(&mut self, channel: &mut Channel) -> Result<(), Fault> {
-        self.headers = Some(channel.reply::<Describe>()?.headers);
-        Ok(())
-    }
-}
-
-/// A request about the whole file to one shard: to drop its clean blocks, or to list the blocks that the shard holds.
-pub(crate) struct FileRequest<R: Request> {
-    pub(crate) worker: WorkerId,
-    pub(crate) shard: u16,
-    pub(crate) build: fn(Handle) -> R,
-    /// Stays `None` if the worker has left the hash ring.
-    pub(crate) reply: Option<R::Reply>,
-}
-
-impl<R: Request<Reply: Send>> ShardRequest for FileRequest<R> {
-    fn target(&self) -> Target {
-        Target::Shard(self.worker, self.shard)
-    }
-
-    fn queue(&self, channel: &mut Channel, handle: Handle, _: &[u8]) {
-        channel.queue(&(self.build)(handle));
+    fn queue(&self, channel: &mut Channel, handle: Handle, capability: &[u8]) {
+        channel.queue(&(self.build)(handle, capability));
     }
 
     async fn receive(&mut self, channel: &mut Channel) -> Result<(), Fault> {
@@ -258,23 +201,57 @@ impl<R: Request<Reply: Send>> ShardRequest for FileRequest<R> {
     }
 }
 
-/// Asks the owner of a block to prefetch a range of it from the under-store.
-pub(crate) struct ReadAheadRequest {
-    pub(crate) index: u32,
-    pub(crate) offset: u64,
-    pub(crate) length: u32,
+/// A request to load a block into the memory of `target`.
+pub(crate) fn load_at(target: Target, index: u32, reason: LoadReason) -> Tracked<impl ShardRequest> {
+    let build = move |_, capability: &[u8]| Load { capability: capability.to_vec(), index, reason };
+    Tracked::new(PlainRequest::<Load, _> { target, needs_handle: false, build, reply: None })
 }
 
-impl ShardRequest for ReadAheadRequest {
-    fn target(&self) -> Target {
-        Target::Block(self.index)
-    }
+/// A request to load a block into the memory of its owner.
+pub(crate) fn load_at_owner(index: u32, reason: LoadReason) -> Tracked<impl ShardRequest> {
+    load_at(Target::Block(index), index, reason)
+}
 
-    fn queue(&self, channel: &mut Channel, handle: Handle, _: &[u8]) {
-        channel.queue(&ReadAhead { handle, length: self.length, offset: self.offset });
-    }
+/// A request to the owner of a block to prefetch a range of it from the under-store.
+pub(crate) fn read_ahead(index: u32, offset: u64, length: u32) -> Tracked<impl ShardRequest> {
+    let build = move |handle, _: &[u8]| ReadAhead { handle, length, offset };
+    Tracked::new(PlainRequest::<ReadAhead, _> { target: Target::Block(index), needs_handle: true, build, reply: None })
+}
 
-    async fn receive(&mut self, channel: &mut Channel) -> Result<(), Fault> {
-        channel.reply::<ReadAhead>().map(drop)
-    }
+/// Asks the owner of a block for the headers of the object.
+pub(crate) async fn describe(client: &ClientInner, version: &Version, index: u32) -> Result<Option<Properties>, Error> {
+    let hashes = version.properties.iter().map(|(name, value)| citius_wire::stable_hash(name, value.as_bytes()));
+    let properties_hash = hashes.fold(0, u64::wrapping_add);
+    let build = |_, capability: &[u8]| Describe {
+        file: Attach { capability: capability.to_vec() },
+        path: version.path.to_string(),
+        modified_ms: version.info.modified_ms,
+        properties_hash,
+    };
+    let request = PlainRequest::<Describe, _> { target: Target::Block(index), needs_handle: false, build, reply: None };
+    let mut answered = dispatch(client, version, vec![Tracked::new(request)], client.deadline()).await?;
+    Ok(answered.pop().and_then(|request| Some(request.reply?.headers)))
+}
+
+/// Replies, each with the worker and the shard that sent it.
+pub(crate) type Replies<R> = Vec<((WorkerId, u16), <R as Request>::Reply)>;
+
+/// Sends a request about the whole file to each of `shards`: to drop its clean blocks, or to list the blocks that the
+/// shard holds. Returns the replies of the workers that have not left the hash ring.
+pub(crate) async fn ask_shards<R: Request<Reply: Send>>(
+    client: &ClientInner,
+    version: &Version,
+    shards: impl IntoIterator<Item = (WorkerId, u16)>,
+    build: fn(Handle) -> R,
+    deadline: Deadline,
+) -> Result<Replies<R>, Error> {
+    let build = move |handle, _: &[u8]| build(handle);
+    let targets = shards.into_iter().map(|(worker, shard)| Target::Shard(worker, shard));
+    let request = |target| Tracked::new(PlainRequest::<R, _> { target, needs_handle: true, build, reply: None });
+    let requests = targets.map(request).collect();
+    let replies = dispatch(client, version, requests, deadline).await?.into_iter().filter_map(|request| {
+        let Target::Shard(worker, shard) = request.target else { return None };
+        Some(((worker, shard), request.reply?))
+    });
+    Ok(replies.collect())
 }

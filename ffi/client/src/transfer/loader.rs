@@ -11,9 +11,9 @@ use crate::client::{AsyncClient, ClientInner};
 use crate::cluster::retry::Retry;
 use crate::error::Error;
 use crate::namespace::parse_path;
-use crate::read::dispatch::{Target, Tracked, dispatch, dispatch_retrying};
+use crate::read::dispatch::{Target, dispatch, dispatch_retrying};
 use crate::read::file::AsyncFile;
-use crate::read::shard_requests::LoadRequest;
+use crate::read::shard_requests::{load_at, load_at_owner};
 use crate::read::version::{Version, open_operation};
 use citius_rpc::boxed;
 use citius_wire::{LoadReason, Persistence, Status};
@@ -125,7 +125,7 @@ impl Loader {
             let loaded_before = self.loaded.load(Ordering::Relaxed);
             let is_down = self.is_cluster_down.load(Ordering::Relaxed);
             let retry = Retry::new(client.transfer_deadline(), client).single_attempt(is_down);
-            let request = Tracked::new(LoadRequest::at_owner(index, LoadReason::Requested));
+            let request = load_at_owner(index, LoadReason::Requested);
             let result = dispatch_retrying(client, version, vec![request], retry).await;
             let status = result.as_ref().err().map(Error::status);
             // Retry a timeout if other blocks were loaded meanwhile, because this block may only have been queued
@@ -153,9 +153,8 @@ impl Loader {
             return Err(Error::new(Status::NoSpace, message).with_path(&version.path));
         }
         let spread_block = |index| async move {
-            let copy =
-                |(worker, shard)| LoadRequest { index, reason: LoadReason::Copy, target: Target::Shard(worker, shard) };
-            let requests = routes.copiers(version.place(), index).map(copy).map(Tracked::new).collect();
+            let copy = |(worker, shard)| load_at(Target::Shard(worker, shard), index, LoadReason::Copy);
+            let requests = routes.copiers(version.place(), index).map(copy).collect();
             dispatch(client, version, requests, client.transfer_deadline()).await.map(drop)
         };
         stream::iter(0..version.block_count()).map(Ok).try_for_each_concurrent(SPREADING_BLOCKS_MAX, spread_block).await

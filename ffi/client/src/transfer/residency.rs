@@ -3,9 +3,8 @@
 use crate::client::{AsyncClient, ClientInner};
 use crate::error::Error;
 use crate::namespace::parse_path;
-use crate::read::dispatch::{Tracked, dispatch};
 use crate::read::file::load_blocks;
-use crate::read::shard_requests::FileRequest;
+use crate::read::shard_requests::ask_shards;
 use crate::read::version::Version;
 use citius_rpc::{Usage, boxed};
 use citius_wire::{Counters, CountersRequest, Epoch, ExitCode, Resident};
@@ -117,13 +116,9 @@ async fn cached_by_block(client: &ClientInner, version: &Version) -> Result<Vec<
         Some((routes.ring().members[owner.member].worker, owner.shard))
     };
     let owners: BTreeSet<_> = (0..version.block_count()).filter_map(owner_of).collect();
-    let build = |handle| Resident { handle };
-    let request = |(worker, shard)| Tracked::new(FileRequest { worker, shard, build, reply: None });
     let mut cached = vec![0; version.block_count() as usize];
-    let requests = owners.into_iter().map(request).collect();
-    for FileRequest { worker, shard, reply, .. } in dispatch(client, version, requests, deadline).await? {
-        let blocks = reply.into_iter().flat_map(|reply| reply.blocks);
-        for block in blocks.filter(|block| owner_of(block.index) == Some((worker, shard))) {
+    for (shard, reply) in ask_shards(client, version, owners, |handle| Resident { handle }, deadline).await? {
+        for block in reply.blocks.into_iter().filter(|block| owner_of(block.index) == Some(shard)) {
             if let Some(bytes) = cached.get_mut(block.index as usize) {
                 *bytes = block.cached_bytes;
             }

@@ -19,7 +19,7 @@ pub(crate) use pattern::{Outlook, Pattern};
 use crate::mapped::mapping::Touch;
 use crate::read::dispatch::{ShardRequest, Tracked, dispatch};
 use crate::read::file::{AsyncFile, FileState};
-use crate::read::shard_requests::{LoadRequest, ReadAheadRequest};
+use crate::read::shard_requests::{load_at_owner, read_ahead};
 use crate::read::version::Version;
 use citius_wire::units::GRAIN_BYTES;
 use citius_wire::{LoadReason, Persistence, ReadType};
@@ -60,7 +60,7 @@ impl FileState {
         let wants_block = is_remote_miss && pattern.record_miss(read.start, index, version.info.length);
         drop(pattern);
         if wants_block {
-            self.send_in_background(vec![Tracked::new(LoadRequest::at_owner(index, LoadReason::Speculative))]);
+            self.send_in_background(vec![load_at_owner(index, LoadReason::Speculative)]);
         }
         if !forecast.ahead.is_empty() {
             // Do not memory-map upcoming blocks if the bytes are being streamed. The receiver may be slow, and the
@@ -110,7 +110,7 @@ impl FileState {
             let index = version.block_index(offset);
             let length = (version.block_end(offset).min(range.end) - offset) as u32;
             if !version.is_mapped(index) {
-                requests.push(Tracked::new(ReadAheadRequest { index, offset, length }));
+                requests.push(read_ahead(index, offset, length));
             }
             offset += u64::from(length);
         }
