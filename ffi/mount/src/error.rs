@@ -1,20 +1,22 @@
 //! The errors of a mounted file system.
 
 use citius_client::Status;
-use core::fmt;
 use rustix::io::Errno;
 
 pub(crate) type Result<T> = core::result::Result<T, Error>;
 
 /// A failed call of a [`Vfs`](crate::Vfs).
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
     /// An error that is just an errno, usually because POSIX forbids the call.
+    #[error("{0}")]
     Refused(Errno),
     /// A refusal with a message, for cases that the errno alone does not explain.
+    #[error("{1}")]
     Explained(Errno, String),
     /// An error from the cluster, or from the local spool that buffers writes.
+    #[error("{0}")]
     Failed(citius_client::Error),
 }
 
@@ -66,15 +68,3 @@ impl From<citius_client::Error> for Error {
         Self::Failed(error)
     }
 }
-
-impl fmt::Display for Error {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Refused(errno) => errno.fmt(f),
-            Self::Explained(_, reason) => reason.fmt(f),
-            Self::Failed(error) => error.fmt(f),
-        }
-    }
-}
-
-impl std::error::Error for Error {}
