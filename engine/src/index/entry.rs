@@ -73,14 +73,7 @@ impl<M> Entry<M> {
 
     /// The bytes of ascending grains. Adjacent grains are merged.
     pub(super) fn ranges_of(&self, grains: impl Iterator<Item = u32>) -> Vec<Range<u32>> {
-        let mut ranges: Vec<Range<u32>> = Vec::new();
-        for bytes in grains.map(|grain| self.bytes_of(&(grain..grain + 1))) {
-            match ranges.last_mut() {
-                Some(last) if last.end == bytes.start => last.end = bytes.end,
-                _ => ranges.push(bytes),
-            }
-        }
-        ranges
+        join_adjacent(grains.map(|grain| self.bytes_of(&(grain..grain + 1))))
     }
 
     /// The byte range of `grains` within the block.
@@ -96,4 +89,16 @@ pub(crate) fn sectors_of(range: &Range<u32>) -> Range<usize> {
         return 0..0;
     }
     range.start as usize / SECTOR_BYTES..(range.end as usize).div_ceil(SECTOR_BYTES)
+}
+
+/// Joins each range with the one before it, if it starts where that one ends.
+pub(crate) fn join_adjacent(parts: impl Iterator<Item = Range<u32>>) -> Vec<Range<u32>> {
+    let mut ranges: Vec<Range<u32>> = Vec::new();
+    for part in parts {
+        match ranges.last_mut() {
+            Some(last) if last.end == part.start => last.end = part.end,
+            _ => ranges.push(part),
+        }
+    }
+    ranges
 }

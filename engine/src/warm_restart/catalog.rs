@@ -16,6 +16,7 @@
 
 use super::MemfdId;
 use crate::cache::FilePath;
+use crate::index::join_adjacent;
 use citius_wire::units::{GRAIN_BYTES, SECTOR_BYTES};
 use citius_wire::{BlockId, ClusterId, FileKey, MountId, Place};
 use core::ops::Range;
@@ -160,14 +161,7 @@ impl Record {
     /// The cached bytes of a block of `length` bytes, as runs of whole grains.
     pub(crate) fn cached_ranges(&self, length: u32) -> Vec<Range<u32>> {
         let grains = (0..length).step_by(GRAIN_BYTES).map(|start| start..length.min(start + GRAIN_BYTES as u32));
-        let mut ranges: Vec<Range<u32>> = Vec::new();
-        for grain in grains.filter(|grain| self.crcs(grain).all(|crc| crc != 0)) {
-            match ranges.last_mut() {
-                Some(last) if last.end == grain.start => last.end = grain.end,
-                _ => ranges.push(grain),
-            }
-        }
-        ranges
+        join_adjacent(grains.filter(|grain| self.crcs(grain).all(|crc| crc != 0)))
     }
 
     /// The checksums of the sectors of a range of bytes; 0 for those that are not cached.
