@@ -2,8 +2,6 @@
 
 use crate::cache::{CacheRule, CacheUsage};
 use crate::capability::MacKey;
-use crate::codec::Request;
-use crate::frame::Kind;
 use crate::ids::{FileKey, Incarnation, MountId, WorkerId};
 use crate::ring::{Member, Ring};
 use crate::secret::Secret;
@@ -34,11 +32,6 @@ pub struct Registered {
     pub heartbeat_ms: u32,
     /// The time of the log, in milliseconds: capabilities expire by it.
     pub now_ms: u64,
-}
-
-impl Request for Register {
-    const KIND: Kind = Kind::Register;
-    type Reply = Registered;
 }
 
 /// All that a worker needs to serve cache misses without asking a master. Its `Debug` output hides the secrets in it.
@@ -137,11 +130,6 @@ pub struct RenamedFile {
     pub mount: MountId,
     /// The new path in its under-store.
     pub path: String,
-}
-
-impl Request for Heartbeat {
-    const KIND: Kind = Kind::Heartbeat;
-    type Reply = HeartbeatReply;
 }
 
 /// One numbered task that the master gives to a worker.

@@ -13,9 +13,6 @@
 //! contains whole sectors with the checksum of each; the last sector of a file may be short.
 
 use crate::capability::Redacted;
-use crate::cluster::Counters as CountersReply;
-use crate::codec::Request;
-use crate::frame::Kind;
 use crate::ids::{FileKey, Handle, Incarnation, WorkerId};
 use crate::objects::Properties;
 use crate::writes::Closing;
@@ -57,13 +54,8 @@ pub struct Attached {
     pub handle: Handle,
 }
 
-impl Request for Attach {
-    const KIND: Kind = Kind::Attach;
-    type Reply = Attached;
-}
-
 /// A [`Read`] of all of a small file, which carries its capability instead of a handle. That saves the round trip of an
-/// [`Attach`] that no second read would use. The reply is that of the `Read`, also in its [`Kind`].
+/// [`Attach`] that no second read would use. The reply is that of the `Read`, also in its [`Kind`](crate::Kind).
 #[derive(Archive, Serialize, Deserialize, Clone, Debug)]
 pub struct Get {
     /// The file.
@@ -81,11 +73,6 @@ impl Get {
     }
 }
 
-impl Request for Get {
-    const KIND: Kind = Kind::Get;
-    type Reply = ReadReply;
-}
-
 /// Releases a handle.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug)]
 pub struct Detach {
@@ -96,11 +83,6 @@ pub struct Detach {
 /// Reports success, for requests without a result.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Done {}
-
-impl Request for Detach {
-    const KIND: Kind = Kind::Detach;
-    type Reply = Done;
-}
 
 /// Reads bytes of one block.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
@@ -165,11 +147,6 @@ pub struct ReadReplyView<'a> {
     pub crcs: &'a [u32],
 }
 
-impl Request for Read {
-    const KIND: Kind = Kind::Read;
-    type Reply = ReadReply;
-}
-
 /// Fetches bytes of one block into the cache without sending them. Bytes in a disk tier stay there.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug)]
 pub struct ReadAhead {
@@ -179,11 +156,6 @@ pub struct ReadAhead {
     pub length: u32,
     /// Offset in the file.
     pub offset: u64,
-}
-
-impl Request for ReadAhead {
-    const KIND: Kind = Kind::ReadAhead;
-    type Reply = Done;
 }
 
 /// Asks the owner of a block for a worker to copy it from, and offers the sender as a source for later ones. The reply
@@ -207,11 +179,6 @@ pub struct FoundSource {
     pub worker: WorkerId,
 }
 
-impl Request for FindSource {
-    const KIND: Kind = Kind::FindSource;
-    type Reply = FoundSource;
-}
-
 /// Appends the payload to one block of a file being written. Each byte is written once, from the start of the block to
 /// its end.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug)]
@@ -220,11 +187,6 @@ pub struct Write {
     pub handle: Handle,
     /// Offset in the file. It must be the end of the bytes already written to this block.
     pub offset: u64,
-}
-
-impl Request for Write {
-    const KIND: Kind = Kind::Write;
-    type Reply = Done;
 }
 
 /// Marks a block of a file being written as complete.
@@ -236,11 +198,6 @@ pub struct Seal {
     pub index: u32,
     /// Bytes in the block. Only the last block of a file may be shorter than the block size.
     pub length: u32,
-}
-
-impl Request for Seal {
-    const KIND: Kind = Kind::Seal;
-    type Reply = Done;
 }
 
 /// Tells the publisher (the worker that owns block 0) that a block is sealed, so that it can stage the block. Blocks
@@ -269,11 +226,6 @@ pub struct CopiedRange {
     pub range: Range<u64>,
 }
 
-impl Request for Stage {
-    const KIND: Kind = Kind::Stage;
-    type Reply = Done;
-}
-
 /// Has the under-store fill a file being written with a copy of another of its files, so that no blocks are sent. The
 /// reply comes when the copy is complete.
 #[derive(Archive, Serialize, Deserialize, Clone)]
@@ -291,11 +243,6 @@ impl fmt::Debug for StageCopy {
     }
 }
 
-impl Request for StageCopy {
-    const KIND: Kind = Kind::StageCopy;
-    type Reply = Done;
-}
-
 /// Reports that the publisher has staged a block. The worker that holds the block may evict it now, because it is in
 /// the under-store.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug)]
@@ -304,11 +251,6 @@ pub struct Staged {
     pub handle: Handle,
     /// The block.
     pub index: u32,
-}
-
-impl Request for Staged {
-    const KIND: Kind = Kind::Staged;
-    type Reply = Done;
 }
 
 /// Has the publisher make the complete file visible in the under-store. When the reply arrives, `close` returns.
@@ -340,11 +282,6 @@ impl Published {
     }
 }
 
-impl Request for Publish {
-    const KIND: Kind = Kind::Publish;
-    type Reply = Published;
-}
-
 /// Writes all of a small file. It stands for [`Attach`], [`Write`] and [`Seal`], and then for [`Publish`] or [`Commit`]
 /// if the write type needs one. The reply has a new key only if the file was published. It can be repeated.
 #[derive(Archive, Serialize, Deserialize, Clone)]
@@ -366,11 +303,6 @@ impl fmt::Debug for Put {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Put({} bytes)", self.content.len())
     }
-}
-
-impl Request for Put {
-    const KIND: Kind = Kind::Put;
-    type Reply = Published;
 }
 
 /// Writes a block of an `async-through` file that is the same block of a pending one, with some changes. Both files
@@ -406,11 +338,6 @@ impl fmt::Debug for Patch {
     }
 }
 
-impl Request for Patch {
-    const KIND: Kind = Kind::Patch;
-    type Reply = Done;
-}
-
 /// Has a worker promise to keep its sealed blocks of an `async-through` file until the file is persisted. The writer
 /// sends it to one shard of each such worker before it completes the file.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug)]
@@ -419,11 +346,6 @@ pub struct Commit {
     pub handle: Handle,
     /// Whether the reply waits until the blocks are synced to the worker's journal.
     pub must_sync: bool,
-}
-
-impl Request for Commit {
-    const KIND: Kind = Kind::Commit;
-    type Reply = Done;
 }
 
 /// Loads one complete block into memory. It carries its capability instead of a handle, since no read may follow.
@@ -458,11 +380,6 @@ impl fmt::Debug for Load {
     }
 }
 
-impl Request for Load {
-    const KIND: Kind = Kind::Load;
-    type Reply = Done;
-}
-
 /// Requests the headers of an object in a bucket. A worker caches those that arrive with content, so it goes to the
 /// owner of a block that was just read. If the worker has none that are current, it asks the master.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug)]
@@ -484,11 +401,6 @@ pub struct Described {
     pub headers: Properties,
 }
 
-impl Request for Describe {
-    const KIND: Kind = Kind::Describe;
-    type Reply = Described;
-}
-
 /// Drops the clean blocks of a file from the cache of this shard.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug)]
 pub struct Free {
@@ -501,11 +413,6 @@ pub struct Free {
 pub struct Freed {
     /// Bytes dropped from the cache.
     pub bytes: u64,
-}
-
-impl Request for Free {
-    const KIND: Kind = Kind::Free;
-    type Reply = Freed;
 }
 
 /// Lists the blocks of a file that this shard has cached.
@@ -539,11 +446,6 @@ pub struct ResidentBlock {
 pub struct ResidentReply {
     /// The cached blocks, sorted by index.
     pub blocks: Vec<ResidentBlock>,
-}
-
-impl Request for Resident {
-    const KIND: Kind = Kind::Resident;
-    type Reply = ResidentReply;
 }
 
 /// Requests a read-only descriptor of one block. Unix socket only.
@@ -584,11 +486,6 @@ pub struct Mapped {
     pub offset: u64,
 }
 
-impl Request for Map {
-    const KIND: Kind = Kind::Map;
-    type Reply = Mapped;
-}
-
 /// Requests a read-only descriptor of a sealed memfd with exactly the bytes of a file, which the worker has verified.
 /// It goes to the shard that has block 0. Unix socket only.
 ///
@@ -600,21 +497,11 @@ pub struct MapFile {
     pub handle: Handle,
 }
 
-impl Request for MapFile {
-    const KIND: Kind = Kind::MapFile;
-    type Reply = Done;
-}
-
 /// Tells a worker that a client will send [`MapFile`]. From now on it joins the blocks of each file of at least
 /// [`JOINED_BYTES_MIN`](crate::units::JOINED_BYTES_MIN) that it has completely. The reply comes when it has done so for
 /// the files that it has fetched before. It goes to any shard. Unix socket only.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug)]
 pub struct JoinFiles {}
-
-impl Request for JoinFiles {
-    const KIND: Kind = Kind::JoinFiles;
-    type Reply = Done;
-}
 
 /// Requests a descriptor through which the client writes one block. Unix socket only. Unmap the block before [`Seal`],
 /// which returns it to the shard.
@@ -624,11 +511,6 @@ pub struct MapWrite {
     pub handle: Handle,
     /// The block.
     pub index: u32,
-}
-
-impl Request for MapWrite {
-    const KIND: Kind = Kind::MapWrite;
-    type Reply = Done;
 }
 
 /// Asks which blocks the worker wants its clients to unmap. A long poll: the reply comes when that list has another
@@ -648,16 +530,6 @@ pub struct Recalled {
     pub inodes: Vec<u64>,
 }
 
-impl Request for Recall {
-    const KIND: Kind = Kind::Recall;
-    type Reply = Recalled;
-}
-
 /// Requests the counters of a shard.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug)]
 pub struct CountersRequest {}
-
-impl Request for CountersRequest {
-    const KIND: Kind = Kind::Counters;
-    type Reply = CountersReply;
-}

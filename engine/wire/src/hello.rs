@@ -130,11 +130,6 @@ pub struct Challenge {
     pub nonce: Nonce,
 }
 
-impl Request for Hello {
-    const KIND: Kind = Kind::Hello;
-    type Reply = Challenge;
-}
-
 /// The second request of a connection.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug)]
 pub struct Proof {
@@ -149,11 +144,6 @@ pub struct Admission {
     pub mac: [u8; 32],
     /// The identity of the server.
     pub welcome: Welcome,
-}
-
-impl Request for Proof {
-    const KIND: Kind = Kind::Proof;
-    type Reply = Admission;
 }
 
 /// The identity of a server.

@@ -9,7 +9,7 @@
 //! | `attributes` | owner, mode and times that users set |
 //! | `hex` | hexadecimal text form of ids and tokens |
 //! | `frame` | the frame around every message: 32-byte prelude, limits, checksum |
-//! | `messages` | the types that can be the header of a frame |
+//! | `messages` | the types that can be the header of a frame, and the reply to each request |
 //! | `codec` | encoder from messages to frames, and decoder from received bytes to frames |
 //! | `added` | fields that messages gain without a new protocol version |
 //! | `status` | error classes and exit codes |

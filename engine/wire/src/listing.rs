@@ -1,7 +1,5 @@
 //! Listings of directories, which a master streams to a client.
 
-use crate::codec::Request;
-use crate::frame::Kind;
 use crate::meta::FileInfo;
 use rkyv::{Archive, Deserialize, Serialize};
 
@@ -32,9 +30,4 @@ pub struct ListPage {
     pub entries: Vec<FileInfo>,
     /// Number of names so far in this listing that the under-store has but Citius cannot represent.
     pub unnameable: u64,
-}
-
-impl Request for List {
-    const KIND: Kind = Kind::List;
-    type Reply = ListPage;
 }

@@ -1,4 +1,4 @@
-//! The types that can be the header of a frame.
+//! The types that can be the header of a frame, and the table of requests with their replies.
 //!
 //! Each type has its own, non-generic implementation of these traits, so its serializer and deserializer are compiled
 //! only once, in this crate. A blanket implementation would be generic, and every crate that sends a batch would
@@ -36,12 +36,57 @@ macro_rules! impl_message {
     )*};
 }
 
+/// Implements [`Message`] and [`Request`] for each line `KIND: REQUEST => REPLY`.
+macro_rules! requests {
+    ($($kind:ident: $request:ty => $reply:ty,)*) => {$(
+        impl_message!($request);
+
+        impl Request for $request {
+            const KIND: Kind = Kind::$kind;
+            type Reply = $reply;
+        }
+    )*};
+}
+
+requests! {
+    Hello: Hello => Challenge,
+    Proof: Proof => Admission,
+    SignIn: SignIn => SignedIn,
+    Batch: Batch => BatchReply,
+    List: List => ListPage,
+    Register: Register => Registered,
+    Heartbeat: Heartbeat => HeartbeatReply,
+    Attach: Attach => Attached,
+    Get: Get => ReadReply,
+    Detach: Detach => Done,
+    Read: Read => ReadReply,
+    ReadAhead: ReadAhead => Done,
+    FindSource: FindSource => FoundSource,
+    Write: Write => Done,
+    Seal: Seal => Done,
+    Stage: Stage => Done,
+    StageCopy: StageCopy => Done,
+    Staged: Staged => Done,
+    Publish: Publish => Published,
+    Put: Put => Published,
+    Patch: Patch => Done,
+    Commit: Commit => Done,
+    Load: Load => Done,
+    Describe: Describe => Described,
+    Free: Free => Freed,
+    Resident: Resident => ResidentReply,
+    Map: Map => Mapped,
+    MapFile: MapFile => Done,
+    JoinFiles: JoinFiles => Done,
+    MapWrite: MapWrite => Done,
+    Recall: Recall => Recalled,
+    Counters: CountersRequest => Counters,
+}
+
+// The replies.
 impl_message! {
-    Admission, Attach, Attached, Batch, BatchReply, Challenge, Commit, Counters, CountersRequest, Describe,
-    Described, Detach, Done, Failure, FindSource, FoundSource, Free, Freed, Get, Heartbeat, HeartbeatReply, Hello,
-    JoinFiles, List, ListPage, Load, Map, MapFile, MapWrite, Mapped, Patch, Proof, Publish, Published, Put,
-    Read, ReadAhead, ReadReply, Recall, Recalled, Register, Registered, Resident, ResidentReply, Seal, SignIn, SignedIn,
-    Stage, StageCopy, Staged, Write,
+    Admission, Attached, BatchReply, Challenge, Counters, Described, Done, Failure, FoundSource, Freed, HeartbeatReply,
+    ListPage, Mapped, Published, ReadReply, Recalled, Registered, ResidentReply, SignedIn,
 }
 
 impl Encode for ReadReplyView<'_> {

@@ -10,8 +10,6 @@ use crate::backlog::{BacklogInfo, PersistOrders, PersistReport};
 use crate::cache::{CacheRuleInfo, ReadType};
 use crate::capability::{Redacted, WriteType};
 use crate::checkup::MountCheckup;
-use crate::codec::Request;
-use crate::frame::Kind;
 use crate::ids::{ClientId, Epoch, FileKey, Incarnation, MountId, Place, Serial, StableId, WorkerId};
 use crate::interfaces::InterfaceTraffic;
 use crate::jobs::{JobOperation, JobOutcome};
@@ -51,11 +49,6 @@ pub struct Batch {
 pub struct BatchReply {
     /// One result for each operation, in the same order.
     pub results: Vec<Result<Outcome, Failure>>,
-}
-
-impl Request for Batch {
-    const KIND: Kind = Kind::Batch;
-    type Reply = BatchReply;
 }
 
 /// An operation on the namespace, requested by a client or by the agent of a worker. All paths are namespace paths.

@@ -4,8 +4,6 @@
 //! uses the public [`SIGN_IN_TOKEN`] in the handshake. That authenticates neither side, so the caller must verify the
 //! master's TLS certificate before it sends a secret.
 
-use crate::codec::Request;
-use crate::frame::Kind;
 use crate::secret::Secret;
 use crate::token::Token;
 use rkyv::{Archive, Deserialize, Serialize};
@@ -45,11 +43,6 @@ pub struct SignedIn {
     /// `HOST:PORT` of the masters, with commas between them. This is filled in by the process that receives the reply,
     /// not by the leader.
     pub masters: String,
-}
-
-impl Request for SignIn {
-    const KIND: Kind = Kind::SignIn;
-    type Reply = SignedIn;
 }
 
 impl SignIn {
