@@ -19,7 +19,6 @@
 //! limits before anything is allocated.
 
 use crate::status::{Cause, Failure, Status};
-use core::fmt;
 
 /// Bytes of the prelude.
 pub const PRELUDE_BYTES: usize = 32;
@@ -187,20 +186,26 @@ pub struct Prelude {
 }
 
 /// An error in received bytes. Each but `Archive` is fatal for its connection, because nothing after it can be trusted.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum FrameError {
     /// The frame does not start with [`MAGIC`].
+    #[error("not a Citius frame: it starts with {0:#010x} instead of {MAGIC:#010x}")]
     Magic(u32),
     /// The peer uses another protocol version.
+    #[error("the peer uses protocol version {0}, this side uses {PROTOCOL_VERSION}: run the same release on both")]
     Version(u8),
     /// Unknown flag bits.
+    #[error("frame with unknown flags {0:#06x}")]
     Flags(u16),
     /// The header is longer than [`HEADER_BYTES_MAX`], or not padded to [`HEADER_ALIGN`].
+    #[error("frame header of {0} bytes: it must be a multiple of {HEADER_ALIGN}, at most {HEADER_BYTES_MAX}")]
     HeaderLength(u32),
     /// The payload is longer than [`PAYLOAD_BYTES_MAX`].
+    #[error("frame payload of {0} bytes: at most {PAYLOAD_BYTES_MAX} are allowed")]
     PayloadLength(u64),
     /// The frame is longer than this connection accepts at present; see `FrameBuffer::limit_frames`.
+    #[error("frame of {bytes} bytes: this connection accepts at most {limit}")]
     FrameLength {
         /// Bytes of the frame.
         bytes: usize,
@@ -208,6 +213,7 @@ pub enum FrameError {
         limit: usize,
     },
     /// The prelude or the header is damaged.
+    #[error("frame header is damaged: its checksum is {found:#010x} instead of {said:#010x}")]
     Checksum {
         /// The checksum in the frame.
         said: u32,
@@ -215,41 +221,9 @@ pub enum FrameError {
         found: u32,
     },
     /// The header is undamaged, but no message of this kind that this release knows.
+    #[error("the header of a {0:?} frame is not a valid message")]
     Archive(Kind),
 }
-
-impl fmt::Display for FrameError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Magic(word) => write!(f, "not a Citius frame: it starts with {word:#010x} instead of {MAGIC:#010x}"),
-            Self::Version(version) => {
-                write!(
-                    f,
-                    "the peer uses protocol version {version}, this side uses {PROTOCOL_VERSION}: run the same release on both"
-                )
-            }
-            Self::Flags(flags) => write!(f, "frame with unknown flags {flags:#06x}"),
-            Self::HeaderLength(length) => {
-                write!(
-                    f,
-                    "frame header of {length} bytes: it must be a multiple of {HEADER_ALIGN}, at most {HEADER_BYTES_MAX}"
-                )
-            }
-            Self::PayloadLength(length) => {
-                write!(f, "frame payload of {length} bytes: at most {PAYLOAD_BYTES_MAX} are allowed")
-            }
-            Self::FrameLength { bytes, limit } => {
-                write!(f, "frame of {bytes} bytes: this connection accepts at most {limit}")
-            }
-            Self::Checksum { said, found } => {
-                write!(f, "frame header is damaged: its checksum is {found:#010x} instead of {said:#010x}")
-            }
-            Self::Archive(kind) => write!(f, "the header of a {kind:?} frame is not a valid message"),
-        }
-    }
-}
-
-impl std::error::Error for FrameError {}
 
 impl From<FrameError> for Failure {
     fn from(error: FrameError) -> Self {

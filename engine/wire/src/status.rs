@@ -3,7 +3,6 @@
 use crate::added::Added;
 use crate::frame::Kind;
 use crate::ring::Ring;
-use core::fmt;
 use rkyv::{Archive, Deserialize, Serialize};
 
 /// The class of a failure. Numbers are part of the wire format and never change meaning.
@@ -143,7 +142,8 @@ pub enum Cause {
 }
 
 /// A failure as it crosses the wire: its class, the words for the user, and the ring if that is what was wrong.
-#[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{message}")]
 pub struct Failure {
     /// The class.
     pub status: Status,
@@ -196,11 +196,3 @@ impl Failure {
         Self { ring: Some(Box::new(ring)), ..Self::new(Status::WrongEpoch, message) }
     }
 }
-
-impl fmt::Display for Failure {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.message)
-    }
-}
-
-impl std::error::Error for Failure {}
