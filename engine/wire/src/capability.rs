@@ -202,10 +202,8 @@ impl Claims {
             return Err(forged());
         }
         let (archive, mac) = capability.split_at(capability.len() - MAC_BYTES);
-        let mut mac_bytes = [0; MAC_BYTES];
-        mac_bytes.copy_from_slice(mac);
         // blake3::Hash compares in constant time.
-        let mac = blake3::Hash::from_bytes(mac_bytes);
+        let mac = blake3::Hash::from_slice(mac).map_err(|_| forged())?;
         if !keys.iter().any(|key| blake3::keyed_hash(&key.0, archive) == mac) {
             return Err(forged());
         }

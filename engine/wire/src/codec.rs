@@ -336,15 +336,11 @@ impl FrameBuffer {
 
     #[inline]
     fn peek_prelude(&self) -> Result<Option<Prelude>, FrameError> {
-        match self.bytes[self.start..self.end].first_chunk::<PRELUDE_BYTES>() {
-            Some(bytes) => {
-                let prelude = Prelude::parse(bytes)?;
-                let bytes = prelude.frame_bytes();
-                let limit = self.frame_bytes_max;
-                if bytes > limit { Err(FrameError::FrameLength { bytes, limit }) } else { Ok(Some(prelude)) }
-            }
-            None => Ok(None),
-        }
+        let Some(bytes) = self.bytes[self.start..self.end].first_chunk::<PRELUDE_BYTES>() else { return Ok(None) };
+        let prelude = Prelude::parse(bytes)?;
+        let bytes = prelude.frame_bytes();
+        let limit = self.frame_bytes_max;
+        if bytes > limit { Err(FrameError::FrameLength { bytes, limit }) } else { Ok(Some(prelude)) }
     }
 }
 

@@ -145,6 +145,10 @@ id_number! {
     LineageId(u64)
 }
 id_number! {
+    /// The number of a job. Numbers begin at 1 and are never reused.
+    JobId(u64)
+}
+id_number! {
     /// The number that a client gives to one of its operations. Numbers increase, and the state machine ignores
     /// duplicates.
     Serial(u64)
@@ -180,7 +184,7 @@ impl FileKey {
         hasher.update(path.as_bytes());
         hasher.update(&(token.len() as u64).to_le_bytes());
         hasher.update(token);
-        Self(first_16(&hasher.finalize()))
+        Self(first_bytes(&hasher.finalize()))
     }
 
     /// The key of the cached blocks of this version. A link or a private object is *guarded*, and has a key of its own.
@@ -211,15 +215,12 @@ impl Place {
         let mut hasher = blake3::Hasher::new_from_context_key(&CONTEXT);
         hasher.update(&mount.0.to_le_bytes());
         hasher.update(path.as_bytes());
-        let bytes = first_16(&hasher.finalize());
-        Self(u64::from_le_bytes([bytes[0], bytes[1], bytes[2], bytes[3], bytes[4], bytes[5], bytes[6], bytes[7]]))
+        Self(u64::from_le_bytes(first_bytes(&hasher.finalize())))
     }
 }
 
-fn first_16(hash: &blake3::Hash) -> [u8; 16] {
-    let mut bytes = [0; 16];
-    bytes.copy_from_slice(&hash.as_bytes()[..16]);
-    bytes
+fn first_bytes<const N: usize>(hash: &blake3::Hash) -> [u8; N] {
+    *hash.as_bytes().first_chunk().expect("a hash is longer")
 }
 
 #[cfg(test)]

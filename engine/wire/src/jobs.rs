@@ -8,23 +8,13 @@
 
 use crate::cache::ReadType;
 use crate::capability::WriteType;
-use crate::ids::{FileKey, WorkerId};
+use crate::ids::{FileKey, JobId, WorkerId};
 use crate::meta::Operation;
 use crate::status::Failure;
-use core::fmt;
 use rkyv::{Archive, Deserialize, Serialize};
 
 /// Tasks that run on one worker at a time.
 pub const WORKER_TASKS_MAX: usize = 16;
-/// The number of a job. Numbers begin at 1 and are never reused.
-#[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct JobId(pub u64);
-
-impl fmt::Display for JobId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.fmt(f)
-    }
-}
 
 /// A task of a job.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq, Hash)]

@@ -147,14 +147,14 @@ pub use hello::{
     MOUNT_INTERFACE, Nonce, Proof, ServerHandshake, Target, USER_BYTES_MAX, Welcome,
 };
 pub use ids::{
-    BlockId, ClientId, ClusterId, Epoch, FileKey, Handle, HoldId, Incarnation, LineageId, MountId, Place, Serial,
-    StableId, UploadId, WorkerId, stable_hash,
+    BlockId, ClientId, ClusterId, Epoch, FileKey, Handle, HoldId, Incarnation, JobId, LineageId, MountId, Place,
+    Serial, StableId, UploadId, WorkerId, stable_hash,
 };
 pub use indexes::{INDEXES_LISTED_MAX, IndexAction, IndexInfo, IndexOutcome};
 pub use interfaces::{Interface, InterfaceTraffic};
 pub use jobs::{
-    Cursor, JobId, JobInfo, JobKind, JobOperation, JobOutcome, JobSpec, JobState, Moved, Share, Tally, TaskId,
-    TaskOffer, TaskSpec, Ttl, TtlAction, TtlInfo, WORKER_TASKS_MAX,
+    Cursor, JobInfo, JobKind, JobOperation, JobOutcome, JobSpec, JobState, Moved, Share, Tally, TaskId, TaskOffer,
+    TaskSpec, Ttl, TtlAction, TtlInfo, WORKER_TASKS_MAX,
 };
 pub use label::{LABEL_PROPERTY, Label, LabelAuthor, POSIX_PROPERTIES};
 pub use leases::{LeaseGrant, RECALL_POLL_INTERVAL, RecallPoll, Recalls, SESSION_TERM, SESSION_TIMEOUT, SessionId};

@@ -1,7 +1,6 @@
 //! Lineage: records of which command makes which files from which others. docs/lineage.md has the rules.
 
-use crate::ids::{FileKey, LineageId};
-use crate::jobs::JobId;
+use crate::ids::{FileKey, JobId, LineageId};
 use crate::path::NamespacePath;
 use crate::status::{Failure, Status};
 use rkyv::{Archive, Deserialize, Serialize};

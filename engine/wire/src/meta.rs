@@ -417,56 +417,48 @@ pub struct OpenVersion {
 impl Operation {
     /// Whether it changes the namespace, and therefore needs a serial and a log entry.
     pub const fn is_mutation(&self) -> bool {
-        if let Self::Object(operation) = self {
-            return operation.is_mutation();
-        }
-        if let Self::Lineage(operation) = self {
-            return operation.is_mutation();
-        }
-        if let Self::Job(operation) = self {
-            return operation.is_mutation();
-        }
-        if let Self::Access(operation) = self {
-            return operation.is_mutation();
-        }
-        !matches!(
-            self,
+        match self {
+            Self::Object(operation) => operation.is_mutation(),
+            Self::Lineage(operation) => operation.is_mutation(),
+            Self::Job(operation) => operation.is_mutation(),
+            Self::Access(operation) => operation.is_mutation(),
             Self::Stat { .. }
-                | Self::Open { .. }
-                | Self::Lease { .. }
-                | Self::Poll(_)
-                | Self::AwaitBacklog(_)
-                | Self::WriteLease(_)
-                | Self::ExtendedAttributes { .. }
-                | Self::Locks(_)
-                | Self::Locate(_)
-                | Self::OpenMoved(_)
-                | Self::OpenIfCached(_)
-                | Self::ReportEvents { .. }
-                | Self::UpdateRevisions(_)
-                | Self::ReportLoss(_)
-                | Self::Index(..)
-                | Self::ReportTraffic(_)
-                | Self::LinkTarget { .. }
-                | Self::AbortWrites(_)
-                | Self::AnnounceClose { .. }
-                | Self::MountList
-                | Self::CacheRules
-                | Self::MountCheck { .. }
-                | Self::CompareFolder(_)
-                | Self::ReportAccess(_)
-                | Self::Masters(_)
-                | Self::Workers(_)
-                | Self::Cluster
-                | Self::Ring { .. }
-                | Self::Backlog { .. }
-                | Self::CommittedBacklog { .. }
-                | Self::Writers { .. }
-                | Self::WallClock { .. }
-                | Self::WaitReason { .. }
-                | Self::PersistedKey { .. }
-                | Self::ListBacklog { .. }
-        )
+            | Self::Open { .. }
+            | Self::Lease { .. }
+            | Self::Poll(_)
+            | Self::AwaitBacklog(_)
+            | Self::WriteLease(_)
+            | Self::ExtendedAttributes { .. }
+            | Self::Locks(_)
+            | Self::Locate(_)
+            | Self::OpenMoved(_)
+            | Self::OpenIfCached(_)
+            | Self::ReportEvents { .. }
+            | Self::UpdateRevisions(_)
+            | Self::ReportLoss(_)
+            | Self::Index(..)
+            | Self::ReportTraffic(_)
+            | Self::LinkTarget { .. }
+            | Self::AbortWrites(_)
+            | Self::AnnounceClose { .. }
+            | Self::MountList
+            | Self::CacheRules
+            | Self::MountCheck { .. }
+            | Self::CompareFolder(_)
+            | Self::ReportAccess(_)
+            | Self::Masters(_)
+            | Self::Workers(_)
+            | Self::Cluster
+            | Self::Ring { .. }
+            | Self::Backlog { .. }
+            | Self::CommittedBacklog { .. }
+            | Self::Writers { .. }
+            | Self::WallClock { .. }
+            | Self::WaitReason { .. }
+            | Self::PersistedKey { .. }
+            | Self::ListBacklog { .. } => false,
+            _ => true,
+        }
     }
 }
 

@@ -170,11 +170,6 @@ impl MountTraffic {
     pub fn each_latency(&self) -> impl Iterator<Item = (&'static str, &Latency)> {
         OPERATION_NAMES.into_iter().zip(&self.latencies)
     }
-
-    /// Failures of all kinds.
-    pub fn failures_total(&self) -> u64 {
-        self.failures.iter().fold(0, |sum, count| sum.saturating_add(*count))
-    }
 }
 
 #[cfg(test)]
@@ -207,7 +202,10 @@ mod tests {
         assert_eq!(sum, one);
         sum.add(&MountTraffic { breaker: BreakerState::HalfOpen, breaker_reason: "other".into(), ..one.clone() });
         assert_eq!((sum.in_flight, sum.failures[5], sum.latencies[4].count()), (24, 20, 2));
-        assert_eq!((sum.breaker.name(), sum.breaker_reason.as_str(), sum.failures_total()), ("open", "why", 120));
+        assert_eq!(
+            (sum.breaker.name(), sum.breaker_reason.as_str(), sum.failures.iter().sum::<u64>()),
+            ("open", "why", 120)
+        );
         sum.add(&MountTraffic { read_bytes: u64::MAX, ..MountTraffic::default() });
         assert_eq!(sum.read_bytes, u64::MAX);
     }

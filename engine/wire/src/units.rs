@@ -24,8 +24,6 @@ pub const BLOCK_BYTES_MAX: u32 = 1 << 30;
 pub const SECTORS_PER_GRAIN: usize = GRAIN_BYTES / SECTOR_BYTES;
 /// Grains in a page: the width of the validity bitmap.
 pub const GRAINS_PER_PAGE: usize = PAGE_BYTES / GRAIN_BYTES;
-/// Sectors in a page.
-pub const SECTORS_PER_PAGE: usize = PAGE_BYTES / SECTOR_BYTES;
 
 const _: () = {
     assert!(GRAIN_BYTES.is_multiple_of(SECTOR_BYTES));
