@@ -166,9 +166,8 @@ impl BackupObject {
     /// Fails if the URI names no file or its folder cannot be opened.
     pub async fn open(under_stores: Registry, uri: &str, options: &[(String, Secret)]) -> Result<Self, Failure> {
         let parts = uri.rsplit_once('/').filter(|(folder, name)| !folder.ends_with('/') && !name.is_empty());
-        let (folder, name) = parts.ok_or_else(|| {
-            Failure::new(Status::InvalidArgument, "the URI must name a file, such as s3://bucket/citius.backup")
-        })?;
+        let (folder, name) =
+            parts.ok_or_else(|| Failure::invalid("the URI must name a file, such as s3://bucket/citius.backup"))?;
         let name = StorePath::parse(name).map_err(|error| failure::of_mount(&error))?;
         Ok(Self { store: open_checked(under_stores, &store_spec(folder, options, false), None).await?, name })
     }

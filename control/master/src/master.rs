@@ -16,7 +16,7 @@ use std::time::Duration;
 use citius_rpc::boxed;
 use citius_shares::{Pacer, SharedPool};
 use citius_understore::{FOLDERS, Registry, redact};
-use citius_wire::{ClusterId, Failure, MacKey, NamespacePath, SCRATCH_URI, Secret, SharedLimit, Status, Token};
+use citius_wire::{ClusterId, Failure, MacKey, NamespacePath, SCRATCH_URI, Secret, SharedLimit, Token};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
@@ -542,7 +542,7 @@ async fn open_member(
     let Some(service) = member.new_service() else { return Ok((member, None)) };
     let founded = if config.join.is_some() && !config.is_founder && !is_joining && member.is_alone() {
         let message = "this home holds a cluster of its own: leave out --join, or choose an empty home";
-        Err(Error::Join(Failure::new(Status::InvalidArgument, message)))
+        Err(Error::Join(Failure::invalid(message)))
     } else {
         bootstrap(&service, config, root).await
     };
@@ -590,7 +590,7 @@ pub(crate) fn root_spec(config: &MasterConfig, home_root: &str) -> Result<MountS
     SyncInterval::from_ms(sync_interval_ms).map_err(Error::Refused)?;
     if uri == SCRATCH_URI {
         let text = "the root cannot be a scratch directory: add one with `citius mount add /kv scratch: --size SIZE`";
-        return Err(Error::Refused(Failure::new(Status::InvalidArgument, text)));
+        return Err(Error::Refused(Failure::invalid(text)));
     }
     check_options(&uri, &spec.options).map_err(Error::Refused)?;
     Ok(MountSpec { uri, options: MountOptions(spec.options), read_only: false, sync_interval_ms })

@@ -547,7 +547,7 @@ impl State {
 fn normalize(spec: &mut JobSpec) -> Result<u64, Failure> {
     let has_targets = matches!(spec.kind, JobKind::Copy | JobKind::Move);
     if spec.paths.is_empty() || spec.targets.len() != if has_targets { spec.paths.len() } else { 0 } {
-        return Err(invalid(
+        return Err(Failure::invalid(
             "a job needs paths; a copy or a move also needs a target for each, and other jobs take none",
         ));
     }
@@ -557,13 +557,9 @@ fn normalize(spec: &mut JobSpec) -> Result<u64, Failure> {
         bytes += path.len() + size_of::<u64>();
     }
     if bytes > JOB_PATH_BYTES_MAX {
-        return Err(invalid("the job has too many paths: name their directories, or submit several jobs"));
+        return Err(Failure::invalid("the job has too many paths: name their directories, or submit several jobs"));
     }
     Ok(bytes as u64)
-}
-
-fn invalid(text: impl Into<String>) -> Failure {
-    Failure::new(Status::InvalidArgument, text)
 }
 
 fn taken_away() -> Failure {

@@ -1,6 +1,6 @@
 //! POSIX access control lists, by the rules of acl(5) and as Linux applies them. Users and groups are names.
 
-use crate::status::{Failure, Status};
+use crate::status::Failure;
 use crate::users::{User, check_name};
 use core::fmt;
 use core::str::FromStr;
@@ -85,10 +85,6 @@ pub struct AclChange {
     pub access: AclEdit,
     /// The change to the default ACL, [`Permissions::default`].
     pub default: AclEdit,
-}
-
-fn invalid(message: String) -> Failure {
-    Failure::new(Status::InvalidArgument, message)
 }
 
 impl AclChange {
@@ -215,9 +211,9 @@ impl Acl {
 
     /// Carries out the removals and additions of an edit.
     fn edit(&mut self, AclEdit { remove, set, .. }: &AclEdit) -> Result<(), Failure> {
-        let too_long = || invalid(format!("an ACL can have {ENTRIES_MAX} entries: put users into a group"));
+        let too_long = || Failure::invalid(format!("an ACL can have {ENTRIES_MAX} entries: put users into a group"));
         if let Some(tag) = remove.iter().find(|tag| tag.is_in_mode()) {
-            return Err(invalid(format!("every ACL needs the entry {tag}: set its rights to --- instead")));
+            return Err(Failure::invalid(format!("every ACL needs the entry {tag}: set its rights to --- instead")));
         }
         if remove.len().max(set.len()) > ENTRIES_MAX {
             return Err(too_long());
@@ -387,9 +383,9 @@ impl FromStr for AclTag {
             ("group" | "g", _) => named(Self::Group),
             ("mask" | "m", "") => Ok(Self::Mask),
             ("other" | "o", "") => Ok(Self::Other),
-            _ => {
-                Err(invalid(format!("{text:?} is no subject of an ACL: expected user:NAME, group:NAME, mask or other")))
-            }
+            _ => Err(Failure::invalid(format!(
+                "{text:?} is no subject of an ACL: expected user:NAME, group:NAME, mask or other"
+            ))),
         }
     }
 }
@@ -399,7 +395,8 @@ impl FromStr for AclEntry {
 
     /// Parses `user:ada:rwx`, `g::r` and the like.
     fn from_str(text: &str) -> Result<Self, Failure> {
-        let malformed = || invalid(format!("{text:?} is no entry of an ACL: expected one such as user:ada:r-x"));
+        let malformed =
+            || Failure::invalid(format!("{text:?} is no entry of an ACL: expected one such as user:ada:r-x"));
         let (tag, letters) = text.rsplit_once(':').filter(|(_, letters)| !letters.is_empty()).ok_or_else(malformed)?;
         let bit = |letter| match letter {
             'r' => Some(READ),

@@ -2,7 +2,7 @@
 
 use crate::acl::{Acl, AclTag};
 use crate::added::Added;
-use crate::status::{Failure, Status};
+use crate::status::Failure;
 use rkyv::{Archive, Deserialize, Serialize};
 
 /// The longest name of an owner or a group, in bytes.
@@ -182,7 +182,7 @@ impl Attributes {
     /// `InvalidArgument` for a name that is empty, longer than 255 bytes or has control characters, for a mode over
     /// `0o7777`, and for a time after the year 9999.
     pub fn check(&self) -> Result<(), Failure> {
-        let invalid = |message: String| Err(Failure::new(Status::InvalidArgument, message));
+        let invalid = |message: String| Err(Failure::invalid(message));
         let is_name = |name: &String| (1..=OWNER_BYTES_MAX).contains(&name.len()) && !name.contains(char::is_control);
         if !self.owner.iter().chain(&self.group).all(is_name) {
             return invalid(format!(

@@ -138,7 +138,7 @@ impl core::str::FromStr for WriteType {
     fn from_str(name: &str) -> Result<Self, Failure> {
         Self::ALL.into_iter().find(|write_type| write_type.name() == name).ok_or_else(|| {
             let names = Self::ALL.map(Self::name).join(", ");
-            Failure::new(Status::InvalidArgument, format!("{name:?} is not a write type: use one of {names}"))
+            Failure::invalid(format!("{name:?} is not a write type: use one of {names}"))
         })
     }
 }

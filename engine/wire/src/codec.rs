@@ -11,7 +11,7 @@ use crate::frame::{
 };
 use crate::messages::{Encode, Message};
 use crate::stat::SingleStat;
-use crate::status::{Failure, Status};
+use crate::status::Failure;
 
 /// A request message, with its frame kind and its reply message.
 pub trait Request: Message {
@@ -143,7 +143,7 @@ impl Encoder {
             Ok(reply) => {
                 if let Err(error) = self.try_encode(out, R::KIND, Flags::REPLY, request_id, reply, 0) {
                     let message = format!("the reply is too long for one frame ({error}): request less at once");
-                    self.failure(out, R::KIND, request_id, &Failure::new(Status::InvalidArgument, message));
+                    self.failure(out, R::KIND, request_id, &Failure::invalid(message));
                 }
             }
             Err(failure) => self.failure(out, R::KIND, request_id, failure),
@@ -347,6 +347,7 @@ impl FrameBuffer {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::Status;
     use crate::data::{Done, Read, ReadMode, ReadReply, Write};
     use crate::ids::{Epoch, Handle, Incarnation, Serial, WorkerId};
     use crate::meta::{Batch, BatchReply, Operation};

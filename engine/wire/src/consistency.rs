@@ -1,6 +1,6 @@
 //! How closely a client's view must follow the changes that other programs make in an under-store.
 
-use crate::status::{Failure, Status};
+use crate::status::Failure;
 use core::str::FromStr;
 use rkyv::{Archive, Deserialize, Serialize};
 
@@ -44,7 +44,7 @@ impl FromStr for NamePatterns {
 
     /// Refuses the syntax of other globs, because such a pattern would match nothing without a word.
     fn from_str(text: &str) -> Result<Self, Failure> {
-        let invalid = |message: String| Err(Failure::new(Status::InvalidArgument, message));
+        let invalid = |message: String| Err(Failure::invalid(message));
         if text.len() > PATTERNS_BYTES_MAX {
             return invalid(format!("the patterns of immutable files are longer than {PATTERNS_BYTES_MAX} bytes"));
         }
@@ -70,6 +70,7 @@ fn matches(pattern: &str, name: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::Status;
 
     #[test]
     fn a_pattern_matches_whole_names() {

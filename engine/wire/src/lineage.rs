@@ -2,7 +2,7 @@
 
 use crate::ids::{FileKey, JobId, LineageId};
 use crate::path::NamespacePath;
-use crate::status::{Failure, Status};
+use crate::status::Failure;
 use rkyv::{Archive, Deserialize, Serialize};
 
 /// The most inputs of a record, and the most outputs. Each can be a directory.
@@ -85,12 +85,11 @@ impl LineageSpec {
     /// # Errors
     /// `InvalidArgument` or `InvalidName` if no runner could run it.
     pub fn normalized(&self) -> Result<Self, Failure> {
-        let invalid = |text: String| Failure::new(Status::InvalidArgument, text);
-        self.check().map_err(invalid)?;
+        self.check().map_err(Failure::invalid)?;
         let paths = self.paths().map(|path| NamespacePath::parse(path)).collect::<Result<Vec<_>, _>>()?;
         for (i, output) in paths.iter().enumerate().skip(self.inputs.len()) {
             if let Some(other) = paths[..i].iter().find(|other| other.is_under(output) || output.is_under(other)) {
-                return Err(invalid(format!("the output {output} overlaps {other}: write it elsewhere")));
+                return Err(Failure::invalid(format!("the output {output} overlaps {other}: write it elsewhere")));
             }
         }
         let mut spec = self.clone();

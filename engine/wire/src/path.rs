@@ -32,10 +32,7 @@ impl NamespacePath {
     /// long; `EscapesMount` if `..` leads above `/`.
     pub fn parse(text: &str) -> Result<Self, Failure> {
         if !text.starts_with('/') {
-            return Err(Failure::new(
-                Status::InvalidArgument,
-                format!("{} is not a namespace path: it must start with /", Quoted(text)),
-            ));
+            return Err(Failure::invalid(format!("{} is not a namespace path: it must start with /", Quoted(text))));
         }
         let path = if is_plain(text) { text.to_owned() } else { normalize(text)? };
         if path.len() > PATH_BYTES_MAX {

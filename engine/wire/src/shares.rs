@@ -133,7 +133,7 @@ impl core::str::FromStr for SharedLimit {
     fn from_str(name: &str) -> Result<Self, Failure> {
         Self::ALL.iter().copied().find(|limit| limit.name() == name).ok_or_else(|| {
             let names = Vec::from_iter(Self::ALL.iter().map(|limit| limit.name())).join(", ");
-            Failure::new(Status::InvalidArgument, format!("{name:?} is no limit: use one of {names}"))
+            Failure::invalid(format!("{name:?} is no limit: use one of {names}"))
         })
     }
 }

@@ -162,6 +162,11 @@ impl Failure {
         Self { status, message: message.into(), ring: None, cause: Cause::Unspecified }
     }
 
+    /// A failure with [`Status::InvalidArgument`].
+    pub fn invalid(message: impl Into<String>) -> Self {
+        Self::new(Status::InvalidArgument, message)
+    }
+
     /// The same failure with this cause.
     #[must_use]
     pub fn caused_by(self, cause: Cause) -> Self {

@@ -4,7 +4,7 @@ use crate::acl::{AclChange, AclTag};
 use crate::added::Added;
 use crate::secret::Secret;
 use crate::shares::{Account, LimitUse, SharedLimit};
-use crate::status::{Failure, Status};
+use crate::status::Failure;
 use crate::token::TokenId;
 use rkyv::{Archive, Deserialize, Serialize};
 
@@ -112,12 +112,12 @@ impl User {
     /// `InvalidArgument` for an invalid name, for over 64 groups, and for a limit that is unknown or set twice.
     pub fn check(&self) -> Result<(), Failure> {
         if self.groups.len() > GROUPS_MAX {
-            return Err(Failure::new(Status::InvalidArgument, format!("a user can be in {GROUPS_MAX} groups")));
+            return Err(Failure::invalid(format!("a user can be in {GROUPS_MAX} groups")));
         }
         for (at, (name, _)) in self.limits.iter().enumerate() {
             name.parse::<SharedLimit>()?;
             if self.limits[..at].iter().any(|(earlier, _)| earlier == name) {
-                return Err(Failure::new(Status::InvalidArgument, format!("the limit {name} is set twice")));
+                return Err(Failure::invalid(format!("the limit {name} is set twice")));
             }
         }
         self.groups.iter().chain([&self.name]).try_for_each(|name| check_name(name))
@@ -132,7 +132,7 @@ pub(crate) fn check_name(name: &str) -> Result<(), Failure> {
     }
     let message =
         format!("{name:?} is no name of a user or a group: use 1 to {NAME_BYTES_MAX} letters, digits and ._-@");
-    Err(Failure::new(Status::InvalidArgument, message))
+    Err(Failure::invalid(message))
 }
 
 /// A token without its secret.

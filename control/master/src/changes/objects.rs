@@ -43,7 +43,7 @@ impl Intents {
             }
             return Ok(match (change.clone(), principal.restricted_name()) {
                 (ObjectChange::SetTerms(_, terms), _) if !terms.sources.is_empty() => {
-                    return Err(Failure::new(Status::InvalidArgument, "only a create can name the sources of a copy"));
+                    return Err(Failure::invalid("only a create can name the sources of a copy"));
                 }
                 (ObjectChange::BeginUpload(name, properties), Some(owner)) => {
                     AccessChange::BeginUpload(owner.to_owned(), name, properties).into()

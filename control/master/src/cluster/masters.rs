@@ -52,10 +52,7 @@ pub(crate) async fn execute(
         MastersOperation::Remove { .. } => raft.read_lease(),
         MastersOperation::Health => return Ok(Outcome::Masters(Box::new(MastersOutcome::Health(health(raft))))),
         MastersOperation::Probe(_) | MastersOperation::Backup { .. } => {
-            return Err(Failure::new(
-                Status::InvalidArgument,
-                "only followers probe, and only the leader takes backups",
-            ));
+            return Err(Failure::invalid("only followers probe, and only the leader takes backups"));
         }
         // Nothing is left to do here: for `FinishRecovery`, the caller has already logged the end of the recovery.
         MastersOperation::List | MastersOperation::FinishRecovery => Ok(()),
@@ -144,7 +141,7 @@ fn check_join(raft: &Raft<StateMachine>, id: u64, address: &str, cluster: Option
     } else {
         return Ok(());
     };
-    Err(Failure::new(Status::InvalidArgument, refusal))
+    Err(Failure::invalid(refusal))
 }
 
 /// Refuses a removal that would leave no quorum. The log refuses it too, but with a retryable error, so the client
@@ -160,7 +157,7 @@ fn check_removal(masters: &[MasterHealth], id: u64) -> Result<(), Failure> {
          not answer; `citius masters ls` shows them",
         missing.join(", ")
     );
-    Err(Failure::new(Status::InvalidArgument, message))
+    Err(Failure::invalid(message))
 }
 
 async fn digest(raft: Raft<StateMachine>) -> Result<StateDigest, Failure> {

@@ -21,7 +21,7 @@ impl Cluster {
         let incarnation = member.incarnation;
         if worker.0 == 0 {
             let message = "worker id 0 is reserved for masters: use another id";
-            return Err(Failure::new(Status::InvalidArgument, message));
+            return Err(Failure::invalid(message));
         }
         self.check_no_twin(&member).await?;
         // Add the worker to the in-memory registry before its registration is logged, so that the time spent on logging
@@ -45,7 +45,7 @@ impl Cluster {
         {
             let message =
                 format!("invalid heartbeat: over {DIRTY_FILES_MAX} dirty files, or a task number out of range");
-            return Err(Failure::new(Status::InvalidArgument, message));
+            return Err(Failure::invalid(message));
         }
         self.masters.check_not_superseded(&heartbeat)?;
         let publisher = WorkerIncarnation { worker: heartbeat.worker, incarnation: heartbeat.incarnation };

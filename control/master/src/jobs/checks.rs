@@ -24,22 +24,22 @@ impl Jobs {
     /// Checks a job of a user.
     pub(super) async fn check_job(&self, spec: &JobSpec) -> Result<(), Failure> {
         if matches!(spec.kind, JobKind::Expire(_) | JobKind::Recompute(_)) {
-            return Err(invalid(format!("only the cluster itself submits {} jobs", spec.kind.name())));
+            return Err(Failure::invalid(format!("only the cluster itself submits {} jobs", spec.kind.name())));
         }
         let parallelism_max = if spec.kind == JobKind::Load { BLOCKS_IN_FLIGHT_MAX } else { THREADS_MAX };
         if !(1..=parallelism_max).contains(&spec.parallelism) || !(1..=TIMEOUT_MS_MAX).contains(&spec.timeout_ms) {
-            return Err(invalid(format!(
+            return Err(Failure::invalid(format!(
                 "this job needs a parallelism of 1 to {parallelism_max}, and a timeout of 1 ms to a year"
             )));
         }
         let deletes_later = spec.ttl.is_some_and(|ttl| ttl.action == TtlAction::Delete);
         if deletes_later && spec.targets.is_empty() {
-            return Err(invalid(
-                "only copies can get a TTL that deletes: for other paths, use `citius ttl set`".to_owned(),
+            return Err(Failure::invalid(
+                "only copies can get a TTL that deletes: for other paths, use `citius ttl set`",
             ));
         }
         if spec.kind == JobKind::Move && spec.paths.len() > 1 {
-            return Err(invalid("a move takes one path: submit a job for each".to_owned()));
+            return Err(Failure::invalid("a move takes one path: submit a job for each"));
         }
         if let Some(ttl) = spec.ttl {
             self.settings.check_ttl_action(ttl_paths(spec), ttl.action)?;
@@ -53,7 +53,7 @@ impl Jobs {
             } else if deletes_later
                 && matches!(self.resolver.resolve_uncached(&to).await?.entry, PathEntry::Directory { .. })
             {
-                return Err(invalid(format!(
+                return Err(Failure::invalid(format!(
                     "the TTL would also delete what {to} holds already: copy to a new directory"
                 )));
             }
@@ -96,7 +96,7 @@ impl Jobs {
         let mount =
             self.leader.state(|state| state.mounts().map(|mount| &mount.path).find(|at| at.is_under(from)).cloned());
         if let Some(at) = mount {
-            return Err(invalid(format!("cannot move {from}: {at} is a mount; move the paths in it instead")));
+            return Err(Failure::invalid(format!("cannot move {from}: {at} is a mount; move the paths in it instead")));
         }
         let source = self.resolver.resolve_uncached(from).await?;
         let target = self.resolver.resolve_uncached(to).await?;
@@ -187,7 +187,7 @@ impl Jobs {
     ) -> Result<(), Failure> {
         let found = self.resolver.stat_uncached(&source.mounted, from).await?;
         if found.file().is_some_and(|file| file.token == target.token && file.modified_ms == target.modified_ms) {
-            return Err(invalid(format!(
+            return Err(Failure::invalid(format!(
                 "{from} was not moved: its target seems to be the same file, under another mount"
             )));
         }
@@ -208,13 +208,9 @@ async fn is_behind_link(mounted: &Mounted, root: &NamespacePath, path: &Namespac
 async fn check_no_inner_link(mounted: &Mounted, root: &NamespacePath) -> Result<(), Failure> {
     let found = mounted.store()?.find_inner_link(&parse_store_path(mounted, root)?).await;
     let Some(link) = found.map_err(|error| failure::of_store("looking at", &error, root))? else { return Ok(()) };
-    Err(invalid(format!(
+    Err(Failure::invalid(format!(
         "cannot move {root} to another mount: {root}/{} is a symbolic link into it, and would break; \
          use `citius cp -r`, which copies the targets of links, and then `citius rm -r`",
         link.display()
     )))
-}
-
-fn invalid(text: String) -> Failure {
-    Failure::new(Status::InvalidArgument, text)
 }

@@ -66,7 +66,7 @@ impl Jobs {
     async fn check_new_record(&self, spec: &LineageSpec) -> Result<(), Failure> {
         if let Some(name) = unbound_placeholder(spec) {
             let message = format!("the command uses {{{name}}}, but there is no such path: add an --input or --output");
-            return Err(Failure::new(Status::InvalidArgument, message));
+            return Err(Failure::invalid(message));
         }
         for input in &spec.inputs {
             let resolved = self.resolver.resolve(&NamespacePath::parse(input)?, self.leader.now_ms()).await?;

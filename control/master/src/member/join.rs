@@ -151,7 +151,7 @@ impl Member {
             Some(own) if own.is_voter && own.address == address => return Ok(false),
             None if seeds.is_none() => {
                 let message = "this master was removed, or never finished joining: start it with --join HOST:PORT";
-                return Err(Failure::new(Status::InvalidArgument, message));
+                return Err(Failure::invalid(message));
             }
             _ => {}
         }

@@ -1,6 +1,6 @@
 //! How long cached metadata of an under-store is used without asking again.
 
-use citius_wire::{Failure, Status};
+use citius_wire::Failure;
 
 /// The default for object stores, in milliseconds.
 const OBJECT_STORE_DEFAULT_MS: i64 = 30_000;
@@ -27,10 +27,9 @@ impl SyncInterval {
             -1 => Ok(Self::Infinite),
             0 => Ok(Self::Zero),
             1.. => Ok(Self::Millis(ms.unsigned_abs())),
-            _ => Err(Failure::new(
-                Status::InvalidArgument,
-                format!("a sync interval of {ms} ms is invalid: use -1 (for ever), 0 (always ask) or milliseconds"),
-            )),
+            _ => Err(Failure::invalid(format!(
+                "a sync interval of {ms} ms is invalid: use -1 (for ever), 0 (always ask) or milliseconds"
+            ))),
         }
     }
 
@@ -67,6 +66,7 @@ impl SyncInterval {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use citius_wire::Status;
 
     #[test]
     fn metadata_expires_at_the_end_of_the_interval() {

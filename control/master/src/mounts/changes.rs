@@ -145,7 +145,7 @@ impl Mounts {
         }
         let message =
             format!("all users could read by this token: first run `citius chmod 700 {path}`, or 755 to allow that");
-        Err(Failure::new(Status::InvalidArgument, message))
+        Err(Failure::invalid(message))
     }
 
     /// Writes the unsaved file attributes (such as owners and modes) of a mount to its bucket, before it is removed or
@@ -195,7 +195,7 @@ impl Mounts {
                     "{} belongs to the home of this Citius, which holds its keys: choose another folder",
                     folder.display()
                 );
-                Err(Failure::new(Status::InvalidArgument, message))
+                Err(Failure::invalid(message))
             }
             _ => Ok(()),
         }
@@ -219,7 +219,7 @@ impl Mounts {
             let Some(at) = merged.iter().position(|(known, _)| is_same(known, name)) else {
                 let known: Vec<&str> = merged.iter().map(|(known, _)| known.as_str()).collect();
                 let message = format!("the mount at {path} has no option {name}; it has {}", known.join(", "));
-                return Err(Failure::new(Status::InvalidArgument, message.trim_end_matches("; it has ")));
+                return Err(Failure::invalid(message.trim_end_matches("; it has ")));
             };
             merged.remove(at);
         }

@@ -36,7 +36,7 @@ impl Mounts {
     }
 
     async fn apply_events(&self, mounted: &Mounted, message: &str) -> Result<(), Failure> {
-        let invalid = |text: &str| Failure::new(Status::InvalidArgument, format!("{}: {text}", mounted.path));
+        let invalid = |text: &str| Failure::invalid(format!("{}: {text}", mounted.path));
         let prefix = mounted.store()?.key_prefix().ok_or_else(|| invalid("only object stores have change events"))?;
         let mut events =
             parse(message).ok_or_else(|| invalid("a message is no change event of S3, Google or Azure"))?;

@@ -77,7 +77,7 @@ impl Resolver {
                         false => format!("{from} to itself: {target} is the same file"),
                     };
                     let text = format!("cannot {} {relation}, through a mount or a link; {advice}", spec.kind.name());
-                    return Err(Failure::new(Status::InvalidArgument, text));
+                    return Err(Failure::invalid(text));
                 }
             }
         }
@@ -99,7 +99,7 @@ impl Resolver {
         }
         let text =
             format!("cannot {} {from} into itself: {inner} would replace it; choose another destination", kind.name());
-        Err(Failure::new(Status::InvalidArgument, text))
+        Err(Failure::invalid(text))
     }
 
     /// Refuses to rename a symbolic link over its own target, which would destroy the file and leave only the link.
@@ -119,7 +119,7 @@ impl Resolver {
         {
             let text =
                 format!("cannot move {from} to itself: {to} is the same file, through a link; remove the link instead");
-            return Err(Failure::new(Status::InvalidArgument, text));
+            return Err(Failure::invalid(text));
         }
         Ok(())
     }
@@ -288,5 +288,5 @@ async fn compare_folders<T: Send + 'static>(compare: impl FnOnce() -> T + Send +
 
 pub(crate) fn into_itself(kind: JobKind, from: &NamespacePath, to: &NamespacePath) -> Failure {
     let text = format!("cannot {} {from} into itself as {to}: choose another destination", kind.name());
-    Failure::new(Status::InvalidArgument, text)
+    Failure::invalid(text)
 }

@@ -170,9 +170,7 @@ impl Reader {
     ) -> Result<Outcome, Failure> {
         let path = NamespacePath::parse(path)?;
         let mounted = self.leader.find_mount(&path)?;
-        let no_ids = || {
-            Failure::new(Status::InvalidArgument, format!("{path} is in no S3 bucket, so its only version id is null"))
-        };
+        let no_ids = || Failure::invalid(format!("{path} is in no S3 bucket, so its only version id is null"));
         let store_path = parse_store_path(&mounted, &path)?;
         let (stat, properties) = match mounted.store()?.bucket().ok_or_else(no_ids)?.stat_version(&store_path, id).await
         {

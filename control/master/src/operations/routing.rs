@@ -42,7 +42,7 @@ impl Service {
     /// Executes a batch. Each operation has its own result.
     pub(crate) async fn batch(&self, principal: &Principal, mut batch: Batch) -> Result<BatchReply, Failure> {
         batch.operations.iter_mut().for_each(|operation| principal.translate(operation));
-        let overflow = || Failure::new(Status::InvalidArgument, "the serial numbers of the batch overflow");
+        let overflow = || Failure::invalid("the serial numbers of the batch overflow");
         batch.first.0.checked_add(batch.operations.len() as u64).ok_or_else(overflow)?;
         match self.scratch_service() {
             None => self.execute_batch(principal, batch).await,

@@ -475,7 +475,7 @@ impl<'a> Dispatcher<'a> {
         if batch.operations.len() > OPERATIONS_MAX {
             let count = batch.operations.len();
             let message = format!("a batch of {count} operations is over the limit of {OPERATIONS_MAX}: send several");
-            let failure = Failure::new(Status::InvalidArgument, message);
+            let failure = Failure::invalid(message);
             self.encoder.failure(&mut self.out, Kind::Batch, request_id, &failure);
             return Ok(());
         }

@@ -109,9 +109,9 @@ impl StoredAttributes {
     }
 
     async fn locate_bucket(&self, path: &NamespacePath) -> Result<(MountedBucket, String), Failure> {
-        self.locate(path).await?.ok_or_else(|| {
-            Failure::new(Status::InvalidArgument, format!("{path} is in no bucket, and only buckets have indexes"))
-        })
+        self.locate(path)
+            .await?
+            .ok_or_else(|| Failure::invalid(format!("{path} is in no bucket, and only buckets have indexes")))
     }
 }
 

@@ -152,20 +152,19 @@ impl OwnOptions {
         let find =
             |own| options.iter().find(|(name, _)| name.eq_ignore_ascii_case(own)).map(|(_, value)| value.expose());
         let [read_type, prefetch, permissions, attributes, size, immutable] = Self::NAMES.map(find);
-        let invalid = |text: String| Failure::new(Status::InvalidArgument, text);
-        let no_boolean = |_| invalid("the option prefetch must be true or false".to_owned());
+        let no_boolean = |_| Failure::invalid("the option prefetch must be true or false");
         if !matches!(permissions, None | Some("mount" | "folder")) {
-            return Err(invalid("the option permissions must be mount or folder".to_owned()));
+            return Err(Failure::invalid("the option permissions must be mount or folder"));
         }
         if !matches!(attributes, None | Some("bucket" | "masters")) {
-            return Err(invalid("the option attributes must be bucket or masters".to_owned()));
+            return Err(Failure::invalid("the option attributes must be bucket or masters"));
         }
         Ok(Self {
             attributes: attributes.map(str::to_owned),
             size: size.map(str::to_owned),
             immutable: immutable.map(str::parse).transpose()?,
             permissions: permissions.map(str::to_owned),
-            read_type: read_type.map(str::parse).transpose().map_err(invalid)?,
+            read_type: read_type.map(str::parse).transpose().map_err(Failure::invalid)?,
             may_prefetch: prefetch.map(str::parse).transpose().map_err(no_boolean)?,
         })
     }
@@ -538,15 +537,15 @@ pub(crate) fn check_options(uri: &str, options: &[(String, Secret)]) -> Result<(
     let own = OwnOptions::of(options)?;
     if own.permissions.as_deref() == Some("folder") && !folder_of(uri).starts_with('/') {
         let message = "permissions=folder needs a folder: write /path/to/folder";
-        return Err(Failure::new(Status::InvalidArgument, message));
+        return Err(Failure::invalid(message));
     }
-    check_size(uri, own.size.as_deref()).map_err(|text| Failure::new(Status::InvalidArgument, text))?;
+    check_size(uri, own.size.as_deref()).map_err(Failure::invalid)?;
     let mut names: Vec<&str> = options.iter().map(|(name, _)| name.as_str()).collect();
     names.sort_unstable();
     match names.windows(2).find(|pair| pair[0] == pair[1]) {
         Some(duplicate) => {
             let message = format!("the option {} is given twice: remove one of them", duplicate[0]);
-            Err(Failure::new(Status::InvalidArgument, message))
+            Err(Failure::invalid(message))
         }
         None => Ok(()),
     }
@@ -581,10 +580,7 @@ pub(crate) fn mount_spec(
     let sync_interval_ms = sync_interval_ms.unwrap_or_else(|| SyncInterval::default_ms(&uri));
     SyncInterval::from_ms(sync_interval_ms)?;
     if uri == SCRATCH_URI && (read_only || sync_interval_ms != 0) {
-        return Err(Failure::new(
-            Status::InvalidArgument,
-            "a scratch directory cannot be read-only, and has no sync interval",
-        ));
+        return Err(Failure::invalid("a scratch directory cannot be read-only, and has no sync interval"));
     }
     Ok(MountSpec { uri, options: crate::state::MountOptions(options), read_only, sync_interval_ms })
 }

@@ -71,7 +71,7 @@ impl Writes {
         let block_bytes = if options.block_bytes == 0 { BLOCK_BYTES_DEFAULT } else { options.block_bytes };
         if !is_block_bytes(block_bytes) {
             let message = format!("{path}: blocks of {block_bytes} bytes are not whole pages of 2 MiB up to 1 GiB");
-            return Err(Failure::new(Status::InvalidArgument, message));
+            return Err(Failure::invalid(message));
         }
         let payer = self.leader.state(|state| {
             // The user's fair-share limits are checked early. Applying the create checks them too, but by then the new

@@ -136,7 +136,7 @@ fn no_user(name: &str) -> Failure {
 }
 
 fn built_in(name: &str, what: &str) -> Failure {
-    Failure::new(Status::InvalidArgument, format!("the user {name} is built in, and {what}"))
+    Failure::invalid(format!("the user {name} is built in, and {what}"))
 }
 
 impl State {
@@ -264,7 +264,7 @@ impl State {
             AccessChange::BeginUpload(user, name, properties) => {
                 // The id must be unique across all paths, because parts are keyed by the id alone.
                 if self.has_upload_id(name.id) {
-                    return Err(Failure::new(Status::InvalidArgument, "an upload needs a new id"));
+                    return Err(Failure::invalid("an upload needs a new id"));
                 }
                 self.begin_upload(name, properties, now_ms)?;
                 self.set_owner(Work::Upload(name.path.clone(), name.id.0), user);
@@ -320,7 +320,7 @@ impl State {
     fn issue_token(&mut self, token: &TokenInfo, now_ms: u64) -> Result<Reply, Failure> {
         self.user(&token.user).ok_or_else(|| no_user(&token.user))?;
         if token.note.len() > NOTE_BYTES_MAX {
-            return Err(Failure::new(Status::InvalidArgument, format!("a note can have {NOTE_BYTES_MAX} bytes")));
+            return Err(Failure::invalid(format!("a note can have {NOTE_BYTES_MAX} bytes")));
         }
         if self.tokens_after(None, now_ms).count() >= TOKENS_MAX {
             return Err(Failure::new(Status::NoSpace, format!("a cluster can have {TOKENS_MAX} tokens: revoke one")));

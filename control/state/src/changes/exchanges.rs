@@ -126,7 +126,7 @@ impl State {
         let second = NamespacePath::parse(&paths[1])?;
         if first.is_under(&second) || second.is_under(&first) {
             let text = format!("cannot exchange {first} and {second}: one is the other, or is inside it");
-            return Err(Failure::new(Status::InvalidArgument, text));
+            return Err(Failure::invalid(text));
         }
         self.check_no_mount(&first, "exchange")?;
         self.check_no_mount(&second, "exchange")?;

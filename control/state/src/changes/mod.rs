@@ -235,7 +235,7 @@ impl State {
         } else {
             format!("cannot {verb} {path}: it is a mount; remove it with `citius mount rm {path}`")
         };
-        Err(Failure::new(Status::InvalidArgument, text))
+        Err(Failure::invalid(text))
     }
 
     /// Collects the files and writes at and below a path. Fails if one of them must not be deleted or moved now.
@@ -252,7 +252,7 @@ impl State {
             if links.mount.is_some() {
                 let at = self.namespace.path(member);
                 let text = format!("cannot {verb} {path}: {at} is a mount; remove it with `citius mount rm {at}`");
-                return Err(Failure::new(Status::InvalidArgument, text));
+                return Err(Failure::invalid(text));
             }
             if links.claim.is_some() {
                 return Err(claimed_failure(&self.namespace.path(member)));

@@ -35,7 +35,7 @@ impl State {
             return Err(Failure::new(Status::AlreadyExists, text));
         }
         if keys.is_empty() {
-            return Err(Failure::new(Status::InvalidArgument, "a cluster needs a key to sign capabilities with"));
+            return Err(Failure::invalid("a cluster needs a key to sign capabilities with"));
         }
         self.identity = Some(Identity { cluster, keys: keys.to_vec() });
         self.insert_mount(NamespacePath::root(), root, effects);
@@ -63,7 +63,7 @@ impl State {
         }
         if let Some(outer) = self.mount_of(&path).filter(|outer| outer.is_scratch() && outer.path != path) {
             let text = format!("{path} is in the scratch directory {}: mount outside of it", outer.path);
-            return Err(Failure::new(Status::InvalidArgument, text));
+            return Err(Failure::invalid(text));
         }
         if self.mounts.is_full() {
             let text = format!("there are {MOUNTS_MAX} mounts, which is the limit: remove one with `citius mount rm`");
@@ -191,7 +191,7 @@ impl State {
         let (inode, id) = self.find_mount(&path)?;
         if inode == Inode::ROOT {
             let text = "the mount at / cannot be removed: it holds every path that is in no other mount";
-            return Err(Failure::new(Status::InvalidArgument, text));
+            return Err(Failure::invalid(text));
         }
         let is_nested = |(below, _): &(Inode, _)| *below != inode && self.namespace.links(*below).mount.is_some();
         let nested = self.namespace.subtree(inode).find(is_nested).map(|(below, _)| {

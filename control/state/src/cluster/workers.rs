@@ -120,7 +120,7 @@ impl Workers {
         let member = &worker.member;
         if member.shards == 0 {
             let text = format!("worker {} has no shards: start it with at least one", member.worker);
-            return Err(Failure::new(Status::InvalidArgument, text));
+            return Err(Failure::invalid(text));
         }
         let before = self.workers.get(&member.worker);
         if before.is_none() && self.workers.len() == WORKERS_MAX {

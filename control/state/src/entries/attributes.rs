@@ -188,7 +188,7 @@ impl StoredEntry {
     /// # Errors
     /// `InvalidArgument` for anything that no command of a user could have set.
     pub fn check(&self) -> Result<(), Failure> {
-        let invalid = |text: &str| Err(Failure::new(Status::InvalidArgument, text));
+        let invalid = |text: &str| Err(Failure::invalid(text));
         self.attributes.check()?;
         let stamp_ms = self.stamp.as_ref().map(|stamp| stamp.modified_ms.max(stamp.stamped_ms));
         Attributes { modified: stamp_ms.max(self.time_valid_until_ms).map(Time::from_ms), ..Attributes::default() }

@@ -131,7 +131,7 @@ impl State {
         self.check_writer(slot, caller.map(|caller| caller.client))?;
         let file = self.files.get(slot);
         if !file.is_leased() {
-            return Err(Failure::new(Status::InvalidArgument, "the terms of a write must be set before its close"));
+            return Err(Failure::invalid("the terms of a write must be set before its close"));
         }
         self.check_terms(file.mount, &self.path_of(file), terms, self.replaced_by(file))?;
         self.accept_terms(file, terms, now_ms);

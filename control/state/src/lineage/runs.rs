@@ -80,7 +80,7 @@ impl State {
     fn record_outputs(&mut self, id: LineageId, files: &[OutputFile]) -> Result<(), Failure> {
         if files.len() > LINEAGE_FILES_MAX {
             let text = format!("the command wrote more than {LINEAGE_FILES_MAX} files: write fewer and larger ones");
-            return Err(Failure::new(Status::InvalidArgument, text));
+            return Err(Failure::invalid(text));
         }
         let protected = self.new_files(files).map(|(output, _)| output).collect();
         self.lineage.set_files(id, protected);

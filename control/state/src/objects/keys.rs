@@ -16,7 +16,7 @@ impl Objects {
             let text = format!(
                 "name, id and secret of a key must have 1 to {TEXT_BYTES_MAX} ASCII characters, without spaces"
             );
-            return Err(Failure::new(Status::InvalidArgument, text));
+            return Err(Failure::invalid(text));
         }
         if let Some(other) = self.find_key(&key.name).or_else(|| self.find_key(&key.id)) {
             let text =

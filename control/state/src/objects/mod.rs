@@ -188,7 +188,7 @@ impl State {
             let text = format!(
                 "metadata and tags may have {PROPERTY_BYTES_MAX} bytes, and each name counts {PROPERTY_BYTES} more"
             );
-            return Err(Failure::new(Status::InvalidArgument, text));
+            return Err(Failure::invalid(text));
         }
         self.check_share(SharedLimit::MetadataBytes, weight("", properties))?;
         if self.object_bytes() + properties.bytes() > BYTES_MAX {

@@ -129,7 +129,7 @@ impl State {
 
     pub(super) fn add_part(&mut self, name: &UploadName, part: &Part, now_ms: u64) -> Result<(), Failure> {
         if !(1..=PART_NUMBER_MAX).contains(&part.number) || part.checksum.len() > CHECKSUM_BYTES_MAX {
-            return Err(Failure::new(Status::InvalidArgument, "the number or the checksum of the part is invalid"));
+            return Err(Failure::invalid("the number or the checksum of the part is invalid"));
         }
         self.objects.check_open(name)?;
         self.check_room_for_properties(&Vec::new())?;
@@ -185,7 +185,7 @@ impl State {
         self.check_room_for_properties(properties)?;
         self.check_share(SharedLimit::Uploads, 1)?;
         if path.as_str() != name.path || self.upload(name).is_some() {
-            return Err(Failure::new(Status::InvalidArgument, "an upload needs a normalized path and a new id"));
+            return Err(Failure::invalid("an upload needs a normalized path and a new id"));
         }
         let upload = Upload {
             name: name.clone(),

@@ -56,7 +56,7 @@ impl State {
         let path = NamespacePath::parse(&create.path)?;
         let Some(Caller { client, .. }) = caller else {
             let text = format!("only a client can write {path}: send the command as one");
-            return Err(Failure::new(Status::InvalidArgument, text));
+            return Err(Failure::invalid(text));
         };
         if let Some(file) = self.file(create.file)
             && self.write_of(file).is_some_and(|write| write.client == client)
@@ -112,7 +112,7 @@ impl State {
                 units::BLOCK_BYTES_MIN,
                 units::BLOCK_BYTES_MAX
             );
-            return Err(Failure::new(Status::InvalidArgument, text));
+            return Err(Failure::invalid(text));
         }
         if self.workers.ring().members.is_empty() {
             let text = format!("cannot write {path}: no worker is registered; start one with `citius worker`");
@@ -128,10 +128,7 @@ impl State {
     pub(crate) fn check_room(&self, key: FileKey) -> Result<(), Failure> {
         let is_used = self.files.find(key).is_some() || self.write_outcomes.get(key).is_some();
         if is_used || self.orphaned_uploads.contains_key(&key) || self.backlog.attempt(key).is_some() {
-            return Err(Failure::new(
-                Status::InvalidArgument,
-                format!("file key {key} was used before: generate another"),
-            ));
+            return Err(Failure::invalid(format!("file key {key} was used before: generate another")));
         }
         self.check_share(SharedLimit::Writes, 1)?;
         self.check_share(SharedLimit::UnpersistedFiles, 1)?;
@@ -164,14 +161,14 @@ impl State {
         let path = || self.namespace.path(file.inode);
         if file.write_type.is_persisted_at_close() {
             let text = format!("{} has the write type {}: publish it instead", path(), file.write_type.name());
-            return Err(Failure::new(Status::InvalidArgument, text));
+            return Err(Failure::invalid(text));
         }
         if file.is_complete() {
             if file.length == length {
                 return Ok(Reply::Done);
             }
             let text = format!("{} was closed with {} bytes; its length cannot become {length}", path(), file.length);
-            return Err(Failure::new(Status::InvalidArgument, text));
+            return Err(Failure::invalid(text));
         }
         let blocks = self.check_length(file, length)?;
         let is_async = file.write_type == WriteType::AsyncThrough;
@@ -237,7 +234,7 @@ impl State {
         let path = || self.namespace.path(file.inode);
         if file.is_complete() {
             let text = format!("{} is complete: delete it instead", path());
-            return Err(Failure::new(Status::InvalidArgument, text));
+            return Err(Failure::invalid(text));
         }
         if file.is_unsettled() {
             return Err(publishing_failure(&path()));
@@ -434,9 +431,7 @@ impl State {
     pub(crate) fn find_write(&self, key: FileKey) -> Result<FileSlot, Failure> {
         self.files.find(key).ok_or_else(|| match self.write_outcomes.get(key) {
             Some(WriteOutcome::Aborted(reason)) => reason.failure(),
-            Some(WriteOutcome::Persisted(to, _)) => {
-                Failure::new(Status::InvalidArgument, format!("the file is already persisted, as {to}"))
-            }
+            Some(WriteOutcome::Persisted(to, _)) => Failure::invalid(format!("the file is already persisted, as {to}")),
             Some(WriteOutcome::Recomputed(_)) | None => Failure::new(
                 Status::Aborted,
                 format!("no file {key} is being written: the write was aborted or the file deleted; write it again"),
@@ -463,7 +458,7 @@ impl State {
             self.namespace.path(file.inode),
             file.write_type.name()
         );
-        Err(Failure::new(Status::InvalidArgument, text))
+        Err(Failure::invalid(text))
     }
 
     /// The number of blocks of a file with this length.
@@ -474,7 +469,7 @@ impl State {
                 self.namespace.path(file.inode),
                 u32::MAX
             );
-            Failure::new(Status::InvalidArgument, text)
+            Failure::invalid(text)
         })
     }
 
@@ -517,7 +512,7 @@ pub(crate) fn check_record(record: &[u8]) -> Result<(), Failure> {
         return Ok(());
     }
     let text = format!("the record of a staged write has {} bytes; the limit is {RECORD_BYTES_MAX}", record.len());
-    Err(Failure::new(Status::InvalidArgument, text))
+    Err(Failure::invalid(text))
 }
 
 pub(crate) fn check_token(token: &[u8]) -> Result<(), Failure> {
@@ -525,5 +520,5 @@ pub(crate) fn check_token(token: &[u8]) -> Result<(), Failure> {
         return Ok(());
     }
     let text = format!("a version token has {} bytes; the limit is {TOKEN_BYTES_MAX}", token.len());
-    Err(Failure::new(Status::InvalidArgument, text))
+    Err(Failure::invalid(text))
 }
