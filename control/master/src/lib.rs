@@ -25,6 +25,7 @@
 //! | `stores`, `callers`, `path_locks` | the open under-stores; the senders of requests; locks on paths |
 //! | `state_machine` | decodes commands and applies them to the state |
 //! | `failure`, `fault`, `join` | errors as wire types; crash points for tests; a bounded join of futures |
+//! | `bounded` | an LRU table with its size limit in its type |
 //! | `schedule` | background tasks: lease and heartbeat expiry, recovery, garbage collection |
 //! | `audit` | the audit log |
 //! | `rpc` | the server of the metadata RPC |
@@ -36,6 +37,7 @@
 
 mod access;
 mod audit;
+mod bounded;
 mod callers;
 mod changes;
 mod cluster;

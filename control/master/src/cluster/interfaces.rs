@@ -2,17 +2,16 @@
 //! an argument.
 
 use std::collections::BTreeMap;
-use std::num::NonZeroUsize;
 
 use citius_wire::{Interface, InterfaceTraffic, LimitUse, NAME_BYTES_MAX, Outcome, SharedLimit, Usage, WORKERS_MAX};
-use lru::LruCache;
 
+use crate::bounded::BoundedLru;
 use crate::callers::Principal;
 
 /// How long the report of an S3 endpoint or a POSIX mount stays valid. After that, its URLs and its disk usage are no
 /// longer shown.
 const URL_TIMEOUT_MS: u64 = 5000;
-const SPOOL_HOLDERS_MAX: NonZeroUsize = NonZeroUsize::new(4096).expect("it is not 0");
+const SPOOL_HOLDERS_MAX: usize = 4096;
 
 pub(crate) struct Interfaces {
     totals: [InterfaceTraffic; Interface::ALL.len()],
@@ -20,7 +19,7 @@ pub(crate) struct Interfaces {
     urls: BTreeMap<String, (InterfaceTraffic, u64)>,
     /// The last reported spool usage of each user or volume, with the time of the report. Spools are the local files in
     /// which POSIX mounts buffer writes.
-    spools: LruCache<String, (LimitUse, u64)>,
+    spools: BoundedLru<String, (LimitUse, u64), SPOOL_HOLDERS_MAX>,
 }
 
 impl Default for Interfaces {
@@ -28,7 +27,7 @@ impl Default for Interfaces {
         Self {
             totals: Interface::ALL.map(InterfaceTraffic::none),
             urls: BTreeMap::new(),
-            spools: LruCache::sparse(SPOOL_HOLDERS_MAX),
+            spools: BoundedLru::default(),
         }
     }
 }

@@ -1,28 +1,21 @@
 //! Delays the synchronous write of a `_SUCCESS` marker file until the earlier files of its directory are persisted.
 //! Markers that are themselves persisted in the background are ordered by `plan`.
 
-use std::num::NonZeroUsize;
-
 use citius_wire::{Failure, NamespacePath, SUCCESS_MARKER, Status};
-use lru::LruCache;
 use parking_lot::Mutex;
 
 use super::Flusher;
+use crate::bounded::BoundedLru;
 use crate::state::{Action, Caller, Change, Presence, Upload};
 
 /// The maximum number of waiting `_SUCCESS` writes whose start time is remembered. Such a write waits only for files
 /// that were closed before it started. If its start time is forgotten, it waits for later files too.
-const WAITING_MAX: NonZeroUsize = NonZeroUsize::new(1024).expect("it is not zero");
+const WAITING_MAX: usize = 1024;
 
 /// When each operation that waits to write a `_SUCCESS` file was first tried. Its retries then do not wait for files
 /// that were closed later.
-pub(crate) struct WaitingMarkers(Mutex<LruCache<Caller, u64>>);
-
-impl Default for WaitingMarkers {
-    fn default() -> Self {
-        Self(Mutex::new(LruCache::new(WAITING_MAX)))
-    }
-}
+#[derive(Default)]
+pub(crate) struct WaitingMarkers(Mutex<BoundedLru<Caller, u64, WAITING_MAX>>);
 
 impl Flusher {
     /// Checks that a change does not put a `_SUCCESS` file into an under-store before the earlier files of its

@@ -6,17 +6,16 @@
 
 use std::collections::HashSet;
 use std::hash::{BuildHasher, RandomState};
-use std::num::NonZeroUsize;
 use std::ops::Range;
 
-use lru::LruCache;
+use crate::bounded::BoundedLru;
 
 /// Each time this many different files have been read in a directory, one more page of its listing may be prefetched.
 const FILES_PER_PAGE: usize = 16;
 /// Limit for the listing pages that are prefetched for one directory. That many fill half of the default cache.
 const PAGES_MAX: usize = 128;
 /// Limit for the directories whose use is tracked.
-const DIRECTORIES_MAX: NonZeroUsize = NonZeroUsize::new(2048).expect("it is not 0");
+const DIRECTORIES_MAX: usize = 2048;
 /// A directory is idle when nobody has used it for this long.
 const IDLE_TIMEOUT_MS: u64 = 120_000;
 /// A tree is listed from the current subdirectory on, once this many subdirectories were used in ascending order.
@@ -39,7 +38,7 @@ const AWAITED_PAGES_MAX: usize = 32;
 /// 4.48 omits the contents of a directory whose name is given as the start.
 const FIRST_NAME: &str = "!";
 /// The most directory trees whose waits are counted at the same time.
-const WALKS_MAX: NonZeroUsize = NonZeroUsize::new(1024).expect("it is not 0");
+const WALKS_MAX: usize = 1024;
 
 /// On whose behalf a file is opened.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -54,8 +53,9 @@ pub(crate) enum Opener {
 pub(crate) struct RevalidationId(u64);
 
 /// The directories in which files were read lately.
+#[derive(Default)]
 pub(crate) struct Readers {
-    directories: LruCache<String, Usage>,
+    directories: BoundedLru<String, Usage, DIRECTORIES_MAX>,
     hasher: RandomState,
     tasks: u64,
 }
@@ -65,12 +65,6 @@ struct Usage {
     name_hashes: HashSet<u32>,
     used_ms: u64,
     task: Option<RevalidationId>,
-}
-
-impl Default for Readers {
-    fn default() -> Self {
-        Self { directories: LruCache::new(DIRECTORIES_MAX), hasher: RandomState::new(), tasks: 0 }
-    }
 }
 
 impl Readers {
@@ -129,7 +123,8 @@ impl Readers {
 ///
 /// The waste is bounded: in one period a tree gets `TRIAL_PAGES` twice, at most `PAGES_PER_BRANCH` for each wait, and one for
 /// every two listings that it has saved.
-pub(crate) struct Walks<T>(LruCache<String, Walk<T>>);
+#[derive(Default)]
+pub(crate) struct Walks<T>(BoundedLru<String, Walk<T>, WALKS_MAX>);
 
 #[derive(Default)]
 struct Walk<T> {
@@ -210,12 +205,6 @@ impl<T: Clone + Default> Walk<T> {
             (self.extent, self.listing, self.until_ms) = (extent, T::default(), period_ms.end);
         }
         self.credit = self.credit.max(pages.cast_signed() * PAGE_COST);
-    }
-}
-
-impl<T> Default for Walks<T> {
-    fn default() -> Self {
-        Self(LruCache::new(WALKS_MAX))
     }
 }
 

@@ -5,23 +5,17 @@
 //! older than its entries. A time that is too recent is the safer error, because clean-up jobs delete directories that
 //! look old.
 
-use std::num::NonZeroUsize;
-
 use citius_wire::{MountId, stable_hash};
-use lru::LruCache;
 use parking_lot::Mutex;
 
+use crate::bounded::BoundedLru;
+
 /// Limit for the directories whose times are kept. They take about 50 MB at the limit.
-const DIRECTORIES_MAX: NonZeroUsize = NonZeroUsize::new(1 << 20).expect("it is not zero");
+const DIRECTORIES_MAX: usize = 1 << 20;
 
 /// The time of each directory in milliseconds since 1970, keyed by a hash of mount and path.
-pub(crate) struct DirectoryTimes(Mutex<LruCache<u64, u64>>);
-
-impl Default for DirectoryTimes {
-    fn default() -> Self {
-        Self(Mutex::new(LruCache::sparse(DIRECTORIES_MAX)))
-    }
-}
+#[derive(Default)]
+pub(crate) struct DirectoryTimes(Mutex<BoundedLru<u64, u64, DIRECTORIES_MAX>>);
 
 impl DirectoryTimes {
     /// Records that a directory was changed at this time, or later.

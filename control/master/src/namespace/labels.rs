@@ -12,15 +12,13 @@
 //! - it is short enough for a link and a stat has found it by a listing, in a mount that has attributes;
 //! - a user is about to change its rights.
 
-use std::num::NonZeroUsize;
-
 use citius_understore::{Error as StoreError, StorePath};
 use citius_wire::{Claims, Failure, FileKey, Label, MountId, NamespacePath, Status};
-use lru::LruCache;
 use parking_lot::RwLock;
 
 use super::Resolver;
 use super::resolve::{PathEntry, ResolvedPath};
+use crate::bounded::BoundedLru;
 use crate::failure;
 use crate::join::join_bounded;
 use crate::metadata_cache::{Found, FoundFile};
@@ -29,22 +27,16 @@ use crate::stores::table::Mounted;
 
 /// The most labels that are asked for at once, and logged together.
 pub(crate) const LABELS_AT_ONCE_MAX: usize = 32;
-const PLAIN_VERSIONS_MAX: NonZeroUsize = NonZeroUsize::new(1 << 16).expect("it is not zero");
-const DIRECTORIES_MAX: NonZeroUsize = NonZeroUsize::new(1 << 12).expect("it is not zero");
+const PLAIN_VERSIONS_MAX: usize = 1 << 16;
+const DIRECTORIES_MAX: usize = 1 << 12;
 
 /// The leader's knowledge of labels beyond the replicated state.
+#[derive(Default)]
 pub(super) struct Labels {
     /// The versions whose label says nothing, each with the second in which it was stored.
-    plain: RwLock<LruCache<FileKey, u64>>,
+    plain: RwLock<BoundedLru<FileKey, u64, PLAIN_VERSIONS_MAX>>,
     /// The directories in which an object had a label that no index has.
-    unindexed: RwLock<LruCache<(MountId, String), ()>>,
-}
-
-impl Default for Labels {
-    fn default() -> Self {
-        let (plain, unindexed) = (LruCache::sparse(PLAIN_VERSIONS_MAX), LruCache::sparse(DIRECTORIES_MAX));
-        Self { plain: plain.into(), unindexed: unindexed.into() }
-    }
+    unindexed: RwLock<BoundedLru<(MountId, String), (), DIRECTORIES_MAX>>,
 }
 
 /// The master's knowledge of one version's label.

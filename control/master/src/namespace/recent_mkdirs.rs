@@ -1,25 +1,19 @@
 //! Remembers the directories whose creation may still be in progress.
 
-use std::num::NonZeroUsize;
-
 use citius_wire::NamespacePath;
-use lru::LruCache;
 use parking_lot::Mutex;
 
-const RECENT_MKDIRS_MAX: NonZeroUsize = NonZeroUsize::new(4096).expect("it is not zero");
+use crate::bounded::BoundedLru;
+
+const RECENT_MKDIRS_MAX: usize = 4096;
 /// How long after its start the creation of a directory is assumed to be still in progress.
 const MKDIR_RACE_MS_MAX: u64 = 60_000;
 
 /// Records when the creation of each directory last began, to detect concurrent creations. For example, an S3 put
 /// creates missing parents without locking them, so a mkdir can run at the same time. Writing a directory marker twice
 /// succeeds, so both may believe that they created the directory.
-pub(crate) struct RecentMkdirs(Mutex<LruCache<NamespacePath, u64>>);
-
-impl Default for RecentMkdirs {
-    fn default() -> Self {
-        Self(Mutex::new(LruCache::sparse(RECENT_MKDIRS_MAX)))
-    }
-}
+#[derive(Default)]
+pub(crate) struct RecentMkdirs(Mutex<BoundedLru<NamespacePath, u64, RECENT_MKDIRS_MAX>>);
 
 impl RecentMkdirs {
     pub(crate) fn record(&self, directory: &NamespacePath, now_ms: u64) {

@@ -10,26 +10,24 @@
 //! confused with those of the renamed file. Pinned files do not reuse blocks either, because workers find pinned blocks
 //! by path.
 
-use std::num::NonZeroUsize;
-
 use citius_understore::MovedFile;
 use citius_wire::{
     Failure, FileKey, MountId, NamespacePath, OpenVersion, Opened, Place, RenamedFile, Status, Work, is_at_or_below,
 };
-use lru::LruCache;
 use parking_lot::{Mutex, RwLock};
 
 use super::Reader;
 use super::resolve::not_found;
+use crate::bounded::BoundedLru;
 use crate::callers::Links;
 use crate::metadata_cache::{Found, FoundFile};
 use crate::state::{Intent, State, WriteOutcome, WrittenFile};
 use crate::stores::table::Mounted;
 
 /// The maximum number of renamed files that keep their cached blocks. The table takes about 25 MB at the limit.
-const BLOCKS_MAX: NonZeroUsize = NonZeroUsize::new(256 << 10).expect("it is not 0");
+const BLOCKS_MAX: usize = 256 << 10;
 /// Limit for the renames that are remembered so that open readers can follow them.
-const SUCCESSORS_MAX: NonZeroUsize = NonZeroUsize::new(128 << 10).expect("it is not 0");
+const SUCCESSORS_MAX: usize = 128 << 10;
 /// Limit for the consecutive renames of one file that a single lookup follows.
 const STEPS_MAX: usize = 256;
 /// The maximum number of rename destinations that are remembered for one file version. It has several if identical
@@ -39,16 +37,17 @@ const BRANCHES_MAX: usize = 8;
 /// A version and its path.
 type Location = (FileKey, NamespacePath);
 
+#[derive(Default)]
 pub(super) struct RenamedFiles {
     /// The file versions whose blocks are cached under a different key or placement than the one derived from their
     /// current path.
-    blocks: RwLock<LruCache<FileKey, Blocks>>,
+    blocks: RwLock<BoundedLru<FileKey, Blocks, BLOCKS_MAX>>,
     /// The new locations of each renamed file version, oldest first. An empty list means that open readers must not
     /// follow the rename.
-    successors: Mutex<LruCache<FileKey, Vec<Location>>>,
+    successors: Mutex<BoundedLru<FileKey, Vec<Location>, SUCCESSORS_MAX>>,
     /// For local-folder under-stores: maps a file version to the latest version that was opened at the same path and
     /// has the same content.
-    same_content: Mutex<LruCache<FileKey, FileKey>>,
+    same_content: Mutex<BoundedLru<FileKey, FileKey, SUCCESSORS_MAX>>,
 }
 
 /// The moment at which a rename began. The cached metadata of the objects that it copies counts as fetched at this
@@ -70,16 +69,6 @@ pub(super) struct Blocks {
 impl Blocks {
     fn by_path(mount: MountId, store_path: &str, version: FileKey) -> Self {
         Self { key: version, place: Place::of_path(mount, store_path) }
-    }
-}
-
-impl Default for RenamedFiles {
-    fn default() -> Self {
-        Self {
-            blocks: RwLock::new(LruCache::sparse(BLOCKS_MAX)),
-            successors: Mutex::new(LruCache::sparse(SUCCESSORS_MAX)),
-            same_content: Mutex::new(LruCache::sparse(SUCCESSORS_MAX)),
-        }
     }
 }
 

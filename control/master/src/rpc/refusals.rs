@@ -1,28 +1,23 @@
 //! Slows down token guessing, by delaying the replies to an IP address that keeps presenting invalid tokens.
 
 use std::net::IpAddr;
-use std::num::NonZeroUsize;
 use std::time::Duration;
 
-use lru::LruCache;
 use parking_lot::Mutex;
 use tokio::time::Instant;
+
+use crate::bounded::BoundedLru;
 
 /// How many invalid tokens from one IP address are refused without delay. Each further refusal is delayed by [`DELAY`],
 /// until the address has sent no invalid token for [`QUIET_INTERVAL`].
 const PROMPT_REFUSALS_MAX: u32 = 16;
 const DELAY: Duration = Duration::from_secs(1);
 const QUIET_INTERVAL: Duration = Duration::from_secs(60);
-const ADDRESSES_MAX: NonZeroUsize = NonZeroUsize::new(4096).expect("it is not zero");
+const ADDRESSES_MAX: usize = 4096;
 
 /// For each IP address, how many invalid tokens it has presented, and when it presented the last.
-pub(crate) struct Refusals(Mutex<LruCache<IpAddr, (u32, Instant)>>);
-
-impl Default for Refusals {
-    fn default() -> Self {
-        Self(Mutex::new(LruCache::sparse(ADDRESSES_MAX)))
-    }
-}
+#[derive(Default)]
+pub(crate) struct Refusals(Mutex<BoundedLru<IpAddr, (u32, Instant), ADDRESSES_MAX>>);
 
 impl Refusals {
     /// Counts an invalid token from `address`, and returns how long to delay the error reply. Valid tokens are never

@@ -21,7 +21,6 @@ mod storing;
 mod upkeep;
 
 use std::collections::BTreeSet;
-use std::num::NonZeroUsize;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
@@ -29,9 +28,9 @@ use std::time::Duration;
 use citius_understore::{Bucket, Error as StoreError, StorePath};
 use citius_wire::{Failure, FileInfo, FileKey, MountId, NamespacePath, Status};
 use hashbrown::HashMap;
-use lru::LruCache;
 use parking_lot::{Mutex, RwLock};
 
+use crate::bounded::BoundedLru;
 use crate::callers::{ESCAPE, hiding_name};
 use crate::failure;
 use crate::leader::Leader;
@@ -48,7 +47,7 @@ const CLOCK_SKEW_MS_MAX: u64 = 2000;
 const MULTIPART_BYTES_MIN: u64 = 5 << 20;
 const UPLOAD_MS_MAX: u64 = 24 * 3_600_000;
 /// The capacity of `StoredAttributes::checked`, in file versions.
-const CHECKED_VERSIONS_MAX: NonZeroUsize = NonZeroUsize::new(1 << 16).expect("it is not zero");
+const CHECKED_VERSIONS_MAX: usize = 1 << 16;
 /// The most concurrent reads or writes of the hidden objects that store file attributes.
 const CONCURRENT_MAX: usize = 32;
 
@@ -60,7 +59,7 @@ pub(crate) struct StoredAttributes {
     buckets: Buckets,
     /// The file versions for which the bucket was already checked for newly stored permissions. Looking one of them up
     /// again does not repeat that check, which costs a listing.
-    checked: Mutex<LruCache<FileKey, ()>>,
+    checked: Mutex<BoundedLru<FileKey, (), CHECKED_VERSIONS_MAX>>,
 }
 
 /// A file version that a lookup has found, and whose permissions may still have to be loaded from its bucket.
@@ -127,8 +126,7 @@ fn directories_above<'a>(state: &State, path: &'a NamespacePath) -> Vec<(MountId
 
 impl StoredAttributes {
     pub(crate) fn new(leader: &Arc<Leader>) -> Arc<Self> {
-        let checked = Mutex::new(LruCache::sparse(CHECKED_VERSIONS_MAX));
-        Arc::new(Self { leader: Arc::clone(leader), buckets: Buckets::default(), checked })
+        Arc::new(Self { leader: Arc::clone(leader), buckets: Buckets::default(), checked: Mutex::default() })
     }
 
     /// Whether the attributes that govern a path are already in memory, so that a request can skip [`Self::load`].

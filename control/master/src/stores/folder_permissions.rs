@@ -13,7 +13,6 @@
 use std::collections::BTreeSet;
 use std::fs::{File, Metadata};
 use std::io;
-use std::num::NonZeroUsize;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
@@ -22,15 +21,16 @@ use std::time::{Duration, Instant};
 
 use citius_wire::{Acl, Permissions};
 use hashbrown::HashMap;
-use lru::LruCache;
 use nix::unistd::{Group, User};
 use parking_lot::Mutex;
 use rustix::fs::{Mode, OFlags};
 use rustix::io::Errno;
 use tokio::sync::Semaphore;
 
+use crate::bounded::BoundedLru;
+
 /// Limit for the paths whose permissions are cached. It is far more than the requests in progress need.
-const PATHS_MAX: NonZeroUsize = NonZeroUsize::new(1 << 16).expect("it is not zero");
+const PATHS_MAX: usize = 1 << 16;
 /// Limit for the threads that read one mounted folder, so that a hung network file system cannot tie up more of them.
 const READERS_MAX: usize = 16;
 const READ_TIMEOUT: Duration = Duration::from_secs(20);
@@ -40,7 +40,7 @@ const ACL_BYTES_MAX: usize = 8 << 10;
 pub(crate) struct FolderPermissions {
     folder: PathBuf,
     /// The permissions of each path, with the time at which the read began.
-    by_path: Mutex<LruCache<String, (Instant, Arc<Permissions>)>>,
+    by_path: Mutex<BoundedLru<String, (Instant, Arc<Permissions>), PATHS_MAX>>,
     readers: Arc<Semaphore>,
 }
 
@@ -62,9 +62,8 @@ struct Names {
 
 impl FolderPermissions {
     pub(crate) fn new(folder: &str) -> Arc<Self> {
-        let by_path = LruCache::sparse(PATHS_MAX).into();
         let readers = Semaphore::new(READERS_MAX).into();
-        Arc::new(Self { folder: folder.into(), by_path, readers })
+        Arc::new(Self { folder: folder.into(), by_path: Mutex::default(), readers })
     }
 
     /// Returns the permissions that the last [`FolderPermissions::read`] found for this path.

@@ -1,34 +1,27 @@
 //! Builds the metadata of a new object in a bucket: the metadata and tags that the writer gave, a content type
 //! guessed from the file name, and the label with the file's kind, rights and time.
 
-use std::num::NonZeroUsize;
-
 use citius_understore::{CONTENT_TYPE_DEFAULT, DESCRIBES_COPY};
 use citius_wire::{
     AttributeChange, Failure, FileKey, LABEL_PROPERTY, Label, ObjectOutcome, Outcome, Properties, Status,
 };
-use lru::LruCache;
 use parking_lot::Mutex;
 
 use super::Writes;
+use crate::bounded::BoundedLru;
 use crate::state::Outgoing;
 
 const CONTENT_TYPE: &str = "content-type";
 /// The most object metadata that a client passes to a worker when it closes a file. The request must also have room for
 /// the signed write permission and the file's attributes.
 const PASSED_BYTES_MAX: usize = 4 << 10;
-const ENDPOINT_WRITES_MAX: NonZeroUsize = NonZeroUsize::new(1 << 18).expect("it is not zero");
+const ENDPOINT_WRITES_MAX: usize = 1 << 18;
 
 /// The recent writes of S3 endpoints. They get no guessed content type, because S3 clients specify all metadata
 /// themselves. This set is not logged, so after a change of leader such a write may get a content type that nobody
 /// asked for.
-pub(super) struct EndpointWrites(pub(super) Mutex<LruCache<FileKey, ()>>);
-
-impl Default for EndpointWrites {
-    fn default() -> Self {
-        Self(Mutex::new(LruCache::sparse(ENDPOINT_WRITES_MAX)))
-    }
-}
+#[derive(Default)]
+pub(super) struct EndpointWrites(pub(super) Mutex<BoundedLru<FileKey, (), ENDPOINT_WRITES_MAX>>);
 
 impl Writes {
     /// Tells a worker which metadata to give the object that it writes to a bucket, including its label. A copy that

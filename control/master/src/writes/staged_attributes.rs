@@ -7,29 +7,22 @@
 //! This costs one extra request from the worker, and no extra log entry. In a local folder and in a bucket, that request is
 //! not needed if the client sent all attributes when it closed the file.
 
-use std::num::NonZeroUsize;
-
 use citius_understore::{KeptAttributes, StorePath};
 use citius_wire::{AttributeChange, FileKey, MountId, Operation, Outcome, SYMLINK_MODE};
-use lru::LruCache;
 use parking_lot::Mutex;
 
 use super::Writes;
+use crate::bounded::BoundedLru;
 use crate::changes::on_files::{keep_settable, makes_real_links};
 use crate::state::{Change, SetOccasion, SetOnFile, WrittenFile, split};
 
 /// The maximum number of staged files whose attributes are remembered. Far fewer are ever being made visible at once.
-const PUBLICATIONS_MAX: NonZeroUsize = NonZeroUsize::new(1 << 14).expect("it is not zero");
+const PUBLICATIONS_MAX: usize = 1 << 14;
 
 /// The attributes that workers have set on files which are not yet visible in the under-store, by write id. Evicting an
 /// entry is harmless: the replicated state then keeps its own copy of the attributes.
-pub(super) struct StagedAttributes(Mutex<LruCache<FileKey, AttributeChange>>);
-
-impl Default for StagedAttributes {
-    fn default() -> Self {
-        Self(Mutex::new(LruCache::sparse(PUBLICATIONS_MAX)))
-    }
-}
+#[derive(Default)]
+pub(super) struct StagedAttributes(Mutex<BoundedLru<FileKey, AttributeChange, PUBLICATIONS_MAX>>);
 
 impl Writes {
     /// Checks a worker's request to make a staged file visible (`PublishIntent`). If the file's attributes are not yet

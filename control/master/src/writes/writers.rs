@@ -3,19 +3,18 @@
 
 use std::collections::VecDeque;
 use std::net::IpAddr;
-use std::num::NonZeroUsize;
 
 use citius_wire::{
     ClientId, Failure, FileKey, NamespacePath, Outcome, TokenId, WRITERS_LISTED_MAX, WriterInfo, is_part_name,
 };
-use lru::LruCache;
 use parking_lot::Mutex;
 
 use super::Writes;
+use crate::bounded::BoundedLru;
 use crate::callers::Peer;
 use crate::state::{AbortReason, Change, Command};
 
-const CLIENT_ADDRESSES_MAX: NonZeroUsize = NonZeroUsize::new(16_384).expect("it is not 0");
+const CLIENT_ADDRESSES_MAX: usize = 16_384;
 const DEAD_CLIENTS_MAX: usize = 1024;
 const COMPLETED_WRITES_MAX: usize = 32_768;
 
@@ -43,13 +42,8 @@ impl CompletedWrites {
 }
 
 /// The IP addresses and token ids of the clients that have connected most recently. They are not replicated.
-pub(crate) struct ClientAddresses(Mutex<LruCache<ClientId, (IpAddr, Option<TokenId>)>>);
-
-impl Default for ClientAddresses {
-    fn default() -> Self {
-        Self(Mutex::new(LruCache::new(CLIENT_ADDRESSES_MAX)))
-    }
-}
+#[derive(Default)]
+pub(crate) struct ClientAddresses(Mutex<BoundedLru<ClientId, (IpAddr, Option<TokenId>), CLIENT_ADDRESSES_MAX>>);
 
 impl ClientAddresses {
     pub(crate) fn record(&self, client: ClientId, peer: &Peer) {
