@@ -1,6 +1,5 @@
 //! Crash points for tests: moments between two steps at which a crash must not break consistency.
 
-use std::fmt;
 use std::sync::Arc;
 
 /// A moment at which a test can crash the master.
@@ -27,11 +26,5 @@ impl FaultHook {
 
     pub(crate) fn should_crash(&self, point: FaultPoint) -> bool {
         (self.0)(point)
-    }
-}
-
-impl fmt::Debug for FaultHook {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("FaultHook(..)")
     }
 }

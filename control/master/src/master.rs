@@ -83,14 +83,8 @@ pub struct RootSpec {
     pub sync_interval_ms: Option<i64>,
 }
 
-impl std::fmt::Debug for RootSpec {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("RootSpec").field("uri", &redact(&self.uri)).finish_non_exhaustive()
-    }
-}
-
 /// The configuration of a master.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 #[non_exhaustive]
 pub struct MasterConfig {
     /// The folder with all state of the master. The caller locks it.

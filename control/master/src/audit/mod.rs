@@ -72,12 +72,6 @@ pub(crate) struct AuditDraft<'a> {
     entries: Vec<(usize, usize, bool)>,
 }
 
-impl std::fmt::Debug for AuditLog {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("AuditLog")
-    }
-}
-
 impl AuditLog {
     /// Opens the audit log at `path` for appending. Only the file's owner can read it. Rotated files get the suffixes
     /// `.1`, `.2` and so on. With `has_opens`, every open that a master sees is logged too.

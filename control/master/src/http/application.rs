@@ -39,9 +39,3 @@ impl Default for HttpApplicationFactory {
         Self(Arc::new(|_| HttpApplication { router: Router::new(), token_of: Box::new(|_| None), calls: None }))
     }
 }
-
-impl std::fmt::Debug for HttpApplicationFactory {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("HttpApplicationFactory")
-    }
-}
