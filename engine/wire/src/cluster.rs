@@ -104,7 +104,7 @@ pub struct Heartbeat {
 }
 
 /// Answers [`Heartbeat`].
-#[derive(Archive, Serialize, Deserialize, Clone, Debug)]
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, Default)]
 pub struct HeartbeatReply {
     /// The master's view, if it is newer than the worker's.
     pub view: Option<Box<ClusterView>>,

@@ -7,7 +7,7 @@ use rkyv::{Archive, Deserialize, Serialize};
 pub const LIST_PAGE_ENTRIES_MAX: usize = 1000;
 
 /// Lists a directory. The reply is a stream of [`ListPage`]s.
-#[derive(Archive, Serialize, Deserialize, Clone, Debug)]
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, Default)]
 pub struct List {
     /// The directory.
     pub path: String,

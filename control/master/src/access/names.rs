@@ -204,13 +204,7 @@ impl Access {
         let mut tree = TreeCheck { leader: &self.leader, user, directory: path.clone(), pending: vec![path.clone()] };
         while let Some(directory) = tree.pending.pop() {
             self.check_hidden_directory(directory.as_str(), PathUse::ReadOrRemove)?;
-            let list = List {
-                path: directory.to_string(),
-                after: String::new(),
-                limit: 0,
-                may_be_cached: false,
-                begins_walk: false,
-            };
+            let list = List { path: directory.to_string(), ..List::default() };
             tree.directory = directory;
             match self.reader.list(list, Parts::Shown, Links::Followed, &mut tree).await {
                 Err(failure) if failure.status == Status::NotFound => {}

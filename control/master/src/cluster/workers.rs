@@ -55,14 +55,7 @@ impl Cluster {
         }
         if heartbeat.leaving {
             self.remove_worker(publisher).await?;
-            return Ok(HeartbeatReply {
-                view: None,
-                tasks: Vec::new(),
-                renamed: Vec::new(),
-                has_backlog: false,
-                inventory: 0,
-                now_ms: self.leader.now_ms(),
-            });
+            return Ok(HeartbeatReply { now_ms: self.leader.now_ms(), ..HeartbeatReply::default() });
         }
         // Ignore the files of other clusters, so that the worker is never told to drop them. A worker can hold such
         // files if it was moved to this cluster with `--cluster`.

@@ -114,13 +114,7 @@ impl Reader {
         while search.link.is_none()
             && let Some(directory) = search.pending.pop()
         {
-            let list = List {
-                path: directory.to_string(),
-                after: String::new(),
-                limit: 0,
-                may_be_cached: false,
-                begins_walk: false,
-            };
+            let list = List { path: directory.to_string(), ..List::default() };
             search.directory = directory;
             match self.list(list, Parts::Shown, Links::Seen, &mut search).await {
                 // The command could not read it either.
