@@ -32,7 +32,7 @@ use crate::metadata_cache::{CACHE_BYTES_DEFAULT, SyncInterval};
 use crate::raft::Raft;
 use crate::rpc::RpcServer;
 use crate::service::Service;
-use crate::state::{Change, Command, LOG_FORMAT, MountOptions, MountSpec};
+use crate::state::{Change, LOG_FORMAT, MountOptions, MountSpec};
 use crate::state_machine::StateMachine;
 use crate::stores::table::{HOME_ROOT, check_options, folder_of, open_checked, resolve_home_root, store_spec};
 use crate::{home, http, raft, rpc};
@@ -610,14 +610,7 @@ pub(crate) async fn bootstrap(service: &Service, config: &MasterConfig, root: Mo
     getrandom::fill(&mut cluster).map_err(|error| Error::Random(error.to_string()))?;
     getrandom::fill(&mut key).map_err(|error| Error::Random(error.to_string()))?;
     let init = Change::Init { cluster: ClusterId(cluster), keys: vec![MacKey(key)], root };
-    let commands = [init, Change::SetLogFormat(LOG_FORMAT)].map(|change| Command { caller: None, change });
-    service
-        .leader
-        .propose_all(&commands)
-        .await
-        .into_iter()
-        .try_for_each(|reply| reply.map(drop))
-        .map_err(Error::Refused)
+    service.leader.propose_each(vec![init, Change::SetLogFormat(LOG_FORMAT)]).await.map_err(Error::Refused)
 }
 
 #[cfg(test)]

@@ -19,7 +19,7 @@ use crate::metadata_cache::Found;
 use crate::namespace::batch_cache::BatchCache;
 use crate::namespace::listing::PageSink;
 use crate::namespace::resolve::{PathEntry, not_found};
-use crate::state::{AccessChange, Command, State};
+use crate::state::{AccessChange, State};
 use crate::stored_attributes::Use;
 use crate::stores::table::Mounted;
 
@@ -121,14 +121,14 @@ impl Access {
             return Err(Failure::new(Status::FileBusy, message));
         }
         let mut above = self.leader.rights(|rights| rights.permissions(&directory, true))?;
-        let mut commands = Vec::new();
+        let mut changes = Vec::new();
         if user.is_superuser()
             && above.default.0.is_empty()
             && self.leader.state(|state| state.has_user_as_owner(path))
             && self.resolver.stat_uncached(mounted, path).await? == Found::Nothing
         {
             let change = AccessChange::ClearPermissions(path.to_string(), mounted.id).into();
-            commands.push(Command { caller: None, change });
+            changes.push(change);
         }
         while let Some(name) = names.pop()
             && (!user.is_superuser() || !above.default.0.is_empty())
@@ -146,13 +146,13 @@ impl Access {
             // With the mount option `permissions=folder`, new parent directories need no log entry. They are created
             // under the user's OS identity, and the local file system stores their permissions.
             if names.is_empty() || mounted.folder_permissions.is_none() {
-                commands.push(Command { caller: None, change: claim(name.into_string(), mounted.id, own).into() });
+                changes.push(claim(name.into_string(), mounted.id, own).into());
             }
         }
         // Validate the requested owner and group before logging the new path's permissions, which would stay behind if
         // the request were refused afterwards.
         attributes.iter().try_for_each(|attributes| check_owners(user, path, attributes, above.group.as_deref()))?;
-        self.leader.propose_all(&commands).await.into_iter().try_for_each(|result| result.map(drop))
+        self.leader.propose_each(changes).await
     }
 
     fn has_writer(&self, path: &NamespacePath) -> bool {

@@ -19,7 +19,7 @@ use super::Intents;
 use crate::callers::Principal;
 use crate::failure;
 use crate::namespace::resolve::{PathEntry, parse_store_path};
-use crate::state::{Change, Command};
+use crate::state::Change;
 use crate::stores::table::Mounted;
 
 /// Returns the bucket of a mount, if the caller changes only the keys that it names there.
@@ -97,10 +97,10 @@ impl Intents {
     }
 
     pub(crate) async fn set_implied(&self, directories: &[NamespacePath], is_implied: bool) -> Result<(), Failure> {
-        let command = |directory: &NamespacePath| {
+        let mark = |directory: &NamespacePath| {
             let changes = vec![(IMPLIED_PROPERTY.to_owned(), is_implied.then(String::new))];
             let change = ObjectChange::SetProperties { path: directory.to_string(), version: None, changes };
-            Command { caller: None, change: Change::Object(Box::new(change)) }
+            Change::Object(Box::new(change))
         };
         let changed: Vec<_> =
             self.leader.state(|state| directories.iter().filter(|path| state.is_implied(path) != is_implied).collect());
@@ -116,7 +116,6 @@ impl Intents {
                 }
             }
         }
-        let commands: Vec<_> = changed.into_iter().map(command).collect();
-        Box::pin(self.leader.propose_all(&commands)).await.into_iter().try_for_each(|result| result.map(drop))
+        Box::pin(self.leader.propose_each(changed.into_iter().map(mark).collect())).await
     }
 }

@@ -111,9 +111,10 @@ impl Intents {
         if self.leader.crashes_at(FaultPoint::IntentActed) {
             return crash(ids.len(), guard);
         }
+        let done = |intent, result| Command { caller: None, change: Change::IntentDone { intent, result } };
         let finished = ids.iter().zip(&attempts).filter_map(|(id, attempt)| match attempt {
-            Attempt::Finished(result) => Some(self.done_command(*id, result.clone())),
-            Attempt::Copied(..) => Some(self.done_command(*id, Ok(()))),
+            Attempt::Finished(result) => Some(done(*id, result.clone())),
+            Attempt::Copied(..) => Some(done(*id, Ok(()))),
             Attempt::Ended(_) | Attempt::Retry(_) => None,
         });
         let commands: Vec<_> = finished.chain(attempts.iter().flat_map(stamp_commands)).collect();
@@ -182,8 +183,7 @@ impl Intents {
                     {
                         tracing::warn!(%failure, "gave up on an intent; its partial changes stay in the under-store");
                     }
-                    let command = self.done_command(id, result);
-                    match self.leader.propose(None, command.change).await {
+                    match self.leader.propose(None, Change::IntentDone { intent: id, result }).await {
                         Ok(_) => return self.resolver.pending_intents.remove(id),
                         Err(failure) => tracing::warn!(%failure, "cannot log the result of an intent; retrying"),
                     }
@@ -214,10 +214,6 @@ impl Intents {
         // Wait even if the cluster has a single master, which has crashed and restarted. The crash reset the
         // connections, but the store may still be executing requests that it had already received.
         fence.expect_requests_until((self.leader.started + store.request_lifetime()).into());
-    }
-
-    fn done_command(&self, intent: IntentId, result: Result<(), Failure>) -> Command {
-        Command { caller: None, change: Change::IntentDone { intent, result } }
     }
 
     /// Carries out an intent in its under-store, once. After an interruption, finds out what has happened instead; see

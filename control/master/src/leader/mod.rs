@@ -198,6 +198,12 @@ impl Leader {
         self.propose_after(&Vec::from_iter(commands.iter().filter_map(create_of)), commands).await
     }
 
+    /// As [`Self::propose_all`], for changes that no client waits for by its request id. Returns the first failure.
+    pub(crate) async fn propose_each(&self, changes: Vec<Change>) -> Result<(), Failure> {
+        let commands = Vec::from_iter(changes.into_iter().map(|change| Command { caller: None, change }));
+        self.propose_all(&commands).await.into_iter().try_for_each(|reply| reply.map(drop))
+    }
+
     /// As [`Self::propose_all`], and logs these provisional creates before the commands.
     async fn propose_after(&self, creates: &[Arc<Provisional>], commands: &[Command]) -> Vec<Result<Reply, Failure>> {
         let _recalled = self.recall_for_changes(commands.iter().map(|command| &command.change), creates).await;

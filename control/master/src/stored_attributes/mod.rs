@@ -34,7 +34,7 @@ use crate::bounded::BoundedLru;
 use crate::callers::{ESCAPE, hiding_name};
 use crate::failure;
 use crate::leader::Leader;
-use crate::state::{BucketChange, Change, Command, Overlay, State};
+use crate::state::{BucketChange, Change, Overlay, State};
 use crate::stores::table::Mounted;
 use known::Known;
 
@@ -310,8 +310,7 @@ impl MountedBucket {
     }
 
     async fn log(&self, changes: impl IntoIterator<Item = BucketChange>) -> Result<(), Failure> {
-        let command = |change| Command { caller: None, change: Change::Bucket(self.mounted.id, Box::new(change)) };
-        let commands: Vec<_> = changes.into_iter().map(command).collect();
-        self.leader.propose_all(&commands).await.into_iter().try_for_each(|reply| reply.map(drop))
+        let in_bucket = |change| Change::Bucket(self.mounted.id, Box::new(change));
+        self.leader.propose_each(changes.into_iter().map(in_bucket).collect()).await
     }
 }

@@ -19,7 +19,7 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
 
 use super::{Leader, Scope};
-use crate::state::{Change, Command, OwnedClaim, claim_of_locks};
+use crate::state::{Change, OwnedClaim, claim_of_locks};
 use provisional::ProvisionalCreates;
 pub(crate) use provisional::{OpenWrite, Provisional};
 use table::ClaimTable;
@@ -143,10 +143,9 @@ impl Leader {
                 Claim::Locks(..) | Claim::Close(_) => {}
             }
         }
-        let commands = claims.iter().filter_map(Change::ending).map(|change| Command { caller: None, change });
-        let replies = self.propose_all(&Vec::from_iter(commands)).await;
+        let logged = self.propose_each(claims.iter().filter_map(Change::ending).collect()).await;
         claims.iter().for_each(|owned| self.claims.table.lock().remove(owned));
         self.claims.ended.notify_waiters();
-        replies.into_iter().try_for_each(|reply| reply.map(drop))
+        logged
     }
 }
