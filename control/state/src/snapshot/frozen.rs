@@ -4,6 +4,7 @@ use std::io::{self, Write};
 
 /// The state at one moment, which later commands do not change. Its small tables are serialised already; the large ones
 /// are copy-on-write clones.
+#[derive(Default)]
 pub struct Frozen {
     pub(crate) serialised: Vec<u8>,
     /// Each with its position in `serialised`.
@@ -13,10 +14,6 @@ pub struct Frozen {
 type TableWriter = Box<dyn FnOnce(&mut dyn Write) -> io::Result<()> + Send>;
 
 impl Frozen {
-    pub(crate) fn new() -> Self {
-        Self { serialised: Vec::new(), deferred: Vec::new() }
-    }
-
     /// Appends a table that is serialised when the snapshot is written.
     pub(crate) fn defer(&mut self, table: impl FnOnce(&mut dyn Write) -> io::Result<()> + Send + 'static) {
         self.deferred.push((self.serialised.len(), Box::new(table)));

@@ -22,13 +22,13 @@ pub(crate) mod frozen;
 pub(crate) mod old_backup;
 pub(crate) mod tree_snapshot;
 
-use crate::access::users::{UserRecord, Users};
+use crate::access::users::UserRecord;
 use crate::changes::exchanges::Exchange;
-use crate::changes::intents::{Intent, IntentId, Intents};
-use crate::clients::locks::{HeldLocks, LockKey, LockTable};
+use crate::changes::intents::{Intent, IntentId};
+use crate::clients::locks::{HeldLocks, LockKey};
 use crate::clients::sessions::{Answer, Session};
-use crate::clients::write_leases::{WriteLease, WriteLeases};
-use crate::cluster::catalogs::{CatalogRecord, Catalogs};
+use crate::clients::write_leases::WriteLease;
+use crate::cluster::catalogs::CatalogRecord;
 use crate::cluster::mounts::{Mount, Mounts};
 use crate::cluster::recovery::Recovery;
 use crate::cluster::workers::{Worker, Workers};
@@ -37,12 +37,12 @@ use crate::entries::{BucketRecord, EntryLoader, EntryRecord};
 use crate::files::{OrphanedUpload, WriteOutcome};
 use crate::jobs::JobRecord;
 use crate::lineage::Record;
-use crate::objects::{ObjectRecord, Objects};
-use crate::pending::{BacklogEntry, Pending, PendingTable};
+use crate::objects::ObjectRecord;
+use crate::pending::{BacklogEntry, Pending};
 use crate::snapshot::frozen::Frozen;
 use crate::snapshot::old_backup::OldBackup;
 use crate::snapshot::tree_snapshot::{FileLoader, NameLoader, TreeSection};
-use crate::writes::reservations::{KeptName, Reservations};
+use crate::writes::reservations::KeptName;
 use crate::{Identity, State};
 use citius_wire::{
     ClientId, ClusterId, FileKey, Layout, LineageId, MacKey, MountId, NamespacePath, Ring, Serial, StableId, WorkerId,
@@ -149,7 +149,7 @@ impl State {
     /// # Errors
     /// If a table cannot be serialised.
     pub fn freeze(&self) -> io::Result<Frozen> {
-        let mut frozen = Frozen::new();
+        let mut frozen = Frozen::default();
         self.freeze_into(&mut frozen)?;
         Ok(frozen)
     }
@@ -314,9 +314,9 @@ fn session_records(sessions: &[(ClientId, Arc<Session>)]) -> impl Iterator<Item 
 /// The content of the sections read so far.
 #[derive(Default)]
 struct Contents {
+    /// Takes the sections that need no other section. [`Self::build`] adds the fields below.
+    state: State,
     scalars: Option<Scalars>,
-    time_of_day_offset_ms: i64,
-    log_format: Option<u32>,
     mounts: Vec<MountRecord>,
     generations: Vec<(MountId, u64)>,
     workers: Vec<Worker>,
@@ -324,27 +324,15 @@ struct Contents {
     rings: Vec<Ring>,
     files: FileLoader,
     backlog: Vec<(FileKey, BacklogEntry)>,
-    orphaned_uploads: Vec<(FileKey, OrphanedUpload)>,
     write_outcomes: Vec<(FileKey, WriteOutcome)>,
-    intents: Vec<Intent>,
-    exchanges: Vec<Exchange>,
-    pending: PendingTable,
-    catalogs: Catalogs,
-    write_leases: WriteLeases,
     entries: EntryLoader,
-    locks: LockTable,
-    reservations: Reservations,
-    objects: Objects,
-    users: Users,
-    jobs: Vec<JobRecord>,
-    lineage: crate::lineage::Records,
-    recovery: Option<Recovery>,
     sessions: Vec<SessionRecord>,
 }
 
 impl Contents {
     /// Adds a section. Returns whether another one follows.
     fn take(&mut self, section: Section, names: &mut dyn FnMut(TreeSection)) -> io::Result<bool> {
+        let state = &mut self.state;
         match section {
             Section::Scalars(scalars) => {
                 if self.scalars.replace(scalars).is_some() {
@@ -356,60 +344,51 @@ impl Contents {
             Section::Workers(items) => self.workers.extend(items),
             Section::Draining(items) => self.draining.extend(items),
             Section::Rings(items) => self.rings.extend(items),
-            Section::TimeOfDayOffset(offset_ms) => self.time_of_day_offset_ms = offset_ms,
+            Section::TimeOfDayOffset(offset_ms) => state.time_of_day_offset_ms = offset_ms,
             Section::Tree(nodes) => {
                 self.files.load(&nodes)?;
                 names(nodes);
             }
             Section::Backlog(items) => self.backlog.extend(items),
-            Section::OrphanedUploads(items) => self.orphaned_uploads.extend(items),
+            Section::OrphanedUploads(items) => state.orphaned_uploads.extend(items),
             Section::WriteOutcomes(items) => self.write_outcomes.extend(items),
-            Section::Intents(items) => self.intents.extend(items),
-            Section::Exchanges(items) => self.exchanges.extend(items),
+            Section::Intents(items) => state.intents.by_id.extend(items.into_iter().map(|item| (item.id, item))),
+            Section::Exchanges(items) => state.intents.exchanges.extend(items.into_iter().map(|item| (item.id, item))),
             Section::WriteLeases(items) => {
-                items.into_iter().for_each(|(top, lease)| self.write_leases.insert(top, lease))
+                items.into_iter().for_each(|(top, lease)| state.write_leases.insert(top, lease))
             }
-            Section::Catalogs(items) => items.iter().for_each(|(id, key, value)| self.catalogs.add(*id, key, value)),
+            Section::Catalogs(items) => items.iter().for_each(|(id, key, value)| state.catalogs.add(*id, key, value)),
             Section::Pending(items) => {
                 for (path, change) in items {
                     let path = NamespacePath::parse(&path).map_err(|_| invalid("a pending change has no path"))?;
-                    self.pending.set(path.as_str(), change);
+                    state.pending.set(path.as_str(), change);
                 }
             }
             Section::LastStableId(id) => self.entries.set_last_id(id),
             Section::Entries(items) => items.into_iter().for_each(|record| self.entries.load(record)),
-            Section::LogFormat(format) => self.log_format = Some(format),
+            Section::LogFormat(format) => state.log_format = format,
             Section::Buckets(items) => items.into_iter().for_each(|record| self.entries.load_bucket(record)),
-            Section::Objects(items) => items.into_iter().for_each(|record| self.objects.restore(record)),
-            Section::Users(items) => items.into_iter().for_each(|record| self.users.restore(record)),
-            Section::Locks(items) => self.locks.0.extend(items),
-            Section::ReservingWrites(items) => self.reservations.writes.extend(items),
-            Section::KeptNames(items) => self.reservations.kept.extend(items),
-            Section::Jobs(items) => self.jobs.extend(items),
+            Section::Objects(items) => items.into_iter().for_each(|record| state.objects.restore(record)),
+            Section::Users(items) => items.into_iter().for_each(|record| state.users.restore(record)),
+            Section::Locks(items) => state.locks.0.extend(items),
+            Section::ReservingWrites(items) => state.reservations.writes.extend(items),
+            Section::KeptNames(items) => state.reservations.kept.extend(items),
+            Section::Jobs(items) => items.into_iter().for_each(|record| state.restore_job_record(record)),
             Section::Sessions(items) => self.sessions.extend(items),
-            Section::LastLineage(id) => self.lineage.last = id,
-            Section::Lineage(items) => items.into_iter().for_each(|record| self.lineage.insert(record)),
-            Section::Recovery(recovery) => self.recovery = Some(*recovery),
+            Section::LastLineage(id) => state.lineage.last = id,
+            Section::Lineage(items) => items.into_iter().for_each(|record| state.lineage.insert(record)),
+            Section::Recovery(recovery) => state.recovery = Some(*recovery),
             Section::End => return Ok(false),
         }
         Ok(true)
     }
 
     fn build(self) -> io::Result<State> {
-        let mut state = State::new();
+        let mut state = self.state;
         let scalars = self.scalars.ok_or_else(|| invalid("its scalar section is missing"))?;
         state.identity = scalars.identity.map(|(cluster, keys)| Identity { cluster, keys });
         state.view_version = scalars.view_version;
-        state.time_of_day_offset_ms = self.time_of_day_offset_ms;
-        state.log_format = self.log_format.unwrap_or(state.log_format);
-        state.lineage = self.lineage;
-        state.reservations = self.reservations;
-        state.locks = self.locks;
-        state.pending = self.pending;
-        state.catalogs = self.catalogs;
-        state.write_leases = self.write_leases;
-        state.objects = self.objects;
-        (state.recovery, state.users) = (self.recovery, self.users);
+        state.intents.next = scalars.intent_next;
         let mounts = self.mounts.into_iter().map(MountRecord::into_mount);
         state.mounts = Mounts {
             next: scalars.mount_next,
@@ -424,19 +403,12 @@ impl Contents {
         }
         state.workers =
             Workers::restore(self.workers, self.draining, self.rings).ok_or_else(|| invalid("it has no ring"))?;
-        state.intents = Intents {
-            next: scalars.intent_next,
-            by_id: self.intents.into_iter().map(|intent| (intent.id, intent)).collect(),
-            exchanges: self.exchanges.into_iter().map(|exchange| (exchange.id, exchange)).collect(),
-        };
-        state.orphaned_uploads = self.orphaned_uploads.into_iter().collect();
         for (key, outcome) in self.write_outcomes {
             if state.write_outcomes.get(key).is_some() {
                 return Err(invalid("a write ended twice"));
             }
             state.write_outcomes.record(key, outcome);
         }
-        self.jobs.into_iter().for_each(|record| state.restore_job_record(record));
         state.entries = self.entries.finish(&state.mounts).ok_or_else(|| invalid("an entry belongs to no mount"))?;
         self.files.finish(&mut state)?;
         for (key, entry) in self.backlog {
