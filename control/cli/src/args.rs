@@ -380,7 +380,6 @@ pub(crate) enum Command {
   xdg-open \"$(citius ui /data)\"")]
     Ui {
         /// File or directory to show first.
-        #[arg(value_name = "PATH")]
         path: Option<String>,
     },
     /// Get the certificate that HTTPS clients need.

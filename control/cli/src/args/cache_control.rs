@@ -39,7 +39,6 @@ pub(crate) enum QuotaCommand {
   citius quota set /data/logs 20GiB")]
     Set {
         /// Directory to limit, without other mounts below it.
-        #[arg(value_name = "PATH")]
         path: String,
         /// Most bytes to cache, in all tiers of all workers together, such as 512MiB or 2TiB.
         #[arg(value_name = "SIZE", value_parser = parse_size)]
@@ -59,7 +58,6 @@ pub(crate) enum QuotaCommand {
   citius quota rm /data/logs")]
     Rm {
         /// Directory whose quota to remove.
-        #[arg(value_name = "PATH")]
         path: String,
     },
 }

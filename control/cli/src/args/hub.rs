@@ -25,7 +25,6 @@ pub(crate) enum HubCommand {
   citius hub update /hub")]
     Update {
         /// Directory of a repository, or one above it in the same mount.
-        #[arg(value_name = "PATH")]
         path: String,
     },
 }

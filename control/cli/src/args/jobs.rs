@@ -115,7 +115,6 @@ pub(crate) enum TtlCommand {
   citius ttl set /data/scratch 12h --action delete")]
     Set {
         /// File or directory.
-        #[arg(value_name = "PATH")]
         path: String,
         /// Time to live, such as 30m, 12h or 7d.
         #[arg(value_name = "DURATION", value_parser = parse_ttl)]

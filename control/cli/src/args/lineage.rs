@@ -26,7 +26,6 @@ pub(crate) enum LineageCommand {
   citius lineage show /data/sorted")]
     Show {
         /// Number of the record, or path of one of its outputs.
-        #[arg(value_name = "RECORD")]
         record: String,
     },
     /// Remove lineage records.

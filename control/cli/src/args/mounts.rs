@@ -33,7 +33,6 @@ pub(crate) enum MountCommand {
   citius mount webhook /lake")]
     Webhook {
         /// Path of the mount.
-        #[arg(value_name = "PATH")]
         path: String,
     },
     /// Remove a mount; the files stay in the under-store.
@@ -44,7 +43,6 @@ pub(crate) enum MountCommand {
   citius mount rm /lake")]
     Rm {
         /// Path of the mount to remove.
-        #[arg(value_name = "PATH")]
         path: String,
         /// Remove it even if its bucket does not take the last changes of attributes, which are then lost.
         #[arg(short, long)]
@@ -66,7 +64,6 @@ pub(crate) enum MountCommand {
   citius mount attributes /lake --remove")]
 pub(crate) struct MountAttributesArgs {
     /// A mount of a bucket, or a directory in it.
-    #[arg(value_name = "PATH")]
     pub(crate) path: String,
     /// Replace the indexes that are archived or damaged, from what the objects say and the masters know.
     ///
@@ -94,13 +91,11 @@ pub(crate) struct MountAttributesArgs {
   citius mount add /s3 s3:// --all-buckets --option aws_profile=lake")]
 pub(crate) struct MountAddArgs {
     /// Path of the new mount in the namespace.
-    #[arg(value_name = "PATH")]
     pub(crate) path: String,
     /// Under-store to mount: a folder, or a URI such as s3://bucket/prefix.
     ///
     /// Schemes are s3:, gs:, oss:, abfs:, hf:, hdfs:, webdav:, sftp:, file: and others (docs/under-stores.md).
     /// scratch: makes a directory that only caches: its files are in no store, and may be lost (docs/models.md).
-    #[arg(value_name = "URI")]
     pub(crate) uri: String,
     /// Option of the under-store, such as aws_region=eu-central-1. Can be repeated.
     ///
@@ -143,7 +138,6 @@ pub(crate) struct MountAddArgs {
 #[command(group = clap::ArgGroup::new("change").args(["options", "unset", "size", "read_only", "sync_interval"]).multiple(true).required(true))]
 pub(crate) struct MountSetArgs {
     /// Path of the mount to change.
-    #[arg(value_name = "PATH")]
     pub(crate) path: String,
     /// Option to set; a value of @FILE is read from that file. Can be repeated.
     #[arg(long = "option", value_name = "KEY=VALUE")]

@@ -29,7 +29,6 @@ pub(crate) struct DoctorArgs {
   citius completion fish > ~/.config/fish/completions/citius.fish")]
 pub(crate) struct CompletionArgs {
     /// Shell to complete commands in.
-    #[arg(value_name = "SHELL")]
     pub(crate) shell: Shell,
 }
 

@@ -87,7 +87,6 @@ pub(crate) enum KeyCommand {
   citius s3 key add trino")]
     Add {
         /// Name of the new key.
-        #[arg(value_name = "NAME")]
         name: String,
         /// Also let the key change the CORS rules of buckets.
         #[arg(long)]
@@ -106,7 +105,6 @@ pub(crate) enum KeyCommand {
   citius s3 key rm trino")]
     Rm {
         /// Name or id of the key.
-        #[arg(value_name = "KEY")]
         key: String,
     },
 }

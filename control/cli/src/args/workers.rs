@@ -20,7 +20,6 @@ pub(crate) enum WorkersCommand {
   citius workers drain node3:7701")]
     Drain {
         /// Id, address or host of the worker, as `citius workers ls` shows them.
-        #[arg(value_name = "WORKER")]
         worker: String,
     },
     /// Permanently remove a worker that is down.
@@ -31,7 +30,6 @@ pub(crate) enum WorkersCommand {
   citius workers rm node3:7701")]
     Rm {
         /// Id, address or host of the worker, as `citius workers ls` shows them.
-        #[arg(value_name = "WORKER")]
         worker: String,
     },
 }
