@@ -118,8 +118,7 @@ impl MountedBucket {
             if !has_vanished() {
                 return Ok(());
             }
-            let turn = self.state.known.lock().turn(&directories[i]);
-            let _turn = turn.lock().await;
+            let _turn = self.take_turn(&directories[i]).await;
             if has_vanished() { self.read(&directories[i], Some(None)).await.map(drop) } else { Ok(()) }
         };
         join_bounded(directories.len(), CONCURRENT_MAX, restore).await.into_iter().collect()
@@ -165,8 +164,7 @@ impl MountedBucket {
         if is_loaded() {
             return Ok(());
         }
-        let turn = self.state.known.lock().turn(directory);
-        let _turn = turn.lock().await;
+        let _turn = self.take_turn(directory).await;
         if is_loaded() {
             return Ok(());
         }

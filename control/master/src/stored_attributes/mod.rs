@@ -29,6 +29,7 @@ use citius_understore::{Bucket, Error as StoreError, StorePath};
 use citius_wire::{Failure, FileInfo, FileKey, MountId, NamespacePath, Status};
 use hashbrown::HashMap;
 use parking_lot::{Mutex, RwLock};
+use tokio::sync::OwnedMutexGuard;
 
 use crate::bounded::BoundedLru;
 use crate::callers::{ESCAPE, hiding_name};
@@ -294,6 +295,12 @@ impl StoredAttributes {
 }
 
 impl MountedBucket {
+    /// Waits until no other task reads or writes the attribute object of a directory. See [`Known::turn`].
+    async fn take_turn(&self, directory: &str) -> OwnedMutexGuard<()> {
+        let turn = self.state.known.lock().turn(directory);
+        turn.lock_owned().await
+    }
+
     fn store(&self) -> Result<&dyn Bucket, Failure> {
         let no_bucket =
             || Failure::new(Status::Internal, format!("the mount at {} is of no bucket", self.mounted.path));

@@ -35,8 +35,7 @@ impl StoredAttributes {
     /// Returns the size and the entries of a directory's index, as the bucket has it now.
     pub(crate) async fn read_index(&self, path: &NamespacePath) -> Result<(u64, Entries), Failure> {
         let (bucket, directory) = self.locate_bucket(path).await?;
-        let turn = bucket.state.known.lock().turn(&directory);
-        let _turn = turn.lock().await;
+        let _turn = bucket.take_turn(&directory).await;
         bucket.read(&directory, None).await?;
         if let Some(reason) = bucket.fault_of(&directory) {
             return Err(Failure::new(Status::Corrupt, reason));
@@ -53,8 +52,7 @@ impl StoredAttributes {
     pub(crate) async fn rewrite_index(&self, path: &NamespacePath) -> Result<(), Failure> {
         let (bucket, directory) = self.locate_bucket(path).await?;
         let mount = bucket.mounted.id;
-        let turn = bucket.state.known.lock().turn(&directory);
-        let turn = turn.lock_owned().await;
+        let turn = bucket.take_turn(&directory).await;
         let loaded = bucket.read(&directory, None).await?;
         let has_fault = bucket.fault_of(&directory).is_some();
         let labelled = self.leader.state(|state| state.labelled_names(mount, &directory));
@@ -91,8 +89,7 @@ impl StoredAttributes {
     /// it again.
     pub(crate) async fn remove_index(&self, path: &NamespacePath) -> Result<(), Failure> {
         let (bucket, directory) = self.locate_bucket(path).await?;
-        let turn = bucket.state.known.lock().turn(&directory);
-        let _turn = turn.lock().await;
+        let _turn = bucket.take_turn(&directory).await;
         if let Some(version) = bucket.version_of_index(&directory).await? {
             let at = bucket.store_path(&directory)?;
             let deleted = self.leader.fence().run(bucket.store()?.delete_attributes(&at, &version)).await;

@@ -63,8 +63,8 @@ impl StoredAttributes {
         self.protect(&to, true).await?;
         let directories = self.leader.state(|state| state.directories_of_private_arrivals(intent));
         let store = async |i: usize| {
-            let turn = bucket.state.known.lock().turn(&directories[i]);
-            let written = bucket.write(&directories[i], turn.lock_owned().await).await?;
+            let turn = bucket.take_turn(&directories[i]).await;
+            let written = bucket.write(&directories[i], turn).await?;
             bucket.log_stored(&directories[i], Some(written)).await
         };
         join_bounded(directories.len(), CONCURRENT_MAX, store).await.into_iter().collect()
@@ -131,8 +131,7 @@ impl MountedBucket {
         if !is_due() {
             return Ok(None);
         }
-        let turn = self.state.known.lock().turn(directory);
-        let turn = turn.lock_owned().await;
+        let turn = self.take_turn(directory).await;
         if is_due() { self.write(directory, turn).await.map(Some) } else { Ok(None) }
     }
 

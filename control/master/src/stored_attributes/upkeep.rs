@@ -129,8 +129,7 @@ impl MountedBucket {
     }
 
     async fn evict(&self, directory: &str, idle_since_ms: u64, locks: &PathLocks) -> Result<(), Failure> {
-        let turn = self.state.known.lock().turn(directory);
-        let _turn = turn.lock().await;
+        let _turn = self.take_turn(directory).await;
         if self.state.known.lock().is_used_since(directory, idle_since_ms) {
             return Ok(());
         }
