@@ -153,21 +153,19 @@ impl Flusher {
     pub(crate) fn index_warnings(&self, viewer: Viewer<'_>) -> Vec<String> {
         let WaitingIndexes(by_mount) = &*self.waiting_indexes.lock();
         let warning = |state: &State, mount: MountId, top: &NamespacePath| {
-            let shown =
-                |reason: &str| if viewer.is_superuser() { reason.to_owned() } else { Viewer::HIDDEN.to_owned() };
             if let Some((_, reason)) = state.unreadable_indexes(mount).next() {
                 let count = state.unreadable_indexes(mount).count();
                 let effect = if state.has_added_users() { ", so only superusers can use them" } else { "" };
                 return Some(format!(
                     "the attributes of {count} of the directories in {top} cannot be read{effect}: {}; if the index cannot be restored, run \
                      `citius mount attributes {top} --repair`",
-                    shown(reason)
+                    viewer.cause(reason)
                 ));
             }
             let mut waiting =
                 by_mount.get(&mount)?.iter().filter(|(directory, _)| state.unstored(mount, directory).is_some());
             let failure = waiting.find_map(|(_, index)| index.failure.as_ref())?;
-            Some(format!("only the masters have some attributes of {top}: {}", shown(&failure.message)))
+            Some(format!("only the masters have some attributes of {top}: {}", viewer.cause(&failure.message)))
         };
         self.leader.state(|state| state.mounts().filter_map(|mount| warning(state, mount.id, &mount.path)).collect())
     }

@@ -18,7 +18,7 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 use bytes::Bytes;
 use citius_shares::SharedPool;
 use citius_understore::{Fence, Lease, Registry, UnderStore};
-use citius_wire::{Claims, Failure, FileKey, MacKey, MountId, NamespacePath, Ring, Status, Work};
+use citius_wire::{Claims, Failure, FileKey, MountId, NamespacePath, Ring, Status, Work};
 use hashbrown::HashSet;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
@@ -346,12 +346,9 @@ impl Leader {
     /// Signs a capability (a token with which a client proves its access rights to workers) with the cluster's newest
     /// key.
     pub(crate) fn sign(&self, claims: &Claims) -> Result<Vec<u8>, Failure> {
-        Ok(claims.sign(&self.signing_key()?))
-    }
-
-    pub(crate) fn signing_key(&self) -> Result<MacKey, Failure> {
         let key = self.state(|state| state.keys().first().cloned());
-        key.ok_or_else(|| Failure::new(Status::Unavailable, "the cluster is being set up: try again"))
+        let key = key.ok_or_else(|| Failure::new(Status::Unavailable, "the cluster is being set up: try again"))?;
+        Ok(claims.sign(&key))
     }
 }
 

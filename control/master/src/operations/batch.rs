@@ -420,7 +420,7 @@ impl Service {
         self.access.authorize(principal, &item.operation).await?;
         self.writes.end_tentative_writes(&item.operation, lock_requests).await?;
         let prepared = match &item.operation {
-            create if let Some((_, options)) = CreateOptions::of(create) => {
+            create if let Some(options) = CreateOptions::of(create) => {
                 self.writes.prepare_create(principal, &lock_requests[0].path, options, reliance, batch_cache).await
             }
             Operation::Mkdir { path: _, parents, attributes } => {

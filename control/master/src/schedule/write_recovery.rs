@@ -13,7 +13,7 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
-use citius_understore::{FileId, OrphanedWrite, Settled, StagedBody, StagedRecord, UnderStore};
+use citius_understore::{FileId, OrphanedWrite, Settled, StagedBody, StagedRecord};
 use citius_wire::{Epoch, FileKey, MountId, Status};
 use futures::future::join_all;
 use hashbrown::{HashMap, HashSet};
@@ -210,7 +210,8 @@ async fn for_each_by_mount<Handled: Future<Output = ControlFlow<()>>>(
 /// unavailable.
 async fn settle_in_store(service: &Service, write: &UnfinishedWrite) -> ControlFlow<(), Option<Settled>> {
     let file = write.file;
-    let Some(store) = store_of(service, write.mount) else { return ControlFlow::Break(()) };
+    let store = service.leader.stores.get(write.mount).and_then(|mounted| mounted.open().cloned());
+    let Some(store) = store else { return ControlFlow::Break(()) };
     let record = match StagedRecord::decode(&write.record) {
         Ok(record) => record.imported(service.leader.now_ms()),
         Err(error) => {
@@ -235,10 +236,6 @@ async fn settle_in_store(service: &Service, write: &UnfinishedWrite) -> ControlF
             }
         }
     }
-}
-
-fn store_of(service: &Service, mount: MountId) -> Option<Arc<dyn UnderStore>> {
-    service.leader.stores.all().into_iter().find(|mounted| mounted.id == mount)?.open().cloned()
 }
 
 /// Deletes temporary files and uploads of this cluster's files that the state does not know.

@@ -48,14 +48,14 @@ pub(crate) struct CreateOptions<'a> {
 }
 
 impl<'a> CreateOptions<'a> {
-    /// The path and the options of an operation, if it is a `create`.
-    pub(crate) fn of(operation: &'a Operation) -> Option<(&'a str, Self)> {
-        let Operation::Create { ref path, overwrite, parents, write_type, block_bytes, ref terms, claiming } =
+    /// The options of an operation, if it is a `create`.
+    pub(crate) fn of(operation: &'a Operation) -> Option<Self> {
+        let Operation::Create { path: _, overwrite, parents, write_type, block_bytes, ref terms, claiming } =
             *operation
         else {
             return None;
         };
-        Some((path, Self { overwrite, parents, write_type, block_bytes, terms: terms.as_deref(), claiming }))
+        Some(Self { overwrite, parents, write_type, block_bytes, terms: terms.as_deref(), claiming })
     }
 }
 
@@ -234,18 +234,15 @@ impl Writes {
             _ => self.resolver.resolve_in_directory(path, batch_cache).await?,
         };
         resolved.mounted.check_writable(path)?;
-        let exists = || {
-            Failure::new(
-                Status::AlreadyExists,
-                format!("{path} already exists: overwrite it with --force, or choose another name"),
-            )
-        };
         let replaces = match &resolved.entry {
             PathEntry::Directory { .. } => {
                 let message = format!("{path} is a directory: write to a name inside it");
                 return Err(Failure::new(Status::IsADirectory, message));
             }
-            PathEntry::MemoryFile(_) | PathEntry::StoredFile(_) if !overwrite => return Err(exists()),
+            PathEntry::MemoryFile(_) | PathEntry::StoredFile(_) if !overwrite => {
+                let message = format!("{path} already exists: overwrite it with --force, or choose another name");
+                return Err(Failure::new(Status::AlreadyExists, message));
+            }
             PathEntry::MemoryFile(_) | PathEntry::StoredFile(_) => {
                 self.access.check_replacement(user, path, terms)?;
                 self.intents.version_to_replace(&resolved, path, reliance).await?
@@ -261,7 +258,12 @@ impl Writes {
                     parents: Parents::of(parents),
                     attributes,
                 };
-                self.claim_name(user, new, terms, batch_cache).await?;
+                // The write's preconditions (`terms`) are checked before the owner and permissions of the new file are
+                // recorded, because a later refusal of the create would leave the permissions behind.
+                if let Some(terms) = terms {
+                    self.leader.state(|state| state.check_terms(resolved.mounted.id, path, terms, None))?;
+                }
+                self.access.claim_name(user, new, batch_cache).await?;
                 let parents = parents.then_some(reliance);
                 let made =
                     self.intents.ensure_parent(principal, &resolved, path, directory, parents, batch_cache).await?;
@@ -272,21 +274,6 @@ impl Writes {
             }
         };
         Ok((resolved, replaces))
-    }
-
-    /// Records the owner and permissions of a file that is about to be created. The write's preconditions (`terms`) are
-    /// checked first, because a later refusal of the create would leave the permissions behind.
-    async fn claim_name(
-        &self,
-        user: &User,
-        new: NewName<'_>,
-        terms: Option<&WriteTerms>,
-        batch_cache: &BatchCache,
-    ) -> Result<(), Failure> {
-        if let Some(terms) = terms {
-            self.leader.state(|state| state.check_terms(new.mounted.id, new.path, terms, None))?;
-        }
-        self.access.claim_name(user, new, batch_cache).await
     }
 
     /// Converts an operation on a file that is being written, such as a close, into the change to
