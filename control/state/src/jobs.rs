@@ -390,17 +390,16 @@ impl State {
         change: &JobChange,
         caller: Option<Caller>,
         now_ms: u64,
-        effects: &mut Vec<Effect>,
     ) -> Result<Reply, Failure> {
         let client = || caller.map(|caller| caller.client).ok_or_else(taken_away);
         match change {
-            JobChange::Submit(spec) => return self.submit_job(spec.clone(), now_ms, effects).map(Reply::Job),
-            JobChange::Cancel(job) => self.cancel_job(*job, now_ms, effects)?,
+            JobChange::Submit(spec) => return self.submit_job(spec.clone(), now_ms).map(Reply::Job),
+            JobChange::Cancel(job) => self.cancel_job(*job, now_ms)?,
             JobChange::Claim(task, worker) => self.claim_task(*task, client()?, *worker)?,
             JobChange::Split(task, share) => {
                 self.claimed_task(*task, client()?)?;
                 self.jobs.job_mut(task.job).split(*task, share);
-                self.settle_job(task.job, now_ms, effects);
+                self.settle_job(task.job, now_ms);
             }
             JobChange::Finish(task, tally, retry_reason) => {
                 let attempt = self.claimed_task(*task, client()?)?.attempt.expect("a claimed task has an attempt");
@@ -408,28 +407,23 @@ impl State {
                 let aborted = tally.errors.iter().find(|error| error.status == Status::Aborted);
                 let aborted = aborted.filter(|_| attempt.epoch != self.ring().epoch).map(|error| &error.message);
                 if let Some(reason) = retry_reason.as_ref().or(aborted) {
-                    self.break_attempt(*task, Some(tally), reason, now_ms, effects);
+                    self.break_attempt(*task, Some(tally), reason, now_ms);
                 } else {
                     self.jobs.job_mut(task.job).end_task(*task, tally.clone());
-                    self.settle_job(task.job, now_ms, effects);
+                    self.settle_job(task.job, now_ms);
                 }
             }
             JobChange::Release(task, client) => {
                 self.claimed_task(*task, *client)?;
-                self.break_attempt(*task, None, "a worker has stopped reporting on its task", now_ms, effects);
+                self.break_attempt(*task, None, "a worker has stopped reporting on its task", now_ms);
             }
             JobChange::SetTtl(path, ttl) => self.set_ttl(path, *ttl, now_ms)?,
-            JobChange::Expire => self.expire_ttls(now_ms, effects),
+            JobChange::Expire => self.expire_ttls(now_ms),
         }
         Ok(Reply::Done)
     }
 
-    pub(crate) fn submit_job(
-        &mut self,
-        mut spec: JobSpec,
-        now_ms: u64,
-        effects: &mut Vec<Effect>,
-    ) -> Result<JobId, Failure> {
+    pub(crate) fn submit_job(&mut self, mut spec: JobSpec, now_ms: u64) -> Result<JobId, Failure> {
         let path_bytes = normalize(&mut spec)?;
         let bytes_used: u64 = self.active_jobs().map(|job| job.path_bytes).sum();
         if self.jobs.active.len() >= JOBS_ACTIVE_MAX || bytes_used + path_bytes > ALL_PATH_BYTES_MAX as u64 {
@@ -457,24 +451,24 @@ impl State {
         };
         job.add_task(TaskSpec::default());
         self.jobs.active.insert(id, Arc::new(job));
-        effects.push(Effect::Jobs);
+        self.effects.push(Effect::Jobs);
         Ok(id)
     }
 
     /// Does nothing to a job that has ended.
-    pub(crate) fn cancel_job(&mut self, id: JobId, now_ms: u64, effects: &mut Vec<Effect>) -> Result<(), Failure> {
+    pub(crate) fn cancel_job(&mut self, id: JobId, now_ms: u64) -> Result<(), Failure> {
         if self.find_job(id)?.ended_ms.is_none() {
             self.jobs.job_mut(id).is_cancelled = true;
-            self.settle_job(id, now_ms, effects);
+            self.settle_job(id, now_ms);
         }
         Ok(())
     }
 
     /// Takes all tasks away from a worker that has left the ring, or was restarted.
-    pub(crate) fn release_tasks_of(&mut self, worker: WorkerId, now_ms: u64, effects: &mut Vec<Effect>) {
+    pub(crate) fn release_tasks_of(&mut self, worker: WorkerId, now_ms: u64) {
         let attempts = self.active_jobs().flat_map(Job::attempts).filter(|(_, attempt)| attempt.worker == worker);
         for (task, _) in attempts.collect::<Vec<_>>() {
-            self.break_attempt(task, None, &format!("worker {worker} was stopped or lost"), now_ms, effects);
+            self.break_attempt(task, None, &format!("worker {worker} was stopped or lost"), now_ms);
         }
     }
 
@@ -497,32 +491,25 @@ impl State {
     }
 
     /// Ends a running attempt that has failed or is lost, and fences its client.
-    fn break_attempt(
-        &mut self,
-        id: TaskId,
-        tally: Option<&Tally>,
-        reason: &str,
-        now_ms: u64,
-        effects: &mut Vec<Effect>,
-    ) {
+    fn break_attempt(&mut self, id: TaskId, tally: Option<&Tally>, reason: &str, now_ms: u64) {
         let client = self.jobs.task(id).and_then(|task| task.attempt).expect("the task is running").client;
         self.jobs.fence(client);
         let is_its = |file: &WrittenFile| self.write_of(*file).is_some_and(|write| write.client == client);
-        self.abort_writes(self.files.leased().filter(is_its).collect(), AbortReason::LeaseExpired, effects);
+        self.abort_writes(self.files.leased().filter(is_its).collect(), AbortReason::LeaseExpired);
         self.jobs.job_mut(id.job).retry(id, tally, reason, now_ms);
-        self.settle_job(id.job, now_ms, effects);
+        self.settle_job(id.job, now_ms);
     }
 
     /// After a change of an active job: drops the tasks that must not start, and ends the job if none is left.
-    fn settle_job(&mut self, id: JobId, now_ms: u64, effects: &mut Vec<Effect>) {
-        effects.push(Effect::Jobs);
+    fn settle_job(&mut self, id: JobId, now_ms: u64) {
+        self.effects.push(Effect::Jobs);
         let job = self.jobs.job_mut(id);
         if job.is_stopping() {
             job.tasks.retain(|task| task.attempt.is_some());
         }
         if job.tasks.is_empty() {
             self.job_ended(id, now_ms);
-            self.lineage_job_ended(id, now_ms, effects);
+            self.lineage_job_ended(id, now_ms);
         }
     }
 

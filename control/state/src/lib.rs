@@ -141,6 +141,8 @@ pub struct State {
     applied_commands: u64,
     /// False for the state inside a [`ScratchState`].
     is_logged: bool,
+    /// The effects of the change in progress. Empty between changes, and never in a snapshot.
+    effects: Vec<Effect>,
 }
 
 impl Default for State {
@@ -179,6 +181,7 @@ impl State {
             log_format: 1,
             applied_commands: 0,
             is_logged: true,
+            effects: Vec::new(),
         }
     }
 
@@ -223,66 +226,71 @@ impl State {
         }
         self.jobs.check_caller(command.caller)?;
         self.check_not_leased(&command.change, command.caller)?;
-        self.paid_by(self.payer_of(command), |state| state.execute(command, now_ms))
+        let reply = self.paid_by(self.payer_of(command), |state| state.execute(command, now_ms));
+        let effects = self.take_effects();
+        reply.map(|reply| Applied { reply, effects })
     }
 
-    fn execute(&mut self, command: &Command, now_ms: u64) -> Result<Applied, Failure> {
-        let mut effects = Vec::new();
-        let out = &mut effects;
-        let reply = match &command.change {
-            Change::Init { cluster, keys, root } => self.init(*cluster, keys, root, out)?,
-            Change::MountAdd { path, spec, permissions } => self.mount_add(path, spec, permissions.as_deref(), out)?,
-            Change::MountRemove { path } => self.mount_remove(path, now_ms, out)?,
+    /// Ends a change, whether it has succeeded or not.
+    fn take_effects(&mut self) -> Vec<Effect> {
+        core::mem::take(&mut self.effects)
+    }
+
+    fn execute(&mut self, command: &Command, now_ms: u64) -> Result<Reply, Failure> {
+        Ok(match &command.change {
+            Change::Init { cluster, keys, root } => self.init(*cluster, keys, root)?,
+            Change::MountAdd { path, spec, permissions } => self.mount_add(path, spec, permissions.as_deref())?,
+            Change::MountRemove { path } => self.mount_remove(path, now_ms)?,
             Change::MountSet { path, options, read_only, sync_interval_ms } => {
-                self.mount_set(path, options, *read_only, *sync_interval_ms, out)?
+                self.mount_set(path, options, *read_only, *sync_interval_ms)?
             }
             Change::Register { member, backing, memory_bytes } => {
                 let member = member.clone();
                 let backing = backing.clone();
                 let memory_bytes = *memory_bytes;
-                self.register(Worker { member, backing, memory_bytes, live: true, changed_ms: now_ms }, out)?
+                self.register(Worker { member, backing, memory_bytes, live: true, changed_ms: now_ms })?
             }
             Change::WorkerGone { worker, incarnation } => {
-                self.worker_gone(WorkerIncarnation { worker: *worker, incarnation: *incarnation }, now_ms, out)
+                self.worker_gone(WorkerIncarnation { worker: *worker, incarnation: *incarnation }, now_ms)
             }
             Change::Create(create) => self.create(create, command.caller, now_ms)?,
             Change::Complete { file, length, attributes, after } => {
                 after.map_or(Ok(()), |earlier| self.check_completed(earlier))?;
-                self.complete(*file, *length, attributes.as_deref(), command.caller, now_ms, out)?
+                self.complete(*file, *length, attributes.as_deref(), command.caller, now_ms)?
             }
-            Change::Abort { file, reason } => self.abort(*file, *reason, command.caller, out)?,
+            Change::Abort { file, reason } => self.abort(*file, *reason, command.caller)?,
             Change::StageStarted { file, record, publisher } => self.stage_started(*file, record, *publisher)?,
             Change::PublishIntent { file, length, record, publisher, attributes, is_labelled } => {
-                self.publish_intent(*file, *length, record, *publisher, (attributes.as_deref(), *is_labelled), out)?
+                self.publish_intent(*file, *length, record, *publisher, (attributes.as_deref(), *is_labelled))?
             }
-            Change::PublishDone { file, token } => self.publish_done(*file, token, now_ms, out)?,
-            Change::PublishFailed { file } => self.publish_failed(*file, out)?,
+            Change::PublishDone { file, token } => self.publish_done(*file, token, now_ms)?,
+            Change::PublishFailed { file } => self.publish_failed(*file)?,
             Change::PersistRequest { path } => self.persist_request(path, now_ms)?,
             Change::PersistBegin { file, attempt, publisher } => self.persist_begin(*file, *attempt, *publisher)?,
-            Change::PersistFailed { attempt, is_lost } => self.persist_failed(*attempt, *is_lost, out),
+            Change::PersistFailed { attempt, is_lost } => self.persist_failed(*attempt, *is_lost),
             Change::OrphanedUploadCleaned { file } => {
                 self.orphaned_uploads.remove(file);
                 Reply::Done
             }
             &Change::IntentBegin { mount, ref action, ref versions, must_store } => {
                 let begun = Begun { mount, caller: command.caller, versions, must_store, now_ms };
-                self.intent_begin(&begun, action, out)?
+                self.intent_begin(&begun, action)?
             }
-            Change::IntentDone { intent, result } => self.intent_done(*intent, result, now_ms, out)?,
+            Change::IntentDone { intent, result } => self.intent_done(*intent, result, now_ms)?,
             Change::SetAttributes { path, mount, attributes, content_modified_ms } => {
                 self.set_attributes(path, *mount, attributes, *content_modified_ms, now_ms)?
             }
             Change::SetExtendedAttribute { mount, change } => self.set_extended_attribute(*mount, change)?,
             Change::Identify(path) => self.identify(path)?,
-            Change::Object(change) => self.change_objects(change, command.caller, now_ms, &mut effects)?,
-            Change::Access(change) => self.change_access(change, command.caller, now_ms, out)?,
+            Change::Object(change) => self.change_objects(change, command.caller, now_ms)?,
+            Change::Access(change) => self.change_access(change, command.caller, now_ms)?,
             Change::SetLocks(change) => self.set_locks(change)?,
-            Change::SetPinned { path, is_pinned } => self.set_pinned(path, *is_pinned, out)?,
-            Change::SetQuota { path, quota_bytes } => self.set_quota(path, *quota_bytes, out)?,
+            Change::SetPinned { path, is_pinned } => self.set_pinned(path, *is_pinned)?,
+            Change::SetQuota { path, quota_bytes } => self.set_quota(path, *quota_bytes)?,
             Change::FinishRecovery => self.finish_recovery(),
             Change::ForgetOutdated { file } => self.forget_outdated(*file)?,
-            Change::Job(change) => self.change_jobs(change, command.caller, now_ms, out)?,
-            Change::Lineage(change) => self.change_lineage(change, now_ms, out)?,
+            Change::Job(change) => self.change_jobs(change, command.caller, now_ms)?,
+            Change::Lineage(change) => self.change_lineage(change, now_ms)?,
             Change::SetTimeOfDay { offset_ms } => {
                 self.time_of_day_offset_ms = *offset_ms;
                 Reply::Done
@@ -293,13 +301,12 @@ impl State {
             }
             Change::Bucket(mount, change) => self.change_bucket(*mount, change, now_ms)?,
             Change::Exchange(change) => self.change_exchange(change, command.caller)?,
-            Change::Pending(change) => self.change_pending(change, now_ms, out)?,
+            Change::Pending(change) => self.change_pending(change, now_ms)?,
             Change::WriteLease(change) => self.change_write_lease(change.0, &change.1)?,
             Change::Catalog(change) => self.change_catalog(change)?,
             Change::SetOnFile(set) => self.note_set_on_file(set),
-            Change::Workers(change) => self.change_workers(change, now_ms, out)?,
-        };
-        Ok(Applied { reply, effects })
+            Change::Workers(change) => self.change_workers(change, now_ms)?,
+        })
     }
 
     /// Checks every invariant of the state.
@@ -307,6 +314,7 @@ impl State {
     /// # Panics
     /// If one is violated: then this program has a bug, or the machine's memory is damaged.
     pub fn validate(&self) {
+        assert!(self.effects.is_empty(), "every change takes its effects");
         self.mounts.validate();
         self.workers.validate();
         self.namespace.validate();

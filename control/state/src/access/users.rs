@@ -1,7 +1,7 @@
 //! Users, the ids of their tokens, and the owners of jobs, lineage records and uploads. Nothing here is a secret.
 
 use crate::State;
-use crate::command::{Caller, Effect, Reply};
+use crate::command::{Caller, Reply};
 use crate::jobs::JobChange;
 use crate::lineage::LineageChange;
 use citius_wire::{
@@ -217,7 +217,6 @@ impl State {
         change: &AccessChange,
         caller: Option<Caller>,
         now_ms: u64,
-        effects: &mut Vec<Effect>,
     ) -> Result<Reply, Failure> {
         if let AccessChange::AddUser(_)
         | AccessChange::SetUser(_)
@@ -254,11 +253,11 @@ impl State {
                     SharedLimit::JobPathBytes,
                     spec.paths.iter().chain(&spec.targets).map(String::len).sum(),
                 )?;
-                let reply = self.change_jobs(&JobChange::Submit(spec.clone()), caller, now_ms, effects)?;
+                let reply = self.change_jobs(&JobChange::Submit(spec.clone()), caller, now_ms)?;
                 return Ok(self.record_owner(reply, user));
             }
             AccessChange::CreateLineage(user, spec) => {
-                let reply = self.change_lineage(&LineageChange::Create(spec.clone()), now_ms, effects)?;
+                let reply = self.change_lineage(&LineageChange::Create(spec.clone()), now_ms)?;
                 return Ok(self.record_owner(reply, user));
             }
             AccessChange::BeginUpload(user, name, properties) => {
@@ -274,7 +273,7 @@ impl State {
             AccessChange::KeepPermissions { path, kind, .. } => self.keep_permissions(path, *kind)?,
         }
         if concerns_workers {
-            self.bump_view_version(effects);
+            self.bump_view_version();
         }
         Ok(Reply::Done)
     }

@@ -21,7 +21,7 @@ pub(crate) mod intents;
 
 use crate::State;
 use crate::changes::intents::{Claim, INTENTS_MAX, Intent, IntentId, Purpose};
-use crate::command::{Action, Caller, Effect, PriorVersions, Reply};
+use crate::command::{Action, Caller, PriorVersions, Reply};
 use crate::files::AbortReason;
 use crate::files::table::FileSlot;
 use crate::namespace::Inode;
@@ -68,23 +68,13 @@ pub(crate) struct Begun<'a> {
 }
 
 impl State {
-    pub(crate) fn intent_begin(
-        &mut self,
-        begun: &Begun<'_>,
-        action: &Action,
-        effects: &mut Vec<Effect>,
-    ) -> Result<Reply, Failure> {
+    pub(crate) fn intent_begin(&mut self, begun: &Begun<'_>, action: &Action) -> Result<Reply, Failure> {
         self.check_intent_caught_up(action)?;
-        self.begin_change(begun, action, effects).map(Reply::Intent)
+        self.begin_change(begun, action).map(Reply::Intent)
     }
 
     /// Checks an action, and claims its names.
-    pub(crate) fn begin_change(
-        &mut self,
-        begun: &Begun<'_>,
-        action: &Action,
-        effects: &mut Vec<Effect>,
-    ) -> Result<IntentId, Failure> {
+    pub(crate) fn begin_change(&mut self, begun: &Begun<'_>, action: &Action) -> Result<IntentId, Failure> {
         let mount = begun.mount;
         self.check_room_for_intent()?;
         match action {
@@ -108,10 +98,10 @@ impl State {
             Action::Delete { path, recursive } => {
                 let path = NamespacePath::parse(path)?;
                 let affected = self.check_delete(&path, mount, *recursive)?;
-                self.cancel_attempts_below(&path, effects);
+                self.cancel_attempts_below(&path);
                 let action = Action::Delete { path: path.as_str().to_owned(), recursive: *recursive };
                 let id = self.claim(begun, action, &[path]);
-                affected.writers.iter().for_each(|slot| self.abort_write(*slot, AbortReason::Deleted, effects));
+                affected.writers.iter().for_each(|slot| self.abort_write(*slot, AbortReason::Deleted));
                 Ok(id)
             }
             Action::Rename { from, to, overwrite } => {
@@ -121,14 +111,14 @@ impl State {
                 if !overwrite {
                     self.check_not_reserved(&to)?;
                 }
-                self.cancel_attempts_below(&from, effects);
-                self.cancel_attempts_below(&to, effects);
+                self.cancel_attempts_below(&from);
+                self.cancel_attempts_below(&to);
                 let from_text = from.as_str().to_owned();
                 let to_text = to.as_str().to_owned();
                 let action = Action::Rename { from: from_text, to: to_text, overwrite: *overwrite };
                 let id = self.claim(begun, action, &[from.clone(), to]);
                 self.begin_uploads(id, &from, begun.now_ms);
-                writers.iter().for_each(|slot| self.abort_write(*slot, AbortReason::Renamed, effects));
+                writers.iter().for_each(|slot| self.abort_write(*slot, AbortReason::Renamed));
                 Ok(id)
             }
         }
@@ -301,28 +291,21 @@ impl State {
         id: IntentId,
         result: &Result<(), Failure>,
         now_ms: u64,
-        effects: &mut Vec<Effect>,
     ) -> Result<Reply, Failure> {
-        self.end_uploads(id, effects)?;
+        self.end_uploads(id)?;
         // The previous leader may have logged it too.
         let Some(intent) = self.intents.by_id.remove(&id) else { return Ok(Reply::Done) };
         // No other intent begins at the path of a deferred change.
         if intent.action.paths().any(|path| self.deferred_at(path).is_some()) {
             self.end_flush(&intent, result.is_ok());
         } else {
-            self.end_change(&intent, result, now_ms, effects);
+            self.end_change(&intent, result, now_ms);
         }
         Ok(Reply::Done)
     }
 
     /// Releases the names of an intent that has left the table, and changes them if it has succeeded.
-    pub(crate) fn end_change(
-        &mut self,
-        intent: &Intent,
-        result: &Result<(), Failure>,
-        now_ms: u64,
-        effects: &mut Vec<Effect>,
-    ) {
+    pub(crate) fn end_change(&mut self, intent: &Intent, result: &Result<(), Failure>, now_ms: u64) {
         let paths: Vec<NamespacePath> =
             intent.action.paths().map(|path| NamespacePath::parse(path).expect("the path was parsed before")).collect();
         // A replaced file has nothing below it.
@@ -335,7 +318,7 @@ impl State {
         {
             let members = self.namespace.subtree(inode).map(|(member, _)| member);
             let files: Vec<FileSlot> = members.filter_map(|member| self.namespace.links(member).file).collect();
-            files.into_iter().for_each(|slot| self.remove_complete_file(slot, effects));
+            files.into_iter().for_each(|slot| self.remove_complete_file(slot));
         }
         for path in &paths {
             let inode = self.namespace.find(path).expect("a claimed name is in the tree");
@@ -349,7 +332,7 @@ impl State {
         }
         if result.is_ok() {
             let replaced = paths.get(1).and_then(|to| self.entry_of_stored(to));
-            self.update_entries(intent, now_ms, effects);
+            self.update_entries(intent, now_ms);
             self.lineage.names_changed(&intent.action, &paths);
             self.locks.names_changed(&intent.action);
             self.update_pending(intent, &paths, replaced);

@@ -20,7 +20,7 @@
 
 use crate::State;
 use crate::cluster::workers::Worker;
-use crate::command::{Effect, Reply};
+use crate::command::Reply;
 use crate::files::{WorkerIncarnation, WrittenFile};
 use citius_wire::{Epoch, Failure, FileKey, Member, Ring, Status, WorkerId, WorkerState, WriteType};
 use rkyv::{Archive, Deserialize, Serialize};
@@ -245,14 +245,9 @@ impl State {
         Holder { member, now: self.workers.get(member.worker), is_draining: self.workers.is_draining(member.worker) }
     }
 
-    pub(crate) fn change_workers(
-        &mut self,
-        change: &WorkerChange,
-        now_ms: u64,
-        effects: &mut Vec<Effect>,
-    ) -> Result<Reply, Failure> {
+    pub(crate) fn change_workers(&mut self, change: &WorkerChange, now_ms: u64) -> Result<Reply, Failure> {
         match *change {
-            WorkerChange::Drain(worker) => self.drain(worker, now_ms, effects),
+            WorkerChange::Drain(worker) => self.drain(worker, now_ms),
             WorkerChange::Remove(worker) => {
                 if self.workers.get(worker).is_some_and(|worker| worker.live) {
                     let text = format!(
@@ -268,11 +263,11 @@ impl State {
         Ok(Reply::Done)
     }
 
-    fn drain(&mut self, worker: WorkerIncarnation, now_ms: u64, effects: &mut Vec<Effect>) {
+    fn drain(&mut self, worker: WorkerIncarnation, now_ms: u64) {
         if !self.workers.drain(worker) {
             return;
         }
-        self.bump_view_version(effects);
+        self.bump_view_version();
         let held = self.files.iter().filter(|file| file.is_complete() && self.backlog.get(file.key).is_none());
         for file in held.filter(|file| self.is_on_draining_worker(*file)).collect::<Vec<_>>() {
             self.add_to_backlog(file, now_ms);

@@ -19,13 +19,7 @@ use crate::{Identity, State};
 use citius_wire::{Attributes, ClusterId, Failure, MacKey, MountId, NamespacePath, Status, is_part_name};
 
 impl State {
-    pub(crate) fn init(
-        &mut self,
-        cluster: ClusterId,
-        keys: &[MacKey],
-        root: &MountSpec,
-        effects: &mut Vec<Effect>,
-    ) -> Result<Reply, Failure> {
+    pub(crate) fn init(&mut self, cluster: ClusterId, keys: &[MacKey], root: &MountSpec) -> Result<Reply, Failure> {
         if let Some(identity) = &self.identity {
             if identity.cluster == cluster {
                 return Ok(Reply::Done);
@@ -38,7 +32,7 @@ impl State {
             return Err(Failure::invalid("a cluster needs a key to sign capabilities with"));
         }
         self.identity = Some(Identity { cluster, keys: keys.to_vec() });
-        self.insert_mount(NamespacePath::root(), root, effects);
+        self.insert_mount(NamespacePath::root(), root);
         Ok(Reply::Done)
     }
 
@@ -47,7 +41,6 @@ impl State {
         path: &str,
         spec: &MountSpec,
         permissions: Option<&Attributes>,
-        effects: &mut Vec<Effect>,
     ) -> Result<Reply, Failure> {
         let path = NamespacePath::parse(path)?;
         if path.is_root() {
@@ -92,10 +85,10 @@ impl State {
             return Err(Failure::new(Status::FileBusy, text));
         }
         if let Some(outer) = self.mount_of(&path).map(|mount| mount.id) {
-            self.hide_entries(outer, self.store_path(outer, &path), effects);
+            self.hide_entries(outer, self.store_path(outer, &path));
         }
         self.lineage.path_changed(|| path.clone());
-        let id = self.insert_mount(path, spec, effects);
+        let id = self.insert_mount(path, spec);
         if let Some(permissions) = permissions {
             self.entries.change_attributes(id, "", |root| root.attributes = permissions.clone().take_rights());
         }
@@ -108,7 +101,6 @@ impl State {
         options: &MountOptions,
         read_only: Option<bool>,
         sync_interval_ms: Option<i64>,
-        effects: &mut Vec<Effect>,
     ) -> Result<Reply, Failure> {
         let path = NamespacePath::parse(path)?;
         let (inode, id) = self.find_mount(&path)?;
@@ -120,7 +112,7 @@ impl State {
         {
             return Err(Failure::new(Status::FileBusy, format!("cannot make {path} read-only: {reason}")));
         }
-        self.bump_view_version(effects);
+        self.bump_view_version();
         let mount = self.mounts.by_id.get_mut(&id).expect("a linked mount is in the table");
         mount.options = options.clone();
         mount.read_only = read_only.unwrap_or(mount.read_only);
@@ -181,12 +173,7 @@ impl State {
         })
     }
 
-    pub(crate) fn mount_remove(
-        &mut self,
-        path: &str,
-        now_ms: u64,
-        effects: &mut Vec<Effect>,
-    ) -> Result<Reply, Failure> {
+    pub(crate) fn mount_remove(&mut self, path: &str, now_ms: u64) -> Result<Reply, Failure> {
         let path = NamespacePath::parse(path)?;
         let (inode, id) = self.find_mount(&path)?;
         if inode == Inode::ROOT {
@@ -206,59 +193,59 @@ impl State {
         self.mounts.by_id.remove(&id);
         self.catalogs.forget(id);
         self.lineage.path_changed(|| path.clone());
-        self.remove_entries_of(id, effects);
+        self.remove_entries_of(id);
         self.namespace.relink(inode, |links| links.mount = None);
-        self.bump_view_version(effects);
+        self.bump_view_version();
         Ok(Reply::Done)
     }
 
-    fn insert_mount(&mut self, path: NamespacePath, spec: &MountSpec, effects: &mut Vec<Effect>) -> MountId {
+    fn insert_mount(&mut self, path: NamespacePath, spec: &MountSpec) -> MountId {
         let id = self.mounts.next_id();
         self.namespace.link(&path, |links| links.mount = Some(id));
         let MountSpec { uri, options, read_only, sync_interval_ms } = spec.clone();
         self.mounts.by_id.insert(id, Mount { id, path, uri, options, read_only, sync_interval_ms, generation: 0 });
-        self.bump_view_version(effects);
+        self.bump_view_version();
         id
     }
 
-    pub(crate) fn register(&mut self, worker: Worker, effects: &mut Vec<Effect>) -> Result<Reply, Failure> {
+    pub(crate) fn register(&mut self, worker: Worker) -> Result<Reply, Failure> {
         let now_ms = worker.changed_ms;
         let (ended, is_changed) = self.workers.register(worker)?;
         if is_changed {
-            self.bump_view_version(effects);
+            self.bump_view_version();
         }
         if let Some(ended) = ended {
-            self.abort_writes_published_by(ended, effects);
-            self.release_tasks_of(ended.worker, now_ms, effects);
+            self.abort_writes_published_by(ended);
+            self.release_tasks_of(ended.worker, now_ms);
         }
         Ok(Reply::Registered(self.workers.ring().epoch))
     }
 
-    pub(crate) fn worker_gone(&mut self, gone: WorkerIncarnation, now_ms: u64, effects: &mut Vec<Effect>) -> Reply {
+    pub(crate) fn worker_gone(&mut self, gone: WorkerIncarnation, now_ms: u64) -> Reply {
         if self.workers.leave(gone, now_ms) {
-            self.bump_view_version(effects);
-            self.abort_writes_published_by(gone, effects);
-            self.release_tasks_of(gone.worker, now_ms, effects);
+            self.bump_view_version();
+            self.abort_writes_published_by(gone);
+            self.release_tasks_of(gone.worker, now_ms);
         }
         Reply::Done
     }
 
     /// Aborts the writes whose publisher is gone. Writes with a logged intent stay; the master settles them.
-    pub(crate) fn abort_writes_published_by(&mut self, gone: WorkerIncarnation, effects: &mut Vec<Effect>) {
-        self.fail_attempts_of(gone, effects);
+    pub(crate) fn abort_writes_published_by(&mut self, gone: WorkerIncarnation) {
+        self.fail_attempts_of(gone);
         let is_its = |file: &WrittenFile| self.workers.is_publisher(file.epoch, file.place, gone);
-        self.abort_writes(self.files.leased().filter(is_its).collect(), AbortReason::WorkerLost, effects);
+        self.abort_writes(self.files.leased().filter(is_its).collect(), AbortReason::WorkerLost);
     }
 
     /// Aborts the writes of these files, which must have leases.
-    pub(crate) fn abort_writes(&mut self, files: Vec<WrittenFile>, reason: AbortReason, effects: &mut Vec<Effect>) {
+    pub(crate) fn abort_writes(&mut self, files: Vec<WrittenFile>, reason: AbortReason) {
         for file in files {
-            self.abort_write(self.files.find(file.key).expect("it was just found"), reason, effects);
+            self.abort_write(self.files.find(file.key).expect("it was just found"), reason);
         }
     }
 
-    pub(crate) fn bump_view_version(&mut self, effects: &mut Vec<Effect>) {
+    pub(crate) fn bump_view_version(&mut self) {
         self.view_version += 1;
-        effects.push(Effect::View);
+        self.effects.push(Effect::View);
     }
 }

@@ -6,7 +6,7 @@
 //! meanwhile.
 
 use crate::State;
-use crate::command::{Effect, Reply};
+use crate::command::Reply;
 use crate::files::{AbortReason, WrittenFile};
 use citius_wire::{
     ClusterId, Epoch, Failure, FileKey, JobId, LineageId, MountId, NamespacePath, Status, TtlAction, TtlInfo,
@@ -99,47 +99,47 @@ impl State {
         self.recovery = Some(Recovery { former_masters, is_finished: false, key_prefixes });
         self.skip_ids(now_ms);
 
-        // `effects` collects follow-up actions, such as telling workers to drop an aborted write's blocks. Discard
-        // them: a write that is open in this old state may have been completed and acknowledged since.
-        let effects = &mut Vec::new();
-        let writes = self.abandon_writes(effects);
+        let writes = self.abandon_writes();
         let mut changes: Vec<_> = self.intents().flat_map(|intent| intent.action.paths()).map(str::to_owned).collect();
         let interrupted = Err(Failure::new(Status::Aborted, "the masters were recovered: look at the paths"));
         for id in self.intents().map(|intent| intent.id).collect::<Vec<_>>() {
             for file in self.uploads_of(&self.intents.by_id[&id]) {
                 self.backlog.take_attempt(file.key);
             }
-            self.intent_done(id, &interrupted, now_ms, effects).expect("no upload is left");
+            self.intent_done(id, &interrupted, now_ms).expect("no upload is left");
         }
         changes.extend(self.pending.forget_removals());
         let ttls: Vec<_> = self.ttls(None).filter(|ttl| ttl.action == TtlAction::Delete).collect();
         self.abandon_first_runs();
         let jobs: Vec<_> = self.active_jobs().map(|job| job.id).collect();
         for job in &jobs {
-            self.cancel_job(*job, state_ms, effects).expect("the job is active");
+            self.cancel_job(*job, state_ms).expect("the job is active");
         }
         for worker in self.workers().map(|worker| worker.member.worker).collect::<Vec<_>>() {
-            self.release_tasks_of(worker, state_ms, effects);
+            self.release_tasks_of(worker, state_ms);
         }
         // Errors are ignored, because cancelling an expiry job above may already have removed a TTL.
         ttls.iter().for_each(|ttl| drop(self.set_ttl(&ttl.path, None, state_ms)));
+        // Discard the follow-up actions, such as telling workers to drop an aborted write's blocks: a write that is
+        // open in this old state may have been completed and acknowledged since.
+        self.effects.clear();
         Abandoned { writes, changes, jobs, ttls }
     }
 
     /// Aborts all writes and persist attempts that the restored state shows as running. The workers that ran them
     /// finished long ago, and will not report again.
-    fn abandon_writes(&mut self, effects: &mut Vec<Effect>) -> Vec<NamespacePath> {
+    fn abandon_writes(&mut self) -> Vec<NamespacePath> {
         let writes: Vec<_> = self.being_written().map(|file| (file, self.path_of(file))).collect();
         for (file, _) in &writes {
             if file.is_unsettled() {
-                self.publish_failed(file.key, effects).expect("the file is being published");
+                self.publish_failed(file.key).expect("the file is being published");
             } else {
                 let slot = self.files.find(file.key).expect("it was just found");
-                self.abort_write(slot, AbortReason::LeaseExpired, effects);
+                self.abort_write(slot, AbortReason::LeaseExpired);
             }
         }
         for attempt in self.backlog.attempts().map(|(_, attempt)| attempt.id).collect::<Vec<_>>() {
-            self.persist_failed(attempt, false, effects);
+            self.persist_failed(attempt, false);
         }
         writes.into_iter().map(|(_, path)| path).collect()
     }
@@ -185,10 +185,11 @@ impl State {
             return Err(Failure::new(Status::Unavailable, format!("file {key} is not outdated, or is being changed")));
         };
         self.check_not_persisting(file.inode)?;
-        // Discard the follow-up actions (the last argument), so that no worker is told to drop the file's blocks. A
-        // worker that missed the search for them may still have a copy.
         let path = self.path_of(file);
-        self.remove_complete_file(self.files.find(key).expect("it was just found"), &mut Vec::new());
+        self.remove_complete_file(self.files.find(key).expect("it was just found"));
+        // Discard the follow-up actions, so that no worker is told to drop the file's blocks. A worker that missed the
+        // search for them may still have a copy.
+        self.effects.clear();
         self.release_stored_file(&path);
         Ok(Reply::Done)
     }

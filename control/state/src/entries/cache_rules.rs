@@ -4,7 +4,7 @@
 //! A rule covers its path and all below it in the same mount. Rules are few, so queries look at all of them.
 
 use crate::State;
-use crate::command::{Effect, Reply};
+use crate::command::Reply;
 use crate::writes::claimed_failure;
 use citius_wire::{
     Account, Added, CACHE_RULES_MAX, CacheRule, Failure, MountId, NamespacePath, PATH_BYTES_MAX, SharedLimit, Status,
@@ -39,12 +39,7 @@ impl State {
         self.rules().any(|(own, top, rule)| own == mount && rule.is_pinned && is_at_or_below(store_path, top))
     }
 
-    pub(crate) fn set_pinned(
-        &mut self,
-        path: &str,
-        is_pinned: bool,
-        effects: &mut Vec<Effect>,
-    ) -> Result<Reply, Failure> {
+    pub(crate) fn set_pinned(&mut self, path: &str, is_pinned: bool) -> Result<Reply, Failure> {
         let path = NamespacePath::parse(path)?;
         let (mount, rule) = self.rule_at(&path)?;
         if is_pinned {
@@ -58,15 +53,10 @@ impl State {
             (true, true) => rule.account,
             (false, true) => self.entries.payer,
         };
-        Ok(self.set_rule(mount, &path, Rule { is_pinned, account, ..rule }, effects))
+        Ok(self.set_rule(mount, &path, Rule { is_pinned, account, ..rule }))
     }
 
-    pub(crate) fn set_quota(
-        &mut self,
-        path: &str,
-        quota_bytes: Option<u64>,
-        effects: &mut Vec<Effect>,
-    ) -> Result<Reply, Failure> {
+    pub(crate) fn set_quota(&mut self, path: &str, quota_bytes: Option<u64>) -> Result<Reply, Failure> {
         let path = NamespacePath::parse(path)?;
         let (mount, rule) = self.rule_at(&path)?;
         if quota_bytes.is_some() {
@@ -75,7 +65,7 @@ impl State {
             let text = format!("{path} has no quota: `citius quota ls` lists all quotas");
             return Err(Failure::new(Status::NotFound, text));
         }
-        Ok(self.set_rule(mount, &path, Rule { quota_bytes, ..rule }, effects))
+        Ok(self.set_rule(mount, &path, Rule { quota_bytes, ..rule }))
     }
 
     pub(super) fn validate_rules(&self) {
@@ -96,11 +86,11 @@ impl State {
 
     /// Stores the pin and quota of a path, and sends workers a new cluster view even if nothing has changed. The view
     /// acts as a barrier: once workers have applied it, they have also run their earlier tasks. So a client can wait
-    /// for the view and then load blocks, without an earlier [`Effect::Free`] dropping them again.
-    fn set_rule(&mut self, mount: MountId, path: &NamespacePath, rule: Rule, effects: &mut Vec<Effect>) -> Reply {
+    /// for the view and then load blocks, without an earlier [`crate::Effect::Free`] dropping them again.
+    fn set_rule(&mut self, mount: MountId, path: &NamespacePath, rule: Rule) -> Reply {
         let rule = (rule != Rule::default()).then(|| Box::new(rule));
         self.entries.change(mount, self.store_path(mount, path), |entry| entry.rule = rule);
-        self.bump_view_version(effects);
+        self.bump_view_version();
         Reply::Done
     }
 

@@ -144,18 +144,18 @@ impl Entry {
 
 impl State {
     /// Deletes or moves per-path metadata after a namespace change has succeeded in the under-store.
-    pub(crate) fn update_entries(&mut self, intent: &Intent, now_ms: u64, effects: &mut Vec<Effect>) {
+    pub(crate) fn update_entries(&mut self, intent: &Intent, now_ms: u64) {
         let is_file = intent.versions.source.is_some() || intent.moves_overlay_file;
         let extent = if is_file { Extent::File } else { Extent::Tree };
         match intent.action {
             Action::Mkdir { .. } => {}
             Action::Link { ref from, .. } => self.share_entry(intent, from, now_ms),
-            Action::Delete { .. } => drop(self.take_entries(intent.mount, &intent.store_path, extent, effects)),
+            Action::Delete { .. } => drop(self.take_entries(intent.mount, &intent.store_path, extent)),
             Action::Rename { overwrite, .. } => {
                 if overwrite {
-                    effects.push(Effect::Free { mount: intent.mount, path: intent.store_path_to.clone() });
+                    self.effects.push(Effect::Free { mount: intent.mount, path: intent.store_path_to.clone() });
                 }
-                self.move_entries(intent, extent, now_ms, effects);
+                self.move_entries(intent, extent, now_ms);
             }
         }
         self.stamp_directories(intent, now_ms);
@@ -165,20 +165,20 @@ impl State {
     }
 
     /// Deletes the per-path metadata at and below a path that never reached its under-store.
-    pub(crate) fn remove_entries_at(&mut self, mount: MountId, top: &str, effects: &mut Vec<Effect>) {
-        self.take_entries(mount, top, Extent::Tree, effects);
+    pub(crate) fn remove_entries_at(&mut self, mount: MountId, top: &str) {
+        self.take_entries(mount, top, Extent::Tree);
     }
 
     /// Deletes all per-path metadata of a mount that is being removed.
-    pub(crate) fn remove_entries_of(&mut self, mount: MountId, effects: &mut Vec<Effect>) {
+    pub(crate) fn remove_entries_of(&mut self, mount: MountId) {
         self.entries.buckets.remove(&mount);
-        self.take_entries(mount, "", Extent::Tree, effects);
+        self.take_entries(mount, "", Extent::Tree);
     }
 
     /// Drops the pins, quotas, TTLs and conflict records at and below a path that a new mount hides. Other metadata
     /// stays.
-    pub(crate) fn hide_entries(&mut self, mount: MountId, top: &str, effects: &mut Vec<Effect>) {
-        for (path, mut entry) in self.take_entries(mount, top, Extent::Tree, effects) {
+    pub(crate) fn hide_entries(&mut self, mount: MountId, top: &str) {
+        for (path, mut entry) in self.take_entries(mount, top, Extent::Tree) {
             entry.drop_listed_fields();
             self.entries.insert(mount, path, entry);
         }
@@ -186,17 +186,11 @@ impl State {
 
     /// Removes and returns the metadata entries of a file or a tree. Workers are notified, so that they unpin the
     /// affected blocks.
-    fn take_entries(
-        &mut self,
-        mount: MountId,
-        top: &str,
-        extent: Extent,
-        effects: &mut Vec<Effect>,
-    ) -> Vec<(String, Entry)> {
-        effects.push(Effect::Free { mount, path: top.to_owned() });
+    fn take_entries(&mut self, mount: MountId, top: &str, extent: Extent) -> Vec<(String, Entry)> {
+        self.effects.push(Effect::Free { mount, path: top.to_owned() });
         let taken = self.entries.take(mount, top, extent);
         if taken.iter().any(|(_, entry)| entry.rule.is_some()) {
-            self.bump_view_version(effects);
+            self.bump_view_version();
         }
         taken
     }
@@ -222,7 +216,7 @@ impl State {
         }
     }
 
-    fn move_entries(&mut self, intent: &Intent, extent: Extent, now_ms: u64, effects: &mut Vec<Effect>) {
+    fn move_entries(&mut self, intent: &Intent, extent: Extent, now_ms: u64) {
         let Intent { mount, store_path: ref from, store_path_to: ref to, .. } = *intent;
         for (path, entry) in self.entries.take(mount, to, extent) {
             let kept = entry.replaced(path == *to);
@@ -230,7 +224,7 @@ impl State {
         }
         let copied_ms = self.remote_time_ms(mount, now_ms);
         let modified_ms_max = self.time_of_day_ms(now_ms) + CLOCK_SKEW_MS_MAX;
-        for (path, mut entry) in self.take_entries(mount, from, extent, effects) {
+        for (path, mut entry) in self.take_entries(mount, from, extent) {
             entry.attributes.iter_mut().for_each(|attributes| attributes.stored_at(copied_ms));
             entry.stamp.iter_mut().for_each(|stamp| stamp.moved(self.time_of_day_ms(now_ms)));
             entry.properties.iter_mut().for_each(|properties| properties.renamed(modified_ms_max));

@@ -4,7 +4,6 @@
 //! checks the TTL again before it deletes, in case the path was renamed, recreated or given more time meanwhile.
 
 use super::table::MountPath;
-use crate::command::Effect;
 use crate::jobs::Job;
 use crate::writes::claimed_failure;
 use crate::{State, account_of, not_initialized};
@@ -120,14 +119,14 @@ impl State {
 
     /// Submits jobs for the expired TTLs: one that frees cached data, and one that deletes paths. TTLs that do not fit
     /// into these jobs wait for the next call.
-    pub(crate) fn expire_ttls(&mut self, now_ms: u64, effects: &mut Vec<Effect>) {
+    pub(crate) fn expire_ttls(&mut self, now_ms: u64) {
         for action in [TtlAction::Free, TtlAction::Delete] {
             let due = self.due_ttls(now_ms).filter(|(_, entry)| entry.action == action).take(EXPIRED_TOGETHER_MAX);
             let due: Vec<_> = due.map(|(key, entry)| (key.clone(), *entry)).collect();
             let paths = due.iter().filter_map(|(key, _)| self.ttl_path(key)).collect();
             let spec = JobSpec { timeout_ms: REQUEST_TIMEOUT_MS, ..JobSpec::new(JobKind::Expire(action), paths) };
             if !due.is_empty()
-                && let Ok(job) = self.submit_job(spec, now_ms, effects)
+                && let Ok(job) = self.submit_job(spec, now_ms)
             {
                 for (key, entry) in due {
                     self.replace_ttl(&key, Some(TtlEntry { job: Some(job), ..entry }));

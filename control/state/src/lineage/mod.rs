@@ -23,7 +23,7 @@ pub use inputs::{Dependant, Fate};
 pub use table::LINEAGE_RECORDS_MAX;
 pub(crate) use table::{Record, Records};
 
-use crate::{Effect, Reply, State, WrittenFile};
+use crate::{Reply, State, WrittenFile};
 use citius_wire::{Failure, LineageId, LineageSpec, NamespacePath, RunReport, SharedLimit, Status, WriteType};
 use rkyv::{Archive, Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -52,19 +52,14 @@ pub enum LineageChange {
 }
 
 impl State {
-    pub(super) fn change_lineage(
-        &mut self,
-        change: &LineageChange,
-        now_ms: u64,
-        effects: &mut Vec<Effect>,
-    ) -> Result<Reply, Failure> {
+    pub(super) fn change_lineage(&mut self, change: &LineageChange, now_ms: u64) -> Result<Reply, Failure> {
         let mut reply = Reply::Done;
         match change {
             LineageChange::Create(spec) => reply = Reply::Lineage(self.add_record(spec.normalized()?)?),
             LineageChange::Remove(id) => {
                 self.check_removable(*id)?;
                 if let Some(job) = self.record(*id)?.job {
-                    self.cancel_job(job, now_ms, effects)?;
+                    self.cancel_job(job, now_ms)?;
                 }
                 self.checkpoint(*id, now_ms);
                 self.lineage.remove(*id);
@@ -73,7 +68,7 @@ impl State {
                 self.check_share(SharedLimit::Jobs, 1)?;
                 self.request_recovery(*id)?;
             }
-            LineageChange::Report(id, run, report) => self.report_run(*id, *run, report, now_ms, effects)?,
+            LineageChange::Report(id, run, report) => self.report_run(*id, *run, report, now_ms)?,
             LineageChange::Advance { wanted, checkpoints } => {
                 for id in wanted {
                     if self.record(*id).is_ok() {
@@ -88,7 +83,7 @@ impl State {
                 }
             }
         }
-        self.advance_lineage(now_ms, effects);
+        self.advance_lineage(now_ms);
         Ok(reply)
     }
 

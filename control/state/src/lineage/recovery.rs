@@ -1,7 +1,7 @@
 //! Decides which records run. A record has at most one job, and gets it only when none of its inputs is lost.
 
 use super::Record;
-use crate::{Effect, State, WrittenFile};
+use crate::{State, WrittenFile};
 use citius_wire::{ExitCode, Failure, JobId, JobKind, JobSpec, JobState, LineageId, Status};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -44,14 +44,14 @@ impl State {
         self.lineage.by_id[&id].parents.iter().any(|parent| self.has_job(*parent))
     }
 
-    pub(super) fn advance_lineage(&mut self, now_ms: u64, effects: &mut Vec<Effect>) {
+    pub(super) fn advance_lineage(&mut self, now_ms: u64) {
         for (id, step) in self.due_steps() {
             match step {
                 Step::Run => {
                     let spec = &self.lineage.by_id[&id].spec;
                     let ability = Some(spec.runner.clone());
                     let job = JobSpec { ability, ..JobSpec::new(JobKind::Recompute(id.0), spec.outputs.clone()) };
-                    match self.submit_job(job, now_ms, effects) {
+                    match self.submit_job(job, now_ms) {
                         Ok(job) => self.lineage.get_mut(id).job = Some(job),
                         // The step stays due.
                         Err(failure) if failure.status.is_retryable() => {}
@@ -155,7 +155,7 @@ impl State {
     }
 
     /// Records the end of a job, if it belongs to a record.
-    pub(crate) fn lineage_job_ended(&mut self, job_id: JobId, now_ms: u64, effects: &mut Vec<Effect>) {
+    pub(crate) fn lineage_job_ended(&mut self, job_id: JobId, now_ms: u64) {
         let Some(job) = self.job(job_id) else { return };
         let JobKind::Recompute(id) = job.spec.kind else { return };
         let (status, reason) = match job.tally.errors.first().filter(|_| job.state() == JobState::Failed) {
@@ -172,7 +172,7 @@ impl State {
         if self.record(LineageId(id)).is_ok_and(|record| record.job == Some(job_id)) {
             let record = self.lineage.get_mut(LineageId(id));
             (record.job, record.failure) = (None, failure);
-            self.advance_lineage(now_ms, effects);
+            self.advance_lineage(now_ms);
         }
     }
 }

@@ -6,7 +6,7 @@
 //! ```
 
 use crate::writes::claimed_failure;
-use crate::{Effect, State, WriteOutcome, WrittenFile};
+use crate::{State, WriteOutcome, WrittenFile};
 use citius_wire::{
     Failure, FileKey, JobState, LINEAGE_FILES_MAX, LineageId, OutputFile, RUN_LOG_BYTES_MAX, RunInfo, RunPhase,
     RunReport, Status, WriteType,
@@ -20,7 +20,6 @@ impl State {
         number: u32,
         report: &RunReport,
         now_ms: u64,
-        effects: &mut Vec<Effect>,
     ) -> Result<(), Failure> {
         let record = self.record(id)?;
         let is_first = record.published_ms.is_none();
@@ -41,7 +40,7 @@ impl State {
                 if is_first {
                     self.record_outputs(id, files)?;
                 } else {
-                    self.replace_lost_outputs(id, files, effects)?;
+                    self.replace_lost_outputs(id, files)?;
                     self.end_run(id, now_ms);
                 }
                 self.lineage.get_mut(id).run.log = tail(log);
@@ -92,12 +91,7 @@ impl State {
     }
 
     /// Files that were deleted or overwritten during the run are not lost any more, so they never come back.
-    fn replace_lost_outputs(
-        &mut self,
-        id: LineageId,
-        written: &[OutputFile],
-        effects: &mut Vec<Effect>,
-    ) -> Result<(), Failure> {
+    fn replace_lost_outputs(&mut self, id: LineageId, written: &[OutputFile]) -> Result<(), Failure> {
         let mut by_content: BTreeMap<_, Vec<WrittenFile>> = BTreeMap::new();
         for (output, file) in self.new_files(written) {
             by_content.entry((file.mount, file.length, output.digest)).or_default().push(file);
@@ -120,22 +114,22 @@ impl State {
             output.key = new.key;
         }
         for (lost, new) in replacements {
-            self.replace_file(lost, new, effects);
+            self.replace_file(lost, new);
         }
         self.lineage.set_files(id, outputs);
         Ok(())
     }
 
     /// Gives a new file the name, the modification time and the place in the backlog of a lost one.
-    fn replace_file(&mut self, lost: FileKey, new: FileKey, effects: &mut Vec<Effect>) {
+    fn replace_file(&mut self, lost: FileKey, new: FileKey) {
         let [lost_slot, slot] = [lost, new].map(|key| self.files.find(key).expect("both files were just found"));
         let path = self.path_of(self.files.get(lost_slot));
         let modified_ms = self.files.get(lost_slot).modified_ms;
         let queued_ms = self.backlog.get(lost).map(|entry| entry.since_ms);
-        self.remove_complete_file(lost_slot, effects);
+        self.remove_complete_file(lost_slot);
         self.write_outcomes.record(lost, WriteOutcome::Recomputed(new));
 
-        self.cancel_attempt(new, effects);
+        self.cancel_attempt(new);
         self.namespace.relink(self.files.get(slot).inode, |links| links.file = None);
         let inode = self.namespace.ensure(&path);
         let slot = self.files.complete(slot, WrittenFile { inode, modified_ms, ..self.files.get(slot) });

@@ -9,7 +9,7 @@ mod keys;
 mod uploads;
 
 use super::State;
-use super::command::{Caller, Effect, Reply};
+use super::command::{Caller, Reply};
 use super::cow::CowMap;
 use citius_wire::{
     AccessKey, Account, Failure, FileKey, ObjectChange, Part, Properties, SharedLimit, Status, Upload, WriteTerms,
@@ -205,14 +205,13 @@ impl State {
         change: &ObjectChange,
         caller: Option<Caller>,
         now_ms: u64,
-        effects: &mut Vec<Effect>,
     ) -> Result<Reply, Failure> {
         match change {
             ObjectChange::SetTerms(file, terms) => self.set_terms(*file, terms, caller, now_ms)?,
             ObjectChange::SetProperties { path, version, changes } => self.set_properties(path, *version, changes)?,
             ObjectChange::BeginUpload(name, properties) => self.begin_upload(name, properties, now_ms)?,
             ObjectChange::AddPart(name, part) => self.add_part(name, part, now_ms)?,
-            ObjectChange::AbortUpload(name) => self.abort_upload(name, now_ms, effects)?,
+            ObjectChange::AbortUpload(name) => self.abort_upload(name, now_ms)?,
             ObjectChange::ForgetUpload(name) => self.objects.forget_upload(name),
             ObjectChange::AddSource(name, source) => self.add_source(name, source)?,
             ObjectChange::AddKey(key) => self.objects.add_key(key)?,

@@ -3,7 +3,6 @@
 
 use super::{Charge, Objects, Weighed, weight};
 use crate::State;
-use crate::command::Effect;
 use crate::files::{AbortReason, WrittenFile};
 use citius_wire::{
     Account, Failure, NamespacePath, PART_NUMBER_MAX, Part, Permissions, Properties, SharedLimit, Status,
@@ -108,12 +107,7 @@ impl State {
         listed(all.filter(|upload| now_ms.saturating_sub(upload.changed_ms) >= lifetime_ms(upload)))
     }
 
-    pub(super) fn abort_upload(
-        &mut self,
-        name: &UploadName,
-        now_ms: u64,
-        effects: &mut Vec<Effect>,
-    ) -> Result<(), Failure> {
+    pub(super) fn abort_upload(&mut self, name: &UploadName, now_ms: u64) -> Result<(), Failure> {
         self.objects.check_open(name)?;
         let writer = self.resolve(&NamespacePath::parse(&name.path)?).ok().and_then(|found| found.writer);
         let completed = |file: &WrittenFile| Some(self.objects.terms(file.key)?.completes?.0);
@@ -121,7 +115,7 @@ impl State {
             if !self.is_tentative(file) {
                 return Err(Failure::new(Status::FileBusy, "the upload is being completed"));
             }
-            self.abort_write(self.find_write(file.key)?, AbortReason::Deleted, effects);
+            self.abort_write(self.find_write(file.key)?, AbortReason::Deleted);
         }
         self.objects.set_phase(name, UploadPhase::Aborted, now_ms);
         Ok(())

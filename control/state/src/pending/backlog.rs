@@ -263,26 +263,20 @@ impl State {
         Ok(Reply::Done)
     }
 
-    pub(crate) fn persist_done(
-        &mut self,
-        key: FileKey,
-        token: &[u8],
-        now_ms: u64,
-        effects: &mut Vec<Effect>,
-    ) -> Result<Reply, Failure> {
+    pub(crate) fn persist_done(&mut self, key: FileKey, token: &[u8], now_ms: u64) -> Result<Reply, Failure> {
         let PersistAttempt { id, has_intent: true, .. } = *self.backlog.attempt_mut(key) else {
             let text = format!("file {key} was published, but the log has no intent for it");
             return Err(Failure::new(Status::Protocol, text));
         };
         self.backlog.take_attempt(key);
-        self.advance_rename(self.file(key).expect("the backlog holds files"), token, now_ms, effects);
+        self.advance_rename(self.file(key).expect("the backlog holds files"), token, now_ms);
         let file = self.files.remove(self.files.find(key).expect("the backlog holds files"));
         let path = self.path_of(file);
         let store_path = self.store_path(file.mount, &path);
         let to = FileKey::of_version(file.mount, store_path, token);
         self.content_stored(file.mount, store_path, to, now_ms);
         let is_guarded = self.stamp_file(file.mount, store_path, token, file.modified_ms, now_ms);
-        effects.push(Effect::Rekey { from: key, to: to.of_blocks(is_guarded), ring: self.ring_at(file.epoch) });
+        self.effects.push(Effect::Rekey { from: key, to: to.of_blocks(is_guarded), ring: self.ring_at(file.epoch) });
         self.backlog.remove(file);
         self.workers.unpin_ring(file.epoch);
         self.namespace.relink(file.inode, |links| links.file = None);
@@ -295,37 +289,37 @@ impl State {
         Ok(Reply::Persisted(to, is_guarded))
     }
 
-    pub(crate) fn persist_failed(&mut self, id: FileKey, is_lost: bool, effects: &mut Vec<Effect>) -> Reply {
+    pub(crate) fn persist_failed(&mut self, id: FileKey, is_lost: bool) -> Reply {
         let Some((file, attempt)) = self.backlog.attempt(id) else { return Reply::Done };
         if attempt.has_intent {
             self.backlog.attempt_mut(file).publisher = None;
         } else {
-            self.cancel_attempt(file, effects);
+            self.cancel_attempt(file);
         }
         self.backlog.entry_mut(file).is_lost = is_lost;
         Reply::Done
     }
 
     /// Ends the attempts of a worker that is gone.
-    pub(crate) fn fail_attempts_of(&mut self, gone: WorkerIncarnation, effects: &mut Vec<Effect>) {
+    pub(crate) fn fail_attempts_of(&mut self, gone: WorkerIncarnation) {
         let its = self.backlog.attempts().filter(|(_, attempt)| attempt.publisher == Some(gone));
         for id in its.map(|(_, attempt)| attempt.id).collect::<Vec<_>>() {
-            self.persist_failed(id, false, effects);
+            self.persist_failed(id, false);
         }
     }
 
     /// Cancels the attempts for the files at and below a path that is about to change.
-    pub(crate) fn cancel_attempts_below(&mut self, path: &NamespacePath, effects: &mut Vec<Effect>) {
+    pub(crate) fn cancel_attempts_below(&mut self, path: &NamespacePath) {
         if self.backlog.attempts.is_empty() {
             return;
         }
         for file in self.files_below(path).map(|file| file.key).collect::<Vec<_>>() {
-            self.cancel_attempt(file, effects);
+            self.cancel_attempt(file);
         }
     }
 
     /// Cancels the attempt for a file, if there is one. Its staged data is recorded until it is cleaned up.
-    pub(crate) fn cancel_attempt(&mut self, key: FileKey, effects: &mut Vec<Effect>) {
+    pub(crate) fn cancel_attempt(&mut self, key: FileKey) {
         let Some(PersistAttempt { id, publisher, record, has_intent }) = self.backlog.take_attempt(key) else { return };
         assert!(!has_intent, "an intent is settled, not cancelled");
         if !record.is_empty() {
@@ -333,7 +327,7 @@ impl State {
             let store_path = self.store_path(file.mount, &self.destination_of(file).0).to_owned();
             let upload = OrphanedUpload { mount: file.mount, store_path, record, publisher };
             self.orphaned_uploads.insert(id, upload);
-            effects.push(Effect::OrphanedUpload(id));
+            self.effects.push(Effect::OrphanedUpload(id));
         }
     }
 

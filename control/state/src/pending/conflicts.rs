@@ -4,7 +4,6 @@
 //! recorded until a user renames or deletes that file.
 
 use crate::State;
-use crate::command::Effect;
 use crate::files::WrittenFile;
 use crate::writes::{claimed_failure, exists_failure};
 use citius_wire::{Failure, FileKey, NamespacePath, Status};
@@ -43,12 +42,7 @@ impl State {
         Ok(())
     }
 
-    pub(super) fn record_conflict(
-        &mut self,
-        key: FileKey,
-        name: &str,
-        effects: &mut Vec<Effect>,
-    ) -> Result<(), Failure> {
+    pub(super) fn record_conflict(&mut self, key: FileKey, name: &str) -> Result<(), Failure> {
         let replaced = || Failure::new(Status::Unavailable, format!("file {key} has just been replaced: try again"));
         let file = self.file(key).filter(WrittenFile::is_complete).ok_or_else(replaced)?;
         self.check_not_persisting(file.inode)?;
@@ -61,7 +55,7 @@ impl State {
             return Err(exists_failure(&to));
         }
         self.check_room_for_conflict(&from)?;
-        self.cancel_attempt(key, effects);
+        self.cancel_attempt(key);
         let replaced = self.pending.remove(from.as_str());
         let has_writer = self.namespace.links(file.inode).writer.is_some();
         self.set_conflict(&from, None)?;

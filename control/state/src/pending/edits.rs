@@ -22,7 +22,7 @@ use super::{Pending, Stored, Upload, Wanted, kept_of, parse};
 use crate::State;
 use crate::changes::Begun;
 use crate::changes::intents::Intent;
-use crate::command::{Action, Effect, PriorVersions, Reply};
+use crate::command::{Action, PriorVersions, Reply};
 use crate::entries::StoredEntry;
 use crate::writes::claimed_failure;
 use citius_wire::{Failure, MountId, NamespacePath, SUCCESS_MARKER};
@@ -44,18 +44,13 @@ impl State {
         path.name() == Some(SUCCESS_MARKER) || self.has_private_at_or_below(path)
     }
 
-    pub(super) fn edit(
-        &mut self,
-        begun: &Begun<'_>,
-        action: &Action,
-        effects: &mut Vec<Effect>,
-    ) -> Result<(), Failure> {
+    pub(super) fn edit(&mut self, begun: &Begun<'_>, action: &Action) -> Result<(), Failure> {
         let first = NamespacePath::parse(action.paths().next().unwrap_or_default())?;
         let (path, left) = self.plan(begun.mount, action, begun.versions).ok_or_else(|| lagging_failure(&first))?;
         let attributes = kept_of(self.entry_of_stored(&path));
-        let id = self.begin_change(begun, action, effects)?;
+        let id = self.begin_change(begun, action)?;
         let intent = self.intents.by_id.remove(&id).expect("it has just begun");
-        self.end_change(&intent, &Ok(()), begun.now_ms, effects);
+        self.end_change(&intent, &Ok(()), begun.now_ms);
         self.pending.set(path.as_str(), Pending { attributes, since_ms: begun.now_ms, ..left });
         Ok(())
     }

@@ -39,7 +39,7 @@ pub(crate) use table::PendingTable;
 
 use crate::State;
 use crate::changes::Begun;
-use crate::command::{Action, Effect, PriorVersions, Reply};
+use crate::command::{Action, PriorVersions, Reply};
 use crate::entries::StoredEntry;
 use crate::read::Overlay;
 use crate::writes::claimed_failure;
@@ -202,20 +202,15 @@ impl State {
         }
     }
 
-    pub(crate) fn change_pending(
-        &mut self,
-        change: &PendingChange,
-        now_ms: u64,
-        effects: &mut Vec<Effect>,
-    ) -> Result<Reply, Failure> {
+    pub(crate) fn change_pending(&mut self, change: &PendingChange, now_ms: u64) -> Result<Reply, Failure> {
         match change {
             PendingChange::Edit(mount, action, versions) => {
-                self.edit(&Begun { mount: *mount, caller: None, versions, must_store: false, now_ms }, action, effects)?
+                self.edit(&Begun { mount: *mount, caller: None, versions, must_store: false, now_ms }, action)?
             }
             PendingChange::Flush(path) => return self.begin_flush(NamespacePath::parse(path)?, now_ms),
-            PendingChange::Forget(path) => self.forget_stored(&NamespacePath::parse(path)?, effects)?,
-            PendingChange::Discard(path) => self.discard(&NamespacePath::parse(path)?, effects)?,
-            PendingChange::RecordConflict { file, name } => self.record_conflict(*file, name, effects)?,
+            PendingChange::Forget(path) => self.forget_stored(&NamespacePath::parse(path)?)?,
+            PendingChange::Discard(path) => self.discard(&NamespacePath::parse(path)?)?,
+            PendingChange::RecordConflict { file, name } => self.record_conflict(*file, name)?,
             PendingChange::SetConflict(path, name) => {
                 self.set_conflict(&NamespacePath::parse(path)?, name.as_deref())?
             }
@@ -223,20 +218,20 @@ impl State {
         Ok(Reply::Done)
     }
 
-    fn forget_stored(&mut self, path: &NamespacePath, effects: &mut Vec<Effect>) -> Result<(), Failure> {
+    fn forget_stored(&mut self, path: &NamespacePath) -> Result<(), Failure> {
         if self.deferred_at(path.as_str()).is_some() && (!self.can_flush(path) || self.is_deferred_directory(path)) {
             return Err(claimed_failure(path));
         }
         if let Some(file) = self.file_at(path) {
             self.check_not_persisting(file.inode)?;
             // Its worker still uses the old condition.
-            self.cancel_attempt(file.key, effects);
+            self.cancel_attempt(file.key);
         }
         self.pending.remove(path.as_str());
         Ok(())
     }
 
-    fn discard(&mut self, top: &NamespacePath, effects: &mut Vec<Effect>) -> Result<(), Failure> {
+    fn discard(&mut self, top: &NamespacePath) -> Result<(), Failure> {
         self.check_no_mount(top, "discard")?;
         let affected = self.affected_files(top, self.find_changeable(top)?, "discard")?;
         if let Some(writer) = affected.writers.first() {
@@ -251,16 +246,16 @@ impl State {
         let records: BTreeMap<_, _> = records.into_iter().collect();
         for slot in affected.files {
             let path = self.path_of(self.files.get(slot));
-            self.remove_complete_file(slot, effects);
+            self.remove_complete_file(slot);
             if !records.contains_key(path.as_str()) {
-                self.remove_entries_at(mount, self.store_path(mount, &path), effects);
+                self.remove_entries_at(mount, self.store_path(mount, &path));
             }
             self.lineage.path_changed(|| path);
         }
         for (path, Pending { stored, attributes, .. }) in records {
             let path = parse(&path);
             match stored {
-                Stored::Nothing => self.remove_entries_at(mount, self.store_path(mount, &path), effects),
+                Stored::Nothing => self.remove_entries_at(mount, self.store_path(mount, &path)),
                 _ => self.restore_entry(mount, self.store_path(mount, &path), *attributes.unwrap_or_default()),
             }
         }

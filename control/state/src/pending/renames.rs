@@ -6,7 +6,7 @@
 use super::parse;
 use crate::State;
 use crate::changes::intents::{Intent, IntentId};
-use crate::command::{Effect, PriorVersions};
+use crate::command::PriorVersions;
 use crate::entries::StoredEntry;
 use crate::files::WrittenFile;
 use citius_wire::{Failure, NamespacePath};
@@ -111,12 +111,12 @@ impl State {
     }
 
     /// Lets the rename that waits for a file go on, now that the file is stored as the version `token`.
-    pub(super) fn advance_rename(&mut self, file: WrittenFile, token: &[u8], now_ms: u64, effects: &mut Vec<Effect>) {
+    pub(super) fn advance_rename(&mut self, file: WrittenFile, token: &[u8], now_ms: u64) {
         let Some(id) = self.rename_awaiting(file).map(|rename| rename.id) else { return };
         let rename = self.intents.by_id.get_mut(&id).expect("it was just found");
         if rename.upload == Upload::ToTarget {
             let rename = self.intents.by_id.remove(&id).expect("it was just found");
-            self.end_change(&rename, &Ok(()), now_ms, effects);
+            self.end_change(&rename, &Ok(()), now_ms);
             return;
         }
         if core::mem::take(&mut rename.moves_overlay_file) {
@@ -134,10 +134,10 @@ impl State {
     }
 
     /// Cancels the uploads of a rename that ends without them.
-    pub(crate) fn end_uploads(&mut self, id: IntentId, effects: &mut Vec<Effect>) -> Result<(), Failure> {
+    pub(crate) fn end_uploads(&mut self, id: IntentId) -> Result<(), Failure> {
         let files = self.intent(id).map(|intent| self.uploads_of(intent)).unwrap_or_default();
         files.iter().try_for_each(|file| self.check_not_persisting(file.inode))?;
-        files.iter().for_each(|file| self.cancel_attempt(file.key, effects));
+        files.iter().for_each(|file| self.cancel_attempt(file.key));
         Ok(())
     }
 }

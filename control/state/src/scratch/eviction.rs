@@ -81,7 +81,6 @@ impl ScratchState {
     /// Deletes closed files from the scratch namespace. If a new version is being written at such a path, the path's
     /// attributes are kept for it.
     pub fn remove_files(&mut self, files: &[FileKey]) -> Vec<Effect> {
-        let mut effects = Vec::new();
         for &key in files {
             let Some(slot) = self.state.files.find(key) else { continue };
             let file = self.state.files.get(slot);
@@ -90,8 +89,9 @@ impl ScratchState {
                 let store_path = self.state.store_path(file.mount, &path);
                 self.state.entries.change(file.mount, store_path, core::mem::take);
             }
-            self.state.remove_complete_file(slot, &mut effects);
+            self.state.remove_complete_file(slot);
         }
+        let effects = self.state.take_effects();
         self.settle(effects)
     }
 

@@ -128,11 +128,11 @@ impl ScratchState {
 
     fn follow_workers(&mut self, logged: &State) -> Vec<Effect> {
         let gone = self.state.workers.follow(&logged.workers);
-        let mut aborted = Vec::new();
         for worker in gone {
-            self.state.abort_writes_published_by(worker, &mut aborted);
+            self.state.abort_writes_published_by(worker);
             self.followed.search_from = Some((MountId(0), 0));
         }
+        let aborted = self.state.take_effects();
         self.settle(aborted)
     }
 
@@ -153,13 +153,15 @@ impl ScratchState {
     fn remove_ended_mounts(&mut self, logged: &State, now_ms: u64, effects: &mut Vec<Effect>) -> bool {
         let ended: Vec<_> = self.state.mounts().filter(|mount| logged.mount(mount.id).is_none()).cloned().collect();
         for mount in ended {
-            let mut aborted = Vec::new();
             let written = self.state.being_written().filter(|file| file.mount == mount.id).collect();
-            self.state.abort_writes(written, AbortReason::Deleted, &mut aborted);
+            self.state.abort_writes(written, AbortReason::Deleted);
+            let aborted = self.state.take_effects();
             effects.extend(self.settle(aborted));
             let files: Vec<_> = self.recency.oldest(mount.id).take(STEP_FILES).map(|(_, file)| file).collect();
             effects.extend(self.evict(files));
-            if self.state.mount_remove(mount.path.as_str(), now_ms, &mut Vec::new()).is_err() {
+            let removed = self.state.mount_remove(mount.path.as_str(), now_ms);
+            self.state.effects.clear();
+            if removed.is_err() {
                 return false;
             }
             self.recency.remove_mount(mount.id);

@@ -153,7 +153,6 @@ impl State {
         attributes: Option<&Attributes>,
         caller: Option<Caller>,
         now_ms: u64,
-        effects: &mut Vec<Effect>,
     ) -> Result<Reply, Failure> {
         let slot = self.find_write(key)?;
         self.check_writer(slot, caller.map(|caller| caller.client))?;
@@ -193,7 +192,7 @@ impl State {
         let replaced = self.complete_file_at(inode).and_then(|old| self.backlog.get(old.key));
         let since_ms = replaced.map_or(now_ms, |entry| entry.since_ms);
         if let Some(old) = self.namespace.links(inode).file {
-            self.remove_complete_file(old, effects);
+            self.remove_complete_file(old);
         }
         if self.pending.has_deferred() {
             self.want_file(&self.namespace.path(inode));
@@ -220,7 +219,6 @@ impl State {
         key: FileKey,
         reason: AbortReason,
         caller: Option<Caller>,
-        effects: &mut Vec<Effect>,
     ) -> Result<Reply, Failure> {
         // A write that is already gone needs no abort.
         let Some(slot) = self.files.find(key) else {
@@ -239,7 +237,7 @@ impl State {
         if file.is_unsettled() {
             return Err(publishing_failure(&path()));
         }
-        self.abort_write(slot, reason, effects);
+        self.abort_write(slot, reason);
         Ok(Reply::Done)
     }
 
@@ -280,7 +278,6 @@ impl State {
         record: &[u8],
         publisher: WorkerIncarnation,
         (attributes, is_labelled): (Option<&Attributes>, bool),
-        effects: &mut Vec<Effect>,
     ) -> Result<Reply, Failure> {
         check_record(record)?;
         if let Some((file, _)) = self.backlog.attempt(key) {
@@ -317,21 +314,15 @@ impl State {
             }
         }
         if let Some(replaced) = replaced {
-            self.cancel_attempt(replaced, effects);
+            self.cancel_attempt(replaced);
         }
         Ok(condition)
     }
 
-    pub(crate) fn publish_done(
-        &mut self,
-        key: FileKey,
-        token: &[u8],
-        now_ms: u64,
-        effects: &mut Vec<Effect>,
-    ) -> Result<Reply, Failure> {
+    pub(crate) fn publish_done(&mut self, key: FileKey, token: &[u8], now_ms: u64) -> Result<Reply, Failure> {
         check_token(token)?;
         if let Some((file, _)) = self.backlog.attempt(key) {
-            return self.persist_done(file, token, now_ms, effects);
+            return self.persist_done(file, token, now_ms);
         }
         if let (None, Some(WriteOutcome::Persisted(to, is_guarded))) =
             (self.files.find(key), self.write_outcomes.get(key))
@@ -355,7 +346,7 @@ impl State {
         let inode = file.inode;
         let write_type = file.write_type;
         if let Some(old) = self.namespace.links(inode).file {
-            self.remove_complete_file(old, effects);
+            self.remove_complete_file(old);
         }
         let file = self.files.remove(slot);
         let ring = self.ring_at(file.epoch);
@@ -363,14 +354,14 @@ impl State {
         self.release_stored_file(&path);
         self.workers.unpin_ring(file.epoch);
         self.write_outcomes.record(key, WriteOutcome::Persisted(to, is_guarded));
-        effects.push(match write_type {
+        self.effects.push(match write_type {
             WriteType::Through => Effect::Forget { file: key, ring },
             _ => Effect::Rekey { from: key, to: to.of_blocks(is_guarded), ring },
         });
         Ok(Reply::Persisted(to, is_guarded))
     }
 
-    pub(crate) fn publish_failed(&mut self, key: FileKey, effects: &mut Vec<Effect>) -> Result<Reply, Failure> {
+    pub(crate) fn publish_failed(&mut self, key: FileKey) -> Result<Reply, Failure> {
         if let Some((file, _)) = self.backlog.attempt(key) {
             self.backlog.take_attempt(file);
             return Ok(Reply::Done);
@@ -379,12 +370,12 @@ impl State {
         self.check_published(self.files.get(slot))?;
         // The publisher has checked that nothing is left in the under-store.
         self.files.change(slot, |_, write| write.phase = Phase::Writing);
-        self.abort_write(slot, AbortReason::PublishFailed, effects);
+        self.abort_write(slot, AbortReason::PublishFailed);
         Ok(Reply::Done)
     }
 
     /// Aborts a write. Data that it may have staged is recorded until it is cleaned up.
-    pub(crate) fn abort_write(&mut self, slot: FileSlot, reason: AbortReason, effects: &mut Vec<Effect>) {
+    pub(crate) fn abort_write(&mut self, slot: FileSlot, reason: AbortReason) {
         let file = self.files.get(slot);
         assert!(file.is_leased(), "only a write with a lease can be aborted");
         let key = file.key;
@@ -397,7 +388,7 @@ impl State {
             let store_path = self.store_path(mount, &path).to_owned();
             let upload = OrphanedUpload { mount, store_path, record: staged.record, publisher: staged.publisher };
             self.orphaned_uploads.insert(key, upload);
-            effects.push(Effect::OrphanedUpload(key));
+            self.effects.push(Effect::OrphanedUpload(key));
         }
         if self.entries.has_mount(mount)
             && self.replaced_token(&path).is_none()
@@ -408,8 +399,8 @@ impl State {
         self.objects.take_terms(key);
         self.keep_reserved_name(slot, reason);
         self.files.remove(slot);
-        effects.push(Effect::Forget { file: key, ring: self.ring_at(epoch) });
-        effects.push(Effect::Aborted { file: key, reason });
+        self.effects.push(Effect::Forget { file: key, ring: self.ring_at(epoch) });
+        self.effects.push(Effect::Aborted { file: key, reason });
         self.workers.unpin_ring(epoch);
         self.write_outcomes.record(key, WriteOutcome::Aborted(reason));
         self.namespace.relink(inode, |links| links.writer = None);
@@ -417,12 +408,12 @@ impl State {
     }
 
     /// Removes a complete file. The stored version that it was to replace stays with its path.
-    pub(crate) fn remove_complete_file(&mut self, slot: FileSlot, effects: &mut Vec<Effect>) {
-        self.cancel_attempt(self.files.get(slot).key, effects);
+    pub(crate) fn remove_complete_file(&mut self, slot: FileSlot) {
+        self.cancel_attempt(self.files.get(slot).key);
         let file = self.files.remove(slot);
         assert!(file.is_complete());
         self.backlog.remove(file);
-        effects.push(Effect::Forget { file: file.key, ring: self.ring_at(file.epoch) });
+        self.effects.push(Effect::Forget { file: file.key, ring: self.ring_at(file.epoch) });
         self.workers.unpin_ring(file.epoch);
         self.namespace.relink(file.inode, |links| links.file = None);
     }
