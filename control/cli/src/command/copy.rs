@@ -196,36 +196,28 @@ fn copy_directly(
     sources: Vec<Result<Source, CliError>>,
     interrupt: &Interrupt,
 ) -> Summary {
-    let progress = Progress::new(global, "copying");
-    let bytes = AtomicU64::new(0);
+    let copier = Copier { client, args, interrupt, progress: Progress::new(global, "copying"), bytes: 0.into() };
     let targets: Vec<CopyPath> = sources.iter().flatten().map(|source| source.to.clone()).collect();
     let mut summary = pool::run(
         args.jobs,
         |tasks| {
             for source in sources {
                 // After a failure, the other sources are still copied.
-                if let Err(error) = source.and_then(|source| list_tasks(client, &source, tasks, &progress, interrupt)) {
+                if let Err(error) = source.and_then(|source| copier.list_tasks(&source, tasks)) {
                     tasks.send(Err(error))?;
                 }
             }
             Ok(())
         },
-        |task: Task| {
-            let on_progress = |count| {
-                bytes.fetch_add(count, Ordering::Relaxed);
-                progress.advance(count);
-                interrupt.check()
-            };
-            match task {
-                _ if interrupt.check().is_err() => vec![interrupt.check()],
-                Task::File { from, to, mode } => vec![copy(client, args, &from, &to, mode, on_progress)],
-                Task::Link { from, to } => vec![copy_link(client, args, &from, &to)],
-                Task::SmallWrites(files) => write_small_files(client, args, files, on_progress),
-                Task::SmallReads(files) => read_small_files(client, args, &files, on_progress),
-            }
+        |task| match task {
+            _ if interrupt.check().is_err() => vec![interrupt.check()],
+            Task::File { from, to, mode } => vec![copier.copy(&from, &to, mode)],
+            Task::Link { from, to } => vec![copier.copy_link(&from, &to)],
+            Task::SmallWrites(files) => copier.write_small_files(files),
+            Task::SmallReads(files) => copier.read_small_files(&files),
         },
     );
-    progress.clear();
+    copier.progress.clear();
     // After a failure, what is at a target may not be the copy.
     if let Some(ttl) = args.ttl.get().filter(|_| summary.failed == 0) {
         for target in targets {
@@ -236,88 +228,177 @@ fn copy_directly(
             }
         }
     }
-    Summary { bytes: bytes.into_inner(), ..summary }
+    Summary { bytes: copier.bytes.into_inner(), ..summary }
 }
 
-/// Sends a task for each file at and below the source, and creates the target directories. A failure concerns one name
-/// only: the listing continues with the others.
-fn list_tasks(
-    client: &Client,
-    Source { from, to, is_dir }: &Source,
-    tasks: &TaskSender<'_, Task>,
-    progress: &Progress,
-    interrupt: &Interrupt,
-) -> Result<(), CliError> {
-    let send = |task| {
-        interrupt.check()?;
-        tasks.send(task)
-    };
-    match from {
-        CopyPath::Namespace(path) => {
-            let mut base = None;
-            let mut small_files = SmallFiles::new(Task::SmallReads);
-            for entry in Walk::new(client, path)? {
-                let entry = match entry {
-                    Ok(entry) => entry,
-                    Err(error) => {
-                        send(Err(error.into()))?;
-                        continue;
-                    }
-                };
-                let base = base.get_or_insert_with(|| entry.path.clone());
-                let relative_path = entry.path[base.len()..].trim_start_matches('/');
-                let target = if relative_path.is_empty() { to.clone() } else { to.join(relative_path) };
-                let mode = entry.info.attributes.as_ref().and_then(|attributes| attributes.mode);
-                if entry.info.kind == EntryKind::Directory {
-                    target.create_dir(client, mode)?;
-                } else if let CopyPath::Local(to) = &target
-                    && is_link(&entry.info)
-                {
-                    send(Ok(Task::Link { from: entry.path, to: to.clone() }))?;
-                } else {
-                    progress.add_total(entry.info.length);
-                    let task = match target {
-                        CopyPath::Local(to) if *is_dir && entry.info.length <= PUT_BYTES_MAX as u64 => {
-                            small_files.add(SmallFile { from: entry.path, to, mode }, entry.info.length)
+/// What the threads that copy from or to this machine share.
+struct Copier<'a> {
+    client: &'a Client,
+    args: &'a CpArgs,
+    interrupt: &'a Interrupt,
+    progress: Progress,
+    bytes: AtomicU64,
+}
+
+impl Copier<'_> {
+    /// Sends a task for each file at and below the source, and creates the target directories. A failure concerns one
+    /// name only: the listing continues with the others.
+    fn list_tasks(&self, source: &Source, tasks: &TaskSender<'_, Task>) -> Result<(), CliError> {
+        let Self { client, progress, interrupt, .. } = self;
+        let Source { from, to, is_dir } = source;
+        let send = |task| {
+            interrupt.check()?;
+            tasks.send(task)
+        };
+        match from {
+            CopyPath::Namespace(path) => {
+                let mut base = None;
+                let mut small_files = SmallFiles::new(Task::SmallReads);
+                for entry in Walk::new(client, path)? {
+                    let entry = match entry {
+                        Ok(entry) => entry,
+                        Err(error) => {
+                            send(Err(error.into()))?;
+                            continue;
                         }
-                        to => Some(Task::File { from: CopyPath::Namespace(entry.path), to, mode }),
                     };
-                    task.map_or(Ok(()), |task| send(Ok(task)))?;
-                }
-            }
-            small_files.take().map_or(Ok(()), |task| send(Ok(task)))?;
-        }
-        CopyPath::Local(path) if !is_dir => {
-            progress.add_total(fs::metadata(path).map_or(0, |metadata| metadata.len()));
-            send(Ok(Task::File { from: from.clone(), to: to.clone(), mode: local_mode(path) }))?;
-        }
-        CopyPath::Local(path) => {
-            let mut small_files = SmallFiles::new(Task::SmallWrites);
-            let mut pending = vec![(path.clone(), to.clone())];
-            while let Some((dir, target)) = pending.pop() {
-                target.create_dir(client, local_mode(&dir))?;
-                for entry in fs::read_dir(&dir).map_err(|error| local_error(&dir, &error))? {
-                    match inspect_entry(&entry.map_err(|error| local_error(&dir, &error))?, path) {
-                        Ok((path, name, metadata)) if metadata.is_dir() => pending.push((path, target.join(&name))),
-                        Ok((path, name, metadata)) => {
-                            progress.add_total(metadata.len());
-                            let mode = Some(metadata.mode());
-                            let task = match target.join(&name) {
-                                CopyPath::Namespace(to) if metadata.len() <= PUT_BYTES_MAX as u64 => {
-                                    small_files.add(SmallFile { from: path, to, mode }, metadata.len())
-                                }
-                                to => Some(Task::File { from: CopyPath::Local(path), to, mode }),
-                            };
-                            task.map_or(Ok(()), |task| send(Ok(task)))?;
-                        }
-                        Err(error) => send(Err(error))?,
+                    let base = base.get_or_insert_with(|| entry.path.clone());
+                    let relative_path = entry.path[base.len()..].trim_start_matches('/');
+                    let target = if relative_path.is_empty() { to.clone() } else { to.join(relative_path) };
+                    let mode = entry.info.attributes.as_ref().and_then(|attributes| attributes.mode);
+                    if entry.info.kind == EntryKind::Directory {
+                        target.create_dir(client, mode)?;
+                    } else if let CopyPath::Local(to) = &target
+                        && is_link(&entry.info)
+                    {
+                        send(Ok(Task::Link { from: entry.path, to: to.clone() }))?;
+                    } else {
+                        progress.add_total(entry.info.length);
+                        let task = match target {
+                            CopyPath::Local(to) if *is_dir && entry.info.length <= PUT_BYTES_MAX as u64 => {
+                                small_files.add(SmallFile { from: entry.path, to, mode }, entry.info.length)
+                            }
+                            to => Some(Task::File { from: CopyPath::Namespace(entry.path), to, mode }),
+                        };
+                        task.map_or(Ok(()), |task| send(Ok(task)))?;
                     }
                 }
+                small_files.take().map_or(Ok(()), |task| send(Ok(task)))?;
             }
-            small_files.take().map_or(Ok(()), |task| send(Ok(task)))?;
+            CopyPath::Local(path) if !is_dir => {
+                progress.add_total(fs::metadata(path).map_or(0, |metadata| metadata.len()));
+                send(Ok(Task::File { from: from.clone(), to: to.clone(), mode: local_mode(path) }))?;
+            }
+            CopyPath::Local(path) => {
+                let mut small_files = SmallFiles::new(Task::SmallWrites);
+                let mut pending = vec![(path.clone(), to.clone())];
+                while let Some((dir, target)) = pending.pop() {
+                    target.create_dir(client, local_mode(&dir))?;
+                    for entry in fs::read_dir(&dir).map_err(|error| local_error(&dir, &error))? {
+                        match inspect_entry(&entry.map_err(|error| local_error(&dir, &error))?, path) {
+                            Ok((path, name, metadata)) if metadata.is_dir() => pending.push((path, target.join(&name))),
+                            Ok((path, name, metadata)) => {
+                                progress.add_total(metadata.len());
+                                let mode = Some(metadata.mode());
+                                let task = match target.join(&name) {
+                                    CopyPath::Namespace(to) if metadata.len() <= PUT_BYTES_MAX as u64 => {
+                                        small_files.add(SmallFile { from: path, to, mode }, metadata.len())
+                                    }
+                                    to => Some(Task::File { from: CopyPath::Local(path), to, mode }),
+                                };
+                                task.map_or(Ok(()), |task| send(Ok(task)))?;
+                            }
+                            Err(error) => send(Err(error))?,
+                        }
+                    }
+                }
+                small_files.take().map_or(Ok(()), |task| send(Ok(task)))?;
+            }
         }
+        Ok(())
     }
-    Ok(())
+
+    /// Writes small files together.
+    fn write_small_files(&self, files: Vec<SmallFile<PathBuf, String>>) -> Vec<Result<(), CliError>> {
+        let mut results = Vec::new();
+        let mut contents = Vec::with_capacity(files.len());
+        for SmallFile { from, to, mode } in files {
+            let is_plain = matches!(mode_of_copy(self.client, mode, &to), Ok(None));
+            match fs::read(&from) {
+                Ok(content) if is_plain && content.len() <= PUT_BYTES_MAX => contents.push((to, content)),
+                // It needs a mode, or has grown since it was listed.
+                Ok(_) => results.push(self.copy(&CopyPath::Local(from), &CopyPath::Namespace(to), mode)),
+                Err(error) => results.push(Err(local_error(&from, &error))),
+            }
+        }
+        let files: Vec<_> = contents.iter().map(|(path, content)| (path.as_str(), content.as_slice())).collect();
+        let written = self.client.write_files(&files, create_options(self.args));
+        results.extend(written.into_iter().map(|written| self.on_progress(written?.length)));
+        results
+    }
+
+    /// Reads small files together, and writes them to this machine.
+    fn read_small_files(&self, files: &[SmallFile<String, PathBuf>]) -> Vec<Result<(), CliError>> {
+        let paths: Vec<&str> = files.iter().map(|file| file.from.as_str()).collect();
+        let contents = self.client.read_files(&paths);
+        let write = |(content, file): (Result<Vec<u8>, citius_client::Error>, &SmallFile<String, PathBuf>)| {
+            let content = content?;
+            write_local(self.args, &file.to, file.mode, |count| self.on_progress(count), |write| write(&content))
+        };
+        contents.into_iter().zip(files).map(write).collect()
+    }
+
+    fn copy(&self, from: &CopyPath, to: &CopyPath, source_mode: Option<u32>) -> Result<(), CliError> {
+        match (from, to) {
+            (CopyPath::Local(from), CopyPath::Namespace(to)) => {
+                let mut file = fs::File::open(from).map_err(|error| local_error(from, &error))?;
+                let mode = mode_of_copy(self.client, source_mode, to)?;
+                let mut writer =
+                    self.client.create_with(to, create_options(self.args), &Attributes::of_mode(mode).into())?;
+                with_buffer(|buffer| {
+                    loop {
+                        let count = file.read(buffer).map_err(|error| local_error(from, &error))?;
+                        if count == 0 {
+                            return Ok::<_, CliError>(());
+                        }
+                        writer.append(&buffer[..count])?;
+                        self.on_progress(count as u64)?;
+                    }
+                })?;
+                writer.close()?;
+            }
+            (CopyPath::Namespace(from), CopyPath::Local(to)) => {
+                let on_progress = |count| self.on_progress(count);
+                write_local(self.args, to, source_mode, on_progress, |write| {
+                    read_chunks(&self.client.open(from)?, write)
+                })?;
+            }
+            _ => unreachable!("a job copies within the namespace, and nothing copies within this machine"),
+        }
+        Ok(())
+    }
+
+    /// Makes a link on this machine. A device or a pipe cannot be replaced by one, so it gets the content of the
+    /// target.
+    fn copy_link(&self, from: &str, to: &Path) -> Result<(), CliError> {
+        if fs::metadata(to).is_ok_and(|found| !found.is_file() && !found.is_dir()) {
+            return write_local(self.args, to, None, |_| Ok(()), |write| read_chunks(&self.client.open(from)?, write));
+        }
+        let target = self.client.open_no_follow(from)?.read_link()?;
+        if !self.args.force && to.symlink_metadata().is_ok() {
+            return Err(already_exists(to));
+        }
+        let temporary = temporary_path(to);
+        std::os::unix::fs::symlink(target, &temporary).map_err(|error| local_error(to, &error))?;
+        rename_into_place(&temporary, to, self.args.force).inspect_err(|_| drop(fs::remove_file(&temporary)))
+    }
+
+    /// Counts copied bytes. Fails if the command was interrupted.
+    fn on_progress(&self, count: u64) -> Result<(), CliError> {
+        self.bytes.fetch_add(count, Ordering::Relaxed);
+        self.progress.advance(count);
+        self.interrupt.check()
+    }
 }
 
 /// The mode of a pipe or a device says nothing about what is read from it.
@@ -360,96 +441,6 @@ fn is_ancestor(path: &Path, metadata: &fs::Metadata, top: &Path) -> bool {
     let ancestors = path.ancestors().skip(1).take_while(|ancestor| ancestor.starts_with(top));
     let mut ids = ancestors.filter_map(|ancestor| fs::metadata(ancestor).ok()).map(|found| (found.dev(), found.ino()));
     ids.any(|id| id == (metadata.dev(), metadata.ino()))
-}
-
-/// Writes small files together.
-fn write_small_files(
-    client: &Client,
-    args: &CpArgs,
-    files: Vec<SmallFile<PathBuf, String>>,
-    on_progress: impl Fn(u64) -> Result<(), CliError>,
-) -> Vec<Result<(), CliError>> {
-    let mut results = Vec::new();
-    let mut contents = Vec::with_capacity(files.len());
-    for SmallFile { from, to, mode } in files {
-        let is_plain = matches!(mode_of_copy(client, mode, &to), Ok(None));
-        match fs::read(&from) {
-            Ok(content) if is_plain && content.len() <= PUT_BYTES_MAX => contents.push((to, content)),
-            // It needs a mode, or has grown since it was listed.
-            Ok(_) => {
-                let copied = copy(client, args, &CopyPath::Local(from), &CopyPath::Namespace(to), mode, &on_progress);
-                results.push(copied);
-            }
-            Err(error) => results.push(Err(local_error(&from, &error))),
-        }
-    }
-    let files: Vec<_> = contents.iter().map(|(path, content)| (path.as_str(), content.as_slice())).collect();
-    let written = client.write_files(&files, create_options(args));
-    results.extend(written.into_iter().map(|written| on_progress(written?.length)));
-    results
-}
-
-/// Reads small files together, and writes them to this machine.
-fn read_small_files(
-    client: &Client,
-    args: &CpArgs,
-    files: &[SmallFile<String, PathBuf>],
-    on_progress: impl Fn(u64) -> Result<(), CliError>,
-) -> Vec<Result<(), CliError>> {
-    let paths: Vec<&str> = files.iter().map(|file| file.from.as_str()).collect();
-    let contents = client.read_files(&paths);
-    let write = |(content, file): (Result<Vec<u8>, citius_client::Error>, &SmallFile<String, PathBuf>)| {
-        let content = content?;
-        write_local(args, &file.to, file.mode, &on_progress, |write| write(&content))
-    };
-    contents.into_iter().zip(files).map(write).collect()
-}
-
-fn copy(
-    client: &Client,
-    args: &CpArgs,
-    from: &CopyPath,
-    to: &CopyPath,
-    source_mode: Option<u32>,
-    on_progress: impl Fn(u64) -> Result<(), CliError>,
-) -> Result<(), CliError> {
-    match (from, to) {
-        (CopyPath::Local(from), CopyPath::Namespace(to)) => {
-            let mut file = fs::File::open(from).map_err(|error| local_error(from, &error))?;
-            let mode = mode_of_copy(client, source_mode, to)?;
-            let mut writer = client.create_with(to, create_options(args), &Attributes::of_mode(mode).into())?;
-            with_buffer(|buffer| {
-                loop {
-                    let count = file.read(buffer).map_err(|error| local_error(from, &error))?;
-                    if count == 0 {
-                        return Ok::<_, CliError>(());
-                    }
-                    writer.append(&buffer[..count])?;
-                    on_progress(count as u64)?;
-                }
-            })?;
-            writer.close()?;
-        }
-        (CopyPath::Namespace(from), CopyPath::Local(to)) => {
-            write_local(args, to, source_mode, on_progress, |write| read_chunks(&client.open(from)?, write))?;
-        }
-        _ => unreachable!("a job copies within the namespace, and nothing copies within this machine"),
-    }
-    Ok(())
-}
-
-/// Makes a link on this machine. A device or a pipe cannot be replaced by one, so it gets the content of the target.
-fn copy_link(client: &Client, args: &CpArgs, from: &str, to: &Path) -> Result<(), CliError> {
-    if fs::metadata(to).is_ok_and(|found| !found.is_file() && !found.is_dir()) {
-        return write_local(args, to, None, |_| Ok(()), |write| read_chunks(&client.open(from)?, write));
-    }
-    let target = client.open_no_follow(from)?.read_link()?;
-    if !args.force && to.symlink_metadata().is_ok() {
-        return Err(already_exists(to));
-    }
-    let temporary = temporary_path(to);
-    std::os::unix::fs::symlink(target, &temporary).map_err(|error| local_error(to, &error))?;
-    rename_into_place(&temporary, to, args.force).inspect_err(|_| drop(fs::remove_file(&temporary)))
 }
 
 /// Writes a file of this machine, whose bytes `produce` passes on. It has a temporary name until it is complete. Links
