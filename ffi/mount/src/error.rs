@@ -10,14 +10,14 @@ pub(crate) type Result<T> = core::result::Result<T, Error>;
 #[non_exhaustive]
 pub enum Error {
     /// An error that is just an errno, usually because POSIX forbids the call.
-    #[error("{0}")]
-    Refused(Errno),
+    #[error(transparent)]
+    Refused(#[from] Errno),
     /// A refusal with a message, for cases that the errno alone does not explain.
     #[error("{1}")]
     Explained(Errno, String),
     /// An error from the cluster, or from the local spool that buffers writes.
-    #[error("{0}")]
-    Failed(citius_client::Error),
+    #[error(transparent)]
+    Failed(#[from] citius_client::Error),
 }
 
 impl Error {
@@ -54,17 +54,5 @@ impl Error {
     pub fn is_routine(&self) -> bool {
         let routine = [Errno::NOENT, Errno::EXIST, Errno::NOTDIR, Errno::ISDIR, Errno::NOTEMPTY, Errno::XDEV];
         matches!(self, Self::Refused(errno) if *errno != Errno::IO) || routine.contains(&self.errno())
-    }
-}
-
-impl From<Errno> for Error {
-    fn from(errno: Errno) -> Self {
-        Self::Refused(errno)
-    }
-}
-
-impl From<citius_client::Error> for Error {
-    fn from(error: citius_client::Error) -> Self {
-        Self::Failed(error)
     }
 }
