@@ -27,7 +27,6 @@ use citius_wire::{
     WorkerId,
 };
 use futures::future::BoxFuture;
-use std::fmt;
 use std::net::SocketAddr;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
@@ -163,12 +162,6 @@ impl CachedFiles {
         let mounts = view.uris().filter(|(_, uri)| uri.starts_with(uri_prefix));
         let files = mounts.flat_map(|(mount, _)| self.0.cache.ask(|cache| cache.first_blocks(mount, bytes_min)));
         files.map(|(version, file)| (version, file.mount, file.path)).collect()
-    }
-}
-
-impl fmt::Debug for Worker {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Worker").field("data_address", &self.data_address).finish_non_exhaustive()
     }
 }
 

@@ -201,12 +201,6 @@ pub struct Master {
     config: MasterConfig,
 }
 
-impl std::fmt::Debug for Master {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Master").field("addresses", &self.addresses).finish_non_exhaustive()
-    }
-}
-
 impl Master {
     /// Starts a master on the current tokio runtime, and returns once it is a voter. The only master then serves; one
     /// of several may still wait for an election.

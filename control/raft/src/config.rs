@@ -40,7 +40,7 @@ pub(crate) const ROUND_TRIP_MAX: Duration = Duration::from_secs(5);
 pub(crate) const ROUND_TRIPS_PER_CALL_MAX: u32 = 5;
 
 /// Configuration of the log. The defaults suit a master; tests use small values.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub struct Config {
     /// The address at which other members reach this one. The only voter records it in the membership when it starts.
     pub address: String,

@@ -1,10 +1,10 @@
 //! Requests to other members: the [`Transport`], and openraft's network over it.
 
 use std::collections::BTreeMap;
+use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
-use std::{fmt, io};
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -48,12 +48,6 @@ impl CallProgress {
     /// Reports that more of the request has reached the other member.
     pub fn report(&self) {
         self.0.store(true, Ordering::Relaxed);
-    }
-}
-
-impl fmt::Debug for dyn Transport {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Transport")
     }
 }
 

@@ -1,7 +1,6 @@
 //! openraft's types with their parameters filled in, and conversions between them and the types of this module.
 
 use std::any::Any;
-use std::fmt;
 
 use openraft::impls::{BasicNode, leader_id_std};
 
@@ -31,6 +30,7 @@ pub(crate) type SnapshotMeta = openraft::type_config::alias::SnapshotMetaOf<Type
 
 /// The replies of one entry's commands, in order. Holds a `Vec<M::Reply>`, which the proposer of the same machine takes
 /// out again. The type is erased here so that openraft and the log store need no parameter for it.
+#[derive(Debug)]
 pub(crate) struct Replies(Box<dyn Any + Send + Sync>);
 
 impl Replies {
@@ -42,12 +42,6 @@ impl Replies {
     /// If the replies belong to another machine: each log has one machine.
     pub(crate) fn take<R: 'static>(self) -> Vec<R> {
         *self.0.downcast().expect("replies belong to the machine of this log")
-    }
-}
-
-impl fmt::Debug for Replies {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Replies")
     }
 }
 

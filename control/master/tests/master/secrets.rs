@@ -71,7 +71,7 @@ fn secrets_appear_in_no_output() {
         outputs.push(format!("{:?}", client.one(Operation::Cluster).unwrap()));
         outputs.push(page(&rig, "/metrics"));
         outputs.push(get(&rig, "/metrics", "localhost", None).1);
-        outputs.push(format!("{:?} {:?}", rig.master(), rig.master().warnings()));
+        outputs.extend(rig.master().warnings());
     }
     outputs.push(String::from_utf8_lossy(&logs.0.lock()).into_owned());
     assert!(outputs.last().unwrap().len() > 1_000, "logs were captured");

@@ -52,7 +52,7 @@ fn unusable_root_creates_no_cluster() {
 fn home_in_use_is_refused() {
     let rig = Rig::new();
     let second = rig.runtime.as_ref().unwrap().block_on(Master::start(MasterConfig::new(rig.home.path(), TOKEN)));
-    assert!(matches!(second, Err(Error::Log(citius_control::raft::Error::InUse { .. }))), "{second:?}");
+    assert!(matches!(second, Err(Error::Log(citius_control::raft::Error::InUse { .. }))), "{:?}", second.err());
     assert!(rig.client().exists("/"));
 }
 
