@@ -400,10 +400,10 @@ impl SharedWorkerState {
             let block = BlockId { file: claims.file, index };
             let shared = self.shards.share_block(owner.shard, block).await?;
             if shared.bytes.len() != length as usize {
-                return Err(Failure::new(
-                    Status::InvalidArgument,
-                    format!("block {index} has {} bytes, but the request says {length}", shared.bytes.len()),
-                ));
+                return Err(Failure::invalid(format!(
+                    "block {index} has {} bytes, but the request says {length}",
+                    shared.bytes.len()
+                )));
             }
             verify_sectors(&shared.bytes, &shared.crcs).map_err(|sector| {
                 Failure::new(

@@ -294,10 +294,7 @@ impl WrittenFile<'_> {
         if index > self.next_index {
             // If the file was aborted, its task is gone too. Then the writer must get that reason.
             self.check_not_aborted().await?;
-            return Err(Failure::new(
-                Status::InvalidArgument,
-                format!("block {index} cannot be staged before block {}", self.next_index),
-            ));
+            return Err(Failure::invalid(format!("block {index} cannot be staged before block {}", self.next_index)));
         }
         let start = u64::from(index) * u64::from(self.claims.block_bytes);
         let pieces = self.pieces(start..start + u64::from(length), copied)?;
@@ -323,7 +320,7 @@ impl WrittenFile<'_> {
 
     /// The pieces that are left to stage of a block. A range from an earlier block may have covered its beginning.
     fn pieces<'a>(&self, block: Range<u64>, copied: &'a [CopiedRange]) -> Result<Vec<Piece<'a>>, Failure> {
-        let invalid = |text| Err(Failure::new(Status::InvalidArgument, format!("{}: {text}", self.claims.path)));
+        let invalid = |text| Err(Failure::invalid(format!("{}: {text}", self.claims.path)));
         if self.length < block.start {
             return invalid("only the last block may be short");
         }
@@ -368,7 +365,7 @@ impl WrittenFile<'_> {
         }
         if self.copied.is_some() || self.next_index > 0 {
             let words = format!("{} already has content and cannot become a copy of {}", self.claims.path, source.path);
-            return Err(Failure::new(Status::InvalidArgument, words));
+            return Err(Failure::invalid(words));
         }
         self.publication.begin().await?;
         self.is_partly_staged = true;
@@ -382,10 +379,10 @@ impl WrittenFile<'_> {
     async fn publish(&mut self, length: u64, attributes: Attributes) -> Result<Published, Failure> {
         if length != self.length {
             self.check_not_aborted().await?;
-            return Err(Failure::new(
-                Status::InvalidArgument,
-                format!("{} bytes are staged, but the file should have {length}", self.length),
-            ));
+            return Err(Failure::invalid(format!(
+                "{} bytes are staged, but the file should have {length}",
+                self.length
+            )));
         }
         let file = self.claims.file;
         self.publication.expect_attributes(&attributes).await?;

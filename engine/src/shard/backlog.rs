@@ -67,7 +67,7 @@ impl Shard {
         };
         let block = request.block;
         if !has_same_holders || !fits(&block) {
-            return Err(Failure::new(Status::InvalidArgument, format!("{} cannot reuse this block", target.path)));
+            return Err(Failure::invalid(format!("{} cannot reuse this block", target.path)));
         }
         let _timer = Timer::start("journal-commit", || subject_of(&file.claims));
         let journal = Arc::clone(&self.journal);

@@ -82,7 +82,7 @@ fn store_failure(claims: &Claims, error: &citius_understore::Error) -> Failure {
 }
 
 fn unknown_handle(handle: Handle) -> Failure {
-    Failure::new(Status::InvalidArgument, format!("this connection has no file attached as handle {handle}"))
+    Failure::invalid(format!("this connection has no file attached as handle {handle}"))
 }
 
 /// A range of bytes in one block.
@@ -158,10 +158,10 @@ impl AttachedFile {
         let claims = &self.claims;
         let length = block_length(claims.length, claims.block_bytes, index);
         if length == 0 {
-            return Err(Failure::new(
-                Status::InvalidArgument,
-                format!("{} has no block {index}: it has {} bytes", claims.path, claims.length),
-            ));
+            return Err(Failure::invalid(format!(
+                "{} has no block {index}: it has {} bytes",
+                claims.path, claims.length
+            )));
         }
         Ok(BlockRange {
             block: BlockId { file: claims.file, index },
@@ -184,12 +184,8 @@ impl AttachedFile {
         block_length_known: impl FnOnce(BlockId) -> Option<u32>,
     ) -> Result<BlockRange, Failure> {
         let claims = &self.claims;
-        let refuse = |why: &str| {
-            Failure::new(
-                Status::InvalidArgument,
-                format!("a read of {length} bytes at {offset} of {}: {why}", claims.path),
-            )
-        };
+        let refuse =
+            |why: &str| Failure::invalid(format!("a read of {length} bytes at {offset} of {}: {why}", claims.path));
         if length == 0 || length > TRANSFER_BYTES_MAX {
             return Err(refuse("it must have 1 byte to 4 MiB"));
         }
