@@ -73,18 +73,11 @@ pub(crate) enum Step {
 }
 
 impl Step {
-    fn succeed(self, published: Published) {
-        match self {
-            Self::Stage { done, .. } | Self::Copy { done, .. } => drop(done.send(Ok(()))),
-            Self::Publish { done, .. } => drop(done.send(Ok(published))),
-        }
-    }
-
-    fn fail(self, failure: Failure) {
+    fn answer(self, result: Result<Published, Failure>) {
         // The receiver may be gone; then nobody needs the result.
         match self {
-            Self::Stage { done, .. } | Self::Copy { done, .. } => drop(done.send(Err(failure))),
-            Self::Publish { done, .. } => drop(done.send(Err(failure))),
+            Self::Stage { done, .. } | Self::Copy { done, .. } => drop(done.send(result.map(drop))),
+            Self::Publish { done, .. } => drop(done.send(result)),
         }
     }
 }
@@ -108,7 +101,7 @@ impl Publisher {
     ) -> Result<T, Failure> {
         let (done, answer) = oneshot::channel();
         if let Some(published) = self.published(claims.file) {
-            step(done).succeed(published);
+            step(done).answer(Ok(published));
         } else if self.task_of(worker_state, claims)?.try_send(step(done)).is_err() {
             let text = format!("more than {STEPS_MAX} blocks of one file are waiting to be staged: try again later");
             return Err(Failure::new(Status::Busy, text));
@@ -237,7 +230,7 @@ async fn run(worker_state: &Arc<SharedWorkerState>, claims: &Claims, mut steps: 
     // removing the staged data may take long if the store is unreachable.
     steps.close();
     while let Some(step) = steps.recv().await {
-        step.fail(failure.clone());
+        step.answer(Err(failure.clone()));
     }
     file.abandon().await;
 }
