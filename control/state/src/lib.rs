@@ -113,6 +113,7 @@ struct Identity {
 }
 
 /// The replicated state.
+#[derive(Default)]
 pub struct State {
     identity: Option<Identity>,
     mounts: Mounts,
@@ -137,52 +138,19 @@ pub struct State {
     sessions: Sessions,
     view_version: u64,
     time_of_day_offset_ms: i64,
+    /// The highest format that a command has set, or 0 before the first.
     log_format: u32,
     applied_commands: u64,
-    /// False for the state inside a [`ScratchState`].
-    is_logged: bool,
+    /// Whether this is the state inside a [`ScratchState`], which is not logged.
+    is_scratch: bool,
     /// The effects of the change in progress. Empty between changes, and never in a snapshot.
     effects: Vec<Effect>,
-}
-
-impl Default for State {
-    fn default() -> Self {
-        Self::new()
-    }
 }
 
 impl State {
     /// The state before the first command.
     pub fn new() -> Self {
-        Self {
-            identity: None,
-            mounts: Mounts::new(),
-            catalogs: cluster::catalogs::Catalogs::default(),
-            workers: Workers::new(),
-            namespace: Namespace::new(),
-            files: Files::default(),
-            backlog: Backlog::default(),
-            orphaned_uploads: BTreeMap::new(),
-            write_outcomes: WriteOutcomes::default(),
-            intents: Intents::new(),
-            pending: pending::PendingTable::default(),
-            write_leases: clients::write_leases::WriteLeases::default(),
-            entries: Entries::default(),
-            locks: clients::locks::LockTable::default(),
-            reservations: writes::reservations::Reservations::default(),
-            objects: objects::Objects::default(),
-            users: access::users::Users::default(),
-            jobs: Jobs::default(),
-            lineage: lineage::Records::default(),
-            recovery: None,
-            sessions: Sessions::new(),
-            view_version: 0,
-            time_of_day_offset_ms: 0,
-            log_format: 1,
-            applied_commands: 0,
-            is_logged: true,
-            effects: Vec::new(),
-        }
+        Self::default()
     }
 
     /// Converts a time of the log to milliseconds since 1970. The result is only shown; nothing expires by it.
@@ -192,7 +160,7 @@ impl State {
 
     /// The format that all masters are known to understand; see [`LOG_FORMAT`].
     pub fn log_format(&self) -> u32 {
-        self.log_format
+        self.log_format.max(1)
     }
 
     /// The number of commands that this process has applied. While it stays, every query has the same answer.

@@ -320,7 +320,7 @@ impl State {
     pub(crate) fn find_writable(&self, path: &NamespacePath, mount: MountId) -> Result<Option<Inode>, Failure> {
         let (inode, found) = self.find_with_mount(path)?;
         let found = found.map(|id| &self.mounts.by_id[&id]).ok_or_else(not_initialized)?;
-        if found.id != mount || self.is_logged && found.is_scratch() && found.path != *path {
+        if found.id != mount || !self.is_scratch && found.is_scratch() && found.path != *path {
             let text = format!("the mounts around {path} have just changed: try again");
             return Err(Failure::new(Status::Unavailable, text));
         }

@@ -74,11 +74,13 @@ pub(crate) struct Intents {
     pub(crate) exchanges: BTreeMap<IntentId, Exchange>,
 }
 
-impl Intents {
-    pub(crate) fn new() -> Self {
+impl Default for Intents {
+    fn default() -> Self {
         Self { next: IntentId(NonZeroU64::MIN), by_id: BTreeMap::new(), exchanges: BTreeMap::new() }
     }
+}
 
+impl Intents {
     pub(crate) fn is_full(&self) -> bool {
         self.by_id.len() == INTENTS_MAX
     }

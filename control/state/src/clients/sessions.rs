@@ -40,11 +40,13 @@ pub(crate) struct Sessions {
     answers_count: usize,
 }
 
-impl Sessions {
-    pub(crate) fn new() -> Self {
+impl Default for Sessions {
+    fn default() -> Self {
         Self { by_client: LruCache::unbounded(), answers_count: 0 }
     }
+}
 
+impl Sessions {
     /// The recorded answer to an operation, if there is one.
     ///
     /// # Errors

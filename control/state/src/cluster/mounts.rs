@@ -57,11 +57,13 @@ pub(crate) struct Mounts {
     pub(crate) by_id: BTreeMap<MountId, Mount>,
 }
 
-impl Mounts {
-    pub(crate) fn new() -> Self {
+impl Default for Mounts {
+    fn default() -> Self {
         Self { next: MountId(1), by_id: BTreeMap::new() }
     }
+}
 
+impl Mounts {
     pub(crate) fn is_full(&self) -> bool {
         self.by_id.len() == MOUNTS_MAX
     }

@@ -49,12 +49,14 @@ pub(crate) struct Workers {
     rings: BTreeMap<Epoch, RetainedRing>,
 }
 
-impl Workers {
+impl Default for Workers {
     /// No workers, at epoch 0.
-    pub(crate) fn new() -> Self {
+    fn default() -> Self {
         Self::restore(Vec::new(), Vec::new(), vec![Ring::default()]).expect("there is a ring")
     }
+}
 
+impl Workers {
     pub(crate) fn ring(&self) -> &Arc<Ring> {
         &self.rings[&self.epoch].ring
     }

@@ -114,14 +114,16 @@ pub(crate) struct Namespace {
     names: Names,
 }
 
-impl Namespace {
+impl Default for Namespace {
     /// A tree with only the root.
-    pub(crate) fn new() -> Self {
+    fn default() -> Self {
         let mut tree = Self::without_root();
         tree.names.set(tree.nodes.allocate(), "");
         tree
     }
+}
 
+impl Namespace {
     fn without_root() -> Self {
         Self { nodes: CowSlab::default(), branches: CowSlab::default(), names: Names::default() }
     }

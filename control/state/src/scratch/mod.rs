@@ -44,7 +44,7 @@ impl ScratchState {
     /// Creates an empty state. `seed` must be random, so that ids which clients got from an earlier leader do not match
     /// new ones.
     pub fn new(seed: u64) -> Self {
-        let mut state = State { is_logged: false, ..State::new() };
+        let mut state = State { is_scratch: true, ..State::new() };
         state.entries.last_id = StableId(FIRST_STABLE_ID + seed % FIRST_STABLE_ID);
         Self {
             state,

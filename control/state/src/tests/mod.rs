@@ -204,7 +204,7 @@ fn recognize(bucket: MountId) -> Change {
 /// A snapshot of the state without its sessions. A refused command must not change it.
 fn snapshot_without_sessions(state: &State) -> Vec<u8> {
     let mut copy = State::restore(&mut snapshot_of(state).as_slice()).unwrap();
-    copy.sessions = Sessions::new();
+    copy.sessions = Sessions::default();
     snapshot_of(&copy)
 }
 

@@ -131,7 +131,7 @@ fn compare(tree: &Namespace, model: &PathMap) {
 proptest! {
     #[test]
     fn behaves_like_a_map_of_paths(steps in prop::collection::vec(any_step(), 1..120)) {
-        let mut tree = Namespace::new();
+        let mut tree = Namespace::default();
         let mut model = PathMap::new();
         for step in &steps {
             apply(&mut tree, &mut model, step);

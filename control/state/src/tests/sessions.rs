@@ -59,7 +59,7 @@ fn the_result_of_an_intent_replaces_the_recorded_answer() {
 
 #[test]
 fn answers_per_client_are_limited() {
-    let mut sessions = Sessions::new();
+    let mut sessions = Sessions::default();
     let count = ANSWERS_PER_CLIENT_MAX as u64;
     for serial in 1..=count {
         sessions.record(caller(ALICE, serial), Ok(Reply::Done));
@@ -80,7 +80,7 @@ fn numbered(number: u64) -> ClientId {
 
 #[test]
 fn the_least_recently_active_client_is_dropped_first() {
-    let mut sessions = Sessions::new();
+    let mut sessions = Sessions::default();
     for number in 0..CLIENTS_MAX as u64 {
         sessions.record(caller(numbered(number), 1), Ok(Reply::Done));
     }
@@ -93,7 +93,7 @@ fn the_least_recently_active_client_is_dropped_first() {
 
 #[test]
 fn total_answers_are_limited() {
-    let mut sessions = Sessions::new();
+    let mut sessions = Sessions::default();
     let clients = (ANSWERS_MAX / ANSWERS_PER_CLIENT_MAX) as u64;
     let last = caller(numbered(0), ANSWERS_PER_CLIENT_MAX as u64);
     for number in 0..clients {
