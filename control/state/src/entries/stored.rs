@@ -332,7 +332,7 @@ impl State {
         if self.may_have_attributes(mount, store_path) {
             let before = self.entries.stored_at(mount, store_path);
             self.entries.set_stored(mount, store_path, Some(entry));
-            self.entries.note(mount, store_path, before.as_ref(), self.entries.stored_at(mount, store_path).as_ref());
+            self.entries.note(mount, store_path, before.as_ref());
         }
     }
 
@@ -427,7 +427,7 @@ impl State {
                 self.entries.change_in_log(mount, path, |entry| {
                     entry.attributes.iter_mut().for_each(|own| own.is_from_label = false);
                 });
-                self.entries.note(mount, path, None, self.entries.stored_at(mount, path).as_ref());
+                self.entries.note(mount, path, None);
             }
             BucketChange::Stored(directory, last) => {
                 self.forget_unstored(mount, directory, |_, number| number <= *last)

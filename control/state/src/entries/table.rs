@@ -184,7 +184,7 @@ impl Entries {
             }
             result
         });
-        self.note(mount, path, before.as_ref(), self.stored_at(mount, path).as_ref());
+        self.note(mount, path, before.as_ref());
         result
     }
 
@@ -219,15 +219,11 @@ impl Entries {
         StoredEntry::indexed(self.buckets.get(&mount).and_then(|_| self.get(mount, path))?)
     }
 
-    pub(super) fn note(
-        &mut self,
-        mount: MountId,
-        path: &str,
-        before: Option<&StoredEntry>,
-        after: Option<&StoredEntry>,
-    ) {
+    /// Marks a path's attributes for writing to the bucket, if they are no longer as `before`.
+    pub(super) fn note(&mut self, mount: MountId, path: &str, before: Option<&StoredEntry>) {
+        let after = self.stored_at(mount, path);
         if let Some(bucket) = self.buckets.get_mut(&mount) {
-            bucket.note(path, before, after);
+            bucket.note(path, before, after.as_ref());
         }
     }
 
