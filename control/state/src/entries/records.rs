@@ -139,10 +139,6 @@ impl Entries {
             core::iter::once(BucketRecord::Bucket(*mount, bucket.last_change)).chain(unstored).chain(unreadable)
         })
     }
-
-    pub(crate) fn last_id(&self) -> StableId {
-        self.last_id
-    }
 }
 
 /// Rebuilds the table of per-path metadata from a snapshot.

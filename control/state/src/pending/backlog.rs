@@ -67,11 +67,6 @@ impl Backlog {
         self.entries.len()
     }
 
-    /// Sum of their lengths.
-    pub fn bytes(&self) -> u64 {
-        u64::try_from(self.sizes.values().map(|(_, bytes)| bytes).sum::<u128>()).unwrap_or(u64::MAX)
-    }
-
     /// Number of the files of a mount, and the sum of their lengths.
     pub fn size_of(&self, mount: MountId) -> (usize, u64) {
         self.sizes.get(&mount).map_or((0, 0), |(files, bytes)| (*files, u64::try_from(*bytes).unwrap_or(u64::MAX)))

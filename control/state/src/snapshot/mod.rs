@@ -216,7 +216,7 @@ impl State {
         }
         let records = self.lineage.by_id.clone().into_values().map(Arc::unwrap_or_clone);
         to.defer(move |to| write_all(to, records, Record::stored_bytes, Section::Lineage));
-        write_section(to, &Section::LastStableId(self.entries.last_id()))?;
+        write_section(to, &Section::LastStableId(self.entries.last_id))?;
         let entries = self.entries.freeze();
         to.defer(move |to| write_all(to, entries.records(), EntryRecord::bytes, Section::Entries));
         write_all(to, self.entries.bucket_records(), BucketRecord::bytes, Section::Buckets)?;
