@@ -3,7 +3,7 @@
 use citius_client::Status;
 use rustix::io::Errno;
 
-pub(crate) type Result<T> = core::result::Result<T, Error>;
+pub(crate) type Result<T, E = Error> = core::result::Result<T, E>;
 
 /// A failed call of a [`Vfs`](crate::Vfs).
 #[derive(Clone, Debug, thiserror::Error)]

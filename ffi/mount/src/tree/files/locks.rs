@@ -112,7 +112,7 @@ impl Vfs {
     }
 
     /// Sends the locks on a file again, unless the master has confirmed them lately.
-    async fn confirm(&self, id: NodeId) -> core::result::Result<(), Error> {
+    async fn confirm(&self, id: NodeId) -> Result<(), Error> {
         let Ok(content) = self.nodes.lock().get(id).map(|node| Arc::clone(&node.content)) else { return Ok(()) };
         let mut state = content.locks.lock().await;
         let locks = self.own_locks(id, &mut state).await?.to_vec();
@@ -130,7 +130,7 @@ impl Vfs {
         self.send_locks(id, &mut state, locks).await
     }
 
-    async fn own_locks<'a>(&self, id: NodeId, state: &'a mut LockState) -> core::result::Result<&'a [Lock], Error> {
+    async fn own_locks<'a>(&self, id: NodeId, state: &'a mut LockState) -> Result<&'a [Lock], Error> {
         if state.locks.is_none() && self.nodes.lock().get(id).is_ok_and(|node| node.record.uses_locks) {
             let client = self.client_of_locks(id, true).await?;
             state.locks = Some(client.locks(self.locked_file(id)).await?.own);
@@ -138,7 +138,7 @@ impl Vfs {
         Ok(state.locks.get_or_insert_default())
     }
 
-    async fn send_locks(&self, id: NodeId, state: &mut LockState, locks: Vec<Lock>) -> core::result::Result<(), Error> {
+    async fn send_locks(&self, id: NodeId, state: &mut LockState, locks: Vec<Lock>) -> Result<(), Error> {
         let give_up = |Node { record, .. }: &mut Node| {
             let had_locks = record.has_locks;
             record.has_locks &= !locks.is_empty();
@@ -159,7 +159,7 @@ impl Vfs {
     /// Returns the client through which this mount locks a file at the master. Each user has a separate client, but all
     /// of the mount's locks on a file must go through the same one. So the client of the user who took the first lock
     /// is used until all are released.
-    async fn client_of_locks(&self, id: NodeId, is_held: bool) -> core::result::Result<AsyncClient, Error> {
+    async fn client_of_locks(&self, id: NodeId, is_held: bool) -> Result<AsyncClient, Error> {
         let choose = |Node { record, .. }: &mut Node| {
             record.locks_uid = if is_held { record.locks_uid } else { self.caller.uid };
             record.locks_uid

@@ -118,12 +118,7 @@ impl NameChange<'_> {
     /// Sends a change to the master. A system call can need several changes, which `step` numbers. If this mount's
     /// previous process sent the same step before it crashed, the master returns the original result. The write-back
     /// queue must have been sent first.
-    pub(crate) async fn execute(
-        &self,
-        step: u8,
-        change: PathChange<'_>,
-        path: &str,
-    ) -> core::result::Result<(), Error> {
+    pub(crate) async fn execute(&self, step: u8, change: PathChange<'_>, path: &str) -> Result<(), Error> {
         self.execute_as(step, change, path, self.vfs.config.write_type).await
     }
 
@@ -134,7 +129,7 @@ impl NameChange<'_> {
         change: PathChange<'_>,
         path: &str,
         write_type: WriteType,
-    ) -> core::result::Result<(), Error> {
+    ) -> Result<(), Error> {
         let id = match self.sent {
             Some(Request::Change { step: sent, id }) if sent == step => id,
             _ => self.vfs.client().new_change_id(),

@@ -1,6 +1,6 @@
 //! Calls that create, remove and move names.
 
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::tree::call::{Call, NewNode};
 use crate::tree::files::editor::Editor;
 use crate::tree::files::takeover::NameChange;
@@ -92,7 +92,7 @@ impl Vfs {
         let ([Some(path)], _guard) = self.lock_paths([(id, None)], Access::Use).await else {
             return Err(Errno::STALE.into());
         };
-        let is_real = async || Result::Ok(self.stat_if_there(&path).await?.ok_or(Errno::STALE)?.own.link.is_some());
+        let is_real = async || Ok::<_, Error>(self.stat_if_there(&path).await?.ok_or(Errno::STALE)?.own.link.is_some());
         if !is_real().await? {
             let target = self.read_link_file(&path).await;
             // Citius stores a new link as a plain file that contains the target. Persisting it to a local-folder

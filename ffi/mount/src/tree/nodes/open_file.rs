@@ -96,7 +96,7 @@ impl OpenFile {
 
     /// Returns a newer version that another client has published at the path, unless local changes prevent switching to
     /// it.
-    pub(crate) async fn newer_version(&mut self) -> core::result::Result<Option<AsyncFile>, Error> {
+    pub(crate) async fn newer_version(&mut self) -> Result<Option<AsyncFile>, Error> {
         match self {
             Self::Reading(file) | Self::PassedThrough(file) => file.newer_version().await,
             Self::Drafting(draft) => draft.newer_version().await,

@@ -87,7 +87,7 @@ impl Vfs {
         Ok(())
     }
 
-    async fn upload(&self, path: &str) -> core::result::Result<(), citius_client::Error> {
+    async fn upload(&self, path: &str) -> Result<(), citius_client::Error> {
         let fail_if_refused = |left: &BacklogInfo| match &left.failure {
             Some(refusal) if refusal.status == Status::PermissionDenied => Err(refusal.clone().into()),
             _ => Ok(()),
@@ -132,8 +132,8 @@ async fn wait_for_uploads(
     client: &AsyncClient,
     path: &str,
     uploads: Uploads,
-    mut on_progress: impl FnMut(&BacklogInfo) -> core::result::Result<(), citius_client::Error>,
-) -> core::result::Result<(), citius_client::Error> {
+    mut on_progress: impl FnMut(&BacklogInfo) -> Result<(), citius_client::Error>,
+) -> Result<(), citius_client::Error> {
     let mut is_failing = false;
     let watch = |left: &BacklogInfo| {
         is_failing = left.failure.is_some();
