@@ -112,11 +112,11 @@ impl Service {
             // An operation with an invalid path forms its own group, and fails there.
             let is_single = matches!(class, Class::Mount | Class::Exchange) || !paths.try_add(&item);
             let mut group = vec![item];
-            while !is_single && group.len() < GROUP_OPERATIONS_MAX {
-                match items.next_if(|next| next.description.class == class && paths.try_add(next)) {
-                    Some(item) => group.push(item),
-                    None => break,
-                }
+            while !is_single
+                && group.len() < GROUP_OPERATIONS_MAX
+                && let Some(item) = items.next_if(|next| next.description.class == class && paths.try_add(next))
+            {
+                group.push(item);
             }
             results.extend(self.execute_group(class, group).await);
         }
@@ -132,17 +132,12 @@ impl Service {
                 .await
             }
             Class::Backlog => {
-                let mut results = Vec::new();
-                for Item { principal, operation, .. } in &group {
-                    results.push(
-                        async {
-                            self.access.authorize(principal, operation).await?;
-                            self.change_backlog(principal, operation).await
-                        }
-                        .await,
-                    );
-                }
-                results
+                let change = async |i: usize| {
+                    let Item { principal, operation, .. } = &group[i];
+                    self.access.authorize(principal, operation).await?;
+                    self.change_backlog(principal, operation).await
+                };
+                join_bounded(group.len(), 1, change).await
             }
             Class::Publication => {
                 join_bounded(group.len(), group.len(), |i| self.change_backlog(group[i].principal, &group[i].operation))
@@ -344,8 +339,7 @@ impl Service {
             .log_creates_in_the_way(&item.operation, item.description.locks.as_deref().unwrap_or_default())
             .await;
         let recorded = self.leader.state(|state| match state.answer(item.caller) {
-            Ok(Some(Ok(reply))) => Some(Ok(reply.clone())),
-            Ok(Some(Err(failure))) => Some(Err(failure.clone())),
+            Ok(Some(answer)) => Some(answer.clone()),
             Ok(None) => match (&item.operation, item.description.locks.as_deref()) {
                 (Operation::Identify(_), Ok([request]))
                     if self
