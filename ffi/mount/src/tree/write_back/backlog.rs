@@ -5,7 +5,7 @@ use crate::error::{Error, Result};
 use crate::tree::id::NodeId;
 use crate::tree::tables::backlog::LeftInBacklog;
 use crate::tree::vfs::Vfs;
-use citius_client::{AsyncClient, Status, Uploads, WriteType};
+use citius_client::{Status, Uploads, WriteType};
 use citius_wire::{
     BacklogInfo, has_temporary_name, is_at_or_below, is_in_staging_directory, is_temporary_directory, is_temporary_path,
 };
@@ -18,7 +18,7 @@ impl Vfs {
     /// also waits for files that other hosts wrote earlier in the same directories.
     ///
     /// # Errors
-    /// As [`AsyncClient::persist`], but a conflict is only logged.
+    /// As [`citius_client::AsyncClient::persist`], but a conflict is only logged.
     pub async fn wait_for_backlog(&self, mut on_progress: impl FnMut(&BacklogInfo)) -> Result<()> {
         let left = match self.is_taken_over() && (self.is_async() || self.holds_back()) {
             true => LeftInBacklog {
@@ -29,11 +29,20 @@ impl Vfs {
             false => self.left_in_backlog.lock().clone(),
         };
         if let Some(top) = left.top {
+            let mut is_failing = false;
             let report = |left: &BacklogInfo| {
+                is_failing = left.failure.is_some();
                 on_progress(left);
                 Ok(())
             };
-            wait_for_uploads(&self.root.client, if top.is_empty() { "/" } else { &top }, left.uploads, report).await?;
+            match self.root.client.wait_for_uploads(if top.is_empty() { "/" } else { &top }, left.uploads, report).await
+            {
+                // Another program wrote the same key, and our file is safe in the bucket under another name. The master
+                // reports the conflict at every wait until somebody resolves it, so returning it would fail all later
+                // calls too.
+                Err(conflict) if conflict.status() == Status::Conflict && !is_failing => tracing::warn!("{conflict}"),
+                uploaded => uploaded?,
+            }
         }
         self.sync_changed_attributes().await
     }
@@ -122,28 +131,5 @@ impl Vfs {
 
     fn is_async(&self) -> bool {
         self.config.write_type == WriteType::AsyncThrough
-    }
-}
-
-/// Waits for background uploads. A conflict (another program wrote the same key) is only logged, because our file is
-/// safe in the bucket under another name. The master reports the conflict at every wait until somebody resolves it, so
-/// returning it would fail all later calls too.
-async fn wait_for_uploads(
-    client: &AsyncClient,
-    path: &str,
-    uploads: Uploads,
-    mut on_progress: impl FnMut(&BacklogInfo) -> Result<(), citius_client::Error>,
-) -> Result<(), citius_client::Error> {
-    let mut is_failing = false;
-    let watch = |left: &BacklogInfo| {
-        is_failing = left.failure.is_some();
-        on_progress(left)
-    };
-    match client.wait_for_uploads(path, uploads, watch).await {
-        Err(conflict) if conflict.status() == Status::Conflict && !is_failing => {
-            tracing::warn!("{conflict}");
-            Ok(())
-        }
-        uploaded => uploaded,
     }
 }
