@@ -54,8 +54,9 @@ impl StoreChange<'_> {
         let scope = if is_one_name { ChangedScope::Name } else { ChangedScope::Tree };
         let bucket_of_keys = store.bucket().filter(|_| changes_only_key);
         match &intent.action {
+            Action::Mkdir { parents: true, .. } if is_directory(store, at).await? => Ok(ChangedScope::Name),
             Action::Mkdir { parents: true, .. } => {
-                mkdir_all(store, at, bucket_of_keys.and(at.parent()).as_ref()).await.map(|()| ChangedScope::Name)
+                mkdir_all_missing(store, at, bucket_of_keys.and(at.parent()).as_ref()).await.map(|_| ChangedScope::Name)
             }
             Action::Mkdir { .. } if is_flush => {
                 mkdir_all_missing(store, at, at.parent().as_ref()).await.map(|_| ChangedScope::Name)
@@ -223,17 +224,8 @@ async fn find(store: &dyn UnderStore, path: &StorePath) -> citius_understore::Re
     }
 }
 
-/// Creates a directory and its missing parents. Idempotent; a failure leaves at most some empty directories.
-/// `existing` is an ancestor that need not be created.
-async fn mkdir_all(
-    store: &dyn UnderStore,
-    path: &StorePath,
-    existing: Option<&StorePath>,
-) -> citius_understore::Result<()> {
-    if is_directory(store, path).await? { Ok(()) } else { mkdir_all_missing(store, path, existing).await.map(drop) }
-}
-
-/// Like `mkdir_all`, for a directory that was just found missing. Returns the directories that were created.
+/// Creates a directory that was just found missing, and its missing parents, and returns those that were created.
+/// Idempotent; a failure leaves at most some empty directories. `existing` is an ancestor that need not be created.
 pub(super) async fn mkdir_all_missing(
     store: &dyn UnderStore,
     path: &StorePath,

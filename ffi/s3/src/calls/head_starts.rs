@@ -9,7 +9,7 @@
 //! example, when another endpoint gets the completion request.
 
 use super::Calls;
-use super::writes::{Shortcuts, Target};
+use super::writes::{Shortcuts, Target, append_file};
 use crate::error::Result;
 use citius_client::{AsyncWriter, CreateOptions};
 use citius_wire::{Part, Upload, UploadId, WriteTerms};
@@ -167,7 +167,7 @@ impl Calls {
                 && !events.is_closed()
                 && let Some(part) = waiting.remove(&(parts.len() + 1))
             {
-                self.append_part(writer, upload, &part, Shortcuts::None).await.ok()?;
+                append_file(writer, self.open_part(upload, &part).await.ok()?, Shortcuts::None).await.ok()?;
                 parts.push(part.attempt);
             }
             match self.head_starts.next_event(upload.name.id, events, IDLE_TIMEOUT).await? {

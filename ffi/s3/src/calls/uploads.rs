@@ -261,7 +261,7 @@ impl Calls {
             let filled = async {
                 self.check_content(upload, parts, &request.headers).await?;
                 for part in &parts[passed_on..] {
-                    self.append_part(&mut writer, upload, part, shortcuts).await?;
+                    append_file(&mut writer, self.open_part(upload, part).await?, shortcuts).await?;
                 }
                 Ok(())
             };
@@ -272,16 +272,6 @@ impl Calls {
                 closed => return closed,
             }
         }
-    }
-
-    pub(super) async fn append_part(
-        &self,
-        writer: &mut AsyncWriter,
-        upload: &Upload,
-        part: &Part,
-        shortcuts: Shortcuts,
-    ) -> Result<()> {
-        append_file(writer, self.open_part(upload, part).await?, shortcuts).await
     }
 
     /// Verifies the object checksum in a `CompleteMultipartUpload` by reading all parts, unless the checksums of the
@@ -298,7 +288,7 @@ impl Calls {
         algorithm.verify(given, &hasher.finish())
     }
 
-    async fn open_part(&self, upload: &Upload, part: &Part) -> Result<AsyncFile> {
+    pub(super) async fn open_part(&self, upload: &Upload, part: &Part) -> Result<AsyncFile> {
         match self.privileged.open(&upload.path_of_part(part.attempt)).await {
             Ok(file) if file.len() == part.length => Ok(file),
             Err(error) if !matches!(error.status(), Status::NotFound | Status::DataLost) => Err(error.into()),
