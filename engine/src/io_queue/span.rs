@@ -4,11 +4,10 @@
 //! that keeps the memory allocated or the descriptor open. The slot of the operation holds it until the completion
 //! arrives, even if the future is dropped. Cloning an owner increments a counter and allocates nothing.
 
-use bytes::Bytes;
 use core::ops::Range;
 use core::ptr::NonNull;
 use std::any::Any;
-use std::os::fd::{AsFd, AsRawFd, OwnedFd, RawFd};
+use std::os::fd::{AsFd, AsRawFd, RawFd};
 use std::rc::Rc;
 
 /// A counted reference to an object that must outlive an operation.
@@ -86,13 +85,6 @@ impl From<Vec<u8>> for Span {
 impl From<SpanMut> for Span {
     fn from(span: SpanMut) -> Self {
         Self { start: span.start, len: span.len, owner: span.owner }
-    }
-}
-
-impl From<Bytes> for Span {
-    fn from(bytes: Bytes) -> Self {
-        let start = NonNull::from(&bytes[..]).cast();
-        Self { start, len: bytes.len(), owner: Rc::new(bytes) }
     }
 }
 
@@ -195,11 +187,5 @@ impl<T: AsFd + 'static> From<Rc<T>> for Fd {
 impl<T: AsFd + 'static> From<&Rc<T>> for Fd {
     fn from(owner: &Rc<T>) -> Self {
         Self::from(Rc::clone(owner))
-    }
-}
-
-impl From<OwnedFd> for Fd {
-    fn from(fd: OwnedFd) -> Self {
-        Self::from(Rc::new(fd))
     }
 }

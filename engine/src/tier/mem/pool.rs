@@ -332,7 +332,7 @@ impl PoolCore {
             Ok(fd) => {
                 let mode = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
                 let bytes = u64::from(pages.count()) * PAGE_BYTES as u64;
-                self.io.fallocate_then(Fd::from(fd), mode, 0..bytes, None, done)
+                self.io.fallocate_then(Fd::from(Rc::new(fd)), mode, 0..bytes, None, done)
             }
             Err(_shared) => unreachable!("no operation refers to an extent that is dropped"),
         };
