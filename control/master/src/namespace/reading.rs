@@ -157,7 +157,8 @@ impl Reader {
         if !principal.asks_store() {
             self.note_open(&resolved, &path, Opener::Program, now_ms);
         }
-        Ok(Outcome::Opened(Box::new(self.grant_read(&resolved, &path, Links::of(principal), now_ms)?)))
+        let checked = self.checked_info(&resolved, &path, Links::of(principal))?;
+        Ok(Outcome::Opened(Box::new(self.grant_read(&resolved, &path, checked, now_ms)?)))
     }
 
     /// Answers [`OpenVersionId`](citius_wire::ObjectOperation::OpenVersionId). It costs one request, and caches nothing.
@@ -185,7 +186,7 @@ impl Reader {
         }
         let check = if label.guards() { LabelCheck::Guarded } else { LabelCheck::Plain };
         let info = self.resolved_info(&resolved, &path, Links::Followed)?;
-        let mut opened = self.grant_checked_read(&resolved, &path, (info, check), now_ms)?;
+        let mut opened = self.grant_read(&resolved, &path, (info, check), now_ms)?;
         opened.info.etag = etag_of_version(&stat);
         opened.info.modified_ms = u64::try_from(stat.mtime_ms).unwrap_or(0);
         Ok(Outcome::Opened(Box::new(Opened { properties, is_in_bucket: false, may_prefetch: false, ..opened })))
@@ -290,7 +291,7 @@ impl Reader {
     }
 
     /// The reply to `stat`, and whether its attributes take the object's label into account.
-    fn checked_info(
+    pub(super) fn checked_info(
         &self,
         resolved: &ResolvedPath,
         path: &NamespacePath,
@@ -333,8 +334,7 @@ impl Reader {
                 return Ok(None);
             }
             self.note_open(&resolved, &path, opener, now_ms);
-            self.grant_checked_read(&resolved, &path, checked?, now_ms)
-                .map(|opened| Some(Outcome::Opened(Box::new(opened))))
+            self.grant_read(&resolved, &path, checked?, now_ms).map(|opened| Some(Outcome::Opened(Box::new(opened))))
         };
         answer().transpose()
     }
@@ -369,16 +369,6 @@ impl Reader {
     /// Builds the reply to an `open`, including the capability: a signed token that lets the client read the file from
     /// workers.
     pub(super) fn grant_read(
-        &self,
-        resolved: &ResolvedPath,
-        path: &NamespacePath,
-        links: Links,
-        now_ms: u64,
-    ) -> Result<Opened, Failure> {
-        self.grant_checked_read(resolved, path, self.checked_info(resolved, path, links)?, now_ms)
-    }
-
-    fn grant_checked_read(
         &self,
         resolved: &ResolvedPath,
         path: &NamespacePath,

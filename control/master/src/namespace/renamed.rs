@@ -244,7 +244,8 @@ impl Reader {
                 let resolved = self.resolver.resolve(path, now_ms).await?;
                 // Waits for any rename that has begun since the path was resolved.
                 self.resolver.wait_for_locks(path, self.resolver.locks.wait_until_readable(path.as_str())).await?;
-                let Ok(opened) = self.grant_read(&resolved, path, links, now_ms) else { continue };
+                let Ok(checked) = self.checked_info(&resolved, path, links) else { continue };
+                let Ok(opened) = self.grant_read(&resolved, path, checked, now_ms) else { continue };
                 let has_moved = *path != opened_at
                     || *version != open.version
                     || opened.place != open.place
