@@ -84,9 +84,8 @@ impl Shard {
         into: SpanMut,
     ) -> Result<(Vec<SpanMut>, Vec<u32>), Failure> {
         let claims = Arc::clone(&file.claims);
-        let read = move |worker_state: Arc<SharedWorkerState>, range| {
-            let claims = Arc::clone(&claims);
-            async move { worker_state.read_unpersisted(&claims, range).await }
+        let read = async move |worker_state: Arc<SharedWorkerState>, range| {
+            worker_state.read_unpersisted(&claims, range).await
         };
         self.fetch_on_agent(offset, into, read).await
     }
@@ -97,14 +96,14 @@ impl Shard {
         &self,
         offset: u64,
         into: SpanMut,
-        read: impl Fn(Arc<SharedWorkerState>, Range<u64>) -> Read + Send + 'static,
+        read: impl FnOnce(Arc<SharedWorkerState>, Range<u64>) -> Read + Clone + Send + 'static,
     ) -> Result<(Vec<SpanMut>, Vec<u32>), Failure> {
         let busy = |_| Failure::new(Status::Busy, "too many fetches at once: try again");
         let (mut loaned, loan) = self.loans.lend(into).map_err(busy)?;
         let fill = move |worker_state: Arc<SharedWorkerState>| async move {
             let mut crcs = SectorCrcs::with_capacity(loaned.len());
             for (piece, start) in loaned.bytes_mut().chunks_mut(PAGE_BYTES).zip((offset..).step_by(PAGE_BYTES)) {
-                let reading = read(Arc::clone(&worker_state), start..start + piece.len() as u64);
+                let reading = read.clone()(Arc::clone(&worker_state), start..start + piece.len() as u64);
                 let bytes = reading.await?;
                 crcs.push(&bytes);
                 piece.copy_from_slice(&bytes);

@@ -65,10 +65,8 @@ impl Shard {
     ) -> Option<Fetched> {
         let length = into.len() as u64;
         let claims = Arc::clone(&file.claims);
-        let read = move |worker_state: Arc<SharedWorkerState>, range| {
-            let holder = holder.clone();
-            let claims = Arc::clone(&claims);
-            async move { worker_state.read_from(&holder, &claims, range).await }
+        let read = async move |worker_state: Arc<SharedWorkerState>, range| {
+            worker_state.read_from(&holder, &claims, range).await
         };
         let fetched = self.fetch_on_agent(offset, into, read).await;
         let fetched = fetched.inspect_err(|failure| tracing::debug!(%failure, "another worker cannot serve a block"));

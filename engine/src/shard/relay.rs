@@ -44,9 +44,8 @@ impl Shard {
     ) -> Option<Result<Fetched, Failure>> {
         let mode = if into.purpose() == Use::Cache { ReadMode::RelayToCache } else { ReadMode::Relay };
         let claims = Arc::clone(&file.claims);
-        let read = move |worker_state: Arc<SharedWorkerState>, range| {
-            let claims = Arc::clone(&claims);
-            async move { worker_state.read_relayed(&claims, range, mode).await }
+        let read = async move |worker_state: Arc<SharedWorkerState>, range| {
+            worker_state.read_relayed(&claims, range, mode).await
         };
         match async { self.fetch_on_agent(into.range().start, into.span()?, read).await }.await {
             Err(failure) if failure.status == Status::Unavailable => None,

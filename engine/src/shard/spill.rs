@@ -160,7 +160,7 @@ impl Shard {
         let write = self.cache.begin_write();
         let memory = self.new_block_memory(claims, block, write.purpose(0), length, length).await?;
         let into = memory.span_mut(0..length).map_err(|error| Failure::new(Status::Internal, error.to_string()))?;
-        let read = move |_: Arc<SharedWorkerState>, range| Arc::clone(&file).run(move |file| file.read(range));
+        let read = move |_: Arc<SharedWorkerState>, range| file.run(move |file| file.read(range));
         let (_, crcs) = self.fetch_on_agent(0, into, read).await?;
         let mut open = self.writes.open.borrow_mut();
         let open = open.get_mut(&block).ok_or_else(|| write_aborted(claims))?;
