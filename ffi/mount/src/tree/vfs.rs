@@ -73,8 +73,7 @@ impl Vfs {
     /// If `saved` cannot be read, or was written by a release with another format.
     pub fn new(client: AsyncClient, config: Config, saved: File) -> io::Result<Self> {
         let (saved, left) = SavedNodes::open(saved, client.id())?;
-        let backed: Vec<_> =
-            left.nodes.records.iter().filter_map(|(_, record)| record.backing.map(|_| record.id)).collect();
+        let backed: Vec<_> = left.records.iter().filter_map(|(_, record)| record.backing.map(|_| record.id)).collect();
         let own = left.header.map(|header| UserClient { uid: ROOT_UID, client: header.client });
         let lease = if config.writes_back && own.is_some() { WriteLease::inherited() } else { WriteLease::default() };
         let queue = CommitQueue::open(client.clone(), config.spool.clone())?;
@@ -82,7 +81,7 @@ impl Vfs {
         let shared = Shared {
             holder: left.header.map_or(client.id(), |header| header.holder),
             predecessors: own.into_iter().chain(left.users).collect(),
-            nodes: Mutex::new(Nodes::new(saved, left.nodes, &config.spool, queued)),
+            nodes: Mutex::new(Nodes::new(saved, left.records, left.dormant, &config.spool, queued)),
             paths: PathLocks::default(),
             listings: Listings::new(),
             leases: Leases::default(),

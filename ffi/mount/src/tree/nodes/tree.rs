@@ -13,7 +13,7 @@ use crate::tree::nodes::links::Link;
 use crate::tree::nodes::moved_appends::MovedAppends;
 use crate::tree::nodes::node::{KernelPages, Node};
 use crate::tree::nodes::table::Table;
-use crate::tree::saved::file::{InheritedNodes, SavedNodes};
+use crate::tree::saved::file::SavedNodes;
 use crate::tree::saved::record::{Record, Stage, Usage};
 use citius_client::SpoolSpace;
 use citius_wire::FileKey;
@@ -59,11 +59,11 @@ impl Nodes {
     /// mount starts with only the root.
     pub(crate) fn new(
         mut saved: SavedNodes,
-        inherited: InheritedNodes,
+        mut records: Vec<(usize, Record)>,
+        dormant: Vec<usize>,
         spool: &SpoolSpace,
         queued: HashSet<u64>,
     ) -> Self {
-        let InheritedNodes { mut records, dormant } = inherited;
         if records.is_empty() {
             let metadata = Metadata { mode: DIRECTORY_MODE, ..Metadata::default() };
             records.push((saved.allocate(), Record { id: NodeId::ROOT, lookups: 1, metadata, ..Record::default() }));
@@ -442,7 +442,7 @@ mod tests {
 
     fn take_over(file: &File) -> Nodes {
         let (saved, left) = SavedNodes::open(file.try_clone().unwrap(), citius_wire::ClientId([1; 16])).unwrap();
-        Nodes::new(saved, left.nodes, &SpoolSpace::none(), HashSet::new())
+        Nodes::new(saved, left.records, left.dormant, &SpoolSpace::none(), HashSet::new())
     }
 
     #[test]

@@ -70,12 +70,7 @@ pub(crate) struct SavedNodes {
 pub(crate) struct Inheritance {
     pub(crate) header: Option<Header>,
     pub(crate) users: Vec<UserClient>,
-    pub(crate) nodes: InheritedNodes,
-}
-
-/// The nodes that an earlier process saved, with their slots.
-#[derive(Default)]
-pub(crate) struct InheritedNodes {
+    /// The nodes that an earlier process saved, with their slots.
     pub(crate) records: Vec<(usize, Record)>,
     pub(crate) dormant: Vec<usize>,
 }
@@ -119,12 +114,12 @@ impl SavedNodes {
         } else if slot <= USERS_MAX * SLOT_BYTES {
             left.users.push(rkyv::from_bytes::<_, rancor::Failure>(content).ok()?);
         } else if self.slots.size_of(slot) < SLOT_BYTES {
-            left.nodes.dormant.push(slot);
+            left.dormant.push(slot);
         } else if head & IS_SPLIT != 0 {
             let (directory, name) = content.split_first_chunk()?;
             self.splits.insert(NodeId(u64::from_le_bytes(*directory)), (str::from_utf8(name).ok()?.to_owned(), slot));
         } else {
-            left.nodes.records.push((slot, rkyv::from_bytes::<_, rancor::Failure>(content).ok()?));
+            left.records.push((slot, rkyv::from_bytes::<_, rancor::Failure>(content).ok()?));
         }
         Some(())
     }

@@ -18,6 +18,7 @@ pub(crate) const PARENT_OFFSET: u64 = 2;
 
 /// The listings of open directories, and the listings cached under metadata leases. In the lock order, `by_handle` and
 /// `leased` come before the node table.
+#[derive(Default)]
 pub(crate) struct Listings {
     pub(crate) by_handle: Mutex<HashMap<u64, OpenDirectory>>,
     pub(crate) leased: Mutex<HashMap<NodeId, Arc<LeasedListing>>>,
@@ -29,12 +30,7 @@ impl Listings {
     pub(crate) fn new() -> Self {
         // Number handles from the current time, so that they do not collide with handles from before a restart of the
         // FUSE server.
-        Self {
-            by_handle: Mutex::default(),
-            leased: Mutex::default(),
-            kept_entries: 0.into(),
-            next_handle: now_ns().into(),
-        }
+        Self { next_handle: now_ns().into(), ..Self::default() }
     }
 }
 
