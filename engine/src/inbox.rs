@@ -16,21 +16,17 @@ pub(crate) struct Inbox<Message> {
     eventfd: OwnedFd,
 }
 
-/// The inbox is full. Contains the message.
-#[derive(Debug)]
-pub(crate) struct InboxFull<Message>(pub(crate) Message);
-
 impl<Message> Inbox<Message> {
     /// Creates an empty inbox that signals `eventfd` when a message arrives.
     pub(crate) fn new(eventfd: OwnedFd) -> Arc<Self> {
         Arc::new(Self { waiting: Mutex::new(VecDeque::new()), eventfd })
     }
 
-    /// Adds a message. It blocks only while another thread adds or takes messages.
-    pub(crate) fn send(&self, message: Message) -> Result<(), InboxFull<Message>> {
+    /// Adds a message, or returns it if the inbox is full. It blocks only while another thread adds or takes messages.
+    pub(crate) fn send(&self, message: Message) -> Result<(), Message> {
         let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
         if waiting.len() >= INBOX_MESSAGES_MAX {
-            return Err(InboxFull(message));
+            return Err(message);
         }
         waiting.push_back(message);
         self.signal_if_first(waiting);
@@ -70,7 +66,7 @@ mod tests {
         for i in 0..INBOX_MESSAGES_MAX {
             inbox.send(i).unwrap();
         }
-        assert_eq!(inbox.send(7).unwrap_err().0, 7);
+        assert_eq!(inbox.send(7).unwrap_err(), 7);
         inbox.send_unbounded(INBOX_MESSAGES_MAX);
         let mut count = [0; 8];
         rustix::io::read(&inbox.eventfd, &mut count).unwrap();

@@ -50,7 +50,7 @@ async fn recover(stores: Stores, config: &Config, applied: SharedState) -> Resul
         let what = format!("its log starts after {:?}, but the snapshot ends at {:?}", bounds.purged, header.last);
         return Err(Error::corrupt(&errors.dir, what));
     }
-    let mut storage = LogStorage::new(log.clone());
+    let mut storage = LogStorage(log.clone());
     // A crash came between the installation of a snapshot and the purge of the log that it replaces.
     if let Some(last) = header.last.filter(|last| last.index >= index_after(bounds.last)) {
         storage.purge(last.into()).await.map_err(Error::io("purge the log in", &errors.dir))?;

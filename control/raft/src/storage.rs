@@ -25,13 +25,9 @@ const ENTRIES_PER_READ: u64 = 64;
 
 /// A log store shared by openraft's tasks and the metrics.
 #[derive(Clone)]
-pub(crate) struct LogStorage(Arc<Mutex<dyn LogStore>>);
+pub(crate) struct LogStorage(pub(crate) Arc<Mutex<dyn LogStore>>);
 
 impl LogStorage {
-    pub(crate) fn new(log: Arc<Mutex<dyn LogStore>>) -> Self {
-        LogStorage(log)
-    }
-
     /// Writes, and waits until the write is durable.
     async fn write_durably(
         &self,
@@ -243,7 +239,7 @@ mod tests {
                     .unwrap();
             let applied = Arc::new(RwLock::new(AppliedState { machine, header }));
             let snapshots = Arc::new(Snapshots::new(applied, snapshots, LogGrowth::new(u64::MAX), first_error));
-            Ok((dir, LogStorage::new(Arc::new(Mutex::new(log))), Applier::new(snapshots)))
+            Ok((dir, LogStorage(Arc::new(Mutex::new(log))), Applier::new(snapshots)))
         }
     }
 

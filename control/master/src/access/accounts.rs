@@ -190,10 +190,8 @@ impl Access {
                 state.mount_of(path).filter(|_| ttl.action == TtlAction::Delete && state.ttl_owner(path) != owner)?;
             Some(AccessChange::SetTtlOwner(path.to_string(), mount.id, owner.map(str::to_owned)))
         });
-        match change {
-            Some(change) => self.leader.propose(None, change.into()).await.map(drop),
-            None => Ok(()),
-        }
+        let Some(change) = change else { return Ok(()) };
+        self.leader.propose(None, change.into()).await.map(drop)
     }
 }
 

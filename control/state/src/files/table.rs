@@ -126,10 +126,6 @@ impl FileRows {
         let complete = self.complete.iter();
         writes.chain(complete.filter_map(|(i, row)| Some((FileSlot::of_complete(i), row.as_ref()?.particulars.key))))
     }
-
-    fn writes(&self) -> impl Iterator<Item = &(WrittenFile, Write)> {
-        self.writes.iter().filter_map(|(_, row)| row.as_ref())
-    }
 }
 
 struct ProfileUse {
@@ -210,7 +206,7 @@ impl Files {
 
     /// The files that are not complete, in an order that differs between members.
     pub(crate) fn writes(&self) -> impl Iterator<Item = &(WrittenFile, Write)> {
-        self.rows.writes()
+        self.rows.writes.iter().filter_map(|(_, row)| row.as_ref())
     }
 
     /// Files with a lease, by key. Allocates.
@@ -228,7 +224,7 @@ impl Files {
     /// Numbers of files with the epoch that places them, in any order. An epoch may appear several times.
     pub(crate) fn epochs(&self) -> impl Iterator<Item = (Epoch, u64)> {
         let complete = self.profile_uses.iter().map(|(profile, used)| (profile.epoch, used.files));
-        complete.chain(self.rows.writes().map(|(file, _)| (file.epoch, 1)))
+        complete.chain(self.writes().map(|(file, _)| (file.epoch, 1)))
     }
 
     /// Adds a file that is being written. Its key must be new.
@@ -311,7 +307,7 @@ impl Files {
     pub(crate) fn validate(&self) {
         assert_eq!((self.by_key.len(), self.iter().count()), (self.len(), self.len()));
         assert!(self.rows.keys().all(|(slot, key)| self.find(key) == Some(slot)));
-        for (file, write) in self.rows.writes() {
+        for (file, write) in self.writes() {
             assert!(file.progress == write.phase.progress() && !file.is_complete());
             let is_published = file.write_type.is_persisted_at_close();
             assert!(is_published || write.phase == Phase::Writing, "only the backlog publishes other files");
