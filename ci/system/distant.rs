@@ -382,6 +382,14 @@ fn cold_bytes_are_served_before_their_request_ends() {
     file.read_exact_at(&mut read[..4 << 20], 0).unwrap();
     let fetched = local.json(&["cluster"])["totals"]["fetched_bytes"].as_u64().unwrap();
     assert!(read[..4 << 20] == content[..4 << 20] && fetched <= 5 << 20, "{fetched} bytes were fetched");
+    // A sequential reader on the worker's host would rather map the block, but does not wait until it is whole.
+    let near = local.client_with(Config { timeout: Duration::from_secs(120), ..Config::default() });
+    let streamed = near.open("/data/f").unwrap();
+    for (number, expected) in content[..4 << 20].chunks(1 << 20).enumerate() {
+        streamed.read_exact_at(&mut read[..1 << 20], (number as u64) << 20).unwrap();
+        assert!(read[..1 << 20] == *expected);
+    }
+    assert_eq!(near.stats().maps, 0);
     connection.shutdown(Shutdown::Both).unwrap();
     file.read_exact_at(&mut read, 0).unwrap();
     assert!(read == content[..7 << 20]);

@@ -25,6 +25,10 @@ use std::time::Duration;
 /// How long a read waits for workers to say whether they hold all of a block.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// How long a read of a small part of a block waits for the rest of it. Mapping saves two copies, but beyond this time
+/// the under-store is the limit, so the reader takes its bytes through the socket as they arrive.
+const REST_OF_BLOCK_TIMEOUT: Duration = Duration::from_millis(250);
+
 /// The time limits of one read.
 pub(crate) struct TimeBudget {
     deadline: Deadline,
@@ -108,14 +112,9 @@ impl FileState {
     ) -> Result<Option<Arc<MappedBlock>>, Error> {
         let length = span.buffer.len() as u64;
         let (reads, read_bytes) = slot.count_read(length);
-        let method = BlockRead {
-            block_bytes: u64::from(version.block_length(span.index)),
-            length,
-            sequence_bytes: span.sequence_bytes,
-            reads,
-            read_bytes,
-        }
-        .read_method();
+        let block_bytes = u64::from(version.block_length(span.index));
+        let read = BlockRead { block_bytes, length, sequence_bytes: span.sequence_bytes, reads, read_bytes };
+        let method = read.read_method();
         budget.is_block_late |= slot.is_late.get();
         if method == ReadMethod::Inline
             || version.should_stay_packed(reads)
@@ -133,7 +132,8 @@ impl FileState {
             return Ok(mapped);
         }
         // Keeps half of the time for the rest of the read, and for reading through the socket if mapping fails.
-        let deadline = self.client.deadline_after(budget.deadline.remaining().unwrap_or_default() / 2);
+        let half = budget.deadline.remaining().unwrap_or_default() / 2;
+        let deadline = self.client.deadline_after(if read.is_large_part() { half } else { half.min(REST_OF_BLOCK_TIMEOUT) });
         let mut mapped = self.map_block(version, span.index, slot, deadline).await;
         if mapped.as_ref().is_err_and(|error| error.status() == Status::NoSpace)
             && self.client.blocks.unmap_idle(&self.client.stats)

@@ -58,6 +58,11 @@ pub(crate) enum ReadMethod {
 }
 
 impl BlockRead {
+    /// Whether this read alone justifies fetching the rest of the block.
+    pub(crate) fn is_large_part(&self) -> bool {
+        self.length >= self.block_bytes.div_ceil(COMPLETE_DIVISOR)
+    }
+
     /// Chooses between reading through the socket and mapping the block.
     pub(crate) fn read_method(&self) -> ReadMethod {
         let fetch_bytes_min = self.block_bytes.div_ceil(COMPLETE_DIVISOR);
@@ -68,7 +73,7 @@ impl BlockRead {
             return ReadMethod::Inline;
         }
         let is_long_sequence = self.sequence_bytes >= self.block_bytes.div_ceil(SEQUENTIAL_COMPLETE_DIVISOR);
-        if is_long_sequence || self.length >= fetch_bytes_min {
+        if is_long_sequence || self.is_large_part() {
             return ReadMethod::CompleteAndMap;
         }
         // Ask for the rest of the block again after every further quarter, in case the earlier fetch was lost.
