@@ -83,3 +83,19 @@ def test_a_server_that_is_killed_while_it_drops_names_is_replaced(fuse, cluster)
         time.sleep(2)
         os.kill(server, signal.SIGKILL)
     assert lookup.wait() == 0 and (here / "d/open").read_text() == "old\n"
+
+
+@pytest.mark.parametrize("store", ["s3"])
+def test_a_listing_hides_no_name_that_a_change_has_found_or_made(store, bucket, cluster, fuse):
+    name = f"listed-{next(NUMBERS)}"
+    bucket.put_object(Key=f"{name}/f", Body=b"x")
+    cluster.mount(f"/{name}", bucket.direct)
+    here, there = (fuse(root=f"/{name}/{name}") for _ in range(2))
+    (there / "x_$folder$").touch()
+    assert "f" in os.listdir(here.path) and (here / "f").read_text() == "x" and (here / "x_$folder$").exists()
+    assert "f" in os.listdir(here.path) and not (here / "out").exists()
+    bucket.put_object(Key=f"{name}/out/part-0", Body=b"theirs")
+    # For this long, a mkdir would trust the listing.
+    time.sleep(4)
+    shell("mkdir -p out/logs", here.path)
+    assert sorted(os.listdir(here / "out")) == ["logs", "part-0"]

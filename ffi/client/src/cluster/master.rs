@@ -6,6 +6,7 @@ use crate::cluster::routes::Routes;
 use crate::cluster::wait::{Awaited, MasterWait};
 use crate::config::MEMBERSHIP_CHECK_INTERVAL;
 use crate::error::Error;
+use crate::namespace::{parse_path, path_of};
 use citius_rpc::{Deadline, Fault, SharedCall, Usage, boxed, race};
 use citius_wire::{Batch, BatchReply, Epoch, Failure, Operation, Outcome, Owner, Ring, Serial, Status};
 use futures::future::BoxFuture;
@@ -59,7 +60,15 @@ impl ClientInner {
         deadline: Deadline,
         is_retried: fn(Status) -> bool,
     ) -> Result<Outcome, Error> {
-        self.execute_last(&Batch { first, operations: vec![operation] }, deadline, is_retried, |_| {}).await
+        let batch = Batch { first, operations: vec![operation] };
+        let result = self.execute_last(&batch, deadline, is_retried, |_| {}).await;
+        // A program that finds a name taken looks it up next, as `mkdir -p` does.
+        if result.as_ref().is_err_and(|error| error.status() == Status::AlreadyExists)
+            && let Some(Ok(path)) = path_of(&batch.operations[0]).map(parse_path)
+        {
+            self.metadata.lock().note_existing(&path);
+        }
+        result
     }
 
     /// Repeats a batch until its last operation has a final result. The other operations must be reads, and `on_others`

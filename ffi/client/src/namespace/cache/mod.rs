@@ -32,8 +32,9 @@ const CREDIT_PER_USE: usize = 4;
 const OPENS_AHEAD_MAX: usize = 1024;
 /// The most entries of a listing that is cached.
 pub(super) const LISTED_NAMES_MAX: usize = 10_000;
-/// Listings leave out some names with this prefix.
+/// Listings leave out some names with this prefix, and empty files with this suffix.
 const RESERVED_PREFIX: &str = ".citius-";
+const MARKER_SUFFIX: &str = "_$folder$";
 
 /// The kinds of metadata request whose answers the client can cache.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -164,6 +165,7 @@ fn is_ordinary(path: &NamespacePath, name: &str) -> bool {
     let is_odd = |character: char| character.is_control() || character == '\\';
     !name.is_empty()
         && !name.starts_with(RESERVED_PREFIX)
+        && !name.ends_with(MARKER_SUFFIX)
         && !name.contains(is_odd)
         && path.as_str().len() <= PATH_BYTES_MAX
 }
@@ -436,6 +438,14 @@ impl MetadataCache {
         match directory.names.get_mut(name) {
             Some(known) => known.answer = None,
             None => directory.listed = None,
+        }
+    }
+
+    /// Drops what says that a path is missing, because a change has found another program's file or directory there.
+    pub(crate) fn note_existing(&mut self, path: &NamespacePath) {
+        let (parent, name) = key(Query::Stat, path);
+        if self.directories.get(parent).is_some_and(|known| known.names.get(name).and_then(Name::info).is_none()) {
+            self.forget(path);
         }
     }
 
