@@ -113,7 +113,11 @@ pub(crate) struct Timeouts {
 
 impl Timeouts {
     fn of_attributes(self, entry: &Entry) -> Duration {
-        if entry.is_cacheable { self.attributes.max(entry.leased_for) } else { Duration::ZERO }
+        if entry.is_cacheable {
+            self.attributes.saturating_sub(entry.age).max(entry.leased_for)
+        } else {
+            Duration::ZERO
+        }
     }
 }
 

@@ -172,4 +172,6 @@ pub struct Entry {
     /// How long the kernel may cache the name and metadata, unless the master recalls the lease. It is zero without a
     /// lease.
     pub leased_for: Duration,
+    /// How much of the attribute timeout has passed since the master gave the metadata.
+    pub age: Duration,
 }

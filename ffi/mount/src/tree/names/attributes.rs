@@ -112,13 +112,12 @@ impl Vfs {
             if let Some(entry) = self.leased_entry(node) {
                 return Ok(entry);
             }
-            let is_in_scratch = || path.as_ref().is_some_and(|path| self.is_known_scratch(path));
-            if node.record.is_private
-                || is_ahead
-                || self.is_viewer(node)
-                || self.is_recent_directory(node) && is_in_scratch()
-            {
+            if node.record.is_private || is_ahead || self.is_viewer(node) {
                 return Ok(node.entry());
+            }
+            let is_in_scratch = || path.as_ref().is_some_and(|path| self.is_known_scratch(path));
+            if let Some(age) = self.age_of_recent_directory(node).filter(|_| is_in_scratch()) {
+                return Ok(Entry { age, ..node.entry() });
             }
             (node.record.without_places(), node.source_of_times.is_some(), nodes.stamp)
         };
@@ -144,12 +143,11 @@ impl Vfs {
         })?
     }
 
-    /// Whether the kernel could still have the attributes of a directory, had this mount not changed its entries. It asks
-    /// again after each such change. In a scratch directory the mount's own time of the change will do.
-    fn is_recent_directory(&self, node: &Node) -> bool {
-        !self.config.acts_for_callers
-            && node.record.metadata.kind() == FileType::Directory
-            && node.compared_at.is_some_and(|time| self.age(time) < self.config.attribute_timeout)
+    /// The age of a directory's attributes, if the kernel could still have them, had this mount not changed its entries.
+    /// It asks again after each such change. In a scratch directory the mount's own time of the change will do.
+    fn age_of_recent_directory(&self, node: &Node) -> Option<core::time::Duration> {
+        let is_shared = !self.config.acts_for_callers && node.record.metadata.kind() == FileType::Directory;
+        Some(self.age(node.compared_at?)).filter(|age| is_shared && *age < self.config.attribute_timeout)
     }
 
     /// Changes a node's metadata. A truncation by path is published to the cluster at once. A truncation through a

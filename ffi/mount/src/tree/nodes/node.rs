@@ -161,6 +161,7 @@ impl Node {
             links,
             is_cacheable: !is_private && !self.moved_appends.has_stale_readers() && linked.is_none(),
             leased_for: Duration::ZERO,
+            age: Duration::ZERO,
         }
     }
 
