@@ -73,6 +73,16 @@ def test_a_listed_link_of_another_program_is_never_read_as_a_file(bucket, cluste
         assert os.readlink(here / f"{name}-copied/link") == "blob"
 
 
+def test_a_tree_of_s3fs_keeps_its_links_and_modes_after_many_reads(bucket, cluster, directory, fuse):
+    objects = {f"d{number:02}/f": (b"x", 0o100644) for number in range(12)}
+    objects |= {"y/lib/m": (b"code", 0o100644), "y/lib64": (b"lib", 0o120777), "z/run": (b"echo ran", 0o100755)}
+    for name, (body, mode) in objects.items():
+        bucket.put_object(Key=f"{top_of(directory)}/env/{name}", Body=body, Metadata={"mode": str(mode)})
+    cluster.mount(root := f"/s3fs-{top_of(directory)}", part(bucket, directory))
+    reads = " ".join(f"d{number:02}/f" for number in range(12))
+    assert shell(f"cat {reads} >/dev/null; cat y/lib64/m; z/run", fuse(root=root) / "env") == "coderan\n"
+
+
 def test_a_stranger_cannot_copy_a_listed_private_object(bucket, directory, other):
     bucket.put_object(Key=f"{top_of(directory)}/d/key", Body=b"secret", Metadata={"mode": "100600", "uid": "0"})
     other.run("user", "add", "eve")

@@ -12,8 +12,10 @@
 //! - it is short enough for a link and a stat has found it by a listing, in a mount that has attributes;
 //! - a user is about to change its rights.
 
+use std::sync::atomic::Ordering::Relaxed;
+
 use citius_understore::{Error as StoreError, StorePath};
-use citius_wire::{Claims, Failure, FileKey, Label, MountId, NamespacePath, Status};
+use citius_wire::{Claims, Failure, FileKey, Label, LabelAuthor, MountId, NamespacePath, Status};
 use parking_lot::RwLock;
 
 use super::Resolver;
@@ -132,6 +134,9 @@ impl Resolver {
         for (&(store_path, file), read) in files.iter().zip(read) {
             let Some(label) = read? else { continue };
             found += usize::from(label.is_some());
+            if label.as_ref().is_some_and(|label| label.author == LabelAuthor::Other) {
+                mounted.has_foreign_labels.store(true, Relaxed);
+            }
             objects.extend(self.object_to_log(mounted.id, store_path, file, label.unwrap_or_default()));
         }
         if !objects.is_empty() {
