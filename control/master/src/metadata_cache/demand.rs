@@ -285,6 +285,20 @@ impl<T: Clone + Default> Walks<T> {
         true
     }
 
+    /// The number of pages of the tree below `top` that have arrived.
+    pub(crate) fn pages(&self, top: &str) -> Option<u32> {
+        Some(self.0.peek(top)?.pages)
+    }
+
+    /// Takes the credit of a tree that still has only `pages`, so that no further request waits for it. Returns whether
+    /// it has.
+    pub(crate) fn end_if_stalled(&mut self, top: &str, pages: Option<u32>) -> bool {
+        let Some(walk) = self.0.peek_mut(top) else { return true };
+        let is_stalled = Some(walk.pages) == pages;
+        walk.credit = if is_stalled { 0 } else { walk.credit };
+        is_stalled
+    }
+
     /// Records that a page of the tree below `top` has arrived.
     pub(crate) fn on_page(&mut self, top: &str) {
         self.0.peek_mut(top).into_iter().for_each(|walk| walk.pages += 1);
@@ -320,6 +334,16 @@ mod tests {
             (0..hits).for_each(|_| walks.on_hit("/a/env/x"));
             assert_eq!(wait(&mut walks, "/a/env/z", 1_000_000, |_| None).is_some(), is_repeated);
         }
+    }
+
+    #[test]
+    fn no_request_waits_for_a_tree_whose_listing_has_stalled() {
+        let mut walks = Walks::<()>::default();
+        walks.on_announced("/top", &(0..1));
+        let before = walks.pages("/top");
+        walks.on_page("/top");
+        assert!(!walks.end_if_stalled("/top", before) && walks.step("/top/a", &(0..1)).is_some());
+        assert!(walks.end_if_stalled("/top", walks.pages("/top")) && walks.step("/top/a", &(0..1)).is_none());
     }
 
     #[test]

@@ -10,6 +10,7 @@
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 
 use citius_understore::TreePages;
 use citius_wire::NamespacePath;
@@ -26,6 +27,9 @@ use crate::stores::table::Mounted;
 /// How long a tree walk may keep fetching pages from one recursive listing. Half of the mount's sync interval applies
 /// if that is shorter. Every page is cached with the listing's start time, so later pages would expire too soon.
 const WALK_MS_MAX: u64 = 15_000;
+
+/// A request that waits for the pages that another one fetches goes on by itself if none has arrived for this long.
+const PAGE_TIMEOUT: Duration = Duration::from_secs(1);
 
 type SharedListing = Arc<tokio::sync::Mutex<TreeListing>>;
 pub(super) type SharedWalks = Mutex<Walks<SharedListing>>;
@@ -120,7 +124,14 @@ impl Resolver {
     ) -> Option<T> {
         // Give up if the walk began in a mount above this one, because a listing covers only one mount.
         let first = NamespacePath::parse(&first).ok().filter(|first| first.is_under(&mounted.path))?;
-        let mut listing = listing.lock().await;
+        let mut listing = loop {
+            let pages = self.walks.lock().pages(top);
+            match tokio::time::timeout(PAGE_TIMEOUT, listing.lock()).await {
+                Ok(listing) => break listing,
+                Err(_) if self.walks.lock().end_if_stalled(top, pages) => return look_up(),
+                Err(_) => {}
+            }
+        };
         for _ in 0..pages_max {
             let found = look_up();
             if found.is_some() || !self.walks.lock().take_page(top) {
