@@ -280,6 +280,53 @@ fn command_says_that_it_waits_for_a_mount_that_is_not_open() {
     assert_eq!((output.status.code(), &output.stdout[..]), (Some(0), &b"f\n"[..]));
 }
 
+#[test]
+fn pinned_and_read_only_files_outlast_the_bucket_but_nothing_is_reported_missing() {
+    use crate::identity::wait_for_warning;
+    let prefix = Prefix::new("away/stale");
+    prefix.put_all(["models/a/weights", "plain/f"].map(|name| (name.to_owned(), b"old".to_vec())));
+    let mut proxy = Proxy::start(prefix.endpoint());
+    let local = Process::local(&[]);
+    for (path, flag) in [("/data", None), ("/lake", Some("--read-only")), ("/any", Some("--option=stale_if_error=1h"))] {
+        let flags = Vec::from_iter(flag.into_iter().chain(["--sync-interval=1s"]));
+        prefix.mount_through(&format!("http://{}", proxy.address()), &local, path, &flags);
+    }
+    local.run(&["pin", "/data/models/a"]);
+    let client = local.client_with(Config { timeout: Duration::from_secs(10), ..Config::default() });
+    let read = |path: &str| {
+        let mut content = vec![0; 3];
+        client.open(path)?.read_exact_at(&mut content, 0).map(|()| content)
+    };
+    let list = |path: &str| client.list(path).unwrap().map(|entry| entry.unwrap().path).collect::<Vec<_>>();
+    let check_cached = || {
+        assert_eq!([list("/data/models/a"), list("/lake/plain")], [["weights"], ["f"]]);
+        assert!(client.stat("/data/models").is_ok());
+        for path in ["/data/models/a/weights", "/lake/plain/f", "/any/plain/f"] {
+            assert_eq!(read(path).unwrap(), b"old");
+        }
+    };
+    check_cached();
+    read("/data/plain/f").unwrap();
+    proxy.close();
+    prefix.put("plain/new", b"new".to_vec());
+    std::thread::sleep(Duration::from_millis(1100));
+
+    check_cached();
+    wait_for_warning(&client, "/lake is away", true);
+    assert!(!get(&local, "/metrics").contains("citius_mount_stale_answers_total{mount=\"/lake\"} 0"));
+    std::thread::scope(|scope| {
+        for path in ["/lake/plain/new", "/data/plain/f"] {
+            scope.spawn(move || {
+                let error = read(path).unwrap_err();
+                assert!(matches!(error.status(), Status::TimedOut | Status::Unavailable), "{error}");
+            });
+        }
+    });
+    proxy.open();
+    poll("the listing is current", || Some(list("/lake/plain")).filter(|names| names.len() == 2).ok_or(String::new()));
+    wait_for_warning(&client, "/lake is away", false);
+}
+
 /// Waiting does not bring a deleted bucket back, so reads get a final error long before their time limit.
 #[test]
 fn read_of_a_deleted_bucket_fails_with_a_final_error() {

@@ -143,6 +143,13 @@ impl Cluster {
                 ));
             }
         }
+        warnings.extend(self.leader.stores.all().iter().filter(|mounted| mounted.outage.serves_stale()).map(|mounted| {
+            let path = &mounted.path;
+            format!(
+                "the under-store of {path} is away, so cached files and listings are served although they may be outdated; run \
+                 `citius mount check {path}`"
+            )
+        }));
         warnings.extend(self.flusher.conflict_warning(viewer).into_iter().chain(self.mounts.event_queue_warnings()));
         warnings.extend(self.flusher.index_warnings(viewer));
         if let Some(failure) = &backlog.failure {

@@ -274,6 +274,8 @@ impl MetricsPage {
         self.series("mount_events_total", "Change events of the under-store", rows, |row| row.events.lock().count);
         let help = "Time from the oldest change in the last event message until all clients could see it";
         self.series("mount_event_lag_seconds", help, rows, |row| row.events.lock().lag_ms as f64 / 1000.0);
+        let help = "Lookups and listings answered from expired metadata, because the under-store was away";
+        self.series("mount_stale_answers_total", help, rows, |row| row.outage.stale_answers());
     }
 
     fn users(&mut self, service: &Service) {

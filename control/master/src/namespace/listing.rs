@@ -54,6 +54,16 @@ struct StoreCursor {
 }
 
 impl StoreCursor {
+    /// Reads the first page.
+    async fn open(resolver: &Resolver, listing: StoreListing, may_be_missing: bool) -> Result<Self, Failure> {
+        let mut cursor = Self { listing: Some(listing), entries: VecDeque::new(), unnameable: 0 };
+        match cursor.refill(resolver).await {
+            Err(failure) if failure.status == Status::NotFound && may_be_missing => cursor.listing = None,
+            other => other?,
+        }
+        Ok(cursor)
+    }
+
     async fn refill(&mut self, resolver: &Resolver) -> Result<(), Failure> {
         if let Some(listing) = &mut self.listing {
             self.entries = listing.next(resolver).await?.entries.into();
@@ -195,13 +205,23 @@ impl Reader {
         if may_be_cached && list.begins_walk {
             self.resolver.expect_walk(mounted, path);
         }
-        let listing = Some(StoreListing::new(mounted, path, &list.after, age_max, Trust::Replaces));
-        let mut cursor = StoreCursor { listing, entries: VecDeque::new(), unnameable: 0 };
-        match cursor.refill(&self.resolver).await {
-            Err(failure) if failure.status == Status::NotFound && may_be_missing => cursor.listing = None,
-            other => other?,
+        let listing = |age_max| StoreListing::new(mounted, path, &list.after, age_max, Trust::Replaces);
+        let (resolver, now_ms) = (&self.resolver, self.leader.now_ms());
+        let was_listed = |age_max| {
+            resolver.cache.is_listed_for_readers((mounted.id, relative_to_mount(mounted, path)), age_max, now_ms)
+        };
+        let stale_age_max =
+            (may_be_cached && !was_listed(age_max)).then(|| resolver.stale_age_max(mounted, path)).flatten();
+        let mut listing_now = listing(age_max);
+        if let Some(stale_age_max) = stale_age_max.filter(|age_max| was_listed(*age_max)) {
+            let request =
+                async move |resolver: Arc<Resolver>| StoreCursor::open(&resolver, listing_now, may_be_missing).await;
+            if let Some(answer) = resolver.ask_unless_away(mounted, path, request).await {
+                return answer;
+            }
+            listing_now = listing(stale_age_max);
         }
-        Ok(cursor)
+        StoreCursor::open(resolver, listing_now, may_be_missing).await
     }
 
     /// Reads the next chunk of names from the state.

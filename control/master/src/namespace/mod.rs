@@ -9,6 +9,7 @@
 //! | `store_listing` | lists an under-store directory through the metadata cache |
 //! | `walks` | lists many directories with one request, ahead of a program that walks a tree |
 //! | `revalidation` | lists busy directories in the background, in place of many stats |
+//! | `stale` | serves expired metadata while a store is away |
 //! | `assumptions` | lets changes in a bucket rely on the cache |
 //! | `staging` | saves requests in the staging directories of Hadoop and Spark jobs |
 //! | `overlap` | refuses to copy or move data into itself, by whichever paths |
@@ -45,6 +46,7 @@ pub(crate) mod renamed;
 pub(crate) mod resolve;
 pub(crate) mod revalidation;
 mod staging;
+mod stale;
 pub(crate) mod store_listing;
 pub(crate) mod waits;
 mod walks;

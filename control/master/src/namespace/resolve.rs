@@ -311,20 +311,57 @@ impl Resolver {
         let asks_store = reader.is_some_and(Principal::asks_store);
         let interval = if is_changing || asks_store { SyncInterval::Zero } else { mounted.interval };
         let is_immutable = !is_changing && reader.is_some_and(|reader| is_immutable(reader, &mounted, path));
-        // Cached metadata is served until it expires, also while the store is unavailable.
         let cached = if is_immutable { self.cache.immutable_file(id, store_path) } else { None };
         if let Some(found) = cached.or_else(|| self.cache.fresh(id, store_path, interval, now_ms)) {
             return Ok(ResolvedPath::cached(mounted, found));
         }
-        let parsed = parse_store_path(&mounted, path)?;
-        let previous = self.cache.last(id, store_path);
-        let is_file_likely = previous.is_none() && self.cache.has_found_file_beside(id, store_path);
-        let likely = if is_file_likely { Likely::File } else { Likely::DirectoryOrNothing };
         if asks_store {
-            let found = Box::pin(self.stat_likely(&mounted, path, likely)).await?;
+            let found = Box::pin(self.stat_likely(&mounted, path, self.likely(&mounted, path))).await?;
             return Ok(ResolvedPath::current(mounted, found.into()));
         }
-        let caching_reader = reader.filter(|reader| !is_changing && self.leader.leases.has_session(reader.client));
+        let reader = reader.filter(|_| !is_changing);
+        let last = || self.cache.last_existing(id, store_path, self.stale_age_max(&mounted, path)?, now_ms);
+        if reader.is_some() && last().is_some() {
+            let (reader, own, at) = (reader.cloned(), Arc::clone(&mounted), path.clone());
+            let request =
+                async move |this: Arc<Self>| this.resolve_in_store(reader.as_ref(), own, &at, interval, now_ms).await;
+            if let Some(answer) = Box::pin(self.ask_unless_away(&mounted, path, request)).await {
+                return answer;
+            }
+            // The file may have been changed through Citius during the wait.
+            if let Some(found) =
+                last().filter(|_| self.query_state(path).is_ok_and(|now| now.entry.is_none() && !now.is_changing))
+            {
+                return Ok(ResolvedPath::cached(mounted, found));
+            }
+            return Box::pin(self.resolve(path, self.leader.now_ms())).await;
+        }
+        self.resolve_in_store(reader, mounted, path, interval, now_ms).await
+    }
+
+    fn likely(&self, mounted: &Mounted, path: &NamespacePath) -> Likely {
+        let store_path = relative_to_mount(mounted, path);
+        let is_new = self.cache.last(mounted.id, store_path).is_none();
+        if is_new && self.cache.has_found_file_beside(mounted.id, store_path) {
+            Likely::File
+        } else {
+            Likely::DirectoryOrNothing
+        }
+    }
+
+    /// Resolves a path that neither the replicated state nor the cache has, by a listing or a stat.
+    async fn resolve_in_store(
+        &self,
+        reader: Option<&Principal>,
+        mounted: Arc<Mounted>,
+        path: &NamespacePath,
+        interval: SyncInterval,
+        now_ms: u64,
+    ) -> Result<ResolvedPath, Failure> {
+        let (id, store_path) = (mounted.id, relative_to_mount(&mounted, path));
+        let parsed = parse_store_path(&mounted, path)?;
+        let (previous, likely) = (self.cache.last(id, store_path), self.likely(&mounted, path));
+        let caching_reader = reader.filter(|reader| self.leader.leases.has_session(reader.client));
         if let Some(reader) = caching_reader {
             Box::pin(self.list_before_stat(&mounted, path)).await;
             if self.is_missing_for(reader, &mounted, path, now_ms).await {
@@ -334,6 +371,7 @@ impl Resolver {
         let is_listed = self.cache.fresh(id, store_path, interval, now_ms).is_some();
         let answer = stat_store(Arc::clone(mounted.store()?), id, parsed, path.clone(), previous, likely);
         let found = self.cache.get(id, store_path, interval, now_ms, answer).await?;
+        mounted.outage.note_answer();
         // A missing name is not counted, because it may be about to be created.
         if caching_reader.is_some() && !is_listed && found.file().is_some() {
             path.parent().inspect(|directory| self.note_wait(&mounted, directory));

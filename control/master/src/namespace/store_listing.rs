@@ -106,6 +106,7 @@ impl StoreListing {
                 cache.keep_page(stamp, None, &[], (self.trust, *interval));
             }
             let Page { entries, refused } = page?;
+            self.mounted.outage.note_answer();
             (listed, self.unnameable) = (entries, self.unnameable + refused.len() as u64);
         }
         let page = ListedPage { entries: found_entries(*id, directory, listed), at_ms: *at_ms };

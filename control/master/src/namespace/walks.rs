@@ -166,6 +166,7 @@ impl Resolver {
             cache.end_tree(&stamp);
             return None;
         };
+        mounted.outage.note_answer();
         let mut replaced = Vec::new();
         for (path, entries) in directories {
             let entries = found_entries(mounted.id, path.as_str(), entries);

@@ -36,7 +36,8 @@ impl MountedBucket {
         if listed_ms.is_none() {
             return listing.await;
         }
-        if !matches!(tokio::time::timeout(OPTIONAL_TIMEOUT, self.leader.runtime.spawn(listing)).await, Ok(Ok(Ok(())))) {
+        let listing = self.mounted.outage.ask(&self.leader.runtime, listing);
+        if !matches!(tokio::time::timeout(OPTIONAL_TIMEOUT, listing).await, Ok(Some(Ok(())))) {
             self.state.known.lock().extend_listing(self.leader.now_ms() + LISTING_AGE_MS_MIN);
         }
         Ok(())

@@ -22,6 +22,7 @@ use parking_lot::{Mutex, RwLock};
 
 use super::catalog::LoggedCatalog;
 use super::folder_permissions::FolderPermissions;
+use super::outage::Outage;
 use crate::metadata_cache::SyncInterval;
 use crate::raft::Raft;
 use crate::state::{Mount, MountSpec};
@@ -64,6 +65,9 @@ pub(crate) struct Mounted {
     pub(crate) sync_interval_ms: i64,
     /// The files that never change once they are written.
     pub(crate) immutable: NamePatterns,
+    /// For how long after their expiry cached files and listings are served while the store is away, if that is set.
+    pub(crate) stale_if_error: Option<Duration>,
+    pub(crate) outage: Arc<Outage>,
     /// The URI without secrets.
     pub(crate) uri_shown: String,
     /// The options without secrets.
@@ -142,19 +146,28 @@ struct OwnOptions {
     attributes: Option<String>,
     size: Option<String>,
     immutable: Option<NamePatterns>,
+    stale_if_error: Option<Duration>,
 }
 
 impl OwnOptions {
-    const NAMES: [&str; 6] =
-        [ReadType::MOUNT_OPTION, "prefetch", Mount::PERMISSIONS_OPTION, "attributes", SCRATCH_SIZE_OPTION, "immutable"];
+    const NAMES: [&str; 7] = [
+        ReadType::MOUNT_OPTION,
+        "prefetch",
+        Mount::PERMISSIONS_OPTION,
+        "attributes",
+        SCRATCH_SIZE_OPTION,
+        "immutable",
+        "stale_if_error",
+    ];
 
     /// # Errors
     /// `InvalidArgument` for an unknown value.
     fn of(options: &[(String, Secret)]) -> Result<Self, Failure> {
         let find =
             |own| options.iter().find(|(name, _)| name.eq_ignore_ascii_case(own)).map(|(_, value)| value.expose());
-        let [read_type, prefetch, permissions, attributes, size, immutable] = Self::NAMES.map(find);
+        let [read_type, prefetch, permissions, attributes, size, immutable, stale_if_error] = Self::NAMES.map(find);
         let no_boolean = |_| Failure::invalid("the option prefetch must be true or false");
+        let no_duration = |_| Failure::invalid("the option stale_if_error must be a duration, such as 0s, 30m or 1d");
         if !matches!(permissions, None | Some("mount" | "folder")) {
             return Err(Failure::invalid("the option permissions must be mount or folder"));
         }
@@ -165,6 +178,7 @@ impl OwnOptions {
             attributes: attributes.map(str::to_owned),
             size: size.map(str::to_owned),
             immutable: immutable.map(str::parse).transpose()?,
+            stale_if_error: stale_if_error.map(humantime::parse_duration).transpose().map_err(no_duration)?,
             permissions: permissions.map(str::to_owned),
             read_type: read_type.map(str::parse).transpose().map_err(Failure::invalid)?,
             may_prefetch: prefetch.map(str::parse).transpose().map_err(no_boolean)?,
@@ -179,6 +193,7 @@ impl OwnOptions {
             self.attributes.clone(),
             self.size.clone(),
             self.immutable.as_ref().map(|patterns| patterns.as_str().to_owned()),
+            self.stale_if_error.map(|duration| humantime::format_duration(duration).to_string()),
         ];
         Self::NAMES.into_iter().zip(values).filter_map(|(name, value)| Some((name.to_owned(), value?)))
     }
@@ -249,6 +264,8 @@ impl Mounted {
             interval: SyncInterval::from_ms(mount.sync_interval_ms)?,
             sync_interval_ms: mount.sync_interval_ms,
             immutable: own.immutable.unwrap_or_default(),
+            stale_if_error: own.stale_if_error,
+            outage: Outage::new(),
             uri_shown: redact(uri),
             options_shown: options_shown.into_iter().collect(),
             under_stores,

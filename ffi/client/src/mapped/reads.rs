@@ -133,7 +133,8 @@ impl FileState {
         }
         // Keeps half of the time for the rest of the read, and for reading through the socket if mapping fails.
         let half = budget.deadline.remaining().unwrap_or_default() / 2;
-        let deadline = self.client.deadline_after(if read.is_large_part() { half } else { half.min(REST_OF_BLOCK_TIMEOUT) });
+        let deadline =
+            self.client.deadline_after(if read.is_large_part() { half } else { half.min(REST_OF_BLOCK_TIMEOUT) });
         let mut mapped = self.map_block(version, span.index, slot, deadline).await;
         if mapped.as_ref().is_err_and(|error| error.status() == Status::NoSpace)
             && self.client.blocks.unmap_idle(&self.client.stats)

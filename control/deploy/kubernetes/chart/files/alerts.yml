@@ -41,6 +41,14 @@ groups:
           summary: "The under-store of {{ $labels.mount }} does not answer"
           description: "`citius mount check` with this path shows the step that fails."
 
+      - alert: CitiusServingStale
+        expr: rate(citius_mount_stale_answers_total[5m]) > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "Readers of {{ $labels.mount }} get metadata that may be outdated"
+          description: "Its under-store is away. `citius mount check` with this path shows the step that fails."
+
       - alert: CitiusMasterLagging
         expr: citius_masters_lagging > 0
         for: 5m

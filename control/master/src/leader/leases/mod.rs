@@ -154,6 +154,7 @@ impl Leader {
             let interval = SyncInterval::from_ms(resolution.mount.sync_interval_ms)?;
             let share = table.usage.share(SharedLimit::Leases, LEASES_MAX as u64, client.account());
             if interval == SyncInterval::Zero
+                || self.stores.get(resolution.mount.id).is_some_and(|mounted| mounted.outage.serves_stale())
                 || state.user_of(client.account()).is_some_and(|user| share.used >= share.allowance(user))
             {
                 return Ok::<_, Failure>(None);
