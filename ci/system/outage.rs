@@ -287,7 +287,8 @@ fn pinned_and_read_only_files_outlast_the_bucket_but_nothing_is_reported_missing
     prefix.put_all(["models/a/weights", "plain/f"].map(|name| (name.to_owned(), b"old".to_vec())));
     let mut proxy = Proxy::start(prefix.endpoint());
     let local = Process::local(&[]);
-    for (path, flag) in [("/data", None), ("/lake", Some("--read-only")), ("/any", Some("--option=stale_if_error=1h"))] {
+    for (path, flag) in [("/data", None), ("/lake", Some("--read-only")), ("/any", Some("--option=stale_if_error=1h"))]
+    {
         let flags = Vec::from_iter(flag.into_iter().chain(["--sync-interval=1s"]));
         prefix.mount_through(&format!("http://{}", proxy.address()), &local, path, &flags);
     }

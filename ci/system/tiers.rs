@@ -129,6 +129,42 @@ fn shards_share_the_memory() {
     assert_eq!(local.json(&["stat", "/data/x"])["cached_bytes"], 100 * MIB);
 }
 
+/// The open of a named pipe waits for a writer, so pipes in the place of the block files stand for a disk that hangs.
+#[test]
+fn a_disk_that_hangs_is_passed_by_and_named_until_it_answers() {
+    use crate::identity::wait_for_warning;
+    let disk = tempfile::tempdir().unwrap();
+    let (local, data) =
+        start("64MiB", "1", &["--tier", &format!("ssd={}:200MiB", disk.path().display()), "--eviction", "lru"]);
+    let content = noise(8 * MIB, 1);
+    put(data.path().join("read"), &content);
+    put(data.path().join("loaded"), &content);
+    put_zeros(&data.path().join("filler"), 62);
+    local.run(&["load", "/data/read", "/data/loaded"]);
+    local.run(&["load", "/data/filler"]);
+    local.run(&["free", "/data/filler"]);
+    let is_block = |path: &std::path::PathBuf| path.metadata().is_ok_and(|found| found.len() >> 20 == 8);
+    let blocks = Vec::from_iter(crate::support::files_below(disk.path()).into_iter().filter(is_block));
+    assert_eq!(blocks.len(), 2);
+    for path in &blocks {
+        std::fs::remove_file(path).unwrap();
+        rustix::fs::mkfifoat(rustix::fs::CWD, path, rustix::fs::Mode::RWXU).unwrap();
+    }
+
+    let client = local.client_with(Config { local: Local::Never, ..Config::default() });
+    std::thread::scope(|scope| {
+        scope.spawn(|| local.run(&["load", "/data/loaded"]));
+        let mut found = vec![0; 100];
+        client.open("/data/read").unwrap().read_exact_at(&mut found, 0).unwrap();
+        assert_eq!(found, content[..100]);
+    });
+    assert!(local.run(&["cat", "/data/read"]) == content && local.run(&["cat", "/data/loaded"]) == content);
+    wait_for_warning(&client, "does not answer", true);
+    let open = |path| std::fs::File::options().read(true).write(true).open(path).unwrap();
+    let _writers = Vec::from_iter(blocks.iter().map(open));
+    wait_for_warning(&client, "does not answer", false);
+}
+
 #[test]
 fn disk_tiers_serve_after_a_crash_without_the_under_store() {
     let disks = tempfile::tempdir().unwrap();

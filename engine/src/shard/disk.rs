@@ -1,7 +1,7 @@
 //! A shard's part in the disk tiers: it reads from the files of blocks, and lends blocks in memory to the devices.
 //!
 //! A read from an open file costs one operation of the I/O queue and no copy: the device fills the buffer that the
-//! reply is sent from, or the page of the block. Every failure is a miss.
+//! reply is sent from, or the page of the block. Every failure is a miss, and so is a device that hangs.
 
 use super::read::ColdReply;
 use super::shared_block::SharedBlocks;
@@ -12,11 +12,13 @@ use crate::index::sectors_of;
 use crate::io_queue::SpanMut;
 use crate::tier::disk::{DiskError, Piece, ReadBuffers, is_aligned, verify};
 use citius_wire::units::SECTOR_BYTES;
-use citius_wire::{BlockId, ReadMode, ReadReply, ResidentBlock, ResidentReply};
+use citius_wire::{BlockId, Failure, ReadMode, ReadReply, ResidentBlock, ResidentReply, Status};
+use futures::future::{Either, select};
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, HashMap};
 use std::fs::File;
 use std::ops::Range;
+use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -58,8 +60,12 @@ impl DiskFile {
 }
 
 impl Shard {
-    /// The file of a block, if a device has one.
-    pub(super) fn disk_file(self: &Rc<Self>, wanted: &BlockRange) -> Option<Rc<DiskFile>> {
+    /// The file of a block, if a device has one, unless that hangs and an under-store has the block too.
+    pub(super) fn disk_file(self: &Rc<Self>, of: &AttachedFile, wanted: &BlockRange) -> Option<Rc<DiskFile>> {
+        self.find_disk_file(wanted).filter(|file| of.token.is_none() || !file.stored.folder.is_hung())
+    }
+
+    fn find_disk_file(self: &Rc<Self>, wanted: &BlockRange) -> Option<Rc<DiskFile>> {
         if !self.cache.shared.has_devices() {
             return None;
         }
@@ -114,6 +120,40 @@ impl Shard {
             Some(opened) => Ok(opened),
             None => Box::pin(file.opened.get_or_try_init(open)).await,
         }
+    }
+
+    /// Runs a read of a block's file.
+    ///
+    /// # Errors
+    /// `NoSpace`, so that readers bypass the cache, if the device hangs and an under-store has the block too.
+    pub(super) async fn unless_hung<T>(
+        self: &Rc<Self>,
+        of: &AttachedFile,
+        file: &Rc<DiskFile>,
+        read: impl Future<Output = T>,
+    ) -> Result<T, Failure> {
+        let folder = &file.stored.folder;
+        let (_waiting, mut read) = (folder.begin_read(), pin!(read));
+        match select(read.as_mut(), pin!(folder.hangs.notified())).await {
+            Either::Left((result, _)) => Ok(result),
+            Either::Right(_) if of.token.is_none() => Ok(read.await),
+            Either::Right(_) => {
+                self.executor.spawn(Rc::clone(self).wait_for_device(Rc::clone(file)));
+                Err(Failure::new(Status::NoSpace, "a device of a disk tier does not answer"))
+            }
+        }
+    }
+
+    /// Takes the place of a read that was given up, so that the device counts as hung until it answers.
+    async fn wait_for_device(self: Rc<Self>, file: Rc<DiskFile>) {
+        let StoredBlock { folder, file: stored, .. } = &*file.stored;
+        let _waiting = folder.begin_read();
+        let read = async {
+            let (descriptor, _) = self.open_disk_file(&file).await?;
+            let start = stored.ranges.first().map_or(0, |range| range.start);
+            folder.read_async(&self.io, descriptor, self.disk.buffers.take(SECTOR_BYTES), start.into()).await
+        };
+        drop(read.await.inspect_err(|error| self.cache.shared.read_failed(&file.stored, error)));
     }
 
     /// Answers a read from a file that contains its range. The reader verifies the bytes; the shard does only if they

@@ -102,7 +102,7 @@ impl Shard {
     pub(crate) async fn find_source(self: &Rc<Self>, request: &FindSource) -> Result<FoundSource, Failure> {
         let file = Rc::new(AttachedFile::check(&request.file.capability, &self.view().keys, self.now_ms())?);
         let wanted = file.whole_block(request.index)?;
-        if !self.is_in_a_tier(&wanted) {
+        if !self.is_in_a_tier(&file, &wanted) {
             self.counters.borrow_mut().misses += 1;
             self.fetch_missing(&file, &wanted, Fill::Ahead(Purpose::Load)).await?;
         }

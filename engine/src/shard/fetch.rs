@@ -93,7 +93,7 @@ impl Shard {
     ) -> Result<Hold, Failure> {
         self.verify_kept(wanted.block).await;
         for _ in 0..FETCH_ROUNDS_MAX {
-            if !file.has_source() && !self.is_in_a_tier(wanted) {
+            if !file.has_source() && !self.is_in_a_tier(file, wanted) {
                 return Err(no_source_failure(file, wanted.block));
             }
             // Before the block is added, because a packed one takes all of its memory then.
@@ -114,7 +114,8 @@ impl Shard {
                     store.traffic().count_saved(1);
                 }
                 let is_store_local = store.is_some_and(|store| store.local().is_some());
-                if hold.is_extra() && file.token.is_some() && !is_store_local && self.disk_file(wanted).is_none() {
+                if hold.is_extra() && file.token.is_some() && !is_store_local && self.disk_file(file, wanted).is_none()
+                {
                     self.start_copy(FetchTask::new(file, wanted, memory, hold.hold()), wanted);
                 } else {
                     self.start_fetches(file, is_store_local, wanted, range, fill);
@@ -137,7 +138,7 @@ impl Shard {
         wanted: &BlockRange,
     ) -> Result<(), Failure> {
         let is_read_locally =
-            store.capabilities().descriptors && file.token.is_some() && self.disk_file(wanted).is_none();
+            store.capabilities().descriptors && file.token.is_some() && self.disk_file(file, wanted).is_none();
         if !is_read_locally {
             return Ok(());
         }
@@ -240,7 +241,7 @@ impl Shard {
         range: Range<u32>,
         fill: Fill,
     ) {
-        let disk_file = self.disk_file(wanted);
+        let disk_file = self.disk_file(file, wanted);
         let on_disk = |range: &Range<u32>| disk_file.as_ref().filter(|disk| disk.stored.file.contains(range));
         let mut missing = self.blocks.borrow().missing(wanted.block, range);
         if let Some(disk) = &disk_file {
@@ -311,10 +312,16 @@ impl Shard {
     async fn fetch(self: &Rc<Self>, task: &FetchTask, fetch: &mut Fetch) -> Result<Vec<u32>, Failure> {
         let range = fetch.bytes();
         self.allocate_for(task, &range).await?;
-        if let Some(disk_file) = &task.disk_file
-            && let Some(crcs) = self.promote_from_disk(disk_file, &range, task.span(&range)?).await
-        {
-            return Ok(crcs);
+        if let Some(disk_file) = &task.disk_file {
+            let promoted = self.promote_from_disk(disk_file, &range, task.span(&range)?);
+            let promoted = self.unless_hung(&task.file, disk_file, promoted).await;
+            // A device that hangs may still write into this memory, so the block starts again in other memory.
+            if promoted.is_err() && self.indexed(task.hold.id).is_some() {
+                self.remove_block(task.block);
+            }
+            if let Some(crcs) = promoted? {
+                return Ok(crcs);
+            }
         }
         let (mut pieces, crcs) = self.fetch_into(&task.file, &mut Destination::Block(task, fetch)).await?;
         self.cache.send([Event::Filled(task.hold.id)]);

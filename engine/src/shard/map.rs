@@ -42,7 +42,7 @@ impl Shard {
         // The owner counts the miss of an extra copy.
         let outcome: fn(&mut Counters) = if self.is_cached(&wanted) || mode == MapMode::CopyIfRoom {
             |counters| counters.hits += 1
-        } else if self.disk_file(&wanted).is_some_and(|disk| disk.stored.file.contains(&wanted.range)) {
+        } else if self.disk_file(file, &wanted).is_some_and(|disk| disk.stored.file.contains(&wanted.range)) {
             |counters| counters.disk_hits += 1
         } else {
             |counters| counters.misses += 1

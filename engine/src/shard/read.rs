@@ -109,7 +109,7 @@ impl Shard {
         if read.mode == ReadMode::Refetch {
             self.evict_if_corrupt(file, &wanted)?;
         }
-        if let Some(disk_file) = self.disk_file(&wanted).filter(|disk| disk.stored.file.contains(&wanted.range))
+        if let Some(disk_file) = self.disk_file(file, &wanted).filter(|disk| disk.stored.file.contains(&wanted.range))
             && let Some(answer) = self.read_stored(file, &wanted, read.mode, &disk_file).await
         {
             self.counters.borrow_mut().disk_hits += 1;
@@ -159,15 +159,16 @@ impl Shard {
         wanted: &BlockRange,
         fill: Fill,
     ) -> Result<(), Failure> {
-        if self.is_in_a_tier(wanted) {
+        if self.is_in_a_tier(file, wanted) {
             return Ok(());
         }
         self.check_owner(file, wanted.block.index).await?;
         self.fetch_missing(file, wanted, fill).await.map(drop)
     }
 
-    pub(super) fn is_in_a_tier(self: &Rc<Self>, wanted: &BlockRange) -> bool {
-        self.is_cached(wanted) || self.disk_file(wanted).is_some_and(|disk| disk.stored.file.contains(&wanted.range))
+    pub(super) fn is_in_a_tier(self: &Rc<Self>, file: &AttachedFile, wanted: &BlockRange) -> bool {
+        self.is_cached(wanted)
+            || self.disk_file(file, wanted).is_some_and(|disk| disk.stored.file.contains(&wanted.range))
     }
 
     /// Serves a read whose bytes are in a disk tier, and moves them up if the mode or the use of the block asks for it.
@@ -176,7 +177,7 @@ impl Shard {
         file: &Rc<AttachedFile>,
         wanted: &BlockRange,
         mode: ReadMode,
-        disk_file: &DiskFile,
+        disk_file: &Rc<DiskFile>,
     ) -> Option<ColdReply> {
         if mode == ReadMode::Promote
             && let Ok(Some(answer)) = Box::pin(self.read_through_memory(file, wanted)).await
@@ -198,7 +199,7 @@ impl Shard {
                 }
             });
         }
-        self.serve_from_disk(disk_file, wanted, mode).await
+        self.unless_hung(file, disk_file, self.serve_from_disk(disk_file, wanted, mode)).await.ok()?
     }
 
     async fn read_missing(

@@ -13,7 +13,7 @@ use crate::cache::{
 use crate::error::{Error, Result};
 use crate::tier::disk::{BlockFile, Device, DeviceConfig, DiskError, Folder, Job, Piece, Record, Store, TierConfig};
 use citius_shares::SharedPool;
-use citius_wire::{BlockId, CacheUsage, ClusterId, DeviceUsage, FileKey, Place, Recalled, SharedLimit};
+use citius_wire::{BlockId, CacheUsage, ClusterId, DEVICE_HANGS, DeviceUsage, FileKey, Place, Recalled, SharedLimit};
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
@@ -24,6 +24,8 @@ use tokio::sync::{oneshot, watch};
 const TICK_INTERVAL: Duration = Duration::from_millis(50);
 /// A device that has work and completes nothing for this long has failed.
 pub(super) const DEVICE_TIMEOUT: Duration = Duration::from_secs(60);
+/// A device that keeps reads waiting for this long, and transfers nothing, is passed by until it answers.
+const HANG_TIMEOUT: Duration = Duration::from_millis(1700);
 /// How long a stopping worker waits for the jobs of a device.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -54,6 +56,20 @@ struct Disk {
     folder: OnceLock<Arc<Folder>>,
     device: OnceLock<Device>,
     failure: OnceLock<String>,
+}
+
+/// The last value of a counter of a device's work, and since when it has had it.
+#[derive(Clone, Copy, Default)]
+struct Progress(Option<u64>, Duration);
+
+impl Progress {
+    /// `counter` is `None` while the device has nothing to do.
+    fn stalled_for(&mut self, counter: Option<u64>, now: Duration) -> Duration {
+        if counter.is_none() || counter != self.0 {
+            *self = Self(counter, now);
+        }
+        now - self.1
+    }
 }
 
 /// A block on a device.
@@ -201,17 +217,16 @@ impl SharedCache {
     pub(crate) async fn run_clock(self: Arc<Self>) {
         // Ticks are counted, so that time in which the process was stopped ends no wait.
         let mut now = Duration::ZERO;
-        let mut progress = vec![(None, now); self.disks.len()];
+        let mut progress = vec![[Progress::default(); 2]; self.disks.len()];
         loop {
             let before = Instant::now();
             tokio::time::sleep(TICK_INTERVAL).await;
             now += before.elapsed().min(2 * TICK_INTERVAL);
             self.send([Event::Tick { now_ms: now.as_millis() as u64 }]);
-            for (number, (last, since)) in progress.iter_mut().enumerate() {
-                let current = self.disks[number].device.get().and_then(Device::progress);
-                if current.is_none() || std::mem::replace(last, current) != current {
-                    *since = now;
-                } else if now > *since + DEVICE_TIMEOUT {
+            for (number, [jobs, reads]) in progress.iter_mut().enumerate() {
+                let Some(device) = self.disks[number].device.get() else { continue };
+                device.folder.set_hung(reads.stalled_for(device.folder.progress_for_reads(), now) > HANG_TIMEOUT);
+                if jobs.stalled_for(device.progress(), now) > DEVICE_TIMEOUT {
                     self.send(self.classify(number, &DiskError::Failed(std::io::ErrorKind::TimedOut.into())));
                 }
             }
@@ -429,7 +444,7 @@ impl SharedCache {
                 blocks,
                 read_bytes: folder.map_or(0, |folder| folder.read_bytes.load(Ordering::Relaxed)),
                 written_bytes: folder.map_or(0, |folder| folder.written_bytes.load(Ordering::Relaxed)),
-                failure: disk.failure.get().cloned(),
+                failure: disk.failure.get().cloned().or_else(|| folder?.is_hung().then(|| DEVICE_HANGS.to_owned())),
             }
         };
         CacheUsage { devices: self.disks.iter().enumerate().map(usage).collect(), rules: state.cache.rule_usage() }

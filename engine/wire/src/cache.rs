@@ -93,6 +93,9 @@ pub fn is_at_or_below(path: &str, top: &str) -> bool {
     path.strip_prefix(top).is_some_and(|rest| top.is_empty() || rest.is_empty() || rest.starts_with('/'))
 }
 
+/// The [`DeviceUsage::failure`] of a device that is passed by until it answers again.
+pub const DEVICE_HANGS: &str = "it does not answer";
+
 /// The directory and the name of a path. The root, of the namespace or of an under-store, is the empty string.
 pub fn split(path: &str) -> (&str, &str) {
     path.rsplit_once('/').unwrap_or(("", path))

@@ -4,8 +4,8 @@ use std::time::Instant;
 
 use citius_understore::Traffic;
 use citius_wire::{
-    Account, BacklogInfo, BreakerState, CLIENT_USER, CacheRule, ClusterId, ClusterInfo, Failure, MountId, MountInfo,
-    MountTraffic, NamespacePath, Status, Usage, WorkerInfo,
+    Account, BacklogInfo, BreakerState, CLIENT_USER, CacheRule, ClusterId, ClusterInfo, DEVICE_HANGS, Failure, MountId,
+    MountInfo, MountTraffic, NamespacePath, Status, Usage, WorkerInfo,
 };
 
 use super::Cluster;
@@ -292,11 +292,12 @@ fn device_warnings(worker: &WorkerInfo) -> impl Iterator<Item = String> {
         let path = &device.path;
         let tier = &device.tier;
         let reason = device.failure.as_ref()?;
-        Some(format!(
-            "{path} (tier {tier}) of the worker at {} has failed and is not used: {reason}; repair or replace the device, \
-             then restart the worker",
-            worker.data_address
-        ))
+        let state = if reason == DEVICE_HANGS {
+            "does not answer, so its blocks are read from their under-stores; check the device".to_owned()
+        } else {
+            format!("has failed and is not used: {reason}; repair or replace the device, then restart the worker")
+        };
+        Some(format!("{path} (tier {tier}) of the worker at {} {state}", worker.data_address))
     })
 }
 

@@ -11,7 +11,8 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt};
 use std::rc::Rc;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use tokio::sync::Notify;
 
 /// Citius deletes files only in a folder of this name.
 const FOLDER_NAME: &str = "citius-cache";
@@ -58,6 +59,19 @@ pub(crate) struct Folder {
     pub(crate) written_bytes: AtomicU64,
     /// The part of `read_bytes` that went straight to readers.
     pub(crate) served_bytes: AtomicU64,
+    waiting_reads: AtomicU64,
+    is_hung: AtomicBool,
+    /// Notified again and again while the device hangs.
+    pub(crate) hangs: Notify,
+}
+
+/// Counts a read of a shard as waiting for its device, until it is dropped.
+pub(crate) struct WaitingRead<'a>(&'a Folder);
+
+impl Drop for WaitingRead<'_> {
+    fn drop(&mut self) {
+        self.0.waiting_reads.fetch_sub(1, Ordering::Relaxed);
+    }
 }
 
 impl Folder {
@@ -81,7 +95,33 @@ impl Folder {
             read_bytes: zero(),
             written_bytes: zero(),
             served_bytes: zero(),
+            waiting_reads: zero(),
+            is_hung: AtomicBool::new(false),
+            hangs: Notify::new(),
         })
+    }
+
+    pub(crate) fn begin_read(&self) -> WaitingRead<'_> {
+        self.waiting_reads.fetch_add(1, Ordering::Relaxed);
+        WaitingRead(self)
+    }
+
+    /// A number that grows with each transfer. `None` if no read waits.
+    pub(crate) fn progress_for_reads(&self) -> Option<u64> {
+        let bytes = || self.read_bytes.load(Ordering::Relaxed) + self.written_bytes.load(Ordering::Relaxed);
+        (self.waiting_reads.load(Ordering::Relaxed) > 0).then(bytes)
+    }
+
+    /// Whether reads have waited for a while, in which the device has transferred nothing.
+    pub(crate) fn is_hung(&self) -> bool {
+        self.is_hung.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_hung(&self, is_hung: bool) {
+        self.is_hung.store(is_hung, Ordering::Relaxed);
+        if is_hung {
+            self.hangs.notify_waiters();
+        }
     }
 
     pub(crate) fn unlock(&self) {
