@@ -307,6 +307,8 @@ impl Mounts {
             wants_passthrough: true,
             wants_leases: citius_mount::can_die_in_recall(),
             callers: Callers::Anybody { uid, gid },
+            default_uid: None,
+            default_gid: None,
         })
     }
 

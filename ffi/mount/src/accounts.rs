@@ -9,25 +9,25 @@ use std::collections::HashMap;
 const NAMES_MAX: usize = 4096;
 
 pub(crate) struct HostAccounts {
-    own: u32,
+    default_id: u32,
     find_id: fn(&str) -> Option<u32>,
     find_name: fn(u32) -> Option<String>,
     ids: Mutex<HashMap<String, Option<u32>>>,
 }
 
 impl HostAccounts {
-    pub(crate) fn users() -> Self {
+    pub(crate) fn users(default_id: Option<u32>) -> Self {
         Self {
-            own: geteuid().into(),
+            default_id: default_id.unwrap_or(geteuid().into()),
             find_id: |name| Some(User::from_name(name).ok()??.uid.into()),
             find_name: |id| Some(User::from_uid(id.into()).ok()??.name),
             ids: Mutex::default(),
         }
     }
 
-    pub(crate) fn groups() -> Self {
+    pub(crate) fn groups(default_id: Option<u32>) -> Self {
         Self {
-            own: getegid().into(),
+            default_id: default_id.unwrap_or(getegid().into()),
             find_id: |name| Some(Group::from_name(name).ok()??.gid.into()),
             find_name: |id| Some(Group::from_gid(id.into()).ok()??.name),
             ids: Mutex::default(),
@@ -37,7 +37,7 @@ impl HostAccounts {
 
 impl Accounts for HostAccounts {
     fn default_id(&self) -> u32 {
-        self.own
+        self.default_id
     }
 
     fn id(&self, name: &str) -> Option<u32> {

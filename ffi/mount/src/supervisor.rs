@@ -50,45 +50,74 @@ enum Program {
     Installed,
 }
 
-/// Owns a mount and its FUSE server process. Dropping it unmounts the file system and kills the server. The changes of
-/// open files are then lost, and a write-back queue stays in the spool for the next mount.
-pub struct Supervisor {
+/// A mounted file system. Calls on it wait until a server runs. Dropping it unmounts the file system.
+pub struct KernelMount {
     dir: PathBuf,
     /// Its device number distinguishes this mount from a later one at the same directory.
     session: Session,
+    drafts: DraftsDir,
+}
+
+impl KernelMount {
+    /// Mounts at a canonical path. Unpublished changes will be saved in a new folder in `spool_dir`.
+    ///
+    /// # Errors
+    /// If this process may not mount there, or write to `spool_dir`.
+    pub fn new(dir: &Path, options: &MountOptions, spool_dir: &Path) -> io::Result<Self> {
+        let drafts = DraftsDir::create(spool_dir)?;
+        Ok(Self { dir: dir.to_owned(), session: mount(dir, options)?, drafts })
+    }
+
+    /// Starts `command` as the FUSE server. The command must run this executable and call [`serve_supervised`].
+    ///
+    /// # Errors
+    /// If it cannot be started.
+    pub fn serve(self, mut command: Command) -> io::Result<Supervisor> {
+        command.envs(self.session.number.iter().map(|number| (NUMBER_VARIABLE, number)));
+        let server = spawn(command.get_program(), &command, &self)?;
+        Ok(Supervisor {
+            mount: self,
+            command,
+            server,
+            program: Program::Original,
+            started: Instant::now(),
+            replaced: Vec::new(),
+        })
+    }
+
+    fn unmount(&self) -> io::Result<()> {
+        let Session { device, number, .. } = &self.session;
+        let is_ours = !Device::is_unmounted(device)? && number.is_some() && *number == device_number(&self.dir);
+        if is_ours { unmount(&self.dir) } else { Ok(()) }
+    }
+}
+
+impl Drop for KernelMount {
+    fn drop(&mut self) {
+        drop(self.unmount());
+        self.drafts.remove();
+        // Abort the FUSE connection, because a stuck server would keep the device open and its callers waiting.
+        if let Some(minor) = self.session.number.as_ref().and_then(|number| number.strip_prefix("0:"))
+            && matches!(Device::is_unmounted(&self.session.device), Ok(false))
+        {
+            drop(std::fs::write(format!("/sys/fs/fuse/connections/{minor}/abort"), "1"));
+        }
+    }
+}
+
+/// Owns a mount and its FUSE server process. Dropping it unmounts the file system and kills the server. The changes of
+/// open files are then lost, and a write-back queue stays in the spool for the next mount.
+pub struct Supervisor {
+    mount: KernelMount,
     command: Command,
     server: Child,
     program: Program,
     started: Instant,
     /// Earlier servers, until they are reaped.
     replaced: Vec<Child>,
-    drafts: DraftsDir,
 }
 
 impl Supervisor {
-    /// Mounts at a canonical path, and starts `command` as the FUSE server. The command must run this executable and
-    /// call [`serve_supervised`]. Calls on the mounted file system block until the server has done so. Unpublished
-    /// changes are saved in a new folder in `spool_dir`.
-    ///
-    /// # Errors
-    /// If mounting or starting the server fails.
-    pub fn start(dir: &Path, options: &MountOptions, spool_dir: &Path, mut command: Command) -> io::Result<Self> {
-        let drafts = DraftsDir::create(spool_dir)?;
-        let session = mount(dir, options)?;
-        command.envs(session.number.iter().map(|number| (NUMBER_VARIABLE, number)));
-        let server = spawn(command.get_program(), &command, &session, &drafts).inspect_err(|_| drop(unmount(dir)))?;
-        Ok(Self {
-            dir: dir.to_owned(),
-            session,
-            command,
-            server,
-            program: Program::Original,
-            started: Instant::now(),
-            replaced: Vec::new(),
-            drafts,
-        })
-    }
-
     /// Restarts the FUSE server whenever it exits, and returns after an unmount. If an upgraded executable cannot
     /// serve, falls back to the one that started the mount. Needs tokio, and can be cancelled.
     ///
@@ -99,9 +128,9 @@ impl Supervisor {
             let status = self.end_of_server().await?;
             // With write-back, closed files may still be unsent after the unmount. Another server must then be started
             // to send them.
-            let has_drafts = !self.drafts.is_empty();
+            let has_drafts = !self.mount.drafts.is_empty();
             let has_refused = status.code().is_some_and(|code| code != 0 && !(code == PANIC_CODE && has_drafts));
-            let is_over = Device::is_unmounted(&self.session.device)? && (status.success() || !has_drafts);
+            let is_over = Device::is_unmounted(&self.mount.session.device)? && (status.success() || !has_drafts);
             if has_refused && (is_over || self.program == Program::Original) {
                 return Err(io::Error::other(format!("the server of the mount has failed with {status}")));
             }
@@ -132,7 +161,7 @@ impl Supervisor {
 
     fn start_server(&mut self, program: Program) -> io::Result<()> {
         let path = if program == Program::Original { OWN_PROGRAM.as_ref() } else { self.command.get_program() };
-        let server = spawn(path, &self.command, &self.session, &self.drafts)?;
+        let server = spawn(path, &self.command, &self.mount)?;
         self.replaced.push(core::mem::replace(&mut self.server, server));
         self.program = program;
         self.started = Instant::now();
@@ -150,27 +179,21 @@ impl Supervisor {
     /// # Errors
     /// As [`unmount`].
     pub async fn stop(mut self) -> io::Result<()> {
-        self.unmount()?;
+        self.mount.unmount()?;
         self.signal_server(Signal::TERM);
         let status = self.end_of_server().await?;
-        if self.drafts.is_empty() && status.code().is_some_and(|code| code != 0) {
+        if self.mount.drafts.is_empty() && status.code().is_some_and(|code| code != 0) {
             return Err(io::Error::other(format!("the server of the mount has failed with {status}")));
         }
         // A server that stops normally leaves no unsent changes. If some are left, the server has crashed or has exited
         // for an upgrade, so run another one until the last file is closed.
-        if self.drafts.is_empty() { Ok(()) } else { self.run().await }
+        if self.mount.drafts.is_empty() { Ok(()) } else { self.run().await }
     }
 
     fn signal_server(&mut self, signal: Signal) {
         if matches!(self.server.try_wait(), Ok(None)) {
             let _ = kill_process(Pid::from_child(&self.server), signal);
         }
-    }
-
-    fn unmount(&mut self) -> io::Result<()> {
-        let Session { device, number, .. } = &self.session;
-        let is_ours = !Device::is_unmounted(device)? && number.is_some() && *number == device_number(&self.dir);
-        if is_ours { unmount(&self.dir) } else { Ok(()) }
     }
 
     async fn end_of_server(&mut self) -> io::Result<ExitStatus> {
@@ -189,20 +212,13 @@ impl Supervisor {
 
 impl Drop for Supervisor {
     fn drop(&mut self) {
-        drop(self.unmount());
+        drop(self.mount.unmount());
         drop(self.server.kill());
-        self.drafts.remove();
-        // Abort the FUSE connection, because a stuck server would keep the device open and its callers waiting.
-        if let Some(minor) = self.session.number.as_ref().and_then(|number| number.strip_prefix("0:"))
-            && matches!(Device::is_unmounted(&self.session.device), Ok(false))
-        {
-            drop(std::fs::write(format!("/sys/fs/fuse/connections/{minor}/abort"), "1"));
-        }
     }
 }
 
 /// Starts a server with the arguments and the environment variables of `template`.
-fn spawn(program: &OsStr, template: &Command, session: &Session, drafts: &DraftsDir) -> io::Result<Child> {
+fn spawn(program: &OsStr, template: &Command, KernelMount { session, drafts, .. }: &KernelMount) -> io::Result<Child> {
     let mut command = Command::new(program);
     command.arg0(template.get_program()).args(template.get_args());
     for (name, value) in template.get_envs() {

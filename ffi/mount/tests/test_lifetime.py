@@ -106,6 +106,24 @@ def test_fstab_and_a_user_without_root(cluster, directory, stored):
     assert said.startswith("hello\n") and "Read-only file system" in said and os.listdir(stored()) == ["f"]
 
 
+def test_a_line_of_fstab_with_the_usual_options_mounts_before_the_master_runs(store, tmp_path, monkeypatch):
+    monkeypatch.setenv("CITIUS_HOME", "")
+    address = f"127.0.0.1:{servers.free_ports(1)[0]}"
+    flags = ["--shards=1", "--data-listen=127.0.0.1:0", "--http-listen=127.0.0.1:0"]
+    (tmp_path / "script").write_text("#!/bin/sh\n")
+    with servers.citius_local(tmp_path, 64, *flags, address=address) as local:
+        local.run("cp", f"file:{tmp_path}/script", "/script")
+    (local.home / "endpoint").unlink()
+    options = f"_netdev,nofail,user,nodiratime,comment=x,uid=1234,gid=5678,token_file={local.home}/token,log_file=$PWD/log"
+    script = f"""mount -t tmpfs none /usr/local/sbin; cd /usr/local/sbin; ln -s {local.program} citius; mkdir mnt
+        trap 'umount -l mnt' EXIT; echo citius://{address} $PWD/mnt fuse.citius {options} 0 0 >fstab
+        mount -n -T fstab -a; mount -n -T fstab -a; grep -c "$PWD/mnt .*noexec" /proc/mounts; stat -c %u:%g mnt/script"""
+    with subprocess.Popen(["unshare", "--mount", "bash", "-ec", script], text=True, stdout=subprocess.PIPE) as boot:
+        assert boot.stdout.readline() == "1\n"
+        with servers.citius_local(tmp_path, 64, *flags, address=address):
+            assert (boot.stdout.read(), boot.wait()) == ("1234:5678\n", 0)
+
+
 def test_local_mounts_and_unmounts(store, tmp_path, monkeypatch):
     # The other cluster changes it.
     monkeypatch.setenv("CITIUS_HOME", "")

@@ -8,10 +8,8 @@ use std::time::Duration;
 
 /// Mount options that are accepted and ignored. They are meant for mount(8) or systemd, describe behaviour that is
 /// always on, or are added by mount.fuse3.
-const IGNORED_OPTIONS: [&str; 13] = [
-    "rw", "defaults", "_netdev", "nofail", "auto", "noauto", "dev", "nodev", "suid", "nosuid", "exec", "noatime",
-    "relatime",
-];
+const IGNORED_OPTIONS: &str = "rw defaults _netdev nofail auto noauto dev nodev suid nosuid async atime noatime diratime nodiratime \
+    relatime norelatime strictatime lazytime user users nouser owner group comment default_permissions";
 
 #[derive(Parser, Debug)]
 #[command(before_help = "Examples:
@@ -27,6 +25,19 @@ pub(crate) struct FuseArgs {
     /// Refuse all changes.
     #[arg(long)]
     pub(crate) read_only: bool,
+    /// Refuse to run programs that lie on the mount.
+    #[arg(long, overrides_with_all = ["noexec", "exec"])]
+    pub(crate) noexec: bool,
+    /// Undoes an earlier --noexec, as in the options of mount(8).
+    #[arg(long, hide = true, overrides_with_all = ["noexec", "exec"])]
+    exec: bool,
+    /// Mount also if no master answers, as at boot. Calls on the mount then wait for one. It is on for a line of
+    /// /etc/fstab.
+    #[arg(long, value_name = "BOOL", default_value_t = false, action = clap::ArgAction::Set, overrides_with = "wait_for_master")]
+    pub(crate) wait_for_master: bool,
+    /// The source that mount and df show [default: citius://PATH].
+    #[arg(long, value_name = "NAME")]
+    pub(crate) fsname: Option<String>,
     /// Let other users of this machine use the mount, as far as modes allow. Without root this needs user_allow_other
     /// in /etc/fuse.conf.
     #[arg(long)]
@@ -72,6 +83,12 @@ pub(crate) struct FuseServerArgs {
     /// Let programs read large cached files straight from the memory of the worker. This needs root and Linux 6.9.
     #[arg(long, value_name = "BOOL", default_value_t = true, action = clap::ArgAction::Set)]
     pub(crate) passthrough: bool,
+    /// The owner shown for files that have none, or one that this machine does not know [default: who mounts].
+    #[arg(long, value_name = "NUMBER")]
+    pub(crate) uid: Option<u32>,
+    /// The same for the group.
+    #[arg(long, value_name = "NUMBER")]
+    pub(crate) gid: Option<u32>,
     /// Share the mount with all users of this machine. Each acts as the Citius user of the same name. Root acts as the
     /// user of the mount's token, who must be allowed to impersonate.
     #[arg(long)]
@@ -109,17 +126,23 @@ impl SpoolFlags {
 /// are.
 pub(crate) fn from_fstab(arguments: Vec<OsString>) -> Vec<OsString> {
     let [program, source, dir, flag, options] = &arguments[..] else { return arguments };
-    let source = source.to_str().and_then(|source| source.strip_prefix("citius://")).filter(|_| flag == "-o");
-    let Some((source, options)) = source.zip(options.to_str()) else { return arguments };
-    let (masters, path) = source.split_once('/').unwrap_or((source, ""));
-    let mut flags = vec!["fuse".to_owned(), "--background".to_owned(), format!("--path=/{path}")];
+    let Some((source, options)) = source.to_str().zip(options.to_str()).filter(|_| flag == "-o") else {
+        return arguments;
+    };
+    let Some(location) = source.strip_prefix("citius://") else { return arguments };
+    let (masters, path) = location.split_once('/').unwrap_or((location, ""));
+    // `mount -a` recognises a mount by its source.
+    let mut flags =
+        vec!["fuse".to_owned(), "--background".to_owned(), format!("--path=/{path}"), format!("--fsname={source}")];
     flags.extend((!masters.is_empty()).then(|| format!("--master={masters}")));
-    for option in options.split(',').filter(|option| !IGNORED_OPTIONS.contains(option) && !option.starts_with("x-")) {
+    // This cannot depend on `_netdev`, which mount.fuse3 (3.14) does not pass on.
+    flags.push("--wait-for-master=true".to_owned());
+    for option in options.split(',') {
         let (name, value) = option.split_at(option.find('=').unwrap_or(option.len()));
-        flags.push(if name == "ro" {
-            "--read-only".to_owned()
-        } else {
-            format!("--{}{value}", name.replace('_', "-"))
+        flags.push(match name {
+            _ if IGNORED_OPTIONS.split(' ').any(|ignored| ignored == name) || name.starts_with("x-") => continue,
+            "ro" => "--read-only".to_owned(),
+            _ => format!("--{}{value}", name.replace('_', "-")),
         });
     }
     [program.clone()].into_iter().chain(flags.into_iter().map(OsString::from)).chain([dir.clone()]).collect()

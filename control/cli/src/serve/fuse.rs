@@ -9,7 +9,7 @@ use crate::signals::StopSignals;
 use citius_client::{
     AsyncClient, Config, EntryKind, NamespacePath, UserRole, WaitObserver, WriteType, connect_patiently,
 };
-use citius_mount::{Callers, MountOptions, ServerConfig, Supervisor, is_mounted};
+use citius_mount::{Callers, KernelMount, MountOptions, ServerConfig, Supervisor, is_mounted};
 use clap::Parser;
 use std::ffi::OsString;
 use std::fs::File;
@@ -34,11 +34,11 @@ const QUIET_STOP_TIMEOUT: Duration = Duration::from_secs(1);
 pub(crate) fn run(global: &GlobalArgs, args: &FuseArgs, arguments: &[OsString]) -> Result<(), CliError> {
     run_on(1, async {
         if args.background {
-            return start_in_background(&prepare(global, args).await?, args, arguments).await;
+            return start_in_background(&prepare(global, args).await?.0, args, arguments).await;
         }
         let mut stop = StopSignals::listen()?;
         let mut upgrade = signal(SignalKind::hangup())?;
-        let mut supervisor = start(global, args).await?;
+        let mut supervisor = start(global, args, stop.next()).await?;
         notify_ready();
         loop {
             tokio::select! {
@@ -62,19 +62,26 @@ pub(crate) fn run_server(global: &GlobalArgs, args: &FuseServerArgs) -> Result<(
         wants_passthrough: args.passthrough,
         wants_leases: true,
         callers: callers(args),
+        default_uid: args.uid,
+        default_gid: args.gid,
     };
     run_on(server_threads(), async {
-        let warning = Once::new();
-        let is_absence = |error: &CliError| {
-            if error.is_unavailable() {
-                warning.call_once(|| tracing::warn!("the mount waits for a master: {}", error.message()));
-            }
-            error.is_unavailable()
-        };
-        let attempt = || connect(global, Config::default().for_mount(config.write_type));
-        let client = connect_patiently(Config::default().runtime, Duration::MAX, attempt, is_absence).await?;
+        let client = when_a_master_answers(|| connect(global, Config::default().for_mount(config.write_type))).await?;
         Ok(citius_mount::serve_supervised(client, config).await?)
     })
+}
+
+async fn when_a_master_answers<T, Attempt: Future<Output = Result<T, CliError>>>(
+    attempt: impl Fn() -> Attempt,
+) -> Result<T, CliError> {
+    let warning = Once::new();
+    let is_absence = |error: &CliError| {
+        if error.is_unavailable() {
+            warning.call_once(|| tracing::warn!("the mount waits for a master: {}", error.message()));
+        }
+        error.is_unavailable()
+    };
+    connect_patiently(Config::default().runtime, Duration::MAX, attempt, is_absence).await
 }
 
 pub(crate) fn run_umount(args: &UmountArgs) -> Result<(), CliError> {
@@ -103,7 +110,7 @@ pub(super) async fn start_local(
     if is_mounted(&dir) {
         citius_mount::unmount(&dir)?;
     }
-    start(&global, &FuseArgs::parse_from([Path::new("fuse"), &dir])).await
+    start(&global, &FuseArgs::parse_from([Path::new("fuse"), &dir]), std::future::pending()).await
 }
 
 /// Waits for `end`, and meanwhile supervises the FUSE mount, if there is one. An unmount does not end the wait, so the
@@ -139,18 +146,33 @@ pub(super) async fn unmount(supervisor: Supervisor, stop: &mut StopSignals) -> R
     }
 }
 
-async fn start(global: &GlobalArgs, args: &FuseArgs) -> Result<Supervisor, CliError> {
-    let dir = prepare(global, args).await?;
-    let source = format!("citius://{}", args.server.path);
+/// How far the preparation of a mount has got.
+enum Prepared {
+    Wholly,
+    /// The steps that need a master are left.
+    Locally,
+}
+
+/// Mounts, and starts the server. `stop` ends the wait for a master.
+async fn start(global: &GlobalArgs, args: &FuseArgs, stop: impl Future<Output = ()>) -> Result<Supervisor, CliError> {
+    let (dir, prepared) = prepare(global, args).await?;
     let options = MountOptions {
-        source,
+        source: args.fsname.clone().unwrap_or_else(|| format!("citius://{}", args.server.path)),
         is_read_only: args.read_only,
-        is_noexec: false,
+        is_noexec: args.noexec,
         callers: callers(&args.server),
         allows_others: args.allow_other || args.server.multi_user,
     };
-    let supervisor = Supervisor::start(&dir, &options, &args.server.spool.dir(), server_command(global, &args.server)?);
-    let supervisor = supervisor.map_err(|error| refusal(&dir, error))?;
+    let command = server_command(global, &args.server)?;
+    let mount = KernelMount::new(&dir, &options, &args.server.spool.dir()).map_err(|error| refusal(&dir, error))?;
+    if matches!(prepared, Prepared::Locally) {
+        let steps = || async { catch_up(global, args, &check_cluster(global, args, &dir).await?).await };
+        tokio::select! {
+            done = when_a_master_answers(steps) => done?,
+            () = stop => return Err(CliError::interrupted()),
+        }
+    }
+    let supervisor = mount.serve(command).map_err(|error| refusal(&dir, error))?;
     if !global.quiet {
         eprint_line!("{} is mounted at {}", options.source, dir.display());
     }
@@ -159,10 +181,35 @@ async fn start(global: &GlobalArgs, args: &FuseArgs) -> Result<Supervisor, CliEr
 
 /// Validates the arguments and prepares the mount point: removes a dead mount from it, or creates it if it is missing.
 /// Returns its canonical path.
-async fn prepare(global: &GlobalArgs, args: &FuseArgs) -> Result<PathBuf, CliError> {
-    let client = connect(global, Config::without_leases()).await?;
+async fn prepare(global: &GlobalArgs, args: &FuseArgs) -> Result<(PathBuf, Prepared), CliError> {
     let dir = resolve(&args.dir)?;
-    let spool = args.server.spool.dir();
+    let client = match check_cluster(global, args, &dir).await {
+        Err(error) if args.wait_for_master && error.is_unavailable() => {
+            eprint_line!("calls on {} will wait for a master: {}", dir.display(), error.message());
+            None
+        }
+        checked => Some(checked?),
+    };
+    if is_mounted(&dir) {
+        if client.is_none() || rustix::fs::statvfs(&dir).err() != Some(rustix::io::Errno::NOTCONN) {
+            return Err(refusal(&dir, "Citius is mounted there already; unmount it with `citius umount`"));
+        }
+        citius_mount::unmount(&dir)?;
+    }
+    std::fs::create_dir_all(&dir).map_err(|error| refusal(&dir, error))?;
+    if dir.read_dir()?.next().is_some() || resolve(&args.server.spool.dir())? == dir {
+        return Err(refusal(&dir, "it is in use; choose an empty directory"));
+    }
+    args.server.spool.check().map_err(|error| refusal(&dir, error))?;
+    match client {
+        Some(client) => catch_up(global, args, &client).await.map(|()| (dir, Prepared::Wholly)),
+        None => Ok((dir, Prepared::Locally)),
+    }
+}
+
+/// Checks what only the cluster can tell about the arguments.
+async fn check_cluster(global: &GlobalArgs, args: &FuseArgs, dir: &Path) -> Result<AsyncClient, CliError> {
+    let client = connect(global, Config::without_leases()).await?;
     if args.server.multi_user {
         if global.act_for.is_some() {
             return Err(CliError::usage("--multi-user acts for each caller, so it cannot be used with --act-for"));
@@ -170,38 +217,34 @@ async fn prepare(global: &GlobalArgs, args: &FuseArgs) -> Result<PathBuf, CliErr
         let user = client.whoami().await?;
         if !user.can_impersonate && user.role != UserRole::Administrator {
             let advice = "--multi-user needs the token of a user from `citius user add NAME --impersonate`";
-            return Err(refusal(&dir, format!("{} may not act for others; {advice}", user.name)));
+            return Err(refusal(dir, format!("{} may not act for others; {advice}", user.name)));
         }
     }
     if client.stat(&args.server.path).await?.kind != EntryKind::Directory {
         return Err(CliError::usage(format!("{} is a file: --path must name a directory", args.server.path)));
     }
-    if is_mounted(&dir) {
-        if rustix::fs::statvfs(&dir).err() != Some(rustix::io::Errno::NOTCONN) {
-            return Err(refusal(&dir, "Citius is mounted there already; unmount it with `citius umount`"));
-        }
-        citius_mount::unmount(&dir)?;
-    }
     // A mount point inside an under-store is refused, because the mount could deadlock on its own files.
     let mounts = client.mounts().await?;
     let mut folders = mounts.iter().filter_map(|mount| citius_control::mounted_folder(&mount.uri));
-    if let Some(folder) = folders.find(|folder| dir.starts_with(folder)) {
-        return Err(refusal(&dir, format!("it lies in the under-store {}; choose one outside it", folder.display())));
+    match folders.find(|folder| dir.starts_with(folder)) {
+        Some(folder) => {
+            Err(refusal(dir, format!("it lies in the under-store {}; choose one outside it", folder.display())))
+        }
+        None => Ok(client),
     }
-    std::fs::create_dir_all(&dir).map_err(|error| refusal(&dir, error))?;
-    if dir.read_dir()?.next().is_some() || resolve(&spool)? == dir {
-        return Err(refusal(&dir, "it is in use; choose an empty directory"));
-    }
-    args.server.spool.check().map_err(|error| refusal(&dir, error))?;
-    // This comes before the mount, so that its programs find the files.
+}
+
+/// Sends what earlier mounts have left, and prepares passthrough. This comes before the first call is served, so that
+/// programs find the files.
+async fn catch_up(global: &GlobalArgs, args: &FuseArgs, client: &AsyncClient) -> Result<(), CliError> {
     let sender = connect(global, Config::without_leases().for_mount(WriteType::AsyncThrough)).await?;
-    for line in citius_mount::send_left_queues(&sender, &spool).await {
+    for line in citius_mount::send_left_queues(&sender, &args.server.spool.dir()).await {
         eprint_line!("{line}");
     }
     if args.server.passthrough && !args.background && citius_mount::can_pass_through() {
         drop(tokio::time::timeout(JOIN_TIMEOUT, client.join_local_files()).await);
     }
-    Ok(dir)
+    Ok(())
 }
 
 /// Canonicalizes a path. This works even if the directory is missing, or is a FUSE mount whose server has died.
@@ -231,6 +274,8 @@ fn server_command(global: &GlobalArgs, args: &FuseServerArgs) -> io::Result<Comm
         ("--spool-dir", Some(args.spool.dir().into())),
         ("--spool-size", args.spool.spool_size.map(|bytes| bytes.to_string().into())),
         ("--attribute-timeout", Some(time(args.attribute_timeout))),
+        ("--uid", args.uid.map(|id| id.to_string().into())),
+        ("--gid", args.gid.map(|id| id.to_string().into())),
         ("--passthrough", Some(args.passthrough.to_string().into())),
     ];
     command

@@ -72,6 +72,10 @@ pub struct ServerConfig {
     pub wants_leases: bool,
     /// How the programs on the mount get their permissions.
     pub callers: Callers,
+    /// The owner shown for files that have none. Default: the user of this process.
+    pub default_uid: Option<u32>,
+    /// The same for the group.
+    pub default_gid: Option<u32>,
 }
 
 /// The server of one mount. It needs tokio, and a process can have many.
@@ -197,7 +201,9 @@ impl Server {
             Some((uid, gid)) => {
                 [uid, gid].map(|id| Box::new(CommonAccount { id, name: client.config().acts_for.clone() }) as _)
             }
-            None => [Box::new(HostAccounts::users()), Box::new(HostAccounts::groups())],
+            None => {
+                [Box::new(HostAccounts::users(config.default_uid)), Box::new(HostAccounts::groups(config.default_gid))]
+            }
         };
         let spool = spool.saving_in(drafts_dir).unwrap_or_else(|error| {
             tracing::warn!(%error, "files that are open for writing will not outlast a crash: check --spool-dir");
