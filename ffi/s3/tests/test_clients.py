@@ -2,11 +2,12 @@
 
 import contextlib
 import os
+import signal
 import subprocess
 import sys
 
 import pytest
-from conftest import MIB, on_a_folder
+from conftest import MIB, on_a_folder, servers
 
 COMMITS_PER_WRITER = 4
 
@@ -274,3 +275,34 @@ def test_rclone_sync(here, there, tree):
         return sum(log.count(f": {action}") for action in ("Copied", "Updated", "Deleted"))
 
     synchronise(sync, f":s3:{here.bucket}/{here.prefix}", tree, here, there)
+
+
+def test_boto3_with_the_variables_reads_through_orderly_restarts(tmp_path, monkeypatch):
+    # The new cluster changes it.
+    monkeypatch.setenv("CITIUS_HOME", "")
+    (tmp_path / "folder").mkdir()
+    (tmp_path / "folder/f").write_bytes(bytes(3 << 20))
+    script = """
+import boto3, select, sys
+s3 = boto3.client("s3")
+while True:
+    assert len(s3.get_object(Bucket="folder", Key="f")["Body"].read()) == 3 << 20
+    if select.select([sys.stdin], [], [], 0)[0]:
+        print(sys.stdin.readline() or sys.exit(), end="", flush=True)"""
+    flags = ["--shards=1", f"--mount=/folder={tmp_path}/folder", f"--s3-listen=127.0.0.1:{servers.free_ports(1)[0]}"]
+    restarts, reader = 20 if os.environ.get("CITIUS_LONG") else 3, None
+    with contextlib.ExitStack() as stack:
+        for left in range(restarts, -1, -1):
+            (tmp_path / "home/endpoint").unlink(missing_ok=True)
+            with servers.citius_local(tmp_path, 128, *flags) as citius:
+                if not reader:
+                    pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
+                    reader = subprocess.Popen([sys.executable, "-c", script], env=citius.json("s3", "env"), **pipes)
+                    stack.enter_context(reader), stack.callback(reader.kill)
+                print("has read", file=reader.stdin, flush=True)
+                assert reader.stdout.readline() == "has read\n"
+                if not left:
+                    reader.stdin.close()
+                    assert reader.wait() == 0
+                os.kill(citius.pid, signal.SIGTERM)
+                os.waitid(os.P_PID, citius.pid, os.WEXITED | os.WNOWAIT)

@@ -97,6 +97,9 @@ fn print_environment(client: &Client, global: &GlobalArgs, name: Option<&str>) -
         ("S3_ENDPOINT_URL", url.as_str()),
         ("AWS_REGION", citius_s3::REGION),
         ("AWS_DEFAULT_REGION", citius_s3::REGION),
+        // By default boto3 gives up within a second, before a worker has restarted.
+        ("AWS_RETRY_MODE", "standard"),
+        ("AWS_MAX_ATTEMPTS", "12"),
     ];
     // The `object_store` crate refuses plain HTTP without this variable. Polars, Delta and Lance use that crate.
     variables.extend(url.starts_with("http:").then_some(("AWS_ALLOW_HTTP", "true")));
