@@ -155,7 +155,9 @@ def cached(stack: ExitStack, options: argparse.Namespace, hosts: int = 1) -> Non
 def cold(stack: ExitStack, options: argparse.Namespace) -> None:
     import citius.safetensors
 
-    run = Run(stack, options, partial(write_model, options.mib), delay=STORE_DELAY, bytes_per_second=options.store_speed)
+    run = Run(
+        stack, options, partial(write_model, options.mib), delay=STORE_DELAY, bytes_per_second=options.store_speed
+    )
     os.environ["CITIUS_HOME"] = str(run.builds[0].citius.home)
 
     def read_with_package() -> None:

@@ -150,7 +150,9 @@ def main() -> None:
         idle = {(command, build): build.cpu_micros(command) for command in ("fuse", "local") for build in builds}
         time.sleep(IDLE_SECONDS)
         for (command, build), before in idle.items():
-            times[f"CPU for an idle second: `{command}`"][build].append((build.cpu_micros(command) - before) / IDLE_SECONDS)
+            times[f"CPU for an idle second: `{command}`"][build].append(
+                (build.cpu_micros(command) - before) / IDLE_SECONDS
+            )
     print("| for each file | before, µs | after, µs | speed |\n|---|--:|--:|--:|")
     for title, samples in times.items():
         before, after = map(statistics.median, samples.values())

@@ -14,7 +14,7 @@ const STEP_BYTES: usize = 1 << 20;
 
 const _: () = assert!(STEP_BYTES.is_multiple_of(GRAIN_BYTES));
 
-/// What a shard hears of its fetch, in this order.
+/// The news that a shard gets of its fetch, in this order.
 pub(super) enum Arrival {
     /// The checksums of the next sectors. They may be served now, and the sink no longer touches them.
     Confirmed(Vec<u32>),

@@ -45,7 +45,10 @@ def put(lake):
 def test_an_epoch_over_cached_files_leaves_master_and_bucket_alone(lake, here):
     top = here / "lake/set"
     costs.check_epoch(
-        lake, lambda name: os.listdir(top / name), lambda name: (top / name).read_bytes(), lambda name: (top / name).exists()
+        lake,
+        lambda name: os.listdir(top / name),
+        lambda name: (top / name).read_bytes(),
+        lambda name: (top / name).exists(),
     )
 
 

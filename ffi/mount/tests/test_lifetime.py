@@ -114,7 +114,9 @@ def test_a_line_of_fstab_with_the_usual_options_mounts_before_the_master_runs(st
     with servers.citius_local(tmp_path, 64, *flags, address=address) as local:
         local.run("cp", f"file:{tmp_path}/script", "/script")
     (local.home / "endpoint").unlink()
-    options = f"_netdev,nofail,user,nodiratime,comment=x,uid=1234,gid=5678,token_file={local.home}/token,log_file=$PWD/log"
+    options = (
+        f"_netdev,nofail,user,nodiratime,comment=x,uid=1234,gid=5678,token_file={local.home}/token,log_file=$PWD/log"
+    )
     script = f"""mount -t tmpfs none /usr/local/sbin; cd /usr/local/sbin; ln -s {local.program} citius; mkdir mnt
         trap 'umount -l mnt' EXIT; echo citius://{address} $PWD/mnt fuse.citius {options} 0 0 >fstab
         mount -n -T fstab -a; mount -n -T fstab -a; grep -c "$PWD/mnt .*noexec" /proc/mounts; stat -c %u:%g mnt/script"""

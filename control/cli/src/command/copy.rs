@@ -231,7 +231,7 @@ fn copy_directly(
     Summary { bytes: copier.bytes.into_inner(), ..summary }
 }
 
-/// What the threads that copy from or to this machine share.
+/// The state that the threads of a copy from or to this machine share.
 struct Copier<'a> {
     client: &'a Client,
     args: &'a CpArgs,

@@ -1,4 +1,4 @@
-//! What the standard library lacks: a clock that keeps running while the machine is suspended, and the id of this
+//! Two things that the standard library lacks: a clock that keeps running while the machine is suspended, and the id of this
 //! process without a system call.
 #![allow(unsafe_code)]
 

@@ -55,7 +55,7 @@ pub(crate) enum Answer {
     Listing(Arc<ListPage>),
 }
 
-/// What to fetch besides the answer that a program waits for.
+/// The metadata to fetch besides the answer that a program waits for.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Ahead {
     /// The listing of the directory, which may have that answer.
