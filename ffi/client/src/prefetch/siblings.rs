@@ -21,7 +21,7 @@ const SHUFFLED_WAITS_MIN: usize = 12;
 const FILES_PER_WAIT_MAX: usize = 256;
 const FILES_PER_SQUARED_WAIT: usize = 8;
 /// Each slow read of a random-order reader prefetches this many files more than the one before.
-const GROWTH_FILES: usize = 4;
+const GROWTH_FILES: usize = 8;
 /// For a reader in random order, a directory is prefetched only if it has at most this many files.
 const SHUFFLED_FILES_MAX: usize = 200_000;
 /// The most files prefetched ahead of an ordered reader, or after each slow read of a random-order reader.
