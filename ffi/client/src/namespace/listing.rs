@@ -149,6 +149,11 @@ impl AsyncListing {
                 || self.leased.as_ref().is_some_and(|(_, grant, _)| grant.listed_names > 0))
     }
 
+    /// Whether the listing may show links as files, where a stat would not. Call [`Self::is_cached`] first.
+    pub(crate) fn may_hide_links(&self) -> bool {
+        self.leased.as_ref().is_none_or(|(_, grant, _)| grant.may_hide_links)
+    }
+
     /// Takes the whole listing from the cache, or else asks for a lease under which to cache it.
     async fn consult_cache(&mut self, deadline: Deadline) -> Result<(), Error> {
         match self.client.look_up(Query::List, &self.path) {

@@ -162,9 +162,11 @@ impl ClientInner {
                 (!is_tree).then_some(limit as u64),
             );
             listing.follows_links = false;
-            store_listings += usize::from(is_tree && !listing.is_cached().await);
-            if store_listings > limit / NAMES_PER_STORE_LISTING {
-                return (files, false);
+            if is_tree && !listing.is_cached().await {
+                store_listings += 1;
+                if store_listings > limit / NAMES_PER_STORE_LISTING || listing.may_hide_links() {
+                    return (files, false);
+                }
             }
             while let Some(Ok(info)) = listing.next().await {
                 let Ok(path) = directory.join(&info.path) else { continue };

@@ -14,6 +14,7 @@ mod table;
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use citius_wire::{
@@ -153,8 +154,9 @@ impl Leader {
             let resolution = state.resolve(&path)?;
             let interval = SyncInterval::from_ms(resolution.mount.sync_interval_ms)?;
             let share = table.usage.share(SharedLimit::Leases, LEASES_MAX as u64, client.account());
+            let Some(mounted) = self.stores.get(resolution.mount.id) else { return Ok(None) };
             if interval == SyncInterval::Zero
-                || self.stores.get(resolution.mount.id).is_some_and(|mounted| mounted.outage.serves_stale())
+                || mounted.outage.serves_stale()
                 || state.user_of(client.account()).is_some_and(|user| share.used >= share.allowance(user))
             {
                 return Ok::<_, Failure>(None);
@@ -175,7 +177,8 @@ impl Leader {
                 session,
                 valid_ms: valid_ms as u32,
                 listed_names: directory.relative_to(&mount.path).and_then(listed).unwrap_or(0) as u32,
-                may_hide_links: state.is_bucket(mount.id) && state.has_attributes(mount.id),
+                may_hide_links: mounted.has_foreign_labels.load(Relaxed)
+                    || state.is_bucket(mount.id) && state.has_attributes(mount.id),
             }))
         })?;
         drop(table);
