@@ -234,8 +234,8 @@ fn spawn(program: &OsStr, template: &Command, KernelMount { session, drafts, .. 
 }
 
 /// Serves the mount in a process that a [`Supervisor`] has started. Needs tokio. After SIGTERM it returns once no file
-/// has uncommitted changes. After SIGHUP it returns once all such changes are saved for the next server. The runtime
-/// must then shut down without waiting for its blocking threads.
+/// has uncommitted changes. After SIGHUP it returns once all such changes are saved for the next server. The process
+/// must then exit, without a shutdown of its runtime.
 ///
 /// # Errors
 /// As [`Server::new`] and [`Server::run`].

@@ -336,6 +336,8 @@ pub(super) fn run_on(threads: usize, main: impl Future<Output = Result<(), CliEr
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(threads).enable_all().build()?;
     runtime.spawn(crate::memory::keep_purging());
     let result = runtime.block_on(main);
-    runtime.shutdown_background();
+    // The runtime ends with the process. A mount's own thread still polls its calls, and their timers would panic after a
+    // shutdown, which would answer a wait for a lock with `EIO`.
+    core::mem::forget(runtime);
     result
 }
