@@ -25,8 +25,9 @@ final class CostTests {
     @Test
     void epochOverCachedFilesLeavesMasterAndBucketAlone() throws Exception {
         Path local = Files.createTempDirectory("set");
+        long bytes = 0;
         for (int number = 0; number < FILES; number++) {
-            Files.writeString(local.resolve("" + number), "" + number);
+            bytes += Files.size(Files.writeString(local.resolve("" + number), "" + number));
         }
         Places.run("sh", "-c", "citius -q mount add /lake s3://bucket/lake --sync-interval 1h $S3_OPTIONS"
                 + " && citius -q cp -r file:" + local + " /lake/set && citius -q load /lake/set");
@@ -35,6 +36,10 @@ final class CostTests {
         URI metrics = URI.create("http://" + address.group(1) + "/metrics");
         String callsName = "citius_master_rpc_requests_total";
         String requestsName = "citius_mount_other_requests_total{mount=\"/lake\"}";
+        // The worker's uploads reach the metrics with its next heartbeat.
+        while (counter(metrics, "citius_mount_write_bytes_total{mount=\"/lake\"}") < bytes) {
+            Thread.sleep(50);
+        }
 
         long began = System.nanoTime();
         long requests = counter(metrics, requestsName);
