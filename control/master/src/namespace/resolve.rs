@@ -315,16 +315,20 @@ impl Resolver {
         if let Some(found) = cached.or_else(|| self.cache.fresh(id, store_path, interval, now_ms)) {
             return Ok(ResolvedPath::cached(mounted, found));
         }
+        let previous = self.cache.last(id, store_path);
+        let is_file_likely = previous.is_none() && self.cache.has_found_file_beside(id, store_path);
+        let likely = if is_file_likely { Likely::File } else { Likely::DirectoryOrNothing };
         if asks_store {
-            let found = Box::pin(self.stat_likely(&mounted, path, self.likely(&mounted, path))).await?;
+            let found = Box::pin(self.stat_likely(&mounted, path, likely)).await?;
             return Ok(ResolvedPath::current(mounted, found.into()));
         }
         let reader = reader.filter(|_| !is_changing);
         let last = || self.cache.last_existing(id, store_path, self.stale_age_max(&mounted, path)?, now_ms);
-        if reader.is_some() && last().is_some() {
+        if reader.is_some() && previous.is_some() && last().is_some() {
             let (reader, own, at) = (reader.cloned(), Arc::clone(&mounted), path.clone());
-            let request =
-                async move |this: Arc<Self>| this.resolve_in_store(reader.as_ref(), own, &at, interval, now_ms).await;
+            let request = async move |this: Arc<Self>| {
+                this.resolve_in_store(reader.as_ref(), own, &at, (previous, likely), interval, now_ms).await
+            };
             if let Some(answer) = Box::pin(self.ask_unless_away(&mounted, path, request)).await {
                 return answer;
             }
@@ -336,17 +340,7 @@ impl Resolver {
             }
             return Box::pin(self.resolve(path, self.leader.now_ms())).await;
         }
-        self.resolve_in_store(reader, mounted, path, interval, now_ms).await
-    }
-
-    fn likely(&self, mounted: &Mounted, path: &NamespacePath) -> Likely {
-        let store_path = relative_to_mount(mounted, path);
-        let is_new = self.cache.last(mounted.id, store_path).is_none();
-        if is_new && self.cache.has_found_file_beside(mounted.id, store_path) {
-            Likely::File
-        } else {
-            Likely::DirectoryOrNothing
-        }
+        self.resolve_in_store(reader, mounted, path, (previous, likely), interval, now_ms).await
     }
 
     /// Resolves a path that neither the replicated state nor the cache has, by a listing or a stat.
@@ -355,12 +349,12 @@ impl Resolver {
         reader: Option<&Principal>,
         mounted: Arc<Mounted>,
         path: &NamespacePath,
+        (previous, likely): (Option<Found>, Likely),
         interval: SyncInterval,
         now_ms: u64,
     ) -> Result<ResolvedPath, Failure> {
         let (id, store_path) = (mounted.id, relative_to_mount(&mounted, path));
         let parsed = parse_store_path(&mounted, path)?;
-        let (previous, likely) = (self.cache.last(id, store_path), self.likely(&mounted, path));
         let caching_reader = reader.filter(|reader| self.leader.leases.has_session(reader.client));
         if let Some(reader) = caching_reader {
             Box::pin(self.list_before_stat(&mounted, path)).await;
