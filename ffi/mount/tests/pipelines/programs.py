@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 from conftest import servers, shell, wait_until
-from test_attributes import FLAGS, mounted
+from test_attributes import mounted
 
 pytestmark = pytest.mark.parametrize("store", ["s3"])
 SNAKEFILE = """
@@ -41,7 +41,7 @@ def after_each_start(bucket, cluster, directory, tmp_path, scripts):
     (tmp_path / "other").mkdir()
     for script in scripts:
         (tmp_path / "other/home/endpoint").unlink(missing_ok=True)
-        with servers.citius_local(tmp_path / "other", 128, *FLAGS) as citius:
+        with servers.citius_local(tmp_path / "other", 128) as citius:
             os.environ["CITIUS_HOME"] = str(cluster.home)
             if not printed:
                 citius.mount("/s3", bucket.direct)
