@@ -21,6 +21,7 @@ mod distant;
 mod docs;
 mod doctor;
 mod drain;
+mod fallback;
 mod faults;
 mod folder_permissions;
 mod full_disk;

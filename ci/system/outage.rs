@@ -125,7 +125,7 @@ impl Proxy {
         }));
     }
 
-    fn close(&mut self) {
+    pub(crate) fn close(&mut self) {
         self.state.is_closed.store(true, Ordering::SeqCst);
         // Wakes the listener, so that it checks the flag.
         drop(TcpStream::connect(self.address()));

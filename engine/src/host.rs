@@ -8,7 +8,7 @@ use crate::agent::{
 use crate::cache::policy::{Eviction, NextTier};
 use crate::shard::SharedCache;
 use bytes::Bytes;
-use citius_rpc::Runtime;
+use citius_rpc::{Runtime, Standby};
 use citius_understore::{Registry, StorePath, UnderStore, VersionToken};
 use citius_wire::units::PAGE_BYTES;
 use citius_wire::{Claims, Closing, Epoch, Failure, FileKey, MacKey, Member, MountId, Published, Register, Token};
@@ -18,7 +18,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use tokio::runtime::Handle;
 
-pub use crate::agent::{JournaledBlocks, ReadPiece, SealedBlock, Shards};
+pub use crate::agent::{JournaledBlocks, ReadPiece, SealedBlock, Shards, StandbyLink};
 
 /// The configuration of a `HostedAgent`, and the network, shards and journal that it uses.
 pub struct AgentConfig {
@@ -70,6 +70,13 @@ impl HostedAgent {
         tokio::spawn(run_persister(Arc::clone(&worker_state)));
         tokio::spawn(run_copier(Arc::clone(&worker_state)));
         Ok(Self(worker_state))
+    }
+
+    /// Starts to poll the leader for a standby. The caller passes it the connections of clients.
+    pub fn start_standby(&self, standby: Arc<dyn Standby>) -> Arc<StandbyLink> {
+        let link = StandbyLink::new(&self.0, standby);
+        tokio::spawn(Arc::clone(&link).run());
+        link
     }
 
     /// The version number of the newest hash ring that this worker knows.

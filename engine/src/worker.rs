@@ -5,7 +5,7 @@
 //! Connections are accepted only after that, so every client finds a worker that knows its cluster.
 
 use crate::agent::{
-    SharedWorkerState, WorkerStateConfig, report_wall_clock, run_access_checks, run_copier, run_persister,
+    SharedWorkerState, StandbyLink, WorkerStateConfig, report_wall_clock, run_access_checks, run_copier, run_persister,
 };
 use crate::cache::policy::{Eviction, TierChoice};
 use crate::cache::{Cache, Event, PinListing, PinState};
@@ -18,7 +18,7 @@ use crate::shard::{self, Fallback, Inboxes, ShardConfig, ShardInbox, ShardMessag
 use crate::tier::disk::TierConfig;
 use crate::tier::mem::{BackingChoice, Grant, Limits};
 use crate::warm_restart::{Keeper, KeeperConfig, KeptMemory, Label, Takeover};
-use citius_rpc::boxed;
+use citius_rpc::{Standby, boxed};
 use citius_shares::SharedPool;
 use citius_understore::{Bridge, Registry};
 use citius_wire::units::PAGE_BYTES;
@@ -93,6 +93,8 @@ pub struct WorkerConfig {
     pub keeper: Option<KeeperConfig>,
     /// The kinds of under-stores that can be mounted.
     pub under_stores: Registry,
+    /// Answers the reads of clients that reach no master. Without one, the worker takes no part in fallback.
+    pub standby: Option<Arc<dyn Standby>>,
 }
 
 /// The memory that a worker got.
@@ -232,22 +234,8 @@ impl Worker {
             }
         };
 
-        let descriptors = Limits::of_process().descriptors;
-        let share = |descriptors_each: u64, range: &std::ops::RangeInclusive<u64>| {
-            (descriptors / descriptors_each).clamp(*range.start(), *range.end()) as usize
-        };
-        let acceptor = Arc::new(Acceptor {
-            tls: citius_tls::Acceptor::new(&config.token, []),
-            token: config.token,
-            worker: worker_state.worker,
-            epoch: Arc::clone(&worker_state.epoch),
-            shards: shards.clone(),
-            connections: SharedPool::new(
-                SharedLimit::Connections,
-                share(DESCRIPTORS_PER_CONNECTION, &CONNECTIONS_RANGE) as u64,
-            ),
-            handshakes_max: share(DESCRIPTORS_PER_HANDSHAKE, &HANDSHAKES_RANGE),
-        });
+        let standby = config.standby.map(|standby| StandbyLink::new(&worker_state, standby));
+        let acceptor = new_acceptor(config.token, &worker_state, &shards, standby.clone());
         let mut tasks =
             vec![tokio::spawn(cache.run_clock()), tokio::spawn(report_wall_clock(Arc::clone(&worker_state)))];
         tasks.push(tokio::spawn(Arc::clone(&worker_state).run_heartbeats(heartbeat)));
@@ -260,6 +248,7 @@ impl Worker {
             tasks.push(tokio::spawn(acceptor.serve_unix(unix)));
         }
         tasks.push(run_access_checks(Arc::clone(&worker_state)).await);
+        tasks.extend(standby.map(|standby| tokio::spawn(standby.run())));
         tasks.extend([
             tokio::spawn(run_persister(Arc::clone(&worker_state))),
             tokio::spawn(run_copier(Arc::clone(&worker_state))),
@@ -475,6 +464,28 @@ async fn stop_shards(shards: &[Arc<ShardInbox>], threads: Vec<ShardThread>) {
     if let Err(error) = joined {
         tracing::error!(%error, "cannot wait for the threads of the shards");
     }
+}
+
+fn new_acceptor(
+    token: Token,
+    worker_state: &SharedWorkerState,
+    shards: &[Arc<ShardInbox>],
+    standby: Option<Arc<StandbyLink>>,
+) -> Arc<Acceptor> {
+    let descriptors = Limits::of_process().descriptors;
+    let share = |descriptors_each: u64, range: &std::ops::RangeInclusive<u64>| {
+        (descriptors / descriptors_each).clamp(*range.start(), *range.end())
+    };
+    Arc::new(Acceptor {
+        tls: citius_tls::Acceptor::new(&token, []),
+        token,
+        worker: worker_state.worker,
+        epoch: Arc::clone(&worker_state.epoch),
+        shards: shards.to_vec(),
+        standby,
+        connections: SharedPool::new(SharedLimit::Connections, share(DESCRIPTORS_PER_CONNECTION, &CONNECTIONS_RANGE)),
+        handshakes_max: share(DESCRIPTORS_PER_HANDSHAKE, &HANDSHAKES_RANGE) as usize,
+    })
 }
 
 fn open_journal(config: &WorkerConfig) -> Result<Arc<Journal>> {

@@ -61,6 +61,6 @@ impl HostedMaster {
 
     /// The number of requests that this master has received as the leader.
     pub fn requests(&self) -> u64 {
-        self.shared.counters.requests.load(Relaxed)
+        self.shared.serving.counters.requests.load(Relaxed)
     }
 }

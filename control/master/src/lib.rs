@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `master` | the master process: configuration, start, shutdown |
 //! | `host` | a master without threads, sockets and files, for the simulator |
+//! | `standby` | the service for reads in a worker, for clients that reach no master |
 //! | `member` | takes part in the Raft group, starts a service when elected, and hands over leadership if cut off |
 //! | `disaster` | rebuilds a master's state directory from a backup, or from the log of one surviving master |
 //! | `folders` | whether a copy between two paths of this machine would write into its source |
@@ -23,6 +24,7 @@
 //! | `stored_attributes` | loads and stores the attributes that buckets keep |
 //! | `leader` | proposes log entries during one term, and updates in-memory tables as they are applied |
 //! | `stores`, `callers`, `path_locks` | the open under-stores; the senders of requests; locks on paths |
+//! | `log` | gives a service its state: the replicated one, or the snapshot of a standby |
 //! | `state_machine` | decodes commands and applies them to the state |
 //! | `failure`, `fault`, `join` | errors as wire types; crash points for tests; a bounded join of futures |
 //! | `bounded` | an LRU table with its size limit in its type |
@@ -54,6 +56,7 @@ mod http;
 mod jobs;
 mod join;
 mod leader;
+mod log;
 mod master;
 mod member;
 mod metadata_cache;
@@ -64,6 +67,7 @@ mod path_locks;
 mod rpc;
 mod schedule;
 mod service;
+mod standby;
 mod state_machine;
 mod stored_attributes;
 mod stores;
@@ -85,5 +89,6 @@ pub use home::check_home;
 pub use http::{HttpApplication, HttpApplicationFactory, ListenAddresses};
 pub use master::{Master, MasterConfig, RootSpec};
 pub use mounts::checkup::check_under_store;
+pub use standby::Standby;
 pub use stores::directories::SCRATCH;
 pub use stores::table::store_spec;

@@ -407,16 +407,22 @@ pub(crate) fn rpc_shared(
     rpc::Shared {
         member: Arc::clone(member),
         tls: config.tls.clone(),
-        audit: config.audit.clone(),
         providers: config.providers.clone(),
         refusals: rpc::Refusals::default(),
-        counters: Arc::clone(&member.rpc),
-        pacer: Pacer::new(rpc_threads(config.rpc_threads)),
         unauthenticated_max,
-        idle_timeout: Duration::from_millis(config.rpc_idle_ms),
-        background: Handle::current(),
+        serving: serving(config, Arc::clone(&member.rpc)),
         stop,
     }
+}
+
+pub(crate) fn serving(config: &MasterConfig, counters: Arc<rpc::RpcCounters>) -> Arc<rpc::Serving> {
+    Arc::new(rpc::Serving {
+        audit: config.audit.clone(),
+        counters,
+        pacer: Pacer::new(rpc_threads(config.rpc_threads)),
+        idle_timeout: Duration::from_millis(config.rpc_idle_ms),
+        background: Handle::current(),
+    })
 }
 
 pub(crate) fn service_config(config: &MasterConfig, home_root: String) -> ServiceConfig {

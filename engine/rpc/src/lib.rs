@@ -20,6 +20,7 @@
 //! - `tls` encrypts the connections that leave the machine.
 //! - `masters` finds and follows the leader.
 //! - `batching` combines concurrent changes into one request to the master.
+//! - `standby` is the interface between a worker and the part that answers its clients when masters do not.
 //! - `fault` defines the errors of requests.
 
 mod batching;
@@ -34,6 +35,8 @@ mod masters;
 mod peer;
 mod runtime;
 mod spin;
+#[cfg(feature = "tokio")]
+mod standby;
 mod system;
 #[cfg(test)]
 mod tests;
@@ -51,6 +54,8 @@ pub use fault::Fault;
 pub use masters::Masters;
 pub use peer::{Checkout, Peer, Peers, Usage};
 pub use runtime::{Address, Runtime, Socket, race, yield_now};
+#[cfg(feature = "tokio")]
+pub use standby::{Duplex, Standby, StandbyConnection};
 pub use system::{STOP_CHECK_INTERVAL, System, Watched, block_on, block_on_until, process_id, unblock};
 pub use tls::{Route, Stream, TlsMode, TlsSession};
 

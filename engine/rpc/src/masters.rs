@@ -6,7 +6,7 @@ use crate::deadline::{Backoff, Deadline};
 use crate::dialer::Dialer;
 use crate::fault::Fault;
 use crate::peer::{Checkout, Peer, Usage};
-use crate::runtime::race;
+use crate::runtime::{Address, race};
 use citius_wire::{KnownMasters, LEADER_PROBE_INTERVAL, Prelude, Request, Status, Token};
 use core::time::Duration;
 use futures::lock::Mutex as AsyncMutex;
@@ -59,6 +59,11 @@ impl Masters {
     /// The master that was the leader at the time of the last call.
     pub fn leader(&self) -> Arc<Peer> {
         Arc::clone(&self.leader.lock())
+    }
+
+    /// The standby of the worker at `address`. Connecting fails if that belongs to other masters.
+    pub fn standby_at(&self, address: Address) -> Arc<Peer> {
+        Peer::standby(&self.dialer, address, &self.known)
     }
 
     /// `HOST:PORT` of all masters that are known, the most likely leader first.

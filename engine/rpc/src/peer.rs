@@ -45,6 +45,8 @@ enum Identity {
     Shard(WorkerId, u16),
     /// The server must be the leading master at the time when the connection is made.
     Leader(Arc<Mutex<KnownMasters>>),
+    /// The standby of any worker of the cluster that these masters lead.
+    Standby(Arc<Mutex<KnownMasters>>),
 }
 
 /// A shard or the leader, with the pool of connections to it.
@@ -124,6 +126,11 @@ impl Peer {
     /// master addresses that it reports are recorded in `known`.
     pub(crate) fn leader(dialer: &Arc<Dialer>, address: String, known: &Arc<Mutex<KnownMasters>>) -> Arc<Self> {
         Self::new(dialer, Address::Tcp(address), Identity::Leader(Arc::clone(known)))
+    }
+
+    /// Creates the pool for the standby of the worker at `address`.
+    pub(crate) fn standby(dialer: &Arc<Dialer>, address: Address, known: &Arc<Mutex<KnownMasters>>) -> Arc<Self> {
+        Self::new(dialer, address, Identity::Standby(Arc::clone(known)))
     }
 
     /// `HOST:PORT` or the path of the Unix socket, for messages.
@@ -230,6 +237,13 @@ async fn connect(
                 if known.is_admitted() && !known.can_refuse(&name) { fault.unreachable_if_stranger() } else { fault }
             })?;
             known.learn(&name, channel.welcome_payload())?;
+            channel
+        }
+        Identity::Standby(known) => {
+            let channel = dialer.connect(&address, Target::Standby, deadline).await?;
+            if !known.lock().accepts_standby(channel.welcome_payload()) {
+                return Err(Fault::stranger(&"it is a worker of other masters"));
+            }
             channel
         }
     };

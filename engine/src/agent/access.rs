@@ -72,6 +72,12 @@ impl Access {
         self.findings.lock().fault.clone()
     }
 
+    /// Whether the last comparison has shown that the master sees the same folder.
+    pub(super) fn has_proof(&self) -> bool {
+        let findings = self.findings.lock();
+        findings.fault.is_none() && findings.proof.is_some()
+    }
+
     fn is_proven(&self, folder: FolderId) -> bool {
         let findings = self.findings.lock();
         findings.fault.is_none() && findings.proof.is_some_and(|proof| proof.own == folder)

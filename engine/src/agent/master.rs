@@ -53,6 +53,11 @@ impl MasterClient {
         &self.address
     }
 
+    /// `HOST:PORT` of the master that led at the last call.
+    pub(crate) fn leader_address(&self) -> String {
+        self.masters.leader().name().to_owned()
+    }
+
     /// Sends one request, and connects first if necessary. The master must tolerate its repetition.
     pub(crate) async fn call<R: Request>(&self, request: &R) -> Result<R::Reply, Failure> {
         let deadline = Deadline::on(&Tokio, CALL_TIMEOUT);

@@ -20,6 +20,7 @@ mod publish;
 mod replicas;
 mod round_robin;
 mod shared_bucket;
+mod standby;
 mod storage;
 mod view;
 
@@ -32,6 +33,7 @@ pub(crate) use holders::Holder;
 pub(crate) use persist::run_persister;
 pub(crate) use publication::{CopiedRange, CopySource};
 pub(crate) use publish::{Publisher, Step};
+pub use standby::StandbyLink;
 pub use storage::{JournaledBlocks, ReadPiece, SealedBlock, Shards};
 pub(crate) use view::View;
 
@@ -95,6 +97,7 @@ pub(crate) struct SharedWorkerState {
     pub(crate) released: Notify,
     /// Notified when there may be a mount to check, or a fault to report.
     access_changed: Notify,
+    view_installed: Notify,
     pub(crate) epoch: Arc<AtomicU64>,
     pub(crate) shards: Box<dyn Shards>,
     registration: Register,
@@ -154,6 +157,7 @@ impl SharedWorkerState {
             should_report_copies: Notify::new(),
             released: Notify::new(),
             access_changed: Notify::new(),
+            view_installed: Notify::new(),
             epoch: Arc::new(AtomicU64::new(0)),
             shards: config.shards,
             registration: config.registration,
@@ -367,6 +371,7 @@ impl SharedWorkerState {
         drop(view_update);
         self.shards.notify_view();
         self.access_changed.notify_one();
+        self.view_installed.notify_waiters();
     }
 
     async fn next_dirty_files(&self) -> Vec<FileKey> {

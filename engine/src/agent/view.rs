@@ -103,6 +103,13 @@ impl View {
         mounted.store.as_ref().err().cloned().or_else(|| mounted.access.fault())
     }
 
+    /// Whether a mount leads to the same store here as on the masters. A folder at the same path may be another one.
+    pub(super) fn has_masters_store(&self, mount: MountId) -> bool {
+        self.mounts.get(&mount).is_some_and(|Mounted { store, access, .. }| {
+            store.as_ref().is_ok_and(|store| store.folder().is_none() || access.has_proof())
+        })
+    }
+
     /// Identifies the log of the cluster, within which mount ids and file keys have their meaning: a hash of its first
     /// key.
     pub(crate) fn cluster_digest(&self) -> ClusterId {

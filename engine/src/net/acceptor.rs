@@ -1,16 +1,19 @@
-//! Accepts connections: runs the handshake of a new connection, and hands the socket to the shard that the hello names.
+//! Accepts connections: runs the handshake of a new connection, and hands the socket to the shard that the hello names,
+//! or to the standby.
 //!
 //! The acceptor runs on tokio, so slow or hostile peers cost the shards nothing. The number of unauthenticated
 //! connections is limited. Each may take up to [`HELLO_TIMEOUT`] for its handshake, or less if a newer connection needs
 //! its slot. A handshake leaves no bytes over, so the shard's first read starts with the next frame.
 
+use crate::agent::StandbyLink;
 use crate::shard::{ShardInbox, ShardMessage};
-use citius_rpc::{Stream, TlsSession};
+use citius_rpc::{Duplex, Stream, TlsSession};
 use citius_shares::{Permit, SharedPool};
 use citius_wire::{
     Authenticated, ClientId, Failure, FrameBuffer, HELLO_FRAME_BYTES_MAX, HandshakeLimiter, Hello, Nonce, Protection,
     Role, ServerHandshake, Status, Target, Token, Welcome, WorkerId,
 };
+use std::net::{IpAddr, Ipv4Addr};
 use std::os::fd::OwnedFd;
 use std::path::Path;
 use std::sync::Arc;
@@ -58,6 +61,19 @@ pub(crate) enum Transport {
     Unix,
 }
 
+/// The part of the worker that a connection is for.
+enum Destination<'a> {
+    Shard(&'a ShardInbox),
+    Standby(&'a Arc<StandbyLink>),
+}
+
+impl Caller {
+    fn of(client: &Authenticated) -> Self {
+        let Authenticated { hello, role, .. } = client;
+        Self { client: hello.client, role: *role, follows_redirections: hello.login.follows_redirections }
+    }
+}
+
 /// The state that all handshakes share.
 pub(crate) struct Acceptor {
     /// The cluster's token. Peers prove it, or the client token.
@@ -67,6 +83,7 @@ pub(crate) struct Acceptor {
     /// The newest epoch, which is part of the welcome.
     pub(crate) epoch: Arc<AtomicU64>,
     pub(crate) shards: Vec<Arc<ShardInbox>>,
+    pub(crate) standby: Option<Arc<StandbyLink>>,
     pub(crate) connections: SharedPool,
     /// Limit on unauthenticated connections for each listener. Past it, a new connection closes the oldest of them.
     pub(crate) handshakes_max: usize,
@@ -110,18 +127,36 @@ impl Acceptor {
 
     async fn admit_tcp(self: Arc<Self>, socket: TcpStream) -> Result<(), Failure> {
         let deadline = Instant::now() + HELLO_TIMEOUT;
+        let address = socket.peer_addr().map_err(disconnected)?.ip();
         let (mut stream, protection) = self.tls.accept_rpc(socket, deadline).await.map_err(disconnected)?;
-        let (caller, permit, shard) = self.handshake(&mut stream, protection, deadline).await?;
-        let Stream { socket, tls } = stream;
-        let socket = socket.into_std().map_err(disconnected)?.into();
-        hand_over(shard, Accepted { socket, tls, transport: Transport::Tcp, caller, permit })
+        let (client, permit, destination) = self.handshake(&mut stream, protection, deadline).await?;
+        match destination {
+            Destination::Standby(standby) => start_standby(standby, Box::new(stream), (client, address), permit),
+            Destination::Shard(shard) => {
+                let Stream { socket, tls } = stream;
+                let socket = socket.into_std().map_err(disconnected)?.into();
+                hand_over(
+                    shard,
+                    Accepted { socket, tls, transport: Transport::Tcp, caller: Caller::of(&client), permit },
+                )?;
+            }
+        }
+        Ok(())
     }
 
     async fn admit_unix(self: Arc<Self>, mut socket: UnixStream) -> Result<(), Failure> {
-        let (caller, permit, shard) =
+        let (client, permit, destination) =
             self.handshake(&mut socket, Protection::Plain, Instant::now() + HELLO_TIMEOUT).await?;
-        let socket = socket.into_std().map_err(disconnected)?.into();
-        hand_over(shard, Accepted { socket, tls: None, transport: Transport::Unix, caller, permit })
+        match destination {
+            Destination::Standby(standby) => {
+                start_standby(standby, Box::new(socket), (client, Ipv4Addr::LOCALHOST.into()), permit);
+            }
+            Destination::Shard(shard) => {
+                let (socket, caller) = (socket.into_std().map_err(disconnected)?.into(), Caller::of(&client));
+                hand_over(shard, Accepted { socket, tls: None, transport: Transport::Unix, caller, permit })?;
+            }
+        }
+        Ok(())
     }
 
     async fn handshake<S: AsyncRead + AsyncWrite + Unpin>(
@@ -129,7 +164,7 @@ impl Acceptor {
         stream: &mut S,
         protection: Protection,
         deadline: Instant,
-    ) -> Result<(Caller, Permit, &Arc<ShardInbox>), Failure> {
+    ) -> Result<(Authenticated, Permit, Destination<'_>), Failure> {
         let mut nonce = Nonce::default();
         getrandom::fill(&mut nonce)
             .map_err(|error| Failure::new(Status::Internal, format!("the kernel gives no random bytes: {error}")))?;
@@ -138,7 +173,7 @@ impl Acceptor {
         let client = timeout_at(deadline, authenticate(stream, &mut handshake))
             .await
             .unwrap_or_else(|_| Err(Failure::new(Status::Unavailable, "the handshake took too long")));
-        let (client, (permit, shard)) =
+        let (client, (permit, destination, hint)) =
             match client.and_then(|client| self.reserve(&client.hello).map(|reservation| (client, reservation))) {
                 Ok(accepted) => accepted,
                 Err(failure) => {
@@ -154,27 +189,44 @@ impl Acceptor {
             shards: self.shards.len() as u16,
             release: env!("CARGO_PKG_VERSION").to_owned(),
         };
-        client.welcome(welcome, &[], &mut answer);
+        client.welcome(welcome, &hint, &mut answer);
         stream.write_all(&answer).await.map_err(disconnected)?;
-        let follows_redirections = client.hello.login.follows_redirections;
-        Ok((Caller { client: client.hello.client, role: client.role, follows_redirections }, permit, shard))
+        Ok((client, permit, destination))
     }
 
-    fn reserve(&self, hello: &Hello) -> Result<(Permit, &Arc<ShardInbox>), Failure> {
-        let Target::Shard(index) = hello.target else {
-            let message = "this is the address of a worker, not of a master: check --master";
-            return Err(Failure::new(Status::Protocol, message));
+    /// Returns the connection's slot and destination, and the payload of its welcome.
+    fn reserve(&self, hello: &Hello) -> Result<(Permit, Destination<'_>, Vec<u8>), Failure> {
+        let (destination, hint) = match (hello.target, &self.standby) {
+            (Target::Shard(index), _) => {
+                let shard = self.shards.get(usize::from(index)).ok_or_else(|| {
+                    // The worker was restarted with fewer shards, and the client needs the new ring.
+                    let message = format!("there is no shard {index}: this worker has {}", self.shards.len());
+                    Failure::new(Status::Unavailable, message)
+                })?;
+                (Destination::Shard(shard), Vec::new())
+            }
+            (Target::Standby, Some(standby)) => (Destination::Standby(standby), standby.hint()?),
+            _ => {
+                let message = "this is the address of a worker, not of a master: check --master";
+                return Err(Failure::new(Status::Protocol, message));
+            }
         };
-        let shard = self.shards.get(usize::from(index)).ok_or_else(|| {
-            Failure::new(
-                // The worker was restarted with fewer shards, and the client needs the new ring.
-                Status::Unavailable,
-                format!("there is no shard {index}: this worker has {}", self.shards.len()),
-            )
-        })?;
-        let permit = self.connections.try_connect(hello.login.token)?;
-        Ok((permit, shard))
+        Ok((self.connections.try_connect(hello.login.token)?, destination, hint))
     }
+}
+
+/// Serves a connection in a task of its own, so that it no longer counts as a handshake.
+fn start_standby(
+    standby: &Arc<StandbyLink>,
+    stream: Box<dyn Duplex>,
+    (client, address): (Authenticated, IpAddr),
+    permit: Permit,
+) {
+    let standby = Arc::clone(standby);
+    tokio::spawn(async move {
+        let _permit = permit;
+        standby.serve(stream, client, address).await;
+    });
 }
 
 /// Runs the handshake of a new connection in a task of its own.

@@ -93,6 +93,7 @@ impl Cluster {
         let mut config = WorkerConfig {
             io_engine: Some(citius_engine::io_queue::IoEngine::of_environment()),
             keeper: None,
+            standby: None,
             worker: WORKER.0,
             incarnation: 1,
             master,

@@ -66,6 +66,8 @@ pub enum Target {
     },
     /// A master's sign-in service. The connection carries a single [`SignIn`](crate::SignIn) request.
     SignIn,
+    /// A worker's standby, which answers the reads of the metadata RPC while the client reaches no master.
+    Standby,
 }
 
 /// All that a process needs to open a connection.

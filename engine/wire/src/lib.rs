@@ -43,6 +43,7 @@
 //! | `cluster` | messages between a worker and a master, and the counters of a shard |
 //! | `access` | whether a worker can use the under-store of a mount |
 //! | `workers` | draining and removing workers; copies of unpersisted files |
+//! | `fallback` | the reads that workers answer without a master, and the snapshot that they need for it |
 //! | `cache` | read types, pins and quotas, and the use of disk tiers |
 //! | `jobs` | jobs, their tasks, and TTLs |
 //! | `lineage` | lineage records and their runs |
@@ -66,6 +67,7 @@ mod codec;
 mod consistency;
 mod data;
 mod edits;
+mod fallback;
 mod frame;
 mod handshake;
 mod hello;
@@ -137,6 +139,7 @@ pub use data::{
     StageCopy, Staged, TRANSFER_BYTES_MAX, Write,
 };
 pub use edits::{Edit, NameChange};
+pub use fallback::{FALLBACK_OPTION, SnapshotHash, SnapshotPiece, StandbyPoll};
 pub use frame::{
     FRAME_BYTES_MAX, Flags, FrameError, HEADER_ALIGN, HEADER_BYTES_MAX, Kind, MAGIC, PAYLOAD_BYTES_MAX, PRELUDE_BYTES,
     PROTOCOL_VERSION, Prelude,

@@ -229,6 +229,13 @@ impl KnownMasters {
         !self.has_met_leader && self.named_leader.as_deref() == Some(address)
     }
 
+    /// Whether to use a standby, given the payload of its welcome. A process that no master has ever answered may only
+    /// have a wrong address, so it needs the standby to have lost the leader too.
+    pub fn accepts_standby(&self, payload: &[u8]) -> bool {
+        let LeaderHint { leader, cluster, .. } = LeaderHint::decode(payload);
+        (self.cluster.is_none() || self.cluster == cluster) && (self.is_admitted || leader.is_none())
+    }
+
     /// All addresses, in the order in which to try them.
     pub fn addresses(&self) -> &[String] {
         &self.order

@@ -41,6 +41,9 @@ pub struct MountInfo {
     pub scratch: Option<crate::ScratchUsage>,
     /// Why the master has not opened the under-store, if the mount is degraded.
     pub degraded_reason: Option<String>,
+    /// Whether this is the default mount at `/`: a folder in the home of the first master.
+    #[rkyv(with = crate::Added<121>)]
+    pub is_default_root: bool,
 }
 
 impl MountInfo {

@@ -197,6 +197,7 @@ fn of_workers(operation: &WorkersOperation) -> Rule<'_> {
         WorkersOperation::Drain { .. } => change("workers-drain", Administrator),
         WorkersOperation::Remove { .. } => change("workers-rm", Administrator),
         WorkersOperation::Locate { .. } | WorkersOperation::Report(_) => internal("copy-blocks"),
+        WorkersOperation::PollSnapshot(_) => internal("poll-snapshot"),
     }
 }
 

@@ -36,6 +36,8 @@ pub enum WorkersOperation {
     },
     /// Reports a worker's progress, and asks which files it should replicate next. Returns [`WorkersOutcome::Orders`].
     Report(CopyReport),
+    /// Keeps the snapshot of a worker's standby current. Returns [`WorkersOutcome::Snapshot`].
+    PollSnapshot(Box<crate::StandbyPoll>),
 }
 
 /// The result of a [`WorkersOperation`].
@@ -49,6 +51,8 @@ pub enum WorkersOutcome {
     Holders(Holders),
     /// The copies that a worker should make next.
     Orders(CopyOrders),
+    /// A piece of the snapshot for standbys.
+    Snapshot(Box<crate::SnapshotPiece>),
 }
 
 /// A worker, with the unpersisted files that depend on it.

@@ -1,5 +1,6 @@
 //! The client, and the state that it shares with its files, writers and listings.
 
+use crate::cluster::fallback::Fallback;
 use crate::cluster::routes::Rings;
 use crate::cluster::session::Session;
 use crate::cluster::sign_in::{Renewal, keep_signed_in};
@@ -15,8 +16,8 @@ use crate::prefetch::Prefetcher;
 use crate::read::ahead::map_queue::MapQueue;
 use crate::read::stale_versions::StaleVersions;
 use crate::stats::{ClientStats, Stats};
-use citius_rpc::{Deadline, Dialer, Fault, Masters, Peers, Runtime, Usage, boxed};
-use citius_wire::{ClientId, KnownMasters, MountId, Serial, Status};
+use citius_rpc::{Deadline, Dialer, Fault, Masters, Peers, Runtime, Usage, boxed, race};
+use citius_wire::{ClientId, KnownMasters, LEADER_PROBE_INTERVAL, MountId, Serial, Status};
 use core::fmt;
 use core::sync::atomic::{AtomicU64, Ordering};
 use core::time::Duration;
@@ -41,6 +42,7 @@ pub(crate) struct ClientInner {
     pub(crate) dialer: Arc<Dialer>,
     pub(crate) renewal: Mutex<Option<Renewal>>,
     pub(crate) masters: Arc<Masters>,
+    pub(crate) fallback: Arc<Fallback>,
     pub(crate) metadata: Arc<Mutex<MetadataCache>>,
     pub(crate) peers: Peers,
     pub(crate) rings: Rings,
@@ -65,7 +67,8 @@ impl AsyncClient {
     /// Connects to the master and authenticates.
     ///
     /// Asks each master, and waits for silent ones for [`Config::connect_timeout`], so that a wrong address is reported
-    /// at once. Workers are connected to when they are first needed.
+    /// at once. If a worker on this host has lost the masters too, the client starts in fallback. Otherwise workers are
+    /// connected to when they are first needed.
     ///
     /// # Errors
     /// `Unavailable` or `TimedOut` if no master answers at the address; `Unauthenticated` if the token is not the
@@ -90,10 +93,12 @@ impl AsyncClient {
         let dialer = Arc::new(config.dialer(endpoint.token, dead.unwrap_or(ClientId(id))));
         let masters = Arc::new(Masters::new(Arc::clone(&dialer), KnownMasters::new(&endpoint.master)));
         let metadata = Arc::new(Mutex::new(MetadataCache::new(config.cached_names_max)));
+        let fallback = Fallback::new(&masters, &config);
         let shared = Arc::new(ClientInner {
             renewal: Mutex::new(endpoint.renewal),
-            session: Session::new(Arc::clone(&masters), Arc::clone(&metadata), config.runtime),
+            session: Session::new(Arc::clone(&masters), Arc::clone(&fallback), Arc::clone(&metadata), config.runtime),
             masters,
+            fallback,
             metadata,
             peers: Peers::new(Arc::clone(&dialer)),
             rings: Rings::default(),
@@ -119,26 +124,12 @@ impl AsyncClient {
             let renew = keep_signed_in(Arc::downgrade(&shared), shared.config.clone());
             shared.config.runtime.spawn(renew).map_err(|error| Error::new(Status::Internal, error.to_string()))?;
         }
-        let deadline = shared.deadline();
-        let patience = deadline.at_most(shared.config.connect_timeout);
-        let mut leader = shared.masters.checkout(Usage::Small, deadline).await;
-        // One of several masters gets only a part of the time in each round.
-        while matches!(leader, Err(Fault::TimedOut(_))) && patience.remaining().is_some() {
-            leader = shared.masters.checkout(Usage::Small, patience).await;
+        shared.meet_cluster().await.map_err(|fault| Error::from_fault(fault, &endpoint.master))?;
+        if shared.config.stays_connected {
+            // A process that cannot start a thread can still make blocking calls.
+            drop(shared.masters.stay_connected());
         }
-        match leader {
-            // Without a leader, the first call waits for the election.
-            Err(fault) if fault.status() != Status::NotLeader => {
-                Err(Error::from_fault(fault.within(patience), &endpoint.master))
-            }
-            _ => {
-                if shared.config.stays_connected {
-                    // A process that cannot start a thread can still make blocking calls.
-                    drop(shared.masters.stay_connected());
-                }
-                Ok(Self(shared))
-            }
-        }
+        Ok(Self(shared))
     }
 
     /// The endpoint for a further client, with all masters that this one has learnt of.
@@ -209,6 +200,34 @@ impl fmt::Debug for AsyncClient {
 }
 
 impl ClientInner {
+    /// Connects to a master or, if none answers, to the standby of a worker on this host.
+    async fn meet_cluster(&self) -> Result<(), Fault> {
+        let deadline = self.deadline();
+        let patience = deadline.at_most(self.config.connect_timeout);
+        let meet_master = async {
+            let mut leader = self.masters.checkout(Usage::Small, deadline).await;
+            // One of several masters gets only a part of the time in each round.
+            while matches!(leader, Err(Fault::TimedOut(_))) && patience.remaining().is_some() {
+                leader = self.masters.checkout(Usage::Small, patience).await;
+            }
+            match leader.map(drop) {
+                // Without a leader, the first call waits for the election.
+                Err(fault) if fault.status() == Status::NotLeader => Ok(()),
+                Err(Fault::Refused(_) | Fault::Broken(_)) if self.fallback.connect().await => Ok(()),
+                met => met.map_err(|fault| fault.within(patience)),
+            }
+        };
+        let meet_standby = async {
+            loop {
+                self.config.runtime.sleep(LEADER_PROBE_INTERVAL).await;
+                if self.fallback.connect().await {
+                    return Ok(());
+                }
+            }
+        };
+        race(meet_master, meet_standby).await
+    }
+
     /// Deadline for a call that starts now.
     pub(crate) fn deadline(&self) -> Deadline {
         self.deadline_after(self.config.timeout)

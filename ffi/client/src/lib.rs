@@ -59,6 +59,7 @@ pub use blocking::{
 };
 pub use citius_rpc::{TlsMode, process_id};
 pub use client::{AsyncClient, connect_patiently};
+pub use cluster::fallback::{WORKER_ADDRESS_DEFAULT, socket_directory};
 pub use cluster::session::KeptClaim;
 pub use cluster::sign_in::Identity;
 pub use cluster::wait::WaitObserver;

@@ -244,6 +244,7 @@ mod tests {
                 traffic: Box::default(),
                 attributed_paths: 0,
                 holds_back: false,
+                is_default_root: false,
                 inherits_permissions: true,
                 scratch: None,
                 degraded_reason: None,

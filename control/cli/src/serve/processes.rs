@@ -14,8 +14,8 @@ use crate::settings::show_default;
 use crate::signals::StopSignals;
 use crate::under_stores::UNDER_STORES;
 use citius_api::Setting;
-use citius_client::{Client, Config, Endpoint, Token};
-use citius_control::{Master, MasterConfig, RootSpec};
+use citius_client::{Client, Config, Endpoint, Token, WORKER_ADDRESS_DEFAULT};
+use citius_control::{Master, MasterConfig, RootSpec, Standby};
 use citius_engine::tier::mem::BackingChoice;
 use citius_engine::{Worker, WorkerConfig};
 use clap::ArgMatches;
@@ -25,7 +25,6 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 const HTTP_LISTEN_DEFAULT: &str = "127.0.0.1:7702";
-const DATA_LISTEN_DEFAULT: &str = "127.0.0.1:7701";
 /// Maximum length of a Unix socket's path, without the terminating zero byte.
 const SOCKET_PATH_BYTES_MAX: usize = 107;
 /// Minimum size of the memory tier.
@@ -242,7 +241,7 @@ fn master_token(global: &GlobalArgs, home: &Home) -> Result<Token, CliError> {
 
 fn show_worker_defaults(settings: &mut [Setting], home: &Home, listen: &str, shards: u16) {
     show_default(settings, "home", &home.dir().display());
-    show_default(settings, "data-listen", &default_listen(listen, DATA_LISTEN_DEFAULT));
+    show_default(settings, "data-listen", &default_listen(listen, WORKER_ADDRESS_DEFAULT));
     show_default(settings, "journal", &default_journal(home).display());
     show_default(settings, "memory", &human_bytes(default_memory()));
     show_default(settings, "eviction", &citius_engine::cache::policy::Eviction::default().name());
@@ -334,7 +333,7 @@ fn worker_config(
     listen: &str,
 ) -> Result<WorkerConfig, CliError> {
     let memory_bytes = checked_memory("--memory", flags.memory, MEMORY_BYTES_MIN)?.unwrap_or_else(default_memory);
-    let data_listen = flags.data_listen.clone().unwrap_or_else(|| default_listen(listen, DATA_LISTEN_DEFAULT));
+    let data_listen = flags.data_listen.clone().unwrap_or_else(|| default_listen(listen, WORKER_ADDRESS_DEFAULT));
     let (eviction, tiers) = tiers::resolve(&flags.tiers, &flags.eviction)?;
     Ok(WorkerConfig {
         worker: home.worker_id()?,
@@ -357,6 +356,7 @@ fn worker_config(
         tier_choice: crate::Program::running().tier_choice,
         keeper: warm_restart::config(home, flags),
         under_stores: UNDER_STORES,
+        standby: Some(Standby::new(endpoint.token.clone(), UNDER_STORES)),
     })
 }
 
@@ -377,12 +377,8 @@ fn default_listen(listen: &str, default: &str) -> String {
 
 /// Path of the worker's Unix socket. It is in the user's runtime directory, because the path of a home may be too long.
 fn socket_path(home: &Path) -> Option<PathBuf> {
-    let runtime = std::env::var_os("XDG_RUNTIME_DIR").filter(|dir| !dir.is_empty()).map_or_else(
-        || std::env::temp_dir().join(format!("citius-{}", rustix::process::geteuid().as_raw())),
-        |dir| PathBuf::from(dir).join("citius"),
-    );
     let name = format!("{:016x}.sock", fnv(home.as_os_str().as_encoded_bytes()));
-    let path = runtime.join(name);
+    let path = citius_client::socket_directory().join(name);
     (path.as_os_str().len() <= SOCKET_PATH_BYTES_MAX).then_some(path)
 }
 
@@ -408,7 +404,8 @@ fn mount_after_election(endpoint: Endpoint, mounts: &[StartupMount], home: &Home
     let mounts = mounts.to_vec();
     let mount = move || {
         let client = Client::connect(endpoint, Config::default())?;
-        while let Err(error) = client.mounts() {
+        // A worker could answer a request for the mounts.
+        while let Err(error) = client.cache_rules() {
             tracing::warn!("waiting for a leader: {error}");
             std::thread::sleep(MASTER_RETRY_INTERVAL);
         }
@@ -539,8 +536,8 @@ mod tests {
 
     #[test]
     fn other_listeners_use_port_0_if_the_main_one_does() {
-        assert_eq!(default_listen("127.0.0.1:0", DATA_LISTEN_DEFAULT), "127.0.0.1:0");
-        assert_eq!(default_listen("127.0.0.1:9", DATA_LISTEN_DEFAULT), DATA_LISTEN_DEFAULT);
+        assert_eq!(default_listen("127.0.0.1:0", WORKER_ADDRESS_DEFAULT), "127.0.0.1:0");
+        assert_eq!(default_listen("127.0.0.1:9", WORKER_ADDRESS_DEFAULT), WORKER_ADDRESS_DEFAULT);
     }
 
     #[test]

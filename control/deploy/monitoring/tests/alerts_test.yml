@@ -64,6 +64,16 @@ tests:
         expr: count by (alertname) (ALERTS{alertstate="firing"})
         exp_samples: [{ labels: '{alertname="CitiusServingStale"}', value: 1 }]
 
+  - name: CitiusReadsInFallback
+    interval: 1m
+    input_series:
+      - { series: 'citius_fallback_requests_total', values: 3x29 4+1x30 }
+    promql_expr_test:
+      - { eval_time: 29m, expr: ALERTS, exp_samples: [] }
+      - eval_time: 59m
+        expr: count by (alertname) (ALERTS{alertstate="firing"})
+        exp_samples: [{ labels: '{alertname="CitiusReadsInFallback"}', value: 1 }]
+
   - name: CitiusMasterLagging
     interval: 1m
     input_series:

@@ -37,7 +37,7 @@ impl Masters {
     pub(super) async fn read_backup(&self, id: u64, offset: u64) -> Result<Outcome, Failure> {
         self.leader.check_read_lease()?;
         let backups = Arc::clone(&self.backups);
-        let raft = self.leader.raft.clone();
+        let raft = self.leader.raft().clone();
         let piece = tokio::task::spawn_blocking(move || backups.read(&raft, id, offset)).await;
         Ok(Outcome::Masters(Box::new(piece.map_err(|error| Failure::new(Status::Internal, error.to_string()))??)))
     }

@@ -111,10 +111,10 @@ impl Masters {
 
     /// The masters that answer, and how far the wall clock of each is ahead of this one's, if that is known.
     fn master_clocks(&self) -> Vec<(String, Option<i64>)> {
-        let mut readings = self.leader.raft.wall_clocks();
-        readings.insert(self.leader.raft.id(), 0);
+        let mut readings = self.leader.raft().wall_clocks();
+        readings.insert(self.leader.raft().id(), 0);
         let answering =
-            masters::infos(&self.leader.raft).into_iter().filter(|master| master.is_reachable != Some(false));
+            masters::infos(self.leader.raft()).into_iter().filter(|master| master.is_reachable != Some(false));
         answering.map(|master| (master.address, readings.get(&master.id).copied())).collect()
     }
 }

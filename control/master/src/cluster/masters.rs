@@ -25,7 +25,7 @@ impl Masters {
             MastersOperation::FinishRecovery => drop(self.leader.propose(None, Change::FinishRecovery).await?),
             _ => {}
         }
-        execute(&self.leader.raft, &self.leader.config, operation).await
+        execute(self.leader.raft(), &self.leader.config, operation).await
     }
 }
 

@@ -4,6 +4,7 @@
 //! - `backups` serves metadata backups, and `recovery` protects data after a restore or a disaster recovery.
 //! - `clocks` maintains the cluster's time of day, and warns about clock skew.
 //! - `workers` handles registration and heartbeats.
+//! - `standbys` keeps the snapshots current with which workers answer reads without a master.
 //! - `twins` refuses a second worker with the same id.
 //! - `suspects` selects the under-stores and workers that the leader probes for reachability.
 //! - `interfaces` collects traffic reports from S3 endpoints and POSIX mounts.
@@ -15,6 +16,7 @@ mod interfaces;
 pub(crate) mod masters;
 mod recovery;
 pub(crate) mod report;
+mod standbys;
 pub(crate) mod suspects;
 mod twins;
 mod workers;
@@ -33,6 +35,7 @@ use backups::Backups;
 use clocks::WorkerClocks;
 use interfaces::Interfaces;
 use recovery::Recovering;
+use standbys::Standbys;
 
 /// The group of masters: its members, its clock, its backups and its recoveries.
 pub(crate) struct Masters {
@@ -68,6 +71,7 @@ pub(crate) struct Cluster {
     masters: Arc<Masters>,
     addresses: Addresses,
     pub(crate) interfaces: Mutex<Interfaces>,
+    pub(crate) standbys: Standbys,
     /// A leader tries to hand over if it cannot reach a store or worker that another master can reach. If it has not
     /// done so, this warning says why.
     pub(crate) cut_off_warning: Mutex<Option<String>>,
@@ -92,6 +96,7 @@ impl Cluster {
             masters: Arc::clone(masters),
             addresses,
             interfaces: Mutex::default(),
+            standbys: Standbys::new(leader),
             cut_off_warning: Mutex::default(),
         })
     }

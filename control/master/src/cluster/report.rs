@@ -15,7 +15,7 @@ use crate::leader::registry::LastSeen;
 use crate::leader::{Leader, RELEASE, wall_ms};
 use crate::mounts::access::some_of;
 use crate::state::{Presence, State};
-use crate::stores::table::Mounted;
+use crate::stores::table::{HOME_ROOT, Mounted};
 
 /// The most files that a status request checks for data loss. The number is limited because the state is locked during
 /// the check. A sample of this size very likely has blocks on every worker, so it reveals the loss of any worker.
@@ -94,7 +94,7 @@ impl Cluster {
             rpc_address: self.addresses.rpc.clone(),
             http_address: self.addresses.http.clone(),
             uptime_ms: millis(self.leader.started.elapsed()),
-            applied_index: self.leader.raft.metrics().applied_next_index,
+            applied_index: self.leader.raft().metrics().applied_next_index,
             inodes,
             warnings: self.warnings(&workers, &mounts, &backlog, viewer),
             backlog,
@@ -114,9 +114,10 @@ impl Cluster {
         if let Err(failure) = self.leader.check_read_lease() {
             warnings.push(failure.message);
         }
-        warnings.extend(super::masters::warnings(&super::masters::health(&self.leader.raft)));
+        warnings.extend(super::masters::warnings(&super::masters::health(self.leader.raft())));
         warnings.extend(self.cut_off_warning.lock().clone());
         warnings.extend(self.masters.recovery_warning());
+        warnings.extend(self.standbys.warning());
         if !workers.iter().any(|worker| worker.live) {
             warnings.push("no worker is in the ring: nothing can be read or written; start `citius worker`".to_owned());
         }
@@ -232,6 +233,9 @@ impl Cluster {
             sync_interval_ms: mounted.sync_interval_ms,
             traffic: Box::new(traffic),
             inherits_permissions: self.leader.state(State::inherits_permissions),
+            is_default_root: self
+                .leader
+                .state(|state| state.mount(mounted.id).is_some_and(|mount| mount.uri == HOME_ROOT)),
             holds_back: self.flusher.can_hold_back(mounted),
             scratch: self.leader.state(|state| self.leader.scratch.files.read().report(state.mount(mounted.id)?)),
             attributed_paths: self.leader.state(|state| {

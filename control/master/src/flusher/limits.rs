@@ -81,6 +81,7 @@ impl Flusher {
         mounted.open().is_some_and(|store| store.bucket().is_some())
             && files < BACKLOG_FILES_MAX / 2
             && bytes < self.leader.config.backlog_bytes_max / 2
+            && !self.leader.state(|state| state.mount(mounted.id).is_some_and(|mount| mount.is_write_through()))
     }
 
     /// Describes the backlog of a mount if it is full.

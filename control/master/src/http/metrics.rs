@@ -108,8 +108,8 @@ struct MetricsPage {
 }
 
 impl MetricsPage {
-    fn leader(&mut self, Service { leader, resolver, .. }: &Service, cluster: &ClusterInfo) {
-        let masters = masters::health(&leader.raft);
+    fn leader(&mut self, Service { leader, resolver, cluster: workers, .. }: &Service, cluster: &ClusterInfo) {
+        let masters = masters::health(leader.raft());
         let unreachable = masters.iter().filter(|master| master.info.is_reachable == Some(false)).count();
         let lagging = masters.iter().filter(|master| master.is_lagging).count();
         let cache = resolver.cache.figures();
@@ -130,6 +130,11 @@ impl MetricsPage {
             ("master_publications", "Files being published", publications),
             ("master_remains", "Aborted writes that must be cleaned up in under-stores", remains),
             ("master_tasks", "Tasks queued for workers", leader.registry.tasks_queued()),
+            (
+                "fallback_requests_total",
+                "Requests that workers have answered in place of a master",
+                workers.standbys.answered(),
+            ),
             ("ring_epoch", "The epoch of the ring", cluster.epoch.0),
             ("workers_live", "Workers in the ring", cluster.workers.iter().filter(|worker| worker.live).count() as u64),
         ]);

@@ -26,6 +26,7 @@ use tokio::sync::Notify;
 
 use crate::failure;
 use crate::fault::{FaultHook, FaultPoint};
+use crate::log::Log;
 use crate::raft::Raft;
 use crate::state::{Applied, Caller, Change, Command, Effect, Presence, Reply, State, WrittenFile};
 use crate::state_machine::StateMachine;
@@ -91,7 +92,7 @@ pub(crate) enum Scope {
 /// This master's access to the Raft log as the leader, and the in-memory tables that all parts of the metadata service
 /// share. It is created anew for each Raft term.
 pub(crate) struct Leader {
-    pub(crate) raft: Raft<StateMachine>,
+    pub(crate) log: Log,
     pub(crate) config: ServiceConfig,
     pub(crate) term: u64,
     pub(crate) started: Instant,
@@ -113,14 +114,13 @@ pub(crate) struct Leader {
 
 impl Leader {
     /// Creates the leader of a term. Call [`Self::open_mounts`] afterwards to open its mounts.
-    pub(crate) fn new(raft: &Raft<StateMachine>, term: u64, config: ServiceConfig, runtime: Handle) -> Self {
+    pub(crate) fn new(log: Log, term: u64, config: ServiceConfig, runtime: Handle) -> Self {
         Self {
-            raft: raft.for_term(term),
             term,
             started: Instant::now(),
             runtime,
-            stores: Arc::new(MountTable::new(config.under_stores, config.home_root.clone(), Some(raft.for_term(term)))),
-            leases: raft.with_state(|machine| Leases::new(&machine.state)),
+            stores: Arc::new(MountTable::new(config.under_stores, config.home_root.clone(), Some(log.clone()))),
+            leases: Leases::new(&log),
             claims: ClaimsOfClients::new(Duration::from_millis(config.lease_ms.into())),
             registry: Arc::default(),
             scope: Scope::Logged,
@@ -129,18 +129,28 @@ impl Leader {
             jobs_changed: Notify::new(),
             missing_outdated: Mutex::default(),
             config,
+            log,
         }
+    }
+
+    /// The group of masters.
+    ///
+    /// # Panics
+    /// In a standby, which admits no operation that needs it.
+    pub(crate) fn raft(&self) -> &Raft<StateMachine> {
+        let Log::Raft(raft) = &self.log else { panic!("a standby answers only reads") };
+        raft
     }
 
     /// Reads the Raft log's own clock, in milliseconds. Use it for durations, and never compare it with a wall clock.
     pub(crate) fn now_ms(&self) -> u64 {
-        self.raft.now_ms()
+        self.log.now_ms()
     }
 
     /// Reads the state under a short lock.
     pub(crate) fn state<T>(&self, read: impl FnOnce(&State) -> T) -> T {
         match self.scope {
-            Scope::Logged => self.raft.with_state(|machine| read(&machine.state)),
+            Scope::Logged => self.log.state(read),
             Scope::Scratch => read(self.scratch.files.read().state()),
         }
     }
@@ -150,17 +160,17 @@ impl Leader {
     /// # Errors
     /// `NotLeader`, or `LogStopped`.
     pub(crate) fn check_read_lease(&self) -> Result<(), Failure> {
-        self.raft.read_lease().map_err(|error| failure::of_log(&error))
+        self.log.read_lease().map_err(|error| failure::of_log(&error))
     }
 
     /// Whether this leader's term is over. The next leader resumes all unfinished work.
     pub(crate) fn has_ended(&self) -> bool {
-        *self.raft.leadership().borrow() != Some(self.term)
+        *self.raft().leadership().borrow() != Some(self.term)
     }
 
     /// Returns a fence that stops changes to under-stores when this term ends.
     pub(crate) fn fence(&self) -> Fence {
-        let raft = self.raft.clone();
+        let raft = self.raft().clone();
         let term = self.term;
         Fence::new(move || match raft.read_lease() {
             Ok(()) => Lease::Held,
@@ -181,7 +191,7 @@ impl Leader {
             return self.apply_unlogged(&command);
         }
         let _recalled = self.recall_for_changes(std::iter::once(&command.change), &[]).await;
-        self.raft.propose(command.encode()).await.map_err(|error| failure::of_log(&error))?
+        self.log.propose(&command).await.map_err(|error| failure::of_log(&error))?
     }
 
     fn apply_unlogged(&self, command: &Command) -> Result<Applied, Failure> {
@@ -220,7 +230,7 @@ impl Leader {
                 entry.push(command);
             }
             let count = entry.len();
-            match self.raft.propose_batch(entry).await {
+            match self.log.propose_batch(entry).await {
                 Ok(applied) => replies.extend(applied.into_iter().map(|applied| self.apply_effects(applied))),
                 Err(error) => {
                     let failure = failure::of_log(&error);
@@ -286,11 +296,11 @@ impl Leader {
         }
     }
 
-    /// Opens all mounts of the state. Waits up to [`MOUNT_OPEN_TIMEOUT`]; slower mounts go on opening in the
-    /// background.
-    pub(crate) async fn open_mounts(&self) {
+    /// Opens the mounts of the state that `is_needed` selects. Waits up to [`MOUNT_OPEN_TIMEOUT`]; slower mounts go on
+    /// opening in the background.
+    pub(crate) async fn open_mounts(&self, is_needed: impl Fn(&Mounted) -> bool) {
         drop(self.state(|state| self.stores.update(state.mounts(), None)));
-        let tasks = self.stores.all().into_iter().map(|mounted| {
+        let tasks = self.stores.all().into_iter().filter(|mounted| is_needed(mounted)).map(|mounted| {
             self.runtime.spawn(async move {
                 mounted.try_open().await;
             })
@@ -330,7 +340,7 @@ impl Leader {
 
     /// Returns the common prefix of the ids (file keys) of all files that this cluster writes.
     pub(crate) fn key_prefix(&self) -> KeyPrefix {
-        self.raft.with_state(|machine| machine.state.key_prefix())
+        self.log.state(State::key_prefix)
     }
 
     /// Whether a test crashes the master at this point.

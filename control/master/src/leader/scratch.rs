@@ -44,7 +44,7 @@ impl Leader {
             scope: Scope::Scratch,
             scratch: Arc::clone(&self.scratch),
             registry: Arc::clone(&self.registry),
-            ..Self::new(&self.raft, self.term, self.config.clone(), self.runtime.clone())
+            ..Self::new(self.log.clone(), self.term, self.config.clone(), self.runtime.clone())
         }
     }
 
@@ -69,15 +69,15 @@ impl Leader {
     /// files remain to be removed.
     pub(crate) fn follow_log(&self) -> bool {
         assert_eq!(self.scope, Scope::Scratch);
-        self.raft.with_state(|machine| {
-            if self.scratch.files.read().is_behind(&machine.state) {
+        self.log.state(|logged| {
+            if self.scratch.files.read().is_behind(logged) {
                 self.change_scratch(|files, now_ms| {
-                    let effects = files.follow(&machine.state, now_ms);
-                    self.open_directories(&machine.state, files.state());
+                    let effects = files.follow(logged, now_ms);
+                    self.open_directories(logged, files.state());
                     effects
                 });
             }
-            self.scratch.files.read().is_behind(&machine.state)
+            self.scratch.files.read().is_behind(logged)
         })
     }
 
@@ -90,9 +90,7 @@ impl Leader {
             files.usage(mount)?;
             directories.evict(|path| files.forget_unused_directory(mount, path));
             drop(files);
-            self.raft.with_state(|machine| {
-                self.scratch.files.read().save_directories(&machine.state, mount, &directories.upper())
-            })
+            self.log.state(|logged| self.scratch.files.read().save_directories(logged, mount, &directories.upper()))
         };
         all.into_iter().filter_map(tend).collect()
     }

@@ -85,7 +85,7 @@ impl Member {
                 "{problem}. It has just handed over, and will again within a minute; check its network"
             ));
         }
-        if service.leader.raft.hand_over(successor.0.id).is_ok() {
+        if service.leader.raft().hand_over(successor.0.id).is_ok() {
             tracing::warn!("{problem}: handing over");
             *last_handover = Some(Instant::now());
         }

@@ -30,6 +30,7 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 
 use crate::leader::{Addresses, Leader, RELEASE, ServiceConfig};
+use crate::log::Log;
 use crate::raft::Raft;
 use crate::rpc::RpcCounters;
 use crate::schedule;
@@ -143,13 +144,13 @@ impl Member {
     /// Creates a service for the current term, if this master leads.
     pub(crate) fn new_service(&self) -> Option<Arc<Service>> {
         let term = (*self.raft.leadership().borrow())?;
-        let leader = Leader::new(&self.raft, term, self.config.clone(), Handle::current());
+        let leader = Leader::new(Log::Raft(self.raft.for_term(term)), term, self.config.clone(), Handle::current());
         Some(Service::new(leader, self.addresses.clone()))
     }
 
     /// Starts to serve.
     pub(crate) async fn begin(&self, service: Arc<Service>) -> Term {
-        service.leader.open_mounts().await;
+        service.leader.open_mounts(|_| true).await;
         service.masters.catch_up_time_of_day().await;
         if self.raft.members().len() == 1 {
             self.raise_log_format(&service.leader).await;

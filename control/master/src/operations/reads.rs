@@ -2,7 +2,7 @@
 
 use citius_wire::{
     AccessOperation, ClientId, Failure, IndexAction, IndexOutcome, NamespacePath, ObjectOperation, ObjectOutcome,
-    Operation, Outcome,
+    Operation, Outcome, WorkersOperation,
 };
 
 use crate::callers::{Links, Principal, Viewer};
@@ -154,6 +154,9 @@ impl Service {
             }
             Operation::PersistedKey { file } => self.writes.persisted_key(*file).await,
             Operation::Masters(operation) => Box::pin(self.masters.execute_masters_operation(operation)).await,
+            Operation::Workers(operation) if let WorkersOperation::PollSnapshot(poll) = &**operation => {
+                Box::pin(self.cluster.standbys.poll(poll)).await
+            }
             Operation::Workers(operation) => Box::pin(self.writes.operate_workers(operation)).await,
             Operation::Lineage(operation) => self.jobs.read_lineage(principal.restricted_name(), operation),
             Operation::Access(operation) if let AccessOperation::Usage(user) = &**operation => {

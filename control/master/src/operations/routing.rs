@@ -6,13 +6,13 @@
 
 use citius_wire::{
     Batch, BatchReply, Failure, JobKind, JobOperation, LineageOperation, MountId, NamespacePath, ObjectChange,
-    ObjectOperation, Operation, Outcome, Serial, Status, WriteType,
+    ObjectOperation, Operation, Outcome, Serial, Status, WriteType, is_part_name,
 };
 
 use crate::callers::Principal;
 use crate::namespace::reading::INLINE_OPERATIONS_MAX;
 use crate::service::Service;
-use crate::state::Caller;
+use crate::state::{Caller, Mount};
 
 /// The service that an operation is routed to.
 #[derive(PartialEq)]
@@ -41,12 +41,37 @@ enum Root {
 impl Service {
     /// Executes a batch. Each operation has its own result.
     pub(crate) async fn batch(&self, principal: &Principal, mut batch: Batch) -> Result<BatchReply, Failure> {
-        batch.operations.iter_mut().for_each(|operation| principal.translate(operation));
+        for operation in &mut batch.operations {
+            principal.translate(operation);
+            self.write_through_if_needed(operation);
+        }
         let overflow = || Failure::invalid("the serial numbers of the batch overflow");
         batch.first.0.checked_add(batch.operations.len() as u64).ok_or_else(overflow)?;
-        match self.scratch_service() {
-            None => self.execute_batch(principal, batch).await,
-            Some(scratch) => Box::pin(self.route_batch(scratch, principal, batch)).await,
+        let concerns_standbys = batch.operations.iter().any(|operation| self.cluster.standbys.must_learn_of(operation));
+        let reply = match self.scratch_service() {
+            None => self.execute_batch(principal, batch).await?,
+            Some(scratch) => Box::pin(self.route_batch(scratch, principal, batch)).await?,
+        };
+        if concerns_standbys && reply.results.iter().any(Result::is_ok) {
+            Box::pin(self.cluster.standbys.catch_up()).await;
+        }
+        Ok(reply)
+    }
+
+    /// Makes an `async-through` change wait for the store, in a mount with fallback. Refusing it would not do, because
+    /// clients choose that type by themselves, as for a log that stays open.
+    fn write_through_if_needed(&self, operation: &mut Operation) {
+        let (path, write_type) = match operation {
+            Operation::Create { path, write_type, .. } => (path.as_str(), write_type),
+            Operation::Edit(edit) => (edit.change.path(), &mut edit.write_type),
+            _ => return,
+        };
+        if *write_type == WriteType::AsyncThrough
+            && let Ok(path) = NamespacePath::parse(path)
+            && !path.name().is_some_and(is_part_name)
+            && self.leader.state(|state| state.mount_of(&path).is_some_and(Mount::is_write_through))
+        {
+            *write_type = WriteType::CacheThrough;
         }
     }
 

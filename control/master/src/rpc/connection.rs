@@ -13,26 +13,29 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use citius_rpc::Duplex;
 use citius_shares::Permit;
 use citius_wire::{
     Account, Authenticated, Batch, BatchReply, Encoder, Failure, Flags, FrameBuffer, FrameError, HEADER_BYTES_MAX,
     Head, Heartbeat, Hello, Kind, List, Nonce, OPERATIONS_MAX, Outcome, PRELUDE_BYTES, Register, Role, Rule,
-    ServerHandshake, Status, Target, UserRole,
+    ServerHandshake, Status, Target, User, UserRole,
 };
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout};
 
 use super::deferred::{DeferredRequest, ReplyFrame};
-use super::server::{HelloSlot, HelloTerms, Shared, Stream};
+use super::server::{HelloSlot, HelloTerms, Serving, Shared, Stream};
 use super::{
     DEFERRED_REQUESTS_MAX, HELLO_TIMEOUT, READ_BYTES, REPLY_BYTES_TARGET, REPLY_FRAMES_QUEUED_MAX, WRITE_TIMEOUT,
     follower, sign_in,
 };
 use crate::callers::{Links, Peer, Principal};
+use crate::leader::Leader;
 use crate::member::{Member, transport};
 use crate::namespace::last_directory::LastDirectory;
 use crate::service::Service;
+use crate::standby::Gate;
 
 /// The longest frame that a master accepts: its requests have no payload.
 const REQUEST_BYTES_MAX: usize = PRELUDE_BYTES + HEADER_BYTES_MAX;
@@ -57,7 +60,7 @@ pub(crate) async fn serve(
         biased;
         admitted = handshake(&mut stream, &mut buffer, shared, terms, service.as_deref()) => admitted?,
         _ = evicted => {
-            shared.counters.unauthenticated.fetch_add(1, Relaxed);
+            shared.serving.counters.unauthenticated.fetch_add(1, Relaxed);
             None
         }
     };
@@ -72,7 +75,7 @@ pub(crate) async fn serve(
     buffer.limit_frames(REQUEST_BYTES_MAX);
     let serving = async {
         match service {
-            Some(service) => serve_as_leader(stream, buffer, peer, shared, service).await,
+            Some(service) => serve_requests(stream, buffer, peer, &shared.serving, service, None).await,
             None => follower::serve(stream, buffer, peer.role, &shared.member).await,
         }
     };
@@ -83,22 +86,31 @@ pub(crate) async fn serve(
     }
 }
 
-async fn serve_as_leader(
-    mut stream: impl Stream,
+/// An empty buffer for the requests of an authenticated peer.
+pub(crate) fn new_buffer() -> FrameBuffer {
+    let mut buffer = FrameBuffer::new(BUFFER_BYTES_MIN);
+    buffer.limit_frames(REQUEST_BYTES_MAX);
+    buffer
+}
+
+/// Answers requests until the connection ends. Only a standby has a `gate`.
+pub(crate) async fn serve_requests(
+    mut stream: impl Duplex,
     mut buffer: FrameBuffer,
     peer: Arc<Peer>,
-    shared: &Arc<Shared>,
+    serving: &Arc<Serving>,
     service: Arc<Service>,
+    gate: Option<Gate>,
 ) -> io::Result<()> {
     let (reply_sender, mut replies) = mpsc::channel(REPLY_FRAMES_QUEUED_MAX);
-    let mut dispatcher = Dispatcher::new(peer, shared, service, reply_sender);
-    let mut idle_timer = IdleTimer::new(shared.idle_timeout);
+    let mut dispatcher = Dispatcher::new(peer, serving, service, gate, reply_sender);
+    let mut idle_timer = IdleTimer::new(serving.idle_timeout);
     let mut longest_frame = 0;
     loop {
         let count = buffer.buffered().min(READ_BYTES).div_ceil(REQUEST_BYTES_USUAL) as u32;
         let account = dispatcher.account();
         let next_step =
-            shared.pacer.run(account, count, async { dispatcher.answer(&mut buffer, &mut longest_frame) }).await;
+            serving.pacer.run(account, count, async { dispatcher.answer(&mut buffer, &mut longest_frame) }).await;
         if !dispatcher.out.is_empty() {
             timeout(WRITE_TIMEOUT, stream.write_all(&dispatcher.out)).await??;
             dispatcher.out.clear();
@@ -111,8 +123,7 @@ async fn serve_as_leader(
             NextStep::WaitForInput => {}
         }
         if longest_frame > BUFFER_BYTES_MAX && buffer.buffered() == 0 {
-            buffer = FrameBuffer::new(BUFFER_BYTES_MIN);
-            buffer.limit_frames(REQUEST_BYTES_MAX);
+            buffer = new_buffer();
             longest_frame = 0;
         }
         let can_read = dispatcher.deferred < DEFERRED_REQUESTS_MAX;
@@ -180,7 +191,7 @@ async fn handshake(
             tracing::debug!(%id, ?user, role = ?client.role, ?target, "admitted a client");
         }),
         Err(failure) => {
-            let counters = &shared.counters;
+            let counters = &shared.serving.counters;
             let is_unauthenticated = matches!(failure.status, Status::Unauthenticated | Status::Unavailable);
             (if is_unauthenticated { &counters.unauthenticated } else { &counters.bad_frames }).fetch_add(1, Relaxed);
             Err(failure)
@@ -244,7 +255,7 @@ async fn check_user(
         Ok((client, Arc::clone(&peer)))
     });
     if let Err(refusal @ Failure { status: Status::Unauthenticated, .. }) = &checked {
-        audit_refusal(shared, (&peer, None), &Rule::of_login(), refusal);
+        audit_refusal(&shared.serving, (&peer, None), &Rule::of_login(), refusal);
         if refusal.is_invalid_token() {
             tokio::time::sleep(shared.refusals.count(address, Instant::now())).await;
         }
@@ -252,8 +263,13 @@ async fn check_user(
     checked
 }
 
-fn audit_refusal(shared: &Shared, (peer, principal): (&Peer, Option<&Principal>), rule: &Rule<'_>, refusal: &Failure) {
-    if let Some(log) = &shared.audit {
+fn audit_refusal(
+    serving: &Serving,
+    (peer, principal): (&Peer, Option<&Principal>),
+    rule: &Rule<'_>,
+    refusal: &Failure,
+) {
+    if let Some(log) = &serving.audit {
         log.draft(peer, principal).finish_one(rule, Some(refusal));
     }
 }
@@ -262,7 +278,7 @@ fn admit(target: Target, peer: Arc<Peer>, shared: &Shared) -> Result<Admitted, F
     match (target, peer.role) {
         (Target::Master, _) => take_connection_slot(&peer, shared).map(|slot| Admitted::Client(peer, slot)),
         (Target::SignIn, _) => Ok(Admitted::SignIn(peer)),
-        (Target::Shard(_), _) => {
+        (Target::Shard(_) | Target::Standby, _) => {
             Err(Failure::new(Status::Protocol, "this is the address of a master, not of a worker"))
         }
         (Target::Log | Target::Retirement { .. }, Role::Client) => {
@@ -296,13 +312,13 @@ fn take_connection_slot(peer: &Arc<Peer>, shared: &Shared) -> Result<Permit, Fai
         None => slots.try_connect(peer.login.token),
     };
     slot.inspect_err(|_| {
-        shared.counters.rejected.fetch_add(1, Relaxed);
+        shared.serving.counters.rejected.fetch_add(1, Relaxed);
     })
 }
 
 /// Closes a connection so that the last reply arrives: closing a socket with unread bytes resets the connection, and
 /// the peer might lose the reply.
-async fn drain_input(stream: &mut impl Stream) {
+async fn drain_input(stream: &mut impl Duplex) {
     /// How long, and how much, the peer may go on sending.
     const DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
     const DRAIN_BYTES_MAX: usize = 16 << 20;
@@ -339,8 +355,9 @@ struct Dispatcher<'a> {
     /// The user of the connection, as checked when the last frames were read.
     principal: Result<Principal, Failure>,
     last_directory: LastDirectory,
-    shared: &'a Arc<Shared>,
+    serving: &'a Arc<Serving>,
     service: Arc<Service>,
+    gate: Option<Gate>,
     replies: mpsc::Sender<ReplyFrame>,
     encoder: Encoder,
     /// Replies that are not written yet.
@@ -352,13 +369,20 @@ struct Dispatcher<'a> {
 }
 
 impl<'a> Dispatcher<'a> {
-    fn new(peer: Arc<Peer>, shared: &'a Arc<Shared>, service: Arc<Service>, replies: mpsc::Sender<ReplyFrame>) -> Self {
+    fn new(
+        peer: Arc<Peer>,
+        serving: &'a Arc<Serving>,
+        service: Arc<Service>,
+        gate: Option<Gate>,
+        replies: mpsc::Sender<ReplyFrame>,
+    ) -> Self {
         Self {
             principal: service.leader.principal_of(&peer),
             last_directory: LastDirectory::default(),
             peer,
-            shared,
+            serving,
             service,
+            gate,
             replies,
             encoder: Encoder::default(),
             out: Vec::new(),
@@ -390,8 +414,9 @@ impl<'a> Dispatcher<'a> {
                 now_ms,
             )
         };
-        let takes_cached_stats =
-            |principal: &&Principal| Links::of(principal) == Links::Followed && !principal.asks_store();
+        let takes_cached_stats = |principal: &&Principal| {
+            self.gate.is_none() && Links::of(principal) == Links::Followed && !principal.asks_store()
+        };
         let mut requests = self.principal.iter().find(takes_cached_stats).map_or(0, answer_stats);
         let next_step = loop {
             if self.out.len() >= REPLY_BYTES_TARGET {
@@ -412,12 +437,12 @@ impl<'a> Dispatcher<'a> {
                 Ok(None) => break NextStep::WaitForInput,
                 Err(error) => (Kind::Batch, 0, Failure::from(error)),
             };
-            self.shared.counters.bad_frames.fetch_add(1, Relaxed);
+            self.serving.counters.bad_frames.fetch_add(1, Relaxed);
             self.encoder.failure(&mut self.out, kind, request_id, &failure);
             break NextStep::Close;
         };
         if requests > 0 {
-            self.shared.counters.requests.fetch_add(requests, Relaxed);
+            self.serving.counters.requests.fetch_add(requests, Relaxed);
         }
         next_step
     }
@@ -450,10 +475,12 @@ impl<'a> Dispatcher<'a> {
                 let failure = self.principal.clone().err().unwrap_or(Failure::new(Status::PermissionDenied, message));
                 self.encoder.failure(&mut self.out, kind, request_id, &failure);
             }
+            kind @ (Kind::Register | Kind::Heartbeat) if self.gate.is_some() => return Err(FrameError::Archive(kind)),
             Kind::Batch => self.batch(head, now_ms)?,
             Kind::List => {
                 let list = head.read::<List>()?;
-                let admitted = self.admit(head, &mut std::iter::once(Rule::of_listing(&list.path)));
+                let gate = |gate: &Gate, leader: &Leader, user: &User| gate.admit_listing(leader, user, &list.path);
+                let admitted = self.admit(head, &mut std::iter::once(Rule::of_listing(&list.path)), gate);
                 if let Some(principal) = admitted {
                     self.defer(head, DeferredRequest::List(principal, list));
                 }
@@ -486,9 +513,12 @@ impl<'a> Dispatcher<'a> {
         let try_answer = |principal: &Principal| {
             self.service.reader.try_answer(principal, &mut self.last_directory, batch, now_ms, results)
         };
-        if head.prelude.flags.has(Flags::ADDED) || !self.principal.as_ref().is_ok_and(try_answer) {
+        if head.prelude.flags.has(Flags::ADDED) || self.gate.is_some() || !self.principal.as_ref().is_ok_and(try_answer)
+        {
             let batch = head.read::<Batch>()?;
-            if let Some(principal) = self.admit(head, &mut batch.operations.iter().map(citius_wire::Operation::rule)) {
+            let gate = |gate: &Gate, leader: &Leader, user: &User| gate.admit_batch(leader, user, &batch.operations);
+            let admitted = self.admit(head, &mut batch.operations.iter().map(citius_wire::Operation::rule), gate);
+            if let Some(principal) = admitted {
                 self.defer(head, DeferredRequest::Batch(principal, batch));
             }
             return Ok(());
@@ -503,30 +533,41 @@ impl<'a> Dispatcher<'a> {
 
     /// Checks the token and the role of a request's sender. Returns the sender, or queues a refusal of the whole
     /// request. Paths are checked later.
-    fn admit(&mut self, head: &Head<'_>, rules: &mut dyn Iterator<Item = Rule<'_>>) -> Option<Principal> {
-        let kind = head.prelude.kind;
+    fn admit(
+        &mut self,
+        head: &Head<'_>,
+        rules: &mut dyn Iterator<Item = Rule<'_>>,
+        passes: impl FnOnce(&Gate, &Leader, &User) -> Result<(), Failure>,
+    ) -> Option<Principal> {
         let check = |rule: &Rule<'_>| self.principal.as_ref().map_err(Failure::clone)?.check_role(rule);
-        let mut rules = rules.chain([Rule::of_login()]);
-        let Some((rule, refusal)) = rules.find_map(|rule| Some((rule, check(&rule).err()?))) else {
-            return self.principal.clone().ok();
+        let admitted = match rules.chain([Rule::of_login()]).find_map(|rule| Some((rule, check(&rule).err()?))) {
+            Some((rule, refusal)) => {
+                audit_refusal(self.serving, (&self.peer, self.principal.as_ref().ok()), &rule, &refusal);
+                Err(refusal)
+            }
+            None => self.principal.clone(),
         };
-        audit_refusal(self.shared, (&self.peer, self.principal.as_ref().ok()), &rule, &refusal);
-        self.encoder.failure(&mut self.out, kind, head.prelude.request_id, &refusal);
-        None
+        let admitted = match &self.gate {
+            Some(gate) => admitted.and_then(|sender| passes(gate, &self.service.leader, &sender.user).map(|()| sender)),
+            None => admitted,
+        };
+        let refuse =
+            |refusal| self.encoder.failure(&mut self.out, head.prelude.kind, head.prelude.request_id, &refusal);
+        admitted.map_err(refuse).ok()
     }
 
     fn defer(&mut self, head: &Head<'_>, request: DeferredRequest) {
         self.deferred += 1;
-        self.shared.counters.requests_deferred.fetch_add(1, Relaxed);
+        self.serving.counters.requests_deferred.fetch_add(1, Relaxed);
         // A quick batch runs on this thread, because handing it to another thread and back would add a tenth to its
         // cost.
         let is_quick = matches!(&request, DeferredRequest::Batch(principal, batch) if self.service.is_for_scratch(principal, batch));
         let id = (head.prelude.kind, head.prelude.request_id);
-        let task = request.run(id, Arc::clone(&self.service), Arc::clone(self.shared), self.replies.clone());
+        let task = request.run(id, Arc::clone(&self.service), Arc::clone(self.serving), self.replies.clone());
         if is_quick {
             tokio::spawn(task);
         } else {
-            self.shared.background.spawn(task);
+            self.serving.background.spawn(task);
         }
     }
 

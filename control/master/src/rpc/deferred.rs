@@ -12,7 +12,7 @@ use citius_wire::{
 use futures::FutureExt;
 use tokio::sync::mpsc;
 
-use super::{Shared, slow};
+use super::{Serving, slow};
 use crate::AuditLog;
 use crate::access::Access;
 use crate::callers::{Links, Parts, Principal};
@@ -55,12 +55,12 @@ impl DeferredRequest {
         self,
         (kind, request_id): (Kind, u64),
         service: Arc<Service>,
-        shared: Arc<Shared>,
+        serving: Arc<Serving>,
         replies: mpsc::Sender<ReplyFrame>,
     ) {
         let (account, count) = self.load();
-        let execution = pin!(self.execute(request_id, &service, shared.audit.as_deref(), &replies));
-        let executed = AssertUnwindSafe(shared.pacer.run(account, count, execution)).catch_unwind().await;
+        let execution = pin!(self.execute(request_id, &service, serving.audit.as_deref(), &replies));
+        let executed = AssertUnwindSafe(serving.pacer.run(account, count, execution)).catch_unwind().await;
         let frame = executed.unwrap_or_else(|_| {
             let message = "the master failed because of a bug; its log has the details";
             let mut frame = Vec::new();

@@ -20,10 +20,10 @@ mod server;
 mod sign_in;
 mod slow;
 
-pub(crate) use connection::serve;
+pub(crate) use connection::{new_buffer, serve, serve_requests};
 pub(crate) use refusals::Refusals;
 pub use server::Stream;
-pub(crate) use server::{HelloSlot, RpcCounters, RpcServer, Shared};
+pub(crate) use server::{HelloSlot, RpcCounters, RpcServer, Serving, Shared};
 
 use std::time::Duration;
 

@@ -53,18 +53,23 @@ pub(crate) struct RpcCounters {
 pub(crate) struct Shared {
     pub(crate) member: Arc<Member>,
     pub(crate) tls: citius_tls::Acceptor,
-    pub(crate) audit: Option<Arc<crate::AuditLog>>,
     pub(crate) providers: Vec<crate::Provider>,
     pub(crate) refusals: super::Refusals,
-    pub(crate) counters: Arc<RpcCounters>,
-    pub(crate) pacer: Pacer,
     /// Limit of connections in their handshake. Beyond it, the oldest is closed for each new one.
     pub(crate) unauthenticated_max: usize,
+    pub(crate) serving: Arc<Serving>,
+    pub(crate) stop: watch::Receiver<bool>,
+}
+
+/// The part that connections need after their handshake. A standby has only this.
+pub(crate) struct Serving {
+    pub(crate) audit: Option<Arc<crate::AuditLog>>,
+    pub(crate) counters: Arc<RpcCounters>,
+    pub(crate) pacer: Pacer,
     /// How long a connection may be idle.
     pub(crate) idle_timeout: Duration,
     /// The runtime for requests that cannot be answered from memory.
     pub(crate) background: Handle,
-    pub(crate) stop: watch::Receiver<bool>,
 }
 
 /// The server. It and its threads end when `stop` is set.
@@ -123,7 +128,7 @@ async fn accept(listener: TcpListener, runtimes: Vec<Handle>, shared: Arc<Shared
                 continue;
             }
         };
-        shared.counters.accepted.fetch_add(1, Relaxed);
+        shared.serving.counters.accepted.fetch_add(1, Relaxed);
         let Ok(stream) = stream.into_std() else { continue };
         let hello_slot = HelloSlot::take(&hello_slots);
         runtimes[next % runtimes.len()].spawn(serve(stream, peer, Arc::clone(&shared), hello_slot));
@@ -141,7 +146,7 @@ async fn serve(stream: TcpStream, peer: SocketAddr, shared: Arc<Shared>, mut hel
             _ = &mut hello_slot.evicted => Err(io::Error::other("closed to admit a newer connection")),
         };
         let (stream, protection) = accepted.inspect_err(|_| {
-            shared.counters.unauthenticated.fetch_add(1, Relaxed);
+            shared.serving.counters.unauthenticated.fetch_add(1, Relaxed);
         })?;
         hello_slot.terms = HelloTerms { protection, time_left: deadline.saturating_duration_since(Instant::now()) };
         connection::serve(stream, &shared, hello_slot).await

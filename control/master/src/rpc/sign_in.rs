@@ -44,9 +44,9 @@ pub(super) async fn serve(
         _ => None,
     };
     let reply = answer(request, peer.role, shared, service, &mut details).await;
-    if let (Some(log), Some(count)) = (&shared.audit, unreported) {
+    if let (Some(log), Some(count)) = (&shared.serving.audit, unreported) {
         log.count_lost(count);
-    } else if let Some(log) = &shared.audit {
+    } else if let Some(log) = &shared.serving.audit {
         let draft = log.draft(peer, None).with("subject", details.subject.as_deref()).with("reason", details.reason);
         draft
             .of_sign_in(details.subject.as_deref().filter(|_| reply.is_ok()), details.changed.as_ref())

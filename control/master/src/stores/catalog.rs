@@ -7,42 +7,37 @@ use async_trait::async_trait;
 use citius_understore::{Catalog, Error, Result};
 use citius_wire::{MountId, Status};
 
-use crate::raft::Raft;
-use crate::state::{CatalogChange, Change, Command, State};
-use crate::state_machine::StateMachine;
+use crate::log::Log;
+use crate::state::{CatalogChange, Change, Command};
 
 /// The key-value records that the Raft log keeps for one mount's under-store. Unlike namespace changes, updates go
 /// straight to Raft, because they invalidate no client's cache and need no further work once logged.
 pub(crate) struct LoggedCatalog {
-    pub(super) raft: Raft<StateMachine>,
+    pub(super) log: Log,
     pub(super) mount: MountId,
 }
 
 impl LoggedCatalog {
     pub(super) fn has_records(&self) -> bool {
-        self.state(|state| state.catalog(self.mount).is_some())
-    }
-
-    fn state<T>(&self, read: impl FnOnce(&State) -> T) -> T {
-        self.raft.with_state(|machine| read(&machine.state))
+        self.log.state(|state| state.catalog(self.mount).is_some())
     }
 }
 
 #[async_trait]
 impl Catalog for LoggedCatalog {
     fn get(&self, key: &str) -> Option<Arc<[u8]>> {
-        self.state(|state| state.catalog(self.mount)?.get(key))
+        self.log.state(|state| state.catalog(self.mount)?.get(key))
     }
 
     fn keys(&self, prefix: &str) -> Vec<String> {
-        self.state(|state| state.catalog(self.mount).map(|catalog| catalog.keys(prefix))).unwrap_or_default()
+        self.log.state(|state| state.catalog(self.mount).map(|catalog| catalog.keys(prefix))).unwrap_or_default()
     }
 
     async fn change(&self, removed: Vec<String>, added: Vec<(String, Vec<u8>)>) -> Result<()> {
         let unavailable =
             |reason| Error::Unreachable { endpoint: "the log".to_owned(), reason, advice: "see `citius masters`" };
         let change = Change::Catalog(Box::new(CatalogChange { mount: self.mount, removed, added }));
-        match self.raft.propose(Command { caller: None, change }.encode()).await {
+        match self.log.propose(&Command { caller: None, change }).await {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(failure)) if failure.status == Status::NoSpace => Err(Error::NoSpace { path: failure.message }),
             Ok(Err(failure)) => Err(unavailable(failure.message)),

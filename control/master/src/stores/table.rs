@@ -15,7 +15,8 @@ use std::time::Duration;
 use citius_understore::{Folder, KeptAttributes, MountSpec as StoreSpec, Registry, Traffic, UnderStore, redact};
 use citius_wire::units::{SECTOR_BYTES, parse_size};
 use citius_wire::{
-    Failure, MountId, NamePatterns, NamespacePath, ReadType, SCRATCH_SIZE_OPTION, SCRATCH_URI, Secret, Status,
+    FALLBACK_OPTION, Failure, MountId, NamePatterns, NamespacePath, ReadType, SCRATCH_SIZE_OPTION, SCRATCH_URI, Secret,
+    Status,
 };
 use hashbrown::HashMap;
 use parking_lot::{Mutex, RwLock};
@@ -23,10 +24,9 @@ use parking_lot::{Mutex, RwLock};
 use super::catalog::LoggedCatalog;
 use super::folder_permissions::FolderPermissions;
 use super::outage::Outage;
+use crate::log::Log;
 use crate::metadata_cache::SyncInterval;
-use crate::raft::Raft;
 use crate::state::{Mount, MountSpec};
-use crate::state_machine::StateMachine;
 
 /// The pause between attempts to open degraded mounts.
 pub(crate) const REOPEN_INTERVAL: Duration = Duration::from_secs(5);
@@ -67,6 +67,8 @@ pub(crate) struct Mounted {
     pub(crate) immutable: NamePatterns,
     /// For how long after their expiry cached files and listings are served while the store is away, if that is set.
     pub(crate) stale_if_error: Option<Duration>,
+    /// For how long workers answer reads with the last known rights, if that is set.
+    pub(crate) fallback_max: Option<Duration>,
     pub(crate) outage: Arc<Outage>,
     /// The URI without secrets.
     pub(crate) uri_shown: String,
@@ -108,7 +110,7 @@ pub(crate) struct MountTable {
     under_stores: Registry,
     home_root: String,
     /// The Raft log, in which under-stores can keep key-value records (their catalogs).
-    raft: Option<Raft<StateMachine>>,
+    log: Option<Log>,
     mounts: RwLock<HashMap<MountId, Arc<Mounted>>>,
     /// Whether any mount has the option `permissions=folder`. Most clusters have none, and this flag saves their
     /// requests a lookup.
@@ -147,10 +149,33 @@ struct OwnOptions {
     size: Option<String>,
     immutable: Option<NamePatterns>,
     stale_if_error: Option<Duration>,
+    fallback: Option<FallbackOption>,
+}
+
+/// The value of the option `fallback`.
+#[derive(Clone, Copy)]
+enum FallbackOption {
+    Switch(bool),
+    /// For this long after a worker has last heard of the masters.
+    For(Duration),
+}
+
+impl FallbackOption {
+    fn parse(text: &str) -> Result<Self, Failure> {
+        let parsed = text.parse().map(Self::Switch).or_else(|_| humantime::parse_duration(text).map(Self::For));
+        parsed.map_err(|_| Failure::invalid("the option fallback must be true, false or a duration, such as 1h"))
+    }
+
+    fn shown(self) -> String {
+        match self {
+            Self::Switch(is_on) => is_on.to_string(),
+            Self::For(duration) => humantime::format_duration(duration).to_string(),
+        }
+    }
 }
 
 impl OwnOptions {
-    const NAMES: [&str; 7] = [
+    const NAMES: [&str; 8] = [
         ReadType::MOUNT_OPTION,
         "prefetch",
         Mount::PERMISSIONS_OPTION,
@@ -158,6 +183,7 @@ impl OwnOptions {
         SCRATCH_SIZE_OPTION,
         "immutable",
         "stale_if_error",
+        FALLBACK_OPTION,
     ];
 
     /// # Errors
@@ -165,7 +191,8 @@ impl OwnOptions {
     fn of(options: &[(String, Secret)]) -> Result<Self, Failure> {
         let find =
             |own| options.iter().find(|(name, _)| name.eq_ignore_ascii_case(own)).map(|(_, value)| value.expose());
-        let [read_type, prefetch, permissions, attributes, size, immutable, stale_if_error] = Self::NAMES.map(find);
+        let [read_type, prefetch, permissions, attributes, size, immutable, stale_if_error, fallback] =
+            Self::NAMES.map(find);
         let no_boolean = |_| Failure::invalid("the option prefetch must be true or false");
         let no_duration = |_| Failure::invalid("the option stale_if_error must be a duration, such as 0s, 30m or 1d");
         if !matches!(permissions, None | Some("mount" | "folder")) {
@@ -179,6 +206,7 @@ impl OwnOptions {
             size: size.map(str::to_owned),
             immutable: immutable.map(str::parse).transpose()?,
             stale_if_error: stale_if_error.map(humantime::parse_duration).transpose().map_err(no_duration)?,
+            fallback: fallback.map(FallbackOption::parse).transpose()?,
             permissions: permissions.map(str::to_owned),
             read_type: read_type.map(str::parse).transpose().map_err(Failure::invalid)?,
             may_prefetch: prefetch.map(str::parse).transpose().map_err(no_boolean)?,
@@ -194,6 +222,7 @@ impl OwnOptions {
             self.size.clone(),
             self.immutable.as_ref().map(|patterns| patterns.as_str().to_owned()),
             self.stale_if_error.map(|duration| humantime::format_duration(duration).to_string()),
+            self.fallback.map(FallbackOption::shown),
         ];
         Self::NAMES.into_iter().zip(values).filter_map(|(name, value)| Some((name.to_owned(), value?)))
     }
@@ -251,6 +280,7 @@ impl Mounted {
         let uri = table.uri(mount);
         let spec = store_spec(uri, &mount.options.0, mount.read_only);
         let own = OwnOptions::of(&mount.options.0)?;
+        let is_standby = matches!(table.log, Some(Log::Standby(_)));
         let mut options_shown = under_stores.redacted_options(&spec);
         options_shown.extend(own.shown());
         Ok(Self {
@@ -261,16 +291,21 @@ impl Mounted {
             may_prefetch: own.may_prefetch.unwrap_or(true),
             keeps_attributes_in_masters: own.attributes.as_deref() == Some("masters"),
             folder_permissions: mount.has_folder_permissions().then(|| FolderPermissions::new(folder_of(uri))),
-            interval: SyncInterval::from_ms(mount.sync_interval_ms)?,
+            interval: SyncInterval::from_ms(if is_standby {
+                mount.standby_interval_ms()
+            } else {
+                mount.sync_interval_ms
+            })?,
             sync_interval_ms: mount.sync_interval_ms,
             immutable: own.immutable.unwrap_or_default(),
             stale_if_error: own.stale_if_error,
+            fallback_max: if let Some(FallbackOption::For(duration)) = own.fallback { Some(duration) } else { None },
             outage: Outage::new(),
             uri_shown: redact(uri),
             options_shown: options_shown.into_iter().collect(),
             under_stores,
             spec,
-            catalog: table.raft.clone().map(|raft| Arc::new(LoggedCatalog { raft, mount: mount.id })),
+            catalog: table.log.clone().map(|log| Arc::new(LoggedCatalog { log, mount: mount.id })),
             generation: mount.generation,
             previous_traffic: previous.and_then(Self::traffic).cloned(),
             unchecked_store: OnceLock::new(),
@@ -448,9 +483,9 @@ impl Mounted {
 
 impl MountTable {
     /// An empty table. `under_stores` are the kinds that can be mounted, `home_root` is the URI for [`HOME_ROOT`].
-    pub(crate) fn new(under_stores: Registry, home_root: String, raft: Option<Raft<StateMachine>>) -> Self {
+    pub(crate) fn new(under_stores: Registry, home_root: String, log: Option<Log>) -> Self {
         Self {
-            raft,
+            log,
             under_stores,
             home_root,
             mounts: RwLock::default(),
@@ -555,6 +590,9 @@ impl MountTable {
 /// other options.
 pub(crate) fn check_options(uri: &str, options: &[(String, Secret)]) -> Result<(), Failure> {
     let own = OwnOptions::of(options)?;
+    if own.fallback.is_some() && uri == SCRATCH_URI {
+        return Err(Failure::invalid("a scratch directory has no store to fall back on: remove the option fallback"));
+    }
     if own.permissions.as_deref() == Some("folder") && !folder_of(uri).starts_with('/') {
         let message = "permissions=folder needs a folder: write /path/to/folder";
         return Err(Failure::invalid(message));

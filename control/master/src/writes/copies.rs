@@ -69,6 +69,7 @@ impl Writes {
             WorkersOperation::Locate { file, index } => {
                 WorkersOutcome::Holders(self.leader.state(|state| locate(state, file, index))?)
             }
+            WorkersOperation::PollSnapshot(_) => unreachable!("the cluster answers it"),
             WorkersOperation::Report(ref report) => WorkersOutcome::Orders(self.answer_copy_report(report).await),
         };
         Ok(Outcome::Workers(Box::new(outcome)))

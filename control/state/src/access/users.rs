@@ -228,6 +228,8 @@ impl State {
         }
         let concerns_workers = match change {
             AccessChange::AddUser(user) | AccessChange::SetUser(user) if is_exceptional(user) => true,
+            // Without users, read-only mounts have fallback again.
+            AccessChange::RemoveUser(_) if self.users.by_name.len() == 1 => true,
             AccessChange::SetUser(User { name, .. }) | AccessChange::RemoveUser(name) => {
                 self.user(name).is_some_and(|user| is_exceptional(user))
             }

@@ -101,7 +101,8 @@ impl State {
     /// # Errors
     /// As [`WriteLeaseStep::Take`].
     pub fn check_write_lease(&self, lease: WriteLease, top: &NamespacePath) -> Result<(), Failure> {
-        let mount = self.mount_of(top).filter(|mount| !mount.read_only && !mount.is_scratch());
+        let mount =
+            self.mount_of(top).filter(|mount| !mount.read_only && !mount.is_scratch() && !mount.is_write_through());
         let has_inner_mount = self.mounts().any(|inner| inner.path != *top && inner.path.is_under(top));
         if mount.is_none() || has_inner_mount {
             return Err(Failure::new(Status::Unsupported, format!("{top} can have no write lease")));

@@ -66,6 +66,11 @@ impl Catalogs {
         }
     }
 
+    /// Takes over the catalog of a mount from `other`, without copying it.
+    pub(crate) fn share(&mut self, other: &Self, mount: MountId) {
+        self.0.extend(other.0.get(&mount).map(|catalog| (mount, Arc::clone(catalog))));
+    }
+
     pub(crate) fn forget(&mut self, mount: MountId) {
         self.0.remove(&mount);
     }

@@ -2,10 +2,12 @@
 //!
 //! - `mounts` and `workers` are their tables, and `catalogs` has the records of under-stores with revisions.
 //! - `copies` tracks the workers that hold unpersisted files, and drains and removes them.
+//! - `fallback` selects the part of the state that workers need to answer reads without a master.
 //! - `recovery` continues from a backup, or from the log of one master.
 
 pub(crate) mod catalogs;
 pub(crate) mod copies;
+mod fallback;
 pub(crate) mod mounts;
 pub(crate) mod recovery;
 pub(crate) mod workers;
@@ -104,13 +106,15 @@ impl State {
     ) -> Result<Reply, Failure> {
         let path = NamespacePath::parse(path)?;
         let (inode, id) = self.find_mount(&path)?;
-        if read_only == Some(true)
+        let begins_fallback = options.asks_for_fallback() && !self.mounts.by_id[&id].is_write_through();
+        if (read_only == Some(true) || begins_fallback)
             && let Some(reason) = self
                 .unfinished_write(&path, inode, id)
                 .map(|(_, text)| text)
                 .or_else(|| self.deferred_change(&path, id))
         {
-            return Err(Failure::new(Status::FileBusy, format!("cannot make {path} read-only: {reason}")));
+            let goal = if begins_fallback { format!("give {path} fallback") } else { format!("make {path} read-only") };
+            return Err(Failure::new(Status::FileBusy, format!("cannot {goal}: {reason}")));
         }
         self.bump_view_version();
         let mount = self.mounts.by_id.get_mut(&id).expect("a linked mount is in the table");

@@ -1,7 +1,7 @@
 //! Mounts: under-stores at paths of the namespace. Ids are never reused.
 
 use crate::command::MountOptions;
-use citius_wire::{MountId, NamespacePath, SCRATCH_SIZE_OPTION, SCRATCH_URI, units};
+use citius_wire::{FALLBACK_OPTION, MountId, NamespacePath, SCRATCH_SIZE_OPTION, SCRATCH_URI, units};
 use std::collections::BTreeMap;
 
 /// Limit for mounts.
@@ -33,10 +33,18 @@ impl Mount {
 
     /// Whether that option is `folder`.
     pub fn has_folder_permissions(&self) -> bool {
-        self.options
-            .0
-            .iter()
-            .any(|(name, value)| name.eq_ignore_ascii_case(Self::PERMISSIONS_OPTION) && value.expose() == "folder")
+        self.options.get(Self::PERMISSIONS_OPTION) == Some("folder")
+    }
+
+    /// Whether its options ask for fallback. Every acknowledged change must then be in the under-store, because that is
+    /// all that workers see without a master.
+    pub fn is_write_through(&self) -> bool {
+        self.options.asks_for_fallback()
+    }
+
+    /// Its sync interval on a standby, which hears of no change, and so may cache only what never changes.
+    pub fn standby_interval_ms(&self) -> i64 {
+        if self.read_only && self.sync_interval_ms < 0 { self.sync_interval_ms } else { 0 }
     }
 
     /// Whether it is a scratch directory.
@@ -46,8 +54,17 @@ impl Mount {
 
     /// The size of a scratch directory. No other mount has this option.
     pub(crate) fn scratch_bytes(&self) -> Option<u64> {
-        let (_, size) = self.options.0.iter().find(|(name, _)| name.eq_ignore_ascii_case(SCRATCH_SIZE_OPTION))?;
-        units::parse_size(size.expose()).ok()
+        units::parse_size(self.options.get(SCRATCH_SIZE_OPTION)?).ok()
+    }
+}
+
+impl MountOptions {
+    pub(crate) fn get(&self, wanted: &str) -> Option<&str> {
+        self.0.iter().find(|(name, _)| name.eq_ignore_ascii_case(wanted)).map(|(_, value)| value.expose())
+    }
+
+    pub(crate) fn asks_for_fallback(&self) -> bool {
+        self.get(FALLBACK_OPTION).is_some_and(|value| value != "false")
     }
 }
 

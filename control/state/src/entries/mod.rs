@@ -46,7 +46,7 @@ pub(crate) use cache_rules::Rule;
 pub use labels::LabelledObject;
 pub use on_files::{Outgoing, SetOccasion, SetOnFile};
 pub(crate) use properties::PropertyEntry;
-pub(crate) use records::{BucketRecord, EntryLoader, EntryRecord};
+pub(crate) use records::{BucketRecord, EntryLoader, EntryRecord, Scope};
 pub use stamps::{Basis, CopiedFile, Stamp, Stamped};
 pub use stored::{BucketChange, Changed, StoredEntry, Unstored, join, split};
 pub(crate) use table::Entries;

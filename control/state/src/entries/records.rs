@@ -121,7 +121,32 @@ impl FrozenEntries {
     }
 }
 
+/// The entries of a mount that a standby needs.
+#[derive(Clone, Copy)]
+pub(crate) enum Scope<'a> {
+    All,
+    /// The root, and the directories above these paths.
+    Above(&'a [&'a str]),
+}
+
 impl Entries {
+    /// Takes over entries of a mount from `other`, for a snapshot. The indexes are not kept up.
+    pub(crate) fn share(&mut self, other: &Self, mount: MountId, scope: Scope<'_>) {
+        match scope {
+            Scope::All => self.by_mount.extend(other.by_mount.get(&mount).map(|entries| (mount, entries.clone()))),
+            Scope::Above(paths) => {
+                let above = paths.iter().flat_map(|path| path.match_indices('/').map(|(end, _)| &path[..end]));
+                for path in above.chain([""]) {
+                    let entry = other.get(mount, path).cloned().unwrap_or_default();
+                    self.change_in_log(mount, path, |own| *own = entry);
+                }
+            }
+        }
+        if !matches!(scope, Scope::Above([])) {
+            self.buckets.extend(other.buckets.get(&mount).map(|bucket| (mount, bucket.clone())));
+        }
+    }
+
     pub(crate) fn freeze(&self) -> FrozenEntries {
         FrozenEntries(self.by_mount.clone())
     }

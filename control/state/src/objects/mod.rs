@@ -132,6 +132,10 @@ impl ObjectRecord {
 }
 
 impl Objects {
+    pub(super) fn only_keys(&self) -> Self {
+        Self { keys: self.keys.clone(), ..Self::default() }
+    }
+
     pub(super) fn records(&self) -> impl Iterator<Item = ObjectRecord> {
         self.terms
             .records(ObjectRecord::Terms)

@@ -34,6 +34,7 @@ impl State {
     /// Whether [`PendingChange::Edit`](super::PendingChange::Edit) can make this change. If `may_defer` is false, only
     /// changes that give the bucket nothing to do later are accepted, such as the rmdir of a deferred directory.
     pub fn can_edit(&self, mount: MountId, action: &Action, versions: &PriorVersions, may_defer: bool) -> bool {
+        let may_defer = may_defer && !self.mount(mount).is_some_and(crate::Mount::is_write_through);
         self.plan(mount, action, versions).is_some_and(|(path, left)| may_defer || !self.adds_work(&path, &left))
     }
 

@@ -26,6 +26,7 @@ impl State {
         check_token(create.replaces.as_deref().unwrap_or_default())?;
         self.check_blocks(create, path)?;
         let inode = self.find_writable(path, create.mount)?;
+        self.check_write_through(create, path)?;
         self.check_file_caught_up(path, create.write_type)?;
         if let Some(inode) = inode {
             let links = self.namespace.links(inode);

@@ -16,17 +16,6 @@ impl AsyncClient {
         self.change_masters(MastersOperation::List).await
     }
 
-    /// Whether the mount at `/` is the default one: a folder in the home of the first master.
-    ///
-    /// # Errors
-    /// As [`AsyncClient::masters`].
-    pub async fn has_default_root(&self) -> Result<bool, Error> {
-        match self.ask_leader(MastersOperation::List).await? {
-            MastersOutcome::List { home_root, .. } => Ok(home_root.is_some()),
-            _ => Err(self.unexpected_outcome()),
-        }
-    }
-
     /// Lists the masters like [`AsyncClient::masters`], and reports whether each keeps up with the log.
     ///
     /// # Errors

@@ -14,9 +14,29 @@ use std::sync::Arc;
 
 impl ClientInner {
     /// Sends a batch to the master and retries until it answers or the deadline passes. The deadline starts anew while
-    /// a delete or rename in the batch makes progress.
+    /// a delete or rename in the batch makes progress. While no master answers, a standby may answer reads.
     #[boxed]
     pub(crate) async fn call_master(&self, batch: &Batch, deadline: &mut Deadline) -> Result<BatchReply, FailedCall> {
+        let limit = *deadline;
+        let from_masters = self.call_leader(batch, deadline);
+        let called = if batch.operations.iter().all(Operation::can_fall_back) {
+            let failed = |fault| FailedCall { error: Error::from_fault(fault, "a worker"), is_unanswered: false };
+            self.fallback.hedge(batch, limit, from_masters, |answer| answer.map_err(failed)).await
+        } else {
+            from_masters.await
+        };
+        called.map_err(|call| FailedCall { error: self.explain_fallback(call.error), ..call })
+    }
+
+    /// Tells why a call has failed while other calls of the same client succeed.
+    pub(crate) fn explain_fallback(&self, error: Error) -> Error {
+        if !error.is_absence() || self.fallback.standby().is_none() {
+            return error;
+        }
+        error.with_remark("no master answers, so workers serve only reads, and only in mounts that have fallback")
+    }
+
+    async fn call_leader(&self, batch: &Batch, deadline: &mut Deadline) -> Result<BatchReply, FailedCall> {
         let mut retry = Retry::new(*deadline, self);
         let mut is_unanswered = false;
         let mut wait = MasterWait::new(self, Awaited::Batch(batch), *deadline);
@@ -166,6 +186,7 @@ impl ClientInner {
     /// Caches a version of the workers' hash ring. Requests are routed by the newest cached version.
     pub(crate) fn install_ring(&self, ring: Ring) -> Arc<Routes> {
         let routes = self.rings.insert(Routes::new(ring, self.config.local, &self.host));
+        self.rings.newest().inspect(|newest| self.fallback.follow(newest, self.dialer.client));
         self.peers.remove_unused();
         routes
     }

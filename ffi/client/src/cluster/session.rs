@@ -3,6 +3,7 @@
 //! No call waits for that task. It polls about three times a second while the client uses metadata leases or has a
 //! write lease, and otherwise only when a claim is due. It ends when there is nothing to renew.
 
+use super::fallback::Fallback;
 use crate::error::Error;
 use crate::namespace::cache::MetadataCache;
 use citius_rpc::{Backoff, Deadline, Masters, Runtime, race};
@@ -32,6 +33,7 @@ const POLL_BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), RECALL_POL
 /// The session of one client. Its task outlives the client for as long as the master may wait for an acknowledgement.
 pub(crate) struct Session {
     masters: Arc<Masters>,
+    fallback: Arc<Fallback>,
     metadata: Arc<Mutex<MetadataCache>>,
     runtime: &'static dyn Runtime,
     /// Lock order: this is locked before `metadata`.
@@ -76,11 +78,12 @@ pub struct KeptClaim {
 impl Session {
     pub(crate) fn new(
         masters: Arc<Masters>,
+        fallback: Arc<Fallback>,
         metadata: Arc<Mutex<MetadataCache>>,
         runtime: &'static dyn Runtime,
     ) -> Arc<Self> {
         let (woken, answered) = Default::default();
-        Arc::new(Self { masters, metadata, runtime, table: Mutex::default(), woken, answered })
+        Arc::new(Self { masters, fallback, metadata, runtime, table: Mutex::default(), woken, answered })
     }
 
     /// Starts to renew a claim that the master has just granted for `timeout`.
@@ -183,8 +186,18 @@ impl Session {
                 self.runtime.sleep(RECALL_POLL_INTERVAL).await;
             }
         };
-        let batch = Batch { first: Serial(0), operations: vec![Operation::Poll(Box::new(poll))] };
-        match race(self.masters.send_once(&batch, deadline), watch_leases).await.ok()?.pop()? {
+        let batch = |poll| Batch { first: Serial(0), operations: vec![Operation::Poll(Box::new(poll))] };
+        let call = async {
+            match self.fallback.standby() {
+                // A standby grants leases in mounts that never change. Claims must wait for a master.
+                Some(standby) if poll.leases.is_some() => {
+                    let poll = Poll { claims: Vec::new(), released: Vec::new(), ..poll };
+                    self.fallback.ask(&standby, &batch(poll)).await?.ok().map(|reply| reply.results)
+                }
+                _ => self.masters.send_once(&batch(poll), deadline).await.ok(),
+            }
+        };
+        match race(call, watch_leases).await?.pop()? {
             Ok(Outcome::Polled(polled)) => Some(*polled),
             _ => None,
         }

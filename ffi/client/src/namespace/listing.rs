@@ -7,7 +7,7 @@ use crate::error::Error;
 use crate::namespace::cache::{Answer, LISTED_NAMES_MAX, Lookup, Query, Ticket};
 use crate::read::links::describe_target;
 use citius_rpc::{Checkout, Deadline, Fault, Usage, boxed, race};
-use citius_wire::{FileInfo, Flags, LeaseGrant, List, ListPage, NamespacePath};
+use citius_wire::{FileInfo, Flags, LIST_PAGE_ENTRIES_MAX, LeaseGrant, List, ListPage, NamespacePath};
 use futures::future::try_join_all;
 use futures::{Stream, stream};
 use std::sync::Arc;
@@ -176,7 +176,6 @@ impl AsyncListing {
     #[boxed]
     async fn fetch_page(&mut self) -> Result<(), Error> {
         let client = Arc::clone(&self.client);
-        let path = self.path.clone();
         let deadline = client.deadline();
         if matches!(self.stream, PageStream::Cacheable) {
             self.consult_cache(deadline).await?;
@@ -184,6 +183,24 @@ impl AsyncListing {
         if matches!(self.stream, PageStream::Ended) {
             return Ok(());
         }
+        // A standby gets a request for each page, so no listing depends on a connection to it.
+        let limit = self.remaining.unwrap_or(u64::MAX).min(LIST_PAGE_ENTRIES_MAX as u64);
+        let one_page = List { limit, ..self.list() };
+        let from_masters = async { self.fetch_from_leader(deadline).await.map(|()| None) };
+        let convert =
+            |answer: Result<ListPage, Fault>| answer.map(Some).map_err(|fault| Error::from_fault(fault, "a worker"));
+        let fetched = client.fallback.hedge(&one_page, deadline, from_masters, convert).await;
+        if let Some(page) = fetched.map_err(|error| client.explain_fallback(error))? {
+            let has_more = page.entries.len() as u64 == limit;
+            self.take_page(page);
+            self.cache_page(has_more);
+            self.stream = if has_more { PageStream::NotRequested } else { PageStream::Ended };
+        }
+        Ok(())
+    }
+
+    async fn fetch_from_leader(&mut self, deadline: Deadline) -> Result<(), Error> {
+        let (client, path) = (Arc::clone(&self.client), self.path.clone());
         let mut retry = Retry::new(deadline, &client);
         let mut wait = MasterWait::new(&client, Awaited::Listing(path.as_str()), deadline);
         loop {
@@ -225,27 +242,35 @@ impl AsyncListing {
         }
         let usage = if self.client.config.shares_master_connection { Usage::Small } else { Usage::Exclusive };
         let mut leader = self.client.masters.checkout(usage, deadline).await?;
-        leader.queue(&List {
+        leader.queue(&self.list());
+        Ok(Box::new(leader))
+    }
+
+    /// The request for the rest of the listing.
+    fn list(&self) -> List {
+        List {
             path: self.path.to_string(),
             after: self.after.clone(),
             limit: self.remaining.unwrap_or(0),
             may_be_cached: self.client.config.cached_listings,
             begins_walk: self.begins_walk,
-        });
-        Ok(Box::new(leader))
+        }
     }
 
     /// Receives one page, and returns whether more pages follow.
     async fn receive_page(&mut self, leader: &mut Checkout, wait: &mut MasterWait<'_>) -> Result<bool, Fault> {
         let peer = Arc::clone(leader.peer());
         let prelude = race(self.client.masters.receive(leader), wait.watch(&peer)).await?;
-        let page = leader.reply::<List>()?;
-        self.unnameable = page.unnameable;
+        self.take_page(leader.reply::<List>()?);
+        Ok(prelude.flags.has(Flags::MORE))
+    }
+
+    fn take_page(&mut self, page: ListPage) {
+        self.unnameable = self.unnameable.max(page.unnameable);
         if let Some(last) = page.entries.last() {
             self.after.clone_from(&last.path);
         }
         self.page = page.entries.into_iter();
-        Ok(prelude.flags.has(Flags::MORE))
     }
 }
 

@@ -46,8 +46,8 @@ impl Mounts {
     }
 
     async fn fetch(&self) -> Result<Routes> {
-        let serves_root = self.has_root_buckets || !self.client.has_default_root().await?;
-        Ok(Routes::new(&self.client.mounts().await?, serves_root))
+        let mounts = self.client.mounts().await?;
+        Ok(Routes::new(&mounts, self.has_root_buckets || !mounts.iter().any(|mount| mount.is_default_root)))
     }
 }
 

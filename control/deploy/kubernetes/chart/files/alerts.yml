@@ -49,6 +49,14 @@ groups:
           summary: "Readers of {{ $labels.mount }} get metadata that may be outdated"
           description: "Its under-store is away. `citius mount check` with this path shows the step that fails."
 
+      - alert: CitiusReadsInFallback
+        expr: rate(citius_fallback_requests_total[5m]) > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "Some clients of {{ $labels.instance }} reach no master"
+          description: "Workers answer their reads, and their writes fail. Check the network between clients and masters."
+
       - alert: CitiusMasterLagging
         expr: citius_masters_lagging > 0
         for: 5m

@@ -27,6 +27,7 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::{Leader, Provisional};
 use crate::callers::Principal;
+use crate::log::Log;
 use crate::metadata_cache::{MetadataCache, SyncInterval};
 use crate::state::{AccessChange, Action, BucketChange, Change, Mount, PendingChange, State};
 use table::{LEASES_MAX, LeaseTable, PendingRecall};
@@ -56,8 +57,9 @@ pub(crate) struct ChangeGuard<'a> {
 }
 
 impl Leases {
-    pub(super) fn new(state: &State) -> Self {
-        let inherited = if state.mounts().any(has_leases) { SESSION_TIMEOUT } else { Duration::ZERO };
+    pub(super) fn new(log: &Log) -> Self {
+        let inherits = matches!(log, Log::Raft(_)) && log.state(|state| state.mounts().any(has_leases));
+        let inherited = if inherits { SESSION_TIMEOUT } else { Duration::ZERO };
         Self {
             table: Mutex::new(LeaseTable::new(RandomState::new().hash_one("sessions"))),
             held_polls: Mutex::default(),

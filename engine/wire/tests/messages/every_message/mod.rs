@@ -492,6 +492,7 @@ fn mount_info() -> MountInfo {
         traffic: Box::new(traffic()),
         attributed_paths: 0,
         holds_back: false,
+        is_default_root: false,
         inherits_permissions: false,
         scratch: None,
         degraded_reason: None,

@@ -1,0 +1,210 @@
+//! Sends reads to the standby of a worker while no master answers.
+//!
+//! ```text
+//!            a read has waited, no leader answers a probe, and a standby accepts
+//!  masters ───────────────────────────────────────────────────────────────────────▶ standby
+//!          ◀───────────────────────────────────────────────────────────────────────
+//!            a leader answers the background probe, or the standby fails
+//! ```
+//! A read is hedged: the call to the masters goes on unchanged while a standby is looked for, and the first answer wins.
+//! A leader that only waits for a slow store answers the probe, so the store gets no request twice.
+//!
+//! Budget: a timer for each read. A read waits [`HEDGE_DELAY`] for dead masters, and [`PROBE_TIMEOUT`] more for silent
+//! ones. Later reads do not wait.
+
+use super::routes::Routes;
+use crate::config::{Config, Local};
+use citius_rpc::{Address, Deadline, Fault, Masters, Peer, Runtime, Usage, race};
+use citius_wire::{AccessOperation, Batch, ClientId, Operation, Request, Serial, Status};
+use core::time::Duration;
+use futures::future::select_ok;
+use parking_lot::Mutex;
+use std::path::PathBuf;
+use std::sync::{Arc, Weak};
+use std::time::Instant;
+
+/// The address on which a worker listens by default.
+pub const WORKER_ADDRESS_DEFAULT: &str = "127.0.0.1:7701";
+/// How long a read waits before it looks for a standby, and the pause before it looks again.
+const HEDGE_DELAY: Duration = Duration::from_millis(500);
+/// How long a leader or a standby may take to answer a probe.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+/// The background probe waits long enough to find the successor of a leader that has gone silent.
+const RETURN_TIMEOUT: Duration = Duration::from_secs(10);
+/// The workers that one search asks. The next search asks the next ones.
+const ASKED_WORKERS_MAX: usize = 3;
+
+/// The directory with the Unix sockets of this user's workers.
+pub fn socket_directory() -> PathBuf {
+    match std::env::var_os("XDG_RUNTIME_DIR").filter(|dir| !dir.is_empty()) {
+        Some(dir) => PathBuf::from(dir).join("citius"),
+        None => std::env::temp_dir().join(format!("citius-{}", rustix::process::geteuid().as_raw())),
+    }
+}
+
+/// The standby that a client uses, and the workers among which it looks for one.
+pub(crate) struct Fallback {
+    masters: Arc<Masters>,
+    runtime: &'static dyn Runtime,
+    local: Local,
+    /// The standby, while the masters are away.
+    standby: Mutex<Option<Arc<Peer>>>,
+    /// The workers of the newest ring, in the order in which to ask them.
+    workers: Mutex<Vec<Address>>,
+    /// Held during a search. It has the end of the last one.
+    search: futures::lock::Mutex<Option<Instant>>,
+}
+
+impl Fallback {
+    pub(crate) fn new(masters: &Arc<Masters>, config: &Config) -> Arc<Self> {
+        let (standby, workers, search) = Default::default();
+        let (runtime, local) = (config.runtime, config.local);
+        Arc::new(Self { masters: Arc::clone(masters), runtime, local, standby, workers, search })
+    }
+
+    /// Takes the workers from a ring. The one on this host comes first, and clients spread over the others.
+    pub(crate) fn follow(&self, routes: &Routes, client: ClientId) {
+        let mut workers = Vec::from_iter(routes.ring().members.iter().map(|member| member.data_address.clone()));
+        let spread = usize::from(u16::from_le_bytes([client.0[14], client.0[15]])).checked_rem(workers.len());
+        workers.rotate_left(routes.local_member().or(spread).unwrap_or(0));
+        *self.workers.lock() = workers.into_iter().map(Address::Tcp).collect();
+    }
+
+    /// The standby that answers this client's reads, if the masters are away.
+    pub(crate) fn standby(&self) -> Option<Arc<Peer>> {
+        self.standby.lock().clone()
+    }
+
+    /// Returns the result of `from_masters`, unless a standby answers `request` first. `convert` takes that answer.
+    pub(crate) async fn hedge<R: Request + Sync, T>(
+        self: &Arc<Self>,
+        request: &R,
+        deadline: Deadline,
+        from_masters: impl Future<Output = T>,
+        convert: impl FnOnce(Result<R::Reply, Fault>) -> T,
+    ) -> T {
+        if let Some(standby) = self.standby()
+            && let Some(Some(answer)) = deadline.timeout(Box::pin(self.ask(&standby, request))).await
+        {
+            return convert(answer);
+        }
+        let from_standby = async {
+            loop {
+                self.runtime.sleep(HEDGE_DELAY).await;
+                if let Some(standby) = Box::pin(self.find()).await
+                    && let Some(answer) = Box::pin(self.ask(&standby, request)).await
+                {
+                    return convert(answer);
+                }
+            }
+        };
+        race(from_masters, from_standby).await
+    }
+
+    /// Returns a standby's reply, or its final error about a path. Returns `None` if only a master can answer.
+    pub(crate) async fn ask<R: Request>(&self, standby: &Arc<Peer>, request: &R) -> Option<Result<R::Reply, Fault>> {
+        let call = async {
+            loop {
+                let mut channel = standby.checkout(Usage::Small, self.probe_deadline()).await?;
+                match channel.call(request).await {
+                    // A standby closes its connections when it gets a new snapshot.
+                    Err(Fault::Broken(_)) if channel.was_idle() => standby.close_idle(),
+                    reply => return reply,
+                }
+            }
+        };
+        let silence = async {
+            loop {
+                self.runtime.sleep(HEDGE_DELAY).await;
+                let mut channel = standby.checkout(Usage::Exclusive, self.probe_deadline()).await?;
+                match self.probe_deadline().limit(channel.call(&probe())).await {
+                    Err(fault) if !fault.is_answer() => return Err(fault),
+                    _ => {}
+                }
+            }
+        };
+        match race(call, silence).await {
+            // The token may be newer than the snapshot.
+            Err(Fault::Failed(refusal)) if matches!(refusal.status, Status::NotLeader | Status::Unauthenticated) => {
+                None
+            }
+            Err(fault) if !fault.is_answer() || fault.status().is_retryable() => {
+                self.standby.lock().take_if(|current| Arc::ptr_eq(current, standby));
+                None
+            }
+            answer => Some(answer),
+        }
+    }
+
+    /// Returns a standby if no leader answers. All calls of a client share one search in each [`HEDGE_DELAY`].
+    async fn find(self: &Arc<Self>) -> Option<Arc<Peer>> {
+        let mut searched_at = self.search.lock().await;
+        if self.standby().is_none() && searched_at.is_none_or(|at| self.runtime.elapsed(at) >= HEDGE_DELAY) {
+            if !has_leader(&self.masters, self.probe_deadline()).await {
+                self.connect().await;
+            }
+            *searched_at = Some(self.runtime.now());
+        }
+        self.standby()
+    }
+
+    /// Connects to a standby, and uses it until a leader answers. Returns whether there is one.
+    pub(crate) async fn connect(self: &Arc<Self>) -> bool {
+        let attempt = |address| {
+            let peer = self.masters.standby_at(address);
+            Box::pin(async move { peer.checkout(Usage::Small, self.probe_deadline()).await.map(|_| peer) })
+        };
+        let attempts = Vec::from_iter(self.next_candidates().into_iter().map(attempt));
+        if attempts.is_empty() {
+            return false;
+        }
+        let Ok((standby, _)) = select_ok(attempts).await else { return false };
+        let watch = return_to_masters(Arc::downgrade(self), Arc::downgrade(&standby));
+        *self.standby.lock() = Some(standby);
+        // Without that task the client would never return to the masters.
+        if self.runtime.spawn(Box::pin(watch)).is_err() {
+            *self.standby.lock() = None;
+        }
+        self.standby().is_some()
+    }
+
+    /// The addresses for one search. A client without a ring can only try the workers of its own host.
+    fn next_candidates(&self) -> Vec<Address> {
+        let mut workers = self.workers.lock();
+        if workers.is_empty() && self.local != Local::Never {
+            let sockets = std::fs::read_dir(socket_directory()).into_iter().flatten().flatten();
+            let sockets = sockets.filter_map(|entry| entry.path().into_os_string().into_string().ok());
+            return sockets.map(Address::Unix).chain([Address::Tcp(WORKER_ADDRESS_DEFAULT.to_owned())]).collect();
+        }
+        let count = workers.len().min(ASKED_WORKERS_MAX);
+        let asked = workers[..count].to_vec();
+        workers.rotate_left(count);
+        asked
+    }
+
+    fn probe_deadline(&self) -> Deadline {
+        Deadline::on(self.runtime, PROBE_TIMEOUT)
+    }
+}
+
+/// A request that a leader answers from memory, but only while it has a majority.
+fn probe() -> Batch {
+    Batch { first: Serial(0), operations: vec![Operation::Access(Box::new(AccessOperation::WhoAmI))] }
+}
+
+/// A refusal counts as an answer, because no standby may overrule it.
+async fn has_leader(masters: &Masters, deadline: Deadline) -> bool {
+    let fault = masters.send_once(&probe(), deadline).await.err();
+    !fault.is_some_and(|fault| matches!(fault.status(), Status::Unavailable | Status::TimedOut | Status::NotLeader))
+}
+
+/// Ends the use of a standby when a leader answers.
+async fn return_to_masters(fallback: Weak<Fallback>, standby: Weak<Peer>) {
+    while let Some(fallback) = fallback.upgrade().filter(|_| standby.strong_count() > 0) {
+        if has_leader(&fallback.masters, Deadline::on(fallback.runtime, RETURN_TIMEOUT)).await {
+            *fallback.standby.lock() = None;
+            return;
+        }
+        fallback.runtime.sleep(HEDGE_DELAY).await;
+    }
+}
