@@ -110,9 +110,10 @@ pub fn run(options: &Options) -> Result<Record> {
 
     println!("{} pages of the scratch directory were compared", workload.scratch.loads.load(Ordering::Relaxed));
     violations.extend(workload.scratch.audit(&cluster));
-    let (summary, of_pipelines) = workload.pipelines.audit(&cluster)?;
-    println!("{summary}");
-    violations.extend(of_pipelines);
+    for (summary, found) in [workload.pipelines.audit(&cluster)?, workload.fallback.audit()] {
+        println!("{summary}");
+        violations.extend(found);
+    }
     let first_of_cluster = ended.iter().find(|fault| !fault.kind.is_of_mount());
     let calm_until_us = first_of_cluster.map_or(u64::MAX, |fault| fault.began.as_micros() as u64);
     violations.extend(histories.iter().filter_map(|history| {

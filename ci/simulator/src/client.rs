@@ -7,12 +7,12 @@ use citius_client::{AsyncClient, Config, CreateOptions, Endpoint, Error, FileInf
 use citius_wire::units::SECTOR_BYTES;
 use futures::TryStreamExt;
 
-use crate::Violation;
 use crate::cluster::{TOKEN, cluster};
 use crate::executor::{Process, chance, choose, event, fail, random, random_index, sleep_ms};
 use crate::linearizability::Call;
 use crate::model::{BLOCK_BYTES, FileId, LOCK, Name, Operation, Outcome, PATHS, content_of};
 use crate::socket::SimulatedRuntime;
+use crate::{Scenario, Violation};
 
 const WHOLE_BLOCKS_MAX: u64 = 2;
 
@@ -70,11 +70,13 @@ impl Client {
         let name = random_index(LOCK);
         let overwrite = chance(70);
         let write_type = if cluster().has_broken_clocks { WriteType::MustCache } else { choose(&WriteType::ALL) };
+        // In fallback, the rename of an object shows as it does in its bucket: as a copy and a delete.
+        let can_rename = cluster().options.scenario != Scenario::Fallback;
         if chance(10) {
             self.write(LOCK, false, write_type).await;
         } else if chance(50) {
             self.write(name, overwrite, write_type).await;
-        } else if chance(40) {
+        } else if chance(40) || !can_rename {
             self.delete(name).await;
         } else {
             self.rename(name, (name + 1 + random_index(LOCK - 1)) % LOCK, overwrite).await;

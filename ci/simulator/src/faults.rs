@@ -47,7 +47,9 @@ async fn inject_one() {
         // A drain persists files, which broken clocks make unsafe.
         7 if !cluster().has_broken_clocks => shut_down(choose(&workers())).await,
         8 => interrupt(choose(&clients())).await,
-        9..12 if cluster().options.scenario != Scenario::Random => interrupt(choose(&clients())).await,
+        9..12 if !matches!(cluster().options.scenario, Scenario::Random | Scenario::Fallback) => {
+            interrupt(choose(&clients())).await
+        }
         _ => disturb_masters().await,
     }
 }
@@ -109,7 +111,7 @@ async fn interrupt(machine: Machine) {
     }
 }
 
-async fn crash(machine: Machine, downtime: Sleep) {
+pub(crate) async fn crash(machine: Machine, downtime: Sleep) {
     cluster().crash(machine);
     downtime.await;
     cluster().start(machine);
@@ -179,7 +181,7 @@ fn duration() -> Sleep {
     sleep_ms(0..choose(&[100, 2000, 2000, 5000]))
 }
 
-fn masters() -> Vec<Machine> {
+pub(crate) fn masters() -> Vec<Machine> {
     (0..cluster().host_count()).map(Machine::Master).collect()
 }
 

@@ -18,7 +18,7 @@ use crate::executor::{chance, choose, event, fail, random, sleep_ms};
 use crate::network::Machine;
 use crate::scenario::{LONG_TIMEOUT, Size, form};
 use crate::store::{IndexFault, next_change};
-use crate::{Violation, other_cluster};
+use crate::{Violation, fallback, faults, other_cluster};
 
 const FILES: [&str; 3] = ["d/a", "d/b", "d/c"];
 const PRIVATE: &str = "private";
@@ -34,6 +34,10 @@ static DIRECTORIES: AtomicU64 = AtomicU64::new(0);
 
 pub(crate) async fn run() {
     form(Size { masters: 1, workers: 1 }).await;
+    let has_fallback = chance(30);
+    if has_fallback {
+        fallback::turn_on("true").await;
+    }
     other_cluster::start().await;
     let mut number = 0;
     for master in [Machine::Master(0), Machine::OtherMaster] {
@@ -55,7 +59,8 @@ pub(crate) async fn run() {
             number += 1;
         }
     }
-    let others = join_all([Disturber::Program, Disturber::Indexes, Disturber::Power].map(Disturber::run));
+    let outage = if has_fallback { Disturber::Master } else { Disturber::Power };
+    let others = join_all([Disturber::Program, Disturber::Indexes, outage].map(Disturber::run));
     select(others, Box::pin(sleep_ms(DURATION_MS..DURATION_MS + 1))).await;
     select(Box::pin(next_change(None)), Box::pin(sleep_ms(0..3000))).await;
     crash_first_cluster();
@@ -163,6 +168,8 @@ enum Disturber {
     Program,
     Indexes,
     Power,
+    /// Crashes only the first master, so that its worker answers in fallback.
+    Master,
 }
 
 impl Disturber {
@@ -176,6 +183,11 @@ impl Disturber {
                 Self::Indexes => {
                     sleep_ms(0..8000).await;
                     disturb_indexes();
+                }
+                Self::Master => {
+                    sleep_ms(0..6000).await;
+                    next_change(None).await;
+                    faults::crash(Machine::Master(0), sleep_ms(2000..6000)).await;
                 }
                 Self::Power => {
                     sleep_ms(0..12_000).await;

@@ -23,6 +23,7 @@ mod client;
 mod cluster;
 mod endpoint;
 mod executor;
+mod fallback;
 mod faults;
 mod file_disk;
 mod fork;
@@ -94,6 +95,10 @@ pub enum Scenario {
     Endpoints,
     /// Programs store and load pages in a small scratch directory, under the faults of `random`
     Scratch,
+    /// The faults of `random`, and long outages of all masters, in a mount with fallback
+    Fallback,
+    /// A user loses a right just before all masters fail, or while a worker is cut off from them
+    Revocation,
     /// The leader of three masters crashes
     LeaderCrash,
     /// The leader of three masters shuts down
@@ -126,7 +131,12 @@ impl Scenario {
     fn has_random_faults(self) -> bool {
         matches!(
             self,
-            Scenario::Random | Scenario::Mounts | Scenario::WriteBack | Scenario::Endpoints | Scenario::Scratch
+            Scenario::Random
+                | Scenario::Mounts
+                | Scenario::WriteBack
+                | Scenario::Endpoints
+                | Scenario::Scratch
+                | Scenario::Fallback
         )
     }
 }

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use citius_client::{Config, Endpoint, MountChange};
-use citius_wire::{Persistence, Status, UPLOAD_FILE_PREFIX, WriteType};
+use citius_wire::{FALLBACK_OPTION, Persistence, Status, UPLOAD_FILE_PREFIX, WriteType};
 use futures::future::{join, join_all};
 
 use crate::client::Client;
@@ -15,7 +15,7 @@ use crate::log_disk::SYNC_MS;
 use crate::master::Log;
 use crate::model::{LOCK, PATHS, content_of};
 use crate::network::Machine;
-use crate::{Options, Scenario, Violation, endpoint, faults, linearizability, mount, races, scale, scratch};
+use crate::{Options, Scenario, Violation, endpoint, fallback, faults, linearizability, mount, races, scale, scratch};
 
 pub(crate) const CLIENTS: usize = 4;
 /// One client only reads, so it stays with a leader that can no longer commit.
@@ -30,7 +30,8 @@ const STARVED_MS: Range<u64> = 1000..3000;
 pub(crate) async fn run(options: Options, surroundings: Surroundings) {
     Cluster::create(options, surroundings);
     match options.scenario {
-        Scenario::Random => run_under_faults().await,
+        Scenario::Random | Scenario::Fallback => run_under_faults().await,
+        Scenario::Revocation => return fallback::revocation().await,
         Scenario::Mounts | Scenario::WriteBack => mount::run().await,
         Scenario::SharedStore | Scenario::SharedFolder => mount::shared::run().await,
         Scenario::Labels => return crate::labels::run().await,
@@ -86,6 +87,10 @@ pub(crate) async fn form(size: Size) -> Client {
 async fn run_under_faults() {
     static HAS_FAULTS: AtomicBool = AtomicBool::new(true);
     form(Size::random()).await;
+    let has_fallback = cluster().options.scenario == Scenario::Fallback;
+    if has_fallback {
+        fallback::turn_on("true").await;
+    }
     // A directory that changes often gets no metadata leases, so half of the histories have few changes.
     let pauses_ms = choose(&[[20, 1000, 2000], [20, 4000, 8000]]);
     let clients = join_all((0..CLIENTS).map(|number| {
@@ -115,7 +120,11 @@ async fn run_under_faults() {
             }
         })
     }));
-    join(faults::inject(), toggle_read_only()).await;
+    if has_fallback {
+        join(faults::inject(), fallback::lose_masters()).await;
+    } else {
+        join(faults::inject(), toggle_read_only()).await;
+    }
     event("faults ended", format_args!("the cluster must recover"));
     HAS_FAULTS.store(false, Ordering::Relaxed);
     clients.await;
@@ -129,7 +138,10 @@ async fn toggle_read_only() {
     let toggle = cluster().start(Machine::Client(CLIENTS)).run(async {
         let endpoint = || Endpoint::new(cluster().master_addresses(), TOKEN);
         let administrator = Client::connect_to(endpoint, Config::default(), LONG_TIMEOUT).await.0;
-        let change = |read_only| MountChange { read_only: Some(read_only), ..MountChange::default() };
+        // A worker that is cut off would not learn that the mount takes files again which the store lacks.
+        let options = vec![(FALLBACK_OPTION.to_owned(), "false".into())];
+        let change =
+            |read_only| MountChange { read_only: Some(read_only), options: options.clone(), ..MountChange::default() };
         sleep_ms(0..faults::PERIOD_MS).await;
         if administrator.mount_set("/", change(true)).await.is_ok() {
             event("mount made read-only", format_args!("/"));

@@ -3,18 +3,21 @@
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
+use std::net::Ipv4Addr;
 use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use citius_engine::host::{AgentConfig, HostedAgent};
+use citius_control::Standby;
+use citius_engine::host::{AgentConfig, HostedAgent, StandbyLink};
 use citius_engine::index::sector_crcs;
 use citius_understore::{StorePath, VersionToken};
 use citius_wire::units::{SECTOR_BYTES, block_length};
 use citius_wire::{
-    Attach, Attached, BlockId, Claims, Commit, Detach, Done, Encoder, Failure, FileKey, Flags, FrameBuffer, Get,
-    Handle, Head, Incarnation, Kind, Member, Nonce, Origin, Publish, Published, Put, Read, ReadMode, ReadReply,
-    Request, Seal, ServerHandshake, Stage, StageCopy, Staged, Status, Welcome, WorkerId, Write, WriteType,
+    Attach, Attached, Authenticated, BlockId, Claims, Commit, Detach, Done, Encoder, Failure, FileKey, Flags,
+    FrameBuffer, Get, Handle, Head, Incarnation, Kind, Member, Nonce, Origin, Publish, Published, Put, Read, ReadMode,
+    ReadReply, Request, Seal, ServerHandshake, Stage, StageCopy, Staged, Status, Target, Welcome, WorkerId, Write,
+    WriteType,
 };
 
 use crate::blocks::{Journal, Memory};
@@ -30,6 +33,7 @@ const MEMORY_PAGES: u64 = 512;
 /// A simulated worker process, from its start until it ends.
 pub(crate) struct Worker {
     pub(crate) agent: HostedAgent,
+    standby: Arc<StandbyLink>,
     member: Member,
     memory: Memory,
     journal: Journal,
@@ -62,39 +66,54 @@ impl Worker {
             shards: Box::new(memory.clone()),
             journal: Box::new(journal.clone()),
         };
-        Ok(Arc::new(Worker { agent: HostedAgent::start(config).await?, member, memory, journal }))
+        let agent = HostedAgent::start(config).await?;
+        let standby = agent.start_standby(Standby::new(TOKEN, store::REGISTRY));
+        Ok(Arc::new(Worker { agent, standby, member, memory, journal }))
     }
 
     /// Serves a connection until it ends. An invalid frame causes a panic: the simulated network never corrupts bytes,
     /// so such a frame means that the sender has a bug.
     pub(crate) async fn serve(self: Arc<Self>, connection: Connection) {
-        let connection = Arc::new(connection);
         let mut input = FrameBuffer::new(READ_BYTES);
+        let Some(client) = self.greet(&mut input, &connection).await else { return };
+        if client.hello.target == Target::Standby {
+            event("fallback", format_args!("worker {} answers for the masters", self.member.worker));
+            return self.standby.serve(Box::new(connection), client, Ipv4Addr::LOCALHOST.into()).await;
+        }
+        let connection = Arc::new(connection);
         let mut session = Session::default();
-        let mut handshake = Some(ServerHandshake::new(&TOKEN, Nonce::default()));
         while let Ok(count @ 1..) = poll_fn(|context| connection.poll_input(context, input.spare())).await {
             input.filled(count);
-            handshake.take_if(|handshake| self.greet(handshake, &mut input, &connection));
-            while handshake.is_none()
-                && let Some(frame) = input.next_frame().expect("frames are valid")
-            {
+            while let Some(frame) = input.next_frame().expect("frames are valid") {
                 self.clone().dispatch(frame, &mut session, connection.clone()).expect("requests are valid");
             }
         }
         connection.close();
     }
 
-    /// Advances the handshake, and returns whether it is complete.
-    fn greet(&self, handshake: &mut ServerHandshake, input: &mut FrameBuffer, connection: &Connection) -> bool {
-        let mut out = Vec::new();
-        let client = handshake.advance(input, &mut out).expect("every peer has the token");
-        if let Some(client) = &client {
+    /// Runs the handshake, and returns the client unless it has left or is refused.
+    async fn greet(&self, input: &mut FrameBuffer, connection: &Connection) -> Option<Authenticated> {
+        let mut handshake = ServerHandshake::new(&TOKEN, Nonce::default());
+        loop {
+            let Ok(count @ 1..) = poll_fn(|context| connection.poll_input(context, input.spare())).await else {
+                return None;
+            };
+            input.filled(count);
+            let mut out = Vec::new();
+            let Some(client) = handshake.advance(input, &mut out).expect("every peer has the token") else {
+                connection.send(&out);
+                continue;
+            };
+            let hint = if client.hello.target == Target::Standby { self.standby.hint() } else { Ok(Vec::new()) };
             let welcome =
                 Welcome { worker: self.member.worker, epoch: self.agent.epoch(), shards: 1, release: String::new() };
-            client.welcome(welcome, &[], &mut out);
+            match &hint {
+                Ok(hint) => client.welcome(welcome, hint, &mut out),
+                Err(refusal) => handshake.refuse(refusal, &mut out),
+            }
+            connection.send(&out);
+            return hint.ok().map(|_| client);
         }
-        connection.send(&out);
-        client.is_some()
     }
 
     fn dispatch(

@@ -104,6 +104,18 @@ fn histories_500_to_999_are_correct() {
 }
 
 #[test]
+fn reads_in_fallback_are_linearizable() {
+    check_histories(Scenario::Fallback, INTERFACE_SEEDS, &["fallback", "cut off from the masters"]);
+}
+
+#[test]
+fn fallback_begins_within_three_seconds_and_undoes_no_revocation() {
+    for report in correct_histories(Scenario::Revocation, RACE_SEEDS) {
+        assert!(report.measurements["first read in fallback, ms"] < 3000, "{:?}", report.measurements);
+    }
+}
+
+#[test]
 fn mounts_lose_nothing_while_their_servers_die() {
     check_histories(Scenario::Mounts, INTERFACE_SEEDS, EXPECTED_EVENTS_OF_MOUNTS);
 }

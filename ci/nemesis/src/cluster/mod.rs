@@ -34,7 +34,7 @@ pub(crate) use self::http::Reply;
 pub(crate) use self::network::{CLIENTS, HOSTS, Host, Loss, MASTERS, OPERATOR, STORE, WORKERS};
 pub(crate) use self::proxy::Request;
 pub(crate) use self::server::Server;
-pub(crate) use self::stores::{Mount, Stores};
+pub(crate) use self::stores::{Mount, Stores, bucket_options};
 use crate::random::Random;
 
 /// The folder for all files of the test cluster. It is on a tmpfs that only the processes of this run see.
@@ -131,7 +131,12 @@ impl Cluster {
     /// Connects a client whose calls give up after `timeout`. Each of its connections originates from the simulated
     /// host (network namespace) of the thread that opens it.
     pub(crate) fn connect(&self, timeout: Duration) -> Result<Client> {
-        let endpoint = Endpoint::new(server::master_addresses(), self.token.clone());
+        self.connect_as(self.token.clone(), timeout)
+    }
+
+    /// The same with the token of a user.
+    pub(crate) fn connect_as(&self, token: Token, timeout: Duration) -> Result<Client> {
+        let endpoint = Endpoint::new(server::master_addresses(), token);
         Ok(Client::connect(endpoint, Config { timeout, transfer_timeout: timeout, ..Config::default() })?)
     }
 }

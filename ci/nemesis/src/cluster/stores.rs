@@ -10,7 +10,7 @@ use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail};
-use citius_client::{Client, MountOptions};
+use citius_client::{Client, MountOptions, Secret};
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::disk::Disk;
@@ -92,15 +92,7 @@ impl Stores {
     }
 
     pub(super) fn mount(&self, client: &Client) -> Result<()> {
-        let endpoint = format!("http://{}:{PROXY_PORT}", STORE.address());
-        let options = [
-            ("aws_endpoint", endpoint.as_str()),
-            ("aws_allow_http", "true"),
-            ("aws_region", "us-east-1"),
-            ("aws_access_key_id", "citius"),
-            ("aws_secret_access_key", "secret"),
-        ];
-        let options = options.map(|(name, value)| (name.to_owned(), value.into())).to_vec();
+        let options = bucket_options();
         client.mount_add("/bucket", "s3://bucket", MountOptions { options, ..MountOptions::default() })?;
         for (mount, sync_interval_ms) in [(Mount::Folder, None), (Mount::CachedFolder, Some(30_000))] {
             let path = format!("/{}", mount.name());
@@ -157,6 +149,19 @@ impl Stores {
     pub(crate) fn file_of(&self, path: &str) -> Option<PathBuf> {
         (!path.starts_with("/bucket/")).then(|| self.disk.path().join(&path[1..]))
     }
+}
+
+/// The options for a mount of the bucket, through the proxy.
+pub(crate) fn bucket_options() -> Vec<(String, Secret)> {
+    let endpoint = format!("http://{}:{PROXY_PORT}", STORE.address());
+    let options = [
+        ("aws_endpoint", endpoint.as_str()),
+        ("aws_allow_http", "true"),
+        ("aws_region", "us-east-1"),
+        ("aws_access_key_id", "citius"),
+        ("aws_secret_access_key", "secret"),
+    ];
+    options.map(|(name, value)| (name.to_owned(), value.into())).to_vec()
 }
 
 /// Sends one request to the S3 server itself, and returns the status and the body.

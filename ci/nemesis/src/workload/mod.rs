@@ -2,6 +2,7 @@
 //!
 //! - `scenarios`, `mounts` and `endpoints` have the scenarios for Rust clients, programs on FUSE mounts and S3 clients.
 //! - `scratch` has programs that share files in a scratch directory, which has no under-store.
+//! - `fallback` has readers of one file, in a mount with fallback and in one without.
 //! - `pipelines` has commands whose outputs only lineage protects.
 //! - `session` makes and records the calls of one client.
 //! - `program` makes and records the system calls of one program.
@@ -11,6 +12,7 @@
 mod audit;
 mod content;
 mod endpoints;
+mod fallback;
 mod format;
 mod mounts;
 mod pipelines;
@@ -28,6 +30,7 @@ use citius_client::Client;
 use parking_lot::Mutex;
 
 pub(crate) use self::audit::{audit, await_backlog};
+use self::fallback::Fallback;
 use self::pipelines::Pipelines;
 use self::scenarios::{RACE, SCENARIOS, Scenario};
 use self::scratch::Scratch;
@@ -100,6 +103,7 @@ pub(crate) struct Workload<'a> {
     clients: Vec<Clients>,
     operator: Client,
     pub(crate) scratch: Scratch,
+    pub(crate) fallback: Fallback,
     pub(crate) pipelines: Pipelines,
     /// The directories whose scenarios have ended.
     pub(crate) directories: Mutex<Vec<Directory>>,
@@ -130,6 +134,7 @@ impl<'a> Workload<'a> {
             clients,
             operator,
             scratch: Scratch::mount(&cluster.connect(LONG_TIMEOUT)?)?,
+            fallback: Fallback::mount(&cluster.connect(LONG_TIMEOUT)?)?,
             pipelines: Pipelines::default(),
             directories: Mutex::default(),
             acknowledged: AtomicU64::new(0),
@@ -157,7 +162,9 @@ impl<'a> Workload<'a> {
             for Clients { host, patient, .. } in if has_clients { &self.clients[..] } else { &[] } {
                 let random = random.fork();
                 scope.spawn(move || host.enter().map(|()| self.pipelines.run(self.cluster, patient, random, is_over)));
+                scope.spawn(move || self.fallback.read(self.cluster, *host, is_over));
             }
+            scope.spawn(|| self.fallback.write(&self.operator, is_over));
             let mut running: Vec<Running<'_>> = Vec::new();
             let mut number = 0;
             while !is_over.load(Ordering::Relaxed) {
