@@ -14,5 +14,7 @@ needs() {
 }
 
 run() {
+    # For the tests that compare it with the mount.
+    install_package debug
     run_mounting_tests mount --numprocesses 3 --dist worksteal ffi/mount/tests
 }

@@ -79,11 +79,11 @@ def citius_master(folder: Path, *flags: str, address: str = "127.0.0.1:0") -> co
 
 
 def citius_worker(
-    cluster: Citius, folder: Path, memory_mib: int, *flags: str
+    cluster: Citius, folder: Path, memory_mib: int, *flags: str, master: str | None = None
 ) -> contextlib.AbstractContextManager[int]:
-    """One more worker, with its home and its log in `folder`."""
+    """One more worker, with its home and its log in `folder`. `master` is another way to the cluster."""
     joining = [
-        f"--master={cluster.json('cluster')['endpoints']['rpc']}",
+        f"--master={master or cluster.json('cluster')['endpoints']['rpc']}",
         f"--token-file={cluster.home}/token",
         "--data-listen=127.0.0.1:0",
     ]

@@ -24,17 +24,22 @@ run_mounting_tests() {
     count_pytest unshare --mount "${pytest[@]}" --timeout 600 --confcutdir "ffi/$1/tests" "${@:2}"
 }
 
-# run_package_tests ARGUMENT...: installs the Python package, and runs its tests. Only --all builds it with maturin.
+# run_package_tests ARGUMENT...: installs the Python package, and runs its tests.
 run_package_tests() {
+    install_package
+    "$environment/bin/python" -m pip list --disable-pip-version-check --format freeze | paste -sd ' '
+    prepare_pytest
+    count_pytest "${pytest[@]}" "$@"
+}
+
+# install_package [debug]: installs the Python package. Only --all builds it with maturin, unless `debug` is given.
+install_package() {
     local package=./ffi/python
-    if ! is_at_least all; then
+    if [ "${1:-}" = debug ] || ! is_at_least all; then
         package="$scratch/citius-0-py3-none-any.whl"
         pack_debug_wheel "$package"
     fi
     pip_install "$environment/bin/python" --force-reinstall --no-deps "$package"
-    "$environment/bin/python" -m pip list --disable-pip-version-check --format freeze | paste -sd ' '
-    prepare_pytest
-    count_pytest "${pytest[@]}" "$@"
 }
 
 # pack_debug_wheel FILE: the Python package, with a library from the build of the tests. maturin would compile the whole client again.
