@@ -191,7 +191,7 @@ impl MetadataCache {
     /// The cached metadata of a file that never changes, however old. Such a file can still be deleted, so this returns
     /// `None` if a later listing has lacked it.
     pub(crate) fn immutable_file(&self, mount: MountId, path: &str) -> Option<Found> {
-        let missing_ms = self.listed_as_missing_ms(mount, path);
+        let missing_ms = self.directories.lock().missing_since(mount, path);
         let (key, mut shard) = self.locate(mount, path);
         shard.hit(&key, |entry| entry.found.file().is_some() && missing_ms < Some(entry.requested_ms)).cloned()
     }
@@ -205,13 +205,8 @@ impl MetadataCache {
         now_ms: u64,
     ) -> Option<Found> {
         let (found, at_ms) = self.last_with_time(mount, path)?;
-        let exists = found != Found::Nothing && self.listed_as_missing_ms(mount, path) < Some(at_ms);
+        let exists = found != Found::Nothing && self.directories.lock().missing_since(mount, path) < Some(at_ms);
         (exists && age_max.is_fresh(at_ms, now_ms)).then_some(found)
-    }
-
-    fn listed_as_missing_ms(&self, mount: MountId, path: &str) -> Option<u64> {
-        let (parent, name) = split(path);
-        self.directories.lock().get(mount, parent)?.missing_since(name)
     }
 
     /// Returns the greatest age that the metadata of a path can have if it is looked up now.

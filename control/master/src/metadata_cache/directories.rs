@@ -100,6 +100,12 @@ impl Directories {
         self.by_path.get(&(mount, path.to_owned()))
     }
 
+    /// Returns when a listing last showed that `path` does not exist.
+    pub(super) fn missing_since(&mut self, mount: MountId, path: &str) -> Option<u64> {
+        let (parent, name) = split(path);
+        self.get(mount, parent)?.missing_since(name)
+    }
+
     /// Returns a directory's record, and creates it if needed, so that its changes are tracked from now on.
     pub(super) fn follow(&mut self, directory: &DirectoryKey) -> &mut Directory {
         self.trim();

@@ -199,9 +199,9 @@ impl MetadataCache {
     /// Returns the time of the listing that showed a path to be missing, unless the cache has a file or directory at
     /// that path.
     pub(crate) fn missing_since(&self, mount: MountId, path: &str) -> Option<u64> {
-        let (parent, name) = split(path);
+        // The lock stays held, so that no change comes between the two lookups.
         let mut directories = self.directories.lock();
-        let gap_ms = directories.get(mount, parent)?.missing_since(name);
+        let gap_ms = directories.missing_since(mount, path);
         gap_ms.filter(|_| self.last(mount, path).is_none_or(|found| found == Found::Nothing))
     }
 
