@@ -132,7 +132,11 @@ impl Config {
     /// Whether the client follows links that are stored as files. A mount leaves that to its kernel, the S3 endpoint
     /// serves objects as the bucket has them, and a job acts on each link itself.
     pub(crate) fn follows_links(&self) -> bool {
-        ![citius_wire::MOUNT_INTERFACE, "csi", "job", citius_wire::Interface::S3.name()].contains(&self.interface)
+        !self.is_posix_mount() && !["job", citius_wire::Interface::S3.name()].contains(&self.interface)
+    }
+
+    pub(crate) fn is_posix_mount(&self) -> bool {
+        [citius_wire::MOUNT_INTERFACE, "csi"].contains(&self.interface)
     }
 
     pub(crate) fn dialer(&self, token: Token, client: ClientId) -> Dialer {

@@ -73,14 +73,23 @@ def test_a_listed_link_of_another_program_is_never_read_as_a_file(bucket, cluste
         assert os.readlink(here / f"{name}-copied/link") == "blob"
 
 
-def test_a_tree_of_s3fs_keeps_its_links_and_modes_after_many_reads(bucket, cluster, directory, fuse):
-    objects = {f"d{number:02}/f": (b"x", 0o100644) for number in range(12)}
-    objects |= {"y/lib/m": (b"code", 0o100644), "y/lib64": (b"lib", 0o120777), "z/run": (b"echo ran", 0o100755)}
-    for name, (body, mode) in objects.items():
-        bucket.put_object(Key=f"{top_of(directory)}/env/{name}", Body=body, Metadata={"mode": str(mode)})
-    cluster.mount(root := f"/s3fs-{top_of(directory)}", part(bucket, directory))
-    reads = " ".join(f"d{number:02}/f" for number in range(12))
-    assert shell(f"cat {reads} >/dev/null; cat y/lib64/m; z/run", fuse(root=root) / "env") == "coderan\n"
+@pytest.mark.parametrize("read", ["d{:02}/m.py", "y/m{:02}.py"], ids=["tree", "directory"])
+@pytest.mark.parametrize("writer", ["s3fs", "only-labels", "geesefs"])
+def test_listing_ahead_hides_no_link_and_no_program(bucket, cluster, directory, fuse, writer, read):
+    """The reads have the master list the tree or the directory, and the mount cache that listing."""
+    plain = {"mode": str(0o100644)} if writer == "s3fs" else {}
+    link = (b"", {"--symlink-target": "lib"}) if writer == "geesefs" else (b"lib", {"mode": str(0o120777)})
+    # Only s3fs shows on each of these files that another one may be a program.
+    program = "z/run.py" if writer == "s3fs" else "z/run.sh"
+    reads = [read.format(number) for number in range(40)]
+    objects = {name: (b"x", plain) for name in reads} | {"y/lib/m.py": (b"code", plain), "y/lib64": link}
+    for name, (body, metadata) in (objects | {program: (b"echo ran", {"mode": str(0o100755)})}).items():
+        bucket.put_object(Key=f"{top_of(directory)}/env/{name}", Body=body, Metadata=metadata)
+    # Each of the two is the first label that its mount meets.
+    for name, command, output in ("link", "cat y/lib64/m.py", "code"), ("program", program, "ran\n"):
+        cluster.mount(root := f"/{name}-{top_of(directory)}", part(bucket, directory))
+        assert shell(f"cat {' '.join(reads)} >/dev/null; {command}", fuse(root=root) / "env") == output
+        cluster.run("mount", "rm", root)
 
 
 def test_a_stranger_cannot_copy_a_listed_private_object(bucket, directory, other):

@@ -32,6 +32,8 @@ pub(crate) struct FoundFile {
     pub(crate) version: FileKey,
     /// The attributes, such as the mode, that the file has in a file-system under-store.
     pub(crate) own: OwnAttributes,
+    /// Whether only listings have shown this version. They lack the label of an object.
+    pub(crate) is_only_listed: bool,
 }
 
 impl Found {
@@ -52,9 +54,19 @@ impl Found {
                     Some(Self::File(file)) if file.token == stat.token => file.version,
                     _ => FileKey::of_version(mount, path, stat.token.as_bytes()),
                 };
-                Self::File(FoundFile { length: stat.len, modified_ms, token: stat.token.clone(), version, own })
+                let token = stat.token.clone();
+                Self::File(FoundFile { length: stat.len, modified_ms, token, version, own, is_only_listed: false })
             }
         }
+    }
+
+    /// Marks an entry of a listing. `before` is the cached metadata, which may know more about the same version.
+    pub(crate) fn listed(mut self, before: Option<&Self>) -> Self {
+        if let Self::File(file) = &mut self {
+            file.is_only_listed =
+                before.and_then(Self::file).is_none_or(|old| old.is_only_listed || old.token != file.token);
+        }
+        self
     }
 
     /// Whether this is another kind of entry, or another version. Times alone do not count.

@@ -113,11 +113,12 @@ impl MetadataCache {
             directory.read_ms = directory.read_ms.max(is_for_readers.then_some(stamp.at_ms));
             for (name, found) in entries.iter().filter(|(name, _)| !directory.has_changed_since(stamp, name)) {
                 let path = path_of(name);
-                let differs = self.last(mount, &path).map(|cached| found.differs_from(&cached));
+                let cached = self.last(mount, &path);
+                let differs = cached.as_ref().map(|cached| found.differs_from(cached));
                 if trust == Trust::Replaces
                     || differs.map_or(is_for_readers && found.file().is_some(), |differs| !differs)
                 {
-                    self.keep_listed(mount, &path, found.clone(), stamp.at_ms);
+                    self.keep_listed(mount, &path, found.clone().listed(cached.as_ref()), stamp.at_ms);
                     if trust == Trust::Replaces && differs.unwrap_or(directory.missing_since(name).is_some()) {
                         replaced.push(name.as_str());
                     }

@@ -9,18 +9,20 @@
 //! - a worker has refused it, or its path has attributes for another version;
 //! - another object in its directory has a label that no index has;
 //! - it is empty and is opened, because no GET would show that it is a link of GeeseFS;
-//! - it is short enough for a link and a stat has found it by a listing, in a mount that has attributes;
+//! - a POSIX mount looks it up or opens it, only listings have shown it, and too few objects with [such a
+//!   name](name_pattern) have turned out to be plain;
 //! - a user is about to change its rights.
 
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::Arc;
 
 use citius_understore::{Error as StoreError, StorePath};
-use citius_wire::{Claims, Failure, FileKey, Label, LabelAuthor, MountId, NamespacePath, Status};
+use citius_wire::{Claims, Failure, FileKey, Label, MountId, NamespacePath, Status};
 use parking_lot::RwLock;
 
 use super::Resolver;
 use super::resolve::{PathEntry, ResolvedPath};
 use crate::bounded::BoundedLru;
+use crate::callers::Links;
 use crate::failure;
 use crate::join::join_bounded;
 use crate::metadata_cache::{Found, FoundFile};
@@ -31,6 +33,11 @@ use crate::stores::table::Mounted;
 pub(crate) const LABELS_AT_ONCE_MAX: usize = 32;
 const PLAIN_VERSIONS_MAX: usize = 1 << 16;
 const DIRECTORIES_MAX: usize = 1 << 12;
+const PATTERNS_MAX: usize = 1 << 12;
+/// A listing is believed after this many plain objects in a row with the same pattern of name.
+const PLAIN_SAMPLES_MIN: u32 = 4;
+/// The same, once such an object has had a label, even one that says nothing.
+const PLAIN_SAMPLES_BESIDE_LABELS_MIN: u32 = 256;
 
 /// The leader's knowledge of labels beyond the replicated state.
 #[derive(Default)]
@@ -39,6 +46,38 @@ pub(super) struct Labels {
     plain: RwLock<BoundedLru<FileKey, u64, PLAIN_VERSIONS_MAX>>,
     /// The directories in which an object had a label that no index has.
     unindexed: RwLock<BoundedLru<(MountId, String), (), DIRECTORIES_MAX>>,
+    samples: RwLock<BoundedLru<(MountId, String), Samples, PATTERNS_MAX>>,
+}
+
+/// The labels that were read of the objects with one pattern of name.
+#[derive(Default)]
+struct Samples {
+    plain: u32,
+    has_labels: bool,
+}
+
+impl Samples {
+    fn add(&mut self, label: Option<&Label>) {
+        self.plain = self.plain.saturating_add(1);
+        if label.is_some_and(|label| !self.has_labels || !label.is_empty()) {
+            *self = Self { plain: 0, has_labels: true };
+        }
+    }
+
+    fn are_plain(&self) -> bool {
+        self.plain >= if self.has_labels { PLAIN_SAMPLES_BESIDE_LABELS_MIN } else { PLAIN_SAMPLES_MIN }
+    }
+}
+
+/// The extension of a file, or else its name without numbers. The files of a data set or a package have few patterns,
+/// and a link to a directory or a program seldom has one of those.
+fn name_pattern(store_path: &str) -> String {
+    const HASH_BYTES_MIN: usize = 16;
+    let name = split(store_path).1;
+    match name.rfind('.').map(|dot| &name[dot..]) {
+        Some(extension) if extension[1..].starts_with(char::is_alphabetic) => extension.to_owned(),
+        _ => name.replace(|digit: char| digit.is_digit(if name.len() < HASH_BYTES_MIN { 10 } else { 16 }), ""),
+    }
 }
 
 /// The master's knowledge of one version's label.
@@ -85,6 +124,52 @@ impl Resolver {
         state.has_attributes(mount)
             && self.label_check(state, mount, store_path, file) == LabelCheck::Missing
             && (state.describes_other_version(mount, store_path, file.token.as_bytes()) || is_beside_label())
+    }
+
+    /// Whether a listing may hide from a POSIX mount that an object is a link or a program. The kernel would then refuse
+    /// to enter or to run it, and no worker would be asked.
+    #[inline]
+    fn doubts_listing(&self, state: &State, mount: MountId, store_path: &str, file: &FoundFile, links: Links) -> bool {
+        links == Links::Seen
+            && file.is_only_listed
+            && self.label_check(state, mount, store_path, file) == LabelCheck::Missing
+            && !self.labels.samples.read().peek(&(mount, name_pattern(store_path))).is_some_and(Samples::are_plain)
+    }
+
+    /// Whether a stat or an open has to wait for [`Self::learn_label_for`].
+    #[inline]
+    pub(super) fn needs_label(
+        &self,
+        state: &State,
+        mount: MountId,
+        store_path: &str,
+        file: &FoundFile,
+        links: Links,
+    ) -> bool {
+        self.expects_label(state, mount, store_path, file) || self.doubts_listing(state, mount, store_path, file, links)
+    }
+
+    /// Like [`Self::learn_label`], for a stat or an open. It also asks if it [doubts a listing](Self::doubts_listing),
+    /// unless the store is away.
+    pub(super) async fn learn_label_for(
+        &self,
+        links: Links,
+        resolved: &ResolvedPath,
+        path: &NamespacePath,
+        ask: Ask,
+    ) -> Result<(), Failure> {
+        self.learn_label(resolved, path, ask).await?;
+        let (mounted, store_path) = (&resolved.mounted, resolved.store_path(path));
+        if let PathEntry::StoredFile(file) = &resolved.entry
+            && self.leader.state(|state| self.doubts_listing(state, mounted.id, store_path, file, links))
+            && let Some(this) = self.weak.upgrade()
+        {
+            let (own, store_path, file) = (Arc::clone(mounted), store_path.to_owned(), file.clone());
+            let request = async move { this.learn_labels(&own, &[(&store_path, &file)], Ask::IfUnknown).await };
+            // The workers still check the label before they serve anything.
+            drop(Box::pin(mounted.outage.ask(&self.leader.runtime, request)).await);
+        }
+        Ok(())
     }
 
     /// Makes the attributes of a resolved path agree with the label of its object.
@@ -134,9 +219,8 @@ impl Resolver {
         for (&(store_path, file), read) in files.iter().zip(read) {
             let Some(label) = read? else { continue };
             found += usize::from(label.is_some());
-            if label.as_ref().is_some_and(|label| label.author == LabelAuthor::Other) {
-                mounted.has_foreign_labels.store(true, Relaxed);
-            }
+            let pattern = (mounted.id, name_pattern(store_path));
+            self.labels.samples.write().get_or_insert_mut(pattern, Samples::default).add(label.as_ref());
             objects.extend(self.object_to_log(mounted.id, store_path, file, label.unwrap_or_default()));
         }
         if !objects.is_empty() {
@@ -236,5 +320,31 @@ impl Resolver {
         };
         let label = bucket.label(&super::resolve::parse_store_path(&resolved.mounted, path)?, &file.token).await;
         Ok(label.map_err(|error| failure::of_store("looking at", &error, path))?.and_then(|label| label.link_target))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_pattern_is_an_extension_or_a_name_without_numbers() {
+        let names = ["a.b/7.jpg", "d/part-007", "d/3f786850e387550fdab8", "d/lib64", "d/python3.11", "d/cafe", "x."];
+        assert_eq!(names.map(name_pattern), [".jpg", "part-", "", "lib", "python.", "cafe", "x."]);
+    }
+
+    #[test]
+    fn objects_beside_labels_need_more_samples() {
+        let count = |samples: &mut Samples, label: Option<&Label>| {
+            (1..1000).find(|_| {
+                samples.add(label);
+                samples.are_plain()
+            })
+        };
+        let label = |mode: &str| Label::read(&[("x-amz-meta-mode".to_owned(), mode.to_owned())]);
+        let mut samples = Samples::default();
+        assert_eq!(count(&mut samples, None), Some(4));
+        assert_eq!(count(&mut samples, label("0100644").as_ref()), Some(257));
+        assert_eq!(count(&mut samples, label("0100755").as_ref()), None);
     }
 }

@@ -9,8 +9,8 @@ use std::cell::RefCell;
 use citius_understore::{Error as StoreError, LocalStat, Stat};
 use citius_wire::units::BLOCK_BYTES_DEFAULT;
 use citius_wire::{
-    Access, Claims, EntryKind, Epoch, Failure, FileInfo, FileKey, LINK_BYTES_MAX, Label, MountId, NamespacePath,
-    Opened, Operation, Origin, Outcome, Persistence, READ, Ring, Status, User, UserRole, WriteType,
+    Access, Claims, EntryKind, Epoch, Failure, FileInfo, FileKey, Label, MountId, NamespacePath, Opened, Operation,
+    Origin, Outcome, Persistence, READ, Ring, Status, User, UserRole, WriteType,
 };
 
 use super::Reader;
@@ -125,10 +125,7 @@ impl Reader {
         if matches!(resolved.entry, PathEntry::StoredFile(_) | PathEntry::Missing) && !principal.asks_store() {
             self.resolver.note_reader(&resolved.mounted, &path, Opener::Program, now_ms);
         }
-        let may_be_link = matches!(&resolved.entry, PathEntry::StoredFile(file) if file.length <= LINK_BYTES_MAX)
-            && principal.is_posix_mount()
-            && self.leader.state(|state| state.has_attributes(resolved.mounted.id));
-        self.resolver.learn_label(&resolved, &path, if may_be_link { Ask::IfUnknown } else { Ask::IfLikely }).await?;
+        self.resolver.learn_label_for(Links::of(principal), &resolved, &path, Ask::IfLikely).await?;
         Ok(Outcome::Info(self.resolved_info(&resolved, &path, Links::of(principal))?))
     }
 
@@ -150,7 +147,7 @@ impl Reader {
         }
         let ask =
             if is_empty_object(&resolved) && !principal.is_s3_endpoint() { Ask::IfUnknown } else { Ask::IfLikely };
-        self.resolver.learn_label(&resolved, &path, ask).await?;
+        self.resolver.learn_label_for(Links::of(principal), &resolved, &path, ask).await?;
         if stale.is_some() {
             Box::pin(self.resolver.check_label_is_known(&resolved, &path)).await?;
         }
@@ -233,7 +230,7 @@ impl Reader {
                 None => return Ok(None),
                 Some(Cached::Info(info)) => info,
                 Some(Cached::Unknown(answer)) => match self.resolver.try_resolve(&path, answer, now_ms)? {
-                    Some(resolved) if !self.expects_label(&resolved, &path) => {
+                    Some(resolved) if !self.needs_label(&resolved, &path, links) => {
                         self.resolved_info(&resolved, &path, links)?
                     }
                     _ => return Ok(None),
@@ -262,9 +259,10 @@ impl Reader {
             None => {
                 let interval = SyncInterval::from_ms(resolution.mount.sync_interval_ms)?;
                 let read = |found: &Found| {
-                    let expects_label = |file| self.resolver.expects_label(state, mount, resolution.store_path, file);
+                    let needs_label =
+                        |file| self.resolver.needs_label(state, mount, resolution.store_path, file, links);
                     let info = || Some(FileInfo { etag: links.etag_of(found.file()), ..found_info(mount, found)? });
-                    (!found.file().is_some_and(expects_label)).then(info)
+                    (!found.file().is_some_and(needs_label)).then(info)
                 };
                 match self.resolver.cache.read_fresh(mount, resolution.store_path, interval, now_ms, read).flatten() {
                     Some(info) => info,
@@ -277,12 +275,12 @@ impl Reader {
         Ok(Cached::Info(info))
     }
 
-    fn expects_label(&self, resolved: &ResolvedPath, path: &NamespacePath) -> bool {
+    fn needs_label(&self, resolved: &ResolvedPath, path: &NamespacePath, links: Links) -> bool {
         let PathEntry::StoredFile(file) = &resolved.entry else { return false };
         resolved.mounted.is_remote()
-            && self
-                .leader
-                .state(|state| self.resolver.expects_label(state, resolved.mounted.id, resolved.store_path(path), file))
+            && self.leader.state(|state| {
+                self.resolver.needs_label(state, resolved.mounted.id, resolved.store_path(path), file, links)
+            })
     }
 
     /// The reply to `stat`.
@@ -328,7 +326,8 @@ impl Reader {
             }
             let checked = self.checked_info(&resolved, &path, links);
             let must_ask = || {
-                is_empty_object(&resolved) && links != Links::FollowedAsObjects || self.expects_label(&resolved, &path)
+                is_empty_object(&resolved) && links != Links::FollowedAsObjects
+                    || self.needs_label(&resolved, &path, links)
             };
             if matches!(checked, Ok((_, LabelCheck::Missing))) && must_ask() {
                 return Ok(None);

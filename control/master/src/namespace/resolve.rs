@@ -115,8 +115,14 @@ impl ResolvedPath {
     /// link is represented as a file with an empty version token.
     pub(crate) fn seen_with(mut self, links: Links) -> Self {
         if let Some(own) = self.entry.own().filter(|own| links == Links::Seen && own.link.is_some()).cloned() {
-            let file =
-                FoundFile { length: 0, modified_ms: 0, token: VersionToken::empty(), version: FileKey([0; 16]), own };
+            let file = FoundFile {
+                length: 0,
+                modified_ms: 0,
+                token: VersionToken::empty(),
+                version: FileKey([0; 16]),
+                own,
+                is_only_listed: false,
+            };
             self.entry = PathEntry::StoredFile(file);
         }
         self
@@ -211,14 +217,14 @@ pub(crate) async fn stat_store(
     {
         return Ok(found);
     }
-    let answer = match (&previous, likely) {
-        (Some(Found::File(_)), _) | (None | Some(Found::Nothing), Likely::File) => store.stat(&store_path).await,
-        _ => store.stat_by_listing(&store_path).await,
-    };
+    let expects_file =
+        matches!((&previous, likely), (Some(Found::File(_)), _) | (None | Some(Found::Nothing), Likely::File));
+    let answer = if expects_file { store.stat(&store_path).await } else { store.stat_by_listing(&store_path).await };
     match answer {
         Ok(stat) => {
             debug_assert!(stat.kind == Kind::File || stat.len == 0);
-            Ok(Found::of_stat(mount, store_path.as_str(), &stat, previous.as_ref()))
+            let found = Found::of_stat(mount, store_path.as_str(), &stat, previous.as_ref());
+            Ok(if expects_file { found } else { found.listed(None) })
         }
         // Nothing can exist below a file, so `NotADirectory` means that the path is missing.
         Err(StoreError::NotFound { .. } | StoreError::NotADirectory { .. }) => Ok(Found::Nothing),

@@ -9,7 +9,6 @@
 
 use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use citius_understore::TreePages;
@@ -74,12 +73,7 @@ impl Resolver {
 
     /// Before a stat, lists the tree around the path if that has credit. Otherwise lists its directory if the last name
     /// there was missing, because a program that searches goes on, and each such stat is a listing anyway.
-    ///
-    /// A listing would hide the links and modes that a stat shows and no index has, so nothing is listed where s3fs writes.
     pub(super) async fn list_before_stat(&self, mounted: &Arc<Mounted>, path: &NamespacePath) {
-        if mounted.has_foreign_labels.load(Relaxed) {
-            return;
-        }
         let is_listed = || self.is_read_beside(mounted, path).then_some(());
         let Some(directory) = path.parent().filter(|_| is_listed().is_none() && *path != mounted.path) else { return };
         if let Some(step) = self.walk_around(mounted, &directory)

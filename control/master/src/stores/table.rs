@@ -88,8 +88,6 @@ pub(crate) struct Mounted {
     open_error: Mutex<Option<OpenError>>,
     /// Whether a request has needed the store since this was last cleared.
     pub(crate) was_used: AtomicBool,
-    /// Whether an object with the label of another program, such as s3fs, has been met.
-    pub(crate) has_foreign_labels: AtomicBool,
     /// Whether the workers see a different directory behind this local-folder mount than this master does. The store is
     /// then treated as not open.
     is_disputed: AtomicBool,
@@ -277,7 +275,6 @@ impl Mounted {
             store: OnceLock::new(),
             open_error: Mutex::new(None),
             was_used: AtomicBool::new(false),
-            has_foreign_labels: AtomicBool::new(false),
             events: Mutex::default(),
             is_disputed: AtomicBool::new(previous.is_some_and(Self::is_disputed)),
         })

@@ -338,7 +338,14 @@ impl Writes {
         let token = VersionToken::new(token).map_err(|error| failure::of_mount(&error))?;
         let version = FileKey::of_version(file.mount, &store_path, token.as_bytes());
         let modified_ms = self.leader.time_of_day_ms();
-        let found = FoundFile { length: file.length, modified_ms, token, version, own: Default::default() };
+        let found = FoundFile {
+            length: file.length,
+            modified_ms,
+            token,
+            version,
+            own: Default::default(),
+            is_only_listed: false,
+        };
         Ok(Some(Published { file, store_path, found }))
     }
 

@@ -77,7 +77,7 @@ impl ClientInner {
         add(&self.stats.opens_ahead, ahead.len() as u64);
         // An open often follows a stat, always on a mount.
         if query == Query::Stat {
-            ahead.push(path.clone());
+            ahead.insert(0, path.clone());
         }
         let lease = Operation::Lease { path: path.to_string(), is_listing: false };
         let opens = ahead.iter().map(|path| Operation::OpenIfCached(path.to_string()));
@@ -87,12 +87,16 @@ impl ClientInner {
         let result = self.execute_last(&batch, self.deadline(), Status::is_retryable, |results| others = results).await;
         let mut others = others.into_iter();
         let grant = if let Some(Ok(Outcome::Lease(grant))) = others.next() { grant } else { None };
-        let mut opened = ahead.iter().zip(others).filter_map(|(path, result)| match result {
-            Ok(Outcome::Opened(opened)) => Some((path, *opened)),
-            _ => None,
-        });
+        let mut opened = ahead
+            .iter()
+            .zip(others)
+            .filter_map(|(path, result)| match result {
+                Ok(Outcome::Opened(opened)) => Some((path, *opened)),
+                _ => None,
+            })
+            .peekable();
         let answer = match &result {
-            Ok(Outcome::Info(info)) => match opened.next().filter(|(_, opened)| opened.info == *info) {
+            Ok(Outcome::Info(info)) => match opened.next_if(|(_, opened)| opened.info == *info) {
                 Some((_, opened)) => Answer::Opened(opened.into()),
                 None => Answer::Info(Arc::new(info.clone())),
             },
@@ -102,7 +106,7 @@ impl ClientInner {
         };
         let mut cache = self.metadata.lock();
         cache.record(query, path, ticket, grant.zip(Some(answer)));
-        opened.for_each(|(path, opened)| cache.record_ahead(path, ticket, opened));
+        opened.filter(|(other, _)| *other != path).for_each(|(path, opened)| cache.record_ahead(path, ticket, opened));
         self.poll_if_useful(cache);
         result
     }
@@ -110,8 +114,7 @@ impl ClientInner {
     /// Lists a directory into the cache. Errors are ignored, because no program has asked for the listing.
     async fn list_ahead(self: &Arc<Self>, directory: &NamespacePath) {
         add(&self.stats.listings_ahead, 1);
-        let mut listing = AsyncListing::new(Arc::clone(self), directory.clone(), String::new(), None);
-        listing.follows_links = false;
+        let mut listing = AsyncListing::new(Arc::clone(self), directory.clone(), String::new(), None).ahead();
         if listing.is_cached().await {
             while let Some(Ok(_)) = listing.next().await {}
         }

@@ -27,8 +27,8 @@ pub struct AsyncListing {
     after: String,
     remaining: Option<u64>,
     page: std::vec::IntoIter<FileInfo>,
-    /// Whether links show the length of their targets.
-    pub(crate) follows_links: bool,
+    /// Whether no program has asked for the listing.
+    is_ahead: bool,
     /// Whether the page has links that are still to be followed.
     has_links: bool,
     stream: PageStream,
@@ -58,7 +58,7 @@ impl AsyncListing {
             _ => PageStream::NotRequested,
         };
         Self {
-            follows_links: client.config.follows_links(),
+            is_ahead: false,
             has_links: false,
             client,
             path,
@@ -70,6 +70,11 @@ impl AsyncListing {
             begins_walk: false,
             leased: None,
         }
+    }
+
+    /// Makes this a listing that no program has asked for.
+    pub(crate) fn ahead(self) -> Self {
+        Self { is_ahead: true, ..self }
     }
 
     /// The number of names so far that exist in the under-store but cannot be represented in Citius. They are skipped.
@@ -101,7 +106,8 @@ impl AsyncListing {
                 self.stream = PageStream::Ended;
                 return Some(Err(error.with_path(&self.path)));
             }
-            self.has_links = self.follows_links && self.page.as_slice().iter().any(crate::is_link);
+            self.has_links =
+                !self.is_ahead && self.client.config.follows_links() && self.page.as_slice().iter().any(crate::is_link);
         }
     }
 
@@ -147,11 +153,6 @@ impl AsyncListing {
         self.consult_cache(self.client.deadline()).await.is_ok()
             && (matches!(self.stream, PageStream::Ended)
                 || self.leased.as_ref().is_some_and(|(_, grant, _)| grant.listed_names > 0))
-    }
-
-    /// Whether the listing may show links as files, where a stat would not. Call [`Self::is_cached`] first.
-    pub(crate) fn may_hide_links(&self) -> bool {
-        self.leased.as_ref().is_none_or(|(_, grant, _)| grant.may_hide_links)
     }
 
     /// Takes the whole listing from the cache, or else asks for a lease under which to cache it.
@@ -211,7 +212,11 @@ impl AsyncListing {
         entries.extend_from_slice(self.page.as_slice());
         if !has_more {
             let listing = Answer::Listing(Arc::new(ListPage { entries, unnameable: self.unnameable }));
-            self.client.metadata.lock().record(Query::List, &self.path, ticket, Some((grant, listing)));
+            let mut cache = self.client.metadata.lock();
+            cache.record(Query::List, &self.path, ticket, Some((grant, listing)));
+            if self.is_ahead && self.client.config.is_posix_mount() {
+                cache.doubt_listed_files(&self.path);
+            }
         } else if entries.len() < LISTED_NAMES_MAX {
             self.leased = Some((ticket, grant, entries));
         }

@@ -160,13 +160,11 @@ impl ClientInner {
                 directory.clone(),
                 after.clone(),
                 (!is_tree).then_some(limit as u64),
-            );
-            listing.follows_links = false;
-            if is_tree && !listing.is_cached().await {
-                store_listings += 1;
-                if store_listings > limit / NAMES_PER_STORE_LISTING || listing.may_hide_links() {
-                    return (files, false);
-                }
+            )
+            .ahead();
+            store_listings += usize::from(is_tree && !listing.is_cached().await);
+            if store_listings > limit / NAMES_PER_STORE_LISTING {
+                return (files, false);
             }
             while let Some(Ok(info)) = listing.next().await {
                 let Ok(path) = directory.join(&info.path) else { continue };

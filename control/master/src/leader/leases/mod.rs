@@ -14,7 +14,6 @@ mod table;
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use citius_wire::{
@@ -177,8 +176,7 @@ impl Leader {
                 session,
                 valid_ms: valid_ms as u32,
                 listed_names: directory.relative_to(&mount.path).and_then(listed).unwrap_or(0) as u32,
-                may_hide_links: mounted.has_foreign_labels.load(Relaxed)
-                    || state.is_bucket(mount.id) && state.has_attributes(mount.id),
+                may_hide_links: state.is_bucket(mount.id) && state.has_attributes(mount.id),
             }))
         })?;
         drop(table);

@@ -148,6 +148,9 @@ enum Source {
     /// A program has asked for it, or has used it.
     Asked,
     Listed,
+    /// A file that a POSIX mount has listed ahead. It answers no stat, because its label may be unknown. The master opens
+    /// no file ahead whose label it would read for a stat.
+    Doubted,
     OpenedAhead,
 }
 
@@ -222,8 +225,8 @@ impl Directory {
             return is_missing.then(|| Answer::Missing(missing()));
         };
         let may_be_link = |info: &FileInfo| info.kind == EntryKind::File && info.length <= LINK_BYTES_MAX;
-        let is_doubtful =
-            known.source != Source::Asked && grant.may_hide_links && known.info().is_some_and(may_be_link);
+        let is_doubtful = known.source == Source::Doubted
+            || known.source != Source::Asked && grant.may_hide_links && known.info().is_some_and(may_be_link);
         match (query, known.answer.as_ref().filter(|_| now < known.until)?) {
             (Query::Open, Answer::Info(_)) => None,
             (Query::Stat, _) if is_doubtful => None,
@@ -292,7 +295,9 @@ impl MetadataCache {
             self.was_useful = true;
             return Ahead::Listing;
         }
-        let Some(parent) = path.parent().filter(|_| query == Query::Open) else { return nothing };
+        let needs_opens =
+            query == Query::Open || directory.names.get(name).is_some_and(|known| known.source == Source::Doubted);
+        let (Some(parent), true) = (path.parent(), needs_opens) else { return nothing };
         let is_closed = |(_, known): &(&String, &Name)| {
             !known.is_open(now) && known.info().is_some_and(|info| info.kind == EntryKind::File && info.length > 0)
         };
@@ -344,6 +349,15 @@ impl MetadataCache {
             directory.names = entries.into_iter().filter_map(entry).collect();
             directory.listed = Some(Listed { until, unnameable });
         });
+    }
+
+    /// Keeps the files of a listing from answering stats, until they have been opened ahead.
+    pub(super) fn doubt_listed_files(&mut self, path: &NamespacePath) {
+        for known in self.directories.get_mut(path.as_str()).into_iter().flat_map(|known| known.names.values_mut()) {
+            if known.source == Source::Listed && known.info().is_some_and(|info| info.kind == EntryKind::File) {
+                known.source = Source::Doubted;
+            }
+        }
     }
 
     /// Caches a file that was opened ahead, if it is the version that the listing of its directory has. That listing's

@@ -143,6 +143,8 @@ fn a_listing_answers_only_what_it_proves() {
     assert!(rig.hits("/c/7") && rig.hits("/c/missing") && !rig.hits("/c/.citius-upload-1") && !rig.hits("/c/a\nb"));
     rig.cache.forget(&parse("/c/7"));
     assert!(!rig.hits("/c/7") && rig.hits("/c/8"));
+    rig.cache.doubt_listed_files(&parse("/c"));
+    assert!(!rig.hits("/c/8") && rig.hits("/c/missing"), "no program has asked for the listing");
     assert!(matches!(rig.cache.look_up(Query::List, &parse("/c"), rig.now), Lookup::Miss(_)));
     rig.list(&parse("/c"), 1);
     assert!(rig.hits("/c/7") && !rig.hits("/c/missing"), "the listing has left a name out");
