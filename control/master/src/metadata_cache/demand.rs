@@ -4,23 +4,18 @@
 //! A page of a listing has the metadata of 1,000 files, but on S3 it costs as much as 12 HEAD requests. So listing pays
 //! off only for programs that use many files, and nothing is prefetched for the others.
 
-use std::collections::HashSet;
-use std::hash::{BuildHasher, RandomState};
 use std::ops::Range;
 
 use crate::bounded::BoundedLru;
 
-/// Each time this many different files have been read in a directory, one more page of its listing may be prefetched.
-const FILES_PER_PAGE: usize = 16;
 /// Limit for the listing pages that are prefetched for one directory. That many fill half of the default cache.
 const PAGES_MAX: usize = 128;
-/// Limit for the directories whose use is tracked.
-const DIRECTORIES_MAX: usize = 2048;
 /// A directory is idle when nobody has used it for this long.
 const IDLE_TIMEOUT_MS: u64 = 120_000;
 /// A tree is listed from the current subdirectory on, once this many subdirectories were used in ascending order.
 const ASCENDING_MIN: u32 = 3;
-/// A tree is listed from its start, once programs have waited for this many of its directories in any order.
+/// A tree is listed from its start, once programs have waited for this many of its directories in any order. A directory
+/// alone gets a page for each this many waits for its names.
 const WAITS_MIN: u32 = 6;
 /// The pages that a tree gets on trial. A listing that is served from the cache earns it one credit, and a page costs
 /// `PAGE_COST`. It can save up to `CREDIT_MAX`.
@@ -38,88 +33,11 @@ const AWAITED_PAGES_MAX: usize = 32;
 /// 4.48 omits the contents of a directory whose name is given as the start.
 const FIRST_NAME: &str = "!";
 /// The most directory trees whose waits are counted at the same time.
-const WALKS_MAX: usize = 1024;
+const WALKS_MAX: usize = 4096;
 
-/// On whose behalf a file is opened.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Opener {
-    Program,
-    /// A client that expects a program to open the file. That keeps a background listing going, but starts none.
-    Prefetch,
-}
-
-/// Identifies a background task that keeps listing a busy directory to refresh its cached metadata.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct RevalidationId(u64);
-
-/// The directories in which files were read lately.
-#[derive(Default)]
-pub(crate) struct Readers {
-    directories: BoundedLru<String, Usage, DIRECTORIES_MAX>,
-    hasher: RandomState,
-    tasks: u64,
-}
-
-#[derive(Default)]
-struct Usage {
-    name_hashes: HashSet<u32>,
-    used_ms: u64,
-    task: Option<RevalidationId>,
-}
-
-impl Readers {
-    /// Counts a read of the file `name` in `directory`. Returns a task id if the caller must now start listing the
-    /// directory in the background.
-    pub(crate) fn on_use(
-        &mut self,
-        directory: &str,
-        name: &str,
-        opener: Opener,
-        now_ms: u64,
-    ) -> Option<RevalidationId> {
-        if opener == Opener::Prefetch && self.directories.peek(directory).is_none_or(|usage| usage.task.is_none()) {
-            return None;
-        }
-        let usage = self.directories.get_or_insert_mut_ref(directory, Usage::default);
-        if now_ms > usage.used_ms + IDLE_TIMEOUT_MS {
-            *usage = Usage::default();
-        }
-        usage.used_ms = now_ms;
-        if usage.name_hashes.len() < PAGES_MAX * FILES_PER_PAGE {
-            usage.name_hashes.insert(self.hasher.hash_one(name) as u32);
-        }
-        (usage.task.is_none() && usage.name_hashes.len() >= FILES_PER_PAGE).then(|| {
-            self.tasks += 1;
-            *usage.task.insert(RevalidationId(self.tasks))
-        })
-    }
-
-    /// Stops counting the lookup of `name` as a read, because it only preceded a create. Does nothing if the directory
-    /// is already being listed in the background.
-    pub(crate) fn on_create(&mut self, directory: &str, name: &str) {
-        if let Some(usage) = self.directories.peek_mut(directory).filter(|usage| usage.task.is_none()) {
-            usage.name_hashes.remove(&(self.hasher.hash_one(name) as u32));
-        }
-    }
-
-    /// Returns how many pages a background task may list per pass over `directory`, based on how many of its files were
-    /// read. `None` means that the task must stop.
-    pub(crate) fn pages_earned(&self, directory: &str, task: RevalidationId, now_ms: u64) -> Option<usize> {
-        let usage = self.directories.peek(directory).filter(|usage| usage.task == Some(task))?;
-        (now_ms <= usage.used_ms + IDLE_TIMEOUT_MS).then_some(usage.name_hashes.len() / FILES_PER_PAGE)
-    }
-
-    /// Records that the background task that kept relisting `directory` has ended. Resets the directory's read count,
-    /// so that another task starts only after new reads.
-    pub(crate) fn on_end(&mut self, directory: &str, task: RevalidationId) {
-        if self.directories.peek(directory).is_some_and(|usage| usage.task == Some(task)) {
-            self.directories.pop(directory);
-        }
-    }
-}
-
-/// Decides which trees are listed recursively. Each wait for a directory, in a listing or in the stat of one of its
-/// files, counts for all trees around it. `T` is the recursive listing of a tree.
+/// Decides which trees are listed ahead. Each wait for a directory, in a listing or in the stat of one of its files,
+/// counts for all trees around it. The smallest tree is the directory alone, for which each wait for a name counts. `T`
+/// is the recursive listing of a tree.
 ///
 /// The waste is bounded: in one period a tree gets `TRIAL_PAGES` twice, at most `PAGES_PER_BRANCH` for each wait, and one for
 /// every two listings that it has saved.
@@ -135,6 +53,16 @@ struct Walk<T> {
     credit: i32,
     pages: u32,
     hits: u32,
+    names: NameDemand,
+}
+
+/// The waits for the names of one directory: during one period, or since its background listing began.
+#[derive(Default)]
+struct NameDemand {
+    waits: u32,
+    used_ms: u64,
+    /// When the task that lists the directory began. That also tells it from an earlier task that has yet to end.
+    task_ms: Option<u64>,
 }
 
 /// The waits in a tree during one period.
@@ -192,7 +120,10 @@ impl<T: Clone + Default> Walk<T> {
         if period_ms.start < self.until_ms {
             return;
         }
-        let Self { extent, pages, hits, .. } = core::mem::take(self);
+        let Self { extent, pages, hits, names, .. } = core::mem::take(self);
+        if names.task_ms.is_some() {
+            self.names = names;
+        }
         self.until_ms = period_ms.end;
         if extent == Extent::Whole && (1..=REPEATED_PAGES_MAX).contains(&pages) && hits >= 2 * pages {
             self.begin(Extent::Whole, pages, period_ms);
@@ -256,6 +187,46 @@ impl<T: Clone + Default> Walks<T> {
                 _ => continue,
             };
             return walk.begin(extent, pages, period_ms);
+        }
+    }
+
+    /// Counts a wait for a name in `directory`. Returns whether the caller must start a task that lists the directory in
+    /// the background. The start of `period_ms` then identifies it.
+    pub(crate) fn on_wait_for_name(&mut self, directory: &str, period_ms: &Range<u64>) -> bool {
+        let walk = self.0.get_or_insert_mut_ref(directory, Walk::default);
+        walk.renew(period_ms);
+        let NameDemand { waits, used_ms, task_ms } = &mut walk.names;
+        (*waits, *used_ms) = (waits.saturating_add(1), period_ms.start);
+        let must_start = task_ms.is_none() && *waits >= WAITS_MIN;
+        if must_start {
+            *task_ms = Some(period_ms.start);
+        }
+        must_start
+    }
+
+    /// Records an open in `directory`. That keeps its background listing going, but starts none.
+    pub(crate) fn on_open(&mut self, directory: &str, now_ms: u64) {
+        self.0.get_mut(directory).into_iter().for_each(|walk| walk.names.used_ms = now_ms);
+    }
+
+    /// Takes back the wait of the lookup that has preceded a create.
+    pub(crate) fn on_create(&mut self, directory: &str) {
+        if let Some(walk) = self.0.peek_mut(directory).filter(|walk| walk.names.task_ms.is_none()) {
+            walk.names.waits = walk.names.waits.saturating_sub(1);
+        }
+    }
+
+    /// Returns how many pages a background task may list in each pass over `directory`. `None` means that it must stop.
+    pub(crate) fn pages_earned(&self, directory: &str, task_ms: u64, now_ms: u64) -> Option<usize> {
+        let names = &self.0.peek(directory)?.names;
+        let is_wanted = names.task_ms == Some(task_ms) && now_ms <= names.used_ms + IDLE_TIMEOUT_MS;
+        is_wanted.then_some(PAGES_MAX.min((names.waits / WAITS_MIN) as usize))
+    }
+
+    /// Records that a background task has ended, so that another one starts only after new waits.
+    pub(crate) fn on_task_end(&mut self, directory: &str, task_ms: u64) {
+        if let Some(walk) = self.0.peek_mut(directory).filter(|walk| walk.names.task_ms == Some(task_ms)) {
+            walk.names = NameDemand::default();
         }
     }
 
@@ -347,14 +318,19 @@ mod tests {
     }
 
     #[test]
-    fn only_different_files_earn_pages_and_only_until_they_are_idle() {
-        let mut readers = Readers::default();
-        assert!((0..100).all(|_| readers.on_use("/d", "0", Opener::Program, 0).is_none()));
-        assert!((0..100).all(|name| readers.on_use("/d", &name.to_string(), Opener::Prefetch, 0).is_none()));
-        let tasks: Vec<_> =
-            (0..40).filter_map(|name| readers.on_use("/d", &name.to_string(), Opener::Program, 0)).collect();
-        let [task] = tasks[..] else { panic!("{tasks:?}") };
-        assert_eq!([0, 1].map(|late_ms| readers.pages_earned("/d", task, IDLE_TIMEOUT_MS + late_ms)), [Some(2), None]);
+    fn waits_for_names_earn_their_directory_pages_until_it_is_idle() {
+        let mut walks = Walks::<()>::default();
+        assert!((0..100).all(|now_ms| !walks.on_wait_for_name("/polled", &(now_ms..now_ms + 1))));
+        for _ in 0..100 {
+            assert!(!walks.on_wait_for_name("/written", &(0..1)));
+            walks.on_create("/written");
+        }
+        assert_eq!(Vec::from_iter((1..=11).filter(|_| walks.on_wait_for_name("/d", &(0..1)))), [6]);
+        assert!(!walks.on_wait_for_name("/d", &(5..6)), "the task outlasts the period");
+        walks.on_open("/d", 9);
+        assert_eq!([9, 10].map(|late_ms| walks.pages_earned("/d", 0, IDLE_TIMEOUT_MS + late_ms)), [Some(2), None]);
+        walks.on_task_end("/d", 0);
+        assert!(!walks.on_wait_for_name("/d", &(5..6)) && walks.pages_earned("/d", 0, 5).is_none());
     }
 
     #[test]

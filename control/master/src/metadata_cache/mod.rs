@@ -18,7 +18,7 @@ mod interval;
 mod pages;
 
 pub(crate) use cache::{BYTES_PER_NAME, CACHE_BYTES_DEFAULT, MetadataCache};
-pub(crate) use demand::{Opener, Readers, RevalidationId, WalkStep, Walks};
+pub(crate) use demand::{WalkStep, Walks};
 pub(crate) use directories::ListingStamp;
 pub(crate) use found::{Found, FoundFile};
 pub(crate) use interval::SyncInterval;

@@ -79,7 +79,8 @@ impl Resolver {
         reliance: Reliance,
         batch_cache: &BatchCache,
     ) -> Option<ResolvedPath> {
-        self.note_creator(path);
+        // Otherwise the lookups before creates would have a directory listed that is only written to.
+        path.parent_str().inspect(|directory| self.walks.lock().on_create(directory));
         self.assume_parent(path, reliance, batch_cache);
         let mounted = self.bucket_deciding(path, reliance).filter(|mounted| !is_staged(mounted, path))?;
         let store_path = relative_to_mount(&mounted, path);

@@ -20,7 +20,7 @@ use super::renamed::Blocks;
 use super::resolve::{MemoryFile, PathEntry, ResolvedPath, StateAnswer, not_found, parse_store_path, state_entry};
 use crate::callers::{Links, Principal, check_followed, denied, may_be_guarded};
 use crate::failure;
-use crate::metadata_cache::{Found, FoundFile, Opener, SyncInterval};
+use crate::metadata_cache::{Found, FoundFile, SyncInterval};
 use crate::state::{Overlay, Presence, Resolution, State};
 use crate::stores::table::Mounted;
 
@@ -33,6 +33,14 @@ pub(crate) const INLINE_OPERATIONS_MAX: usize = 64;
 
 type ArchivedBatch = <citius_wire::Batch as rkyv::Archive>::Archived;
 type ArchivedOperation = <Operation as rkyv::Archive>::Archived;
+
+/// On whose behalf a file is opened.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Opener {
+    Program,
+    /// A client that expects a program to open the file.
+    Prefetch,
+}
 
 /// The result of looking a path up in the replicated state and the metadata cache, without asking the under-store.
 pub(super) enum Cached {
@@ -122,9 +130,6 @@ impl Reader {
     pub(crate) async fn stat(&self, principal: &Principal, path: &str, now_ms: u64) -> Result<Outcome, Failure> {
         let path = NamespacePath::parse(path)?;
         let resolved = self.resolver.resolve_for(Some(principal), &path, now_ms).await?;
-        if matches!(resolved.entry, PathEntry::StoredFile(_) | PathEntry::Missing) && !principal.asks_store() {
-            self.resolver.note_reader(&resolved.mounted, &path, Opener::Program, now_ms);
-        }
         self.resolver.learn_label_for(Links::of(principal), &resolved, &path, Ask::IfLikely).await?;
         Ok(Outcome::Info(self.resolved_info(&resolved, &path, Links::of(principal))?))
     }
@@ -152,7 +157,7 @@ impl Reader {
             Box::pin(self.resolver.check_label_is_known(&resolved, &path)).await?;
         }
         if !principal.asks_store() {
-            self.note_open(&resolved, &path, Opener::Program, now_ms);
+            self.note_open(&resolved, &path, now_ms);
         }
         let checked = self.checked_info(&resolved, &path, Links::of(principal))?;
         Ok(Outcome::Opened(Box::new(self.grant_read(&resolved, &path, checked, now_ms)?)))
@@ -332,15 +337,17 @@ impl Reader {
             if matches!(checked, Ok((_, LabelCheck::Missing))) && must_ask() {
                 return Ok(None);
             }
-            self.note_open(&resolved, &path, opener, now_ms);
+            self.note_open(&resolved, &path, now_ms);
             self.grant_read(&resolved, &path, checked?, now_ms).map(|opened| Some(Outcome::Opened(Box::new(opened))))
         };
         answer().transpose()
     }
 
-    fn note_open(&self, resolved: &ResolvedPath, path: &NamespacePath, opener: Opener, now_ms: u64) {
-        if matches!(resolved.entry, PathEntry::StoredFile(_)) {
-            self.resolver.note_reader(&resolved.mounted, path, opener, now_ms);
+    fn note_open(&self, resolved: &ResolvedPath, path: &NamespacePath, now_ms: u64) {
+        if resolved.mounted.is_remote()
+            && let Some(directory) = path.parent_str()
+        {
+            self.resolver.walks.lock().on_open(directory, now_ms);
         }
     }
 

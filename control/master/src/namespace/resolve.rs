@@ -372,7 +372,10 @@ impl Resolver {
         let answer = stat_store(Arc::clone(mounted.store()?), id, parsed, path.clone(), previous, likely);
         let found = self.cache.get(id, store_path, interval, now_ms, answer).await?;
         mounted.outage.note_answer();
-        // A missing name is not counted, because it may be about to be created.
+        if reader.is_some() && !is_listed && !matches!(found, Found::Directory { .. }) {
+            self.note_wait_for_name(&mounted, path);
+        }
+        // A missing name does not count for the trees around it, because it may be about to be created.
         if caching_reader.is_some() && !is_listed && found.file().is_some() {
             path.parent().inspect(|directory| self.note_wait(&mounted, directory));
         }

@@ -2,19 +2,19 @@
 //! stat per file.
 //!
 //! This costs one request per 1,000 files in each sync interval (the lifetime of cached metadata). The listing is
-//! repeated while many files of the directory are being read and for two minutes afterwards.
+//! repeated while files of the directory are being opened and for two minutes afterwards.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use citius_wire::{Failure, LIST_PAGE_ENTRIES_MAX, NamespacePath};
-use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::Resolver;
 use super::resolve::relative_to_mount;
 use super::store_listing::StoreListing;
-use crate::metadata_cache::{BYTES_PER_NAME, Opener, Readers, RevalidationId, SyncInterval, Trust};
+use super::walks::period_ms;
+use crate::metadata_cache::{BYTES_PER_NAME, SyncInterval, Trust};
 use crate::stores::table::Mounted;
 
 /// Limit for background listing requests in flight, so that they do not slow down the requests that programs wait for.
@@ -22,15 +22,13 @@ const PAGES_IN_FLIGHT_MAX: usize = 8;
 /// Directories are listed in the background only if cached metadata stays valid for at least this long. Otherwise a
 /// listing would expire before it has saved enough stats to be worth its cost.
 const SYNC_INTERVAL_MS_MIN: u64 = 1_000;
-/// How often the background listing of a directory checks whether enough of its files were read to justify fetching
-/// another page.
+/// How often the background listing of a directory checks whether waits have earned it another page.
 const EARNING_INTERVAL_MS: u64 = 100;
 /// How often the task that refreshes a directory's cached metadata checks, between listings, whether the directory is
 /// still being read.
 const IDLE_INTERVAL_MS: u64 = 10_000;
 
 pub(super) struct Revalidations {
-    readers: Mutex<Readers>,
     pub(super) pages: Semaphore,
     /// Limits the total number of directory entries that background listings keep fresh. More would only push each
     /// other out of the cache.
@@ -40,7 +38,6 @@ pub(super) struct Revalidations {
 impl Revalidations {
     pub(super) fn new(cache_bytes_max: usize) -> Self {
         Self {
-            readers: Mutex::default(),
             pages: Semaphore::new(PAGES_IN_FLIGHT_MAX),
             entries: Arc::new(Semaphore::new((cache_bytes_max / BYTES_PER_NAME / 2).min(Semaphore::MAX_PERMITS))),
         }
@@ -86,24 +83,15 @@ pub(super) async fn page_around(
 }
 
 impl Resolver {
-    /// Counts an open, or a stat that has missed the cache, towards the threshold at which the parent directory is
-    /// listed in the background.
-    pub(crate) fn note_reader(&self, mounted: &Mounted, path: &NamespacePath, opener: Opener, now_ms: u64) {
+    /// Counts a stat in the store that a listing of the parent directory would have saved.
+    pub(super) fn note_wait_for_name(&self, mounted: &Mounted, path: &NamespacePath) {
+        let period_ms = period_ms(mounted, self.leader.now_ms());
         if is_worth_listing(mounted)
-            && let (Some(directory), Some(name)) = (path.parent_str(), path.name())
+            && let (Some(directory), Some(name)) = (path.parent(), path.name())
             && !mounted.immutable.matches(name)
-            && let Some(task) = self.revalidations.readers.lock().on_use(directory, name, opener, now_ms)
-            && let Some(directory) = path.parent()
+            && self.walks.lock().on_wait_for_name(directory.as_str(), &period_ms)
         {
-            self.leader.runtime.spawn(revalidate(Weak::clone(&self.weak), directory, task));
-        }
-    }
-
-    /// Called when `path` is created. The lookup before the create was counted as a read, and this undoes that.
-    /// Otherwise a directory that is only written to would be listed in the background.
-    pub(super) fn note_creator(&self, path: &NamespacePath) {
-        if let (Some(directory), Some(name)) = (path.parent_str(), path.name()) {
-            self.revalidations.readers.lock().on_create(directory, name);
+            self.leader.runtime.spawn(revalidate(Weak::clone(&self.weak), directory, period_ms.start));
         }
     }
 
@@ -118,16 +106,11 @@ impl Resolver {
 
     /// Runs one step of a directory's background listing, and returns how long to pause afterwards. `None` ends the
     /// task, and readers fall back to individual stats.
-    async fn revalidation_step(
-        &self,
-        directory: &NamespacePath,
-        task: RevalidationId,
-        round: &mut Round,
-    ) -> Option<u64> {
-        let Revalidations { readers, pages, entries, .. } = &self.revalidations;
+    async fn revalidation_step(&self, directory: &NamespacePath, task_ms: u64, round: &mut Round) -> Option<u64> {
+        let Revalidations { pages, entries } = &self.revalidations;
         let now_ms = self.leader.now_ms();
         let pages_max =
-            readers.lock().pages_earned(directory.as_str(), task, now_ms).filter(|_| !self.leader.has_ended())?;
+            self.walks.lock().pages_earned(directory.as_str(), task_ms, now_ms).filter(|_| !self.leader.has_ended())?;
         if now_ms >= round.next_ms {
             round.share.take();
             let share = Arc::clone(entries).try_acquire_many_owned(round.entries as u32).ok()?;
@@ -152,12 +135,12 @@ impl Resolver {
 }
 
 /// Keeps the metadata of a directory fresh while it is in use.
-async fn revalidate(resolver: Weak<Resolver>, directory: NamespacePath, task: RevalidationId) {
+async fn revalidate(resolver: Weak<Resolver>, directory: NamespacePath, task_ms: u64) {
     let mut round = resolver.upgrade().and_then(|resolver| resolver.begin_round(&directory));
     while let Some(resolver) = resolver.upgrade() {
-        let step = async { resolver.revalidation_step(&directory, task, round.as_mut()?).await };
+        let step = async { resolver.revalidation_step(&directory, task_ms, round.as_mut()?).await };
         let Some(pause_ms) = step.await else {
-            return resolver.revalidations.readers.lock().on_end(directory.as_str(), task);
+            return resolver.walks.lock().on_task_end(directory.as_str(), task_ms);
         };
         drop(resolver);
         tokio::time::sleep(Duration::from_millis(pause_ms)).await;

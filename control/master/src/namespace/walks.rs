@@ -3,9 +3,8 @@
 //! Nothing runs in the background: a listing or stat that misses the cache fetches the next page. A walk costs one request per
 //! 1,000 objects. A few requests are wasted if the directories are large or the program skips most of them.
 //!
-//! Two other modules also list ahead of requests, for different access patterns. This one lists a whole tree for a
-//! program that uses many directories. `revalidation` lists one directory again and again for programs that only open
-//! its files. `staging` lists the directory of a job for tasks that create names in it.
+//! The same waits decide when `revalidation` lists one directory again and again, for programs that only open its files.
+//! `staging` lists the directory of a job for tasks that create names in it.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -42,7 +41,7 @@ pub(super) enum TreeListing {
 }
 
 /// The time during which a tree walk that begins now may fetch pages.
-fn period_ms(mounted: &Mounted, now_ms: u64) -> Range<u64> {
+pub(super) fn period_ms(mounted: &Mounted, now_ms: u64) -> Range<u64> {
     now_ms..now_ms + WALK_MS_MAX.min(mounted.interval.as_ms() / 2)
 }
 
