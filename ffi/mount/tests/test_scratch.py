@@ -11,6 +11,7 @@ import re
 import shutil
 import signal
 import subprocess
+import time
 import urllib.request
 
 import boto3
@@ -266,6 +267,23 @@ def test_a_miss_takes_one_request(cluster, here):
     assert not any((here / str(number)).exists() for number in range(1000))
     # Heartbeats count too.
     assert 1000 <= requests() - before < 2000
+
+
+def test_an_own_change_of_a_directory_does_not_restart_its_attribute_timeout(fuse, there):
+    (there / "pages").mkdir(0o755)
+    here = fuse("--attribute-timeout=4s")
+    # A descriptor, because a lookup of the path would refresh the attributes.
+    pages = os.open(here / "pages", os.O_DIRECTORY)
+    try:
+        (there / "pages").chmod(0o700)
+        time.sleep(2)
+        # The kernel asks again after this change, and the mount answers from its own copy.
+        os.close(os.open("page.tmp", os.O_CREAT | os.O_WRONLY, dir_fd=pages))
+        os.fstat(pages)
+        time.sleep(2.1)
+        assert os.fstat(pages).st_mode & 0o777 == 0o700
+    finally:
+        os.close(pages)
 
 
 def test_a_restarted_master_has_the_directories_and_frees_the_blocks(tmp_path, monkeypatch):
