@@ -7,6 +7,7 @@ use crate::tls::{Route, Stream};
 use core::pin::Pin;
 use core::task::{Context, Poll, ready};
 use futures::future::BoxFuture;
+use rustix::io::Errno;
 use std::io::{self, IoSlice};
 use std::os::fd::{AsFd, OwnedFd};
 use std::time::Instant;
@@ -64,13 +65,19 @@ impl Socket for UnixSocket {
     fn poll_receive(&mut self, context: &mut Context<'_>, buffer: &mut [u8]) -> Poll<Result<usize, Fault>> {
         loop {
             ready!(self.watched.poll_read_ready(context)).map_err(Fault::Broken)?;
-            let receive = || match self.socket.receive_with_descriptors(buffer) {
-                Ok(received) => received.map(Ok).map_err(io::Error::from),
-                Err(fault) => Ok(Err(fault)),
-            };
-            match self.watched.try_io(receive) {
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
-                received => return Poll::Ready(received.map_err(Fault::Broken)?),
+            let mut received = Ok(Err(Errno::AGAIN));
+            // `WouldBlock` makes tokio wait for the next event. A short read has emptied the socket too, unless it has
+            // stopped at descriptors.
+            drop(self.watched.try_io(|| {
+                received = self.socket.receive_with_descriptors(buffer);
+                match received {
+                    Ok(Ok(count)) if count == buffer.len() || !self.socket.descriptors.is_empty() => Ok(()),
+                    _ => Err(io::ErrorKind::WouldBlock.into()),
+                }
+            }));
+            match received? {
+                Err(Errno::AGAIN) => {}
+                received => return Poll::Ready(received.map_err(|error| Fault::Broken(error.into()))),
             }
         }
     }

@@ -42,7 +42,9 @@ pub(crate) struct SystemSocket {
     /// The event loops that have polled this socket. It is removed from all of them when it is dropped.
     watchers: Vec<Weak<Driver>>,
     is_unix: bool,
-    descriptors: VecDeque<OwnedFd>,
+    /// Whether the last receive has filled its buffer, and nothing was sent since. A request usually follows a whole reply.
+    may_have_more: bool,
+    pub(crate) descriptors: VecDeque<OwnedFd>,
 }
 
 /// Connects, trying all addresses of a host name in turn.
@@ -113,6 +115,7 @@ impl SystemSocket {
             source: Arc::new(Source { socket, is_readable: AtomicBool::new(false) }),
             watchers: Vec::new(),
             is_unix: family == AddressFamily::UNIX,
+            may_have_more: false,
             descriptors: VecDeque::new(),
         })
     }
@@ -152,7 +155,7 @@ impl AsFd for SystemSocket {
 
 impl Socket for SystemSocket {
     fn poll_receive(&mut self, context: &mut Context<'_>, buffer: &mut [u8]) -> Poll<Result<usize, Fault>> {
-        if self.source.is_readable.swap(false, Ordering::Acquire) {
+        if self.source.is_readable.swap(false, Ordering::Acquire) | core::mem::take(&mut self.may_have_more) {
             let received = if self.is_unix {
                 self.receive_with_descriptors(buffer)?
             } else {
@@ -160,7 +163,7 @@ impl Socket for SystemSocket {
             };
             match received {
                 Ok(count) => {
-                    self.source.is_readable.fetch_or(count == buffer.len(), Ordering::Release);
+                    self.may_have_more = count == buffer.len();
                     return Poll::Ready(Ok(count));
                 }
                 Err(Errno::AGAIN) => {}
@@ -171,6 +174,7 @@ impl Socket for SystemSocket {
     }
 
     fn poll_send(&mut self, context: &mut Context<'_>, parts: &[IoSlice<'_>]) -> Poll<Result<usize, Fault>> {
+        self.may_have_more = false;
         // Use `NOSIGNAL`, because the program that uses this library might not ignore SIGPIPE.
         match net::sendmsg(&self.source.socket, parts, &mut SendAncillaryBuffer::default(), SendFlags::NOSIGNAL) {
             Err(Errno::AGAIN) => self.wait_for(PollFlags::OUT, context).map_err(Fault::Broken),
