@@ -9,7 +9,7 @@ use crate::tree::handle::{Attempt, Handle, OpenFlags, Opened};
 use crate::tree::id::NodeId;
 use crate::tree::metadata::{Entry, Metadata, now_ns};
 use crate::tree::nodes::open_file::OpenFile;
-use crate::tree::saved::record::{Stage, Usage};
+use crate::tree::saved::record::{Record, Stage, Usage};
 use crate::tree::tables::path_locks::Access;
 use crate::tree::vfs::Vfs;
 use citius_client::{AsyncFile, Attributes, Draft, FILE_BYTES_MAX, Status, Time, TrackedFile};
@@ -171,7 +171,7 @@ impl Vfs {
     pub(crate) fn insert_new(&self, new: &NewNode<'_>, metadata: Metadata) -> Result<NodeId> {
         let mut nodes = self.nodes.lock();
         nodes.change(new.parent, |parent| parent.record.metadata.touch())?;
-        let id = nodes.insert(new.parent, new.name, metadata);
+        let id = nodes.insert(new.parent, new.name, Record { metadata, ..Record::default() });
         nodes.change(id, |_| id)
     }
 }

@@ -87,7 +87,8 @@ impl Vfs {
             }
         }
         let (info, metadata) = found.ok_or(Errno::NOENT)?;
-        let id = nodes.insert(parent, name, metadata);
+        // A lease usually follows, and saying so now saves the node once less.
+        let id = nodes.insert(parent, name, Record { metadata, was_leased: self.uses_leases(), ..Record::default() });
         nodes.update(id, |node| self.observe(node, info, metadata, asked_at))?;
         nodes.get(id).map(Node::entry)
     }

@@ -252,10 +252,10 @@ impl Nodes {
     }
 
     /// Adds a node with a lookup count of one. It replaces any node with the same name.
-    pub(crate) fn insert(&mut self, parent: NodeId, name: &str, metadata: Metadata) -> NodeId {
+    pub(crate) fn insert(&mut self, parent: NodeId, name: &str, record: Record) -> NodeId {
         let closed = self.child(parent, name).filter(|node| node.record.handles == 0).map(|node| node.record.id);
         let id = self.unused_number(parent.of_child(name));
-        self.add(Record { id, lookups: 1, metadata, ..Record::default() }, (parent, name.to_owned()));
+        self.add(Record { id, lookups: 1, ..record }, (parent, name.to_owned()));
         if let Some(closed) = closed {
             self.set_former_place(closed, Some((parent, name.to_owned())));
             self.forget(closed, 0);
@@ -450,15 +450,15 @@ mod tests {
         let file = tempfile::tempfile().unwrap();
         let long = "n".repeat(255);
         let mut nodes = take_over(&file);
-        let directory = nodes.insert(NodeId::ROOT, "d", Metadata::default());
-        let files: Vec<_> = (0..30).map(|i| nodes.insert(directory, &long[i..], Metadata::default())).collect();
+        let directory = nodes.insert(NodeId::ROOT, "d", Record::default());
+        let files: Vec<_> = (0..30).map(|i| nodes.insert(directory, &long[i..], Record::default())).collect();
         nodes.relocate(directory, Some((NodeId::ROOT, "e".into())));
         nodes.relocate(files[1], Some((directory, long.clone())));
         nodes.forget(files[2], 1);
 
         let mut nodes = take_over(&file);
         assert_eq!([0, 1, 2].map(|i| nodes.path(files[i])), [None, Some(format!("/e/{long}")), None]);
-        assert_ne!(nodes.insert(NodeId::ROOT, "d", Metadata::default()), directory);
+        assert_ne!(nodes.insert(NodeId::ROOT, "d", Record::default()), directory);
         [directory].iter().chain(&files).for_each(|id| nodes.forget(*id, 1));
         assert_eq!(take_over(&file).table.ids().count(), 2);
     }
@@ -470,7 +470,11 @@ mod tests {
         let mut nodes = take_over(&file);
         let name_of = |number: u64| format!("{number:0width$}", width = number as usize % 40);
         for length in 0..2000 {
-            let id = nodes.insert(NodeId::ROOT, &name_of(length), Metadata { length, ..Metadata::default() });
+            let id = nodes.insert(
+                NodeId::ROOT,
+                &name_of(length),
+                Record { metadata: Metadata { length, ..Metadata::default() }, ..Record::default() },
+            );
             nodes.change(id, |node| node.record.handles = (length == 0).into()).unwrap();
         }
         assert!(nodes.table.awake().count() < 10 && saved_bytes() < 2000 * 160, "{}", saved_bytes());
@@ -489,7 +493,7 @@ mod tests {
     fn only_the_versions_of_one_file_share_an_inode_number() {
         let file = tempfile::tempfile().unwrap();
         let mut nodes = take_over(&file);
-        let old = nodes.insert(NodeId::ROOT, "f", Metadata::default());
+        let old = nodes.insert(NodeId::ROOT, "f", Record::default());
         nodes.displace(old, Metadata::default());
 
         let mut nodes = take_over(&file);
@@ -499,7 +503,7 @@ mod tests {
         nodes.update(new, |node| node.record.lookups = 1).unwrap();
         nodes.relocate(new, Some((NodeId::ROOT, "g".into())));
         nodes.forget(old, 1);
-        let other = nodes.insert(NodeId::ROOT, "f", Metadata::default());
+        let other = nodes.insert(NodeId::ROOT, "f", Record::default());
         assert_ne!(other.inode_number(), new.inode_number());
         nodes.displace(other, Metadata::default());
         [other, new].iter().for_each(|id| nodes.forget(*id, 1));
@@ -510,7 +514,7 @@ mod tests {
     fn the_next_process_knows_which_drafts_are_lost() {
         let file = tempfile::tempfile().unwrap();
         let mut nodes = take_over(&file);
-        let [new, old] = ["new", "old"].map(|name| nodes.insert(NodeId::ROOT, name, Metadata::default()));
+        let [new, old] = ["new", "old"].map(|name| nodes.insert(NodeId::ROOT, name, Record::default()));
         let version = citius_client::FileVersion { key: FileKey([1; 16]), length: 7, series: None };
         nodes.update(old, |node| node.record.version = Some(version)).unwrap();
         [new, old].iter().for_each(|id| nodes.update(*id, |node| node.record.is_private = true).unwrap());

@@ -105,7 +105,7 @@ pub(crate) struct Record {
     /// With FUSE passthrough, the file from which the kernel serves all handles of this node.
     pub(crate) backing: Option<BackingId>,
     pub(crate) usage: Usage,
-    /// Whether the kernel was ever allowed to cache the node, or its listing, under a lease.
+    /// Whether the kernel may have been allowed to cache the node, or its listing, under a lease.
     pub(crate) was_leased: bool,
     pub(crate) stage: Stage,
 }
