@@ -34,7 +34,9 @@ impl Draft {
             let chunk_end = (start + 1).next_multiple_of(CHUNK_BYTES).min(self.offset_of(end));
             chunk.resize((chunk_end - start) as usize, 0);
             self.fill(&mut chunk, start).await?;
-            self.send(&chunk).await?;
+            if !self.writer().await?.adopt_start(&mut chunk) {
+                self.send(&chunk).await?;
+            }
         }
         self.writer().await?.flush_patches().await
     }

@@ -9,17 +9,21 @@
 use crate::tree::{Call, DirEntry, Entry, NodeId};
 use citius_client::View;
 use core::time::Duration;
+use memmap2::{MmapMut, MmapOptions};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
 use std::fs::File;
 use std::io::{self, IoSlice, Read, Write};
 use std::os::fd::{AsFd, OwnedFd};
+use std::sync::Arc;
 use tokio::io::{Interest, unix::AsyncFd};
 
 pub(crate) const VERSION: [u32; 2] = [7, 45];
 /// The most bytes in one FUSE read or write.
 pub(crate) const TRANSFER_BYTES_MAX: u32 = 1 << 20;
-pub(crate) const REQUEST_BYTES_MAX: usize = TRANSFER_BYTES_MAX as usize + 4096;
+const REQUEST_BYTES_MAX: usize = TRANSFER_BYTES_MAX as usize + 4096;
+/// Shorter requests leave the spare buffer to those whose copy would cost more.
+const COPIED_BYTES_MAX: usize = 64 << 10;
 /// `st_blksize`, which programs take for the size of their buffers.
 const BLOCK_BYTES: u32 = 128 << 10;
 const REQUEST_HEADER_BYTES: usize = 40;
@@ -65,12 +69,44 @@ pub(crate) struct Request {
     pub(crate) uid: u32,
     pub(crate) gid: u32,
     pub(crate) thread: u32,
-    pub(super) body: Vec<u8>,
+    pub(super) body: Body,
+}
+
+pub(super) enum Body {
+    Copied(Vec<u8>),
+    /// The buffer into which a large write was read, and the length of that request.
+    Lent(Arc<MmapMut>, usize),
+}
+
+/// The two buffers into which requests are read. A large write keeps its buffer if the other one is free.
+pub(crate) struct Buffers {
+    next: Arc<MmapMut>,
+    spare: Arc<MmapMut>,
+}
+
+impl Buffers {
+    pub(crate) fn new() -> io::Result<Self> {
+        // Pre-fault them. If the process were killed during a page fault in one, the request being copied would fail
+        // with EIO instead of going to the next server.
+        let map = || MmapOptions::new().len(REQUEST_BYTES_MAX).populate().map_anon().map(Arc::new);
+        Ok(Self { next: map()?, spare: map()? })
+    }
+
+    fn take_body(&mut self, length: usize) -> Body {
+        if length <= COPIED_BYTES_MAX || Arc::get_mut(&mut self.spare).is_none() {
+            return Body::Copied(self.next[REQUEST_HEADER_BYTES..length].to_vec());
+        }
+        core::mem::swap(&mut self.next, &mut self.spare);
+        Body::Lent(Arc::clone(&self.spare), length)
+    }
 }
 
 impl Request {
     pub(crate) fn arguments(&self) -> Fields<'_> {
-        Fields(&self.body)
+        match &self.body {
+            Body::Copied(bytes) => Fields(bytes),
+            Body::Lent(buffer, length) => Fields(&buffer[REQUEST_HEADER_BYTES..*length]),
+        }
     }
 
     pub(crate) fn call(&self) -> Call {
@@ -212,7 +248,8 @@ impl Device {
     }
 
     /// The next request, if one is waiting. Fails with `ENODEV` after the unmount.
-    pub(crate) fn receive(&self, buffer: &mut [u8]) -> io::Result<Option<Request>> {
+    pub(crate) fn receive(&self, buffers: &mut Buffers) -> io::Result<Option<Request>> {
+        let buffer = Arc::get_mut(&mut buffers.next).expect("only the spare buffer is lent");
         let length = loop {
             match (&self.0).read(buffer) {
                 Err(error) if matches!(Errno::from_io_error(&error), Some(Errno::INTR | Errno::NOENT)) => {}
@@ -224,7 +261,7 @@ impl Device {
         let [_, opcode] = header.u32s()?;
         let [unique, node] = header.u64s()?;
         let [uid, gid, thread, _] = header.u32s()?;
-        let body = buffer[REQUEST_HEADER_BYTES..length].to_vec();
+        let body = buffers.take_body(length);
         Ok(Some(Request { opcode: opcode.into(), unique, node: NodeId(node), uid, gid, thread, body }))
     }
 
@@ -298,5 +335,22 @@ impl Device {
         header[4..8].copy_from_slice(&code.to_ne_bytes());
         header[8..].copy_from_slice(&unique.to_ne_bytes());
         (&self.0).write_vectored(&[IoSlice::new(&header), IoSlice::new(body), IoSlice::new(content)]).map(drop)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_large_request_keeps_its_buffer_unless_another_one_has_the_spare() -> io::Result<()> {
+        let mut buffers = Buffers::new()?;
+        assert!(matches!(buffers.take_body(COPIED_BYTES_MAX), Body::Copied(_)));
+        let first = buffers.take_body(REQUEST_BYTES_MAX);
+        assert!(matches!(&first, Body::Lent(buffer, _) if !Arc::ptr_eq(buffer, &buffers.next)));
+        assert!(matches!(buffers.take_body(REQUEST_BYTES_MAX), Body::Copied(_)));
+        drop(first);
+        assert!(matches!(buffers.take_body(REQUEST_BYTES_MAX), Body::Lent(..)));
+        Ok(())
     }
 }

@@ -84,12 +84,13 @@ impl Retries {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::protocol::messages::Body;
 
     const OLD: NodeId = NodeId(10);
     const NEW: NodeId = NodeId(11);
 
     fn request(opcode: Opcode, node: NodeId) -> Request {
-        Request { opcode, unique: 2, node, uid: 0, gid: 0, thread: 7, body: Vec::new() }
+        Request { opcode, unique: 2, node, uid: 0, gid: 0, thread: 7, body: Body::Copied(Vec::new()) }
     }
 
     fn attempt_after(lookups: &[Option<NodeId>]) -> Attempt {

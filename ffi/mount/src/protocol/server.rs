@@ -8,7 +8,7 @@
 //! tokio, so that it delays no other.
 
 use super::interrupts::OnSignal;
-use super::messages::{Device, Opcode, REQUEST_BYTES_MAX, Request, Timeouts};
+use super::messages::{Buffers, Device, Opcode, Request, Timeouts};
 use super::passthrough::HostKernel;
 use super::recalls::DIRECTORIES_MAX;
 use super::retries::Retries;
@@ -376,9 +376,7 @@ impl Server {
 
     /// Reads and runs requests until the mount is idle. This costs one `poll` and one `read` for each request.
     fn read_requests(self: &Arc<Self>) -> io::Result<()> {
-        // Pre-fault the buffer. If the process were killed during a page fault in it, the request being copied would
-        // fail with EIO instead of going to the next server.
-        let mut buffer = memmap2::MmapOptions::new().len(REQUEST_BYTES_MAX).populate().map_anon()?;
+        let mut buffers = Buffers::new()?;
         let mut calls = LocalCalls::new();
         let mut timer = System.sleep_until(Instant::now() + THREAD_TIMEOUT);
         let mut is_idle = true;
@@ -394,8 +392,8 @@ impl Server {
                     continue;
                 }
                 is_idle = false;
-                match self.device.receive(&mut buffer)? {
-                    Some(request) if request.call().is_resent => self.accept_resent(request, &mut buffer, &calls)?,
+                match self.device.receive(&mut buffers)? {
+                    Some(request) if request.call().is_resent => self.accept_resent(request, &mut buffers, &calls)?,
                     Some(request) => self.accept(request, &calls)?,
                     None => {}
                 }
@@ -406,13 +404,13 @@ impl Server {
     /// Collects the requests that the kernel resends after a server restart, and starts them in their original order.
     /// They arrive before new requests, but in hash table order. The order matters: a close that overtook a half-done
     /// rename would publish the file that the rename has replaced.
-    fn accept_resent(self: &Arc<Self>, first: Request, buffer: &mut [u8], calls: &LocalCalls) -> io::Result<()> {
+    fn accept_resent(self: &Arc<Self>, first: Request, buffers: &mut Buffers, calls: &LocalCalls) -> io::Result<()> {
         let may_precede_more = |request: &Request| {
             request.call().is_resent || matches!(request.opcode, Opcode::Forget | Opcode::BatchForget)
         };
         let mut requests = vec![first];
         while requests.last().is_some_and(may_precede_more)
-            && let Some(request) = self.device.receive(buffer)?
+            && let Some(request) = self.device.receive(buffers)?
         {
             requests.push(request);
         }

@@ -427,6 +427,17 @@ impl AsyncWriter {
         Ok(())
     }
 
+    /// Takes `bytes` as its buffer, which saves a copy, if they are the first ones and fit into one put. Otherwise
+    /// returns false, and the caller must append them.
+    pub(crate) fn adopt_start(&mut self, bytes: &mut Vec<u8>) -> bool {
+        let fits = self.length == 0 && bytes.len() <= PUT_BYTES_MAX && !self.is_with_workers;
+        if fits {
+            self.buffer = core::mem::take(bytes);
+            (self.length, self.block_filled) = (self.buffer.len() as u64, self.buffer.len() as u32);
+        }
+        fits
+    }
+
     /// Completes the file. When this returns, the data is where the write type requires it, and readers see the file.
     ///
     /// Gives up after [`Config::transfer_timeout`](crate::Config::transfer_timeout) without progress.
