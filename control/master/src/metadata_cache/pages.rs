@@ -113,11 +113,12 @@ impl MetadataCache {
             directory.read_ms = directory.read_ms.max(is_for_readers.then_some(stamp.at_ms));
             for (name, found) in entries.iter().filter(|(name, _)| !directory.has_changed_since(stamp, name)) {
                 let path = path_of(name);
-                let differs = self.last(mount, &path).map(|cached| found.differs_from(&cached));
+                let cached = self.last(mount, &path);
+                let differs = cached.as_ref().map(|cached| found.differs_from(cached));
                 if trust == Trust::Replaces
                     || differs.map_or(is_for_readers && found.file().is_some(), |differs| !differs)
                 {
-                    self.keep_listed(mount, &path, found.clone(), stamp.at_ms);
+                    self.keep_listed(mount, &path, found.clone().listed(cached.as_ref()), stamp.at_ms);
                     if trust == Trust::Replaces && differs.unwrap_or(directory.missing_since(name).is_some()) {
                         replaced.push(name.as_str());
                     }
@@ -199,9 +200,9 @@ impl MetadataCache {
     /// Returns the time of the listing that showed a path to be missing, unless the cache has a file or directory at
     /// that path.
     pub(crate) fn missing_since(&self, mount: MountId, path: &str) -> Option<u64> {
-        let (parent, name) = split(path);
+        // The lock stays held, so that no change comes between the two lookups.
         let mut directories = self.directories.lock();
-        let gap_ms = directories.get(mount, parent)?.missing_since(name);
+        let gap_ms = directories.missing_since(mount, path);
         gap_ms.filter(|_| self.last(mount, path).is_none_or(|found| found == Found::Nothing))
     }
 

@@ -9,8 +9,8 @@ use std::cell::RefCell;
 use citius_understore::{Error as StoreError, LocalStat, Stat};
 use citius_wire::units::BLOCK_BYTES_DEFAULT;
 use citius_wire::{
-    Access, Claims, EntryKind, Epoch, Failure, FileInfo, FileKey, LINK_BYTES_MAX, Label, MountId, NamespacePath,
-    Opened, Operation, Origin, Outcome, Persistence, READ, Ring, Status, User, UserRole, WriteType,
+    Access, Claims, EntryKind, Epoch, Failure, FileInfo, FileKey, Label, MountId, NamespacePath, Opened, Operation,
+    Origin, Outcome, Persistence, READ, Ring, Status, User, UserRole, WriteType,
 };
 
 use super::Reader;
@@ -20,7 +20,7 @@ use super::renamed::Blocks;
 use super::resolve::{MemoryFile, PathEntry, ResolvedPath, StateAnswer, not_found, parse_store_path, state_entry};
 use crate::callers::{Links, Principal, check_followed, denied, may_be_guarded};
 use crate::failure;
-use crate::metadata_cache::{Found, FoundFile, Opener, SyncInterval};
+use crate::metadata_cache::{Found, FoundFile, SyncInterval};
 use crate::state::{Overlay, Presence, Resolution, State};
 use crate::stores::table::Mounted;
 
@@ -33,6 +33,14 @@ pub(crate) const INLINE_OPERATIONS_MAX: usize = 64;
 
 type ArchivedBatch = <citius_wire::Batch as rkyv::Archive>::Archived;
 type ArchivedOperation = <Operation as rkyv::Archive>::Archived;
+
+/// On whose behalf a file is opened.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Opener {
+    Program,
+    /// A client that expects a program to open the file.
+    Prefetch,
+}
 
 /// The result of looking a path up in the replicated state and the metadata cache, without asking the under-store.
 pub(super) enum Cached {
@@ -122,13 +130,7 @@ impl Reader {
     pub(crate) async fn stat(&self, principal: &Principal, path: &str, now_ms: u64) -> Result<Outcome, Failure> {
         let path = NamespacePath::parse(path)?;
         let resolved = self.resolver.resolve_for(Some(principal), &path, now_ms).await?;
-        if matches!(resolved.entry, PathEntry::StoredFile(_) | PathEntry::Missing) && !principal.asks_store() {
-            self.resolver.note_reader(&resolved.mounted, &path, Opener::Program, now_ms);
-        }
-        let may_be_link = matches!(&resolved.entry, PathEntry::StoredFile(file) if file.length <= LINK_BYTES_MAX)
-            && principal.is_posix_mount()
-            && self.leader.state(|state| state.has_attributes(resolved.mounted.id));
-        self.resolver.learn_label(&resolved, &path, if may_be_link { Ask::IfUnknown } else { Ask::IfLikely }).await?;
+        self.resolver.learn_label_for(Links::of(principal), &resolved, &path, Ask::IfLikely).await?;
         Ok(Outcome::Info(self.resolved_info(&resolved, &path, Links::of(principal))?))
     }
 
@@ -150,12 +152,12 @@ impl Reader {
         }
         let ask =
             if is_empty_object(&resolved) && !principal.is_s3_endpoint() { Ask::IfUnknown } else { Ask::IfLikely };
-        self.resolver.learn_label(&resolved, &path, ask).await?;
+        self.resolver.learn_label_for(Links::of(principal), &resolved, &path, ask).await?;
         if stale.is_some() {
             Box::pin(self.resolver.check_label_is_known(&resolved, &path)).await?;
         }
         if !principal.asks_store() {
-            self.note_open(&resolved, &path, Opener::Program, now_ms);
+            self.note_open(&resolved, &path, now_ms);
         }
         let checked = self.checked_info(&resolved, &path, Links::of(principal))?;
         Ok(Outcome::Opened(Box::new(self.grant_read(&resolved, &path, checked, now_ms)?)))
@@ -233,7 +235,7 @@ impl Reader {
                 None => return Ok(None),
                 Some(Cached::Info(info)) => info,
                 Some(Cached::Unknown(answer)) => match self.resolver.try_resolve(&path, answer, now_ms)? {
-                    Some(resolved) if !self.expects_label(&resolved, &path) => {
+                    Some(resolved) if !self.needs_label(&resolved, &path, links) => {
                         self.resolved_info(&resolved, &path, links)?
                     }
                     _ => return Ok(None),
@@ -262,9 +264,10 @@ impl Reader {
             None => {
                 let interval = SyncInterval::from_ms(resolution.mount.sync_interval_ms)?;
                 let read = |found: &Found| {
-                    let expects_label = |file| self.resolver.expects_label(state, mount, resolution.store_path, file);
+                    let needs_label =
+                        |file| self.resolver.needs_label(state, mount, resolution.store_path, file, links);
                     let info = || Some(FileInfo { etag: links.etag_of(found.file()), ..found_info(mount, found)? });
-                    (!found.file().is_some_and(expects_label)).then(info)
+                    (!found.file().is_some_and(needs_label)).then(info)
                 };
                 match self.resolver.cache.read_fresh(mount, resolution.store_path, interval, now_ms, read).flatten() {
                     Some(info) => info,
@@ -277,12 +280,12 @@ impl Reader {
         Ok(Cached::Info(info))
     }
 
-    fn expects_label(&self, resolved: &ResolvedPath, path: &NamespacePath) -> bool {
+    fn needs_label(&self, resolved: &ResolvedPath, path: &NamespacePath, links: Links) -> bool {
         let PathEntry::StoredFile(file) = &resolved.entry else { return false };
         resolved.mounted.is_remote()
-            && self
-                .leader
-                .state(|state| self.resolver.expects_label(state, resolved.mounted.id, resolved.store_path(path), file))
+            && self.leader.state(|state| {
+                self.resolver.needs_label(state, resolved.mounted.id, resolved.store_path(path), file, links)
+            })
     }
 
     /// The reply to `stat`.
@@ -328,20 +331,23 @@ impl Reader {
             }
             let checked = self.checked_info(&resolved, &path, links);
             let must_ask = || {
-                is_empty_object(&resolved) && links != Links::FollowedAsObjects || self.expects_label(&resolved, &path)
+                is_empty_object(&resolved) && links != Links::FollowedAsObjects
+                    || self.needs_label(&resolved, &path, links)
             };
             if matches!(checked, Ok((_, LabelCheck::Missing))) && must_ask() {
                 return Ok(None);
             }
-            self.note_open(&resolved, &path, opener, now_ms);
+            self.note_open(&resolved, &path, now_ms);
             self.grant_read(&resolved, &path, checked?, now_ms).map(|opened| Some(Outcome::Opened(Box::new(opened))))
         };
         answer().transpose()
     }
 
-    fn note_open(&self, resolved: &ResolvedPath, path: &NamespacePath, opener: Opener, now_ms: u64) {
-        if matches!(resolved.entry, PathEntry::StoredFile(_)) {
-            self.resolver.note_reader(&resolved.mounted, path, opener, now_ms);
+    fn note_open(&self, resolved: &ResolvedPath, path: &NamespacePath, now_ms: u64) {
+        if resolved.mounted.is_remote()
+            && let Some(directory) = path.parent_str()
+        {
+            self.resolver.walks.lock().on_open(directory, now_ms);
         }
     }
 

@@ -3,13 +3,11 @@
 //! Nothing runs in the background: a listing or stat that misses the cache fetches the next page. A walk costs one request per
 //! 1,000 objects. A few requests are wasted if the directories are large or the program skips most of them.
 //!
-//! Two other modules also list ahead of requests, for different access patterns. This one lists a whole tree for a
-//! program that uses many directories. `revalidation` lists one directory again and again for programs that only open
-//! its files. `staging` lists the directory of a job for tasks that create names in it.
+//! The same waits decide when `revalidation` lists one directory again and again, for programs that only open its files.
+//! `staging` lists the directory of a job for tasks that create names in it.
 
 use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use citius_understore::TreePages;
@@ -43,7 +41,7 @@ pub(super) enum TreeListing {
 }
 
 /// The time during which a tree walk that begins now may fetch pages.
-fn period_ms(mounted: &Mounted, now_ms: u64) -> Range<u64> {
+pub(super) fn period_ms(mounted: &Mounted, now_ms: u64) -> Range<u64> {
     now_ms..now_ms + WALK_MS_MAX.min(mounted.interval.as_ms() / 2)
 }
 
@@ -74,12 +72,7 @@ impl Resolver {
 
     /// Before a stat, lists the tree around the path if that has credit. Otherwise lists its directory if the last name
     /// there was missing, because a program that searches goes on, and each such stat is a listing anyway.
-    ///
-    /// A listing would hide the links and modes that a stat shows and no index has, so nothing is listed where s3fs writes.
     pub(super) async fn list_before_stat(&self, mounted: &Arc<Mounted>, path: &NamespacePath) {
-        if mounted.has_foreign_labels.load(Relaxed) {
-            return;
-        }
         let is_listed = || self.is_read_beside(mounted, path).then_some(());
         let Some(directory) = path.parent().filter(|_| is_listed().is_none() && *path != mounted.path) else { return };
         if let Some(step) = self.walk_around(mounted, &directory)
