@@ -35,8 +35,6 @@ const THREADS_MAX: usize = 16;
 const ACCEPT_QUEUE_MAX: i32 = 4096;
 /// The pause before `accept` is retried after an error, such as too many open files.
 const ACCEPT_RETRY_INTERVAL: Duration = Duration::from_millis(100);
-/// How long a stopping endpoint waits for the requests in progress.
-const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 /// The path of the health check. It cannot collide with a valid S3 bucket name.
 const HEALTH_PATH: &str = "/.health";
 /// How long a health check waits for a master. The probes of Kubernetes give up after a second.
@@ -130,10 +128,10 @@ impl Server {
         self.endpoint.calls.meter.report(&self.endpoint.calls.client).await;
     }
 
-    /// Stops accepting requests, and waits up to ten seconds for those in progress.
-    pub async fn stop(self) {
+    /// Stops accepting requests, and waits for those in progress until `limit` ends.
+    pub async fn stop(self, limit: impl Future<Output = ()>) {
         self.stopping.send_replace(());
-        drop(timeout(STOP_TIMEOUT, self.stopping.closed()).await);
+        citius_rpc::race(self.stopping.closed(), limit).await;
     }
 }
 

@@ -1,10 +1,15 @@
 """Unchanged clients write at one worker and read at the other. Their configuration is `citius s3 env` and the lines in docs/s3.md."""
 
 import contextlib
+import http.client
 import os
 import signal
+import socket
 import subprocess
 import sys
+import time
+import urllib.parse
+import urllib.request
 
 import pytest
 from conftest import MIB, on_a_folder, servers
@@ -306,3 +311,26 @@ while True:
                     assert reader.wait() == 0
                 os.kill(citius.pid, signal.SIGTERM)
                 os.waitid(os.P_PID, citius.pid, os.WEXITED | os.WNOWAIT)
+
+
+@pytest.mark.parametrize("stop_timeout", ["10m", "100ms"])
+def test_an_orderly_stop_finishes_a_body_in_flight_within_the_stop_timeout(tmp_path, monkeypatch, stop_timeout):
+    monkeypatch.setenv("CITIUS_HOME", "")
+    (tmp_path / "folder").mkdir()
+    # More than the buffers of both sockets hold.
+    (tmp_path / "folder/f").write_bytes(content := os.urandom(48 * MIB))
+    flags = ["--shards=1", f"--mount=/folder={tmp_path}/folder", "--s3-public=folder", f"--stop-timeout={stop_timeout}"]
+    with servers.citius_local(tmp_path, 256, *flags) as citius:
+        url = urllib.parse.urlsplit(citius.json("s3", "env")["AWS_ENDPOINT_URL"])
+        with urllib.request.urlopen(f"{url.geturl()}/folder/f") as response:
+            os.kill(citius.pid, signal.SIGTERM)
+            with contextlib.suppress(ConnectionError):
+                while True:
+                    socket.create_connection((url.hostname, url.port)).close()
+                    time.sleep(0.01)
+            if stop_timeout == "10m":
+                assert response.read() == content
+            assert os.waitid(os.P_PID, citius.pid, os.WEXITED | os.WNOWAIT).si_status == 0
+            if stop_timeout == "100ms":
+                with pytest.raises((http.client.IncompleteRead, ConnectionError)):
+                    response.read()

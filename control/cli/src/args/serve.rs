@@ -151,8 +151,8 @@ pub(crate) struct WorkerFlags {
     /// How long a stopping worker copies or persists the files that only it holds; 0 gives up its must-cache files at
     /// once.
     ///
-    /// Ctrl-C ends this time early. After it, the worker still waits until its journal has all acknowledged
-    /// async-through data.
+    /// Before that, its S3 endpoint has the same time to finish its responses. Ctrl-C ends either time early. The worker
+    /// still waits until its journal has all acknowledged async-through data.
     #[arg(long, env = "CITIUS_STOP_TIMEOUT", value_name = "DURATION", default_value = "30s", value_parser = parse_duration)]
     pub(crate) stop_timeout: Duration,
     #[command(flatten)]

@@ -100,6 +100,10 @@ fn print_environment(client: &Client, global: &GlobalArgs, name: Option<&str>) -
         // By default boto3 gives up within a second, before a worker has restarted.
         ("AWS_RETRY_MODE", "standard"),
         ("AWS_MAX_ATTEMPTS", "12"),
+        // With these, Lance and Polars try for about half a minute, and not for 6 and 11 s.
+        ("OBJECT_STORE_CLIENT_MAX_RETRIES", "15"),
+        ("POLARS_CLOUD_MAX_RETRIES", "20"),
+        ("POLARS_CLOUD_RETRY_TIMEOUT_MS", "60000"),
     ];
     // The `object_store` crate refuses plain HTTP without this variable. Polars, Delta and Lance use that crate.
     variables.extend(url.starts_with("http:").then_some(("AWS_ALLOW_HTTP", "true")));

@@ -84,7 +84,7 @@ pub(crate) fn run_local(
         {
             error.report(global.json);
         }
-        s3::stop(s3).await;
+        s3::stop(s3, stop_limit(&args.worker, &mut stop)).await;
         drop(executor);
         if args.ephemeral && !drain_backlog(&master, &mut stop).await {
             shut_down(worker.stop()).await;
@@ -188,7 +188,7 @@ pub(crate) fn run_worker(global: &GlobalArgs, args: &WorkerArgs, mut settings: V
             print_together(&lines);
         }
         wait_for_stop(&worker, &mut stop).await;
-        s3::stop(s3).await;
+        s3::stop(s3, stop_limit(&args.worker, &mut stop)).await;
         drop(executor);
         stop_worker(global, &args.worker, worker, &mut stop).await;
         Ok(())
@@ -206,11 +206,14 @@ async fn wait_for_stop(worker: &Worker, stop: &mut StopSignals) -> bool {
     }
 }
 
+/// Ends when a step of the stop has had its time.
+async fn stop_limit(flags: &WorkerFlags, stop: &mut StopSignals) {
+    let _ = tokio::time::timeout(flags.stop_timeout, stop.next_interrupt()).await;
+}
+
 /// Saves the data that only the worker holds, and stops it.
 async fn stop_worker(global: &GlobalArgs, flags: &WorkerFlags, worker: Worker, stop: &mut StopSignals) {
-    let limit = async {
-        let _ = tokio::time::timeout(flags.stop_timeout, stop.next_interrupt()).await;
-    };
+    let limit = stop_limit(flags, stop);
     worker.drain(if flags.stop_timeout.is_zero() { None } else { Some(Box::pin(limit)) }).await;
     shut_down(async { warm_restart::print_kept(global, flags, worker.stop().await) }).await;
 }

@@ -86,8 +86,8 @@ pub(super) async fn start(prepared: Option<Prepared>, endpoint: Endpoint) -> Res
     Ok(Some(server))
 }
 
-pub(super) async fn stop(server: Option<Server>) {
+pub(super) async fn stop(server: Option<Server>, limit: impl Future<Output = ()>) {
     if let Some(server) = server {
-        server.stop().await;
+        server.stop(limit).await;
     }
 }
