@@ -8,6 +8,7 @@
 //!   client-token  0600  the token for machines that only read and write files; derived from the first
 //!   worker           id of the worker that uses the home
 //!   cluster          id of the cluster that this worker belongs to
+//!   masters          the masters that this worker has learnt of
 //!   twin             id of this worker, if it was refused because another one had that id
 //!   endpoint         HOST:PORT of the master; written when it is ready, removed at a clean exit
 //!   settings         the settings of the running process as JSON, without secrets

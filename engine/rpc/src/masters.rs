@@ -78,7 +78,7 @@ impl Masters {
     }
 
     /// Starts a background task that connects to the leader again whenever it has closed the connection. The task sends
-    /// no requests, and ends after `self` is dropped.
+    /// no requests, and ends after `self` is dropped. It calls `on_connected` after each check that finds a leader.
     ///
     /// A client learns the addresses of the masters only in a handshake, so the leader closes all connections when a
     /// master joins or leaves. An idle client would notice that only at its next call, when all the masters that it
@@ -86,7 +86,7 @@ impl Masters {
     ///
     /// # Errors
     /// If no thread can be started for the task.
-    pub fn stay_connected(self: &Arc<Self>) -> io::Result<()> {
+    pub fn stay_connected(self: &Arc<Self>, mut on_connected: impl FnMut(&Self) + Send + 'static) -> io::Result<()> {
         let runtime = self.dialer.runtime;
         let masters = Arc::downgrade(self);
         runtime.spawn(Box::pin(async move {
@@ -96,6 +96,7 @@ impl Masters {
                 let Some(masters) = masters.upgrade() else { return };
                 if masters.leader().is_connected() || masters.reconnect().await.is_ok() {
                     backoff = CHECK_BACKOFF;
+                    on_connected(&masters);
                 }
             }
         }))

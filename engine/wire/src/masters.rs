@@ -213,6 +213,13 @@ impl KnownMasters {
         Self { cluster, ..self }
     }
 
+    /// Adds the masters that an earlier process has learnt of. Unlike the configured ones, they can be forgotten.
+    #[must_use]
+    pub fn with_learnt(mut self, learnt: &[String]) -> Self {
+        self.order.extend(learnt.iter().filter(|address| !self.seeds.contains(address)).cloned());
+        self
+    }
+
     /// The cluster that is followed, if it is known.
     pub fn cluster(&self) -> Option<ClusterId> {
         self.cluster

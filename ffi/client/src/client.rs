@@ -16,7 +16,7 @@ use crate::read::ahead::map_queue::MapQueue;
 use crate::read::stale_versions::StaleVersions;
 use crate::stats::{ClientStats, Stats};
 use citius_rpc::{Deadline, Dialer, Fault, Masters, Peers, Runtime, Usage, boxed};
-use citius_wire::{ClientId, KnownMasters, MountId, Serial, Status};
+use citius_wire::{ClientId, MountId, Serial, Status};
 use core::fmt;
 use core::sync::atomic::{AtomicU64, Ordering};
 use core::time::Duration;
@@ -87,8 +87,9 @@ impl AsyncClient {
         endpoint.renew(&config).await;
         let mut id = [0; 16];
         config.runtime.fill_random(&mut id).map_err(|error| Error::new(Status::Internal, error.to_string()))?;
+        let (known, mut file) = endpoint.read_masters();
         let dialer = Arc::new(config.dialer(endpoint.token, dead.unwrap_or(ClientId(id))));
-        let masters = Arc::new(Masters::new(Arc::clone(&dialer), KnownMasters::new(&endpoint.master)));
+        let masters = Arc::new(Masters::new(Arc::clone(&dialer), known));
         let metadata = Arc::new(Mutex::new(MetadataCache::new(config.cached_names_max)));
         let shared = Arc::new(ClientInner {
             renewal: Mutex::new(endpoint.renewal),
@@ -133,8 +134,13 @@ impl AsyncClient {
             }
             _ => {
                 if shared.config.stays_connected {
+                    // A write that fails is repeated at the next check.
+                    let mut remember = move |masters: &Masters| {
+                        drop(file.as_mut().map(|file| file.update(masters.addresses())));
+                    };
+                    remember(&shared.masters);
                     // A process that cannot start a thread can still make blocking calls.
-                    drop(shared.masters.stay_connected());
+                    drop(shared.masters.stay_connected(remember));
                 }
                 Ok(Self(shared))
             }
@@ -144,7 +150,7 @@ impl AsyncClient {
     /// The endpoint for a further client, with all masters that this one has learnt of.
     pub fn endpoint(&self) -> Endpoint {
         let renewal = self.0.renewal.lock().clone();
-        Endpoint { master: self.0.masters.addresses().join(","), token: self.0.dialer.token(), renewal }
+        Endpoint { renewal, ..Endpoint::new(self.0.masters.addresses().join(","), self.0.dialer.token()) }
     }
 
     /// The masters that this client has learnt of, in the form of [`Endpoint::master`]. This is the only method that a

@@ -1,9 +1,10 @@
 //! The master's address and the token to authenticate with.
 
+use crate::cluster::masters_file::MastersFile;
 use crate::cluster::sign_in::{Identity, Renewal};
 use crate::error::Error;
 use citius_rpc::{Address, Deadline, Dialer, Runtime as _, System, TlsMode, block_on};
-use citius_wire::{ClientId, Status, Target, Token, is_address};
+use citius_wire::{ClientId, KnownMasters, Status, Target, Token, is_address};
 use core::time::Duration;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
@@ -26,6 +27,7 @@ pub struct Endpoint {
     /// The shared secret of the cluster.
     pub token: Token,
     pub(crate) renewal: Option<Renewal>,
+    pub(crate) masters_file: Option<PathBuf>,
 }
 
 /// The place of a cluster, as a program gives it. Missing parts are found as the `citius` command does.
@@ -102,7 +104,24 @@ impl Location {
 impl Endpoint {
     /// An endpoint with a token that is never replaced.
     pub fn new(master: String, token: Token) -> Self {
-        Self { master, token, renewal: None }
+        Self { master, token, renewal: None, masters_file: None }
+    }
+
+    /// Makes clients of this endpoint keep the masters that they learn of in a file, if they
+    /// [stay connected](crate::Config::stays_connected). Later clients, also of the next process, try those masters too.
+    #[must_use]
+    pub fn remembering_masters_in(self, file: PathBuf) -> Self {
+        Self { masters_file: Some(file), ..self }
+    }
+
+    /// [`Endpoint::master`], followed by the [remembered](Endpoint::remembering_masters_in) masters.
+    pub fn all_masters(&self) -> String {
+        self.read_masters().0.addresses().join(",")
+    }
+
+    pub(crate) fn read_masters(&self) -> (KnownMasters, Option<MastersFile>) {
+        let file = self.masters_file.as_deref().map(|path| MastersFile::read(path, &self.master));
+        (KnownMasters::new(&self.master).with_learnt(file.as_ref().map_or(&[], MastersFile::known)), file)
     }
 
     /// Reads address and token from the home of a Citius that runs on this machine.

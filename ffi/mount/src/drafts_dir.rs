@@ -14,6 +14,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 const PREFIX: &str = "citius-drafts-";
+/// The file with the masters that the mount has learnt of. The name of its next version begins in the same way.
+pub(crate) const MASTERS_FILE: &str = "masters";
 /// A new mount stops sending the queue of an earlier one when that has failed for this long.
 const FAILING_TIMEOUT: Duration = Duration::from_secs(10);
 const CHECK_INTERVAL: Duration = Duration::from_millis(20);
@@ -50,8 +52,10 @@ impl DraftsDir {
         &self.path
     }
 
+    /// Whether it has neither drafts nor a queue.
     pub(crate) fn is_empty(&self) -> bool {
-        self.path.read_dir().into_iter().flatten().next().is_none()
+        let is_of_masters = |entry: fs::DirEntry| entry.file_name().to_string_lossy().starts_with(MASTERS_FILE);
+        self.path.read_dir().into_iter().flatten().all(|entry| entry.is_ok_and(is_of_masters))
     }
 
     pub(crate) fn remove(&self) {

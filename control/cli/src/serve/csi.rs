@@ -27,7 +27,7 @@ pub(crate) fn run(global: &GlobalArgs, args: &CsiArgs) -> Result<(), CliError> {
     // passthrough still use huge pages.
     let _ = rustix::thread::disable_transparent_huge_pages(true);
     let config = client_config(global, Config { host_name: args.node.clone(), ..Config::default() });
-    let cluster = Cluster::new(crate::endpoint(global)?, config);
+    let cluster = Cluster::new(crate::endpoint(global)?.remembering_masters_in(args.state_dir.join("masters")), config);
     let worker = args.worker_account.clone().zip(args.worker_dir.clone());
     let node = args.node.clone().map(|name| NodeConfig {
         name,

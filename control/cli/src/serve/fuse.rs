@@ -66,7 +66,15 @@ pub(crate) fn run_server(global: &GlobalArgs, args: &FuseServerArgs) -> Result<(
         default_gid: args.gid,
     };
     run_on(server_threads(), async {
-        let client = when_a_master_answers(|| connect(global, Config::default().for_mount(config.write_type))).await?;
+        let connect = || async {
+            let mut endpoint = crate::endpoint(global)?;
+            if let Some(file) = citius_mount::masters_file() {
+                endpoint = endpoint.remembering_masters_in(file);
+            }
+            let config = client_config(global, Config::default().for_mount(config.write_type));
+            Ok(AsyncClient::connect(endpoint, config).await?)
+        };
+        let client = when_a_master_answers(connect).await?;
         Ok(citius_mount::serve_supervised(client, config).await?)
     })
 }

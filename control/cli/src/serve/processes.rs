@@ -170,10 +170,10 @@ pub(crate) fn run_worker(global: &GlobalArgs, args: &WorkerArgs, mut settings: V
     let tls = Tls::prepare(&args.tls, &token)?;
     let s3 = s3::prepare(&args.worker.s3, &tls, None, args.advertise.as_deref())?;
     run_on(&cores, async {
-        wait_for_master(&master).await;
+        let endpoint = Endpoint::new(master.clone(), token.clone()).remembering_masters_in(home.dir().join("masters"));
+        wait_for_master(&endpoint.all_masters()).await;
         show_worker_defaults(&mut settings, &home, &master, shards);
         home.write_settings(&settings)?;
-        let endpoint = Endpoint::new(master.clone(), token.clone());
         let config = worker_config(&home, &endpoint, &args.worker, &cores, shards, &master)?;
         let worker = start_worker(&home, WorkerConfig { advertise: args.advertise.clone(), cluster, ..config }).await?;
         worker.cluster().map_or(Ok(()), |cluster| home.write_cluster(cluster))?;
@@ -342,7 +342,7 @@ fn worker_config(
     Ok(WorkerConfig {
         worker: home.worker_id()?,
         incarnation: incarnation(),
-        master: endpoint.master.clone(),
+        master: endpoint.all_masters(),
         cluster: None,
         token: endpoint.token.clone(),
         data_listen,

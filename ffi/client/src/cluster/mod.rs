@@ -2,6 +2,7 @@
 //! answer.
 
 pub(crate) mod master;
+pub(crate) mod masters_file;
 pub(crate) mod retry;
 pub(crate) mod routes;
 pub(crate) mod session;

@@ -94,7 +94,7 @@ impl Identity {
         let token = token.ok_or_else(|| Error::new(Status::Protocol, "the reply to a sign-in has no token"))?;
         let due = started + Duration::from_millis(signed_in.lifetime_ms) / RENEWAL_FRACTION;
         let master = if master.is_empty() { signed_in.masters } else { master.to_owned() };
-        Ok(Endpoint { master, token, renewal: Some(Renewal { identity: self, due }) })
+        Ok(Endpoint { master, token, renewal: Some(Renewal { identity: self, due }), masters_file: None })
     }
 }
 
