@@ -63,7 +63,9 @@ pub use cluster::session::KeptClaim;
 pub use cluster::sign_in::Identity;
 pub use cluster::wait::WaitObserver;
 pub use config::{Config, Local};
-pub use draft::{Draft, FILE_BYTES_MAX, FileVersion, OpenMode, SavedDraft, SpoolSpace, TrackedFile, open_if_there};
+pub use draft::{
+    Draft, FILE_BYTES_MAX, FileVersion, LocalCopy, OpenMode, SavedDraft, SpoolSpace, TrackedFile, open_if_there,
+};
 pub use endpoint::{Endpoint, Location};
 pub use error::{Error, none_if_missing};
 pub use mapped::file_map::FileMap;

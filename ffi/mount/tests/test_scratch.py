@@ -12,6 +12,7 @@ import shutil
 import signal
 import subprocess
 import urllib.request
+from pathlib import Path
 
 import boto3
 import pytest
@@ -291,3 +292,32 @@ def test_a_restarted_master_has_the_directories_and_frees_the_blocks(tmp_path, m
             put(cluster, "/kv/app/page", page(0))
             wait_until(lambda: 0 < memory_used(cluster) < len(NOISE))
             stack.close()
+
+
+def spooled_bytes(mount, spool):
+    """The space that the unnamed files of a mount's server take in its spool."""
+    total = 0
+    for descriptor in Path(f"/proc/{mount.server()}/fd").iterdir():
+        with contextlib.suppress(FileNotFoundError):
+            if os.readlink(descriptor).startswith(f"{spool}/#"):
+                total += descriptor.stat().st_blocks * 512
+    return total
+
+
+def test_libraries_and_files_that_stay_open_outlast_the_cluster(cluster, fuse, there, tmp_path):
+    """A restart once killed the programs that had loaded compiled kernels, with SIGBUS."""
+    (spool := tmp_path / "spool").mkdir()
+    here = fuse(f"--spool-dir={spool}", "--spool-size=12MiB", "--passthrough=false", "--timeout=1s")
+    for name, length in ("kernel.so", 2 * MIB), ("table", 3 * MIB), ("large", 8 * MIB), ("page", 2 * MIB):
+        (there / name).write_bytes(page(7, length))
+    assert (here / "page").read_bytes() == page(7, 2 * MIB) and spooled_bytes(here, spool) == 0
+    with open(here / "kernel.so", "rb") as library:
+        assert spooled_bytes(here, spool) >= 2 * MIB
+        with open(here / "table", "rb") as table, open(here / "large", "rb") as large:
+            wait_until(lambda: spooled_bytes(here, spool) >= 5 * MIB and "no room for a copy" in here.log.read_text())
+            os.rename(here / "table", here / "renamed")
+            os.kill(cluster.pid, signal.SIGKILL)
+            assert (library.read(), table.read()) == (page(7, 2 * MIB), page(7, 3 * MIB))
+            with pytest.raises(OSError):
+                large.read()
+    wait_until(lambda: spooled_bytes(here, spool) == 0)

@@ -3,6 +3,7 @@
 //! Versions that only add bytes to their predecessors form a [`Series`]. Each version records its series in a property,
 //! so a reader can tell an append by another host from a replacement.
 
+use super::LocalCopy;
 use crate::read::version::is_same_content;
 use crate::{AsyncClient, AsyncFile, Error, FileKey, Status, none_if_missing};
 use citius_rpc::boxed;
@@ -98,15 +99,16 @@ pub(super) struct Base {
     /// A handle for reading this version. It is opened only at the first read, because most newly written files are
     /// closed without being read back.
     file: OnceCell<AsyncFile>,
+    pub(super) copy: Option<Box<LocalCopy>>,
 }
 
 impl Base {
     pub(super) fn new(version: FileVersion) -> Self {
-        Self { version, file: OnceCell::new() }
+        Self { version, file: OnceCell::new(), copy: None }
     }
 
     pub(super) fn of(file: AsyncFile) -> Self {
-        Self { version: FileVersion::of(&file), file: file.into() }
+        Self { version: FileVersion::of(&file), file: file.into(), copy: None }
     }
 
     #[boxed]

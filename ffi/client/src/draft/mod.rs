@@ -19,6 +19,7 @@
 //! - `descriptors` has the extra methods that a FUSE mount needs for POSIX file descriptors.
 //! - `write_back` prepares a new file for the queue of write-back.
 //! - `spool` and `spool_file` store the written bytes, and `saved` preserves a draft across a restart.
+//! - `local_copy` keeps a whole version in the spool, for a reader of a file that the cluster may lose.
 //! - `spool_usage` divides the spool's disk space among users and volumes.
 //!
 //! Invariants:
@@ -35,6 +36,7 @@
 mod attempts;
 mod base;
 mod descriptors;
+mod local_copy;
 mod publishing;
 mod saved;
 mod spool;
@@ -47,6 +49,7 @@ mod write_back;
 
 pub use base::{FileVersion, open_if_there};
 pub(crate) use base::{has_own_settings, lasting_metadata};
+pub use local_copy::LocalCopy;
 pub use saved::SavedDraft;
 pub(crate) use spool::SpoolHold;
 pub use spool::SpoolSpace;

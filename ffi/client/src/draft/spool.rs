@@ -111,6 +111,16 @@ impl SpoolSpace {
         self.has_room(bytes, Need::SpareCopy)
     }
 
+    /// Returns a handle for an optional copy of this many bytes, which is not saved for a restart.
+    pub(super) fn for_local_copy(&self, bytes: u64) -> Result<Self, Error> {
+        let has_descriptor = self.shared.files.lock().has_room(&self.holder, 1, descriptors_max() / 2);
+        if !self.has_spare_room(bytes) || !has_descriptor {
+            let text = "the spool has no room for a copy: raise --spool-size, or `ulimit -n` for the mount";
+            return Err(Error::new(Status::NoSpace, text));
+        }
+        Ok(Self { saved: None, ..self.clone() })
+    }
+
     /// Reports the spool usage of the users who occupy the most space. A handle from `for_volume` reports only its own
     /// volume.
     pub(crate) fn largest_uses(&self) -> Vec<LimitUse> {

@@ -1,6 +1,7 @@
 //! Tracks which version of an open file is being read, and the file's path after renames. Files that are open read-only
 //! need only this state, and no draft.
 
+use super::LocalCopy;
 use super::base::{Base, FileVersion, open_if_there, open_to_edit};
 use crate::{AsyncClient, AsyncFile, Error, NamespacePath, StableId, none_if_missing};
 use citius_rpc::boxed;
@@ -83,6 +84,18 @@ impl TrackedFile {
         base.file(&self.client, &self.path).await.map(Some)
     }
 
+    /// The copy of the tracked version, if [`TrackedFile::keep_copy`] was given one.
+    pub fn copy(&self) -> Option<&LocalCopy> {
+        self.base.as_ref()?.copy.as_deref()
+    }
+
+    /// Keeps a copy for as long as its content is tracked. The copy of another version is dropped.
+    pub fn keep_copy(&mut self, copy: LocalCopy) {
+        if let Some(base) = self.base.as_mut().filter(|base| base.version.key == copy.version) {
+            base.copy = Some(Box::new(copy));
+        }
+    }
+
     /// Uses another client, and its permissions, from now on.
     pub fn switch_client(&mut self, client: &AsyncClient) {
         self.client = client.clone();
@@ -143,7 +156,7 @@ impl TrackedFile {
             && let Ok(Some(file)) = open_if_there(&self.client, &self.path).await
             && self.version().is_some_and(|version| version.length == file.len())
         {
-            self.read_through(file);
+            self.read_same_through(file);
         }
     }
 
@@ -157,9 +170,16 @@ impl TrackedFile {
             return Ok(Some(file));
         }
         if version.key != file.info().version {
-            self.read_through(file);
+            self.read_same_through(file);
         }
         Ok(None)
+    }
+
+    /// As [`TrackedFile::read_through`], for a version that has the content of the tracked one.
+    fn read_same_through(&mut self, file: AsyncFile) {
+        let mut base = Base::of(file);
+        base.copy = self.base.take().and_then(|earlier| earlier.copy);
+        self.base = Some(base);
     }
 
     async fn id_at_path(&self) -> Result<Option<StableId>, Error> {

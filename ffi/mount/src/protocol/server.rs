@@ -280,9 +280,18 @@ impl Server {
             () = self.meter.keep_reporting(&self.client, || self.meter.note_spool(self.vfs.spool())) => {}
             () = self.follow_recalls() => {}
             () = self.publish_logs() => {}
+            () = self.copy_scratch_files() => {}
             () = self.ask_for_joins() => {}
         }
         self.vfs.finish().await.map_err(io::Error::other)
+    }
+
+    /// Never returns. It has the interval of `publish_logs`, so that an idle mount wakes up once for both.
+    async fn copy_scratch_files(&self) {
+        loop {
+            tokio::time::sleep(crate::tree::LOG_CHECK_INTERVAL).await;
+            self.vfs.copy_open_scratch_files().await;
+        }
     }
 
     /// Periodically asks this host's worker to keep each large cached file in a single memfd, as passthrough requires.

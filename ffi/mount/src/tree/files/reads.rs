@@ -115,6 +115,9 @@ impl Editor<'_> {
 
 impl OpenFile {
     async fn read(&self, offset: u64, length: usize) -> Result<ReadBytes> {
+        if let Some(copy) = self.tracked().copy().filter(|_| !self.is_private()) {
+            return Ok(ReadBytes::Copied(copy.read(offset, length)?));
+        }
         let published = if offset < self.length() { self.published().await? } else { None };
         if let Some(view) = published.and_then(|file| file.view_mapped(offset, length)) {
             return Ok(ReadBytes::Mapped(view));

@@ -204,6 +204,7 @@ impl Vfs {
             {
                 // Ignore errors here, because the next read reports them.
                 drop(tracked.content().await);
+                drop(self.nodes.lock().update(id, |node| node.uncopied_since = Some(self.now())));
             }
         }
     }

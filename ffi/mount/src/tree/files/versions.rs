@@ -242,6 +242,7 @@ impl Editor<'_> {
         vfs.nodes.lock().update(self.id, |node| {
             let is_other_version = node.record.version.is_some_and(|version| version.key != info.version);
             node.record.has_stale_pages |= is_other_version || node.record.metadata.length != info.length;
+            node.uncopied_since = Some(vfs.now());
             node.observe(&info, metadata);
         })?;
         match &mut *self.open {

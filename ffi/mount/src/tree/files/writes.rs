@@ -57,6 +57,7 @@ impl Vfs {
         }
         file.choose_backing(flags).await?;
         let is_direct = flags.is_direct || !flags.may_change() && !flags.executes && file.is_read_once().await?;
+        file.copy_if_scratch_code(flags).await;
         file.add_handle(OpenFlags { is_direct, ..flags }, call).await
     }
 
@@ -313,6 +314,9 @@ impl Editor<'_> {
             let record = &mut node.record;
             node.opened_at = Some(vfs.now());
             node.compared_at = node.opened_at;
+            if record.handles == 0 || flags.can_write {
+                node.uncopied_since = node.opened_at;
+            }
             node.expects_close |= flags.can_write && record.writers == 0;
             if flags.can_write && is_dirty {
                 node.opener = Some(flags.thread);

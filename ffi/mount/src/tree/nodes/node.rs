@@ -61,6 +61,8 @@ pub(crate) struct Node {
     /// briefly delays other clients' opens, so that they see those changes.
     pub(crate) announced_at: Option<Instant>,
     pub(crate) opened_at: Option<Instant>,
+    /// Since when this version has been open, until the mount has decided whether to keep a copy of it.
+    pub(crate) uncopied_since: Option<Instant>,
     /// When the directory or the open file was last compared with the newest version.
     pub(crate) compared_at: Option<Instant>,
     /// The path to which another host has moved the open file.
