@@ -191,6 +191,12 @@ impl Claims {
         bytes
     }
 
+    /// Returns the content of a capability without any check, for a client that has it from the master.
+    pub fn read_unchecked(capability: &[u8]) -> Option<Self> {
+        let archive = capability.get(..capability.len().checked_sub(MAC_BYTES)?)?;
+        rkyv::from_bytes::<Self, rkyv::rancor::Error>(archive).ok()
+    }
+
     /// Checks MAC and expiry, and returns the signed content.
     ///
     /// # Errors

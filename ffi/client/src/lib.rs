@@ -23,7 +23,7 @@
 //! |---|---|
 //! | `client` | [`AsyncClient`], and the state that its parts share |
 //! | `config`, `endpoint` | configuration and internal limits; address and token of the master |
-//! | `cluster/` | signing in, calls to the master, the session that renews claims, routes to workers, retries, and why a call waits |
+//! | `cluster/` | signing in, calls to the master, the session that renews claims, routes to workers, retries, why a call waits, which parts answer, and the file of known masters |
 //! | `namespace/` | stat, list, mkdir, delete, rename, mounts, batches; the cache of metadata and its leases |
 //! | `read/` | open files, their requests to the owners of blocks, and symbolic links |
 //! | `prefetch` | has workers fetch other files of a directory that is being read; `read/ahead` does so within a file |
@@ -59,6 +59,7 @@ pub use blocking::{
 };
 pub use citius_rpc::{TlsMode, process_id};
 pub use client::{AsyncClient, connect_patiently};
+pub use cluster::probe::Answering;
 pub use cluster::session::KeptClaim;
 pub use cluster::sign_in::Identity;
 pub use cluster::wait::WaitObserver;

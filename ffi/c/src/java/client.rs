@@ -3,14 +3,14 @@
 use super::error::{Failure, call};
 use super::handles;
 use citius_client::raw::wire::{ADMIN_USER, CLIENT_USER};
-use citius_client::{Client, Config, Consistency, Error, Location, WaitObserver};
+use citius_client::{Answering, Client, Config, Consistency, Error, Location, WaitObserver, wait};
 use core::time::Duration;
 use jni::objects::{JClass, JLongArray, JString};
 use jni::{Env, EnvUnowned, jni_mangle};
 use std::io::Write;
 
 /// The version of the native methods. `Native.VERSION` in Java has the same number.
-const VERSION: i32 = 8;
+const VERSION: i32 = 9;
 
 #[jni_mangle("org.citius.Native")]
 pub fn version(_env: EnvUnowned<'_>, _class: JClass<'_>) -> i32 {
@@ -64,6 +64,18 @@ pub fn ignores_proxy_users(env: EnvUnowned<'_>, class: JClass<'_>, client: i64) 
     call(env, &class, |_| {
         let user = handles::client(client)?.whoami()?;
         Ok([ADMIN_USER, CLIENT_USER].contains(&user.name.as_str()) && !user.can_impersonate)
+    })
+}
+
+#[jni_mangle("org.citius.Native")]
+pub fn probe(env: EnvUnowned<'_>, class: JClass<'_>, client: i64) -> i32 {
+    call(env, &class, |_| {
+        // The ordinals of `Client.Answering` in Java.
+        Ok(match wait(handles::client(client)?.as_async().probe())? {
+            Answering::Nothing => 0,
+            Answering::Masters => 1,
+            Answering::MastersAndWorkers => 2,
+        })
     })
 }
 

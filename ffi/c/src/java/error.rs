@@ -1,10 +1,10 @@
 //! Errors and panics, which become exceptions in Java.
 
-use citius_client::{Error, Status};
+use citius_client::{Error, Status, interruptible};
 use core::any::Any;
 use jni::errors::ErrorPolicy;
 use jni::objects::{JClass, JString};
-use jni::{Env, EnvUnowned, jni_sig, jni_str};
+use jni::{Env, EnvUnowned, JavaVM, jni_sig, jni_str};
 
 /// Why a call has failed. `Failures.Reason` in Java has the same order.
 #[derive(Clone, Copy, Debug)]
@@ -21,6 +21,7 @@ pub(super) enum Reason {
     CrossMount,
     NoSpace,
     Unsupported,
+    Unavailable,
 }
 
 /// A failed call.
@@ -69,6 +70,7 @@ impl From<Error> for Failure {
             | Status::PermissionDenied
             | Status::CapabilityForged
             | Status::CapabilityExpired => Reason::AccessDenied,
+            _ if error.is_absence() => Reason::Unavailable,
             _ => Reason::Other,
         };
         Self::new(reason, error.to_string())
@@ -89,7 +91,16 @@ pub(super) fn call<'local, T: Default>(
     class: &JClass<'_>,
     body: impl FnOnce(&mut Env<'local>) -> Result<T, Failure>,
 ) -> T {
-    env.with_env(body).resolve_with::<Throw, _>(|| class)
+    env.with_env(|env| interruptible(should_give_up, || body(env))).resolve_with::<Throw, _>(|| class)
+}
+
+/// Asks Java whether the call that this thread waits for is still wanted.
+fn should_give_up() -> bool {
+    let ask = |env: &mut Env<'_>| {
+        env.call_static_method(jni_str!("org/citius/Native"), jni_str!("shouldGiveUp"), jni_sig!("()Z"), &[])?.z()
+    };
+    // After an error, an exception is pending, which Java gets when the call returns.
+    JavaVM::singleton().and_then(|vm| vm.with_local_frame(1, ask)).unwrap_or(true)
 }
 
 /// Throws by calling `Native.fail`, so that Java's own loader finds the classes of the exceptions.

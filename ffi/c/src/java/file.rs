@@ -34,6 +34,14 @@ pub fn length(env: EnvUnowned<'_>, class: JClass<'_>, file: i64) -> i64 {
 }
 
 #[jni_mangle("org.citius.Native")]
+pub fn etag_in_store<'a>(env: EnvUnowned<'a>, class: JClass<'_>, file: i64) -> JString<'a> {
+    call(env, &class, |env| match handles::file(file)?.as_async().etag_in_store() {
+        Some(etag) => Ok(JString::from_str(env, etag)?),
+        None => Ok(JString::default()),
+    })
+}
+
+#[jni_mangle("org.citius.Native")]
 pub fn read(
     env: EnvUnowned<'_>,
     class: JClass<'_>,

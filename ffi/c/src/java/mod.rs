@@ -6,7 +6,7 @@
 //!
 //! | file | contents |
 //! |---|---|
-//! | `client` | connecting to a cluster |
+//! | `client` | connecting to a cluster, and probing it |
 //! | `namespace` | stat, listings, mkdirs, delete, rename, mounts |
 //! | `permissions` | modes, ACLs, checks of access |
 //! | `file` | open files: reads, block locations |
@@ -16,7 +16,7 @@
 //! | `lineage` | lineage records |
 //! | `handles` | the table of objects that Java refers to |
 //! | `record` | metadata as bytes that Java decodes |
-//! | `error` | errors and panics, which become Java exceptions |
+//! | `error` | errors and panics, which become Java exceptions; giving up a call |
 
 // `jni_mangle` accepts only `pub` functions; Java finds them by their names in the library.
 #![allow(unreachable_pub)]

@@ -3,6 +3,7 @@
 
 pub(crate) mod master;
 pub(crate) mod masters_file;
+pub(crate) mod probe;
 pub(crate) mod retry;
 pub(crate) mod routes;
 pub(crate) mod session;

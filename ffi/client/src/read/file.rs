@@ -28,8 +28,8 @@ use crate::stats::add;
 use citius_rpc::{Deadline, boxed, yield_now};
 use citius_wire::units::SECTOR_BYTES;
 use citius_wire::{
-    FileInfo, FileKey, Free, Handle, LoadReason, NamespacePath, ReadMode, ReadType, Request, Resident, ResidentBlock,
-    Status, WorkerId,
+    Claims, FileInfo, FileKey, Free, Handle, LoadReason, NamespacePath, Origin, ReadMode, ReadType, Request, Resident,
+    ResidentBlock, Status, WorkerId, etag_of_token,
 };
 use core::fmt;
 use core::ops::Range;
@@ -148,6 +148,15 @@ impl AsyncFile {
     /// [`AsyncFile::metadata`]. Like [`AsyncFile::len`], this pins the handle to the current version.
     pub fn properties(&self) -> &[(String, String)] {
         &self.0.pinned().properties
+    }
+
+    /// The ETag that this version has in its bucket, without quotes. `None` if it was not persisted when it was opened,
+    /// or if its under-store has no ETags. Asks nobody. Like [`AsyncFile::len`], this pins the handle.
+    pub fn etag_in_store(&self) -> Option<String> {
+        match Claims::read_unchecked(&self.0.pinned().access().capability)?.origin {
+            Origin::UnderStore { token, .. } => etag_of_token(&token).map(str::to_owned),
+            _ => None,
+        }
     }
 
     /// Whether this handle's content is the same as that of `earlier`, a version key from [`AsyncFile::info`].

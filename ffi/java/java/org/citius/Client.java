@@ -4,6 +4,8 @@ import java.io.Closeable;
 import java.io.IOException;
 import java.util.List;
 import java.util.Optional;
+import java.util.concurrent.atomic.AtomicLong;
+import java.util.function.BooleanSupplier;
 
 /**
  * A connection to one cluster, for all threads. The file systems for {@code java.nio.file}, Hadoop and Flink are built on it;
@@ -31,6 +33,15 @@ public final class Client implements Closeable {
     /** What the given entries do to an ACL. */
     public enum AclChange { MODIFY, REPLACE, REMOVE }
 
+    /** The parts of a cluster that answer, from fewest to most. A refusal is an answer. */
+    public enum Answering { NOTHING, MASTERS, MASTERS_AND_WORKERS }
+
+    /** Calls that change nothing, and can therefore be given up at any time. */
+    public interface Read<T> {
+        /** Makes the calls. */
+        T call() throws IOException;
+    }
+
     interface Call<T> {
         T call() throws Native.Failure;
     }
@@ -39,23 +50,60 @@ public final class Client implements Closeable {
         void run() throws Native.Failure;
     }
 
-    final long handle;
+    // The native library uses neither number as a handle.
+    private static final long UNCONNECTED = 0;
+    private static final long CLOSED = -1;
+
     final Failures failures;
+    private final AtomicLong handle;
+    private final Call<Long> connect;
     private final boolean isOwner;
 
-    Client(long handle, Failures failures) {
-        this(handle, failures, true);
+    /** Connects at the first call. */
+    Client(Call<Long> connect, Failures failures) {
+        this(new AtomicLong(UNCONNECTED), connect, failures, true);
     }
 
-    private Client(long handle, Failures failures, boolean isOwner) {
+    private Client(AtomicLong handle, Call<Long> connect, Failures failures, boolean isOwner) {
         this.handle = handle;
+        this.connect = connect;
         this.failures = failures;
         this.isOwner = isOwner;
     }
 
     /** The same connection, whose close does nothing. */
     Client borrow() {
-        return new Client(handle, failures, false);
+        return new Client(handle, connect, failures, false);
+    }
+
+    /** Threads connect side by side, because one that waited for a lock could not give up. */
+    long handle() throws Native.Failure {
+        if (handle.get() == UNCONNECTED) {
+            long connected = connect.call();
+            if (!handle.compareAndSet(UNCONNECTED, connected)) {
+                Native.release(connected);
+            }
+        }
+        return handle.get();
+    }
+
+    /**
+     * Makes calls, and asks {@code shouldGiveUp} every 50 ms while one of them waits. If that returns true, the call fails as if
+     * its time limit had passed.
+     */
+    public static <T> T giveUpWhen(BooleanSupplier shouldGiveUp, Read<T> calls) throws IOException {
+        BooleanSupplier outer = Native.SHOULD_GIVE_UP.get();
+        Native.SHOULD_GIVE_UP.set(shouldGiveUp);
+        try {
+            return calls.call();
+        } finally {
+            Native.SHOULD_GIVE_UP.set(outer);
+        }
+    }
+
+    /** Finds out which parts of the cluster answer now, without retries and without an under-store. */
+    public Answering probe() throws IOException {
+        return Answering.values()[call(null, () -> Native.probe(handle()))];
     }
 
     <T> T call(String path, Call<T> call) throws IOException {
@@ -80,14 +128,14 @@ public final class Client implements Closeable {
 
     /** The {@code const citius_client *} of this client, for libcitius. It is valid until the close, and C must not free it. */
     public long pointer() throws IOException {
-        return call(null, () -> Native.pointer(handle));
+        return call(null, () -> Native.pointer(handle()));
     }
 
     /** Disconnects. Open files and mappings stay usable. */
     @Override
     public void close() {
         if (isOwner) {
-            Native.release(handle);
+            Native.release(handle.getAndSet(CLOSED));
         }
     }
 
@@ -95,7 +143,7 @@ public final class Client implements Closeable {
 
     /** Opens a file for reading. */
     public ReadableFile open(String path) throws IOException {
-        return new ReadableFile(this, call(path, () -> Native.open(handle, path)), path);
+        return new ReadableFile(this, call(path, () -> Native.open(handle(), path)), path);
     }
 
     /** Creates a file that is written from start to end. The mode is as of {@link #initialMode}. */
@@ -105,10 +153,10 @@ public final class Client implements Closeable {
 
     /** Copies a file, within its under-store if that can. The mode is as of {@link #initialMode}. */
     public void copy(String from, String to, boolean overwrite, int mode, String writeType) throws IOException {
-        long source = call(from, () -> Native.open(handle, from));
+        long source = call(from, () -> Native.open(handle(), from));
         try (ReadableFile file = new ReadableFile(this, source, from)) {
             call(to, () -> {
-                Native.copy(handle, source, to, overwrite, mode, writeType);
+                Native.copy(handle(), source, to, overwrite, mode, writeType);
                 return file;
             });
         }
@@ -123,38 +171,38 @@ public final class Client implements Closeable {
 
     /** Describes a path. The name of the entry is the whole path. */
     public Metadata.Entry stat(String path) throws IOException {
-        return new Metadata(call(path, () -> Native.stat(handle, path))).nextEntry();
+        return new Metadata(call(path, () -> Native.stat(handle(), path))).nextEntry();
     }
 
     /** Returns the target of a symbolic link, and nothing for another kind of path. */
     public Optional<String> readLink(String path) throws IOException {
-        return Optional.ofNullable(call(path, () -> Native.readLink(handle, path)));
+        return Optional.ofNullable(call(path, () -> Native.readLink(handle(), path)));
     }
 
     /** Starts to list a directory. */
     public Listing list(String path) throws IOException {
-        return new Listing(this, call(path, () -> Native.list(handle, path)), path);
+        return new Listing(this, call(path, () -> Native.list(handle(), path)), path);
     }
 
     /** All mounts. */
     public List<Metadata.Mount> mounts() throws IOException {
-        return new Metadata(call(null, () -> Native.mounts(handle))).allMounts();
+        return new Metadata(call(null, () -> Native.mounts(handle()))).allMounts();
     }
 
     /** Creates a directory. With parents, also the missing ones above it, and it may exist. */
     public void mkdir(String path, boolean parents, int mode) throws IOException {
-        run(path, () -> Native.mkdir(handle, path, parents, mode));
+        run(path, () -> Native.mkdir(handle(), path, parents, mode));
     }
 
     /** Returns false if there is nothing at the path. */
     public boolean delete(String path, boolean recursive) throws IOException {
-        return call(path, () -> Native.delete(handle, path, recursive));
+        return call(path, () -> Native.delete(handle(), path, recursive));
     }
 
     /** Renames atomically. Only a file can be overwritten. */
     public void rename(String from, String to, boolean overwrite) throws IOException {
         try {
-            Native.rename(handle, from, to, overwrite);
+            Native.rename(handle(), from, to, overwrite);
         } catch (Native.Failure failure) {
             throw exception(failure.reason == Failures.Reason.ALREADY_EXISTS ? to : from, failure);
         }
@@ -164,17 +212,17 @@ public final class Client implements Closeable {
 
     /** Sets times, in milliseconds since 1970. A negative number leaves one as it is. */
     public void setTimes(String path, long modifiedMs, long accessedMs) throws IOException {
-        run(path, () -> Native.setTimes(handle, path, modifiedMs, accessedMs));
+        run(path, () -> Native.setTimes(handle(), path, modifiedMs, accessedMs));
     }
 
     /** Sets owner and group. Null leaves one as it is. */
     public void setOwner(String path, String owner, String group) throws IOException {
-        run(path, () -> Native.setOwner(handle, path, owner, group));
+        run(path, () -> Native.setOwner(handle(), path, owner, group));
     }
 
     /** Sets the permission bits. */
     public void setMode(String path, int mode) throws IOException {
-        run(path, () -> Native.setMode(handle, path, mode));
+        run(path, () -> Native.setMode(handle(), path, mode));
     }
 
     /**
@@ -182,49 +230,49 @@ public final class Client implements Closeable {
      * the unmasked ones that the ACL allows.
      */
     public int initialMode(String path, boolean isDirectory, int masked, int unmasked) throws IOException {
-        return call(path, () -> Native.initialMode(handle, path, isDirectory, masked, unmasked));
+        return call(path, () -> Native.initialMode(handle(), path, isDirectory, masked, unmasked));
     }
 
     /** The permissions that are in force at a path, including inherited ones. */
     public Metadata.Permissions permissions(String path) throws IOException {
-        return new Metadata(call(path, () -> Native.permissions(handle, path))).nextPermissions();
+        return new Metadata(call(path, () -> Native.permissions(handle(), path))).nextPermissions();
     }
 
     /** Changes both ACLs of a path at once. They are text such as {@code user::rwx,group:ml:r-x}; null leaves one as it is. */
     public void changeAcl(String path, AclChange kind, String access, String defaults) throws IOException {
-        run(path, () -> Native.changeAcl(handle, path, kind.ordinal(), access, defaults));
+        run(path, () -> Native.changeAcl(handle(), path, kind.ordinal(), access, defaults));
     }
 
     /** Throws unless the user of this client has these rights, which are a digit of a mode. */
     public void access(String path, int rights) throws IOException {
-        run(path, () -> Native.access(handle, path, rights));
+        run(path, () -> Native.access(handle(), path, rights));
     }
 
     /** Whether modes and ACLs do not apply to the user of this client. */
     public boolean isSuperuser() throws IOException {
-        return call(null, () -> Native.isSuperuser(handle));
+        return call(null, () -> Native.isSuperuser(handle()));
     }
 
     // --- cache and under-store
 
     /** As {@link Citius#load}. */
     public void load(String path) throws IOException {
-        run(path, () -> Native.load(handle, path));
+        run(path, () -> Native.load(handle(), path));
     }
 
     /** As {@link Citius#pin} and {@link Citius#unpin}. */
     public void setPinned(String path, boolean isPinned) throws IOException {
-        run(path, () -> Native.setPinned(handle, path, isPinned));
+        run(path, () -> Native.setPinned(handle(), path, isPinned));
     }
 
     /** As {@link Citius#persist}. */
     public void persist(String path) throws IOException {
-        run(path, () -> Native.persist(handle, path));
+        run(path, () -> Native.persist(handle(), path));
     }
 
     /** Waits until the output that jobs have committed to a directory is in its under-store. */
     public void waitForCommit(String path) throws IOException {
-        run(path, () -> Native.waitForCommit(handle, path));
+        run(path, () -> Native.waitForCommit(handle(), path));
     }
 
     /** The commands of this cluster whose outputs are recomputed when they are lost. */

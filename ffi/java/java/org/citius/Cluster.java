@@ -25,6 +25,9 @@ public final class Cluster {
     /** The port of {@code citius master} unless it is told another one. */
     public static final int DEFAULT_PORT = 7700;
 
+    /** The setting that lets a job read a store's own URIs from the store while Citius is away. */
+    public static final String FALLBACK_SETTING = "fs.citius.fallback.to.store";
+
     /** Hadoop writes {@code 5m}, and Flink {@code 5 min}. */
     private static final Pattern DURATION = Pattern.compile("([1-9][0-9]{0,8}) *([a-z]+)");
     private static final Map<String, Long> UNIT_MS =
@@ -38,9 +41,12 @@ public final class Cluster {
     private final long[] timeoutsMs;
     /** Null for the user of the token. */
     private String actsFor;
+    /** Null unless each client must find out whether to act for this user. */
+    private String proxyUser;
     /** Patterns of the names of files that never change, or null. */
     private final String immutable;
     private boolean asksStore;
+    private boolean mayBeAway;
     private Failures failures = Failures.JDK;
 
     /** The settings map a name to its value, or to null. */
@@ -111,9 +117,29 @@ public final class Cluster {
      * are the exception: Hive has proxy users by default, and must work on a cluster without users.
      */
     public void actForProxyUser(String user) throws IOException {
-        if (actsFor != null || !ignoresProxyUsers()) {
-            actsFor = user;
+        if (mayBeAway) {
+            proxyUser = user;
+            return;
         }
+        try {
+            actsFor = userFor(user);
+        } catch (Native.Failure failure) {
+            throw exception(failure);
+        }
+    }
+
+    /** Lets later clients connect at their first call, if {@link #FALLBACK_SETTING} is true. Call it before the other methods. */
+    public void allowAbsence(UnaryOperator<String> settings) throws IOException {
+        String value = setting(settings, FALLBACK_SETTING);
+        mayBeAway = Boolean.parseBoolean(value);
+        if (!mayBeAway && value != null && !value.equalsIgnoreCase("false")) {
+            throw new IOException(FALLBACK_SETTING + " is '" + value + "': write true or false");
+        }
+    }
+
+    /** The outcome of {@link #allowAbsence}. */
+    public boolean mayBeAway() {
+        return mayBeAway;
     }
 
     /** Makes later clients as consistent as the under-store, whatever the sync interval of a mount. */
@@ -126,29 +152,50 @@ public final class Cluster {
         failures = ofFramework;
     }
 
-    /** Does not use the shared client, whose token may have been replaced in its file. */
-    private boolean ignoresProxyUsers() throws IOException {
-        try (Client client = connect()) {
-            return client.call(null, () -> Native.ignoresProxyUsers(client.handle));
+    /** The user to act for in place of a proxy user. Does not use the shared client, whose token may have been replaced in its file. */
+    private String userFor(String proxy) throws Native.Failure {
+        if (actsFor != null) {
+            return proxy;
+        }
+        long own = connectAs(null);
+        try {
+            return Native.ignoresProxyUsers(own) ? null : proxy;
+        } finally {
+            Native.release(own);
         }
     }
 
     /** Returns a new client, which the caller closes. */
     public Client connect() throws IOException {
+        Client client = new Client(() -> connectAs(proxyUser == null ? actsFor : userFor(proxyUser)), failures);
+        if (!mayBeAway) {
+            try {
+                client.handle();
+            } catch (Native.Failure failure) {
+                throw exception(failure);
+            }
+        }
+        return client;
+    }
+
+    private long connectAs(String user) throws Native.Failure {
         try {
-            boolean isHadoop = failures != Failures.JDK;
-            return new Client(Native.connect(master, home, tokenFile, actsFor, timeoutsMs, asksStore, immutable, isHadoop), failures);
+            return Native.connect(master, home, tokenFile, user, timeoutsMs, asksStore, immutable, failures != Failures.JDK);
         } catch (Native.Failure failure) {
             // A missing home or token must not pass for a missing file.
-            boolean isMissing = failure.reason == Failures.Reason.NOT_FOUND && failures == Failures.JDK;
-            throw failures.of(isMissing ? Failures.Reason.OTHER : failure.reason, null, failure.getMessage());
+            boolean isMissing = failure.reason == Failures.Reason.NOT_FOUND && (failures == Failures.JDK || mayBeAway);
+            throw isMissing ? new Native.Failure(Failures.Reason.OTHER, failure.getMessage()) : failure;
         }
+    }
+
+    private IOException exception(Native.Failure failure) {
+        return failures.of(failure.reason, null, failure.getMessage());
     }
 
     /** Returns a client that lives as long as the process, for file systems that are never closed. Do not close it. */
     public Client sharedClient() throws IOException {
-        List<Object> key =
-                Arrays.asList(master, home, tokenFile, actsFor, Arrays.toString(timeoutsMs), asksStore, immutable, failures);
+        List<Object> key = Arrays.asList(master, home, tokenFile, actsFor, proxyUser, Arrays.toString(timeoutsMs), asksStore, mayBeAway,
+                immutable, failures);
         if (!SHARED_CLIENTS.containsKey(key)) {
             Client client = connect();
             if (SHARED_CLIENTS.putIfAbsent(key, client) != null) {

@@ -41,7 +41,7 @@ public interface Failures {
     enum Reason {
         // The same order as in ffi/c/src/java/error.rs.
         OTHER, NOT_FOUND, ALREADY_EXISTS, NOT_A_DIRECTORY, IS_A_DIRECTORY, NOT_EMPTY, ACCESS_DENIED, END_OF_FILE, FILE_BUSY,
-        CROSS_MOUNT, NO_SPACE, UNSUPPORTED
+        CROSS_MOUNT, NO_SPACE, UNSUPPORTED, UNAVAILABLE
     }
 
     /** Returns the exception to throw. The path is null if the call has none. */

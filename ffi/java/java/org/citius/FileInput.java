@@ -6,12 +6,12 @@ import java.io.InputStream;
 import java.nio.ByteBuffer;
 import java.util.Objects;
 
-/** A stream over a {@link ReadableFile}, with a position. Small reads come out of a buffer in Java. */
+/** A stream over a {@link FileContent}, with a position. Small reads come out of a buffer in Java. */
 public final class FileInput extends InputStream {
     /** A larger read goes past the buffer. */
     private static final int BUFFER_BYTES = 64 << 10;
 
-    private final ReadableFile file;
+    private final FileContent file;
     private volatile boolean isClosed;
     private long position;
     /** Null until it is needed. Holds the bytes from bufferStart to bufferEnd. */
@@ -21,7 +21,7 @@ public final class FileInput extends InputStream {
     private long bytesRead;
 
     /** Starts at the first byte. Closing the stream closes the file. */
-    public FileInput(ReadableFile file) {
+    public FileInput(FileContent file) {
         this.file = file;
     }
 
@@ -76,7 +76,7 @@ public final class FileInput extends InputStream {
     public synchronized void seek(long offset) throws IOException {
         checkOpen();
         if (offset < 0 || offset > file.size()) {
-            throw new EOFException("cannot seek to offset " + offset + ": " + file.path + " has " + file.size() + " bytes");
+            throw new EOFException("cannot seek to offset " + offset + ": " + file.path() + " has " + file.size() + " bytes");
         }
         position = offset;
     }
@@ -109,7 +109,7 @@ public final class FileInput extends InputStream {
     /** Throws if the stream was closed. */
     public void checkOpen() throws IOException {
         if (isClosed) {
-            throw new IOException(file.path + ": Stream is closed!");
+            throw new IOException(file.path() + ": Stream is closed!");
         }
     }
 

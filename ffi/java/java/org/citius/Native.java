@@ -7,6 +7,7 @@ import java.nio.ByteBuffer;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.nio.file.StandardCopyOption;
+import java.util.function.BooleanSupplier;
 
 /**
  * The functions of libcitius. Clients, listings, files, mappings and writers are numbers, which are valid until
@@ -14,10 +15,12 @@ import java.nio.file.StandardCopyOption;
  */
 final class Native {
     /** Changes with the native functions. */
-    private static final int VERSION = 8;
+    private static final int VERSION = 9;
     /** System property with the path of a library to load instead of the one in this jar. */
     private static final String LIBRARY_PROPERTY = "citius.library";
     private static final Cleaner CLEANER = Cleaner.create();
+    /** Null unless the thread is in {@link Client#giveUpWhen}. */
+    static final ThreadLocal<BooleanSupplier> SHOULD_GIVE_UP = new ThreadLocal<>();
 
     static {
         loadLibrary();
@@ -71,6 +74,12 @@ final class Native {
         throw new Failure(Failures.Reason.values()[reason], message);
     }
 
+    /** Called by the library while a call waits. */
+    private static boolean shouldGiveUp() {
+        BooleanSupplier question = SHOULD_GIVE_UP.get();
+        return question != null && question.getAsBoolean();
+    }
+
     /**
      * Releases a handle once its owner is unreachable, or when the result is cleaned. The owner must stay reachable during
      * each call with the handle, as it does in a synchronized method.
@@ -91,6 +100,9 @@ final class Native {
 
     /** Whether the user of a client is built in, and was not given {@code --impersonate}. */
     static native boolean ignoresProxyUsers(long client) throws Failure;
+
+    /** Returns the ordinal of a {@link Client.Answering}. */
+    static native int probe(long client) throws Failure;
 
     /** Whether modes and ACLs do not apply to the user of a client. */
     static native boolean isSuperuser(long client) throws Failure;
@@ -165,6 +177,9 @@ final class Native {
 
     /** Returns the length of an open file in bytes. */
     static native long length(long file) throws Failure;
+
+    /** Returns the ETag that the open version has in its bucket, or null. */
+    static native String etagInStore(long file) throws Failure;
 
     /** Reads up to the given number of bytes, at most 1 MiB. Returns the number of bytes read, 0 at the end of the file. */
     static native int read(long file, long position, byte[] target, int offset, int length) throws Failure;

@@ -1,7 +1,5 @@
 package org.citius;
 
-import java.io.Closeable;
-import java.io.EOFException;
 import java.io.IOException;
 import java.lang.ref.Cleaner;
 import java.lang.ref.Reference;
@@ -16,7 +14,7 @@ import java.util.Optional;
  * A file that is open for reading, by any number of threads. It stays at the version whose bytes or size it has first returned;
  * if the file is replaced after that, reads may fail.
  */
-public final class ReadableFile implements Closeable {
+public final class ReadableFile implements FileContent {
     final Client client;
     final long handle;
     final String path;
@@ -40,7 +38,17 @@ public final class ReadableFile implements Closeable {
         }
     }
 
-    /** The length in bytes. */
+    @Override
+    public String path() {
+        return path;
+    }
+
+    /** The ETag of this version in its bucket, without quotes, if it had one at the open. The file then stays at this version. */
+    public Optional<String> etagInStore() throws IOException {
+        return Optional.ofNullable(call(() -> Native.etagInStore(handle)));
+    }
+
+    @Override
     public long size() throws IOException {
         if (size < 0) {
             size = call(() -> Native.length(handle));
@@ -48,14 +56,14 @@ public final class ReadableFile implements Closeable {
         return size;
     }
 
-    /** Reads up to the given number of bytes, at most 1 MiB. Returns their number, which is 0 at the end of the file. */
+    @Override
     public int read(long position, byte[] target, int offset, int length) throws IOException {
         Objects.checkFromIndexSize(offset, length, target.length);
         checkPosition(position);
         return call(() -> Native.read(handle, position, target, offset, length));
     }
 
-    /** Reads into the rest of a buffer, and advances it. Returns the number of bytes, which is 0 at the end of the file. */
+    @Override
     public int read(long position, ByteBuffer target) throws IOException {
         // Native code would write to a direct buffer regardless, even to a read-only mapping.
         if (target.isReadOnly()) {
@@ -69,7 +77,7 @@ public final class ReadableFile implements Closeable {
         return count;
     }
 
-    /** Reads several ranges, from all workers at the same time. Throws an {@link EOFException} if the file ends within one. */
+    @Override
     public void readRanges(long[] positions, byte[][] targets, int[] offsets, int[] lengths) throws IOException {
         for (int i = 0; i < targets.length; i++) {
             checkPosition(positions[i]);
@@ -86,10 +94,7 @@ public final class ReadableFile implements Closeable {
         return call(() -> new MappedFile(Mapping.of(() -> Native.map(handle)), path));
     }
 
-    /**
-     * Maps up to the given number of bytes, without copying them. The read-only buffer ends at the latest where a block or the
-     * file ends, and is as safe as those of a {@link MappedFile}. Returns nothing if no worker of this host can hold the block.
-     */
+    @Override
     public Optional<ByteBuffer> view(long position, int length) throws IOException {
         checkPosition(position);
         return mapIfPossible(() -> {
@@ -125,7 +130,6 @@ public final class ReadableFile implements Closeable {
         return call(() -> Native.pointer(handle));
     }
 
-    /** Closes the file, without waiting for reads. Its mappings stay valid. */
     @Override
     public void close() {
         release.clean();

@@ -49,7 +49,7 @@ public final class WritableFile extends OutputStream {
         long start = System.nanoTime();
         do {
             try {
-                long writer = Native.create(client.handle, path, overwrite, parents, mode, writeType);
+                long writer = Native.create(client.handle(), path, overwrite, parents, mode, writeType);
                 return new WritableFile(client, writer, path, path);
             } catch (Native.Failure failure) {
                 if (!overwrite || failure.reason != Failures.Reason.FILE_BUSY) {
@@ -64,13 +64,13 @@ public final class WritableFile extends OutputStream {
             }
         } while (System.nanoTime() - start < BUSY_TIMEOUT.toNanos());
         String hidden = path.substring(0, path.lastIndexOf('/')) + "/.overwrite." + UUID.randomUUID();
-        long writer = client.call(path, () -> Native.create(client.handle, hidden, false, parents, mode, writeType));
+        long writer = client.call(path, () -> Native.create(client.handle(), hidden, false, parents, mode, writeType));
         return new WritableFile(client, writer, path, hidden);
     }
 
     static WritableFile edit(Client client, String path, Client.Start start, String writeType) throws IOException {
         try {
-            return new WritableFile(client, Native.edit(client.handle, path, start.ordinal(), writeType), path, path);
+            return new WritableFile(client, Native.edit(client.handle(), path, start.ordinal(), writeType), path, path);
         } catch (Native.Failure failure) {
             throw start == Client.Start.NEW ? ofCreate(client, path, failure) : client.exception(path, failure);
         }

@@ -34,12 +34,16 @@ import org.apache.hadoop.fs.permission.AclEntryScope;
 import org.apache.hadoop.fs.permission.AclStatus;
 import org.apache.hadoop.fs.permission.FsAction;
 import org.apache.hadoop.fs.permission.FsPermission;
+import org.apache.hadoop.fs.statistics.IOStatistics;
+import org.apache.hadoop.fs.statistics.IOStatisticsSource;
+import org.apache.hadoop.fs.statistics.impl.IOStatisticsBinding;
 import org.apache.hadoop.security.UserGroupInformation;
 import org.apache.hadoop.security.token.DelegationTokenIssuer;
 import org.apache.hadoop.util.Progressable;
 import org.apache.hadoop.util.functional.RemoteIterators;
 import org.citius.Client;
 import org.citius.Cluster;
+import org.citius.FileContent;
 import org.citius.Lineages;
 import org.citius.Metadata;
 import org.citius.ReadableFile;
@@ -52,12 +56,13 @@ import org.slf4j.LoggerFactory;
  * {@link Cluster} describes.
  *
  * <p>Named in {@code fs.s3a.impl} or its like, it serves that store's own URIs through the store's mounts, as {@link Namespace}
- * describes. It is then as consistent as the store: reads ask the store, and each close waits for it.
+ * describes. It is then as consistent as the store: reads ask the store, and each close waits for it. A job may allow
+ * a {@link Fallback} for its reads.
  *
  * <p>The master enforces owners and permissions for the user of the token, or for the user that it acts for. Until they are set,
  * paths are shown to belong to the current user and are open to everyone.
  */
-public class CitiusFileSystem extends FileSystem {
+public class CitiusFileSystem extends FileSystem implements IOStatisticsSource {
     static final String SCHEME = Cluster.SCHEME;
 
     /** Hides the inherited logger, whose type differs between releases of Hadoop. */
@@ -83,7 +88,7 @@ public class CitiusFileSystem extends FileSystem {
     private Path workingDirectory;
     /** Null until it is needed. */
     private volatile Boolean isSuperuser;
-    /** Null until a path is not mounted, so that other jobs need neither its classes nor its keys. */
+    /** Null until a path is not mounted or Citius is away, so that other jobs need neither its classes nor its keys. */
     private OriginalFileSystem original;
 
     /** Called by Hadoop. */
@@ -109,22 +114,22 @@ public class CitiusFileSystem extends FileSystem {
         workingDirectory = getHomeDirectory();
         if (isStore()) {
             writeType = Namespace.STORE_WRITE_TYPE;
-            Cluster cluster = cluster(Namespace.CLUSTER_OF_SETTINGS);
+            Cluster cluster = forCaller(HadoopFailures.clusterOfStores(conf::get));
             cluster.askStore();
             client = connect(cluster);
-            namespace = new Namespace(client, uri, cluster(Namespace.CLUSTER_OF_SETTINGS));
+            Fallback fallback = Fallback.of(HadoopFailures.clusterOfStores(conf::get));
+            namespace = new Namespace(client, uri, forCaller(HadoopFailures.clusterOfStores(conf::get)), fallback);
             Committers.replaceDefault(scheme);
         } else {
             writeType = Cluster.setting(conf::get, "fs.citius.write.type");
             uploadsAtCommit = conf.getBoolean("fs.citius.upload.at.commit", false);
-            client = connect(cluster(name));
+            client = connect(forCaller(HadoopFailures.cluster(name, conf::get)));
             namespace = new Namespace(client);
         }
         tables = new TableGuard(client, uri);
     }
 
-    private Cluster cluster(URI name) throws IOException {
-        Cluster cluster = HadoopFailures.cluster(name, getConf()::get);
+    private Cluster forCaller(Cluster cluster) throws IOException {
         if (caller.getRealUser() != null) {
             cluster.actForProxyUser(user);
         }
@@ -247,6 +252,16 @@ public class CitiusFileSystem extends FileSystem {
         return client.lineages();
     }
 
+    /** Counts, for the whole process, the outages of Citius and the calls that went to the store during them. */
+    @Override
+    public IOStatistics getIOStatistics() {
+        Fallback fallback = namespace.fallback;
+        return IOStatisticsBinding.dynamicIOStatistics()
+                .withLongFunctionCounter("citius_outages", name -> fallback == null ? 0 : fallback.outages())
+                .withLongFunctionCounter("citius_fallback_calls", name -> fallback == null ? 0 : fallback.calls())
+                .build();
+    }
+
     // --- files
 
     @Override
@@ -255,13 +270,17 @@ public class CitiusFileSystem extends FileSystem {
             tables.checkOpen(route.name);
             ReadableFile file = client.open(route.name);
             statistics.incrementReadOps(1);
-            return new FSDataInputStream(new CitiusInputStream(file, route.name, statistics));
+            FileContent content = namespace.fallback == null ? file
+                    : new FallbackContent(file, namespace.fallback, etag -> original().openVersion(makeQualified(path), etag));
+            return new FSDataInputStream(new CitiusInputStream(content, route.name, statistics));
         }, (fs, at) -> fs.open(at, bufferSize));
     }
 
     @Override
     public FutureDataInputStreamBuilder openFile(Path path) throws IOException {
-        return read(path, route -> super.openFile(path), (fs, at) -> fs.openFile(at));
+        // The inherited builder calls open, and passes no status of Citius on to the original file system.
+        boolean isUnmounted = namespace.unlessAway(() -> namespace.route(pathOf(path)).mount == null, () -> false);
+        return isUnmounted ? original().openFile(makeQualified(path)) : super.openFile(path);
     }
 
     @Override
@@ -293,7 +312,7 @@ public class CitiusFileSystem extends FileSystem {
     @Override
     public FSDataOutputStream append(Path path, int bufferSize, Progressable progress) throws IOException {
         return change(path, route -> {
-            long length = getFileStatus(path).getLen();
+            long length = client.stat(route.name).length;
             statistics.incrementWriteOps(1);
             WritableFile out = client.edit(toChange(route.name), Client.Start.EXISTING, writeType);
             return new HadoopOutputStream(out, statistics, length, true);
@@ -303,7 +322,7 @@ public class CitiusFileSystem extends FileSystem {
     @Override
     public boolean truncate(Path path, long length) throws IOException {
         return change(path, route -> {
-            long before = getFileStatus(path).getLen();
+            long before = client.stat(route.name).length;
             if (length < 0 || length > before) {
                 throw new IllegalArgumentException("cannot truncate " + path + " of " + before + " bytes to " + length);
             }
@@ -585,19 +604,21 @@ public class CitiusFileSystem extends FileSystem {
     /** The original file system may list a tree with fewer requests than the inherited method. */
     @Override
     public RemoteIterator<LocatedFileStatus> listFiles(Path path, boolean recursive) throws IOException {
-        return isOutsideMounts(path) ? original().getRawFileSystem().listFiles(makeQualified(path), recursive)
+        return isLeftToOriginal(path) ? original().getRawFileSystem().listFiles(makeQualified(path), recursive)
                 : super.listFiles(path, recursive);
     }
 
     @Override
     public ContentSummary getContentSummary(Path path) throws IOException {
-        return isOutsideMounts(path) ? original().getRawFileSystem().getContentSummary(makeQualified(path))
+        return isLeftToOriginal(path) ? original().getRawFileSystem().getContentSummary(makeQualified(path))
                 : super.getContentSummary(path);
     }
 
-    private boolean isOutsideMounts(Path tree) throws IOException {
-        Route route = namespace.route(pathOf(tree));
-        return route.mount == null && route.edges().isEmpty();
+    private boolean isLeftToOriginal(Path tree) throws IOException {
+        return namespace.unlessAway(() -> {
+            Route route = namespace.route(pathOf(tree));
+            return route.mount == null && route.edges().isEmpty();
+        }, () -> true);
     }
 
     @Override
@@ -683,7 +704,7 @@ public class CitiusFileSystem extends FileSystem {
 
     @Override
     public boolean setReplication(Path path, short replication) throws IOException {
-        return read(path, route -> super.setReplication(path, replication), (fs, at) -> fs.setReplication(at, replication));
+        return change(path, route -> super.setReplication(path, replication), (fs, at) -> fs.setReplication(at, replication));
     }
 
     @Override

@@ -26,8 +26,8 @@ import org.apache.hadoop.fs.statistics.IOStatisticsSource;
 import org.apache.hadoop.fs.statistics.StreamStatisticNames;
 import org.apache.hadoop.fs.statistics.impl.IOStatisticsBinding;
 import org.apache.hadoop.io.ByteBufferPool;
+import org.citius.FileContent;
 import org.citius.FileInput;
-import org.citius.ReadableFile;
 
 /**
  * Adds Hadoop's interfaces to a {@link FileInput}.
@@ -36,7 +36,7 @@ import org.citius.ReadableFile;
  */
 final class CitiusInputStream extends FSInputStream implements ByteBufferReadable, ByteBufferPositionedReadable, CanUnbuffer,
         HasEnhancedByteBufferAccess, StreamCapabilities, IOStatisticsSource {
-    private final ReadableFile file;
+    private final FileContent file;
     private final FileInput in;
     private final String path;
     private final FileSystem.Statistics statistics;
@@ -46,7 +46,7 @@ final class CitiusInputStream extends FSInputStream implements ByteBufferReadabl
     private final Map<ByteBuffer, ByteBufferPool> pooled = new IdentityHashMap<>(0);
     private long seeks;
 
-    CitiusInputStream(ReadableFile file, String path, FileSystem.Statistics statistics) {
+    CitiusInputStream(FileContent file, String path, FileSystem.Statistics statistics) {
         this.file = file;
         this.in = new FileInput(file);
         this.path = path;

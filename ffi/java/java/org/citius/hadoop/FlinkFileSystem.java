@@ -101,7 +101,7 @@ final class FlinkFileSystem extends FileSystem {
 
     /** Returns whether a new file is mounted, and throws if Citius would refuse to write it. */
     boolean checkWritable(Path file) throws IOException {
-        return namespace.read(nameOf(file), route -> {
+        return namespace.change(nameOf(file), route -> {
             if (route.mount.isReadOnly) {
                 throw new IOException("cannot write " + file + ": its mount " + route.mount.path + " in Citius is read-only");
             }

@@ -44,11 +44,12 @@ public abstract class FlinkStoreFactory implements FileSystemFactory {
         Cluster cluster = cluster();
         cluster.askStore();
         Client client = cluster.sharedClient();
-        return new FlinkFileSystem(client, new Namespace(client, uri, cluster()), uri, new FlinkOriginal(uri, settings));
+        return new FlinkFileSystem(client, new Namespace(client, uri, cluster(), Fallback.of(cluster())), uri,
+                new FlinkOriginal(uri, settings));
     }
 
     private Cluster cluster() throws IOException {
-        return HadoopFailures.cluster(Namespace.CLUSTER_OF_SETTINGS, name -> settings.getString(name, null));
+        return HadoopFailures.clusterOfStores(name -> settings.getString(name, null));
     }
 
     /** Serves {@code s3://}. */

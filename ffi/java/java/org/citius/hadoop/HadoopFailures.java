@@ -12,6 +12,7 @@ import org.apache.hadoop.fs.ParentNotDirectoryException;
 import org.apache.hadoop.security.AccessControlException;
 import org.citius.Cluster;
 import org.citius.Failures;
+import org.citius.UnavailableException;
 
 /** The exceptions that Hadoop's programs expect. A Flink plugin has no Hadoop, and gets those of Java in their place. */
 final class HadoopFailures implements Failures {
@@ -24,6 +25,13 @@ final class HadoopFailures implements Failures {
     static Cluster cluster(URI uri, UnaryOperator<String> settings) throws IOException {
         Cluster cluster = new Cluster(uri, settings);
         cluster.serveFramework(ONLY);
+        return cluster;
+    }
+
+    /** As {@link #cluster}, for the cluster that serves a store's own URIs. */
+    static Cluster clusterOfStores(UnaryOperator<String> settings) throws IOException {
+        Cluster cluster = cluster(URI.create(Cluster.SCHEME + ":///"), settings);
+        cluster.allowAbsence(settings);
         return cluster;
     }
 
@@ -42,6 +50,8 @@ final class HadoopFailures implements Failures {
                 return HAS_HADOOP ? Hadoop.accessControl(message) : new AccessDeniedException(message);
             case END_OF_FILE:
                 return new EOFException(message);
+            case UNAVAILABLE:
+                return new UnavailableException(message);
             default:
                 return new IOException(message);
         }

@@ -21,8 +21,6 @@ import org.slf4j.LoggerFactory;
  * succeed and be lost. So a call on a store costs one more request to the master, and two if it changes something or fails.
  */
 final class Namespace {
-    /** The URI of the cluster that serves a store: the settings name it. */
-    static final URI CLUSTER_OF_SETTINGS = URI.create(Cluster.SCHEME + ":///");
     /** The write type for stores, whose other users must see a file once it is closed. */
     static final String STORE_WRITE_TYPE = "cache-through";
 
@@ -33,19 +31,23 @@ final class Namespace {
     private final String store;
     /** Its clients do not ask the store. Null for the paths of Citius. */
     private final Cluster forLocations;
+    /** Null unless the job may read from the store while Citius is away. */
+    final Fallback fallback;
 
     /** The paths of Citius. */
     Namespace(Client client) {
         this.client = client;
         this.store = Route.storeOf(Cluster.SCHEME, null);
         this.forLocations = null;
+        this.fallback = null;
     }
 
     /** The paths of a store. The client asks the store, and those of the cluster do not. */
-    Namespace(Client client, URI store, Cluster forLocations) {
+    Namespace(Client client, URI store, Cluster forLocations, Fallback fallback) {
         this.client = client;
         this.store = Route.storeOf(store.getScheme(), store.getAuthority());
         this.forLocations = forLocations;
+        this.fallback = fallback;
     }
 
     interface Mounted<T> {
@@ -64,8 +66,17 @@ final class Namespace {
         return new Route(store, isStore() ? client.mounts() : ALL_OF_CITIUS, path);
     }
 
-    /** Makes a call that changes nothing. */
+    /** Makes a call that changes nothing, and on which no decision of Citius about a change depends. */
     <T> T read(String path, Mounted<T> mounted, Unmounted<T> unmounted) throws IOException {
+        return unlessAway(() -> send(path, mounted, unmounted), unmounted::call);
+    }
+
+    /** Makes the first call, or the second if the masters are away and the job may do without them. */
+    <T> T unlessAway(Client.Read<T> inCitius, Client.Read<T> inStore) throws IOException {
+        return fallback == null ? inCitius.call() : fallback.call(Client.Answering.MASTERS, inCitius, inStore);
+    }
+
+    private <T> T send(String path, Mounted<T> mounted, Unmounted<T> unmounted) throws IOException {
         Route route = route(path);
         if (route.mount == null) {
             return unmounted.call();
@@ -78,9 +89,9 @@ final class Namespace {
         }
     }
 
-    /** Makes a call that changes something. */
+    /** Makes a call that changes something. It fails without Citius, which alone knows whether the path is mounted. */
     <T> T change(String path, Mounted<T> mounted, Unmounted<T> unmounted) throws IOException {
-        return read(path, route -> {
+        return send(path, route -> {
             T result = mounted.call(route);
             checkStillMounted(route);
             return result;

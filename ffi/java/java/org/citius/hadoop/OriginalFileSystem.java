@@ -1,11 +1,15 @@
 package org.citius.hadoop;
 
+import java.io.FileNotFoundException;
 import java.io.IOException;
 import java.io.InterruptedIOException;
 import java.net.URI;
 import java.security.PrivilegedExceptionAction;
 import java.util.Map;
 import org.apache.hadoop.conf.Configuration;
+import org.apache.hadoop.fs.EtagSource;
+import org.apache.hadoop.fs.FSDataInputStream;
+import org.apache.hadoop.fs.FileStatus;
 import org.apache.hadoop.fs.FileSystem;
 import org.apache.hadoop.fs.FilterFileSystem;
 import org.apache.hadoop.fs.LocatedFileStatus;
@@ -16,8 +20,13 @@ import org.apache.hadoop.fs.RemoteIterator;
 import org.apache.hadoop.fs.UnsupportedFileSystemException;
 import org.apache.hadoop.security.UserGroupInformation;
 import org.apache.hadoop.util.ReflectionUtils;
+import org.apache.hadoop.util.functional.FutureIO;
+import org.citius.hadoop.FallbackContent.VersionMissing;
 
-/** The file system that would serve a store without Citius. It gets the paths that are not mounted. */
+/**
+ * The file system that would serve a store without Citius. It gets the paths that are not mounted, and the reads of a
+ * {@link Fallback}.
+ */
 final class OriginalFileSystem extends FilterFileSystem {
     private static final String S3A = "org.apache.hadoop.fs.s3a.S3AFileSystem";
     /** For the schemes that have no default in Hadoop. */
@@ -63,6 +72,26 @@ final class OriginalFileSystem extends FilterFileSystem {
             throw new IOException(advice, error);
         }
         throw new IOException(advice);
+    }
+
+    /** Opens a file whose reads all fail unless it has this ETag. */
+    FSDataInputStream openVersion(Path path, String etag) throws IOException {
+        // One check at the open would not do: a stream sends a new request after a seek, or if its connection breaks.
+        Configuration conf = fs.getConf();
+        if (!fs.getClass().getName().equals(S3A) || !conf.getTrimmed("fs.s3a.change.detection.source", "etag").equalsIgnoreCase("etag")
+                || !conf.getTrimmed("fs.s3a.change.detection.mode", "server").matches("(?i)server|client")) {
+            throw new VersionMissing("only S3A with its change detection by ETag is known to stay with one version");
+        }
+        try {
+            FileStatus status = fs.getFileStatus(path);
+            String found = ((EtagSource) status).getEtag();
+            if (found == null || !found.replace("\"", "").equals(etag)) {
+                throw new VersionMissing("the file was replaced there");
+            }
+            return FutureIO.awaitFuture(fs.openFile(path).withFileStatus(status).build());
+        } catch (FileNotFoundException error) {
+            throw new VersionMissing("the file was removed there");
+        }
     }
 
     // These two are protected, and so only a subclass can call them.

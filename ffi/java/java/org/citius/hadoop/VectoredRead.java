@@ -10,7 +10,7 @@ import java.util.concurrent.CompletableFuture;
 import java.util.function.IntConsumer;
 import java.util.function.IntFunction;
 import org.apache.hadoop.fs.FileRange;
-import org.citius.ReadableFile;
+import org.citius.FileContent;
 
 /**
  * Reads many ranges of a file with one call of the native library, which asks all workers at the same time.
@@ -20,7 +20,7 @@ import org.citius.ReadableFile;
 final class VectoredRead {
     private VectoredRead() {}
 
-    static void read(ReadableFile file, List<? extends FileRange> ranges, IntFunction<ByteBuffer> allocate,
+    static void read(FileContent file, List<? extends FileRange> ranges, IntFunction<ByteBuffer> allocate,
             IntConsumer counter) throws IOException {
         check(file.size(), ranges);
         List<ByteBuffer> buffers = new ArrayList<>();

@@ -87,6 +87,21 @@ final class BucketTests {
     }
 
     @Test
+    void onlyReadsGoToTheBucketWithoutCitius() throws Exception {
+        Configuration settings = use(false);
+        Path file = new Path(lake, "file");
+        Installation.write(file, "content");
+        settings.setString("fs.citius.schemes", "s3");
+        settings.setString("fs.citius.master", "127.0.0.1:1");
+        settings.setString("fs.citius.fallback.to.store", "true");
+        Installation.load(settings);
+        assertEquals("content", Installation.read(file));
+        assertEquals(7, lake.getFileSystem().listStatus(lake)[0].getLen());
+        assertThrows(IOException.class, () -> Installation.write(new Path(lake, "new"), ""));
+        assertThrows(IOException.class, () -> lake.getFileSystem().createRecoverableWriter().open(new Path(lake, "sink")));
+    }
+
+    @Test
     void checkpointIsContinuedWithAndWithoutCitius() throws Exception {
         String first = runJob(false, 1, null);
         List<String> second = new ArrayList<>();
