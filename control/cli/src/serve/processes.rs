@@ -83,7 +83,7 @@ pub(crate) fn run_local(
         {
             error.report(global.json);
         }
-        s3::stop(s3).await;
+        s3::stop(s3, stop_limit(&args.worker, &mut stop)).await;
         drop(executor);
         if args.ephemeral && !drain_backlog(&master, &mut stop).await {
             shut_down(worker.stop()).await;
@@ -169,10 +169,10 @@ pub(crate) fn run_worker(global: &GlobalArgs, args: &WorkerArgs, mut settings: V
     let tls = Tls::prepare(&args.tls, &token)?;
     let s3 = s3::prepare(&args.worker.s3, &tls, None, args.advertise.as_deref())?;
     run_on(&cores, async {
-        wait_for_master(&master).await;
+        let endpoint = Endpoint::new(master.clone(), token.clone()).remembering_masters_in(home.dir().join("masters"));
+        wait_for_master(&endpoint.all_masters()).await;
         show_worker_defaults(&mut settings, &home, &master, shards);
         home.write_settings(&settings)?;
-        let endpoint = Endpoint::new(master.clone(), token.clone());
         let config = worker_config(&home, &endpoint, &args.worker, &cores, shards, &master)?;
         let worker = start_worker(&home, WorkerConfig { advertise: args.advertise.clone(), cluster, ..config }).await?;
         worker.cluster().map_or(Ok(()), |cluster| home.write_cluster(cluster))?;
@@ -187,7 +187,7 @@ pub(crate) fn run_worker(global: &GlobalArgs, args: &WorkerArgs, mut settings: V
             print_together(&lines);
         }
         wait_for_stop(&worker, &mut stop).await;
-        s3::stop(s3).await;
+        s3::stop(s3, stop_limit(&args.worker, &mut stop)).await;
         drop(executor);
         stop_worker(global, &args.worker, worker, &mut stop).await;
         Ok(())
@@ -205,11 +205,14 @@ async fn wait_for_stop(worker: &Worker, stop: &mut StopSignals) -> bool {
     }
 }
 
+/// Ends when a step of the stop has had its time.
+async fn stop_limit(flags: &WorkerFlags, stop: &mut StopSignals) {
+    let _ = tokio::time::timeout(flags.stop_timeout, stop.next_interrupt()).await;
+}
+
 /// Saves the data that only the worker holds, and stops it.
 async fn stop_worker(global: &GlobalArgs, flags: &WorkerFlags, worker: Worker, stop: &mut StopSignals) {
-    let limit = async {
-        let _ = tokio::time::timeout(flags.stop_timeout, stop.next_interrupt()).await;
-    };
+    let limit = stop_limit(flags, stop);
     worker.drain(if flags.stop_timeout.is_zero() { None } else { Some(Box::pin(limit)) }).await;
     shut_down(async { warm_restart::print_kept(global, flags, worker.stop().await) }).await;
 }
@@ -338,7 +341,7 @@ fn worker_config(
     Ok(WorkerConfig {
         worker: home.worker_id()?,
         incarnation: incarnation(),
-        master: endpoint.master.clone(),
+        master: endpoint.all_masters(),
         cluster: None,
         token: endpoint.token.clone(),
         data_listen,

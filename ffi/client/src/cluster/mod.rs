@@ -3,6 +3,8 @@
 
 pub(crate) mod fallback;
 pub(crate) mod master;
+pub(crate) mod masters_file;
+pub(crate) mod probe;
 pub(crate) mod retry;
 pub(crate) mod routes;
 pub(crate) mod session;
