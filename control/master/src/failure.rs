@@ -32,7 +32,7 @@ pub(crate) fn of_store(action: &str, error: &StoreError, path: &NamespacePath) -
         Status::NotADirectory => format!("{path} is not a directory"),
         Status::IsADirectory => format!("{path} is a directory"),
         Status::NotEmpty => format!("{path} is a directory with entries: delete them first, or delete recursively"),
-        _ => error.to_message(action, path),
+        _ => return error.to_failure(action, path).caused_by(Cause::Store),
     };
     Failure::new(status, words).caused_by(Cause::Store)
 }

@@ -154,12 +154,15 @@ pub struct Failure {
     /// The cause, where the status does not tell it.
     #[rkyv(with = Added<108>)]
     pub cause: Cause,
+    /// If the rate limit of an under-store is reached, the seconds until a request can succeed; otherwise 0.
+    #[rkyv(with = Added<120>)]
+    pub retry_after_s: u32,
 }
 
 impl Failure {
     /// A failure without a ring.
     pub fn new(status: Status, message: impl Into<String>) -> Self {
-        Self { status, message: message.into(), ring: None, cause: Cause::Unspecified }
+        Self { status, message: message.into(), ring: None, cause: Cause::Unspecified, retry_after_s: 0 }
     }
 
     /// A failure with [`Status::InvalidArgument`].

@@ -18,6 +18,7 @@ pub struct Error(Arc<Detail>);
 struct Detail {
     status: Status,
     cause: Cause,
+    retry_after_s: u32,
     message: String,
     path: Option<String>,
     address: Option<String>,
@@ -40,15 +41,34 @@ impl Error {
     /// An error of a layer above the client.
     pub fn new(status: Status, message: impl Into<String>) -> Self {
         let message = message.into();
-        Self(Arc::new(Detail { status, cause: Cause::Unspecified, message, path: None, address: None, source: None }))
+        Self(Arc::new(Detail {
+            status,
+            cause: Cause::Unspecified,
+            retry_after_s: 0,
+            message,
+            path: None,
+            address: None,
+            source: None,
+        }))
     }
 
     /// The error for a failure on the connection to `address`.
     pub(crate) fn from_fault(fault: Fault, address: &str) -> Self {
         let (status, message) = (fault.status(), fault.describe(address));
-        let cause = if let Fault::Failed(failure) = &fault { failure.cause } else { Cause::Unspecified };
+        let (cause, retry_after_s) = match &fault {
+            Fault::Failed(failure) => (failure.cause, failure.retry_after_s),
+            _ => (Cause::Unspecified, 0),
+        };
         let address = Some(address.to_owned());
-        Self(Arc::new(Detail { status, cause, message, path: None, address, source: Some(Arc::new(fault)) }))
+        Self(Arc::new(Detail {
+            status,
+            cause,
+            retry_after_s,
+            message,
+            path: None,
+            address,
+            source: Some(Arc::new(fault)),
+        }))
     }
 
     /// Marks this as a failure to read the token.
@@ -96,6 +116,11 @@ impl Error {
     /// credentials, and not the caller's rights.
     pub fn is_from_store(&self) -> bool {
         self.0.cause == Cause::Store
+    }
+
+    /// If the rate limit of an under-store is reached, the time until a call can succeed.
+    pub fn retry_after(&self) -> Option<core::time::Duration> {
+        (self.0.retry_after_s > 0).then(|| core::time::Duration::from_secs(self.0.retry_after_s.into()))
     }
 
     /// The failed action, the reason and what to do, without the path.
@@ -198,7 +223,8 @@ impl std::error::Error for Error {
 impl From<Failure> for Error {
     fn from(failure: Failure) -> Self {
         let mut error = Self::new(failure.status, failure.message);
-        Arc::make_mut(&mut error.0).cause = failure.cause;
+        let detail = Arc::make_mut(&mut error.0);
+        (detail.cause, detail.retry_after_s) = (failure.cause, failure.retry_after_s);
         error
     }
 }

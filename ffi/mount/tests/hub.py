@@ -40,6 +40,7 @@ class Hub:
     renamed: dict = field(default_factory=dict)
     # The faults. `broken_bodies` counts down the downloads that stall halfway.
     status: int | None = None
+    window_s: int = 240
     sends_wrong_bytes: bool = False
     broken_bodies: int = 0
     signature: str = "first"
@@ -93,7 +94,7 @@ class Handler(http.server.BaseHTTPRequestHandler):
         self.hub.requests.append(path)
         token = self.headers["Authorization"]
         if self.hub.status:
-            return self.reply(self.hub.status, {"RateLimit": '"api";r=0;t=240'})
+            return self.reply(self.hub.status, {"RateLimit": f'"api";r=0;t={self.hub.window_s}'})
         if token not in (None, f"Bearer {TOKEN}"):
             return self.reply(401, {"X-Error-Message": "Invalid credentials in Authorization header"})
         if path == "/api/whoami-v2":

@@ -274,9 +274,27 @@ def test_errors_say_what_is_wrong(hub, cluster, directory, monkeypatch):
     hub.status = 429
     hub.requests.clear()
     assert (
-        "rate limit is reached: try again in 240 s" in error_of(cluster, "ls", "/hub/acme/model")
+        "rate limit is reached for 240 s" in error_of(cluster, "ls", "/hub/acme/model")
         and len(hub.requests) == 1
     )
+
+
+def test_the_rate_limit_is_passed_on_or_waited_for(hub, cluster, here):
+    # Without this, the worker would wait out a short window by itself.
+    cluster.run("mount", "set", "/hub", "--option=retries_max=0")
+    client = client_of(cluster)
+    assert (here / "acme/model/config.json").exists()
+    hub.status = 429
+    for path in "acme/model/resolve/main/config.json", "api/models/acme/other/revision/main":
+        answer = httpx2.get(f"{client.endpoint}/{path}", headers={"Authorization": f"Bearer {client.token}"})
+        assert (answer.status_code, answer.headers["Retry-After"]) == (429, "240")
+    hub.window_s = 2
+    hub.requests.clear()
+    with ThreadPoolExecutor() as pool:
+        content = pool.submit((here / "acme/model/config.json").read_bytes)
+        wait_until(lambda: content.done() or sum("/resolve/" in request for request in hub.requests) > 2)
+        hub.status = None
+        assert content.result() == MODEL["config.json"]
 
 
 def test_a_missing_repository_may_be_mistyped_or_private(cluster, directory):

@@ -17,9 +17,6 @@ pub(super) struct Known {
     /// The last listing of the attribute objects, or `None` before the first.
     listing: Option<Listing>,
     directories: BTreeMap<String, Directory>,
-    /// The bucket counts as unreachable until this time. Meanwhile, requests for mounts below this bucket's mount point
-    /// use the last known attributes of their ancestor directories, instead of waiting for this bucket.
-    pub(super) away_until_ms: u64,
 }
 
 /// The rights that come from above the mounted prefix, or the reason why they cannot be read.
@@ -130,6 +127,11 @@ impl Known {
             None => !directory.is_empty() && is_listing_sure && listed.is_none(),
             Some(Directory { loaded: None, .. }) => false,
         }
+    }
+
+    /// Whether the listing is fresh, and all of these directories are loaded.
+    pub(super) fn has_all<'a>(&mut self, mut directories: impl Iterator<Item = &'a str>, now_ms: u64) -> bool {
+        self.is_fresh(now_ms) && directories.all(|directory| self.is_loaded(directory, now_ms))
     }
 
     /// The attribute object of a directory in the last listing: `Some(None)` if it has none, `None` if that is unknown.

@@ -147,17 +147,17 @@ impl MountedBucket {
     /// Loads the attributes of directories in this bucket that are ancestors of a nested mount. An outage of this
     /// bucket is ignored, so that the nested mount stays usable. The last known attributes then apply: they were loaded
     /// when the nested mount was added, and are never evicted.
-    pub(super) async fn load_unless_away(&self, directories: Vec<String>) -> Result<(), Failure> {
-        if self.leader.now_ms() < self.state.known.lock().away_until_ms {
-            return Ok(());
+    pub(super) async fn load_if_reachable(&self, directories: Vec<String>) {
+        if self.state.known.lock().listed_ms().is_some() {
+            drop(self.list_if_stale().await);
         }
-        let bucket = self.clone();
-        let loading = self.leader.runtime.spawn(async move { bucket.load_all(directories).await });
-        match tokio::time::timeout(OPTIONAL_TIMEOUT, loading).await {
-            Ok(Ok(Ok(()))) => {}
-            _ => self.state.known.lock().away_until_ms = self.leader.now_ms() + LISTING_AGE_MS_MIN,
+        // A load that needs no request must not count as an answer of the store.
+        if !self.state.known.lock().has_all(directories.iter().map(String::as_str), self.leader.now_ms()) {
+            let bucket = self.clone();
+            drop(
+                self.mounted.outage.ask(&self.leader.runtime, async move { bucket.load_all(directories).await }).await,
+            );
         }
-        Ok(())
     }
 
     pub(super) async fn load(&self, directory: &str) -> Result<(), Failure> {

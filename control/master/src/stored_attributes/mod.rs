@@ -133,20 +133,23 @@ impl StoredAttributes {
     /// Whether the attributes that govern a path are already in memory, so that a request can skip [`Self::load`].
     #[inline]
     pub(crate) fn is_loaded(&self, state: &State, path: &str, now_ms: u64) -> bool {
+        self.is_loaded_in(usize::MAX, state, path, now_ms)
+    }
+
+    /// As [`Self::is_loaded`], for only the innermost `mounts` of those that lead to the path.
+    fn is_loaded_in(&self, mounts: usize, state: &State, path: &str, now_ms: u64) -> bool {
         if !self.leader.stores.has_remote() {
             return true;
         }
         let Ok(path) = NamespacePath::parse(path) else { return true };
         let buckets = self.buckets.read();
-        directories_above(state, &path).chunk_by(|one, other| one.0 == other.0).enumerate().all(|(level, of_mount)| {
+        directories_above(state, &path).chunk_by(|one, other| one.0 == other.0).take(mounts).all(|of_mount| {
             let mount = of_mount[0].0;
             let Some(bucket) = buckets.get(&mount) else {
                 let is_bucket = |mounted: Arc<Mounted>| mounted.open().is_some_and(|store| store.bucket().is_some());
                 return !state.is_bucket(mount) && !self.leader.stores.get(mount).is_some_and(is_bucket);
             };
-            let mut known = bucket.known.lock();
-            (level > 0 && now_ms < known.away_until_ms)
-                || (known.is_fresh(now_ms) && of_mount.iter().all(|(_, directory)| known.is_loaded(directory, now_ms)))
+            bucket.known.lock().has_all(of_mount.iter().map(|(_, directory)| *directory), now_ms)
         })
     }
 
@@ -163,8 +166,11 @@ impl StoredAttributes {
             if path.contains(ESCAPE) {
                 Box::pin(self.load_hidden_directories(path)).await?;
             }
-            // This is a loop because one directory may be evicted while another is being loaded.
-            while !self.leader.state(|state| self.is_loaded(state, path, self.leader.now_ms())) {
+            // This is a loop because one directory may be evicted while another is being loaded. The buckets of outer
+            // mounts get one attempt, because they may be away.
+            let mut mounts = usize::MAX;
+            while !self.leader.state(|state| self.is_loaded_in(mounts, state, path, self.leader.now_ms())) {
+                mounts = 1;
                 let path = NamespacePath::parse(path)?;
                 let is_optional = self.leader.state(|state| match state.resolve(&path).map(|found| found.overlay) {
                     // The directories above an unpersisted file were already loaded when it was created.
@@ -249,7 +255,7 @@ impl StoredAttributes {
             let directories = of_mount.iter().map(|(_, directory)| directory.to_string()).collect();
             match level {
                 0 => bucket.load_all(directories).await?,
-                _ => bucket.load_unless_away(directories).await?,
+                _ => bucket.load_if_reachable(directories).await,
             }
         }
         Ok(())

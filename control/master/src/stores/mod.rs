@@ -4,10 +4,8 @@
 //! - `catalog` lets a versioned under-store keep key-value records in the Raft log, such as the commit of a branch.
 //! - `directories` is the in-memory under-store of a scratch directory (a cache-only mount).
 //! - `folder_permissions` reads owners, modes and ACLs from a local-folder under-store.
-//! - `outage` notices that a store is away, so that readers can be served from expired metadata.
 
 mod catalog;
 pub(crate) mod directories;
 pub(crate) mod folder_permissions;
-mod outage;
 pub(crate) mod table;

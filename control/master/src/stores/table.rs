@@ -12,7 +12,9 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use citius_understore::{Folder, KeptAttributes, MountSpec as StoreSpec, Registry, Traffic, UnderStore, redact};
+use citius_understore::{
+    Folder, KeptAttributes, MountSpec as StoreSpec, Outage, Registry, Traffic, UnderStore, redact,
+};
 use citius_wire::units::{SECTOR_BYTES, parse_size};
 use citius_wire::{
     Failure, MountId, NamePatterns, NamespacePath, ReadType, SCRATCH_SIZE_OPTION, SCRATCH_URI, Secret, Status,
@@ -22,7 +24,6 @@ use parking_lot::{Mutex, RwLock};
 
 use super::catalog::LoggedCatalog;
 use super::folder_permissions::FolderPermissions;
-use super::outage::Outage;
 use crate::metadata_cache::SyncInterval;
 use crate::raft::Raft;
 use crate::state::{Mount, MountSpec};

@@ -415,7 +415,11 @@ impl Error {
     /// Converts the error to the `Failure` that a client gets. `action` says what was being done to `path`, such as
     /// "reading". The message contains no secret.
     pub fn to_failure(&self, action: &str, path: impl fmt::Display) -> Failure {
-        Failure::new(self.status(), self.to_message(action, path))
+        let retry_after_s = match self {
+            Self::Throttled { retry_after: Some(pause), .. } => pause.as_secs().clamp(1, u32::MAX.into()) as u32,
+            _ => 0,
+        };
+        Failure { retry_after_s, ..Failure::new(self.status(), self.to_message(action, path)) }
     }
 
     /// Formats the action, the path and the cause, without repeating the path.

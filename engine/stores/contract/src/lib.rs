@@ -26,6 +26,7 @@
 //! | `bridge.rs` | [`Bridge`]: fetches for threads that must not block |
 //! | `name_order.rs` | converts key order to name order in bounded memory |
 //! | `traffic/` | [`Traffic`]: concurrency limit, retries, circuit breaker, bandwidth limit and counters of a mount |
+//! | `outage.rs` | [`Outage`]: lets callers with an older answer stop waiting for a store that is away |
 //! | `diagnose.rs` | [`diagnose`]: step-by-step check of a mount, for `citius mount check` |
 //! | `path.rs`, `secret.rs`, `error.rs` | used by all of them |
 //!
@@ -44,6 +45,7 @@ mod local;
 mod mount;
 mod mounted;
 pub mod name_order;
+mod outage;
 mod path;
 mod read_only;
 mod registry;
@@ -70,6 +72,7 @@ pub use error::{Advice, Error, Result, Source};
 pub use fence::{Fence, Lease, catch_up_time, report_progress};
 pub use local::{CallTimeouts, Folder, LocalDirectory, LocalStore, LocalVersion, Stability};
 pub use mount::{MountSpec, with_lowercase_scheme};
+pub use outage::Outage;
 pub use path::{COMPONENT_BYTES_MAX, PATH_BYTES_MAX, STAGING, StorePath, check_component, is_reserved};
 pub use registry::{Backend, FOLDERS, Open, Registry};
 pub use secret::{is_shown, redact};

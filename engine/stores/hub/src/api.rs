@@ -1,20 +1,26 @@
 //! Sends requests to the Hugging Face Hub and interprets its errors, in the same way as huggingface_hub 2.8.
 
 use std::ops::Range;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
 
 use citius_hub::{EntryType, Kind, Place, Repository, TreeEntry, is_object_id};
-use citius_store_http::{BufferedResponse, Request, ServiceClient, StreamedResponse, encode_path};
-use citius_understore::{Advice, Call, Error, Idempotency, Operation, Result, Traffic};
+use citius_store_http::{BufferedResponse, Request, ServiceClient, StreamedResponse, encode_path, retry_after};
+use citius_understore::{Advice, Call, Error, Idempotency, Operation, Outage, Result, Traffic};
 use http::Method;
 use object_store::client::HttpClient;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
+use tokio::runtime::Handle;
 use url::Url;
 
 /// The maximum number of pages in one listing. A page has up to 1,000 entries, and the Hub allows 10,000 entries in a
 /// directory.
 const PAGES_MAX: usize = 64;
+const OWNER_PAGES_MAX: usize = 5;
 const MESSAGE_CHARS_MAX: usize = 300;
+/// The pause after a 429 that does not say when its window ends.
+const RETRY_AFTER_DEFAULT: Duration = Duration::from_secs(10);
 /// The Hub's message for a wrong token. Nothing else distinguishes that case from a hidden repository.
 const WRONG_TOKEN: &str = "Invalid credentials in Authorization header";
 
@@ -30,6 +36,7 @@ static ADVICE: Advice = Advice {
 pub(crate) struct Api {
     pub(crate) client: ServiceClient,
     pub(crate) has_token: bool,
+    outage: Arc<Outage>,
 }
 
 /// The commit to which a revision, such as a branch or a tag, resolves.
@@ -43,7 +50,7 @@ pub(crate) struct Commit {
 impl Api {
     pub(crate) fn new(http: HttpClient, traffic: Traffic, endpoint: &Url, has_token: bool) -> Self {
         let endpoint = endpoint.as_str().trim_end_matches('/').to_owned();
-        Self { client: ServiceClient::new(http, traffic, endpoint, &ADVICE, None), has_token }
+        Self { client: ServiceClient::new(http, traffic, endpoint, &ADVICE, None), has_token, outage: Outage::new() }
     }
 
     /// Checks that the Hub is reachable, that it accepts the token, and that the mounted name exists. Mirrors of the
@@ -105,8 +112,17 @@ impl Api {
         Ok(entries)
     }
 
+    /// The names of an owner's repositories. There are none if the Hub is away, or does not list them, as with mirrors.
+    pub(crate) async fn names_unless_away(self: &Arc<Self>, kind: Kind, owner: String) -> Vec<String> {
+        let api = Arc::clone(self);
+        let names = async move {
+            api.names_of(kind, &owner, OWNER_PAGES_MAX).await.map_err(|error| error.to_failure("listing", &owner))
+        };
+        self.outage.ask(&Handle::current(), names).await.and_then(|names| names.ok()).unwrap_or_default()
+    }
+
     /// The names of an owner's repositories on the first `pages_max` pages of the listing.
-    pub(crate) async fn names_of(&self, kind: Kind, owner: &str, pages_max: usize) -> Result<Vec<String>> {
+    async fn names_of(&self, kind: Kind, owner: &str, pages_max: usize) -> Result<Vec<String>> {
         #[derive(Deserialize)]
         struct Listed {
             id: String,
@@ -135,7 +151,11 @@ impl Api {
     /// Sends a GET request, and returns a response of up to 8 MiB. An error status becomes an error that names `shown`.
     pub(crate) async fn get(&self, url: String, shown: &str, operation: Operation) -> Result<BufferedResponse> {
         let answer = self.client.send(&request(url, shown, operation)).await?;
-        if answer.status.is_success() { Ok(answer) } else { Err(self.refusal(shown, &answer)) }
+        if !answer.status.is_success() {
+            return Err(self.refusal(shown, &answer));
+        }
+        self.outage.note_answer();
+        Ok(answer)
     }
 
     pub(crate) async fn get_range(
@@ -163,11 +183,11 @@ impl Api {
             // Treat 401 like 404, because the Hub does not reveal whether a private repository exists.
             (401 | 404, _) => self.missing(ADVICE.bucket, shown, ADVICE.missing_bucket),
             (403, _) => Error::PermissionDenied { path: shown.to_owned(), reason },
-            // Do not return `Throttled`, because clients would retry it for a minute without showing the reason.
             (429, _) => {
-                let when = answer.header("retry-after").map_or("later".to_owned(), |seconds| format!("in {seconds} s"));
-                let remedy = if self.has_token { "" } else { ", or raise it with a token from `hf auth login`" };
-                Error::store(shown, format!("the Hub's rate limit is reached: try again {when}{remedy}"))
+                let pause = retry_after(&answer.headers, SystemTime::now()).unwrap_or(RETRY_AFTER_DEFAULT);
+                let remedy = if self.has_token { "" } else { ", and a token from `hf auth login` raises it" };
+                let reason = format!("the Hub's rate limit is reached for {} s{remedy}", pause.as_secs());
+                Error::Throttled { endpoint: self.client.endpoint.clone(), reason, retry_after: Some(pause) }
             }
             _ => Error::store(shown, format!("the Hub answers {reason}; try again later")),
         }

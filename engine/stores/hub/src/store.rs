@@ -6,7 +6,6 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
-use std::time::Duration;
 
 use async_trait::async_trait;
 use citius_hub::{BRANCH_ATTRIBUTE, COMMIT_ATTRIBUTE, EntryType, NO_OWNER, Place, Repository, is_object_id};
@@ -20,11 +19,6 @@ use futures::{StreamExt, TryFutureExt, stream};
 use crate::api::Api;
 use crate::content::{Content, token_of};
 use crate::revisions::{Listed, Revision, Revisions};
-
-/// Time limit for listing an owner's repositories at the Hub. After a timeout or a refusal, only the repositories that
-/// have been used are shown.
-const OWNER_LISTING_TIMEOUT: Duration = Duration::from_secs(5);
-const OWNER_PAGES_MAX: usize = 5;
 
 #[derive(Clone)]
 pub(crate) struct HubStore {
@@ -72,10 +66,8 @@ impl HubStore {
         let mut names = Vec::from_iter(used.filter_map(|path| path.split('/').next().map(str::to_owned)));
         if let Place::Owner(kind, owner) = &place
             && owner != NO_OWNER
-            && let Ok(Ok(listed)) =
-                tokio::time::timeout(OWNER_LISTING_TIMEOUT, self.api.names_of(*kind, owner, OWNER_PAGES_MAX)).await
         {
-            names.extend(listed);
+            names.extend(self.api.names_unless_away(*kind, owner.clone()).await);
         }
         Ok(names.into_iter().map(|name| (name, Stat::dir(0))).collect())
     }

@@ -136,8 +136,15 @@ impl<'a> Retry<'a> {
         }
         let runtime = self.client.config.runtime;
         let waited = runtime.elapsed(*self.waiting_since.get_or_insert(runtime.now()));
-        if !self.client.config.may_wait(&error, waited) {
+        if !self.client.config.may_wait(&error, waited + error.retry_after().unwrap_or_default()) {
             return Err(self.give_up(error, waited));
+        }
+        if let Some(pause) = error.retry_after() {
+            // A caller that cannot wait for the end of a rate limit learns of it at once, and can pass it on.
+            if self.deadline.remaining().is_none_or(|left| left <= pause) {
+                return Err(error);
+            }
+            runtime.sleep(pause).await;
         }
         if !self.backoff.pause(self.deadline).await {
             return Err(self.give_up(error, self.deadline.allowed()));

@@ -21,6 +21,8 @@ pub(super) enum Refusal {
     WrongRange,
     TooManyEntries,
     Denied(String),
+    /// The rate limit of the Hub itself is reached, for this many seconds.
+    RateLimited(String, u64),
     Failed(String),
 }
 
@@ -57,6 +59,8 @@ impl Refusal {
             // Report a permission error as `GatedRepo`, because huggingface_hub shows any other refusal as a network
             // error.
             Self::Denied(message) => (403, "GatedRepo", message.clone()),
+            Self::RateLimited(message, _) => (429, "", message.clone()),
+            // Never 503, at which `snapshot_download` can return an incomplete folder as a success.
             Self::Failed(message) => (502, "", message.clone()),
         };
         let mut response = json_response(&serde_json::json!({"error": message}));
@@ -65,6 +69,10 @@ impl Refusal {
         set_header(&mut response, "x-error-message", &message);
         if let Self::NoEntry(commit) = &self {
             set_header(&mut response, "x-repo-commit", commit);
+        }
+        if let Self::RateLimited(_, seconds) = &self {
+            set_header(&mut response, "retry-after", &seconds.to_string());
+            set_header(&mut response, "ratelimit", &format!("\"api\";r=0;t={seconds}"));
         }
         response
     }
@@ -75,6 +83,7 @@ impl From<citius_client::Error> for Refusal {
         match error.status() {
             Status::Unauthenticated => Self::WrongToken,
             Status::PermissionDenied => Self::Denied(error.to_string()),
+            _ if let Some(pause) = error.retry_after() => Self::RateLimited(error.to_string(), pause.as_secs()),
             _ => Self::Failed(error.to_string()),
         }
     }

@@ -43,7 +43,7 @@ impl<'a> Snapshot<'a> {
             match Self::find_in(client, &mount.path, &top, repository).await {
                 Ok(snapshot) => return Ok(snapshot),
                 Err(Refusal::NotMounted(_)) => {}
-                Err(outage @ Refusal::Failed(_)) => return Err(outage),
+                Err(outage @ (Refusal::Failed(_) | Refusal::RateLimited(..))) => return Err(outage),
                 Err(refusal) => first_refusal = first_refusal.or(Some(refusal)),
             }
         }

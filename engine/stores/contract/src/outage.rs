@@ -1,8 +1,9 @@
 //! Notices that an under-store is away, for the callers that have an older answer to fall back on.
 //!
 //! Their requests run in tasks of their own, so a store that is merely slow still refreshes the caches. The store is
-//! *away* while such a request has been unanswered for [`SILENCE_MAX`], like all others. No further one is sent
-//! then. Once they have ended the store is asked again, so a caller after a quiet time gets a current answer.
+//! *away* once such requests have run for [`SILENCE_MAX`] in all without any answer. From then on no caller waits, and
+//! one request at a time finds out whether the store is back. An outage is forgotten after [`OUTAGE_AGE_MAX`] without
+//! requests, so a caller after a quiet time gets a current answer.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,15 +15,20 @@ use tokio::time::{Instant, timeout_at};
 
 /// How long callers wait for a silent store.
 const SILENCE_MAX: Duration = Duration::from_secs(2);
-/// A mount counts as degraded for this long after it has served expired metadata.
-const DEGRADED_DURATION: Duration = Duration::from_secs(30);
+/// How long an outage counts as going on after its last sign.
+const OUTAGE_AGE_MAX: Duration = Duration::from_secs(30);
 
-pub(crate) struct Outage(Mutex<State>);
+/// Whether one under-store is away.
+#[derive(Debug)]
+pub struct Outage(Mutex<State>);
 
+#[derive(Debug)]
 struct State {
     running_requests: usize,
-    /// Since when the running requests have waited, or the store's last answer if that came later.
+    /// Since when requests have gone unanswered. Time without a running request moves it forward.
     silent_since: Instant,
+    /// When the last request ended.
+    ended_at: Instant,
     /// When expired metadata was last served, unless the store has answered since.
     stale_at: Option<Instant>,
     stale_answers: u64,
@@ -33,7 +39,9 @@ struct RunningRequest(Arc<Outage>);
 
 impl Drop for RunningRequest {
     fn drop(&mut self) {
-        self.0.0.lock().running_requests -= 1;
+        let mut state = self.0.0.lock();
+        state.running_requests -= 1;
+        state.ended_at = Instant::now();
     }
 }
 
@@ -43,13 +51,15 @@ fn is_outage(failure: &Failure) -> bool {
 }
 
 impl Outage {
-    pub(crate) fn new() -> Arc<Self> {
-        let state = State { running_requests: 0, silent_since: Instant::now(), stale_at: None, stale_answers: 0 };
+    /// Starts with a store that is not away.
+    pub fn new() -> Arc<Self> {
+        let now = Instant::now();
+        let state = State { running_requests: 0, silent_since: now, ended_at: now, stale_at: None, stale_answers: 0 };
         Arc::new(Self(Mutex::new(state)))
     }
 
     /// Returns the store's answer to `request`, or `None` if it has failed to answer or is away.
-    pub(crate) async fn ask<T: Send + 'static>(
+    pub async fn ask<T: Send + 'static>(
         self: &Arc<Self>,
         runtime: &Handle,
         request: impl Future<Output = Result<T, Failure>> + Send + 'static,
@@ -71,7 +81,9 @@ impl Outage {
     fn begin_request(self: &Arc<Self>) -> Option<RunningRequest> {
         let mut state = self.0.lock();
         if state.running_requests == 0 {
-            state.silent_since = Instant::now();
+            let is_recent = state.ended_at.elapsed() < OUTAGE_AGE_MAX;
+            let silence = state.ended_at.saturating_duration_since(state.silent_since);
+            state.silent_since = Instant::now() - if is_recent { silence } else { Duration::ZERO };
         } else if state.silent_since.elapsed() >= SILENCE_MAX {
             return None;
         }
@@ -84,23 +96,26 @@ impl Outage {
         Some(self.0.lock().silent_since + SILENCE_MAX).filter(|deadline| Instant::now() < *deadline)
     }
 
-    pub(crate) fn note_answer(&self) {
+    /// Records that the store has answered a request, which ends an outage.
+    pub fn note_answer(&self) {
         let mut state = self.0.lock();
         (state.silent_since, state.stale_at) = (Instant::now(), None);
     }
 
-    pub(crate) fn note_stale_answer(&self) {
+    /// Records that a caller got expired metadata.
+    pub fn note_stale_answer(&self) {
         let mut state = self.0.lock();
         state.stale_at = Some(Instant::now());
         state.stale_answers += 1;
     }
 
     /// Whether the mount has lately served expired metadata, and its store has not answered since.
-    pub(crate) fn serves_stale(&self) -> bool {
-        self.0.lock().stale_at.is_some_and(|at| at.elapsed() < DEGRADED_DURATION)
+    pub fn serves_stale(&self) -> bool {
+        self.0.lock().stale_at.is_some_and(|at| at.elapsed() < OUTAGE_AGE_MAX)
     }
 
-    pub(crate) fn stale_answers(&self) -> u64 {
+    /// How often callers have got expired metadata.
+    pub fn stale_answers(&self) -> u64 {
         self.0.lock().stale_answers
     }
 }
@@ -121,11 +136,33 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn only_the_first_caller_waits_for_a_silent_store_and_it_is_asked_again_afterwards() {
+    async fn only_the_first_caller_waits_however_many_requests_time_out() {
         let outage = Outage::new();
         assert_eq!(ask(&outage, 30, Some(Status::TimedOut)).await, (None, 2));
-        assert_eq!(ask(&outage, 0, None).await, (None, 0));
-        tokio::time::sleep(Duration::from_secs(29)).await;
+        for _ in 0..20 {
+            assert_eq!(ask(&outage, 30, Some(Status::TimedOut)).await, (None, 0));
+            tokio::time::sleep(Duration::from_secs(7)).await;
+        }
+        // The next request in the background finds the store back.
+        assert_eq!(ask(&outage, 1, None).await, (None, 0));
+        tokio::time::sleep(Duration::from_secs(2)).await;
+        assert_eq!(ask(&outage, 1, None).await, (Some(Ok(())), 1));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_waits_for_requests_that_fail_sooner_add_up() {
+        let outage = Outage::new();
+        for waited in [1, 1, 0, 0] {
+            assert_eq!(ask(&outage, 1, Some(Status::UnderStore)).await, (None, waited));
+            tokio::time::sleep(Duration::from_secs(5)).await;
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_caller_after_a_quiet_time_gets_a_current_answer() {
+        let outage = Outage::new();
+        assert_eq!(ask(&outage, 3, Some(Status::TimedOut)).await, (None, 2));
+        tokio::time::sleep(OUTAGE_AGE_MAX + Duration::from_secs(2)).await;
         assert_eq!(ask(&outage, 1, None).await, (Some(Ok(())), 1));
     }
 
@@ -134,6 +171,8 @@ mod tests {
         let outage = Outage::new();
         assert_eq!(ask(&outage, 0, Some(Status::PermissionDenied)).await, (Some(Err(Status::PermissionDenied)), 0));
         assert_eq!(ask(&outage, 0, Some(Status::Unavailable)).await, (None, 0));
+        tokio::time::sleep(Duration::from_secs(5)).await;
+        assert_eq!(ask(&outage, 1, None).await, (Some(Ok(())), 1));
     }
 
     #[tokio::test(start_paused = true)]
