@@ -172,30 +172,30 @@ fn a_file_that_another_program_writes_takes_no_memory() {
     assert_eq!(used_bytes, 0);
 }
 
-/// Regression: readers waited for a worker that hung until their own time limit, though another could serve.
+/// The master is paused too, so the reads cannot have waited for the worker to leave the ring.
 #[test]
-fn files_of_a_hanging_worker_are_read_from_others() {
-    const FILES: usize = 20;
+fn a_hanging_worker_is_passed_by_until_it_answers() {
+    const FILES: usize = 40;
     let cluster = Cluster::start(2);
-    for i in 0..FILES {
-        put(cluster.data.path().join(format!("f{i}")), &noise(300_000 + i, i as u64));
-    }
-    let clients = [Local::Auto, Local::Never].map(|local| {
-        let client = cluster.master.client_with(Config { local, ..Config::default() });
-        assert!(read(&client, "/data/f0") == noise(300_000, 0));
-        client
+    // Local clients map the longer files.
+    let content = |i: usize| noise([300_000, 3 << 20][i % 2], i as u64);
+    (0..FILES).for_each(|i| put(cluster.data.path().join(format!("f{i}")), &content(i)));
+    let clients = [Local::Auto, Local::Never].map(|local| cluster.client(local));
+    let files = clients.each_ref().map(|client| {
+        assert!(read(client, "/data/f0") == content(0));
+        Vec::from_iter((0..FILES).map(|i| client.open(&format!("/data/f{i}")).unwrap()))
     });
-    cluster.workers[0].signal("STOP");
-    std::thread::scope(|scope| {
-        for client in &clients {
-            scope.spawn(|| {
-                for i in 0..FILES {
-                    assert!(read(client, &format!("/data/f{i}")) == noise(300_000 + i, i as u64), "f{i}");
-                }
-            });
-        }
+    let read_all = |files: &[File]| (0..FILES).for_each(|i| assert!(read_file(&files[i]) == content(i), "f{i}"));
+    [&cluster.workers[0], &cluster.master].iter().for_each(|process| process.signal("STOP"));
+    std::thread::scope(|scope| files.iter().for_each(|files| drop(scope.spawn(|| read_all(files)))));
+    [&cluster.master, &cluster.workers[0]].iter().for_each(|process| process.signal("CONT"));
+
+    // A substitute caches nothing.
+    poll("both workers cache their files", || {
+        read_all(&files[1]);
+        let is_cached = |i| cluster.master.json(&["stat", &format!("/data/f{i}")])["cached_bytes"] == content(i).len();
+        (0..FILES).all(is_cached).then_some(()).ok_or(String::new())
     });
-    cluster.workers[0].signal("CONT");
 }
 
 /// A third worker joins while one client reads and another writes.

@@ -168,6 +168,22 @@ fn a_copier_gets_past_a_source_that_hangs_and_one_that_is_dead() {
     hosts.workers[second].kill();
 }
 
+/// The copier itself would wait for the owner, and then fetch and keep the block.
+#[test]
+fn a_reader_does_not_wait_for_a_copy_from_an_owner_that_hangs() {
+    let hosts = Hosts::new("hung-owner", 2, &[10 * MIB]);
+    hosts.load();
+    let [reader] = hosts.others()[..] else { panic!("one host is the owner") };
+    let client = hosts.client(Some(reader));
+    let file = client.open("/lake/file0").unwrap();
+    hosts.workers[1 - reader].signal("STOP");
+    let mut found = vec![0; 10 * MIB];
+    file.read_exact_at(&mut found, 0).unwrap();
+    hosts.workers[1 - reader].signal("CONT");
+    assert!(found == hosts.files[0]);
+    assert_eq!(client.stats().maps, 0);
+}
+
 #[test]
 fn a_copier_leaves_a_source_that_is_slow() {
     let mut hosts = Hosts::new("slow-source", 0, &[40 * MIB]);

@@ -1,6 +1,7 @@
 //! How a client reaches its cluster: calls to the master, the routes to workers, and what happens while they do not
 //! answer.
 
+pub(crate) mod liveness;
 pub(crate) mod master;
 pub(crate) mod retry;
 pub(crate) mod routes;

@@ -1,5 +1,6 @@
 //! Maps blocks to connections: hash rings by epoch, and the peers of their workers.
 
+use crate::cluster::liveness::Liveness;
 use crate::config::{Local, RINGS_MAX};
 use citius_rpc::{Address, Checkout, Deadline, Fault, Peer, Peers, Usage};
 use citius_wire::{Epoch, Member, Owner, Place, Ring, WorkerId};
@@ -25,6 +26,7 @@ struct MemberRoutes {
     can_fall_back_to_tcp: bool,
     unix: Box<[OnceLock<Arc<Peer>>]>,
     tcp: Box<[OnceLock<Arc<Peer>>]>,
+    liveness: Arc<Liveness>,
 }
 
 impl Routes {
@@ -41,6 +43,7 @@ impl Routes {
                 can_fall_back_to_tcp: local == Local::Auto,
                 unix: empty_peer_cells(member),
                 tcp: empty_peer_cells(member),
+                liveness: Arc::default(),
             })
             .collect();
         Self { memory_bytes: ring.members.iter().map(Member::memory_bytes).sum(), ring, members }
@@ -69,6 +72,17 @@ impl Routes {
     pub(crate) fn lacks(&self, earlier: &Self, owner: Owner) -> bool {
         let member = &earlier.ring.members[owner.member];
         !self.ring.members.iter().any(|other| other.worker == member.worker && other.incarnation == member.incarnation)
+    }
+
+    pub(crate) fn liveness(&self, shard: Owner) -> &Arc<Liveness> {
+        &self.members[shard.member].liveness
+    }
+
+    /// The worker that reads a block for a hung owner: that of this host, which may have a copy, or else the next owner.
+    pub(crate) fn substitute(&self, place: Place, index: u32) -> Option<WorkerId> {
+        let answers = |worker: &WorkerId| self.shard(*worker, 0).is_some_and(|shard| !self.liveness(shard).is_hung());
+        let local = self.local_member().map(|member| &self.ring.members[member]);
+        local.into_iter().chain(self.ring.ranking(place, index)).map(|member| member.worker).find(answers)
     }
 
     /// All shards of the ring.

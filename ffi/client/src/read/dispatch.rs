@@ -15,8 +15,10 @@ use crate::config::{MEMBERSHIP_CHECK_INTERVAL, PIPELINE_MAX};
 use crate::error::Error;
 use crate::read::version::{ReadAccess, Version};
 use crate::stats::add;
-use citius_rpc::{Channel, Checkout, Deadline, Fault, Peer, Usage, yield_now};
+use citius_rpc::{Channel, Checkout, Deadline, Fault, Peer, Usage, race, yield_now};
 use citius_wire::{Access, Epoch, Failure, Handle, Owner, Persistence, Ring, Status, WorkerId};
+use core::pin::pin;
+use core::time::Duration;
 use futures::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
 
@@ -27,6 +29,8 @@ const SMALL_REPLY_BYTES_MAX: usize = 128 << 10;
 /// this number. That worker may be slow, because it may have to fetch the whole block first. The shorter timeout leaves
 /// time to ask the block's owner instead.
 const COPY_TIME_PART: u32 = 2;
+/// How long a read that a substitute has served waits for a newer ring. The masters may hang too.
+const RING_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// Which shard handles a request.
 #[derive(Clone, Copy, Debug)]
@@ -50,9 +54,26 @@ impl Target {
         }
     }
 
+    /// The owner of the block, if this is a copy. The worker of the copy may have to wait for it.
+    fn source(self, routes: &Routes, version: &Version) -> Option<Owner> {
+        let Self::Copy(_, index) = self else { return None };
+        routes.owner(version.place(), index)
+    }
+
     fn is_copy(self) -> bool {
         matches!(self, Self::Copy(..))
     }
+}
+
+/// What becomes of a request about a persisted file if its worker [hangs](crate::cluster::liveness).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum IfHung {
+    /// It waits until the worker answers or leaves the ring.
+    Wait,
+    /// It ends without a reply.
+    Skip,
+    /// It goes to another worker, which reads the under-store.
+    Substitute,
 }
 
 /// A request to one shard, and what to do with the reply.
@@ -83,6 +104,13 @@ pub(crate) trait ShardRequest: Send {
         false
     }
 
+    fn if_hung(&self) -> IfHung {
+        IfHung::Wait
+    }
+
+    /// Makes the target a [`Target::Copy`] at `_worker`. Called only for [`IfHung::Substitute`].
+    fn turn_to_substitute(&mut self, _worker: WorkerId) {}
+
     /// Adds the request to the connection's send queue. It must queue exactly one frame, because replies are matched to
     /// requests by consecutive ids.
     fn queue(&self, channel: &mut Channel, handle: Handle, capability: &[u8]);
@@ -108,6 +136,8 @@ pub(crate) struct Tracked<R> {
     owner: Owner,
     /// Whether the current attempt goes to a [`Target::Copy`], which is tried only once.
     is_at_copy: bool,
+    /// Whether that copy stands in for a hung owner.
+    is_at_substitute: bool,
     is_in_flight: bool,
     is_done: bool,
 }
@@ -118,8 +148,31 @@ impl<R> Tracked<R> {
             request,
             owner: Owner { member: usize::MAX, shard: 0 },
             is_at_copy: false,
+            is_at_substitute: false,
             is_in_flight: false,
             is_done: false,
+        }
+    }
+}
+
+impl<R: ShardRequest> Tracked<R> {
+    /// Only a persisted file can be read through any worker.
+    fn can_pass_by(&self, routes: &Routes, version: &Version) -> bool {
+        routes.ring().members.len() > 1
+            && version.info.persistence == Persistence::Persisted
+            && self.request.if_hung() != IfHung::Wait
+    }
+
+    /// Turns away from a hung worker, unless all others hang too.
+    fn pass_by(&mut self, routes: &Routes, version: &Version) {
+        match (self.request.if_hung(), self.request.target()) {
+            (IfHung::Substitute, Target::Block(index)) => {
+                let Some(worker) = routes.substitute(version.place(), index) else { return };
+                self.request.turn_to_substitute(worker);
+                self.is_at_substitute = true;
+            }
+            (IfHung::Skip, _) => self.is_done = true,
+            _ => {}
         }
     }
 }
@@ -159,6 +212,12 @@ pub(crate) async fn dispatch_retrying<R: ShardRequest>(
                 (outcome.is_peer_unreachable, outcome.retryable) = (true, Some(no_worker_running()));
             }
         }
+        // A substitute caches nothing, and does not tell when the hung owner has left the ring.
+        if requests.iter().any(|tracked| tracked.is_at_substitute)
+            && client.rings.take_turn_to_ask(client.config.runtime.now(), MEMBERSHIP_CHECK_INTERVAL)
+        {
+            drop(Box::pin(client.fetch_ring(Epoch(0), client.deadline_after(RING_TIMEOUT))).await);
+        }
         if let Some(deadline) = attempt.outcome.lock().renewed_deadline {
             retry.record_progress(deadline);
             is_access_renewed = false;
@@ -183,14 +242,29 @@ fn assign<R: ShardRequest>(routes: &Routes, version: &Version, requests: &mut [T
         tracked.is_in_flight = false;
         tracked.request.choose_target(routes, version);
         // If the request was meant for a worker with an extra copy of the block, and that worker has failed to serve it
-        // or has left the ring, fall back to the block's owner.
-        let has_no_copy = |target: Target| target.is_copy() && target.shard(routes, version).is_none();
+        // or has left the ring, fall back to the block's owner. The same goes if either of the two hangs.
+        let is_hung = |shard| routes.liveness(shard).is_hung();
+        let has_no_copy = |target: Target| {
+            target.is_copy()
+                && (target.shard(routes, version).is_none_or(is_hung)
+                    || target.source(routes, version).is_some_and(is_hung))
+        };
         if tracked.is_at_copy || has_no_copy(tracked.request.target()) {
             tracked.is_done = !tracked.request.turn_to_owner(version);
         }
+        let mut shard = tracked.request.target().shard(routes, version);
+        // Attempts alternate between a hung owner and its substitute, because the under-store may be away too.
+        if !core::mem::take(&mut tracked.is_at_substitute)
+            && let Some(hung) = shard.filter(|shard| is_hung(*shard))
+            && tracked.can_pass_by(routes, version)
+        {
+            routes.liveness(hung).note_passed_by();
+            tracked.pass_by(routes, version);
+            shard = tracked.request.target().shard(routes, version);
+        }
         let target = tracked.request.target();
         tracked.is_at_copy = target.is_copy();
-        match (target.shard(routes, version), target) {
+        match (shard, target) {
             (Some(owner), _) => tracked.owner = owner,
             (None, Target::Block(_)) => return None,
             (None, _) => tracked.is_done = true,
@@ -225,9 +299,28 @@ impl Attempt<'_> {
         join_all(pipelines).await;
     }
 
-    /// Sends requests that all have the same target shard, and records their errors in `self.outcome`. Connection
-    /// errors are ignored for a `Target::Copy`, because the block's owner can still be asked.
+    /// Sends requests that all have the same target shard. Leaves them pending if they can pass by a worker that hangs.
     async fn run_pipeline<R: ShardRequest>(&self, requests: &mut [Tracked<R>]) {
+        let first = &requests[0];
+        let (mut shard, mut source) = (None, None);
+        if first.can_pass_by(self.routes, self.version) {
+            shard = Some(first.owner);
+            if !first.is_at_substitute {
+                source = first.request.target().source(self.routes, self.version);
+            }
+        }
+        race(pin!(self.send(requests)), race(pin!(self.until_hung(shard)), pin!(self.until_hung(source)))).await;
+    }
+
+    async fn until_hung(&self, shard: Option<Owner>) {
+        let Some(shard) = shard else { return core::future::pending().await };
+        let peer = || self.routes.peer(shard, &self.client.peers);
+        self.routes.liveness(shard).until_hung(peer, self.client.config.runtime).await;
+    }
+
+    /// Sends the requests of a pipeline, and records their errors in `self.outcome`. Connection errors are ignored for
+    /// a `Target::Copy`, because the block's owner can still be asked.
+    async fn send<R: ShardRequest>(&self, requests: &mut [Tracked<R>]) {
         let mut deadline = self.deadline;
         // This worker does not own the block, so leave time to ask the owner if it fails. Requests to memory-map a
         // block are exempt, because they have their own time limit.
@@ -254,7 +347,13 @@ impl Attempt<'_> {
                     errors.lock().record(fault, channel.peer(), channel.was_idle());
                 }
             }
-            Err(fault) => errors.lock().record(fault, &self.routes.peer(owner, peers), false),
+            Err(fault) => {
+                let peer = self.routes.peer(owner, peers);
+                errors.lock().record(fault, &peer, false);
+                if requests[0].can_pass_by(self.routes, self.version) {
+                    self.routes.liveness(owner).start_probe(peer, self.client.config.runtime);
+                }
+            }
         }
     }
 
@@ -297,6 +396,7 @@ impl Attempt<'_> {
             let owner = requests[0].owner;
             let expected = requests[oldest_in_flight].request.expected_payload_bytes();
             let id = self.receive(channel, owner, expected, deadline).await?;
+            self.routes.liveness(owner).note_reply();
             let tracked = id.checked_sub(first_id).and_then(|index| requests.get_mut(usize::try_from(index).ok()?));
             let tracked = tracked.filter(|tracked| tracked.is_in_flight).ok_or(Fault::UNKNOWN_REPLY)?;
             tracked.is_in_flight = false;
@@ -317,7 +417,8 @@ impl Attempt<'_> {
                         channel.forget(self.version.handle_key(self.access));
                     }
                     add(&self.client.stats.wrong_epochs, (fault.status() == Status::WrongEpoch).into());
-                    if !tracked.is_at_copy || fault.status() == Status::CapabilityExpired {
+                    let has_changed = tracked.is_at_substitute && fault.status() == Status::VersionChanged;
+                    if !tracked.is_at_copy || has_changed || fault.status() == Status::CapabilityExpired {
                         self.outcome.lock().record(fault, channel.peer(), false);
                     }
                 }

@@ -3,7 +3,7 @@
 use crate::client::AsyncClient;
 use crate::error::Error;
 use crate::mapped::view::View;
-use crate::read::dispatch::{ShardRequest, Target, Tracked, dispatch};
+use crate::read::dispatch::{IfHung, ShardRequest, Target, Tracked, dispatch};
 use crate::read::file::AsyncFile;
 use citius_rpc::{Channel, Fault, Usage, boxed};
 use citius_wire::{Epoch, Handle, JoinFiles, MapFile, Owner, Status};
@@ -105,6 +105,10 @@ impl ShardRequest for MapFileRequest {
 
     fn target(&self) -> Target {
         self.target
+    }
+
+    fn if_hung(&self) -> IfHung {
+        IfHung::Skip
     }
 
     fn queue(&self, channel: &mut Channel, handle: Handle, _: &[u8]) {

@@ -4,6 +4,7 @@
 //!
 //! ```text
 //!  OwnHost ──fails──▶ Owner ──redirects──▶ Holder ──fails──▶ OwnerAfterAll
+//!                     Owner ◀──fails── Substitute ◀──hangs── Owner or OwnerAfterAll
 //! ```
 
 use crate::read::dispatch::Target;
@@ -17,12 +18,14 @@ pub(crate) enum Route {
     /// The worker to which a busy owner has redirected the read. It makes an extra copy of the block.
     Holder(WorkerId),
     OwnerAfterAll,
+    /// The worker that reads from the under-store in place of a hung owner.
+    Substitute(WorkerId),
 }
 
 impl Route {
     pub(crate) fn target(self, index: u32) -> Target {
         match self {
-            Self::OwnHost(worker) | Self::Holder(worker) => Target::Copy(worker, index),
+            Self::OwnHost(worker) | Self::Holder(worker) | Self::Substitute(worker) => Target::Copy(worker, index),
             Self::Owner | Self::OwnerAfterAll => Target::Block(index),
         }
     }
@@ -30,7 +33,8 @@ impl Route {
     /// Adapts the caller's read mode to the worker that this route leads to.
     pub(crate) fn mode(self, mode: ReadMode) -> ReadMode {
         match (self, mode) {
-            // `Refetch` means that the reader has found a checksum mismatch, and is sent unchanged on every route. A
+            (Self::Substitute(_), _) => ReadMode::Relay,
+            // `Refetch` means that the reader has found a checksum mismatch, and is sent unchanged on the other routes. A
             // worker with a corrupt extra copy drops the copy, and then refuses the read.
             (_, ReadMode::Refetch) => mode,
             (Self::OwnHost(_), _) => ReadMode::IfCopied,

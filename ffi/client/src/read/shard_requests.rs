@@ -3,7 +3,7 @@
 use crate::client::ClientInner;
 use crate::cluster::routes::Routes;
 use crate::error::Error;
-use crate::read::dispatch::{ShardRequest, Target, Tracked, dispatch};
+use crate::read::dispatch::{IfHung, ShardRequest, Target, Tracked, dispatch};
 use crate::read::route::Route;
 use crate::read::version::Version;
 use crate::stats::{Stats, add};
@@ -98,6 +98,14 @@ impl ShardRequest for ReadRequest<'_> {
         true
     }
 
+    fn if_hung(&self) -> IfHung {
+        IfHung::Substitute
+    }
+
+    fn turn_to_substitute(&mut self, worker: WorkerId) {
+        self.route = Some(Route::Substitute(worker));
+    }
+
     fn needs_handle(&self) -> bool {
         !self.is_whole_file
     }
@@ -134,10 +142,11 @@ impl ShardRequest for ReadRequest<'_> {
     }
 }
 
-/// A request to map a block into this process. `mapped` stays `Ok(None)` in three cases:
+/// A request to map a block into this process. `mapped` stays `Ok(None)` in these cases:
 /// - The mode is [`MapMode::Resident`], and the block is not fully cached.
 /// - The request is for one specific worker, which has left the hash ring.
 /// - The request is for a copy of the block ([`Target::Copy`]), and fails.
+/// - The worker hangs, and the block can be read through another one.
 pub(crate) struct MapRequest {
     pub(crate) index: u32,
     pub(crate) mode: MapMode,
@@ -152,6 +161,10 @@ impl ShardRequest for MapRequest {
 
     fn target(&self) -> Target {
         self.target
+    }
+
+    fn if_hung(&self) -> IfHung {
+        IfHung::Skip
     }
 
     fn queue(&self, channel: &mut Channel, handle: Handle, _: &[u8]) {
@@ -172,10 +185,11 @@ impl ShardRequest for MapRequest {
     }
 }
 
-/// A request that has a fixed target, and whose reply has neither a payload nor a descriptor.
+/// A request whose reply has neither a payload nor a descriptor.
 struct PlainRequest<R: Request, Build> {
     target: Target,
     needs_handle: bool,
+    if_hung: IfHung,
     /// Makes the message from the handle or from the capability of the file.
     build: Build,
     /// Stays `None` if the target is a worker that has left the hash ring.
@@ -191,6 +205,22 @@ impl<R: Request<Reply: Send>, Build: Fn(Handle, &[u8]) -> R + Send> ShardRequest
         self.target
     }
 
+    fn if_hung(&self) -> IfHung {
+        self.if_hung
+    }
+
+    fn turn_to_substitute(&mut self, worker: WorkerId) {
+        if let Target::Block(index) = self.target {
+            self.target = Target::Copy(worker, index);
+        }
+    }
+
+    fn turn_to_owner(&mut self, _: &Version) -> bool {
+        let Target::Copy(_, index) = self.target else { return false };
+        self.target = Target::Block(index);
+        true
+    }
+
     fn queue(&self, channel: &mut Channel, handle: Handle, capability: &[u8]) {
         channel.queue(&(self.build)(handle, capability));
     }
@@ -204,7 +234,11 @@ impl<R: Request<Reply: Send>, Build: Fn(Handle, &[u8]) -> R + Send> ShardRequest
 /// A request to load a block into the memory of `target`.
 pub(crate) fn load_at(target: Target, index: u32, reason: LoadReason) -> Tracked<impl ShardRequest> {
     let build = move |_, capability: &[u8]| Load { capability: capability.to_vec(), index, reason };
-    Tracked::new(PlainRequest::<Load, _> { target, needs_handle: false, build, reply: None })
+    let if_hung = match reason {
+        LoadReason::Requested | LoadReason::Copy => IfHung::Wait,
+        LoadReason::Upcoming | LoadReason::Speculative => IfHung::Skip,
+    };
+    Tracked::new(PlainRequest::<Load, _> { target, needs_handle: false, if_hung, build, reply: None })
 }
 
 /// A request to load a block into the memory of its owner.
@@ -215,7 +249,8 @@ pub(crate) fn load_at_owner(index: u32, reason: LoadReason) -> Tracked<impl Shar
 /// A request to the owner of a block to prefetch a range of it from the under-store.
 pub(crate) fn read_ahead(index: u32, offset: u64, length: u32) -> Tracked<impl ShardRequest> {
     let build = move |handle, _: &[u8]| ReadAhead { handle, length, offset };
-    Tracked::new(PlainRequest::<ReadAhead, _> { target: Target::Block(index), needs_handle: true, build, reply: None })
+    let target = Target::Block(index);
+    Tracked::new(PlainRequest::<ReadAhead, _> { target, needs_handle: true, if_hung: IfHung::Skip, build, reply: None })
 }
 
 /// Asks the owner of a block for the headers of the object.
@@ -228,7 +263,8 @@ pub(crate) async fn describe(client: &ClientInner, version: &Version, index: u32
         modified_ms: version.info.modified_ms,
         properties_hash,
     };
-    let request = PlainRequest::<Describe, _> { target: Target::Block(index), needs_handle: false, build, reply: None };
+    let (target, if_hung) = (Target::Block(index), IfHung::Substitute);
+    let request = PlainRequest::<Describe, _> { target, needs_handle: false, if_hung, build, reply: None };
     let mut answered = dispatch(client, version, vec![Tracked::new(request)], client.deadline()).await?;
     Ok(answered.pop().and_then(|request| Some(request.reply?.headers)))
 }
@@ -247,7 +283,9 @@ pub(crate) async fn ask_shards<R: Request<Reply: Send>>(
 ) -> Result<Replies<R>, Error> {
     let build = move |handle, _: &[u8]| build(handle);
     let targets = shards.into_iter().map(|(worker, shard)| Target::Shard(worker, shard));
-    let request = |target| Tracked::new(PlainRequest::<R, _> { target, needs_handle: true, build, reply: None });
+    let if_hung = IfHung::Wait;
+    let request =
+        |target| Tracked::new(PlainRequest::<R, _> { target, needs_handle: true, if_hung, build, reply: None });
     let requests = targets.map(request).collect();
     let replies = dispatch(client, version, requests, deadline).await?.into_iter().filter_map(|request| {
         let Target::Shard(worker, shard) = request.target else { return None };
