@@ -13,7 +13,7 @@ use crate::cache::{
 use crate::error::{Error, Result};
 use crate::tier::disk::{BlockFile, Device, DeviceConfig, DiskError, Folder, Job, Piece, Record, Store, TierConfig};
 use citius_shares::SharedPool;
-use citius_wire::{BlockId, CacheUsage, ClusterId, DEVICE_HANGS, DeviceUsage, FileKey, Place, Recalled, SharedLimit};
+use citius_wire::{BlockId, CacheUsage, ClusterId, DeviceState, DeviceUsage, FileKey, Place, Recalled, SharedLimit};
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
@@ -444,7 +444,11 @@ impl SharedCache {
                 blocks,
                 read_bytes: folder.map_or(0, |folder| folder.read_bytes.load(Ordering::Relaxed)),
                 written_bytes: folder.map_or(0, |folder| folder.written_bytes.load(Ordering::Relaxed)),
-                failure: disk.failure.get().cloned().or_else(|| folder?.is_hung().then(|| DEVICE_HANGS.to_owned())),
+                state: match disk.failure.get() {
+                    Some(reason) => DeviceState::Failed(reason.clone()),
+                    None if folder.is_some_and(|folder| folder.is_hung()) => DeviceState::Hung,
+                    None => DeviceState::Working,
+                },
             }
         };
         CacheUsage { devices: self.disks.iter().enumerate().map(usage).collect(), rules: state.cache.rule_usage() }

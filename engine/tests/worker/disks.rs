@@ -171,7 +171,7 @@ fn damaged_files_are_misses() {
     assert!(citius_engine::index::verify_sectors(&answer.payload, &answer.read::<Read>().unwrap().crcs).is_err());
     let modes = [ReadMode::Refetch, ReadMode::Promote, ReadMode::Cache, ReadMode::Cache, ReadMode::Cache];
     assert!(modes.into_iter().enumerate().all(|(file, mode)| rig.read(file, mode) > 0));
-    assert_eq!((rig.read(5, ReadMode::Cache), &rig.cluster.devices()[0].failure), (0, &None));
+    assert_eq!((rig.read(5, ReadMode::Cache), rig.cluster.devices()[0].state.failure()), (0, None));
 }
 
 #[test]
@@ -207,7 +207,7 @@ fn fail_every_nth_operation(fault: Fault) {
         rig.load(0..4);
         rig.read(0, ReadMode::Cache);
         let has_happened = faults.operations() >= n;
-        let has_failed = |rig: &Rig| rig.cluster.devices().iter().any(|device| device.failure.is_some());
+        let has_failed = |rig: &Rig| rig.cluster.devices().iter().any(|device| device.state.failure().is_some());
         if n == 1 {
             assert!(has_happened && has_failed(&rig) == (fault == Fault::Error(libc::EIO)));
         }
@@ -246,7 +246,10 @@ fn a_device_that_fails_is_reported_and_the_next_tier_takes_over() {
     rig.load(3..8);
     rig.wait_until_only_in(5, "hdd");
     let devices = rig.cluster.devices();
-    assert_eq!((devices[0].failure.is_some(), devices[0].used_bytes, &devices[1].failure), (true, 0, &None));
+    assert_eq!(
+        (devices[0].state.failure().is_some(), devices[0].used_bytes, devices[1].state.failure()),
+        (true, 0, None)
+    );
     assert_eq!([0, 5].map(|file| rig.read(file, ReadMode::Cache) as usize), [FILE_BYTES, 0]);
 }
 

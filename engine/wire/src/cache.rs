@@ -93,9 +93,6 @@ pub fn is_at_or_below(path: &str, top: &str) -> bool {
     path.strip_prefix(top).is_some_and(|rest| top.is_empty() || rest.is_empty() || rest.starts_with('/'))
 }
 
-/// The [`DeviceUsage::failure`] of a device that is passed by until it answers again.
-pub const DEVICE_HANGS: &str = "it does not answer";
-
 /// The directory and the name of a path. The root, of the namespace or of an under-store, is the empty string.
 pub fn split(path: &str) -> (&str, &str) {
     path.rsplit_once('/').unwrap_or(("", path))
@@ -142,8 +139,27 @@ pub struct DeviceUsage {
     pub read_bytes: u64,
     /// Bytes written to it since the worker started.
     pub written_bytes: u64,
-    /// Why it was taken out of use, if it was.
-    pub failure: Option<String>,
+    /// Whether it is in use.
+    pub state: DeviceState,
+}
+
+/// Whether a device is in use. The first two variants are encoded as `None` and `Some` of an `Option<String>`.
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
+pub enum DeviceState {
+    /// It serves its blocks.
+    #[default]
+    Working,
+    /// It is out of use until its worker restarts, for this reason.
+    Failed(String),
+    /// Reads pass it by until it answers again.
+    Hung,
+}
+
+impl DeviceState {
+    /// Why the device has failed, if it has.
+    pub fn failure(&self) -> Option<&str> {
+        if let Self::Failed(reason) = self { Some(reason) } else { None }
+    }
 }
 
 /// One tier of a worker: its memory, or the sum of the working devices of a disk tier.
@@ -166,7 +182,7 @@ impl WorkerInfo {
             used_bytes: self.counters.memory_used_bytes,
         };
         let disks = self.devices.chunk_by(|one, other| one.tier == other.tier).map(|devices| {
-            let working = || devices.iter().filter(|device| device.failure.is_none());
+            let working = || devices.iter().filter(|device| device.state.failure().is_none());
             TierUsage {
                 name: &devices[0].tier,
                 capacity_bytes: working().map(|device| device.capacity_bytes).fold(0, u64::saturating_add),

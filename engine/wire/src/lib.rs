@@ -118,7 +118,7 @@ pub use backlog::{
     BacklogInfo, PENDING_LISTED_MAX, PendingInfo, PendingKind, PersistJob, PersistOrders, PersistReport, conflict_name,
 };
 pub use cache::{
-    CACHE_RULES_MAX, CacheRule, CacheRuleInfo, CacheUsage, DEVICE_HANGS, DeviceUsage, MEMORY_TIER, ReadType, RuleUsage,
+    CACHE_RULES_MAX, CacheRule, CacheRuleInfo, CacheUsage, DeviceState, DeviceUsage, MEMORY_TIER, ReadType, RuleUsage,
     TierUsage, is_at_or_below, split,
 };
 pub use capability::{Access, CAPABILITY_BYTES_MAX, Claims, MAC_BYTES, MacKey, Origin, ShardAddress, WriteType};

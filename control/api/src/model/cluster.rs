@@ -1,7 +1,7 @@
 //! The cluster, its workers and their tiers.
 
 use super::{Health, Master, Mount};
-use citius_client::{BacklogInfo, ClusterInfo, DeviceUsage, MEMORY_TIER, TierUsage, WorkerInfo};
+use citius_client::{BacklogInfo, ClusterInfo, DeviceState, DeviceUsage, MEMORY_TIER, TierUsage, WorkerInfo};
 use citius_wire::{InterfaceTraffic, MountTraffic};
 use serde::Serialize;
 use std::collections::BTreeMap;
@@ -194,6 +194,8 @@ pub struct Device {
     pub written_bytes: u64,
     /// The reason if it was taken out of use.
     pub failure: Option<String>,
+    /// Whether reads pass it by, because it does not answer.
+    pub hung: bool,
 }
 
 impl Cluster {
@@ -317,8 +319,9 @@ impl From<WorkerInfo> for Worker {
 
 impl From<DeviceUsage> for Device {
     fn from(usage: DeviceUsage) -> Self {
-        let DeviceUsage { tier, path, capacity_bytes, used_bytes, blocks, read_bytes, written_bytes, failure } = usage;
-        Self { tier, path, capacity_bytes, used_bytes, blocks, read_bytes, written_bytes, failure }
+        let DeviceUsage { tier, path, capacity_bytes, used_bytes, blocks, read_bytes, written_bytes, state } = usage;
+        let (failure, hung) = (state.failure().map(str::to_owned), state == DeviceState::Hung);
+        Self { tier, path, capacity_bytes, used_bytes, blocks, read_bytes, written_bytes, failure, hung }
     }
 }
 

@@ -78,11 +78,16 @@ fn print_devices(workers: &[Worker], out: &mut dyn Write) -> io::Result<()> {
     let mut rows = Vec::new();
     for worker in workers.iter().filter(|worker| worker.live) {
         rows.extend(worker.devices.iter().map(|device| {
+            let state = match device.failure {
+                Some(_) => "FAILED",
+                None if device.hung => "HUNG",
+                None => "ok",
+            };
             vec![
                 worker.id.clone(),
                 escape_unprintable(&device.tier),
                 escape_unprintable(&device.path),
-                if device.failure.is_some() { "FAILED" } else { "ok" }.to_owned(),
+                state.to_owned(),
                 format!("{} of {}", human_bytes(device.used_bytes), human_bytes(device.capacity_bytes)),
                 device.blocks.to_string(),
                 human_bytes(device.read_bytes),

@@ -479,7 +479,7 @@ fn describe_tiers(worker: &Worker) -> Vec<String> {
     let mut lines = Vec::new();
     for device in worker.cache_usage().devices {
         let cached = format!("{} of {} cached", human_bytes(device.used_bytes), human_bytes(device.capacity_bytes));
-        let state = device.failure.map_or(cached, |failure| format!("out of use: {failure}"));
+        let state = device.state.failure().map_or(cached, |failure| format!("out of use: {failure}"));
         lines.push(format!("  tier    {} in {}, {state}", device.tier, device.path));
     }
     if let bytes @ 1.. = worker.memory().taken_over_bytes {

@@ -85,6 +85,28 @@ tests:
         expr: count by (alertname) (ALERTS{alertstate="firing"})
         exp_samples: [{ labels: '{alertname="CitiusWorkerLost"}', value: 1 }]
 
+  - name: CitiusWorkerHung
+    interval: 1m
+    input_series:
+      - { series: 'citius_worker_silent{worker="w"}', values: 0x54 1 0x4 }
+      - { series: 'citius_worker_live{worker="w"}', values: 1x60 }
+    promql_expr_test:
+      - { eval_time: 29m, expr: ALERTS, exp_samples: [] }
+      - eval_time: 59m
+        expr: count by (alertname) (ALERTS{alertstate="firing"})
+        exp_samples: [{ labels: '{alertname="CitiusWorkerHung"}', value: 1 }]
+
+  - name: CitiusDeviceHung
+    interval: 1m
+    input_series:
+      - { series: 'citius_device_hung{worker="w"}', values: 0x54 1 0x4 }
+      - { series: 'citius_device_failed{worker="w"}', values: 0x60 }
+    promql_expr_test:
+      - { eval_time: 29m, expr: ALERTS, exp_samples: [] }
+      - eval_time: 59m
+        expr: count by (alertname) (ALERTS{alertstate="firing"})
+        exp_samples: [{ labels: '{alertname="CitiusDeviceHung"}', value: 1 }]
+
   - name: CitiusDeviceFailed
     interval: 1m
     input_series:

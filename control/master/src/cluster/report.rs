@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use citius_understore::Traffic;
 use citius_wire::{
-    Account, BacklogInfo, BreakerState, CLIENT_USER, CacheRule, ClusterId, ClusterInfo, DEVICE_HANGS, Failure, MountId,
+    Account, BacklogInfo, BreakerState, CLIENT_USER, CacheRule, ClusterId, ClusterInfo, DeviceState, Failure, MountId,
     MountInfo, MountTraffic, NamespacePath, Status, Usage, WorkerInfo,
 };
 
@@ -120,6 +120,12 @@ impl Cluster {
         if !workers.iter().any(|worker| worker.live) {
             warnings.push("no worker is in the ring: nothing can be read or written; start `citius worker`".to_owned());
         }
+        warnings.extend(workers.iter().filter(|worker| self.is_silent(worker)).map(|worker| {
+            format!(
+                "the worker at {} sends no heartbeats, and will leave the ring unless it answers; check its host and network",
+                worker.data_address
+            )
+        }));
         warnings.extend(workers.iter().filter(|worker| worker.live).flat_map(device_warnings));
         warnings.extend(self.leader.state(|state| loss_warning(&self.leader, state, viewer)));
         warnings.extend(self.writes.copy_warnings(viewer));
@@ -173,6 +179,11 @@ impl Cluster {
             warnings.push(format!("{}{count} {}", ClusterInfo::IN_PROGRESS, if count == 1 { one } else { many }));
         }
         warnings
+    }
+
+    /// Whether a worker of the ring has missed half of the heartbeats that end its membership.
+    pub(crate) fn is_silent(&self, worker: &WorkerInfo) -> bool {
+        worker.live && worker.seen_ms_ago > millis(self.worker_timeout() / 2)
     }
 
     /// Returns warnings about writers that are blocked, either by a mount's backlog of unpersisted files or by a
@@ -291,11 +302,14 @@ fn device_warnings(worker: &WorkerInfo) -> impl Iterator<Item = String> {
     worker.devices.iter().filter_map(|device| {
         let path = &device.path;
         let tier = &device.tier;
-        let reason = device.failure.as_ref()?;
-        let state = if reason == DEVICE_HANGS {
-            "does not answer, so its blocks are read from their under-stores; check the device".to_owned()
-        } else {
-            format!("has failed and is not used: {reason}; repair or replace the device, then restart the worker")
+        let state = match &device.state {
+            DeviceState::Working => return None,
+            DeviceState::Hung => {
+                "does not answer, so its blocks are read from their under-stores; check the device".to_owned()
+            }
+            DeviceState::Failed(reason) => {
+                format!("has failed and is not used: {reason}; repair or replace the device, then restart the worker")
+            }
         };
         Some(format!("{path} (tier {tier}) of the worker at {} {state}", worker.data_address))
     })

@@ -96,13 +96,16 @@ impl Cluster {
         Ok(())
     }
 
+    /// The time without heartbeats after which a worker leaves the ring.
+    pub(super) fn worker_timeout(&self) -> Duration {
+        Duration::from_millis(self.leader.config.heartbeat_ms.into()) * self.leader.config.heartbeats_missed_max
+    }
+
     /// Removes workers from the ring that have missed too many heartbeats. After a restart of the master, the timeout
     /// counts from its start, so that workers have time to reconnect.
     pub(crate) async fn expire_dead_workers(&self) {
         let now = Instant::now();
-        let timeout = Duration::from_millis(
-            u64::from(self.leader.config.heartbeat_ms) * u64::from(self.leader.config.heartbeats_missed_max),
-        );
+        let timeout = self.worker_timeout();
         let live: Vec<WorkerIncarnation> = self.leader.state(|state| {
             let live = state.workers().filter(|worker| worker.live).map(|worker| &worker.member);
             live.map(WorkerIncarnation::from).collect()

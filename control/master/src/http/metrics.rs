@@ -9,7 +9,7 @@
 use std::fmt::{Display, Write};
 use std::sync::atomic::Ordering::Relaxed;
 
-use citius_wire::{ClusterInfo, LATENCY_BUCKETS, Latency, MountInfo, WorkerInfo};
+use citius_wire::{ClusterInfo, DeviceState, LATENCY_BUCKETS, Latency, MountInfo, WorkerInfo};
 
 use crate::callers::Viewer;
 use crate::cluster::masters;
@@ -87,7 +87,7 @@ pub(super) fn text(member: &Member) -> String {
         metrics.interfaces(&cluster);
         metrics.backlog(&service, &cluster);
         service.leader.state(|state| metrics.jobs(state));
-        metrics.workers(&cluster.workers);
+        metrics.workers(&service, &cluster.workers);
         metrics.storage(&cluster.workers);
         metrics.mounts(&cluster.mounts);
         metrics.scratch(&cluster.mounts);
@@ -179,7 +179,7 @@ impl MetricsPage {
         ]);
     }
 
-    fn workers(&mut self, workers: &[WorkerInfo]) {
+    fn workers(&mut self, service: &Service, workers: &[WorkerInfo]) {
         let rows = &labelled(workers, |worker| label("worker", worker.worker));
         for (i, &(field, kind, help)) in WORKER_FIELDS.iter().enumerate() {
             let suffix = if kind == "counter" { "_total" } else { "" };
@@ -188,6 +188,8 @@ impl MetricsPage {
             });
         }
         self.series("worker_live", "1 while a worker is in the ring", rows, |worker| u8::from(worker.live));
+        let help = "1 while a worker of the ring sends no heartbeats";
+        self.series("worker_silent", help, rows, |worker| u8::from(service.cluster.is_silent(worker)));
     }
 
     /// The tiers and devices of the live workers.
@@ -208,7 +210,9 @@ impl MetricsPage {
         self.series("device_read_bytes_total", "Bytes read from a device", &devices, |row| row.read_bytes);
         self.series("device_written_bytes_total", "Bytes written to a device", &devices, |row| row.written_bytes);
         let help = "1 if a device was taken out of use";
-        self.series("device_failed", help, &devices, |row| u8::from(row.failure.is_some()));
+        self.series("device_failed", help, &devices, |row| u8::from(row.state.failure().is_some()));
+        let help = "1 while reads pass by a device that does not answer";
+        self.series("device_hung", help, &devices, |row| u8::from(row.state == DeviceState::Hung));
     }
 
     fn mounts(&mut self, mounts: &[MountInfo]) {

@@ -4,7 +4,8 @@ use crate::client::{Client, status};
 use crate::http::page;
 use crate::rig::{Rig, TOKEN, heartbeat, register};
 use citius_wire::{
-    Batch, CacheRule, CacheUsage, DeviceUsage, Heartbeat, Operation, Outcome, ReadType, RuleUsage, Serial, Status, Work,
+    Batch, CacheRule, CacheUsage, DeviceState, DeviceUsage, Heartbeat, Operation, Outcome, ReadType, RuleUsage, Serial,
+    Status, Work,
 };
 use std::fs;
 
@@ -118,8 +119,9 @@ fn tiers_sum_their_working_devices_and_failed_ones_are_reported() {
         used_bytes: 30,
         ..DeviceUsage::default()
     };
-    let failed = DeviceUsage { failure: Some("I/O error".into()), ..device("ssd", "/b") };
-    let devices = vec![device("ssd", "/a"), failed, device("ssd", "/c"), device("hdd", "/d")];
+    let failed = DeviceUsage { state: DeviceState::Failed("I/O error".into()), ..device("ssd", "/b") };
+    let hung = DeviceUsage { state: DeviceState::Hung, ..device("ssd", "/c") };
+    let devices = vec![device("ssd", "/a"), failed, hung, device("hdd", "/d")];
     client.ask(&Heartbeat { cache: CacheUsage { devices, rules: vec![] }, ..heartbeat(1, 1) }).unwrap();
     let metrics = page(&rig, "/metrics");
     for line in [
@@ -128,6 +130,8 @@ fn tiers_sum_their_working_devices_and_failed_ones_are_reported() {
         r#"citius_tier_used_bytes{worker="0000000000000001",tier="ssd"} 60"#,
         r#"citius_tier_used_bytes{worker="0000000000000001",tier="hdd"} 30"#,
         r#"citius_device_failed{worker="0000000000000001",tier="ssd",device="/b"} 1"#,
+        r#"citius_device_failed{worker="0000000000000001",tier="ssd",device="/c"} 0"#,
+        r#"citius_device_hung{worker="0000000000000001",tier="ssd",device="/c"} 1"#,
     ] {
         assert!(metrics.lines().any(|found| found == line), "{line} in {metrics}");
     }

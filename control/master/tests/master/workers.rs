@@ -68,6 +68,10 @@ fn leaving_and_silent_workers_are_removed_from_the_ring() {
     client.ask(&Heartbeat { leaving: true, ..heartbeat(2, 1) }).unwrap();
     assert!(ring(&mut client, 0).member(WorkerId(2)).is_none());
     assert_eq!(status(client.ask(&heartbeat(2, 1))), Status::NotFound);
+    eventually("the silent worker is named", || {
+        client.ask(&heartbeat(1, 1)).unwrap();
+        rig.master().warnings().iter().filter(|warning| warning.contains("sends no heartbeats")).count() == 1
+    });
     eventually("the silent worker is removed", || {
         client.ask(&heartbeat(1, 1)).unwrap();
         ring(&mut client, 0).members == [member(1, 1)]

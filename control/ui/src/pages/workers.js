@@ -36,11 +36,12 @@ const WORKER_COLUMNS = [
   { title: "Evictions", class: "number", value: (worker) => worker.counters.evictions, show: count },
 ];
 
-const DEVICE_TONES = { Working: "good", Failed: "danger", Unknown: "neutral" };
+const DEVICE_TONES = { Working: "good", Failed: "danger", Hung: "warning", Unknown: "neutral" };
 
-function deviceState({ worker, failure }) {
+function deviceState({ worker, failure, hung }) {
   if (failure) return "Failed";
-  return worker.live ? "Working" : "Unknown";
+  if (!worker.live) return "Unknown";
+  return hung ? "Hung" : "Working";
 }
 
 const DEVICE_COLUMNS = [

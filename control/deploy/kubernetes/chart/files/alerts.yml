@@ -65,6 +65,20 @@ groups:
           summary: "The worker {{ $labels.worker }} has left the ring"
           description: "`citius cluster` shows its address. If it was retired, this alert ends after an hour."
 
+      - alert: CitiusWorkerHung
+        expr: max_over_time(citius_worker_silent[10m]) == 1 and citius_worker_live == 1
+        labels: { severity: warning }
+        annotations:
+          summary: "The worker {{ $labels.worker }} has stopped answering for a time"
+          description: "Reads of persisted files pass it by, and other calls wait. Check the load, memory and network of its host."
+
+      - alert: CitiusDeviceHung
+        expr: max_over_time(citius_device_hung[10m]) == 1 and citius_device_failed == 0
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.device }} of the worker {{ $labels.worker }} has stopped answering"
+          description: "Its blocks are read from their under-stores until it answers again. Check the device; the worker needs no restart."
+
       - alert: CitiusDeviceFailed
         expr: citius_device_failed == 1
         labels: { severity: warning }

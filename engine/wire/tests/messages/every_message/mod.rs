@@ -451,7 +451,7 @@ fn cache_usage() -> CacheUsage {
         blocks: 16,
         read_bytes: 5,
         written_bytes: 6,
-        failure: Some("I/O error".into()),
+        state: DeviceState::Failed("I/O error".into()),
     };
     CacheUsage {
         devices: vec![device],
