@@ -160,9 +160,32 @@ fn a_disk_that_hangs_is_passed_by_and_named_until_it_answers() {
     });
     assert!(local.run(&["cat", "/data/read"]) == content && local.run(&["cat", "/data/loaded"]) == content);
     wait_for_warning(&client, "does not answer", true);
+    assert!(local.text(&["cluster"]).contains(" HUNG "));
+    assert!(String::from_utf8_lossy(&local.try_run(&["doctor"]).stdout).contains("(tier ssd) of the worker"));
     let open = |path| std::fs::File::options().read(true).write(true).open(path).unwrap();
     let _writers = Vec::from_iter(blocks.iter().map(open));
     wait_for_warning(&client, "does not answer", false);
+}
+
+#[test]
+fn pinned_files_that_fit_into_memory_are_on_disk_after_a_reboot_and_count_once() {
+    let disk = tempfile::tempdir().unwrap();
+    let tier = format!("ssd={}:200MiB", disk.path().display());
+    let (mut local, data) = start("128MiB", "1", &["--tier", &tier, "--keep-memory=0"]);
+    let content = noise(12 * MIB, 1);
+    put(data.path().join("model"), &content);
+    local.run(&["pin", "/data/model"]);
+    let client = local.client();
+    poll("the file is in both tiers", || {
+        let tiers = local.json(&["stat", "/data/model"])["tiers"].clone();
+        let blocks = client.cluster().unwrap().workers[0].devices.first().map_or(0, |device| device.blocks);
+        (tiers["mem"] == 12 * MIB && tiers["ssd"] == 12 * MIB && blocks == 1).then_some(()).ok_or(tiers.to_string())
+    });
+    assert_eq!(client.cache_rules().unwrap()[0].used_bytes >> 20, 12);
+    assert_eq!(local.terminate(), Some(0));
+    local.restart();
+    assert!(local.run(&["cat", "/data/model"]) == content);
+    assert_eq!(local.requests("/data").0, 0);
 }
 
 #[test]

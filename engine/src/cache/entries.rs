@@ -83,6 +83,8 @@ pub(super) struct Entry {
     pub(super) key: Key,
     /// Whether it has bytes that no other copy on a device has. Always true on a device.
     pub(super) has_unstored_bytes: bool,
+    /// Whether it is in memory, and its block has a file on a device, or is getting one. [`Entries`] sets this.
+    pub(super) is_also_on_device: bool,
     pub(super) can_demote: bool,
 }
 
@@ -101,7 +103,12 @@ impl Entry {
 
     /// The rules whose use it counts for.
     pub(super) fn counted_rules(&self) -> &[usize] {
-        if self.is_extra { &[] } else { &self.rules }
+        if self.is_extra || self.is_duplicate_pin() { &[] } else { &self.rules }
+    }
+
+    /// A pinned block is meant to be in memory and on a device. Only its file counts then.
+    fn is_duplicate_pin(&self) -> bool {
+        self.is_pinned && self.is_also_on_device && self.key != Key::Scratch
     }
 
     /// Whether dropping this copy would break a pin.
@@ -136,6 +143,8 @@ pub(super) struct Totals {
     pub(super) extra_bytes: u64,
     /// The part of the pinned bytes that belongs to scratch files.
     pub(super) scratch_bytes: u64,
+    /// The part of the pinned bytes that a device counts too.
+    pub(super) duplicate_bytes: u64,
 }
 
 impl Totals {
@@ -180,6 +189,9 @@ impl Totals {
         if entry.key == Key::Scratch && class == Class::Pinned {
             add(&mut self.scratch_bytes, entry.size.bytes);
         }
+        if entry.is_duplicate_pin() && class == Class::Pinned {
+            add(&mut self.duplicate_bytes, entry.size.bytes);
+        }
         if entry.is_extra {
             add(&mut self.busy_extra_bytes, busy_bytes);
             add(&mut self.extra_bytes, if can_be_victim(entry) { entry.size.bytes } else { 0 });
@@ -212,6 +224,8 @@ pub(super) struct Entries {
     /// Pinned blocks in memory that could leave it: first those that a device has already, and the least recently used
     /// first.
     pinned: BTreeSet<(bool, u64, EntryId)>,
+    /// Those of them that are ready to be copied to a device.
+    unstored_pins: BTreeSet<EntryId>,
     /// The blocks in memory that a rule has pinned, by [`Entry::pinned_at`].
     pins_by_age: BTreeSet<(u64, EntryId)>,
     /// The large first blocks of files, by mount and size, so that they are found without a visit to each small file.
@@ -243,6 +257,10 @@ fn can_lose_pin(entry: &Entry) -> bool {
 
 fn is_movable_pin(entry: &Entry) -> bool {
     is_pin_in_memory(entry) && (entry.can_demote || !entry.has_unstored_bytes)
+}
+
+fn is_unstored_pin(entry: &Entry) -> bool {
+    is_movable_pin(entry) && entry.has_unstored_bytes && entry.key == Key::Final && !entry.is_held
 }
 
 fn can_be_victim(entry: &Entry) -> bool {
@@ -348,6 +366,11 @@ impl Entries {
         self.pinned.iter().map(|(.., id)| (*id, &self.by_id[id]))
     }
 
+    /// See [`Entries::unstored_pins`].
+    pub(super) fn unstored_pins(&self) -> impl Iterator<Item = (EntryId, &Entry)> {
+        self.unstored_pins.iter().map(|id| (*id, &self.by_id[id]))
+    }
+
     /// The first blocks of a mount's files that have at least `bytes_min` bytes and are not extra copies.
     pub(super) fn large_first_blocks(&self, mount: MountId, bytes_min: u64) -> impl Iterator<Item = &Entry> {
         assert!(bytes_min >= FIRST_BLOCK_BYTES_MIN, "smaller blocks are not indexed");
@@ -368,7 +391,9 @@ impl Entries {
             number_pin(&mut entry, &mut self.pin_state);
         }
         self.replace(id, None, Some(&entry));
+        let block = entry.block;
         assert!(self.by_id.insert(id, entry).is_none(), "{id:?} is used twice");
+        self.compare_copies(block);
     }
 
     pub(super) fn update(&mut self, id: EntryId, change: impl FnOnce(&mut Entry)) {
@@ -381,11 +406,32 @@ impl Entries {
         }
         let new = entry.clone();
         self.replace(id, Some(&old), Some(&new));
+        if old.block != new.block {
+            self.compare_copies(old.block);
+            self.compare_copies(new.block);
+        }
+    }
+
+    fn is_also_on_device(&self, entry: &Entry) -> bool {
+        space_of(entry.location) == 0 && self.of_block(entry.block).any(|(_, other)| space_of(other.location) > 0)
+    }
+
+    /// Brings [`Entry::is_also_on_device`] up to date, after a block has gained or lost a copy.
+    fn compare_copies(&mut self, block: BlockId) {
+        if self.spaces.len() == 1 {
+            return;
+        }
+        let outdated =
+            self.of_block(block).filter(|(_, entry)| entry.is_also_on_device != self.is_also_on_device(entry));
+        for id in Vec::from_iter(outdated.map(|(id, _)| id)) {
+            self.update(id, |entry| entry.is_also_on_device = !entry.is_also_on_device);
+        }
     }
 
     pub(super) fn remove(&mut self, id: EntryId) -> Option<Entry> {
         let entry = self.by_id.remove(&id)?;
         self.replace(id, Some(&entry), None);
+        self.compare_copies(entry.block);
         self.spaces[space_of(entry.location)].first_victims.remove(&id);
         let is_wanted = (entry.is_pinned || entry.is_over_pin_limit) && entry.key != Key::Scratch;
         self.pin_state.losses += u64::from(is_wanted && entry.has_unstored_bytes && self.stored(entry.block).is_none());
@@ -542,6 +588,9 @@ impl Entries {
             if can_lose_pin(entry) {
                 set_member(&mut self.pins_by_age, (entry.pinned_at, id), sign > 0);
             }
+            if is_unstored_pin(entry) {
+                set_member(&mut self.unstored_pins, id, sign > 0);
+            }
             if is_movable_pin(entry) {
                 set_member(&mut self.pinned, (entry.has_unstored_bytes, entry.used_at, id), sign > 0);
             }
@@ -566,6 +615,8 @@ impl Entries {
             totals[space_of(entry.location)].count(entry, 1);
             assert!(self.by_block.contains(&(entry.block, *id)));
             assert_eq!(self.pinned.contains(&(entry.has_unstored_bytes, entry.used_at, *id)), is_movable_pin(entry));
+            assert_eq!(self.unstored_pins.contains(id), is_unstored_pin(entry));
+            assert_eq!(entry.is_also_on_device, self.is_also_on_device(entry));
             assert_eq!(self.pins_by_age.contains(&(entry.pinned_at, *id)), can_lose_pin(entry));
             assert_eq!(self.by_idle_time.contains(&(entry.idle_from_ms, *id)), can_become_idle(entry));
             assert_eq!(self.extras.contains(&(entry.used_at, *id)), can_become_idle(entry) && entry.is_extra);

@@ -20,7 +20,7 @@
 //! | `extras` | how much room the copies of other workers' blocks may take |
 //! | `idle` | which blocks a speculative load may displace |
 //! | `preload` | how long the blocks of `citius load` are no victims |
-//! | `tiers` | where a victim goes |
+//! | `tiers` | where a victim goes, and when pinned blocks are copied to a device |
 //! | `heat` | when a block on a device moves up |
 //! | `rules` | which pins and quotas cover a block |
 //! | `pins` | how much memory pins may take, and which blocks no name leads to |
@@ -246,7 +246,10 @@ impl Cache {
                     self.remove(id);
                 }
             }
-            Event::Stored { target, bytes } => self.finish_move(target, bytes),
+            Event::Stored { target, bytes } => {
+                self.finish_move(target, bytes);
+                self.copy_pins();
+            }
             Event::DeviceFull(device) => self.limit_device(device),
             Event::DeviceFailed(device) => self.fail_device(device),
             Event::Rules(rules) => self.entries.set_rules(rules),
@@ -259,6 +262,7 @@ impl Cache {
                 self.tick_spills();
                 self.tick_preloaded();
                 self.tick_tiers();
+                self.copy_pins();
             }
         }
     }
@@ -291,6 +295,7 @@ impl Cache {
             is_preloaded: false,
             key: Key::Final,
             has_unstored_bytes: true,
+            is_also_on_device: false,
             can_demote: true,
         }
     }

@@ -31,7 +31,7 @@ impl Cache {
         let mut share = FairShare {
             limit: SharedLimit::PinnedBytes,
             size: self.budget.capacity_bytes,
-            used_by_all: self.entries.memory().pinned_by_rules(),
+            used_by_all: self.entries.memory().pinned_by_rules() - self.entries.memory().duplicate_bytes,
             used,
         };
         for (device, capacity_bytes) in self.tiers.capacities().enumerate() {

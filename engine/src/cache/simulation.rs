@@ -566,8 +566,11 @@ impl Simulation {
             assert!(within(files().map(|file| (file.name, file.bytes, false)).collect(), device.capacity_bytes));
         }
         for (rule, usage) in model.rules.iter().zip(self.cache.rule_usage()) {
-            let blocks =
-                model.blocks.values().map(|block| (block.name, block.pages * PAGE, block.retention == Retention::Kept));
+            let counts = |(id, block): &(&EntryId, &Block)| {
+                !model.is_stored(block.name) || self.cache.entries.get(**id).is_some_and(|entry| !entry.is_pinned)
+            };
+            let blocks = model.blocks.iter().filter(counts);
+            let blocks = blocks.map(|(_, block)| (block.name, block.pages * PAGE, block.retention == Retention::Kept));
             let all = blocks.chain(model.files.values().map(|file| (file.name, file.bytes, false)));
             let copies: Vec<_> = all.filter(|copy| copy.0.directory().starts_with(&rule.path)).collect();
             assert_eq!(usage.used_bytes, copies.iter().map(|copy| copy.1).sum::<u64>());

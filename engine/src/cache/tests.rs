@@ -352,13 +352,41 @@ fn pinned_blocks_leave_memory_last_and_the_cache_never() {
     rig.send([rule("hot", true, None)]);
     rig.load(1, "hot/a");
     rig.scan(10..20);
-    assert_eq!(rig.locations(1), [MEMORY]);
+    assert_eq!(rig.locations(1), [MEMORY, Location::Device(0)]);
     rig.load(2, "hot/b");
     rig.load(3, "hotter");
     rig.scan(20..30);
-    assert_eq!([1, 2, 3].map(|key| rig.locations(key)), [vec![Location::Device(0)], vec![MEMORY], vec![]]);
+    assert_eq!(
+        [1, 2, 3].map(|key| rig.locations(key)),
+        [vec![Location::Device(0)], vec![MEMORY, Location::Device(0)], vec![]]
+    );
     rig.send([Event::PathFreed(FilePath::new(MountId(1), "hot"))]);
     assert_eq!([1, 2].map(|key| rig.locations(key)), [[], []]);
+}
+
+#[test]
+fn a_pinned_block_is_copied_to_a_device_and_counts_once() {
+    let mut rig = Rig::new(300, &[300]);
+    rig.send([rule("hot", true, None)]);
+    rig.load(1, "hot/a");
+    rig.load(2, "cold");
+    rig.send([Event::Tick { now_ms: 50 }]);
+    assert_eq!([1, 2].map(|key| rig.locations(key)), [vec![MEMORY, Location::Device(0)], vec![MEMORY]]);
+    assert_eq!(rig.cache.rule_usage()[0].used_bytes, BLOCK);
+    assert_eq!(rig.cache.handle([Event::Tick { now_ms: 100 }]).len(), 0);
+    rig.send([Event::DeviceFailed(0)]);
+    assert_eq!((rig.locations(1), rig.cache.rule_usage()[0].used_bytes), (vec![MEMORY], BLOCK));
+}
+
+#[test]
+fn a_pinned_block_stays_in_memory_until_its_copy_is_written() {
+    let mut rig = Rig::new(100, &[300]);
+    rig.send([rule("hot", true, None)]);
+    rig.load(1, "hot/a");
+    let [Command::Store { target, .. }] = rig.cache.handle([Event::Tick { now_ms: 50 }])[..] else { panic!() };
+    assert_eq!(rig.write(1, 64), None);
+    rig.send([Event::Stored { target, bytes: Some(BLOCK) }]);
+    assert_eq!((rig.last_answer(), rig.locations(1)), (Some(Ok(())), vec![Location::Device(0)]));
 }
 
 #[test]

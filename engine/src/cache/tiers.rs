@@ -3,6 +3,8 @@
 //! A block has at most one file. The file stays when the block is read into memory, so that evicting it again costs
 //! nothing, unless it has grown or its file is in a lower tier. Then a new file replaces the old one; this is how
 //! blocks move up from one disk tier to another.
+//!
+//! A pinned block gets its file early, so that it outlasts a reboot. That is a move whose source stays.
 
 use super::entries::{Class, Entry, Location, State};
 use super::event::{Command, EntryId, Key, Retention, Size};
@@ -19,6 +21,8 @@ const HEADROOM_PART: u64 = 16;
 const DEVICE_FILES_MAX: u64 = 4 << 20;
 /// Files that are being written to one device.
 const DEVICE_MOVES_MAX: usize = 64;
+/// Pinned blocks are copied only to a device that writes fewer files than this, so that victims do not wait for them.
+const PIN_COPIES_MAX: usize = 4;
 /// How long a device stays at its size after its file system was full.
 const FULL_INTERVAL_MS: u64 = 60_000;
 
@@ -81,6 +85,10 @@ impl Tiers {
             target_next: EntryId::OWN_MIN,
             failed: VecDeque::new(),
         }
+    }
+
+    fn is_source(&self, id: EntryId) -> bool {
+        self.moves.values().any(|moved| moved.source == id)
     }
 
     /// The number of the first disk tier below a location.
@@ -153,6 +161,9 @@ impl Cache {
 
     /// Makes a victim leave its tier: downwards if that gains anything, or else out of the cache.
     pub(super) fn demote(&mut self, id: EntryId) {
+        if self.tiers.is_source(id) {
+            return self.entries.update(id, |entry| entry.state = State::Moving);
+        }
         let entry = self.entries.get(id).expect("a victim exists");
         let best_tier = self.devices_below(entry).next().map(|(_, device)| device.tier);
         let stored_on = || self.entries.stored(entry.block).and_then(|(_, file)| file.stored_on());
@@ -211,8 +222,26 @@ impl Cache {
         let can_start = self.has_space(device, bytes) && self.tiers.devices[device].moves < DEVICE_MOVES_MAX;
         if can_start {
             self.start_move(id, device, bytes);
+            self.entries.update(id, |entry| entry.state = State::Moving);
         }
         can_start
+    }
+
+    /// Starts to copy pinned blocks to devices, unless victims wait for those.
+    pub(super) fn copy_pins(&mut self) {
+        while self.tiers.queues.iter().all(VecDeque::is_empty) {
+            let Some((id, entry)) = self.entries.unstored_pins().find(|(id, _)| !self.tiers.is_source(*id)) else {
+                return;
+            };
+            let bytes = file_bytes(entry);
+            let is_idle = |device: &usize| self.tiers.devices[*device].moves < PIN_COPIES_MAX;
+            let Some(device) = self.choose_device(entry).filter(is_idle) else { return };
+            self.free_space(device, bytes);
+            if !self.has_space(device, bytes) {
+                return;
+            }
+            self.start_move(id, device, bytes);
+        }
     }
 
     /// Chooses victims until `bytes` will be free on a device.
@@ -232,15 +261,14 @@ impl Cache {
         self.tiers.target_next.0 += 1;
         self.tiers.moves.insert(target, Move { source, device });
         self.tiers.devices[device].moves += 1;
-        let entry = self.entries.get(source).expect("a queued victim exists").clone();
+        let entry = self.entries.get(source).expect("a source exists").clone();
         let memory = match entry.location {
             Location::Memory { shard } => Some((shard, source)),
             Location::Device(_) => None,
         };
         let file = self.entries.stored(entry.block).map(|(id, _)| id);
         self.commands.push(Command::Store { target, device, memory, file });
-        self.entries
-            .update(source, |entry| (entry.state, entry.has_unstored_bytes) = (State::Moving, memory.is_none()));
+        self.entries.update(source, |entry| entry.has_unstored_bytes = memory.is_none());
         let copy = Entry {
             location: Location::Device(device),
             size: Size { bytes, has_file: true, is_joined: false },
@@ -251,6 +279,7 @@ impl Cache {
             is_preloaded: false,
             is_over_pin_limit: false,
             has_unstored_bytes: true,
+            is_also_on_device: false,
             ..entry
         };
         self.entries.insert(target, copy);

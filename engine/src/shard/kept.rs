@@ -154,12 +154,15 @@ impl Shard {
         let inserted =
             blocks.insert(block, label.length, CachedBlock { memory: memory.clone(), entry: Rc::clone(&hold) });
         debug_assert!(inserted.is_ok(), "it was not found");
+        // Otherwise each restart would write all pinned blocks again.
+        let is_stored = (self.cache.shared.stored(block))
+            .is_some_and(|stored| ranges.iter().all(|(range, _)| stored.file.contains(range)));
         for (range, crcs) in ranges {
             let fetch = blocks.begin_fetch(block, range).expect("the ranges are distinct grains of a new block");
             blocks.complete_fetch(fetch, &crcs);
         }
         self.mark_if_extra(&hold);
-        self.cache.send([Event::Filled(hold.id)]);
+        self.cache.send((!is_stored).then_some(Event::Filled(hold.id)));
     }
 }
 
