@@ -68,6 +68,29 @@ def test_worker_is_confined_and_maps_blocks_for_the_user_that_it_is_given(machin
     machine("runuser -u spark -- citius --master 127.0.0.1:7700 --token-file /token cat /data/file | cmp - /file")
 
 
+def test_a_mount_comes_up_after_the_services_and_goes_down_before_them(machine):
+    """The machines have no FUSE, so a tmpfs gets those options of the guide's line that systemd reads."""
+    _, point, _, options, *_ = examples("debian", "A POSIX mount at boot")[0].split()
+    options = [option for option in options.split(",") if option.startswith(("_netdev", "nofail", "x-systemd"))]
+    machine.write("/etc/fstab", f"tmpfs {point} tmpfs {','.join(options)} 0 0\n")
+    order = ["citius-master.service", "citius-worker.service", "mnt-citius.mount"]
+    # A target puts all units into one transaction, as a boot or a shutdown does.
+    units = " ".join([*order, "remote-fs.target"])
+    machine.write("/etc/systemd/system/all.target", f"[Unit]\nWants={units}\nAfter={units}\nPropagatesStopTo={units}\n")
+
+    def times(*events):
+        show = "systemctl show --value -p {}TimestampMonotonic {}"
+        return [[int(machine(show.format(event, unit))) for event in events] for unit in order]
+
+    machine(f"systemctl daemon-reload; systemctl stop {units}; systemctl start all.target")
+    starts = sum(times("InactiveExit", "ActiveEnter"), [])
+    machine("systemctl stop all.target")
+    wait_until(lambda: not machine("systemctl list-jobs --no-legend"))
+    stops = sum(reversed(times("ActiveExit", "InactiveEnter")), [])
+    assert starts[0] > 0 and starts + stops == sorted(starts + stops)
+    assert "ordering cycle" not in machine("journalctl")
+
+
 def test_purge_ends_all_processes_and_keeps_the_files(machine):
     machine("echo 'keep-memory = \"60m\"' >>/etc/citius/worker.toml; systemctl restart citius-worker")
     wait_for_worker(machine)
