@@ -2,6 +2,7 @@
 //! answer.
 
 pub(crate) mod fallback;
+pub(crate) mod liveness;
 pub(crate) mod master;
 pub(crate) mod masters_file;
 pub(crate) mod probe;
