@@ -116,8 +116,7 @@ impl Fallback {
         let silence = async {
             loop {
                 self.runtime.sleep(HEDGE_DELAY).await;
-                let mut channel = standby.checkout(Usage::Exclusive, self.probe_deadline()).await?;
-                match self.probe_deadline().limit(channel.call(&probe())).await {
+                match self.probe_standby(standby).await {
                     Err(fault) if !fault.is_answer() => return Err(fault),
                     _ => {}
                 }
@@ -152,7 +151,8 @@ impl Fallback {
     pub(crate) async fn connect(self: &Arc<Self>) -> bool {
         let attempt = |address| {
             let peer = self.masters.standby_at(address);
-            Box::pin(async move { peer.checkout(Usage::Small, self.probe_deadline()).await.map(|_| peer) })
+            // A standby refuses the probe if it serves no mount for this user, and another worker then may.
+            Box::pin(async move { self.probe_standby(&peer).await.map(|()| peer) })
         };
         let attempts = Vec::from_iter(self.next_candidates().into_iter().map(attempt));
         if attempts.is_empty() {
@@ -180,6 +180,12 @@ impl Fallback {
         let asked = workers[..count].to_vec();
         workers.rotate_left(count);
         asked
+    }
+
+    /// The answer has a time of its own, because the first one waits while the standby opens its stores.
+    async fn probe_standby(&self, standby: &Arc<Peer>) -> Result<(), Fault> {
+        let mut channel = standby.checkout(Usage::Exclusive, self.probe_deadline()).await?;
+        Deadline::on(self.runtime, 2 * PROBE_TIMEOUT).limit(channel.call(&probe())).await.map(drop)
     }
 
     fn probe_deadline(&self) -> Deadline {

@@ -18,6 +18,7 @@ public final class Tap {
 
     private final List<String> requests = new CopyOnWriteArrayList<>();
     private final ServerSocket listener = new ServerSocket(0, 0, InetAddress.getLoopbackAddress());
+    private volatile boolean isCut;
 
     /** Runs until the process ends. */
     public Tap() throws IOException {
@@ -39,6 +40,11 @@ public final class Tap {
         return List.of((options + " --option=prefetch=" + readsAhead).split(" "));
     }
 
+    /** Drops all bytes from now on, as a network that is cut. */
+    public void cut() {
+        isCut = true;
+    }
+
     /** The requests of a method for objects that an action causes, without listings and the attributes of Citius. */
     public List<String> during(String method, Action action) throws Exception {
         requests.clear();
@@ -57,7 +63,7 @@ public final class Tap {
                 if (line.lookingAt()) {
                     requests.add(line.group(1));
                 }
-                to.getOutputStream().write(buffer, 0, count);
+                to.getOutputStream().write(buffer, 0, isCut ? 0 : count);
             }
         }
     }

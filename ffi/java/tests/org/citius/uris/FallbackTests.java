@@ -8,6 +8,7 @@ import static org.junit.jupiter.api.Assertions.assertFalse;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
+import java.io.FileNotFoundException;
 import java.io.IOException;
 import java.io.OutputStream;
 import java.net.InetAddress;
@@ -28,6 +29,7 @@ import org.apache.hadoop.fs.statistics.IOStatisticsSupport;
 import org.apache.hadoop.security.AccessControlException;
 import org.citius.hadoop.CitiusFileSystem;
 import org.citius.stores.Mount;
+import org.citius.tap.Tap;
 import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.BeforeEach;
 import org.junit.jupiter.api.Test;
@@ -83,13 +85,17 @@ final class FallbackTests {
     }
 
     private void startCluster() throws Exception {
-        master = serve("master", "--listen=" + address, "--http-listen=127.0.0.1:0");
-        worker = serve("worker", "--master=" + address, "--token-file=" + folder + "/master/token", "--data-listen=127.0.0.1:0",
+        master = serve("master", "master", "--listen=" + address, "--http-listen=127.0.0.1:0");
+        worker = startWorker("worker");
+    }
+
+    private Process startWorker(String home) throws Exception {
+        return serve("worker", home, "--master=" + address, "--token-file=" + folder + "/master/token", "--data-listen=127.0.0.1:0",
                 "--memory=128MiB", "--shards=1", "--keep-memory=0");
     }
 
-    private Process serve(String role, String... flags) throws Exception {
-        java.nio.file.Path ready = folder.resolve(role + "/endpoint");
+    private Process serve(String role, String home, String... flags) throws Exception {
+        java.nio.file.Path ready = folder.resolve(home + "/endpoint");
         Files.deleteIfExists(ready);
         ProcessBuilder command = new ProcessBuilder("citius", role, "--home=" + ready.getParent()).inheritIO();
         command.command().addAll(List.of(flags));
@@ -174,6 +180,58 @@ final class FallbackTests {
     private static void assertFails(String reason, Executable call) {
         String message = assertThrows(IOException.class, call).getMessage();
         assertTrue(message.contains(reason), message);
+    }
+
+    /** This job may not go to the store by itself. */
+    @Test
+    void withoutMastersWorkersServeAMountWithFallback() throws Throwable {
+        citius("mount", "set", "/lake", "--option=fallback=true");
+        conf.set("fs.citius.fallback.to.store", "false");
+        startJob();
+        assertAllIsRead();
+        signal("STOP", master);
+        assertAllIsRead();
+        kill(master);
+        assertAllIsRead();
+        fs.close();
+        conf.set("fs.citius.timeout", "5s");
+        startJob();
+        assertAllIsRead();
+        assertFails("no master answers", () -> fs.mkdirs(at("new")));
+    }
+
+    @Test
+    void withoutOneWorkerTheOtherServesAll() throws Throwable {
+        Process other = startWorker("other");
+        conf.set("fs.citius.fallback.to.store", "false");
+        startJob();
+        signal("STOP", worker);
+        assertAllIsRead();
+        signal("CONT", worker);
+        kill(other);
+        assertAllIsRead();
+    }
+
+    /** Under the store's own URIs a job is as consistent as the store, and so needs it. */
+    @Test
+    void withoutTheBucketPinnedFilesAreReadUnderTheirPathsInCitius() throws Throwable {
+        Tap tap = new Tap();
+        List<String> words = new ArrayList<>(List.of("mount", "add", "/pinned", at("inner").toString().replace("s3a:", "s3:")));
+        words.add("--sync-interval=1s");
+        words.addAll(tap.mountOptions(false));
+        citius(words.toArray(new String[0]));
+        citius("pin", "/pinned");
+        conf.set("fs.citius.timeout", "8s");
+        Path pinned = new Path("citius:///pinned");
+        fs = FileSystem.newInstance(pinned.toUri(), conf);
+        Executable readAll = () -> assertEquals("inner/b", read(fs, fs.listStatus(pinned)[0].getPath()));
+        readAll.execute();
+        tap.cut();
+        while (!citius("cluster").contains("is away")) {
+            readAll.execute();
+        }
+        readAll.execute();
+        assertFalse(assertThrows(IOException.class, () -> fs.open(new Path(pinned, "missing"))) instanceof FileNotFoundException);
     }
 
     @Test
