@@ -97,7 +97,10 @@ pub(super) fn call<'local, T: Default>(
 /// Asks Java whether the call that this thread waits for is still wanted.
 fn should_give_up() -> bool {
     let ask = |env: &mut Env<'_>| {
-        env.call_static_method(jni_str!("org/citius/Native"), jni_str!("shouldGiveUp"), jni_sig!("()Z"), &[])?.z()
+        // Unlike a name that is passed to the call, this ignores the thread's class loader, which may have another copy
+        // of the jar, as in Flink.
+        let native = env.find_class(jni_str!("org/citius/Native"))?;
+        env.call_static_method(&native, jni_str!("shouldGiveUp"), jni_sig!("()Z"), &[])?.z()
     };
     // After an error, an exception is pending, which Java gets when the call returns.
     JavaVM::singleton().and_then(|vm| vm.with_local_frame(1, ask)).unwrap_or(true)

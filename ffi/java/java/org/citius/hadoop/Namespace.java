@@ -66,7 +66,7 @@ final class Namespace {
         return new Route(store, isStore() ? client.mounts() : ALL_OF_CITIUS, path);
     }
 
-    /** Makes a call that changes nothing, and on which no decision of Citius about a change depends. */
+    /** Makes a call that changes nothing. While Citius is away, the original file system may get it. */
     <T> T read(String path, Mounted<T> mounted, Unmounted<T> unmounted) throws IOException {
         return unlessAway(() -> send(path, mounted, unmounted), unmounted::call);
     }

@@ -7,6 +7,8 @@ import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import java.io.IOException;
+import java.net.InetAddress;
+import java.net.ServerSocket;
 import java.time.Duration;
 import java.util.ArrayList;
 import java.util.List;
@@ -92,11 +94,15 @@ final class BucketTests {
         Path file = new Path(lake, "file");
         Installation.write(file, "content");
         settings.setString("fs.citius.schemes", "s3");
-        settings.setString("fs.citius.master", "127.0.0.1:1");
         settings.setString("fs.citius.fallback.to.store", "true");
-        Installation.load(settings);
-        assertEquals("content", Installation.read(file));
-        assertEquals(7, lake.getFileSystem().listStatus(lake)[0].getLen());
+        settings.setString("fs.citius.connect.timeout", "1h");
+        settings.setString("fs.citius.timeout", "1h");
+        try (ServerSocket silent = new ServerSocket(0, 0, InetAddress.getLoopbackAddress())) {
+            settings.setString("fs.citius.master", "127.0.0.1:" + silent.getLocalPort());
+            Installation.load(settings);
+            assertEquals("content", Installation.read(file));
+            assertEquals(7, lake.getFileSystem().listStatus(lake)[0].getLen());
+        }
         assertThrows(IOException.class, () -> Installation.write(new Path(lake, "new"), ""));
         assertThrows(IOException.class, () -> lake.getFileSystem().createRecoverableWriter().open(new Path(lake, "sink")));
     }
