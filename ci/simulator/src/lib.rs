@@ -34,6 +34,7 @@ mod model;
 mod mount;
 mod network;
 mod other_cluster;
+mod outages;
 mod races;
 mod report;
 mod scale;
@@ -94,6 +95,8 @@ pub enum Scenario {
     Endpoints,
     /// Programs store and load pages in a small scratch directory, under the faults of `random`
     Scratch,
+    /// Readers go on while the store is away, and then while a worker hangs
+    Outages,
     /// The leader of three masters crashes
     LeaderCrash,
     /// The leader of three masters shuts down

@@ -34,6 +34,7 @@ pub(crate) async fn run(options: Options, surroundings: Surroundings) {
         Scenario::Mounts | Scenario::WriteBack => mount::run().await,
         Scenario::SharedStore | Scenario::SharedFolder => mount::shared::run().await,
         Scenario::Labels => return crate::labels::run().await,
+        Scenario::Outages => return crate::outages::run().await,
         Scenario::Endpoints => endpoint::run().await,
         Scenario::Scratch => scratch::run().await,
         Scenario::StarvedMasters => starve_masters().await,

@@ -209,6 +209,10 @@ impl Worker {
 
     /// Answers a read, with its range widened to whole sectors.
     async fn answer_read(self: Arc<Self>, claims: Arc<Claims>, read: Read, reply: Reply) {
+        if read.mode == ReadMode::Relay {
+            event("read relayed", format_args!("{}", claims.path));
+            crate::outages::RELAYED_READS.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
+        }
         let offset = read.offset - read.offset % SECTOR_BYTES as u64;
         let end = (read.offset + u64::from(read.length)).next_multiple_of(SECTOR_BYTES as u64);
         match self.read(&claims, offset..end, read.mode).await {

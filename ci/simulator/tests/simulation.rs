@@ -132,6 +132,12 @@ fn the_conditions_of_endpoints_are_atomic() {
 }
 
 #[test]
+fn readers_go_on_without_the_store_or_a_worker_and_get_no_false_answer() {
+    let expected = ["expired listing served", "failed for the outage", "read relayed"];
+    check_histories(Scenario::Outages, INTERFACE_SEEDS, &expected);
+}
+
+#[test]
 fn a_scratch_directory_keeps_its_size_and_never_has_a_wrong_page() {
     check_histories(Scenario::Scratch, INTERFACE_SEEDS, &["page loaded", "worker crash", "crash"]);
 }

@@ -57,6 +57,7 @@ pub(crate) struct Store {
     watcher: Option<(oneshot::Sender<Machine>, Option<Fault>)>,
     pub(crate) requests_in_transit: usize,
     pub(crate) refusal: Option<Refusal>,
+    pub(crate) absence: Option<Absence>,
     pub(crate) index_fault: Option<IndexFault>,
     /// Whether every change is delayed. It is still answered within its timeout.
     pub(crate) is_slow: bool,
@@ -75,6 +76,14 @@ pub(crate) enum Refusal {
     Denied,
     /// `SlowDown` for half of all requests.
     Throttled,
+}
+
+/// How all requests fail while the store is away.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Absence {
+    Silent,
+    /// Their connections break.
+    Unreachable,
 }
 
 /// A fault of the requests for indexes alone.
@@ -221,6 +230,15 @@ async fn send<T: Send + 'static, S: Server>(
     let process = Process::current();
     let sender = process.machine();
     check_lease(sender, request, &key);
+    let absence = cluster().store.lock().absence;
+    match absence {
+        Some(Absence::Silent) => return std::future::pending().await,
+        Some(Absence::Unreachable) => {
+            sleep_ms(LATENCY_MS).await;
+            return None;
+        }
+        None => {}
+    }
     if let Some(error) = draw_refusal(sender, request, &key) {
         sleep_ms(LATENCY_MS).await;
         return Some(Err(error));
