@@ -22,7 +22,7 @@ const PROBES_MAX: u32 = 12;
 /// The pauses between refused connections of one probe.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_millis(200));
 
-/// What one client knows of one worker.
+/// The state of one worker, as one client sees it.
 #[derive(Debug, Default)]
 pub(crate) struct Liveness {
     replies: AtomicU64,

@@ -65,7 +65,7 @@ impl Target {
     }
 }
 
-/// What becomes of a request about a persisted file if its worker [hangs](crate::cluster::liveness).
+/// The handling of a request about a persisted file if its worker [hangs](crate::cluster::liveness).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum IfHung {
     /// It waits until the worker answers or leaves the ring.
