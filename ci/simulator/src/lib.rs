@@ -35,6 +35,7 @@ mod model;
 mod mount;
 mod network;
 mod other_cluster;
+mod outages;
 mod races;
 mod report;
 mod scale;
@@ -99,6 +100,8 @@ pub enum Scenario {
     Fallback,
     /// A user loses a right just before all masters fail, or while a worker is cut off from them
     Revocation,
+    /// Readers go on while the store is away, and then while a worker hangs
+    Outages,
     /// The leader of three masters crashes
     LeaderCrash,
     /// The leader of three masters shuts down
