@@ -96,6 +96,7 @@ fn slow_reader_does_not_delay_others() {
         limit: 0,
         may_be_cached: false,
         begins_walk: false,
+        is_ahead: false,
     });
     let mut other = rig.client_as(2);
     assert_eq!(other.list("/").unwrap().len(), 30_000);
