@@ -63,6 +63,7 @@ impl Operation {
             | Self::Lease { .. }
             | Self::LinkTarget { .. }
             | Self::ExtendedAttributes { .. }
+            | Self::PersistedKey { .. }
             | Self::Ring { .. }
             | Self::MountList => true,
             Self::Poll(poll) => poll.claims.is_empty() && poll.released.is_empty(),

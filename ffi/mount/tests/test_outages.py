@@ -4,6 +4,7 @@ The jar has it in `FallbackTests`. Each test has a cluster of its own, with a re
 """
 
 import contextlib
+import errno
 import multiprocessing
 import os
 import signal
@@ -13,12 +14,13 @@ import boto3
 import botocore.config
 import pytest
 import servers
-from conftest import stopped, wait_until
+from conftest import raises, stopped, wait_until
 
 import citius
 
 # Enough files that each of the two workers owns some.
 NAMES = [f"{number:02}" for number in range(12)]
+SAMPLES = [f"samples/{number % 3}/{number}" for number in range(300)]
 TIMEOUT = 8
 
 
@@ -77,6 +79,7 @@ class Lake:
     def __init__(self, stack, cluster, direct, folder):
         self.cluster = cluster
         self.cut_master, self.cut_bucket = multiprocessing.Value("b"), multiprocessing.Value("b")
+        self.requests = multiprocessing.Value("q")
         master = replace(direct, endpoint=f"http://{cluster.json('cluster')['endpoints']['rpc']}")
         self.address = stack.enter_context(servers.delayed(master, 0, hangs=self.cut_master)).endpoint[7:]
         self.workers = []
@@ -86,19 +89,25 @@ class Lake:
             worker = servers.citius_worker(cluster, home, 64, *flags, master=self.address)
             self.workers.append(stack.enter_context(worker))
         self.bucket_proxy = stack.enter_context(contextlib.ExitStack())
-        bucket = self.bucket_proxy.enter_context(servers.delayed(direct, 0, hangs=self.cut_bucket))
+        bucket = self.bucket_proxy.enter_context(
+            servers.delayed(direct, 0, hangs=self.cut_bucket, requests=self.requests)
+        )
         cluster.mount("/lake", replace(bucket, name=f"{bucket.name}/outages"), sync_interval="1s")
         cluster.run("mount", "set", "/lake", "--read-only")
         cluster.run("pin", "/lake/pinned")
         self.token = (cluster.home / "token").read_text().strip()
 
 
+def bucket_of(direct):
+    keys = {"aws_access_key_id": direct.key, "aws_secret_access_key": direct.secret, "region_name": direct.region}
+    return boto3.resource("s3", endpoint_url=direct.endpoint, **keys).Bucket(direct.name)
+
+
 @pytest.fixture(scope="module")
 def objects(tmp_path_factory):
     with servers.seaweedfs(tmp_path_factory.mktemp("s3")) as direct:
-        keys = {"aws_access_key_id": direct.key, "aws_secret_access_key": direct.secret, "region_name": direct.region}
-        bucket = boto3.resource("s3", endpoint_url=direct.endpoint, **keys).Bucket(direct.name)
-        for name in [f"{directory}/{name}" for directory in ["pinned", "cold"] for name in NAMES]:
+        bucket = bucket_of(direct)
+        for name in [f"{directory}/{name}" for directory in ["pinned", "cold"] for name in NAMES] + SAMPLES:
             bucket.put_object(Key=f"outages/{name}", Body=name.encode())
         yield direct
 
@@ -119,6 +128,7 @@ def directory():
 def lake(cluster, objects, tmp_path):
     with contextlib.ExitStack() as stack:
         yield Lake(stack, cluster, objects, tmp_path)
+    assert not any("panicked" in log.read_text() for log in tmp_path.glob("worker-*/citius.log"))
 
 
 @pytest.fixture
@@ -166,6 +176,31 @@ def test_without_masters_all_files_are_read_and_writes_fail(lake, readers, fuse,
         assert_reads(new_readers, "cold")
     if how != "killed":
         readers[1].write()
+
+
+def test_without_masters_a_mount_that_never_changes_is_not_asked_about_each_file(lake, readers):
+    lake.cluster.run("mount", "set", "/lake", "--sync-interval=never")
+    lake.cluster.run("pin", "/lake/samples")
+    with killed(lake.cluster.pid):
+        before = lake.requests.value
+        for name in SAMPLES:
+            assert readers[0].read(name) == name.encode()
+        assert lake.requests.value - before < len(SAMPLES) / 3
+
+
+def test_without_masters_the_last_chmod_holds_and_a_replaced_file_is_stale(lake, readers, objects, fuse):
+    bucket_of(objects).put_object(Key="shared/large", Body=bytes(40 << 20))
+    lake.cluster.mount("/shared", replace(objects, name=f"{objects.name}/shared"), fallback="true")
+    shared = readers[0].path / "shared"
+    (shared / "script").write_text("#!/bin/sh")
+    with open(shared / "large", "rb", buffering=0) as large:
+        large.read(10)
+        (shared / "script").chmod(0o755)
+        with killed(lake.cluster.pid):
+            assert os.access(fuse(f"--master={lake.address}") / "shared/script", os.X_OK)
+            bucket_of(objects).put_object(Key="shared/large", Body=b"short")
+            with raises(errno.ESTALE):
+                large.read()
 
 
 @pytest.mark.parametrize("how", ["killed", "cut off"])

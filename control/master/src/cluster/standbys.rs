@@ -97,15 +97,13 @@ impl Standbys {
         })))))
     }
 
-    /// Whether an operation must be followed by [`Self::catch_up`]. The rights of paths restrict only added users.
+    /// Whether an operation must be followed by [`Self::catch_up`].
     pub(crate) fn must_learn_of(&self, operation: &Operation) -> bool {
         if !operation.changes_access() {
             return false;
         }
         let Some(path) = operation.rule().paths[0].filter(|_| !operation.is_administrative()) else { return true };
-        self.leader.state(|state| {
-            state.has_added_users() && NamespacePath::parse(path).is_ok_and(|path| state.is_in_or_above_fallback(&path))
-        })
+        NamespacePath::parse(path).is_ok_and(|path| self.leader.state(|state| state.is_in_or_above_fallback(&path)))
     }
 
     /// Waits until the standbys of all live workers show the present state, or for [`CATCH_UP_TIMEOUT`].

@@ -163,9 +163,9 @@ impl Leader {
         self.log.read_lease().map_err(|error| failure::of_log(&error))
     }
 
-    /// Whether this leader's term is over. The next leader resumes all unfinished work.
+    /// Whether this leader's term is over. The next leader resumes all unfinished work. A standby has no term.
     pub(crate) fn has_ended(&self) -> bool {
-        *self.raft().leadership().borrow() != Some(self.term)
+        matches!(&self.log, Log::Raft(raft) if *raft.leadership().borrow() != Some(self.term))
     }
 
     /// Returns a fence that stops changes to under-stores when this term ends.
