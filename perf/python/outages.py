@@ -117,8 +117,11 @@ def measure(program, away: str, sync_interval: str | None, near: servers.Bucket,
         else:
             os.kill(cluster.pid, signal.SIGKILL if away == "master is killed" else signal.SIGSTOP)
         failed, pause, speed = run(step, seconds)
-        cells = [program.__name__, away, sync_interval or "default", failed, f"{pause:.2f} s ({pause_before:.2f} s)"]
-        print("|", *[f"{cell} |" for cell in [*cells, f"{speed / speed_before:.2f}x of {speed_before:.1f}"]], flush=True)
+        print(
+            f"| {program.__name__} | {away} | {sync_interval or 'default'} | {failed} "
+            f"| {pause:.2f} s ({pause_before:.2f} s) | {speed / speed_before:.2f}x of {speed_before:.1f} |",
+            flush=True,
+        )
 
 
 def main() -> None:

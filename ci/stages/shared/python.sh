@@ -26,16 +26,16 @@ run_mounting_tests() {
 
 # run_package_tests ARGUMENT...: installs the Python package, and runs its tests.
 run_package_tests() {
-    install_package
+    if is_at_least all; then install_package maturin; else install_package debug; fi
     "$environment/bin/python" -m pip list --disable-pip-version-check --format freeze | paste -sd ' '
     prepare_pytest
     count_pytest "${pytest[@]}" "$@"
 }
 
-# install_package [debug]: installs the Python package. Only --all builds it with maturin, unless `debug` is given.
+# install_package debug|maturin: installs the Python package, from the build of the tests or from one of its own.
 install_package() {
     local package=./ffi/python
-    if [ "${1:-}" = debug ] || ! is_at_least all; then
+    if [ "$1" = debug ]; then
         package="$scratch/citius-0-py3-none-any.whl"
         pack_debug_wheel "$package"
     fi

@@ -273,10 +273,7 @@ def test_errors_say_what_is_wrong(hub, cluster, directory, monkeypatch):
     )
     hub.status = 429
     hub.requests.clear()
-    assert (
-        "rate limit is reached for 240 s" in error_of(cluster, "ls", "/hub/acme/model")
-        and len(hub.requests) == 1
-    )
+    assert "rate limit is reached for 240 s" in error_of(cluster, "ls", "/hub/acme/model") and len(hub.requests) == 1
 
 
 def test_the_rate_limit_is_passed_on_or_waited_for(hub, cluster, here):

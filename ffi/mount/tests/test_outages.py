@@ -206,7 +206,9 @@ def test_without_masters_the_last_chmod_holds_and_a_replaced_file_is_stale(lake,
 @pytest.mark.parametrize("how", ["killed", "cut off"])
 def test_without_the_bucket_cached_files_are_read_and_no_other_is_called_missing(lake, readers, how):
     with cut_off(lake.cut_bucket) if how == "cut off" else contextlib.nullcontext(lake.bucket_proxy.close()):
-        wait_until(lambda: assert_reads(readers, "pinned") or "is away" in str(lake.cluster.json("cluster")["warnings"]))
+        wait_until(
+            lambda: assert_reads(readers, "pinned") or "is away" in str(lake.cluster.json("cluster")["warnings"])
+        )
         assert_reads(readers, "pinned")
         for reader in readers[:2]:
             with pytest.raises(OSError) as caught:
