@@ -6,6 +6,7 @@ use citius_wire::*;
 const FILE: FileKey = FileKey([3; 16]);
 
 pub(super) fn samples(s: &mut Samples) {
+    standby_samples(s);
     s.ask("batch.workers", &batch(), &[]);
     s.answer::<Batch>("batch.workers", Ok(reply()), &[]);
 }
@@ -53,4 +54,15 @@ fn reply() -> BatchReply {
         WorkersOutcome::Orders(CopyOrders { epoch: Epoch(9), jobs, is_released: true }),
     ];
     BatchReply { results: outcomes.map(|outcome| Ok(Outcome::Workers(Box::new(outcome)))).into() }
+}
+
+fn standby_samples(s: &mut Samples) {
+    s.ask("hello.standby", &Hello { target: Target::Standby, ..super::hello() }, &[]);
+    let poll = StandbyPoll { worker: WorkerId(1), hash: [2; 32], offset: 3, answered: 4 };
+    let operations = vec![Operation::Workers(Box::new(WorkersOperation::PollSnapshot(Box::new(poll))))];
+    s.ask("batch.standby", &Batch { first: Serial(1), operations }, &[]);
+    let piece =
+        SnapshotPiece { hash: [2; 32], total_bytes: 5, bytes: vec![6, 7], age_ms: 8, now_ms: 9, view_version: 10 };
+    let results = vec![Ok(Outcome::Workers(Box::new(WorkersOutcome::Snapshot(Box::new(piece)))))];
+    s.answer::<Batch>("batch.standby", Ok(BatchReply { results }), &[]);
 }
