@@ -315,14 +315,11 @@ fn pinned_and_read_only_files_outlast_the_bucket_but_nothing_is_reported_missing
     check_cached();
     wait_for_warning(&client, "/lake is away", true);
     assert!(!get(&local, "/metrics").contains("citius_mount_stale_answers_total{mount=\"/lake\"} 0"));
-    std::thread::scope(|scope| {
-        for path in ["/lake/plain/new", "/data/plain/f"] {
-            scope.spawn(move || {
-                let error = read(path).unwrap_err();
-                assert!(matches!(error.status(), Status::TimedOut | Status::Unavailable), "{error}");
-            });
-        }
-    });
+    // A name that the listing lacks gets an error that no client retries.
+    let error = read("/lake/plain/new").unwrap_err();
+    assert!(error.status() == Status::UnderStore && error.to_string().contains("is away"), "{error}");
+    let error = read("/data/plain/f").unwrap_err();
+    assert!(matches!(error.status(), Status::TimedOut | Status::Unavailable), "{error}");
     proxy.open();
     poll("the listing is current", || Some(list("/lake/plain")).filter(|names| names.len() == 2).ok_or(String::new()));
     wait_for_warning(&client, "/lake is away", false);

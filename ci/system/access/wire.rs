@@ -122,6 +122,7 @@ const CASES: &[(&str, Build)] = &[
     ("administrator | Aborted", |_| workers(W::Drain { worker: WORKER, incarnation: RUN })),
     ("administrator", |_| workers(W::Remove { worker: WORKER })),
     ("server", |_| workers(W::Locate { file: KEY, index: 0 })),
+    ("server", |_| workers(W::PollSnapshot(StandbyPoll { worker: WORKER, hash: [1; 32], offset: 0, answered: 0 }.into()))),
     ("server", |_| workers(W::Report(CopyReport { worker: WORKER, incarnation: RUN, journal: JournalUsage::default(), ended: vec![], is_idle: true }))),
 
     // These are only the rights to submit a job. Its tasks need further rights, which the cases in `commands.txt` test.

@@ -196,17 +196,11 @@ impl MetadataCache {
         shard.hit(&key, |entry| entry.found.file().is_some() && missing_ms < Some(entry.requested_ms)).cloned()
     }
 
-    /// The file or directory that was at a path when the store last said anything about it, unless that is too long ago.
-    pub(crate) fn last_existing(
-        &self,
-        mount: MountId,
-        path: &str,
-        age_max: SyncInterval,
-        now_ms: u64,
-    ) -> Option<Found> {
-        let (found, at_ms) = self.last_with_time(mount, path)?;
-        let exists = found != Found::Nothing && self.directories.lock().missing_since(mount, path) < Some(at_ms);
-        (exists && age_max.is_fresh(at_ms, now_ms)).then_some(found)
+    /// What a stat or a listing last said about a path, and when that was requested.
+    pub(crate) fn last_known(&self, mount: MountId, path: &str) -> Option<(Found, u64)> {
+        let entry = self.last_with_time(mount, path);
+        let missing = self.directories.lock().missing_since(mount, path).map(|at_ms| (Found::Nothing, at_ms));
+        entry.into_iter().chain(missing).max_by_key(|(_, at_ms)| *at_ms)
     }
 
     /// Returns the greatest age that the metadata of a path can have if it is looked up now.

@@ -22,6 +22,7 @@ use super::Resolver;
 use super::assumptions::Reliance;
 use super::batch_cache::{BatchCache, Directory};
 use super::labels::Ask;
+use super::stale::unknown_while_away;
 use crate::callers::{Links, Principal};
 use crate::failure;
 use crate::leader::Leader;
@@ -329,8 +330,9 @@ impl Resolver {
             return Ok(ResolvedPath::current(mounted, found.into()));
         }
         let reader = reader.filter(|_| !is_changing);
-        let last = || self.cache.last_existing(id, store_path, self.stale_age_max(&mounted, path)?, now_ms);
-        if reader.is_some() && previous.is_some() && last().is_some() {
+        let last = || self.stale_answer(&mounted, path, now_ms);
+        // A listing that has not expired says without the store that a name is missing.
+        if reader.is_some() && last().is_some_and(|(_, at_ms)| !interval.is_fresh(at_ms, now_ms)) {
             let (reader, own, at) = (reader.cloned(), Arc::clone(&mounted), path.clone());
             let request = async move |this: Arc<Self>| {
                 this.resolve_in_store(reader.as_ref(), own, &at, (previous, likely), interval, now_ms).await
@@ -339,12 +341,12 @@ impl Resolver {
                 return answer;
             }
             // The file may have been changed through Citius during the wait.
-            if let Some(found) =
-                last().filter(|_| self.query_state(path).is_ok_and(|now| now.entry.is_none() && !now.is_changing))
-            {
-                return Ok(ResolvedPath::cached(mounted, found));
-            }
-            return Box::pin(self.resolve(path, self.leader.now_ms())).await;
+            let is_unchanged = self.query_state(path).is_ok_and(|now| now.entry.is_none() && !now.is_changing);
+            return match last().filter(|_| is_unchanged) {
+                Some((Found::Nothing, _)) => Err(unknown_while_away(path)),
+                Some((found, _)) => Ok(ResolvedPath::cached(mounted, found)),
+                None => Box::pin(self.resolve(path, self.leader.now_ms())).await,
+            };
         }
         self.resolve_in_store(reader, mounted, path, (previous, likely), interval, now_ms).await
     }

@@ -1,22 +1,35 @@
 //! Serves readers from expired metadata while its under-store is away, as with HTTP's `stale-if-error` (RFC 5861).
 //!
-//! Only what existed is served: a name that an expired listing lacks is looked up in the store, and fails with its
-//! error. Clients must therefore not keep such a listing, so no lease outlasts a stale answer. Changes never come here.
+//! Only what existed is served: a name that was missing fails with the outage's error, since it may exist by now.
+//! Clients must therefore not keep an expired listing, so no lease outlasts a stale answer. Changes never come here.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use citius_wire::{Failure, NamespacePath};
+use citius_wire::{Cause, Failure, NamespacePath, Status};
 
 use super::Resolver;
 use super::resolve::relative_to_mount;
-use crate::metadata_cache::SyncInterval;
+use crate::metadata_cache::{Found, SyncInterval};
 use crate::stores::table::Mounted;
 
 /// The option `stale_if_error` for pinned paths and read-only mounts, unless their mount sets it.
 const STALE_IF_ERROR_DEFAULT: Duration = Duration::from_secs(24 * 3600);
 
+/// The error for a name that was missing before the outage. It is final, because programs look for optional files all
+/// the time: Spark asks for `_spark_metadata` before each query, and would wait for its time limit.
+pub(super) fn unknown_while_away(path: &NamespacePath) -> Failure {
+    let message = format!("the under-store is away, so it is unknown whether {path} exists by now; try again later");
+    Failure::new(Status::UnderStore, message).caused_by(Cause::Store)
+}
+
 impl Resolver {
+    /// The last metadata of a path and its time, if it may be used while the store is away.
+    pub(super) fn stale_answer(&self, mounted: &Mounted, path: &NamespacePath, now_ms: u64) -> Option<(Found, u64)> {
+        let (found, at_ms) = self.cache.last_known(mounted.id, relative_to_mount(mounted, path))?;
+        self.stale_age_max(mounted, path)?.is_fresh(at_ms, now_ms).then_some((found, at_ms))
+    }
+
     /// How old the metadata of a path may be while its store is away. `None` if that is no older than at other times.
     pub(super) fn stale_age_max(&self, mounted: &Mounted, path: &NamespacePath) -> Option<SyncInterval> {
         let SyncInterval::Millis(interval_ms) = mounted.interval else { return None };
