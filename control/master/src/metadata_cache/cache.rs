@@ -196,7 +196,7 @@ impl MetadataCache {
         shard.hit(&key, |entry| entry.found.file().is_some() && missing_ms < Some(entry.requested_ms)).cloned()
     }
 
-    /// What a stat or a listing last said about a path, and when that was requested.
+    /// Returns what a stat or a listing last said about a path, and when that was requested.
     pub(crate) fn last_known(&self, mount: MountId, path: &str) -> Option<(Found, u64)> {
         let entry = self.last_with_time(mount, path);
         let missing = self.directories.lock().missing_since(mount, path).map(|at_ms| (Found::Nothing, at_ms));
