@@ -149,14 +149,7 @@ fn requests_of_a_later_release_keep_the_connection_open() {
     encoder.encode(&mut frames, Kind::Batch, Flags::default(), 1, &LaterBatch(batch), 0);
     encoder.encode(&mut frames, Kind::Unknown(200), Flags::default(), 2, &citius_wire::Done {}, 3);
     frames.extend_from_slice(b"abc");
-    let list = List {
-        path: "/".into(),
-        after: String::new(),
-        limit: 0,
-        may_be_cached: false,
-        begins_walk: false,
-        is_ahead: false,
-    };
+    let list = List { path: "/".into(), ..Default::default() };
     encoder.encode(&mut frames, Kind::List, Flags::default(), 3, &LaterList { list, pattern: "*".into() }, 0);
     client.stream.write_all(&frames).unwrap();
     for id in 1..=2 {

@@ -90,14 +90,7 @@ fn slow_reader_does_not_delay_others() {
         fs::write(rig.root().join(format!("file-with-a-long-name-{i:06}")), "").unwrap();
     }
     let mut slow = rig.client_as(1);
-    slow.send(&citius_wire::List {
-        path: "/".into(),
-        after: String::new(),
-        limit: 0,
-        may_be_cached: false,
-        begins_walk: false,
-        is_ahead: false,
-    });
+    slow.send(&citius_wire::List { path: "/".into(), ..Default::default() });
     let mut other = rig.client_as(2);
     assert_eq!(other.list("/").unwrap().len(), 30_000);
     assert!(other.exists("/file-with-a-long-name-000000"));
