@@ -149,6 +149,7 @@ impl Client {
             shards: 1,
             weight: 1,
             disk_weight: 0,
+            zone: String::new(),
         };
         self.ask(&Register { member, backing: String::new(), memory_bytes: 1 });
     }

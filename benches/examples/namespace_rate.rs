@@ -111,6 +111,7 @@ fn set_up() -> State {
         shards: 1,
         weight: 1,
         disk_weight: 0,
+        zone: String::new(),
     };
     let mut state = State::new();
     for change in [

@@ -105,6 +105,7 @@ fn prepare(address: SocketAddr, home: &std::path::Path) {
         shards: 1,
         weight: 1,
         disk_weight: 0,
+        zone: String::new(),
     };
     ask(&mut stream, &Register { member, backing: String::new(), memory_bytes: 1 });
     let operate = |stream: &mut TcpStream, serial, operation| -> Outcome {

@@ -36,6 +36,7 @@ pub fn ring(workers: usize) -> Ring {
         shards: 16,
         weight: (1 + i as u64 % 4) << 36,
         disk_weight: 0,
+        zone: String::new(),
     });
     Ring { epoch: Epoch(1), members: members.collect() }
 }

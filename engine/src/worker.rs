@@ -73,6 +73,8 @@ pub struct WorkerConfig {
     pub journal_dir: PathBuf,
     /// Name of this host.
     pub host: String,
+    /// Name of its zone; empty for none.
+    pub zone: String,
     /// Number of shards.
     pub shards: u16,
     /// The CPU core of each shard. Shards beyond the list are not pinned.
@@ -139,9 +141,9 @@ impl Pins {
         self.0.cache.ask(Cache::pin_state)
     }
 
-    /// The current ring, and this worker.
+    /// The current ring of this worker's zone, and this worker.
     pub fn ring(&self) -> (Ring, WorkerId) {
-        (self.0.view().ring.clone(), self.0.worker)
+        (self.0.view().zone_ring.clone(), self.0.worker)
     }
 
     /// Takes the pin from the blocks that the listing lacks.
@@ -209,6 +211,7 @@ impl Worker {
             shards: config.shards,
             weight: (memory.bytes / PAGE_BYTES as u64).max(1) + disk_weight,
             disk_weight,
+            zone: config.zone.clone(),
         };
         let worker_state = SharedWorkerState::new(WorkerStateConfig {
             spill_dir: clear_spill_dir(&config),
@@ -243,6 +246,7 @@ impl Worker {
         if let Some(takeover) = takeover {
             memory.taken_over_bytes = take_over(takeover, grant, &worker_state, &shards).await;
         }
+        worker_state.cache.end_restoring();
         tasks.push(tokio::spawn(Arc::clone(&acceptor).serve_tcp(listener)));
         if let Some(unix) = unix {
             tasks.push(tokio::spawn(acceptor.serve_unix(unix)));
@@ -383,6 +387,7 @@ async fn take_over(
         if !worker_state.cache.reserve_kept(u64::from(share.pages) * PAGE_BYTES as u64).await {
             (share.memfds, share.pages) = (Vec::new(), 0);
         }
+        worker_state.cache.begin_restoring();
         shard.send_unbounded(ShardMessage::Adopt(share));
     }
     kept.map_or(0, |kept| kept.bytes)
@@ -480,6 +485,7 @@ fn new_acceptor(
         tls: citius_tls::Acceptor::new(&token, []),
         token,
         worker: worker_state.worker,
+        zone: worker_state.zone().to_owned(),
         epoch: Arc::clone(&worker_state.epoch),
         shards: shards.to_vec(),
         standby,

@@ -56,6 +56,7 @@ impl Worker {
             shards: 1,
             weight: MEMORY_PAGES,
             disk_weight: 0,
+            zone: String::new(),
         };
         let config = AgentConfig {
             member: member.clone(),

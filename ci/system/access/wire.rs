@@ -407,6 +407,7 @@ fn heartbeat() -> Frame {
         journaled,
         leaving,
         scratch_excess_bytes: 0,
+        erased_until: None,
     }))
 }
 

@@ -62,7 +62,7 @@ def control_plane(folder, controllers):
     server = f"""kube-apiserver --etcd-servers=http://127.0.0.1:2379 --cert-dir=. --token-auth-file=users --authorization-mode=RBAC
         --advertise-address={NODE_ADDRESS} --service-account-issuer=https://localhost:6443 --service-account-key-file=key
         --service-account-jwks-uri=https://localhost:6443/openid/v1/jwks --service-account-signing-key-file=key
-        --allow-privileged --kubelet-preferred-address-types=InternalIP"""
+        --allow-privileged --kubelet-preferred-address-types=InternalIP --feature-gates=PodTopologyLabelsAdmission=true"""
     manager = f"""kube-controller-manager --kubeconfig=config --controllers={controllers} --leader-elect=false --secure-port=0
         --root-ca-file=apiserver.crt --flex-volume-plugin-dir=/run/flex"""
     with pytest.MonkeyPatch.context() as patch:

@@ -14,7 +14,7 @@ pub(crate) fn load(attempt: &Attempt, turn: &Mutex<()>) -> Result<(), Error> {
     let mut files = share::list(attempt, &|_| Ok(()))?.into_iter();
     let turn = turn.lock();
     attempt.client.load_all_while(
-        if attempt.job.is_everywhere { LoadScope::Everywhere } else { LoadScope::Owners },
+        if attempt.job.is_everywhere { LoadScope::Everywhere } else { LoadScope::Zones },
         attempt.job.parallelism.into(),
         |_| files.next().filter(|_| attempt.may_begin_file()),
         |_, loaded| attempt.record(loaded),

@@ -636,6 +636,7 @@ mod tests {
             shards: 2,
             weight: 1 << 30,
             disk_weight: 0,
+            zone: String::new(),
         };
         Register { member, backing: "small".into(), memory_bytes: 1 << 30 }
     }

@@ -465,14 +465,6 @@ pub enum Effect {
     },
     /// An aborted write has left data in an under-store; see [`crate::State::orphaned_uploads`].
     OrphanedUpload(FileKey),
-    /// The files at and below a path are gone: their clean blocks lose their pins, and are evicted first. If this is
-    /// lost, workers find it out when they list the pins.
-    Free {
-        /// The mount.
-        mount: MountId,
-        /// The path in its under-store.
-        path: String,
-    },
     /// The ring, the mounts, or pins and quotas changed; see [`crate::State::view_version`].
     View,
     /// A task may be due, or a job may have ended.

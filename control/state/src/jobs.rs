@@ -516,6 +516,14 @@ impl State {
     fn job_ended(&mut self, id: JobId, now_ms: u64) {
         let mut job = Arc::unwrap_or_clone(self.jobs.active.remove(&id).expect("the job was active"));
         job.ended_ms = Some(self.time_of_day_ms(now_ms));
+        // The tasks have reached only the files that a listing shows, and only the workers that run.
+        if matches!(job.spec.kind, JobKind::Free | JobKind::Expire(citius_wire::TtlAction::Free)) && !job.is_cancelled {
+            job.spec
+                .paths
+                .iter()
+                .flat_map(|path| NamespacePath::parse(path))
+                .for_each(|top| self.erase_freed(&top, now_ms));
+        }
         self.update_ttls_after(&mut job, now_ms);
         self.jobs.totals.failed += u64::from(job.state() == JobState::Failed);
         self.jobs.totals.cancelled += u64::from(job.state() == JobState::Cancelled);

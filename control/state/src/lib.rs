@@ -119,6 +119,7 @@ pub struct State {
     mounts: Mounts,
     catalogs: cluster::catalogs::Catalogs,
     workers: Workers,
+    erasures: cluster::erasures::ErasureLog,
     namespace: Namespace,
     files: Files,
     backlog: Backlog,
@@ -300,6 +301,7 @@ impl State {
         self.validate_links();
         self.validate_pending();
         self.validate_catalogs();
+        self.validate_erasures();
         self.validate_write_leases();
 
         for (ring, files) in self.workers.rings() {

@@ -29,6 +29,8 @@ pub struct Dialer {
     pub user: String,
     /// The caller, as the handshake describes it to the server. The handshake sets `token` itself.
     pub login: Login,
+    /// The zone of the caller, once it is known. It replaces that of `login`.
+    pub zone: std::sync::OnceLock<String>,
     /// The trusted CA certificates in PEM, for verifying the server. A caller with a secret token needs none, because
     /// the token authenticates the server.
     pub authorities: Option<Vec<u8>>,
@@ -56,6 +58,7 @@ impl Dialer {
             client,
             user: String::new(),
             login: Login::default(),
+            zone: std::sync::OnceLock::new(),
             authorities: None,
             connect_timeout,
             connections_max: 1,
@@ -127,7 +130,7 @@ impl Dialer {
         let credentials = Credentials { token: self.token(), client: self.client, user: self.user.clone(), target };
         let mut handshake =
             ClientHandshake::new(&credentials, nonce).bound_to(socket.binding().map_err(Fault::Broken)?);
-        handshake.introduce(self.login.clone());
+        handshake.introduce(Login { zone: self.zone.get().cloned().unwrap_or_default(), ..self.login.clone() });
         let mut input = FrameBuffer::new(HELLO_FRAME_BYTES_MAX);
         let mut output = Vec::new();
         loop {

@@ -193,6 +193,7 @@ mod tests {
             shards: 1,
             weight: 1,
             disk_weight: 0,
+            zone: String::new(),
         };
         let is_over = |state, holdings: &Holdings, writes, seconds| {
             let member = member.clone();

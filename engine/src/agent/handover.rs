@@ -61,8 +61,8 @@ impl SharedWorkerState {
 
     async fn offer(&self, held: &HeldBlock) -> Result<(), Failure> {
         let view = self.view();
-        let Some(owner) = view.ring.owner_before(self.worker, held.place, held.block.index) else { return Ok(()) };
-        let [own, peer] = [&self.registration.member, &view.ring.members[owner.member]]
+        let Some(owner) = view.zone_ring.owner_before(self.worker, held.place, held.block.index) else { return Ok(()) };
+        let [own, peer] = [&self.registration.member, &view.zone_ring.members[owner.member]]
             .map(|member| shard_for(member, held.place, held.block.index));
         let start = u64::from(held.block.index) * u64::from(BLOCK_BYTES_DEFAULT);
         for range in &held.ranges {

@@ -4,6 +4,8 @@
 //! - A worker that has recently joined asks the workers that would own the block without it. It asks several, because
 //!   other workers may have joined at the same time.
 //! - A worker that has inherited a block from one that left the ring asks that worker, which may still be draining.
+//!
+//! It asks only workers of its own zone, because traffic between zones is billed, and that with a bucket is not.
 
 use super::SharedWorkerState;
 use super::peers::{PeerRequest, shard_for};
@@ -92,8 +94,10 @@ impl SharedWorkerState {
         let request = FindSource { file, index, copier: self.worker, failed };
         let view = self.view();
         let own_score = self.registration.member.score(claims.place, index);
-        let above =
-            view.ring.ranking(claims.place, index).take_while(|other| other.score(claims.place, index) > own_score);
+        let above = view
+            .zone_ring
+            .ranking(claims.place, index)
+            .take_while(|other| other.score(claims.place, index) > own_score);
         let above: Vec<_> =
             above.take(ACTING_OWNERS_MAX).map(|member| shard_for(member, claims.place, index)).collect();
         for owner in above {
@@ -114,7 +118,7 @@ impl SharedWorkerState {
     /// does not deliver.
     pub(crate) async fn speed_of_owner(&self, claims: &Claims, index: u32, source: WorkerId) -> Option<f64> {
         let view = self.view();
-        let owner = Some(&view.ring.members[view.ring.owner(claims.place, index)?.member])
+        let owner = Some(&view.zone_ring.members[view.zone_ring.owner(claims.place, index)?.member])
             .filter(|owner| owner.worker != source)?;
         let owner = Holder { peer: shard_for(owner, claims.place, index), mode: ReadMode::Resident };
         let start = u64::from(index) * u64::from(claims.block_bytes);
@@ -134,8 +138,8 @@ impl SharedWorkerState {
         let outranks = |other: &Member| other.score(claims.place, index) > own_score;
         let view = self.view();
         let mut members = Vec::new();
-        if self.joined.elapsed() < FORMER_OWNER_PERIOD || view.ring.members.iter().any(outranks) {
-            members.extend(view.ring.ranking(claims.place, index).take(1 + FORMER_OWNERS_MAX));
+        if self.joined.elapsed() < FORMER_OWNER_PERIOD || view.zone_ring.members.iter().any(outranks) {
+            members.extend(view.zone_ring.ranking(claims.place, index).take(1 + FORMER_OWNERS_MAX));
         }
         let absences = self.absences.lock();
         members.extend(absences.departed.iter().filter(|member| outranks(member)));

@@ -142,6 +142,7 @@ impl SharedWorkerState {
     pub(crate) fn new(config: WorkerStateConfig) -> Arc<Self> {
         let Member { worker, incarnation, .. } = config.registration.member;
         let client = ClientId::of_worker(worker, incarnation);
+        let zone = config.registration.member.zone.clone();
         Arc::new(Self {
             worker,
             incarnation,
@@ -162,10 +163,10 @@ impl SharedWorkerState {
             shards: config.shards,
             registration: config.registration,
             joined: Instant::now(),
-            view: RwLock::new(Arc::new(View::new(config.under_stores))),
+            view: RwLock::new(Arc::new(View::new(config.under_stores, &zone))),
             view_update: Mutex::default(),
             rings: Mutex::new(HashMap::new()),
-            peers: Peers::new(config.network, config.token, worker),
+            peers: Peers::new(config.network, config.token, worker, zone),
             absences: Mutex::default(),
             task_done: AtomicU64::new(0),
             clock: MasterClock::default(),
@@ -176,6 +177,11 @@ impl SharedWorkerState {
             dirty_files: Mutex::default(),
             journal_round_robin: Mutex::default(),
         })
+    }
+
+    /// The zone of this worker; empty if it has none.
+    pub(crate) fn zone(&self) -> &str {
+        &self.registration.member.zone
     }
 
     /// The newest view.
@@ -228,7 +234,7 @@ impl SharedWorkerState {
             let is_timed = Instant::now() >= timed_at;
             let is_urgent = self.dirty_files.lock().is_urgent();
             let dirty = if is_timed || is_urgent { self.next_dirty_files().await } else { Vec::new() };
-            let sent = self.send_heartbeat(dirty, false).await;
+            let sent = self.send_heartbeat(dirty, self.cache.erased_until(), false).await;
             if is_timed {
                 timed_at = Instant::now() + interval;
             }
@@ -249,7 +255,7 @@ impl SharedWorkerState {
         if self.is_leaving.swap(true, Ordering::Relaxed) {
             return;
         }
-        let sent = timeout(LEAVE_TIMEOUT, self.send_heartbeat(Vec::new(), true)).await;
+        let sent = timeout(LEAVE_TIMEOUT, self.send_heartbeat(Vec::new(), None, true)).await;
         if let Err(failure) = sent.unwrap_or_else(|_| Err(Failure::new(Status::TimedOut, "it does not answer"))) {
             tracing::warn!(%failure, "cannot tell the master that this worker leaves");
         }
@@ -269,7 +275,7 @@ impl SharedWorkerState {
         if last_refresh.is_some_and(|at| at > started) {
             return Ok(());
         }
-        let result = self.send_heartbeat(Vec::new(), false).await;
+        let result = self.send_heartbeat(Vec::new(), None, false).await;
         *last_refresh = Some(Instant::now());
         // The master no longer knows this worker. A client would take that status for a missing file.
         result.map_err(|failure| match failure.status {
@@ -288,7 +294,12 @@ impl SharedWorkerState {
         self.view().store(mount).cloned()
     }
 
-    async fn send_heartbeat(&self, dirty: Vec<FileKey>, is_leaving: bool) -> Result<(), Failure> {
+    async fn send_heartbeat(
+        &self,
+        dirty: Vec<FileKey>,
+        erased_until: Option<u64>,
+        is_leaving: bool,
+    ) -> Result<(), Failure> {
         let heartbeat = Heartbeat {
             worker: self.worker,
             incarnation: self.incarnation,
@@ -302,6 +313,7 @@ impl SharedWorkerState {
             scratch_excess_bytes: self.cache.ask(Cache::scratch_room).excess_bytes(),
             journaled: self.journaled_files(),
             leaving: is_leaving,
+            erased_until,
         };
         let reply = self.master.call(&heartbeat).await?;
         self.clock.adjust(reply.now_ms);
@@ -319,12 +331,14 @@ impl SharedWorkerState {
         if has_run_all && (reply.tasks.len() >= MANY_TASKS || self.dirty_files.lock().is_urgent()) {
             self.heartbeat_due.notify_one();
         }
-        self.cache.send(
-            reply
-                .renamed
-                .iter()
-                .map(|renamed| Event::Renamed(renamed.file, FilePath::new(renamed.mount, &renamed.path))),
-        );
+        let renamed = reply.renamed.iter();
+        self.cache.send(renamed.map(|to| Event::Renamed(to.file, FilePath::new(to.mount, &to.path), to.at_ms)));
+        if let Some(erasures) = reply.erasures {
+            if erasures.has_more {
+                self.heartbeat_due.notify_one();
+            }
+            self.cache.erase(erasures, reply.now_ms);
+        }
         Ok(())
     }
 
@@ -335,10 +349,7 @@ impl SharedWorkerState {
         }
         let is_sent = match task.work {
             Work::Rekey { from, to } => self.rekey(from, to),
-            Work::Free { mount, ref path } => {
-                self.cache.send([Event::PathFreed(FilePath::new(mount, path))]);
-                true
-            }
+            Work::Free { .. } => true,
             Work::Drop { file } => {
                 self.publisher.forget(file);
                 self.journal.remove(file);
@@ -363,7 +374,7 @@ impl SharedWorkerState {
         let view_update = self.view_update.lock();
         let next = Arc::new(self.view().next(cluster));
         let epoch = next.ring.epoch.0;
-        self.absences.lock().follow(&self.view().ring, &next.ring);
+        self.absences.lock().follow(&self.view().zone_ring, &next.zone_ring);
         // Before a heartbeat reports this version, which `citius pin` waits for.
         self.cache.send([Event::Rules(next.rules_of(self.worker))]);
         *self.view.write() = next;

@@ -53,10 +53,11 @@ pub(super) struct Peers {
 impl Peers {
     /// `token` is the cluster's, although the client token would be admitted: any client could answer that one as a
     /// worker.
-    pub(super) fn new(network: &'static dyn Runtime, token: Token, worker: WorkerId) -> Self {
+    pub(super) fn new(network: &'static dyn Runtime, token: Token, worker: WorkerId, zone: String) -> Self {
         let mut client = [0xff; 16];
         client[..8].copy_from_slice(&worker.0.to_le_bytes());
         let dialer = Dialer::new(network, token, ClientId(client));
+        dialer.zone.get_or_init(|| zone);
         Self {
             next_cleanup: Mutex::new(Deadline::on(&Tokio, CLEANUP_INTERVAL)),
             shards: citius_rpc::Peers::new(Arc::new(dialer)),

@@ -8,8 +8,8 @@ use super::shared_bucket::SharedBucket;
 use citius_understore::{MountSpec, Registry, Traffic, UnderStore};
 use citius_wire::units::parse_size;
 use citius_wire::{
-    CacheRule, ClusterId, ClusterView, Failure, FileKey, MacKey, MountId, MountSecret, Ring, SCRATCH_SIZE_OPTION,
-    Status, User, UserRole, WorkerId,
+    CacheRule, ClusterId, ClusterView, Failure, MacKey, MountId, MountSecret, Ring, SCRATCH_SIZE_OPTION, Status, User,
+    UserRole, WorkerId,
 };
 use parking_lot::Mutex;
 use std::collections::HashMap;
@@ -36,6 +36,10 @@ pub(crate) struct View {
     pub(crate) version: u64,
     /// The current ring.
     pub(crate) ring: Ring,
+    /// The part of it in this worker's zone, which places the blocks of persisted files.
+    pub(crate) zone_ring: Ring,
+    zone: String,
+    digest: Option<ClusterId>,
     /// Keys that sign capabilities, newest first.
     pub(crate) keys: Vec<MacKey>,
     /// Pins and quotas.
@@ -48,8 +52,8 @@ pub(crate) struct View {
 
 impl View {
     /// The view before the master sends the first one. `under_stores` are the kinds that can be mounted.
-    pub(crate) fn new(under_stores: Registry) -> Self {
-        Self { under_stores, ..Self::default() }
+    pub(crate) fn new(under_stores: Registry, zone: &str) -> Self {
+        Self { under_stores, zone: zone.to_owned(), ..Self::default() }
     }
 
     /// Builds the next view. The under-stores of unchanged mounts stay open; the others are opened again and keep their
@@ -68,6 +72,9 @@ impl View {
             .collect();
         Self {
             version: cluster.version,
+            zone_ring: cluster.ring.of_zone(&self.zone),
+            zone: self.zone.clone(),
+            digest: cluster.digest.or_else(|| cluster.keys.last().map(MacKey::digest)),
             ring: cluster.ring,
             keys: cluster.keys,
             rules: cluster.rules,
@@ -110,10 +117,9 @@ impl View {
         })
     }
 
-    /// Identifies the log of the cluster, within which mount ids and file keys have their meaning: a hash of its first
-    /// key.
+    /// Identifies the log of the cluster, within which mount ids and file keys have their meaning.
     pub(crate) fn cluster_digest(&self) -> ClusterId {
-        ClusterId(FileKey::of_version(MountId(0), "cluster", self.keys.last().map_or(&[], |key| &key.0)).0)
+        self.digest.unwrap_or(ClusterId([0; 16]))
     }
 
     /// The under-store of a mount.
@@ -220,6 +226,7 @@ mod tests {
             keys: Vec::new(),
             rules: Vec::new(),
             exceptional_users: Vec::new(),
+            digest: None,
         }
     }
 
@@ -228,7 +235,7 @@ mod tests {
     /// traffic twice.
     #[test]
     fn reopens_store_after_new_options_and_keeps_traffic_totals() {
-        let first = View::new(Registry::new(&[citius_understore::FOLDERS])).next(view_of("file:///", 0));
+        let first = View::new(Registry::new(&[citius_understore::FOLDERS]), "").next(view_of("file:///", 0));
         let same = first.next(view_of("file:///", 0));
         let set = same.next(view_of("file:///", 3));
         let store = |view: &View| Arc::clone(view.store(MountId(1)).unwrap());

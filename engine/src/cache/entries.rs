@@ -2,6 +2,7 @@
 //!
 //! Every change goes through [`Entries::update`], which keeps the sums, the policies and the quotas in step.
 
+use super::erasure::Since;
 use super::event::{EntryId, FilePath, Key, PinState, Retention, Size};
 use super::policy::{Eviction, Item, Policy};
 use super::rules::Rules;
@@ -86,9 +87,17 @@ pub(super) struct Entry {
     /// Whether it is in memory, and its block has a file on a device, or is getting one. [`Entries`] sets this.
     pub(super) is_also_on_device: bool,
     pub(super) can_demote: bool,
+    /// See `erasure`, for both.
+    pub(super) since: Since,
+    pub(super) is_erased: bool,
 }
 
 impl Entry {
+    /// Whether its bytes may be written to a device.
+    pub(super) fn can_be_stored(&self) -> bool {
+        self.can_demote && !self.is_erased
+    }
+
     pub(super) fn class(&self) -> Class {
         match (self.state, self.retention) {
             (State::Mapped, _) => Class::Mapped,
@@ -219,6 +228,9 @@ pub(super) struct FirstVictim {
 pub(super) struct Entries {
     by_id: BTreeMap<EntryId, Entry>,
     by_block: BTreeSet<(BlockId, EntryId)>,
+    by_path: BTreeSet<(FilePath, EntryId)>,
+    /// The copies that were renamed or erased since the last call of [`Entries::take_relabelled`].
+    relabelled: BTreeSet<EntryId>,
     /// Memory, and then each device.
     spaces: Vec<Space>,
     /// Pinned blocks in memory that could leave it: first those that a device has already, and the least recently used
@@ -256,7 +268,7 @@ fn can_lose_pin(entry: &Entry) -> bool {
 }
 
 fn is_movable_pin(entry: &Entry) -> bool {
-    is_pin_in_memory(entry) && (entry.can_demote || !entry.has_unstored_bytes)
+    is_pin_in_memory(entry) && (entry.can_be_stored() || !entry.has_unstored_bytes)
 }
 
 fn is_unstored_pin(entry: &Entry) -> bool {
@@ -311,7 +323,7 @@ impl Entries {
         self.between(BlockId { file, index: 0 }, BlockId { file, index: u32::MAX })
     }
 
-    fn ids_of(&self, file: FileKey) -> Vec<EntryId> {
+    pub(super) fn ids_of(&self, file: FileKey) -> Vec<EntryId> {
         self.of_file(file).map(|(id, _)| id).collect()
     }
 
@@ -353,12 +365,25 @@ impl Entries {
         self.versions.get(file).copied()
     }
 
-    /// The current versions at or below a path.
-    pub(super) fn versions_within(&self, top: &FilePath) -> Vec<FileKey> {
+    /// The copies at or below a path.
+    pub(super) fn within(&self, top: &FilePath) -> impl Iterator<Item = &Entry> {
+        let from = |first: FilePath| self.by_path.range((first, EntryId(0))..);
+        let own = from(top.clone()).take_while(move |(file, _)| file == top);
         let prefix = if top.path.is_empty() { String::new() } else { format!("{}/", top.path) };
-        let below = self.versions.range(FilePath { mount: top.mount, path: prefix.into() }..);
-        let below = below.take_while(|(file, _)| file.is_within(top)).map(|(_, key)| key);
-        self.versions.get(top).into_iter().chain(below).copied().collect()
+        let below =
+            from(FilePath { mount: top.mount, path: prefix.into() }).take_while(|(file, _)| file.is_within(top));
+        own.chain(below).map(|(_, id)| &self.by_id[id])
+    }
+
+    /// The current versions at or below a path.
+    pub(super) fn versions_within(&self, top: &FilePath) -> BTreeSet<FileKey> {
+        self.within(top).filter_map(|entry| self.version_at(&entry.file)).collect()
+    }
+
+    /// The next mount that has copies, or the first.
+    pub(super) fn mount_after(&self, mount: Option<MountId>) -> Option<MountId> {
+        let next = MountId(mount.map_or(Some(0), |mount| mount.0.checked_add(1))?);
+        self.by_path.range((FilePath::new(next, ""), EntryId(0))..).next().map(|(file, _)| file.mount)
     }
 
     /// See [`Entries::pinned`].
@@ -406,10 +431,17 @@ impl Entries {
         }
         let new = entry.clone();
         self.replace(id, Some(&old), Some(&new));
+        if old.file != new.file || old.is_erased != new.is_erased {
+            self.relabelled.insert(id);
+        }
         if old.block != new.block {
             self.compare_copies(old.block);
             self.compare_copies(new.block);
         }
+    }
+
+    pub(super) fn take_relabelled(&mut self) -> BTreeSet<EntryId> {
+        std::mem::take(&mut self.relabelled)
     }
 
     fn is_also_on_device(&self, entry: &Entry) -> bool {
@@ -487,6 +519,8 @@ impl Entries {
             self.forget_version(&self.by_id[&id].file.clone(), key);
             self.update(id, |entry| {
                 (entry.file, entry.rules, entry.is_pinned) = (file.clone(), Arc::clone(&rules), false);
+                // It was erased under a name that it had only before it was persisted.
+                entry.is_erased = false;
             });
         }
     }
@@ -500,12 +534,10 @@ impl Entries {
         }
     }
 
-    /// Makes the copies of a version that is no longer at its path the next victims, and returns them. A copy that had
-    /// no pin is spared if it is read again: the cache may know its file by the name that it had before it was
-    /// persisted.
-    pub(super) fn retire(&mut self, key: FileKey) -> Vec<EntryId> {
-        let ids = self.ids_of(key);
-        for &id in &ids {
+    /// Makes the copies of a version that is no longer at its path the next victims. A copy that had no pin is spared if
+    /// it is read again: the cache may know its file by the name that it had before it was persisted.
+    pub(super) fn retire(&mut self, key: FileKey) {
+        for id in self.ids_of(key) {
             let Entry { file, is_pinned, used_at, .. } = self.by_id[&id].clone();
             self.forget_version(&file, key);
             self.pin_state.losses += u64::from(is_pinned);
@@ -513,7 +545,6 @@ impl Entries {
             let unless_used_after = if is_pinned { u64::MAX } else { used_at };
             self.evict_first(id, FirstVictim { unless_used_after, is_obsolete: true });
         }
-        ids
     }
 
     /// Records that this copy belongs to the current version of its file. A pin passes to it from the version before.
@@ -524,7 +555,7 @@ impl Entries {
         let is_pinned = self.rules.is_pinned(&entry.rules);
         match self.versions.insert(file, key) {
             Some(before) if before == key => return,
-            Some(before) => drop(self.retire(before)),
+            Some(before) => self.retire(before),
             None => {}
         }
         self.pin_state.arrivals += u64::from(is_pinned);
@@ -540,11 +571,6 @@ impl Entries {
             self.rename(entry.block.file, file);
         }
         self.confirm_version(id);
-    }
-
-    /// As [`Entries::confirm_at`], for all copies with a key.
-    pub(super) fn move_to(&mut self, key: FileKey, file: &FilePath) {
-        self.ids_of(key).into_iter().for_each(|id| self.confirm_at(id, file));
     }
 
     /// Replaces the rules. Visits all copies.
@@ -566,6 +592,7 @@ impl Entries {
     /// Brings everything but `by_id` up to date.
     fn replace(&mut self, id: EntryId, old: Option<&Entry>, new: Option<&Entry>) {
         let is_same_block = old.map(|entry| entry.block) == new.map(|entry| entry.block);
+        let is_same_path = old.map(|entry| &entry.file) == new.map(|entry| &entry.file);
         let [old_key, new_key] = [old, new].map(|entry| first_block_key(id, entry?));
         if old_key != new_key {
             if let Some(key) = old_key {
@@ -580,6 +607,9 @@ impl Entries {
             self.rules.count(id, entry, sign);
             if !is_same_block {
                 set_member(&mut self.by_block, (entry.block, id), sign > 0);
+            }
+            if !is_same_path {
+                set_member(&mut self.by_path, (entry.file.clone(), id), sign > 0);
             }
             if can_become_idle(entry) {
                 set_member(&mut self.by_idle_time, (entry.idle_from_ms, id), sign > 0);
@@ -613,7 +643,8 @@ impl Entries {
         let mut totals = vec![Totals::default(); self.spaces.len()];
         for (id, entry) in &self.by_id {
             totals[space_of(entry.location)].count(entry, 1);
-            assert!(self.by_block.contains(&(entry.block, *id)));
+            assert!(self.by_block.contains(&(entry.block, *id)) && self.by_path.contains(&(entry.file.clone(), *id)));
+            assert!(!entry.is_erased || entry.stored_on().is_none(), "an erased block is on a device");
             assert_eq!(self.pinned.contains(&(entry.has_unstored_bytes, entry.used_at, *id)), is_movable_pin(entry));
             assert_eq!(self.unstored_pins.contains(id), is_unstored_pin(entry));
             assert_eq!(entry.is_also_on_device, self.is_also_on_device(entry));
@@ -625,7 +656,7 @@ impl Entries {
             }
         }
         assert!(self.spaces.iter().map(|space| &space.totals).eq(&totals));
-        assert_eq!(self.by_block.len(), self.by_id.len());
+        assert_eq!([self.by_block.len(), self.by_path.len()], [self.by_id.len(); 2]);
         assert!(self.pinned.iter().all(|(.., id)| self.by_id.contains_key(id)));
         assert!(self.versions.values().all(|key| self.of_file(*key).next().is_some()));
         self.rules.validate(&self.by_id);

@@ -1,6 +1,6 @@
 //! The events that the cache handles, and the commands that it answers with.
 
-use citius_wire::{BlockId, CacheRule, FileKey, MountId, is_at_or_below};
+use citius_wire::{BlockId, CacheRule, Erasure, FileKey, MountId, is_at_or_below};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
@@ -174,7 +174,8 @@ pub(crate) enum Event {
         shard: u16,
     },
 
-    /// A block entered the index of a shard.
+    /// A block entered the index of a shard. `at_ms` is by the clock of [`Event::Erased`], and 0 for a block of an earlier
+    /// run.
     Inserted {
         id: EntryId,
         shard: u16,
@@ -182,6 +183,7 @@ pub(crate) enum Event {
         file: FilePath,
         size: Size,
         arrival: Arrival,
+        at_ms: u64,
     },
     Resized(EntryId, Size),
     /// A block got bytes that did not come from a device.
@@ -233,10 +235,13 @@ pub(crate) enum Event {
 
     /// The pins and this worker's shares of the quotas have changed.
     Rules(Vec<CacheRule>),
-    /// Files at or below this path were deleted, renamed or unmounted.
-    PathFreed(FilePath),
-    /// The blocks with this key are those of the current version at this path.
-    Renamed(FileKey, FilePath),
+    /// Content must leave the devices. `until_ms` is the erasure's `cached_until_ms` by this worker's clock, or later.
+    Erased {
+        erasure: Box<Erasure>,
+        until_ms: u64,
+    },
+    /// The blocks with this key are those of the current version at this path, since this time of the log.
+    Renamed(FileKey, FilePath, u64),
     Listed(Box<PinListing>),
     /// Time has passed, on a monotonic clock.
     Tick {
@@ -276,6 +281,11 @@ pub(crate) enum Command {
         id: EntryId,
         block: BlockId,
         file: FilePath,
+    },
+    /// A block in memory was renamed or erased: update its record for the next run of the worker.
+    Relabel {
+        shard: u16,
+        id: EntryId,
     },
     /// Delete a file.
     Delete(EntryId),

@@ -4,7 +4,7 @@
 //! ```text
 //!  shards:  Reserve, Inserted, Read, Removed ... -->|       |--> Grant, Evict, Spill ...     :shards
 //!  devices: Restored, Stored, DeviceFailed ...   -->| Cache |--> Store, Record, Delete       :devices
-//!  agent:   Rules, PathFreed, Listed, Tick       -->|       |
+//!  agent:   Rules, Erased, Listed, Tick          -->|       |
 //! ```
 //!
 //! There is one cache for all shards, because memory, devices and quotas belong to the worker: a share for each of 31
@@ -24,6 +24,7 @@
 //! | `heat` | when a block on a device moves up |
 //! | `rules` | which pins and quotas cover a block |
 //! | `pins` | how much memory pins may take, and which blocks no name leads to |
+//! | `erasure` | which blocks must leave the devices, because their files are deleted or replaced |
 //! | `file_maps` | how much memory open and mapped files may take |
 //! | `pin_schedule` | when the pinned files are listed, and loaded again |
 //! | `entries` | nothing: the table of copies, and its sums |
@@ -35,6 +36,7 @@
 //! - At rest, devices are within their capacity and directories within their quotas, as far as pins allow.
 
 mod entries;
+mod erasure;
 mod event;
 mod extras;
 mod file_maps;
@@ -65,6 +67,7 @@ pub(crate) use scratch::ScratchRoom;
 
 use citius_wire::{BlockId, FileKey, MountId, RuleUsage};
 use entries::{Entries, Entry, FirstVictim, Location, State};
+use erasure::Since;
 use memory::Budget;
 use policy::{Eviction, TierChoice};
 use preload::Preloaded;
@@ -169,6 +172,7 @@ impl Cache {
             self.events += 1;
             self.apply(event);
         }
+        self.relabel();
         self.decide();
         std::mem::take(&mut self.commands)
     }
@@ -205,8 +209,9 @@ impl Cache {
             Event::Freed { bytes } => self.budget.release(bytes),
             Event::Spare { shard, bytes } => self.budget.add_spare(shard, bytes),
             Event::Trimmed { shard } => self.budget.end_trim(shard),
-            Event::Inserted { id, shard, block, file, size, arrival } => {
+            Event::Inserted { id, shard, block, file, size, arrival, at_ms } => {
                 let entry = self.new_entry(block, file, Location::Memory { shard }, size);
+                let entry = self.follow_rename(Entry { since: Since::Cached(at_ms), ..entry });
                 let entry = match arrival {
                     Arrival::Fetched(key) => Entry { key, is_held: true, has_unstored_bytes: false, ..entry },
                     Arrival::Written(key, retention) => Entry { key, retention, ..entry },
@@ -253,8 +258,8 @@ impl Cache {
             Event::DeviceFull(device) => self.limit_device(device),
             Event::DeviceFailed(device) => self.fail_device(device),
             Event::Rules(rules) => self.entries.set_rules(rules),
-            Event::PathFreed(path) => self.free_path(&path),
-            Event::Renamed(key, path) => self.entries.move_to(key, &path),
+            Event::Erased { erasure, until_ms } => self.erase(&erasure, until_ms),
+            Event::Renamed(key, path, at_ms) => self.rename(key, &path, at_ms),
             Event::Listed(listing) => self.apply_listing(&listing),
             Event::Tick { now_ms } => {
                 self.now_ms = now_ms;
@@ -297,6 +302,8 @@ impl Cache {
             has_unstored_bytes: true,
             is_also_on_device: false,
             can_demote: true,
+            since: Since::Cached(0),
+            is_erased: false,
         }
     }
 

@@ -1,7 +1,7 @@
 //! Limits the memory that pinned files take, and marks the blocks of obsolete file versions for eviction.
 //!
 //! The cache learns that a version is obsolete in three ways: another version is cached at the same path, the master
-//! reports that the path was deleted or renamed, or the version is missing from a listing of the pinned directory. The
+//! reports an `erasure` of the path, or the version is missing from a listing of the pinned directory. The
 //! version's blocks are then unpinned, and are evicted first.
 
 use super::Cache;
@@ -89,19 +89,6 @@ impl Cache {
         if !entry.has_unstored_bytes && self.entries.version_at(&entry.file) != Some(entry.block.file) {
             self.entries.set_pinned(id, false);
             self.entries.evict_first(id, FirstVictim { unless_used_after: u64::MAX, is_obsolete: true });
-        }
-    }
-
-    /// Marks the cached file versions at or below a path as obsolete. Pinned blocks that are not in use are dropped at
-    /// once, so that the pin's reported usage is correct.
-    pub(super) fn free_path(&mut self, path: &FilePath) {
-        for key in self.entries.versions_within(path) {
-            let was_pinned = self.is_pinned(key);
-            for id in self.entries.retire(key) {
-                if was_pinned && self.entries.get(id).is_some_and(|entry| entry.class() == Class::Evictable) {
-                    self.discard(id);
-                }
-            }
         }
     }
 

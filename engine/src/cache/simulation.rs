@@ -7,7 +7,7 @@
 
 use super::policy::{NextTier, TierChoice, Victim};
 use super::*;
-use citius_wire::{CacheRule, MountId};
+use citius_wire::{CacheRule, Erasure, ErasureCause, MountId};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::hash::{DefaultHasher, Hash, Hasher};
 
@@ -258,6 +258,7 @@ impl Simulation {
                 assert!(!is_pinned || is_excused, "a pinned block leaves the cache");
                 (false, usize::from(shard))
             }
+            Command::Relabel { .. } => return None,
             Command::Trim { shard } | Command::Spill { shard, .. } => (false, usize::from(shard)),
             Command::Store { target, device, memory, file } => {
                 count(if memory.is_some() { "store" } else { "move down" });
@@ -335,7 +336,15 @@ impl Simulation {
         };
         self.model.blocks.insert(id, Block { name, shard, pages, retention, usage, is_filled: is_written });
         let size = Size { bytes: pages * PAGE, has_file: true, is_joined: false };
-        self.send(Event::Inserted { id, shard, block: name.block(is_written), file: name.path(), size, arrival });
+        self.send(Event::Inserted {
+            id,
+            shard,
+            block: name.block(is_written),
+            file: name.path(),
+            size,
+            arrival,
+            at_ms: 0,
+        });
         id
     }
 
@@ -510,7 +519,10 @@ impl Simulation {
                 self.model
                     .freed
                     .extend((0..=self.numbers).filter(|file| Name { file: *file, index: 0 }.directory() == "c"));
-                self.send(Event::PathFreed(FilePath::new(MountId(1), "c")));
+                self.send(Event::Erased {
+                    erasure: Box::new(Erasure::until(0, MountId(1), "c", ErasureCause::Removed)),
+                    until_ms: 0,
+                });
             }
             _ if self.is_gentle => {}
             _ => self.tick(20_000),

@@ -3,7 +3,7 @@
 use super::spill::WAIT_MS_MAX;
 use super::writers::{STALL_MS, TURN_MS};
 use super::*;
-use citius_wire::{CacheRule, MountId};
+use citius_wire::{CacheRule, Erasure, ErasureCause, MountId};
 use std::collections::{BTreeMap, VecDeque};
 
 const MIB: u64 = 1 << 20;
@@ -26,6 +26,16 @@ fn block(key: u8) -> BlockId {
 
 fn rule(path: &str, is_pinned: bool, quota_bytes: Option<u64>) -> Event {
     Event::Rules(vec![CacheRule { mount: MountId(1), path: path.into(), is_pinned, quota_bytes, pinned_by: None }])
+}
+
+fn removed(path: &str) -> Event {
+    erased(path, ErasureCause::Removed, u64::MAX)
+}
+
+/// An erasure up to this time, by both clocks.
+fn erased(path: &str, cause: ErasureCause, at_ms: u64) -> Event {
+    let erasure = Erasure::until(at_ms, MountId(1), path, cause);
+    Event::Erased { erasure: Box::new(erasure), until_ms: at_ms }
 }
 
 impl Rig {
@@ -72,7 +82,7 @@ impl Rig {
                 Command::Spill { writer, .. } => events = self.spill(writer),
                 Command::Trim { shard } => events.push(Event::Trimmed { shard }),
                 Command::Store { target, .. } => events.push(Event::Stored { target, bytes: self.file_bytes }),
-                Command::Record { .. } | Command::Delete(_) => {}
+                Command::Record { .. } | Command::Relabel { .. } | Command::Delete(_) => {}
             }
             commands.extend(self.cache.handle(events));
             self.cache.validate();
@@ -117,6 +127,7 @@ impl Rig {
             file,
             size,
             arrival: Arrival::Fetched(Key::Final),
+            at_ms: self.numbers,
         }]);
         id
     }
@@ -127,7 +138,8 @@ impl Rig {
         assert_eq!(self.write(writer.0, BLOCK / MIB), Some(Ok(())));
         let file = FilePath::new(MountId(1), path);
         let size = Size { bytes: BLOCK, has_file: true, is_joined: false };
-        let inserted = Event::Inserted { id: EntryId(self.numbers), shard: 0, block: block(key), file, size, arrival };
+        let inserted =
+            Event::Inserted { id: EntryId(self.numbers), shard: 0, block: block(key), file, size, arrival, at_ms: 0 };
         self.send([inserted, Event::WriteEnded(writer)]);
     }
 
@@ -285,22 +297,59 @@ fn blocks_without_a_name_go_first_and_not_to_disk() {
     for (key, path) in [(1, "d.txt"), (2, "d/deleted"), (3, "replaced"), (4, "replaced"), (5, "other")] {
         rig.load(key, path);
     }
-    rig.send([Event::PathFreed(FilePath::new(MountId(1), "d"))]);
+    rig.send([removed("d")]);
     rig.scan(10..12);
     assert_eq!([1, 2, 3, 4].map(|key| rig.locations(key)), [vec![MEMORY], vec![], vec![], vec![MEMORY]]);
 }
 
 #[test]
-fn renamed_blocks_stay_until_their_new_path_is_freed() {
-    let mut rig = Rig::new(3 * 64 + 32, &[]);
-    let path = |path| FilePath::new(MountId(1), path);
-    for (key, name) in [(1, "d/kept"), (2, "d/deleted"), (3, "other")] {
+fn an_erasure_clears_the_devices_of_older_blocks_at_its_path() {
+    let mut rig = Rig::new(2 * 64 + 32, &[2000]);
+    for (key, path) in [(1, "d/stored"), (2, "d.txt"), (3, "d/in-memory")] {
+        rig.load(key, path);
+    }
+    let ended_ms = rig.numbers;
+    rig.load(4, "d/later");
+    assert_eq!([1, 3].map(|key| rig.locations(key)), [[Location::Device(0)], [MEMORY]]);
+    rig.send([erased("d", ErasureCause::Removed, ended_ms)]);
+    assert_eq!([1, 3].map(|key| rig.locations(key)), [vec![], vec![MEMORY]], "open files go on reading memory");
+    // Even a block that is read again stays off the device.
+    rig.send([Event::Read(EntryId(ended_ms)), Event::Filled(EntryId(ended_ms))]);
+    rig.scan(10..14);
+    assert_eq!([2, 3, 4].map(|key| rig.locations(key).len()), [1, 0, 1]);
+}
+
+#[test]
+fn erasures_spare_the_new_file_and_free_spares_pins_and_unpersisted_files() {
+    let mut rig = Rig::new(1024, &[1024]);
+    rig.send([rule("pinned", true, None)]);
+    for (key, path) in [(1, "pinned"), (2, "plain"), (3, "f"), (4, "f")] {
+        rig.load(key, path);
+    }
+    rig.put(5, "pending", Arrival::Written(Key::Provisional, Retention::Clean));
+    rig.put(6, "scratch", Arrival::Written(Key::Scratch, Retention::Clean));
+    let erased_keys = |rig: &Rig| Vec::from_iter((1..=6).filter(|key| rig.cache.is_erased(block(*key))));
+    rig.send([erased("f", ErasureCause::Replaced { written: block(9).file, current: block(4).file }, u64::MAX)]);
+    assert_eq!(erased_keys(&rig), [3]);
+    rig.send([erased("", ErasureCause::Freed, u64::MAX)]);
+    assert_eq!(erased_keys(&rig), [2, 3, 4]);
+    rig.send([removed("")]);
+    assert_eq!((erased_keys(&rig), rig.locations(1)), (vec![2, 3, 4, 5], vec![]));
+}
+
+#[test]
+fn renamed_blocks_stay_until_a_later_change_erases_their_new_path() {
+    let mut rig = Rig::new(64 + 32, &[1000]);
+    for (key, name) in [(1, "new"), (2, "target"), (3, "other")] {
         rig.load(key, name);
     }
-    let renamed = |key, to| Event::Renamed(FileKey([key; 16]), path(to));
-    rig.send([Event::PathFreed(path("d")), renamed(1, "a"), renamed(2, "b"), Event::PathFreed(path("b"))]);
-    rig.scan(10..11);
-    assert_eq!([1, 2].map(|key| rig.locations(key)), [vec![MEMORY], vec![]]);
+    let rename = ["target", "new"].map(|path| erased(path, ErasureCause::Removed, 100));
+    rig.send([Event::Renamed(block(1).file, FilePath::new(MountId(1), "target"), 101)].into_iter().chain(rename));
+    assert_eq!([1, 2].map(|key| rig.locations(key).len()), [1, 0]);
+    // A reader that has opened the old name moves the block into memory.
+    rig.load(1, "new");
+    rig.send([erased("target", ErasureCause::Removed, 102)]);
+    assert_eq!((rig.locations(1), rig.cache.lasting_path(EntryId(rig.numbers))), (vec![MEMORY], None));
 }
 
 #[test]
@@ -360,7 +409,7 @@ fn pinned_blocks_leave_memory_last_and_the_cache_never() {
         [1, 2, 3].map(|key| rig.locations(key)),
         [vec![Location::Device(0)], vec![MEMORY, Location::Device(0)], vec![]]
     );
-    rig.send([Event::PathFreed(FilePath::new(MountId(1), "hot"))]);
+    rig.send([removed("hot")]);
     assert_eq!([1, 2].map(|key| rig.locations(key)), [[], []]);
 }
 

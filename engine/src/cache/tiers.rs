@@ -169,7 +169,7 @@ impl Cache {
         let stored_on = || self.entries.stored(entry.block).and_then(|(_, file)| file.stored_on());
         let gains =
             |tier| entry.has_unstored_bytes || stored_on().is_some_and(|old| self.tiers.devices[old].tier > tier);
-        if !entry.can_demote || entry.is_extra || !best_tier.is_some_and(gains) {
+        if !entry.can_be_stored() || entry.is_extra || !best_tier.is_some_and(gains) {
             return self.discard(id);
         }
         let below = self.tiers.below(entry.location);
@@ -214,7 +214,7 @@ impl Cache {
     fn dequeue(&mut self, id: EntryId) -> bool {
         let Some(entry) = self.entries.get(id).filter(|entry| entry.state == State::Queued) else { return true };
         let bytes = file_bytes(entry);
-        let Some(device) = self.choose_device(entry) else {
+        let Some(device) = self.choose_device(entry).filter(|_| !entry.is_erased) else {
             self.discard(id);
             return true;
         };
@@ -290,7 +290,7 @@ impl Cache {
         let moved = self.tiers.moves.remove(&target).inspect(|moved| self.tiers.devices[moved.device].moves -= 1);
         // If the source is gone, its file was freed or deleted, or a newer file has replaced it.
         let source = moved.map(|moved| moved.source).filter(|source| self.entries.get(*source).is_some());
-        match bytes.filter(|_| source.is_some() && self.entries.get(target).is_some()) {
+        match bytes.filter(|_| source.is_some() && self.entries.get(target).is_some_and(|file| !file.is_erased)) {
             Some(bytes) => {
                 self.entries.update(target, |entry| (entry.state, entry.size.bytes) = (State::Resident, bytes));
                 self.remove_other_files(target);
@@ -308,7 +308,7 @@ impl Cache {
         }
         let Some((source, entry)) = source.and_then(|id| Some((id, self.entries.get(id)?))) else { return };
         match entry.state {
-            State::Moving if entry.has_unstored_bytes && entry.can_demote => {
+            State::Moving if entry.has_unstored_bytes && entry.can_be_stored() => {
                 // It has grown meanwhile, so it is in use.
                 self.entries.update(source, |entry| entry.state = State::Resident);
             }

@@ -109,11 +109,14 @@ pub(super) fn scan(dir: &Path, segment: u64, mut found: impl FnMut(BlockId, Reco
     result
 }
 
-/// Replaces ranges of a segment with holes.
+/// Replaces ranges of a segment with holes, or with zeros if its file system has no holes.
 pub(super) fn punch(path: &Path, ranges: &[Range<u64>]) -> io::Result<()> {
     let file = File::options().write(true).open(path)?;
     let flags = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
-    ranges.iter().try_for_each(|range| Ok(fallocate(&file, flags, range.start, range.end - range.start)?))
+    ranges.iter().try_for_each(|range| match fallocate(&file, flags, range.start, range.end - range.start) {
+        Err(Errno::OPNOTSUPP) => file.write_all_at(&vec![0; (range.end - range.start) as usize], range.start),
+        punched => Ok(punched?),
+    })
 }
 
 fn header(block: BlockId, length: u32, crc: u32) -> Vec<u8> {

@@ -51,6 +51,8 @@ pub(crate) struct Caller {
     pub(crate) client: ClientId,
     pub(crate) role: Role,
     pub(crate) follows_redirections: bool,
+    /// False if its zone or that of this worker is unknown.
+    pub(crate) is_in_other_zone: bool,
 }
 
 /// The transport of a connection.
@@ -68,9 +70,15 @@ enum Destination<'a> {
 }
 
 impl Caller {
-    fn of(client: &Authenticated) -> Self {
+    fn of(client: &Authenticated, own_zone: &str) -> Self {
         let Authenticated { hello, role, .. } = client;
-        Self { client: hello.client, role: *role, follows_redirections: hello.login.follows_redirections }
+        let zone = &hello.login.zone;
+        Self {
+            client: hello.client,
+            role: *role,
+            follows_redirections: hello.login.follows_redirections,
+            is_in_other_zone: zone != own_zone && !zone.is_empty() && !own_zone.is_empty(),
+        }
     }
 }
 
@@ -80,6 +88,7 @@ pub(crate) struct Acceptor {
     pub(crate) token: Token,
     pub(crate) tls: citius_tls::Acceptor,
     pub(crate) worker: WorkerId,
+    pub(crate) zone: String,
     /// The newest epoch, which is part of the welcome.
     pub(crate) epoch: Arc<AtomicU64>,
     pub(crate) shards: Vec<Arc<ShardInbox>>,
@@ -137,7 +146,13 @@ impl Acceptor {
                 let socket = socket.into_std().map_err(disconnected)?.into();
                 hand_over(
                     shard,
-                    Accepted { socket, tls, transport: Transport::Tcp, caller: Caller::of(&client), permit },
+                    Accepted {
+                        socket,
+                        tls,
+                        transport: Transport::Tcp,
+                        caller: Caller::of(&client, &self.zone),
+                        permit,
+                    },
                 )?;
             }
         }
@@ -152,7 +167,8 @@ impl Acceptor {
                 start_standby(standby, Box::new(socket), (client, Ipv4Addr::LOCALHOST.into()), permit);
             }
             Destination::Shard(shard) => {
-                let (socket, caller) = (socket.into_std().map_err(disconnected)?.into(), Caller::of(&client));
+                let (socket, caller) =
+                    (socket.into_std().map_err(disconnected)?.into(), Caller::of(&client, &self.zone));
                 hand_over(shard, Accepted { socket, tls: None, transport: Transport::Unix, caller, permit })?;
             }
         }

@@ -208,6 +208,7 @@ impl Connection {
         };
         match file.and_then(|file| Ok((file, locate(file)?))) {
             Ok((_, Some(found))) => {
+                self.count_content(shard, read.length as usize);
                 let mut batch = self.warm_reads.borrow_mut();
                 batch.push(found);
                 if batch.len() >= WARM_READS_MAX || read.length >= BATCHED_READ_BYTES_MAX {
@@ -239,6 +240,7 @@ impl Connection {
             match result {
                 Ok(answer) => {
                     shard.counters.borrow_mut().requests += 1;
+                    this.count_content(&shard, read.length as usize);
                     this.outbox.borrow_mut().reply_with(Kind::Read, id, &answer.reply, answer.payload);
                 }
                 Err(failure) => this.fail(&shard, Kind::Read, id, &failure),
@@ -282,10 +284,12 @@ impl Connection {
             })?,
             Kind::Patch => self.spawn_request(shard, head, async |this, shard, request: Patch| {
                 let _held = ExpectedReply::new(this, request.bytes.len());
+                this.count_content(shard, request.bytes.len());
                 shard.patch(&*this.file(shard, request.handle)?, request).await.map(|()| Done {})
             })?,
             Kind::Put => self.spawn_request(shard, head, async |this, shard, request: Put| {
                 let _held = ExpectedReply::new(this, request.content.len());
+                this.count_content(shard, request.content.len());
                 shard.put(request).await
             })?,
             Kind::Load => self.spawn_request(shard, head, async |_, shard, request: Load| {
@@ -436,6 +440,7 @@ impl Connection {
         write: Write,
         length: usize,
     ) -> io::Result<Result<Done, Failure>> {
+        self.count_content(shard, length);
         let prepared = match self.file(shard, write.handle) {
             Ok(file) => shard.prepare_write(&file, write.offset, length).await.map(|pending| (file, pending)),
             Err(failure) => Err(failure),
@@ -449,6 +454,13 @@ impl Connection {
         };
         receive_into(stream, input, pending.bytes_mut()).await?;
         Ok(shard.finish_write(&file, pending).await.map(|()| Done {}))
+    }
+
+    /// Counts bytes of a file that pass over this connection, in either direction.
+    fn count_content(&self, shard: &Shard, bytes: usize) {
+        if self.caller.is_in_other_zone {
+            shard.counters.borrow_mut().cross_zone_bytes += bytes as u64;
+        }
     }
 
     fn answer<R: Request>(&self, shard: &Shard, id: u64, result: &Result<R::Reply, Failure>) {

@@ -4,6 +4,7 @@
 use super::shared_cache::SharedCache;
 use crate::cache::{Arrival, EntryId, Event, FilePath, Key, Purpose, Retention, Size, WriterId};
 use crate::tier::mem::Memory;
+use crate::warm_restart::Label;
 use citius_wire::{BlockId, Place};
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeSet, HashMap};
@@ -85,9 +86,13 @@ impl CacheLink {
         file: FilePath,
         memory: &Memory,
     ) -> Hold {
-        let entry = self.insert(block, place, file, memory, Arrival::Fetched(key));
-        entry.holds.set(1);
-        Hold(entry)
+        Hold::first(self.insert(block, place, file, memory, Arrival::Fetched(key)))
+    }
+
+    /// Enters a block of the previous worker, which is older than any erasure that is still to come.
+    pub(super) fn insert_kept(self: &Rc<Self>, label: &Label, memory: &Memory) -> Hold {
+        let arrival = (Arrival::Fetched(Key::Final), 0);
+        Hold::first(self.insert_at(label.block, label.place, label.file.clone(), memory, arrival))
     }
 
     pub(super) fn insert(
@@ -97,6 +102,17 @@ impl CacheLink {
         file: FilePath,
         memory: &Memory,
         arrival: Arrival,
+    ) -> Rc<CacheEntry> {
+        self.insert_at(block, place, file, memory, (arrival, self.shared.erasures.now_ms()))
+    }
+
+    fn insert_at(
+        self: &Rc<Self>,
+        block: BlockId,
+        place: Place,
+        file: FilePath,
+        memory: &Memory,
+        (arrival, at_ms): (Arrival, u64),
     ) -> Rc<CacheEntry> {
         let id = EntryId(self.shared.next_number());
         let size = size_of(memory);
@@ -121,7 +137,7 @@ impl CacheLink {
             reread_in_batch: Cell::new(0),
         });
         self.entries.borrow_mut().insert(id, Rc::downgrade(&entry));
-        self.send([Event::Inserted { id, shard: self.shard, block, file, size, arrival }]);
+        self.send([Event::Inserted { id, shard: self.shard, block, file, size, arrival, at_ms }]);
         self.reread.borrow_mut().reserve(self.entries.borrow().len());
         entry
     }
@@ -300,6 +316,14 @@ impl Drop for CacheEntry {
 
 /// See [`CacheEntry::hold`].
 pub(super) struct Hold(Rc<CacheEntry>);
+
+impl Hold {
+    /// The hold with which a fetched block has entered the cache.
+    fn first(entry: Rc<CacheEntry>) -> Self {
+        entry.holds.set(1);
+        Self(entry)
+    }
+}
 
 impl Deref for Hold {
     type Target = Rc<CacheEntry>;

@@ -171,9 +171,9 @@ impl Shard {
         self.cache.send(self.cache.shared.stored_blocks(file).iter().map(|(_, stored)| Event::Removed(stored.id)));
     }
 
-    /// Drops the clean blocks of a file from all tiers, unless it is pinned.
+    /// Drops the clean blocks of a file from all tiers, unless it is pinned or not persisted.
     pub(crate) fn free(self: &Rc<Self>, file: &AttachedFile) -> Freed {
-        if self.cache.shared.ask(|cache| cache.is_pinned(file.claims.file)) {
+        if file.token.is_none() || self.cache.shared.ask(|cache| cache.is_pinned(file.claims.file)) {
             return Freed { bytes: 0 };
         }
         self.kept.remove_file(file.claims.file);
@@ -186,11 +186,17 @@ impl Shard {
         Freed { bytes }
     }
 
+    fn is_journaled(&self, block: BlockId) -> bool {
+        self.worker_state.get().is_some_and(|worker_state| worker_state.journal.has(block))
+    }
+
     /// The kind of key that a block of `length` bytes has.
     pub(super) fn key_of(&self, claims: &Claims, index: u32, length: u32) -> Key {
         match claims.origin {
             Origin::UnderStore { .. } | Origin::Handover(_) => Key::Final,
             _ if self.is_scratch(claims) => Key::Scratch,
+            // Only the holders of a pending file are told when it is persisted or deleted.
+            Origin::Backlog { .. } if !self.is_journaled(BlockId { file: claims.file, index }) => Key::Temporary,
             _ if survives_rekey(claims.block_bytes, index, length) => Key::Provisional,
             _ => Key::Temporary,
         }

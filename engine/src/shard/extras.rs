@@ -87,7 +87,7 @@ impl Shard {
     /// owns now is not marked later when it gets a new owner, because this worker has the only cached copy until the
     /// new owner has fetched the block.
     pub(super) fn mark_if_extra(&self, entry: &CacheEntry) {
-        let ring = &self.view().ring;
+        let ring = &self.view().zone_ring;
         let owner = ring.owner(entry.place, entry.block.get().index).map(|owner| ring.members[owner.member].worker);
         entry.set_extra(
             owner.zip(self.worker_state.get()).is_some_and(|(owner, worker_state)| owner != worker_state.worker),
@@ -102,6 +102,9 @@ impl Shard {
     pub(crate) async fn find_source(self: &Rc<Self>, request: &FindSource) -> Result<FoundSource, Failure> {
         let file = Rc::new(AttachedFile::check(&request.file.capability, &self.view().keys, self.now_ms())?);
         let wanted = file.whole_block(request.index)?;
+        if self.is_erased(&file, wanted.block) {
+            return Err(not_cached(&wanted));
+        }
         if !self.is_in_a_tier(&file, &wanted) {
             self.counters.borrow_mut().misses += 1;
             self.fetch_missing(&file, &wanted, Fill::Ahead(Purpose::Load)).await?;
@@ -117,7 +120,7 @@ impl Shard {
     /// # Errors
     /// `Redirected` if the client should read a copy of the block on another worker.
     pub(crate) fn admit_read(&self, reader: ClientId, file: &AttachedFile, read: &Read) -> Result<(), Failure> {
-        let ring = &self.view.borrow().ring;
+        let ring = &self.view.borrow().zone_ring;
         if ring.members.len() < 2 || read.mode != ReadMode::Cache || file.token.is_none() {
             return Ok(());
         }

@@ -242,7 +242,7 @@ impl Shard {
     /// Creates the memfd of a file if this worker owns all of its blocks and has none yet. The memory must hold the file
     /// twice, because a block that a client maps during the load is copied out.
     fn create_for_loads(&self, file: Layout) -> Option<JoinedFile> {
-        let (worker, ring) = (self.worker_state().ok()?.worker, &self.view().ring);
+        let (worker, ring) = (self.worker_state().ok()?.worker, &self.view().zone_ring);
         let is_own =
             |index| ring.owner(file.place, index).is_some_and(|owner| ring.members[owner.member].worker == worker);
         let fits =

@@ -7,7 +7,7 @@
 use super::Shard;
 use super::cached_block::CachedBlock;
 use super::fetch::pieces;
-use crate::cache::{Event, Key};
+use crate::cache::{EntryId, Event};
 use crate::executor::{Queue, STEP_BYTES_MAX};
 use crate::index::verify_sectors;
 use crate::tier::mem::Memory;
@@ -50,9 +50,9 @@ impl Shard {
         let (Some(CachedBlock { memory, entry }), Some(stat)) = (blocks.memory(block), blocks.stat(block)) else {
             return;
         };
+        let Some(file) = self.cache.shared.ask(|cache| cache.lasting_path(entry.id)) else { return };
         let Some((memfd, slot)) = memory.hold_in(keeper) else { return };
         let place = entry.place;
-        let file = entry.file.clone();
         let serial = keeper.next_number();
         let Some(record) = keeper.record(&Label { block, length: stat.length, place, file, serial, memfd, slot })
         else {
@@ -63,6 +63,14 @@ impl Shard {
             record.set_crcs(range.start, hit.crcs);
         }
         memory.record().replace(Some(record));
+    }
+
+    /// Carries out [`Command::Relabel`](crate::cache::Command::Relabel).
+    pub(super) fn relabel(&self, id: EntryId) {
+        if let Some(cached) = self.indexed(id) {
+            cached.memory.record().take();
+            self.keep(cached.entry.block.get());
+        }
     }
 
     /// Records the sectors that a block of an under-store has got from `offset` on.
@@ -104,6 +112,7 @@ impl Shard {
             for block in order {
                 this.verify_kept(block).await;
             }
+            this.cache.shared.end_restoring();
         });
     }
 
@@ -150,7 +159,7 @@ impl Shard {
         if blocks.stat(block).is_some() {
             return;
         }
-        let hold = self.cache.insert_fetched(block, Key::Final, label.place, label.file.clone(), memory);
+        let hold = self.cache.insert_kept(label, memory);
         let inserted =
             blocks.insert(block, label.length, CachedBlock { memory: memory.clone(), entry: Rc::clone(&hold) });
         debug_assert!(inserted.is_ok(), "it was not found");

@@ -53,6 +53,7 @@ pub(crate) enum ShardMessage {
     Ask(Box<dyn FnOnce(&Shard) + Send>),
     /// Commands of the cache: see [`Command`](crate::cache::Command).
     Evict(EntryId),
+    Relabel(EntryId),
     Spill(WriterId),
     Demote(EntryId, Move),
     Trim,

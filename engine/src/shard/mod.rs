@@ -15,6 +15,7 @@
 //! | `extras` | keeps copies of other workers' blocks, and spreads its own |
 //! | `relay` | fetches through other workers while this one cannot use an under-store, and does so for them |
 //! | `shared_cache` | the cache of the worker, and the delivery of its commands |
+//! | `erasures` | passes the master's erasures on to the cache, and remembers the last |
 //! | `cached_block` | tells the cache what happens to a block |
 //! | `memory` | gets pages from the cache, and gives them back |
 //! | `evict` | takes blocks out of memory, and recalls those that clients map |
@@ -40,6 +41,7 @@ mod backlog;
 mod cached_block;
 mod compact;
 mod disk;
+mod erasures;
 mod evict;
 mod extras;
 mod fetch;
@@ -295,6 +297,7 @@ impl Shard {
                 self.executor.spawn(async move { this.take_join_step(block, step).await });
             }
             ShardMessage::Evict(id) => self.evict(id),
+            ShardMessage::Relabel(id) => self.relabel(id),
             ShardMessage::Demote(id, to) => self.demote(id, to),
             ShardMessage::Spill(writer) => {
                 let this = Rc::clone(self);
@@ -350,8 +353,9 @@ impl Shard {
     fn owns(&self, file: &AttachedFile, index: u32) -> Result<bool, Failure> {
         let worker = self.worker_state()?.worker;
         let view = self.view();
-        let owner = view.ring.owner(file.claims.place, index);
-        Ok(owner.is_some_and(|owner| view.ring.members[owner.member].worker == worker && owner.shard == self.number))
+        let owner = view.zone_ring.owner(file.claims.place, index);
+        Ok(owner
+            .is_some_and(|owner| view.zone_ring.members[owner.member].worker == worker && owner.shard == self.number))
     }
 
     /// Fetches the newest view of the cluster from the master.

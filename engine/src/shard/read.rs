@@ -16,7 +16,7 @@ use crate::index::{Located, verify_sectors};
 use crate::io_queue::Span;
 use crate::net::outbox::Outbox;
 use citius_wire::units::SECTOR_BYTES;
-use citius_wire::{Failure, Kind, Read, ReadAhead, ReadMode, ReadReply, ReadReplyView, Status};
+use citius_wire::{BlockId, Failure, Kind, Read, ReadAhead, ReadMode, ReadReply, ReadReplyView, Status};
 use std::rc::Rc;
 
 /// A hot block moves into memory in steps of this size, one at a time, so that it does not fill the queue of its
@@ -61,7 +61,9 @@ impl Shard {
     ) -> Result<Option<WarmRead>, Failure> {
         let blocks = self.blocks.borrow();
         let wanted = file.read_range(read.offset, read.length, |block| Some(blocks.stat(block)?.length))?;
-        if read.mode == ReadMode::Refetch {
+        // Another worker could write an erased block to its own disks.
+        let is_withheld = read.mode == ReadMode::Resident && self.is_erased(file, wanted.block);
+        if read.mode == ReadMode::Refetch || is_withheld {
             return Ok(None);
         }
         let record = |cached: &CachedBlock| {
@@ -164,6 +166,11 @@ impl Shard {
         }
         self.check_owner(file, wanted.block.index).await?;
         self.fetch_missing(file, wanted, fill).await.map(drop)
+    }
+
+    /// Whether a block of a persisted file is in memory only for the programs that still have the file open.
+    pub(super) fn is_erased(&self, file: &AttachedFile, block: BlockId) -> bool {
+        (file.token.is_some() || file.is_handed_on()) && self.cache.shared.ask(|cache| cache.is_erased(block))
     }
 
     pub(super) fn is_in_a_tier(self: &Rc<Self>, file: &AttachedFile, wanted: &BlockRange) -> bool {

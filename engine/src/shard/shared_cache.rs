@@ -3,6 +3,7 @@
 //! The lock is taken for a miss, for each page of a write and for an eviction; never for a read from memory or from an
 //! open file of a device. Nothing blocks under it.
 
+use super::erasures::ErasureProgress;
 use super::join_schedule::JoinSchedule;
 use super::{ShardInbox, ShardMessage};
 use crate::agent::HeldBlock;
@@ -39,6 +40,7 @@ pub(crate) struct SharedCache {
     pub(super) recalled: watch::Sender<Recalled>,
     pub(super) joins: JoinSchedule,
     number_next: AtomicU64,
+    pub(super) erasures: ErasureProgress,
 }
 
 struct State {
@@ -155,6 +157,7 @@ impl SharedCache {
             joins: JoinSchedule::default(),
             recalled: watch::Sender::new(Recalled { version: 1, inodes: Vec::new() }),
             number_next: AtomicU64::new(0),
+            erasures: ErasureProgress::new(),
         });
         for (number, disk) in this.disks.iter().enumerate() {
             match Folder::lock(&disk.config) {
@@ -191,6 +194,7 @@ impl SharedCache {
                 }
             }
         }
+        self.resume_erasures();
         for (device, Record { file, block, mount, path }) in found {
             let mut state = self.lock();
             let id = EntryId(self.next_number());
@@ -291,6 +295,7 @@ impl SharedCache {
             Command::Refuse(ticket, refusal) => drop(answer(ticket, Err(refusal))),
             Command::Evict { shard, id } => tell(shard, ShardMessage::Evict(id)),
             Command::Spill { shard, writer } => tell(shard, ShardMessage::Spill(writer)),
+            Command::Relabel { shard, id } => tell(shard, ShardMessage::Relabel(id)),
             Command::Trim { shard } => tell(shard, ShardMessage::Trim),
             Command::Store { target, device, memory, file } => {
                 let older = file.map(|id| Arc::clone(&stored[&id]));
@@ -341,6 +346,10 @@ impl SharedCache {
 
     fn devices(&self) -> impl Iterator<Item = &Device> {
         self.disks.iter().filter_map(|disk| disk.device.get())
+    }
+
+    pub(super) fn working_devices(&self) -> impl Iterator<Item = &Device> {
+        self.disks.iter().filter(|disk| disk.failure.get().is_none()).filter_map(|disk| disk.device.get())
     }
 
     fn device(&self, number: usize) -> &Device {

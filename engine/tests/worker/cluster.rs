@@ -76,6 +76,7 @@ impl Cluster {
             mounts: vec![secret(MOUNT)],
             keys: vec![KEY],
             rules: Vec::new(),
+            digest: None,
             exceptional_users: vec![citius_wire::User::new("test", citius_wire::UserRole::Superuser)],
         };
         let state = Arc::new(Mutex::new(MasterState { view, heartbeat_ms, tasks: Vec::new(), has_heartbeat: false }));
@@ -104,6 +105,7 @@ impl Cluster {
             socket_path: Some(socket.clone()),
             journal_dir: folder.path().join("journal"),
             host: "here".into(),
+            zone: String::new(),
             shards: 1,
             cores: Vec::new(),
             memory_bytes: MEMORY_BYTES,
@@ -303,6 +305,7 @@ fn serve_master(mut stream: TcpStream, state: &Mutex<MasterState>) {
                         has_backlog: false,
                         now_ms: now_ms(),
                         inventory: 0,
+                        erasures: None,
                     };
                     encoder.reply::<Heartbeat>(&mut out, id, &Ok(reply));
                 }

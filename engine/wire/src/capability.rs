@@ -11,7 +11,7 @@
 //! +----------------------+-----------------------------------------------+
 //! ```
 
-use crate::ids::{Epoch, FileKey, MountId, Place, WorkerId};
+use crate::ids::{ClusterId, Epoch, FileKey, MountId, Place, WorkerId};
 use crate::status::{Failure, Status};
 use core::fmt;
 use rkyv::{Archive, Deserialize, Serialize};
@@ -24,6 +24,13 @@ pub const CAPABILITY_BYTES_MAX: usize = 8 << 10;
 /// The secret with which masters sign capabilities and workers check them. Its `Debug` output hides it.
 #[derive(Archive, Serialize, Deserialize, Clone, PartialEq, Eq)]
 pub struct MacKey(pub [u8; 32]);
+
+impl MacKey {
+    /// A hash that is no secret.
+    pub fn digest(&self) -> ClusterId {
+        ClusterId(FileKey::of_version(MountId(0), "cluster", &self.0).0)
+    }
+}
 
 impl fmt::Debug for MacKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -2,7 +2,8 @@
 
 use crate::cache::{CacheRule, CacheUsage};
 use crate::capability::MacKey;
-use crate::ids::{FileKey, Incarnation, MountId, WorkerId};
+use crate::erasures::Erasures;
+use crate::ids::{ClusterId, FileKey, Incarnation, MountId, WorkerId};
 use crate::ring::{Member, Ring};
 use crate::secret::Secret;
 use crate::traffic::MountTraffic;
@@ -49,6 +50,10 @@ pub struct ClusterView {
     pub rules: Vec<CacheRule>,
     /// The superusers, and the users with limits of their own. All others have a fair share of a worker.
     pub exceptional_users: Vec<crate::User>,
+    /// Identifies the log, within which mount ids and file keys have their meaning. Unlike `keys`, it outlasts a change
+    /// of the cluster's token. `None` stands for the [digest](MacKey::digest) of the oldest key.
+    #[rkyv(with = crate::Added<173>)]
+    pub digest: Option<ClusterId>,
 }
 
 /// A mount with the secrets that a worker needs to open its under-store.
@@ -101,6 +106,10 @@ pub struct Heartbeat {
     pub leaving: bool,
     /// The bytes of scratch files that the master should evict from this worker.
     pub scratch_excess_bytes: u64,
+    /// The number of the last erasure that it has carried out; `u64::MAX` if it needs none of the past ones. Without it,
+    /// the reply has neither erasures nor renamed files. Only one heartbeat at a time has it, because their order matters.
+    #[rkyv(with = crate::Added<170>)]
+    pub erased_until: Option<u64>,
 }
 
 /// Answers [`Heartbeat`].
@@ -115,10 +124,13 @@ pub struct HeartbeatReply {
     pub has_backlog: bool,
     /// The master's clock, as in [`Registered`].
     pub now_ms: u64,
-    /// To be applied after the tasks. They are sent once: if they are lost, their blocks are only evicted early.
+    /// To be applied before the erasures. They are sent once: if they are lost, their blocks are only erased.
     pub renamed: Vec<RenamedFile>,
     /// It changes when the master may have forgotten many files. The worker then reports all dirty files at once.
     pub inventory: u64,
+    /// The erasures after [`Heartbeat::erased_until`]; `None` if there is nothing new.
+    #[rkyv(with = crate::Added<171>)]
+    pub erasures: Option<Erasures>,
 }
 
 /// Cached blocks that serve another path now.
@@ -130,6 +142,9 @@ pub struct RenamedFile {
     pub mount: MountId,
     /// The new path in its under-store.
     pub path: String,
+    /// A moment during the rename, by the clock of the log.
+    #[rkyv(with = crate::Added<172>)]
+    pub at_ms: u64,
 }
 
 /// One numbered task that the master gives to a worker.
@@ -156,7 +171,7 @@ pub enum Work {
         /// Its key.
         file: FileKey,
     },
-    /// Pinned files were deleted, renamed or unmounted: drop the clean blocks at or below their path, pinned or not.
+    /// Not sent, and ignored: erasures do this. The variant keeps the layout until the next protocol version.
     Free {
         /// The mount.
         mount: MountId,
@@ -239,6 +254,9 @@ counters! {
     unused_bytes,
     /// The part of `read_bytes` that was fetched for its reader, on demand or ahead.
     missed_bytes,
+    /// Bytes of content sent to, or received from, clients and workers in other zones.
+    #[rkyv(with = crate::Added<176>)]
+    cross_zone_bytes,
 }
 
 #[cfg(test)]

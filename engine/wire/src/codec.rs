@@ -640,6 +640,7 @@ mod tests {
             shards: 1,
             weight: 1,
             disk_weight: 0,
+            zone: String::new(),
         };
         let failure = Failure::wrong_epoch(Ring { epoch: Epoch(3), members: vec![member] });
         let mut bytes = Vec::new();

@@ -123,6 +123,9 @@ pub struct Login {
     pub key_name: Option<String>,
     /// Limits the answers that the master may give from its metadata cache.
     pub consistency: crate::Consistency,
+    /// The zone of the client, by which workers count the bytes that cross zones; empty if it is unknown.
+    #[rkyv(with = crate::Added<175>)]
+    pub zone: String,
 }
 
 /// Answers [`Hello`].
@@ -174,7 +177,7 @@ pub struct ClientHandshake {
 
 #[derive(Debug)]
 enum ClientState {
-    Start(Hello),
+    Start(Box<Hello>),
     /// The hello has been sent. Its header is kept for computing the MACs.
     AwaitsChallenge(Vec<u8>),
     AwaitsAdmission(Transcript),
@@ -185,13 +188,13 @@ impl ClientHandshake {
     pub fn new(credentials: &Credentials, nonce: Nonce) -> Self {
         let Credentials { token, client, user, target } = credentials.clone();
         let login = Login { token: token.id(), ..Login::default() };
-        Self { token, state: ClientState::Start(Hello { nonce, client, user, target, login }), binding: None }
+        Self { token, state: ClientState::Start(Box::new(Hello { nonce, client, user, target, login })), binding: None }
     }
 
     /// Sets all fields of the [`Login`] except the token id. Call it before the first step of the handshake.
     pub fn introduce(&mut self, claimed: Login) {
-        if let ClientState::Start(Hello { login, .. }) = &mut self.state {
-            *login = Login { token: login.token, ..claimed };
+        if let ClientState::Start(hello) = &mut self.state {
+            hello.login = Login { token: hello.login.token, ..claimed };
         }
     }
 
@@ -217,7 +220,7 @@ impl ClientHandshake {
         match &self.state {
             ClientState::Start(hello) => {
                 let start = output.len();
-                Encoder::default().try_request(output, REQUEST_ID, hello, 0)?;
+                Encoder::default().try_request(output, REQUEST_ID, &**hello, 0)?;
                 self.state = ClientState::AwaitsChallenge(header_from(output, start).to_vec());
             }
             ClientState::AwaitsChallenge(hello) => {

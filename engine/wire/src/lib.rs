@@ -41,6 +41,7 @@
 //! | `interfaces` | the traffic of S3 endpoints and POSIX mounts |
 //! | `stat` | a shortcut for the frames of a single `stat` |
 //! | `cluster` | messages between a worker and a master, and the counters of a shard |
+//! | `erasures` | orders to all workers to remove deleted content from their disks |
 //! | `access` | whether a worker can use the under-store of a mount |
 //! | `workers` | draining and removing workers; copies of unpersisted files |
 //! | `fallback` | the reads that workers answer without a master, and the snapshot that they need for it |
@@ -67,6 +68,7 @@ mod codec;
 mod consistency;
 mod data;
 mod edits;
+mod erasures;
 mod fallback;
 mod frame;
 mod handshake;
@@ -139,6 +141,7 @@ pub use data::{
     StageCopy, Staged, TRANSFER_BYTES_MAX, Write,
 };
 pub use edits::{Edit, NameChange};
+pub use erasures::{Erasure, ErasureCause, Erasures};
 pub use fallback::{FALLBACK_OPTION, SnapshotHash, SnapshotPiece, StandbyPoll};
 pub use frame::{
     FRAME_BYTES_MAX, Flags, FrameError, HEADER_ALIGN, HEADER_BYTES_MAX, Kind, MAGIC, PAYLOAD_BYTES_MAX, PRELUDE_BYTES,

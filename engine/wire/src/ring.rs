@@ -6,6 +6,9 @@
 //! workers and clients all run this code on the same ring, so the result must be the same on every machine. Therefore
 //! the code uses only additions, multiplications and divisions of IEEE doubles, whose results are exactly specified,
 //! and not the logarithm of the platform's math library.
+//!
+//! A block of a persisted file also has an owner in each zone, for the readers there: the zone's worker with the highest
+//! score. So the owner in the whole ring is also the owner in its own zone.
 
 use crate::ids::{Epoch, Incarnation, Place, WorkerId};
 use crate::units::PAGE_BYTES;
@@ -34,6 +37,9 @@ pub struct Member {
     /// The part of `weight` that is on disks.
     #[rkyv(with = crate::Added<53>)]
     pub disk_weight: u64,
+    /// The name of its zone, such as a cloud's availability zone; empty if it has none.
+    #[rkyv(with = crate::Added<174>)]
+    pub zone: String,
 }
 
 impl Member {
@@ -77,6 +83,22 @@ impl Ring {
         self.owner_among(|_| true, place, index)
     }
 
+    /// The owner of a persisted block for the readers in `zone`. Readers without a zone, or in a zone without workers,
+    /// use the owner in the whole ring.
+    pub fn owner_in(&self, zone: &str, place: Place, index: u32) -> Option<Owner> {
+        if zone.is_empty() {
+            return self.owner(place, index);
+        }
+        self.owner_among(|member| member.zone == zone, place, index).or_else(|| self.owner(place, index))
+    }
+
+    /// The ring of the workers that serve the readers in `zone`; see [`Ring::owner_in`].
+    #[must_use]
+    pub fn of_zone(&self, zone: &str) -> Self {
+        let members = Vec::from_iter(self.members.iter().filter(|member| member.zone == zone).cloned());
+        if zone.is_empty() || members.is_empty() { self.clone() } else { Self { epoch: self.epoch, members } }
+    }
+
     /// The owner that the block would have without the worker `joined`. This was its owner until `joined` joined,
     /// because a join moves blocks only to the worker that joins.
     pub fn owner_before(&self, joined: WorkerId, place: Place, index: u32) -> Option<Owner> {
@@ -90,11 +112,12 @@ impl Ring {
         scored.into_iter().map(|(_, member)| member)
     }
 
-    /// The holder of the second copy of an `async-through` block: the best worker on another host than the owner, or
-    /// else the second best. `None` with fewer than two workers.
+    /// The holder of the second copy of an `async-through` block: the best worker in another zone than the owner, or
+    /// else on another host, or else the second best. `None` with fewer than two workers.
     pub fn replica(&self, place: Place, index: u32) -> Option<Owner> {
         let owner = &self.members[self.owner(place, index)?.member];
-        self.owner_among(|member| member.host != owner.host, place, index)
+        self.owner_among(|member| member.zone != owner.zone, place, index)
+            .or_else(|| self.owner_among(|member| member.host != owner.host, place, index))
             .or_else(|| self.owner_before(owner.worker, place, index))
     }
 
@@ -207,6 +230,7 @@ mod tests {
                     shards: 3,
                     weight,
                     disk_weight: 0,
+                    zone: String::new(),
                 })
                 .collect(),
         }
@@ -286,6 +310,25 @@ mod tests {
             assert!(new.member == old.member || new.member == 2);
             assert_eq!(after.owner_before(after.members[2].worker, Place(i), 0), Some(old));
         }
+    }
+
+    #[test]
+    fn readers_stay_in_their_zone_and_second_copies_leave_it() {
+        let mut ring = ring(&[1; 6]);
+        for (i, member) in ring.members.iter_mut().enumerate() {
+            (member.host, member.zone) = (i.to_string(), ["a", "b", "c"][i % 3].to_owned());
+        }
+        let zone_of = |owner: Option<Owner>| ring.members[owner.unwrap().member].zone.as_str();
+        for place in (0..1000).map(Place) {
+            let owner = ring.owner(place, 0);
+            assert_ne!(zone_of(ring.replica(place, 0)), zone_of(owner));
+            assert_eq!([zone_of(owner), "", "no workers"].map(|zone| ring.owner_in(zone, place, 0)), [owner; 3]);
+            for zone in ["a", "b", "c"] {
+                let (near, member) = (ring.of_zone(zone), &ring.members[ring.owner_in(zone, place, 0).unwrap().member]);
+                assert_eq!((&*member.zone, member), (zone, &near.members[near.owner(place, 0).unwrap().member]));
+            }
+        }
+        assert!(ring.of_zone("") == ring && ring.of_zone("no workers") == ring);
     }
 
     #[test]

@@ -11,6 +11,7 @@
 //! ```
 //! Only the masters know whose it is, and whether it is still valid.
 
+use crate::capability::MacKey;
 use core::fmt;
 use rkyv::{Archive, Deserialize, Serialize};
 
@@ -72,6 +73,12 @@ impl Token {
         bytes[..4].copy_from_slice(&USER_PREFIX);
         bytes[4..12].copy_from_slice(&id.0);
         Self(bytes)
+    }
+
+    /// The key that signs capabilities, derived from the cluster's token and a key in the log. Each holder of the token
+    /// can learn it, so it must change with the token.
+    pub fn signing_key(&self, logged: &MacKey) -> MacKey {
+        MacKey(blake3::keyed_hash(&logged.0, &self.0).into())
     }
 
     /// Its id, if it is the token of a user.

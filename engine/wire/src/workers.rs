@@ -42,6 +42,7 @@ pub enum WorkersOperation {
 
 /// The result of a [`WorkersOperation`].
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
+#[allow(clippy::large_enum_variant, reason = "a box would change the bytes of the message")]
 pub enum WorkersOutcome {
     /// All workers, by id.
     List(Vec<WorkerStatus>),

@@ -5,6 +5,7 @@ use citius_rpc::{Dialer, Runtime, System, TlsMode};
 use citius_wire::{ClientId, Consistency, ReadType, Token, WriteType};
 use core::net::IpAddr;
 use core::time::Duration;
+use std::sync::OnceLock;
 
 /// Requests that one call has in flight to a shard.
 pub(crate) const PIPELINE_MAX: usize = 64;
@@ -31,6 +32,8 @@ pub(crate) const VERSIONS_MAX: usize = 8;
 pub(crate) const RINGS_MAX: usize = 16;
 /// Time limit for telling the master that a writer was dropped.
 pub(crate) const ABORT_TIMEOUT: Duration = Duration::from_secs(2);
+
+static ZONE_OF_PROCESS: OnceLock<String> = OnceLock::new();
 
 /// Whether to use the Unix sockets of workers on the same host.
 ///
@@ -83,6 +86,9 @@ pub struct Config {
     pub local: Local,
     /// The name by which workers know this machine, if that is not its host name, as in a container. Default: none.
     pub host_name: Option<String>,
+    /// The zone whose workers serve this client's reads of persisted files. Default: the environment variable
+    /// `CITIUS_ZONE`. Without one, the client takes the zone of a worker on its host.
+    pub zone: Option<String>,
     /// Whether to map blocks of local workers into this process. Default: true. Otherwise their data is read and
     /// written through the Unix socket.
     pub map: bool,
@@ -117,6 +123,12 @@ pub struct Config {
 }
 
 impl Config {
+    /// Sets the default of [`Config::zone`] for the clients that this process creates later. Only the first call has an
+    /// effect.
+    pub fn set_zone_of_process(zone: &str) {
+        ZONE_OF_PROCESS.get_or_init(|| zone.to_owned());
+    }
+
     /// The defaults without the cache of metadata. It suits tools that must list what an under-store has right now, and
     /// short-lived ones, whose leases would outlive them.
     pub fn without_leases() -> Self {
@@ -152,6 +164,7 @@ impl Config {
         dialer.login.is_async_through = self.is_async_through;
         dialer.login.consistency.clone_from(&self.consistency);
         dialer.login.follows_redirections = true;
+        dialer.zone = self.zone.clone().filter(|zone| !zone.is_empty()).map(OnceLock::from).unwrap_or_default();
         dialer
     }
 }
@@ -172,6 +185,7 @@ impl Default for Config {
             tls: TlsMode::of_process(),
             local: Local::Auto,
             host_name: None,
+            zone: ZONE_OF_PROCESS.get().cloned().or_else(|| std::env::var("CITIUS_ZONE").ok()),
             map: true,
             read_type: None,
             mapped_blocks_max: 256,

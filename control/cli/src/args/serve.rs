@@ -148,6 +148,10 @@ pub(crate) struct WorkerFlags {
     /// go [default: the host name].
     #[arg(long, env = "CITIUS_HOST_NAME", value_name = "NAME", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     pub(crate) host_name: Option<String>,
+    /// Name of this machine's zone, such as eu-central-1a. Each zone caches persisted files for its own readers, and
+    /// second copies go to another zone.
+    #[arg(long, env = "CITIUS_ZONE", value_name = "NAME")]
+    pub(crate) zone: Option<String>,
     /// How long a stopping worker copies or persists the files that only it holds; 0 gives up its must-cache files at
     /// once.
     ///

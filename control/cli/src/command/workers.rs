@@ -117,6 +117,7 @@ fn as_json(WorkerStatus { member, state, journal, holdings, .. }: &WorkerStatus)
         "id": member.worker.to_string(),
         "address": member.data_address,
         "host": member.host,
+        "zone": (!member.zone.is_empty()).then_some(&member.zone),
         "state": state_name(*state),
         "only_here_files": holdings.files,
         "only_here_bytes": holdings.bytes,
@@ -132,10 +133,11 @@ fn as_table(workers: &[WorkerStatus]) -> String {
             member.worker.to_string(),
             escape_unprintable(&member.data_address),
             escape_unprintable(&member.host),
+            if member.zone.is_empty() { "-".to_owned() } else { escape_unprintable(&member.zone) },
             state_name(*state).to_owned(),
             format!("{}, {}", counted(holdings.files, "file"), human_bytes(holdings.bytes)),
             human_bytes(journal.unsynced_bytes),
         ]
     };
-    table(&["worker", "address", "host", "state", ">only here", ">unsynced"], workers.iter().map(row))
+    table(&["worker", "address", "host", "zone", "state", ">only here", ">unsynced"], workers.iter().map(row))
 }

@@ -338,6 +338,9 @@ fn worker_config(
     let memory_bytes = checked_memory("--memory", flags.memory, MEMORY_BYTES_MIN)?.unwrap_or_else(default_memory);
     let data_listen = flags.data_listen.clone().unwrap_or_else(|| default_listen(listen, WORKER_ADDRESS_DEFAULT));
     let (eviction, tiers) = tiers::resolve(&flags.tiers, &flags.eviction)?;
+    let zone = flags.zone.clone().unwrap_or_default();
+    // For the clients in this process, such as those of jobs, pins and the S3 endpoint.
+    Config::set_zone_of_process(&zone);
     Ok(WorkerConfig {
         worker: home.worker_id()?,
         incarnation: incarnation(),
@@ -349,6 +352,7 @@ fn worker_config(
         socket_path: socket_path(home.dir()),
         journal_dir: flags.journal.clone().unwrap_or_else(|| default_journal(home)),
         host: flags.host_name.clone().unwrap_or_else(host_name),
+        zone,
         shards,
         cores: cores.shards.clone(),
         io_engine: flags.io_engine,

@@ -10,6 +10,9 @@ rootOptions: {}
 # A Secret whose key `token` has 64 hexadecimal digits. Without it the chart creates one.
 tokenSecret: ""
 
+# Whether workers and volumes take the zones of their nodes. Each zone then caches what it reads for itself.
+zones: true
+
 # For all pods: credentials of under-stores, and volumes with folders to mount.
 serviceAccountName: ""
 envFrom: []

@@ -1,5 +1,7 @@
 """The chart, checked by Helm, by the published schemas and by a real API server."""
 
+import json
+
 import kubernetes_validate
 import pytest
 import yaml
@@ -106,3 +108,46 @@ def test_install_creates_the_pods_and_an_upgrade_keeps_the_token(control_plane, 
     label = "pod-security.kubernetes.io/enforce=restricted"
     warnings = run("kubectl", "label", "--dry-run=server", "namespace", "citius", label, status=None)
     assert warnings == "namespace/citius labeled (server dry run)"
+
+
+def test_workers_and_volumes_get_the_zone_of_their_node(control_plane):
+    def create(kind, name, **fields):
+        metadata = {"name": name, "labels": fields.pop("labels", {})}
+        run(
+            "kubectl",
+            "create",
+            "-f",
+            "-",
+            input=yaml.dump(fields | {"apiVersion": "v1", "kind": kind, "metadata": metadata}),
+        )
+
+    def zone_field(pod):
+        variables = {variable["name"]: variable for variable in pod["containers"][0]["env"]}
+        return variables.get("CITIUS_ZONE") and variables["CITIUS_ZONE"]["valueFrom"]["fieldRef"]["fieldPath"]
+
+    objects = render({})
+    create("Node", "node1", labels={"topology.kubernetes.io/zone": "north"})
+    wait_until(lambda: "default" in run("kubectl", "get", "serviceaccounts"))
+    for name, kind in ("citius-worker", "StatefulSet"), ("citius-csi", "DaemonSet"):
+        pod = objects[kind, name]["spec"]["template"]["spec"]
+        pod["volumes"].append({"name": "state", "emptyDir": {}})
+        create("Pod", name, spec=pod)
+        # The scheduler's part.
+        binding = {
+            "apiVersion": "v1",
+            "kind": "Binding",
+            "metadata": {"name": name},
+            "target": {"kind": "Node", "name": "node1"},
+        }
+        run(
+            "kubectl",
+            "create",
+            "--raw",
+            f"/api/v1/namespaces/default/pods/{name}/binding",
+            "-f",
+            "-",
+            input=json.dumps(binding),
+        )
+        labels = json.loads(run("kubectl", "get", "pod", name, "--output", "json"))["metadata"]["labels"]
+        assert {f"metadata.labels['{key}']": value for key, value in labels.items()}[zone_field(pod)] == "north"
+    assert zone_field(pod_of(render({"zones": False}), "worker")) is None

@@ -1,6 +1,7 @@
 """The image, run by Podman with the arguments, volumes and security contexts of the rendered pods."""
 
 import base64
+import json
 import os
 import shutil
 from contextlib import ExitStack
@@ -47,6 +48,8 @@ class Release:
     def command(self, role, ordinal, host):
         pod, name = pod_of(self.objects, role), f"citius-{role}-{ordinal}"
         (container,) = pod["containers"]
+        # The second worker is on a node without a zone.
+        fields = {"POD_NAME": name, "CITIUS_ZONE": "" if ordinal else "north"}
         security = pod["securityContext"] | container["securityContext"]
         assert security["seccompProfile"] == {"type": "RuntimeDefault"}
         return [
@@ -57,7 +60,7 @@ class Release:
             f"--read-only={security['readOnlyRootFilesystem']}",
             f"--cap-drop={','.join(security['capabilities']['drop'])}",
             *([] if security["allowPrivilegeEscalation"] else ["--security-opt=no-new-privileges"]),
-            *[f"--env={variable['name']}={variable.get('value', name)}" for variable in container["env"]],
+            *[f"--env={it['name']}={it['value'] if 'value' in it else fields[it['name']]}" for it in container["env"]],
             *[
                 f"--volume={self.volume(pod, name, mount['name'])}:{mount['mountPath']}"
                 for mount in container["volumeMounts"]
@@ -107,6 +110,8 @@ def test_pods_form_a_cluster_and_come_back_at_other_addresses(new_host, shared, 
                 )
             )
             release.client.check_round_trip(shared, name)
+            listed = release.client("--json", "workers", "ls").splitlines()
+            assert {json.loads(line)["zone"] for line in listed} == {"north", None}
             identities.append({worker["id"] for worker in release.client.workers()})
             assert hosts[0].address in run(*PODMAN, "exec", "citius-master-0", "citius", "cluster")
             (tmp_path / "ca.pem").write_text(release.client("tls", "ca"))

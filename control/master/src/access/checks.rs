@@ -457,7 +457,7 @@ impl Access {
             let folders = &|id, store_path: &str| Some(Arc::clone(&walks.get(&id)?.get(store_path)?.permissions));
             Rights { state, folders }.check_rights(user, &path, READ)?;
             let replaced = || Err(Failure::new(Status::Busy, format!("{path} was replaced while it was opened")));
-            let claims = Claims::check(&opened.capability, state.keys(), 0)?;
+            let claims = Claims::check(&opened.capability, &Vec::from_iter(self.leader.signing_keys(state)), 0)?;
             // An index that was loaded since the open may describe another version, and so have other rights.
             if opened.is_in_bucket
                 && let Origin::UnderStore { token, is_checked: true } = &claims.origin

@@ -82,6 +82,7 @@ mod tests {
             shards: 1,
             weight: 1,
             disk_weight: 0,
+            zone: String::new(),
         };
         let here = Some([10, 0, 0, 1].into());
         let there = Some([10, 0, 0, 2].into());

@@ -3,12 +3,12 @@
 use std::time::{Duration, Instant};
 
 use citius_wire::{
-    ClusterView, DIRTY_FILES_MAX, Failure, FileKey, Heartbeat, HeartbeatReply, MountSecret, Register, Registered, Ring,
-    Status, Work,
+    ClusterView, DIRTY_FILES_MAX, Erasures, Failure, FileKey, Heartbeat, HeartbeatReply, MacKey, MountSecret, Register,
+    Registered, RenamedFile, Ring, Status, Work,
 };
 
 use super::Cluster;
-use crate::leader::registry::TASK_NUMBER_MAX;
+use crate::leader::registry::{RENAMED_PER_REPLY_MAX, TASK_NUMBER_MAX};
 use crate::state::{Change, State, WorkerIncarnation, WriteOutcome};
 use crate::stores::table::store_options;
 
@@ -80,11 +80,23 @@ impl Cluster {
         // each new leader, which knows none of the previous leader's scratch files.
         let seed = if self.leader.stores.has_scratch() { self.leader.scratch.seed } else { 0 };
         let inventory = seed.wrapping_add(self.leader.registry.overflows(heartbeat.worker));
+        let (renamed, erasures) = self.changed_paths(&heartbeat);
         let is_behind = self.leader.state(|state| state.view_version() != heartbeat.view_version);
         let view = is_behind.then(|| Box::new(self.cluster_view()));
         let has_backlog = self.leader.state(|state| state.backlog().files() > 0 || !state.is_in_ring(heartbeat.worker));
+        Ok(HeartbeatReply { view, tasks, renamed, erasures, has_backlog, inventory, now_ms: self.leader.now_ms() })
+    }
+
+    /// The next renamed files and erasures for a worker. It must hear of a renamed file before any erasure that the log
+    /// has got since: that of the old path would cost the blocks, and one of the new path would miss them.
+    fn changed_paths(&self, heartbeat: &Heartbeat) -> (Vec<RenamedFile>, Option<Erasures>) {
+        let Some(done) = heartbeat.erased_until else { return (Vec::new(), None) };
+        let erasures = self.leader.state(|state| state.erasures_after(done));
         let renamed = self.leader.registry.take_renamed(heartbeat.worker);
-        Ok(HeartbeatReply { view, tasks, renamed, has_backlog, inventory, now_ms: self.leader.now_ms() })
+        if renamed.len() == RENAMED_PER_REPLY_MAX {
+            return (renamed, Some(Erasures { until: done, has_more: true, ..Erasures::default() }));
+        }
+        (renamed, (erasures.until != done).then_some(erasures))
     }
 
     /// Removes a worker from the ring.
@@ -140,7 +152,8 @@ impl Cluster {
                     generation: mount.generation,
                 })
                 .collect(),
-            keys: state.keys().to_vec(),
+            keys: self.leader.signing_keys(state).collect(),
+            digest: state.keys().last().map(MacKey::digest),
             rules: state.cache_rules().collect(),
             exceptional_users: state.exceptional_users(),
         })

@@ -44,6 +44,7 @@ const WORKER_FIELDS: &[(&str, &str, &str)] = &[
     ("unused_requests", "gauge", "Fetches of read-ahead whose block nobody has read"),
     ("unused_bytes", "gauge", "Bytes of read-ahead that nobody has read"),
     ("missed_bytes", "counter", "Bytes given to readers that were fetched for them, on demand or ahead"),
+    ("cross_zone_bytes", "counter", "Bytes of content sent to or received from other zones"),
 ];
 
 /// Renders all metrics.

@@ -18,7 +18,7 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 use bytes::Bytes;
 use citius_shares::SharedPool;
 use citius_understore::{Fence, Lease, Registry, UnderStore};
-use citius_wire::{Claims, Failure, FileKey, MountId, NamespacePath, Ring, Status, Work};
+use citius_wire::{Claims, Failure, FileKey, MacKey, MountId, NamespacePath, Ring, Status, Work};
 use hashbrown::HashSet;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
@@ -271,7 +271,6 @@ impl Leader {
         match effect {
             Effect::Forget { file, ring } => self.registry.assign(&ring, &Work::Drop { file }),
             Effect::Rekey { from, to, ring } => self.registry.assign(&ring, &Work::Rekey { from, to }),
-            Effect::Free { mount, path } => self.registry.assign(&self.current_ring(), &Work::Free { mount, path }),
             Effect::OrphanedUpload(_) => self.recovery_needed.notify_one(),
             Effect::Jobs => self.jobs_changed.notify_waiters(),
             Effect::View => self.update_mounts(None),
@@ -353,10 +352,15 @@ impl Leader {
         self.state(|state| state.time_of_day_ms(self.now_ms()))
     }
 
+    /// The keys that sign capabilities, newest first.
+    pub(crate) fn signing_keys(&self, state: &State) -> impl Iterator<Item = MacKey> {
+        state.keys().iter().map(|logged| self.config.token.signing_key(logged))
+    }
+
     /// Signs a capability (a token with which a client proves its access rights to workers) with the cluster's newest
     /// key.
     pub(crate) fn sign(&self, claims: &Claims) -> Result<Vec<u8>, Failure> {
-        let key = self.state(|state| state.keys().first().cloned());
+        let key = self.state(|state| self.signing_keys(state).next());
         let key = key.ok_or_else(|| Failure::new(Status::Unavailable, "the cluster is being set up: try again"))?;
         Ok(claims.sign(&key))
     }

@@ -24,7 +24,7 @@ pub(crate) const TASKS_MAX: usize = 65_536;
 pub(crate) const TASKS_PER_REPLY_MAX: usize = 4_096;
 
 /// Largest number of renamed files in the reply to one heartbeat.
-const RENAMED_PER_REPLY_MAX: usize = 1_024;
+pub(crate) const RENAMED_PER_REPLY_MAX: usize = 1_024;
 /// Largest task number that a worker may report as done. It leaves enough numbers that counting on never overflows.
 pub(crate) const TASK_NUMBER_MAX: u64 = u64::MAX / 2;
 
@@ -50,7 +50,7 @@ struct WorkerEntry {
     /// The number of the first task in the queue; `None` until the worker has reported how many it has done.
     next_number: Option<u64>,
     renamed: VecDeque<Arc<RenamedFile>>,
-    /// The number of tasks that were dropped because the queue was full. `Work::Free` tasks are not counted.
+    /// The number of tasks that were dropped because the queue was full.
     overflows: u64,
 }
 
@@ -82,14 +82,9 @@ impl WorkerEntry {
     }
 
     fn push(&mut self, work: Work) {
-        // A `Free` task is queued even if an equal one is still in the queue. The worker may already have done the
-        // first, and have cached a new file at the same path since.
-        let can_repeat = matches!(work, Work::Free { .. });
-        // Many deletes can produce many `Free` tasks. They may fill only one heartbeat reply, so that they do not hold
-        // up the tasks that release unpersisted blocks for longer than that.
-        let queued_max = if can_repeat { TASKS_PER_REPLY_MAX } else { TASKS_MAX };
-        self.overflows += u64::from(!can_repeat && self.queue.len() >= queued_max);
-        if self.queue.len() < queued_max && (can_repeat || self.queued.insert(work.clone())) {
+        if self.queue.len() >= TASKS_MAX {
+            self.overflows += 1;
+        } else if self.queued.insert(work.clone()) {
             self.queue.push_back(work);
         }
     }
@@ -254,6 +249,7 @@ mod tests {
             journaled: Vec::new(),
             leaving: false,
             scratch_excess_bytes: 0,
+            erased_until: None,
         }
     }
 

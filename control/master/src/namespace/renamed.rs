@@ -134,7 +134,8 @@ impl Reader {
 
     fn announce_rename(&self, file: FileKey, mount: MountId, store_path: &str) {
         if !self.is_pinned(mount, store_path) {
-            self.leader.registry.announce(RenamedFile { file, mount, path: store_path.to_owned() });
+            let at_ms = self.leader.now_ms();
+            self.leader.registry.announce(RenamedFile { file, mount, path: store_path.to_owned(), at_ms });
         }
     }
 

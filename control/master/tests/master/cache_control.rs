@@ -5,7 +5,7 @@ use crate::http::page;
 use crate::rig::{Rig, TOKEN, heartbeat, register};
 use citius_wire::{
     Batch, CacheRule, CacheUsage, DeviceState, DeviceUsage, Heartbeat, Operation, Outcome, ReadType, RuleUsage, Serial,
-    Status, Work,
+    Status,
 };
 use std::fs;
 
@@ -61,21 +61,22 @@ fn only_setting_a_rule_needs_its_path_and_only_quotas_need_an_administrator() {
     );
 }
 
-/// Deleting a pinned path twice must queue two equal `Free` tasks. The worker may have done the first one already, and
-/// have cached the new file since.
 #[test]
-fn every_delete_of_a_pinned_file_frees_it() {
-    let rig = Rig::new();
+fn every_delete_is_an_erasure_that_outlasts_the_master() {
+    let mut rig = Rig::new();
     let mut client = rig.client();
     register(&mut client, 1, 1);
-    client.done(pin("/", true)).unwrap();
-    let free = Work::Free { mount: client.stat("/").unwrap().mount, path: "f".into() };
-    for count in 1..=2 {
+    for _ in 0..2 {
         fs::write(rig.root().join("f"), "x").unwrap();
         client.delete("/f", false).unwrap();
-        let tasks = client.ask(&heartbeat(1, 1)).unwrap().tasks;
-        assert_eq!(tasks.iter().filter(|task| task.work == free).count(), count);
     }
+    rig.restart();
+    let mut client = rig.client();
+    let mut count_after = |erased_until| {
+        let reply = client.ask(&Heartbeat { erased_until, ..heartbeat(1, 1) }).unwrap();
+        reply.erasures.map(|erasures| erasures.list.iter().filter(|erasure| erasure.path == "f").count())
+    };
+    assert_eq!([Some(0), Some(1), Some(2), None].map(&mut count_after), [Some(2), Some(1), None, None]);
 }
 
 #[test]

@@ -141,6 +141,7 @@ pub(crate) fn member(worker: u64, incarnation: u64) -> Member {
         shards: 2,
         weight: 1 << 30,
         disk_weight: 0,
+        zone: String::new(),
     }
 }
 
@@ -162,6 +163,7 @@ pub(crate) fn heartbeat(worker: u64, incarnation: u64) -> Heartbeat {
         journaled: Vec::new(),
         leaving: false,
         scratch_excess_bytes: 0,
+        erased_until: None,
     }
 }
 

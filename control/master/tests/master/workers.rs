@@ -105,10 +105,9 @@ fn workers_get_tasks_for_published_and_deleted_files() {
     client.delete("/m", false).unwrap();
     let tasks = client.ask(&heartbeat(1, 1)).unwrap().tasks;
     let works: Vec<&Work> = tasks.iter().map(|task| &task.work).collect();
-    let free = Work::Free { mount: client.stat("/").unwrap().mount, path: "m".into() };
-    assert_eq!(works, [&Work::Rekey { from: created.file, to: key }, &Work::Drop { file: memory }, &free]);
+    assert_eq!(works, [&Work::Rekey { from: created.file, to: key }, &Work::Drop { file: memory }]);
     assert_eq!(client.ask(&heartbeat(1, 1)).unwrap().tasks, tasks, "tasks are repeated until they are done");
-    let done = Heartbeat { task_done: tasks[2].number, ..heartbeat(1, 1) };
+    let done = Heartbeat { task_done: tasks[1].number, ..heartbeat(1, 1) };
     assert!(client.ask(&done).unwrap().tasks.is_empty());
 }
 

@@ -297,7 +297,7 @@ impl State {
         let Some(intent) = self.intents.by_id.remove(&id) else { return Ok(Reply::Done) };
         // No other intent begins at the path of a deferred change.
         if intent.action.paths().any(|path| self.deferred_at(path).is_some()) {
-            self.end_flush(&intent, result.is_ok());
+            self.end_flush(&intent, result.is_ok(), now_ms);
         } else {
             self.end_change(&intent, result, now_ms);
         }
@@ -337,6 +337,9 @@ impl State {
             self.locks.names_changed(&intent.action);
             self.update_pending(intent, &paths, replaced);
             self.advance_exchange(&intent.action);
+        } else if matches!(intent.action, Action::Delete { recursive: true, .. }) {
+            // It may have stopped halfway.
+            self.erase_removed(intent.mount, &intent.store_path, now_ms);
         }
         self.answer_intent(intent.caller, result);
     }

@@ -11,9 +11,9 @@
 //! A holder that has restarted may have lost the blocks that were not yet in its journal. So its copies count again
 //! only after it has verified them.
 //!
-//! An `async-through` file is copied only if that spreads it over more workers or hosts than serve it now. Copying has
-//! a cost: the new epoch replaces the file's list of holders, so the copies on a stopped holder no longer count even if
-//! that holder comes back.
+//! An `async-through` file is copied only if that spreads it over more workers, hosts or zones than serve it now.
+//! Copying has a cost: the new epoch replaces the file's list of holders, so the copies on a stopped holder no longer
+//! count even if that holder comes back.
 //!
 //! Every `must-cache` file with a block on a draining worker is added to the backlog. The file is safe once it is
 //! copied to another worker or persisted, whichever comes first.
@@ -74,16 +74,19 @@ enum Spread {
     OneWorker,
     OneHost,
     TwoHosts,
+    TwoZones,
 }
 
 impl Spread {
     fn of<'a>(members: impl IntoIterator<Item = &'a Member>) -> Self {
-        let mut members = members.into_iter().peekable();
+        let mut members = members.into_iter();
         let Some(first) = members.next() else { return Self::Nowhere };
-        if members.peek().is_none() {
-            return Self::OneWorker;
-        }
-        if members.any(|other| other.host != first.host) { Self::TwoHosts } else { Self::OneHost }
+        let distance = |other: &Member| match (other.zone == first.zone, other.host == first.host) {
+            (false, _) => Self::TwoZones,
+            (true, false) => Self::TwoHosts,
+            (true, true) => Self::OneHost,
+        };
+        members.map(distance).max().unwrap_or(Self::OneWorker)
     }
 }
 
@@ -145,8 +148,8 @@ impl State {
     }
 
     /// Whether files that were placed by this version of the worker ring may lack copies. That is so if one of its
-    /// workers has stopped, restarted or begun to drain. It is also so if that ring had only one worker or host, and
-    /// the cluster now has a second.
+    /// workers has stopped, restarted or begun to drain. It is also so if that ring had only one worker, host or zone,
+    /// and the cluster now has a second.
     pub fn is_ring_degraded(&self, epoch: Epoch) -> bool {
         let Some(ring) = self.ring_of(epoch) else { return false };
         let spread = Spread::of(&ring.members);
@@ -172,7 +175,7 @@ impl State {
         }
         let mut needed = BTreeSet::new();
         let mut draining = BTreeSet::new();
-        let mut spread = Spread::TwoHosts;
+        let mut spread = Spread::TwoZones;
         let mut running = usize::MAX;
         for index in 0..self.blocks_on_workers(file) {
             let holders: Vec<Holder<'_>> = self.holders(file, index).collect();

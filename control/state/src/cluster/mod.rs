@@ -2,11 +2,13 @@
 //!
 //! - `mounts` and `workers` are their tables, and `catalogs` has the records of under-stores with revisions.
 //! - `copies` tracks the workers that hold unpersisted files, and drains and removes them.
+//! - `erasures` lists the paths whose cached content workers must remove from their disks.
 //! - `fallback` selects the part of the state that workers need to answer reads without a master.
 //! - `recovery` continues from a backup, or from the log of one master.
 
 pub(crate) mod catalogs;
 pub(crate) mod copies;
+pub(crate) mod erasures;
 mod fallback;
 pub(crate) mod mounts;
 pub(crate) mod recovery;
@@ -198,6 +200,7 @@ impl State {
         self.catalogs.forget(id);
         self.lineage.path_changed(|| path.clone());
         self.remove_entries_of(id);
+        self.erase_mount(id);
         self.namespace.relink(inode, |links| links.mount = None);
         self.bump_view_version();
         Ok(Reply::Done)

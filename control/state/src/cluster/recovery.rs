@@ -156,6 +156,7 @@ impl State {
         let mount = skip(self.mounts.next.0.into(), 1).min(u64::from(u32::MAX / 2));
         self.mounts.next = self.mounts.next.max(MountId(mount as u32));
         self.workers.begin_epoch(Epoch(skip(self.ring().epoch.0, 100)));
+        self.skip_erasures(|last| skip(last, ID_GAP));
         self.lineage.last = LineageId(skip(self.lineage.last.0, 100));
         self.jobs.skip_to(JobId(skip(self.job_totals().submitted, 100)));
         // Advance the version of the cluster view (the configuration sent to workers) by at least twice `ID_GAP`. An

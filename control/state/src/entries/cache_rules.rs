@@ -92,7 +92,7 @@ impl State {
 
     /// Stores the pin and quota of a path, and sends workers a new cluster view even if nothing has changed. The view
     /// acts as a barrier: once workers have applied it, they have also run their earlier tasks. So a client can wait
-    /// for the view and then load blocks, without an earlier [`crate::Effect::Free`] dropping them again.
+    /// for the view and then load blocks, without an earlier task dropping them again.
     fn set_rule(&mut self, mount: MountId, path: &NamespacePath, rule: Rule) -> Reply {
         let rule = (rule != Rule::default()).then(|| Box::new(rule));
         self.entries.change(mount, self.store_path(mount, path), |entry| entry.rule = rule);

@@ -55,7 +55,7 @@ pub(crate) use ttls::TtlEntry;
 
 use crate::State;
 use crate::changes::intents::Intent;
-use crate::command::{Action, Effect};
+use crate::command::Action;
 use citius_wire::{MountId, NamespacePath, StableId};
 
 /// How far an under-store's clock is assumed to run ahead of the cluster's at most. This also covers stores that round
@@ -150,11 +150,15 @@ impl State {
         match intent.action {
             Action::Mkdir { .. } => {}
             Action::Link { ref from, .. } => self.share_entry(intent, from, now_ms),
-            Action::Delete { .. } => drop(self.take_entries(intent.mount, &intent.store_path, extent)),
+            Action::Delete { .. } => {
+                self.erase_removed(intent.mount, &intent.store_path, now_ms);
+                self.take_entries(intent.mount, &intent.store_path, extent);
+            }
             Action::Rename { overwrite, .. } => {
                 if overwrite {
-                    self.effects.push(Effect::Free { mount: intent.mount, path: intent.store_path_to.clone() });
+                    self.erase_target(intent, now_ms);
                 }
+                self.erase_removed(intent.mount, &intent.store_path, now_ms);
                 self.move_entries(intent, extent, now_ms);
             }
         }
@@ -184,10 +188,8 @@ impl State {
         }
     }
 
-    /// Removes and returns the metadata entries of a file or a tree. Workers are notified, so that they unpin the
-    /// affected blocks.
+    /// Removes and returns the metadata entries of a file or a tree.
     fn take_entries(&mut self, mount: MountId, top: &str, extent: Extent) -> Vec<(String, Entry)> {
-        self.effects.push(Effect::Free { mount, path: top.to_owned() });
         let taken = self.entries.take(mount, top, extent);
         if taken.iter().any(|(_, entry)| entry.rule.is_some()) {
             self.bump_view_version();

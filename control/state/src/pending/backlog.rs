@@ -274,6 +274,10 @@ impl State {
         self.effects.push(Effect::Rekey { from: key, to: to.of_blocks(is_guarded), ring: self.ring_at(file.epoch) });
         self.backlog.remove(file);
         self.workers.unpin_ring(file.epoch);
+        // Open files could still fetch the replaced version until now.
+        if self.replaced_token(&path).is_some() {
+            self.erase_replaced(file, &path, to.of_blocks(is_guarded), now_ms);
+        }
         self.namespace.relink(file.inode, |links| links.file = None);
         // A writer that overwrites the file replaces this version.
         let own_mode = self.pending.get(path.as_str()).and_then(|replaced| replaced.own_mode);

@@ -111,11 +111,12 @@ impl State {
     }
 
     /// Ends the flush of a deferred change. The rest of the state was already updated by the edit.
-    pub(crate) fn end_flush(&mut self, intent: &Intent, has_succeeded: bool) {
+    pub(crate) fn end_flush(&mut self, intent: &Intent, has_succeeded: bool, now_ms: u64) {
         let path = intent.action.paths().next().expect("an action has a path");
         self.namespace.link(&parse(path), |links| links.claim = None);
-        if has_succeeded {
-            self.pending.remove(path);
+        // Open files could still fetch the object until now.
+        if has_succeeded && self.pending.remove(path).is_some_and(|flushed| flushed.stored.token().is_some()) {
+            self.erase_removed(intent.mount, &intent.store_path, now_ms);
         }
     }
 

@@ -29,6 +29,7 @@ use crate::clients::locks::{HeldLocks, LockKey};
 use crate::clients::sessions::{Answer, Session};
 use crate::clients::write_leases::WriteLease;
 use crate::cluster::catalogs::CatalogRecord;
+use crate::cluster::erasures::ErasureRecord;
 use crate::cluster::mounts::{Mount, Mounts};
 use crate::cluster::recovery::Recovery;
 use crate::cluster::workers::{Worker, Workers};
@@ -53,7 +54,7 @@ use std::io::{self, Read, Write};
 use std::sync::Arc;
 
 const MAGIC: [u8; 8] = *b"CITIUSST";
-const VERSION: u32 = 11;
+const VERSION: u32 = 12;
 const HEADER_BYTES: usize = 16;
 
 /// A section ends when it has about this many bytes.
@@ -104,6 +105,7 @@ enum Section {
     WriteLeases(Vec<(String, WriteLease)>) = 38,
     Catalogs(Vec<CatalogRecord>) = 40,
     Pending(Vec<(String, Pending)>) = 41,
+    Erasures(Vec<ErasureRecord>) = 42,
 }
 
 const _: () = assert!(size_of::<ArchivedSection>() == old_backup::ROOT_BYTES, "old backups must stay readable");
@@ -178,6 +180,8 @@ impl State {
         write_all(to, self.workers.draining(), |_| 0, Section::Draining)?;
         let rings = self.workers.rings().map(|(ring, _)| Ring::clone(ring));
         write_all(to, rings, |ring| ring.members.iter().map(member_bytes).sum(), Section::Rings)?;
+        let erasures = self.erasures.clone();
+        to.defer(move |to| write_all(to, erasures.records(), ErasureRecord::bytes, Section::Erasures));
         let namespace = self.namespace.clone();
         let files = self.files.freeze();
         to.defer(move |to| {
@@ -344,6 +348,7 @@ impl Contents {
             Section::Workers(items) => self.workers.extend(items),
             Section::Draining(items) => self.draining.extend(items),
             Section::Rings(items) => self.rings.extend(items),
+            Section::Erasures(items) => items.into_iter().for_each(|record| state.erasures.restore(record)),
             Section::TimeOfDayOffset(offset_ms) => state.time_of_day_offset_ms = offset_ms,
             Section::Tree(nodes) => {
                 self.files.load(&nodes)?;
@@ -479,7 +484,7 @@ impl SessionRecord {
 }
 
 fn member_bytes(member: &citius_wire::Member) -> usize {
-    ITEM_BYTES + member.data_address.len() + member.socket_path.len() + member.host.len()
+    ITEM_BYTES + member.data_address.len() + member.socket_path.len() + member.host.len() + member.zone.len()
 }
 
 /// Writes items, divided into sections.

@@ -11,10 +11,6 @@ fn paths(fixture: &Fixture) -> Vec<String> {
         .collect()
 }
 
-fn free(mount: MountId, path: &str) -> Effect {
-    Effect::Free { mount, path: path.to_owned() }
-}
-
 /// Carries out a change of names, and returns the effects of its end.
 fn carry_out(fixture: &mut Fixture, change: Change) -> Vec<Effect> {
     let (intent, _) = fixture.begun(change);
@@ -46,24 +42,21 @@ fn rules_follow_renames_and_deletes_of_their_subtree_only() {
     assert_eq!(fixture.refused(pin("/d", true)), Status::Unavailable);
     fixture.finish(failed, Err(Failure::new(Status::PermissionDenied, "the store refuses")));
 
-    assert_eq!(carry_out(&mut fixture, rename("/d", "/to", false)), [free(ROOT, "d"), Effect::View]);
+    assert_eq!(carry_out(&mut fixture, rename("/d", "/to", false)), [Effect::View]);
     assert_eq!(paths(&fixture), ["/d.txt", "/to", "/to/e/f", "/data/d"]);
-    assert_eq!(carry_out(&mut fixture, delete("/to", true)), [free(ROOT, "to"), Effect::View]);
+    assert_eq!(carry_out(&mut fixture, delete("/to", true)), [Effect::View]);
     assert_eq!(paths(&fixture), ["/d.txt", "/data/d"]);
 }
 
 #[test]
-fn files_are_freed_when_they_are_deleted_or_replaced() {
+fn rules_outlast_the_files_that_they_cover() {
     let mut fixture = Fixture::new();
     for change in [pin("/d", true), pin("/model", true), quota("/e", Some(1))] {
         fixture.done(change);
     }
-    assert_eq!(carry_out(&mut fixture, delete("/d/f", false)), [free(ROOT, "d/f")]);
-    assert_eq!(carry_out(&mut fixture, delete("/e/f", false)), [free(ROOT, "e/f")]);
-    assert_eq!(
-        carry_out(&mut fixture, rename("/model.new", "/model", true)),
-        [free(ROOT, "model"), free(ROOT, "model.new")]
-    );
+    for change in [delete("/d/f", false), delete("/e/f", false), rename("/model.new", "/model", true)] {
+        carry_out(&mut fixture, change);
+    }
     assert_eq!(paths(&fixture), ["/d", "/e", "/model"]);
 }
 
@@ -74,8 +67,8 @@ fn rules_end_when_their_paths_can_no_longer_be_named() {
     for at in ["/data/f", "/hidden/f", "/kept", &format!("/d{long}")] {
         fixture.done(pin(at, true));
     }
-    assert!(fixture.done(Change::MountRemove { path: "/data".to_owned() }).contains(&free(DATA, "")));
-    assert!(fixture.done(mount_add("/hidden")).contains(&free(ROOT, "hidden")));
+    fixture.done(Change::MountRemove { path: "/data".to_owned() });
+    fixture.done(mount_add("/hidden"));
     carry_out(&mut fixture, rename("/d", &long, false));
     assert_eq!(paths(&fixture), ["/kept"]);
 }

@@ -87,7 +87,7 @@ fn only_unused_mounts_can_be_removed() {
     fixture.done(Change::OrphanedUploadCleaned { file: key(2) });
 
     let version = fixture.state.view_version();
-    assert_eq!(fixture.done(remove("/data")), [Effect::Free { mount: DATA, path: String::new() }, Effect::View]);
+    assert_eq!(fixture.done(remove("/data")), [Effect::View]);
     assert!(fixture.state.view_version() > version);
     assert_eq!(fixture.seen("/data"), Seen::None);
     assert_eq!(fixture.state.inode_count(), 1, "only the root is left");

@@ -66,6 +66,16 @@ fn dead_copy_is_replaced_by_the_current_ring_only() {
 }
 
 #[test]
+fn a_file_gets_a_copy_in_the_second_zone_when_one_appears() {
+    let mut fixture = cluster(2, WriteType::AsyncThrough);
+    let Change::Register { member, backing, memory_bytes } = register(3, 1) else { unreachable!() };
+    fixture.done(Change::Register { member: Member { zone: "b".into(), ..member }, backing, memory_bytes });
+    assert!(fixture.state.has_degraded_ring());
+    fixture.copy();
+    assert!(fixture.holders().contains(&3) && !fixture.state.has_degraded_ring());
+}
+
+#[test]
 fn stopped_holder_is_not_forgotten_for_nothing() {
     let mut fixture = cluster(2, WriteType::AsyncThrough);
     fixture.done(drain(1));

@@ -12,6 +12,7 @@ mod copies;
 mod deferred;
 mod discard;
 mod edge;
+mod erasures;
 mod jobs;
 mod lineage;
 mod locks;
@@ -73,6 +74,7 @@ fn member(worker: u64, incarnation: u64) -> Member {
         shards: 2,
         weight: 1 << 30,
         disk_weight: 0,
+        zone: String::new(),
     }
 }
 

@@ -188,6 +188,9 @@ impl State {
 
         let modified_ms = self.time_of_day_ms(now_ms);
         self.content_changed(file, key, Some(modified_ms), now_ms);
+        if self.replaced_by(file).is_some() {
+            self.erase_replaced(file, &self.path_of(file), key, now_ms);
+        }
         self.reservations.writes.remove(&key);
         let inode = file.inode;
         let replaced = self.complete_file_at(inode).and_then(|old| self.backlog.get(old.key));
@@ -342,6 +345,9 @@ impl State {
 
         self.content_changed(file, to, None, now_ms);
         let is_guarded = self.stamp_file(file.mount, store_path, token, self.time_of_day_ms(now_ms), now_ms);
+        if self.replaced_by(file).is_some() {
+            self.erase_replaced(file, &path, to.of_blocks(is_guarded), now_ms);
+        }
         self.reservations.writes.remove(&key);
         self.lineage.path_changed(|| path.clone());
         let inode = file.inode;

@@ -24,11 +24,13 @@ const PAUSE_MAX: Duration = Duration::from_millis(100);
 /// How long a device counts as serving readers after their last read.
 const SERVING_PERIOD: Duration = Duration::from_millis(50);
 
-/// Work for a device. The cache bounds the number of `Store` jobs; the others are at most two for each file.
+/// Work for a device. The cache bounds the number of `Store` jobs; the others follow changes of files, or heartbeats.
 pub(crate) enum Job {
     Store(Store),
     Record(Record),
     Delete(BlockFile),
+    /// Notes that the jobs before it have carried out the erasures up to this number.
+    ErasedUntil(u64),
     /// Ends the thread, and then drops the sender.
     Stop(oneshot::Sender<()>),
 }
@@ -47,6 +49,8 @@ pub(crate) struct Store {
 /// A device whose thread runs.
 pub(crate) struct Device {
     pub(crate) folder: Arc<Folder>,
+    /// The last erasure that it had seen at its start; `None` if it was new.
+    pub(crate) erased_until: Option<u64>,
     jobs: mpsc::Sender<Job>,
     status: Arc<Status>,
 }
@@ -68,15 +72,23 @@ impl Device {
     ) -> io::Result<(Self, Vec<Record>)> {
         let index = Index::open(&folder, owner).map_err(io::Error::other)?;
         let records = index.records().values().cloned().collect();
+        let erased_until = index.erased_until();
         // By the clock, so that a number is not used again after the index has lost it.
         let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos() as u64;
         let number_next = index.records().last_key_value().map_or(0, |(number, _)| number + 1).max(now);
         let (jobs, queue) = mpsc::channel();
         let status = Arc::<Status>::default();
         let pacer = Pacer { status: Arc::clone(&status), served_bytes: 0, serving_until: Instant::now() };
-        let thread = DeviceThread { folder: Arc::clone(&folder), index, number_next, has_been_full: false, pacer };
+        let thread = DeviceThread {
+            folder: Arc::clone(&folder),
+            index,
+            number_next,
+            has_been_full: false,
+            has_missed_delete: false,
+            pacer,
+        };
         std::thread::Builder::new().name("citius-disk".into()).spawn(move || thread.run(&queue, &report))?;
-        Ok((Self { folder, jobs, status }, records))
+        Ok((Self { folder, erased_until, jobs, status }, records))
     }
 
     /// Queues a job. After `Stop` it is dropped.
@@ -102,6 +114,8 @@ struct DeviceThread {
     index: Index,
     number_next: u64,
     has_been_full: bool,
+    /// Whether a file may have outlived its deletion. The next start must then repeat the erasures.
+    has_missed_delete: bool,
     pacer: Pacer,
 }
 
@@ -117,6 +131,10 @@ impl DeviceThread {
                 Job::Store(store) => self.store(store, report),
                 Job::Record(record) => self.index.append(&self.folder, Change::Add(record)).unwrap_or_else(report),
                 Job::Delete(file) => self.delete(file.number).unwrap_or_else(report),
+                Job::ErasedUntil(last) if self.has_missed_delete || last == self.index.erased_until().unwrap_or(0) => {}
+                Job::ErasedUntil(last) => {
+                    self.index.append(&self.folder, Change::ErasedUntil(last)).unwrap_or_else(report)
+                }
                 Job::Stop(_stopped) => return self.folder.unlock(),
             }
             status.jobs_done.fetch_add(1, Ordering::Relaxed);
@@ -140,6 +158,7 @@ impl DeviceThread {
             drop(self.folder.open(&name_of(number), OFlags::WRONLY | OFlags::TRUNC));
         }
         let removed = self.folder.remove(&name_of(number));
+        self.has_missed_delete |= removed.is_err();
         removed.and(self.index.append(&self.folder, Change::Delete(number)))
     }
 

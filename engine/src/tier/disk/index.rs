@@ -1,4 +1,4 @@
-//! The index of a device: a log of the files that were added and deleted.
+//! The index of a device: a log of the files that were added and deleted, and of the erasures that are done.
 //!
 //! ```text
 //! | "CITIUSD2" | owner, 16 bytes | change | change | ...        change: | length u32 LE | CRC32 u32 LE | rkyv archive |
@@ -36,6 +36,8 @@ pub(crate) struct Record {
 pub(super) enum Change {
     Add(Record),
     Delete(u64),
+    /// The erasures up to this number have no files here any more. Their deletions come earlier in the log.
+    ErasedUntil(u64),
 }
 
 /// The content of a log.
@@ -43,6 +45,7 @@ pub(super) enum Change {
 struct Contents {
     /// By the number of the file, and therefore by age.
     records: BTreeMap<u64, Record>,
+    erased_until: Option<u64>,
     changes: usize,
     /// Bytes up to the end of the last intact change; 0 without a valid header.
     bytes: u64,
@@ -62,9 +65,10 @@ impl Contents {
     fn apply(&mut self, change: Change) {
         self.changes += 1;
         match change {
-            Change::Add(record) => self.records.insert(record.file.number, record),
-            Change::Delete(number) => self.records.remove(&number),
-        };
+            Change::Add(record) => drop(self.records.insert(record.file.number, record)),
+            Change::Delete(number) => drop(self.records.remove(&number)),
+            Change::ErasedUntil(number) => self.erased_until = Some(number),
+        }
     }
 }
 
@@ -112,6 +116,11 @@ impl Index {
         &self.contents.records
     }
 
+    /// The last erasure that this device is known to have seen; `None` if the device is new.
+    pub(super) fn erased_until(&self) -> Option<u64> {
+        self.contents.erased_until.or((!self.records().is_empty()).then_some(0))
+    }
+
     /// Logs a change. After an error the next change takes its place in the log; it is written with the next rewrite.
     pub(super) fn append(&mut self, folder: &Folder, change: Change) -> Result<(), DiskError> {
         let bytes = encode(&change);
@@ -128,7 +137,9 @@ impl Index {
     fn rewrite(&mut self, folder: &Folder) -> Result<(), DiskError> {
         self.contents.changes = self.contents.records.len();
         let log = folder.open(NAME_NEW, OFlags::WRONLY | OFlags::CREATE | OFlags::TRUNC)?;
-        let changes = self.contents.records.values().flat_map(|record| encode(&Change::Add(record.clone())));
+        let changes = self.contents.records.values().cloned().map(Change::Add);
+        let changes =
+            changes.chain(self.contents.erased_until.map(Change::ErasedUntil)).flat_map(|change| encode(&change));
         let bytes: Vec<u8> = self.header.iter().copied().chain(changes).collect();
         folder.write(&log, &bytes, 0)?;
         // The only sync of a device: without it, a power cut could cost all files instead of the last ones.
@@ -186,12 +197,14 @@ mod tests {
         let root = tempfile::tempdir().unwrap();
         let folder = Folder::lock(&DeviceConfig { path: root.path().into(), capacity_bytes: 0, faults: None }).unwrap();
         let mut index = Index::open(&folder, [1; 16]).unwrap();
+        index.append(&folder, Change::ErasedUntil(7)).unwrap();
         for number in 1..=3000 {
             index.append(&folder, add(number)).unwrap();
             index.append(&folder, Change::Delete(number - 1)).unwrap();
         }
         let again = Index::open(&folder, [1; 16]).unwrap();
         assert_eq!(again.records().keys().collect::<Vec<_>>(), [&3000]);
+        assert_eq!(again.erased_until(), Some(7));
         assert!(again.contents.changes < OBSOLETE_CHANGES_MAX + 10);
         assert!(Index::open(&folder, [2; 16]).unwrap().records().is_empty());
     }

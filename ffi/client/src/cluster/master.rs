@@ -185,7 +185,12 @@ impl ClientInner {
 
     /// Caches a version of the workers' hash ring. Requests are routed by the newest cached version.
     pub(crate) fn install_ring(&self, ring: Ring) -> Arc<Routes> {
-        let routes = self.rings.insert(Routes::new(ring, self.config.local, &self.host));
+        if let Some(neighbour) = ring.members.iter().find(|member| member.host == self.host && !member.zone.is_empty())
+        {
+            self.dialer.zone.get_or_init(|| neighbour.zone.clone());
+        }
+        let zone = self.dialer.zone.get().map_or("", String::as_str);
+        let routes = self.rings.insert(Routes::new(ring, self.config.local, &self.host).in_zone(zone));
         self.rings.newest().inspect(|newest| self.fallback.follow(newest, self.dialer.client));
         self.peers.remove_unused();
         routes

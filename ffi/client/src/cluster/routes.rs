@@ -14,6 +14,8 @@ use std::time::{Duration, Instant};
 #[derive(Debug)]
 pub(crate) struct Routes {
     ring: Ring,
+    /// The zone of this client; empty if it has none.
+    zone: String,
     memory_bytes: u64,
     members: Vec<MemberRoutes>,
 }
@@ -46,7 +48,13 @@ impl Routes {
                 liveness: Arc::default(),
             })
             .collect();
-        Self { memory_bytes: ring.members.iter().map(Member::memory_bytes).sum(), ring, members }
+        Self { memory_bytes: ring.members.iter().map(Member::memory_bytes).sum(), ring, members, zone: String::new() }
+    }
+
+    /// These routes for a client in `zone`.
+    pub(crate) fn in_zone(self, zone: &str) -> Self {
+        let memory_bytes = self.ring.of_zone(zone).members.iter().map(Member::memory_bytes).sum();
+        Self { zone: zone.to_owned(), memory_bytes, ..self }
     }
 
     pub(crate) fn epoch(&self) -> Epoch {
@@ -60,6 +68,19 @@ impl Routes {
     /// The owner of a block, or `None` if the ring is empty.
     pub(crate) fn owner(&self, place: Place, index: u32) -> Option<Owner> {
         self.ring.owner(place, index)
+    }
+
+    /// The owner of a persisted block for this client's zone.
+    pub(crate) fn zone_owner(&self, place: Place, index: u32) -> Option<Owner> {
+        self.ring.owner_in(&self.zone, place, index)
+    }
+
+    /// The owners of a persisted block for all other zones.
+    pub(crate) fn owners_in_other_zones(&self, place: Place, index: u32) -> impl Iterator<Item = Owner> {
+        let own = self.zone_owner(place, index).map(|owner| &self.ring.members[owner.member].zone);
+        let zones = self.ring.members.iter().map(|member| &member.zone);
+        let others = BTreeSet::from_iter(zones.filter(|zone| !zone.is_empty() && Some(*zone) != own));
+        others.into_iter().filter_map(move |zone| self.ring.owner_in(zone, place, index))
     }
 
     /// The position of a shard in this ring, if it is a member.
@@ -78,11 +99,14 @@ impl Routes {
         &self.members[shard.member].liveness
     }
 
-    /// The worker that reads a block for a hung owner: that of this host, which may have a copy, or else the next owner.
+    /// The worker that reads a block for a hung owner: that of this host, which may have a copy, or else the next owner,
+    /// in this client's zone if possible.
     pub(crate) fn substitute(&self, place: Place, index: u32) -> Option<WorkerId> {
         let answers = |worker: &WorkerId| self.shard(*worker, 0).is_some_and(|shard| !self.liveness(shard).is_hung());
         let local = self.local_member().map(|member| &self.ring.members[member]);
-        local.into_iter().chain(self.ring.ranking(place, index)).map(|member| member.worker).find(answers)
+        let (near, far): (Vec<_>, Vec<_>) =
+            self.ring.ranking(place, index).partition(|member| member.zone == self.zone);
+        local.into_iter().chain(near).chain(far).map(|member| member.worker).find(answers)
     }
 
     /// All shards of the ring.
@@ -95,25 +119,15 @@ impl Routes {
         self.members[owner.member].is_local.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn has_local_owner(&self, place: Place, index: u32) -> bool {
-        self.owner(place, index).is_some_and(|owner| self.is_local(owner))
-    }
-
     /// A worker whose Unix socket is used.
     pub(crate) fn local_member(&self) -> Option<usize> {
         self.members.iter().position(|member| member.is_local.load(Ordering::Relaxed))
     }
 
-    /// The worker of this host that would keep an extra copy of a block; `None` if there is none, or the owner is here.
-    pub(crate) fn local_copier(&self, place: Place, index: u32) -> Option<WorkerId> {
-        let member = self.local_member()?;
-        (!self.has_local_owner(place, index)).then(|| self.ring.members[member].worker)
-    }
-
     /// The shards that the clients of each host ask for an extra copy of a block.
     pub(crate) fn copiers(&self, place: Place, index: u32) -> impl Iterator<Item = (WorkerId, u16)> {
-        let mut hosts =
-            BTreeSet::from_iter(self.owner(place, index).map(|owner| &self.ring.members[owner.member].host));
+        let owners = self.zone_owner(place, index).into_iter().chain(self.owners_in_other_zones(place, index));
+        let mut hosts = BTreeSet::from_iter(owners.map(|owner| &self.ring.members[owner.member].host));
         let first_of_hosts = self.ring.members.iter().filter(move |member| hosts.insert(&member.host));
         first_of_hosts.map(move |member| (member.worker, member.shard_of(place, index)))
     }
@@ -123,7 +137,7 @@ impl Routes {
         Some(self.ring.copy_holder(self.shard(worker, 0)?.member, place, index))
     }
 
-    /// Memory of all workers.
+    /// Memory of the workers that serve this client's zone.
     pub(crate) fn memory_bytes(&self) -> u64 {
         self.memory_bytes
     }
@@ -247,6 +261,7 @@ mod tests {
                 shards: 2,
                 weight: 1,
                 disk_weight: 0,
+                zone: String::new(),
             }],
         }
     }

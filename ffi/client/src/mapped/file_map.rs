@@ -186,7 +186,7 @@ impl FileState {
     async fn request_shared(&self, version: &Version, index: u32) -> Result<Option<(OwnedFd, Mapped)>, Error> {
         let client = &*self.client;
         let routes = version.routes(client, client.deadline()).await?;
-        let is_local = routes.has_local_owner(version.place(), index);
+        let is_local = version.has_local_owner(&routes, index);
         let (mode, target) = match (is_local, version.is_in_memory_only()) {
             (true, true) => (MapMode::Complete, Target::Block(index)),
             (true, false) => (MapMode::Copy, Target::Block(index)),

@@ -411,8 +411,7 @@ impl FileState {
     /// Whether a worker whose Unix socket is used owns a block, or may copy it.
     async fn is_local(&self, version: &Version, index: u32, deadline: Deadline) -> Result<bool, Error> {
         let routes = version.routes(&self.client, deadline).await?;
-        Ok(routes.local_member().is_some()
-            && (version.may_be_copied() || routes.has_local_owner(version.place(), index)))
+        Ok(routes.local_member().is_some() && (version.may_be_copied() || version.has_local_owner(&routes, index)))
     }
 }
 

@@ -48,7 +48,7 @@ impl Target {
     /// Finds the target's shard in the ring. Returns `None` if the ring has no such shard.
     pub(crate) fn shard(self, routes: &Routes, version: &Version) -> Option<Owner> {
         match self {
-            Self::Block(index) => routes.owner(version.place(), index),
+            Self::Block(index) => version.owner(routes, index),
             Self::Shard(worker, shard) => routes.shard(worker, shard),
             Self::Copy(worker, index) => routes.copy_holder(worker, version.place(), index),
         }
@@ -57,7 +57,7 @@ impl Target {
     /// The owner of the block, if this is a copy. The worker of the copy may have to wait for it.
     fn source(self, routes: &Routes, version: &Version) -> Option<Owner> {
         let Self::Copy(_, index) = self else { return None };
-        routes.owner(version.place(), index)
+        version.owner(routes, index)
     }
 
     fn is_copy(self) -> bool {

@@ -61,7 +61,7 @@ impl AsyncFile {
         let version = self.0.pinned();
         let routes = version.routes(client, client.deadline()).await?;
         let not_local = || Error::new(Status::Unsupported, "no worker shares its memory with this client");
-        let owner = routes.owner(version.place(), 0).filter(|owner| routes.is_local(*owner));
+        let owner = version.owner(&routes, 0).filter(|owner| routes.is_local(*owner));
         let member = owner.map(|owner| owner.member).or_else(|| routes.local_member());
         let ring = routes.ring();
         let member = member.filter(|_| client.config.map).ok_or_else(not_local)?;

@@ -14,7 +14,7 @@ use citius_rpc::{Deadline, boxed};
 use citius_wire::units::{block_count, block_length, is_block_bytes, is_packed};
 use citius_wire::{
     Claim, EntryKind, Epoch, FileInfo, FileKey, HoldId, Interface, NEW_HOLD_TIMEOUT, NamespacePath, OpenVersion,
-    Opened, Operation, Outcome, Persistence, Place, Properties, ReadType, Status, WorkerId, stable_hash,
+    Opened, Operation, Outcome, Owner, Persistence, Place, Properties, ReadType, Status, WorkerId, stable_hash,
 };
 use core::sync::atomic::AtomicBool;
 use parking_lot::Mutex;
@@ -192,9 +192,23 @@ impl Version {
         self.info.persistence == Persistence::Persisted && self.read_type != ReadType::NoCache
     }
 
-    /// As [`Routes::local_copier`], but `None` if this version may not have extra copies.
+    /// The shard to read a block from. A persisted file has one in each zone; other files stay where they were written.
+    pub(crate) fn owner(&self, routes: &Routes, index: u32) -> Option<Owner> {
+        match self.info.persistence {
+            Persistence::Persisted => routes.zone_owner(self.place, index),
+            _ => routes.owner(self.place, index),
+        }
+    }
+
+    pub(crate) fn has_local_owner(&self, routes: &Routes, index: u32) -> bool {
+        self.owner(routes, index).is_some_and(|owner| routes.is_local(owner))
+    }
+
+    /// The worker of this host that would keep an extra copy of a block; `None` if there is none, if the owner is here,
+    /// or if this version may not have extra copies.
     pub(crate) fn local_copier(&self, routes: &Routes, index: u32) -> Option<WorkerId> {
-        self.may_be_copied().then(|| routes.local_copier(self.place, index))?
+        let member = routes.local_member()?;
+        (self.may_be_copied() && !self.has_local_owner(routes, index)).then(|| routes.ring().members[member].worker)
     }
 
     /// Returns the hash ring that maps this version's blocks to workers. A memory-only file needs exactly the ring

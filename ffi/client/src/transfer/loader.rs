@@ -13,9 +13,9 @@ use crate::error::Error;
 use crate::namespace::parse_path;
 use crate::read::dispatch::{Target, dispatch, dispatch_retrying};
 use crate::read::file::AsyncFile;
-use crate::read::shard_requests::{load_at, load_at_owner};
+use crate::read::shard_requests::load_at;
 use crate::read::version::{Version, open_operation};
-use citius_rpc::boxed;
+use citius_rpc::{Deadline, boxed};
 use citius_wire::{LoadReason, Persistence, Status};
 use core::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use futures::{Stream, StreamExt as _, TryStreamExt as _, future, stream};
@@ -32,9 +32,11 @@ const SPREADING_BLOCKS_MAX: usize = 4;
 /// Selects the workers into which a file is loaded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LoadScope {
-    /// Load each block only into the worker to which it hashes (its owner).
+    /// Load each block only into the worker to which it hashes (its owner) in this client's zone.
     Owners,
-    /// Load each block into the worker to which it hashes, and into one worker on every other host. A file that is not
+    /// Load each block into its owner in every zone. A file that is not persisted has only one owner.
+    Zones,
+    /// As `Zones`, and also load each block into one worker on every other host. A file that is not
     /// persisted fails with `Unsupported`.
     Everywhere,
 }
@@ -125,8 +127,12 @@ impl Loader {
             let loaded_before = self.loaded.load(Ordering::Relaxed);
             let is_down = self.is_cluster_down.load(Ordering::Relaxed);
             let retry = Retry::new(client.transfer_deadline(), client).single_attempt(is_down);
-            let request = load_at_owner(index, LoadReason::Requested);
-            let result = dispatch_retrying(client, version, vec![request], retry).await;
+            let load = async {
+                let targets = self.targets(version, index, retry.deadline()).await?;
+                let requests = targets.into_iter().map(|target| load_at(target, index, LoadReason::Requested));
+                dispatch_retrying(client, version, requests.collect(), retry).await
+            };
+            let result = load.await;
             let status = result.as_ref().err().map(Error::status);
             // Retry a timeout if other blocks were loaded meanwhile, because this block may only have been queued
             // behind them.
@@ -136,6 +142,17 @@ impl Loader {
                 return result.map(drop);
             }
         }
+    }
+
+    /// The owners into which a block is loaded.
+    async fn targets(&self, version: &Version, index: u32, deadline: Deadline) -> Result<Vec<Target>, Error> {
+        let mut targets = vec![Target::Block(index)];
+        if self.scope != LoadScope::Owners && version.info.persistence == Persistence::Persisted {
+            let routes = version.routes(&self.client, deadline).await?;
+            let others = routes.owners_in_other_zones(version.place(), index);
+            targets.extend(others.map(|owner| Target::Shard(routes.ring().members[owner.member].worker, owner.shard)));
+        }
+        Ok(targets)
     }
 
     /// Copies a file's blocks to every host, after the workers that own them have loaded them.

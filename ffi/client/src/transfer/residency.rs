@@ -112,7 +112,7 @@ async fn cached_by_block(client: &ClientInner, version: &Version) -> Result<Vec<
     let deadline = client.deadline();
     let routes = version.routes(client, deadline).await?;
     let owner_of = |index| {
-        let owner = routes.owner(version.place(), index)?;
+        let owner = version.owner(&routes, index)?;
         Some((routes.ring().members[owner.member].worker, owner.shard))
     };
     let owners: BTreeSet<_> = (0..version.block_count()).filter_map(owner_of).collect();

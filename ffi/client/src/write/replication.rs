@@ -92,6 +92,7 @@ mod tests {
             shards: 2,
             weight: 1,
             disk_weight: 0,
+            zone: String::new(),
         };
         let ring = Ring { epoch: Epoch(1), members: (1..).zip(hosts).map(member).collect() };
         commits(&ring, Place(7), 100).into_iter().map(|(_, must_sync)| must_sync).collect()

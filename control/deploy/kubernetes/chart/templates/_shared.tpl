@@ -1,4 +1,4 @@
-{{/* What master and workers share. Except for the first three, each takes a list: the chart's context, and the role. */}}
+{{/* What master and workers share. Except for the first four, each takes a list: the chart's context, and the role. */}}
 
 {{- define "citius.tokenSecret" -}}
 {{ .Values.tokenSecret | default (printf "%s-token" .Release.Name) }}
@@ -12,6 +12,11 @@
 {{- range $number := until (int .Values.master.replicas) }}
 {{- if $number }},{{ end }}{{ $.Release.Name }}-master-{{ $number }}.{{ $.Release.Name }}-master.{{ $.Release.Namespace }}.svc:7700
 {{- end }}
+{{- end }}
+
+{{/* Kubernetes copies this label from the node when it binds a pod. Without the label, the variable is empty. */}}
+{{- define "citius.zone" -}}
+{ name: CITIUS_ZONE, valueFrom: { fieldRef: { fieldPath: "metadata.labels['topology.kubernetes.io/zone']" } } }
 {{- end }}
 
 {{- define "citius.labels" -}}
@@ -58,6 +63,12 @@ affinity:
       - topologyKey: kubernetes.io/hostname
         labelSelector:
           matchLabels: {{- include "citius.labels" . | nindent 12 }}
+topologySpreadConstraints:
+  - topologyKey: topology.kubernetes.io/zone
+    maxSkew: 1
+    whenUnsatisfiable: ScheduleAnyway
+    labelSelector:
+      matchLabels: {{- include "citius.labels" . | nindent 8 }}
 securityContext:
   runAsNonRoot: true
   runAsUser: 7700
@@ -92,6 +103,9 @@ env:
   - name: POD_NAME
     valueFrom:
       fieldRef: { fieldPath: metadata.name }
+  {{- if and $values.zones (eq (last .) "worker") }}
+  - {{ include "citius.zone" . }}
+  {{- end }}
   {{- if $values.tls.secret }}
   - { name: CITIUS_TLS_CERT, value: /etc/citius-tls/tls.crt }
   - { name: CITIUS_TLS_KEY, value: /etc/citius-tls/tls.key }

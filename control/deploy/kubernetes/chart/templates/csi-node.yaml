@@ -56,6 +56,9 @@ spec:
             {{- end }}
           env:
             - { name: NODE_NAME, valueFrom: { fieldRef: { fieldPath: spec.nodeName } } }
+            {{- if .Values.zones }}
+            - {{ include "citius.zone" . }}
+            {{- end }}
           resources: {{ toJson $csi.resources }}
           terminationMessagePolicy: FallbackToLogsOnError
           securityContext: { privileged: true, runAsUser: 0, runAsGroup: 0 }

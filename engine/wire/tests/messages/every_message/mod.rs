@@ -221,6 +221,7 @@ fn master_samples(s: &mut Samples) {
             journaled: vec![FileKey([2; 16])],
             leaving: true,
             scratch_excess_bytes: 0,
+            erased_until: None,
         },
         &[],
     );
@@ -237,6 +238,7 @@ fn master_samples(s: &mut Samples) {
             ],
             now_ms: NOW_MS,
             inventory: 0,
+            erasures: None,
         }),
         &[],
     );
@@ -249,6 +251,7 @@ fn master_samples(s: &mut Samples) {
             has_backlog: false,
             now_ms: NOW_MS,
             inventory: 0,
+            erasures: None,
         }),
         &[],
     );
@@ -423,6 +426,7 @@ fn member(worker: u64) -> Member {
         shards: 3,
         weight: 1 << 30,
         disk_weight: 0,
+        zone: String::new(),
     }
 }
 
@@ -446,7 +450,15 @@ fn view() -> ClusterView {
         pinned_by: None,
     }];
     let keys = vec![key(), MacKey([1; 32])];
-    ClusterView { version: 5, ring: ring(), mounts: vec![mount], keys, rules, exceptional_users: Vec::new() }
+    ClusterView {
+        version: 5,
+        ring: ring(),
+        mounts: vec![mount],
+        keys,
+        rules,
+        exceptional_users: Vec::new(),
+        digest: None,
+    }
 }
 
 fn cache_usage() -> CacheUsage {

@@ -48,10 +48,18 @@ pub(super) fn samples(s: &mut Samples) {
         Operation::CommittedBacklog { path: "/a".into(), until_ms: NOW_MS },
     ];
     s.ask("batch.distant", &Batch { first: Serial(1), operations }, &[]);
-    let renamed = vec![RenamedFile { file: FileKey([2; 16]), mount: MountId(1), path: "b".into() }];
+    let renamed = vec![RenamedFile { file: FileKey([2; 16]), mount: MountId(1), path: "b".into(), at_ms: 0 }];
     s.answer::<Heartbeat>(
         "heartbeat.renamed",
-        Ok(HeartbeatReply { view: None, tasks: vec![], renamed, has_backlog: false, now_ms: NOW_MS, inventory: 0 }),
+        Ok(HeartbeatReply {
+            view: None,
+            tasks: vec![],
+            renamed,
+            has_backlog: false,
+            now_ms: NOW_MS,
+            inventory: 0,
+            erasures: None,
+        }),
         &[],
     );
 }

@@ -7,6 +7,8 @@ const FILE: FileKey = FileKey([3; 16]);
 
 pub(super) fn samples(s: &mut Samples) {
     standby_samples(s);
+    erasure_samples(s);
+    zone_samples(s);
     s.ask("batch.workers", &batch(), &[]);
     s.answer::<Batch>("batch.workers", Ok(reply()), &[]);
 }
@@ -65,4 +67,40 @@ fn standby_samples(s: &mut Samples) {
         SnapshotPiece { hash: [2; 32], total_bytes: 5, bytes: vec![6, 7], age_ms: 8, now_ms: 9, view_version: 10 };
     let results = vec![Ok(Outcome::Workers(Box::new(WorkersOutcome::Snapshot(Box::new(piece)))))];
     s.answer::<Batch>("batch.standby", Ok(BatchReply { results }), &[]);
+}
+
+fn erasure_samples(s: &mut Samples) {
+    let heartbeat = Heartbeat {
+        worker: WorkerId(1),
+        incarnation: Incarnation(5),
+        view_version: 4,
+        task_done: 2,
+        counters: Counters::default(),
+        cache: CacheUsage::default(),
+        traffic: Vec::new(),
+        dirty: Vec::new(),
+        journaled: Vec::new(),
+        leaving: false,
+        scratch_excess_bytes: 0,
+        erased_until: Some(6),
+    };
+    s.ask("heartbeat.erased", &heartbeat, &[]);
+    let replaced = ErasureCause::Replaced { written: FILE, current: FileKey([4; 16]) };
+    let erasure =
+        |cause| Erasure { mount: MountId(1), path: "a".into(), cause, renamed_until_ms: 7, cached_until_ms: 8 };
+    let list = [ErasureCause::Removed, replaced, ErasureCause::Freed].map(erasure).into();
+    let reply = HeartbeatReply {
+        view: Some(Box::new(ClusterView { digest: Some(ClusterId([5; 16])), ..super::view() })),
+        renamed: vec![RenamedFile { file: FILE, mount: MountId(1), path: "b".into(), at_ms: 7 }],
+        erasures: Some(Erasures { list, until: 9, has_more: true, intact_mounts: Some(vec![MountId(2)]) }),
+        ..HeartbeatReply::default()
+    };
+    s.answer::<Heartbeat>("heartbeat.erasures", Ok(reply), &[]);
+}
+
+fn zone_samples(s: &mut Samples) {
+    s.ask("hello.zone", &Hello { login: Login { zone: "a".into(), ..Login::default() }, ..super::hello() }, &[]);
+    let member = Member { zone: "a".into(), ..member(1) };
+    s.ask("register.zone", &Register { member, backing: "small".into(), memory_bytes: 1 }, &[]);
+    s.answer::<CountersRequest>("cross_zone", Ok(Counters { cross_zone_bytes: 7, ..Counters::default() }), &[]);
 }

@@ -138,6 +138,7 @@ impl Server {
                 shards: SHARDS,
                 weight: MEMORY_BYTES / PAGE_BYTES as u64,
                 disk_weight: 0,
+                zone: String::new(),
             });
         }
         let server = Self { state, master, members, _dir: dir };

@@ -1,0 +1,76 @@
+//! Passes the master's erasures on to the cache, and remembers how far this worker has come.
+//!
+//! Each device has the number of the last erasure in its index, so a worker that starts asks for those that it has
+//! missed.
+
+use super::SharedCache;
+use crate::cache::{Cache, Event};
+use crate::tier::disk::Job;
+use citius_wire::{Erasure, Erasures};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::time::Instant;
+
+pub(super) struct ErasureProgress {
+    started: Instant,
+    /// The number of the last erasure that the cache has got. A worker without devices needs none of the past.
+    done: AtomicU64,
+    /// The parts of the worker that are still adding blocks of the previous run, which an erasure would miss.
+    restoring: AtomicUsize,
+}
+
+impl ErasureProgress {
+    pub(super) fn new() -> Self {
+        Self { started: Instant::now(), done: AtomicU64::new(u64::MAX), restoring: AtomicUsize::new(1) }
+    }
+
+    /// The clock by which copies are older or newer than an erasure. Unlike the ticks of the cache, it never lags.
+    pub(super) fn now_ms(&self) -> u64 {
+        self.started.elapsed().as_millis() as u64
+    }
+}
+
+impl SharedCache {
+    /// Makes erasures wait until [`SharedCache::end_restoring`]. A new cache begins in this state.
+    pub(crate) fn begin_restoring(&self) {
+        self.erasures.restoring.fetch_add(1, Ordering::SeqCst);
+    }
+
+    pub(crate) fn end_restoring(&self) {
+        self.erasures.restoring.fetch_sub(1, Ordering::SeqCst);
+    }
+
+    /// The value of [`citius_wire::Heartbeat::erased_until`].
+    pub(crate) fn erased_until(&self) -> Option<u64> {
+        let ErasureProgress { done, restoring, .. } = &self.erasures;
+        (restoring.load(Ordering::SeqCst) == 0).then(|| done.load(Ordering::SeqCst))
+    }
+
+    /// Goes on after the last erasure that all devices have seen. A new device has no content, and so has missed none.
+    pub(super) fn resume_erasures(&self) {
+        if self.has_devices() {
+            self.note_erased(self.working_devices().filter_map(|device| device.erased_until).min().unwrap_or(0));
+        }
+    }
+
+    fn note_erased(&self, until: u64) {
+        self.erasures.done.store(until, Ordering::SeqCst);
+        self.working_devices().for_each(|device| device.submit(Job::ErasedUntil(until)));
+    }
+
+    /// Carries out erasures. `master_ms` is the time of the log at which the master has sent them.
+    pub(crate) fn erase(self: &Arc<Self>, erasures: Erasures, master_ms: u64) {
+        let Erasures { mut list, until, intact_mounts, .. } = erasures;
+        if let Some(intact) = intact_mounts {
+            let missed = self.ask(Cache::mounts).into_iter().filter(|mount| !intact.contains(mount));
+            list.extend(missed.map(Erasure::of_mount));
+        }
+        // The reply was on its way, and the clock of the log may have paused. Both make `until_ms` later, never earlier.
+        let now_ms = self.erasures.now_ms();
+        self.send(list.into_iter().map(|erasure| {
+            let until_ms = now_ms.saturating_sub(master_ms.saturating_sub(erasure.cached_until_ms));
+            Event::Erased { erasure: Box::new(erasure), until_ms }
+        }));
+        self.note_erased(until);
+    }
+}
