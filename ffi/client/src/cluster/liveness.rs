@@ -4,7 +4,7 @@
 //! connection. A worker that has missed a probe is *hung*: reads pass it by, and it is probed in the background until it
 //! answers.
 
-use citius_rpc::{Backoff, Deadline, Fault, Peer, Runtime, Usage};
+use citius_rpc::{Backoff, Checkout, Deadline, Fault, Peer, Runtime, Usage};
 use citius_wire::CountersRequest;
 use core::sync::atomic::Ordering::Relaxed;
 use core::sync::atomic::{AtomicU32, AtomicU64};
@@ -87,12 +87,18 @@ impl Liveness {
     }
 }
 
-/// Whether a shard answers before the deadline. It may have stopped reading from connections with waiting requests.
+/// Whether a shard answers once. A refusal counts. The connection must be [exclusive](Usage::Exclusive), because a busy
+/// shard may have stopped reading from the others.
+pub(super) async fn answers(connect: impl Future<Output = Result<Checkout, Fault>>, deadline: Deadline) -> bool {
+    let call = async { connect.await?.call(&CountersRequest {}).await };
+    matches!(deadline.limit(call).await, Ok(_) | Err(Fault::Failed(_)))
+}
+
+/// Whether a shard answers before the deadline, in any number of attempts.
 async fn probe(peer: &Arc<Peer>, deadline: Deadline) -> bool {
     let mut backoff = BACKOFF;
     loop {
-        let call = async { peer.checkout(Usage::Exclusive, deadline).await?.call(&CountersRequest {}).await };
-        if matches!(deadline.limit(call).await, Ok(_) | Err(Fault::Failed(_))) {
+        if answers(peer.checkout(Usage::Exclusive, deadline), deadline).await {
             return true;
         }
         if !backoff.pause(deadline).await {

@@ -1,11 +1,12 @@
 //! Tells a cluster that is away from one that is slow or refuses, for programs that can read without it.
 
 use crate::client::{AsyncClient, ClientInner};
+use crate::cluster::liveness::answers;
 use crate::cluster::routes::Routes;
 use crate::config::Config;
 use crate::error::Error;
-use citius_rpc::{Deadline, Fault, Usage, boxed};
-use citius_wire::{Batch, CountersRequest, Epoch, Operation, Outcome, Owner, Serial};
+use citius_rpc::{Deadline, Usage, boxed};
+use citius_wire::{Batch, Epoch, Operation, Outcome, Owner, Serial};
 use core::time::Duration;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
@@ -56,10 +57,8 @@ impl AsyncClient {
 impl ClientInner {
     async fn ask_for_ring(&self, deadline: Deadline) -> Result<Arc<Routes>, Error> {
         let batch = Batch { first: Serial(0), operations: vec![Operation::Ring { epoch: Epoch(0) }] };
-        let call = async { self.masters.checkout(Usage::Small, deadline).await?.call(&batch).await };
-        let reply = deadline.limit(call).await;
-        let mut reply = reply.map_err(|fault| Error::from_fault(fault, self.masters.leader().name()))?;
-        match reply.results.pop().transpose()? {
+        let answer = deadline.limit(self.masters.send_once(&batch, deadline)).await;
+        match answer.map_err(|fault| Error::from_fault(fault, self.masters.leader().name()))?.pop().transpose()? {
             Some(Outcome::Ring(ring)) => Ok(self.install_ring(*ring)),
             _ => Err(self.protocol_error("its reply does not hold a ring")),
         }
@@ -67,16 +66,9 @@ impl ClientInner {
 
     async fn any_worker_answers(&self, routes: &Routes) -> bool {
         let deadline = self.deadline_after(CONNECT_TIMEOUT);
-        let answers = |member| async move {
-            let owner = Owner { member, shard: 0 };
-            // A connection of its own, because a busy worker may have stopped reading from the others.
-            let call = async {
-                let mut shard = routes.checkout(owner, &self.peers, Usage::Exclusive, deadline).await?;
-                shard.call(&CountersRequest {}).await
-            };
-            matches!(deadline.limit(call).await, Ok(_) | Err(Fault::Failed(_)))
-        };
+        let connect = |member| routes.checkout(Owner { member, shard: 0 }, &self.peers, Usage::Exclusive, deadline);
         let members = 0..routes.ring().members.len().min(WORKERS_MAX);
-        members.map(answers).collect::<FuturesUnordered<_>>().any(core::future::ready).await
+        let attempts: FuturesUnordered<_> = members.map(|member| answers(connect(member), deadline)).collect();
+        attempts.any(core::future::ready).await
     }
 }
