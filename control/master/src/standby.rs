@@ -57,7 +57,7 @@ struct Transfer {
 }
 
 struct Snapshot {
-    bytes: Arc<[u8]>,
+    bytes: Arc<Vec<u8>>,
     freshness: Mutex<Freshness>,
     /// Started for the first client. It is dropped when the leader answers and no client is left.
     service: Mutex<Arc<OnceCell<Arc<Service>>>>,
@@ -87,7 +87,7 @@ impl Standby {
 
     async fn start_service(&self, snapshot: &Snapshot) -> std::io::Result<Arc<Service>> {
         let bytes = Arc::clone(&snapshot.bytes);
-        let state = crate::raft::host::unblock(move || State::restore(&mut &*bytes)).await?;
+        let state = crate::raft::host::unblock(move || State::restore(&mut bytes.as_slice())).await?;
         let clock = snapshot.freshness.lock().clock;
         let own = Arc::new(StandbyState { state: RwLock::new(state), clock });
         let leader = Leader::new(
@@ -154,7 +154,7 @@ impl citius_rpc::Standby for Standby {
         let clock = LogClock { read_ms: piece.now_ms, read_at: Instant::now() };
         let freshness = Freshness { clock, asked_at: transfer.asked_at, age: Duration::from_millis(piece.age_ms) };
         if !is_known {
-            let bytes = Arc::from(std::mem::take(&mut transfer.bytes));
+            let bytes = Arc::new(std::mem::take(&mut transfer.bytes));
             let snapshot = Snapshot { bytes, freshness: Mutex::new(freshness), service: Mutex::default() };
             self.snapshot.send_replace((piece.total_bytes > 0).then(|| Arc::new(snapshot)));
         } else if let Some(snapshot) = &*self.snapshot.borrow() {

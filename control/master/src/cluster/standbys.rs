@@ -44,7 +44,7 @@ pub(crate) struct Standbys {
 
 #[derive(Clone)]
 struct Snapshot {
-    bytes: Arc<[u8]>,
+    bytes: Arc<Vec<u8>>,
     hash: SnapshotHash,
     /// The [`State::applied_commands`] and the view that it shows.
     commands: u64,
@@ -163,13 +163,12 @@ impl Standbys {
             }
         }
         let mut bytes = Vec::new();
-        if let Some(state) = self.leader.state(State::for_standby) {
+        // A standby has no audit log.
+        if !self.leader.config.audits_opens
+            && let Some(state) = self.leader.state(State::for_standby)
+        {
             let written = crate::raft::host::unblock(move || state.snapshot(&mut bytes).map(|()| bytes)).await;
             bytes = written.map_err(|error| Failure::new(Status::Internal, error.to_string()))?;
-        }
-        if self.leader.config.audits_opens {
-            // A standby has no audit log.
-            bytes.clear();
         }
         let hash = blake3::hash(&bytes).into();
         Ok(newest
