@@ -196,11 +196,15 @@ impl MetadataCache {
         shard.hit(&key, |entry| entry.found.file().is_some() && missing_ms < Some(entry.requested_ms)).cloned()
     }
 
-    /// Returns what a stat or a listing last said about a path, and when that was requested.
-    pub(crate) fn last_known(&self, mount: MountId, path: &str) -> Option<(Found, u64)> {
-        let entry = self.last_with_time(mount, path);
-        let missing = self.directories.lock().missing_since(mount, path).map(|at_ms| (Found::Nothing, at_ms));
-        entry.into_iter().chain(missing).max_by_key(|(_, at_ms)| *at_ms)
+    /// Returns the newer of a path's `entry` and a listing that lacks the path, with the time of its request.
+    pub(crate) fn last_known<'a>(
+        &self,
+        mount: MountId,
+        path: &str,
+        entry: Option<&'a (Found, u64)>,
+    ) -> Option<(&'a Found, u64)> {
+        let missing = self.directories.lock().missing_since(mount, path).map(|at_ms| (&Found::Nothing, at_ms));
+        entry.map(|(found, at_ms)| (found, *at_ms)).into_iter().chain(missing).max_by_key(|(_, at_ms)| *at_ms)
     }
 
     /// Returns the greatest age that the metadata of a path can have if it is looked up now.
@@ -220,7 +224,7 @@ impl MetadataCache {
         self.last_with_time(mount, path).map(|(found, _)| found)
     }
 
-    pub(super) fn last_with_time(&self, mount: MountId, path: &str) -> Option<(Found, u64)> {
+    pub(crate) fn last_with_time(&self, mount: MountId, path: &str) -> Option<(Found, u64)> {
         let (key, shard) = self.locate(mount, path);
         shard.entries.peek(&key as &dyn KeyParts).map(|entry| (entry.found.clone(), entry.requested_ms))
     }

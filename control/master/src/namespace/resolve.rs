@@ -322,17 +322,20 @@ impl Resolver {
         if let Some(found) = cached.or_else(|| self.cache.fresh(id, store_path, interval, now_ms)) {
             return Ok(ResolvedPath::cached(mounted, found));
         }
-        let previous = self.cache.last(id, store_path);
-        let is_file_likely = previous.is_none() && self.cache.has_found_file_beside(id, store_path);
+        let last = self.cache.last_with_time(id, store_path);
+        let is_file_likely = last.is_none() && self.cache.has_found_file_beside(id, store_path);
         let likely = if is_file_likely { Likely::File } else { Likely::DirectoryOrNothing };
         if asks_store {
             let found = Box::pin(self.stat_likely(&mounted, path, likely)).await?;
             return Ok(ResolvedPath::current(mounted, found.into()));
         }
         let reader = reader.filter(|_| !is_changing);
-        let last = || self.stale_answer(&mounted, path, now_ms);
         // A listing that has not expired says without the store that a name is missing.
-        if reader.is_some() && last().is_some_and(|(_, at_ms)| !interval.is_fresh(at_ms, now_ms)) {
+        let has_expired = |(_, at_ms)| !interval.is_fresh(at_ms, now_ms);
+        let can_be_stale =
+            reader.is_some() && self.stale_answer(&mounted, path, last.as_ref(), now_ms).is_some_and(has_expired);
+        let previous = last.map(|(found, _)| found);
+        if can_be_stale {
             let (reader, own, at) = (reader.cloned(), Arc::clone(&mounted), path.clone());
             let request = async move |this: Arc<Self>| {
                 this.resolve_in_store(reader.as_ref(), own, &at, (previous, likely), interval, now_ms).await
@@ -342,10 +345,11 @@ impl Resolver {
             }
             // The file may have been changed through Citius during the wait.
             let is_unchanged = self.query_state(path).is_ok_and(|now| now.entry.is_none() && !now.is_changing);
-            return match last().filter(|_| is_unchanged) {
-                Some((Found::Nothing, _)) => Err(unknown_while_away(path)),
-                Some((found, _)) => Ok(ResolvedPath::cached(mounted, found)),
-                None => Box::pin(self.resolve(path, self.leader.now_ms())).await,
+            let last = self.cache.last_with_time(id, store_path);
+            return match self.stale_answer(&mounted, path, last.as_ref(), now_ms) {
+                Some((Found::Nothing, _)) if is_unchanged => Err(unknown_while_away(path)),
+                Some((found, _)) if is_unchanged => Ok(ResolvedPath::cached(mounted, found.clone())),
+                _ => Box::pin(self.resolve(path, self.leader.now_ms())).await,
             };
         }
         self.resolve_in_store(reader, mounted, path, (previous, likely), interval, now_ms).await

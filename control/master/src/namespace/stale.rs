@@ -24,10 +24,17 @@ pub(super) fn unknown_while_away(path: &NamespacePath) -> Failure {
 }
 
 impl Resolver {
-    /// The last metadata of a path and its time, if it may be used while the store is away.
-    pub(super) fn stale_answer(&self, mounted: &Mounted, path: &NamespacePath, now_ms: u64) -> Option<(Found, u64)> {
-        let (found, at_ms) = self.cache.last_known(mounted.id, relative_to_mount(mounted, path))?;
-        self.stale_age_max(mounted, path)?.is_fresh(at_ms, now_ms).then_some((found, at_ms))
+    /// The last metadata of a path and its time, if it may be used while the store is away. `entry` is the cache's.
+    pub(super) fn stale_answer<'a>(
+        &self,
+        mounted: &Mounted,
+        path: &NamespacePath,
+        entry: Option<&'a (Found, u64)>,
+        now_ms: u64,
+    ) -> Option<(&'a Found, u64)> {
+        let age_max = self.stale_age_max(mounted, path)?;
+        let known = self.cache.last_known(mounted.id, relative_to_mount(mounted, path), entry)?;
+        age_max.is_fresh(known.1, now_ms).then_some(known)
     }
 
     /// How old the metadata of a path may be while its store is away. `None` if that is no older than at other times.
