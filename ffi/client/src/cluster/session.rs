@@ -187,15 +187,13 @@ impl Session {
             }
         };
         let batch = |poll| Batch { first: Serial(0), operations: vec![Operation::Poll(Box::new(poll))] };
+        let leases = poll.leases.map(|_| Poll { claims: Vec::new(), released: Vec::new(), ..poll });
+        let from_masters = async { self.masters.send_once(&batch(poll), deadline).await.ok() };
         let call = async {
-            match self.fallback.standby() {
-                // A standby grants leases in mounts that never change. Claims must wait for a master.
-                Some(standby) if poll.leases.is_some() => {
-                    let poll = Poll { claims: Vec::new(), released: Vec::new(), ..poll };
-                    self.fallback.ask(&standby, &batch(poll)).await?.ok().map(|reply| reply.results)
-                }
-                _ => self.masters.send_once(&batch(poll), deadline).await.ok(),
-            }
+            // A standby grants leases in mounts that never change. Claims must wait for a master. Hedging the poll also
+            // finds a silent leader while the cache still answers, which shortens the pause of the first read.
+            let Some(leases) = leases else { return from_masters.await };
+            self.fallback.hedge(&batch(leases), deadline, from_masters, |reply| Some(reply.ok()?.results)).await
         };
         match race(call, watch_leases).await?.pop()? {
             Ok(Outcome::Polled(polled)) => Some(*polled),
