@@ -97,7 +97,7 @@ impl SharedWorkerState {
     /// version. It asks the bucket, unless it has just done so for a stat.
     pub(crate) async fn look_up_headers(&self, version: FileKey, request: Describe) -> Result<Properties, Failure> {
         let Describe { path, modified_ms, properties_hash, .. } = request;
-        let query = Operation::Object(Box::new(ObjectOperation::StoredMetadata(path, version, TagLookup::IfCounted)));
+        let query = Operation::Object(Box::new(ObjectOperation::StoredMetadata(path, version, TagLookup::UnlessAway)));
         let outcome = self.master.operate(query, LOOKUP_TIMEOUT).await?;
         if let Outcome::Object(found) = &outcome
             && let ObjectOutcome::Properties(headers) = &**found

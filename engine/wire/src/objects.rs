@@ -115,6 +115,8 @@ pub enum TagLookup {
     IfCounted,
     /// Tags are always read.
     Always,
+    /// As `IfCounted`, for a reader that can do without the metadata: it gets `UnderStore` if the store is away.
+    UnlessAway,
 }
 
 /// A change to object metadata, multipart uploads or access keys. The master records it in the Raft log.

@@ -22,6 +22,7 @@ import citius
 NAMES = [f"{number:02}" for number in range(12)]
 SAMPLES = [f"samples/{number % 3}/{number}" for number in range(300)]
 TIMEOUT = 8
+CONTENT_TYPE = "text/csv"
 
 
 class Mount:
@@ -108,7 +109,7 @@ def objects(tmp_path_factory):
     with servers.seaweedfs(tmp_path_factory.mktemp("s3")) as direct:
         bucket = bucket_of(direct)
         for name in [f"{directory}/{name}" for directory in ["pinned", "cold"] for name in NAMES] + SAMPLES:
-            bucket.put_object(Key=f"outages/{name}", Body=name.encode())
+            bucket.put_object(Key=f"outages/{name}", Body=name.encode(), ContentType=CONTENT_TYPE)
         yield direct
 
 
@@ -166,6 +167,8 @@ def cut_off(switch):
 def test_without_masters_all_files_are_read_and_writes_fail(lake, readers, fuse, how):
     pid = lake.cluster.pid
     with {"killed": killed(pid), "paused": stopped(pid), "cut off": cut_off(lake.cut_master)}[how]:
+        # No worker has the headers of an object that nobody has read.
+        assert readers[2].s3.head_object(Bucket="lake", Key="cold/00")["ContentType"] == CONTENT_TYPE
         assert_reads(readers, "cold")
         assert_reads(readers, "pinned")
         with pytest.raises(OSError, match="no master answers"):
@@ -214,6 +217,19 @@ def test_without_the_bucket_cached_files_are_read_and_no_other_is_called_missing
             with pytest.raises(OSError) as caught:
                 reader.read("cold/00")
             assert not isinstance(caught.value, FileNotFoundError)
+
+
+def test_without_the_bucket_the_endpoint_does_without_headers_and_has_them_again_afterwards(lake, readers):
+    lake.cluster.run("mount", "set", "/lake", "--sync-interval=never")
+    assert readers[1].list("cold") == NAMES
+
+    def content_type(name):
+        return readers[2].s3.head_object(Bucket="lake", Key=name)["ContentType"]
+
+    with cut_off(lake.cut_bucket):
+        assert content_type("cold/00") != CONTENT_TYPE
+        assert content_type("pinned/00") == CONTENT_TYPE
+    wait_until(lambda: content_type("cold/01") == CONTENT_TYPE)
 
 
 @pytest.mark.parametrize("how", [killed, stopped])

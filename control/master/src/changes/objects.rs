@@ -4,7 +4,7 @@
 use citius_understore::{Error as StoreError, VersionToken};
 use citius_wire::{
     Expected, Failure, FileKey, IMPLIED_PROPERTY, NamespacePath, ObjectChange, ObjectOperation, ObjectOutcome, Outcome,
-    Properties, Status, TAGS_PROPERTY, TagLookup, is_storage_property,
+    Properties, Status, TAGS_PROPERTY, is_storage_property,
 };
 
 use super::Intents;
@@ -166,41 +166,6 @@ impl Intents {
             resolved.mounted.check_writable(path)?;
         }
         Ok(resolved)
-    }
-
-    /// Answers [`ObjectOperation::StoredMetadata`]. It costs the same requests as
-    /// [`Bucket::metadata`](citius_understore::Bucket::metadata).
-    pub(crate) async fn stored_metadata(
-        &self,
-        path: &NamespacePath,
-        version: FileKey,
-        tags: TagLookup,
-    ) -> Result<Outcome, Failure> {
-        let resolved = self.resolver.resolve(path, self.leader.now_ms()).await?;
-        let changed = || Failure::new(Status::VersionChanged, format!("{path} has just been replaced: open it again"));
-        let is_same = version_of(&resolved.entry, path).is_ok_and(|found| found == Some(version));
-        let Some(bucket) = resolved.mounted.store()?.bucket().filter(|_| is_same) else { return Err(changed()) };
-        let PathEntry::StoredFile(file) = &resolved.entry else { return Err(changed()) };
-        let store_path = parse_store_path(&resolved.mounted, path)?;
-        let failed = |error| failure::of_store("reading the metadata of", &error, path);
-        let mut metadata = match bucket.metadata(&store_path, &file.token).await {
-            Err(StoreError::VersionChanged { .. } | StoreError::NotFound { .. }) => {
-                // Refreshes the metadata cache, so that the next open finds the current version.
-                self.resolver.stat_uncached(&resolved.mounted, path).await?;
-                return Err(changed());
-            }
-            // The request is part of a read that can do without the object's metadata, so fail with a status that
-            // clients do not retry.
-            Err(error) if tags == TagLookup::IfCounted => {
-                return Err(Failure { status: Status::UnderStore, ..failed(error) });
-            }
-            metadata => metadata.map_err(failed)?,
-        };
-        if tags == TagLookup::Always && metadata.iter().all(|(name, _)| name != TAGS_PROPERTY) {
-            let tags = bucket.tags(&store_path).await.map_err(failed)?.filter(|tags| !tags.is_empty());
-            metadata.extend(tags.map(|tags| (TAGS_PROPERTY.to_owned(), tags)));
-        }
-        Ok(Outcome::Object(Box::new(ObjectOutcome::Properties(metadata))))
     }
 
     pub(crate) fn read_objects(

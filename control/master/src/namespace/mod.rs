@@ -23,6 +23,7 @@
 //! | `listing` | directory listings: pages of the under-store merged with names in the state |
 //! | `attributes` | adds owner, mode and times to the replies of stats, opens and listings |
 //! | `labels` | learns what objects say about themselves, and when that is worth a request |
+//! | `object_metadata` | the content type, user metadata and tags of an object |
 //! | `directory_times` | supplies modification times for directories that have none in their under-store |
 //! | `renamed` | keeps the cached blocks and the open readers of renamed files |
 //! | `outputs`, `inputs` | notice the readers of lineage outputs, and changes of their inputs |
@@ -35,6 +36,7 @@ mod inputs;
 pub(crate) mod labels;
 pub(crate) mod last_directory;
 pub(crate) mod listing;
+mod object_metadata;
 mod outputs;
 pub(crate) mod overlap;
 pub(crate) mod pending_intents;

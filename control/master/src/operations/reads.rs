@@ -166,7 +166,9 @@ impl Service {
             Operation::Object(operation) => match &**operation {
                 ObjectOperation::MetadataOfWrite { id, is_copy } => self.writes.metadata_of_write(*id, *is_copy),
                 ObjectOperation::StoredMetadata(path, version, tags) => {
-                    Box::pin(self.intents.stored_metadata(&NamespacePath::parse(path)?, *version, *tags)).await
+                    let metadata =
+                        Box::pin(self.resolver.object_metadata(NamespacePath::parse(path)?, *version, *tags));
+                    Ok(Outcome::Object(Box::new(ObjectOutcome::Properties(metadata.await?))))
                 }
                 ObjectOperation::OpenVersionId(path, id) => {
                     Box::pin(self.reader.open_version_id(&principal.user, path, id, now_ms)).await

@@ -5,10 +5,11 @@ use crate::client::AsyncClient;
 use crate::error::Error;
 use crate::read::shard_requests::describe;
 use crate::read::version::{Version, parse_opened};
-use citius_rpc::boxed;
+use citius_rpc::{Fault, boxed};
 use citius_wire::{
-    AccessKey, Expected, NamespacePath, ObjectChange, ObjectOperation, ObjectOutcome, Operation, Outcome, Part,
-    Persistence, Properties, STORAGE_CLASS_PROPERTY, TAGS_PROPERTY, TagLookup, Upload, UploadName, is_storage_property,
+    AccessKey, Batch, BatchReply, Expected, NamespacePath, ObjectChange, ObjectOperation, ObjectOutcome, Operation,
+    Outcome, Part, Persistence, Properties, STORAGE_CLASS_PROPERTY, Serial, TAGS_PROPERTY, TagLookup, Upload,
+    UploadName, is_storage_property,
 };
 use std::sync::Arc;
 
@@ -41,26 +42,41 @@ impl AsyncFile {
     /// the tags. Workers cache these headers with the content, so after a read at `offset` the bucket is not asked.
     ///
     /// # Errors
-    /// As [`AsyncFile::metadata`]; `UnderStore` if the bucket had to be asked, and has failed.
+    /// As [`AsyncFile::metadata`]; `UnderStore` if the bucket had to be asked, and has failed or is away.
     #[boxed]
     pub async fn headers(&self, offset: u64) -> Result<Properties, Error> {
         let (client, version) = (&self.0.client, self.0.pinned());
-        if version.is_in_bucket && version.info.persistence == Persistence::Persisted {
-            let now = || client.config.runtime.lease_time();
-            if let Some(known) =
-                client.metadata.lock().headers(&version.path, &version.info, now()).and_then(|known| known.clone())
-            {
-                return Ok(self.merged_with(known));
-            }
-            let ask = |version| describe(client, version, Version::block_index(version, offset));
-            if let Some(stored) = self.0.with_version(client.deadline(), ask, |_| true).await? {
-                if let Some(known) = client.metadata.lock().headers(&version.path, &version.info, now()) {
-                    *known = Some(stored.clone());
-                }
-                return Ok(self.merged_with(stored));
-            }
+        if !version.is_in_bucket || version.info.persistence != Persistence::Persisted {
+            return self.metadata(TagLookup::UnlessAway).await;
         }
-        self.metadata(TagLookup::IfCounted).await
+        let now = || client.config.runtime.lease_time();
+        if let Some(Some(known)) = client.metadata.lock().headers(&version.path, &version.info, now()) {
+            return Ok(self.merged_with(known.clone()));
+        }
+        let ask = |version| describe(client, version, Version::block_index(version, offset));
+        let from_worker = self.0.with_version(client.deadline(), ask, |_| true);
+        // A worker that lacks the headers asks the masters, which may be away.
+        let query =
+            ObjectOperation::StoredMetadata(version.path.to_string(), version.info.version, TagLookup::UnlessAway);
+        let batch = Batch { first: Serial(0), operations: vec![Operation::Object(Box::new(query))] };
+        let from_standby = |reply: Result<BatchReply, Fault>| match reply
+            .map_err(|fault| Error::from_fault(fault, "a worker"))?
+            .results
+            .pop()
+            .transpose()?
+        {
+            Some(Outcome::Object(ref found)) if let ObjectOutcome::Properties(stored) = &**found => {
+                Ok(Some(stored.clone()))
+            }
+            _ => Ok(None),
+        };
+        let Some(stored) = client.fallback.hedge(&batch, client.deadline(), from_worker, from_standby).await? else {
+            return self.metadata(TagLookup::UnlessAway).await;
+        };
+        if let Some(known) = client.metadata.lock().headers(&version.path, &version.info, now()) {
+            *known = Some(stored.clone());
+        }
+        Ok(self.merged_with(stored))
     }
 
     /// Opens the version that the under-store has at this file's path now, whatever the mount's sync interval. Costs one

@@ -27,7 +27,6 @@ mod writes;
 use crate::callers::Caller;
 use crate::error::{Error, Result, refusal};
 use crate::limits::PIECES_MAX;
-use crate::objects::Outages;
 use citius_client::{AsyncClient, TrafficMeter};
 use citius_shares::Pacer;
 use citius_wire::Account;
@@ -49,7 +48,6 @@ pub(crate) struct Calls {
     pub(crate) meter: Arc<TrafficMeter>,
     /// Limits how many buffers of copied data all downloads together hold in memory.
     pieces: Arc<Semaphore>,
-    outages: Arc<Outages>,
     head_starts: Arc<HeadStarts>,
     pub(crate) pacer: Arc<Pacer>,
     account: Account,
@@ -65,7 +63,6 @@ impl Calls {
             client,
             meter: Arc::new(meter),
             pieces: Arc::new(Semaphore::new(PIECES_MAX)),
-            outages: Arc::default(),
             head_starts: Arc::default(),
             pacer: Arc::new(Pacer::new(threads)),
             account: Account::CLUSTER,

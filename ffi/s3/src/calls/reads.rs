@@ -227,7 +227,11 @@ impl Calls {
     /// Adds the headers that an object has in its bucket. `offset` is that of bytes which were just read, or else 0.
     pub(super) async fn add_headers(&self, object: &mut Object, offset: u64) -> Result<(), citius_client::Error> {
         if let Some(file) = &object.file {
-            object.properties = self.outages.headers_of(file, object.info.mount, offset).await?;
+            object.properties = match file.headers(offset).await {
+                // A cached object stays readable while its bucket is away.
+                Err(error) if error.status() == citius_client::Status::UnderStore => file.properties().to_vec(),
+                headers => headers?,
+            };
         }
         Ok(())
     }
