@@ -30,7 +30,7 @@ type Build = fn(&Scene<'_>) -> Frame;
 #[rustfmt::skip]
 const CASES: &[(&str, Build)] = &[
     ("monitor", |_| access(A::WhoAmI)),
-    ("reader dir:r", |s| Frame::List(List { path: s.get("dir"), after: String::new(), limit: 0, may_be_cached: true, begins_walk: false })),
+    ("reader dir:r", |s| Frame::List(List { path: s.get("dir"), after: String::new(), limit: 0, may_be_cached: true, begins_walk: false, is_ahead: false })),
     ("reader dir:x", |s| op(O::Stat { path: s.get("file") })),
     ("reader dir:x | NotFound", |s| op(O::Stat { path: s.get("new") })),
     ("reader file:r", |s| op(O::Open { path: s.get("file"), stale: None })),

@@ -21,6 +21,9 @@ pub struct List {
     /// Whether the client will also list all directories below this one. With `may_be_cached`, the master then fetches
     /// them with one recursive listing.
     pub begins_walk: bool,
+    /// Whether the client lists ahead, so that no program sees the entries.
+    #[rkyv(with = crate::Added<122>)]
+    pub is_ahead: bool,
 }
 
 /// One page of a listing, in name order. [`crate::Flags::MORE`] on its frame means that another page follows.

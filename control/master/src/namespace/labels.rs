@@ -9,8 +9,8 @@
 //! - a worker has refused it, or its path has attributes for another version;
 //! - another object in its directory has a label that no index has;
 //! - it is empty and is opened, because no GET would show that it is a link of GeeseFS;
-//! - a POSIX mount looks it up or opens it, it is known only from listings, and too few objects with
-//!   [such a name](name_pattern) have turned out to be plain;
+//! - a POSIX mount looks it up or opens it, it is known only from listings that no program has asked for, and too few
+//!   objects with [such a name](name_pattern) have turned out to be plain;
 //! - a user is about to change its rights.
 
 use std::sync::Arc;
@@ -46,6 +46,8 @@ pub(super) struct Labels {
     plain: RwLock<BoundedLru<FileKey, u64, PLAIN_VERSIONS_MAX>>,
     /// The directories in which an object had a label that no index has.
     unindexed: RwLock<BoundedLru<(MountId, String), (), DIRECTORIES_MAX>>,
+    /// The directories that a POSIX mount has listed for a program, each with the end of that listing's sync interval.
+    shown: RwLock<BoundedLru<(MountId, String), u64, DIRECTORIES_MAX>>,
     samples: RwLock<BoundedLru<(MountId, String), Samples, PATTERNS_MAX>>,
 }
 
@@ -130,10 +132,21 @@ impl Resolver {
     /// to enter or to run it, and no worker would be asked.
     #[inline]
     fn doubts_listing(&self, state: &State, mount: MountId, store_path: &str, file: &FoundFile, links: Links) -> bool {
+        let is_shown =
+            || self.labels.shown.read().peek(&(mount, split(store_path).0.to_owned())) > Some(&self.leader.now_ms());
         links == Links::Seen
             && file.is_only_listed
             && self.label_check(state, mount, store_path, file) == LabelCheck::Missing
             && !self.labels.samples.read().peek(&(mount, name_pattern(store_path))).is_some_and(Samples::are_plain)
+            && !is_shown()
+    }
+
+    /// Notes that a program lists a directory through a POSIX mount. The kernel keeps the kinds and modes of that listing,
+    /// so the lookups that follow need not wait for labels either. Otherwise an `async-through` rename over a listed file
+    /// would depend on the store.
+    pub(super) fn note_shown(&self, mounted: &Mounted, directory: &str) {
+        let until_ms = self.leader.now_ms().saturating_add(mounted.interval.as_ms());
+        self.labels.shown.write().put((mounted.id, directory.to_owned()), until_ms);
     }
 
     /// Whether a stat or an open has to wait for [`Self::learn_label_for`].

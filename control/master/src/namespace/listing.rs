@@ -97,6 +97,9 @@ impl Reader {
             }
         })?;
         let mounted = self.leader.stores.find(mount)?;
+        if links == Links::Seen && !list.is_ahead {
+            self.resolver.note_shown(&mounted, relative_to_mount(&mounted, &path));
+        }
         let mut state_cursor = StateCursor { chunk: VecDeque::new(), after: list.after.clone(), is_finished: false };
         self.refill_from_state(&path, &mut state_cursor);
         let opening = self.open_store_cursor(&mounted, &path, &list, is_known_directory);

@@ -227,6 +227,7 @@ impl Client {
             limit,
             may_be_cached: false,
             begins_walk: false,
+            is_ahead: false,
         });
         let mut pages = Vec::new();
         loop {

@@ -27,7 +27,7 @@ pub struct AsyncListing {
     after: String,
     remaining: Option<u64>,
     page: std::vec::IntoIter<FileInfo>,
-    /// Whether no program has asked for the listing.
+    /// See [`List::is_ahead`].
     is_ahead: bool,
     /// Whether the page has links that are still to be followed.
     has_links: bool,
@@ -259,6 +259,7 @@ impl AsyncListing {
             limit: self.remaining.unwrap_or(0),
             may_be_cached: self.client.config.cached_listings,
             begins_walk: self.begins_walk,
+            is_ahead: self.is_ahead,
         }
     }
 

@@ -194,7 +194,14 @@ fn master_samples(s: &mut Samples) {
     s.answer::<Batch>("batch.lineage", Ok(lineage::reply()), &[]);
     s.ask(
         "list",
-        &List { path: "/data".into(), after: "a b".into(), limit: 10, may_be_cached: false, begins_walk: false },
+        &List {
+            path: "/data".into(),
+            after: "a b".into(),
+            limit: 10,
+            may_be_cached: false,
+            begins_walk: false,
+            is_ahead: false,
+        },
         &[],
     );
     s.answer::<List>("list", Ok(ListPage { entries: vec![file_info(), directory_info()], unnameable: 1 }), &[]);

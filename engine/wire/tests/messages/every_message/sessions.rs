@@ -22,10 +22,24 @@ pub(super) fn samples(s: &mut Samples) {
     ];
     s.ask(
         "list.cached",
-        &List { path: "/a".into(), after: String::new(), limit: 0, may_be_cached: true, begins_walk: false },
+        &List {
+            path: "/a".into(),
+            after: String::new(),
+            limit: 0,
+            may_be_cached: true,
+            begins_walk: false,
+            is_ahead: false,
+        },
         &[],
     );
-    let walk = List { path: "/a".into(), after: String::new(), limit: 0, may_be_cached: true, begins_walk: true };
+    let walk = List {
+        path: "/a".into(),
+        after: String::new(),
+        limit: 0,
+        may_be_cached: true,
+        begins_walk: true,
+        is_ahead: false,
+    };
     s.ask("list.walk", &walk, &[]);
     let set = Operation::MountSet {
         path: "/a".into(),
