@@ -56,7 +56,6 @@ class File(io.RawIOBase):
         autocommit: bool = True,
         write_type: str | None = None,
     ):
-        super().__init__()
         self.name = os.fspath(path)
         self.mode = mode
         self._position = 0
@@ -86,8 +85,9 @@ class File(io.RawIOBase):
         self.close()
 
     def __del__(self) -> None:
-        self._reason, self._is_in_block = Reason.COLLECTED, False
-        self.close()
+        if self._writer is not None:
+            self._reason, self._is_in_block = Reason.COLLECTED, False
+            self.close()
 
     def _dealloc_warn(self, wrapper) -> None:
         """The wrappers of `io` call this before they close the file because they are collected."""
@@ -132,11 +132,17 @@ class File(io.RawIOBase):
 
     def read(self, size: int | None = -1) -> bytes:
         if size is None or size < 0:
-            return self.readall()
-        return self._read(size)
+            size = TO_THE_END
+        if self._writer is not None:
+            buffer = bytearray(max(0, min(size, self.size - self._position)))
+            self.readinto(buffer)
+            return bytes(buffer)
+        (data,) = self._open_reader().read_ranges([(self._position, size)])
+        self._position += len(data)
+        return data
 
     def readall(self) -> bytes:
-        return self._read(TO_THE_END)
+        return self.read()
 
     def read_buffer(self, size: int):
         """pyarrow calls this in place of `read`."""
@@ -221,15 +227,6 @@ class File(io.RawIOBase):
             self._writer.discard()
         self.close()
 
-    def _read(self, size: int) -> bytes:
-        if self._writer is not None:
-            buffer = bytearray(max(0, min(size, self.size - self._position)))
-            self.readinto(buffer)
-            return bytes(buffer)
-        (data,) = self._open_reader().read_ranges([(self._position, size)])
-        self._position += len(data)
-        return data
-
     def _content(self) -> _citius.Reader | _citius.Writer:
         return self._open_writer() if self.writable() and self.seekable() else self._open_reader()
 
@@ -240,8 +237,8 @@ class File(io.RawIOBase):
         return self._writer
 
     def _open_reader(self) -> _citius.Reader:
-        self._check_open()
         if self._reader is None:
+            self._check_open()
             raise io.UnsupportedOperation("the file is open for writing")
         return self._reader
 
