@@ -36,18 +36,19 @@ import org.apache.hadoop.fs.permission.FsAction;
 import org.apache.hadoop.fs.permission.FsPermission;
 import org.apache.hadoop.fs.statistics.IOStatistics;
 import org.apache.hadoop.fs.statistics.IOStatisticsSource;
-import org.apache.hadoop.fs.statistics.impl.IOStatisticsBinding;
 import org.apache.hadoop.security.UserGroupInformation;
 import org.apache.hadoop.security.token.DelegationTokenIssuer;
 import org.apache.hadoop.util.Progressable;
 import org.apache.hadoop.util.functional.RemoteIterators;
 import org.citius.Client;
 import org.citius.Cluster;
-import org.citius.FileContent;
 import org.citius.Lineages;
 import org.citius.Metadata;
 import org.citius.ReadableFile;
 import org.citius.WritableFile;
+import org.citius.hadoop.Router.MountedUpdate;
+import org.citius.hadoop.Router.OriginalCall;
+import org.citius.hadoop.Router.OriginalUpdate;
 import org.slf4j.Logger;
 import org.slf4j.LoggerFactory;
 
@@ -80,6 +81,7 @@ public class CitiusFileSystem extends FileSystem implements IOStatisticsSource {
     private URI uri;
     private Client client;
     private Namespace namespace;
+    private Router router;
     private TableGuard tables;
     private UserGroupInformation caller;
     private String user;
@@ -88,8 +90,6 @@ public class CitiusFileSystem extends FileSystem implements IOStatisticsSource {
     private Path workingDirectory;
     /** Null until it is needed. */
     private volatile Boolean isSuperuser;
-    /** Null until a path is not mounted or Citius is away, so that other jobs need neither its classes nor its keys. */
-    private OriginalFileSystem original;
 
     /** Called by Hadoop. */
     public CitiusFileSystem() {
@@ -126,6 +126,7 @@ public class CitiusFileSystem extends FileSystem implements IOStatisticsSource {
             client = connect(forCaller(HadoopFailures.cluster(name, conf::get)));
             namespace = new Namespace(client);
         }
+        router = new Router(this, namespace, caller);
         tables = new TableGuard(client, uri);
     }
 
@@ -149,13 +150,6 @@ public class CitiusFileSystem extends FileSystem implements IOStatisticsSource {
         return isStore() && !isHdfs();
     }
 
-    private synchronized OriginalFileSystem original() throws IOException {
-        if (original == null) {
-            original = OriginalFileSystem.open(uri, getConf(), caller);
-        }
-        return original;
-    }
-
     /** Returns the client that {@link #close} releases. */
     Client connect(Cluster cluster) throws IOException {
         return cluster.connect();
@@ -167,13 +161,7 @@ public class CitiusFileSystem extends FileSystem implements IOStatisticsSource {
             super.close();
         } finally {
             client.close();
-            closeOriginal();
-        }
-    }
-
-    private synchronized void closeOriginal() throws IOException {
-        if (original != null) {
-            original.close();
+            router.close();
         }
     }
 
@@ -205,7 +193,7 @@ public class CitiusFileSystem extends FileSystem implements IOStatisticsSource {
     @Override
     public DelegationTokenIssuer[] getAdditionalTokenIssuers() throws IOException {
         if (isStore() && UserGroupInformation.isSecurityEnabled()) {
-            return new DelegationTokenIssuer[] {original().getRawFileSystem()};
+            return new DelegationTokenIssuer[] {router.original().getRawFileSystem()};
         }
         return super.getAdditionalTokenIssuers();
     }
@@ -237,7 +225,7 @@ public class CitiusFileSystem extends FileSystem implements IOStatisticsSource {
     public boolean hasPathCapability(Path path, String capability) throws IOException {
         // The inherited method also checks the arguments.
         boolean isInherited = super.hasPathCapability(path, capability);
-        return read(path, route -> isInherited
+        return router.read(path, route -> isInherited
                 || capability.equalsIgnoreCase(CommonPathCapabilities.ETAGS_AVAILABLE)
                 || capability.equalsIgnoreCase(CommonPathCapabilities.FS_APPEND)
                 || capability.equalsIgnoreCase(CommonPathCapabilities.FS_ACLS) && !isBucket()
@@ -255,38 +243,31 @@ public class CitiusFileSystem extends FileSystem implements IOStatisticsSource {
     /** Counts, for the whole process, the outages of Citius and the calls that went to the store during them. */
     @Override
     public IOStatistics getIOStatistics() {
-        Fallback fallback = namespace.fallback;
-        return IOStatisticsBinding.dynamicIOStatistics()
-                .withLongFunctionCounter("citius_outages", name -> fallback == null ? 0 : fallback.outages())
-                .withLongFunctionCounter("citius_fallback_calls", name -> fallback == null ? 0 : fallback.calls())
-                .build();
+        return router.statistics();
     }
 
     // --- files
 
     @Override
     public FSDataInputStream open(Path path, int bufferSize) throws IOException {
-        return read(path, route -> {
+        return router.read(path, route -> {
             tables.checkOpen(route.name);
             ReadableFile file = client.open(route.name);
             statistics.incrementReadOps(1);
-            FileContent content = namespace.fallback == null ? file
-                    : new FallbackContent(file, namespace.fallback, etag -> original().openVersion(makeQualified(path), etag));
-            return new FSDataInputStream(new CitiusInputStream(content, route.name, statistics));
+            return new FSDataInputStream(new CitiusInputStream(router.contentOf(file, path), route.name, statistics));
         }, (fs, at) -> fs.open(at, bufferSize));
     }
 
     @Override
     public FutureDataInputStreamBuilder openFile(Path path) throws IOException {
         // The inherited builder calls open, and passes no status of Citius on to the original file system.
-        boolean isUnmounted = namespace.unlessAway(() -> namespace.route(pathOf(path)).mount == null, () -> false);
-        return isUnmounted ? original().openFile(makeQualified(path)) : super.openFile(path);
+        return router.isUnmounted(path) ? router.original().openFile(makeQualified(path)) : super.openFile(path);
     }
 
     @Override
     public FSDataOutputStream create(Path path, FsPermission permission, boolean overwrite, int bufferSize,
             short replication, long blockSize, Progressable progress) throws IOException {
-        return change(path, route -> create(path, route.name, permission, overwrite, true),
+        return router.change(path, route -> create(path, route.name, permission, overwrite, true),
                 (fs, at) -> fs.create(at, permission, overwrite, bufferSize, replication, blockSize, progress));
     }
 
@@ -296,7 +277,7 @@ public class CitiusFileSystem extends FileSystem implements IOStatisticsSource {
         if (flags.contains(CreateFlag.APPEND) && (!flags.contains(CreateFlag.CREATE) || exists(path))) {
             return append(path, bufferSize, progress);
         }
-        return change(path, route -> create(path, route.name, permission, flags.contains(CreateFlag.OVERWRITE), false),
+        return router.change(path, route -> create(path, route.name, permission, flags.contains(CreateFlag.OVERWRITE), false),
                 (fs, at) -> fs.createNonRecursive(at, permission, flags, bufferSize, replication, blockSize, progress));
     }
 
@@ -311,7 +292,7 @@ public class CitiusFileSystem extends FileSystem implements IOStatisticsSource {
 
     @Override
     public FSDataOutputStream append(Path path, int bufferSize, Progressable progress) throws IOException {
-        return change(path, route -> {
+        return router.change(path, route -> {
             long length = client.stat(route.name).length;
             statistics.incrementWriteOps(1);
             WritableFile out = client.edit(toChange(route.name), Client.Start.EXISTING, writeType);
@@ -321,7 +302,7 @@ public class CitiusFileSystem extends FileSystem implements IOStatisticsSource {
 
     @Override
     public boolean truncate(Path path, long length) throws IOException {
-        return change(path, route -> {
+        return router.change(path, route -> {
             long before = client.stat(route.name).length;
             if (length < 0 || length > before) {
                 throw new IllegalArgumentException("cannot truncate " + path + " of " + before + " bytes to " + length);
@@ -341,13 +322,14 @@ public class CitiusFileSystem extends FileSystem implements IOStatisticsSource {
     @Override
     public FileChecksum getFileChecksum(Path path) throws IOException {
         OriginalCall<FileChecksum> ofOriginal = (fs, at) -> fs.getFileChecksum(at);
-        return read(path, route -> isStore() ? checksumInStore(path, ofOriginal) : Checksums.ofWhole(client, route.name), ofOriginal);
+        return router.read(path, route -> isStore() ? checksumInStore(path, ofOriginal)
+                : Checksums.ofWhole(client, route.name), ofOriginal);
     }
 
     @Override
     public FileChecksum getFileChecksum(Path path, long length) throws IOException {
         OriginalCall<FileChecksum> ofOriginal = (fs, at) -> fs.getFileChecksum(at, length);
-        return read(path, route -> isStore() ? checksumInStore(path, ofOriginal)
+        return router.read(path, route -> isStore() ? checksumInStore(path, ofOriginal)
                 : Checksums.ofStart(client, route.name, length, getConf()), ofOriginal);
     }
 
@@ -357,7 +339,7 @@ public class CitiusFileSystem extends FileSystem implements IOStatisticsSource {
             return null;
         }
         access(path, FsAction.READ);
-        return ofOriginal.call(original(), makeQualified(path));
+        return ofOriginal.call(router.original(), makeQualified(path));
     }
 
     // --- namespace
@@ -368,16 +350,16 @@ public class CitiusFileSystem extends FileSystem implements IOStatisticsSource {
      */
     @Override
     public boolean rename(Path from, Path to) throws IOException {
-        Route given = namespace.route(pathOf(to));
+        Route given = router.route(to);
         Route inside = namespace.route(Route.childOf(given.path, from.getName()));
         boolean isAtEdge = isStore() && (given.isMountPoint() || !given.edges().isEmpty());
         Route target = isAtEdge ? inside : given;
-        return change(from, source -> {
+        return router.change(from, source -> {
             namespace.checkRename(source, target);
             statistics.incrementWriteOps(1);
             return isAtEdge ? renameInto(source.name, inside.name) : rename(source.name, given.name, inside.name);
         }, (fs, at) -> {
-            namespace.checkRename(namespace.route(pathOf(from)), target);
+            namespace.checkRename(router.route(from), target);
             return fs.rename(at, makeQualified(to));
         });
     }
@@ -422,12 +404,12 @@ public class CitiusFileSystem extends FileSystem implements IOStatisticsSource {
     @Override
     @SuppressWarnings("deprecation")
     public void rename(Path from, Path to, Rename... options) throws IOException {
-        Route target = namespace.route(pathOf(to));
-        update(from, source -> {
+        Route target = router.route(to);
+        router.update(from, source -> {
             namespace.checkRename(source, target);
             rename(toChange(source.name), toChange(target.name), Arrays.asList(options).contains(Rename.OVERWRITE));
         }, (fs, at) -> {
-            namespace.checkRename(namespace.route(pathOf(from)), target);
+            namespace.checkRename(router.route(from), target);
             fs.rename(at, makeQualified(to), options);
         });
     }
@@ -456,7 +438,7 @@ public class CitiusFileSystem extends FileSystem implements IOStatisticsSource {
     @Override
     public boolean delete(Path path, boolean recursive) throws IOException {
         Committers.checkDelete(makeQualified(path), getConf());
-        return change(path, route -> {
+        return router.change(path, route -> {
             statistics.incrementWriteOps(1);
             tables.checkChange(route.name);
             boolean existed = namespace.delete(route, recursive);
@@ -467,7 +449,7 @@ public class CitiusFileSystem extends FileSystem implements IOStatisticsSource {
             }
             return existed;
         }, (fs, at) -> {
-            namespace.route(pathOf(path)).checkNoEdges("delete");
+            router.route(path).checkNoEdges("delete");
             return fs.delete(at, recursive);
         });
     }
@@ -480,7 +462,7 @@ public class CitiusFileSystem extends FileSystem implements IOStatisticsSource {
 
     @Override
     public boolean mkdirs(Path path, FsPermission permission) throws IOException {
-        return change(path, route -> {
+        return router.change(path, route -> {
             statistics.incrementWriteOps(1);
             try {
                 int mode = isChosen(permission, DIRECTORY_PERMISSION) ? initialMode(route.name, true, permission) : Client.NO_MODE;
@@ -543,7 +525,7 @@ public class CitiusFileSystem extends FileSystem implements IOStatisticsSource {
     }
 
     private void setAttribute(Path path, MountedUpdate mounted, OriginalUpdate unmounted) throws IOException {
-        update(path, route -> {
+        router.update(path, route -> {
             if (!isBucket()) {
                 statistics.incrementWriteOps(1);
                 mounted.call(route);
@@ -553,7 +535,7 @@ public class CitiusFileSystem extends FileSystem implements IOStatisticsSource {
 
     @Override
     public FileStatus getFileStatus(Path path) throws IOException {
-        return read(path, route -> {
+        return router.read(path, route -> {
             statistics.incrementReadOps(1);
             return status(client.stat(route.name), makeQualified(path));
         }, (fs, at) -> fs.getFileStatus(at));
@@ -561,7 +543,7 @@ public class CitiusFileSystem extends FileSystem implements IOStatisticsSource {
 
     @Override
     public FileStatus[] listStatus(Path path) throws IOException {
-        return read(path, route -> list(makeQualified(path), route), (fs, at) -> fs.listStatus(at));
+        return router.read(path, route -> list(makeQualified(path), route), (fs, at) -> fs.listStatus(at));
     }
 
     /** Lists before it looks at the path, since each of the two may be a request to the store. */
@@ -588,7 +570,7 @@ public class CitiusFileSystem extends FileSystem implements IOStatisticsSource {
 
     @Override
     protected RemoteIterator<LocatedFileStatus> listLocatedStatus(Path path, PathFilter filter) throws IOException {
-        return read(path, route -> RemoteIterators.mappingRemoteIterator(
+        return router.read(path, route -> RemoteIterators.mappingRemoteIterator(
                 RemoteIterators.remoteIteratorFromArray(listStatus(path, filter)), this::located),
                 (fs, at) -> fs.listLocatedStatus(at, filter));
     }
@@ -604,21 +586,14 @@ public class CitiusFileSystem extends FileSystem implements IOStatisticsSource {
     /** The original file system may list a tree with fewer requests than the inherited method. */
     @Override
     public RemoteIterator<LocatedFileStatus> listFiles(Path path, boolean recursive) throws IOException {
-        return isLeftToOriginal(path) ? original().getRawFileSystem().listFiles(makeQualified(path), recursive)
+        return router.isLeftToOriginal(path) ? router.original().getRawFileSystem().listFiles(makeQualified(path), recursive)
                 : super.listFiles(path, recursive);
     }
 
     @Override
     public ContentSummary getContentSummary(Path path) throws IOException {
-        return isLeftToOriginal(path) ? original().getRawFileSystem().getContentSummary(makeQualified(path))
+        return router.isLeftToOriginal(path) ? router.original().getRawFileSystem().getContentSummary(makeQualified(path))
                 : super.getContentSummary(path);
-    }
-
-    private boolean isLeftToOriginal(Path tree) throws IOException {
-        return namespace.unlessAway(() -> {
-            Route route = namespace.route(pathOf(tree));
-            return route.mount == null && route.edges().isEmpty();
-        }, () -> true);
     }
 
     @Override
@@ -632,7 +607,7 @@ public class CitiusFileSystem extends FileSystem implements IOStatisticsSource {
         if (start >= status.getLen()) {
             return new BlockLocation[0];
         }
-        return read(status.getPath(), route -> namespace.locations(route.name, status.getLen(), start, length).stream()
+        return router.read(status.getPath(), route -> namespace.locations(route.name, status.getLen(), start, length).stream()
                 .map(block -> new BlockLocation(new String[] {block.address}, new String[] {block.host}, block.offset, block.length))
                 .toArray(BlockLocation[]::new), (fs, at) -> fs.getFileBlockLocations(status, start, length));
     }
@@ -647,7 +622,7 @@ public class CitiusFileSystem extends FileSystem implements IOStatisticsSource {
 
     @Override
     public AclStatus getAclStatus(Path path) throws IOException {
-        return read(path, route -> {
+        return router.read(path, route -> {
             statistics.incrementReadOps(1);
             return Acls.status(client.permissions(route.name), user);
         }, (fs, at) -> fs.getAclStatus(at));
@@ -656,33 +631,35 @@ public class CitiusFileSystem extends FileSystem implements IOStatisticsSource {
     /** As in HDFS, the access or the default ACL stays if there is no entry for it. */
     @Override
     public void setAcl(Path path, List<AclEntry> entries) throws IOException {
-        update(path, route -> changeAcl(route, Client.AclChange.REPLACE, entries), (fs, at) -> fs.setAcl(at, entries));
+        router.update(path, route -> changeAcl(route, Client.AclChange.REPLACE, entries), (fs, at) -> fs.setAcl(at, entries));
     }
 
     @Override
     public void modifyAclEntries(Path path, List<AclEntry> entries) throws IOException {
-        update(path, route -> changeAcl(route, Client.AclChange.MODIFY, entries), (fs, at) -> fs.modifyAclEntries(at, entries));
+        router.update(path, route -> changeAcl(route, Client.AclChange.MODIFY, entries),
+                (fs, at) -> fs.modifyAclEntries(at, entries));
     }
 
     @Override
     public void removeAclEntries(Path path, List<AclEntry> entries) throws IOException {
-        update(path, route -> changeAcl(route, Client.AclChange.REMOVE, entries), (fs, at) -> fs.removeAclEntries(at, entries));
+        router.update(path, route -> changeAcl(route, Client.AclChange.REMOVE, entries),
+                (fs, at) -> fs.removeAclEntries(at, entries));
     }
 
     @Override
     public void removeDefaultAcl(Path path) throws IOException {
-        update(path, route -> changeAcl(route, Client.AclChange.REPLACE, null, ""), (fs, at) -> fs.removeDefaultAcl(at));
+        router.update(path, route -> changeAcl(route, Client.AclChange.REPLACE, null, ""), (fs, at) -> fs.removeDefaultAcl(at));
     }
 
     @Override
     public void removeAcl(Path path) throws IOException {
-        update(path, route -> changeAcl(route, Client.AclChange.REPLACE, "", ""), (fs, at) -> fs.removeAcl(at));
+        router.update(path, route -> changeAcl(route, Client.AclChange.REPLACE, "", ""), (fs, at) -> fs.removeAcl(at));
     }
 
     /** The inherited method knows neither ACLs nor the cluster's users and groups. */
     @Override
     public void access(Path path, FsAction rights) throws IOException {
-        update(path, route -> {
+        router.update(path, route -> {
             statistics.incrementReadOps(1);
             client.access(route.name, rights.ordinal());
         }, (fs, at) -> fs.access(at, rights));
@@ -704,22 +681,22 @@ public class CitiusFileSystem extends FileSystem implements IOStatisticsSource {
 
     @Override
     public boolean setReplication(Path path, short replication) throws IOException {
-        return change(path, route -> super.setReplication(path, replication), (fs, at) -> fs.setReplication(at, replication));
+        return router.change(path, route -> super.setReplication(path, replication), (fs, at) -> fs.setReplication(at, replication));
     }
 
     @Override
     public void setXAttr(Path path, String name, byte[] value, EnumSet<XAttrSetFlag> flags) throws IOException {
-        update(path, route -> super.setXAttr(path, name, value, flags), (fs, at) -> fs.setXAttr(at, name, value, flags));
+        router.update(path, route -> super.setXAttr(path, name, value, flags), (fs, at) -> fs.setXAttr(at, name, value, flags));
     }
 
     @Override
     public byte[] getXAttr(Path path, String name) throws IOException {
-        return read(path, route -> super.getXAttr(path, name), (fs, at) -> fs.getXAttr(at, name));
+        return router.read(path, route -> super.getXAttr(path, name), (fs, at) -> fs.getXAttr(at, name));
     }
 
     @Override
     public Map<String, byte[]> getXAttrs(Path path) throws IOException {
-        return read(path, route -> super.getXAttrs(path), (fs, at) -> fs.getXAttrs(at));
+        return router.read(path, route -> super.getXAttrs(path), (fs, at) -> fs.getXAttrs(at));
     }
 
     // --- trash. In a store it stays where it is without Citius.
@@ -728,7 +705,7 @@ public class CitiusFileSystem extends FileSystem implements IOStatisticsSource {
     public Path getTrashRoot(Path path) {
         if (path != null && !isStore()) {
             try {
-                return trashRoots().of(pathOf(path));
+                return trashRoots().of(router.pathOf(path));
             } catch (IOException error) {
                 // This method cannot fail. The move to the wrong trash will, and then nothing is deleted.
                 LOG.warn("Cannot find the mount of {}; using the trash in the home directory", path, error);
@@ -771,44 +748,5 @@ public class CitiusFileSystem extends FileSystem implements IOStatisticsSource {
     private String toChange(String name) throws IOException {
         tables.checkChange(name);
         return name;
-    }
-
-    /** The absolute path within this file system. */
-    private String pathOf(Path path) {
-        String absolute = makeQualified(path).toUri().getPath();
-        // The URI of a bucket alone has an empty path, and Hadoop keeps the last slash of some others.
-        return absolute.length() > 1 && absolute.endsWith("/") ? absolute.substring(0, absolute.length() - 1)
-                : absolute.isEmpty() ? "/" : absolute;
-    }
-
-    private <T> T read(Path path, Namespace.Mounted<T> mounted, OriginalCall<T> unmounted) throws IOException {
-        return namespace.read(pathOf(path), mounted, () -> unmounted.call(original(), makeQualified(path)));
-    }
-
-    private <T> T change(Path path, Namespace.Mounted<T> mounted, OriginalCall<T> unmounted) throws IOException {
-        return namespace.change(pathOf(path), mounted, () -> unmounted.call(original(), makeQualified(path)));
-    }
-
-    /** A change without a result. */
-    private void update(Path path, MountedUpdate mounted, OriginalUpdate unmounted) throws IOException {
-        change(path, route -> {
-            mounted.call(route);
-            return null;
-        }, (fs, at) -> {
-            unmounted.call(fs, at);
-            return null;
-        });
-    }
-
-    private interface OriginalCall<T> {
-        T call(OriginalFileSystem fs, Path qualified) throws IOException;
-    }
-
-    private interface OriginalUpdate {
-        void call(OriginalFileSystem fs, Path qualified) throws IOException;
-    }
-
-    private interface MountedUpdate {
-        void call(Route route) throws IOException;
     }
 }
