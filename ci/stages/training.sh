@@ -1,4 +1,4 @@
-# The POSIX mount with PyTorch, transformers, datasets, huggingface_hub, litdata, Mosaic's streaming, Orbax, and a model from the Hub.
+# The POSIX mount with PyTorch, transformers, datasets, huggingface_hub, kernels, litdata, Mosaic's streaming, Orbax, and a model from the Hub.
 
 needs() {
     need_root
@@ -7,5 +7,5 @@ needs() {
 }
 
 run() {
-    run_mounting_tests mount ffi/mount/tests/training/{programs,real_hub}.py
+    run_mounting_tests mount ffi/mount/tests/training/{programs,hub_clients,real_hub}.py
 }

@@ -13,4 +13,7 @@ mod tree;
 
 pub use hash::{Verifier, is_object_id};
 pub use names::{BRANCH_DEFAULT, Kind, NO_OWNER, Place, Repository, URI_PREFIX};
-pub use tree::{BRANCH_ATTRIBUTE, COMMIT_ATTRIBUTE, EntryType, TreeEntry, attribute};
+pub use tree::{
+    BRANCH_ATTRIBUTE, BRANCHES_PREFIX, COMMIT_ATTRIBUTE, EntryType, LIBRARY_ATTRIBUTE, REFS_ATTRIBUTE, TAGS_PREFIX,
+    TASK_ATTRIBUTE, TRUSTED_ATTRIBUTE, TreeEntry, attribute,
+};

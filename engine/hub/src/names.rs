@@ -1,4 +1,4 @@
-//! The paths below `hf://`, which are those of huggingface_hub: `[datasets/]OWNER/NAME[@REVISION]/PATH`.
+//! The paths below `hf://`, which are those of huggingface_hub: `[datasets/|kernels/]OWNER/NAME[@REVISION]/PATH`.
 
 use std::fmt;
 
@@ -17,12 +17,14 @@ pub enum Kind {
     Model,
     /// A data set.
     Dataset,
+    /// Compiled code for the package `kernels`.
+    Kernel,
 }
 
 /// A Hub repository at one revision. `Display` prints the path of its directory below `hf://`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Repository {
-    /// Whether the repository holds a model or a data set.
+    /// Whether the repository holds a model, a data set or a kernel.
     pub kind: Kind,
     /// A user, an organisation, or [`NO_OWNER`].
     pub owner: String,
@@ -44,11 +46,22 @@ pub enum Place {
 }
 
 impl Kind {
+    /// The kind whose [`Self::collection`] has this name.
+    pub fn of_collection(name: &str) -> Option<Self> {
+        [Self::Model, Self::Dataset, Self::Kernel].into_iter().find(|kind| kind.collection() == name)
+    }
+
+    /// The kind whose [`Self::prefix`] is this name. Models have no prefix.
+    pub fn of_prefix(name: &str) -> Option<Self> {
+        Self::of_collection(name).filter(|kind| *kind != Self::Model)
+    }
+
     /// The URL segment after `/api` for repositories of this kind.
     pub const fn collection(self) -> &'static str {
         match self {
             Self::Model => "models",
             Self::Dataset => "datasets",
+            Self::Kernel => "kernels",
         }
     }
 
@@ -57,6 +70,7 @@ impl Kind {
         match self {
             Self::Model => "",
             Self::Dataset => "datasets/",
+            Self::Kernel => "kernels/",
         }
     }
 }
@@ -92,7 +106,7 @@ impl Place {
     /// Parses a path. Returns `None` if it contains a name that is not valid on the Hub.
     pub fn parse(path: &str) -> Option<Self> {
         let mut names = path.split('/').filter(|name| !name.is_empty()).peekable();
-        let kind = names.next_if_eq(&Kind::Dataset.collection()).map_or(Kind::Model, |_| Kind::Dataset);
+        let kind = names.next_if_map(|name| Kind::of_prefix(name).ok_or(name)).unwrap_or(Kind::Model);
         let Some(owner) = names.next() else { return Some(Self::Owners(kind)) };
         let Some(name) = names.next() else { return is_name(owner).then(|| Self::Owner(kind, owner.to_owned())) };
         let (name, revision) = name.split_once('@').unwrap_or((name, BRANCH_DEFAULT));
@@ -102,9 +116,20 @@ impl Place {
     /// Returns the path of a repository's directory relative to `self`, or `None` if `self` does not contain the whole
     /// repository.
     pub fn path_of(&self, repository: &Repository) -> Option<String> {
-        let directory = repository.to_string();
+        match self {
+            Self::Within(own, path) => (own == repository && path.is_empty()).then(String::new),
+            _ => self.relative(&repository.to_string()),
+        }
+    }
+
+    /// Like [`Self::path_of`], for the directory of an owner.
+    pub fn path_of_owner(&self, kind: Kind, owner: &str) -> Option<String> {
+        if is_name(owner) { self.relative(&format!("{}{owner}/", kind.prefix())) } else { None }
+    }
+
+    fn relative(&self, directory: &str) -> Option<String> {
         let top = match self {
-            Self::Within(own, path) => return (own == repository && path.is_empty()).then(String::new),
+            Self::Within(..) => return None,
             Self::Owners(kind) => kind.prefix().to_owned(),
             Self::Owner(kind, owner) => format!("{}{owner}/", kind.prefix()),
         };
@@ -131,6 +156,16 @@ mod tests {
         assert_eq!(below("datasets/acme/text@refs%2Fpr%2F1").unwrap(), "");
         for other in ["acme", "datasets/ac", "datasets/acme/text", "datasets/acme/text@refs%2Fpr%2F1/train"] {
             assert_eq!(below(other), None, "{other}");
+        }
+    }
+
+    #[test]
+    fn an_owner_is_found_below_the_places_of_its_kind() {
+        let below = |path, owner| Place::parse(path).unwrap().path_of_owner(Kind::Kernel, owner);
+        assert_eq!(below("", "acme").unwrap(), "kernels/acme/");
+        assert_eq!(below("kernels/acme", "acme").unwrap(), "");
+        for (path, owner) in [("acme", "acme"), ("kernels/ac", "acme"), ("kernels/acme/relu", "acme"), ("", "..")] {
+            assert_eq!(below(path, owner), None, "{path} {owner}");
         }
     }
 

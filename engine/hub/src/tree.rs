@@ -10,6 +10,20 @@ pub const COMMIT_ATTRIBUTE: &str = "user.hub.commit";
 /// The name of an extended attribute of the directory `NAME@COMMIT`, which holds a repository at one commit. The
 /// attribute's value names a branch or tag that the mount currently resolves to that commit.
 pub const BRANCH_ATTRIBUTE: &str = "user.hub.branch";
+/// The extended attribute of a model's directory that holds its task, such as `text-generation`.
+pub const TASK_ATTRIBUTE: &str = "user.hub.pipeline_tag";
+/// The extended attribute of a model's directory that holds the library that loads it, such as `transformers`.
+pub const LIBRARY_ATTRIBUTE: &str = "user.hub.library_name";
+/// The extended attribute of the default branch's directory that lists branches and tags. Each line has a commit, a
+/// space, and a name such as `refs/heads/v1`, as in the output of `git show-ref`.
+pub const REFS_ATTRIBUTE: &str = "user.hub.refs";
+/// The extended attribute of the directory `kernels/OWNER` that says whether the Hub trusts this publisher's code:
+/// `true` or `false`.
+pub const TRUSTED_ATTRIBUTE: &str = "user.hub.trusted";
+/// The prefix of a branch in [`REFS_ATTRIBUTE`].
+pub const BRANCHES_PREFIX: &str = "refs/heads/";
+/// The prefix of a tag in [`REFS_ATTRIBUTE`].
+pub const TAGS_PREFIX: &str = "refs/tags/";
 const OID_ATTRIBUTE: &str = "user.hub.oid";
 const SHA256_ATTRIBUTE: &str = "user.hub.sha256";
 /// The length of a Git LFS pointer file, not counting the number in its `size` line.

@@ -14,9 +14,10 @@ TOKEN = "hf_of_the_stand_in"
 LFS_BYTES_MIN = 1 << 20
 PAGE_ENTRIES = 3
 API = re.compile(
-    r"/api/(?P<kind>models|datasets)/(?P<id>.+?)(/(?P<call>revision|tree|auth-check)(/(?P<revision>[^/]+)/?(?P<path>.*))?)?"
+    r"/api/(?P<kind>models|datasets|kernels)/(?P<id>.+?)"
+    r"(/(?P<call>revision|tree|auth-check|refs)(/(?P<revision>[^/]+)/?(?P<path>.*))?)?"
 )
-FILE = re.compile(r"/((?P<kind>datasets)/)?(?P<id>.+?)/(?P<call>resolve)/(?P<revision>[^/]+)/(?P<path>.+)")
+FILE = re.compile(r"/((?P<kind>datasets|kernels)/)?(?P<id>.+?)/(?P<call>resolve)/(?P<revision>[^/]+)/(?P<path>.+)")
 
 
 @dataclass
@@ -24,6 +25,8 @@ class Repository:
     access: str = "public"  # Or gated, or private.
     branches: dict = field(default_factory=dict)
     commits: dict = field(default_factory=dict)
+    tags: dict = field(default_factory=dict)
+    description: dict = field(default_factory=dict)
 
     def commit(self, files, branch="main"):
         commit = hashlib.sha1(repr((self.branches, sorted(files))).encode()).hexdigest()
@@ -38,6 +41,10 @@ class Hub:
     storage_url: str = ""
     repositories: dict = field(default_factory=dict)
     renamed: dict = field(default_factory=dict)
+    trusted_publishers: set = field(default_factory=set)
+    # A mirror names the Hub in the links to further pages, and may lack calls.
+    url_in_links: str = ""
+    missing_calls: tuple = ()
     # The faults. `broken_bodies` counts down the downloads that stall halfway.
     status: int | None = None
     window_s: int = 240
@@ -102,28 +109,42 @@ class Handler(http.server.BaseHTTPRequestHandler):
         if path == "/api/models":
             names = [name for name, found in self.hub.repositories.items() if token or found.access != "private"]
             return self.send_page([{"id": name} for name in names if name.startswith(self.query["author"] + "/")])
+        if owner := re.fullmatch("/api/organizations/(.+)/overview", path):
+            return self.send_json({"trustedKernelPublisher": True} if owner[1] in self.hub.trusted_publishers else {})
         asked = API.fullmatch(path) or FILE.fullmatch(path)
-        if not asked:
+        if not asked or asked["call"] in self.hub.missing_calls:
             return self.reply(404)
         if asked["id"] in self.hub.renamed:
             return self.reply(307, {"Location": self.path.replace(asked["id"], self.hub.renamed[asked["id"]], 1)})
-        name = "datasets/" * (asked["kind"] == "datasets") + asked["id"]
+        name = asked["id"] if asked["kind"] in (None, "models") else f"{asked['kind']}/{asked['id']}"
         repository = self.hub.repositories.get(name)
         if not repository or repository.access == "private" and not token:
             return self.reply(404, {"X-Error-Code": "RepoNotFound"}) if token else self.reply(401)
         if repository.access == "gated" and not token and asked["call"] in ("resolve", "auth-check"):
             return self.reply(401, {"X-Error-Code": "GatedRepo"})
         revision = unquote(asked["revision"] or "main")
-        commit = repository.branches.get(revision, revision)
+        commit = (repository.branches | repository.tags).get(revision, revision)
         if commit not in repository.commits:
             return self.reply(404, {"X-Error-Code": "RevisionNotFound"})
         if asked["call"] == "tree":
             return self.send_tree(repository.commits[commit], unquote(asked["path"]))
         if asked["call"] == "resolve":
             return self.resolve(name, commit, unquote(asked["path"]))
-        self.reply(
-            200, {}, json.dumps({"id": asked["id"], "sha": commit, "lastModified": "2026-01-02T03:04:05.000Z"}).encode()
-        )
+        if asked["call"] == "refs":
+            return self.send_refs(repository)
+        expanded = parse_qs(urlsplit(self.path).query).get("expand", repository.description)
+        described = {name: value for name, value in repository.description.items() if name in expanded}
+        self.send_json({"id": asked["id"], "sha": commit, "lastModified": "2026-01-02T03:04:05.000Z"} | described)
+
+    def send_refs(self, repository):
+        def listed(prefix, refs):
+            return [{"name": name, "ref": prefix + name, "targetCommit": commit} for name, commit in refs.items()]
+
+        branches, tags = listed("refs/heads/", repository.branches), listed("refs/tags/", repository.tags)
+        self.send_json({"branches": branches, "tags": tags, "converts": []})
+
+    def send_json(self, document):
+        self.reply(200, {}, json.dumps(document).encode())
 
     def resolve(self, name, commit, path):
         content = self.hub.repositories[name].commits[commit].get(path)
@@ -154,7 +175,8 @@ class Handler(http.server.BaseHTTPRequestHandler):
     def send_page(self, entries):
         end = int(self.query.pop("cursor", 0)) + PAGE_ENTRIES
         query = "".join(f"&{name}={value}" for name, value in self.query.items())
-        link = {"Link": f'<{self.hub.url}{urlsplit(self.path).path}?cursor={end}{query}>; rel="next"'}
+        origin = self.hub.url_in_links or self.hub.url
+        link = {"Link": f'<{origin}{urlsplit(self.path).path}?cursor={end}{query}>; rel="next"'}
         self.reply(200, link if end < len(entries) else {}, json.dumps(entries[end - PAGE_ENTRIES : end]).encode())
 
     def send_file(self, content, headers):

@@ -3,6 +3,7 @@
 import errno
 import os
 import random
+import re
 import signal
 import subprocess
 import sys
@@ -152,6 +153,76 @@ def test_the_endpoint_answers_as_the_hub_does(hub, cluster, directory, download,
         client.delete_repo("acme/model")
 
 
+def test_descriptions_and_refs_stay_until_an_update(hub, cluster, directory):
+    def answers_of(client):
+        info = client.model_info("acme/model")
+        return info.pipeline_tag, info.library_name, client.list_repo_refs("acme/model")
+
+    hub.model.description = {"pipeline_tag": "text-generation", "library_name": "transformers"}
+    hub.model.tags["release/1"] = first = hub.model.commit({"f": b"1"}, "v1")
+    real, client = HfApi(hub.url, token=TOKEN), client_of(cluster)
+    # llama.cpp sends no other token.
+    assert re.fullmatch("hf_[A-Za-z0-9]{34,253}", client.token)
+    before = answers_of(real)
+    assert answers_of(client) == before and before[0] == "text-generation"
+    hub.model.description["pipeline_tag"] = "fill-mask"
+    hub.model.commit({"f": b"2"}, "v2")
+    assert answers_of(client) == before
+    cluster.run("hub", "update", "/hub")
+    assert answers_of(client) == answers_of(real) != before
+    # The list follows a branch that is pinned apart from `main`.
+    second = hub.model.commit({"f": b"3"}, "v1")
+    assert client.list_repo_refs("acme/model").branches[1].target_commit == first
+    assert output_of(cluster, "cat", "/hub/acme/model@v1/f") == b"3"
+    assert client.list_repo_refs("acme/model").branches[1].target_commit == second
+
+
+def test_paths_are_described_for_python_and_javascript(hub, cluster, directory):
+    client = client_of(cluster)
+    tree = {entry.path: entry for entry in HfApi(hub.url, token=TOKEN).list_repo_tree("acme/model", recursive=True)}
+    paths = ["weights", "a b", "a b/c+d%.txt"]
+    assert client.get_paths_info("acme/model", [*paths, "missing", "empty/below"]) == [tree[path] for path in paths]
+    with httpx2.Client(base_url=client.endpoint, headers={"Authorization": f"Bearer {client.token}"}) as javascript:
+        url = "/api/models/acme/model/paths-info/HEAD"
+        assert javascript.post(url, json={"paths": ["weights"]}).json()[0]["lfs"]["size"] == len(WEIGHTS)
+        assert javascript.post(url, json={"paths": ["../other/f"]}).status_code == 400
+        empty = javascript.get("/acme/model/resolve/main/empty", headers={"Range": "bytes=0-0"})
+        assert (empty.status_code, empty.headers["Content-Range"]) == (200, "bytes */0")
+    assert httpx2.post(client.endpoint + url, json={"paths": ["weights"]}).status_code == 401
+
+
+def test_kernels_are_served_with_the_trust_that_the_hub_gives(hub, cluster, directory, download):
+    def is_trusted(owner):
+        return client.get_organization_overview(owner).trustedKernelPublisher
+
+    def first_version():
+        branches = client.list_repo_refs("acme/relu", repo_type="kernel").branches
+        (commit,) = [branch.target_commit for branch in branches if branch.name == "v1"]
+        return download(client, "acme/relu", repo_type="kernel", revision=commit)
+
+    files = {"build/torch-cpu/__init__.py": b"pass"}
+    hub.add("kernels/acme/relu", {}).commit(files, "v1")
+    hub.trusted_publishers = {"acme", "former"}
+    client = client_of(cluster)
+    assert list(map(is_trusted, ["acme", "former", "other"])) == [True, True, False]
+    hub.trusted_publishers.remove("former")
+    assert not is_trusted("former") and first_version() == files
+    hub.turn_off()
+    assert is_trusted("acme") and not is_trusted("former") and first_version() == files
+    with pytest.raises(errors.HfHubHTTPError, match="does not say whether it trusts"):
+        is_trusted("other")
+
+
+def test_a_mirror_is_asked_for_all_pages_and_needs_no_refs(hub, cluster, download):
+    with stand_in() as behind_the_mirror:
+        hub.url_in_links, hub.missing_calls = behind_the_mirror.url, ["refs"]
+        cluster.run("mount", "add", "/hub", "hf://", f"--option=hf_token={TOKEN}")
+        client = client_of(cluster)
+        assert download(client, "acme/model") == MODEL and not behind_the_mirror.requests
+    (main,) = client.list_repo_refs("acme/model").branches
+    assert (main.name, main.target_commit) == ("main", hub.model.branches["main"])
+
+
 def test_a_cluster_downloads_each_file_once(hub, cluster, here, download, tmp_path):
     (tmp_path / "second").mkdir()
     with (
@@ -236,6 +307,7 @@ def test_a_stranger_gets_no_gated_file_and_the_token_stays_with_the_hub(hub, clu
     assert "is gated" in error_of(cluster, as_eve, "cat", "/open/acme/model/config.json")
     assert "chmod 700" in error_of(cluster, "mount", "set", "/open", f"--option=hf_token={TOKEN}")
     eve = client_of(cluster, as_eve)
+    assert re.fullmatch("hf_[A-Za-z0-9]{34,253}", eve.token)
     with pytest.raises(errors.GatedRepoError):
         download(eve, "acme/model")
 

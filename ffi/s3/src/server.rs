@@ -205,7 +205,8 @@ impl Endpoint {
             return self.health().await;
         }
         if let Some(path) = request.uri().path().strip_prefix(HUB_PATH).and_then(|path| path.strip_prefix('/')) {
-            let response = hub::answer(&self.calls, &self.access, &connection, &request, path).await;
+            let path = path.to_owned();
+            let response = hub::answer(&self.calls, &self.access, &connection, request, &path).await;
             self.calls.meter.count_request(response.status().is_server_error());
             return response;
         }

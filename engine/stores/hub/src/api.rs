@@ -4,13 +4,13 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use citius_hub::{EntryType, Kind, Place, Repository, TreeEntry, is_object_id};
+use citius_hub::{BRANCHES_PREFIX, EntryType, Kind, Place, Repository, TAGS_PREFIX, TreeEntry, is_object_id};
 use citius_store_http::{BufferedResponse, Request, ServiceClient, StreamedResponse, encode_path, retry_after};
 use citius_understore::{Advice, Call, Error, Idempotency, Operation, Outage, Result, Traffic};
 use http::Method;
 use object_store::client::HttpClient;
-use serde::Deserialize;
 use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
 use tokio::runtime::Handle;
 use url::Url;
 
@@ -18,6 +18,10 @@ use url::Url;
 /// directory.
 const PAGES_MAX: usize = 64;
 const OWNER_PAGES_MAX: usize = 5;
+/// The branches and tags that are kept for a repository. With this length of their names, they fit into an extended
+/// attribute.
+const REFS_MAX: usize = 400;
+const REF_NAME_BYTES_MAX: usize = 100;
 const MESSAGE_CHARS_MAX: usize = 300;
 /// The pause after a 429 that does not say when its window ends.
 const RETRY_AFTER_DEFAULT: Duration = Duration::from_secs(10);
@@ -41,10 +45,46 @@ pub(crate) struct Api {
 
 /// The commit to which a revision, such as a branch or a tag, resolves.
 #[derive(Deserialize)]
-#[serde(rename_all = "camelCase")]
 pub(crate) struct Commit {
     pub(crate) sha: String,
+    #[serde(rename = "lastModified")]
     pub(crate) last_modified: Option<String>,
+    pub(crate) pipeline_tag: Option<String>,
+    pub(crate) library_name: Option<String>,
+}
+
+/// The branches and tags of a repository.
+#[derive(Serialize, Deserialize, Default)]
+#[serde(default)]
+pub(crate) struct Refs {
+    branches: Vec<Ref>,
+    tags: Vec<Ref>,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Ref {
+    pub(crate) name: String,
+    pub(crate) target_commit: String,
+}
+
+impl Refs {
+    /// Each with the prefix of its full name.
+    pub(crate) fn all(self) -> impl Iterator<Item = (&'static str, Ref)> {
+        let branches = self.branches.into_iter().map(|branch| (BRANCHES_PREFIX, branch));
+        branches.chain(self.tags.into_iter().map(|tag| (TAGS_PREFIX, tag)))
+    }
+
+    /// Drops those that exceed the limits, tags first.
+    fn bounded(mut self) -> Self {
+        let mut room = REFS_MAX;
+        for refs in [&mut self.branches, &mut self.tags] {
+            refs.retain(|found| found.name.len() <= REF_NAME_BYTES_MAX && is_object_id(&found.target_commit));
+            refs.truncate(room);
+            room -= refs.len();
+        }
+        self
+    }
 }
 
 impl Api {
@@ -80,8 +120,9 @@ impl Api {
     /// `MissingBucket` if the Hub shows no such repository or revision.
     pub(crate) async fn commit_of(&self, repository: &Repository) -> Result<Commit> {
         let shown = repository.to_string();
-        // `expand` limits the response to these two fields. Without it, the Hub would also list all files.
-        let call = format!("revision/{}?expand=sha&expand=lastModified", repository.revision);
+        // `expand` limits the response to these fields. Without it, the Hub would also list all files.
+        let of_model = if repository.kind == Kind::Model { "&expand=pipeline_tag&expand=library_name" } else { "" };
+        let call = format!("revision/{}?expand=sha&expand=lastModified{of_model}", repository.revision);
         let commit: Commit = parse(&self.get(self.url_of(repository, &call), &shown, Operation::Stat).await?, &shown)?;
         if is_object_id(&commit.sha) { Ok(commit) } else { Err(Error::store(&shown, "the Hub names no commit")) }
     }
@@ -94,6 +135,39 @@ impl Api {
             Err(gated @ (Error::MissingKeys { .. } | Error::WrongKeys { .. })) => Err(gated),
             _ => Ok(commit),
         }
+    }
+
+    /// The branches and tags of a repository, or `None` if the Hub does not tell them, as with some mirrors.
+    pub(crate) async fn refs_of(&self, repository: &Repository) -> Result<Option<Refs>> {
+        let shown = repository.id();
+        match self.get(self.url_of(repository, "refs"), &shown, Operation::List).await {
+            Ok(answer) => Ok(parse(&answer, &shown).ok().map(Refs::bounded)),
+            // `Store` is any status without a known meaning, which a mirror may give for a call that it lacks.
+            Err(error) if error.is_transient() && !matches!(error, Error::Store { .. }) => Err(error),
+            Err(_) => Ok(None),
+        }
+    }
+
+    /// Whether the Hub trusts the kernels of an owner, or `None` if the Hub is away.
+    pub(crate) async fn trust_unless_away(self: &Arc<Self>, owner: String) -> Option<bool> {
+        #[derive(Deserialize)]
+        #[serde(rename_all = "camelCase")]
+        struct Overview {
+            #[serde(default)]
+            trusted_kernel_publisher: bool,
+        }
+        let api = Arc::clone(self);
+        let trust = async move {
+            let url = format!("{}/api/organizations/{owner}/overview", api.client.endpoint);
+            let overview = api.get(url, &owner, Operation::Stat).await;
+            match overview.and_then(|answer| parse::<Overview>(&answer, &owner)) {
+                Ok(overview) => Ok(overview.trusted_kernel_publisher),
+                // A user is no organization.
+                Err(Error::MissingBucket { .. }) => Ok(false),
+                Err(error) => Err(error.to_failure("looking at", &owner)),
+            }
+        };
+        self.outage.ask(&Handle::current(), trust).await?.ok()
     }
 
     pub(crate) async fn entries_of(&self, repository: &Repository, directory: &str) -> Result<Vec<TreeEntry>> {
@@ -196,12 +270,12 @@ impl Api {
     /// Fetches up to `pages_max` pages. Returns their items, and whether the listing is complete.
     async fn pages<T: DeserializeOwned>(&self, first: String, shown: &str, pages_max: usize) -> Result<(Vec<T>, bool)> {
         let mut items = Vec::new();
-        let mut url = first;
+        let mut url = first.clone();
         for _ in 0..pages_max {
             let answer = self.get(url, shown, Operation::List).await?;
             items.extend(parse::<Vec<T>>(&answer, shown)?);
             let Some(next) = answer.header("link").and_then(next_page) else { return Ok((items, true)) };
-            url = next.to_owned();
+            url = page_at(&self.client.endpoint, &first, next);
         }
         Ok((items, false))
     }
@@ -247,4 +321,37 @@ fn parse<T: DeserializeOwned>(answer: &BufferedResponse, shown: &str) -> Result<
 fn next_page(links: &str) -> Option<&str> {
     let mut links = links.split('<').filter_map(|link| link.split_once('>'));
     links.find(|(_, parameters)| parameters.contains("rel=\"next\"")).map(|(url, _)| url)
+}
+
+/// The URL of a later page at `endpoint`. A mirror passes the Hub's links on, which then name a host that may be out of
+/// reach. Only the query of such a link is used.
+fn page_at(endpoint: &str, first: &str, link: &str) -> String {
+    if link.strip_prefix(endpoint).is_some_and(|path| path.starts_with('/')) {
+        return link.to_owned();
+    }
+    let (path, _) = first.split_once('?').unwrap_or((first, ""));
+    let (_, query) = link.split_once('?').unwrap_or_default();
+    format!("{path}?{query}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn later_pages_are_asked_of_the_configured_endpoint() {
+        let page = |link| page_at("https://mirror.test/hf", "https://mirror.test/hf/api/models?author=a", link);
+        assert_eq!(page("https://mirror.test/hf/renamed?cursor=1"), "https://mirror.test/hf/renamed?cursor=1");
+        for link in ["https://hub.test/api/models?cursor=1", "https://mirror.test/hf2/a?cursor=1", "/api?cursor=1"] {
+            assert_eq!(page(link), "https://mirror.test/hf/api/models?cursor=1");
+        }
+    }
+
+    #[test]
+    fn refs_beyond_the_limits_are_dropped() {
+        let named = |bytes| Ref { name: "v".repeat(bytes), target_commit: "a".repeat(40) };
+        let branches = Vec::from_iter((1..REFS_MAX).map(|_| named(REF_NAME_BYTES_MAX)));
+        let refs = Refs { branches, tags: vec![named(REF_NAME_BYTES_MAX + 1), named(1), named(2)] }.bounded();
+        assert_eq!((refs.branches.len(), refs.tags.len(), &*refs.tags[0].name), (REFS_MAX - 1, 1, "v"));
+    }
 }

@@ -1,32 +1,36 @@
 //! Pins each branch to the commit that it had when it was first used, and caches that commit's directory listings.
 //!
-//! Both are stored as JSON in the *catalog*, a key-value map that the masters replicate. With `·` for NUL:
+//! They are stored as JSON in the *catalog*, a key-value map that the masters replicate. With `·` for NUL:
 //!
 //! - `revision·OWNER/NAME@BRANCH·` holds the branch's pinned commit, a [`Revision`].
+//! - `refs·OWNER/NAME·` holds the branches and tags that the repository had when `main` was pinned, as [`Refs`].
+//! - `trusted·OWNER·` holds the Hub's last answer to whether it trusts a publisher of kernels.
 //! - `tree·OWNER/NAME@COMMIT·DIRECTORY·NAME` holds one directory entry, a [`Listed`].
 //! - `tree·OWNER/NAME@COMMIT·DIRECTORY·` holds the directory's entry count, once all of its entries are stored.
 //!
 //! A commit never changes, so nothing expires. If the catalog is full, the listings of the largest commit are evicted,
 //! so that walking a huge data set does not push out models that are being served. Pins are never evicted.
 //!
-//! Expected cost: the first use of a revision costs two requests and one Raft log entry. Listing costs one request and
-//! one log entry per 1,000 directory entries.
+//! Expected cost: the first use of a revision costs two requests, three for `main`, and one Raft log entry. Listing
+//! costs one request and one log entry per 1,000 directory entries.
 
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 
-use citius_hub::{BRANCH_DEFAULT, EntryType, Place, Repository, TreeEntry, is_object_id};
+use citius_hub::{BRANCH_DEFAULT, BRANCHES_PREFIX, EntryType, Place, Repository, TreeEntry, is_object_id};
 use citius_store_http::rfc3339_ms;
 use citius_understore::{Catalog, Error, Result, check_component};
 use parking_lot::RwLock;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::api::Api;
+use crate::api::{Api, Refs};
 use crate::memory_catalog::MemoryCatalog;
 
 const REVISIONS: &str = "revision\0";
+const REFS: &str = "refs\0";
+const TRUSTED: &str = "trusted\0";
 const TREES: &str = "tree\0";
 const CHANGE_RECORDS_MAX: usize = 1000;
 const TURNS: usize = 32;
@@ -47,6 +51,9 @@ pub(crate) struct Revision {
     pub(crate) modified_ms: i64,
     /// The commit to which the branch or tag was pinned before this one.
     previous: Option<String>,
+    /// The task of a model, and the library that loads it.
+    pub(crate) task: Option<String>,
+    pub(crate) library: Option<String>,
 }
 
 /// An entry of a directory.
@@ -105,7 +112,7 @@ impl Revisions {
                 Error::MissingBucket { .. } => Error::NotFound { path: repository.to_string() },
                 other => other,
             })?;
-            self.change(&[], &[encode(key.clone(), &revision)]).await?;
+            self.change(&[], &self.records_of(repository, &revision).await?).await?;
         }
         self.record(&key)
             .ok_or_else(|| Error::store(&repository.to_string(), "its record in the catalog is unreadable"))
@@ -113,24 +120,47 @@ impl Revisions {
 
     /// Moves a branch to its newest commit. Returns whether the commit has changed.
     pub(crate) async fn update(&self, repository: &Repository) -> Result<bool> {
-        let current = self.resolve(repository).await?.commit;
-        let newest = Revision { previous: Some(current.clone()), ..self.newest(repository).await? };
-        if newest.commit == current {
-            return Ok(false);
-        }
+        let Revision { commit: current, previous, .. } = self.resolve(repository).await?;
+        let newest = self.newest(repository).await?;
+        let has_moved = newest.commit != current;
+        let newest = Revision { previous: if has_moved { Some(current.clone()) } else { previous }, ..newest };
         // List the new commit before switching to it. If the Hub fails now, the old commit stays in use, and cached
         // files remain readable without the Hub.
         let was_listed =
             |directory: &String| self.catalog().get(&tree_key(repository, &current, directory, "")).is_some();
-        let mut unlisted = vec![String::new()];
+        let mut unlisted = Vec::from_iter(has_moved.then(String::new));
         while let Some(directory) = unlisted.pop() {
             let entries = self.entries(repository, &newest, &directory).await?.into_iter().map(|listed| listed.entry);
             unlisted.extend(
                 entries.filter(|entry| entry.kind == EntryType::Directory).map(|entry| entry.path).filter(was_listed),
             );
         }
-        let key = revision_key(repository);
-        self.change(std::slice::from_ref(&key), &[encode(key.clone(), &newest)]).await.map(|()| true)
+        self.replace(self.records_of(repository, &newest).await?).await.map(|()| has_moved)
+    }
+
+    /// Lists branches and tags in the format of `REFS_ATTRIBUTE`, given the revision of the default branch. A branch
+    /// that is pinned has its pinned commit, so that a client gets the same files with and without this list.
+    pub(crate) fn refs(&self, repository: &Repository, main: &Revision) -> String {
+        let refs = self.record::<Refs>(&refs_key(repository)).unwrap_or_default().all();
+        let others = refs.filter(|(_, found)| found.name != BRANCH_DEFAULT).filter_map(|(prefix, found)| {
+            let named = Repository::new(repository.kind, &repository.owner, &repository.name, &found.name)?;
+            let commit = self.record::<Revision>(&revision_key(&named)).map_or(found.target_commit, |pin| pin.commit);
+            Some(format!("{commit} {prefix}{}\n", found.name))
+        });
+        format!("{} {BRANCHES_PREFIX}{BRANCH_DEFAULT}\n{}", main.commit, String::from_iter(others))
+    }
+
+    /// Whether the Hub trusts a publisher of kernels. Trust can be withdrawn, so it is not pinned: the last answer is
+    /// used only while the Hub is away.
+    pub(crate) async fn is_trusted(&self, owner: &str) -> Result<Option<bool>> {
+        let key = format!("{TRUSTED}{owner}\0");
+        let kept = self.record(&key);
+        let answer = self.api.trust_unless_away(owner.to_owned()).await;
+        // Any name can be asked for, so only a publisher that has been trusted gets a record.
+        if let Some(is_trusted) = answer.filter(|is_trusted| *is_trusted || kept.is_some()) {
+            self.replace(vec![encode(key, &is_trusted)]).await?;
+        }
+        Ok(answer.or(kept))
     }
 
     /// Looks up a path other than the repository's root. The lookup uses the parent's cached listing, so a missing name
@@ -224,7 +254,25 @@ impl Revisions {
             commit: commit.sha,
             modified_ms: commit.last_modified.as_deref().map_or(0, rfc3339_ms),
             previous: None,
+            task: commit.pipeline_tag,
+            library: commit.library_name,
         })
+    }
+
+    /// The records that pin a revision. Those of the default branch include the other branches and the tags.
+    async fn records_of(&self, repository: &Repository, revision: &Revision) -> Result<Vec<(String, Vec<u8>)>> {
+        let mut records = vec![encode(revision_key(repository), revision)];
+        if repository.revision == BRANCH_DEFAULT {
+            records.extend(self.api.refs_of(repository).await?.map(|refs| encode(refs_key(repository), &refs)));
+        }
+        Ok(records)
+    }
+
+    /// Stores those records that differ from the catalog's.
+    async fn replace(&self, mut records: Vec<(String, Vec<u8>)>) -> Result<()> {
+        records.retain(|(key, record)| self.catalog().get(key).as_deref() != Some(record));
+        let keys = Vec::from_iter(records.iter().map(|(key, _)| key.clone()));
+        if keys.is_empty() { Ok(()) } else { self.change(&keys, &records).await }
     }
 
     /// Removes and adds entries in the catalog, the cache of Hub metadata. While the catalog is full, the listings of
@@ -256,6 +304,10 @@ impl Revisions {
 
 fn revision_key(repository: &Repository) -> String {
     format!("{REVISIONS}{repository}\0")
+}
+
+fn refs_key(repository: &Repository) -> String {
+    format!("{REFS}{repository}\0")
 }
 
 fn tree_key(repository: &Repository, commit: &str, directory: &str, name: &str) -> String {

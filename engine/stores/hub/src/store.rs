@@ -8,7 +8,10 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use citius_hub::{BRANCH_ATTRIBUTE, COMMIT_ATTRIBUTE, EntryType, NO_OWNER, Place, Repository, is_object_id};
+use citius_hub::{
+    BRANCH_ATTRIBUTE, BRANCH_DEFAULT, COMMIT_ATTRIBUTE, EntryType, Kind, LIBRARY_ATTRIBUTE, NO_OWNER, Place,
+    REFS_ATTRIBUTE, Repository, TASK_ATTRIBUTE, TRUSTED_ATTRIBUTE, is_object_id,
+};
 use citius_understore::{
     Capabilities, Catalog, Condition, ConditionalWrite, Depth, Entry, Error, FileId, OrphanedWrite, PAGE_ENTRIES_MAX,
     PATH_BYTES_MAX, Page, Pages, ReadSink, Result, Settled, Staged, StagedRecord, Stat, StorePath, SweepReport,
@@ -82,6 +85,11 @@ fn stat_of(revision: &Revision, listed: Option<&Listed>) -> Result<Stat> {
         Some(file) => Stat::file(file.entry.size, token_of(file)?, revision.modified_ms),
         None => Stat::dir(revision.modified_ms),
     })
+}
+
+/// The extended attributes that have a value.
+fn present(attributes: impl IntoIterator<Item = (&'static str, Option<String>)>) -> Vec<(String, Vec<u8>)> {
+    attributes.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?.into_bytes()))).collect()
 }
 
 impl std::fmt::Debug for HubStore {
@@ -160,7 +168,14 @@ impl UnderStore for HubStore {
     }
 
     async fn extended_attributes(&self, path: &StorePath) -> Result<Vec<(String, Vec<u8>)>> {
-        let Place::Within(repository, path) = self.place_of(path)? else { return Ok(Vec::new()) };
+        let (repository, path) = match self.place_of(path)? {
+            Place::Within(repository, path) => (repository, path),
+            Place::Owner(Kind::Kernel, owner) => {
+                let answer = self.revisions.is_trusted(&owner).await?;
+                return Ok(present([(TRUSTED_ATTRIBUTE, answer.map(|is_trusted| is_trusted.to_string()))]));
+            }
+            Place::Owner(..) | Place::Owners(_) => return Ok(Vec::new()),
+        };
         if path.is_empty()
             && let Some(branch) = self.revisions.branch_at(&repository)
         {
@@ -170,8 +185,14 @@ impl UnderStore for HubStore {
             ]);
         }
         let (revision, listed) = self.find(&repository, &path).await?;
-        let hashes = listed.into_iter().flat_map(|listed| listed.entry.attributes());
-        Ok(hashes.chain([(COMMIT_ATTRIBUTE.to_owned(), revision.commit.into_bytes())]).collect())
+        let mut attributes = if let Some(listed) = listed {
+            listed.entry.attributes().collect()
+        } else {
+            let refs = (repository.revision == BRANCH_DEFAULT).then(|| self.revisions.refs(&repository, &revision));
+            present([(REFS_ATTRIBUTE, refs), (TASK_ATTRIBUTE, revision.task), (LIBRARY_ATTRIBUTE, revision.library)])
+        };
+        attributes.push((COMMIT_ATTRIBUTE.to_owned(), revision.commit.into_bytes()));
+        Ok(attributes)
     }
 
     fn use_catalog(&self, catalog: Arc<dyn Catalog>) {

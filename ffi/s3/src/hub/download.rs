@@ -27,6 +27,8 @@ pub(super) async fn answer(
 ) -> Result<HttpResponse> {
     let (file, entry) = snapshot.open(path).await?;
     let asked = request.headers().get(header::RANGE).and_then(|value| Range::parse(value.to_str().ok()?).ok());
+    // An empty file has no range. The client for JavaScript asks for one anyway, and takes the length from the answer.
+    let asked = asked.filter(|_| entry.size != 0);
     let range = asked.map_or(Ok(0..entry.size), |asked| asked.check(entry.size)).map_err(|_| Refusal::WrongRange)?;
     let mut response = HttpResponse::new(match asked {
         _ if request.method() == Method::HEAD || range.is_empty() => Body::empty(),
@@ -39,6 +41,8 @@ pub(super) async fn answer(
     if asked.is_some() && !range.is_empty() {
         *response.status_mut() = StatusCode::PARTIAL_CONTENT;
         set_header(&mut response, "content-range", &format!("bytes {}-{}/{}", range.start, range.end - 1, entry.size));
+    } else if entry.size == 0 {
+        set_header(&mut response, "content-range", "bytes */0");
     }
     set_header(&mut response, "content-length", &(range.end - range.start).to_string());
     set_header(&mut response, "content-type", "application/octet-stream");

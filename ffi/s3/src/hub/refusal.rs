@@ -13,12 +13,14 @@ pub(super) type Result<T> = core::result::Result<T, Refusal>;
 pub(super) enum Refusal {
     WrongToken,
     UnknownCall,
-    NotMounted(Repository),
+    /// No mount has this path below `hf://`.
+    NotMounted(String),
     NoRepository(Repository),
     NoRevision(Repository),
     /// The repository has no such path. Holds the commit hash, under which huggingface_hub caches the negative answer.
     NoEntry(String),
     WrongRange,
+    WrongBody(String),
     TooManyEntries,
     Denied(String),
     /// The rate limit of the Hub itself is reached, for this many seconds.
@@ -37,8 +39,8 @@ impl Refusal {
                 "",
                 "Citius only lists and downloads repositories: unset HF_ENDPOINT and HF_TOKEN for this call".into(),
             ),
-            Self::NotMounted(repository) => {
-                (404, "RepoNotFound", format!("no mount of Citius has {repository}: run `citius mount add /hub hf://`"))
+            Self::NotMounted(path) => {
+                (404, "RepoNotFound", format!("no mount of Citius has {path}: run `citius mount add /hub hf://`"))
             }
             Self::NoRepository(repository) => (
                 404,
@@ -53,6 +55,7 @@ impl Refusal {
             }
             Self::NoEntry(_) => (404, "EntryNotFound", "the repository has no such path".into()),
             Self::WrongRange => (416, "", "the file has no such range".into()),
+            Self::WrongBody(message) => (400, "", message.clone()),
             Self::TooManyEntries => {
                 (400, "", "the repository has too many files for one answer: read it through `citius fuse`".into())
             }

@@ -30,30 +30,36 @@ pub(super) enum Depth {
     All,
 }
 
+/// The path of each Hugging Face mount, and the part of the Hub that it shows. The oldest comes first, so that a new
+/// mount does not change where something is found.
+pub(super) async fn hub_mounts(client: &AsyncClient) -> Result<Vec<(String, Place)>> {
+    let mut mounts = client.mounts().await?;
+    mounts.sort_by_key(|mount| mount.mount);
+    let placed =
+        mounts.into_iter().filter_map(|mount| Some((mount.path, Place::parse(mount.uri.strip_prefix(URI_PREFIX)?)?)));
+    Ok(placed.collect())
+}
+
 impl<'a> Snapshot<'a> {
-    /// Finds a revision in the Hugging Face mounts. The oldest mount is tried first, so that a new mount does not
-    /// change where a revision is found. If a mount is unavailable, the search fails instead of going on, because the
-    /// next mount may serve another commit for the same branch.
+    /// Finds a revision in the Hugging Face mounts. If a mount is unavailable, the search fails instead of going on,
+    /// because the next mount may serve another commit for the same branch.
     pub(super) async fn find(client: &'a AsyncClient, repository: &Repository) -> Result<Self> {
-        let mut mounts = client.mounts().await?;
-        mounts.sort_by_key(|mount| mount.mount);
         let mut first_refusal = None;
-        for mount in &mounts {
-            let Some(top) = mount.uri.strip_prefix(URI_PREFIX).and_then(Place::parse) else { continue };
-            match Self::find_in(client, &mount.path, &top, repository).await {
+        for (mount, top) in hub_mounts(client).await? {
+            match Self::find_in(client, &mount, &top, repository).await {
                 Ok(snapshot) => return Ok(snapshot),
                 Err(Refusal::NotMounted(_)) => {}
                 Err(outage @ (Refusal::Failed(_) | Refusal::RateLimited(..))) => return Err(outage),
                 Err(refusal) => first_refusal = first_refusal.or(Some(refusal)),
             }
         }
-        Err(first_refusal.unwrap_or_else(|| Refusal::NotMounted(repository.clone())))
+        Err(first_refusal.unwrap_or_else(|| Refusal::NotMounted(repository.to_string())))
     }
 
     async fn find_in(client: &'a AsyncClient, mount: &str, top: &Place, repository: &Repository) -> Result<Self> {
         let directory_of = |revision: &str| top.path_of(&repository.at(revision)).map(|path| format!("{mount}/{path}"));
         let branch = if let Place::Within(mounted, _) = top { &mounted.revision } else { BRANCH_DEFAULT };
-        let usual = directory_of(branch).ok_or_else(|| Refusal::NotMounted(repository.clone()))?;
+        let usual = directory_of(branch).ok_or_else(|| Refusal::NotMounted(repository.to_string()))?;
         if let Some(named) = directory_of(&repository.revision) {
             let attributes = client.extended_attributes(&named).await?;
             if let Some(commit) = attribute(&attributes, COMMIT_ATTRIBUTE) {
@@ -80,7 +86,7 @@ impl<'a> Snapshot<'a> {
             while let Some(info) = listing.next().await {
                 let info = info.map_err(|error| self.refusal(error))?;
                 let path = format!("{directory}/{}", info.path).trim_start_matches('/').to_owned();
-                let kind = if info.kind == EntryKind::Directory { EntryType::Directory } else { EntryType::File };
+                let kind = type_of(info.kind);
                 unlisted.extend((kind == EntryType::Directory && depth == Depth::All).then(|| path.clone()));
                 entries.push((path, kind, info.length));
                 if entries.len() > ENTRIES_MAX {
@@ -94,6 +100,19 @@ impl<'a> Snapshot<'a> {
     pub(super) async fn tree(&self, top: &str, depth: Depth) -> Result<Vec<TreeEntry>> {
         let entries = stream::iter(self.walk(top, depth).await?).map(|(path, kind, size)| self.entry(kind, path, size));
         entries.buffered(LOOKUPS_IN_FLIGHT_MAX).try_collect().await
+    }
+
+    /// The entries of those paths that exist.
+    pub(super) async fn existing(&self, paths: Vec<String>) -> Result<Vec<TreeEntry>> {
+        let entries = stream::iter(paths).map(|path| async move {
+            match self.client.stat(&self.path_of(&path)).await.map_err(|error| self.refusal(error)) {
+                Ok(info) => self.entry(type_of(info.kind), path, info.length).await.map(Some),
+                Err(Refusal::NoEntry(_)) => Ok(None),
+                Err(refusal) => Err(refusal),
+            }
+        });
+        let entries: Vec<_> = entries.buffered(LOOKUPS_IN_FLIGHT_MAX).try_collect().await?;
+        self.attributes_of("").await.map(|_| entries.into_iter().flatten().collect())
     }
 
     pub(super) async fn open(&self, path: &str) -> Result<(AsyncFile, TreeEntry)> {
@@ -114,7 +133,7 @@ impl<'a> Snapshot<'a> {
         Ok(TreeEntry::with_attributes(kind, path, size, &attributes))
     }
 
-    async fn attributes_of(&self, path: &str) -> Result<Vec<(String, Vec<u8>)>> {
+    pub(super) async fn attributes_of(&self, path: &str) -> Result<Vec<(String, Vec<u8>)>> {
         let attributes = self.client.extended_attributes(&self.path_of(path)).await?;
         if attribute(&attributes, COMMIT_ATTRIBUTE).as_ref() != Some(&self.commit) {
             return Err(Refusal::Failed(format!("{} has just been updated: try again", self.directory)));
@@ -126,4 +145,8 @@ impl<'a> Snapshot<'a> {
         let error = Error::from(error);
         if error.is_absent() { Refusal::NoEntry(self.commit.clone()) } else { error.into() }
     }
+}
+
+fn type_of(kind: EntryKind) -> EntryType {
+    if kind == EntryKind::Directory { EntryType::Directory } else { EntryType::File }
 }
