@@ -6,6 +6,7 @@ mod bench;
 mod cache_control;
 mod csi;
 mod fuse;
+mod groups;
 mod hub;
 mod jobs;
 mod lineage;
@@ -26,6 +27,7 @@ pub(crate) use bench::{BenchArgs, InterfaceFlag, WorkloadFlag};
 pub(crate) use cache_control::{PinArgs, QuotaCommand, ReadFlags, UnpinArgs};
 pub(crate) use csi::CsiArgs;
 pub(crate) use fuse::{FuseArgs, FuseServerArgs, SpoolFlags, UmountArgs, from_fstab};
+pub(crate) use groups::with_groups;
 pub(crate) use hub::HubCommand;
 pub(crate) use jobs::{FreeArgs, JobCommand, JobFlags, LoadArgs, PersistArgs, TtlActionFlag, TtlCommand, TtlFlags};
 pub(crate) use lineage::{LineageCommand, LineageCreateArgs, SuperviseArgs};
@@ -407,10 +409,11 @@ pub(crate) enum Command {
     ///
     /// On a terminal it fills the screen until you press q. In a pipe it prints one update after another.
     Top(TopArgs),
-    /// Measure the running cluster beside its under-store, and find the size and concurrency at which the gain ends.
+    /// Measure the running cluster beside its under-store.
     ///
-    /// It verifies what it reads and writes, and counts only finished operations. A row is `warm` only if no worker
-    /// fetched anything meanwhile. With the defaults it takes about two minutes.
+    /// It finds the size and concurrency at which the gain ends. It verifies what it reads and writes, and counts only
+    /// finished operations. A row is `warm` only if no worker fetched anything meanwhile. With the defaults it takes
+    /// about two minutes.
     Bench(BenchArgs),
     /// Find what is slow or missing on this machine and in the cluster, and show how to fix it.
     ///

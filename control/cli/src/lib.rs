@@ -105,7 +105,7 @@ fn parse(
     let fail = |error: clap::Error| {
         if has_json && error.use_stderr() { CliError::usage(error.to_string().trim_end()) } else { error.exit() }
     };
-    let given = Cli::command().try_get_matches_from(arguments).map_err(fail)?;
+    let given = args::with_groups(Cli::command()).try_get_matches_from(arguments).map_err(fail)?;
     let (matches, settings) = match given.subcommand_name() {
         Some("local" | "master" | "worker") => settings::resolve(Cli::command(), arguments, &given)?,
         _ => (given, Vec::new()),
