@@ -90,6 +90,18 @@ fn first_steps_print_what_the_page_shows() {
     assert!(local.is_some(), "the page starts no cluster");
 }
 
+/// `ffi/java/test` runs the examples of the guide.
+#[test]
+fn spark_example_of_the_readme_is_from_the_guide() {
+    let (readme, guide) = (read("../README.md"), read("hadoop.md"));
+    let (_, example) = readme.split_once("with your own job:\n").unwrap();
+    let (example, _) = example.split_once("```").unwrap();
+    assert!(example.contains("spark-submit"));
+    for line in example.lines() {
+        assert!(guide.lines().any(|tested| tested == line), "{line}");
+    }
+}
+
 #[test]
 fn recommended_commands_and_options_exist() {
     for page in ["alluxio.md", "operations.md", "../control/deploy/monitoring/alerts.yml"] {
