@@ -54,7 +54,7 @@ def main() -> None:
         seaweedfs(Path(folder)) as direct,
         delayed(direct, STORE_DELAY, sent=sent) as bucket,
     ):
-        with by_citius(program, "--write-type=async-through", Path(folder), bucket) as top:
+        with by_citius(program, Path(folder), bucket, "--write-type=async-through") as top:
             print("| database | seconds | sent to the bucket, for each byte written |\n|---|--:|--:|")
             for name, write in {"LMDB": by_lmdb, "RocksDB": by_rocksdb, "TileDB": by_tiledb}.items():
                 before, began = sent.value, time.perf_counter()

@@ -1,11 +1,11 @@
 #!/usr/bin/env python3
-"""Measures everyday work on a bucket that is far away, with default settings, beside other ways to it. CITIUS_BIN names the program.
+"""Measures the Python package and the jar on a bucket that is far away, with default settings. CITIUS_BIN names the program.
 
-    citius-perf distant [--only read,walk] [--rclone PROGRAM] [--peer NAME=COMMAND]
+    citius-perf distant [--only rename,scan]
 
 The bucket is SeaweedFS behind a proxy that adds 20 ms to each response, limits a connection to 90 MB/s and counts requests. Needs the
-packages citius, boto3 and pyarrow, and root; the part `spark` also Java and `cargo build --release -p citius-c`.
-A side whose reads are slow stops after --seconds, and its speed is that of this part.
+packages citius, boto3 and pyarrow, and root; the part `spark` also Java and `cargo build --release -p citius-c`. figures.py measures
+the POSIX mount.
 """
 
 import argparse
@@ -20,20 +20,19 @@ import sys
 import tempfile
 import time
 import urllib.request
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
 
 import citius
-import writes
 from mount import FILE_BYTES, MIB, QUIET_INTERVAL, STORE_DELAY, seconds, write_in_order
 from s3 import client
-from servers import CONNECTION_BYTES_PER_SECOND, START_TIMEOUT, citius_local, delayed, seaweedfs
+from servers import CONNECTION_BYTES_PER_SECOND, citius_local, delayed, seaweedfs
 from spark_jobs import SPARK_3, submit
 
-RANGES_IN_FLIGHT, RANGE_BYTES, WRITTEN_FILES = 12, 16 * MIB, 1000
+RANGES_IN_FLIGHT, RANGE_BYTES = 12, 16 * MIB
 REMOTE_READER = """
 import citius, socket, sys, time
 socket.sethostname(sys.argv[1])
@@ -77,54 +76,21 @@ class Rig:
         os.sync()
         self.restart()
 
-    def files(self, directory: str, count: int, length: int, directories: int = 1) -> list[str]:
-        names = sorted(f"{directory}/{number % directories:03}/{number:06}" for number in range(count))
+    def files(self, directory: str, count: int, length: int) -> list[str]:
+        names = [f"{directory}/000/{number:06}" for number in range(count)]
         for name in names:
             (self.tmpfs / name).parent.mkdir(parents=True, exist_ok=True)
             (self.tmpfs / name).write_bytes(os.urandom(length))
         self.upload(directory)
         return names
 
-    def mounts(self) -> Iterable[tuple[str, Path]]:
-        """Each file system in turn, freshly mounted."""
-        bucket, commands = self.bucket, {"citius fuse": '"$CITIUS_BIN" --quiet fuse --path=/far "$DIR"'}
-        if self.options.rclone:
-            remote = ":s3,provider=Other,env_auth,endpoint='$AWS_ENDPOINT_URL':$BUCKET"
-            commands["rclone mount"] = (
-                f'{self.options.rclone} mount -q --vfs-cache-mode=full --cache-dir="$DIR.cache" "{remote}" "$DIR"'
-            )
-        for name, command in {**commands, **dict(peer.split("=", 1) for peer in self.options.peer)}.items():
-            self.restart()
-            (top := self.scratch / "mount").mkdir()
-            variables = {
-                "AWS_ENDPOINT_URL": bucket.endpoint,
-                "AWS_ACCESS_KEY_ID": bucket.key,
-                "AWS_SECRET_ACCESS_KEY": bucket.secret,
-            }
-            variables |= {"BUCKET": bucket.name, "DIR": str(top)}
-            process = self.stack.enter_context(
-                subprocess.Popen(f"exec {command}", shell=True, env=os.environ | variables)
-            )
-            self.stack.callback(process.terminate)
-            deadline = time.monotonic() + START_TIMEOUT
-            while not top.is_mount():
-                assert process.poll() is None and time.monotonic() < deadline, f"{name} does not mount"
-                time.sleep(0.05)
-            yield name, top
-        self.restart()
-        yield "tmpfs", self.tmpfs
-
     def measure(self, workload: str, side: str, step: Callable, items: list, files_per_item: int = 1) -> None:
-        before, began, done = self.requests.value, time.perf_counter(), 0
-        for item in items:
-            step(item)
-            done += files_per_item
-            if not side.startswith("citius") and time.perf_counter() - began > self.options.seconds:
-                break
+        before, done = self.requests.value, len(items) * files_per_item
+        taken = seconds(lambda: list(map(step, items)))
         row(
             workload,
             side,
-            f"{done / (time.perf_counter() - began):,.0f} files/s",
+            f"{done / taken:,.0f} files/s",
             f"{self.requests.value - before:,} for {done:,} files",
         )
 
@@ -138,68 +104,6 @@ class Rig:
 
 def row(*cells: str) -> None:
     print(f"| {' | '.join(cells)} |", flush=True)
-
-
-def read(rig: Rig) -> None:
-    names = rig.files("small", rig.options.small_files, FILE_BYTES)
-    for order, items in ("in order", names), ("shuffled", random.Random(1).sample(names, len(names))):
-        workload = f"cold files of 100 KB, {order}"
-        for side, top in rig.mounts():
-            rig.measure(workload, side, lambda name: (top / name).read_bytes(), items)
-        rig.measure(workload, "boto3", rig.get, items)
-        rig.measure(workload, "citius", rig.read, items)
-    rig.measure("the same, cached", "citius", rig.read, items)
-    before = rig.requests.value
-    time.sleep(60)
-    row("a pause of a minute", "citius", "", str(rig.requests.value - before))
-    rig.measure("the same, a minute later", "citius", rig.read, items)
-
-
-def walk(rig: Rig) -> None:
-    def by_citius(path: str) -> None:
-        [by_citius(entry.path) for entry in rig.client.list(path) if entry.is_directory]
-
-    count = len(rig.files("tree", rig.options.listed_files, 1, rig.options.listed_files // 100))
-    for side, top in rig.mounts():
-        for state in "cold", "again":
-            rig.measure(f"walk, {state}", side, lambda path: list(os.walk(path)), [top / "tree"], count)
-    rig.measure(
-        "walk, cold",
-        "boto3",
-        list,
-        [rig.boto3.get_paginator("list_objects_v2").paginate(Bucket=rig.bucket.name, Prefix="tree/")],
-        count,
-    )
-    for state in "cold", "again":
-        rig.measure(f"walk, {state}", "citius", by_citius, ["/far/tree"], count)
-
-
-def write(rig: Rig) -> None:
-    def by_citius(write_type: str, name: str) -> None:
-        with rig.client.open(f"/far/{write_type}/{name}", "wb", write_type=write_type) as file:
-            file.write(content)
-
-    # The first write into a bucket waits for its volumes.
-    rig.files("first", 1, MIB)
-    workload, content, names = "write of 4 KiB", os.urandom(4096), [f"{number:03}" for number in range(WRITTEN_FILES)]
-    for side, top in rig.mounts():
-        (top / side).mkdir()
-        rig.measure(workload, side, lambda name: (top / side / name).write_bytes(content), names)
-    rig.measure(
-        workload,
-        "boto3",
-        lambda name: rig.boto3.put_object(Bucket=rig.bucket.name, Key=f"boto3/{name}", Body=content),
-        names,
-    )
-    for write_type in "cache-through", "async-through":
-        rig.citius.run("mkdir", f"/far/{write_type}")
-        rig.measure(workload, f"citius, {write_type}", partial(by_citius, write_type), names)
-
-
-def trees(rig: Rig) -> None:
-    rig.files("before-trees", 1, MIB)
-    rig.stack.close()
-    writes.compare(rig.bucket, rig.requests, rig.options)
 
 
 def rename(rig: Rig) -> None:
@@ -358,31 +262,15 @@ def sizes(rig: Rig) -> None:
 
 
 def main() -> None:
-    parts = {
-        part.__name__: part
-        for part in [read, walk, write, trees, rename, spark, sequential, scan, epochs, sizes, events]
-    }
+    parts = {part.__name__: part for part in [rename, spark, sequential, scan, epochs, sizes, events]}
     parser = argparse.ArgumentParser(
         "citius-perf distant", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     parser.add_argument("--only", default=",".join(parts), metavar="PARTS", help="default: %(default)s")
-    parser.add_argument("--rclone", metavar="PROGRAM", help="also measure `rclone mount --vfs-cache-mode full`")
-    about = "also measure a command that shows $BUCKET of $AWS_ENDPOINT_URL at $DIR until it gets SIGTERM"
-    parser.add_argument("--peer", action="append", default=[], metavar="NAME=COMMAND", help=about)
-    parser.add_argument("--before", metavar="PROGRAM", help="also measure the mounts of this build in the part `trees`")
-    for name, default in {
-        "rounds": 3,
-        "source-files": 2000,
-        "seconds": 4,
-        "small-files": 5000,
-        "listed-files": 20_000,
-        "large-mib": 1024,
-    }.items():
+    for name, default in {"rounds": 3, "large-mib": 1024}.items():
         parser.add_argument(f"--{name}", type=int, default=default, metavar="N", help="default: %(default)s")
     options = parser.parse_args()
     chosen = [parts.get(name) or parser.error(f"there is no part {name}") for name in options.only.split(",")]
-    if not all("=" in peer for peer in options.peer):
-        parser.error("--peer takes NAME=COMMAND")
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     print("| workload | by | result | requests |\n|---|---|--:|--:|", flush=True)
     with ExitStack() as stack:

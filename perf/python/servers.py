@@ -220,7 +220,8 @@ def delayed(
                 if (pause := due - time.monotonic()) > 0.001:
                     time.sleep(pause)
                 (client if source is store else store).sendall(data)
-                previous = source
+                # A client need not wait for `100 Continue`, so the response can follow it directly.
+                previous = None if source is store and data.startswith(b"HTTP/1.1 100") else source
                 if source is client:
                     count(watch.sent, len(data))
 

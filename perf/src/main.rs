@@ -61,7 +61,7 @@ enum Command {
     Compare(compare::CompareArgs),
     /// Replay traces through the eviction policies, and print their hit ratios by cache size beside the optimum.
     Policies(policies::PoliciesArgs),
-    /// Measure everyday work on a bucket that is 20 ms away, beside boto3, rclone and tmpfs.
+    /// Measure the Python package and the jar on a bucket that is 20 ms away, beside boto3, pyarrow and S3A.
     #[command(disable_help_flag = true)]
     Distant {
         /// See `distant --help`.
