@@ -87,6 +87,8 @@ pub(super) struct Entry {
     /// Whether it is in memory, and its block has a file on a device, or is getting one. [`Entries`] sets this.
     pub(super) is_also_on_device: bool,
     pub(super) can_demote: bool,
+    /// The key with which it has entered the cache. An erasure may know a file by that, although it is persisted since.
+    pub(super) first_key: FileKey,
     /// See `erasure`, for both.
     pub(super) since: Since,
     pub(super) is_erased: bool,

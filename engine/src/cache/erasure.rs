@@ -45,7 +45,7 @@ impl Cache {
         let is_meant = |entry: &Entry| match erasure.cause {
             _ if entry.key == Key::Scratch => false,
             ErasureCause::Removed => true,
-            ErasureCause::Replaced { written, current } => ![written, current].contains(&entry.block.file),
+            ErasureCause::Replaced { written, current } => entry.first_key != written && entry.block.file != current,
             ErasureCause::Freed => entry.key == Key::Final && !self.is_pinned(entry.block.file),
         };
         let top = FilePath::new(erasure.mount, &erasure.path);

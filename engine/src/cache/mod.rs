@@ -302,6 +302,7 @@ impl Cache {
             has_unstored_bytes: true,
             is_also_on_device: false,
             can_demote: true,
+            first_key: block.file,
             since: Since::Cached(0),
             is_erased: false,
         }

@@ -337,6 +337,17 @@ fn erasures_spare_the_new_file_and_free_spares_pins_and_unpersisted_files() {
     assert_eq!((erased_keys(&rig), rig.locations(1)), (vec![2, 3, 4, 5], vec![]));
 }
 
+/// Regression: a file that was persisted before its worker heard of the overwrite was taken for the old content.
+#[test]
+fn the_erasure_at_a_close_spares_the_new_file_under_its_later_key() {
+    let mut rig = Rig::new(1024, &[]);
+    rig.put(1, "f", Arrival::Written(Key::Provisional, Retention::Clean));
+    let (written, persisted) = (block(1).file, block(2).file);
+    rig.send([Event::Rekeyed { from: written, to: persisted }]);
+    rig.send([erased("f", ErasureCause::Replaced { written, current: written }, u64::MAX)]);
+    assert_eq!((rig.cache.is_erased(block(2)), rig.locations(2)), (false, vec![MEMORY]));
+}
+
 #[test]
 fn renamed_blocks_stay_until_a_later_change_erases_their_new_path() {
     let mut rig = Rig::new(64 + 32, &[1000]);
