@@ -51,14 +51,14 @@ impl Cache {
         let top = FilePath::new(erasure.mount, &erasure.path);
         let covered = self.entries.within(&top).filter(|entry| is_older(entry) && is_meant(entry));
         for key in BTreeSet::from_iter(covered.map(|entry| entry.block.file)) {
-            self.erase_version(key);
+            self.erase_version(key, erasure.cause);
         }
     }
 
-    /// Pinned blocks that are not in use also leave memory at once, so that the reported use of the pin is right.
-    fn erase_version(&mut self, key: FileKey) {
+    /// The idle blocks of a removed, pinned file also leave memory at once, so that the reported use of the pin is right.
+    fn erase_version(&mut self, key: FileKey, cause: ErasureCause) {
         let is_persisted = self.entries.of_file(key).all(|(_, entry)| entry.key != Key::Provisional);
-        let was_pinned = is_persisted && self.is_pinned(key);
+        let was_pinned = is_persisted && cause == ErasureCause::Removed && self.is_pinned(key);
         if is_persisted {
             self.entries.retire(key);
         }
