@@ -2,7 +2,7 @@
 
 # Clusters are upgraded from this commit, and its clients must work with the current servers.
 # Until 0.2.0, a change of formats moves it to the commit that made the change, named by its subject.
-previous_release='HEAD^{/^Answer stats and opens from leased listings}'
+previous_release='HEAD^{/^Erase deleted content from disks}'
 
 needs() {
     need_nextest
