@@ -656,3 +656,69 @@ fn stat_shows_the_uri_in_the_store() {
         top.starts_with("s3://") && distant.local.text(&["stat", "/data/d/000"]).contains(&format!("{top}/d/000\n"))
     );
 }
+
+#[test]
+fn top_shows_that_a_job_waits_for_the_bucket_and_counts_its_hits_by_bytes() {
+    const BYTES: usize = 3 << 20;
+    let distant = Distant::new("waits", (4, BYTES), &["--sync-interval=1h"]);
+    let api = crate::http_api::Api::of(&distant.local);
+    // The interface tells the clients apart.
+    let run = |interface, local, bytes: usize, job: &dyn Fn(&Client)| {
+        job(&distant.local.client_with(Config { interface, local, ..Config::default() }));
+        poll("the job is reported", || {
+            let row = crate::activity::row(&api.get("/activity"), "clients", &format!("({interface})"))?;
+            if row["read_bytes"] == bytes { Ok(row) } else { Err(row.to_string()) }
+        })
+    };
+    let waits =
+        |row: &serde_json::Value| ["master_us", "worker_us", "store_us"].map(|name| row[name].as_u64().unwrap());
+    let distance_us = DISTANCE.as_micros() as u64;
+
+    let lists = run("lists", Local::Auto, 0, &|client| assert_eq!(client.list("/data/d").unwrap().count(), 4));
+    assert!(matches!(waits(&lists), [_, 0, store_us] if store_us >= distance_us), "{lists}");
+    for (names, local, path) in
+        [(["maps", "remaps"], Local::Always, "/data/d/000"), (["gets", "regets"], Local::Never, "/data/d/003")]
+    {
+        let [cold, warm] = names.map(|name| run(name, local, BYTES, &|client| drop(client.read_file(path).unwrap())));
+        assert!(cold["hit_ratio"] == 0.0 && waits(&cold)[2] >= distance_us, "{cold}");
+        assert!(warm["hit_ratio"] == 1.0 && waits(&warm).map(|us| us > 0) == [true, true, false], "{warm}");
+    }
+    let uncached = distant.local.client_with(Config { interface: "slow", ..Config::default() });
+    poll("the text names the store", || {
+        let file = uncached.open_with("/data/d/002", citius_client::ReadType::NoCache).unwrap();
+        file.free().unwrap();
+        (0..10).for_each(|_| file.read_exact_at(&mut [0], 0).unwrap());
+        let text = distant.local.text(&["top", "--count=1", "--interval=1s"]);
+        if text.lines().any(|line| line.contains(" store ") && line.ends_with("(slow)")) { Ok(()) } else { Err(text) }
+    });
+}
+
+/// The reader gives up its request to map the block, which the worker finishes nevertheless.
+#[test]
+fn a_block_that_comes_too_late_to_be_mapped_still_counts_as_missed() {
+    const BYTES: usize = 4 << 20;
+    let prefix = Prefix::new("late-block");
+    prefix.put("f", noise(BYTES, 1));
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let (endpoint, store) = (listener.local_addr().unwrap(), prefix.endpoint().replace("http://", ""));
+    std::thread::spawn(move || {
+        for client in listener.incoming().flatten() {
+            let store = TcpStream::connect(&store).unwrap();
+            relay(&store, &client, |_| {});
+            relay(&client, &store, |line| {
+                std::thread::sleep(DISTANCE * if line.starts_with("GET") && line.contains("/f ") { 30 } else { 0 })
+            });
+        }
+    });
+    let local = prefix.local_at(&format!("http://{endpoint}"));
+    let file = local.client_with(Config { interface: "late", ..Config::default() }).open("/data/f").unwrap();
+    (0..BYTES as u64)
+        .step_by(512 << 10)
+        .for_each(|offset| file.read_exact_at(&mut vec![0; 512 << 10], offset).unwrap());
+    let api = crate::http_api::Api::of(&local);
+    let row = poll("the reads are reported", || {
+        let row = crate::activity::row(&api.get("/activity"), "clients", "(late)")?;
+        if row["read_bytes"] == BYTES { Ok(row) } else { Err(row.to_string()) }
+    });
+    assert_eq!(row["hit_ratio"], 0.0, "{row}");
+}

@@ -4,6 +4,7 @@
 #![allow(clippy::unwrap_used, clippy::print_stdout)]
 
 mod access;
+mod activity;
 mod async_through;
 mod backlog;
 mod bad_input;

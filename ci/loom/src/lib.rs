@@ -15,8 +15,8 @@
 //! `stubs` replaces the libraries and the kernel, and `io_queue` has memory whose accesses loom checks.
 //!
 //! Counters, simple flags, and state that a single lock protects have no model. Also not modelled are the leader's
-//! lease in `control/raft`, the fence that stops under-store changes when a lease ends, and memory that is shared
-//! between processes.
+//! lease in `control/raft`, the fence that stops under-store changes when a lease ends, memory that is shared
+//! between processes, and the rows in which a client counts its calls, where a race only misplaces a count.
 
 #![cfg(test)]
 // The models use only a part of the included files, which also contain unsafe code and public items.

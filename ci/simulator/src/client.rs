@@ -55,6 +55,8 @@ impl Client {
 
     /// The same with other masters or another token. Each attempt calls `endpoint`, because masters may be added.
     pub(crate) async fn connect_to(endpoint: impl Fn() -> Endpoint, program: Config, timeout: Duration) -> Client {
+        // Reports of calls change nothing, and would take much of the steps of a history.
+        let program = Config { counts_calls: false, ..program };
         let config =
             Config { timeout, transfer_timeout: timeout, local: Local::Never, runtime: &SimulatedRuntime, ..program };
         loop {

@@ -178,6 +178,7 @@ const CASES: &[(&str, Build)] = &[
     ("monitor", |_| access(A::Tokens(None))),
     ("administrator", |_| access(A::IssueToken { user: "ada".into(), note: String::new(), lifetime_ms: None })),
     ("monitor holder | ok | NotFound", |s| access(A::RevokeToken(TokenId::from_hex(&s.get("token")).unwrap()))),
+    ("monitor", |_| access(A::Activity)),
     ("administrator", |_| access(A::Usage(None))),
     ("monitor holder", |_| access(A::Usage(Some("ada".into())))),
     ("writer dir:x", |s| access(A::CheckNames(s.get("file"), vec![]))),

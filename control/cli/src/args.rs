@@ -31,7 +31,7 @@ pub(crate) use jobs::{FreeArgs, JobCommand, JobFlags, LoadArgs, PersistArgs, Ttl
 pub(crate) use lineage::{LineageCommand, LineageCreateArgs, SuperviseArgs};
 pub(crate) use masters::{BackupLocation, MastersCommand, PlaygroundArgs};
 pub(crate) use mounts::{MountAddArgs, MountAttributesArgs, MountCheckArgs, MountCommand};
-pub(crate) use operate::{CompletionArgs, DoctorArgs, LogFlags, ManArgs, TopArgs};
+pub(crate) use operate::{CompletionArgs, DoctorArgs, LogFlags, ManArgs, ProfileArgs, TopArgs, UpdateFlags};
 pub(crate) use s3::{KeyCommand, S3Client, S3Command, S3Flags};
 pub(crate) use serve::{KeeperArgs, LocalArgs, MasterArgs, MasterFlags, MountArgs, WorkerArgs, WorkerFlags};
 pub(crate) use tls::{TlsCommand, TlsFlags};
@@ -403,10 +403,16 @@ pub(crate) enum Command {
   citius cluster
   citius cluster --json | jq .warnings")]
     Cluster,
-    /// Show the traffic of workers and under-stores, live.
+    /// Show the traffic of workers, under-stores, users, clients and directories, live.
     ///
-    /// On a terminal it fills the screen until you press q. In a pipe it prints one update after another.
+    /// On a terminal it fills the screen until you press q. In a pipe it prints one update after another. Only
+    /// superusers see the calls of other users. The column `waits for` names the longest wait, as a share of the time.
     Top(TopArgs),
+    /// Show the calls on a POSIX mount by process, and what they wait for, live.
+    ///
+    /// The columns `master`, `worker` and `store` are the shares of the time in which the calls waited for each. Only
+    /// root sees the processes of other users. Calls that the kernel answers from its caches do not reach the mount.
+    Profile(ProfileArgs),
     /// Measure the running cluster beside its under-store, and find the size and concurrency at which the gain ends.
     ///
     /// It verifies what it reads and writes, and counts only finished operations. A row is `warm` only if no worker

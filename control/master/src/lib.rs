@@ -27,6 +27,7 @@
 //! | `log` | gives a service its state: the replicated one, or the snapshot of a standby |
 //! | `state_machine` | decodes commands and applies them to the state |
 //! | `failure`, `fault`, `join` | errors as wire types; crash points for tests; a bounded join of futures |
+//! | `store_wait` | how long a request has waited for under-stores, for its reply |
 //! | `bounded` | an LRU table with its size limit in its type |
 //! | `schedule` | background tasks: lease and heartbeat expiry, recovery, garbage collection |
 //! | `audit` | the audit log |
@@ -69,6 +70,7 @@ mod schedule;
 mod service;
 mod standby;
 mod state_machine;
+mod store_wait;
 mod stored_attributes;
 mod stores;
 mod writes;

@@ -6,6 +6,7 @@ import { Badge, Failure, Icon, IconButton, Notice, PageHeader } from "./componen
 import { Toasts } from "./components/toasts.js";
 import { hasRole, useUser } from "./identity.js";
 import { outage, useCluster } from "./live.js";
+import { Activity } from "./pages/activity.js";
 import { Configuration } from "./pages/configuration.js";
 import { Files } from "./pages/files/index.js";
 import { Jobs } from "./pages/jobs.js";
@@ -22,6 +23,7 @@ import { html, useErrorBoundary, useLayoutEffect } from "./vendor/preact.js";
 /** Each `view` is a component that gets the `path` of the address. Some pages need a `role`. */
 const PAGES = [
   { name: "overview", title: "Overview", icon: "Gauge", view: Overview },
+  { name: "activity", title: "Activity", icon: "Activity", view: Activity, role: "reader" },
   { name: "files", title: "Files", icon: "Folder", view: Files, role: "reader" },
   { name: "jobs", title: "Jobs", icon: "Zap", view: Jobs, role: "reader" },
   { name: "workers", title: "Workers", icon: "Server", view: Workers },

@@ -42,6 +42,12 @@ const VIEWS = [
       "1 request, 0 failures",
     ],
   },
+  {
+    name: "activity",
+    hash: "#/activity",
+    prepare: () => server.run("cat", "/data/trips.csv"),
+    texts: ["Hottest directories", "(cli)"],
+  },
   { name: "directory", hash: "#/files/data", texts: ["7 items", "trips.csv"] },
   { name: "permissions", button: "Permissions", texts: ["masked to r-x", "group:ml:r-x"] },
   { name: "table", hash: "#/files/data/trips.csv", texts: ["Bergen", "Persisted"] },
@@ -72,7 +78,8 @@ for (const [size, screen] of Object.entries({ desktop: DESKTOP, phone: PHONE }))
           `add ${hash} to VIEWS`,
         );
       }
-      for (const { name, hash, button, texts } of VIEWS) {
+      for (const { name, hash, button, prepare, texts } of VIEWS) {
+        await prepare?.();
         await (hash ? user.visit(hash) : user.click(button));
         for (const text of texts) await user.sees(text);
         await user.audit(`${size}-${colorScheme}-${name}`);

@@ -1,7 +1,7 @@
 // Users, tokens and permissions, and the pages as users without administration see them.
 
 import assert from "node:assert/strict";
-import { browserTests } from "./browser.js";
+import { browserTests, eventually } from "./browser.js";
 import { Server } from "./server.js";
 
 const server = new Server();
@@ -143,6 +143,30 @@ test(
     await user.audit("refusal");
   },
 );
+
+test("the activity names a user who floods, and shows others only their own", { link: at("/") }, async (user, page) => {
+  const flood = ["cat", "--act-for=rita", ...Array(500).fill("/data/team/notes.txt")];
+  const run = () => Promise.all([server.run(...flood), server.run("ls", "--act-for=ada", "/data")]);
+  const names = (title) => user.find("region", title).locator("td:first-child").allTextContents();
+  await signIn(user, "ada");
+  await user.follow("Activity");
+  await eventually(async () => {
+    await run();
+    assert.deepEqual(await names("Users"), ["ada"]);
+  });
+  assert.doesNotMatch(await page.innerText("main"), /rita/);
+
+  await user.click("Sign out");
+  await user.fill("Or paste a token", server.read("home/token"));
+  await user.click("Sign in");
+  await user.follow("Activity");
+  await eventually(async () => {
+    await run();
+    assert.equal((await names("Users"))[0], "rita");
+    assert.equal((await names("Hottest directories"))[0], "/data/teamrita");
+  });
+  await user.audit("activity-of-users");
+});
 
 test("a monitor gets no page that fails, and more pages with a new role", { link: at("/") }, async (user) => {
   await signIn(user, "mo");

@@ -13,6 +13,7 @@ use crate::fault::Fault;
 use crate::masters::Masters;
 use crate::peer::Usage;
 use crate::runtime::yield_now;
+use crate::waits::{Server, waiting_for};
 use citius_wire::{Batch, Failure, Operation, Outcome, Serial};
 use core::mem::discriminant;
 use core::time::Duration;
@@ -109,7 +110,7 @@ impl Masters {
         }
         let deadline = deadline.at_most(WAIT_MAX);
         let result = match self.open_batch.enter(serial, operation) {
-            Seat::Joined(result) => deadline.timeout(result).await.and_then(Result::ok),
+            Seat::Joined(result) => deadline.timeout(waiting_for(Server::Master, result)).await.and_then(Result::ok),
             Seat::First(gathered) => {
                 yield_now().await;
                 let (operations, joined) = {

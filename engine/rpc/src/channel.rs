@@ -13,9 +13,10 @@ use crate::checksum::SectorVerifier;
 use crate::connection::{ChannelNumber, Connection, Reply};
 use crate::fault::Fault;
 use crate::runtime::yield_now;
+use crate::waits::note_store_wait;
 use citius_wire::units::SECTOR_BYTES;
 use citius_wire::{
-    Access, Attach, Detach, Failure, FileKey, Flags, HEADER_ALIGN, Handle, Head, Kind, PRELUDE_BYTES, Prelude,
+    Access, Attach, Detach, Failure, FileKey, Flags, HEADER_ALIGN, Handle, Head, Kind, Miss, PRELUDE_BYTES, Prelude,
     ReadReply, Request, Status, Welcome,
 };
 use core::fmt;
@@ -47,6 +48,7 @@ pub struct Channel {
     unanswered: usize,
     /// The last reply that was received.
     reply: Option<Reply>,
+    miss: Miss,
     payload_left: usize,
     /// The handle of the file that this channel attached (opened on the worker) last. This reference keeps other
     /// channels from detaching it.
@@ -56,7 +58,8 @@ pub struct Channel {
 impl Channel {
     pub(crate) fn new(connection: Arc<Connection>) -> Self {
         let number = connection.add_channel();
-        Self { connection, number, queued: 0, unanswered: 0, reply: None, payload_left: 0, attached: None }
+        let miss = Miss::default();
+        Self { connection, number, queued: 0, unanswered: 0, reply: None, miss, payload_left: 0, attached: None }
     }
 
     pub(crate) fn connection(&self) -> &Arc<Connection> {
@@ -182,8 +185,16 @@ impl Channel {
             return Err(self.close(Fault::UNKNOWN_REPLY));
         }
         self.unanswered -= usize::from(!prelude.flags.has(Flags::MORE));
+        self.miss = Head { prelude, header: &reply.header }.miss();
+        let is_upload = matches!(prelude.kind, Kind::Stage | Kind::StageCopy | Kind::Publish);
+        note_store_wait(self.connection.server(), if is_upload { u64::MAX } else { self.miss.wait_us });
         (self.reply, self.payload_left) = (Some(reply), prelude.payload_len as usize);
         Ok(prelude)
+    }
+
+    /// The part that an under-store had in the last received reply.
+    pub fn miss(&self) -> Miss {
+        self.miss
     }
 
     /// Decodes the last received reply as the reply to an `R`.

@@ -22,6 +22,7 @@
 use crate::fault::Fault;
 use crate::handles::Handles;
 use crate::runtime::Socket;
+use crate::waits::{Server, note_poll};
 use citius_wire::{Encoder, Failure, Flags, FrameBuffer, Prelude, Welcome};
 use core::sync::atomic::{AtomicBool, Ordering};
 use core::task::{Context, Poll, Waker, ready};
@@ -118,6 +119,10 @@ impl Connection {
         })
     }
 
+    pub(crate) fn server(&self) -> Server {
+        if self.welcome.0.worker.0 == 0 { Server::Master } else { Server::Worker }
+    }
+
     pub(crate) fn add_channel(&self) -> ChannelNumber {
         let state = &mut *self.state.lock();
         state.last_channel += 1;
@@ -161,7 +166,7 @@ impl Connection {
     ) -> Poll<Result<T, Fault>> {
         let state = &mut *self.state.lock();
         self.waiting.lock().insert(channel, context.waker().clone());
-        let result = ready!(step(state));
+        let result = ready!(note_poll(self.server(), step(state)));
         self.waiting.lock().remove(&channel);
         match &result {
             // The step may have buffered replies for other channels. No socket event will announce them, so dispatch

@@ -21,6 +21,7 @@
 //! - `masters` finds and follows the leader.
 //! - `batching` combines concurrent changes into one request to the master.
 //! - `standby` is the interface between a worker and the part that answers its clients when masters do not.
+//! - `waits` divides the time of a call among the master, workers and under-stores.
 //! - `fault` defines the errors of requests.
 
 mod batching;
@@ -43,6 +44,7 @@ mod tests;
 mod tls;
 #[cfg(feature = "tokio")]
 mod tokio;
+mod waits;
 
 #[cfg(feature = "tokio")]
 pub use self::tokio::Tokio;
@@ -58,6 +60,7 @@ pub use runtime::{Address, Runtime, Socket, race, yield_now};
 pub use standby::{Duplex, Standby, StandbyConnection};
 pub use system::{STOP_CHECK_INTERVAL, System, Watched, block_on, block_on_until, process_id, unblock};
 pub use tls::{Route, Stream, TlsMode, TlsSession};
+pub use waits::{Server, Spent, measure, note_store_wait, waiting_for};
 
 /// Makes an `async fn` return a boxed future, at the cost of one allocation for each call.
 ///

@@ -234,8 +234,9 @@ impl Connection {
     fn read_cold(self: &Rc<Self>, shard: &Rc<Shard>, id: u64, file: Rc<AttachedFile>, read: Read) {
         let expected = ExpectedReply::new(self, read.length as usize);
         self.spawn_task(shard, Kind::Read, id, move |this, shard| async move {
-            let result = shard.read_cold(&file, &read).await;
+            let (result, miss) = shard.with_miss(pin!(shard.read_cold(&file, &read))).await;
             drop(expected);
+            this.outbox.borrow_mut().note_miss(miss);
             match result {
                 Ok(answer) => {
                     shard.counters.borrow_mut().requests += 1;
@@ -317,7 +318,7 @@ impl Connection {
                 Ok(Done {})
             })?,
             Kind::Map if is_local => self.spawn_map(shard, head, async |this, shard, request: Map| {
-                shard.map(&this.file(shard, request.handle)?, request).await
+                shard.map(&this.file(shard, request.handle)?, request, || this.is_broken.get()).await
             })?,
             Kind::MapWrite if is_local => self.spawn_map(shard, head, async |this, shard, request: MapWrite| {
                 Ok((Done {}, shard.map_write(&this.file(shard, request.handle)?, request.index).await?))
@@ -378,7 +379,9 @@ impl Connection {
     ) -> Result<(), FrameError> {
         let (id, request) = (head.prelude.request_id, head.read()?);
         self.spawn_task(shard, R::KIND, id, move |this, shard| async move {
-            match work(&this, &shard, request).await {
+            let (result, miss) = shard.with_miss(pin!(work(&this, &shard, request))).await;
+            this.outbox.borrow_mut().note_miss(miss);
+            match result {
                 Ok((reply, descriptor)) => {
                     shard.counters.borrow_mut().requests += 1;
                     this.outbox.borrow_mut().reply_descriptor(R::KIND, id, &reply, descriptor);

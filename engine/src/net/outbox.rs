@@ -79,6 +79,11 @@ impl Outbox {
         self.queued_descriptors
     }
 
+    /// As [`Encoder::note_miss`], for the next reply or failure.
+    pub(crate) fn note_miss(&mut self, miss: citius_wire::Miss) {
+        self.encoder.note_miss(miss);
+    }
+
     /// Queues a reply without payload. If it does not fit a frame, the client gets a failure instead, because its
     /// request determines the length.
     pub(crate) fn reply(&mut self, kind: Kind, request_id: u64, header: &impl Encode) {

@@ -31,6 +31,7 @@ impl Shard {
         self: &Rc<Self>,
         file: &Rc<AttachedFile>,
         Map { index, mode, .. }: Map,
+        has_client_left: impl Fn() -> bool,
     ) -> Result<(Mapped, OwnedFd), Failure> {
         let wanted = file.whole_block(index)?;
         // A file map would hold the blocks that have yet to move, and wait for the others.
@@ -66,6 +67,10 @@ impl Shard {
                 {
                     hold.set_in_file_map(false);
                     return Err(refusal);
+                }
+                // A reader that has stopped waiting gets the bytes over a socket, where they count.
+                if has_client_left() {
+                    return Ok(exported);
                 }
                 hold.record_read(wanted.block_length);
                 self.counters.borrow_mut().maps += 1;

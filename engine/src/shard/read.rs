@@ -16,8 +16,11 @@ use crate::index::{Located, verify_sectors};
 use crate::io_queue::Span;
 use crate::net::outbox::Outbox;
 use citius_wire::units::SECTOR_BYTES;
-use citius_wire::{Failure, Kind, Read, ReadAhead, ReadMode, ReadReply, ReadReplyView, Status};
+use citius_wire::{Failure, Kind, Miss, Read, ReadAhead, ReadMode, ReadReply, ReadReplyView, Status};
+use std::future::poll_fn;
+use std::pin::Pin;
 use std::rc::Rc;
+use std::time::Instant;
 
 /// A hot block moves into memory in steps of this size, one at a time, so that it does not fill the queue of its
 /// device.
@@ -87,10 +90,29 @@ impl Shard {
             self.counters.borrow_mut().requests += 1;
             self.counters.borrow_mut().hits += 1;
             self.counters.borrow_mut().read_bytes += range.len() as u64;
+            let missed_before = self.cache.missed_bytes.get();
             hit.memory.entry.count_served(range.len());
+            outbox.note_miss(Miss { bytes: self.cache.missed_bytes.get() - missed_before, wait_us: 0 });
             outbox.reply_with(Kind::Read, read.id, &view, [hit.memory.memory.span(range)]);
             false
         });
+    }
+
+    /// Runs a request, and tells its client what the shard has counted as missed for it. Nothing else runs on the shard
+    /// during a poll, so all that the counters gain meanwhile is this request's.
+    pub(crate) fn with_miss<F: Future + Unpin>(&self, mut request: F) -> impl Future<Output = (F::Output, Miss)> {
+        let counted = || (self.counters.borrow().misses, self.cache.missed_bytes.get());
+        let began = Instant::now();
+        let (mut has_waited, mut bytes) = (false, 0);
+        poll_fn(move |context| {
+            let before = counted();
+            let polled = Pin::new(&mut request).poll(context);
+            let after = counted();
+            (has_waited, bytes) = (has_waited || after != before, bytes + after.1 - before.1);
+            polled.map(|output| {
+                (output, Miss { bytes, wait_us: if has_waited { began.elapsed().as_micros() as u64 } else { 0 } })
+            })
+        })
     }
 
     /// Serves a read that has to wait for bytes.

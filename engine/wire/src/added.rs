@@ -132,6 +132,14 @@ impl Serialized {
         *self = rkyv::api::high::to_bytes_in::<_, ArchiveError>(message, core::mem::take(self)).expect(INFALLIBLE);
     }
 
+    /// Adds an entry to the table.
+    pub(crate) fn add_field<T: ToArchive>(&mut self, number: u16, occurrence: u32, field: &T) {
+        let mut serialized = Self::default();
+        serialized.set(field);
+        let value = [serialized.take_table(), serialized.archive].concat();
+        self.entries.push(Entry { number, occurrence, value });
+    }
+
     #[inline]
     pub(crate) fn needs_table(&self) -> bool {
         !self.entries.is_empty()
@@ -186,6 +194,11 @@ impl<'a> TableReader<'a> {
         rkyv::api::deserialize_using(rkyv::access::<T::Archived, ArchiveError>(bytes)?, &mut self)
     }
 
+    /// Deserializes the next occurrence of a field.
+    pub(crate) fn read_field<T: FromArchive + Default>(&mut self, number: u16) -> Result<T, ArchiveError> {
+        self.next(number).map_or_else(|| Ok(T::default()), |value| TableReader::at_start_of(value)?.read(value))
+    }
+
     fn next(&mut self, number: u16) -> Option<&'a [u8]> {
         if self.entries.is_empty() {
             return None;
@@ -210,10 +223,7 @@ impl<T: ToArchive + Default + PartialEq, const NUMBER: u16> SerializeWith<T, Ser
         let message = &mut serializer.writer;
         let occurrence = message.occurrences.next(NUMBER);
         if *field != T::default() {
-            let mut serialized = Serialized::default();
-            serialized.set(field);
-            let value = [serialized.take_table(), serialized.archive].concat();
-            message.entries.push(Entry { number: NUMBER, occurrence, value });
+            message.add_field(NUMBER, occurrence, field);
         }
         Ok(())
     }
@@ -221,6 +231,6 @@ impl<T: ToArchive + Default + PartialEq, const NUMBER: u16> SerializeWith<T, Ser
 
 impl<T: FromArchive + Default, const NUMBER: u16> DeserializeWith<(), T, Deserializer<'_>> for Added<NUMBER> {
     fn deserialize_with((): &(), table: &mut Deserializer<'_>) -> Result<T, ArchiveError> {
-        table.next(NUMBER).map_or_else(|| Ok(T::default()), |value| TableReader::at_start_of(value)?.read(value))
+        table.read_field(NUMBER)
     }
 }

@@ -4,7 +4,8 @@
 //! Archives consist of unaligned primitives, so a header can be read in place wherever its frame starts in the receive
 //! buffer.
 
-use crate::added::{ArchiveError, Layout, Serialized};
+use crate::activity::Miss;
+use crate::added::{ArchiveError, Layout, Serialized, TableReader};
 use crate::frame::{
     FRAME_BYTES_MAX, Flags, FrameError, HEADER_ALIGN, HEADER_BYTES_MAX, Kind, PAYLOAD_BYTES_MAX, PRELUDE_BYTES,
     Prelude, has_valid_checksum, write_checksum,
@@ -24,14 +25,22 @@ pub trait Request: Message {
 /// The most scratch memory that an encoder keeps between frames: more than common headers need, and little enough for
 /// every connection to have it.
 const SCRATCH_BYTES_MAX: usize = 256 << 10;
+/// A [`Miss`] travels as if every reply had a field with `Added<150>`.
+const MISS_FIELD: u16 = 150;
 
 /// Encodes frames into a byte buffer. It reuses its scratch memory, so in steady state it allocates nothing.
 #[derive(Default)]
 pub struct Encoder {
     scratch: Serialized,
+    miss: Miss,
 }
 
 impl Encoder {
+    /// Lets the next frame, a reply of any kind, tell the part that an under-store had in it.
+    pub fn note_miss(&mut self, miss: Miss) {
+        self.miss = miss;
+    }
+
     /// Appends the prelude and the header of a frame to `out`. The caller sends the payload, if any, after them.
     ///
     /// # Panics
@@ -65,6 +74,9 @@ impl Encoder {
         payload_len: usize,
     ) -> Result<(), FrameError> {
         header.serialize_into(&mut self.scratch);
+        if self.miss != Miss::default() {
+            self.scratch.add_field(MISS_FIELD, 0, &core::mem::take(&mut self.miss));
+        }
         self.append_serialized(out, kind, flags, request_id, payload_len)
     }
 
@@ -186,6 +198,15 @@ impl<'a> Head<'a> {
     pub fn read<T: Message>(&self) -> Result<T, FrameError> {
         let layout = if self.prelude.flags.has(Flags::ADDED) { Layout::WithTable } else { Layout::Plain };
         T::deserialize_from(self.header, layout).ok_or(FrameError::Archive(self.prelude.kind))
+    }
+
+    /// The part that an under-store had in this reply; see [`Encoder::note_miss`].
+    #[inline]
+    pub fn miss(&self) -> Miss {
+        if !self.prelude.flags.has(Flags::ADDED) {
+            return Miss::default();
+        }
+        TableReader::at_start_of(self.header).and_then(|mut table| table.read_field(MISS_FIELD)).unwrap_or_default()
     }
 
     /// Deserializes the reply to a request of type `R`.

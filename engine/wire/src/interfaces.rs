@@ -38,6 +38,9 @@ pub struct InterfaceTraffic {
     /// The largest consumers of a FUSE mount's spool, its local disk space for unpublished writes. They are local uids
     /// or volumes, not users of the cluster.
     pub spool: Vec<crate::LimitUse>,
+    /// The durations of the requests, by [`CallKind`](crate::CallKind). The leader's totals lack them.
+    #[rkyv(with = crate::Added<152>)]
+    pub latencies: Vec<crate::Latency>,
 }
 
 impl Interface {
@@ -67,6 +70,7 @@ impl InterfaceTraffic {
             turns: None,
             buffers: None,
             spool: Vec::new(),
+            latencies: Vec::new(),
         }
     }
 }

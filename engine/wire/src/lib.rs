@@ -27,6 +27,7 @@
 //! | `ring` | live workers, and the owner of each block by weighted rendezvous hashing |
 //! | `data` | messages between a client and a shard |
 //! | `meta`, `listing` | messages between a client and a master |
+//! | `activity` | the calls of programs, and what they wait for |
 //! | `consistency` | what a client lets the master answer from its cache |
 //! | `sessions` | the poll by which a client renews its claims, and learns of recalls |
 //! | `leases` | metadata leases, under which clients cache |
@@ -56,6 +57,7 @@
 
 mod access;
 mod acl;
+mod activity;
 mod added;
 mod attributes;
 mod backlog;
@@ -110,6 +112,10 @@ mod writes;
 pub use access::{AccessReport, FolderComparison, FolderId, FolderSample};
 pub use acl::{
     Acl, AclChange, AclEdit, AclEntry, AclTag, Permissions, READ, SEARCH, SETGID, STICKY, WRITE, rights_text,
+};
+pub use activity::{
+    Activity, ActivityInfo, ActivityReport, ActivityRow, CallKind, Miss, REPORTED_DIRECTORIES_MAX,
+    REPORTED_NAME_BYTES_MAX, Waits,
 };
 pub use added::{Added, FromArchive, Layout, Serialized, ToArchive, append_archive, read_archive};
 pub use attributes::{

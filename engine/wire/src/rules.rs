@@ -280,6 +280,7 @@ fn of_access(operation: &AccessOperation) -> Rule<'_> {
         }
         AccessOperation::RevokeToken(_) => change("token-rm", Monitor),
         AccessOperation::Usage(_) => query("usage", Monitor),
+        AccessOperation::Activity => query("activity", Monitor),
         AccessOperation::CheckNames(path, _) => query("check-write", Writer).on(path),
         AccessOperation::Permissions(path) => query("getfacl", Reader).on(path),
         AccessOperation::ChangeAcl(path, _) => change("setfacl", Writer).on(path),

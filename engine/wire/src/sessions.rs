@@ -48,7 +48,8 @@ pub enum Standing {
     Ended(Failure),
 }
 
-/// The request of [`Operation::Poll`](crate::Operation::Poll). It is safe to repeat.
+/// The request of [`Operation::Poll`](crate::Operation::Poll). It is safe to repeat, but its calls then count
+/// twice.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 pub struct Poll {
     /// The part for metadata leases, if the client uses any.
@@ -60,6 +61,9 @@ pub struct Poll {
     /// Whether the master may delay its reply for [`RECALL_POLL_INTERVAL`](crate::RECALL_POLL_INTERVAL) while it has
     /// nothing to recall.
     pub can_wait: bool,
+    /// The calls of the client since its last report.
+    #[rkyv(with = crate::Added<151>)]
+    pub activity: Option<Box<crate::ActivityReport>>,
 }
 
 /// The answer to a [`Poll`].

@@ -4,6 +4,7 @@
 //! here, for metrics and JSON.
 
 use crate::ids::MountId;
+use core::time::Duration;
 use rkyv::{Archive, Deserialize, Serialize};
 
 /// Names of the kinds of failures, in the order of [`MountTraffic::failures`].
@@ -54,7 +55,21 @@ impl Latency {
         Self::upper_bound_us(self.buckets.iter().position(reached)?)
     }
 
-    fn add(&mut self, more: &Self) {
+    /// The bucket of a duration.
+    pub fn bucket_of(duration: Duration) -> usize {
+        let multiple = duration.as_micros() / u128::from(FIRST_BOUND_US);
+        multiple.checked_ilog2().map_or(0, |log| log as usize + 1).min(LATENCY_BUCKETS - 1)
+    }
+
+    /// Adds one request.
+    pub fn record(&mut self, duration: Duration) {
+        let mut buckets = [0; LATENCY_BUCKETS];
+        buckets[Self::bucket_of(duration)] = 1;
+        self.add(&Self::new(&buckets, duration.as_micros() as u64));
+    }
+
+    /// Adds further requests.
+    pub fn add(&mut self, more: &Self) {
         // Buckets beyond the last one mean nothing: these came over the wire.
         let known = more.buckets.len().min(LATENCY_BUCKETS);
         if self.buckets.len() < known {
@@ -208,6 +223,12 @@ mod tests {
         );
         sum.add(&MountTraffic { read_bytes: u64::MAX, ..MountTraffic::default() });
         assert_eq!(sum.read_bytes, u64::MAX);
+    }
+
+    #[test]
+    fn a_duration_is_below_the_bound_of_its_bucket() {
+        let buckets = [0, 127, 128, 255, 256, u64::MAX].map(|us| Latency::bucket_of(Duration::from_micros(us)));
+        assert_eq!(buckets, [0, 0, 1, 1, 2, LATENCY_BUCKETS - 1]);
     }
 
     #[test]

@@ -186,6 +186,8 @@ pub enum AccessOperation {
     /// Numeric ids are not checked. Nothing is checked if the cluster has no users, or if the path takes its
     /// permissions from a local-folder under-store.
     CheckNames(String, Vec<AclTag>),
+    /// Returns the [`AccessOutcome::Activity`] of the calling user; for a superuser, that of all users.
+    Activity,
 }
 
 /// The result of an [`AccessOperation`].
@@ -201,6 +203,8 @@ pub enum AccessOutcome {
     Permissions(crate::Permissions),
     /// The usage of limits, in the order of [`SharedLimit::ALL`].
     Usage(Vec<LimitUse>),
+    /// The calls of the last seconds.
+    Activity(Box<crate::ActivityInfo>),
 }
 
 impl AccessOperation {
@@ -214,6 +218,7 @@ impl AccessOperation {
                 | Self::Permissions(_)
                 | Self::Usage(_)
                 | Self::CheckNames(..)
+                | Self::Activity
         )
     }
 }

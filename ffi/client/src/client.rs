@@ -1,5 +1,6 @@
 //! The client, and the state that it shares with its files, writers and listings.
 
+use crate::activity::counts::Counts;
 use crate::cluster::fallback::Fallback;
 use crate::cluster::routes::Rings;
 use crate::cluster::session::Session;
@@ -23,7 +24,7 @@ use core::sync::atomic::{AtomicU64, Ordering};
 use core::time::Duration;
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 const CONNECT_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -51,6 +52,7 @@ pub(crate) struct ClientInner {
     /// Mounts of a source and a target, between which no under-store copies files by itself.
     pub(crate) mounts_without_copy: Mutex<BTreeSet<[MountId; 2]>>,
     pub(crate) stats: Stats,
+    pub(crate) counts: OnceLock<Arc<Counts>>,
     pub(crate) blocks: BlockCache,
     /// Each unfinished block holds a clone, so that they can be counted.
     pub(crate) unfinished_blocks: Arc<()>,
@@ -107,6 +109,7 @@ impl AsyncClient {
             stale_versions: StaleVersions::default(),
             mounts_without_copy: Mutex::default(),
             stats: Stats::default(),
+            counts: OnceLock::new(),
             blocks: BlockCache::new(config.mapped_blocks_max.max(1)),
             unfinished_blocks: Arc::default(),
             file_maps: FileMaps::default(),

@@ -111,6 +111,9 @@ pub struct Config {
     /// while it makes no calls. The task sends no requests. Default: true. A server with a client for each user turns
     /// it off for those clients; see [`AsyncClient::with_masters_of`](crate::AsyncClient::with_masters_of).
     pub stays_connected: bool,
+    /// Whether the client counts its calls and reports them to the master, for `citius top` and the metrics. A
+    /// background task does that once a second, while there are calls. Default: true.
+    pub counts_calls: bool,
     /// The clock, the sockets and the executor of background tasks. Default: [`System`], which suits every program,
     /// whether it has an async runtime or not.
     pub runtime: &'static dyn Runtime,
@@ -182,6 +185,7 @@ impl Default for Config {
             connections_max: 64,
             shares_master_connection: false,
             stays_connected: true,
+            counts_calls: true,
             runtime: &System,
         }
     }

@@ -33,8 +33,10 @@
 //! | `transfer/` | copies; loads, persists, reads and writes of many files |
 //! | `admin/` | pins and quotas, jobs, lineage, masters, workers |
 //! | `blocking/` | [`Client`] and the other blocking types, interruption, and [`ReadQueue`] |
+//! | `activity/` | counts calls by directory and kind, and reports them for `citius top` |
 //! | `error`, `stats` | the error type; the counters of a client |
 
+mod activity;
 mod admin;
 mod blocking;
 mod client;
@@ -88,13 +90,14 @@ pub use write::writer::{AsyncWriter, CreateOptions, Written};
 
 /// Types of the wire protocol that appear in this crate's interface.
 pub use citius_wire::{
-    Acl, AclChange, AclEdit, AclEntry, AclTag, Attributes, BacklogInfo, CacheRuleInfo, CheckedAbility, CheckedStep,
-    ClusterInfo, Consistency, DeviceState, DeviceUsage, EntryKind, ExitCode, Expected, FileInfo, FileKey, JobId,
-    JobInfo, JobKind, JobSpec, JobState, LimitUse, LineageId, LineageInfo, LineageSpec, LineageState, MEMORY_TIER,
-    MasterHealth, MasterInfo, MountCheckup, MountInfo, MountTraffic, NamePatterns, NamespacePath, Operation, Outcome,
-    PUT_BYTES_MAX, Permissions, Persistence, ReadType, ResidentBlock, RunInfo, SCRATCH_SIZE_OPTION, Secret,
-    SharedLimit, StableId, StateDigest, Status, StepResult, Tally, TierUsage, Time, Token, TokenId, TokenInfo, Ttl,
-    TtlAction, TtlInfo, User, UserRole, WorkerInfo, WorkerState, WorkerStatus, WriteTerms, WriteType, WriterInfo,
+    Acl, AclChange, AclEdit, AclEntry, AclTag, ActivityInfo, Attributes, BacklogInfo, CacheRuleInfo, CallKind,
+    CheckedAbility, CheckedStep, ClusterInfo, Consistency, DeviceState, DeviceUsage, EntryKind, ExitCode, Expected,
+    FileInfo, FileKey, JobId, JobInfo, JobKind, JobSpec, JobState, LimitUse, LineageId, LineageInfo, LineageSpec,
+    LineageState, MEMORY_TIER, MasterHealth, MasterInfo, MountCheckup, MountInfo, MountTraffic, NamePatterns,
+    NamespacePath, Operation, Outcome, PUT_BYTES_MAX, Permissions, Persistence, ReadType, ResidentBlock, RunInfo,
+    SCRATCH_SIZE_OPTION, Secret, SharedLimit, StableId, StateDigest, Status, StepResult, Tally, TierUsage, Time, Token,
+    TokenId, TokenInfo, Ttl, TtlAction, TtlInfo, User, UserRole, WorkerInfo, WorkerState, WorkerStatus, WriteTerms,
+    WriteType, WriterInfo,
     units::{block_count, block_length, parse_size},
 };
 

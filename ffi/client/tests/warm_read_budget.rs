@@ -1,9 +1,10 @@
 //! Checks the costs of warm reads by means of the kernel and the allocator.
 //!
 //! Mapped: no system call and no allocation. A thread in strict seccomp mode may only read, write and exit; any other
-//! system call kills it. It makes 10,000 warm reads and reports the result through a pipe.
+//! system call kills it. It makes 10,000 warm reads and reports the result through a pipe. Several do so at the same
+//! time, so that a lock would make one of them wait in the kernel. The reads are counted for `citius top` meanwhile.
 //!
-//! TCP: ten allocations for a 4 KiB read: its futures, its requests, its reply and one wait.
+//! TCP: ten allocations for a 4 KiB read: its futures, its requests, its reply and one wait. Counting it takes none.
 #![allow(clippy::unwrap_used, unsafe_code, dead_code)]
 
 #[path = "client/memory.rs"]
@@ -20,6 +21,7 @@ use std::os::fd::{AsRawFd as _, FromRawFd as _};
 
 const BLOCK: u32 = 2 << 20;
 const READS: u64 = 10_000;
+const THREADS: u64 = 8;
 
 struct Counting;
 
@@ -51,10 +53,10 @@ fn allocations() -> u64 {
 fn open(server: &Server, local: Local) -> (Client, File, Vec<u8>) {
     let bytes: Vec<u8> =
         (0..3 * u64::from(BLOCK)).map(|i| (i.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 29) as u8).collect();
-    server.put("/f", bytes.clone(), BLOCK);
+    server.put("/d/f", bytes.clone(), BLOCK);
     let endpoint = Endpoint::new(server.master.clone(), TOKEN);
     let client = Client::connect(endpoint, Config { local, ..Config::default() }).unwrap();
-    let file = client.open("/f").unwrap();
+    let file = client.open("/d/f").unwrap();
     let mut all = vec![0; bytes.len()];
     file.read_at(&mut all, 0).unwrap();
     assert!(all == bytes);
@@ -78,7 +80,7 @@ fn read_warm(file: &File, buffer: &mut [u8]) -> [u64; 2] {
 }
 
 #[test]
-fn a_warm_mapped_read_makes_no_system_call_and_no_allocation() {
+fn a_warm_mapped_read_is_counted_without_a_system_call_a_lock_or_an_allocation() {
     let server = Server::start(1, "x");
     let (client, file, bytes) = open(&server, Local::Always);
     assert_eq!(client.stats().maps, 3);
@@ -97,11 +99,13 @@ fn a_warm_mapped_read_makes_no_system_call_and_no_allocation() {
     let (mut reader, writer) =
         unsafe { (std::fs::File::from_raw_fd(pipe_ends[0]), std::fs::File::from_raw_fd(pipe_ends[1])) };
     let writer_fd = writer.as_raw_fd();
+    let start = std::sync::Arc::new(std::sync::Barrier::new(THREADS as usize));
     let restricted_file = file.clone();
     // Ends the thread with the bare exit system call, since the regular end of a thread makes system calls that would
     // kill it. Therefore it cannot be joined; its report shows that it is done.
-    std::thread::spawn(move || {
+    let restricted = move || {
         let mut buffer = [0; 4096];
+        start.wait();
         // SAFETY: no pointers are passed.
         let prctl_result = unsafe { libc::prctl(libc::PR_SET_SECCOMP, 1) };
         let mut report = [u64::MAX; 2];
@@ -114,20 +118,30 @@ fn a_warm_mapped_read_makes_no_system_call_and_no_allocation() {
             libc::write(writer_fd, report.as_ptr().cast(), 16);
             libc::syscall(libc::SYS_exit, 0);
         }
-    });
-    let mut report = [0; 16];
-    // A killed thread does not report, so the wait has a time limit.
-    let mut poll = libc::pollfd { fd: reader.as_raw_fd(), events: libc::POLLIN, revents: 0 };
-    // SAFETY: one pollfd is passed.
-    let ready = unsafe { libc::poll(&raw mut poll, 1, 30_000) };
-    assert_eq!(ready, 1, "the restricted thread was killed: a warm mapped read made a system call");
-    reader.read_exact(&mut report).unwrap();
-    let word = |i: usize| u64::from_le_bytes(report[i * 8..][..8].try_into().unwrap());
-    assert_eq!([word(0), word(1)], [expected, 0]);
+    };
+    (0..THREADS).for_each(|_| drop(std::thread::spawn(restricted.clone())));
+    for _ in 0..THREADS {
+        let mut report = [0; 16];
+        // A killed thread does not report, so the wait has a time limit.
+        let mut poll = libc::pollfd { fd: reader.as_raw_fd(), events: libc::POLLIN, revents: 0 };
+        // SAFETY: one pollfd is passed.
+        let ready = unsafe { libc::poll(&raw mut poll, 1, 30_000) };
+        assert_eq!(ready, 1, "the restricted thread was killed: a warm mapped read made a system call");
+        reader.read_exact(&mut report).unwrap();
+        let word = |i: usize| u64::from_le_bytes(report[i * 8..][..8].try_into().unwrap());
+        assert_eq!([word(0), word(1)], [expected, 0]);
+    }
     // In the background, read-ahead may only now have counted a block, and the listener for recalls its connection.
     let mut counted = client.stats();
     (counted.readaheads, counted.connects) = (stats.readaheads, stats.connects);
-    assert_eq!(counted, stats, "warm reads change no counter");
+    assert_eq!(counted, stats, "warm reads change no counter that threads share");
+    let (began, read_bytes) = (std::time::Instant::now(), bytes.len() as u64 + (1 + THREADS) * READS * 4096);
+    while server.state.reported_bytes.load(std::sync::atomic::Ordering::Relaxed) != read_bytes {
+        assert!(began.elapsed().as_secs() < 60, "the reads were not counted");
+        // This claims the directory's row again, which may hold a read that ended while it was freed.
+        file.read_at(&mut [], 0).unwrap();
+        std::thread::sleep(std::time::Duration::from_millis(10));
+    }
     drop(writer);
 }
 

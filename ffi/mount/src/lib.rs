@@ -25,7 +25,9 @@ pub use citius_client::SpoolSpace;
 pub use drafts_dir::{send_left_queues, unmount_safely};
 pub use error::Error;
 pub use mount::{Callers, MountOptions, Session, check_access, device_number, is_mounted, mount, unmount};
-pub use protocol::{Server, ServerConfig, can_die_in_recall, can_pass_through, flag_of_mounts};
+pub use protocol::{
+    PROFILE_TIMEOUT, Profile, ProfileRow, Server, ServerConfig, can_die_in_recall, can_pass_through, flag_of_mounts,
+};
 pub use supervisor::{KernelMount, Supervisor, masters_file, serve_supervised};
 pub use tree::{
     Accounts, Attempt, BackingId, Call, Close, CloseQuestion, Config, DirEntry, Entry, Handle, Kernel,

@@ -27,8 +27,13 @@ impl Mapped {
 
     /// The same on a Citius that runs.
     pub(crate) fn on(citius: Citius, context: &Context) -> Result<Self> {
+        Self::with(citius, context, Config::default())
+    }
+
+    /// The same with other settings of the client.
+    pub(crate) fn with(citius: Citius, context: &Context, config: Config) -> Result<Self> {
         citius.fill(context.working_set_bytes)?;
-        let client = citius.client(Config::default())?;
+        let client = citius.client(config)?;
         let file = client.open(WORKING_SET)?;
         let (library, files) = one_file(client, WORKING_SET, context.working_set_bytes, WriteType::MustCache);
         Run::new(&library, &files).verify()?;

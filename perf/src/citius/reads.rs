@@ -32,9 +32,14 @@ pub(crate) struct Calls {
 impl Calls {
     /// Returns `None` if only baselines are measured.
     pub(crate) fn new(context: &Context, workload: Workload) -> Result<Option<Self>> {
+        Self::with(context, workload, Config::default())
+    }
+
+    /// The same with other settings of the client.
+    pub(crate) fn with(context: &Context, workload: Workload, config: Config) -> Result<Option<Self>> {
         let Some(citius) = Citius::start(context)? else { return Ok(None) };
         citius.fill(context.working_set_bytes)?;
-        let client = citius.client(remote())?;
+        let client = citius.client(Config { local: Local::Never, ..config })?;
         let (library, files) = one_file(client, WORKING_SET, context.working_set_bytes, WriteType::MustCache);
         Ok(Some(Self { citius, library, files, workload }))
     }

@@ -3,6 +3,7 @@
 //! Each function sets up both sides and returns one result. To add a ratio, add a function and an entry in [`ALL`].
 
 mod cold;
+mod counting;
 mod disk;
 mod http;
 pub(crate) mod meta;
@@ -26,7 +27,7 @@ pub(crate) struct Ratio {
 }
 
 /// All ratios, in the order in which they run.
-pub(crate) const ALL: [Ratio; 34] = [
+pub(crate) const ALL: [Ratio; 36] = [
     Ratio { name: shm::READ_4K_P50.name, run: shm::read_4k_p50 },
     Ratio { name: shm::READ_1M.name, run: shm::read_1m },
     Ratio { name: tcp::READ_4K_D1_P50.name, run: tcp::read_4k_d1_p50 },
@@ -61,6 +62,8 @@ pub(crate) const ALL: [Ratio; 34] = [
     Ratio { name: users::STAT_PIPELINED.name, run: users::stat_pipelined },
     Ratio { name: users::OPEN.name, run: users::open },
     Ratio { name: users::READ.name, run: users::read },
+    Ratio { name: counting::MAPPED.name, run: counting::mapped },
+    Ratio { name: counting::TCP.name, run: counting::tcp },
 ];
 
 /// Name, unit and goal of a ratio.

@@ -3,7 +3,7 @@
 use super::extract::{Caller, Params};
 use super::{Reply, Routes};
 use crate::monitor::Event;
-use crate::{Cluster, Master, Sample, Setting, Tier, Worker};
+use crate::{Activity, Cluster, Master, Sample, Setting, Tier, Worker};
 use axum::Json;
 use axum::http::StatusCode;
 use axum::response::sse::{self, Sse};
@@ -20,6 +20,7 @@ pub(super) fn routes() -> Routes {
         .routes(routes!(workers))
         .routes(routes!(tiers))
         .routes(routes!(metrics))
+        .routes(routes!(activity))
         .routes(routes!(events))
         .routes(routes!(config))
 }
@@ -66,6 +67,12 @@ async fn tiers(caller: Caller) -> Reply<Json<Vec<Tier>>> {
 #[utoipa::path(get, path = "/metrics", tag = "cluster", responses((status = OK, body = [Sample])))]
 async fn metrics(caller: Caller) -> Json<Vec<Sample>> {
     Json(caller.api.monitor.samples())
+}
+
+/// The calls of the last seconds, by user, client, mount and directory. Only superusers get those of others.
+#[utoipa::path(get, path = "/activity", tag = "cluster", responses((status = OK, body = Activity)))]
+async fn activity(caller: Caller) -> Reply<Json<Activity>> {
+    caller.query(|client| Ok(client.activity()?.into())).await
 }
 
 /// Server-sent events with the state of the cluster, at once and then every second.

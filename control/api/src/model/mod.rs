@@ -3,6 +3,7 @@
 //! Fields may be added within `/api/v1`, but are never renamed or removed. Only [`IssuedToken`] contains a secret.
 
 mod access;
+mod activity;
 mod cluster;
 mod file;
 mod health;
@@ -14,6 +15,7 @@ mod sample;
 mod setting;
 
 pub use access::{IssuedToken, LimitUse, Permissions, TokenInfo, User};
+pub use activity::{Activity, ActivityRow, CallTimes};
 pub use cluster::{Backlog, Cluster, Device, Endpoints, Interface, Tier, Totals, Worker, WorkerTier};
 pub use file::{Block, BlockCopy, BlockPage, File, FileState, Kind, Metadata, Pin, Quota, Writer};
 pub use health::{Health, HealthState, Problem};

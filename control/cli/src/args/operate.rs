@@ -51,6 +51,24 @@ pub(crate) struct ManArgs {
   citius top --count 1 --interval 10s
   citius top --json | jq .sample.hit_ratio")]
 pub(crate) struct TopArgs {
+    #[command(flatten)]
+    pub(crate) updates: UpdateFlags,
+}
+
+#[derive(Args, Debug)]
+#[command(before_help = "Examples:
+  citius profile /mnt/citius
+  citius profile /mnt/citius --count 1 --interval 10s")]
+pub(crate) struct ProfileArgs {
+    /// Local directory of the mount, or any directory in it.
+    #[arg(value_name = "DIR")]
+    pub(crate) directory: PathBuf,
+    #[command(flatten)]
+    pub(crate) updates: UpdateFlags,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct UpdateFlags {
     /// Time between two updates, at least 1s.
     #[arg(long, short, value_name = "DURATION", default_value = "2s", value_parser = parse_interval)]
     pub(crate) interval: Duration,

@@ -55,7 +55,9 @@ pub(crate) fn run(Cli { global, command }: &mut Cli) -> Result<(), CliError> {
     let addresses = url::take_addresses(command, global)?;
     let connected = OnceCell::new();
     let client = || connect_for(command, global, &addresses).map(|client| connected.get_or_init(|| client));
-    dispatch(client, global, command).map_err(|error| match connected.get() {
+    let result = dispatch(client, global, command);
+    connected.get().inspect(|client| client.report_last_calls());
+    result.map_err(|error| match connected.get() {
         Some(client) => hub::explain_missing(client, error),
         None => error,
     })
@@ -149,7 +151,8 @@ fn dispatch<'a>(
         Command::Ui { path } => ui::run(client()?, global, path.as_deref()),
         Command::Workers(command) => workers::run(client()?, global, command),
         Command::Cluster => cluster::run(client()?, global),
-        Command::Top(args) => top::run(client()?.clone(), global, args),
+        Command::Top(args) => top::run(client()?.clone(), global, &args.updates),
+        Command::Profile(args) => top::profile::run(global, args),
         Command::Bench(args) => bench::run(client()?, global, args),
     }
 }

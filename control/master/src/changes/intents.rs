@@ -35,6 +35,7 @@ use crate::namespace::resolve::parse_store_path;
 use crate::namespace::revalidation::is_listed_object_store;
 use crate::path_locks::{LockGuard, LockRequest, LockScope};
 use crate::state::{Action, BucketChange, Change, Command, CopiedFile, Intent, IntentId, Upload};
+use crate::store_wait::StoreWait;
 use crate::stores::table::Mounted;
 
 /// Limit for the under-store changes (intents) that one group of batched operations runs concurrently.
@@ -103,11 +104,13 @@ impl Intents {
             return crash(ids.len(), guard);
         }
         let fences: Vec<Fence> = ids.iter().map(|_| self.leader.fence()).collect();
+        let wait = StoreWait::begin();
         let attempts = join_bounded(ids.len(), CONCURRENT_MAX, |i| {
             let Actor { user, changes_only_key } = actors[i];
             act_for(user, self.execute(ids[i], Progress::New { changes_only_key }, &fences[i]))
         })
         .await;
+        drop(wait);
         if self.leader.crashes_at(FaultPoint::IntentActed) {
             return crash(ids.len(), guard);
         }

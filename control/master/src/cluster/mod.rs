@@ -8,8 +8,10 @@
 //! - `twins` refuses a second worker with the same id.
 //! - `suspects` selects the under-stores and workers that the leader probes for reachability.
 //! - `interfaces` collects traffic reports from S3 endpoints and POSIX mounts.
+//! - `activity` sums up the calls that clients report.
 //! - `report` provides cluster and mount information for clients, HTTP and metrics.
 
+pub(crate) mod activity;
 mod backups;
 mod clocks;
 mod interfaces;
@@ -31,6 +33,7 @@ use crate::mounts::Mounts;
 use crate::namespace::Resolver;
 use crate::state::State;
 use crate::writes::Writes;
+use activity::Activities;
 use backups::Backups;
 use clocks::WorkerClocks;
 use interfaces::Interfaces;
@@ -71,6 +74,7 @@ pub(crate) struct Cluster {
     masters: Arc<Masters>,
     addresses: Addresses,
     pub(crate) interfaces: Mutex<Interfaces>,
+    pub(crate) activities: Mutex<Activities>,
     pub(crate) standbys: Standbys,
     /// A leader tries to hand over if it cannot reach a store or worker that another master can reach. If it has not
     /// done so, this warning says why.
@@ -96,6 +100,7 @@ impl Cluster {
             masters: Arc::clone(masters),
             addresses,
             interfaces: Mutex::default(),
+            activities: Mutex::default(),
             standbys: Standbys::new(leader),
             cut_off_warning: Mutex::default(),
         })

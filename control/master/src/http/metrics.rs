@@ -1,8 +1,8 @@
 //! `/metrics`, in the Prometheus text format.
 //!
 //! All names begin with `citius_`. The values of labels are bounded: `worker` by the ring, `mount` by the mounts,
-//! `kind` and `operation` by the protocol, `tier` and `device` by the flags of workers. Files and clients are never
-//! labels.
+//! `kind`, `call` and `operation` by the protocol, `tier` and `device` by the flags of workers. Files and clients are
+//! never labels.
 //!
 //! docs/reference/metrics.md is generated from this page.
 
@@ -85,6 +85,7 @@ pub(super) fn text(member: &Member) -> String {
         let cluster = service.cluster.cluster_info(Viewer::SUPERUSER);
         metrics.leader(&service, &cluster);
         metrics.interfaces(&cluster);
+        metrics.calls(&service);
         metrics.backlog(&service, &cluster);
         service.leader.state(|state| metrics.jobs(state));
         metrics.workers(&service, &cluster.workers);
@@ -264,17 +265,17 @@ impl MetricsPage {
         for (labels, mount) in rows {
             // The series of an operation begins with its first request.
             for (operation, latency) in mount.traffic.each_latency().filter(|(_, latency)| latency.count() > 0) {
-                let labels = format!("{labels},operation=\"{operation}\"");
-                let mut cumulative = 0_u64;
-                for bucket in 0..LATENCY_BUCKETS {
-                    cumulative = cumulative.saturating_add(latency.buckets.get(bucket).copied().unwrap_or(0));
-                    let bound = Latency::upper_bound_us(bucket).map(|us| (us as f64 / 1e6).to_string());
-                    let bound = bound.as_deref().unwrap_or("+Inf");
-                    self.line(format_args!("citius_{name}_bucket{{{labels},le=\"{bound}\"}} {cumulative}"));
-                }
-                self.line(format_args!("citius_{name}_sum{{{labels}}} {}", latency.sum_us as f64 / 1e6));
-                self.line(format_args!("citius_{name}_count{{{labels}}} {cumulative}"));
+                self.histogram(name, &format!("{labels},operation=\"{operation}\""), latency);
             }
+        }
+    }
+
+    fn calls(&mut self, service: &Service) {
+        let name = "call_seconds";
+        self.head(name, "Time of the calls that programs make to an interface", "histogram");
+        let latencies = service.cluster.activities.lock().latencies();
+        for ((interface, call), latency) in latencies {
+            self.histogram(name, &format!("{},{}", label("interface", interface), label("call", call)), &latency);
         }
     }
 
@@ -309,6 +310,19 @@ impl MetricsPage {
         for (labels, row) in rows {
             self.line(format_args!("citius_{name}{{{labels}}} {}", read(row)));
         }
+    }
+
+    /// Adds the series of one histogram.
+    fn histogram(&mut self, name: &str, labels: &str, latency: &Latency) {
+        let mut cumulative = 0_u64;
+        for bucket in 0..LATENCY_BUCKETS {
+            cumulative = cumulative.saturating_add(latency.buckets.get(bucket).copied().unwrap_or(0));
+            let bound = Latency::upper_bound_us(bucket).map(|us| (us as f64 / 1e6).to_string());
+            let bound = bound.as_deref().unwrap_or("+Inf");
+            self.line(format_args!("citius_{name}_bucket{{{labels},le=\"{bound}\"}} {cumulative}"));
+        }
+        self.line(format_args!("citius_{name}_sum{{{labels}}} {}", latency.sum_us as f64 / 1e6));
+        self.line(format_args!("citius_{name}_count{{{labels}}} {cumulative}"));
     }
 
     fn head(&mut self, name: &str, help: &str, kind: &str) {

@@ -31,6 +31,7 @@ use parking_lot::{Mutex, MutexGuard};
 use super::directories::Directories;
 use super::{Found, FoundFile, SyncInterval};
 use crate::state::split;
+use crate::store_wait::StoreWait;
 
 /// The size of a cache that is not configured.
 pub(crate) const CACHE_BYTES_DEFAULT: usize = 128 << 20;
@@ -268,6 +269,7 @@ impl MetadataCache {
         if let Some(found) = self.fresh(mount, path, interval, now_ms) {
             return Ok(found);
         }
+        let _wait = StoreWait::begin();
         let stamp = self.fetch_stamp(mount, path, now_ms);
         if interval == SyncInterval::Zero {
             self.misses.fetch_add(1, Relaxed);

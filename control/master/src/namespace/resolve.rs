@@ -28,6 +28,7 @@ use crate::failure;
 use crate::leader::Leader;
 use crate::metadata_cache::{Found, FoundFile, ListingStamp, MetadataCache, SyncInterval};
 use crate::state::{Overlay, Presence, Resolution, State, WrittenFile};
+use crate::store_wait::StoreWait;
 use crate::stores::table::Mounted;
 
 /// A resolved path: its mount, and what is there.
@@ -568,7 +569,9 @@ impl Resolver {
         let asked = self.cache.fetch_stamp(mounted.id, store_path, self.leader.now_ms());
         let previous = self.cache.last(mounted.id, store_path);
         let parsed = parse_store_path(mounted, path)?;
+        let wait = StoreWait::begin();
         let found = stat_store(Arc::clone(store), mounted.id, parsed, path.clone(), previous.clone(), likely).await?;
+        drop(wait);
         self.cache.keep(asked, mounted.id, store_path, found.clone());
         // If the stat found something that the cache did not know, make clients drop their cached metadata too.
         // Otherwise a client's change could fail because of another program's file, while its cached listing still says

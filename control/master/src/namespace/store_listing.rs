@@ -11,6 +11,7 @@ use super::Resolver;
 use super::resolve::{parse_store_path, relative_to_mount};
 use crate::failure;
 use crate::metadata_cache::{ListedPage, ListingStamp, SyncInterval, Trust, found_entries};
+use crate::store_wait::StoreWait;
 use crate::stores::table::Mounted;
 
 pub(crate) struct StoreListing {
@@ -96,6 +97,7 @@ impl StoreListing {
         }
         let Request { pages, at_ms, stamp } = self.request.as_mut().expect("it was just set");
         let mut listed = Vec::new();
+        let wait = (!self.mounted.is_scratch()).then(StoreWait::begin);
         while listed.is_empty()
             && let Some(page) = pages.next().await
         {
@@ -109,6 +111,7 @@ impl StoreListing {
             self.mounted.outage.note_answer();
             (listed, self.unnameable) = (entries, self.unnameable + refused.len() as u64);
         }
+        drop(wait);
         let page = ListedPage { entries: found_entries(*id, directory, listed), at_ms: *at_ms };
         let after = (self.unnameable == 0).then_some(&*self.after);
         let keep = |stamp| cache.keep_page(stamp, after, &page.entries, (self.trust, *interval));

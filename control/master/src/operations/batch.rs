@@ -93,7 +93,11 @@ impl Service {
         let client = principal.client;
         // Requests for the cluster's status or about its masters skip the check of the leader's read lease. They must
         // work when the quorum is lost, because their answers explain what is wrong.
-        if !batch.operations.iter().all(|operation| matches!(operation, Operation::Cluster | Operation::Masters(_))) {
+        let is_status = |operation: &Operation| match operation {
+            Operation::Access(operation) => **operation == citius_wire::AccessOperation::Activity,
+            other => matches!(other, Operation::Cluster | Operation::Masters(_)),
+        };
+        if !batch.operations.iter().all(is_status) {
             self.leader.check_read_lease()?;
         }
         self.writes.recall_for(client, &batch.operations).await?;

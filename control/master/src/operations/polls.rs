@@ -2,10 +2,13 @@
 
 use std::time::Duration;
 
-use citius_wire::{Claim, Outcome, Poll, Polled, RECALL_POLL_INTERVAL, RecallPoll, Standing};
+use citius_wire::{
+    ActivityReport, Claim, NamespacePath, Outcome, Poll, Polled, RECALL_POLL_INTERVAL, RecallPoll, Standing,
+};
 use tokio::time::timeout;
 
 use crate::callers::Principal;
+use crate::cluster::activity::Sender;
 use crate::service::Service;
 
 /// How long an ordinary user can keep a write lease that was recalled. Its tree may contain other users' directories.
@@ -20,6 +23,7 @@ impl Service {
             self.leader
                 .change_scratch(|files, _| poll.released.iter().flat_map(|id| files.release(client, *id)).collect());
         }
+        poll.activity.iter().for_each(|report| self.record_activity(principal, report));
         let woken = poll.can_wait.then(|| leases.hold_poll(client));
         let mut polled = Polled {
             recalls: poll.leases.and_then(|part| leases.poll(client, &part)),
@@ -36,6 +40,21 @@ impl Service {
             polled.standings = poll.claims.iter().map(standing).collect();
         }
         Outcome::Polled(Box::new(polled))
+    }
+
+    fn record_activity(&self, principal: &Principal, report: &ActivityReport) {
+        let sender = Sender { user: &principal.user.name, interface: &principal.peer.login.interface };
+        let mount_of = |directory: &str| {
+            let directory = NamespacePath::parse(directory).ok()?;
+            self.leader.state(|state| Some(state.mount_of(&directory)?.path.to_string()))
+        };
+        let now_ms = self.leader.now_ms();
+        let mut activities = self.cluster.activities.lock();
+        // These two time the requests that they get, which is what their programs wait for.
+        if !principal.is_posix_mount() && !principal.is_s3_endpoint() {
+            activities.record_latencies(sender.interface, &report.latencies);
+        }
+        activities.record(sender, report, mount_of, now_ms);
     }
 
     fn renew(&self, principal: &Principal, claim: &Claim) -> Standing {

@@ -1,8 +1,8 @@
 //! Hands each read-only operation to the part of the service that answers it.
 
 use citius_wire::{
-    AccessOperation, ClientId, Failure, IndexAction, IndexOutcome, NamespacePath, ObjectOperation, ObjectOutcome,
-    Operation, Outcome, WorkersOperation,
+    AccessOperation, AccessOutcome, ClientId, Failure, IndexAction, IndexOutcome, NamespacePath, ObjectOperation,
+    ObjectOutcome, Operation, Outcome, WorkersOperation,
 };
 
 use crate::callers::{Links, Principal, Viewer};
@@ -162,6 +162,10 @@ impl Service {
             Operation::Access(operation) if let AccessOperation::Usage(user) = &**operation => {
                 self.answer_usage(principal, user.as_deref())
             }
+            Operation::Access(operation) if **operation == AccessOperation::Activity => {
+                let info = self.cluster.activities.lock().info(principal.restricted_name(), now_ms);
+                Ok(Outcome::Access(Box::new(AccessOutcome::Activity(Box::new(info)))))
+            }
             Operation::Access(operation) => Box::pin(self.access.read_access(principal, operation)).await,
             Operation::Object(operation) => match &**operation {
                 ObjectOperation::MetadataOfWrite { id, is_copy } => self.writes.metadata_of_write(*id, *is_copy),
@@ -177,7 +181,10 @@ impl Service {
                 }
                 other => self.intents.read_objects(principal.restricted_name(), other, now_ms),
             },
-            Operation::ReportTraffic(growth) => Ok(self.cluster.interfaces.lock().record(principal, growth, now_ms)),
+            Operation::ReportTraffic(growth) => {
+                self.cluster.activities.lock().record_latencies(growth.interface.name(), &growth.latencies);
+                Ok(self.cluster.interfaces.lock().record(principal, growth, now_ms))
+            }
             Operation::MountList => Ok(Outcome::Mounts(self.cluster.mount_infos(viewer))),
             Operation::Cluster => Ok(Outcome::Cluster(Box::new(self.cluster.cluster_info(viewer)))),
             other => unreachable!("{other:?} is not read-only: the batch executes it elsewhere"),

@@ -13,6 +13,7 @@ use crate::callers::Principal;
 use crate::namespace::reading::INLINE_OPERATIONS_MAX;
 use crate::service::Service;
 use crate::state::{Caller, Mount};
+use crate::store_wait::StoreWait;
 
 /// The service that an operation is routed to.
 #[derive(PartialEq)]
@@ -148,7 +149,8 @@ impl Service {
                 *write_type = WriteType::MustCache;
             }
         }
-        let mut reply = self.execute_batch(principal, batch).await?;
+        // The stand-in for an under-store must not show as one.
+        let mut reply = StoreWait::scope(self.execute_batch(principal, batch)).await?;
         for result in &mut reply.results {
             // Report a scratch file whose data is lost as missing, because the background cleanup is going to remove it
             // anyway.

@@ -18,6 +18,7 @@ use crate::access::Access;
 use crate::callers::{Links, Parts, Principal};
 use crate::namespace::listing::PageSink;
 use crate::service::Service;
+use crate::store_wait::StoreWait;
 use crate::writes::write_leases::Reach;
 
 /// A frame of a reply, for the connection to write.
@@ -59,7 +60,7 @@ impl DeferredRequest {
         replies: mpsc::Sender<ReplyFrame>,
     ) {
         let (account, count) = self.load();
-        let execution = pin!(self.execute(request_id, &service, serving.audit.as_deref(), &replies));
+        let execution = pin!(StoreWait::scope(self.execute(request_id, &service, serving.audit.as_deref(), &replies)));
         let executed = AssertUnwindSafe(serving.pacer.run(account, count, execution)).catch_unwind().await;
         let frame = executed.unwrap_or_else(|_| {
             let message = "the master failed because of a bug; its log has the details";
@@ -139,7 +140,9 @@ fn draft_of<'a>(log: &'a AuditLog, principal: &Principal, batch: &Batch) -> Opti
 
 fn encode<R: Request>(request_id: u64, reply: &Result<R::Reply, Failure>) -> Vec<u8> {
     let mut frame = Vec::new();
-    Encoder::default().reply::<R>(&mut frame, request_id, reply);
+    let mut encoder = Encoder::default();
+    encoder.note_miss(StoreWait::take());
+    encoder.reply::<R>(&mut frame, request_id, reply);
     frame
 }
 
@@ -158,6 +161,7 @@ impl PageSink for Pages<'_> {
         self.access.authorize_listing(self.principal, self.path).await?;
         let mut frame = Vec::new();
         let flags = Flags::REPLY.with(Flags::MORE);
+        self.encoder.note_miss(StoreWait::take());
         self.encoder.encode(&mut frame, Kind::List, flags, self.request_id, &page, 0);
         let disconnected = |_| Failure::new(Status::Aborted, "the client of the listing has disconnected");
         self.replies.send(ReplyFrame { frame, is_last: false }).await.map_err(disconnected)

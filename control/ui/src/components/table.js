@@ -23,10 +23,10 @@ export function SortHeader({ as = "th", by, order, onOrder, children, ...rest })
 /**
  * A column is `{ title, value(row), show(value, row), class }`. Rows are sorted and filtered by `value`; a column without
  * one holds actions. `empty` is shown if there are no rows, and the children above the table. At first the rows are
- * sorted by the first column, `descending` if that is set.
+ * sorted by the column `sortedBy`, `descending` if that is set.
  */
-export function Table({ title, columns, rows, empty, descending = false, children }) {
-  const [order, setOrder] = useState({ by: 0, descending });
+export function Table({ title, columns, rows, empty, sortedBy = 0, descending = false, children }) {
+  const [order, setOrder] = useState({ by: sortedBy, descending });
   const [filter, setFilter] = useState("");
   if (rows.length === 0) return html`<${Card} title=${title} flush>${empty}<//>`;
 

@@ -1,23 +1,24 @@
 //! Counts the traffic of an interface, such as S3 or a mount, and reports it to the leader.
 
+use crate::activity::REPORT_INTERVAL;
+use crate::activity::counts::CallLatencies;
 use crate::client::AsyncClient;
 use crate::draft::SpoolSpace;
 use crate::mapped::mapping::Touch;
 use crate::mapped::view::ReadBytes;
-use citius_wire::{Interface, InterfaceTraffic, Operation, Usage};
+use citius_wire::{CallKind, Interface, InterfaceTraffic, Operation, Usage};
 use core::time::Duration;
 use parking_lot::Mutex;
 
-const REPORT_INTERVAL: Duration = Duration::from_secs(1);
-
 /// The traffic of one server since its last report.
-pub struct TrafficMeter(Mutex<InterfaceTraffic>);
+pub struct TrafficMeter(Mutex<InterfaceTraffic>, CallLatencies);
 
 impl TrafficMeter {
     /// Creates a meter. If `url` is given, reports advertise it as the server's address. Such reports require the
     /// cluster's token, and are sent even while the server is idle.
     pub fn new(interface: Interface, url: Option<String>) -> Self {
-        Self(Mutex::new(InterfaceTraffic { urls: Vec::from_iter(url), ..InterfaceTraffic::none(interface) }))
+        let traffic = InterfaceTraffic { urls: Vec::from_iter(url), ..InterfaceTraffic::none(interface) };
+        Self(Mutex::new(traffic), CallLatencies::default())
     }
 
     /// Counts an answered request.
@@ -25,6 +26,11 @@ impl TrafficMeter {
         let mut traffic = self.0.lock();
         traffic.requests += 1;
         traffic.failures += u64::from(has_failed);
+    }
+
+    /// Adds the duration of a request to the histogram of its kind.
+    pub fn time_request(&self, kind: CallKind, duration: Duration) {
+        self.1.record(kind, duration);
     }
 
     /// Counts bytes that a program has read. Repeated reads of memory-mapped data are also added to `reread_bytes`.
@@ -72,7 +78,7 @@ impl TrafficMeter {
         let growth = {
             let mut traffic = self.0.lock();
             let next = InterfaceTraffic { urls: traffic.urls.clone(), ..InterfaceTraffic::none(traffic.interface) };
-            core::mem::replace(&mut *traffic, next)
+            InterfaceTraffic { latencies: self.1.take(), ..core::mem::replace(&mut *traffic, next) }
         };
         if growth != InterfaceTraffic::none(growth.interface) {
             drop(client.0.execute(Operation::ReportTraffic(Box::new(growth)), client.0.deadline()).await);

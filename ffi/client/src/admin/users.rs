@@ -138,7 +138,7 @@ impl AsyncClient {
         self.operate_access(AccessOperation::CheckNames(parse_path(path)?.into_string(), names)).await.map(drop)
     }
 
-    async fn operate_access(&self, operation: AccessOperation) -> Result<Option<AccessOutcome>, Error> {
+    pub(crate) async fn operate_access(&self, operation: AccessOperation) -> Result<Option<AccessOutcome>, Error> {
         match self.0.execute(operation.into(), self.0.deadline()).await? {
             Outcome::Access(outcome) => Ok(Some(*outcome)),
             Outcome::Done => Ok(None),

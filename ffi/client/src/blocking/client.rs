@@ -32,6 +32,11 @@ impl Client {
         wait(AsyncClient::connect(endpoint, config))?.map(Self)
     }
 
+    /// As [`AsyncClient::report_last_calls`], blocking.
+    pub fn report_last_calls(&self) {
+        drop(wait(self.0.report_last_calls()));
+    }
+
     /// The same client, for async code.
     pub fn as_async(&self) -> &AsyncClient {
         &self.0
@@ -45,6 +50,7 @@ impl Client {
         fn endpoint() -> Endpoint;
         fn masters_after_fork() -> Option<String>;
 
+        async fn activity() -> crate::ActivityInfo;
         async fn open(path: &str) -> File;
         async fn open_no_follow(path: &str) -> File;
         async fn open_with(path: &str, read_type: ReadType) -> File;

@@ -9,6 +9,7 @@ use crate::error::Error;
 use crate::namespace::{parse_path, path_of};
 use citius_rpc::{Deadline, Fault, SharedCall, Usage, boxed, race};
 use citius_wire::{Batch, BatchReply, Epoch, Failure, Operation, Outcome, Owner, Ring, Serial, Status};
+use core::pin::pin;
 use futures::future::BoxFuture;
 use std::sync::Arc;
 
@@ -81,7 +82,11 @@ impl ClientInner {
         is_retried: fn(Status) -> bool,
     ) -> Result<Outcome, Error> {
         let batch = Batch { first, operations: vec![operation] };
-        let result = self.execute_last(&batch, deadline, is_retried, |_| {}).await;
+        let (result, spent) = self.timed(pin!(self.execute_last(&batch, deadline, is_retried, |_| {}))).await;
+        // Reads are counted where the cache may answer them.
+        if batch.operations[0].is_mutation() {
+            self.count_operation(&batch.operations[0], spent);
+        }
         // A program that finds a name taken looks it up next, as `mkdir -p` does.
         if result.as_ref().is_err_and(|error| error.status() == Status::AlreadyExists)
             && let Some(Ok(path)) = path_of(&batch.operations[0]).map(parse_path)

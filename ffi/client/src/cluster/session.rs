@@ -1,15 +1,17 @@
 //! The client's session: one background task renews its claims and its metadata leases, and brings their recalls.
 //!
 //! No call waits for that task. It polls about three times a second while the client uses metadata leases or has a
-//! write lease, and otherwise only when a claim is due. It ends when there is nothing to renew.
+//! write lease, and otherwise only when a claim or a report of calls is due. It ends when it has nothing to renew or to
+//! report.
 
 use super::fallback::Fallback;
+use crate::activity::{REPORT_INTERVAL, Reporter};
 use crate::error::Error;
 use crate::namespace::cache::MetadataCache;
 use citius_rpc::{Backoff, Deadline, Masters, Runtime, race};
 use citius_wire::{
-    Batch, Claim, HoldId, Operation, Outcome, Poll, Polled, RECALL_POLL_INTERVAL, SESSION_TERM, Serial, Standing,
-    Status,
+    ActivityReport, Batch, Claim, HoldId, Operation, Outcome, Poll, Polled, RECALL_POLL_INTERVAL, SESSION_TERM, Serial,
+    Standing, Status,
 };
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -27,6 +29,8 @@ const SLEEP_MAX: Duration = Duration::from_secs(1);
 const POLLED_MAX: usize = 10_000;
 /// A poll waits long enough to find the successor of a leader that has gone silent.
 const POLL_TIMEOUT: Duration = Duration::from_secs(4);
+/// How long a process that ends waits for the master to take its last report.
+const LAST_REPORT_TIMEOUT: Duration = Duration::from_millis(200);
 /// The backoff after a failed poll.
 const POLL_BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), RECALL_POLL_INTERVAL);
 
@@ -48,6 +52,7 @@ struct Table {
     last_number: u64,
     /// The holds whose release is still to be sent, and the time to send them.
     released: Option<(Vec<HoldId>, Instant)>,
+    reporter: Option<Reporter>,
     task: Task,
 }
 
@@ -109,6 +114,37 @@ impl Session {
         }
     }
 
+    /// Starts to report the client's calls. If the task cannot start, they are not reported.
+    pub(crate) fn keep_reporting(self: &Arc<Self>, reporter: Reporter) {
+        let mut table = self.table.lock();
+        let due = table.reporter.insert(reporter).due;
+        drop(self.run_by(&mut table, due));
+    }
+
+    /// See [`AsyncClient::report_last_calls`](crate::AsyncClient::report_last_calls).
+    pub(crate) async fn report_now(&self) {
+        let activity = self.table.lock().reporter.as_mut().and_then(|reporter| self.take_report(reporter, true));
+        if activity.is_some() {
+            let deadline = Deadline::on(self.runtime, LAST_REPORT_TIMEOUT);
+            let batch = batch_of(Poll { activity, ..Poll::default() });
+            drop(deadline.timeout(self.masters.send_once(&batch, deadline)).await);
+        }
+    }
+
+    /// While the masters are away, calls go unreported, and no poll waits for them.
+    fn take_report(&self, reporter: &mut Reporter, is_last: bool) -> Option<Box<ActivityReport>> {
+        reporter.take(is_last).filter(|_| self.fallback.standby().is_none())
+    }
+
+    fn due_report(&self, table: &mut Table, now: Instant) -> Option<Box<ActivityReport>> {
+        let mut reporter = table.reporter.take_if(|reporter| reporter.due <= now)?;
+        let is_last = !reporter.has_client();
+        let report = self.take_report(&mut reporter, is_last);
+        reporter.due = now + REPORT_INTERVAL;
+        table.reporter = (!is_last).then_some(reporter);
+        report
+    }
+
     /// Makes sure that the task looks at the table no later than `due`.
     fn run_by(self: &Arc<Self>, table: &mut Table, due: Instant) -> Result<(), Error> {
         match table.task {
@@ -164,8 +200,10 @@ impl Session {
         if released.len() > POLLED_MAX {
             table.released = Some((released.split_off(POLLED_MAX), release_at));
         }
-        if leases.is_none() && claims.is_empty() && released.is_empty() {
+        let activity = self.due_report(&mut table, now);
+        if leases.is_none() && claims.is_empty() && released.is_empty() && activity.is_none() {
             let dues = table.rows.values().filter_map(|row| row.due).chain(table.released.iter().map(|(_, at)| *at));
+            let dues = dues.chain(table.reporter.iter().map(|reporter| reporter.due));
             let until = dues.min().map(|due| due.min(now + SLEEP_MAX));
             table.task = until.map_or(Task::None, Task::Sleeping);
             return Err(until);
@@ -173,10 +211,10 @@ impl Session {
         table.task = Task::Busy;
         let expects_recall = claims.iter().any(|claim| matches!(claim, Claim::Trees(_)));
         let can_wait = leases.map_or(expects_recall, |(_, can_wait)| can_wait) && claims.len() < POLLED_MAX;
-        Ok((Poll { leases: leases.map(|(leases, _)| leases), claims, released, can_wait }, numbers))
+        Ok((Poll { leases: leases.map(|(leases, _)| leases), claims, released, can_wait, activity }, numbers))
     }
 
-    /// Sends a poll once. If it fails, its releases are lost, and those holds expire by themselves.
+    /// Sends a poll once. If it fails, its report and its releases are lost, and those holds expire by themselves.
     async fn send(&self, poll: Poll) -> Option<Polled> {
         let deadline = Deadline::on(self.runtime, POLL_TIMEOUT);
         let watch_leases = async {
@@ -186,15 +224,14 @@ impl Session {
                 self.runtime.sleep(RECALL_POLL_INTERVAL).await;
             }
         };
-        let batch = |poll| Batch { first: Serial(0), operations: vec![Operation::Poll(Box::new(poll))] };
         let call = async {
             match self.fallback.standby() {
                 // A standby grants leases in mounts that never change. Claims must wait for a master.
                 Some(standby) if poll.leases.is_some() => {
                     let poll = Poll { claims: Vec::new(), released: Vec::new(), ..poll };
-                    self.fallback.ask(&standby, &batch(poll)).await?.ok().map(|reply| reply.results)
+                    self.fallback.ask(&standby, &batch_of(poll)).await?.ok().map(|reply| reply.results)
                 }
-                _ => self.masters.send_once(&batch(poll), deadline).await.ok(),
+                _ => self.masters.send_once(&batch_of(poll), deadline).await.ok(),
             }
         };
         match race(call, watch_leases).await?.pop()? {
@@ -202,6 +239,10 @@ impl Session {
             _ => None,
         }
     }
+}
+
+fn batch_of(poll: Poll) -> Batch {
+    Batch { first: Serial(0), operations: vec![Operation::Poll(Box::new(poll))] }
 }
 
 impl Row {

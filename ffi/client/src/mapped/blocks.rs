@@ -39,6 +39,8 @@ pub(crate) struct Slot {
     /// Whether a read timed out waiting for the block. Reads then no longer wait for it; it is mapped when it is
     /// complete.
     pub(crate) is_late: Flag,
+    /// Whether the worker waited for the under-store when the block was last mapped.
+    pub(crate) was_fetched: Flag,
     /// Whether a view of the block was asked for. Forked processes then inherit its mappings.
     pub(crate) is_viewed: Flag,
 }

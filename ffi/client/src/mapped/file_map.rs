@@ -95,7 +95,8 @@ impl AsyncFile {
     #[boxed]
     pub async fn map(&self) -> Result<FileMap, Error> {
         let file = &self.0;
-        file.with_version(file.client.transfer_deadline(), |version| file.map_all(version), |_| true).await
+        let map = file.with_version(file.client.transfer_deadline(), |version| file.map_all(version), |_| true);
+        file.counted(core::pin::pin!(map), |map| Some(map.as_ref().map_or(0, |map| map.len()))).await
     }
 }
 

@@ -14,7 +14,7 @@ use crate::read::file::{BlockSpan, FileState};
 use crate::read::shard_requests::{MapRequest, ReadRequest};
 use crate::read::version::Version;
 use crate::stats::add;
-use citius_rpc::{Deadline, Fault, boxed};
+use citius_rpc::{Deadline, Fault, Server, boxed, note_store_wait, waiting_for};
 use citius_wire::units::SECTOR_BYTES;
 use citius_wire::{MapMode, Mapped, ReadMode, ReadType, Status};
 use core::fmt;
@@ -142,6 +142,7 @@ impl FileState {
             mapped = self.map_block(version, span.index, slot, deadline).await;
         }
         if mapped.as_ref().is_err_and(|error| error.status() == Status::TimedOut || error.status().is_retryable()) {
+            note_store_wait(Server::Worker, REST_OF_BLOCK_TIMEOUT.as_micros() as u64);
             slot.is_late.set(true);
             budget.is_block_late = true;
             self.client.map_queue.push(self, span.index);
@@ -283,18 +284,24 @@ impl FileState {
     ) -> Result<Arc<MappedBlock>, Error> {
         let runtime = self.client.config.runtime;
         let asked = runtime.now();
-        let Some(mut last_failure) = deadline.timeout(slot.map_lock.lock()).await else {
+        let Some(mut last_failure) = deadline.timeout(waiting_for(Server::Worker, slot.map_lock.lock())).await else {
             let message = format!("block {index} was not mapped within {:?}", deadline.allowed());
             return Err(Error::new(Status::TimedOut, message));
         };
+        // The time at the lock was spent on the same block, by another call.
+        let explain_wait = || note_store_wait(Server::Worker, if slot.was_fetched.get() { u64::MAX } else { 0 });
         if let Some(block) = slot.block() {
+            explain_wait();
             return Ok(block);
         }
         if let Some((_, error)) = last_failure.as_ref().filter(|(failed, _)| *failed >= asked) {
             return Err(error.clone());
         }
         *last_failure = None;
-        let mapped = self.request_map(version, index, slot, MapMode::Complete, deadline).await;
+        let request = core::pin::pin!(self.request_map(version, index, slot, MapMode::Complete, deadline));
+        let (mapped, spent) = self.client.timed(request).await;
+        slot.was_fetched.set(spent.waits.store_us > 0);
+        explain_wait();
         let absent =
             || Error::new(Status::Unsupported, "cannot map: the worker of this host has no copy; use a read instead");
         mapped.and_then(|block| block.ok_or_else(absent)).inspect_err(|error| {

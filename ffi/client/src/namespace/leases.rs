@@ -10,7 +10,8 @@ use crate::client::ClientInner;
 use crate::error::Error;
 use crate::stats::add;
 use citius_rpc::{Deadline, boxed};
-use citius_wire::{Batch, LeaseGrant, NamespacePath, Operation, Outcome, Status};
+use citius_wire::{Batch, CallKind, LeaseGrant, NamespacePath, Operation, Outcome, Status};
+use core::pin::pin;
 use parking_lot::MutexGuard;
 use std::sync::Arc;
 
@@ -48,11 +49,16 @@ impl ClientInner {
         path: &NamespacePath,
         operation: impl FnOnce() -> Operation,
     ) -> Result<Outcome, Error> {
-        match self.look_up(query, path) {
-            Lookup::Hit(answer) => outcome_of(query, answer),
-            Lookup::Miss(ticket) => Arc::clone(self).read_under_lease(query, path, operation(), ticket).await,
-            Lookup::Uncacheable => self.execute(operation(), self.deadline()).await,
-        }
+        let read = pin!(async {
+            match self.look_up(query, path) {
+                Lookup::Hit(answer) => outcome_of(query, answer),
+                Lookup::Miss(ticket) => Arc::clone(self).read_under_lease(query, path, operation(), ticket).await,
+                Lookup::Uncacheable => self.execute(operation(), self.deadline()).await,
+            }
+        });
+        let (result, spent) = self.timed(read).await;
+        self.count_at(if query == Query::Stat { CallKind::Stat } else { CallKind::Open }, path.as_str(), spent);
+        result
     }
 
     #[boxed]

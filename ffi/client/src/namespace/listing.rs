@@ -102,7 +102,12 @@ impl AsyncListing {
             }
             // Keep looping after an empty page: it is not the end if all of its names were skipped as invalid in
             // Citius.
-            if let Err(error) = self.fetch_page().await {
+            let client = Arc::clone(&self.client);
+            let (fetched, spent) = client.timed(self.fetch_page()).await;
+            if !self.is_ahead {
+                client.count_listing(&self.path, spent);
+            }
+            if let Err(error) = fetched {
                 self.stream = PageStream::Ended;
                 return Some(Err(error.with_path(&self.path)));
             }

@@ -332,6 +332,16 @@ impl AsyncClient {
 impl ClientInner {
     /// Executes operations that fit into one request.
     pub(crate) async fn execute_batch(&self, operations: &[Operation]) -> Vec<Result<Outcome, Error>> {
+        let (results, mut spent) = self.timed(core::pin::pin!(self.execute_until_final(operations))).await;
+        // Each operation took the whole time, but the program has waited only once.
+        for operation in operations {
+            self.count_operation(operation, spent);
+            spent.waits = Default::default();
+        }
+        results
+    }
+
+    async fn execute_until_final(&self, operations: &[Operation]) -> Vec<Result<Outcome, Error>> {
         let mut deadline = self.deadline();
         let mut retry = Retry::new(deadline, self);
         let first_serial = self.reserve_serials(operations.len());

@@ -397,6 +397,7 @@ impl Attempt<'_> {
             let expected = requests[oldest_in_flight].request.expected_payload_bytes();
             let id = self.receive(channel, owner, expected, deadline).await?;
             self.routes.liveness(owner).note_reply();
+            add(&self.version.missed_bytes, channel.miss().bytes);
             let tracked = id.checked_sub(first_id).and_then(|index| requests.get_mut(usize::try_from(index).ok()?));
             let tracked = tracked.filter(|tracked| tracked.is_in_flight).ok_or(Fault::UNKNOWN_REPLY)?;
             tracked.is_in_flight = false;

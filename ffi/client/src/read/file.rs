@@ -25,7 +25,7 @@ use crate::read::dispatch::{Tracked, dispatch, no_worker_running};
 use crate::read::shard_requests::{ReadRequest, Replies, ask_shards, load_at_owner};
 use crate::read::version::{Version, is_same_content, version_changed};
 use crate::stats::add;
-use citius_rpc::{Deadline, boxed, yield_now};
+use citius_rpc::{Deadline, Spent, boxed, yield_now};
 use citius_wire::units::SECTOR_BYTES;
 use citius_wire::{
     Claims, FileInfo, FileKey, Free, Handle, LoadReason, NamespacePath, Origin, ReadMode, ReadType, Request, Resident,
@@ -33,6 +33,7 @@ use citius_wire::{
 };
 use core::fmt;
 use core::ops::Range;
+use core::pin::pin;
 use core::sync::atomic::Ordering;
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -224,11 +225,12 @@ impl AsyncFile {
         let mut total = 0;
         for (offset, buffer) in ranges.iter_mut() {
             // Leave long copies to `read_cold`, which yields between blocks, so that they do not hold up the executor.
-            match self.0.read_warm(buffer, *offset, || true) {
+            match self.0.copy_mapped(buffer, *offset, || true) {
                 Some(count) => total += count,
                 None => return self.0.read_cold(ranges).await,
             }
         }
+        self.0.count_read(total, None);
         Ok(total)
     }
 
@@ -244,7 +246,8 @@ impl AsyncFile {
     pub async fn view(&self, offset: u64, length: usize) -> Result<View, Error> {
         let deadline = self.0.client.transfer_deadline();
         let view = |version| self.0.view(version, offset, length, deadline);
-        self.0.with_version(deadline, view, |view| !view.is_empty()).await
+        let view = pin!(self.0.with_version(deadline, view, |view| !view.is_empty()));
+        self.0.counted(view, |view| view.as_ref().ok().map(|view| view.len())).await
     }
 
     /// Like [`AsyncFile::view`], but returns `None` if mapping would not pay off, or if the worker has no room for the
@@ -261,7 +264,8 @@ impl AsyncFile {
         let deadline = self.0.client.transfer_deadline();
         let view = |version| self.0.view_if_worthwhile(version, offset, length, deadline);
         let began = self.0.client.config.runtime.now();
-        let view = self.0.with_version(deadline, view, Option::is_some).await?;
+        let view = pin!(self.0.with_version(deadline, view, Option::is_some));
+        let view = self.0.counted(view, |view| Some(view.as_ref().ok()?.as_ref()?.len())).await?;
         Ok(view.inspect(|view| self.0.record_read(view.len(), began)))
     }
 
@@ -559,13 +563,22 @@ impl FileState {
     /// requested bytes are not mapped. It also calls `should_stop` before each long copy, and returns `None` if that is
     /// true.
     ///
-    /// This is the warm path: for verified bytes it only loads atomics, takes read locks without waiting, and copies.
+    /// This is the warm path: for verified bytes it only uses atomics, takes read locks without waiting, and copies.
     pub(crate) fn read_warm(
         self: &Arc<Self>,
         buffer: &mut [u8],
         offset: u64,
         should_stop: fn() -> bool,
     ) -> Option<usize> {
+        let runtime = self.client.config.runtime;
+        let began = (buffer.len() >= READ_PIECE_BYTES).then(|| runtime.now());
+        let count = self.copy_mapped(buffer, offset, should_stop)?;
+        self.count_read(count, began.map(|began| Spent { total: runtime.elapsed(began), ..Spent::default() }));
+        Some(count)
+    }
+
+    /// As [`FileState::read_warm`], without counting the read.
+    fn copy_mapped(self: &Arc<Self>, buffer: &mut [u8], offset: u64, should_stop: fn() -> bool) -> Option<usize> {
         let version = self.current();
         if !version.is_pinned.load(Ordering::Acquire) {
             return None;
@@ -595,6 +608,10 @@ impl FileState {
     /// Reads through mapped memory or sockets, whichever suits each block.
     #[boxed]
     pub(crate) async fn read_cold<'a>(self: &'a Arc<Self>, ranges: &'a mut [(u64, &mut [u8])]) -> Result<usize, Error> {
+        self.counted(pin!(self.read_any_version(ranges)), |count| Some(*count.as_ref().unwrap_or(&0))).await
+    }
+
+    async fn read_any_version(self: &Arc<Self>, ranges: &mut [(u64, &mut [u8])]) -> Result<usize, Error> {
         // This repeats the loop of `with_version`, because the closure that it takes could not borrow the buffers.
         let mut retry = Retry::new(self.client.deadline(), &self.client);
         let began = self.client.config.runtime.now();

@@ -50,7 +50,8 @@ impl AsyncFile {
             Ok(piece)
         };
         let began = client.config.runtime.now();
-        let piece = self.0.with_version(client.deadline(), read, |_| true).await?;
+        let piece = core::pin::pin!(self.0.with_version(client.deadline(), read, |_| true));
+        let piece = self.0.counted(piece, |piece| Some(piece.as_ref().map_or(0, Vec::len))).await?;
         self.0.record_read(piece.len(), began);
         Ok(piece)
     }

@@ -68,7 +68,10 @@ impl AsyncFile {
         let target = Target::Shard(ring.members[member].worker, ring.copy_holder(member, version.place(), 0).shard);
         let request = Tracked::new(MapFileRequest { target, length: version.info.length, descriptor: None });
         let mut answered = dispatch(client, version, vec![request], client.deadline()).await?;
-        answered.pop().and_then(|request| request.descriptor).ok_or_else(not_local)
+        let descriptor = answered.pop().and_then(|request| request.descriptor).ok_or_else(not_local)?;
+        // The reads that follow cannot be seen, so they count as one read of the whole file.
+        self.0.count_read(version.info.length as usize, None);
+        Ok(descriptor)
     }
 
     /// Like [`AsyncFile::read_mapped`], but returns a view of the bytes instead of copying them. The bytes must be in
@@ -90,6 +93,7 @@ impl AsyncFile {
         let start = (offset % block_bytes) as usize;
         let range = start..start + (end - offset) as usize;
         let (_, touch) = block.view(range.clone()).ok()?;
+        self.0.count_read(range.len(), None);
         Some(View::new(block, range, touch))
     }
 }

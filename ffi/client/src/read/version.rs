@@ -1,5 +1,6 @@
 //! One version of an open file: its metadata, the capability to read it, and its mapped blocks.
 
+use crate::activity::counts::{DirectoryKey, parent_of};
 use crate::client::ClientInner;
 use crate::cluster::routes::Routes;
 use crate::cluster::session::KeptClaim;
@@ -16,7 +17,7 @@ use citius_wire::{
     Claim, EntryKind, Epoch, FileInfo, FileKey, HoldId, Interface, NEW_HOLD_TIMEOUT, NamespacePath, OpenVersion,
     Opened, Operation, Outcome, Persistence, Place, Properties, ReadType, Status, WorkerId, stable_hash,
 };
-use core::sync::atomic::AtomicBool;
+use core::sync::atomic::{AtomicBool, AtomicU64};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
@@ -24,6 +25,10 @@ use std::sync::{Arc, OnceLock};
 /// The state for reading one version of a file, with a link to the next version if the handle has switched to one.
 pub(crate) struct Version {
     pub(crate) path: NamespacePath,
+    /// The directory for which reads are counted.
+    pub(crate) directory: DirectoryKey,
+    /// Bytes that workers have fetched for this handle, and that no read has counted yet.
+    pub(crate) missed_bytes: AtomicU64,
     pub(crate) info: FileInfo,
     pub(crate) properties: Properties,
     /// Says whether and how reads fill the cache. If the open did not specify it, the client's setting applies, or else
@@ -113,6 +118,8 @@ impl Version {
         let access = access_of(&opened);
         Ok(Self {
             path: path.clone(),
+            directory: DirectoryKey::of(parent_of(path.as_str())),
+            missed_bytes: AtomicU64::new(0),
             slots: SlotTable::new(opened.info.version, block_count),
             info: opened.info,
             properties: opened.properties,

@@ -23,8 +23,9 @@ use std::time::Duration;
 /// One page, which is the smallest block size, so that small files have many blocks.
 pub(crate) const BLOCK: u32 = 2 << 20;
 
+/// It reports no calls, because tests count the requests to the master, and aim faults at the next one.
 pub(crate) fn config(local: Local) -> Config {
-    Config { local, timeout: Duration::from_secs(20), ..Config::default() }
+    Config { local, timeout: Duration::from_secs(20), counts_calls: false, ..Config::default() }
 }
 
 pub(crate) fn connect(server: &Server, config: Config) -> Client {

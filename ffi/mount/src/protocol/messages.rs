@@ -43,7 +43,7 @@ const EXPIRE_ONLY: u32 = 1;
 
 macro_rules! opcodes {
     ($($name:ident = $number:literal),*) => {
-        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
         pub(crate) enum Opcode { $($name,)* Unsupported }
 
         impl From<u32> for Opcode {

@@ -9,6 +9,7 @@
 //! - `retries` recognizes the opens that the kernel repeats after `ESTALE`.
 //! - `descriptors` finds out whether a process is closing its last descriptor of a file, or uses the file as its
 //!   standard output.
+//! - `profile` counts requests by process, for `citius profile`.
 //! - `logs` periodically publishes log files that programs keep open.
 //!
 //! No FUSE library is used, because none supports both passthrough and taking over a live mount. The `fuser` crate
@@ -21,11 +22,13 @@ mod logs;
 mod messages;
 mod operations;
 mod passthrough;
+mod profile;
 mod recalls;
 mod retries;
 mod server;
 
 pub(crate) use messages::Device;
 pub use passthrough::{can_pass_through, flag_of_mounts};
+pub use profile::{PROFILE_TIMEOUT, Profile, ProfileRow};
 pub use recalls::can_die_in_recall;
 pub use server::{Server, ServerConfig};

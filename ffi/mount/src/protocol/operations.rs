@@ -2,6 +2,7 @@
 
 use super::descriptors::classify_close;
 use super::messages::{Fields, NS_PER_SECOND, Opcode, Reply, Request, TRANSFER_BYTES_MAX, VERSION};
+use super::profile::PROFILE_ATTRIBUTE;
 use super::server::Server;
 use crate::error::Error;
 use crate::tree::{
@@ -403,7 +404,10 @@ impl Server {
         let mut arguments = request.arguments();
         let [room, _] = arguments.u32s()?;
         let bytes = if request.opcode == Opcode::GetXattr {
-            vfs.extended_attribute(request.node, arguments.name()?).await?
+            match arguments.name()? {
+                PROFILE_ATTRIBUTE => self.profiler.answer(request),
+                name => vfs.extended_attribute(request.node, name).await?,
+            }
         } else {
             let all = vfs.extended_names(request.node).await?;
             all.iter().flat_map(|name| name.bytes().chain([0])).collect()

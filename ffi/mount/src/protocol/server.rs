@@ -10,13 +10,14 @@
 use super::interrupts::OnSignal;
 use super::messages::{Buffers, Device, Opcode, Request, Timeouts};
 use super::passthrough::HostKernel;
+use super::profile::Profiler;
 use super::recalls::DIRECTORIES_MAX;
 use super::retries::Retries;
 use crate::accounts::{CommonAccount, HostAccounts};
 use crate::mount::{Callers, Session};
 use crate::tree::{Accounts, Handle, NodeId, Vfs};
 use citius_client::{AsyncClient, NamespacePath, SpoolSpace, TrafficMeter, WriteType};
-use citius_rpc::{Runtime, System, Watched, block_on, boxed};
+use citius_rpc::{Runtime, System, Watched, block_on, boxed, measure};
 use citius_wire::{BacklogInfo, Interface};
 use core::panic::AssertUnwindSafe;
 use core::pin::Pin;
@@ -97,6 +98,7 @@ pub struct Server {
     /// invalidate a node's attributes until it has notified the kernel.
     pub(crate) recalling: Mutex<()>,
     pub(crate) meter: TrafficMeter,
+    pub(super) profiler: Profiler,
     calls: Mutex<Calls>,
 }
 
@@ -245,6 +247,7 @@ impl Server {
             recall_turns: Semaphore::new(DIRECTORIES_MAX),
             recalling: Mutex::default(),
             meter: TrafficMeter::new(Interface::Fuse, None),
+            profiler: Profiler::default(),
             calls: Mutex::default(),
         });
         if server.vfs.is_taken_over() {
@@ -487,7 +490,9 @@ impl Server {
             on_signal.until_stop_is_wanted(request.thread).await;
         };
         let executed = core::pin::pin!(self.execute(&request, &passed_on));
-        let mut call = AssertUnwindSafe(executed).catch_unwind().map(|result| {
+        let mut call = measure(&System, AssertUnwindSafe(executed).catch_unwind()).map(|(result, spent)| {
+            self.meter.time_request(request.opcode.kind(), spent.total);
+            self.profiler.count(&request, spent);
             let result = result.unwrap_or_else(|panic| Err(citius_client::Error::from_panic(&*panic).into()));
             let failure = result.as_ref().err().filter(|error| !error.is_routine());
             self.meter.count_request(failure.is_some());

@@ -28,7 +28,7 @@ use crate::callers::Caller;
 use crate::error::{Error, Result, refusal};
 use crate::limits::PIECES_MAX;
 use crate::objects::Outages;
-use citius_client::{AsyncClient, TrafficMeter};
+use citius_client::{AsyncClient, CallKind, TrafficMeter};
 use citius_shares::Pacer;
 use citius_wire::Account;
 use head_starts::HeadStarts;
@@ -73,6 +73,25 @@ impl Calls {
         }
     }
 
+    /// Runs the handler of this name in its user's turn, and times it. The body of a download is sent afterwards.
+    async fn run<F: Future + Unpin>(&self, name: &str, handler: F) -> F::Output {
+        let runtime = self.client.config().runtime;
+        let began = runtime.now();
+        let output = self.pacer.run(self.account, 1, handler).await;
+        let kind = match name {
+            "get_object" => CallKind::Read,
+            "head_object" | "head_bucket" | "get_object_attributes" => CallKind::Stat,
+            "list_objects" | "list_objects_v2" | "list_object_versions" | "list_buckets" => CallKind::List,
+            "create_multipart_upload" | "create_bucket" => CallKind::Create,
+            "put_object" | "copy_object" | "upload_part" | "upload_part_copy" => CallKind::Write,
+            "complete_multipart_upload" => CallKind::Close,
+            "delete_object" | "delete_objects" | "delete_bucket" => CallKind::Delete,
+            _ => CallKind::Other,
+        };
+        self.meter.time_request(kind, runtime.elapsed(began));
+        output
+    }
+
     /// Returns the handlers with the permissions of the user who has signed a request.
     fn of<T>(&self, request: &S3Request<T>) -> Cow<'_, Self> {
         match request.extensions.get::<Arc<Caller>>() {
@@ -107,11 +126,11 @@ macro_rules! calls {
             $(async fn $plain(&self, request: S3Request<dto::$plain_input>) -> S3Result<S3Response<dto::$plain_output>> {
                 let calls = self.of(&request);
                 let call = Box::pin(Calls::$plain(&calls, request.input));
-                Ok(S3Response::new(self.pacer.run(calls.account, 1, call).await?))
+                Ok(S3Response::new(calls.run(stringify!($plain), call).await?))
             })*
             $(async fn $full(&self, request: S3Request<dto::$full_input>) -> S3Result<S3Response<dto::$full_output>> {
                 let calls = self.of(&request);
-                Ok(self.pacer.run(calls.account, 1, Box::pin(Calls::$full(&calls, request))).await?)
+                Ok(calls.run(stringify!($full), Box::pin(Calls::$full(&calls, request))).await?)
             })*
             $(async fn $off(&self, request: S3Request<dto::$off_input>) -> S3Result<S3Response<dto::$off_output>> {
                 let answer: Result<_> = self.of(&request).find_bucket(&request.input.bucket).await.and($answer);

@@ -4,7 +4,7 @@ use crate::output::{counted, escape_unprintable, format_time, human_bytes, table
 use citius_api::{Cluster, HealthState, Interface, Sample, Tier, Traffic};
 
 const BAR_CELLS: usize = 30;
-const UNKNOWN: &str = "-";
+pub(super) const UNKNOWN: &str = "-";
 
 /// Without an earlier state, rates are unknown.
 pub(super) fn render(earlier: Option<&Cluster>, now: &Cluster) -> String {
@@ -58,7 +58,7 @@ fn workers(earlier: Option<&Cluster>, now: &Cluster) -> String {
             bytes(known(sample.read_bytes_per_s)),
             bytes(known(sample.written_bytes_per_s)),
             bytes(known(sample.fetched_bytes_per_s)),
-            sample.hit_ratio.map_or(UNKNOWN.to_owned(), |ratio| format!("{:.0}%", ratio * 100.0)),
+            percent(sample.hit_ratio),
             human_bytes(sample.used_bytes),
         ]
     });
@@ -110,6 +110,10 @@ fn per_second((earlier, before): (&Cluster, u64), (now, count): (&Cluster, u64))
 
 fn number(rate: Option<f64>) -> String {
     rate.map_or(UNKNOWN.to_owned(), |rate| format!("{rate:.1}"))
+}
+
+pub(super) fn percent(ratio: Option<f64>) -> String {
+    ratio.map_or(UNKNOWN.to_owned(), |ratio| format!("{:.0}%", ratio * 100.0))
 }
 
 fn bytes(rate: Option<f64>) -> String {

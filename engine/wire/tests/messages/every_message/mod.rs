@@ -27,6 +27,7 @@ pub(crate) fn decode(head: &Head<'_>) -> Result<(), FrameError> {
     fn either<R: Request>(head: &Head<'_>) -> Result<(), FrameError> {
         let flags = head.prelude.flags;
         if flags.has(Flags::REPLY) {
+            head.miss();
             // Clients call `read_reply`; it must agree with `read`.
             let plain = if flags.has(Flags::FAILED) { message::<Failure>(head) } else { message::<R::Reply>(head) };
             let reply = head.read_reply::<R>();

@@ -18,6 +18,7 @@ pub(super) fn samples(s: &mut Samples) {
             ],
             released: vec![HoldId(6)],
             can_wait: true,
+            activity: None,
         })),
     ];
     s.ask(

@@ -16,6 +16,7 @@ pub(super) fn samples(s: &mut Samples) {
     s.ask("sign_in", &SignIn::IdToken("a.b.c".into()), &[]);
     s.ask("sign_in.account", &SignIn::Account { name: "ada".into(), host: "node1".into() }, &[]);
     shares(s);
+    activity(s);
     s.ask("sign_in.rejected", &SignIn::Rejected, &[]);
     s.answer::<SignIn>("sign_in", Ok(SignedIn { token: "digits".into(), lifetime_ms: 7, masters: "m:1".into() }), &[]);
 }
@@ -39,6 +40,33 @@ fn shares(s: &mut Samples) {
         &[],
     );
     s.ask("sign_in.unreported", &SignIn::Unreported(7), &[]);
+}
+
+fn activity(s: &mut Samples) {
+    let latency = Latency { buckets: vec![0, 1], sum_us: 200 };
+    let waits = Waits { master_us: 1, worker_us: 2, store_us: 3 };
+    let activity = Activity { latency: latency.clone(), waits, read_bytes: 6, missed_bytes: 5, written_bytes: 4 };
+    let latencies = vec![Latency::default(), latency];
+    let directories = vec![("/a".into(), activity.clone())];
+    let report = ActivityReport { client: "python3[7]@node".into(), directories, latencies: latencies.clone() };
+    let operations = vec![
+        Operation::Poll(Box::new(Poll { activity: Some(Box::new(report)), ..Poll::default() })),
+        Operation::ReportTraffic(Box::new(InterfaceTraffic { latencies, ..InterfaceTraffic::none(Interface::S3) })),
+        AccessOperation::Activity.into(),
+    ];
+    s.ask("batch.activity", &Batch { first: Serial(1), operations }, &[]);
+    let directories = vec![ActivityRow { name: "/a".into(), user: Some("ada".into()), activity }];
+    let info = AccessOutcome::Activity(Box::new(ActivityInfo { interval_ms: 9, directories, ..Default::default() }));
+    s.answer::<Batch>("batch.activity", Ok(BatchReply { results: vec![Ok(Outcome::Access(info.into()))] }), &[]);
+
+    let mut frame = Vec::new();
+    s.encoder.note_miss(Miss { bytes: 4096, wait_us: 20_000 });
+    s.encoder.reply::<Read>(&mut frame, 7, &Ok(super::read_reply()));
+    s.add("read.miss.answer", frame, |head, encoder, out| {
+        assert_eq!(head.access::<ReadReply>().unwrap().crcs.len(), 3, "as a client of an older release reads it");
+        encoder.note_miss(head.miss());
+        encoder.reply::<Read>(out, 7, &head.read_reply::<Read>());
+    });
 }
 
 fn login() -> Login {

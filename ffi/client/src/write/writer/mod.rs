@@ -30,13 +30,14 @@ use crate::write::publisher::Publisher;
 use crate::write::put::put;
 use crate::write::replication;
 use crate::write::unfinished::{self, Unfinished};
-use citius_rpc::{Deadline, boxed, yield_now};
+use citius_rpc::{Deadline, Server, Spent, boxed, note_store_wait, yield_now};
 use citius_wire::units::is_block_bytes;
 use citius_wire::{
-    Attributes, Claim, Claiming, Closing, Created, FileKey, MountId, NamespacePath, ObjectChange, Operation, Outcome,
-    PUT_BYTES_MAX, Persistence, Properties, Published, Status, TRANSFER_BYTES_MAX, WriteTerms, WriteType,
+    Attributes, CallKind, Claim, Claiming, Closing, Created, FileKey, MountId, NamespacePath, ObjectChange, Operation,
+    Outcome, PUT_BYTES_MAX, Persistence, Properties, Published, Status, TRANSFER_BYTES_MAX, WriteTerms, WriteType,
 };
 use core::fmt;
+use core::pin::pin;
 use parking_lot::Mutex;
 use reuse::Reused;
 use std::sync::Arc;
@@ -409,7 +410,14 @@ impl AsyncWriter {
     ///
     /// # Errors
     /// The first failure of this writer. All later calls return the same error.
-    pub async fn append(&mut self, mut bytes: &[u8]) -> Result<(), Error> {
+    pub async fn append(&mut self, bytes: &[u8]) -> Result<(), Error> {
+        let client = Arc::clone(&self.client);
+        let (result, spent) = client.timed(pin!(self.fill_blocks(bytes))).await;
+        client.count_write(&self.path, spent, if result.is_ok() { bytes.len() } else { 0 });
+        result
+    }
+
+    async fn fill_blocks(&mut self, mut bytes: &[u8]) -> Result<(), Error> {
         while !bytes.is_empty() {
             self.check_failure()?;
             let room = (self.created.block_bytes - self.block_filled) as usize;
@@ -434,6 +442,7 @@ impl AsyncWriter {
         if fits {
             self.buffer = core::mem::take(bytes);
             (self.length, self.block_filled) = (self.buffer.len() as u64, self.buffer.len() as u32);
+            self.client.count_write(&self.path, Spent::default(), self.buffer.len());
         }
         fits
     }
@@ -508,7 +517,8 @@ impl AsyncWriter {
     pub(crate) async fn complete(&mut self, attributes: Attributes) -> Result<Written, Error> {
         self.check_failure()?;
         self.is_interrupted = true;
-        let result = self.finish(attributes).await;
+        let (result, spent) = Arc::clone(&self.client).timed(self.finish(attributes)).await;
+        self.client.count_at(CallKind::Close, self.path.as_str(), spent);
         let Published { file: version, etag, encryption, .. } = self.record_failure(result).await?;
         self.unfinished.keep();
         Ok(Written {
@@ -526,7 +536,8 @@ impl AsyncWriter {
     pub(crate) async fn prepare_close(&mut self) -> Result<(), Error> {
         self.check_failure()?;
         self.is_interrupted = true;
-        let result = self.leave_with_workers().await;
+        let (result, spent) = Arc::clone(&self.client).timed(self.leave_with_workers()).await;
+        self.client.count_at(CallKind::Close, self.path.as_str(), spent);
         self.record_failure(result).await
     }
 
@@ -721,7 +732,7 @@ impl AsyncWriter {
         let closing = Closing { attributes, metadata: self.created.metadata.take() };
         let target = Target { client: &self.client, routes: &self.routes, created: &self.created };
         match content {
-            Some(content) => put(target, content, closing).await,
+            Some(content) => put(target, content, closing).await.inspect(|_| note_store_wait(Server::Worker, u64::MAX)),
             None => self.publisher.publish(target, self.length, closing).await,
         }
     }

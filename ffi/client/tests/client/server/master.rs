@@ -152,6 +152,9 @@ impl State {
                 Ok(Outcome::Done)
             }
             Operation::Poll(poll) => {
+                for (_, activity) in poll.activity.iter().flat_map(|report| &report.directories) {
+                    self.reported_bytes.fetch_add(activity.read_bytes, Ordering::Relaxed);
+                }
                 let standing = |claim: &citius_wire::Claim| match claim {
                     citius_wire::Claim::Write(file) => match self.mutate(&Operation::PersistedKey { file: *file }) {
                         Err(failure) if failure.status != Status::FileBusy => citius_wire::Standing::Ended(failure),

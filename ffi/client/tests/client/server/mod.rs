@@ -93,6 +93,8 @@ pub(crate) struct State {
     /// If not 0, the connection of the next listing closes after its first page.
     pub(crate) cut_pages: AtomicU64,
     pub(crate) detached: AtomicU64,
+    /// The bytes that clients have reported as read.
+    pub(crate) reported_bytes: AtomicU64,
     pub(crate) connections: AtomicU64,
 }
 
