@@ -142,7 +142,8 @@ impl Resolver {
     }
 
     /// Notes that a program lists a directory through a POSIX mount. The kernel keeps the kinds and modes of that listing,
-    /// so the lookups that follow need not wait for labels either.
+    /// so the lookups that follow need not wait for labels either. Otherwise an `async-through` rename over a listed file
+    /// would depend on the store.
     pub(super) fn note_shown(&self, mounted: &Mounted, directory: &str) {
         let until_ms = self.leader.now_ms().saturating_add(mounted.interval.as_ms());
         self.labels.shown.write().put((mounted.id, directory.to_owned()), until_ms);

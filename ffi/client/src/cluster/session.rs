@@ -224,15 +224,13 @@ impl Session {
                 self.runtime.sleep(RECALL_POLL_INTERVAL).await;
             }
         };
+        let leases = poll.leases.map(|_| Poll { claims: Vec::new(), released: Vec::new(), activity: None, ..poll });
+        let from_masters = async { self.masters.send_once(&batch_of(poll), deadline).await.ok() };
         let call = async {
-            match self.fallback.standby() {
-                // A standby grants leases in mounts that never change. Claims must wait for a master.
-                Some(standby) if poll.leases.is_some() => {
-                    let poll = Poll { claims: Vec::new(), released: Vec::new(), ..poll };
-                    self.fallback.ask(&standby, &batch_of(poll)).await?.ok().map(|reply| reply.results)
-                }
-                _ => self.masters.send_once(&batch_of(poll), deadline).await.ok(),
-            }
+            // A standby grants leases in mounts that never change. Claims must wait for a master. Hedging the poll also
+            // finds a silent leader while the cache still answers, which shortens the pause of the first read.
+            let Some(leases) = leases else { return from_masters.await };
+            self.fallback.hedge(&batch_of(leases), deadline, from_masters, |reply| Some(reply.ok()?.results)).await
         };
         match race(call, watch_leases).await?.pop()? {
             Ok(Outcome::Polled(polled)) => Some(*polled),
