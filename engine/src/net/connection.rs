@@ -235,8 +235,9 @@ impl Connection {
     fn read_cold(self: &Rc<Self>, shard: &Rc<Shard>, id: u64, file: Rc<AttachedFile>, read: Read) {
         let expected = ExpectedReply::new(self, read.length as usize);
         self.spawn_task(shard, Kind::Read, id, move |this, shard| async move {
-            let result = shard.read_cold(&file, &read).await;
+            let (result, miss) = shard.with_miss(pin!(shard.read_cold(&file, &read))).await;
             drop(expected);
+            this.outbox.borrow_mut().note_miss(miss);
             match result {
                 Ok(answer) => {
                     shard.counters.borrow_mut().requests += 1;
@@ -321,7 +322,7 @@ impl Connection {
                 Ok(Done {})
             })?,
             Kind::Map if is_local => self.spawn_map(shard, head, async |this, shard, request: Map| {
-                shard.map(&this.file(shard, request.handle)?, request).await
+                shard.map(&this.file(shard, request.handle)?, request, || this.is_broken.get()).await
             })?,
             Kind::MapWrite if is_local => self.spawn_map(shard, head, async |this, shard, request: MapWrite| {
                 Ok((Done {}, shard.map_write(&this.file(shard, request.handle)?, request.index).await?))
@@ -382,7 +383,9 @@ impl Connection {
     ) -> Result<(), FrameError> {
         let (id, request) = (head.prelude.request_id, head.read()?);
         self.spawn_task(shard, R::KIND, id, move |this, shard| async move {
-            match work(&this, &shard, request).await {
+            let (result, miss) = shard.with_miss(pin!(work(&this, &shard, request))).await;
+            this.outbox.borrow_mut().note_miss(miss);
+            match result {
                 Ok((reply, descriptor)) => {
                     shard.counters.borrow_mut().requests += 1;
                     this.outbox.borrow_mut().reply_descriptor(R::KIND, id, &reply, descriptor);

@@ -11,7 +11,7 @@ const GROUPS: &[(&str, &[&str])] = &[
     ("Control the cache", &["df", "load", "free", "pin", "unpin", "quota", "ttl"]),
     ("Follow background work", &["job", "persist", "backlog", "lineage"]),
     ("Control access", &["user", "token", "whoami", "chmod", "chown", "getfacl", "setfacl", "tls"]),
-    ("Watch and diagnose", &["ui", "cluster", "top", "doctor", "bench"]),
+    ("Watch and diagnose", &["ui", "cluster", "top", "profile", "doctor", "bench"]),
     ("Maintain a cluster", &["masters", "workers", "config"]),
     ("Set up the shell", &["completion", "man"]),
 ];
