@@ -141,6 +141,20 @@ fn wrong_expired_and_revoked_tokens_get_the_same_refusal_and_none_is_stored() {
     }
 }
 
+/// A master that refused the token of an admitted client was taken for another cluster's, and retried until the timeout.
+#[test]
+fn a_client_that_reconnects_is_told_that_its_token_is_revoked() {
+    let mut team = Team::start(&[]);
+    let token = team.token("ada");
+    let ada = team.connect(&token, Config::default()).unwrap();
+    ada.whoami().unwrap();
+    team.admin.revoke_token(token.id().unwrap()).unwrap();
+    team.local.set_flag("--listen", &team.local.endpoint());
+    team.local.kill();
+    team.local.restart();
+    assert_eq!(status(ada.whoami()), Some(Status::Unauthenticated));
+}
+
 /// A client answers opens from its cache, and must stop doing so when its user loses the right to read.
 #[test]
 fn cached_opens_end_with_the_rights() {

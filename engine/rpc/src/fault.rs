@@ -1,7 +1,7 @@
 //! Why a request has failed.
 
 use crate::deadline::Deadline;
-use citius_wire::{Failure, FrameError, Status};
+use citius_wire::{Cause, Failure, FrameError, Status};
 use core::time::Duration;
 use std::io;
 
@@ -60,6 +60,7 @@ impl Fault {
     /// valid, such an error means that an unrelated server has taken over the address.
     pub(crate) fn unreachable_if_stranger(self) -> Self {
         match self.status() {
+            _ if matches!(&self, Self::Failed(refusal) if refusal.cause == Cause::EndedToken) => self,
             Status::Protocol | Status::Unauthenticated => Self::stranger(&self),
             _ => self,
         }

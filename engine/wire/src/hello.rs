@@ -27,7 +27,7 @@ use crate::codec::{Encoder, FrameBuffer, Head, Request};
 use crate::frame::{FRAME_BYTES_MAX, Flags, Kind};
 use crate::ids::{ClientId, Epoch, WorkerId};
 use crate::protection::{ChannelBinding, Protection};
-use crate::status::{Failure, Status};
+use crate::status::{Cause, Failure, Status};
 use crate::token::{Role, Token};
 use core::net::IpAddr;
 use rkyv::{Archive, Deserialize, Serialize};
@@ -236,8 +236,14 @@ impl ClientHandshake {
             }
             ClientState::AwaitsAdmission(transcript) => {
                 let Some((head, payload)) = input.next_frame()? else { return Ok(None) };
-                let Admission { mac, welcome } = head.read_reply::<Proof>().map_err(unproven)?;
-                if transcript.mac(SERVER_CONTEXT, &self.token) != mac {
+                let expected = transcript.mac(SERVER_CONTEXT, &self.token);
+                let Admission { mac, welcome } = match head.read_reply::<Proof>().map_err(unproven) {
+                    Err(refusal) if refusal.is_invalid_token() && expected == *payload => {
+                        return Err(refusal.caused_by(Cause::EndedToken));
+                    }
+                    reply => reply?,
+                };
+                if expected != mac {
                     let message = "the server cannot prove that it has the cluster's token: check the address";
                     return Err(Failure::new(Status::Unauthenticated, message));
                 }
@@ -271,6 +277,8 @@ pub struct ServerHandshake {
     request: (Kind, u64),
     protection: Protection,
     has_sign_in: bool,
+    /// The server's MAC, once the client has proven its token.
+    proof: Option<[u8; 32]>,
 }
 
 /// A client that has proven that it knows a valid token.
@@ -294,6 +302,7 @@ impl ServerHandshake {
             request: (Kind::Hello, REQUEST_ID),
             protection: Protection::Plain,
             has_sign_in: false,
+            proof: None,
         }
     }
 
@@ -349,7 +358,7 @@ impl ServerHandshake {
             return Err(Failure::invalid_token());
         };
         input.limit_frames(FRAME_BYTES_MAX);
-        let server_mac = transcript.mac(SERVER_CONTEXT, token).into();
+        let server_mac = *self.proof.insert(transcript.mac(SERVER_CONTEXT, token).into());
         Ok(Some(Authenticated { hello: hello.clone(), role: *role, server_mac, request_id }))
     }
 
@@ -360,8 +369,16 @@ impl ServerHandshake {
 
     /// Appends the reply that ends the handshake with a failure. Clients accept only the statuses that
     /// [`ClientHandshake::advance`] lists.
+    ///
+    /// The refusal of a revoked or expired token has the server's MAC as its payload. Otherwise the client could not tell
+    /// it from that of another cluster's server at the same address.
     pub fn refuse(&self, failure: &Failure, output: &mut Vec<u8>) {
-        Encoder::default().failure(output, self.request.0, self.request.1, failure);
+        let (kind, id) = self.request;
+        let Some(proof) = self.proof.filter(|_| failure.is_invalid_token()) else {
+            return Encoder::default().failure(output, kind, id, failure);
+        };
+        Encoder::default().encode(output, kind, Flags::REPLY.with(Flags::FAILED), id, failure, proof.len());
+        output.extend_from_slice(&proof);
     }
 
     /// Runs the whole handshake on a blocking stream. `admit` returns the welcome and its payload.
@@ -441,6 +458,7 @@ fn check_turn(input: &FrameBuffer) -> Result<(), Failure> {
 /// must not be able to claim that a file is missing, or to supply a new list of workers.
 fn unproven(Failure { status, message, cause, .. }: Failure) -> Failure {
     let is_refusal = matches!(status, Status::Unauthenticated | Status::Busy | Status::Unavailable);
+    let cause = if cause == Cause::EndedToken { Cause::InvalidToken } else { cause };
     Failure::new(if is_refusal { status } else { Status::Protocol }, message).caused_by(cause)
 }
 

@@ -139,6 +139,8 @@ pub enum Cause {
     TlsRequired,
     /// The peer uses another protocol version.
     OtherVersion,
+    /// As `InvalidToken`, from a server that has proven that it knows the token. It is never sent.
+    EndedToken,
 }
 
 /// A failure as it crosses the wire: its class, the words for the user, and the ring if that is what was wrong.
@@ -185,7 +187,7 @@ impl Failure {
 
     /// Whether this is [`Failure::invalid_token`].
     pub fn is_invalid_token(&self) -> bool {
-        self.cause == Cause::InvalidToken
+        matches!(self.cause, Cause::InvalidToken | Cause::EndedToken)
     }
 
     /// The refusal of an undamaged request whose kind, operation or value this release does not know. Nothing of it was

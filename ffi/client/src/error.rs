@@ -109,7 +109,7 @@ impl Error {
     /// Whether the token cannot be read, or the cluster has refused it. A program can then tell its user how to give it
     /// another one.
     pub fn is_about_token(&self) -> bool {
-        self.0.cause == Cause::InvalidToken
+        matches!(self.0.cause, Cause::InvalidToken | Cause::EndedToken)
     }
 
     /// Whether the master has passed on an error of an under-store. A `PermissionDenied` then concerns the mount's
