@@ -198,6 +198,20 @@ fn a_hanging_worker_is_passed_by_until_it_answers() {
     });
 }
 
+#[test]
+fn a_worker_that_only_clients_cannot_reach_is_named() {
+    let mut cluster = Cluster::start(1);
+    cluster.workers.push(worker_with(&cluster.master, None, &["--advertise", "127.0.0.1:1"]));
+    cluster.wait_live(2);
+    let client = cluster.client(Local::Never);
+    for i in 0..crate::identity::FILES {
+        put(cluster.data.path().join(i.to_string()), b"content");
+        assert_eq!(read(&client, &format!("/data/{i}")), b"content");
+    }
+    let words = "clients get no answer from the worker at 127.0.0.1:1,";
+    crate::identity::assert_degraded(&cluster.master, words, "citius_worker_passed_by");
+}
+
 /// A third worker joins while one client reads and another writes.
 #[test]
 fn join_of_a_worker_loses_no_data() {

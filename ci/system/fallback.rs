@@ -68,10 +68,7 @@ fn reads_go_on_while_the_master_is_dead_or_paused_and_see_the_bucket_as_it_is() 
     assert_eq!(read(&client, "/lake/dir/old"), b"replaced");
     lake.master.signal("CONT");
     client.mkdir("/elsewhere", false).unwrap();
-    poll("the cluster warns", || {
-        let warnings = client.cluster().unwrap().warnings.join("\n");
-        if warnings.contains("answered their reads in fallback") { Ok(()) } else { Err(warnings) }
-    });
+    crate::identity::assert_degraded(&lake.master, "answered their reads in fallback", "citius_fallback_recent");
 
     lake.master.kill();
     lake.prefix.delete("dir/new");

@@ -44,6 +44,20 @@ pub(crate) fn wait_for_warning(client: &Client, words: &str, is_expected: bool) 
     });
 }
 
+/// Waits for a warning, and checks that `citius doctor` has it too, and that the metric with this name is above 0.
+pub(crate) fn assert_degraded(master: &Process, words: &str, metric: &str) {
+    poll(&format!("{words:?} and {metric}"), || {
+        let (cluster, metrics) = (master.text(&["cluster"]), crate::full_disk::get(master, "/metrics"));
+        let is_raised = metrics.lines().any(|line| line.starts_with(metric) && !line.ends_with(" 0"));
+        (cluster.contains(words) && is_raised).then_some(()).ok_or(cluster)
+    });
+    // The doctor waits for each store that is away, so its timeout is short, and may be too short for a busy master.
+    poll("the doctor's finding", || {
+        let findings = String::from_utf8(master.try_run(&["doctor", "--timeout=1s"]).stdout).unwrap();
+        findings.contains(words).then_some(()).ok_or(findings)
+    });
+}
+
 pub(crate) fn address_of(worker: &Process, client: &Client) -> String {
     let id = std::fs::read_to_string(worker.home.join("worker")).unwrap();
     client

@@ -282,7 +282,7 @@ fn command_says_that_it_waits_for_a_mount_that_is_not_open() {
 
 #[test]
 fn pinned_and_read_only_files_outlast_the_bucket_but_nothing_is_reported_missing() {
-    use crate::identity::wait_for_warning;
+    use crate::identity::{assert_degraded, wait_for_warning};
     let prefix = Prefix::new("away/stale");
     prefix.put_all(["models/a/weights", "plain/f"].map(|name| (name.to_owned(), b"old".to_vec())));
     let mut proxy = Proxy::start(prefix.endpoint());
@@ -313,8 +313,7 @@ fn pinned_and_read_only_files_outlast_the_bucket_but_nothing_is_reported_missing
     std::thread::sleep(Duration::from_millis(1100));
 
     check_cached();
-    wait_for_warning(&client, "/lake is away", true);
-    assert!(!get(&local, "/metrics").contains("citius_mount_stale_answers_total{mount=\"/lake\"} 0"));
+    assert_degraded(&local, "/lake is away", "citius_mount_stale_answers_total{mount=\"/lake\"}");
     // A name that the listing lacks gets an error that no client retries.
     let error = read("/lake/plain/new").unwrap_err();
     assert!(error.status() == Status::UnderStore && error.to_string().contains("is away"), "{error}");

@@ -132,7 +132,7 @@ fn shards_share_the_memory() {
 /// The open of a named pipe waits for a writer, so pipes in the place of the block files stand for a disk that hangs.
 #[test]
 fn a_disk_that_hangs_is_passed_by_and_named_until_it_answers() {
-    use crate::identity::wait_for_warning;
+    use crate::identity::{assert_degraded, wait_for_warning};
     let disk = tempfile::tempdir().unwrap();
     let (local, data) =
         start("64MiB", "1", &["--tier", &format!("ssd={}:200MiB", disk.path().display()), "--eviction", "lru"]);
@@ -159,9 +159,8 @@ fn a_disk_that_hangs_is_passed_by_and_named_until_it_answers() {
         assert_eq!(found, content[..100]);
     });
     assert!(local.run(&["cat", "/data/read"]) == content && local.run(&["cat", "/data/loaded"]) == content);
-    wait_for_warning(&client, "does not answer", true);
+    assert_degraded(&local, "(tier ssd) of the worker", "citius_device_hung");
     assert!(local.text(&["cluster"]).contains(" HUNG "));
-    assert!(String::from_utf8_lossy(&local.try_run(&["doctor"]).stdout).contains("(tier ssd) of the worker"));
     let open = |path| std::fs::File::options().read(true).write(true).open(path).unwrap();
     let _writers = Vec::from_iter(blocks.iter().map(open));
     wait_for_warning(&client, "does not answer", false);

@@ -60,7 +60,9 @@ export class Server {
   /** Sets `link` and `origin`. After a stop it starts on the same HTTP port. */
   async start(...flags) {
     const http = this.origin ? new URL(this.origin).host : "127.0.0.1:0";
-    const args = ["local", "--listen=127.0.0.1:0", `--http-listen=${http}`, "--memory=512MiB", "--shards=1"];
+    const unset = (flag) => !flags.some((own) => own.split("=")[0] === flag.split("=")[0]);
+    const defaults = ["--listen=127.0.0.1:0", "--memory=512MiB"].filter(unset);
+    const args = ["local", `--http-listen=${http}`, "--shards=1", ...defaults];
     const child = (this.#local = this.spawn([...args, `--mount=/data=${this.path("data")}`, ...flags], {
       stdio: "pipe",
     }));

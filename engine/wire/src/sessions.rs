@@ -10,7 +10,7 @@
 //! A poll names its claims, so one that the client has forgotten expires although the client lives. Renewals are not
 //! logged. A new leader therefore gives each claim its whole timeout again.
 
-use crate::ids::{ClientId, FileKey, HoldId};
+use crate::ids::{ClientId, FileKey, HoldId, WorkerId};
 use crate::leases::{RecallPoll, Recalls};
 use crate::status::Failure;
 use crate::write_leases::WriteLeaseId;
@@ -60,6 +60,9 @@ pub struct Poll {
     /// Whether the master may delay its reply for [`RECALL_POLL_INTERVAL`](crate::RECALL_POLL_INTERVAL) while it has
     /// nothing to recall.
     pub can_wait: bool,
+    /// The workers that the client's reads have passed by since its last report, because they do not answer it.
+    #[rkyv(with = crate::Added<130>)]
+    pub hung_workers: Vec<WorkerId>,
 }
 
 /// The answer to a [`Poll`].

@@ -67,7 +67,7 @@ tests:
   - name: CitiusReadsInFallback
     interval: 1m
     input_series:
-      - { series: 'citius_fallback_requests_total', values: 3x29 4+1x30 }
+      - { series: 'citius_fallback_recent', values: 0x54 1x4 }
     promql_expr_test:
       - { eval_time: 29m, expr: ALERTS, exp_samples: [] }
       - eval_time: 59m
@@ -105,6 +105,17 @@ tests:
       - eval_time: 59m
         expr: count by (alertname) (ALERTS{alertstate="firing"})
         exp_samples: [{ labels: '{alertname="CitiusWorkerHung"}', value: 1 }]
+
+  - name: CitiusWorkerCutOff
+    interval: 1m
+    input_series:
+      - { series: 'citius_worker_passed_by{worker="w"}', values: 0x54 1 0x4 }
+      - { series: 'citius_worker_live{worker="w"}', values: 1x60 }
+    promql_expr_test:
+      - { eval_time: 29m, expr: ALERTS, exp_samples: [] }
+      - eval_time: 59m
+        expr: count by (alertname) (ALERTS{alertstate="firing"})
+        exp_samples: [{ labels: '{alertname="CitiusWorkerCutOff"}', value: 1 }]
 
   - name: CitiusDeviceHung
     interval: 1m

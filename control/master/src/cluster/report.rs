@@ -1,5 +1,6 @@
 //! Information about the cluster and its mounts for clients, HTTP and metrics. It contains no secrets.
 
+use std::net::IpAddr;
 use std::time::Instant;
 
 use citius_understore::Traffic;
@@ -121,12 +122,7 @@ impl Cluster {
         if !workers.iter().any(|worker| worker.live) {
             warnings.push("no worker is in the ring: nothing can be read or written; start `citius worker`".to_owned());
         }
-        warnings.extend(workers.iter().filter(|worker| self.is_silent(worker)).map(|worker| {
-            format!(
-                "the worker at {} sends no heartbeats, and will leave the ring unless it answers; check its host and network",
-                worker.data_address
-            )
-        }));
+        warnings.extend(workers.iter().filter_map(|worker| self.hang_warning(worker, viewer)));
         warnings.extend(workers.iter().filter(|worker| worker.live).flat_map(device_warnings));
         warnings.extend(self.leader.state(|state| loss_warning(&self.leader, state, viewer)));
         warnings.extend(self.writes.copy_warnings(viewer));
@@ -185,6 +181,26 @@ impl Cluster {
     /// Whether a worker of the ring has missed half of the heartbeats that end its membership.
     pub(crate) fn is_silent(&self, worker: &WorkerInfo) -> bool {
         worker.live && worker.seen_ms_ago > millis(self.worker_timeout() / 2)
+    }
+
+    /// The address of a client that gets no answer from a worker of the ring.
+    pub(crate) fn passed_by(&self, worker: &WorkerInfo) -> Option<IpAddr> {
+        if worker.live { self.leader.registry.passed_by(worker.worker, Instant::now()) } else { None }
+    }
+
+    fn hang_warning(&self, worker: &WorkerInfo, viewer: Viewer<'_>) -> Option<String> {
+        let address = &worker.data_address;
+        if self.is_silent(worker) {
+            return Some(format!(
+                "the worker at {address} sends no heartbeats, and will leave the ring unless it answers; check its host and \
+                 network"
+            ));
+        }
+        let client = viewer.cause(&self.passed_by(worker)?);
+        Some(format!(
+            "clients get no answer from the worker at {address}, so their reads pass it by and are not cached. The last was \
+             at {client}; check the worker's load and its `--advertise`, and run `citius doctor` on that client's machine"
+        ))
     }
 
     /// Returns warnings about writers that are blocked, either by a mount's backlog of unpersisted files or by a

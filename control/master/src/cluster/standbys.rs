@@ -138,7 +138,7 @@ impl Standbys {
         self.reports.lock().answered
     }
 
-    pub(super) fn warning(&self) -> Option<String> {
+    pub(crate) fn warning(&self) -> Option<String> {
         let (worker, at) = self.reports.lock().last_answerer.filter(|(_, at)| at.elapsed() < WARNING_DURATION)?;
         Some(format!(
             "clients could reach no master {} s ago, so worker {worker} answered their reads in fallback, and their \

@@ -135,6 +135,11 @@ impl MetricsPage {
                 "Requests that workers have answered in place of a master",
                 workers.standbys.answered(),
             ),
+            (
+                "fallback_recent",
+                "1 for five minutes after workers have reported such requests",
+                workers.standbys.warning().is_some().into(),
+            ),
             ("ring_epoch", "The epoch of the ring", cluster.epoch.0),
             ("workers_live", "Workers in the ring", cluster.workers.iter().filter(|worker| worker.live).count() as u64),
         ]);
@@ -195,6 +200,8 @@ impl MetricsPage {
         self.series("worker_live", "1 while a worker is in the ring", rows, |worker| u8::from(worker.live));
         let help = "1 while a worker of the ring sends no heartbeats";
         self.series("worker_silent", help, rows, |worker| u8::from(service.cluster.is_silent(worker)));
+        let help = "1 while clients report that they get no answer from a worker";
+        self.series("worker_passed_by", help, rows, |worker| u8::from(service.cluster.passed_by(worker).is_some()));
     }
 
     /// The tiers and devices of the live workers.

@@ -7,12 +7,13 @@
 //! reports as done.
 
 use std::collections::VecDeque;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use citius_wire::{
-    CacheUsage, Counters, DeviceUsage, Heartbeat, Incarnation, MountId, MountTraffic, RenamedFile, Ring, Task, Work,
-    WorkerId,
+    CacheUsage, Counters, DeviceUsage, Heartbeat, Incarnation, MountId, MountTraffic, RenamedFile, Ring, Task,
+    WORKERS_MAX, Work, WorkerId,
 };
 use hashbrown::{HashMap, HashSet};
 use parking_lot::Mutex;
@@ -27,6 +28,9 @@ pub(crate) const TASKS_PER_REPLY_MAX: usize = 4_096;
 const RENAMED_PER_REPLY_MAX: usize = 1_024;
 /// Largest task number that a worker may report as done. It leaves enough numbers that counting on never overflows.
 pub(crate) const TASK_NUMBER_MAX: u64 = u64::MAX / 2;
+
+/// For how long a client's report that it passes a worker by is shown. The client repeats it while it reads.
+const PASSED_BY_DURATION: Duration = Duration::from_secs(30);
 
 /// The workers that have contacted this master since it started.
 #[derive(Default)]
@@ -52,6 +56,8 @@ struct WorkerEntry {
     renamed: VecDeque<Arc<RenamedFile>>,
     /// The number of tasks that were dropped because the queue was full. `Work::Free` tasks are not counted.
     overflows: u64,
+    /// The last client that has reported the worker as hung, and when.
+    passed_by: Option<(IpAddr, Instant)>,
 }
 
 /// The last contact with a worker.
@@ -78,6 +84,7 @@ impl WorkerEntry {
             next_number: None,
             renamed: VecDeque::new(),
             overflows: 0,
+            passed_by: None,
         }
     }
 
@@ -195,6 +202,22 @@ impl WorkerRegistry {
         })
     }
 
+    /// Records that the client at an address gets no answer from these workers.
+    pub(crate) fn note_passed_by(&self, hung: &[WorkerId], client: IpAddr, now: Instant) {
+        let mut workers = self.workers.lock();
+        for worker in hung.iter().take(WORKERS_MAX) {
+            if let Some(entry) = workers.get_mut(worker) {
+                entry.passed_by = Some((client, now));
+            }
+        }
+    }
+
+    /// The address of a client whose reads have lately passed a worker by.
+    pub(crate) fn passed_by(&self, worker: WorkerId, now: Instant) -> Option<IpAddr> {
+        let (client, at) = self.workers.lock().get(&worker)?.passed_by?;
+        (now < at + PASSED_BY_DURATION).then_some(client)
+    }
+
     /// The number of writers that are waiting for memory on a worker. This is the lower of the counts in its last two
     /// heartbeats, so that brief waits are not reported.
     pub(crate) fn waiting_writers(&self, worker: WorkerId) -> u64 {
@@ -296,6 +319,17 @@ mod tests {
         assert!(registry.last_seen(WorkerId(1), Incarnation(1), now).is_some());
         registry.retain(|_| false, now + 2 * recent, recent);
         assert!(registry.last_seen(WorkerId(1), Incarnation(1), now).is_none());
+    }
+
+    #[test]
+    fn the_report_of_a_hung_worker_outlasts_its_heartbeats_and_then_expires() {
+        let registry = WorkerRegistry::default();
+        let (now, client) = (Instant::now(), IpAddr::from([10, 0, 0, 1]));
+        registry.register(WorkerId(1), Incarnation(1), now);
+        registry.note_passed_by(&[WorkerId(1), WorkerId(2)], client, now);
+        registry.heartbeat(&heartbeat(0), std::iter::empty(), now);
+        assert_eq!([1, 2].map(|id| registry.passed_by(WorkerId(id), now)), [Some(client), None]);
+        assert_eq!(registry.passed_by(WorkerId(1), now + PASSED_BY_DURATION), None);
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! Answers the poll of a client's session, which spans the logged state and that of scratch directories.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use citius_wire::{Claim, Outcome, Poll, Polled, RECALL_POLL_INTERVAL, RecallPoll, Standing};
 use tokio::time::timeout;
@@ -19,6 +19,9 @@ impl Service {
         if !poll.released.is_empty() {
             self.leader
                 .change_scratch(|files, _| poll.released.iter().flat_map(|id| files.release(client, *id)).collect());
+        }
+        if !poll.hung_workers.is_empty() {
+            self.leader.registry.note_passed_by(&poll.hung_workers, principal.peer.address, Instant::now());
         }
         let woken = poll.can_wait.then(|| leases.hold_poll(client));
         let mut polled = Polled {

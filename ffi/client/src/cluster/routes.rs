@@ -78,6 +78,12 @@ impl Routes {
         &self.members[shard.member].liveness
     }
 
+    /// The workers that reads pass by.
+    pub(crate) fn hung_workers(&self) -> Vec<WorkerId> {
+        let members = self.ring.members.iter().zip(&self.members);
+        members.filter(|(_, routes)| routes.liveness.is_hung()).map(|(member, _)| member.worker).collect()
+    }
+
     /// The worker that reads a block for a hung owner: that of this host, which may have a copy, or else the next owner.
     pub(crate) fn substitute(&self, place: Place, index: u32) -> Option<WorkerId> {
         let answers = |worker: &WorkerId| self.shard(*worker, 0).is_some_and(|shard| !self.liveness(shard).is_hung());

@@ -1,7 +1,8 @@
 //! The client's session: one background task renews its claims and its metadata leases, and brings their recalls.
 //!
 //! No call waits for that task. It polls about three times a second while the client uses metadata leases or has a
-//! write lease, and otherwise only when a claim is due. It ends when there is nothing to renew.
+//! write lease, and otherwise only when a claim is due. It ends when there is nothing to renew. A poll also
+//! names the workers that reads pass by: they may still send heartbeats, so only clients can tell the master.
 
 use super::fallback::Fallback;
 use crate::error::Error;
@@ -9,7 +10,7 @@ use crate::namespace::cache::MetadataCache;
 use citius_rpc::{Backoff, Deadline, Masters, Runtime, race};
 use citius_wire::{
     Batch, Claim, HoldId, Operation, Outcome, Poll, Polled, RECALL_POLL_INTERVAL, SESSION_TERM, Serial, Standing,
-    Status,
+    Status, WorkerId,
 };
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -48,6 +49,8 @@ struct Table {
     last_number: u64,
     /// The holds whose release is still to be sent, and the time to send them.
     released: Option<(Vec<HoldId>, Instant)>,
+    /// The hung workers that are still to be reported.
+    hung_workers: Vec<WorkerId>,
     task: Task,
 }
 
@@ -109,6 +112,14 @@ impl Session {
         }
     }
 
+    /// Names workers that do not answer this client in the next poll, and sends that soon.
+    pub(crate) fn report_hung(self: &Arc<Self>, workers: Vec<WorkerId>) {
+        let mut table = self.table.lock();
+        table.hung_workers = workers;
+        // Without a task, the report is lost. It is repeated while reads pass the workers by.
+        drop(self.run_by(&mut table, self.runtime.now()));
+    }
+
     /// Makes sure that the task looks at the table no later than `due`.
     fn run_by(self: &Arc<Self>, table: &mut Table, due: Instant) -> Result<(), Error> {
         match table.task {
@@ -164,7 +175,8 @@ impl Session {
         if released.len() > POLLED_MAX {
             table.released = Some((released.split_off(POLLED_MAX), release_at));
         }
-        if leases.is_none() && claims.is_empty() && released.is_empty() {
+        let hung_workers = core::mem::take(&mut table.hung_workers);
+        if leases.is_none() && claims.is_empty() && released.is_empty() && hung_workers.is_empty() {
             let dues = table.rows.values().filter_map(|row| row.due).chain(table.released.iter().map(|(_, at)| *at));
             let until = dues.min().map(|due| due.min(now + SLEEP_MAX));
             table.task = until.map_or(Task::None, Task::Sleeping);
@@ -173,7 +185,7 @@ impl Session {
         table.task = Task::Busy;
         let expects_recall = claims.iter().any(|claim| matches!(claim, Claim::Trees(_)));
         let can_wait = leases.map_or(expects_recall, |(_, can_wait)| can_wait) && claims.len() < POLLED_MAX;
-        Ok((Poll { leases: leases.map(|(leases, _)| leases), claims, released, can_wait }, numbers))
+        Ok((Poll { leases: leases.map(|(leases, _)| leases), claims, released, can_wait, hung_workers }, numbers))
     }
 
     /// Sends a poll once. If it fails, its releases are lost, and those holds expire by themselves.

@@ -50,12 +50,11 @@ groups:
           description: "Its under-store is away. `citius mount check` with this path shows the step that fails."
 
       - alert: CitiusReadsInFallback
-        expr: rate(citius_fallback_requests_total[5m]) > 0
-        for: 10m
+        expr: citius_fallback_recent == 1
         labels: { severity: warning }
         annotations:
-          summary: "Some clients of {{ $labels.instance }} reach no master"
-          description: "Workers answer their reads, and their writes fail. Check the network between clients and masters."
+          summary: "Some clients of {{ $labels.instance }} have reached no master"
+          description: "Workers answered their reads, and their writes waited. See `citius masters ls`, and check the network between clients and masters."
 
       - alert: CitiusMasterLagging
         expr: citius_masters_lagging > 0
@@ -79,6 +78,13 @@ groups:
         annotations:
           summary: "The worker {{ $labels.worker }} has stopped answering for a time"
           description: "Reads of persisted files pass it by, and other calls wait. Check the load, memory and network of its host."
+
+      - alert: CitiusWorkerCutOff
+        expr: max_over_time(citius_worker_passed_by[10m]) == 1 and citius_worker_live == 1
+        labels: { severity: warning }
+        annotations:
+          summary: "Clients get no answer from the worker {{ $labels.worker }}"
+          description: "Their reads pass it by, and are not cached. `citius cluster` names a client: run `citius doctor` on its machine."
 
       - alert: CitiusDeviceHung
         expr: max_over_time(citius_device_hung[10m]) == 1 and citius_device_failed == 0

@@ -1,0 +1,109 @@
+// The first page names each part that is away, and says what to do.
+
+import { execFileSync } from "node:child_process";
+import { once } from "node:events";
+import { openSync, readdirSync, rmSync, statSync } from "node:fs";
+import { createServer } from "node:http";
+import { after } from "node:test";
+import { browserTests, eventually } from "./browser.js";
+import { Server } from "./server.js";
+
+const MIB = 1024 ** 2;
+const MODIFIED = new Date(0).toUTCString();
+const NAMES = Array.from({ length: 24 }, (_, number) => `data/small/${number}`);
+
+const server = new Server();
+for (const name of NAMES) server.write(name, "content");
+server.write("data/block", Buffer.alloc(8 * MIB));
+server.write("data/filler", Buffer.alloc(62 * MIB));
+await server.start(`--tier=ssd=${server.path("ssd")}:200MiB`, "--eviction=lru", "--memory=64MiB");
+const test = await browserTests(server);
+
+/** Mounts a bucket in which `file` is the only object. `store.answer(response, serve)` can be replaced. */
+async function mountStore(path, ...flags) {
+  const store = { answer: (_, serve) => serve() };
+  const http = createServer(({ url }, response) =>
+    store.answer(response, () => {
+      if (url.includes("list-type")) response.end("<ListBucketResult><Name>b</Name></ListBucketResult>");
+      else if (url !== "/b/file") response.writeHead(404).end();
+      else response.writeHead(200, { "content-length": 1, etag: '"1"', "last-modified": MODIFIED }).end("x");
+    }),
+  );
+  await once(http.listen(0, "127.0.0.1"), "listening");
+  after(() => http.close().closeAllConnections());
+  const endpoint = `endpoint=http://127.0.0.1:${http.address().port}`;
+  const options = [endpoint, "allow_http=true", "region=r", "access_key_id=id", "secret_access_key=secret"];
+  await server.run(
+    "mount",
+    "add",
+    path,
+    "s3://b",
+    "--read-only",
+    ...options.map((it) => `--option=aws_${it}`),
+    ...flags,
+  );
+  return store;
+}
+
+/** Repeats an action until the page has a warning with this text. */
+const warnsAfter = (page, text, action) =>
+  eventually(async () => {
+    await action();
+    await page.locator(".notice.warning").getByText(text).first().waitFor({ timeout: 1000 });
+  });
+
+async function addWorker(name, ...flags) {
+  const [{ endpoints }] = await server.json("cluster");
+  const reach = [`--master=${endpoints.rpc}`, `--token-file=${server.path("home/token")}`];
+  const sizes = ["--data-listen=127.0.0.1:0", "--memory=64MiB", "--shards=1"];
+  const worker = server.spawn(["worker", `--home=${server.path(name)}`, ...reach, ...sizes, ...flags]);
+  await eventually(() => server.read(`${name}/endpoint`));
+  return worker;
+}
+
+test("a store that is away", {}, async (user, page) => {
+  const store = await mountStore("/away", "--sync-interval=1s");
+  await server.run("cat", "/away/file");
+  store.answer = (response) => response.destroy();
+  await warnsAfter(page, "/away is away, so cached files", () => server.run("cat", "/away/file"));
+  await user.sees("citius mount check /away");
+  await server.run("mount", "rm", "/away");
+});
+
+test("a disk that hangs", {}, async (user, page) => {
+  await server.run("load", "/data/block");
+  await server.run("load", "/data/filler");
+  await server.run("free", "/data/filler");
+  // The open of a named pipe waits for a writer.
+  const files = readdirSync(server.path("ssd"), { recursive: true }).map((name) => server.path(`ssd/${name}`));
+  const block = files.find((path) => Math.floor(statSync(path).size / MIB) === 8);
+  rmSync(block);
+  execFileSync("mkfifo", [block]);
+  await warnsAfter(page, /\(tier ssd\) .* does not answer/, () => server.run("cat", "/data/block"));
+  await user.follow("Workers");
+  await user.sees("Hung");
+  openSync(block, "r+");
+});
+
+test("a master that was away, and a worker that hangs", { failures: /net::ERR_|503/ }, async (user, page) => {
+  await mountStore("/lake");
+  const worker = await addWorker("near");
+  await server.run("cat", "/lake/file");
+  const [{ endpoints }] = await server.json("cluster");
+  await server.stop();
+  await user.sees("Cannot reach Citius");
+  await server.run("cat", "/lake/file");
+  await server.start(`--listen=${endpoints.rpc}`);
+  await user.sees("answered their reads in fallback");
+  await user.sees("2 workers");
+  worker.kill("SIGSTOP");
+  await user.sees("sends no heartbeats", page.locator(".notice.warning"));
+  await user.sees("has left the cluster");
+});
+
+test("a worker that only clients cannot reach", {}, async (user, page) => {
+  await addWorker("far", "--advertise=127.0.0.1:1", "--host-name=far");
+  const read = () => server.run("cat", ...NAMES.map((name) => `/${name}`));
+  await warnsAfter(page, "Clients get no answer from the worker at 127.0.0.1:1", read);
+  await user.audit("cut-off");
+});
