@@ -94,7 +94,7 @@ impl Proxy {
         *self.state.delay.lock().unwrap() = delay;
     }
 
-    fn open(&mut self) {
+    pub(crate) fn open(&mut self) {
         // Processes that were being started when the old listener was closed have inherited it, and keep the port busy
         // for a moment.
         let listener =

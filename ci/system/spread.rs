@@ -131,6 +131,29 @@ fn a_host_keeps_what_it_reads() {
     assert_eq!(hosts.fetches(), 0);
 }
 
+/// Regression: what one worker copied from another counted as read by a program, and as a hit.
+#[test]
+fn each_byte_counts_once_and_at_the_worker_of_its_reader() {
+    let hosts = Hosts::new("counted", 2, &[4 * MIB; 12]);
+    for pass in 1..=2 {
+        let client = hosts.client(Some(0));
+        for (number, content) in hosts.files.iter().enumerate() {
+            assert!(*client.open(&format!("/lake/file{number}")).unwrap().map().unwrap() == **content);
+        }
+        let expected = [(0, 0), (pass * 48, 48)];
+        poll("the workers have counted the pass", || {
+            let counters = client.cluster().unwrap().workers.into_iter().map(|worker| worker.counters);
+            let mut counted = Vec::from_iter(counters.map(|of| (of.read_bytes >> 20, of.missed_bytes >> 20)));
+            counted.sort_unstable();
+            (counted == expected).then_some(()).ok_or(format!("{counted:?}"))
+        });
+    }
+    let cluster = hosts.master.json(&["cluster"]);
+    assert_eq!(cluster["totals"]["saved_bytes"], 48 * MIB);
+    let predicted = cluster["sizing"]["predictions"][2]["hit_ratio"].as_f64().unwrap();
+    assert!((predicted - 0.5).abs() < 0.02, "{predicted}");
+}
+
 #[test]
 fn a_load_everywhere_reads_the_store_once() {
     let mut hosts = Hosts::new("everywhere", 3, &[MODEL_BYTES, 1000, 0]);
@@ -202,11 +225,10 @@ fn a_copier_leaves_a_source_that_is_slow() {
     let (address, rate) = &links[slow];
     rate.store(300_000, Relaxed);
     map(copier);
-    // The slow worker must have served the file only once, for `map(slow)` above. The limit of 75 MiB is a little more
-    // than the file's size.
+    // The slow worker must have sent only a small part of the file.
     let workers = hosts.master.client().cluster().unwrap().workers;
     let source = workers.iter().find(|worker| worker.data_address == *address).unwrap();
-    assert!(source.counters.read_bytes < 75 * MIB as u64 && hosts.fetches() == 0, "{source:?}");
+    assert!(source.counters.peer_read_bytes < 5 * MIB as u64 && hosts.fetches() == 0, "{source:?}");
 }
 
 #[test]

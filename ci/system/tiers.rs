@@ -129,6 +129,27 @@ fn shards_share_the_memory() {
     assert_eq!(local.json(&["stat", "/data/x"])["cached_bytes"], 100 * MIB);
 }
 
+/// Regression: the start of a block, which a reader gets from the disk, counted again when it mapped the block.
+#[test]
+fn bytes_that_are_read_from_a_disk_and_then_mapped_count_once() {
+    let disk = tempfile::tempdir().unwrap();
+    let (local, data) =
+        start("64MiB", "1", &["--tier", &format!("ssd={}:200MiB", disk.path().display()), "--eviction", "lru"]);
+    put_zeros(&data.path().join("read"), 32);
+    put_zeros(&data.path().join("filler"), 62);
+    for [command, path] in [["load", "/data/read"], ["load", "/data/filler"], ["free", "/data/filler"]] {
+        local.run(&[command, path]);
+    }
+    let client = local.client();
+    let file = client.open("/data/read").unwrap();
+    file.read_exact_at(&mut [0; 4096], 0).unwrap();
+    let _map = file.map().unwrap();
+    let counters = poll("the map is counted", || {
+        Some(client.cluster().unwrap().workers[0].counters).filter(|counters| counters.maps > 0).ok_or(String::new())
+    });
+    assert_eq!((counters.read_bytes, counters.missed_bytes), (32 << 20, 0));
+}
+
 /// The open of a named pipe waits for a writer, so pipes in the place of the block files stand for a disk that hangs.
 #[test]
 fn a_disk_that_hangs_is_passed_by_and_named_until_it_answers() {

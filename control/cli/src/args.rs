@@ -304,9 +304,10 @@ pub(crate) enum Command {
     ///
     /// It lists each directory with everything below it, other mounts included.
     Du(DuArgs),
-    /// Show the size and use of each cache tier.
+    /// Show the size and use of each cache tier, and the hit ratio that other sizes would have.
     ///
-    /// The figures are sums over all live workers. Under-stores are not included.
+    /// The figures are sums over all live workers. Under-stores are not included. The hit ratios are predicted from a
+    /// sample of the recent reads. As JSON, they are in the field `sizing` of `citius cluster`.
     #[command(before_help = "Examples:
   citius df
   citius df --json | jq .used_bytes")]

@@ -1,8 +1,9 @@
 // The first page names each part that is away, and says what to do.
 
+import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
 import { once } from "node:events";
-import { openSync, readdirSync, rmSync, statSync } from "node:fs";
+import { openSync, readdirSync, rmSync, statSync, truncateSync } from "node:fs";
 import { createServer } from "node:http";
 import { after } from "node:test";
 import { browserTests, eventually } from "./browser.js";
@@ -68,6 +69,39 @@ test("a store that is away", {}, async (user, page) => {
   await warnsAfter(page, "/away is away, so cached files", () => server.run("cat", "/away/file"));
   await user.sees("citius mount check /away");
   await server.run("mount", "rm", "/away");
+});
+
+test("a store whose key is revoked, until it works again", {}, async (user, page) => {
+  const store = await mountStore("/revoked", "--sync-interval=0");
+  store.answer = (response) => response.writeHead(403).end();
+  await assert.rejects(server.run("cat", "/revoked/file"));
+  await user.sees("The under-store of /revoked fails its requests");
+  await user.sees("citius mount set");
+  await user.audit("revoked");
+  await user.follow("Mounts");
+  await user.sees("Failing", user.find("row", /^\/revoked/));
+  store.answer = (_, serve) => serve();
+  await user.follow("Overview");
+  await user.sees("Everything is working");
+  store.answer = (_, serve) => setTimeout(serve, 600);
+  await warnsAfter(page, "The under-store of /revoked is slow", () => server.run("cat", "/revoked/file"));
+  await server.run("mount", "rm", "/revoked");
+});
+
+test("a cache that is too small", {}, async (user) => {
+  const paths = Array.from({ length: 12 }, (_, number) => `data/large/${number}`);
+  for (const path of paths) {
+    server.write(path, "");
+    truncateSync(server.path(path), 32 * MIB);
+  }
+  for (let pass = 0; pass < 2; pass++) {
+    const reader = server.spawn(["cat", ...paths.map((path) => `/${path}`)]);
+    reader.ref();
+    assert.deepEqual(await once(reader, "exit"), [0, null]);
+  }
+  await user.sees(/The cache is too small: .* with 264 MiB, and would be \d+% with 528 MiB/);
+  await user.sees(/^\s*[45]\d(\.\d)?%\s*2×\s*528 MiB/, user.find("region", "Predicted hit ratio by cache size"));
+  await user.audit("too-small");
 });
 
 test("a disk that hangs", {}, async (user, page) => {

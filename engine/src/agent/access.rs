@@ -4,7 +4,7 @@
 //! - For a local-folder under-store, the master confirms that it sees the same directory as this worker. This check
 //!   runs regularly, after a change of leader, and before a write if the directory was replaced.
 //! - Any other under-store runs its own health check if it could not be opened. If other workers exist, it also does so
-//!   after a request has failed or gone unanswered.
+//!   after a request has failed or gone unanswered. A lone worker does so only to close an open circuit breaker.
 //!
 //! A failed check is repeated until it succeeds. Meanwhile this worker reads the mount through other workers, and the
 //! master assigns the mount's writes to them.
@@ -16,8 +16,8 @@ use crate::error::stopping;
 use bytes::Bytes;
 use citius_understore::{Folder, UnderStore};
 use citius_wire::{
-    AccessReport, Claims, Failure, FileKey, FolderComparison, FolderId, FolderSample, MountId, Operation, Outcome,
-    ReadMode, Status,
+    AccessReport, BreakerState, Claims, Failure, FileKey, FolderComparison, FolderId, FolderSample, MountId, Operation,
+    Outcome, ReadMode, Status,
 };
 use futures::future::join_all;
 use parking_lot::Mutex;
@@ -175,8 +175,12 @@ impl SharedWorkerState {
         let is_due = |&(mount, access): &(MountId, &Arc<Access>)| {
             let store = view.store(mount).ok();
             let is_folder = store.is_some_and(|store| store.folder().is_some());
-            let is_silent =
-                || self.has_peers() && store.is_some_and(|store| !store.traffic().silence_reason().is_empty());
+            let is_silent = || {
+                store.map(|store| store.traffic()).is_some_and(|traffic| {
+                    !traffic.silence_reason().is_empty()
+                        && (self.has_peers() || traffic.totals().breaker != BreakerState::Closed)
+                })
+            };
             let interval = if is_folder && is_new_leader {
                 Duration::ZERO
             } else if view.fault(mount).is_some() || is_silent() {
@@ -232,10 +236,11 @@ impl SharedWorkerState {
         if let Some(folder) = store.folder() {
             return self.compare_folder(mount, &*store, &folder, access).await;
         }
-        Ok(match timeout(CHECK_TIMEOUT, store.check()).await {
+        let fault = match timeout(CHECK_TIMEOUT, store.check()).await {
             Ok(checked) => checked.err().map(|error| error.to_string()),
             Err(_) => Some(format!("{} did not answer within {CHECK_TIMEOUT:?}", store.uri())),
-        })
+        };
+        Ok(if self.has_peers() || access.fault().is_some() { fault } else { None })
     }
 
     fn reopen(&self, mount: MountId) {

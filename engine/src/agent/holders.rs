@@ -83,11 +83,16 @@ impl Absences {
 
 impl SharedWorkerState {
     /// Finds a worker from which to copy a block that this worker does not own. Returns `None` if this worker must read
-    /// the under-store itself.
+    /// the under-store itself. The number is [`FoundSource::unused_bytes`].
     ///
     /// A worker asks only workers that come before it in the block's placement order. So two workers never wait for
     /// each other, even if they disagree about the cluster's members.
-    pub(crate) async fn find_source(&self, claims: &Claims, index: u32, failed: Vec<WorkerId>) -> Option<Holder> {
+    pub(crate) async fn find_source(
+        &self,
+        claims: &Claims,
+        index: u32,
+        failed: Vec<WorkerId>,
+    ) -> Option<(Holder, u32)> {
         let file = Attach { capability: claims.sign(&self.signing_key().ok()?) };
         let request = FindSource { file, index, copier: self.worker, failed };
         let view = self.view();
@@ -103,9 +108,9 @@ impl SharedWorkerState {
             };
             let Some(answer) = answer else { continue };
             // The error can be dropped. If the under-store has failed, this worker's own fetch will report it.
-            let FoundSource { worker } = answer.ok()?;
+            let FoundSource { worker, unused_bytes } = answer.ok()?;
             let peer = self.view().ring.member(worker).map_or(owner, |member| shard_for(member, claims.place, index));
-            return Some(Holder { peer, mode: ReadMode::IfCopied });
+            return Some((Holder { peer, mode: ReadMode::IfCopied }, unused_bytes));
         }
         None
     }

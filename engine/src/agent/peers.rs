@@ -54,9 +54,7 @@ impl Peers {
     /// `token` is the cluster's, although the client token would be admitted: any client could answer that one as a
     /// worker.
     pub(super) fn new(network: &'static dyn Runtime, token: Token, worker: WorkerId) -> Self {
-        let mut client = [0xff; 16];
-        client[..8].copy_from_slice(&worker.0.to_le_bytes());
-        let dialer = Dialer::new(network, token, ClientId(client));
+        let dialer = Dialer::new(network, token, ClientId::of_peer(worker));
         Self {
             next_cleanup: Mutex::new(Deadline::on(&Tokio, CLEANUP_INTERVAL)),
             shards: citius_rpc::Peers::new(Arc::new(dialer)),

@@ -26,6 +26,7 @@
 //! | `pins` | how much memory pins may take, and which blocks no name leads to |
 //! | `file_maps` | how much memory open and mapped files may take |
 //! | `pin_schedule` | when the pinned files are listed, and loaded again |
+//! | `prediction` | nothing: simulates other sizes of the cache |
 //! | `entries` | nothing: the table of copies, and its sums |
 //!
 //! Invariants, which `simulation` checks against a model of the shards and devices:
@@ -44,6 +45,7 @@ mod memory;
 mod pin_schedule;
 mod pins;
 pub mod policy;
+mod prediction;
 mod preload;
 mod rules;
 mod scratch;
@@ -61,6 +63,7 @@ pub(crate) use event::{
 pub use event::{ListedFile, PinListing, PinState};
 pub(crate) use heat::{DeviceRead, Heat};
 pub use pin_schedule::{PinRound, PinSchedule};
+pub(crate) use prediction::{Access, AccessKind, Predictor, Reads, Sampler};
 pub(crate) use scratch::ScratchRoom;
 
 use citius_wire::{BlockId, FileKey, MountId, RuleUsage};

@@ -5,43 +5,43 @@ use core::ops::Range;
 
 /// A set of grains. It needs no allocation for a block of one page.
 #[derive(Clone, Debug)]
-pub(super) enum GrainSet {
+pub(crate) enum GrainSet {
     Page(u64),
     Pages(Box<[u64]>),
 }
 
 impl GrainSet {
     /// An empty set for a block of `grains` grains.
-    pub(super) fn new(grains: u32) -> Self {
+    pub(crate) fn new(grains: u32) -> Self {
         if grains as usize <= GRAINS_PER_PAGE {
             return Self::Page(0);
         }
         Self::Pages(vec![0; (grains as usize).div_ceil(GRAINS_PER_PAGE)].into())
     }
 
-    pub(super) fn insert(&mut self, grains: Range<u32>) {
+    pub(crate) fn insert(&mut self, grains: Range<u32>) {
         self.for_words(grains, |word, mask| *word |= mask);
     }
 
-    pub(super) fn remove(&mut self, grains: Range<u32>) {
+    pub(crate) fn remove(&mut self, grains: Range<u32>) {
         self.for_words(grains, |word, mask| *word &= !mask);
     }
 
-    pub(super) fn contains_all(&self, grains: Range<u32>) -> bool {
+    pub(crate) fn contains_all(&self, grains: Range<u32>) -> bool {
         let words = self.words();
         masks(grains).all(|(index, mask)| words[index] & mask == mask)
     }
 
-    pub(super) fn contains_any(&self, grains: Range<u32>) -> bool {
+    pub(crate) fn contains_any(&self, grains: Range<u32>) -> bool {
         let words = self.words();
         masks(grains).any(|(index, mask)| words[index] & mask != 0)
     }
 
-    pub(super) fn contains(&self, grain: u32) -> bool {
+    pub(crate) fn contains(&self, grain: u32) -> bool {
         self.words()[grain as usize / GRAINS_PER_PAGE] & (1 << (grain as usize % GRAINS_PER_PAGE)) != 0
     }
 
-    pub(super) fn len(&self) -> u32 {
+    pub(crate) fn len(&self) -> u32 {
         self.words().iter().map(|word| word.count_ones()).sum()
     }
 
@@ -64,7 +64,7 @@ impl GrainSet {
 }
 
 /// The grains that contain bytes of `range`.
-pub(super) fn grains_of(range: &Range<u32>) -> Range<u32> {
+pub(crate) fn grains_of(range: &Range<u32>) -> Range<u32> {
     if range.is_empty() {
         return 0..0;
     }

@@ -17,3 +17,4 @@ pub use block_index::{BlockIndex, Fetch, Hit, Located, Miss};
 pub use checksum::{SectorCrcs, sector_crcs, verify_sectors};
 pub use entry::BlockStat;
 pub(crate) use entry::{join_adjacent, sectors_of};
+pub(crate) use grains::{GrainSet, grains_of};

@@ -85,7 +85,7 @@ pub(crate) async fn serve(shard: Rc<Shard>, accepted: Accepted) {
         socket,
         transport,
         caller,
-        handles: RefCell::default(),
+        handles: RefCell::new(Handles::of(caller.client)),
         outbox: RefCell::new(Outbox::new(tls)),
         warm_reads: RefCell::default(),
         is_blocked: Cell::new(false),

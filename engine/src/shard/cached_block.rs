@@ -1,13 +1,14 @@
 //! A block in the index of a shard, with its entry in the cache. The types here report to the cache when they are
 //! created, changed and dropped, so no path through the driver can forget to.
 
+use super::read_sample::ShardSample;
 use super::shared_cache::SharedCache;
-use crate::cache::{Arrival, EntryId, Event, FilePath, Key, Purpose, Retention, Size, WriterId};
+use crate::cache::{AccessKind, Arrival, EntryId, Event, FilePath, Key, Purpose, Retention, Size, WriterId};
 use crate::tier::mem::Memory;
 use citius_wire::{BlockId, Place};
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeSet, HashMap};
-use std::ops::Deref;
+use std::ops::{Deref, Range};
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
 
@@ -28,6 +29,7 @@ pub(super) struct CacheLink {
     pub(super) unused: Unused,
     /// Bytes that were fetched for readers, and that readers have got.
     pub(super) missed_bytes: Cell<u64>,
+    pub(super) sample: RefCell<ShardSample>,
 }
 
 /// Fetches for readers that nobody has read.
@@ -40,6 +42,7 @@ pub(super) struct Unused {
 impl CacheLink {
     pub(super) fn new(shared: Arc<SharedCache>, shard: u16) -> Rc<Self> {
         Rc::new(Self {
+            sample: RefCell::new(ShardSample::new(&shared.sample)),
             shared,
             shard,
             entries: RefCell::default(),
@@ -55,10 +58,12 @@ impl CacheLink {
     /// Sends events, after the reads since the last ones.
     pub(super) fn send(&self, events: impl IntoIterator<Item = Event>) {
         self.batch.update(|batch| batch + 1);
+        self.sample.borrow_mut().hand_on();
         self.shared.send(self.reread.borrow_mut().drain(..).map(Event::Read).chain(events));
     }
 
     pub(super) fn send_reads(&self) {
+        self.sample.borrow_mut().hand_on();
         if !self.reread.borrow().is_empty() {
             self.send([]);
         }
@@ -113,6 +118,7 @@ impl CacheLink {
                 Arrival::Fetched(_) => Retention::Clean,
                 Arrival::Written(_, retention) => retention,
             }),
+            is_extra: Cell::new(false),
             holds: Cell::new(0),
             shares: Cell::new(0),
             read_end: Cell::new(0),
@@ -159,6 +165,7 @@ pub(super) struct CacheEntry {
     link: Rc<CacheLink>,
     size: Cell<Size>,
     retention: Cell<Retention>,
+    is_extra: Cell<bool>,
     holds: Cell<u32>,
     shares: Cell<u32>,
     /// End of the last read.
@@ -187,23 +194,48 @@ impl CacheEntry {
         }
     }
 
-    /// Counts bytes that a reader has got. Those that it gets twice can hide unused ones.
-    pub(super) fn count_served(&self, bytes: usize) {
+    /// Counts bytes that a program has got, and returns how many of them were missed. Those that it gets twice can hide
+    /// unused ones.
+    pub(super) fn count_served(&self, bytes: usize) -> u32 {
         self.served_bytes.update(|sum| sum + bytes as u64);
+        let missed_bytes = self.take_unused(bytes);
+        self.link.missed_bytes.update(|sum| sum + u64::from(missed_bytes));
+        missed_bytes
+    }
+
+    /// Ends the count of up to `bytes` as unused, and returns how many there were.
+    pub(super) fn take_unused(&self, bytes: usize) -> u32 {
         let requests = self.unused.requests.get();
         let bytes = self.unused.bytes.get().min(bytes as u64);
         for unused in [&self.unused, &self.link.unused] {
             unused.requests.update(|sum| sum - requests);
             unused.bytes.update(|sum| sum - bytes);
         }
-        self.link.missed_bytes.update(|sum| sum + bytes);
+        bytes as u32
     }
 
     /// Counts a map of the whole block, and returns the bytes that it stands for. A reader often gets the start of a
-    /// block over its socket and maps the block then, so the map only completes the current pass.
-    pub(super) fn count_mapped(&self, length: u32) -> u64 {
-        self.count_served(length as usize);
-        u64::from(length) - self.served_bytes.take() % u64::from(length)
+    /// block over its socket and maps the block then, so the map only completes the current pass. That start
+    /// may have come from a disk tier.
+    pub(super) fn count_mapped(&self, length: u32, bytes_from_disk: u64) -> u64 {
+        let bytes = u64::from(length) - (self.served_bytes.get() + bytes_from_disk) % u64::from(length);
+        self.record_whole_read(length);
+        self.served_bytes.set(0);
+        self.link.sample.borrow_mut().count_read(bytes);
+        bytes
+    }
+
+    /// Records that a program has the whole block, and reads it unseen.
+    pub(super) fn record_whole_read(&self, length: u32) {
+        self.record_read(length);
+        self.sample(length, 0..length, AccessKind::Read, self.count_served(length as usize));
+    }
+
+    /// Offers a use of the block to the prediction of hit ratios, unless its owner does that, or it has no under-store.
+    pub(super) fn sample(&self, length: u32, range: Range<u32>, kind: AccessKind, missed_bytes: u32) {
+        if !self.is_extra() && !self.is_dirty() {
+            self.link.sample.borrow_mut().record(self.block.get(), length, range, kind, missed_bytes);
+        }
     }
 
     /// Records the first read of a block, which may have been fetched ahead. Later reads that have to wait are no
@@ -235,10 +267,11 @@ impl CacheEntry {
     }
 
     pub(super) fn is_extra(&self) -> bool {
-        self.link.extras.borrow().contains(&self.id)
+        self.is_extra.get()
     }
 
     pub(super) fn set_extra(&self, is_extra: bool) {
+        self.is_extra.set(is_extra);
         let mut ids = self.link.extras.borrow_mut();
         let has_changed = if is_extra { ids.insert(self.id) } else { ids.remove(&self.id) };
         if has_changed {

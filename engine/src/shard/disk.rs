@@ -44,6 +44,11 @@ impl DiskFiles {
         let open_max = descriptors.clamp(1, OPEN_FILES_MAX);
         Self { open: RefCell::default(), open_max, is_sweeping: Cell::new(false), buffers: Rc::default(), lent }
     }
+
+    /// Resets and returns [`DiskFile::served_bytes`], if the block's file is open.
+    pub(super) fn take_served(&self, block: BlockId) -> u64 {
+        self.open.borrow().get(&block).map_or(0, |file| file.served_bytes.take())
+    }
 }
 
 /// The file of a block, opened by its first read.
@@ -51,6 +56,8 @@ pub(super) struct DiskFile {
     pub(super) stored: Arc<StoredBlock>,
     opened: tokio::sync::OnceCell<(Rc<File>, Vec<u32>)>,
     is_used: Cell<bool>,
+    /// Bytes that readers have got from it since its block was last mapped.
+    pub(super) served_bytes: Cell<u64>,
 }
 
 impl DiskFile {
@@ -82,7 +89,8 @@ impl Shard {
             let mut count = 0..;
             open.retain(|_, _| count.next().is_some_and(|count| count % 4 != 0));
         }
-        let file = Rc::new(DiskFile { stored, opened: tokio::sync::OnceCell::new(), is_used: Cell::new(false) });
+        let (opened, is_used, served_bytes) = Default::default();
+        let file = Rc::new(DiskFile { stored, opened, is_used, served_bytes });
         open.insert(wanted.block, Rc::clone(&file));
         if !self.disk.is_sweeping.replace(true) {
             self.executor.spawn(Rc::clone(self).sweep_disk_files());
@@ -176,7 +184,6 @@ impl Shard {
             if mode == ReadMode::Refetch {
                 verify(bytes.bytes(), crcs)?;
             }
-            self.counters.borrow_mut().read_bytes += range.len() as u64;
             Ok(ColdReply {
                 reply: ReadReply { offset: wanted.offset(), crcs: crcs.into() },
                 payload: vec![bytes.into()],

@@ -6,7 +6,7 @@
 
 use super::cached_block::CachedBlock;
 use super::{AttachedFile, Shard};
-use crate::cache::{EntryId, Event, Key, Retention};
+use crate::cache::{AccessKind, EntryId, Event, Key, Retention};
 use crate::index::BlockStat;
 use crate::tier::mem::Memory;
 use citius_wire::units::BLOCK_BYTES_DEFAULT;
@@ -157,6 +157,8 @@ impl Shard {
             if let Some(cached) = self.blocks.borrow().memory(block) {
                 cached.entry.block.set(block);
                 cached.entry.set_retention(Retention::Clean);
+                let length = self.blocks.borrow().stat(block).map_or(0, |stat| stat.length);
+                cached.entry.sample(length, 0..length, AccessKind::Fill, 0);
                 self.keep(block);
             }
         }

@@ -18,7 +18,7 @@ use super::fetch::Fill;
 use super::read::{ColdReply, not_cached};
 use super::{AttachedFile, BlockRange, Shard};
 use crate::agent::HeldBlock;
-use crate::cache::Purpose;
+use crate::cache::{AccessKind, Purpose};
 use crate::spread::{Demand, Sources};
 use citius_wire::{BlockId, ClientId, Failure, FindSource, FoundSource, Read, ReadMode, Ring, Status};
 use lru::LruCache;
@@ -65,7 +65,7 @@ impl Shard {
         self.wait_for_fetches(wanted).await?;
         let must_copy = !self.is_cached(wanted) && (mode == ReadMode::Copy || self.count_miss(wanted));
         let _hold = if must_copy { Some(self.fetch_missing(file, wanted, Fill::Copy).await?) } else { None };
-        self.read_cached(wanted).inspect(|_| self.counters.borrow_mut().hits += 1).ok_or_else(|| not_cached(wanted))
+        self.read_cached(file, wanted, mode).inspect(|_| self.count_hit(file)).ok_or_else(|| not_cached(wanted))
     }
 
     /// Counts a cache miss on another worker's block. Returns whether to copy the block here now: if enough bytes have
@@ -106,10 +106,15 @@ impl Shard {
             self.counters.borrow_mut().misses += 1;
             self.fetch_missing(&file, &wanted, Fill::Ahead(Purpose::Load)).await?;
         }
+        // The copier's readers get the bytes that were fetched, so they miss them there.
+        let length = wanted.block_length;
+        let entry = self.blocks.borrow().memory(wanted.block).map(|cached| Rc::clone(&cached.entry));
+        let unused_bytes = entry.map_or(0, |entry| entry.take_unused(length as usize));
+        self.cache.sample.borrow_mut().record(wanted.block, length, 0..length, AccessKind::Read, unused_bytes);
         let worker = self.worker_state()?.worker;
         let mut spreading = self.spreading.borrow_mut();
         let sources = spreading.sources.get_or_insert_mut(wanted.block, || Sources::new(worker));
-        Ok(FoundSource { worker: sources.assign(request.copier, &request.failed) })
+        Ok(FoundSource { worker: sources.assign(request.copier, &request.failed), unused_bytes })
     }
 
     /// Counts a read from another host towards the block's popularity, and decides whether to serve it here.

@@ -116,7 +116,7 @@ impl Shard {
                 let is_store_local = store.is_some_and(|store| store.local().is_some());
                 if hold.is_extra() && file.token.is_some() && !is_store_local && self.disk_file(file, wanted).is_none()
                 {
-                    self.start_copy(FetchTask::new(file, wanted, memory, hold.hold()), wanted);
+                    self.start_copy(FetchTask::new(file, wanted, memory, hold.hold()), wanted, fill);
                 } else {
                     self.start_fetches(file, is_store_local, wanted, range, fill);
                 }

@@ -4,7 +4,7 @@
 
 use citius_understore::{StorePath, VersionToken};
 use citius_wire::units::{SECTOR_BYTES, block_length};
-use citius_wire::{Access, BlockId, Claims, Failure, Handle, MacKey, Origin, Status, TRANSFER_BYTES_MAX};
+use citius_wire::{Access, BlockId, Claims, ClientId, Failure, Handle, MacKey, Origin, Status, TRANSFER_BYTES_MAX};
 use std::ops::Range;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -20,6 +20,8 @@ pub(crate) struct AttachedFile {
     pub(crate) path: StorePath,
     /// The version that fetches are conditional on. `None` if the file is in no under-store.
     pub(crate) token: Option<VersionToken>,
+    /// Whether a worker reads it, and not a program.
+    pub(crate) is_for_peer: bool,
 }
 
 /// The handles of one connection.
@@ -27,15 +29,21 @@ pub(crate) struct AttachedFile {
 pub(crate) struct Handles {
     slots: Vec<Option<Rc<AttachedFile>>>,
     free: Vec<u32>,
+    are_for_peer: bool,
 }
 
 impl Handles {
+    pub(crate) fn of(client: ClientId) -> Self {
+        Self { are_for_peer: client.is_peer(), ..Self::default() }
+    }
+
     /// Checks a capability and assigns a handle to it.
     ///
     /// # Errors
     /// As [`AttachedFile::check`]; `Busy` past [`HANDLES_MAX`].
     pub(crate) fn attach(&mut self, capability: &[u8], keys: &[MacKey], now_ms: u64) -> Result<Handle, Failure> {
-        let attached = Rc::new(AttachedFile::check(capability, keys, now_ms)?);
+        let attached =
+            Rc::new(AttachedFile { is_for_peer: self.are_for_peer, ..AttachedFile::check(capability, keys, now_ms)? });
         let slot = match self.free.pop() {
             Some(slot) => slot,
             None if self.slots.len() < HANDLES_MAX => {
@@ -118,7 +126,7 @@ impl AttachedFile {
             }
             Origin::Memory { .. } | Origin::Backlog { .. } | Origin::Writer { .. } | Origin::Handover(_) => None,
         };
-        Ok(Self { claims: Arc::new(claims), path, token })
+        Ok(Self { claims: Arc::new(claims), path, token, is_for_peer: false })
     }
 
     /// Whether it is an `async-through` file that was not persisted when it was opened.

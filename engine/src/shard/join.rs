@@ -141,6 +141,7 @@ impl Shard {
         self.counters.borrow_mut().maps += 1;
         self.counters.borrow_mut().hits += 1;
         self.counters.borrow_mut().read_bytes += file.claims.length;
+        self.cache.sample.borrow_mut().count_read(file.claims.length);
         Ok(descriptor)
     }
 
@@ -351,8 +352,7 @@ impl Shard {
             JoinStep::Mark(is_in_map, reply) => {
                 if let Some(cached) = self.blocks.borrow().memory(block) {
                     // The worker does not see passthrough reads, so the open counts as one read of the whole block.
-                    cached.entry.record_read(cached.memory.length() as u32);
-                    cached.entry.count_served(cached.memory.length());
+                    cached.entry.record_whole_read(cached.memory.length() as u32);
                     let _ = reply.send(cached.entry.set_in_file_map(is_in_map));
                 }
             }

@@ -6,7 +6,7 @@ use super::join::Layout;
 use super::memory::failure_of;
 use super::read::not_cached;
 use super::{AttachedFile, BlockRange, Shard};
-use crate::cache::{Event, FilePath, Purpose};
+use crate::cache::{AccessKind, Event, FilePath, Purpose};
 use crate::tier::mem::{BlockMem, JoinState, MemError, Memory};
 use citius_wire::{Counters, Failure, LoadReason, Map, MapMode, Mapped, Status};
 use std::mem::discriminant;
@@ -67,10 +67,10 @@ impl Shard {
                     hold.set_in_file_map(false);
                     return Err(refusal);
                 }
-                hold.record_read(wanted.block_length);
                 self.counters.borrow_mut().maps += 1;
                 outcome(&mut self.counters.borrow_mut());
-                self.counters.borrow_mut().read_bytes += hold.count_mapped(wanted.block_length);
+                let bytes = hold.count_mapped(wanted.block_length, self.disk.take_served(wanted.block));
+                self.counters.borrow_mut().read_bytes += bytes;
                 return Ok(exported);
             }
         }
@@ -96,6 +96,7 @@ impl Shard {
         };
         let placed = self.place_in_joined_file(file, &wanted).await;
         let hold = self.retry_after_refresh(async || self.load_rested(file, &wanted, mode, Fill::Load).await).await?;
+        hold.sample(wanted.block_length, wanted.range.clone(), AccessKind::Fill, 0);
         self.cache.send([Event::Loaded(hold.id, FilePath::new(file.claims.mount, &file.claims.path))]);
         if let Some(refusal) = self.cache.shared.ask(|cache| cache.pin_refusal(hold.id)) {
             self.cache.shared.ask(|cache| cache.check_pin_share(hold.id))?;

@@ -9,6 +9,7 @@
 //! | `handles` | capability handles: what a connection may do, and the byte range of a request (pure) |
 //! | `in_flight` | which readers wait for which fetch (pure) |
 //! | `read` | serves warm and cold reads |
+//! | `read_sample` | collects reads for the prediction of hit ratios |
 //! | `fetch` | fetches missing grains into pages |
 //! | `page_sink` | receives them from a remote store, on tokio's thread |
 //! | `peer_fetch` | fetches them from other workers that have them |
@@ -59,6 +60,7 @@ mod page_sink;
 mod peer_fetch;
 mod put;
 mod read;
+mod read_sample;
 mod relay;
 mod scratch;
 mod shared_block;

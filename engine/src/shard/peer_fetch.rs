@@ -75,7 +75,7 @@ impl Shard {
 
     /// Starts to copy the missing parts of a block from another worker. The parts are marked as in flight first. If a
     /// third worker asks this one for those parts meanwhile, it then waits for them instead of getting a cache miss.
-    pub(super) fn start_copy(self: &Rc<Self>, task: FetchTask, wanted: &BlockRange) {
+    pub(super) fn start_copy(self: &Rc<Self>, task: FetchTask, wanted: &BlockRange, fill: Fill) {
         let whole = BlockRange { range: 0..wanted.block_length, ..*wanted };
         if self.indexed(task.hold.id).is_none() {
             return;
@@ -85,15 +85,19 @@ impl Shard {
         let fetches: Vec<_> = missing.into_iter().flat_map(|run| pieces(run, PIECE_BYTES)).filter_map(begin).collect();
         fetches.iter().for_each(|_| self.in_flight.start(whole.block));
         let this = Rc::clone(self);
-        self.executor.spawn_in(Queue::Background, async move { this.copy(&task, &whole, fetches).await });
+        self.executor.spawn_in(Queue::Background, async move { this.copy(&task, &whole, fetches, fill).await });
     }
 
-    async fn copy(self: &Rc<Self>, task: &FetchTask, whole: &BlockRange, mut left: Vec<Fetch>) {
+    async fn copy(self: &Rc<Self>, task: &FetchTask, whole: &BlockRange, mut left: Vec<Fetch>, fill: Fill) {
         let mut tried = Vec::new();
         while !left.is_empty()
             && tried.len() < SOURCES_MAX
-            && let Some(source) = self.ask_for_source(&task.file, whole.block.index, tried.clone()).await
+            && let Some((source, unused_bytes)) =
+                self.ask_for_source(&task.file, whole.block.index, tried.clone()).await
         {
+            if unused_bytes > 0 && !matches!(fill, Fill::Load) {
+                task.hold.count_fetch(unused_bytes as usize);
+            }
             left = self.copy_from(&source, task, left).await;
             tried.push(source.worker());
         }
@@ -109,7 +113,7 @@ impl Shard {
         self.start_fetches(&task.file, false, whole, whole.range.clone(), Fill::Copy);
     }
 
-    async fn ask_for_source(&self, file: &AttachedFile, index: u32, failed: Vec<WorkerId>) -> Option<Holder> {
+    async fn ask_for_source(&self, file: &AttachedFile, index: u32, failed: Vec<WorkerId>) -> Option<(Holder, u32)> {
         let claims = Arc::clone(&file.claims);
         self.on_agent(|worker_state| async move { Ok(worker_state.find_source(&claims, index, failed).await) })
             .await

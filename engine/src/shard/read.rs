@@ -6,11 +6,11 @@
 //!
 //! All other reads are cold: they may wait, and their reply does not refer to the index.
 
-use super::cached_block::CachedBlock;
+use super::cached_block::{CacheEntry, CachedBlock};
 use super::disk::DiskFile;
 use super::fetch::{Destination, Fetched, Fill, Use, no_source_failure, pieces};
 use super::{AttachedFile, BlockRange, Shard};
-use crate::cache::{FilePath, Purpose};
+use crate::cache::{AccessKind, FilePath, Purpose};
 use crate::executor::Queue;
 use crate::index::{Located, verify_sectors};
 use crate::io_queue::Span;
@@ -29,8 +29,16 @@ pub(crate) struct WarmRead {
     pub(crate) id: u64,
     pub(crate) file: Rc<AttachedFile>,
     pub(crate) read: Read,
-    block_start: u64,
+    wanted: BlockRange,
     located: Located,
+}
+
+/// Where the bytes of a reply were found.
+#[derive(Clone, Copy)]
+enum Source<'a> {
+    Memory(&'a CacheEntry),
+    Disk(&'a DiskFile),
+    UnderStore,
 }
 
 /// The reply to a cold read.
@@ -74,7 +82,7 @@ impl Shard {
         else {
             return Ok(None);
         };
-        Ok(Some(WarmRead { id, file: Rc::clone(file), read: *read, block_start: wanted.block_start, located }))
+        Ok(Some(WarmRead { id, file: Rc::clone(file), read: *read, wanted, located }))
     }
 
     /// Answers the located reads. Reads whose block was evicted meanwhile stay in `warm_reads`.
@@ -83,11 +91,10 @@ impl Shard {
         warm_reads.retain(|read| {
             let Some(hit) = blocks.hit(&read.located) else { return true };
             let range = hit.range.start as usize..hit.range.end as usize;
-            let view = ReadReplyView { offset: read.block_start + u64::from(hit.range.start), crcs: hit.crcs };
+            let view = ReadReplyView { offset: read.wanted.block_start + u64::from(hit.range.start), crcs: hit.crcs };
             self.counters.borrow_mut().requests += 1;
-            self.counters.borrow_mut().hits += 1;
-            self.counters.borrow_mut().read_bytes += range.len() as u64;
-            hit.memory.entry.count_served(range.len());
+            self.count_read(&read.file, &read.wanted, read.read.mode, Source::Memory(&hit.memory.entry));
+            self.count_hit(&read.file);
             outbox.reply_with(Kind::Read, read.id, &view, [hit.memory.memory.span(range)]);
             false
         });
@@ -101,9 +108,9 @@ impl Shard {
         let wanted =
             file.read_range(read.offset, read.length, |block| Some(self.blocks.borrow().stat(block)?.length))?;
         if self.verify_kept(wanted.block).await
-            && let Some(answer) = self.read_cached(&wanted)
+            && let Some(answer) = self.read_cached(file, &wanted, read.mode)
         {
-            self.counters.borrow_mut().hits += 1;
+            self.count_hit(file);
             return Ok(answer);
         }
         if read.mode == ReadMode::Refetch {
@@ -112,7 +119,7 @@ impl Shard {
         if let Some(disk_file) = self.disk_file(file, &wanted).filter(|disk| disk.stored.file.contains(&wanted.range))
             && let Some(answer) = self.read_stored(file, &wanted, read.mode, &disk_file).await
         {
-            self.counters.borrow_mut().disk_hits += 1;
+            self.counters.borrow_mut().disk_hits += u64::from(!file.is_for_peer);
             return Ok(answer);
         }
         if read.mode == ReadMode::Resident && file.is_pending() {
@@ -199,7 +206,9 @@ impl Shard {
                 }
             });
         }
-        self.unless_hung(file, disk_file, self.serve_from_disk(disk_file, wanted, mode)).await.ok()?
+        let answer = self.unless_hung(file, disk_file, self.serve_from_disk(disk_file, wanted, mode)).await.ok()??;
+        self.count_read(file, wanted, mode, Source::Disk(disk_file));
+        Some(answer)
     }
 
     async fn read_missing(
@@ -215,7 +224,9 @@ impl Shard {
         {
             return Ok(answer);
         }
-        self.read_uncached(file, wanted).await
+        let answer = self.read_uncached(file, wanted).await?;
+        self.count_read(file, wanted, mode, Source::UnderStore);
+        Ok(answer)
     }
 
     /// Brings the bytes into memory, and answers from there. Returns `None` if they cannot be cached.
@@ -225,18 +236,17 @@ impl Shard {
         wanted: &BlockRange,
     ) -> Result<Option<ColdReply>, Failure> {
         match self.fetch_missing(file, wanted, Fill::Read).await {
-            Ok(_hold) => Ok(self.read_cached(wanted)),
+            Ok(_hold) => Ok(self.read_cached(file, wanted, ReadMode::Cache)),
             Err(failure) if failure.status == Status::NoSpace => Ok(None),
             Err(failure) => Err(failure),
         }
     }
 
-    pub(super) fn read_cached(&self, wanted: &BlockRange) -> Option<ColdReply> {
+    pub(super) fn read_cached(&self, file: &AttachedFile, wanted: &BlockRange, mode: ReadMode) -> Option<ColdReply> {
         let blocks = self.blocks.borrow();
         let hit = blocks.lookup(wanted.block, wanted.range.start, wanted.range.end - wanted.range.start).ok()?;
         let range = hit.range.start as usize..hit.range.end as usize;
-        self.counters.borrow_mut().read_bytes += range.len() as u64;
-        hit.memory.entry.count_served(range.len());
+        self.count_read(file, wanted, mode, Source::Memory(&hit.memory.entry));
         Some(ColdReply {
             reply: ReadReply { offset: wanted.block_start + u64::from(hit.range.start), crcs: hit.crcs.into() },
             payload: vec![hit.memory.memory.span(range)],
@@ -249,9 +259,38 @@ impl Shard {
             return Err(no_source_failure(file, wanted.block));
         }
         let fetched = self.fetch_into(file, &mut Destination::Buffer(wanted, Use::Reply)).await?;
-        self.counters.borrow_mut().read_bytes += wanted.range.len() as u64;
-        self.cache.missed_bytes.update(|sum| sum + wanted.range.len() as u64);
         Ok(ColdReply::of(wanted, fetched))
+    }
+
+    pub(super) fn count_hit(&self, file: &AttachedFile) {
+        self.counters.borrow_mut().hits += u64::from(!file.is_for_peer);
+    }
+
+    /// Counts the bytes of a reply. Those for another worker count there, when a program reads them.
+    fn count_read(&self, file: &AttachedFile, wanted: &BlockRange, mode: ReadMode, source: Source<'_>) {
+        let BlockRange { block, block_length, ref range, .. } = *wanted;
+        let bytes = range.end - range.start;
+        if file.is_for_peer {
+            self.counters.borrow_mut().peer_read_bytes += u64::from(bytes);
+            return;
+        }
+        self.counters.borrow_mut().read_bytes += u64::from(bytes);
+        self.cache.sample.borrow_mut().count_read(bytes.into());
+        let kind = if mode == ReadMode::NoCache { AccessKind::ReadWithoutCaching } else { AccessKind::Read };
+        let missed_bytes = match source {
+            Source::Memory(entry) => {
+                return entry.sample(block_length, range.clone(), kind, entry.count_served(range.len()));
+            }
+            Source::Disk(disk_file) => {
+                disk_file.served_bytes.update(|sum| sum + u64::from(bytes));
+                0
+            }
+            Source::UnderStore => bytes,
+        };
+        self.cache.missed_bytes.update(|sum| sum + u64::from(missed_bytes));
+        if file.token.is_some() {
+            self.cache.sample.borrow_mut().record(block, block_length, range.clone(), kind, missed_bytes);
+        }
     }
 
     /// Checks cached bytes after a reader reported a checksum mismatch, and drops the block if the cached copy is

@@ -4,6 +4,7 @@
 //! open file of a device. Nothing blocks under it.
 
 use super::join_schedule::JoinSchedule;
+use super::read_sample::WorkerSample;
 use super::{ShardInbox, ShardMessage};
 use crate::agent::HeldBlock;
 use crate::cache::policy::{Eviction, TierChoice};
@@ -38,6 +39,7 @@ pub(crate) struct SharedCache {
     /// The memfds that clients are asked to unmap.
     pub(super) recalled: watch::Sender<Recalled>,
     pub(super) joins: JoinSchedule,
+    pub(super) sample: Arc<WorkerSample>,
     number_next: AtomicU64,
 }
 
@@ -146,6 +148,7 @@ impl SharedCache {
             }
         }
         let tier_names = tiers.iter().map(|tier| tier.name.clone()).collect();
+        let capacity_bytes = memory_bytes + devices.iter().map(|device| device.capacity_bytes).sum::<u64>();
         let cache = Cache::new(&CacheConfig { memory_bytes, memfds_max, eviction, devices, tier_names, tier_choice });
         let this = Arc::new(Self {
             state: Mutex::new(State { cache, shards: Vec::new(), waiters: HashMap::new(), stored: HashMap::new() }),
@@ -154,6 +157,7 @@ impl SharedCache {
             must_cache: SharedPool::new(SharedLimit::MustCacheBytes, memory_bytes),
             joins: JoinSchedule::default(),
             recalled: watch::Sender::new(Recalled { version: 1, inodes: Vec::new() }),
+            sample: WorkerSample::new(eviction, capacity_bytes),
             number_next: AtomicU64::new(0),
         });
         for (number, disk) in this.disks.iter().enumerate() {
@@ -430,8 +434,9 @@ impl SharedCache {
         }
     }
 
-    /// The use of devices, pins and quotas.
+    /// The use of devices, pins and quotas, and the predicted misses.
     pub(crate) fn usage(&self) -> CacheUsage {
+        let prediction = self.sample.predict(self.memory_bytes + self.disk_bytes());
         let state = self.lock();
         let usage = |(number, disk): (usize, &Disk)| {
             let (used_bytes, blocks) = state.cache.device_usage(number);
@@ -451,6 +456,10 @@ impl SharedCache {
                 },
             }
         };
-        CacheUsage { devices: self.disks.iter().enumerate().map(usage).collect(), rules: state.cache.rule_usage() }
+        CacheUsage {
+            devices: self.disks.iter().enumerate().map(usage).collect(),
+            rules: state.cache.rule_usage(),
+            prediction,
+        }
     }
 }

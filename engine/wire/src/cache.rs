@@ -120,6 +120,36 @@ pub struct CacheUsage {
     pub devices: Vec<DeviceUsage>,
     /// The bytes that each rule covers.
     pub rules: Vec<RuleUsage>,
+    /// The misses that it would have had with other sizes.
+    #[rkyv(with = crate::Added<133>)]
+    pub prediction: Prediction,
+}
+
+/// The sizes of a cache for which misses are predicted, as multiples of its present size.
+pub const PREDICTED_SIZES: [f64; 6] = [0.25, 0.5, 1.0, 2.0, 4.0, 8.0];
+
+/// Recent reads, and their predicted misses. Older reads count less. Only the sum over all workers gives a ratio,
+/// because the owner of a block counts the misses of the programs that read a copy of it.
+#[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Prediction {
+    /// The bytes that programs have read.
+    pub read_bytes: u64,
+    /// The bytes that they would have missed at each of the [`PREDICTED_SIZES`].
+    pub missed_bytes: [u64; PREDICTED_SIZES.len()],
+}
+
+impl Prediction {
+    /// Adds the prediction of another worker. Sums saturate, because the numbers come from the network.
+    pub fn add(&mut self, other: &Self) {
+        self.read_bytes = self.read_bytes.saturating_add(other.read_bytes);
+        self.missed_bytes = core::array::from_fn(|i| self.missed_bytes[i].saturating_add(other.missed_bytes[i]));
+    }
+
+    /// The hit ratio at each size, from 0 to 1; `None` without reads.
+    pub fn hit_ratios(&self) -> Option<[f64; PREDICTED_SIZES.len()]> {
+        let ratio = |missed| self.read_bytes.saturating_sub(missed) as f64 / self.read_bytes as f64;
+        (self.read_bytes > 0).then(|| self.missed_bytes.map(ratio))
+    }
 }
 
 /// One device of a disk tier.

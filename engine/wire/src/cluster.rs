@@ -213,7 +213,7 @@ counters! {
     disk_hits,
     /// Reads that waited for an under-store.
     misses,
-    /// Bytes sent to readers, and those of the blocks that they mapped.
+    /// Bytes sent to programs, and those of the blocks that they mapped.
     read_bytes,
     /// Bytes received from writers.
     written_bytes,
@@ -239,6 +239,9 @@ counters! {
     unused_bytes,
     /// The part of `read_bytes` that was fetched for its reader, on demand or ahead.
     missed_bytes,
+    /// Bytes sent to workers: for copies, and for uploads. They are neither hits nor misses.
+    #[rkyv(with = crate::Added<132>)]
+    peer_read_bytes,
 }
 
 #[cfg(test)]

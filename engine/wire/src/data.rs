@@ -177,6 +177,9 @@ pub struct FindSource {
 pub struct FoundSource {
     /// A worker that has the block, or is getting it.
     pub worker: WorkerId,
+    /// The bytes of the block that were fetched for readers, and that none has got yet. They are the copier's misses.
+    #[rkyv(with = crate::Added<131>)]
+    pub unused_bytes: u32,
 }
 
 /// Appends the payload to one block of a file being written. Each byte is written once, from the start of the block to

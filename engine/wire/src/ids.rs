@@ -84,6 +84,16 @@ id128! {
 }
 
 impl ClientId {
+    /// The id of a worker as a client of other workers.
+    pub fn of_peer(worker: WorkerId) -> Self {
+        Self((u128::from(u64::MAX) << 64 | u128::from(worker.0)).to_le_bytes())
+    }
+
+    /// Whether this is an id of [`Self::of_peer`].
+    pub fn is_peer(self) -> bool {
+        self.0[8..] == [0xff; 8]
+    }
+
     /// The id of a worker as a client of the master. Each run has its own, and so its own serial numbers.
     pub fn of_worker(worker: WorkerId, incarnation: Incarnation) -> Self {
         Self((u128::from(incarnation.0) << 64 | u128::from(worker.0)).to_le_bytes())

@@ -120,8 +120,8 @@ pub use backlog::{
     BacklogInfo, PENDING_LISTED_MAX, PendingInfo, PendingKind, PersistJob, PersistOrders, PersistReport, conflict_name,
 };
 pub use cache::{
-    CACHE_RULES_MAX, CacheRule, CacheRuleInfo, CacheUsage, DeviceState, DeviceUsage, MEMORY_TIER, ReadType, RuleUsage,
-    TierUsage, is_at_or_below, split,
+    CACHE_RULES_MAX, CacheRule, CacheRuleInfo, CacheUsage, DeviceState, DeviceUsage, MEMORY_TIER, PREDICTED_SIZES,
+    Prediction, ReadType, RuleUsage, TierUsage, is_at_or_below, split,
 };
 pub use capability::{Access, CAPABILITY_BYTES_MAX, Claims, MAC_BYTES, MacKey, Origin, ShardAddress, WriteType};
 pub use checkup::{CheckedAbility, CheckedStep, MountCheckup, StepResult};

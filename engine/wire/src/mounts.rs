@@ -44,6 +44,9 @@ pub struct MountInfo {
     /// Whether this is the default mount at `/`: a folder in the home of the first master.
     #[rkyv(with = crate::Added<121>)]
     pub is_default_root: bool,
+    /// How the open under-store fails its requests, if it does.
+    #[rkyv(with = crate::Added<135>)]
+    pub failure: Option<String>,
 }
 
 impl MountInfo {

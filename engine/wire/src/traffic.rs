@@ -54,7 +54,8 @@ impl Latency {
         Self::upper_bound_us(self.buckets.iter().position(reached)?)
     }
 
-    fn add(&mut self, more: &Self) {
+    /// Adds the times of other requests.
+    pub fn add(&mut self, more: &Self) {
         // Buckets beyond the last one mean nothing: these came over the wire.
         let known = more.buckets.len().min(LATENCY_BUCKETS);
         if self.buckets.len() < known {

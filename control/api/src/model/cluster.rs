@@ -1,6 +1,6 @@
 //! The cluster, its workers and their tiers.
 
-use super::{Health, Master, Mount};
+use super::{Health, Master, Mount, Sizing};
 use citius_client::{BacklogInfo, ClusterInfo, DeviceState, DeviceUsage, MEMORY_TIER, TierUsage, WorkerInfo};
 use citius_wire::{InterfaceTraffic, MountTraffic};
 use serde::Serialize;
@@ -32,6 +32,8 @@ pub struct Cluster {
     pub totals: Totals,
     /// The tiers of all live workers, fastest first.
     pub tiers: Vec<Tier>,
+    /// The hit ratios that other sizes of the cache would have.
+    pub sizing: Sizing,
     /// Files that wait to be persisted.
     pub backlog: Backlog,
     /// Traffic of S3 endpoints and POSIX mounts since the leader took over.
@@ -217,6 +219,7 @@ impl Cluster {
             inodes: info.inodes,
             health: Health::new(&info.warnings, &workers),
             totals: Totals::new(&stores, reread_bytes, |name| live().map(|worker| worker.counter(name)).sum()),
+            sizing: Sizing::new(&info.prediction, tiers.iter().map(|tier| tier.capacity_bytes).sum()),
             tiers,
             backlog: info.backlog.into(),
             interfaces: info.interfaces.into_iter().map(Interface::from).collect(),

@@ -12,6 +12,7 @@ mod master;
 mod mount;
 mod sample;
 mod setting;
+mod sizing;
 
 pub use access::{IssuedToken, LimitUse, Permissions, TokenInfo, User};
 pub use cluster::{Backlog, Cluster, Device, Endpoints, Interface, Tier, Totals, Worker, WorkerTier};
@@ -23,3 +24,4 @@ pub use master::{Master, MasterRole};
 pub use mount::{Ability, Checkup, Latency, Mount, Step, Traffic};
 pub use sample::Sample;
 pub use setting::{Setting, Source};
+pub use sizing::{PredictedHits, Sizing};

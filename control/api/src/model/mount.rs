@@ -28,6 +28,9 @@ pub struct Mount {
     /// Why the master cannot open its under-store, if it is degraded.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub degraded_reason: Option<String>,
+    /// How its under-store fails its requests, if it does.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub failure: Option<String>,
 }
 
 /// The use of a scratch directory.
@@ -146,6 +149,7 @@ impl From<MountInfo> for Mount {
             under_store: (*info.traffic).into(),
             scratch: info.scratch.map(Into::into),
             degraded_reason: info.degraded_reason,
+            failure: info.failure,
         }
     }
 }

@@ -40,6 +40,7 @@ fn print(cluster: &Cluster, out: &mut dyn Write) -> io::Result<()> {
     let hits =
         totals.hit_ratio.map_or(String::new(), |ratio| format!("{:.1}% of the read bytes were hits; ", 100.0 * ratio));
     writeln!(out, "cache   {hits}saved {saved}; unused read-ahead took {unused}")?;
+    super::df::print_shortage(&cluster.sizing, out)?;
     for warning in &cluster.warnings {
         writeln!(out, "warning: {}", escape_unprintable(warning))?;
     }

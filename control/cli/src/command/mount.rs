@@ -113,6 +113,7 @@ pub(crate) fn as_table(mounts: &[Mount]) -> String {
                         format!("{} {} of {}", mount.uri, human_bytes(usage.used_bytes), human_bytes(usage.size_bytes))
                     }
                     None if mount.degraded_reason.is_some() => escape_unprintable(&mount.uri) + " (degraded)",
+                    None if mount.failure.is_some() => escape_unprintable(&mount.uri) + " (failing)",
                     None => escape_unprintable(&mount.uri),
                 },
                 if mount.read_only { "read-only" } else { "read-write" }.to_owned(),

@@ -126,6 +126,7 @@ mod tests {
             attributed_paths: 0,
             holds_back: false,
             is_default_root: false,
+            failure: None,
             inherits_permissions: true,
             scratch: None,
             degraded_reason: None,

@@ -68,7 +68,7 @@ fn drain(client: &Client, global: &GlobalArgs, listed: WorkerStatus) -> Result<W
     let mut served_bytes = None;
     let mut has_served_more = || {
         let worker = client.cluster()?.workers.into_iter().find(|worker| worker.worker == id);
-        let bytes = worker.map(|worker| worker.counters.read_bytes);
+        let bytes = worker.map(|worker| (worker.counters.read_bytes, worker.counters.peer_read_bytes));
         Ok::<_, CliError>(std::mem::replace(&mut served_bytes, bytes) != bytes)
     };
     let mut status = listed;

@@ -54,6 +54,26 @@ tests:
         expr: count by (alertname) (ALERTS{alertstate="firing"})
         exp_samples: [{ labels: '{alertname="CitiusUnderStoreDown"}', value: 1 }]
 
+  - name: CitiusUnderStoreFailing
+    interval: 1m
+    input_series:
+      - { series: 'citius_mount_failing{mount="/m"}', values: 0x29 1x30 }
+    promql_expr_test:
+      - { eval_time: 29m, expr: ALERTS, exp_samples: [] }
+      - eval_time: 31m
+        expr: count by (alertname) (ALERTS{alertstate="firing"})
+        exp_samples: [{ labels: '{alertname="CitiusUnderStoreFailing"}', value: 1 }]
+
+  - name: CitiusWorkersWithoutStore
+    interval: 1m
+    input_series:
+      - { series: 'citius_mount_faulty_workers{mount="/m"}', values: 0x29 1x30 }
+    promql_expr_test:
+      - { eval_time: 29m, expr: ALERTS, exp_samples: [] }
+      - eval_time: 31m
+        expr: count by (alertname) (ALERTS{alertstate="firing"})
+        exp_samples: [{ labels: '{alertname="CitiusWorkersWithoutStore"}', value: 1 }]
+
   - name: CitiusServingStale
     interval: 1m
     input_series:

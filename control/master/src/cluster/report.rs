@@ -34,6 +34,7 @@ impl Cluster {
         {
             *reason = viewer.cause(reason);
         }
+        infos.iter_mut().for_each(|info| info.failure = self.mounts.health.failure(info.mount, viewer));
         infos
     }
 
@@ -88,6 +89,7 @@ impl Cluster {
         let interfaces = self.interfaces.lock().totals(self.leader.now_ms());
         ClusterInfo {
             interfaces,
+            prediction: self.leader.registry.prediction(&self.leader.current_ring()),
             cluster,
             release: RELEASE.to_owned(),
             epoch,
@@ -130,22 +132,7 @@ impl Cluster {
             let reason = degraded_reason.as_ref()?;
             Some(format!("the mount at {path} is degraded, retrying: {reason}; run `citius mount check {path}`"))
         }));
-        for MountInfo { mount, path, uri, traffic, .. } in mounts {
-            // If the master can reach the store, the problem lies with some workers, so the warning names their faults.
-            let reached = self.leader.stores.get(*mount).filter(|mounted| {
-                mounted.open().is_some_and(|store| store.traffic().silence_reason().is_empty())
-                    && !self.mounts.is_in_home(mounted)
-            });
-            if let Some(faults) = reached.and_then(|mounted| self.mounts.describe_faults(&mounted, viewer)) {
-                warnings.push(faults);
-            } else if traffic.breaker != BreakerState::Closed {
-                warnings.push(format!(
-                    "the under-store of {path} ({uri}) does not answer; only occasional probes are sent to it. Last error: \
-                     {}; check that it runs and can be reached",
-                    traffic.breaker_reason
-                ));
-            }
-        }
+        warnings.extend(mounts.iter().filter_map(|mount| self.store_warning(mount, viewer)));
         warnings.extend(self.leader.stores.all().iter().filter(|mounted| mounted.outage.serves_stale()).map(|mounted| {
             let path = &mounted.path;
             format!(
@@ -176,6 +163,30 @@ impl Cluster {
             warnings.push(format!("{}{count} {}", ClusterInfo::IN_PROGRESS, if count == 1 { one } else { many }));
         }
         warnings
+    }
+
+    fn store_warning(
+        &self,
+        MountInfo { mount, path, uri, traffic, .. }: &MountInfo,
+        viewer: Viewer<'_>,
+    ) -> Option<String> {
+        // If the master can reach the store, the problem lies with some workers, so the warning names their faults.
+        let reached = self.leader.stores.get(*mount).filter(|mounted| {
+            mounted.open().is_some_and(|store| store.traffic().silence_reason().is_empty())
+                && !self.mounts.health.fails_check(*mount)
+                && !self.mounts.is_in_home(mounted)
+        });
+        if let Some(faults) = reached.and_then(|mounted| self.mounts.describe_faults(&mounted, viewer)) {
+            return Some(faults);
+        }
+        if traffic.breaker == BreakerState::Closed {
+            return self.mounts.health.warning(*mount, path, viewer);
+        }
+        Some(format!(
+            "the under-store of {path} ({uri}) does not answer; only occasional probes are sent to it. Last error: {}; check \
+             that it runs and can be reached",
+            traffic.breaker_reason
+        ))
     }
 
     /// Whether a worker of the ring has missed half of the heartbeats that end its membership.
@@ -259,6 +270,7 @@ impl Cluster {
             read_only: !mounted.is_writable(),
             sync_interval_ms: mounted.sync_interval_ms,
             traffic: Box::new(traffic),
+            failure: None,
             inherits_permissions: self.leader.state(State::inherits_permissions),
             is_default_root: self
                 .leader

@@ -31,7 +31,7 @@ const WORKER_FIELDS: &[(&str, &str, &str)] = &[
     ("hits", "counter", "Reads answered from memory"),
     ("disk_hits", "counter", "Reads that waited for a disk tier"),
     ("misses", "counter", "Reads that waited for an under-store"),
-    ("read_bytes", "counter", "Bytes given to readers; mapping a block counts as reading it once"),
+    ("read_bytes", "counter", "Bytes given to programs; mapping a block counts as reading it once"),
     ("written_bytes", "counter", "Bytes received from writers"),
     ("fetched_bytes", "counter", "Bytes fetched from under-stores"),
     ("moved_bytes", "counter", "Bytes fetched from other workers"),
@@ -44,6 +44,7 @@ const WORKER_FIELDS: &[(&str, &str, &str)] = &[
     ("unused_requests", "gauge", "Fetches of read-ahead whose block nobody has read"),
     ("unused_bytes", "gauge", "Bytes of read-ahead that nobody has read"),
     ("missed_bytes", "counter", "Bytes given to readers that were fetched for them, on demand or ahead"),
+    ("peer_read_bytes", "counter", "Bytes given to workers, for copies and uploads"),
 ];
 
 /// Renders all metrics.
@@ -90,6 +91,7 @@ pub(super) fn text(member: &Member) -> String {
         metrics.workers(&service, &cluster.workers);
         metrics.storage(&cluster.workers);
         metrics.mounts(&cluster.mounts);
+        metrics.health(&service, &cluster.mounts);
         metrics.scratch(&cluster.mounts);
         metrics.requests(&cluster.mounts);
         metrics.events(&service);
@@ -248,6 +250,18 @@ impl MetricsPage {
         let help =
             "State of the circuit breaker: 0 closed, 1 half-open (one probe is sent), 2 open (no requests are sent)";
         self.series("mount_breaker", help, rows, |row| row.breaker as u64);
+    }
+
+    fn health(&mut self, Service { mounts: service, .. }: &Service, mounts: &[MountInfo]) {
+        let rows = &labelled(mounts, |mount| label("mount", &mount.path));
+        let help = "1 while an under-store refuses or fails its requests, or cannot be opened";
+        self.series("mount_failing", help, rows, |row| {
+            u8::from(row.failure.is_some() || row.degraded_reason.is_some())
+        });
+        // Other hosts are not expected to have the folder of the default root.
+        self.series("mount_faulty_workers", "Workers that cannot use an under-store", rows, |row| {
+            if row.is_default_root { 0 } else { service.store_access.faulty_workers(row.mount).len() }
+        });
     }
 
     fn scratch(&mut self, mounts: &[MountInfo]) {

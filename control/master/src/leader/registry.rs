@@ -12,8 +12,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use citius_wire::{
-    CacheUsage, Counters, DeviceUsage, Heartbeat, Incarnation, MountId, MountTraffic, RenamedFile, Ring, Task,
-    WORKERS_MAX, Work, WorkerId,
+    CacheUsage, Counters, DeviceUsage, Heartbeat, Incarnation, MountId, MountTraffic, Prediction, RenamedFile, Ring,
+    Task, WORKERS_MAX, Work, WorkerId,
 };
 use hashbrown::{HashMap, HashSet};
 use parking_lot::Mutex;
@@ -232,6 +232,21 @@ impl WorkerRegistry {
             sums.entry(traffic.mount).or_insert(start).add(traffic);
         }
         sums
+    }
+
+    /// The same for each worker that has sent a heartbeat.
+    pub(crate) fn traffic_by_worker(&self) -> HashMap<WorkerId, Vec<MountTraffic>> {
+        let workers = self.workers.lock();
+        let reported = workers.iter().filter(|(_, entry)| entry.next_number.is_some());
+        reported.map(|(worker, entry)| (*worker, entry.traffic.clone())).collect()
+    }
+
+    /// The sum of the predictions of a ring's members.
+    pub(crate) fn prediction(&self, ring: &Ring) -> Prediction {
+        let (workers, mut sum) = (self.workers.lock(), Prediction::default());
+        let entries = ring.members.iter().filter_map(|member| workers.get(&member.worker));
+        entries.for_each(|entry| sum.add(&entry.cache.prediction));
+        sum
     }
 
     /// The bytes that the members of a ring hold for each pin and quota, by mount and path.

@@ -16,6 +16,7 @@
 //! - Every second, expire the opens and writes of dead clients in scratch directories, and save the top directory
 //!   levels in the Raft log.
 //! - Every few seconds, try again to open the under-stores of degraded mounts.
+//! - Every second, judge whether the under-stores fail or are slow.
 //!
 //! All tasks are idempotent, and no request waits for them. They log failures and retry.
 
@@ -69,6 +70,7 @@ pub(crate) fn start(service: &Arc<Service>, runtime: &Handle, stop: &watch::Rece
         ("attributes", Box::pin(keep_attributes(Arc::clone(service)))),
         ("scratch", Box::pin(tend_scratch(Arc::clone(service)))),
         ("mounts", Box::pin(reopen_mounts(Arc::clone(service)))),
+        ("store health", Box::pin(Arc::clone(&service.mounts).watch_stores())),
     ];
     for (name, task) in tasks {
         let mut stop = stop.clone();

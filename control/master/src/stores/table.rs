@@ -258,7 +258,7 @@ pub(crate) async fn open(
     }
 }
 
-async fn check(store: &Arc<dyn UnderStore>, spec: &StoreSpec) -> Result<(), Failure> {
+pub(crate) async fn check(store: &Arc<dyn UnderStore>, spec: &StoreSpec) -> Result<(), Failure> {
     let checked = tokio::time::timeout(CHECK_TIMEOUT, store.check()).await;
     checked.map_err(|_| timed_out(spec, "check that it runs"))?.map_err(|error| crate::failure::of_mount(&error))
 }

@@ -35,8 +35,10 @@ fn rules_survive_a_crash_and_sum_the_use_of_live_workers() {
             rules,
             [CacheRule { mount, path: "to".into(), is_pinned: true, quota_bytes: Some(100), pinned_by: None }]
         );
-        let cache =
-            CacheUsage { devices: vec![], rules: vec![RuleUsage { mount, path: "to".into(), used_bytes: worker }] };
+        let cache = CacheUsage {
+            rules: vec![RuleUsage { mount, path: "to".into(), used_bytes: worker }],
+            ..CacheUsage::default()
+        };
         client.ask(&Heartbeat { cache, ..heartbeat(worker, 1) }).unwrap();
     }
     client.ask(&Heartbeat { leaving: true, ..heartbeat(2, 1) }).unwrap();
@@ -122,7 +124,7 @@ fn tiers_sum_their_working_devices_and_failed_ones_are_reported() {
     let failed = DeviceUsage { state: DeviceState::Failed("I/O error".into()), ..device("ssd", "/b") };
     let hung = DeviceUsage { state: DeviceState::Hung, ..device("ssd", "/c") };
     let devices = vec![device("ssd", "/a"), failed, hung, device("hdd", "/d")];
-    client.ask(&Heartbeat { cache: CacheUsage { devices, rules: vec![] }, ..heartbeat(1, 1) }).unwrap();
+    client.ask(&Heartbeat { cache: CacheUsage { devices, ..CacheUsage::default() }, ..heartbeat(1, 1) }).unwrap();
     let metrics = page(&rig, "/metrics");
     for line in [
         r#"citius_tier_capacity_bytes{worker="0000000000000001",tier="mem"} 1073741824"#,

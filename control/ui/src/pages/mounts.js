@@ -17,7 +17,7 @@ const STATE_TONES = { Mounted: "good", "Read-only": "neutral", Failing: "danger"
 
 function state(mount) {
   if (mount.degraded_reason) return "Degraded";
-  if (mount.under_store.breaker !== "closed") return "Failing";
+  if (mount.failure || mount.under_store.breaker !== "closed") return "Failing";
   return mount.read_only ? "Read-only" : "Mounted";
 }
 
@@ -35,7 +35,7 @@ const COLUMNS = [
     value: state,
     show: (name, mount) => html`
       <${Badge} tone=${STATE_TONES[name]}>${name}<//>
-      <small>${mount.degraded_reason ?? mount.under_store.breaker_reason}</small>`,
+      <small>${mount.degraded_reason ?? mount.failure ?? mount.under_store.breaker_reason}</small>`,
   },
   {
     title: "Latency p50 / p99",

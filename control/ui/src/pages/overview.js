@@ -31,8 +31,7 @@ function Figures({ cluster: { totals, tiers, backlog } }) {
   const sum = (field) => tiers.reduce((total, tier) => total + tier[field], 0);
   return html`
     <div class="quarters">
-      <${Figure} label="Hit ratio" value=${percent(totals.hit_ratio)}
-        note="${plural(totals.hits, "hit")}, ${plural(totals.misses, "miss", "misses")}" />
+      <${Figure} label="Hit ratio" value=${percent(totals.hit_ratio)} note="of ${bytes(totals.read_bytes)} read" />
       <${Figure} label="Traffic saved" value=${bytes(totals.saved_bytes)}
         note="${bytes(totals.fetched_bytes)} fetched" />
       <${Figure} label="Cache in use" value=${bytes(sum("used_bytes"))} note="of ${bytes(sum("capacity_bytes"))}" />
@@ -64,6 +63,16 @@ function CacheRules() {
     )}`;
 }
 
+function Sizing({ predictions }) {
+  if (predictions.length === 0) return html`<p class="muted">The prediction begins with the first reads.</p>`;
+  const bar = ({ factor, capacity_bytes, hit_ratio }) => html`
+    <li aria-current=${factor === 1}>
+      <div><strong>${percent(hit_ratio)}</strong><span style=${{ height: `${100 * hit_ratio}px` }} /></div>
+      ${factor === 1 ? "now" : `${factor}×`}<small>${bytes(capacity_bytes)}</small>
+    </li>`;
+  return html`<ol class="bars">${predictions.map(bar)}</ol>`;
+}
+
 function Savings({ saved_requests, saved_bytes, unused_requests, unused_bytes }) {
   return html`
     <${Card} title="Under-stores">
@@ -86,6 +95,7 @@ export function Overview() {
   const cluster = useCluster();
   const points = useStore(samples);
   if (!cluster) return html`<${Pending} />`;
+  const { shortage } = cluster.sizing;
   const summary = [
     plural(cluster.workers.filter((worker) => worker.live).length, "worker"),
     plural(cluster.mounts.length, "mount"),
@@ -95,6 +105,7 @@ export function Overview() {
   return html`
     <${PageHeader} title="Overview" subtitle=${summary.join(" · ")} />
     <${Problems} health=${cluster.health} />
+    ${shortage && html`<${Notice} tone="neutral" title=${sentence(shortage.message)} advice=${sentence(shortage.advice)} />`}
     <${Figures} cluster=${cluster} />
     <div class="halves">
       <${Chart} title="Throughput" points=${points} series=${THROUGHPUT} format=${rate} ceiling=${binaryCeiling} />
@@ -107,6 +118,7 @@ export function Overview() {
             color=${seriesColor(index)} />`,
         )}
       <//>
+      <${Card} title="Predicted hit ratio by cache size"><${Sizing} ...${cluster.sizing} /><//>
       <${ForRole} role="reader"><${Card} title="Pins and quotas"><${CacheRules} /><//><//>
       <${Savings} ...${cluster.totals} />
       ${cluster.interfaces.map((traffic) => html`<${Interface} ...${traffic} />`)}

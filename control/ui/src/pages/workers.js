@@ -28,7 +28,7 @@ const WORKER_COLUMNS = [
   {
     title: "Hit ratio",
     class: "number",
-    value: ({ counters: { hits, disk_hits, misses } }) => 1 - misses / (hits + disk_hits + misses),
+    value: ({ counters: { missed_bytes, read_bytes } }) => 1 - missed_bytes / read_bytes,
     show: percent,
   },
   { title: "Read", class: "number", value: (worker) => worker.counters.read_bytes, show: bytes },

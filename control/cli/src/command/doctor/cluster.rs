@@ -3,7 +3,7 @@
 use super::finding::Finding;
 use super::finding::Severity::{Error, Note, Warning};
 use crate::output::{counted, human_bytes, quoted_for_shell};
-use citius_api::{Cluster, HealthState, Mount, Worker};
+use citius_api::{Cluster, HealthState, Mount, Problem, Worker};
 use citius_engine::tier::mem::Backing;
 
 /// Fewer requests say nothing about a ratio.
@@ -44,12 +44,14 @@ pub(super) fn diagnose(contact: &Contact) -> Vec<Finding> {
     let mounts = counted(cluster.mounts.len() as u64, "mount");
     let mut findings = vec![Finding::new("cluster", format!("master {}, {workers}, {mounts}", cluster.endpoints.rpc))];
     let severity = if cluster.health.state == HealthState::Unavailable { Error } else { Warning };
-    findings.extend(cluster.health.problems.iter().map(|problem| Finding {
-        check: "health",
+    let finding = |check, severity, Problem { message, advice }: &Problem| Finding {
+        check,
         severity,
-        message: problem.message.clone(),
-        fix: problem.advice.clone(),
-    }));
+        message: message.clone(),
+        fix: advice.clone(),
+    };
+    findings.extend(cluster.health.problems.iter().map(|problem| finding("health", severity, problem)));
+    findings.extend(cluster.sizing.shortage.iter().map(|problem| finding("cache-size", Note, problem)));
     findings.extend(unreachable.iter().map(|address| {
         let fix = "open its port in the firewall, or correct its `--data-listen` and `--advertise`";
         Finding::new("worker", address).problem(Error, "this machine cannot connect to it", fix)
@@ -64,7 +66,6 @@ pub(super) fn diagnose(contact: &Contact) -> Vec<Finding> {
 
 fn worker(worker: &Worker) -> Vec<Finding> {
     let mut findings = Vec::new();
-    let totals = worker.totals();
     let pinned_bytes = worker.counter("memory_pinned_bytes");
     let fact = || Finding::new("worker", &worker.data);
     if worker.backing == Backing::Small.name() {
@@ -74,10 +75,6 @@ fn worker(worker: &Worker) -> Vec<Finding> {
         let consequence = format!("{} cannot be evicted, nearly all of its memory", human_bytes(pinned_bytes));
         let fix = "`citius persist /`, or unpin some of `citius pin --list`";
         findings.push(fact().problem(Warning, &consequence, fix));
-    }
-    if worker.counter("evictions") > 0 && totals.misses > totals.hits.max(REQUESTS_MIN) {
-        let fix = "restart it with more `--memory`, or with `--tier ssd=DIR:SIZE`";
-        findings.push(fact().problem(Note, "it evicts blocks, and most reads have missed", fix));
     }
     findings
 }
@@ -109,15 +106,14 @@ mod tests {
     use super::*;
     use citius_api::Latency;
     use citius_client::MountTraffic;
-    use citius_client::raw::wire::Counters;
 
     fn fixes(findings: Vec<Finding>) -> String {
         findings.into_iter().filter_map(|finding| finding.fix).collect()
     }
 
     #[test]
-    fn a_cache_is_too_small_only_if_it_evicts_and_misses() {
-        let advise = |backing: Backing, counters: Counters| {
+    fn a_worker_should_have_hugepages() {
+        let advise = |backing: Backing| {
             fixes(worker(&Worker {
                 id: "w".to_owned(),
                 incarnation: 1,
@@ -128,14 +124,11 @@ mod tests {
                 backing: backing.to_string(),
                 tiers: [].into(),
                 devices: Vec::new(),
-                counters: counters.each().map(|(name, value)| (name.to_owned(), value)).collect(),
+                counters: [].into(),
             }))
         };
-        let cold = || Counters { misses: REQUESTS_MIN + 1, ..Counters::default() };
-        assert_eq!(advise(Backing::Thp, cold()), "");
-        assert_eq!(advise(Backing::Thp, Counters { evictions: 1, disk_hits: 1000, ..cold() }), "");
-        assert!(advise(Backing::Thp, Counters { evictions: 1, ..cold() }).contains("--memory"));
-        assert!(advise(Backing::Small, cold()).contains("on its machine"));
+        assert_eq!(advise(Backing::Thp), "");
+        assert!(advise(Backing::Small).contains("on its machine"));
     }
 
     #[test]
@@ -153,6 +146,7 @@ mod tests {
                 under_store: citius_api::Traffic { latencies, ..traffic.into() },
                 scratch: None,
                 degraded_reason: None,
+                failure: None,
             }))
         };
         assert_eq!(advise(REQUESTS_MIN - 1, 50, None), "");

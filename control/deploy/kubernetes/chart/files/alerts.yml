@@ -1,6 +1,7 @@
 # Prometheus alert rules. Critical: programs fail now. Warning: they are slower, or may fail soon.
 groups:
   - name: citius
+    interval: 15s
     rules:
       - alert: CitiusMasterDown
         expr: up{job="citius"} == 0
@@ -40,6 +41,22 @@ groups:
         annotations:
           summary: "The under-store of {{ $labels.mount }} does not answer"
           description: "`citius mount check` with this path shows the step that fails."
+
+      - alert: CitiusUnderStoreFailing
+        expr: citius_mount_failing == 1
+        for: 15s
+        labels: { severity: critical }
+        annotations:
+          summary: "The under-store of {{ $labels.mount }} refuses or fails its requests"
+          description: "`citius cluster` shows the cause. If its keys have expired or were revoked, set new ones with `citius mount set`."
+
+      - alert: CitiusWorkersWithoutStore
+        expr: citius_mount_faulty_workers > 0
+        for: 15s
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $value }} of the workers cannot use the under-store of {{ $labels.mount }}"
+          description: "`citius cluster` names them and the error. Check their keys, their network and their folders."
 
       - alert: CitiusServingStale
         expr: rate(citius_mount_stale_answers_total[5m]) > 0

@@ -207,23 +207,22 @@ fn master_samples(s: &mut Samples) {
     s.answer::<List>("list", Ok(ListPage { entries: vec![file_info(), directory_info()], unnameable: 1 }), &[]);
     s.ask("register", &Register { member: member(1), backing: "hugetlb".into(), memory_bytes: 1 << 30 }, &[]);
     s.answer::<Register>("register", Ok(Registered { view: view(), heartbeat_ms: 1_000, now_ms: NOW_MS }), &[]);
-    s.ask(
-        "heartbeat",
-        &Heartbeat {
-            worker: WorkerId(1),
-            incarnation: Incarnation(5),
-            view_version: 4,
-            task_done: 2,
-            counters: counters(),
-            cache: cache_usage(),
-            traffic: vec![traffic()],
-            dirty: vec![file],
-            journaled: vec![FileKey([2; 16])],
-            leaving: true,
-            scratch_excess_bytes: 0,
-        },
-        &[],
-    );
+    let heartbeat = Heartbeat {
+        worker: WorkerId(1),
+        incarnation: Incarnation(5),
+        view_version: 4,
+        task_done: 2,
+        counters: counters(),
+        cache: cache_usage(),
+        traffic: vec![traffic()],
+        dirty: vec![file],
+        journaled: vec![FileKey([2; 16])],
+        leaving: true,
+        scratch_excess_bytes: 0,
+    };
+    s.ask("heartbeat", &heartbeat, &[]);
+    let cache = CacheUsage { prediction: Prediction { read_bytes: 2, missed_bytes: [1; 6] }, ..cache_usage() };
+    s.ask("heartbeat.prediction", &Heartbeat { cache, ..heartbeat }, &[]);
     s.answer::<Heartbeat>(
         "heartbeat",
         Ok(HeartbeatReply {
@@ -342,7 +341,8 @@ fn shard_samples(s: &mut Samples) {
     s.answer::<ReadAhead>("read_ahead", Ok(Done {}), &[]);
     let file = Attach { capability: vec![7; 40] };
     s.ask("find_source", &FindSource { file, index: 1, copier: WorkerId(2), failed: vec![WorkerId(3)] }, &[]);
-    s.answer::<FindSource>("find_source", Ok(FoundSource { worker: WorkerId(4) }), &[]);
+    s.answer::<FindSource>("find_source", Ok(FoundSource { worker: WorkerId(4), unused_bytes: 0 }), &[]);
+    s.answer::<FindSource>("find_source.unused", Ok(FoundSource { worker: WorkerId(4), unused_bytes: 5 }), &[]);
     s.ask("join_files", &JoinFiles {}, &[]);
     s.answer::<JoinFiles>("join_files", Ok(Done {}), &[]);
     s.ask("read.if_copied", &Read { mode: ReadMode::IfCopied, ..read() }, &[]);
@@ -352,6 +352,11 @@ fn shard_samples(s: &mut Samples) {
     s.ask("counters", &CountersRequest {}, &[]);
     s.answer::<CountersRequest>("counters", Ok(counters()), &[]);
     s.answer::<CountersRequest>("missed", Ok(Counters { missed_bytes: 7, ..counters() }), &[]);
+    s.answer::<CountersRequest>("peer-reads", Ok(Counters { peer_read_bytes: 8, ..counters() }), &[]);
+    let prediction = Prediction { read_bytes: 9, missed_bytes: [6, 5, 4, 3, 2, 1] };
+    let mounts = vec![MountInfo { failure: Some("refused".into()), ..mount_info() }];
+    let results = vec![Ok(Outcome::Cluster(Box::new(ClusterInfo { prediction, mounts, ..cluster_info() })))];
+    s.answer::<Batch>("batch.health", Ok(BatchReply { results }), &[]);
     s.ask("recall", &Recall { seen: 4 }, &[]);
     s.answer::<Recall>("recall", Ok(Recalled { version: 5, inodes: vec![7, 1 << 40] }), &[]);
 }
@@ -463,6 +468,7 @@ fn cache_usage() -> CacheUsage {
     CacheUsage {
         devices: vec![device],
         rules: vec![RuleUsage { mount: MountId(1), path: "a b".into(), used_bytes: 7 }],
+        prediction: Prediction::default(),
     }
 }
 
@@ -500,6 +506,7 @@ fn mount_info() -> MountInfo {
         attributed_paths: 0,
         holds_back: false,
         is_default_root: false,
+        failure: None,
         inherits_permissions: false,
         scratch: None,
         degraded_reason: None,
@@ -595,6 +602,7 @@ fn cluster_info() -> ClusterInfo {
         }],
         mounts: vec![mount_info()],
         warnings: vec!["no hugepages".into()],
+        prediction: Prediction::default(),
     }
 }
 
