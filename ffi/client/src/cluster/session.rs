@@ -199,7 +199,7 @@ impl Session {
             }
         };
         let batch = |poll| Batch { first: Serial(0), operations: vec![Operation::Poll(Box::new(poll))] };
-        let leases = poll.leases.map(|_| Poll { claims: Vec::new(), released: Vec::new(), ..poll });
+        let leases = poll.leases.map(|_| Poll { leases: poll.leases, can_wait: poll.can_wait, ..Poll::default() });
         let from_masters = async { self.masters.send_once(&batch(poll), deadline).await.ok() };
         let call = async {
             // A standby grants leases in mounts that never change. Claims must wait for a master. Hedging the poll also
