@@ -1,7 +1,10 @@
 //! The hit ratios that a cluster predicts for other sizes of its cache are those of real clusters of these sizes.
 
+use crate::bucket::Prefix;
+use crate::outage::Proxy;
 use crate::support::{Process, poll, random};
 use std::path::Path;
+use std::time::Duration;
 
 const FILES: usize = 200;
 const FILE_BYTES: usize = 240 << 10;
@@ -53,6 +56,20 @@ fn shuffled_epochs_are_predicted_and_their_cache_is_called_too_small() {
         assert!(said.contains("the cache is too small") && said.contains("would be 75% with 64"), "{said}");
     }
     assert!(local.text(&["df"]).lines().any(|line| line.starts_with("8x") && line.ends_with("75%")));
+}
+
+/// Regression: a reader gave up waiting for a map and asked again, and the worker counted both.
+#[test]
+fn a_cold_read_of_a_large_file_in_a_distant_bucket_has_no_hits() {
+    let prefix = Prefix::new("counted-late");
+    prefix.put("f", vec![7; 40 << 20]);
+    let proxy = Proxy::start(prefix.endpoint());
+    let local = prefix.local_at(&format!("http://{}", proxy.address()));
+    proxy.delay_requests(Duration::from_millis(400));
+    local.run(&["cat", "/data/f"]);
+    local.requests("/data");
+    let totals = local.json(&["cluster"])["totals"].take();
+    assert!(totals["hit_ratio"].as_f64().unwrap() < 0.03, "{totals}");
 }
 
 #[test]

@@ -15,7 +15,7 @@ const NAMES = Array.from({ length: 24 }, (_, number) => `data/small/${number}`);
 
 const server = new Server();
 for (const name of NAMES) server.write(name, "content");
-server.write("data/block", Buffer.alloc(8 * MIB));
+server.write("data/block", Buffer.alloc(10 * MIB));
 server.write("data/filler", Buffer.alloc(62 * MIB));
 await server.start(`--tier=ssd=${server.path("ssd")}:200MiB`, "--eviction=lru", "--memory=64MiB");
 const test = await browserTests(server);
@@ -89,10 +89,10 @@ test("a store whose key is revoked, until it works again", {}, async (user, page
 });
 
 test("a cache that is too small", {}, async (user) => {
-  const paths = Array.from({ length: 12 }, (_, number) => `data/large/${number}`);
+  const paths = Array.from({ length: 48 }, (_, number) => `data/large/${number}`);
   for (const path of paths) {
     server.write(path, "");
-    truncateSync(server.path(path), 32 * MIB);
+    truncateSync(server.path(path), 8 * MIB);
   }
   for (let pass = 0; pass < 2; pass++) {
     const reader = server.spawn(["cat", ...paths.map((path) => `/${path}`)]);
@@ -100,7 +100,7 @@ test("a cache that is too small", {}, async (user) => {
     assert.deepEqual(await once(reader, "exit"), [0, null]);
   }
   await user.sees(/The cache is too small: .* with 264 MiB, and would be \d+% with 528 MiB/);
-  await user.sees(/^\s*[45]\d(\.\d)?%\s*2×\s*528 MiB/, user.find("region", "Predicted hit ratio by cache size"));
+  await user.sees(/^\s*[456]\d(\.\d)?%\s*2×\s*528 MiB/, user.find("region", "Predicted hit ratio by cache size"));
   await user.audit("too-small");
 });
 
@@ -110,7 +110,7 @@ test("a disk that hangs", {}, async (user, page) => {
   await server.run("free", "/data/filler");
   // The open of a named pipe waits for a writer.
   const files = readdirSync(server.path("ssd"), { recursive: true }).map((name) => server.path(`ssd/${name}`));
-  const block = files.find((path) => Math.floor(statSync(path).size / MIB) === 8);
+  const block = files.find((path) => Math.floor(statSync(path).size / MIB) === 10);
   rmSync(block);
   execFileSync("mkfifo", [block]);
   await warnsAfter(page, /\(tier ssd\) .* does not answer/, () => server.run("cat", "/data/block"));

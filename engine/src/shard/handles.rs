@@ -20,8 +20,8 @@ pub(crate) struct AttachedFile {
     pub(crate) path: StorePath,
     /// The version that fetches are conditional on. `None` if the file is in no under-store.
     pub(crate) token: Option<VersionToken>,
-    /// Whether a worker reads it, and not a program.
-    pub(crate) is_for_peer: bool,
+    /// The client that has attached it; `None` for a capability that came with its request.
+    pub(crate) client: Option<ClientId>,
 }
 
 /// The handles of one connection.
@@ -29,12 +29,12 @@ pub(crate) struct AttachedFile {
 pub(crate) struct Handles {
     slots: Vec<Option<Rc<AttachedFile>>>,
     free: Vec<u32>,
-    are_for_peer: bool,
+    client: Option<ClientId>,
 }
 
 impl Handles {
     pub(crate) fn of(client: ClientId) -> Self {
-        Self { are_for_peer: client.is_peer(), ..Self::default() }
+        Self { client: Some(client), ..Self::default() }
     }
 
     /// Checks a capability and assigns a handle to it.
@@ -42,8 +42,7 @@ impl Handles {
     /// # Errors
     /// As [`AttachedFile::check`]; `Busy` past [`HANDLES_MAX`].
     pub(crate) fn attach(&mut self, capability: &[u8], keys: &[MacKey], now_ms: u64) -> Result<Handle, Failure> {
-        let attached =
-            Rc::new(AttachedFile { is_for_peer: self.are_for_peer, ..AttachedFile::check(capability, keys, now_ms)? });
+        let attached = Rc::new(AttachedFile { client: self.client, ..AttachedFile::check(capability, keys, now_ms)? });
         let slot = match self.free.pop() {
             Some(slot) => slot,
             None if self.slots.len() < HANDLES_MAX => {
@@ -126,7 +125,12 @@ impl AttachedFile {
             }
             Origin::Memory { .. } | Origin::Backlog { .. } | Origin::Writer { .. } | Origin::Handover(_) => None,
         };
-        Ok(Self { claims: Arc::new(claims), path, token, is_for_peer: false })
+        Ok(Self { claims: Arc::new(claims), path, token, client: None })
+    }
+
+    /// Whether a worker reads it, and not a program.
+    pub(crate) fn is_for_peer(&self) -> bool {
+        self.client.is_some_and(ClientId::is_peer)
     }
 
     /// Whether it is an `async-through` file that was not persisted when it was opened.
