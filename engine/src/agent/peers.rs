@@ -53,8 +53,9 @@ pub(super) struct Peers {
 impl Peers {
     /// `token` is the cluster's, although the client token would be admitted: any client could answer that one as a
     /// worker.
-    pub(super) fn new(network: &'static dyn Runtime, token: Token, worker: WorkerId) -> Self {
+    pub(super) fn new(network: &'static dyn Runtime, token: Token, worker: WorkerId, zone: String) -> Self {
         let dialer = Dialer::new(network, token, ClientId::of_peer(worker));
+        dialer.zone.get_or_init(|| zone);
         Self {
             next_cleanup: Mutex::new(Deadline::on(&Tokio, CLEANUP_INTERVAL)),
             shards: citius_rpc::Peers::new(Arc::new(dialer)),

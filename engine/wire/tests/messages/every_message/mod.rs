@@ -219,6 +219,7 @@ fn master_samples(s: &mut Samples) {
         journaled: vec![FileKey([2; 16])],
         leaving: true,
         scratch_excess_bytes: 0,
+        erased_until: None,
     };
     s.ask("heartbeat", &heartbeat, &[]);
     let cache = CacheUsage { prediction: Prediction { read_bytes: 2, missed_bytes: [1; 6] }, ..cache_usage() };
@@ -236,6 +237,7 @@ fn master_samples(s: &mut Samples) {
             ],
             now_ms: NOW_MS,
             inventory: 0,
+            erasures: None,
         }),
         &[],
     );
@@ -248,6 +250,7 @@ fn master_samples(s: &mut Samples) {
             has_backlog: false,
             now_ms: NOW_MS,
             inventory: 0,
+            erasures: None,
         }),
         &[],
     );
@@ -428,6 +431,7 @@ fn member(worker: u64) -> Member {
         shards: 3,
         weight: 1 << 30,
         disk_weight: 0,
+        zone: String::new(),
     }
 }
 
@@ -451,7 +455,15 @@ fn view() -> ClusterView {
         pinned_by: None,
     }];
     let keys = vec![key(), MacKey([1; 32])];
-    ClusterView { version: 5, ring: ring(), mounts: vec![mount], keys, rules, exceptional_users: Vec::new() }
+    ClusterView {
+        version: 5,
+        ring: ring(),
+        mounts: vec![mount],
+        keys,
+        rules,
+        exceptional_users: Vec::new(),
+        digest: None,
+    }
 }
 
 fn cache_usage() -> CacheUsage {
