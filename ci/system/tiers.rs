@@ -129,10 +129,31 @@ fn shards_share_the_memory() {
     assert_eq!(local.json(&["stat", "/data/x"])["cached_bytes"], 100 * MIB);
 }
 
+/// Regression: the start of a block, which a reader gets from the disk, counted again when it mapped the block.
+#[test]
+fn bytes_that_are_read_from_a_disk_and_then_mapped_count_once() {
+    let disk = tempfile::tempdir().unwrap();
+    let (local, data) =
+        start("64MiB", "1", &["--tier", &format!("ssd={}:200MiB", disk.path().display()), "--eviction", "lru"]);
+    put_zeros(&data.path().join("read"), 32);
+    put_zeros(&data.path().join("filler"), 62);
+    for [command, path] in [["load", "/data/read"], ["load", "/data/filler"], ["free", "/data/filler"]] {
+        local.run(&[command, path]);
+    }
+    let client = local.client();
+    let file = client.open("/data/read").unwrap();
+    file.read_exact_at(&mut [0; 4096], 0).unwrap();
+    let _map = file.map().unwrap();
+    let counters = poll("the map is counted", || {
+        Some(client.cluster().unwrap().workers[0].counters).filter(|counters| counters.maps > 0).ok_or(String::new())
+    });
+    assert_eq!((counters.read_bytes, counters.missed_bytes), (32 << 20, 0));
+}
+
 /// The open of a named pipe waits for a writer, so pipes in the place of the block files stand for a disk that hangs.
 #[test]
 fn a_disk_that_hangs_is_passed_by_and_named_until_it_answers() {
-    use crate::identity::wait_for_warning;
+    use crate::identity::{assert_degraded, wait_for_warning};
     let disk = tempfile::tempdir().unwrap();
     let (local, data) =
         start("64MiB", "1", &["--tier", &format!("ssd={}:200MiB", disk.path().display()), "--eviction", "lru"]);
@@ -159,9 +180,8 @@ fn a_disk_that_hangs_is_passed_by_and_named_until_it_answers() {
         assert_eq!(found, content[..100]);
     });
     assert!(local.run(&["cat", "/data/read"]) == content && local.run(&["cat", "/data/loaded"]) == content);
-    wait_for_warning(&client, "does not answer", true);
+    assert_degraded(&local, "(tier ssd) of the worker", "citius_device_hung");
     assert!(local.text(&["cluster"]).contains(" HUNG "));
-    assert!(String::from_utf8_lossy(&local.try_run(&["doctor"]).stdout).contains("(tier ssd) of the worker"));
     let open = |path| std::fs::File::options().read(true).write(true).open(path).unwrap();
     let _writers = Vec::from_iter(blocks.iter().map(open));
     wait_for_warning(&client, "does not answer", false);

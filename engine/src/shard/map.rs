@@ -6,7 +6,7 @@ use super::join::Layout;
 use super::memory::failure_of;
 use super::read::not_cached;
 use super::{AttachedFile, BlockRange, Shard};
-use crate::cache::{Event, FilePath, Purpose};
+use crate::cache::{AccessKind, Event, FilePath, Purpose};
 use crate::tier::mem::{BlockMem, JoinState, MemError, Memory};
 use citius_wire::{Counters, Failure, LoadReason, Map, MapMode, Mapped, Status};
 use std::mem::discriminant;
@@ -41,7 +41,8 @@ impl Shard {
         self.verify_kept(wanted.block).await;
         // Accesses to the mapping are invisible here, so a map counts as one read of the whole block.
         // The owner counts the miss of an extra copy.
-        let outcome: fn(&mut Counters) = if self.is_cached(&wanted) || mode == MapMode::CopyIfRoom {
+        let was_cached = self.is_cached(&wanted);
+        let outcome: fn(&mut Counters) = if was_cached || mode == MapMode::CopyIfRoom {
             |counters| counters.hits += 1
         } else if self.disk_file(file, &wanted).is_some_and(|disk| disk.stored.file.contains(&wanted.range)) {
             |counters| counters.disk_hits += 1
@@ -72,10 +73,15 @@ impl Shard {
                 if has_client_left() {
                     return Ok(exported);
                 }
-                hold.record_read(wanted.block_length);
                 self.counters.borrow_mut().maps += 1;
-                outcome(&mut self.counters.borrow_mut());
-                self.counters.borrow_mut().read_bytes += hold.count_mapped(wanted.block_length);
+                if !hold.is_counted_for(file.client, || self.now_ms()) {
+                    outcome(&mut self.counters.borrow_mut());
+                    let bytes = hold.count_mapped(wanted.block_length, self.disk.take_served(wanted.block));
+                    self.counters.borrow_mut().read_bytes += bytes;
+                    if !was_cached {
+                        hold.late_map.set(file.client.map(|client| (client, self.now_ms())));
+                    }
+                }
                 return Ok(exported);
             }
         }
@@ -101,6 +107,7 @@ impl Shard {
         };
         let placed = self.place_in_joined_file(file, &wanted).await;
         let hold = self.retry_after_refresh(async || self.load_rested(file, &wanted, mode, Fill::Load).await).await?;
+        hold.sample(wanted.block_length, wanted.range.clone(), AccessKind::Fill, 0);
         self.cache.send([Event::Loaded(hold.id, FilePath::new(file.claims.mount, &file.claims.path))]);
         if let Some(refusal) = self.cache.shared.ask(|cache| cache.pin_refusal(hold.id)) {
             self.cache.shared.ask(|cache| cache.check_pin_share(hold.id))?;

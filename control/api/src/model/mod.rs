@@ -13,6 +13,7 @@ mod master;
 mod mount;
 mod sample;
 mod setting;
+mod sizing;
 
 pub use access::{IssuedToken, LimitUse, Permissions, TokenInfo, User};
 pub use activity::{Activity, ActivityRow, CallTimes};
@@ -25,3 +26,4 @@ pub use master::{Master, MasterRole};
 pub use mount::{Ability, Checkup, Latency, Mount, Step, Traffic};
 pub use sample::Sample;
 pub use setting::{Setting, Source};
+pub use sizing::{PredictedHits, Sizing};

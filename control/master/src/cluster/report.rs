@@ -1,5 +1,6 @@
 //! Information about the cluster and its mounts for clients, HTTP and metrics. It contains no secrets.
 
+use std::net::IpAddr;
 use std::time::Instant;
 
 use citius_understore::Traffic;
@@ -33,6 +34,7 @@ impl Cluster {
         {
             *reason = viewer.cause(reason);
         }
+        infos.iter_mut().for_each(|info| info.failure = self.mounts.health.failure(info.mount, viewer));
         infos
     }
 
@@ -87,6 +89,7 @@ impl Cluster {
         let interfaces = self.interfaces.lock().totals(self.leader.now_ms());
         ClusterInfo {
             interfaces,
+            prediction: self.leader.registry.prediction(&self.leader.current_ring()),
             cluster,
             release: RELEASE.to_owned(),
             epoch,
@@ -121,12 +124,7 @@ impl Cluster {
         if !workers.iter().any(|worker| worker.live) {
             warnings.push("no worker is in the ring: nothing can be read or written; start `citius worker`".to_owned());
         }
-        warnings.extend(workers.iter().filter(|worker| self.is_silent(worker)).map(|worker| {
-            format!(
-                "the worker at {} sends no heartbeats, and will leave the ring unless it answers; check its host and network",
-                worker.data_address
-            )
-        }));
+        warnings.extend(workers.iter().filter_map(|worker| self.hang_warning(worker, viewer)));
         warnings.extend(workers.iter().filter(|worker| worker.live).flat_map(device_warnings));
         warnings.extend(self.leader.state(|state| loss_warning(&self.leader, state, viewer)));
         warnings.extend(self.writes.copy_warnings(viewer));
@@ -134,22 +132,7 @@ impl Cluster {
             let reason = degraded_reason.as_ref()?;
             Some(format!("the mount at {path} is degraded, retrying: {reason}; run `citius mount check {path}`"))
         }));
-        for MountInfo { mount, path, uri, traffic, .. } in mounts {
-            // If the master can reach the store, the problem lies with some workers, so the warning names their faults.
-            let reached = self.leader.stores.get(*mount).filter(|mounted| {
-                mounted.open().is_some_and(|store| store.traffic().silence_reason().is_empty())
-                    && !self.mounts.is_in_home(mounted)
-            });
-            if let Some(faults) = reached.and_then(|mounted| self.mounts.describe_faults(&mounted, viewer)) {
-                warnings.push(faults);
-            } else if traffic.breaker != BreakerState::Closed {
-                warnings.push(format!(
-                    "the under-store of {path} ({uri}) does not answer; only occasional probes are sent to it. Last error: \
-                     {}; check that it runs and can be reached",
-                    traffic.breaker_reason
-                ));
-            }
-        }
+        warnings.extend(mounts.iter().filter_map(|mount| self.store_warning(mount, viewer)));
         warnings.extend(self.leader.stores.all().iter().filter(|mounted| mounted.outage.serves_stale()).map(|mounted| {
             let path = &mounted.path;
             format!(
@@ -182,9 +165,53 @@ impl Cluster {
         warnings
     }
 
+    fn store_warning(
+        &self,
+        MountInfo { mount, path, uri, traffic, .. }: &MountInfo,
+        viewer: Viewer<'_>,
+    ) -> Option<String> {
+        // If the master can reach the store, the problem lies with some workers, so the warning names their faults.
+        let reached = self.leader.stores.get(*mount).filter(|mounted| {
+            mounted.open().is_some_and(|store| store.traffic().silence_reason().is_empty())
+                && !self.mounts.health.fails_check(*mount)
+                && !self.mounts.is_in_home(mounted)
+        });
+        if let Some(faults) = reached.and_then(|mounted| self.mounts.describe_faults(&mounted, viewer)) {
+            return Some(faults);
+        }
+        if traffic.breaker == BreakerState::Closed {
+            return self.mounts.health.warning(*mount, path, viewer);
+        }
+        Some(format!(
+            "the under-store of {path} ({uri}) does not answer; only occasional probes are sent to it. Last error: {}; check \
+             that it runs and can be reached",
+            traffic.breaker_reason
+        ))
+    }
+
     /// Whether a worker of the ring has missed half of the heartbeats that end its membership.
     pub(crate) fn is_silent(&self, worker: &WorkerInfo) -> bool {
         worker.live && worker.seen_ms_ago > millis(self.worker_timeout() / 2)
+    }
+
+    /// The address of a client that gets no answer from a worker of the ring.
+    pub(crate) fn passed_by(&self, worker: &WorkerInfo) -> Option<IpAddr> {
+        if worker.live { self.leader.registry.passed_by(worker.worker, Instant::now()) } else { None }
+    }
+
+    fn hang_warning(&self, worker: &WorkerInfo, viewer: Viewer<'_>) -> Option<String> {
+        let address = &worker.data_address;
+        if self.is_silent(worker) {
+            return Some(format!(
+                "the worker at {address} sends no heartbeats, and will leave the ring unless it answers; check its host and \
+                 network"
+            ));
+        }
+        let client = viewer.cause(&self.passed_by(worker)?);
+        Some(format!(
+            "clients get no answer from the worker at {address}, so their reads pass it by and are not cached. The last was \
+             at {client}; check the worker's load and its `--advertise`, and run `citius doctor` on that client's machine"
+        ))
     }
 
     /// Returns warnings about writers that are blocked, either by a mount's backlog of unpersisted files or by a
@@ -243,6 +270,7 @@ impl Cluster {
             read_only: !mounted.is_writable(),
             sync_interval_ms: mounted.sync_interval_ms,
             traffic: Box::new(traffic),
+            failure: None,
             inherits_permissions: self.leader.state(State::inherits_permissions),
             is_default_root: self
                 .leader

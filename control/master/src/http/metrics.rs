@@ -31,7 +31,7 @@ const WORKER_FIELDS: &[(&str, &str, &str)] = &[
     ("hits", "counter", "Reads answered from memory"),
     ("disk_hits", "counter", "Reads that waited for a disk tier"),
     ("misses", "counter", "Reads that waited for an under-store"),
-    ("read_bytes", "counter", "Bytes given to readers; mapping a block counts as reading it once"),
+    ("read_bytes", "counter", "Bytes given to programs; mapping a block counts as reading it once"),
     ("written_bytes", "counter", "Bytes received from writers"),
     ("fetched_bytes", "counter", "Bytes fetched from under-stores"),
     ("moved_bytes", "counter", "Bytes fetched from other workers"),
@@ -44,6 +44,7 @@ const WORKER_FIELDS: &[(&str, &str, &str)] = &[
     ("unused_requests", "gauge", "Fetches of read-ahead whose block nobody has read"),
     ("unused_bytes", "gauge", "Bytes of read-ahead that nobody has read"),
     ("missed_bytes", "counter", "Bytes given to readers that were fetched for them, on demand or ahead"),
+    ("peer_read_bytes", "counter", "Bytes given to workers, for copies and uploads"),
     ("cross_zone_bytes", "counter", "Bytes of content sent to or received from other zones"),
 ];
 
@@ -92,6 +93,7 @@ pub(super) fn text(member: &Member) -> String {
         metrics.workers(&service, &cluster.workers);
         metrics.storage(&cluster.workers);
         metrics.mounts(&cluster.mounts);
+        metrics.health(&service, &cluster.mounts);
         metrics.scratch(&cluster.mounts);
         metrics.requests(&cluster.mounts);
         metrics.events(&service);
@@ -136,6 +138,11 @@ impl MetricsPage {
                 "fallback_requests_total",
                 "Requests that workers have answered in place of a master",
                 workers.standbys.answered(),
+            ),
+            (
+                "fallback_recent",
+                "1 for five minutes after workers have reported such requests",
+                workers.standbys.warning().is_some().into(),
             ),
             ("ring_epoch", "The epoch of the ring", cluster.epoch.0),
             ("workers_live", "Workers in the ring", cluster.workers.iter().filter(|worker| worker.live).count() as u64),
@@ -197,6 +204,8 @@ impl MetricsPage {
         self.series("worker_live", "1 while a worker is in the ring", rows, |worker| u8::from(worker.live));
         let help = "1 while a worker of the ring sends no heartbeats";
         self.series("worker_silent", help, rows, |worker| u8::from(service.cluster.is_silent(worker)));
+        let help = "1 while clients report that they get no answer from a worker";
+        self.series("worker_passed_by", help, rows, |worker| u8::from(service.cluster.passed_by(worker).is_some()));
     }
 
     /// The tiers and devices of the live workers.
@@ -243,6 +252,18 @@ impl MetricsPage {
         let help =
             "State of the circuit breaker: 0 closed, 1 half-open (one probe is sent), 2 open (no requests are sent)";
         self.series("mount_breaker", help, rows, |row| row.breaker as u64);
+    }
+
+    fn health(&mut self, Service { mounts: service, .. }: &Service, mounts: &[MountInfo]) {
+        let rows = &labelled(mounts, |mount| label("mount", &mount.path));
+        let help = "1 while an under-store refuses or fails its requests, or cannot be opened";
+        self.series("mount_failing", help, rows, |row| {
+            u8::from(row.failure.is_some() || row.degraded_reason.is_some())
+        });
+        // Other hosts are not expected to have the folder of the default root.
+        self.series("mount_faulty_workers", "Workers that cannot use an under-store", rows, |row| {
+            if row.is_default_root { 0 } else { service.store_access.faulty_workers(row.mount).len() }
+        });
     }
 
     fn scratch(&mut self, mounts: &[MountInfo]) {

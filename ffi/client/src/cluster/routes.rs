@@ -99,6 +99,12 @@ impl Routes {
         &self.members[shard.member].liveness
     }
 
+    /// The workers that reads pass by.
+    pub(crate) fn hung_workers(&self) -> Vec<WorkerId> {
+        let members = self.ring.members.iter().zip(&self.members);
+        members.filter(|(_, routes)| routes.liveness.is_hung()).map(|(member, _)| member.worker).collect()
+    }
+
     /// The worker that reads a block for a hung owner: that of this host, which may have a copy, or else the next owner,
     /// in this client's zone if possible.
     pub(crate) fn substitute(&self, place: Place, index: u32) -> Option<WorkerId> {

@@ -2,7 +2,8 @@
 //!
 //! No call waits for that task. It polls about three times a second while the client uses metadata leases or has a
 //! write lease, and otherwise only when a claim or a report of calls is due. It ends when it has nothing to renew or to
-//! report.
+//! report. A poll also names the workers that reads pass by: they may still send heartbeats, so only clients can tell
+//! the master.
 
 use super::fallback::Fallback;
 use crate::activity::{REPORT_INTERVAL, Reporter};
@@ -11,7 +12,7 @@ use crate::namespace::cache::MetadataCache;
 use citius_rpc::{Backoff, Deadline, Masters, Runtime, race};
 use citius_wire::{
     ActivityReport, Batch, Claim, HoldId, Operation, Outcome, Poll, Polled, RECALL_POLL_INTERVAL, SESSION_TERM, Serial,
-    Standing, Status,
+    Standing, Status, WorkerId,
 };
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -53,6 +54,8 @@ struct Table {
     /// The holds whose release is still to be sent, and the time to send them.
     released: Option<(Vec<HoldId>, Instant)>,
     reporter: Option<Reporter>,
+    /// The hung workers that are still to be reported.
+    hung_workers: Vec<WorkerId>,
     task: Task,
 }
 
@@ -145,6 +148,14 @@ impl Session {
         report
     }
 
+    /// Names workers that do not answer this client in the next poll, and sends that soon.
+    pub(crate) fn report_hung(self: &Arc<Self>, workers: Vec<WorkerId>) {
+        let mut table = self.table.lock();
+        table.hung_workers = workers;
+        // Without a task, the report is lost. It is repeated while reads pass the workers by.
+        drop(self.run_by(&mut table, self.runtime.now()));
+    }
+
     /// Makes sure that the task looks at the table no later than `due`.
     fn run_by(self: &Arc<Self>, table: &mut Table, due: Instant) -> Result<(), Error> {
         match table.task {
@@ -201,7 +212,8 @@ impl Session {
             table.released = Some((released.split_off(POLLED_MAX), release_at));
         }
         let activity = self.due_report(&mut table, now);
-        if leases.is_none() && claims.is_empty() && released.is_empty() && activity.is_none() {
+        let hung_workers = core::mem::take(&mut table.hung_workers);
+        if leases.is_none() && claims.is_empty() && released.is_empty() && hung_workers.is_empty() && activity.is_none() {
             let dues = table.rows.values().filter_map(|row| row.due).chain(table.released.iter().map(|(_, at)| *at));
             let dues = dues.chain(table.reporter.iter().map(|reporter| reporter.due));
             let until = dues.min().map(|due| due.min(now + SLEEP_MAX));
@@ -211,7 +223,7 @@ impl Session {
         table.task = Task::Busy;
         let expects_recall = claims.iter().any(|claim| matches!(claim, Claim::Trees(_)));
         let can_wait = leases.map_or(expects_recall, |(_, can_wait)| can_wait) && claims.len() < POLLED_MAX;
-        Ok((Poll { leases: leases.map(|(leases, _)| leases), claims, released, can_wait, activity }, numbers))
+        Ok((Poll { leases: leases.map(|(leases, _)| leases), claims, released, can_wait, hung_workers, activity }, numbers))
     }
 
     /// Sends a poll once. If it fails, its report and its releases are lost, and those holds expire by themselves.
@@ -224,7 +236,7 @@ impl Session {
                 self.runtime.sleep(RECALL_POLL_INTERVAL).await;
             }
         };
-        let leases = poll.leases.map(|_| Poll { claims: Vec::new(), released: Vec::new(), activity: None, ..poll });
+        let leases = poll.leases.map(|_| Poll { leases: poll.leases, can_wait: poll.can_wait, ..Poll::default() });
         let from_masters = async { self.masters.send_once(&batch_of(poll), deadline).await.ok() };
         let call = async {
             // A standby grants leases in mounts that never change. Claims must wait for a master. Hedging the poll also

@@ -1,6 +1,7 @@
 # Prometheus alert rules. Critical: programs fail now. Warning: they are slower, or may fail soon.
 groups:
   - name: citius
+    interval: 15s
     rules:
       - alert: CitiusMasterDown
         expr: up{job="citius"} == 0
@@ -41,6 +42,22 @@ groups:
           summary: "The under-store of {{ $labels.mount }} does not answer"
           description: "`citius mount check` with this path shows the step that fails."
 
+      - alert: CitiusUnderStoreFailing
+        expr: citius_mount_failing == 1
+        for: 15s
+        labels: { severity: critical }
+        annotations:
+          summary: "The under-store of {{ $labels.mount }} refuses or fails its requests"
+          description: "`citius cluster` shows the cause. If its keys have expired or were revoked, set new ones with `citius mount set`."
+
+      - alert: CitiusWorkersWithoutStore
+        expr: citius_mount_faulty_workers > 0
+        for: 15s
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $value }} of the workers cannot use the under-store of {{ $labels.mount }}"
+          description: "`citius cluster` names them and the error. Check their keys, their network and their folders."
+
       - alert: CitiusServingStale
         expr: rate(citius_mount_stale_answers_total[5m]) > 0
         for: 10m
@@ -50,12 +67,11 @@ groups:
           description: "Its under-store is away. `citius mount check` with this path shows the step that fails."
 
       - alert: CitiusReadsInFallback
-        expr: rate(citius_fallback_requests_total[5m]) > 0
-        for: 10m
+        expr: citius_fallback_recent == 1
         labels: { severity: warning }
         annotations:
-          summary: "Some clients of {{ $labels.instance }} reach no master"
-          description: "Workers answer their reads, and their writes fail. Check the network between clients and masters."
+          summary: "Some clients of {{ $labels.instance }} have reached no master"
+          description: "Workers answered their reads, and their writes waited. See `citius masters ls`, and check the network between clients and masters."
 
       - alert: CitiusMasterLagging
         expr: citius_masters_lagging > 0
@@ -79,6 +95,13 @@ groups:
         annotations:
           summary: "The worker {{ $labels.worker }} has stopped answering for a time"
           description: "Reads of persisted files pass it by, and other calls wait. Check the load, memory and network of its host."
+
+      - alert: CitiusWorkerCutOff
+        expr: max_over_time(citius_worker_passed_by[10m]) == 1 and citius_worker_live == 1
+        labels: { severity: warning }
+        annotations:
+          summary: "Clients get no answer from the worker {{ $labels.worker }}"
+          description: "Their reads pass it by, and are not cached. `citius cluster` names a client: run `citius doctor` on its machine."
 
       - alert: CitiusDeviceHung
         expr: max_over_time(citius_device_hung[10m]) == 1 and citius_device_failed == 0
