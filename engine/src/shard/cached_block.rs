@@ -6,15 +6,12 @@ use super::shared_cache::SharedCache;
 use crate::cache::{AccessKind, Arrival, EntryId, Event, FilePath, Key, Purpose, Retention, Size, WriterId};
 use crate::tier::mem::Memory;
 use crate::warm_restart::Label;
-use citius_wire::{BlockId, ClientId, Place};
+use citius_wire::{BlockId, Place};
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeSet, HashMap};
 use std::ops::{Deref, Range};
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
-
-/// For this long after a map that had to wait, further requests of its client belong to the same read.
-const LATE_MAP_MS: u64 = 2000;
 
 /// The connection of a shard to the cache.
 pub(super) struct CacheLink {
@@ -143,7 +140,6 @@ impl CacheLink {
             read_end: Cell::new(0),
             served_bytes: Cell::new(0),
             unused: Unused::default(),
-            late_map: Cell::new(None),
             reread_in_batch: Cell::new(0),
         });
         self.entries.borrow_mut().insert(id, Rc::downgrade(&entry));
@@ -192,8 +188,6 @@ pub(super) struct CacheEntry {
     read_end: Cell<u32>,
     /// Bytes that readers have got since the block was last mapped.
     served_bytes: Cell<u64>,
-    /// The client of the last map that had to wait, and the time of its answer.
-    pub(super) late_map: Cell<Option<(ClientId, u64)>>,
     reread_in_batch: Cell<u64>,
     unused: Unused,
 }
@@ -245,12 +239,6 @@ impl CacheEntry {
         self.served_bytes.set(0);
         self.link.sample.borrow_mut().count_read(bytes);
         bytes
-    }
-
-    /// Whether a map has just counted the whole block for a client. A client that tires of waiting for a map reads
-    /// through its socket and asks again, but the first request is still answered.
-    pub(super) fn is_counted_for(&self, client: Option<ClientId>, now_ms: impl FnOnce() -> u64) -> bool {
-        self.late_map.get().is_some_and(|(mapper, at_ms)| Some(mapper) == client && now_ms() < at_ms + LATE_MAP_MS)
     }
 
     /// Records that a program has the whole block, and reads it unseen.

@@ -20,8 +20,8 @@ pub(crate) struct AttachedFile {
     pub(crate) path: StorePath,
     /// The version that fetches are conditional on. `None` if the file is in no under-store.
     pub(crate) token: Option<VersionToken>,
-    /// The client that has attached it; `None` for a capability that came with its request.
-    pub(crate) client: Option<ClientId>,
+    /// Whether a worker reads it, and not a program.
+    pub(crate) is_for_peer: bool,
 }
 
 /// The handles of one connection.
@@ -29,12 +29,12 @@ pub(crate) struct AttachedFile {
 pub(crate) struct Handles {
     slots: Vec<Option<Rc<AttachedFile>>>,
     free: Vec<u32>,
-    client: Option<ClientId>,
+    are_for_peer: bool,
 }
 
 impl Handles {
     pub(crate) fn of(client: ClientId) -> Self {
-        Self { client: Some(client), ..Self::default() }
+        Self { are_for_peer: client.is_peer(), ..Self::default() }
     }
 
     /// Checks a capability and assigns a handle to it.
@@ -42,7 +42,8 @@ impl Handles {
     /// # Errors
     /// As [`AttachedFile::check`]; `Busy` past [`HANDLES_MAX`].
     pub(crate) fn attach(&mut self, capability: &[u8], keys: &[MacKey], now_ms: u64) -> Result<Handle, Failure> {
-        let attached = Rc::new(AttachedFile { client: self.client, ..AttachedFile::check(capability, keys, now_ms)? });
+        let attached =
+            Rc::new(AttachedFile { is_for_peer: self.are_for_peer, ..AttachedFile::check(capability, keys, now_ms)? });
         let slot = match self.free.pop() {
             Some(slot) => slot,
             None if self.slots.len() < HANDLES_MAX => {
@@ -125,12 +126,7 @@ impl AttachedFile {
             }
             Origin::Memory { .. } | Origin::Backlog { .. } | Origin::Writer { .. } | Origin::Handover(_) => None,
         };
-        Ok(Self { claims: Arc::new(claims), path, token, client: None })
-    }
-
-    /// Whether a worker reads it, and not a program.
-    pub(crate) fn is_for_peer(&self) -> bool {
-        self.client.is_some_and(ClientId::is_peer)
+        Ok(Self { claims: Arc::new(claims), path, token, is_for_peer: false })
     }
 
     /// Whether it is an `async-through` file that was not persisted when it was opened.

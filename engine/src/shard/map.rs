@@ -41,8 +41,7 @@ impl Shard {
         self.verify_kept(wanted.block).await;
         // Accesses to the mapping are invisible here, so a map counts as one read of the whole block.
         // The owner counts the miss of an extra copy.
-        let was_cached = self.is_cached(&wanted);
-        let outcome: fn(&mut Counters) = if was_cached || mode == MapMode::CopyIfRoom {
+        let outcome: fn(&mut Counters) = if self.is_cached(&wanted) || mode == MapMode::CopyIfRoom {
             |counters| counters.hits += 1
         } else if self.disk_file(file, &wanted).is_some_and(|disk| disk.stored.file.contains(&wanted.range)) {
             |counters| counters.disk_hits += 1
@@ -74,14 +73,9 @@ impl Shard {
                     return Ok(exported);
                 }
                 self.counters.borrow_mut().maps += 1;
-                if !hold.is_counted_for(file.client, || self.now_ms()) {
-                    outcome(&mut self.counters.borrow_mut());
-                    let bytes = hold.count_mapped(wanted.block_length, self.disk.take_served(wanted.block));
-                    self.counters.borrow_mut().read_bytes += bytes;
-                    if !was_cached {
-                        hold.late_map.set(file.client.map(|client| (client, self.now_ms())));
-                    }
-                }
+                outcome(&mut self.counters.borrow_mut());
+                let bytes = hold.count_mapped(wanted.block_length, self.disk.take_served(wanted.block));
+                self.counters.borrow_mut().read_bytes += bytes;
                 return Ok(exported);
             }
         }

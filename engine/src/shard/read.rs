@@ -143,7 +143,7 @@ impl Shard {
         if let Some(disk_file) = self.disk_file(file, &wanted).filter(|disk| disk.stored.file.contains(&wanted.range))
             && let Some(answer) = self.read_stored(file, &wanted, read.mode, &disk_file).await
         {
-            self.counters.borrow_mut().disk_hits += u64::from(!file.is_for_peer());
+            self.counters.borrow_mut().disk_hits += u64::from(!file.is_for_peer);
             return Ok(answer);
         }
         if read.mode == ReadMode::Resident && file.is_pending() {
@@ -292,18 +292,15 @@ impl Shard {
     }
 
     pub(super) fn count_hit(&self, file: &AttachedFile) {
-        self.counters.borrow_mut().hits += u64::from(!file.is_for_peer());
+        self.counters.borrow_mut().hits += u64::from(!file.is_for_peer);
     }
 
     /// Counts the bytes of a reply. Those for another worker count there, when a program reads them.
     fn count_read(&self, file: &AttachedFile, wanted: &BlockRange, mode: ReadMode, source: Source<'_>) {
         let BlockRange { block, block_length, ref range, .. } = *wanted;
         let bytes = range.end - range.start;
-        if file.is_for_peer() {
+        if file.is_for_peer {
             self.counters.borrow_mut().peer_read_bytes += u64::from(bytes);
-            return;
-        }
-        if matches!(source, Source::Memory(entry) if entry.is_counted_for(file.client, || self.now_ms())) {
             return;
         }
         self.counters.borrow_mut().read_bytes += u64::from(bytes);
