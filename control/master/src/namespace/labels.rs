@@ -27,6 +27,7 @@ use crate::failure;
 use crate::join::join_bounded;
 use crate::metadata_cache::{Found, FoundFile};
 use crate::state::{BucketChange, Change, LabelledObject, State, split};
+use crate::store_wait::StoreWait;
 use crate::stores::table::Mounted;
 
 /// The most labels that are asked for at once, and logged together.
@@ -179,6 +180,7 @@ impl Resolver {
         {
             let (own, store_path, file) = (Arc::clone(mounted), store_path.to_owned(), file.clone());
             let request = async move { this.learn_labels(&own, &[(&store_path, &file)], Ask::IfUnknown).await };
+            let _wait = StoreWait::begin();
             // The workers still check the label before they serve anything.
             drop(Box::pin(mounted.outage.ask(&self.leader.runtime, request)).await);
         }

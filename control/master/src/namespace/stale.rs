@@ -11,6 +11,7 @@ use citius_wire::{Cause, Failure, NamespacePath, Status};
 use super::Resolver;
 use super::resolve::relative_to_mount;
 use crate::metadata_cache::{Found, SyncInterval};
+use crate::store_wait::StoreWait;
 use crate::stores::table::Mounted;
 
 /// The option `stale_if_error` for pinned paths and read-only mounts, unless their mount sets it.
@@ -58,7 +59,9 @@ impl Resolver {
         Request: Future<Output = Result<T, Failure>> + Send + 'static,
     {
         let resolver = self.weak.upgrade().expect("its owner calls it");
+        let wait = StoreWait::begin();
         let answer = mounted.outage.ask(&self.leader.runtime, request(resolver)).await;
+        drop(wait);
         if answer.is_none() {
             mounted.outage.note_stale_answer();
             drop(self.leader.recall_for_path(path).await);

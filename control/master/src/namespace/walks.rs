@@ -20,6 +20,7 @@ use super::Resolver;
 use super::resolve::{parse_store_path, relative_to_mount};
 use super::revalidation::{is_listed_object_store, is_worth_listing, page_around};
 use crate::metadata_cache::{ListedPage, ListingStamp, Trust, WalkStep, Walks, found_entries};
+use crate::store_wait::StoreWait;
 use crate::stores::table::Mounted;
 
 /// How long a tree walk may keep fetching pages from one recursive listing. Half of the mount's sync interval applies
@@ -117,6 +118,7 @@ impl Resolver {
     ) -> Option<T> {
         // Give up if the walk began in a mount above this one, because a listing covers only one mount.
         let first = NamespacePath::parse(&first).ok().filter(|first| first.is_under(&mounted.path))?;
+        let _wait = StoreWait::begin();
         let mut listing = loop {
             let pages = self.walks.lock().pages(top);
             match tokio::time::timeout(PAGE_TIMEOUT, listing.lock()).await {
