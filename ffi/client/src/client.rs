@@ -153,10 +153,12 @@ impl AsyncClient {
     }
 
     /// Lets this client also try the masters that `other` knows, whenever it has lost the leader. In a server with a
-    /// client for each user, only the server's own client then has to [stay connected](Config::stays_connected).
+    /// client for each user, only the server's own client then has to [stay connected](Config::stays_connected). The
+    /// clients also tell each other when no master answers.
     #[must_use]
     pub fn with_masters_of(self, other: &Self) -> Self {
         self.0.masters.fall_back_on(&other.0.masters);
+        self.0.fallback.join(&other.0.fallback);
         self
     }
 

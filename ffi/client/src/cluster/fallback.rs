@@ -10,7 +10,7 @@
 //! A leader that only waits for a slow store answers the probe, so the store gets no request twice.
 //!
 //! Budget: a timer for each read. A read waits [`HEDGE_DELAY`] for dead masters, and [`PROBE_TIMEOUT`] more for silent
-//! ones. Later reads do not wait.
+//! ones. Later reads do not wait, nor do those of a server's other clients.
 
 use super::routes::Routes;
 use crate::config::{Config, Local};
@@ -18,9 +18,9 @@ use citius_rpc::{Address, Deadline, Fault, Masters, Peer, Runtime, Usage, race};
 use citius_wire::{AccessOperation, Batch, ClientId, Operation, Request, Serial, Status};
 use core::time::Duration;
 use futures::future::select_ok;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use std::path::PathBuf;
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Instant;
 
 /// The address on which a worker listens by default.
@@ -53,13 +53,31 @@ pub(crate) struct Fallback {
     workers: Mutex<Vec<Address>>,
     /// Held during a search. It has the end of the last one.
     search: futures::lock::Mutex<Option<Instant>>,
+    /// That of the server's own client, if this is the client of one of its users.
+    server: OnceLock<Arc<Self>>,
+    /// The standby that any client of this server has found last. While that is in use, the masters are away.
+    found: Mutex<Weak<Peer>>,
 }
 
 impl Fallback {
     pub(crate) fn new(masters: &Arc<Masters>, config: &Config) -> Arc<Self> {
-        let (standby, workers, search) = Default::default();
+        let (standby, workers, search, server, found) = Default::default();
         let (runtime, local) = (config.runtime, config.local);
-        Arc::new(Self { masters: Arc::clone(masters), runtime, local, standby, workers, search })
+        Arc::new(Self { masters: Arc::clone(masters), runtime, local, standby, workers, search, server, found })
+    }
+
+    /// Shares with a server's other clients whether the masters are away. One request may need several of them, and would
+    /// otherwise wait once for each.
+    pub(crate) fn join(&self, server: &Arc<Self>) {
+        self.server.get_or_init(|| Arc::clone(server));
+    }
+
+    fn found(&self) -> MutexGuard<'_, Weak<Peer>> {
+        self.server.get().map_or(&self.found, |server| &server.found).lock()
+    }
+
+    fn are_masters_away(&self) -> bool {
+        self.found().strong_count() > 0
     }
 
     /// Takes the workers from a ring. The one on this host comes first, and clients spread over the others.
@@ -89,8 +107,11 @@ impl Fallback {
             return convert(answer);
         }
         let from_standby = async {
+            let mut must_wait = self.standby().is_some() || !self.are_masters_away();
             loop {
-                self.runtime.sleep(HEDGE_DELAY).await;
+                if core::mem::replace(&mut must_wait, true) {
+                    self.runtime.sleep(HEDGE_DELAY).await;
+                }
                 if let Some(standby) = Box::pin(self.find()).await
                     && let Some(answer) = Box::pin(self.ask(&standby, request)).await
                 {
@@ -139,7 +160,7 @@ impl Fallback {
     async fn find(self: &Arc<Self>) -> Option<Arc<Peer>> {
         let mut searched_at = self.search.lock().await;
         if self.standby().is_none() && searched_at.is_none_or(|at| self.runtime.elapsed(at) >= HEDGE_DELAY) {
-            if !has_leader(&self.masters, self.probe_deadline()).await {
+            if self.are_masters_away() || !has_leader(&self.masters, self.probe_deadline()).await {
                 self.connect().await;
             }
             *searched_at = Some(self.runtime.now());
@@ -160,6 +181,7 @@ impl Fallback {
         }
         let Ok((standby, _)) = select_ok(attempts).await else { return false };
         let watch = return_to_masters(Arc::downgrade(self), Arc::downgrade(&standby));
+        *self.found() = Arc::downgrade(&standby);
         *self.standby.lock() = Some(standby);
         // Without that task the client would never return to the masters.
         if self.runtime.spawn(Box::pin(watch)).is_err() {
@@ -209,6 +231,7 @@ async fn return_to_masters(fallback: Weak<Fallback>, standby: Weak<Peer>) {
     while let Some(fallback) = fallback.upgrade().filter(|_| standby.strong_count() > 0) {
         if has_leader(&fallback.masters, Deadline::on(fallback.runtime, RETURN_TIMEOUT)).await {
             *fallback.standby.lock() = None;
+            *fallback.found() = Weak::new();
             return;
         }
         fallback.runtime.sleep(HEDGE_DELAY).await;

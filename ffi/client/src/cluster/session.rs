@@ -213,7 +213,8 @@ impl Session {
         }
         let activity = self.due_report(&mut table, now);
         let hung_workers = core::mem::take(&mut table.hung_workers);
-        if leases.is_none() && claims.is_empty() && released.is_empty() && hung_workers.is_empty() && activity.is_none() {
+        if leases.is_none() && claims.is_empty() && released.is_empty() && hung_workers.is_empty() && activity.is_none()
+        {
             let dues = table.rows.values().filter_map(|row| row.due).chain(table.released.iter().map(|(_, at)| *at));
             let dues = dues.chain(table.reporter.iter().map(|reporter| reporter.due));
             let until = dues.min().map(|due| due.min(now + SLEEP_MAX));
@@ -223,7 +224,10 @@ impl Session {
         table.task = Task::Busy;
         let expects_recall = claims.iter().any(|claim| matches!(claim, Claim::Trees(_)));
         let can_wait = leases.map_or(expects_recall, |(_, can_wait)| can_wait) && claims.len() < POLLED_MAX;
-        Ok((Poll { leases: leases.map(|(leases, _)| leases), claims, released, can_wait, hung_workers, activity }, numbers))
+        Ok((
+            Poll { leases: leases.map(|(leases, _)| leases), claims, released, can_wait, hung_workers, activity },
+            numbers,
+        ))
     }
 
     /// Sends a poll once. If it fails, its report and its releases are lost, and those holds expire by themselves.
