@@ -221,7 +221,8 @@ def test_without_the_bucket_cached_files_are_read_and_no_other_is_called_missing
 
 def test_without_the_bucket_the_endpoint_does_without_headers_and_has_them_again_afterwards(lake, readers):
     lake.cluster.run("mount", "set", "/lake", "--sync-interval=never")
-    assert readers[1].list("cold") == NAMES
+    # The master has dropped its metadata of the changed mount.
+    assert readers[1].list("cold") == readers[1].list("pinned") == NAMES
 
     def content_type(name):
         return readers[2].s3.head_object(Bucket="lake", Key=name)["ContentType"]
