@@ -56,14 +56,23 @@ pub(crate) struct Fallback {
     /// That of the server's own client, if this is the client of one of its users.
     server: OnceLock<Arc<Self>>,
     /// The standby that any client of this server has found last. While that is in use, the masters are away.
-    found: Mutex<Weak<Peer>>,
+    shared_standby: Mutex<Weak<Peer>>,
 }
 
 impl Fallback {
     pub(crate) fn new(masters: &Arc<Masters>, config: &Config) -> Arc<Self> {
-        let (standby, workers, search, server, found) = Default::default();
+        let (standby, workers, search, server, shared_standby) = Default::default();
         let (runtime, local) = (config.runtime, config.local);
-        Arc::new(Self { masters: Arc::clone(masters), runtime, local, standby, workers, search, server, found })
+        Arc::new(Self {
+            masters: Arc::clone(masters),
+            runtime,
+            local,
+            standby,
+            workers,
+            search,
+            server,
+            shared_standby,
+        })
     }
 
     /// Shares with a server's other clients whether the masters are away. One request may need several of them, and would
@@ -72,12 +81,12 @@ impl Fallback {
         self.server.get_or_init(|| Arc::clone(server));
     }
 
-    fn found(&self) -> MutexGuard<'_, Weak<Peer>> {
-        self.server.get().map_or(&self.found, |server| &server.found).lock()
+    fn shared_standby(&self) -> MutexGuard<'_, Weak<Peer>> {
+        self.server.get().map_or(&self.shared_standby, |server| &server.shared_standby).lock()
     }
 
     fn are_masters_away(&self) -> bool {
-        self.found().strong_count() > 0
+        self.shared_standby().strong_count() > 0
     }
 
     /// Takes the workers from a ring. The one on this host comes first, and clients spread over the others.
@@ -181,7 +190,7 @@ impl Fallback {
         }
         let Ok((standby, _)) = select_ok(attempts).await else { return false };
         let watch = return_to_masters(Arc::downgrade(self), Arc::downgrade(&standby));
-        *self.found() = Arc::downgrade(&standby);
+        *self.shared_standby() = Arc::downgrade(&standby);
         *self.standby.lock() = Some(standby);
         // Without that task the client would never return to the masters.
         if self.runtime.spawn(Box::pin(watch)).is_err() {
@@ -231,7 +240,7 @@ async fn return_to_masters(fallback: Weak<Fallback>, standby: Weak<Peer>) {
     while let Some(fallback) = fallback.upgrade().filter(|_| standby.strong_count() > 0) {
         if has_leader(&fallback.masters, Deadline::on(fallback.runtime, RETURN_TIMEOUT)).await {
             *fallback.standby.lock() = None;
-            *fallback.found() = Weak::new();
+            *fallback.shared_standby() = Weak::new();
             return;
         }
         fallback.runtime.sleep(HEDGE_DELAY).await;
