@@ -195,7 +195,7 @@ impl ClientInner {
             self.dialer.zone.get_or_init(|| neighbour.zone.clone());
         }
         let zone = self.dialer.zone.get().map_or("", String::as_str);
-        let routes = self.rings.insert(Routes::new(ring, self.config.local, &self.host).in_zone(zone));
+        let routes = self.rings.insert(Routes::new(ring, self.config.local, &self.host, zone));
         self.rings.newest().inspect(|newest| self.fallback.follow(newest, self.dialer.client));
         self.peers.remove_unused();
         routes

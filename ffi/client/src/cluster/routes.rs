@@ -32,7 +32,7 @@ struct MemberRoutes {
 }
 
 impl Routes {
-    pub(crate) fn new(ring: Ring, local: Local, host: &str) -> Self {
+    pub(crate) fn new(ring: Ring, local: Local, host: &str, zone: &str) -> Self {
         let members = ring
             .members
             .iter()
@@ -48,13 +48,8 @@ impl Routes {
                 liveness: Arc::default(),
             })
             .collect();
-        Self { memory_bytes: ring.members.iter().map(Member::memory_bytes).sum(), ring, members, zone: String::new() }
-    }
-
-    /// These routes for a client in `zone`.
-    pub(crate) fn in_zone(self, zone: &str) -> Self {
-        let memory_bytes = self.ring.of_zone(zone).members.iter().map(Member::memory_bytes).sum();
-        Self { zone: zone.to_owned(), memory_bytes, ..self }
+        let memory_bytes = ring.of_zone(zone).members.iter().map(Member::memory_bytes).sum();
+        Self { ring, zone: zone.to_owned(), memory_bytes, members }
     }
 
     pub(crate) fn epoch(&self) -> Epoch {
@@ -277,13 +272,13 @@ mod tests {
         let owner = Owner { member: 0, shard: 1 };
         let peers = Peers::new(Arc::new(Dialer::new(&System, Token([0; 32]), ClientId([0; 16]))));
         let local = |routes: &Routes| routes.peer(owner, &peers).is_unix();
-        assert!(local(&Routes::new(ring(1, "here", "/s"), Local::Auto, "here")));
-        assert!(!local(&Routes::new(ring(1, "there", "/s"), Local::Auto, "here")));
-        assert!(!local(&Routes::new(ring(1, "here", ""), Local::Auto, "here")));
-        assert!(!local(&Routes::new(ring(1, "here", "/s"), Local::Never, "here")));
-        let always = Routes::new(ring(1, "there", "/s"), Local::Always, "here");
+        assert!(local(&Routes::new(ring(1, "here", "/s"), Local::Auto, "here", "")));
+        assert!(!local(&Routes::new(ring(1, "there", "/s"), Local::Auto, "here", "")));
+        assert!(!local(&Routes::new(ring(1, "here", ""), Local::Auto, "here", "")));
+        assert!(!local(&Routes::new(ring(1, "here", "/s"), Local::Never, "here", "")));
+        let always = Routes::new(ring(1, "there", "/s"), Local::Always, "here", "");
         assert!(local(&always) && !always.fall_back_to_tcp(owner) && local(&always));
-        let auto = Routes::new(ring(1, "here", "/s"), Local::Auto, "here");
+        let auto = Routes::new(ring(1, "here", "/s"), Local::Auto, "here", "");
         assert!(auto.fall_back_to_tcp(owner) && !local(&auto));
     }
 
@@ -291,13 +286,13 @@ mod tests {
     fn orders_rings_by_epoch_and_limits_their_number() {
         let rings = Rings::default();
         for epoch in [5, 3, 9, 4] {
-            rings.insert(Routes::new(ring(epoch, "", ""), Local::Never, ""));
+            rings.insert(Routes::new(ring(epoch, "", ""), Local::Never, "", ""));
         }
         assert_eq!(rings.newest().unwrap().epoch(), Epoch(9));
         assert_eq!(rings.of_epoch(Epoch(4)).unwrap().epoch(), Epoch(4));
         assert!(rings.of_epoch(Epoch(7)).is_none());
         for epoch in 10..10 + RINGS_MAX as u64 {
-            rings.insert(Routes::new(ring(epoch, "", ""), Local::Never, ""));
+            rings.insert(Routes::new(ring(epoch, "", ""), Local::Never, "", ""));
         }
         assert!(rings.of_epoch(Epoch(9)).is_none());
         assert_eq!(rings.known.read().len(), RINGS_MAX);
