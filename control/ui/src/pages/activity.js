@@ -1,4 +1,4 @@
-// Who makes the calls, where, and what they wait for.
+// Shows calls and their waits by user, client, mount and directory.
 
 import { get } from "../api.js";
 import { Empty, PageHeader, Pending } from "../components/elements.js";
