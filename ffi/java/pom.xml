@@ -3,7 +3,7 @@
     <modelVersion>4.0.0</modelVersion>
     <groupId>org.citius</groupId>
     <artifactId>citius</artifactId>
-    <version>0.1.0</version>
+    <version>0.2.0</version>
     <name>Citius</name>
     <description>The Java API of Citius, and its file systems for Hadoop and Flink</description>
     <licenses>

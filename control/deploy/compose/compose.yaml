@@ -17,7 +17,7 @@ services:
 
   citius:
     # From `docker load` of a release's image.
-    image: localhost/citius:0.1.0
+    image: localhost/citius:0.2.0
     pull_policy: never
     # Citius puts its host name into the URLs that it prints.
     hostname: localhost
