@@ -13,10 +13,7 @@ use std::{
 
 use citius_wire::{FAILURE_NAMES, LATENCY_BUCKETS, Latency, MountTraffic, OPERATION_NAMES};
 
-use super::{
-    Failure,
-    latency::{bucket_of, micros},
-};
+use super::Failure;
 
 /// Number of kinds of [`Operation`].
 const OPERATIONS: usize = OPERATION_NAMES.len();
@@ -99,8 +96,8 @@ impl Counters {
 
     pub(super) fn time(&self, operation: Operation, latency: Duration) {
         let latencies = &self.latencies[operation as usize];
-        latencies.buckets[bucket_of(latency)].fetch_add(1, Relaxed);
-        latencies.sum_us.fetch_add(micros(latency), Relaxed);
+        latencies.buckets[Latency::bucket_of(latency)].fetch_add(1, Relaxed);
+        latencies.sum_us.fetch_add(latency.as_micros() as u64, Relaxed);
     }
 
     /// Returns the counters, without the gauges and the mount's id.

@@ -1,15 +1,16 @@
 //! Hedged requests for slow reads (Dean and Barroso, "The Tail at Scale", 2013).
 //!
-//! If a read has no answer after the time in which the fraction [`HEDGE_QUANTILE`] of this mount's reads had one, it is
+//! If a read has no answer after the time in which [`HEDGE_PERCENT`] of this mount's reads had one, it is
 //! requested a second time. The first good answer is used. Off by default, because it costs requests: at most
 //! [`SHARE_MAX`] of the reads, whatever the latencies are.
 
 use std::time::Duration;
 
-use super::latency::Latencies;
+use citius_wire::Latency;
 
-/// Fraction of reads that are fast enough to need no second request.
-const HEDGE_QUANTILE: f64 = 0.95;
+/// Percentage of reads that are fast enough to need no second request. The percentile is rounded up to the end of its
+/// bucket, so the delay is never too short, and at most twice too long.
+const HEDGE_PERCENT: u64 = 95;
 /// Maximum number of hedged requests per read.
 const SHARE_MAX: f64 = 0.05;
 /// The maximum number of hedged requests that the budget can save up, and so the longest burst of them.
@@ -22,7 +23,7 @@ const SAMPLES_MAX: u64 = 2000;
 /// The latencies and the hedging budget of a mount. Has no clock.
 #[derive(Debug, Default)]
 pub(super) struct Hedger {
-    latencies: Latencies,
+    latencies: Latency,
     tokens: f64,
 }
 
@@ -30,7 +31,8 @@ impl Hedger {
     /// Starts a read. Returns the delay before its hedged request, or `None` if there must not be one.
     pub(super) fn begin(&mut self) -> Option<Duration> {
         self.tokens = (self.tokens + SHARE_MAX).min(HEDGES_SAVED_MAX);
-        if self.latencies.count() < SAMPLES_MIN { None } else { self.latencies.quantile(HEDGE_QUANTILE) }
+        let delay_us = self.latencies.percentile_us(HEDGE_PERCENT).filter(|_| self.latencies.count() >= SAMPLES_MIN);
+        delay_us.map(Duration::from_micros)
     }
 
     /// Takes a hedged request from the budget. Returns false if the budget is empty.
@@ -46,7 +48,7 @@ impl Hedger {
     pub(super) fn record(&mut self, latency: Duration) {
         self.latencies.record(latency);
         if self.latencies.count() >= SAMPLES_MAX {
-            self.latencies.age();
+            self.latencies.buckets.iter_mut().for_each(|count| *count /= 2);
         }
     }
 }

@@ -18,7 +18,7 @@
 //! | `hedge.rs` | whether to send a second request for a slow read |
 //! | `bandwidth.rs` | how fast content is transferred |
 //! | `settings.rs` | the options for users |
-//! | `counters.rs`, `latency.rs` | nothing: they count |
+//! | `counters.rs` | nothing: it counts |
 //!
 //! The bandwidth limit is applied above all this, by the adapters that send and receive content. Its delays are not
 //! part of any request.
@@ -32,7 +32,6 @@ mod failure;
 mod hedge;
 
 mod counters;
-mod latency;
 mod limiter;
 mod retry;
 mod settings;
