@@ -126,7 +126,7 @@ impl Window {
         if growth != Tally::default() {
             self.0.push_back((now, growth));
         }
-        // Content shows that the keys work. The refusals were then about single objects, or were redirects.
+        // Content shows that the keys work. The refusals were then about single objects.
         if growth.content_bytes > 0 {
             self.0.iter_mut().for_each(|(_, tally)| tally.failures[Failure::Refused as usize] = 0);
         }
@@ -373,9 +373,9 @@ mod tests {
     }
 
     #[test]
-    fn rare_failures_some_throttling_and_redirects_are_normal() {
-        let redirects = Tally { content_bytes: 1, ..tally(20, Failure::Refused, 10) };
-        for growth in [tally(13, Failure::Server, 3), tally(100, Failure::Throttled, 40), redirects] {
+    fn rare_failures_some_throttling_and_some_refusals_are_normal() {
+        let refusals = Tally { content_bytes: 1, ..tally(20, Failure::Refused, 10) };
+        for growth in [tally(13, Failure::Server, 3), tally(100, Failure::Throttled, 40), refusals] {
             let (mut health, now) = after(growth);
             health.workers.push(Tally { requests: 1, ..Tally::default() }, now);
             assert!(health.fault(now).is_none() && !health.begin_check(now), "{growth:?}");

@@ -185,6 +185,8 @@ fn judge(outcome: &Result<HttpResponse, Failed>) -> Verdict {
         408 | 500.. => Failure::Server,
         // These are normal answers: the object does not exist, has not changed, or does not meet the condition.
         304 | 404 | 409 | 412 | 416 => return Verdict::Good,
+        // The Hub and WebHDFS send each read on to another server.
+        302 | 303 | 307 | 308 => return Verdict::Good,
         300.. => Failure::Refused,
         _ => return Verdict::Good,
     };
@@ -351,13 +353,11 @@ mod tests {
             Verdict::Good => None,
             Verdict::Bad { failure, .. } => Some(failure),
         };
-        assert!([200, 204, 206, 304, 404, 409, 412, 416].into_iter().all(|status| failure(status).is_none()));
+        assert!([200, 204, 206, 302, 304, 307, 404, 409, 412, 416].into_iter().all(|status| failure(status).is_none()));
         assert!([429, 498, 503].into_iter().all(|status| failure(status) == Some(Failure::Throttled)));
         assert!([408, 500, 502, 504, 599].into_iter().all(|status| failure(status) == Some(Failure::Server)));
         assert!(
-            [301, 307, 400, 401, 403, 405, 501, 507]
-                .into_iter()
-                .all(|status| failure(status) == Some(Failure::Refused))
+            [301, 400, 401, 403, 405, 501, 507].into_iter().all(|status| failure(status) == Some(Failure::Refused))
         );
     }
 

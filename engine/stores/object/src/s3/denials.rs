@@ -44,7 +44,9 @@ impl Client {
                 let names_permission =
                     ["because no ", "does not have storage."].iter().any(|words| reason.contains(words));
                 let is_explained = names_permission || reason != failure.text();
-                let reason = if is_explained { reason } else { format!("{reason}; {}", self.needs(action)) };
+                // The answer to a HEAD has no error code, so a revoked key looks like a missing permission.
+                let doubt = if failure.code.is_empty() { "either the keys are no longer valid, or " } else { "" };
+                let reason = if is_explained { reason } else { format!("{reason}; {doubt}{}", self.needs(action)) };
                 Error::PermissionDenied { path, reason }
             }
             Error::Store { path, source } if is_write && is_about_key && self.encryption.algorithm().is_some() => {
