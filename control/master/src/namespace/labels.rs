@@ -27,7 +27,6 @@ use crate::failure;
 use crate::join::join_bounded;
 use crate::metadata_cache::{Found, FoundFile};
 use crate::state::{BucketChange, Change, LabelledObject, State, split};
-use crate::store_wait::StoreWait;
 use crate::stores::table::Mounted;
 
 /// The most labels that are asked for at once, and logged together.
@@ -176,13 +175,12 @@ impl Resolver {
         let (mounted, store_path) = (&resolved.mounted, resolved.store_path(path));
         if let PathEntry::StoredFile(file) = &resolved.entry
             && self.leader.state(|state| self.doubts_listing(state, mounted.id, store_path, file, links))
-            && let Some(this) = self.weak.upgrade()
         {
             let (own, store_path, file) = (Arc::clone(mounted), store_path.to_owned(), file.clone());
-            let request = async move { this.learn_labels(&own, &[(&store_path, &file)], Ask::IfUnknown).await };
-            let _wait = StoreWait::begin();
+            let request =
+                |this: Arc<Self>| async move { this.learn_labels(&own, &[(&store_path, &file)], Ask::IfUnknown).await };
             // The workers still check the label before they serve anything.
-            drop(Box::pin(mounted.outage.ask(&self.leader.runtime, request)).await);
+            drop(Box::pin(self.ask_store(mounted, request)).await);
         }
         Ok(())
     }

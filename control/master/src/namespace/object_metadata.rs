@@ -1,11 +1,14 @@
 //! Reads the metadata that an object has in its bucket: content type, user metadata and tags.
 
+use std::sync::Arc;
+
 use citius_understore::Error as StoreError;
 use citius_wire::{Cause, Failure, FileKey, NamespacePath, Properties, Status, TAGS_PROPERTY, TagLookup};
 
 use super::Resolver;
 use super::resolve::{PathEntry, parse_store_path};
 use crate::failure;
+use crate::store_wait::StoreWait;
 
 impl Resolver {
     /// Answers [`StoredMetadata`](citius_wire::ObjectOperation::StoredMetadata). It costs the same requests as
@@ -19,10 +22,10 @@ impl Resolver {
         if tags != TagLookup::UnlessAway {
             return self.ask_for_metadata(&path, version, tags).await;
         }
-        let (mounted, this) = (self.leader.find_mount(&path)?, self.weak.upgrade().expect("its owner calls it"));
+        let mounted = self.leader.find_mount(&path)?;
         let away = format!("the under-store is away, so the metadata of {path} is unknown");
-        let request = async move { this.ask_for_metadata(&path, version, tags).await };
-        let answer = mounted.outage.ask(&self.leader.runtime, request).await;
+        let request = |this: Arc<Self>| async move { this.ask_for_metadata(&path, version, tags).await };
+        let answer = self.ask_store(&mounted, request).await;
         answer.unwrap_or_else(|| Err(Failure::new(Status::UnderStore, away).caused_by(Cause::Store)))
     }
 
@@ -40,6 +43,7 @@ impl Resolver {
         };
         let store_path = parse_store_path(&resolved.mounted, path)?;
         let failed = |error| failure::of_store("reading the metadata of", &error, path);
+        let _wait = StoreWait::begin();
         let mut metadata = match bucket.metadata(&store_path, &file.token).await {
             Err(StoreError::VersionChanged { .. } | StoreError::NotFound { .. }) => {
                 // Refreshes the metadata cache, so that the next open finds the current version.

@@ -48,6 +48,19 @@ impl Resolver {
         Some(SyncInterval::Millis(interval_ms.saturating_add(stale.as_millis().try_into().unwrap_or(u64::MAX))))
     }
 
+    /// Returns the answer to a request to the store of a mount, or `None` if that is away.
+    pub(super) async fn ask_store<T: Send + 'static, Request>(
+        &self,
+        mounted: &Mounted,
+        request: impl FnOnce(Arc<Self>) -> Request,
+    ) -> Option<Result<T, Failure>>
+    where
+        Request: Future<Output = Result<T, Failure>> + Send + 'static,
+    {
+        let _wait = StoreWait::begin();
+        mounted.outage.ask(&self.leader.runtime, request(self.weak.upgrade().expect("its owner calls it"))).await
+    }
+
     /// Returns the answer to a request about `path`, or `None` if the store is away and expired metadata must do.
     pub(super) async fn ask_unless_away<T: Send + 'static, Request>(
         &self,
@@ -58,10 +71,7 @@ impl Resolver {
     where
         Request: Future<Output = Result<T, Failure>> + Send + 'static,
     {
-        let resolver = self.weak.upgrade().expect("its owner calls it");
-        let wait = StoreWait::begin();
-        let answer = mounted.outage.ask(&self.leader.runtime, request(resolver)).await;
-        drop(wait);
+        let answer = self.ask_store(mounted, request).await;
         if answer.is_none() {
             mounted.outage.note_stale_answer();
             drop(self.leader.recall_for_path(path).await);
