@@ -103,15 +103,16 @@ impl Fallback {
     }
 
     /// Returns the result of `from_masters`, unless a standby answers `request` first. `convert` takes that answer.
+    /// The request is dereferenced only if it is sent, so it may be built lazily.
     pub(crate) async fn hedge<R: Request + Sync, T>(
         self: &Arc<Self>,
-        request: &R,
+        request: impl core::ops::Deref<Target = R>,
         deadline: Deadline,
         from_masters: impl Future<Output = T>,
         convert: impl FnOnce(Result<R::Reply, Fault>) -> T,
     ) -> T {
         if let Some(standby) = self.standby()
-            && let Some(Some(answer)) = deadline.timeout(Box::pin(self.ask(&standby, request))).await
+            && let Some(Some(answer)) = deadline.timeout(Box::pin(self.ask(&standby, &*request))).await
         {
             return convert(answer);
         }
@@ -122,7 +123,7 @@ impl Fallback {
                     self.runtime.sleep(HEDGE_DELAY).await;
                 }
                 if let Some(standby) = Box::pin(self.find()).await
-                    && let Some(answer) = Box::pin(self.ask(&standby, request)).await
+                    && let Some(answer) = Box::pin(self.ask(&standby, &*request)).await
                 {
                     return convert(answer);
                 }

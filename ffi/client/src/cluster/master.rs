@@ -82,11 +82,13 @@ impl ClientInner {
         is_retried: fn(Status) -> bool,
     ) -> Result<Outcome, Error> {
         let batch = Batch { first, operations: vec![operation] };
-        let (result, spent) = self.timed(pin!(self.execute_last(&batch, deadline, is_retried, |_| {}))).await;
+        let call = pin!(self.execute_last(&batch, deadline, is_retried, |_| {}));
         // Reads are counted where the cache may answer them.
-        if batch.operations[0].is_mutation() {
-            self.count_operation(&batch.operations[0], spent);
+        if !batch.operations[0].is_mutation() {
+            return call.await;
         }
+        let (result, spent) = self.timed(call).await;
+        self.count_operation(&batch.operations[0], spent);
         // A program that finds a name taken looks it up next, as `mkdir -p` does.
         if result.as_ref().is_err_and(|error| error.status() == Status::AlreadyExists)
             && let Some(Ok(path)) = path_of(&batch.operations[0]).map(parse_path)

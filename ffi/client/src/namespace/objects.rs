@@ -11,7 +11,7 @@ use citius_wire::{
     Outcome, Part, Persistence, Properties, STORAGE_CLASS_PROPERTY, Serial, TAGS_PROPERTY, TagLookup, Upload,
     UploadName, is_storage_property,
 };
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 impl AsyncFile {
     /// Whether this version of the file is stored as an object in a bucket, where it has metadata of its own.
@@ -56,9 +56,9 @@ impl AsyncFile {
         let ask = |version| describe(client, version, Version::block_index(version, offset));
         let from_worker = self.0.with_version(client.deadline(), ask, |_| true);
         // A worker that lacks the headers asks the masters, which may be away.
-        let query =
-            ObjectOperation::StoredMetadata(version.path.to_string(), version.info.version, TagLookup::UnlessAway);
-        let batch = Batch { first: Serial(0), operations: vec![Operation::Object(Box::new(query))] };
+        let query = || ObjectOperation::StoredMetadata(version.path.to_string(), version.key(), TagLookup::UnlessAway);
+        let batch =
+            LazyLock::new(|| Batch { first: Serial(0), operations: vec![Operation::Object(Box::new(query()))] });
         let from_standby = |reply: Result<BatchReply, Fault>| match reply
             .map_err(|fault| Error::from_fault(fault, "a worker"))?
             .results
@@ -70,7 +70,7 @@ impl AsyncFile {
             }
             _ => Ok(None),
         };
-        let Some(stored) = client.fallback.hedge(&batch, client.deadline(), from_worker, from_standby).await? else {
+        let Some(stored) = client.fallback.hedge(batch, client.deadline(), from_worker, from_standby).await? else {
             return self.metadata(TagLookup::UnlessAway).await;
         };
         if let Some(known) = client.metadata.lock().headers(&version.path, &version.info, now()) {
