@@ -131,8 +131,8 @@ impl Worker {
             }
             Kind::Detach => reply.send::<Detach>(&Done {}, &[]),
             Kind::Put => {
-                let put = head.read::<Put>()?;
-                reply.when_done::<Put>(async move { self.put(put).await });
+                let (put, content) = (head.read::<Put>()?, Bytes::copy_from_slice(payload));
+                reply.when_done::<Put>(async move { self.put(put, content).await });
             }
             Kind::Write => {
                 let Write { handle, offset } = head.read::<Write>()?;
@@ -202,9 +202,8 @@ impl Worker {
     }
 
     /// Handles a `Put` request with the same steps as the real worker in `engine/src/shard/put.rs`.
-    async fn put(&self, put: Put) -> Result<Published, Failure> {
+    async fn put(&self, put: Put, content: Bytes) -> Result<Published, Failure> {
         let claims = self.right_of(&put.capability)?;
-        let content = Bytes::from(put.content);
         if put.incarnation != self.member.incarnation {
             return Err(Failure::new(Status::Aborted, "the worker was restarted"));
         }

@@ -383,7 +383,8 @@ fn set_attributes(scene: &Scene<'_>, attributes: Attributes) -> Frame {
 }
 
 fn traffic(urls: Vec<String>) -> Frame {
-    op(O::ReportTraffic(InterfaceTraffic { urls, ..InterfaceTraffic::none(wire::Interface::S3) }.into()))
+    let traffic = Some(InterfaceTraffic { urls, ..InterfaceTraffic::none(wire::Interface::S3) }.into());
+    op(O::Poll(wire::Poll { report: wire::Report { traffic, ..Default::default() }, ..Default::default() }.into()))
 }
 
 fn compare_folder() -> Frame {

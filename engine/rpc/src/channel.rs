@@ -27,8 +27,8 @@ use std::io;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
-/// Payloads of at least this length are received directly into the caller's buffer. For shorter ones a copy is cheaper
-/// than another system call.
+/// Payloads of at least this length go directly from or to the caller's buffer. For shorter ones a copy is cheaper than
+/// another system call.
 const DIRECT_BYTES_MIN: usize = 16 << 10;
 /// The maximum number of payload bytes that are received before their checksum is computed. The limit is small enough
 /// that the bytes are still in the CPU cache by then.
@@ -90,9 +90,22 @@ impl Channel {
     ///
     /// # Errors
     /// Any [`Fault`].
-    pub async fn call<R: Request>(&mut self, request: &R) -> Result<R::Reply, Fault> {
-        let id = self.queue(request);
-        self.flush().await?;
+    pub fn call<R: Request>(&mut self, request: &R) -> impl Future<Output = Result<R::Reply, Fault>> {
+        self.call_with_payload(request, &[])
+    }
+
+    /// As [`Channel::call`], for a request with a payload. A long one is sent as by [`Channel::send_with_payload`].
+    ///
+    /// # Errors
+    /// Any [`Fault`].
+    pub async fn call_with_payload<R: Request>(&mut self, request: &R, payload: &[u8]) -> Result<R::Reply, Fault> {
+        let id = self.request_id_next();
+        if payload.len() < DIRECT_BYTES_MIN {
+            self.queue_with_payload(request, payload);
+            self.flush().await?;
+        } else {
+            self.send_with_payload(request, payload).await?;
+        }
         if self.receive(0).await?.request_id != id {
             return Err(self.close(Fault::UNKNOWN_REPLY));
         }
@@ -101,9 +114,14 @@ impl Channel {
 
     /// Queues a request for the next [`Channel::flush`] and returns its id. Ids are consecutive.
     pub fn queue<R: Request>(&mut self, request: &R) -> u64 {
+        self.queue_with_payload(request, &[])
+    }
+
+    fn queue_with_payload<R: Request>(&mut self, request: &R, payload: &[u8]) -> u64 {
         let id = self.take_request_id();
         let outgoing = &mut self.connection.state.lock().outgoing;
-        outgoing.encoder.request(&mut outgoing.bytes, id, request, 0);
+        outgoing.encoder.request(&mut outgoing.bytes, id, request, payload.len());
+        outgoing.bytes.extend_from_slice(payload);
         id
     }
 

@@ -349,7 +349,6 @@ impl SharedWorkerState {
         }
         let is_sent = match task.work {
             Work::Rekey { from, to } => self.rekey(from, to),
-            Work::Free { .. } => true,
             Work::Drop { file } => {
                 self.publisher.forget(file);
                 self.journal.remove(file);

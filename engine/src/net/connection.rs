@@ -14,15 +14,15 @@ use crate::io_queue::Fd;
 use crate::net::acceptor::{Accepted, Caller, Transport};
 use crate::net::outbox::{Outbox, Progress};
 use crate::net::stream::Stream;
-use crate::shard::{AttachedFile, Handles};
-use crate::shard::{Shard, WarmRead};
+use crate::shard::{AttachedFile, Handles, PendingWrite, Shard, WarmRead};
 use crate::tier::mem::Changes;
 use citius_rpc::yield_now;
 use citius_wire::{
     Attach, Attached as AttachedReply, CAPABILITY_BYTES_MAX, COPIED_RANGES_MAX, Commit, CountersRequest, Describe,
     Detach, Done, Failure, FindSource, FrameBuffer, FrameError, Free, Get, Handle, Head, JoinFiles, Kind, Load, Map,
     MapFile, MapWrite, PATCH_BYTES_MAX, PATCH_RANGES_MAX, PAYLOAD_BYTES_MAX, PRELUDE_BYTES, PUT_BYTES_MAX, Patch,
-    Publish, Put, Read, ReadAhead, Recall, Request, Resident, Role, Seal, Stage, StageCopy, Staged, Status, Write,
+    Prelude, Publish, Put, Read, ReadAhead, Recall, Request, Resident, Role, Seal, Stage, StageCopy, Staged, Status,
+    Write,
 };
 use futures::future::{Either, LocalBoxFuture, select};
 use std::cell::{Cell, RefCell};
@@ -32,6 +32,7 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::pin::pin;
 use std::rc::Rc;
 use std::task::{Poll, Waker};
+use tokio::sync::oneshot;
 
 /// Requests of one connection that may wait in tasks at once.
 const TASKS_MAX: usize = 256;
@@ -44,7 +45,7 @@ const WARM_READS_MAX: usize = 64;
 /// A warm read of this length or more is answered at once, because batching saves little beside the cost of sending it.
 /// With [`WARM_READS_MAX`] this limits a batch to 4 MiB that no other limit counts.
 const BATCHED_READ_BYTES_MAX: u32 = 64 << 10;
-/// Longest header of a request to a shard: a capability and its surroundings, and the content of a `Put`.
+/// Longest header of a request to a shard: a capability and its surroundings.
 const HEADER_BYTES_MAX: usize = 2 * CAPABILITY_BYTES_MAX;
 /// Size of the receive buffer.
 const RECEIVE_BYTES: usize = 64 << 10;
@@ -158,8 +159,14 @@ impl Connection {
                 kind if head.header.len() > HEADER_BYTES_MAX + content_bytes_max(kind) => {
                     return Err(self.close_with_error(shard, id, kind, "the header of the request is too long"));
                 }
+                Kind::Put
+                    if prelude.payload_len <= PUT_BYTES_MAX as u64
+                        && let Ok(request) = head.read() =>
+                {
+                    self.put(shard, stream, input, request, prelude).await?;
+                }
                 kind if prelude.payload_len > 0 => {
-                    let why = "a request of this kind must not have a payload";
+                    let why = "a request of this kind must not have such a payload";
                     return Err(self.close_with_error(shard, id, kind, why));
                 }
                 _ => self.dispatch(shard, &head),
@@ -287,11 +294,6 @@ impl Connection {
                 let _held = ExpectedReply::new(this, request.bytes.len());
                 this.count_content(shard, request.bytes.len());
                 shard.patch(&*this.file(shard, request.handle)?, request).await.map(|()| Done {})
-            })?,
-            Kind::Put => self.spawn_request(shard, head, async |this, shard, request: Put| {
-                let _held = ExpectedReply::new(this, request.content.len());
-                this.count_content(shard, request.content.len());
-                shard.put(request).await
             })?,
             Kind::Load => self.spawn_request(shard, head, async |_, shard, request: Load| {
                 let file = AttachedFile::check(&request.capability, &shard.view().keys, shard.now_ms())?;
@@ -457,6 +459,45 @@ impl Connection {
         };
         receive_into(stream, input, pending.bytes_mut()).await?;
         Ok(shard.finish_write(&file, pending).await.map(|()| Done {}))
+    }
+
+    /// Starts the task of a put, and receives its payload directly into the pages of its block. If the task has to wait
+    /// for those, the payload goes into a buffer, so that the other requests of this connection need not wait too.
+    async fn put(
+        self: &Rc<Self>,
+        shard: &Rc<Shard>,
+        stream: &mut Stream,
+        input: &mut FrameBuffer,
+        request: Put,
+        Prelude { request_id: id, payload_len, .. }: Prelude,
+    ) -> io::Result<()> {
+        let (length, crc) = (payload_len as usize, request.crc);
+        let ((offer, mut offered), (deliver, delivered)) = (oneshot::channel(), oneshot::channel());
+        let fill = async |pending: PendingWrite| match (offer.send(pending), delivered.await) {
+            (_, Ok((Some(pending), _))) => Some(pending),
+            (Err(mut pending), Ok((None, buffer))) => {
+                pending.bytes_mut().copy_from_slice(Vec::as_slice(&buffer));
+                Some(pending)
+            }
+            _ => None,
+        };
+        // Earlier replies must not wait for this payload.
+        self.send(shard);
+        self.count_content(shard, length);
+        self.spawn_task(shard, Kind::Put, id, move |this, shard| async move {
+            let _held = ExpectedReply::new(&this, length);
+            this.answer::<Put>(&shard, id, &shard.put(request, length, fill).await);
+        });
+        offered.close();
+        let mut pending = offered.try_recv().ok();
+        let mut buffer = vec![0; if pending.is_some() { 0 } else { length }];
+        let content = pending.as_mut().map_or(&mut buffer[..], PendingWrite::bytes_mut);
+        receive_into(stream, input, content).await?;
+        if crc32fast::hash(content) != crc {
+            return Err(self.close_with_error(shard, id, Kind::Put, "the payload does not match its checksum"));
+        }
+        drop(deliver.send((pending, buffer)));
+        Ok(())
     }
 
     /// Counts bytes of a file that pass over this connection, in either direction.
@@ -630,7 +671,7 @@ async fn discard(stream: &mut Stream, input: &mut FrameBuffer, length: usize) ->
 /// The bytes of a file, or about them, that the header of a request may carry.
 fn content_bytes_max(kind: Kind) -> usize {
     match kind {
-        Kind::Put => PUT_BYTES_MAX,
+        Kind::Put => CAPABILITY_BYTES_MAX,
         Kind::Patch => PATCH_BYTES_MAX + PATCH_RANGES_MAX * size_of::<[u32; 2]>(),
         Kind::Stage => COPIED_RANGES_MAX * CAPABILITY_BYTES_MAX,
         _ => 0,

@@ -76,7 +76,7 @@ pub(crate) use message::{ShardInbox, ShardMessage};
 pub(crate) use read::WarmRead;
 pub(crate) use shared_block::{SharedBlock, SharedBlocks};
 pub(crate) use shared_cache::SharedCache;
-pub(crate) use write::keeps_blocks;
+pub(crate) use write::{PendingWrite, keeps_blocks};
 
 use crate::agent::{SharedWorkerState, View};
 use crate::executor::{

@@ -1,4 +1,4 @@
-//! The cost of warm reads over TCP for a shard: system calls, counted with strace(1); allocations of the shard's
+//! The cost of warm reads and of puts over TCP for a shard: system calls, counted with strace(1); allocations of the shard's
 //! thread, counted by the global allocator; and copied payload, counted by a replaced memcpy. This binary contains only
 //! one test, so that there is one shard and nothing else.
 
@@ -10,9 +10,9 @@ mod cluster;
 mod peer;
 
 use citius_engine::io_queue::IoEngine;
-use citius_wire::{Handle, Read, ReadMode};
+use citius_wire::{Handle, PUT_BYTES_MAX, Read, ReadMode, WriteType};
 use cluster::{Cluster, noise};
-use peer::Peer;
+use peer::{Peer, put_of};
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -175,7 +175,7 @@ fn memory_costs(shard: i32, work: impl FnOnce()) -> (u64, u64) {
 }
 
 #[test]
-fn warm_reads_over_tcp_keep_to_their_budget() {
+fn warm_reads_and_puts_over_tcp_keep_to_their_budget() {
     let cluster = Cluster::start();
     let claims = cluster.put("f", &noise(1 << 20, 1));
     let mut peer = cluster.tcp();
@@ -203,4 +203,10 @@ fn warm_reads_over_tcp_keep_to_their_budget() {
         assert!(allocations <= rare, "none a request, {what}");
         assert_eq!(copied, 0, "no payload is copied, {what}");
     }
+
+    // What arrives with its header is copied, and so is every eighth put, which waits for a new page.
+    let content = noise(PUT_BYTES_MAX, 3);
+    let mut put = |file| peer.ask_with(&put_of(&cluster.writing(file, WriteType::MustCache), &content), &content);
+    let (_, copied) = memory_costs(shard, || (0..32).for_each(|file| drop(put(file).unwrap())));
+    assert!(copied <= 32 * PUT_BYTES_MAX as u64 / 2, "32 puts have copied {copied} bytes");
 }

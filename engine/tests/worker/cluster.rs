@@ -223,6 +223,11 @@ impl Cluster {
         self.state.lock().unwrap().view.ring.members.clear();
     }
 
+    /// The master answers nothing until the result is dropped.
+    pub(crate) fn pause_master(&self) -> impl Sized {
+        self.state.lock().unwrap()
+    }
+
     /// Adds a task for the worker's next heartbeat.
     pub(crate) fn add_task(&self, work: Work) {
         self.state.lock().unwrap().tasks.push(Task { number: 1, work });

@@ -46,6 +46,13 @@ impl Answer {
     }
 }
 
+/// The request that stores `content` as a whole file.
+pub(crate) fn put_of(claims: &Claims, content: &[u8]) -> citius_wire::Put {
+    let (capability, incarnation) = (claims.sign(&KEY), citius_wire::Incarnation(1));
+    let (crc, closing) = (crc32fast::hash(content), Default::default());
+    citius_wire::Put { capability, incarnation, must_sync: false, crc, closing }
+}
+
 impl Peer {
     /// A connection that has not sent a hello.
     pub(crate) fn without_hello(socket: impl Into<OwnedFd>) -> Self {

@@ -1,11 +1,11 @@
 //! Writes of blocks in frames.
 
 use crate::cluster::{BLOCK_BYTES, Cluster, MEMORY_BYTES, noise, unique_noise};
-use crate::peer::Peer;
+use crate::peer::{Peer, put_of};
 use crate::reads::flip_first_bit_of_block;
 use citius_wire::{
-    Access, Claims, Failure, Handle, Origin, ReadMode, Resident, Seal, Status, TRANSFER_BYTES_MAX, Work, Write,
-    WriteType,
+    Access, Claims, Failure, Handle, Origin, PUT_BYTES_MAX, Put, ReadMode, Resident, Seal, Status, TRANSFER_BYTES_MAX,
+    Work, Write, WriteType,
 };
 
 const MIB: usize = 1 << 20;
@@ -89,6 +89,58 @@ fn concurrent_retry_of_a_write_is_refused() {
     crate::cluster::wait_until("the block can be written again", || second.write(handles.1, 0, &bytes).is_ok());
     second.ask(&Seal { handle: handles.1, index: 0, length: MIB as u32 }).unwrap();
     assert!(second.read(handles.1, 0, MIB as u32).unwrap() == bytes);
+}
+
+/// A put is received straight into the cache, before it is known to be whole and right.
+#[test]
+fn a_put_that_is_cut_off_or_damaged_leaves_nothing_and_can_be_repeated() {
+    let cluster = Cluster::start();
+    let content = noise(PUT_BYTES_MAX, 1);
+    let claims = cluster.writing(2, WriteType::MustCache);
+    let put = put_of(&claims, &content);
+    let send_half = || {
+        let (mut peer, mut frames, mut encoder) = (cluster.tcp(), Vec::new(), citius_wire::Encoder::default());
+        encoder.request(&mut frames, 49, &citius_wire::CountersRequest {}, 0);
+        encoder.request(&mut frames, 50, &put, content.len());
+        peer.send_bytes(&[&frames, &content[..content.len() / 2]].concat());
+        assert_eq!(peer.receive().unwrap().id(), 49);
+        peer
+    };
+    let cut = send_half();
+    crate::cluster::wait_until("the put has its memory", || cluster.counters().memory_pinned_bytes > 0);
+    drop(cut);
+    crate::cluster::wait_until("its memory is free", || cluster.counters().memory_pinned_bytes == 0);
+
+    // This allocates a page, in which the next puts find room at once.
+    cluster.tcp().ask_with(&put_of(&cluster.writing(1, WriteType::MustCache), b"x"), b"x").unwrap();
+    let mut damaged = send_half();
+    assert_eq!(cluster.tcp().ask_with(&put, &content).unwrap_err().status, Status::Busy);
+    damaged.send_bytes(&vec![0; content.len() / 2]);
+    assert_eq!(damaged.receive().unwrap().read::<Put>().unwrap_err().status, Status::Protocol);
+    assert_eq!(cluster.counters().blocks, 1);
+
+    let mut peer = cluster.tcp();
+    for _ in 0..2 {
+        peer.ask_with(&put, &content).unwrap();
+    }
+    let handle = peer.attach(&claims);
+    assert!(peer.read(handle, 0, content.len() as u32).unwrap() == content);
+}
+
+#[test]
+fn a_put_that_waits_delays_no_other_request_of_its_connection() {
+    let cluster = Cluster::start();
+    let mut peer = cluster.tcp();
+    // The worker asks its master about a mount that it does not know.
+    let claims = Claims { mount: citius_wire::MountId(99), ..cluster.writing(2, WriteType::MustCache) };
+    let content = noise(PUT_BYTES_MAX, 1);
+    let pause = cluster.pause_master();
+    let put = peer.send_with(&put_of(&claims, &content), &content);
+    let handle = peer.attach(&claims);
+    drop(pause);
+    let answer = peer.receive().unwrap();
+    assert_eq!((answer.id(), answer.read::<Put>().map(drop)), (put, Ok(())));
+    assert!(peer.read(handle, 0, content.len() as u32).unwrap() == content);
 }
 
 #[test]

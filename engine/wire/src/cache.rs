@@ -121,7 +121,6 @@ pub struct CacheUsage {
     /// The bytes that each rule covers.
     pub rules: Vec<RuleUsage>,
     /// The misses that it would have had with other sizes.
-    #[rkyv(with = crate::Added<133>)]
     pub prediction: Prediction,
 }
 

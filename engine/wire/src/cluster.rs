@@ -108,7 +108,6 @@ pub struct Heartbeat {
     pub scratch_excess_bytes: u64,
     /// The number of the last erasure that it has carried out; `u64::MAX` if it needs none of the past ones. Without it,
     /// the reply has neither erasures nor renamed files. Only one heartbeat at a time has it, because their order matters.
-    #[rkyv(with = crate::Added<170>)]
     pub erased_until: Option<u64>,
 }
 
@@ -129,7 +128,6 @@ pub struct HeartbeatReply {
     /// It changes when the master may have forgotten many files. The worker then reports all dirty files at once.
     pub inventory: u64,
     /// The erasures after [`Heartbeat::erased_until`]; `None` if there is nothing new.
-    #[rkyv(with = crate::Added<171>)]
     pub erasures: Option<Erasures>,
 }
 
@@ -170,13 +168,6 @@ pub enum Work {
     Drop {
         /// Its key.
         file: FileKey,
-    },
-    /// Not sent, and ignored: erasures do this. The variant keeps the layout until the next protocol version.
-    Free {
-        /// The mount.
-        mount: MountId,
-        /// The path in its under-store; empty for the whole mount.
-        path: String,
     },
 }
 
@@ -255,10 +246,8 @@ counters! {
     /// The part of `read_bytes` that was fetched for its reader, on demand or ahead.
     missed_bytes,
     /// Bytes sent to workers: for copies, and for uploads. They are neither hits nor misses.
-    #[rkyv(with = crate::Added<132>)]
     peer_read_bytes,
     /// Bytes of content sent to, or received from, clients and workers in other zones.
-    #[rkyv(with = crate::Added<176>)]
     cross_zone_bytes,
 }
 

@@ -178,7 +178,6 @@ pub struct FoundSource {
     /// A worker that has the block, or is getting it.
     pub worker: WorkerId,
     /// The bytes of the block that were fetched for readers, and that none has got yet. They are the copier's misses.
-    #[rkyv(with = crate::Added<131>)]
     pub unused_bytes: u32,
 }
 
@@ -285,8 +284,9 @@ impl Published {
     }
 }
 
-/// Writes all of a small file. It stands for [`Attach`], [`Write`] and [`Seal`], and then for [`Publish`] or [`Commit`]
-/// if the write type needs one. The reply has a new key only if the file was published. It can be repeated.
+/// Writes all of a small file, which is the payload, and has at most [`PUT_BYTES_MAX`]. It stands for [`Attach`],
+/// [`Write`] and [`Seal`], and then for [`Publish`] or [`Commit`] if the write type needs one. The reply has a new key
+/// only if the file was published. It can be repeated.
 #[derive(Archive, Serialize, Deserialize, Clone)]
 pub struct Put {
     /// The capability from `create`.
@@ -296,15 +296,15 @@ pub struct Put {
     pub incarnation: Incarnation,
     /// As [`Commit::must_sync`].
     pub must_sync: bool,
-    /// At most [`PUT_BYTES_MAX`].
-    pub content: Vec<u8>,
+    /// The CRC32 of the payload.
+    pub crc: u32,
     /// As [`Publish::closing`].
     pub closing: Closing,
 }
 
 impl fmt::Debug for Put {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Put({} bytes)", self.content.len())
+        f.write_str("Put")
     }
 }
 

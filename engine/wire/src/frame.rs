@@ -26,7 +26,7 @@ pub const PRELUDE_BYTES: usize = 32;
 pub const MAGIC: u32 = u32::from_le_bytes(*b"CTIU");
 /// The version of the frame format and of all messages. A peer with another version is refused with an error that names
 /// both.
-pub const PROTOCOL_VERSION: u8 = 11;
+pub const PROTOCOL_VERSION: u8 = 12;
 /// Headers are padded to a multiple of this.
 pub const HEADER_ALIGN: usize = 16;
 /// The longest header; listing pages and batches of operations are the longest ones.
@@ -338,7 +338,7 @@ mod tests {
     #[test]
     fn encodes_golden_bytes() {
         let expected: [u8; 32] = [
-            b'C', b'T', b'I', b'U', 11, 18, 1, 0, 16, 0, 0, 0, 0, 0, 0, 0, 0, 16, 0, 0, 0, 0, 0, 0, 8, 7, 6, 5, 4, 3,
+            b'C', b'T', b'I', b'U', 12, 18, 1, 0, 16, 0, 0, 0, 0, 0, 0, 0, 0, 16, 0, 0, 0, 0, 0, 0, 8, 7, 6, 5, 4, 3,
             2, 1,
         ];
         let mut found = prelude().to_bytes();

@@ -124,7 +124,6 @@ pub struct Login {
     /// Limits the answers that the master may give from its metadata cache.
     pub consistency: crate::Consistency,
     /// The zone of the client, by which workers count the bytes that cross zones; empty if it is unknown.
-    #[rkyv(with = crate::Added<175>)]
     pub zone: String,
 }
 

@@ -39,7 +39,6 @@ pub struct InterfaceTraffic {
     /// or volumes, not users of the cluster.
     pub spool: Vec<crate::LimitUse>,
     /// The durations of the requests, by [`CallKind`](crate::CallKind). The leader's totals lack them.
-    #[rkyv(with = crate::Added<152>)]
     pub latencies: Vec<crate::Latency>,
 }
 

@@ -199,7 +199,7 @@ pub use ring::{Member, Owner, Ring, WORKERS_MAX};
 pub use rules::{Callers, Rule};
 pub use scratch::{HOLD_TIMEOUT, NEW_HOLD_TIMEOUT, SCRATCH_SIZE_OPTION, SCRATCH_URI, ScratchUsage};
 pub use secret::Secret;
-pub use sessions::{CLOSE_NOTICE, Claim, Poll, Polled, Standing};
+pub use sessions::{CLOSE_NOTICE, Claim, Poll, Polled, Report, Standing};
 pub use shares::{Account, FairShare, LimitUse, SharedLimit, Usage, unreserved};
 pub use sign_in::{ID_TOKEN_BYTES_MAX, SIGN_IN_TOKEN, SignIn, SignedIn};
 pub use stat::{SingleStat, StatAttributes};

@@ -22,7 +22,6 @@ pub struct List {
     /// them with one recursive listing.
     pub begins_walk: bool,
     /// Whether the client lists ahead, so that no program sees the entries.
-    #[rkyv(with = crate::Added<122>)]
     pub is_ahead: bool,
 }
 

@@ -11,7 +11,6 @@ use crate::cache::{CacheRuleInfo, ReadType};
 use crate::capability::{Redacted, WriteType};
 use crate::checkup::MountCheckup;
 use crate::ids::{ClientId, Epoch, FileKey, Incarnation, MountId, Place, Serial, StableId, WorkerId};
-use crate::interfaces::InterfaceTraffic;
 use crate::jobs::{JobOperation, JobOutcome};
 use crate::leases::LeaseGrant;
 use crate::lineage::{LineageInfo, LineageOperation};
@@ -328,8 +327,6 @@ pub enum Operation {
     Locate(StableId),
     /// An operation on objects.
     Object(Box<ObjectOperation>),
-    /// Adds to the counters of an interface. Returns [`Outcome::Done`].
-    ReportTraffic(Box<InterfaceTraffic>),
     /// Opens the content of an open file where it is now. Returns [`Outcome::Opened`], or fails with `NotFound` unless
     /// a rename has moved it lately.
     OpenMoved(Box<OpenVersion>),
@@ -437,7 +434,6 @@ impl Operation {
             | Self::UpdateRevisions(_)
             | Self::ReportLoss(_)
             | Self::Index(..)
-            | Self::ReportTraffic(_)
             | Self::LinkTarget { .. }
             | Self::AbortWrites(_)
             | Self::AnnounceClose { .. }

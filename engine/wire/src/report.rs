@@ -40,7 +40,6 @@ pub struct ClusterInfo {
     /// The traffic of each interface through which clients use the cluster, such as the S3 API.
     pub interfaces: Vec<InterfaceTraffic>,
     /// The sum of the live workers' predictions.
-    #[rkyv(with = crate::Added<134>)]
     pub prediction: crate::Prediction,
 }
 

@@ -106,6 +106,9 @@ impl Operation {
             Self::OpenMoved(_) => query("open-moved", Reader),
             Self::Lease { path, .. } => query("lease", Reader).on(path),
             Self::ReportLoss(_) => query("report-loss", Reader),
+            Self::Poll(poll) if poll.report.traffic.as_ref().is_some_and(|traffic| !traffic.urls.is_empty()) => {
+                internal("announce-endpoint")
+            }
             Self::Poll(_) => query("poll", Reader),
             Self::LinkTarget { path } => query("readlink", Reader).on(path),
             Self::ExtendedAttributes { path } => query("getxattr", Reader).on(path).needs(READ),
@@ -148,8 +151,6 @@ impl Operation {
 
             Self::Cluster | Self::Ring { .. } | Self::MountList => query("status", Monitor),
             // Only servers may advertise endpoint URLs, because users will send their data to those URLs.
-            Self::ReportTraffic(traffic) if !traffic.urls.is_empty() => internal("announce-endpoint"),
-            Self::ReportTraffic(_) => query("report-traffic", Reader),
             Self::MountCheck { path, .. } => query("mount-check", Superuser).on(path),
             Self::MountAdd { path, .. } => change("mount-add", Administrator).on(path),
             Self::UpdateRevisions(path) => change("update-revisions", Administrator).on(path),

@@ -61,12 +61,19 @@ pub struct Poll {
     /// Whether the master may delay its reply for [`RECALL_POLL_INTERVAL`](crate::RECALL_POLL_INTERVAL) while it has
     /// nothing to recall.
     pub can_wait: bool,
-    /// The workers that the client's reads have passed by since its last report, because they do not answer it.
-    #[rkyv(with = crate::Added<130>)]
+    /// What the client has to tell.
+    pub report: Report,
+}
+
+/// What has happened at a client since its last report.
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
+pub struct Report {
+    /// The workers that its reads have passed by, because they do not answer it.
     pub hung_workers: Vec<WorkerId>,
-    /// The calls of the client since its last report.
-    #[rkyv(with = crate::Added<151>)]
+    /// Its calls.
     pub activity: Option<Box<crate::ActivityReport>>,
+    /// The requests that it has answered, if it is an S3 endpoint or a POSIX mount.
+    pub traffic: Option<Box<crate::InterfaceTraffic>>,
 }
 
 /// The answer to a [`Poll`].

@@ -27,7 +27,7 @@
 //! | `namespace/` | stat, list, mkdir, delete, rename, mounts, batches; the cache of metadata and its leases |
 //! | `read/` | open files, their requests to the owners of blocks, and symbolic links |
 //! | `prefetch` | has workers fetch other files of a directory that is being read; `read/ahead` does so within a file |
-//! | `mapped/` | reads through memory that is shared with a local worker; the only unsafe code |
+//! | `mapped/` | reads through memory that is shared with a local worker |
 //! | `write/` | files being written |
 //! | `draft/` | [`Draft`]: an open file that can be changed anywhere, and is published as a whole |
 //! | `transfer/` | copies; loads, persists, reads and writes of many files |

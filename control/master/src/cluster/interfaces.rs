@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use citius_wire::{Interface, InterfaceTraffic, LimitUse, NAME_BYTES_MAX, Outcome, SharedLimit, Usage, WORKERS_MAX};
+use citius_wire::{Interface, InterfaceTraffic, LimitUse, NAME_BYTES_MAX, SharedLimit, Usage, WORKERS_MAX};
 
 use crate::bounded::BoundedLru;
 use crate::callers::Principal;
@@ -33,7 +33,7 @@ impl Default for Interfaces {
 }
 
 impl Interfaces {
-    pub(crate) fn record(&mut self, sender: &Principal, growth: &InterfaceTraffic, now_ms: u64) -> Outcome {
+    pub(crate) fn record(&mut self, sender: &Principal, growth: &InterfaceTraffic, now_ms: u64) {
         let total = &mut self.totals[growth.interface as usize];
         total.requests = total.requests.saturating_add(growth.requests);
         total.failures = total.failures.saturating_add(growth.failures);
@@ -51,7 +51,6 @@ impl Interfaces {
         if self.urls.len() > WORKERS_MAX {
             self.forget_silent(now_ms);
         }
-        Outcome::Done
     }
 
     pub(crate) fn totals(&mut self, now_ms: u64) -> Vec<InterfaceTraffic> {

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use citius_wire::{
-    ActivityReport, Claim, NamespacePath, Outcome, Poll, Polled, RECALL_POLL_INTERVAL, RecallPoll, Standing,
+    ActivityReport, Claim, NamespacePath, Outcome, Poll, Polled, RECALL_POLL_INTERVAL, RecallPoll, Report, Standing,
 };
 use tokio::time::timeout;
 
@@ -23,10 +23,7 @@ impl Service {
             self.leader
                 .change_scratch(|files, _| poll.released.iter().flat_map(|id| files.release(client, *id)).collect());
         }
-        poll.activity.iter().for_each(|report| self.record_activity(principal, report));
-        if !poll.hung_workers.is_empty() {
-            self.leader.registry.note_passed_by(&poll.hung_workers, principal.peer.address, Instant::now());
-        }
+        self.record_report(principal, &poll.report);
         let woken = poll.can_wait.then(|| leases.hold_poll(client));
         let mut polled = Polled {
             recalls: poll.leases.and_then(|part| leases.poll(client, &part)),
@@ -43,6 +40,17 @@ impl Service {
             polled.standings = poll.claims.iter().map(standing).collect();
         }
         Outcome::Polled(Box::new(polled))
+    }
+
+    fn record_report(&self, principal: &Principal, Report { hung_workers, activity, traffic }: &Report) {
+        if !hung_workers.is_empty() {
+            self.leader.registry.note_passed_by(hung_workers, principal.peer.address, Instant::now());
+        }
+        activity.iter().for_each(|activity| self.record_activity(principal, activity));
+        if let Some(growth) = traffic {
+            self.cluster.activities.lock().record_latencies(growth.interface.name(), &growth.latencies);
+            self.cluster.interfaces.lock().record(principal, growth, self.leader.now_ms());
+        }
     }
 
     fn record_activity(&self, principal: &Principal, report: &ActivityReport) {

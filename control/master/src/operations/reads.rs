@@ -183,10 +183,6 @@ impl Service {
                 }
                 other => self.intents.read_objects(principal.restricted_name(), other, now_ms),
             },
-            Operation::ReportTraffic(growth) => {
-                self.cluster.activities.lock().record_latencies(growth.interface.name(), &growth.latencies);
-                Ok(self.cluster.interfaces.lock().record(principal, growth, now_ms))
-            }
             Operation::MountList => Ok(Outcome::Mounts(self.cluster.mount_infos(viewer))),
             Operation::Cluster => Ok(Outcome::Cluster(Box::new(self.cluster.cluster_info(viewer)))),
             other => unreachable!("{other:?} is not read-only: the batch executes it elsewhere"),

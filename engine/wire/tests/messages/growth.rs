@@ -115,7 +115,7 @@ fn default_values_change_no_byte() {
 fn the_table_has_golden_bytes() {
     assert_eq!(
         blake3::hash(&frame(&newest_page())).to_hex().as_str(),
-        "6294cf49b38324734303a22821b476fbb8ec149f175c10b49279e27817a66af3"
+        "3f20bb97054a0174ecc1e28cc1d9e097286c37a704f989fb8c83f0ec44d9da1a"
     );
 }
 

@@ -169,7 +169,7 @@ fn a_handshake_has_golden_bytes() {
     let frames = record(TOKEN, &TOKEN).frames.concat();
     assert_eq!(
         blake3::hash(&frames).to_hex().as_str(),
-        "e173f2398c06b933bc1f91db3daac9f686ed913eaf48d6ad278f3fd91a972e84"
+        "42b85e955d8aebd374331b00ba73e1830de3ca4b34390c610591f79f25ef7ee4"
     );
 }
 

@@ -6,7 +6,7 @@ use crate::client::AsyncClient;
 use crate::draft::SpoolSpace;
 use crate::mapped::mapping::Touch;
 use crate::mapped::view::ReadBytes;
-use citius_wire::{CallKind, Interface, InterfaceTraffic, Operation, Usage};
+use citius_wire::{CallKind, Interface, InterfaceTraffic, Operation, Poll, Report, Usage};
 use core::time::Duration;
 use parking_lot::Mutex;
 
@@ -73,24 +73,28 @@ impl TrafficMeter {
         self.0.lock().spool = spool.largest_uses();
     }
 
-    /// Sends the counts to the leader and resets them. They are lost if no leader answers.
+    /// Sends the counts to the leader now, and waits for its answer. They are lost if none comes.
     pub async fn report(&self, client: &AsyncClient) {
-        let growth = {
-            let mut traffic = self.0.lock();
-            let next = InterfaceTraffic { urls: traffic.urls.clone(), ..InterfaceTraffic::none(traffic.interface) };
-            InterfaceTraffic { latencies: self.1.take(), ..core::mem::replace(&mut *traffic, next) }
-        };
-        if growth != InterfaceTraffic::none(growth.interface) {
-            drop(client.0.execute(Operation::ReportTraffic(Box::new(growth)), client.0.deadline()).await);
-        }
+        let poll = Poll { report: Report { traffic: self.take(), ..Report::default() }, ..Poll::default() };
+        drop(client.0.execute(Operation::Poll(Box::new(poll)), client.0.deadline()).await);
     }
 
-    /// Reports every second, and never returns. Calls `prepare` before each report.
+    /// Adds the counts to a poll of the client's session every second, and never returns. Calls `prepare` before each.
     pub async fn keep_reporting(&self, client: &AsyncClient, prepare: impl Fn()) {
         loop {
             client.config().runtime.sleep(REPORT_INTERVAL).await;
             prepare();
-            self.report(client).await;
+            if let Some(growth) = self.take() {
+                client.0.session.report(|report| report.traffic = Some(growth));
+            }
         }
+    }
+
+    /// Resets the counts, and returns them unless there is nothing to tell.
+    fn take(&self) -> Option<Box<InterfaceTraffic>> {
+        let mut traffic = self.0.lock();
+        let next = InterfaceTraffic { urls: traffic.urls.clone(), ..InterfaceTraffic::none(traffic.interface) };
+        let growth = InterfaceTraffic { latencies: self.1.take(), ..core::mem::replace(&mut *traffic, next) };
+        (growth != InterfaceTraffic::none(growth.interface)).then(|| growth.into())
     }
 }

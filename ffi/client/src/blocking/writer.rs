@@ -27,7 +27,7 @@ impl Writer {
 
     /// As [`AsyncWriter::close`], blocking. It has the same errors.
     pub fn close(mut self) -> Result<Written, Error> {
-        wait(self.0.complete(crate::Attributes::default()))?
+        wait(self.0.complete(&[], crate::Attributes::default()))?
     }
 
     /// Discards the file. Dropping the writer does the same.

@@ -2,7 +2,7 @@
 //!
 //! No call waits for that task. It polls about three times a second while the client uses metadata leases or has a
 //! write lease, and otherwise only when a claim or a report of calls is due. It ends when it has nothing to renew or to
-//! report. A poll also names the workers that reads pass by: they may still send heartbeats, so only clients can tell
+//! report. A report also names the workers that reads pass by: they may still send heartbeats, so only clients can tell
 //! the master.
 
 use super::fallback::Fallback;
@@ -11,8 +11,8 @@ use crate::error::Error;
 use crate::namespace::cache::MetadataCache;
 use citius_rpc::{Backoff, Deadline, Masters, Runtime, race};
 use citius_wire::{
-    ActivityReport, Batch, Claim, HoldId, Operation, Outcome, Poll, Polled, RECALL_POLL_INTERVAL, SESSION_TERM, Serial,
-    Standing, Status, WorkerId,
+    ActivityReport, Batch, Claim, HoldId, Operation, Outcome, Poll, Polled, RECALL_POLL_INTERVAL, Report, SESSION_TERM,
+    Serial, Standing, Status,
 };
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -54,8 +54,8 @@ struct Table {
     /// The holds whose release is still to be sent, and the time to send them.
     released: Option<(Vec<HoldId>, Instant)>,
     reporter: Option<Reporter>,
-    /// The hung workers that are still to be reported.
-    hung_workers: Vec<WorkerId>,
+    /// What the next poll tells.
+    report: Report,
     task: Task,
 }
 
@@ -129,7 +129,7 @@ impl Session {
         let activity = self.table.lock().reporter.as_mut().and_then(|reporter| self.take_report(reporter, true));
         if activity.is_some() {
             let deadline = Deadline::on(self.runtime, LAST_REPORT_TIMEOUT);
-            let batch = batch_of(Poll { activity, ..Poll::default() });
+            let batch = batch_of(Poll { report: Report { activity, ..Report::default() }, ..Poll::default() });
             drop(deadline.timeout(self.masters.send_once(&batch, deadline)).await);
         }
     }
@@ -148,11 +148,10 @@ impl Session {
         report
     }
 
-    /// Names workers that do not answer this client in the next poll, and sends that soon.
-    pub(crate) fn report_hung(self: &Arc<Self>, workers: Vec<WorkerId>) {
+    /// Adds to the report of the next poll, and sends that soon. Without a task, it is lost.
+    pub(crate) fn report(self: &Arc<Self>, add: impl FnOnce(&mut Report)) {
         let mut table = self.table.lock();
-        table.hung_workers = workers;
-        // Without a task, the report is lost. It is repeated while reads pass the workers by.
+        add(&mut table.report);
         drop(self.run_by(&mut table, self.runtime.now()));
     }
 
@@ -211,10 +210,8 @@ impl Session {
         if released.len() > POLLED_MAX {
             table.released = Some((released.split_off(POLLED_MAX), release_at));
         }
-        let activity = self.due_report(&mut table, now);
-        let hung_workers = core::mem::take(&mut table.hung_workers);
-        if leases.is_none() && claims.is_empty() && released.is_empty() && hung_workers.is_empty() && activity.is_none()
-        {
+        let report = Report { activity: self.due_report(&mut table, now), ..core::mem::take(&mut table.report) };
+        if leases.is_none() && claims.is_empty() && released.is_empty() && report == Report::default() {
             let dues = table.rows.values().filter_map(|row| row.due).chain(table.released.iter().map(|(_, at)| *at));
             let dues = dues.chain(table.reporter.iter().map(|reporter| reporter.due));
             let until = dues.min().map(|due| due.min(now + SLEEP_MAX));
@@ -224,10 +221,7 @@ impl Session {
         table.task = Task::Busy;
         let expects_recall = claims.iter().any(|claim| matches!(claim, Claim::Trees(_)));
         let can_wait = leases.map_or(expects_recall, |(_, can_wait)| can_wait) && claims.len() < POLLED_MAX;
-        Ok((
-            Poll { leases: leases.map(|(leases, _)| leases), claims, released, can_wait, hung_workers, activity },
-            numbers,
-        ))
+        Ok((Poll { leases: leases.map(|(leases, _)| leases), claims, released, can_wait, report }, numbers))
     }
 
     /// Sends a poll once. If it fails, its report and its releases are lost, and those holds expire by themselves.

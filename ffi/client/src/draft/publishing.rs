@@ -9,7 +9,7 @@ use super::streaming::End;
 use super::{Draft, Owner, open_if_there};
 use crate::{AsyncWriter, Attributes, CreateOptions, Error, FileKey, Status, WriteTerms, WriteType};
 use citius_rpc::{Runtime, boxed};
-use citius_wire::{Claiming, ClientId, Expected};
+use citius_wire::{Claiming, ClientId, Expected, PUT_BYTES_MAX};
 use std::time::{Duration, Instant};
 
 /// The retry state of one call, and the clock that it is measured by.
@@ -451,7 +451,10 @@ impl Draft {
         // was to create.
         self.writer().await?;
         if self.is_dirty() {
-            self.stream_until(End::OfFile).await?;
+            // A small new file is sent by the close, straight from the spool.
+            if self.length() > PUT_BYTES_MAX as u64 || self.state.kept() > 0 || self.streamed() > 0 {
+                self.stream_until(End::OfFile).await?;
+            }
             let write = self.writer().await?.key();
             self.name_series(write).await;
             before_close(write, self.length());
@@ -485,7 +488,8 @@ impl Draft {
     async fn close_writer(&mut self, write: FileKey, retries: &Retries) -> Result<FileKey, Error> {
         let rights = if self.writer().await?.is_new_file() { self.rights.clone() } else { Attributes::default() };
         let attributes = self.attributes.clone().or(rights);
-        let error = match self.writer().await?.complete(attributes).await {
+        let last = self.chunk(self.streamed()..self.length()).await?;
+        let error = match self.writer().await?.complete(&last, attributes).await {
             Ok(written) => {
                 self.writer = None;
                 self.file.may_be_evicted = written.write_type == WriteType::MustCache;

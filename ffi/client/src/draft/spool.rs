@@ -7,6 +7,7 @@ use crate::{Error, Status};
 use citius_wire::LimitUse;
 use core::ops::Range;
 use core::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use memmap2::Mmap;
 use parking_lot::Mutex;
 use rangemap::RangeSet;
 use std::io;
@@ -197,13 +198,30 @@ impl Drop for SpoolHold {
     }
 }
 
+/// A range of a draft's content. It must be dropped before the spool is changed.
+pub(super) enum Chunk {
+    Memory(Range<usize>, Arc<Vec<u8>>),
+    Mapped(Mmap),
+}
+
+impl core::ops::Deref for Chunk {
+    type Target = [u8];
+
+    fn deref(&self) -> &[u8] {
+        match self {
+            Self::Memory(range, bytes) => &bytes[range.clone()],
+            Self::Mapped(map) => map,
+        }
+    }
+}
+
 pub(super) struct Spool {
     space: SpoolSpace,
     ranges: RangeSet<u64>,
     /// The total length of `ranges`, which counts against the spool space limit.
     bytes: u64,
     /// The content while the spool is in memory. Empty after the spool has moved to a file.
-    memory: Vec<u8>,
+    memory: Arc<Vec<u8>>,
     file: Option<SpoolFile>,
     /// The length of a prefix of the content, and its CRC32, so that a checksum need not read that prefix again.
     hashed: (u64, crc32fast::Hasher),
@@ -211,7 +229,14 @@ pub(super) struct Spool {
 
 impl Spool {
     pub(super) fn new(space: SpoolSpace) -> Self {
-        Self { space, ranges: RangeSet::new(), bytes: 0, memory: Vec::new(), file: None, hashed: Default::default() }
+        Self {
+            space,
+            ranges: RangeSet::new(),
+            bytes: 0,
+            memory: Arc::default(),
+            file: None,
+            hashed: Default::default(),
+        }
     }
 
     /// Loads a spool that an earlier process saved, and the state of its draft. The spool is accepted even if it
@@ -224,7 +249,7 @@ impl Spool {
             space: space.clone(),
             ranges,
             bytes,
-            memory: Vec::new(),
+            memory: Arc::default(),
             file: Some(file),
             hashed: Default::default(),
         };
@@ -312,6 +337,15 @@ impl Spool {
             }
         }
         Ok(())
+    }
+
+    /// A range without a copy, if the spool has all of it.
+    pub(super) fn lend(&self, range: Range<u64>) -> Option<Chunk> {
+        self.ranges.get(&range.start).filter(|written| range.end <= written.end)?;
+        match &self.file {
+            Some(file) => file.map(range).map(Chunk::Mapped),
+            None => Some(Chunk::Memory(range.start as usize..range.end as usize, Arc::clone(&self.memory))),
+        }
     }
 
     /// Reads a range of a new file, whose gaps are zeros.
@@ -412,8 +446,9 @@ impl Spool {
         let space = &self.space.shared;
         let growth = range.end.saturating_sub(self.memory.len() as u64);
         if range.end <= IN_MEMORY_BYTES_MAX && take(&space.memory_bytes, growth, MEMORY_BYTES_MAX) {
-            self.memory.resize(self.memory.len() + growth as usize, 0);
-            self.memory[range.start as usize..range.end as usize].copy_from_slice(bytes);
+            let memory = Arc::make_mut(&mut self.memory);
+            memory.resize(memory.len() + growth as usize, 0);
+            memory[range.start as usize..range.end as usize].copy_from_slice(bytes);
             return Ok(());
         }
         if need != Need::Moved {
@@ -486,6 +521,21 @@ mod tests {
         let mut read = *b".....";
         spool.overlay(0, &mut read).unwrap();
         assert_eq!((&read, spool.gaps(0..5), spool.file.is_some()), (b".ab..", vec![0..1, 3..5], true));
+    }
+
+    #[test]
+    fn written_ranges_are_lent_from_memory_and_from_a_file() {
+        let folder = tempfile::tempdir().unwrap();
+        let mut spool = Spool::new(SpoolSpace::temporary().saving_in(folder.path()).unwrap());
+        let content: Vec<u8> = (0..200_000_u32).map(|i| (i % 251) as u8).collect();
+        spool.write(7, &content, Need::OnlyCopy).unwrap();
+        assert_eq!(spool.lend(7..200_007).unwrap().as_ptr(), spool.memory[7..].as_ptr());
+        let number = spool.save(Some(b"state")).unwrap();
+        assert!(matches!(spool.lend(8..200_007), Some(Chunk::Mapped(map)) if *map == content[1..]));
+        assert!(spool.lend(6..100_000).is_none() && spool.lend(7..200_008).is_none(), "gaps are not in the spool");
+        // A damaged file is left to a read, which gives an error.
+        std::fs::write(folder.path().join(number.to_string()), []).unwrap();
+        assert!(spool.lend(7..200_007).is_none() && spool.read(7..200_007).is_err());
     }
 
     /// Compares the spool with an array for every sequence of three writes and truncations within four bytes, with and

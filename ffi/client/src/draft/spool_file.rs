@@ -16,6 +16,7 @@
 
 use core::ops::Range;
 use core::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use memmap2::{Advice, Mmap, MmapOptions};
 use rangemap::RangeSet;
 use rustix::fs::{AtFlags, Dir, Mode, OFlags};
 use rustix::process::{Resource, geteuid, getrlimit};
@@ -33,6 +34,8 @@ const CONTENT_START: u64 = 64 << 20;
 /// The capacity of the log of written ranges, about four million entries. A draft that needs more is no longer saved
 /// for a restart of the mount.
 const ENTRIES_MAX: u64 = (CONTENT_START - PAGE_BYTES as u64) / ENTRY_BYTES as u64;
+/// A mapping takes three system calls, so fewer bytes are read instead.
+const MAPPED_BYTES_MIN: usize = 64 << 10;
 const TRUNCATION: u64 = u64::MAX;
 
 /// The local directory with the saved drafts of one mount. Each draft is a file whose name is a number.
@@ -158,6 +161,16 @@ impl SpoolFile {
 
     pub(super) fn read(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
         self.file.read_exact_at(buffer, CONTENT_START + offset)
+    }
+
+    /// Maps a range, unless a read is cheaper or the disk fails. The mapping must not outlast a change of the content.
+    #[allow(unsafe_code)]
+    pub(super) fn map(&self, range: Range<u64>) -> Option<Mmap> {
+        let length = Some((range.end - range.start) as usize).filter(|length| *length >= MAPPED_BYTES_MIN)?;
+        // SAFETY: The file is private to one draft, which keeps a mapping only while it sends it, and does not write then.
+        let map = unsafe { MmapOptions::new().offset(CONTENT_START + range.start).len(length).map(&self.file) }.ok()?;
+        // This gives an error where the first access would give SIGBUS.
+        map.advise(Advice::PopulateRead).ok().map(|()| map)
     }
 
     pub(super) fn write(&self, bytes: &[u8], offset: u64) -> io::Result<()> {

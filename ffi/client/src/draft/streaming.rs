@@ -2,6 +2,7 @@
 //! next version. Where possible, long ranges that are unchanged from the previous version (the base) are copied on the
 //! server side instead of being sent.
 
+use super::spool::Chunk;
 use super::{CHUNK_BYTES, Draft};
 use crate::{AsyncFile, Error};
 use citius_rpc::boxed;
@@ -25,20 +26,24 @@ pub(super) enum End {
 impl Draft {
     #[boxed]
     pub(super) async fn stream_until(&mut self, end: End) -> Result<(), Error> {
-        let mut chunk = Vec::new();
         while self.streamed() < self.offset_of(end) {
             let start = self.streamed();
             if self.may_reuse && start < self.state.kept() && self.reuse_base(end).await? {
                 continue;
             }
             let chunk_end = (start + 1).next_multiple_of(CHUNK_BYTES).min(self.offset_of(end));
-            chunk.resize((chunk_end - start) as usize, 0);
-            self.fill(&mut chunk, start).await?;
-            if !self.writer().await?.adopt_start(&mut chunk) {
-                self.send(&chunk).await?;
-            }
+            self.send(&self.chunk(start..chunk_end).await?).await?;
         }
         self.writer().await?.flush_patches().await
+    }
+
+    /// A range of the content that the writer has not got yet. It is not copied if the spool has all of it.
+    pub(super) async fn chunk(&self, range: Range<u64>) -> Result<Chunk, Error> {
+        if let Some(chunk) = self.spool.lend(range.clone()) {
+            return Ok(chunk);
+        }
+        let mut bytes = vec![0; (range.end - range.start) as usize];
+        self.fill(&mut bytes, range.start).await.map(|()| Chunk::Memory(0..bytes.len(), bytes.into()))
     }
 
     /// Appends bytes to the writer. An object gets its label when its upload begins, so the master must know the rights

@@ -1,7 +1,7 @@
 //! Reads through memory that is shared with a worker on this host.
 //!
 //! - `reads` maps blocks and reads from them.
-//! - `mapping` wraps the memory mapping, and has the client's only unsafe code. `copy` copies bytes out of a mapping.
+//! - `mapping` wraps the memory mapping, and has the unsafe code. `copy` copies bytes out of a mapping.
 //! - `blocks` caches the mapped blocks.
 //! - `view` gives zero-copy access to a block, and `file_map` to a whole file.
 //! - `recall` unmaps blocks when their worker needs the memory.

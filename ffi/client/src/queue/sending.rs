@@ -193,7 +193,7 @@ impl<'a> Sending<'a> {
         let (mut writers, failure) = self.fill_writers(&[file], WriteType::CacheThrough).await;
         self.note_writes(&[file], &writers)?;
         let stored = match (writers.pop(), failure) {
-            (Some((mut writer, attributes)), _) => writer.complete(attributes).await,
+            (Some((mut writer, attributes)), _) => writer.complete(&[], attributes).await,
             (None, failure) => Err(failure.expect("a file has a writer or a failure")),
         };
         let no_room = |error| Error::new(Status::NoSpace, format!("no journal has room for it, and {error}"));

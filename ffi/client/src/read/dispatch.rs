@@ -216,7 +216,7 @@ pub(crate) async fn dispatch_retrying<R: ShardRequest>(
         if requests.iter().any(|tracked| tracked.is_at_substitute)
             && client.rings.take_turn_to_ask(client.config.runtime.now(), MEMBERSHIP_CHECK_INTERVAL)
         {
-            client.session.report_hung(routes.hung_workers());
+            client.session.report(|report| report.hung_workers = routes.hung_workers());
             drop(Box::pin(client.fetch_ring(Epoch(0), client.deadline_after(RING_TIMEOUT))).await);
         }
         if let Some(deadline) = attempt.outcome.lock().renewed_deadline {

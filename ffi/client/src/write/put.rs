@@ -1,5 +1,5 @@
-//! Writes and closes a small file with a single request to each worker that must store it. The request carries the
-//! whole content.
+//! Writes and closes a small file with a single request to each worker that must store it. Its payload is the whole
+//! content.
 //!
 //! Every attempt sends everything again, so the file survives a broken connection.
 
@@ -12,11 +12,10 @@ use crate::write::replication;
 use citius_rpc::{Deadline, Fault, Usage, race};
 use citius_wire::{Closing, Owner, Published, Put, WriteType};
 use futures::future::try_join_all;
-use std::iter::repeat_n;
 
 /// Sends a small file to the workers that its write type requires. If a worker also wrote the file to its under-store,
 /// the reply has the `FileKey` of that stored version.
-pub(super) async fn put(target: Target<'_>, content: Vec<u8>, closing: Closing) -> Result<Published, Error> {
+pub(super) async fn put(target: Target<'_>, content: &[u8], closing: Closing) -> Result<Published, Error> {
     let Target { client, routes, created } = target;
     let owner = routes.owner(created.place, 0).ok_or_else(no_worker_for_file)?;
     let holders = match created.write_type {
@@ -24,30 +23,27 @@ pub(super) async fn put(target: Target<'_>, content: Vec<u8>, closing: Closing) 
         WriteType::AsyncThrough => replication::commits(routes.ring(), created.place, 1),
         _ => vec![(owner, false)],
     };
-    let incarnation = |holder: Owner| routes.ring().members[holder.member].incarnation;
-    let capability = created.capability.clone();
-    let request = Put { capability, incarnation: incarnation(owner), must_sync: false, content, closing };
+    let crc = crc32fast::hash(content);
     // All holders get the file at once. The order of `replication::holders` is for open blocks, which keep their memory
     // on one worker while their writer waits for another. A put cannot deadlock in that way: a worker that has found
     // memory for it seals and journals the block, and may then evict it, whatever happens on the other holder.
-    let requests = repeat_n(request, holders.len());
-    let puts = holders.into_iter().zip(requests).map(|((holder, must_sync), request)| {
-        let request = Put { incarnation: incarnation(holder), must_sync, ..request };
-        async move {
-            let published = put_at(target, holder, &request).await?;
-            add(&client.stats.frame_write_bytes, request.content.len() as u64);
-            Ok::<_, Error>(published)
-        }
-    });
-    let puts: Vec<_> = puts.collect();
+    let put_at_holder = async |(holder, must_sync): (Owner, bool)| {
+        let incarnation = routes.ring().members[holder.member].incarnation;
+        let request =
+            Put { capability: created.capability.clone(), incarnation, must_sync, crc, closing: closing.clone() };
+        let published = put_at(target, holder, &request, content).await?;
+        add(&client.stats.frame_write_bytes, content.len() as u64);
+        Ok::<_, Error>(published)
+    };
+    let puts: Vec<_> = holders.into_iter().map(put_at_holder).collect();
     Ok(try_join_all(puts).await?.pop().unwrap_or_else(|| Published::of(created.file)))
 }
 
-async fn put_at(target: Target<'_>, holder: Owner, request: &Put) -> Result<Published, Error> {
+async fn put_at(target: Target<'_>, holder: Owner, request: &Put, content: &[u8]) -> Result<Published, Error> {
     let mut retry = Retry::new(target.client.transfer_deadline(), target.client);
     let mut is_interrupted = false;
     loop {
-        let failed = match attempt(target, holder, request, retry.deadline()).await {
+        let failed = match attempt(target, holder, request, content, retry.deadline()).await {
             Ok(published) => return Ok(published),
             Err(failed) => failed,
         };
@@ -61,11 +57,12 @@ async fn attempt(
     Target { client, routes, .. }: Target<'_>,
     holder: Owner,
     request: &Put,
+    content: &[u8],
     deadline: Deadline,
 ) -> Result<Published, FailedAttempt> {
     let checkout = routes.checkout(holder, &client.peers, Usage::SharedWrites, deadline).await;
     let mut channel = checkout.map_err(|fault| (fault, false))?;
     let first_shard = routes.peer(Owner { shard: 0, ..holder }, &client.peers);
-    let reply = race(channel.call(request), watch_memory(client, &first_shard, deadline)).await;
+    let reply = race(channel.call_with_payload(request, content), watch_memory(client, &first_shard, deadline)).await;
     reply.map_err(|fault| (fault, channel.was_idle()))
 }

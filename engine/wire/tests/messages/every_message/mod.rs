@@ -234,7 +234,6 @@ fn master_samples(s: &mut Samples) {
             tasks: vec![
                 Task { number: 3, work: Work::Rekey { from: file, to: FileKey([1; 16]) } },
                 Task { number: 4, work: Work::Drop { file } },
-                Task { number: 5, work: Work::Free { mount: MountId(1), path: "a b".into() } },
             ],
             now_ms: NOW_MS,
             inventory: 0,
@@ -298,18 +297,8 @@ fn shard_samples(s: &mut Samples) {
     let block = PatchedBlock { index: 1, length: 9, changed: vec![0..1, 6..9] };
     s.ask("patch", &Patch { handle, source, bytes: b"more".to_vec(), block }, &[]);
     s.answer::<Patch>("patch", Ok(Done {}), &[]);
-    let content = b"content".to_vec();
-    s.ask(
-        "put",
-        &Put {
-            capability: vec![7; 40],
-            incarnation: Incarnation(3),
-            must_sync: true,
-            content,
-            closing: Default::default(),
-        },
-        &[],
-    );
+    let (capability, closing) = (vec![7; 40], Default::default());
+    s.ask("put", &Put { capability, incarnation: Incarnation(3), must_sync: true, crc: 5, closing }, b"content");
     s.answer::<Put>("put", Ok(Published::of(file)), &[]);
     s.ask("get", &Get { file: Attach { capability: vec![7; 40] }, length: 7, mode: ReadMode::Refetch }, &[]);
     s.answer::<Get>("get", Err(Failure::unknown_request(Kind::Get)), &[]);

@@ -41,9 +41,7 @@ pub(super) fn samples(s: &mut Samples) {
         .into_iter()
         .chain(others)
         .map(|operation| Operation::Object(Box::new(operation)));
-    let report =
-        Operation::ReportTraffic(Box::new(InterfaceTraffic { requests: 1, ..InterfaceTraffic::none(Interface::Fuse) }));
-    s.ask("objects", &Batch { first: Serial(1), operations: operations.chain([report]).collect() }, &[]);
+    s.ask("objects", &Batch { first: Serial(1), operations: operations.collect() }, &[]);
     let metadata = [
         ObjectOperation::StoredMetadata(path(), version, citius_wire::TagLookup::Always),
         ObjectOperation::MetadataOfWrite { id: version, is_copy: true },
@@ -77,8 +75,6 @@ pub(super) fn samples(s: &mut Samples) {
     ];
     s.answer::<Batch>("index", Ok(BatchReply { results }), &[]);
     s.ask("report_loss", &Batch { first: Serial(1), operations: vec![Operation::ReportLoss(HoldId(7))] }, &[]);
-    let reread = InterfaceTraffic { read_bytes: 3, reread_bytes: 2, ..InterfaceTraffic::none(Interface::S3) };
-    s.ask("reread", &Batch { first: Serial(1), operations: vec![Operation::ReportTraffic(Box::new(reread))] }, &[]);
     let phase = UploadPhase::Completed(version, [3; 16]);
     let upload = Upload {
         name: name(),

@@ -18,11 +18,11 @@ pub(super) fn samples(s: &mut Samples) {
             ],
             released: vec![HoldId(6)],
             can_wait: true,
-            hung_workers: Vec::new(),
-            activity: None,
+            report: Default::default(),
         })),
     ];
-    let report = Operation::Poll(Box::new(Poll { hung_workers: vec![WorkerId(3)], ..Poll::default() }));
+    let report = citius_wire::Report { hung_workers: vec![WorkerId(3)], ..Default::default() };
+    let report = Operation::Poll(Box::new(Poll { report, ..Poll::default() }));
     s.ask("batch.hung-workers", &Batch { first: Serial(0), operations: vec![report] }, &[]);
     s.ask(
         "list.cached",

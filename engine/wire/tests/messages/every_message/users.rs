@@ -49,11 +49,12 @@ fn activity(s: &mut Samples) {
     let latencies = vec![Latency::default(), latency];
     let directories = vec![("/a".into(), activity.clone())];
     let report = ActivityReport { client: "python3[7]@node".into(), directories, latencies: latencies.clone() };
-    let operations = vec![
-        Operation::Poll(Box::new(Poll { activity: Some(Box::new(report)), ..Poll::default() })),
-        Operation::ReportTraffic(Box::new(InterfaceTraffic { latencies, ..InterfaceTraffic::none(Interface::S3) })),
-        AccessOperation::Activity.into(),
-    ];
+    let traffic =
+        InterfaceTraffic { latencies, read_bytes: 3, reread_bytes: 2, ..InterfaceTraffic::none(Interface::S3) };
+    let report =
+        citius_wire::Report { activity: Some(report.into()), traffic: Some(traffic.into()), ..Default::default() };
+    let operations =
+        vec![Operation::Poll(Box::new(Poll { report, ..Poll::default() })), AccessOperation::Activity.into()];
     s.ask("batch.activity", &Batch { first: Serial(1), operations }, &[]);
     let directories = vec![ActivityRow { name: "/a".into(), user: Some("ada".into()), activity }];
     let info = AccessOutcome::Activity(Box::new(ActivityInfo { interval_ms: 9, directories, ..Default::default() }));

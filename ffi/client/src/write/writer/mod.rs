@@ -40,6 +40,7 @@ use core::fmt;
 use core::pin::pin;
 use parking_lot::Mutex;
 use reuse::Reused;
+use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -273,10 +274,7 @@ impl AsyncClient {
     /// # Errors
     /// As [`AsyncClient::create`], [`AsyncWriter::append`] and [`AsyncWriter::close`].
     pub async fn write_file(&self, path: &str, content: &[u8], options: CreateOptions) -> Result<Written, Error> {
-        let mut writer = self.create(path, options).await?;
-        // The writer remembers a failed append, so `close` reports the error and discards the file.
-        drop(writer.append(content).await);
-        writer.close().await
+        self.create(path, options).await?.close_with(content).await
     }
 
     /// Copies a file within its under-store. The data does not pass through this program, and the copy is not cached.
@@ -435,18 +433,6 @@ impl AsyncWriter {
         Ok(())
     }
 
-    /// Takes `bytes` as its buffer, which saves a copy, if they are the first ones and fit into one put. Otherwise
-    /// returns false, and the caller must append them.
-    pub(crate) fn adopt_start(&mut self, bytes: &mut Vec<u8>) -> bool {
-        let fits = self.length == 0 && bytes.len() <= PUT_BYTES_MAX && !self.is_with_workers;
-        if fits {
-            self.buffer = core::mem::take(bytes);
-            (self.length, self.block_filled) = (self.buffer.len() as u64, self.buffer.len() as u32);
-            self.client.count_write(&self.path, Spent::default(), self.buffer.len());
-        }
-        fits
-    }
-
     /// Completes the file. When this returns, the data is where the write type requires it, and readers see the file.
     ///
     /// Gives up after [`Config::transfer_timeout`](crate::Config::transfer_timeout) without progress.
@@ -454,8 +440,16 @@ impl AsyncWriter {
     /// # Errors
     /// The first failure of this writer. The file is then not acknowledged. It is discarded, unless it was already
     /// complete when the failure occurred.
-    pub async fn close(mut self) -> Result<Written, Error> {
-        let written = self.complete(Attributes::default()).await;
+    pub async fn close(self) -> Result<Written, Error> {
+        self.close_with(&[]).await
+    }
+
+    /// Appends `last` and closes the file. If that is all of a small file, it is sent without a copy.
+    ///
+    /// # Errors
+    /// As [`AsyncWriter::close`].
+    pub async fn close_with(mut self, last: &[u8]) -> Result<Written, Error> {
+        let written = self.complete(last, Attributes::default()).await;
         self.discard().await;
         written
     }
@@ -511,13 +505,13 @@ impl AsyncWriter {
         self.unfinished.discard_by(|file| Operation::RestartWrite { file }).await;
     }
 
-    /// As [`AsyncWriter::close`], with further attributes. It is left to the caller to discard the file after a
+    /// As [`AsyncWriter::close_with`], with further attributes. It is left to the caller to discard the file after a
     /// failure.
     #[boxed]
-    pub(crate) async fn complete(&mut self, attributes: Attributes) -> Result<Written, Error> {
-        self.check_failure()?;
+    pub(crate) async fn complete(&mut self, last: &[u8], attributes: Attributes) -> Result<Written, Error> {
+        let content = self.end_content(last).await?;
         self.is_interrupted = true;
-        let (result, spent) = Arc::clone(&self.client).timed(self.finish(attributes)).await;
+        let (result, spent) = Arc::clone(&self.client).timed(self.finish(content.as_deref(), attributes)).await;
         self.client.count_at(CallKind::Close, self.path.as_str(), spent);
         let Published { file: version, etag, encryption, .. } = self.record_failure(result).await?;
         self.unfinished.keep();
@@ -534,9 +528,9 @@ impl AsyncWriter {
     /// Sends all remaining content to the workers, for a file whose close does not wait for the under-store. Closing
     /// the file afterwards takes only one entry in the master's log.
     pub(crate) async fn prepare_close(&mut self) -> Result<(), Error> {
-        self.check_failure()?;
+        let content = self.end_content(&[]).await?;
         self.is_interrupted = true;
-        let (result, spent) = Arc::clone(&self.client).timed(self.leave_with_workers()).await;
+        let (result, spent) = Arc::clone(&self.client).timed(self.leave_with_workers(content.as_deref())).await;
         self.client.count_at(CallKind::Close, self.path.as_str(), spent);
         self.record_failure(result).await
     }
@@ -704,51 +698,60 @@ impl AsyncWriter {
         Ok(())
     }
 
-    #[boxed]
-    async fn finish(&mut self, attributes: Attributes) -> Result<Published, Error> {
-        if self.created.write_type.is_persisted_at_close() {
-            let content = self.end_content().await?;
-            return self.finish_in_store(content, attributes).await;
+    /// Takes the last bytes of the file. Returns its content, which is then not sent yet, if that fits into a single put.
+    async fn end_content<'a>(&mut self, last: &'a [u8]) -> Result<Option<Cow<'a, [u8]>>, Error> {
+        self.check_failure()?;
+        if self.length == 0 && (1..=PUT_BYTES_MAX).contains(&last.len()) && !self.is_with_workers {
+            self.length = last.len() as u64;
+            self.client.count_write(&self.path, Spent::default(), last.len());
+            return Ok(Some(last.into()));
         }
-        self.leave_with_workers().await?;
+        if !last.is_empty() {
+            self.append(last).await?;
+        }
+        let is_small = self.buffer.len() as u64 == self.length && self.buffer.len() <= PUT_BYTES_MAX;
+        Ok(is_small.then(|| core::mem::take(&mut self.buffer).into()))
+    }
+
+    /// Publishes the file, or leaves it with the workers and tells the master. `content` is from `end_content`.
+    #[boxed]
+    async fn finish(&mut self, content: Option<&[u8]>, attributes: Attributes) -> Result<Published, Error> {
+        if self.created.write_type.is_persisted_at_close() {
+            return self.deliver(content, attributes).await;
+        }
+        self.leave_with_workers(content).await?;
         match self.client.execute(self.closing(&attributes, None), self.client.deadline()).await? {
             Outcome::Done => Ok(Published::of(self.created.file)),
             _ => Err(self.client.protocol_error("its reply to completing a file is of another kind")),
         }
     }
 
-    /// Seals the last block. If the file is small enough for a single put, returns its content instead.
-    async fn end_content(&mut self) -> Result<Option<Vec<u8>>, Error> {
-        let is_small = self.buffer.len() as u64 == self.length && self.buffer.len() <= PUT_BYTES_MAX;
-        if self.block_filled > 0 && !is_small {
-            self.end_block().await?;
-        }
-        Ok(is_small.then(|| core::mem::take(&mut self.buffer)))
-    }
-
-    /// Publishes the file in its under-store. For a small file, `content` holds all of its bytes, which have not been
-    /// sent yet.
-    async fn finish_in_store(&mut self, content: Option<Vec<u8>>, attributes: Attributes) -> Result<Published, Error> {
-        let closing = Closing { attributes, metadata: self.created.metadata.take() };
-        let target = Target { client: &self.client, routes: &self.routes, created: &self.created };
-        match content {
-            Some(content) => put(target, content, closing).await.inspect(|_| note_store_wait(Server::Worker, u64::MAX)),
-            None => self.publisher.publish(target, self.length, closing).await,
-        }
-    }
-
     #[boxed]
-    async fn leave_with_workers(&mut self) -> Result<(), Error> {
+    async fn leave_with_workers(&mut self, content: Option<&[u8]>) -> Result<(), Error> {
         if core::mem::replace(&mut self.is_with_workers, true) {
             return Ok(());
         }
         self.send_patches().await?;
-        let content = self.end_content().await?;
+        self.deliver(content, Attributes::default()).await.map(drop)
+    }
+
+    /// Sends what the workers still lack, and has them keep the file as its write type requires.
+    async fn deliver(&mut self, content: Option<&[u8]>, attributes: Attributes) -> Result<Published, Error> {
+        if self.block_filled > 0 && content.is_none() {
+            self.end_block().await?;
+        }
+        let is_stored = self.created.write_type.is_persisted_at_close();
+        let closing = Closing { attributes, metadata: self.created.metadata.take().filter(|_| is_stored) };
         let target = Target { client: &self.client, routes: &self.routes, created: &self.created };
-        match content {
-            Some(content) => put(target, content, Closing::default()).await.map(drop),
-            None if self.created.write_type == WriteType::MustCache => Ok(()),
-            None => replication::commit(target, self.index).await,
+        let published = Published::of(self.created.file);
+        match (content, self.created.write_type) {
+            (Some(content), _) if is_stored => {
+                put(target, content, closing).await.inspect(|_| note_store_wait(Server::Worker, u64::MAX))
+            }
+            (Some(content), _) => put(target, content, closing).await,
+            (None, WriteType::MustCache) => Ok(published),
+            (None, WriteType::AsyncThrough) => replication::commit(target, self.index).await.map(|()| published),
+            (None, _) => self.publisher.publish(target, self.length, closing).await,
         }
     }
 

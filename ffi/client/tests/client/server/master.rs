@@ -152,7 +152,7 @@ impl State {
                 Ok(Outcome::Done)
             }
             Operation::Poll(poll) => {
-                for (_, activity) in poll.activity.iter().flat_map(|report| &report.directories) {
+                for (_, activity) in poll.report.activity.iter().flat_map(|report| &report.directories) {
                     self.reported_bytes.fetch_add(activity.read_bytes, Ordering::Relaxed);
                 }
                 let standing = |claim: &citius_wire::Claim| match claim {

@@ -422,7 +422,7 @@ impl Session<'_> {
             Kind::Stage => reply!(Stage, self.stage(&head.read::<Stage>().unwrap())),
             Kind::StageCopy => reply!(StageCopy, self.stage_copy(&head.read::<StageCopy>().unwrap())),
             Kind::Publish => reply!(Publish, self.publish(&head.read::<Publish>().unwrap())),
-            Kind::Put => reply!(Put, self.put(&head.read::<Put>().unwrap())),
+            Kind::Put => reply!(Put, self.put(&head.read::<Put>().unwrap(), payload)),
             Kind::Load => reply!(Load, self.load(&head.read::<Load>().unwrap())),
             // This worker never needs its memory back.
             Kind::Recall => reply!(citius_wire::Recall, Err(Failure::new(Status::Unsupported, "no recalls"))),
@@ -653,13 +653,14 @@ impl Session<'_> {
         Ok(Published::of(file.0))
     }
 
-    fn put(&mut self, put: &Put) -> Result<Published, Failure> {
+    fn put(&mut self, put: &Put, content: &[u8]) -> Result<Published, Failure> {
+        assert_eq!(put.crc, crc32fast::hash(content));
         let Attached { handle } = self.attach(&Attach { capability: put.capability.clone() })?;
         let claims = self.claims(handle);
-        let length = put.content.len() as u32;
+        let length = content.len() as u32;
         self.with_writing(handle, 0, |file| {
             if length > 0 {
-                file.blocks.insert(0, put.content.clone());
+                file.blocks.insert(0, content.to_vec());
                 file.sealed.insert(0, length);
                 file.staged = 1;
             }
