@@ -4,6 +4,8 @@ use crate::async_through::{Store, assert_reads, write, write_as};
 use crate::bucket::Prefix;
 use crate::cluster::worker_with;
 use crate::support::{Process, poll};
+use crate::users::mode;
+use citius_client::raw::wire::SYMLINK_MODE;
 use citius_client::{Client, Config, CreateOptions, Local, Status, WriteType};
 use citius_testbed::servers::Ports;
 use std::collections::BTreeSet;
@@ -92,6 +94,31 @@ fn deleted_and_replaced_content_leaves_a_running_worker() {
     rig.master.run(&["rm", "/lake/target"]);
     rig.wait_for(&["treetop", "newer", "unmounted"]);
     rig.master.run(&["mount", "rm", "/lake"]);
+    rig.wait_for(&[]);
+}
+
+#[test]
+fn content_that_was_read_through_another_mount_or_a_link_leaves_too() {
+    let rig = Rig::new("erased-twice", &[]);
+    let names = ["deleted", "written", "target", "linked", "kept"];
+    rig.bucket.put_all(names.iter().map(|name| (format!("dir/{name}"), secret(name))));
+    let (uri, options) = (format!("{}/dir", rig.bucket.uri()), rig.bucket.options());
+    rig.master.run(&Vec::from_iter(["mount", "add", "/inner", &uri].into_iter().chain(options.iter().map(|o| &**o))));
+    let mut link = rig.client.create_with("/lake/link", CreateOptions::default(), &mode(SYMLINK_MODE).into()).unwrap();
+    link.append(b"dir/linked").unwrap();
+    link.close().unwrap();
+    for path in ["/inner/deleted", "/inner/written", "/inner/target", "/lake/link", "/inner/kept"] {
+        rig.client.open(path).unwrap().read_exact_at(&mut secret("kept"), 0).unwrap();
+    }
+    rig.push_to_disk();
+    rig.wait_for(&names);
+
+    rig.master.run(&["rm", "/lake/dir/deleted", "/inner/linked"]);
+    rig.put("dir/written", "new", WriteType::Through);
+    rig.wait_for(&["target", "kept"]);
+    rig.master.run(&["mv", "--force", "/lake/dir/written", "/lake/dir/target"]);
+    rig.wait_for(&["kept"]);
+    rig.master.run(&["rm", "-r", "/lake/dir"]);
     rig.wait_for(&[]);
 }
 

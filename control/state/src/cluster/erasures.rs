@@ -9,6 +9,7 @@ use crate::files::WrittenFile;
 use citius_wire::{Erasure, ErasureCause, Erasures, FileKey, MountId, NamespacePath};
 use rkyv::{Archive, Deserialize, Serialize};
 use std::collections::{BTreeMap, VecDeque};
+use std::path::Path;
 use std::sync::Arc;
 
 /// Limit for the memory of all erasures: about 100,000 with common paths.
@@ -109,21 +110,34 @@ impl State {
         }
     }
 
+    /// Erases a path in every mount that shows it or a part of it, because each mount has cached copies of its own. A
+    /// bucket of the same name on another server only costs a fetch. Visits all mounts.
+    fn erase_in_all_mounts(&mut self, erasure: Erasure) {
+        let Some(own) = self.mounts.by_id.get(&erasure.mount) else { return };
+        let stored = own.location().join(&erasure.path);
+        let in_other = self.mounts().filter(|other| other.id != own.id).filter_map(|other| {
+            let top = other.location();
+            let path = if top.starts_with(&stored) { Path::new("") } else { stored.strip_prefix(top).ok()? };
+            Some(Erasure { mount: other.id, path: path.to_str()?.to_owned(), ..erasure })
+        });
+        Vec::from_iter(in_other).into_iter().chain([erasure]).for_each(|erasure| self.erase(erasure));
+    }
+
     /// Erases a path that was deleted or moved away.
     pub(crate) fn erase_removed(&mut self, mount: MountId, store_path: &str, now_ms: u64) {
-        self.erase(Erasure::until(now_ms, mount, store_path, ErasureCause::Removed));
+        self.erase_in_all_mounts(Erasure::until(now_ms, mount, store_path, ErasureCause::Removed));
     }
 
     /// Erases the target of a rename, but for the blocks that the rename itself has brought there.
     pub(crate) fn erase_target(&mut self, rename: &Intent, now_ms: u64) {
         let removed = Erasure::until(now_ms, rename.mount, &rename.store_path_to, ErasureCause::Removed);
-        self.erase(Erasure { renamed_until_ms: rename.began_ms, ..removed });
+        self.erase_in_all_mounts(Erasure { renamed_until_ms: rename.began_ms, ..removed });
     }
 
     /// Erases the content that `file` replaces at `path`. `current` is the key of its own blocks.
     pub(crate) fn erase_replaced(&mut self, file: WrittenFile, path: &NamespacePath, current: FileKey, now_ms: u64) {
         let cause = ErasureCause::Replaced { written: file.key, current };
-        self.erase(Erasure::until(now_ms, file.mount, self.store_path(file.mount, path), cause));
+        self.erase_in_all_mounts(Erasure::until(now_ms, file.mount, self.store_path(file.mount, path), cause));
     }
 
     /// Workers can fetch from a mount until they hear that it is gone, so its erasure has no end.

@@ -34,6 +34,26 @@ fn removed_and_replaced_paths_are_erased_and_new_ones_are_not() {
 }
 
 #[test]
+fn a_change_is_erased_in_all_mounts_that_show_its_path() {
+    let (mut fixture, done) = (Fixture::new(), &mut 0);
+    for (path, uri) in [("/inner", "s3a://bucket/dir/"), ("/other", "s3://bucket2/dir"), ("/outer", "/data")] {
+        fixture.done(Change::MountAdd { path: path.to_owned(), spec: spec(uri), permissions: None });
+    }
+    let cases: [(_, &[_]); 4] = [
+        ("/data/dir/file", &["file", "dir/file"]),
+        ("/data/dir", &["", "dir"]),
+        ("/data/dirt", &["dirt"]),
+        ("/file", &["root/file", "file"]),
+    ];
+    for (path, erased) in cases {
+        carry_out(&mut fixture, delete(path, true));
+        assert_eq!(next_paths(&fixture, done), erased, "{path}");
+    }
+    fixture.done(Change::MountRemove { path: "/inner".to_owned() });
+    assert_eq!(next_paths(&fixture, done), [""], "the files of a removed mount still exist");
+}
+
+#[test]
 fn a_worker_that_has_missed_too_much_erases_only_the_mounts_that_have_changed() {
     let mut fixture = Fixture::new();
     (0..20).for_each(|number| carry_out(&mut fixture, delete(&format!("/data/{number}"), false)));
