@@ -127,7 +127,8 @@ impl Worker {
         match reply.kind {
             Kind::Attach => {
                 session.rights.push(self.right_of(&head.read::<Attach>()?.capability)?);
-                reply.send::<Attach>(&Attached { handle: Handle((session.rights.len() - 1) as _) }, &[]);
+                let handle = Handle((session.rights.len() - 1) as _);
+                reply.send::<Attach>(&Attached { handle, erased_until: 0 }, &[]);
             }
             Kind::Detach => reply.send::<Detach>(&Done {}, &[]),
             Kind::Put => {

@@ -153,7 +153,7 @@ impl SharedWorkerState {
         let deadline = Instant::now() + PEER_TIMEOUT;
         for member in others.into_iter().take(RELAYS_MAX) {
             let peer = shard_for(member, claims.place, index);
-            match self.peers.read(&peer, &request, range.clone()).await {
+            match self.peers.read(&self.cache, &peer, &request, range.clone()).await {
                 Err(failure) if !matches!(failure.status, Status::VersionChanged | Status::NoSpace) => {
                     tracing::debug!(%failure, "another worker cannot relay a read");
                 }

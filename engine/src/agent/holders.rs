@@ -191,7 +191,7 @@ impl SharedWorkerState {
         let request = PeerRequest { claims, key: self.signing_key()?, mode: holder.mode, timeout: HOLDER_TIMEOUT };
         tokio::select! {
             biased;
-            read = self.peers.read(&holder.peer, &request, range) => read,
+            read = self.peers.read(&self.cache, &holder.peer, &request, range) => read,
             () = self.peers.until_silent(&holder.peer) => {
                 Err(Failure::new(Status::TimedOut, format!("{} does not answer", holder.peer.address)))
             }

@@ -435,7 +435,7 @@ impl SharedWorkerState {
         let peer = shard_for(member, claims.place, index);
         let start = u64::from(index) * u64::from(claims.block_bytes);
         let request = PeerRequest { claims, key: self.signing_key()?, mode: ReadMode::Cache, timeout: PEER_TIMEOUT };
-        let read = self.peers.read(&peer, &request, start..start + u64::from(length)).await;
+        let read = self.peers.read(&self.cache, &peer, &request, start..start + u64::from(length)).await;
         read.map_err(|failure| {
             let is_here = |other: &Member| other.worker == member.worker && other.incarnation == member.incarnation;
             if !failure.status.is_retryable() || self.view().ring.members.iter().any(is_here) {

@@ -3,11 +3,12 @@
 //! There is one connection to each shard that was asked. This worker signs the
 //! capability that it shows to a peer itself, because workers have the master's keys.
 
+use crate::shard::SharedCache;
 use bytes::Bytes;
 use citius_rpc::{Address, Channel, Checkout, Deadline, Dialer, Fault, Runtime, Tokio, Usage};
 use citius_wire::{
-    Attach, Claims, ClientId, CountersRequest, Detach, Failure, FindSource, FoundSource, Handle, MacKey, Member, Place,
-    Read, ReadMode, Request, ShardAddress, TRANSFER_BYTES_MAX, Token, WorkerId,
+    Attach, Attached, Claims, ClientId, CountersRequest, Detach, Failure, FindSource, FoundSource, Handle, MacKey,
+    Member, Place, Read, ReadMode, Request, ShardAddress, TRANSFER_BYTES_MAX, Token, WorkerId,
 };
 use parking_lot::Mutex;
 use std::ops::Range;
@@ -62,16 +63,19 @@ impl Peers {
         }
     }
 
-    /// Reads bytes of one block of a file, and verifies their checksums.
+    /// Reads bytes of one block of a file, and verifies their checksums. Tells `cache` which erasures they have missed.
     pub(super) async fn read(
         &self,
+        cache: &Arc<SharedCache>,
         peer: &ShardAddress,
         request: &PeerRequest<'_>,
         range: Range<u64>,
     ) -> Result<Bytes, Failure> {
-        let (mut channel, handle) = Box::pin(self.attach(peer, request)).await?;
-        let read = read_range(&mut channel, handle, request, range).await;
-        detach(channel, handle, request, read).await
+        let (mut channel, Attached { handle, erased_until }) = Box::pin(self.attach(peer, request)).await?;
+        let read = read_range(&mut channel, handle, request, range.clone()).await;
+        detach(channel, handle, request, read)
+            .await
+            .inspect(|_| cache.note_copied(request.claims, range.start, erased_until))
     }
 
     /// Attaches the file, and sends the peer one message about it.
@@ -81,7 +85,7 @@ impl Peers {
         request: &PeerRequest<'_>,
         message: impl FnOnce(Handle) -> R,
     ) -> Result<(), Failure> {
-        let (mut channel, handle) = Box::pin(self.attach(peer, request)).await?;
+        let (mut channel, Attached { handle, .. }) = Box::pin(self.attach(peer, request)).await?;
         let called = request.deadline().limit(channel.call(&message(handle))).await.map(drop);
         detach(channel, handle, request, called).await
     }
@@ -109,10 +113,10 @@ impl Peers {
     }
 
     /// The handle is not shared with other requests, whose rights to the same file may differ.
-    async fn attach(&self, peer: &ShardAddress, request: &PeerRequest<'_>) -> Result<(Checkout, Handle), Failure> {
+    async fn attach(&self, peer: &ShardAddress, request: &PeerRequest<'_>) -> Result<(Checkout, Attached), Failure> {
         let attach = Attach { capability: request.claims.sign(&request.key) };
         let (channel, attached) = self.call_first(peer, &attach, request.deadline()).await?;
-        Ok((channel, attached?.handle))
+        Ok((channel, attached?))
     }
 
     /// Takes a channel, and returns it with the answer to its first request.

@@ -137,7 +137,7 @@ impl SharedWorkerState {
     async fn read_copy_of(&self, member: &Member, claims: &Claims, range: Range<u64>) -> Result<Bytes, Failure> {
         let peer = shard_for(member, claims.place, locate(claims, &range).0.index);
         let request = PeerRequest { claims, key: self.signing_key()?, mode: ReadMode::Resident, timeout: PEER_TIMEOUT };
-        self.peers.read(&peer, &request, range).await
+        self.peers.read(&self.cache, &peer, &request, range).await
     }
 }
 

@@ -12,13 +12,15 @@ use super::event::{Command, EntryId, FilePath, Key};
 use citius_wire::{BlockId, Erasure, ErasureCause, FileKey, MountId};
 use std::collections::BTreeSet;
 
-/// The time from which a copy has been at its path, in milliseconds.
+/// The time from which a copy has been at its path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Since {
-    /// By the clock of this worker; 0 for a copy from an earlier run.
+    /// In milliseconds by the clock of this worker; 0 for a copy from an earlier run.
     Cached(u64),
-    /// By the clock of the log.
+    /// In milliseconds by the clock of the log.
     Renamed(u64),
+    /// From the erasure with this number on. It was the last that the worker from which the bytes came had carried out.
+    Copied(u64),
 }
 
 impl Cache {
@@ -27,8 +29,10 @@ impl Cache {
         std::iter::successors(self.entries.mount_after(None), |mount| self.entries.mount_after(Some(*mount))).collect()
     }
 
-    pub(crate) fn is_erased(&self, block: BlockId) -> bool {
-        self.entries.of_block(block).any(|(_, entry)| entry.is_erased)
+    /// Whether a block is erased, or renamed away from `file`. No erasure would find another worker's copy of it there.
+    pub(crate) fn is_gone_from(&self, file: &FilePath, block: BlockId) -> bool {
+        let has_moved = |entry: &Entry| matches!(entry.since, Since::Renamed(_)) && entry.file != *file;
+        self.entries.of_block(block).any(|(_, entry)| entry.is_erased || has_moved(entry))
     }
 
     /// The path under which the next run of this worker may take over a block in memory; `None` if it is erased.
@@ -37,10 +41,11 @@ impl Cache {
     }
 
     /// `cached_until_ms` is that of the erasure, by the clock of this worker.
-    pub(super) fn erase(&mut self, erasure: &Erasure, cached_until_ms: u64) {
+    pub(super) fn erase(&mut self, erasure: &Erasure, (number, cached_until_ms): (u64, u64)) {
         let is_older = |entry: &Entry| match entry.since {
             Since::Cached(at_ms) => at_ms <= cached_until_ms,
             Since::Renamed(at_ms) => at_ms <= erasure.renamed_until_ms,
+            Since::Copied(erased_until) => erased_until < number,
         };
         let is_meant = |entry: &Entry| match erasure.cause {
             _ if entry.key == Key::Scratch => false,
@@ -69,6 +74,14 @@ impl Cache {
                 Some(entry) if was_pinned && entry.class() == Class::Evictable => self.discard(id),
                 _ => {}
             }
+        }
+    }
+
+    pub(super) fn note_copied(&mut self, block: BlockId, erased_until: u64) {
+        let in_memory =
+            self.entries.of_block(block).find(|(_, entry)| matches!(entry.location, Location::Memory { .. }));
+        if let Some((id, Entry { since: Since::Cached(_) | Since::Copied(_), .. })) = in_memory {
+            self.entries.update(id, |entry| entry.since = Since::Copied(erased_until));
         }
     }
 

@@ -238,8 +238,11 @@ pub(crate) enum Event {
     /// Content must leave the devices. `until_ms` is the erasure's `cached_until_ms` by this worker's clock, or later.
     Erased {
         erasure: Box<Erasure>,
+        number: u64,
         until_ms: u64,
     },
+    /// A block gets bytes from a worker that has carried out the erasures up to this number.
+    Copied(BlockId, u64),
     /// The blocks with this key are those of the current version at this path, since this time of the log.
     Renamed(FileKey, FilePath, u64),
     Listed(Box<PinListing>),

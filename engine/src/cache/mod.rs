@@ -261,7 +261,8 @@ impl Cache {
             Event::DeviceFull(device) => self.limit_device(device),
             Event::DeviceFailed(device) => self.fail_device(device),
             Event::Rules(rules) => self.entries.set_rules(rules),
-            Event::Erased { erasure, until_ms } => self.erase(&erasure, until_ms),
+            Event::Erased { erasure, number, until_ms } => self.erase(&erasure, (number, until_ms)),
+            Event::Copied(block, erased_until) => self.note_copied(block, erased_until),
             Event::Renamed(key, path, at_ms) => self.rename(key, &path, at_ms),
             Event::Listed(listing) => self.apply_listing(&listing),
             Event::Tick { now_ms } => {

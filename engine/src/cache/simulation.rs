@@ -521,6 +521,7 @@ impl Simulation {
                     .extend((0..=self.numbers).filter(|file| Name { file: *file, index: 0 }.directory() == "c"));
                 self.send(Event::Erased {
                     erasure: Box::new(Erasure::until(0, MountId(1), "c", ErasureCause::Removed)),
+                    number: 1,
                     until_ms: 0,
                 });
             }

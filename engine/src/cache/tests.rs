@@ -35,13 +35,17 @@ fn removed(path: &str) -> Event {
 /// An erasure up to this time, by both clocks.
 fn erased(path: &str, cause: ErasureCause, at_ms: u64) -> Event {
     let erasure = Erasure::until(at_ms, MountId(1), path, cause);
-    Event::Erased { erasure: Box::new(erasure), until_ms: at_ms }
+    Event::Erased { erasure: Box::new(erasure), number: 1, until_ms: at_ms }
 }
 
 impl Rig {
     /// Memory, and tiers of one device each, in MiB.
     fn new(memory: u64, tiers: &[u64]) -> Self {
         Self::with_policy(Eviction::LRU, memory, tiers)
+    }
+
+    fn is_erased(&self, key: u8) -> bool {
+        self.cache.entries.of_block(block(key)).any(|(_, entry)| entry.is_erased)
     }
 
     fn with_policy(eviction: Eviction, memory: u64, tiers: &[u64]) -> Self {
@@ -328,7 +332,7 @@ fn erasures_spare_the_new_file_and_free_spares_pins_and_unpersisted_files() {
     }
     rig.put(5, "pending", Arrival::Written(Key::Provisional, Retention::Clean));
     rig.put(6, "scratch", Arrival::Written(Key::Scratch, Retention::Clean));
-    let erased_keys = |rig: &Rig| Vec::from_iter((1..=6).filter(|key| rig.cache.is_erased(block(*key))));
+    let erased_keys = |rig: &Rig| Vec::from_iter((1..=6).filter(|key| rig.is_erased(*key)));
     rig.send([erased("f", ErasureCause::Replaced { written: block(9).file, current: block(4).file }, u64::MAX)]);
     assert_eq!(erased_keys(&rig), [3]);
     rig.send([erased("", ErasureCause::Freed, u64::MAX)]);
@@ -345,7 +349,7 @@ fn the_erasure_at_a_close_spares_the_new_file_under_its_later_key() {
     let (written, persisted) = (block(1).file, block(2).file);
     rig.send([Event::Rekeyed { from: written, to: persisted }]);
     rig.send([erased("f", ErasureCause::Replaced { written, current: written }, u64::MAX)]);
-    assert_eq!((rig.cache.is_erased(block(2)), rig.locations(2)), (false, vec![MEMORY]));
+    assert_eq!((rig.is_erased(2), rig.locations(2)), (false, vec![MEMORY]));
 }
 
 #[test]
@@ -357,6 +361,8 @@ fn renamed_blocks_stay_until_a_later_change_erases_their_new_path() {
     let rename = ["target", "new"].map(|path| erased(path, ErasureCause::Removed, 100));
     rig.send([Event::Renamed(block(1).file, FilePath::new(MountId(1), "target"), 101)].into_iter().chain(rename));
     assert_eq!([1, 2].map(|key| rig.locations(key).len()), [1, 0]);
+    let is_gone_from = |path| rig.cache.is_gone_from(&FilePath::new(MountId(1), path), block(1));
+    assert_eq!(["new", "target"].map(is_gone_from), [true, false]);
     // A reader that has opened the old name moves the block into memory.
     rig.load(1, "new");
     rig.send([erased("target", ErasureCause::Removed, 102)]);

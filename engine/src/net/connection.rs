@@ -263,7 +263,8 @@ impl Connection {
                 let request: Attach = head.read()?;
                 let view = shard.view();
                 let result = self.handles.borrow_mut().attach(&request.capability, &view.keys, shard.now_ms());
-                self.answer::<Attach>(shard, id, &result.map(|handle| AttachedReply { handle }));
+                let erased_until = shard.erased_until();
+                self.answer::<Attach>(shard, id, &result.map(|handle| AttachedReply { handle, erased_until }));
             }
             Kind::Detach => {
                 let request: Detach = head.read()?;

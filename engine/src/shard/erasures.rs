@@ -2,26 +2,43 @@
 //!
 //! Each device has the number of the last erasure in its index, so a worker that starts asks for those that it has
 //! missed.
+//!
+//! Workers hear of an erasure at different times. So a block from another worker may be one that this worker has erased
+//! already, and the erasures that its source has yet to hear of are repeated for it.
 
 use super::SharedCache;
 use crate::cache::{Cache, Event};
 use crate::tier::disk::Job;
-use citius_wire::{Erasure, Erasures};
+use citius_wire::{BlockId, Claims, Erasure, ErasureCause, Erasures, is_at_or_below};
+use parking_lot::Mutex;
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Instant;
+
+/// The erasures that are kept to be repeated. The blocks of a worker that is further behind count as erased.
+const RECENT_MAX: usize = 16_384;
 
 pub(super) struct ErasureProgress {
     started: Instant,
     /// The number of the last erasure that the cache has got. A worker without devices needs none of the past.
     done: AtomicU64,
+    /// The erasures up to `done`, without gaps. Locked before the cache, and while `done` advances.
+    recent: Mutex<VecDeque<Erasure>>,
     /// The parts of the worker that are still adding blocks of the previous run, which an erasure would miss.
     restoring: AtomicUsize,
 }
 
 impl ErasureProgress {
     pub(super) fn new() -> Self {
-        Self { started: Instant::now(), done: AtomicU64::new(u64::MAX), restoring: AtomicUsize::new(1) }
+        let (done, restoring) = (AtomicU64::new(u64::MAX), AtomicUsize::new(1));
+        Self { started: Instant::now(), done, recent: Mutex::default(), restoring }
+    }
+
+    /// The value of [`citius_wire::Attached::erased_until`].
+    pub(super) fn last_done(&self) -> u64 {
+        let done = self.done.load(Ordering::SeqCst);
+        if done == u64::MAX { 0 } else { done }
     }
 
     /// The clock by which copies are older or newer than an erasure. Unlike the ticks of the cache, it never lags.
@@ -61,16 +78,40 @@ impl SharedCache {
     /// Carries out erasures. `master_ms` is the time of the log at which the master has sent them.
     pub(crate) fn erase(self: &Arc<Self>, erasures: Erasures, master_ms: u64) {
         let Erasures { mut list, until, intact_mounts, .. } = erasures;
+        let before = until - list.len() as u64;
+        let mut recent = self.erasures.recent.lock();
+        if before != self.erasures.last_done() {
+            recent.clear();
+        }
+        recent.extend(list.iter().cloned());
+        let excess = recent.len().saturating_sub(RECENT_MAX);
+        recent.drain(..excess);
         if let Some(intact) = intact_mounts {
             let missed = self.ask(Cache::mounts).into_iter().filter(|mount| !intact.contains(mount));
             list.extend(missed.map(Erasure::of_mount));
         }
         // The reply was on its way, and the clock of the log may have paused. Both make `until_ms` later, never earlier.
         let now_ms = self.erasures.now_ms();
-        self.send(list.into_iter().map(|erasure| {
+        self.send(list.into_iter().zip(1..).map(|(erasure, nth)| {
             let until_ms = now_ms.saturating_sub(master_ms.saturating_sub(erasure.cached_until_ms));
-            Event::Erased { erasure: Box::new(erasure), until_ms }
+            Event::Erased { erasure: Box::new(erasure), number: before + nth, until_ms }
         }));
         self.note_erased(until);
+    }
+
+    /// Call it before bytes from another worker become valid. That worker has carried out the erasures up to `source_done`.
+    pub(crate) fn note_copied(self: &Arc<Self>, claims: &Claims, offset: u64, source_done: u64) {
+        let Claims { file, mount, ref path, block_bytes, .. } = *claims;
+        let recent = self.erasures.recent.lock();
+        let missed = self.erasures.last_done().saturating_sub(source_done) as usize;
+        let unknown = (missed > recent.len()).then(|| Erasure::until(0, mount, path, ErasureCause::Removed));
+        let covers = |erasure: &&Erasure| erasure.mount == mount && is_at_or_below(path, &erasure.path);
+        let repeated = recent.iter().rev().take(missed).chain(&unknown).filter(covers).map(|erasure| Event::Erased {
+            erasure: Box::new(Erasure { path: path.clone(), ..*erasure }),
+            number: source_done + 1,
+            until_ms: 0,
+        });
+        let block = BlockId { file, index: (offset / u64::from(block_bytes)) as u32 };
+        self.send([Event::Copied(block, source_done)].into_iter().chain(repeated));
     }
 }

@@ -100,9 +100,10 @@ impl Shard {
     /// Handles [`FindSource`]: tells another worker where to copy a block from. This shard need not own the block,
     /// because a sender that cannot reach the owner asks another worker.
     pub(crate) async fn find_source(self: &Rc<Self>, request: &FindSource) -> Result<FoundSource, Failure> {
-        let file = Rc::new(AttachedFile::check(&request.file.capability, &self.view().keys, self.now_ms())?);
+        let file = AttachedFile::check(&request.file.capability, &self.view().keys, self.now_ms())?;
+        let file = Rc::new(AttachedFile { is_for_peer: true, ..file });
         let wanted = file.whole_block(request.index)?;
-        if self.is_erased(&file, wanted.block) {
+        if self.is_withheld(&file, wanted.block) {
             return Err(not_cached(&wanted));
         }
         if !self.is_in_a_tier(&file, &wanted) {

@@ -10,7 +10,7 @@ use super::cached_block::{CacheEntry, CachedBlock};
 use super::disk::DiskFile;
 use super::fetch::{Destination, Fetched, Fill, Use, no_source_failure, pieces};
 use super::{AttachedFile, BlockRange, Shard};
-use crate::cache::{AccessKind, FilePath, Purpose};
+use crate::cache::{AccessKind, Cache, FilePath, Purpose};
 use crate::executor::Queue;
 use crate::index::{Located, verify_sectors};
 use crate::io_queue::Span;
@@ -72,9 +72,7 @@ impl Shard {
     ) -> Result<Option<WarmRead>, Failure> {
         let blocks = self.blocks.borrow();
         let wanted = file.read_range(read.offset, read.length, |block| Some(blocks.stat(block)?.length))?;
-        // Another worker could write an erased block to its own disks.
-        let is_withheld = read.mode == ReadMode::Resident && self.is_erased(file, wanted.block);
-        if read.mode == ReadMode::Refetch || is_withheld {
+        if read.mode == ReadMode::Refetch || self.is_withheld(file, wanted.block) {
             return Ok(None);
         }
         let record = |cached: &CachedBlock| {
@@ -141,6 +139,7 @@ impl Shard {
             self.evict_if_corrupt(file, &wanted)?;
         }
         if let Some(disk_file) = self.disk_file(file, &wanted).filter(|disk| disk.stored.file.contains(&wanted.range))
+            && !self.is_withheld(file, wanted.block)
             && let Some(answer) = self.read_stored(file, &wanted, read.mode, &disk_file).await
         {
             self.counters.borrow_mut().disk_hits += u64::from(!file.is_for_peer);
@@ -197,9 +196,14 @@ impl Shard {
         self.fetch_missing(file, wanted, fill).await.map(drop)
     }
 
-    /// Whether a block of a persisted file is in memory only for the programs that still have the file open.
-    pub(super) fn is_erased(&self, file: &AttachedFile, block: BlockId) -> bool {
-        (file.token.is_some() || file.is_handed_on()) && self.cache.shared.ask(|cache| cache.is_erased(block))
+    /// Whether another worker must not get a block of a persisted file, because it would stay on that worker's disks.
+    pub(super) fn is_withheld(&self, file: &AttachedFile, block: BlockId) -> bool {
+        let is_gone = |cache: &Cache| cache.is_gone_from(&FilePath::new(file.claims.mount, &file.claims.path), block);
+        file.is_for_peer && (file.token.is_some() || file.is_handed_on()) && self.cache.shared.ask(is_gone)
+    }
+
+    pub(crate) fn erased_until(&self) -> u64 {
+        self.cache.shared.erasures.last_done()
     }
 
     pub(super) fn is_in_a_tier(self: &Rc<Self>, file: &AttachedFile, wanted: &BlockRange) -> bool {
@@ -272,6 +276,9 @@ impl Shard {
     }
 
     pub(super) fn read_cached(&self, file: &AttachedFile, wanted: &BlockRange, mode: ReadMode) -> Option<ColdReply> {
+        if self.is_withheld(file, wanted.block) {
+            return None;
+        }
         let blocks = self.blocks.borrow();
         let hit = blocks.lookup(wanted.block, wanted.range.start, wanted.range.end - wanted.range.start).ok()?;
         let range = hit.range.start as usize..hit.range.end as usize;

@@ -5,9 +5,10 @@ use citius_engine::cache::policy::{Eviction, NextTier};
 use citius_engine::{Worker, WorkerConfig};
 use citius_understore::{FOLDERS, MountSpec, Registry, StorePath};
 use citius_wire::{
-    Access, Claims, ClusterView, Counters, CountersRequest, Encoder, Epoch, Failure, FileKey, FrameBuffer, Heartbeat,
-    HeartbeatReply, Incarnation, Kind, MacKey, Member, MountId, MountSecret, Operation, Origin, Outcome, Place,
-    Register, Registered, Ring, ServerHandshake, Status, Task, Token, Welcome, Work, WorkerId, WriteType,
+    Access, Claims, ClusterView, Counters, CountersRequest, Encoder, Epoch, Erasure, ErasureCause, Erasures, Failure,
+    FileKey, FrameBuffer, Heartbeat, HeartbeatReply, Incarnation, Kind, MacKey, Member, MountId, MountSecret,
+    Operation, Origin, Outcome, Place, Register, Registered, Ring, ServerHandshake, Status, Task, Token, Welcome, Work,
+    WorkerId, WriteType,
 };
 use rustix::time::{ClockId, clock_gettime};
 use std::io::{Read, Write};
@@ -30,7 +31,7 @@ pub(crate) const BLOCK_BYTES: u32 = 16 << 20;
 pub(crate) const MEMORY_BYTES: u64 = 64 << 20;
 /// Enough memory for a worker to lend whole blocks to local writers.
 const LENDING_MEMORY_BYTES: u64 = 512 << 20;
-const WORKER: WorkerId = WorkerId(5);
+pub(crate) const WORKER: WorkerId = WorkerId(5);
 pub(crate) const HOUR_MS: u32 = 3_600_000;
 
 /// The replies of the master.
@@ -39,6 +40,9 @@ struct MasterState {
     heartbeat_ms: u32,
     tasks: Vec<Task>,
     has_heartbeat: bool,
+    erasures: Vec<Erasure>,
+    /// The number of the last erasure that the worker has reported.
+    erased_until: u64,
 }
 
 pub(crate) struct Cluster {
@@ -79,7 +83,9 @@ impl Cluster {
             digest: None,
             exceptional_users: vec![citius_wire::User::new("test", citius_wire::UserRole::Superuser)],
         };
-        let state = Arc::new(Mutex::new(MasterState { view, heartbeat_ms, tasks: Vec::new(), has_heartbeat: false }));
+        let (tasks, erasures) = Default::default();
+        let state = MasterState { view, heartbeat_ms, tasks, has_heartbeat: false, erasures, erased_until: 0 };
+        let state = Arc::new(Mutex::new(state));
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let master = listener.local_addr().unwrap().to_string();
         let server_state = Arc::clone(&state);
@@ -239,6 +245,16 @@ impl Cluster {
         wait_until("the worker has done its task", || self.state.lock().unwrap().tasks.is_empty());
     }
 
+    /// Reports that these paths were deleted before the worker cached anything, and waits until it has heard of that.
+    pub(crate) fn erase(&self, paths: &[&str]) {
+        let erasures = paths.iter().map(|path| Erasure::until(0, MOUNT, path, ErasureCause::Removed));
+        self.state.lock().unwrap().erasures.extend(erasures);
+        wait_until("the worker has carried out the erasures", || {
+            let state = self.state.lock().unwrap();
+            state.erased_until == state.erasures.len() as u64
+        });
+    }
+
     pub(crate) fn counters(&self) -> Counters {
         self.tcp().ask(&CountersRequest {}).unwrap()
     }
@@ -303,6 +319,12 @@ fn serve_master(mut stream: TcpStream, state: &Mutex<MasterState>) {
                     state.has_heartbeat = true;
                     state.tasks.retain(|task| task.number > beat.task_done);
                     let view = (beat.view_version < state.view.version).then(|| Box::new(state.view.clone()));
+                    state.erased_until = beat.erased_until.unwrap_or(state.erased_until);
+                    let erasures = beat.erased_until.map(|done| Erasures {
+                        list: state.erasures.iter().skip(done as usize).cloned().collect(),
+                        until: state.erasures.len() as u64,
+                        ..Erasures::default()
+                    });
                     let reply = HeartbeatReply {
                         view,
                         tasks: state.tasks.clone(),
@@ -310,7 +332,7 @@ fn serve_master(mut stream: TcpStream, state: &Mutex<MasterState>) {
                         has_backlog: false,
                         now_ms: now_ms(),
                         inventory: 0,
-                        erasures: None,
+                        erasures,
                     };
                     encoder.reply::<Heartbeat>(&mut out, id, &Ok(reply));
                 }

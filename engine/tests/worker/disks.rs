@@ -1,10 +1,12 @@
 //! Disk tiers: moves down and up, restarts, and devices that fail.
 
-use crate::cluster::{Cluster, HOUR_MS, KEY, noise, wait_until};
+use crate::cluster::{Cluster, HOUR_MS, KEY, WORKER, noise, wait_until};
+use crate::peer::Peer;
 use citius_engine::cache::policy::Eviction;
 use citius_engine::tier::disk::{DeviceConfig, Fault, Faults, TierConfig};
 use citius_wire::{
-    Access, Claims, Epoch, Free, Load, Origin, Read, ReadMode, Resident, ResidentBlock, Seal, WriteType,
+    Access, Claims, ClientId, Epoch, Free, Load, Origin, Read, ReadAhead, ReadMode, Resident, ResidentBlock, Seal,
+    ShardAddress, WriteType,
 };
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -37,8 +39,12 @@ fn tiers(root: &Path, capacities: &[usize], faults: Option<&Arc<Faults>>) -> Vec
 
 impl Rig {
     fn new(memory_mib: usize, capacities: &[usize], lengths: &[usize]) -> Self {
+        Self::with_heartbeat(HOUR_MS, memory_mib, capacities, lengths)
+    }
+
+    fn with_heartbeat(heartbeat_ms: u32, memory_mib: usize, capacities: &[usize], lengths: &[usize]) -> Self {
         let disks = tempfile::tempdir().unwrap();
-        let cluster = Cluster::start_with(HOUR_MS, |config| {
+        let cluster = Cluster::start_with(heartbeat_ms, |config| {
             (config.memory_bytes, config.tiers) = ((memory_mib * MIB) as u64, tiers(disks.path(), capacities, None));
         });
         let put = |(number, length): (usize, &usize)| {
@@ -83,6 +89,18 @@ impl Rig {
         wait_until("the block has moved", || {
             self.resident(file).is_some_and(|block| block.memory_bytes == 0 && block.disk_tier == tier)
         });
+    }
+
+    /// Has this worker take files of `source`, as from a worker that drains. Returns how many it has got.
+    fn take_over(&mut self, source: &Self, files: std::ops::Range<usize>) -> usize {
+        let from = ShardAddress { worker: WORKER, address: source.cluster.data_address().to_string(), shard: 0 };
+        self.files[files.clone()].clone_from_slice(&source.files[files.clone()]);
+        let mut peer = self.cluster.tcp();
+        let take = |(claims, bytes): &&(Claims, Vec<u8>)| {
+            let handle = peer.attach(&Claims { origin: Origin::Handover(Box::new(from.clone())), ..claims.clone() });
+            peer.ask(&ReadAhead { handle, offset: 0, length: bytes.len() as u32 }).is_ok()
+        };
+        self.files[files].iter().filter(take).count()
     }
 
     fn folder(&self) -> PathBuf {
@@ -270,4 +288,41 @@ fn pending_blocks_of_an_unusual_size_stay_off_the_devices() {
     let handle = peer.attach(&Claims { origin, length: (6 * length).into(), access: Access::Read, ..writing });
     assert!((0..6).all(|index| peer.read(handle, (index * length).into(), length).unwrap() == bytes));
     assert_eq!(rig.cluster.devices()[0].written_bytes, 0);
+}
+
+/// Regression: a block from a worker that had not yet heard of its delete was taken for newer than the delete.
+#[test]
+fn a_block_from_another_worker_gets_the_erasures_that_its_source_has_missed() {
+    let source = Rig::with_heartbeat(10, 32, &[64], &[FILE_BYTES; 5]);
+    let mut rig = Rig::with_heartbeat(10, 16, &[64], &[FILE_BYTES; 16]);
+    // The files 2 and 3 have been written anew since their deletes, of which both workers hear.
+    source.cluster.erase(&["2", "3"]);
+    source.load(0..5);
+    rig.cluster.erase(&["2"]);
+    assert_eq!(rig.take_over(&source, 3..4), 1);
+    rig.cluster.erase(&["3", "0"]);
+    assert_eq!(rig.take_over(&source, 0..3), 3);
+    rig.cluster.erase(&["1"]);
+    // The worker forgets whether the next file is among so many.
+    rig.cluster.erase(&["other"; 16_384]);
+    assert_eq!(rig.take_over(&source, 4..5), 1);
+
+    rig.load(5..16);
+    [2, 3, 5].into_iter().for_each(|file| rig.wait_until_only_in(file, "ssd"));
+    assert_eq!([0, 1, 4].map(|file| rig.resident(file)), [None, None, None]);
+}
+
+#[test]
+fn an_erased_block_goes_to_no_other_worker_in_any_mode() {
+    let source = Rig::with_heartbeat(10, 32, &[64], &[FILE_BYTES]);
+    let mut rig = Rig::with_heartbeat(10, 16, &[64], &[FILE_BYTES]);
+    source.load(0..1);
+    assert_eq!(rig.take_over(&source, 0..1), 1);
+    rig.cluster.erase(&["0"]);
+    let mut peer = Peer::connect_as(rig.cluster.tcp_socket(), ClientId::of_peer(WORKER));
+    let handle = peer.attach(&rig.files[0].0);
+    for mode in [ReadMode::Resident, ReadMode::IfCopied, ReadMode::RelayToCache] {
+        assert!(peer.read_as(mode, handle, 0, 4096).is_err(), "{mode:?}");
+    }
+    assert_eq!(rig.read(0, ReadMode::Cache), 0, "an open file goes on reading");
 }

@@ -15,9 +15,11 @@ use std::time::Duration;
 
 /// Time limit for a reply, long enough for any machine.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(20);
+const CLIENT: ClientId = ClientId([1; 16]);
 
 pub(crate) struct Peer {
     pub(crate) socket: OwnedFd,
+    client: ClientId,
     input: FrameBuffer,
     next_id: u64,
     descriptors: Vec<OwnedFd>,
@@ -59,18 +61,22 @@ impl Peer {
         let socket = socket.into();
         set_socket_timeout(&socket, Timeout::Recv, Some(REPLY_TIMEOUT)).unwrap();
         set_socket_timeout(&socket, Timeout::Send, Some(REPLY_TIMEOUT)).unwrap();
-        Self { socket, input: FrameBuffer::new(64 << 10), next_id: 1, descriptors: Vec::new() }
+        Self { socket, client: CLIENT, input: FrameBuffer::new(64 << 10), next_id: 1, descriptors: Vec::new() }
     }
 
     pub(crate) fn connect(socket: impl Into<OwnedFd>) -> Self {
-        let peer = Self::without_hello(socket);
+        Self::connect_as(socket, CLIENT)
+    }
+
+    pub(crate) fn connect_as(socket: impl Into<OwnedFd>, client: ClientId) -> Self {
+        let peer = Self { client, ..Self::without_hello(socket) };
         peer.greet(TOKEN, Target::Shard(0)).unwrap();
         peer
     }
 
     /// Runs the handshake.
     pub(crate) fn greet(&self, token: Token, target: Target) -> Result<(), Failure> {
-        let credentials = Credentials { token, client: ClientId([1; 16]), user: String::new(), target };
+        let credentials = Credentials { token, client: self.client, user: String::new(), target };
         let mut stream = std::fs::File::from(self.socket.try_clone().unwrap());
         ClientHandshake::new(&credentials, [2; 32]).run(&mut stream).map(drop)
     }

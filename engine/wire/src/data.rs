@@ -52,6 +52,9 @@ impl fmt::Debug for Attach {
 pub struct Attached {
     /// Identifies the capability in later requests on this connection.
     pub handle: Handle,
+    /// The number of the last [erasure](crate::Erasure) that the worker has carried out. Another worker must apply the
+    /// later ones to the bytes that it gets.
+    pub erased_until: u64,
 }
 
 /// A [`Read`] of all of a small file, which carries its capability instead of a handle. That saves the round trip of an

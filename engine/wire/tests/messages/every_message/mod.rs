@@ -261,7 +261,7 @@ fn shard_samples(s: &mut Samples) {
     let handle = Handle(3);
 
     s.ask("attach", &Attach { capability: capability() }, &[]);
-    s.answer::<Attach>("attach", Ok(Attached { handle }), &[]);
+    s.answer::<Attach>("attach", Ok(Attached { handle, erased_until: 7 }), &[]);
     s.ask("detach", &Detach { handle }, &[]);
     s.answer::<Detach>("detach", Ok(Done {}), &[]);
     s.ask("read", &read(), &[]);

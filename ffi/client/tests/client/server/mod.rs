@@ -438,7 +438,7 @@ impl Session<'_> {
         let claims = Claims::check(&attach.capability, &[KEY], now_ms())?;
         let handle = self.handles.len() as u32 + 7 + (self.handles.keys().max().copied().unwrap_or(0));
         self.handles.insert(handle, claims);
-        Ok(Attached { handle: Handle(handle) })
+        Ok(Attached { handle: Handle(handle), erased_until: 0 })
     }
 
     fn read_of(&mut self, head: &Head<'_>) -> Result<Read, Failure> {
@@ -655,7 +655,7 @@ impl Session<'_> {
 
     fn put(&mut self, put: &Put, content: &[u8]) -> Result<Published, Failure> {
         assert_eq!(put.crc, crc32fast::hash(content));
-        let Attached { handle } = self.attach(&Attach { capability: put.capability.clone() })?;
+        let Attached { handle, .. } = self.attach(&Attach { capability: put.capability.clone() })?;
         let claims = self.claims(handle);
         let length = content.len() as u32;
         self.with_writing(handle, 0, |file| {
