@@ -70,7 +70,7 @@ pub(crate) struct Host {
 /// The machine of a worker.
 #[derive(Default)]
 pub(crate) struct WorkerHost {
-    journal: Journal,
+    pub(crate) journal: Journal,
     /// `None` until the process has registered.
     pub(crate) worker: Option<Arc<Worker>>,
 }

@@ -46,6 +46,7 @@ mod store;
 mod system;
 mod tokio_runtime;
 mod worker;
+mod zones;
 
 use std::ops::Range;
 use std::path::Path;
@@ -102,6 +103,8 @@ pub enum Scenario {
     Revocation,
     /// Readers go on while the store is away, and then while a worker hangs
     Outages,
+    /// One of three zones is lost with the journals of its workers, while the store refuses all pending files
+    Zones,
     /// The leader of three masters crashes
     LeaderCrash,
     /// The leader of three masters shuts down

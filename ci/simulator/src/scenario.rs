@@ -36,6 +36,7 @@ pub(crate) async fn run(options: Options, surroundings: Surroundings) {
         Scenario::SharedStore | Scenario::SharedFolder => mount::shared::run().await,
         Scenario::Labels => return crate::labels::run().await,
         Scenario::Outages => return crate::outages::run().await,
+        Scenario::Zones => crate::zones::run().await,
         Scenario::Endpoints => endpoint::run().await,
         Scenario::Scratch => scratch::run().await,
         Scenario::StarvedMasters => starve_masters().await,

@@ -25,7 +25,7 @@ use crate::cluster::{TOKEN, cluster};
 use crate::executor::{event, now_us, spawn};
 use crate::network::Machine;
 use crate::socket::{Connection, SimulatedRuntime};
-use crate::store;
+use crate::{store, zones};
 
 const READ_BYTES: usize = 4096;
 const MEMORY_PAGES: u64 = 512;
@@ -56,7 +56,7 @@ impl Worker {
             shards: 1,
             weight: MEMORY_PAGES,
             disk_weight: 0,
-            zone: String::new(),
+            zone: zones::zone_of(number),
         };
         let config = AgentConfig {
             member: member.clone(),

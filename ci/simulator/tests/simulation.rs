@@ -150,6 +150,11 @@ fn readers_go_on_without_the_store_or_a_worker_and_get_no_false_answer() {
 }
 
 #[test]
+fn pending_files_are_in_two_zones_and_survive_the_loss_of_one() {
+    check_histories(Scenario::Zones, INTERFACE_SEEDS, &["zone lost"]);
+}
+
+#[test]
 fn a_scratch_directory_keeps_its_size_and_never_has_a_wrong_page() {
     check_histories(Scenario::Scratch, INTERFACE_SEEDS, &["page loaded", "worker crash", "crash"]);
 }
