@@ -1,6 +1,7 @@
 //! A program that uses the real client, and records what it sees.
 
 use std::fmt;
+use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use citius_client::{AsyncClient, Config, CreateOptions, Endpoint, Error, FileInfo, Local, Status, WriteType};
@@ -55,8 +56,8 @@ impl Client {
 
     /// The same with other masters or another token. Each attempt calls `endpoint`, because masters may be added.
     pub(crate) async fn connect_to(endpoint: impl Fn() -> Endpoint, program: Config, timeout: Duration) -> Client {
-        // Reports of calls change nothing, and would take much of the steps of a history.
-        let program = Config { counts_calls: false, ..program };
+        // Otherwise the reports of calls would name the client by the real process id.
+        let program = Config { forwarded_for: Some(Ipv4Addr::LOCALHOST.into()), ..program };
         let config =
             Config { timeout, transfer_timeout: timeout, local: Local::Never, runtime: &SimulatedRuntime, ..program };
         loop {

@@ -36,6 +36,8 @@ pub(crate) async fn run() {
         })
     });
     let clients = count("2. clients connect and stat a file", join_all(connects)).await;
+    // Let the clients report their last calls.
+    pause().await;
     count("3. clients are idle", pause()).await;
 
     let stats = || {
@@ -62,6 +64,7 @@ pub(crate) async fn run() {
     };
     count("5. the same, and a file is replaced", join(stats(), replace)).await;
 
+    pause().await;
     cluster().add_worker();
     count("6. clients are idle, and a worker joins", pause()).await;
     let (_, leader) = cluster().master(0).expect("there are no faults");
