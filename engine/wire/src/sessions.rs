@@ -61,11 +61,11 @@ pub struct Poll {
     /// Whether the master may delay its reply for [`RECALL_POLL_INTERVAL`](crate::RECALL_POLL_INTERVAL) while it has
     /// nothing to recall.
     pub can_wait: bool,
-    /// What the client has to tell.
+    /// The news of the client.
     pub report: Report,
 }
 
-/// What has happened at a client since its last report.
+/// The events at a client since its last report.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 pub struct Report {
     /// The workers that its reads have passed by, because they do not answer it.

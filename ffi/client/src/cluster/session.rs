@@ -54,7 +54,7 @@ struct Table {
     /// The holds whose release is still to be sent, and the time to send them.
     released: Option<(Vec<HoldId>, Instant)>,
     reporter: Option<Reporter>,
-    /// What the next poll tells.
+    /// The report for the next poll.
     report: Report,
     task: Task,
 }
