@@ -59,7 +59,6 @@ pub(super) enum Request {
 #[derive(Clone, Copy)]
 pub(super) enum Call {
     Read { fd: RawFd, into: *mut u8, len: u32, offset: u64 },
-    Write { fd: RawFd, from: *const u8, len: u32, offset: u64 },
     Fallocate { fd: RawFd, mode: i32, offset: u64, len: u64 },
     Madvise { start: *const u8, len: usize, advice: i32 },
     Close(RawFd),

@@ -96,7 +96,7 @@ impl Epoll {
                     }
                 }
                 Request::Call(call) => {
-                    let is_for_disk = matches!(call, Call::Read { .. } | Call::Write { .. });
+                    let is_for_disk = matches!(call, Call::Read { .. });
                     let threads = if is_for_disk { &self.disk_threads } else { &self.memory_threads };
                     let results = Arc::clone(&self.results);
                     // SAFETY: the caller of `push` keeps the buffer valid and the descriptor open until it has taken
@@ -261,9 +261,6 @@ unsafe fn execute(call: Call) -> i32 {
             match call {
                 Call::Read { fd, into, len, offset } => {
                     libc::pread(fd, into.cast(), len as usize, offset as i64) as i32
-                }
-                Call::Write { fd, from, len, offset } => {
-                    libc::pwrite(fd, from.cast(), len as usize, offset as i64) as i32
                 }
                 Call::Fallocate { fd, mode, offset, len } => libc::fallocate(fd, mode, offset as i64, len as i64),
                 Call::Madvise { start, len, advice } => libc::madvise(start.cast_mut().cast(), len, advice),

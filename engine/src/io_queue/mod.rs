@@ -39,7 +39,7 @@ use core::ops::Deref;
 use core::task::Waker;
 use driver::{Call, Driver, Request};
 use futures::FutureExt as _;
-use op::{OnDrop, result_of};
+use op::result_of;
 use rustix::fs::FallocateFlags;
 use slots::{Done, Finished, Guard, Slots};
 use std::cell::{Cell, RefCell};
@@ -218,16 +218,7 @@ impl IoHandle {
             Request::Call(Call::Read { fd: fd.raw(), into: into.start().as_ptr(), len: op_length(into.len()), offset });
         // The guard keeps the destination buffer alive until the read completes, even if the future is dropped.
         let guard = Guard { fd: Some(fd.into_owner()), memory: Some(Rc::clone(into.owner())), ..Guard::default() };
-        self.start(request, guard, OnDrop::Cancel).map(move |result| (result.map(|count| count as usize), into))
-    }
-
-    /// Writes `from` to a file at `offset`. Returns the number of written bytes.
-    pub fn write_at(&self, fd: impl Into<Fd>, from: &Span, offset: u64) -> Op {
-        let fd = fd.into();
-        let request =
-            Request::Call(Call::Write { fd: fd.raw(), from: from.as_ptr(), len: op_length(from.len()), offset });
-        let guard = Guard { fd: Some(fd.into_owner()), memory: Some(Rc::clone(from.owner())), ..Guard::default() };
-        self.start(request, guard, OnDrop::LetRun)
+        self.start(request, guard).map(move |result| (result.map(|count| count as usize), into))
     }
 
     /// Waits until `fd` has one of `events`, as in poll(2). Returns its events.
@@ -235,7 +226,7 @@ impl IoHandle {
         let fd = fd.into();
         let request = Request::Poll { fd: fd.raw(), events };
         let guard = Guard { fd: Some(fd.into_owner()), waits_for_peer: true, ..Guard::default() };
-        self.start(request, guard, OnDrop::Cancel)
+        self.start(request, guard)
     }
 
     /// Allocates the bytes of `range`, or frees them with `PUNCH_HOLE`, and passes the result to `done`. Runs on
@@ -292,9 +283,9 @@ impl IoHandle {
 }
 
 impl IoHandle {
-    fn start(&self, request: Request, guard: Guard, on_drop: OnDrop) -> Op {
+    fn start(&self, request: Request, guard: Guard) -> Op {
         match self.core.push(request, guard, None) {
-            Ok(slot) => Op::in_flight(self.clone(), slot, on_drop),
+            Ok(slot) => Op::in_flight(self.clone(), slot),
             Err(error) => Op::refused(error),
         }
     }
@@ -310,10 +301,10 @@ impl IoHandle {
         polled.ok()
     }
 
-    fn orphan_op(&self, slot: u32, on_drop: OnDrop) {
+    fn orphan_op(&self, slot: u32) {
         let (in_flight, waker) = self.core.slots.borrow_mut().orphan(slot);
         drop(waker);
-        if in_flight && on_drop == OnDrop::Cancel && !self.core.closed.get() {
+        if in_flight && !self.core.closed.get() {
             self.core.driver.borrow_mut().cancel(slot);
         }
     }
@@ -339,8 +330,8 @@ impl Core {
     }
 }
 
-/// The length of one operation, which the kernel counts in 32 bits. A longer span is read or written only in part, as
-/// with any short read or write.
+/// The length of one operation, which the kernel counts in 32 bits. A longer span is read only in part, as
+/// with any short read.
 fn op_length(len: usize) -> u32 {
     u32::try_from(len).unwrap_or(i32::MAX as u32)
 }

@@ -7,20 +7,10 @@ use core::pin::Pin;
 use core::task::{Context, Poll};
 use std::io;
 
-/// Whether dropping the future cancels the operation.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum OnDrop {
-    /// The operation ends soon by itself, or cancelling it half-way would leave an unknown state.
-    LetRun,
-    /// The operation may wait for a peer for ever.
-    Cancel,
-}
-
 /// A queued operation. Its output is the kernel's non-negative result, or the error.
-#[must_use = "an operation also runs without being awaited, but then its errors are lost"]
+#[must_use = "dropping an operation cancels it"]
 pub struct Op {
     state: State,
-    on_drop: OnDrop,
 }
 
 enum State {
@@ -30,12 +20,12 @@ enum State {
 }
 
 impl Op {
-    pub(super) fn in_flight(io: IoHandle, slot: u32, on_drop: OnDrop) -> Self {
-        Self { state: State::InFlight { io, slot }, on_drop }
+    pub(super) fn in_flight(io: IoHandle, slot: u32) -> Self {
+        Self { state: State::InFlight { io, slot } }
     }
 
     pub(super) fn refused(error: io::Error) -> Self {
-        Self { state: State::Refused(error), on_drop: OnDrop::LetRun }
+        Self { state: State::Refused(error) }
     }
 }
 
@@ -58,7 +48,7 @@ impl Future for Op {
 impl Drop for Op {
     fn drop(&mut self) {
         if let State::InFlight { io, slot } = &self.state {
-            io.orphan_op(*slot, self.on_drop);
+            io.orphan_op(*slot);
         }
     }
 }

@@ -13,7 +13,7 @@ use std::rc::Rc;
 /// A counted reference to an object that must outlive an operation.
 pub type Owner = Rc<dyn Any>;
 
-/// Read-only bytes: the source of a send or a write, or the payload of a warm reply.
+/// Read-only bytes: the source of a send, or the payload of a warm reply.
 ///
 /// There may be other spans of the same bytes. A span does not prevent writes; see [`Span::bytes`].
 #[derive(Clone)]
@@ -66,10 +66,6 @@ impl Span {
     pub unsafe fn bytes(&self) -> &[u8] {
         // SAFETY: readable and initialised while `owner` lives (Span::new), and not written, as the caller guarantees.
         unsafe { core::slice::from_raw_parts(self.start.as_ptr(), self.len) }
-    }
-
-    pub(super) fn owner(&self) -> &Owner {
-        &self.owner
     }
 }
 

@@ -6,7 +6,7 @@ use core::pin::pin;
 use core::task::{Context, Poll};
 use futures::FutureExt;
 use futures::future::join_all;
-use std::io::{Read as _, Write as _};
+use std::io::Write as _;
 use std::os::unix::net::UnixStream;
 use std::task::Wake;
 
@@ -52,12 +52,16 @@ fn watched(len: usize) -> (SpanMut, std::rc::Weak<Vec<u8>>) {
     (unsafe { SpanMut::new(start, len, owner) }, weak)
 }
 
+fn file_with(content: &[u8]) -> Rc<std::fs::File> {
+    let mut file = tempfile::tempfile().unwrap();
+    file.write_all(content).unwrap();
+    Rc::new(file)
+}
+
 #[test]
-fn reads_and_writes_a_file() {
+fn reads_a_file() {
     let io = IoQueue::new(8, IoEngine::of_environment()).unwrap();
-    let file = Rc::new(tempfile::tempfile().unwrap());
-    let text = Span::from(b"hello, ring".to_vec());
-    assert_eq!(block_on(&io, io.write_at(&file, &text, 5)).unwrap(), 11);
+    let file = file_with(b"well hello, ring");
     let (count, into) = block_on(&io, io.read_at(&file, SpanMut::from(vec![9u8; 6]), 12));
     assert_eq!(
         (count.unwrap(), into.bytes()),
@@ -119,38 +123,30 @@ fn polls_of_one_socket_end_or_are_cancelled_one_by_one() {
 #[test]
 fn queued_operation_keeps_its_descriptor_open() {
     let io = IoQueue::new(8, IoEngine::of_environment()).unwrap();
-    let file = tempfile::tempfile().unwrap();
-    let mut second = file.try_clone().unwrap();
-    let op = io.write_at(Rc::new(file), &Span::from(b"kept".to_vec()), 0);
+    let op = io.read_at(file_with(b"kept"), SpanMut::from(vec![0; 4]), 0);
     // The operation now has the only reference to the file. Its number must not become free for another file.
     let _other = tempfile::tempfile().unwrap();
-    assert_eq!(block_on(&io, op).unwrap(), 4);
-    let mut text = String::new();
-    second.read_to_string(&mut text).unwrap();
-    assert_eq!(text, "kept");
+    let (count, into) = block_on(&io, op);
+    assert_eq!((count.unwrap(), into.bytes()), (4, &b"kept"[..]));
 }
 
 #[test]
 fn one_submit_sends_all_queued_operations() {
     let io = IoQueue::new(64, IoEngine::of_environment()).unwrap();
     let file = Rc::new(tempfile::tempfile().unwrap());
-    let writes: Vec<_> = (0..32u64).map(|i| io.write_at(&file, &Span::from(vec![i as u8; 8]), i * 8)).collect();
+    let allocate = |i: u64| io.fallocate_then((&file).into(), FallocateFlags::empty(), i * 8..i * 8 + 8, None, drop);
+    (0..32).try_for_each(allocate).unwrap();
     assert_eq!(file.metadata().unwrap().len(), 0, "queueing starts nothing");
     assert_eq!(io.submit().unwrap(), 32);
-    for result in block_on(&io, join_all(writes)) {
-        assert_eq!(result.unwrap(), 8);
-    }
+    assert!(io.drain(Duration::from_secs(20)));
+    assert_eq!(file.metadata().unwrap().len(), 32 * 8);
 }
 
 #[test]
 fn more_operations_than_entries() {
     let io = IoQueue::new(2, IoEngine::of_environment()).unwrap();
-    let file = Rc::new(tempfile::tempfile().unwrap());
     let count = 3_000u64;
-    let ops: Vec<_> = (0..count).map(|i| io.write_at(&file, &Span::from(i.to_le_bytes().to_vec()), i * 8)).collect();
-    for result in block_on(&io, join_all(ops)) {
-        assert_eq!(result.unwrap(), 8);
-    }
+    let file = file_with(&Vec::from_iter((0..count).flat_map(u64::to_le_bytes)));
     let reads = (0..count).map(|i| io.read_at(&file, SpanMut::from(vec![0u8; 8]), i * 8));
     for (i, (result, into)) in block_on(&io, join_all(reads)).into_iter().enumerate() {
         assert_eq!(result.unwrap(), 8);
@@ -202,7 +198,7 @@ fn dropped_queue_cancels_waiting_operations() {
     drop(io);
     assert_eq!(block_on(&handle, poll).unwrap_err().raw_os_error(), Some(libc::ECANCELED));
     assert_eq!(Rc::strong_count(&near), 1, "cancelled in time, so nothing was leaked");
-    let refused = block_on(&handle, handle.write_at(Rc::new(tempfile::tempfile().unwrap()), &Span::from(vec![0]), 0));
+    let (refused, _) = block_on(&handle, handle.read_at(file_with(b"x"), SpanMut::from(vec![0]), 0));
     assert_eq!(refused.unwrap_err().kind(), io::ErrorKind::BrokenPipe);
 }
 
@@ -234,10 +230,9 @@ fn drain_does_not_wait_for_peers() {
     let (near, _far) = UnixStream::pair().unwrap();
     let mut poll = io.poll_add(Rc::new(near), libc::POLLIN as u32);
     poll_pending(&mut poll);
-    let file = Rc::new(tempfile::tempfile().unwrap());
-    let write = io.write_at(&file, &Span::from(vec![7; 4096]), 0);
+    let read = io.read_at(file_with(&[7; 4096]), SpanMut::from(vec![0; 4096]), 0);
     assert!(io.drain(Duration::from_secs(20)));
-    assert_eq!(block_on(&io, write).unwrap(), 4096, "operations without a peer have completed");
+    assert_eq!(block_on(&io, read).0.unwrap(), 4096, "operations without a peer have completed");
     assert_eq!(io.in_flight(), 1, "the poll still waits for its peer");
     drop(io);
     assert_eq!(poll.now_or_never().unwrap().unwrap_err().raw_os_error(), Some(libc::ECANCELED));

@@ -61,7 +61,6 @@ impl Driver for Uring {
             Request::Poll { fd, events } => opcode::PollAdd::new(Fd(fd), events).build(),
             Request::Call(call) => match call {
                 Call::Read { fd, into, len, offset } => opcode::Read::new(Fd(fd), into, len).offset(offset).build(),
-                Call::Write { fd, from, len, offset } => opcode::Write::new(Fd(fd), from, len).offset(offset).build(),
                 Call::Fallocate { fd, mode, offset, len } => {
                     opcode::Fallocate::new(Fd(fd), len).offset(offset).mode(mode).build()
                 }

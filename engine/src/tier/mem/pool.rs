@@ -82,10 +82,6 @@ pub struct PoolUsage {
     pub pages_free: u32,
     /// Pages in blocks, slabs and recycled blocks.
     pub pages_used: u32,
-    /// Pages that are being freed.
-    pub pages_returning: u32,
-    /// Pages that other processes took. They cannot be used until they are reserved again.
-    pub pages_unreserved: u32,
     /// The part of `pages_used` that is in recycled blocks.
     pub pages_recycled: u32,
 }
@@ -103,7 +99,7 @@ pub(super) struct PoolCore {
     free: Cell<u32>,
     used: Cell<u32>,
     returning: Cell<u32>,
-    unreserved: Cell<u32>,
+    pub(super) unreserved: Cell<u32>,
     recycled: RefCell<VecDeque<ExtentParts>>,
     newly_recycled: Cell<u32>,
     /// Returning memfds that the keeper has to close first.
@@ -168,13 +164,7 @@ impl PagePool {
     pub fn usage(&self) -> PoolUsage {
         let core = &self.core;
         let recycled = core.recycled.borrow().iter().map(|parts| parts.pages.present_count()).sum();
-        PoolUsage {
-            pages_free: core.free.get(),
-            pages_used: core.used.get(),
-            pages_returning: core.returning.get(),
-            pages_unreserved: core.unreserved.get(),
-            pages_recycled: recycled,
-        }
+        PoolUsage { pages_free: core.free.get(), pages_used: core.used.get(), pages_recycled: recycled }
     }
 
     /// Frees the recycled blocks, and waits for as many pages as are being freed now.

@@ -465,11 +465,11 @@ fn stolen_hugepages_are_unreserved_and_nothing_faults() {
     fs::fallocate(&thief, FallocateFlags::empty(), 0, PAGE_BYTES as u64).unwrap();
     let error = block_on(&io, allocate).unwrap_err();
     assert!(matches!(error, MemError::PagesLost { pages: 1, .. }), "{error}");
-    assert_eq!((pool.usage().pages_unreserved, pool.usage().pages_free), (1, available - 1));
+    assert_eq!((pool.core().unreserved.get(), pool.usage().pages_free), (1, available - 1));
     block_on(&io, block.allocate(0..2 * PAGE_BYTES)).unwrap();
     drop(thief);
     assert_eq!(trim(&io, &pool), available - 2, "returned pages are reserved again");
-    assert_eq!(pool.usage().pages_unreserved, 0);
+    assert_eq!(pool.core().unreserved.get(), 0);
     drop(block);
     assert_eq!(trim(&io, &pool), available);
 }
