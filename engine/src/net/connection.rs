@@ -15,7 +15,6 @@ use crate::net::acceptor::{Accepted, Caller, Transport};
 use crate::net::outbox::{Outbox, Progress};
 use crate::net::stream::Stream;
 use crate::shard::{AttachedFile, Handles, PendingWrite, Shard, WarmRead};
-use crate::tier::mem::Changes;
 use citius_rpc::yield_now;
 use citius_wire::{
     Attach, Attached as AttachedReply, CAPABILITY_BYTES_MAX, COPIED_RANGES_MAX, Commit, CountersRequest, Describe,
@@ -32,6 +31,7 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::pin::pin;
 use std::rc::Rc;
 use std::task::{Poll, Waker};
+use tokio::sync::Notify;
 use tokio::sync::oneshot;
 
 /// Requests of one connection that may wait in tasks at once.
@@ -66,7 +66,7 @@ pub(crate) struct Connection {
     is_blocked: Cell<bool>,
     is_broken: Cell<bool>,
     /// Notified when `is_broken` is set.
-    closed: Changes,
+    closed: Notify,
     /// Whether a task that has ended is about to send, for all that end in the same turn.
     is_send_due: Cell<bool>,
     tasks: Cell<usize>,
@@ -91,7 +91,7 @@ pub(crate) async fn serve(shard: Rc<Shard>, accepted: Accepted) {
         warm_reads: RefCell::default(),
         is_blocked: Cell::new(false),
         is_broken: Cell::new(false),
-        closed: Changes::default(),
+        closed: Notify::new(),
         is_send_due: Cell::new(false),
         tasks: Cell::new(0),
         expected_bytes: Cell::new(0),
@@ -349,7 +349,8 @@ impl Connection {
     fn recall(self: &Rc<Self>, shard: &Rc<Shard>, id: u64, Recall { seen }: Recall) {
         self.spawn_task(shard, Kind::Recall, id, async move |this: Rc<Self>, shard: Rc<Shard>| {
             if !this.is_broken.get()
-                && let Either::Left((recalled, _)) = select(pin!(shard.recalled(seen)), this.closed.next()).await
+                && let Either::Left((recalled, _)) =
+                    select(pin!(shard.recalled(seen)), pin!(this.closed.notified())).await
             {
                 this.answer::<Recall>(&shard, id, &Ok(recalled));
             }
@@ -612,7 +613,7 @@ impl Connection {
     /// Closes the connection: the receiving task sees the end of the stream, and nothing more is sent.
     fn close(&self) {
         self.is_broken.set(true);
-        self.closed.notify();
+        self.closed.notify_waiters();
         // The peer may have closed the socket already.
         let _ = rustix::net::shutdown(&*self.socket, rustix::net::Shutdown::Both);
         self.wake_receiver();

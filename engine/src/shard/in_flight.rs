@@ -4,11 +4,11 @@
 //! checks its grains again. They may be valid, or missing because their fetch failed; then the reader gets the failure
 //! instead of retrying for ever.
 
-use crate::tier::mem::Changes;
 use citius_wire::{BlockId, Failure};
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
 use std::rc::Rc;
+use tokio::sync::Notify;
 
 /// The blocks with fetches in flight.
 #[derive(Default)]
@@ -19,7 +19,7 @@ pub(crate) struct InFlight {
 /// The fetches of one block.
 #[derive(Default)]
 struct BlockFetches {
-    changes: Changes,
+    changes: Notify,
     count: Cell<u32>,
     failures: Cell<u64>,
     last_failure: RefCell<Option<Failure>>,
@@ -52,7 +52,7 @@ impl InFlight {
             fetches.failures.set(fetches.failures.get() + 1);
             *fetches.last_failure.borrow_mut() = Some(failure);
         }
-        fetches.changes.notify();
+        fetches.changes.notify_waiters();
     }
 
     /// Creates a waiter for the next fetch of the block that ends. Returns `None` if no fetch is in flight.
@@ -70,7 +70,7 @@ impl FetchWaiter {
     /// The failure of a fetch that failed since then.
     pub(crate) async fn finished(self) -> Result<(), Failure> {
         if self.fetches.failures.get() == self.failures && self.fetches.count.get() > 0 {
-            self.fetches.changes.next().await;
+            self.fetches.changes.notified().await;
         }
         if self.fetches.failures.get() > self.failures {
             let last_failure = self.fetches.last_failure.borrow().clone();

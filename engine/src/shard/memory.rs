@@ -9,6 +9,7 @@ use citius_rpc::yield_now;
 use citius_slow_log::Timer;
 use citius_wire::units::PAGE_BYTES;
 use citius_wire::{Failure, Status};
+use core::pin::pin;
 use futures::future::{Either, select};
 use std::time::Duration;
 
@@ -69,11 +70,13 @@ impl Shard {
                 (wanted_pages, self.cache.shared.reserve(bytes, purpose), timer)
             });
             // A small block may find a slot before a whole page is free. The request keeps its place meanwhile.
-            if let Either::Left((answer, _)) = select(&mut reservation.answer, self.slots_changed.next()).await {
+            if let Either::Left((answer, _)) =
+                select(&mut reservation.answer, pin!(self.slots_changed.notified())).await
+            {
                 answer.map_err(|_| stopping())?.map_err(|refusal| failure_of(&refusal))?;
                 granted = *pages;
                 waiting = None;
-                self.slots_changed.notify();
+                self.slots_changed.notify_waiters();
             }
         }
     }
@@ -100,7 +103,7 @@ impl Shard {
         self.pool.trim().await;
         self.return_pages();
         // Small blocks that find a slot now cancel their requests, before the cache evicts more for them.
-        self.slots_changed.notify();
+        self.slots_changed.notify_waiters();
         yield_now().await;
         self.cache.send([Event::Trimmed { shard: self.number }]);
     }

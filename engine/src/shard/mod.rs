@@ -87,7 +87,7 @@ use crate::index::BlockIndex;
 use crate::io_queue::{IoEngine, IoHandle, IoQueue};
 use crate::journal::Journal;
 use crate::net::connection;
-use crate::tier::mem::{Changes, Grant, Limits, Loans, PagePool, Slab};
+use crate::tier::mem::{Grant, Limits, Loans, PagePool, Slab};
 use cached_block::{CacheLink, CachedBlock};
 use citius_understore::{Bridge, UnderStore};
 use citius_wire::{Counters, Failure, MountId, Status};
@@ -105,6 +105,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::mpsc::sync_channel;
 use std::time::Duration;
+use tokio::sync::Notify;
 use write::BlockWrites;
 
 /// Turns of the task queue between two reaps of completions while tasks stay busy.
@@ -146,7 +147,7 @@ pub(crate) struct Shard {
     shared_blocks: SharedBlocks,
     cache: Rc<CacheLink>,
     /// Notified when the slab may have a free slot.
-    slots_changed: Changes,
+    slots_changed: Notify,
     blocks: RefCell<BlockIndex<CachedBlock>>,
     disk: DiskFiles,
     kept: KeptBlocks,
@@ -217,7 +218,7 @@ impl Shard {
             loans: Loans::default(),
             shared_blocks: SharedBlocks::new(SHARED_BLOCKS_MAX, duplicate()?),
             cache: CacheLink::new(Arc::clone(&config.cache), config.number),
-            slots_changed: Changes::default(),
+            slots_changed: Notify::new(),
             blocks: RefCell::new(BlockIndex::default()),
             // The cache limits the blocks that are being moved.
             disk: DiskFiles::new(blocks_max / BLOCKS_PER_OPEN_FILE, SharedBlocks::new(usize::MAX, duplicate()?)),

@@ -355,7 +355,7 @@ impl Shard {
             locked.iter_mut().filter(|(block, _)| block.file == file).map(|(_, is_aborted)| *is_aborted = true).count();
         drop(locked);
         if count > 0 {
-            self.slots_changed.notify();
+            self.slots_changed.notify_waiters();
         }
     }
 

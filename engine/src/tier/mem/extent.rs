@@ -1,7 +1,6 @@
 //! A memfd whose pages are allocated and freed one by one. A kernel thread allocates each page before it is touched.
 
 use super::backing::{Backing, MADV_COLLAPSE};
-use super::changes::Changes;
 use super::error::MemError;
 use super::mapping::Mapping;
 use super::memfd::Memfd;
@@ -16,6 +15,7 @@ use rustix::fs::FallocateFlags;
 use std::cell::{Cell, Ref, RefCell, RefMut};
 use std::io;
 use std::rc::Rc;
+use tokio::sync::Notify;
 
 /// Attempts for an allocation that a signal or a temporary shortage interrupts.
 const ALLOCATE_ATTEMPTS_MAX: u32 = 4;
@@ -35,7 +35,7 @@ pub(super) struct Extent {
     pool: Rc<PoolCore>,
     /// `None` only during drop.
     parts: RefCell<Option<ExtentParts>>,
-    changes: Changes,
+    changes: Notify,
     /// Whether the next block may reuse the extent with its old bytes. Only if no client ever had its descriptor.
     may_recycle: Cell<bool>,
 }
@@ -59,7 +59,7 @@ enum Method {
 impl Extent {
     pub(super) fn new(pool: Rc<PoolCore>, parts: ExtentParts) -> Rc<Self> {
         let parts = RefCell::new(Some(parts));
-        Rc::new(Self { pool, parts, changes: Changes::default(), may_recycle: Cell::new(false) })
+        Rc::new(Self { pool, parts, changes: Notify::new(), may_recycle: Cell::new(false) })
     }
 
     pub(super) fn parts(&self) -> Ref<'_, ExtentParts> {
@@ -110,7 +110,7 @@ impl Extent {
             if self.parts().pages.all_present(range.clone()) {
                 return Ok(());
             }
-            let changed = self.changes.next();
+            let changed = self.changes.notified();
             self.allocate_absent(range.clone(), u32::MAX, &owner, &failure)?;
             changed.await;
         }
@@ -155,12 +155,12 @@ impl Extent {
                 // The pages are still present, and the next user finds them so.
                 Err(_) => extent.pool.cancel_return(count),
             }
-            extent.changes.notify();
+            extent.changes.notify_waiters();
         };
         if self.punch(range.clone(), done).is_err() {
             self.parts_mut().pages.finish_change(range, true);
             self.pool.cancel_return(count);
-            self.changes.notify();
+            self.changes.notify_waiters();
         }
     }
 
@@ -223,7 +223,7 @@ impl Extent {
         }
         let Err(error) = result else {
             self.parts_mut().pages.finish_change(run, true);
-            self.changes.notify();
+            self.changes.notify_waiters();
             return;
         };
         let again = match error.raw_os_error() {
@@ -266,7 +266,7 @@ impl Extent {
         self.parts_mut().pages.finish_change(run, false);
         self.pool.begin_return(count);
         self.pool.finish_return(count);
-        self.changes.notify();
+        self.changes.notify_waiters();
     }
 
     fn punch(self: &Rc<Self>, range: Range<u32>, done: impl FnOnce(io::Result<u32>) + 'static) -> io::Result<()> {

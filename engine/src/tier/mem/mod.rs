@@ -26,7 +26,6 @@
 mod arena;
 mod backing;
 mod block;
-mod changes;
 mod error;
 mod extent;
 mod joined;
@@ -47,7 +46,6 @@ mod tests;
 
 pub use backing::{Backing, BackingChoice};
 pub use block::BlockMem;
-pub(crate) use changes::Changes;
 pub use error::MemError;
 pub use joined::FilePart;
 pub(crate) use joined::{JoinState, JoinedFile};

@@ -15,7 +15,6 @@
 //! until the system lets the shard reserve them again. No access faults because of them.
 
 use super::backing::{Backing, BackingChoice, hugepages_available, hugepages_total, is_thp_granted};
-use super::changes::Changes;
 use super::error::MemError;
 use super::extent::{Extent, ExtentParts};
 use super::mapping::Mapping;
@@ -30,6 +29,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::rc::Rc;
 use std::sync::Arc;
+use tokio::sync::Notify;
 use tokio::sync::oneshot;
 
 /// Freed blocks that are kept with their pages for the next block of their size, which saves allocating again.
@@ -106,7 +106,7 @@ pub(super) struct PoolCore {
     releasing: RefCell<VecDeque<(oneshot::Receiver<u64>, Memfd, Pages)>>,
     /// Pages whose return has ended, since the start.
     returned: Cell<u64>,
-    changes: Changes,
+    changes: Notify,
 }
 
 impl PagePool {
@@ -124,7 +124,7 @@ impl PagePool {
             newly_recycled: Cell::new(0),
             releasing: RefCell::default(),
             returned: Cell::new(0),
-            changes: Changes::default(),
+            changes: Notify::new(),
         };
         Self { core: Rc::new(core) }
     }
@@ -174,7 +174,7 @@ impl PagePool {
         core.recycled.take().into_iter().for_each(|parts| core.free_parts(parts));
         let goal = core.returned.get() + u64::from(core.returning.get());
         while core.returned.get() < goal {
-            core.changes.next().await;
+            core.changes.notified().await;
         }
         self.reserve_again();
     }
@@ -184,7 +184,7 @@ impl PagePool {
         loop {
             let next = self.core.releasing.borrow_mut().pop_front();
             let Some((released, memfd, pages)) = next else {
-                self.core.changes.next().await;
+                self.core.changes.notified().await;
                 continue;
             };
             // An error means that the keeper has ended, which has closed the memfd too.
@@ -265,7 +265,7 @@ impl PoolCore {
         self.returning.set(self.returning.get() - pages);
         self.returned.update(|returned| returned + u64::from(pages));
         self.used.set(self.used.get() + pages);
-        self.changes.notify();
+        self.changes.notify_waiters();
     }
 
     /// Ends the return of pages. The system has them now, so hugepages must be reserved again.
@@ -278,7 +278,7 @@ impl PoolCore {
         } else {
             self.free.set(self.free.get() + pages);
         }
-        self.changes.notify();
+        self.changes.notify_waiters();
     }
 
     /// Recycles or frees the contents of a dropped extent.
@@ -306,7 +306,7 @@ impl PoolCore {
         match held {
             Some(held) if is_sealed(&memfd) => {
                 self.releasing.borrow_mut().push_back((held.release(), memfd, pages));
-                self.changes.notify();
+                self.changes.notify_waiters();
             }
             _ => self.free_memfd(memfd, &pages),
         }
