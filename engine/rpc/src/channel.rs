@@ -9,7 +9,7 @@
 //! A warm 4 KiB read on an unshared connection costs three system calls: `sendmsg`, `poll` and `recv`. Channels that
 //! share a connection also share these system calls.
 
-use crate::checksum::SectorVerifier;
+use crate::checksum::SectorCrcs;
 use crate::connection::{ChannelNumber, Connection, Reply};
 use crate::fault::Fault;
 use crate::runtime::yield_now;
@@ -224,11 +224,6 @@ impl Channel {
         self.retire_if_violated(successful(self.reply.as_ref(), R::KIND).and_then(|head| Ok(head.read::<R::Reply>()?)))
     }
 
-    /// Payload bytes of the last reply that were not read yet.
-    pub fn payload_left(&self) -> usize {
-        self.payload_left
-    }
-
     /// The number of received bytes that are not yet dispatched to a channel. They can be read without waiting.
     pub fn buffered(&self) -> usize {
         self.connection.state.lock().frames.buffered()
@@ -286,12 +281,12 @@ impl Channel {
         {
             return Err(self.close(Fault::Unexpected("its reply to a read is for another range")));
         }
-        let mut verifier = SectorVerifier::new(&reply.crcs);
-        let verify = &mut |bytes: &[u8]| verifier.update(bytes);
-        self.consume_payload(skip_bytes, verify).await?;
-        self.read_payload(buffer, verify).await?;
-        self.consume_payload(self.payload_left, verify).await?;
-        match verifier.finish() {
+        let mut crcs = SectorCrcs::with_capacity(length);
+        let hash = &mut |bytes: &[u8]| crcs.push(bytes);
+        self.consume_payload(skip_bytes, hash).await?;
+        self.read_payload(buffer, hash).await?;
+        self.consume_payload(self.payload_left, hash).await?;
+        match crcs.finish().iter().zip(reply.crcs.iter()).position(|(actual, sent)| *actual != sent.to_native()) {
             Some(sector) => Err(Fault::Corrupt { offset: range.start + (sector * SECTOR_BYTES) as u64 }),
             None => Ok(()),
         }

@@ -1,52 +1,67 @@
-//! Verifies the checksums of sectors while their bytes arrive.
+//! Checksums of sectors: CRC-32 (ISO-HDLC, as in gzip) of the bytes of each sector. The last sector may be short.
+//!
+//! A checksum is computed once, on the thread that receives the bytes, and then stays with them.
 
 use citius_wire::units::SECTOR_BYTES;
 
-/// Verifies consecutive sectors from a stream of bytes, which may be split anywhere.
-pub(crate) struct SectorVerifier<'a> {
-    crcs: &'a [rkyv::Archived<u32>],
-    sector: usize,
-    /// Bytes of the current sector already hashed.
-    hashed_bytes: usize,
-    hasher: crc32fast::Hasher,
-    first_mismatch: Option<usize>,
+/// The checksums of the sectors of `bytes`, which must start at a sector boundary. The last sector may be short.
+pub fn sector_crcs(bytes: &[u8]) -> Vec<u32> {
+    bytes.chunks(SECTOR_BYTES).map(crc32fast::hash).collect()
 }
 
-impl<'a> SectorVerifier<'a> {
-    /// `crcs` contains one checksum for each expected sector.
-    pub(crate) fn new(crcs: &'a [rkyv::Archived<u32>]) -> Self {
-        Self { crcs, sector: 0, hashed_bytes: 0, hasher: crc32fast::Hasher::new(), first_mismatch: None }
+/// Compares bytes, which must start at a sector boundary, with their checksums.
+///
+/// # Errors
+/// The number of the first sector that differs, counted from the start of `bytes`. A missing checksum counts as
+/// different.
+pub fn verify_sectors(bytes: &[u8], crcs: &[u32]) -> Result<(), usize> {
+    let differs = |(sector, chunk): (usize, &[u8])| crcs.get(sector) != Some(&crc32fast::hash(chunk));
+    bytes.chunks(SECTOR_BYTES).enumerate().position(differs).map_or(Ok(()), Err)
+}
+
+/// Computes the checksums of sectors whose bytes arrive in pieces of any size.
+#[derive(Clone, Default)]
+pub struct SectorCrcs {
+    crcs: Vec<u32>,
+    sector: crc32fast::Hasher,
+    sector_bytes: usize,
+}
+
+impl SectorCrcs {
+    /// Reserves space for the checksums of `bytes` bytes.
+    pub fn with_capacity(bytes: usize) -> Self {
+        Self { crcs: Vec::with_capacity(bytes.div_ceil(SECTOR_BYTES)), ..Self::default() }
     }
 
-    /// Processes the next bytes.
-    pub(crate) fn update(&mut self, mut bytes: &[u8]) {
+    /// Adds the next bytes.
+    pub fn push(&mut self, mut bytes: &[u8]) {
         while !bytes.is_empty() {
-            let (part, rest) = bytes.split_at(bytes.len().min(SECTOR_BYTES - self.hashed_bytes));
-            self.hasher.update(part);
-            self.hashed_bytes += part.len();
+            let (part, rest) = bytes.split_at(bytes.len().min(SECTOR_BYTES - self.sector_bytes));
+            self.sector.update(part);
+            self.sector_bytes += part.len();
             bytes = rest;
-            if self.hashed_bytes == SECTOR_BYTES {
-                self.end_sector();
+            if self.sector_bytes == SECTOR_BYTES {
+                self.close_sector();
             }
         }
     }
 
-    /// The index of the first sector that does not match its checksum, if any.
-    pub(crate) fn finish(mut self) -> Option<usize> {
-        if self.hashed_bytes > 0 {
-            self.end_sector();
-        }
-        debug_assert_eq!(self.sector, self.crcs.len(), "the caller compared the lengths");
-        self.first_mismatch
+    /// Removes and returns the checksums of the first `bytes` bytes, which must be whole sectors that were added.
+    pub fn take_first(&mut self, bytes: usize) -> Vec<u32> {
+        self.crcs.drain(..bytes / SECTOR_BYTES).collect()
     }
 
-    fn end_sector(&mut self) {
-        let actual = core::mem::take(&mut self.hasher).finalize();
-        self.hashed_bytes = 0;
-        if self.crcs.get(self.sector).is_none_or(|expected| expected.to_native() != actual) {
-            self.first_mismatch.get_or_insert(self.sector);
+    /// Returns the checksums of all added bytes. The last sector may be short.
+    pub fn finish(mut self) -> Vec<u32> {
+        if self.sector_bytes > 0 {
+            self.close_sector();
         }
-        self.sector += 1;
+        self.crcs
+    }
+
+    fn close_sector(&mut self) {
+        self.crcs.push(std::mem::take(&mut self.sector).finalize());
+        self.sector_bytes = 0;
     }
 }
 
@@ -55,24 +70,38 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
+    #[test]
+    fn known_values() {
+        assert_eq!(sector_crcs(b"123456789"), [0xCBF4_3926]);
+        assert_eq!(sector_crcs(b""), [0u32; 0]);
+        assert_eq!(sector_crcs(&[0; SECTOR_BYTES + 1]).len(), 2);
+    }
+
+    #[test]
+    fn one_flipped_bit_is_found_in_its_sector() {
+        let mut bytes = vec![7u8; 3 * SECTOR_BYTES + 5];
+        let crcs = sector_crcs(&bytes);
+        assert_eq!(verify_sectors(&bytes, &crcs), Ok(()));
+        bytes[2 * SECTOR_BYTES + 100] ^= 4;
+        assert_eq!(verify_sectors(&bytes, &crcs), Err(2));
+        assert_eq!(verify_sectors(&bytes[..SECTOR_BYTES + 1], &crcs), Err(1), "a short sector is not the whole one");
+        assert_eq!(verify_sectors(&bytes[..2 * SECTOR_BYTES], &crcs[..1]), Err(1));
+    }
+
     proptest! {
-        /// The result does not depend on where the bytes are split, and a flipped bit is found in its sector.
+        #![proptest_config(ProptestConfig::with_cases(64))]
+
         #[test]
-        fn finds_the_corrupt_sector_wherever_bytes_are_split(length in 1_usize..20_000, cuts in prop::collection::vec(0_usize..20_000, 0..6), flip in any::<prop::sample::Index>(), damaged: bool) {
-            let mut bytes: Vec<u8> = (0..length).map(|i| (i * 31 % 251) as u8).collect();
-            let crcs: Vec<rkyv::Archived<u32>> =
-                bytes.chunks(SECTOR_BYTES).map(|sector| crc32fast::hash(sector).into()).collect();
-            let flip = flip.index(length);
-            if damaged {
-                bytes[flip] ^= 0x10;
+        fn pieces_have_the_same_checksums_as_the_whole(bytes in prop::collection::vec(any::<u8>(), 0..20_000), cuts in prop::collection::vec(0usize..6000, 0..20)) {
+            let mut crcs = SectorCrcs::with_capacity(bytes.len());
+            let mut rest = bytes.as_slice();
+            for cut in cuts {
+                let (head, tail) = rest.split_at(cut.min(rest.len()));
+                crcs.push(head);
+                rest = tail;
             }
-            let mut cuts: Vec<usize> = cuts.into_iter().map(|cut| cut.min(length)).chain([0, length]).collect();
-            cuts.sort_unstable();
-            let mut check = SectorVerifier::new(&crcs);
-            for pair in cuts.windows(2) {
-                check.update(&bytes[pair[0]..pair[1]]);
-            }
-            prop_assert_eq!(check.finish(), damaged.then_some(flip / SECTOR_BYTES));
+            crcs.push(rest);
+            prop_assert_eq!(crcs.finish(), sector_crcs(&bytes));
         }
     }
 }

@@ -15,7 +15,7 @@
 //! - `deadline` has time limits, and the backoff between attempts.
 //! - `connection` sends queued frames on one socket, and dispatches the replies to their channels.
 //! - `channel` sends the requests of one caller, and receives their replies.
-//! - `handles` tracks the file handles of a connection, and `checksum` verifies received sectors.
+//! - `handles` tracks the file handles of a connection, and `checksum` computes and verifies the checksums of sectors.
 //! - `dialer` opens connections, and `peer` pools them.
 //! - `tls` encrypts the connections that leave the machine.
 //! - `masters` finds and follows the leader.
@@ -50,6 +50,7 @@ mod waits;
 pub use self::tokio::Tokio;
 pub use batching::SharedCall;
 pub use channel::Channel;
+pub use checksum::{SectorCrcs, sector_crcs, verify_sectors};
 pub use deadline::{Backoff, Deadline};
 pub use dialer::Dialer;
 pub use fault::Fault;

@@ -5,7 +5,6 @@
 //! - [`sector_crcs`], [`SectorCrcs`], [`verify_sectors`]: checksums of sectors, computed as bytes arrive.
 
 mod block_index;
-mod checksum;
 mod entry;
 mod grains;
 pub(crate) mod key_hash;
@@ -14,7 +13,7 @@ mod prefetch;
 mod tests;
 
 pub use block_index::{BlockIndex, Fetch, Hit, Located, Miss};
-pub use checksum::{SectorCrcs, sector_crcs, verify_sectors};
+pub use citius_rpc::{SectorCrcs, sector_crcs, verify_sectors};
 pub use entry::BlockStat;
 pub(crate) use entry::{join_adjacent, sectors_of};
 pub(crate) use grains::{GrainSet, grains_of};

@@ -11,6 +11,7 @@
 #![allow(unsafe_code)]
 
 use crate::mapped::copy::copy;
+use citius_rpc::verify_sectors;
 use citius_wire::Mapped;
 use citius_wire::units::{GRAIN_BYTES, PAGE_BYTES, SECTOR_BYTES, SECTORS_PER_GRAIN};
 use core::ops::Range;
@@ -152,9 +153,9 @@ impl Reservation {
             .map_err(|error| PlaceError::Map(error.into()))?;
         // SAFETY: mapped above, sealed against shrinking and writing, and valid until `self` is dropped.
         let content = unsafe { core::slice::from_raw_parts(at, length) };
-        match first_bad_sector(content, &block.crcs) {
-            Some(sector) => Err(PlaceError::Corrupt(BadSector { start: (sector * SECTOR_BYTES) as u32 })),
-            None => {
+        match verify_sectors(content, &block.crcs) {
+            Err(sector) => Err(PlaceError::Corrupt(BadSector { start: (sector * SECTOR_BYTES) as u32 })),
+            Ok(()) => {
                 self.placed.fetch_add(length as u64, Ordering::Relaxed);
                 Ok(())
             }
@@ -216,11 +217,6 @@ impl Region {
         // process to which no other reference exists.
         unsafe { core::slice::from_raw_parts(self.space.base.as_ptr(), self.length) }
     }
-}
-
-/// The number of the first sector that does not match its checksum.
-fn first_bad_sector(bytes: &[u8], crcs: &[u32]) -> Option<usize> {
-    bytes.chunks(SECTOR_BYTES).zip(crcs).position(|(sector, crc)| crc32fast::hash(sector) != *crc)
 }
 
 /// A complete block of a worker on this host, mapped for reading, with the checksums of its sectors.
@@ -374,7 +370,7 @@ impl MappedBlock {
         }
         let start = grain * GRAIN_BYTES;
         let end = (start + GRAIN_BYTES).min(self.length as usize);
-        if let Some(sector) = first_bad_sector(&self.bytes()[start..end], &self.crcs[grain * SECTORS_PER_GRAIN..]) {
+        if let Err(sector) = verify_sectors(&self.bytes()[start..end], &self.crcs[grain * SECTORS_PER_GRAIN..]) {
             return Err(BadSector { start: (start + sector * SECTOR_BYTES) as u32 });
         }
         word.fetch_or(bit, Ordering::Release);
