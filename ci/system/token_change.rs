@@ -16,7 +16,7 @@ fn attach(master: &Process, capability: &[u8]) -> Result<(), Status> {
     let credentials = Credentials { token, client: ClientId([1; 16]), user: String::new(), target: Target::Shard(0) };
     let deadline = Deadline::after(TIMEOUT);
     let mut worker = Connection::connect(&Address::Tcp(address), &credentials, deadline).unwrap();
-    worker.call(&Attach { capability: capability.to_vec() }, deadline).map(drop).map_err(|fault| fault.status())
+    worker.call(&Attach { capability: capability.into() }, deadline).map(drop).map_err(|fault| fault.status())
 }
 
 #[test]

@@ -21,7 +21,6 @@ use citius_wire::{
     LockChange, MacKey, Member, MountId, ObjectChange, Place, Ring, Secret, Serial, StableId, Status, WorkerId,
     WriteTerms, WriteType, append_archive, read_archive,
 };
-use core::fmt;
 use rkyv::{Archive, Deserialize, Serialize};
 use std::sync::Arc;
 
@@ -390,14 +389,8 @@ pub struct MountSpec {
 
 /// Options of a mount: names and values. Values may be secrets, so they are never printed, and they are wiped when
 /// dropped.
-#[derive(Archive, Serialize, Deserialize, Clone, Default, PartialEq, Eq)]
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 pub struct MountOptions(pub Vec<(String, Secret)>);
-
-impl fmt::Debug for MountOptions {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_list().entries(self.0.iter().map(|(name, _)| name)).finish()
-    }
-}
 
 /// The reply to a command.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]

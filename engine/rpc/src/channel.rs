@@ -313,7 +313,7 @@ impl Channel {
         if let Some(handle) = &self.attached {
             return Ok(**handle);
         }
-        let attach = self.queue(&Attach { capability: capability.to_vec() });
+        let attach = self.queue(&Attach { capability: capability.into() });
         // Keep the worker's table of handles bounded: if this connection has too many, detach one in the same round
         // trip.
         let evicted = self.connection.state.lock().handles.evict();

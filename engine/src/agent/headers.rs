@@ -116,7 +116,7 @@ mod tests {
     use citius_wire::Attach;
 
     fn request(modified_ms: u64, properties_hash: u64) -> Describe {
-        Describe { file: Attach { capability: Vec::new() }, path: String::new(), modified_ms, properties_hash }
+        Describe { file: Attach { capability: Vec::new().into() }, path: String::new(), modified_ms, properties_hash }
     }
 
     #[test]

@@ -95,7 +95,7 @@ impl SharedWorkerState {
         index: u32,
         failed: Vec<WorkerId>,
     ) -> Option<(Holder, u32)> {
-        let file = Attach { capability: claims.sign(&self.signing_key().ok()?) };
+        let file = Attach { capability: claims.sign(&self.signing_key().ok()?).into() };
         let request = FindSource { file, index, copier: self.worker, failed };
         let view = self.view();
         let own_score = self.registration.member.score(claims.place, index);

@@ -114,7 +114,7 @@ impl Peers {
 
     /// The handle is not shared with other requests, whose rights to the same file may differ.
     async fn attach(&self, peer: &ShardAddress, request: &PeerRequest<'_>) -> Result<(Checkout, Attached), Failure> {
-        let attach = Attach { capability: request.claims.sign(&request.key) };
+        let attach = Attach { capability: request.claims.sign(&request.key).into() };
         let (channel, attached) = self.call_first(peer, &attach, request.deadline()).await?;
         Ok((channel, attached?))
     }

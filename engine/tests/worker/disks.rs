@@ -57,8 +57,12 @@ impl Rig {
     fn load(&self, files: std::ops::Range<usize>) {
         let mut peer = self.cluster.tcp();
         for (claims, _) in &self.files[files] {
-            peer.ask(&Load { capability: claims.sign(&KEY), index: 0, reason: citius_wire::LoadReason::Requested })
-                .unwrap();
+            peer.ask(&Load {
+                capability: claims.sign(&KEY).into(),
+                index: 0,
+                reason: citius_wire::LoadReason::Requested,
+            })
+            .unwrap();
         }
     }
 

@@ -77,7 +77,7 @@ fn garbage_closes_only_its_own_connection() {
     long_payload[16..24].copy_from_slice(&(1_u64 << 60).to_le_bytes());
     let long_request = {
         let mut bytes = Vec::new();
-        let attach = citius_wire::Attach { capability: vec![0; 200_000] };
+        let attach = citius_wire::Attach { capability: vec![0; 200_000].into() };
         Encoder::default().request(&mut bytes, 3, &attach, 0);
         bytes
     };

@@ -142,7 +142,8 @@ fn loads_a_block_of_many_pieces() {
     claims.block_bytes = 64 << 20;
     let mut peer = cluster.unix();
     let handle = peer.attach(&claims);
-    peer.ask(&Load { capability: claims.sign(&KEY), index: 0, reason: citius_wire::LoadReason::Requested }).unwrap();
+    peer.ask(&Load { capability: claims.sign(&KEY).into(), index: 0, reason: citius_wire::LoadReason::Requested })
+        .unwrap();
     let resident = peer.ask(&Resident { handle }).unwrap().blocks;
     assert_eq!((resident.len(), resident[0].memory_bytes, resident[0].complete), (1, 48 << 20, true));
     assert_eq!(cluster.counters().fetched_bytes, 48 << 20);
@@ -210,7 +211,8 @@ fn loads_blocks_one_by_one_if_they_do_not_fit_together() {
             .iter()
             .map(|claims| {
                 let mut peer = cluster.unix();
-                let warm = Load { capability: claims.sign(&KEY), index: 0, reason: citius_wire::LoadReason::Requested };
+                let warm =
+                    Load { capability: claims.sign(&KEY).into(), index: 0, reason: citius_wire::LoadReason::Requested };
                 scope.spawn(move || peer.ask(&warm))
             })
             .collect();

@@ -50,7 +50,7 @@ impl Answer {
 
 /// The request that stores `content` as a whole file.
 pub(crate) fn put_of(claims: &Claims, content: &[u8]) -> citius_wire::Put {
-    let (capability, incarnation) = (claims.sign(&KEY), citius_wire::Incarnation(1));
+    let (capability, incarnation) = (claims.sign(&KEY).into(), citius_wire::Incarnation(1));
     let (crc, closing) = (crc32fast::hash(content), Default::default());
     citius_wire::Put { capability, incarnation, must_sync: false, crc, closing }
 }
@@ -163,7 +163,7 @@ impl Peer {
     }
 
     pub(crate) fn try_attach(&mut self, capability: &[u8]) -> Result<Handle, Failure> {
-        Ok(self.ask(&Attach { capability: capability.to_vec() })?.handle)
+        Ok(self.ask(&Attach { capability: capability.into() })?.handle)
     }
 
     /// Reads bytes, and verifies their checksums.

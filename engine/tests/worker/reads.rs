@@ -164,8 +164,8 @@ fn warm_loads_a_block_without_a_handle() {
     let bytes = noise(100_000, 9);
     let claims = cluster.put("f", &bytes);
     let mut peer = cluster.tcp();
-    let mut warm = |capability, index| {
-        peer.ask(&Load { capability, index, reason: citius_wire::LoadReason::Requested })
+    let mut warm = |capability: Vec<u8>, index| {
+        peer.ask(&Load { capability: capability.into(), index, reason: citius_wire::LoadReason::Requested })
             .map_err(|failure| failure.status)
     };
     assert_eq!(warm(claims.sign(&MacKey([1; 32])), 0), Err(Status::CapabilityForged));

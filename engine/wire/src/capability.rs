@@ -38,10 +38,26 @@ impl fmt::Debug for MacKey {
     }
 }
 
-/// Prints only the length of a capability: anyone who reads one in a log could use it.
-pub(crate) struct Redacted<'a>(pub(crate) &'a [u8]);
+/// The bytes of signed [`Claims`] in a message. `Debug` prints only their length: anyone who reads a capability in a
+/// log could use it.
+#[derive(Archive, Serialize, Deserialize, Clone, PartialEq, Eq)]
+pub struct Capability(Vec<u8>);
 
-impl fmt::Debug for Redacted<'_> {
+impl<Bytes: Into<Vec<u8>>> From<Bytes> for Capability {
+    fn from(bytes: Bytes) -> Self {
+        Self(bytes.into())
+    }
+}
+
+impl core::ops::Deref for Capability {
+    type Target = [u8];
+
+    fn deref(&self) -> &[u8] {
+        &self.0
+    }
+}
+
+impl fmt::Debug for Capability {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "<{} bytes>", self.0.len())
     }

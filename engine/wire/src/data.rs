@@ -12,7 +12,7 @@
 //! All offsets are offsets in the file, and the range of one request lies within one block. The reply to a read
 //! contains whole sectors with the checksum of each; the last sector of a file may be short.
 
-use crate::capability::Redacted;
+use crate::capability::Capability;
 use crate::ids::{FileKey, Handle, Incarnation, WorkerId};
 use crate::objects::Properties;
 use crate::writes::Closing;
@@ -35,16 +35,10 @@ pub const COPIED_RANGES_MAX: usize = 64;
 const _: () = assert!(TRANSFER_BYTES_MAX as usize + crate::units::SECTOR_BYTES * 2 <= crate::frame::PAYLOAD_BYTES_MAX);
 
 /// Attaches a capability to this connection.
-#[derive(Archive, Serialize, Deserialize, Clone, PartialEq, Eq)]
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct Attach {
     /// The capability from `open` or `create`.
-    pub capability: Vec<u8>,
-}
-
-impl fmt::Debug for Attach {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Attach").field("capability", &Redacted(&self.capability)).finish()
-    }
+    pub capability: Capability,
 }
 
 /// Answers [`Attach`].
@@ -233,19 +227,12 @@ pub struct CopiedRange {
 
 /// Has the under-store fill a file being written with a copy of another of its files, so that no blocks are sent. The
 /// reply comes when the copy is complete.
-#[derive(Archive, Serialize, Deserialize, Clone)]
+#[derive(Archive, Serialize, Deserialize, Clone, Debug)]
 pub struct StageCopy {
     /// The file being written.
     pub handle: Handle,
     /// The capability of the source file, from `open`.
-    pub capability: Vec<u8>,
-}
-
-impl fmt::Debug for StageCopy {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let capability = Redacted(&self.capability);
-        f.debug_struct("StageCopy").field("handle", &self.handle).field("capability", &capability).finish()
-    }
+    pub capability: Capability,
 }
 
 /// Reports that the publisher has staged a block. The worker that holds the block may evict it now, because it is in
@@ -290,10 +277,10 @@ impl Published {
 /// Writes all of a small file, which is the payload, and has at most [`PUT_BYTES_MAX`]. It stands for [`Attach`],
 /// [`Write`] and [`Seal`], and then for [`Publish`] or [`Commit`] if the write type needs one. The reply has a new key
 /// only if the file was published. It can be repeated.
-#[derive(Archive, Serialize, Deserialize, Clone)]
+#[derive(Archive, Serialize, Deserialize, Clone, Debug)]
 pub struct Put {
     /// The capability from `create`.
-    pub capability: Vec<u8>,
+    pub capability: Capability,
     /// The run of the worker in the ring of the file. A later one refuses the request: it cannot know whether this one
     /// has published the file.
     pub incarnation: Incarnation,
@@ -303,12 +290,6 @@ pub struct Put {
     pub crc: u32,
     /// As [`Publish::closing`].
     pub closing: Closing,
-}
-
-impl fmt::Debug for Put {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Put")
-    }
 }
 
 /// Writes a block of an `async-through` file that is the same block of a pending one, with some changes. Both files
@@ -355,10 +336,10 @@ pub struct Commit {
 }
 
 /// Loads one complete block into memory. It carries its capability instead of a handle, since no read may follow.
-#[derive(Archive, Serialize, Deserialize, Clone)]
+#[derive(Archive, Serialize, Deserialize, Clone, Debug)]
 pub struct Load {
     /// The capability from `open`.
-    pub capability: Vec<u8>,
+    pub capability: Capability,
     /// The block.
     pub index: u32,
     /// Why it is wanted.
@@ -377,13 +358,6 @@ pub enum LoadReason {
     Speculative,
     /// A user wants it on the host of this worker, whoever owns it.
     Copy,
-}
-
-impl fmt::Debug for Load {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let capability = Redacted(&self.capability);
-        f.debug_struct("Load").field("capability", &capability).field("index", &self.index).finish()
-    }
 }
 
 /// Requests the headers of an object in a bucket. A worker caches those that arrive with content, so it goes to the

@@ -131,7 +131,9 @@ pub use cache::{
     CACHE_RULES_MAX, CacheRule, CacheRuleInfo, CacheUsage, DeviceState, DeviceUsage, MEMORY_TIER, PREDICTED_SIZES,
     Prediction, ReadType, RuleUsage, TierUsage, is_at_or_below, split,
 };
-pub use capability::{Access, CAPABILITY_BYTES_MAX, Claims, MAC_BYTES, MacKey, Origin, ShardAddress, WriteType};
+pub use capability::{
+    Access, CAPABILITY_BYTES_MAX, Capability, Claims, MAC_BYTES, MacKey, Origin, ShardAddress, WriteType,
+};
 pub use checkup::{CheckedAbility, CheckedStep, MountCheckup, StepResult};
 pub use cluster::{
     ClusterView, Counters, DIRTY_FILES_MAX, Heartbeat, HeartbeatReply, MountSecret, Register, Registered, RenamedFile,

@@ -8,7 +8,7 @@ use crate::access::{AccessReport, FolderComparison, FolderId};
 use crate::attributes::{Attributes, ExtendedChange, Time};
 use crate::backlog::{BacklogInfo, PersistOrders, PersistReport};
 use crate::cache::{CacheRuleInfo, ReadType};
-use crate::capability::{Redacted, WriteType};
+use crate::capability::{Capability, WriteType};
 use crate::checkup::MountCheckup;
 use crate::ids::{ClientId, Epoch, FileKey, Incarnation, MountId, Place, Serial, StableId, WorkerId};
 use crate::jobs::{JobOperation, JobOutcome};
@@ -619,7 +619,7 @@ impl FileInfo {
 }
 
 /// A file opened for reading.
-#[derive(Archive, Serialize, Deserialize, Clone, PartialEq, Eq)]
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct Opened {
     /// Its metadata.
     pub info: FileInfo,
@@ -629,7 +629,7 @@ pub struct Opened {
     /// the file was written.
     pub epoch: Epoch,
     /// The capability to show to workers.
-    pub capability: Vec<u8>,
+    pub capability: Capability,
     /// When the capability expires, in milliseconds since 1970 by the master's clock.
     pub expires_ms: u64,
     /// The read type of its mount.
@@ -647,19 +647,6 @@ pub struct Opened {
     pub is_in_bucket: bool,
     /// In a scratch directory: the hold that keeps the file from being evicted.
     pub hold: Option<crate::HoldId>,
-}
-
-impl fmt::Debug for Opened {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Opened")
-            .field("info", &self.info)
-            .field("place", &self.place)
-            .field("epoch", &self.epoch)
-            .field("capability", &Redacted(&self.capability))
-            .field("expires_ms", &self.expires_ms)
-            .field("read_type", &self.read_type)
-            .finish()
-    }
 }
 
 #[cfg(test)]
@@ -689,7 +676,7 @@ mod tests {
             epoch: Epoch(3),
             block_bytes: 4,
             write_type: WriteType::Through,
-            capability: vec![0xee; 9],
+            capability: vec![0xee; 9].into(),
             lease_ms: 5,
             is_new_file: false,
             metadata: None,

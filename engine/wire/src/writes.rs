@@ -1,10 +1,9 @@
 //! The messages about a write that the client, the publishing worker and the master exchange.
 
 use crate::attributes::Attributes;
-use crate::capability::{Redacted, WriteType};
+use crate::capability::{Capability, WriteType};
 use crate::ids::{ClientId, Epoch, FileKey, MountId, Place};
 use crate::objects::Properties;
-use core::fmt;
 use rkyv::{Archive, Deserialize, Serialize};
 
 /// How firmly a create takes its name.
@@ -25,7 +24,7 @@ pub enum Claiming {
 }
 
 /// A file created for writing.
-#[derive(Archive, Serialize, Deserialize, Clone, PartialEq, Eq)]
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct Created {
     /// The id that identifies this version of the file until it is persisted.
     pub file: FileKey,
@@ -38,7 +37,7 @@ pub struct Created {
     /// The write type, which says whether the file is in the cache, the under-store or both when `close` returns.
     pub write_type: WriteType,
     /// The signed permission to write this file, which the client presents to workers.
-    pub capability: Vec<u8>,
+    pub capability: Capability,
     /// Milliseconds from now until the writer lease ends, unless it is renewed.
     pub lease_ms: u32,
     /// Whether the file at this path is overwritten so often that for minutes each upload was cancelled by the next
@@ -55,20 +54,6 @@ pub struct Created {
     /// Whether the masters have accepted the write as [tentative](crate::WriteTerms::is_tentative), so that a
     /// conflicting change cancels it.
     pub is_tentative: bool,
-}
-
-impl fmt::Debug for Created {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Created")
-            .field("file", &self.file)
-            .field("place", &self.place)
-            .field("epoch", &self.epoch)
-            .field("block_bytes", &self.block_bytes)
-            .field("write_type", &self.write_type)
-            .field("capability", &Redacted(&self.capability))
-            .field("lease_ms", &self.lease_ms)
-            .finish()
-    }
 }
 
 /// A file that is being written.

@@ -446,7 +446,7 @@ impl Reader {
             info,
             place,
             epoch,
-            capability: self.leader.sign(&claims)?,
+            capability: self.leader.sign(&claims)?.into(),
             expires_ms,
             is_in_bucket: matches!(resolved.entry, PathEntry::StoredFile(_))
                 && resolved.mounted.open().is_some_and(|store| store.bucket().is_some()),

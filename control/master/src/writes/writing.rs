@@ -428,7 +428,7 @@ impl Writes {
             epoch,
             block_bytes,
             write_type,
-            capability: self.leader.sign(&claims)?,
+            capability: self.leader.sign(&claims)?.into(),
             lease_ms: self.leader.config.lease_ms,
             is_upload_overdue: write_type == WriteType::AsyncThrough && self.flusher.is_upload_overdue(path),
             is_new_file: self.leader.state(|state| state.is_new_file_with_terms(file)),

@@ -27,7 +27,7 @@ const BATCH_BYTES_MAX: usize = HEADER_BYTES_MAX - (HEADER_BYTES_MAX / 8);
 const OPERATION_BYTES: usize = 1024;
 
 /// Options of a mount.
-#[derive(Clone, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct MountOptions {
     /// Options of the under-store, such as `aws_region`, by the names that the `object_store` crate gives them. `Debug`
     /// prints only the names, since values may be secrets.
@@ -52,17 +52,6 @@ pub struct MountChange {
     pub read_only: Option<bool>,
     /// The new [`MountOptions::sync_interval_ms`].
     pub sync_interval_ms: Option<i64>,
-}
-
-impl core::fmt::Debug for MountOptions {
-    fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
-        let names: Vec<_> = self.options.iter().map(|(name, _)| name).collect();
-        f.debug_struct("MountOptions")
-            .field("options", &names)
-            .field("read_only", &self.read_only)
-            .field("permissions", &self.permissions)
-            .finish_non_exhaustive()
-    }
 }
 
 impl AsyncClient {

@@ -114,7 +114,7 @@ impl ShardRequest for ReadRequest<'_> {
         let length = self.length();
         let mode = self.route().mode(self.mode);
         if self.is_whole_file {
-            channel.queue(&Get { file: Attach { capability: capability.to_vec() }, length, mode });
+            channel.queue(&Get { file: Attach { capability: capability.into() }, length, mode });
         } else {
             channel.queue(&Read { handle, length, offset: self.start, mode });
         }
@@ -233,7 +233,7 @@ impl<R: Request<Reply: Send>, Build: Fn(Handle, &[u8]) -> R + Send> ShardRequest
 
 /// A request to load a block into the memory of `target`.
 pub(crate) fn load_at(target: Target, index: u32, reason: LoadReason) -> Tracked<impl ShardRequest> {
-    let build = move |_, capability: &[u8]| Load { capability: capability.to_vec(), index, reason };
+    let build = move |_, capability: &[u8]| Load { capability: capability.into(), index, reason };
     let if_hung = match reason {
         LoadReason::Requested | LoadReason::Copy => IfHung::Wait,
         LoadReason::Upcoming | LoadReason::Speculative => IfHung::Skip,
@@ -258,7 +258,7 @@ pub(crate) async fn describe(client: &ClientInner, version: &Version, index: u32
     let hashes = version.properties.iter().map(|(name, value)| citius_wire::stable_hash(name, value.as_bytes()));
     let properties_hash = hashes.fold(0, u64::wrapping_add);
     let build = |_, capability: &[u8]| Describe {
-        file: Attach { capability: capability.to_vec() },
+        file: Attach { capability: capability.into() },
         path: version.path.to_string(),
         modified_ms: version.info.modified_ms,
         properties_hash,

@@ -338,7 +338,7 @@ pub(crate) fn version_changed(path: &NamespacePath) -> Error {
 
 fn access_of(opened: &Opened) -> ReadAccess {
     ReadAccess {
-        capability: opened.capability.as_slice().into(),
+        capability: opened.capability[..].into(),
         epoch: opened.epoch,
         persistence: opened.info.persistence,
         generation: 0,

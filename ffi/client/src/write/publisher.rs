@@ -105,7 +105,7 @@ impl Publisher {
         loop {
             let failed = match self.receive_staged(&attempts, 0).await {
                 Ok((channel, handle)) => {
-                    let copy = StageCopy { handle: *handle, capability: capability.to_vec() };
+                    let copy = StageCopy { handle: *handle, capability: capability.into() };
                     match race(channel.call(&copy), attempts.watch_copy(should_continue)).await {
                         Ok(_) => return Ok(()),
                         Err(fault) => (fault, channel.was_idle()),

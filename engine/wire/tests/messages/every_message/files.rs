@@ -104,5 +104,5 @@ pub(super) fn samples(s: &mut super::Samples) {
     s.answer::<Batch>("batch.own_attributes", Ok(BatchReply { results }), &[]);
     let closing = Closing { attributes, metadata: Some(vec![("content-type".into(), "text/plain".into())]) };
     s.ask("publish.closing", &Publish { handle: Handle(1), length: 5, closing: closing.clone() }, &[]);
-    s.ask("put.closing", &Put { capability: vec![], incarnation, must_sync: false, crc: 0, closing }, &[]);
+    s.ask("put.closing", &Put { capability: vec![].into(), incarnation, must_sync: false, crc: 0, closing }, &[]);
 }

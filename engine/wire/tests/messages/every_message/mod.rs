@@ -260,7 +260,7 @@ fn shard_samples(s: &mut Samples) {
     let file = FileKey(*b"0123456789abcdef");
     let handle = Handle(3);
 
-    s.ask("attach", &Attach { capability: capability() }, &[]);
+    s.ask("attach", &Attach { capability: capability().into() }, &[]);
     s.answer::<Attach>("attach", Ok(Attached { handle, erased_until: 7 }), &[]);
     s.ask("detach", &Detach { handle }, &[]);
     s.answer::<Detach>("detach", Ok(Done {}), &[]);
@@ -283,7 +283,7 @@ fn shard_samples(s: &mut Samples) {
     s.answer::<Seal>("seal", Ok(Done {}), &[]);
     s.ask("stage", &Stage { handle, index: 1, length: 5, copied: Vec::new() }, &[]);
     s.answer::<Stage>("stage", Ok(Done {}), &[]);
-    s.ask("stage_copy", &StageCopy { handle, capability: vec![7; 40] }, &[]);
+    s.ask("stage_copy", &StageCopy { handle, capability: vec![7; 40].into() }, &[]);
     s.answer::<StageCopy>("stage_copy", Ok(Done {}), &[]);
     s.ask("staged", &Staged { handle, index: 1 }, &[]);
     s.answer::<Staged>("staged", Ok(Done {}), &[]);
@@ -291,18 +291,18 @@ fn shard_samples(s: &mut Samples) {
     s.answer::<Commit>("commit", Ok(Done {}), &[]);
     s.ask("publish", &Publish { handle, length: 5, closing: Default::default() }, &[]);
     s.answer::<Publish>("publish", Ok(Published::of(file)), &[]);
-    let source = Attach { capability: vec![7; 40] };
+    let source = Attach { capability: vec![7; 40].into() };
     let copied = vec![CopiedRange { offset: 1, source: source.clone(), range: 2..4 }];
     s.ask("stage.copied", &Stage { handle, index: 0, length: 5, copied }, &[]);
     let block = PatchedBlock { index: 1, length: 9, changed: vec![0..1, 6..9] };
     s.ask("patch", &Patch { handle, source, bytes: b"more".to_vec(), block }, &[]);
     s.answer::<Patch>("patch", Ok(Done {}), &[]);
-    let (capability, closing) = (vec![7; 40], Default::default());
+    let (capability, closing) = (vec![7; 40].into(), Default::default());
     s.ask("put", &Put { capability, incarnation: Incarnation(3), must_sync: true, crc: 5, closing }, b"content");
     s.answer::<Put>("put", Ok(Published::of(file)), &[]);
-    s.ask("get", &Get { file: Attach { capability: vec![7; 40] }, length: 7, mode: ReadMode::Refetch }, &[]);
+    s.ask("get", &Get { file: Attach { capability: vec![7; 40].into() }, length: 7, mode: ReadMode::Refetch }, &[]);
     s.answer::<Get>("get", Err(Failure::unknown_request(Kind::Get)), &[]);
-    s.ask("load", &Load { capability: vec![7; 40], index: 1, reason: citius_wire::LoadReason::Requested }, &[]);
+    s.ask("load", &Load { capability: vec![7; 40].into(), index: 1, reason: citius_wire::LoadReason::Requested }, &[]);
     s.answer::<Load>("load", Ok(Done {}), &[]);
     s.ask("free", &Free { handle }, &[]);
     s.answer::<Free>("free", Ok(Freed { bytes: 1 << 40 }), &[]);
@@ -332,7 +332,7 @@ fn shard_samples(s: &mut Samples) {
     s.answer::<MapFile>("map_file", Ok(Done {}), &[]);
     s.ask("read_ahead", &ReadAhead { handle, length: 8192, offset: 4096 }, &[]);
     s.answer::<ReadAhead>("read_ahead", Ok(Done {}), &[]);
-    let file = Attach { capability: vec![7; 40] };
+    let file = Attach { capability: vec![7; 40].into() };
     s.ask("find_source", &FindSource { file, index: 1, copier: WorkerId(2), failed: vec![WorkerId(3)] }, &[]);
     s.answer::<FindSource>("find_source", Ok(FoundSource { worker: WorkerId(4), unused_bytes: 0 }), &[]);
     s.answer::<FindSource>("find_source.unused", Ok(FoundSource { worker: WorkerId(4), unused_bytes: 5 }), &[]);
@@ -706,7 +706,7 @@ pub(crate) fn outcomes() -> Vec<Outcome> {
             info: file_info(),
             place: Place(77),
             epoch: Epoch(9),
-            capability: capability(),
+            capability: capability().into(),
             expires_ms: 1_900_000_000_000,
             read_type: ReadType::CachePromote,
             hold: None,
@@ -720,7 +720,7 @@ pub(crate) fn outcomes() -> Vec<Outcome> {
             epoch: Epoch(9),
             block_bytes: 64 << 20,
             write_type: WriteType::Through,
-            capability: capability(),
+            capability: capability().into(),
             lease_ms: 60_000,
             is_new_file: false,
             metadata: None,

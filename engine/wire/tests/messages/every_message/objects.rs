@@ -104,7 +104,7 @@ pub(super) fn headers(s: &mut Samples) {
     s.answer::<Batch>("batch.etag", Ok(BatchReply { results }), &[]);
     let published = Published { etag, encryption: headers.clone(), ..Published::of(FileKey([6; 16])) };
     s.answer::<Publish>("publish.etag", Ok(published), &[]);
-    let file = Attach { capability: vec![7] };
+    let file = Attach { capability: vec![7].into() };
     s.ask("describe", &Describe { file, path: "/data/a".into(), modified_ms: 1, properties_hash: 2 }, &[]);
     s.answer::<Describe>("describe", Ok(Described { headers }), &[]);
 }

@@ -53,7 +53,7 @@ pub(super) fn samples(s: &mut Samples) {
         sync_interval_ms: Some(-1),
     };
     s.ask("batch.mount-settings", &Batch { first: Serial(1), operations: vec![set] }, &[]);
-    s.ask("load.speculative", &Load { capability: vec![7], index: 0, reason: LoadReason::Speculative }, &[]);
+    s.ask("load.speculative", &Load { capability: vec![7].into(), index: 0, reason: LoadReason::Speculative }, &[]);
     s.ask("batch.leases", &Batch { first: Serial(1), operations }, &[]);
     let results = vec![
         Ok(Outcome::Lease(Some(LeaseGrant { session, valid_ms: 30_000, listed_names: 7, may_hide_links: true }))),

@@ -73,7 +73,7 @@ fn opened(path: &NamespacePath) -> Opened {
         info,
         place: Place(0),
         epoch: Epoch(1),
-        capability: Vec::new(),
+        capability: Vec::new().into(),
         expires_ms: u64::MAX,
         read_type: ReadType::Cache,
         properties: Properties::default(),

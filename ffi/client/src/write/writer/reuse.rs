@@ -211,7 +211,7 @@ impl AsyncWriter {
 }
 
 fn capability_of(file: &AsyncFile) -> Attach {
-    Attach { capability: file.0.pinned().access().capability.to_vec() }
+    Attach { capability: file.0.pinned().access().capability.to_vec().into() }
 }
 
 /// Whether all blocks of the file are cached. Returns false if the workers cannot be asked.

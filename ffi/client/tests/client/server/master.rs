@@ -71,7 +71,7 @@ impl State {
                     epoch,
                     expires_ms: claims.expires_ms,
                     read_type: citius_wire::ReadType::Cache,
-                    capability: claims.sign(&KEY),
+                    capability: claims.sign(&KEY).into(),
                     hold: None,
                 })))
             }
@@ -128,7 +128,7 @@ impl State {
                     epoch,
                     block_bytes,
                     write_type: *write_type,
-                    capability: claims.sign(&KEY),
+                    capability: claims.sign(&KEY).into(),
                     lease_ms: self.lease_ms.load(Ordering::Relaxed) as u32,
                     is_new_file: false,
                     metadata: None,
