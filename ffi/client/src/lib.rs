@@ -56,8 +56,8 @@ mod write;
 
 pub use admin::meter::TrafficMeter;
 pub use blocking::{
-    BlockingDraft, Client, File, Listing, QueuedRead, ReadQueue, Views, Walk, WalkEntry, WalkError, Writer,
-    interruptible, is_interrupted, wait,
+    BlockingDraft, Client, File, Listing, QueuedRead, ReadQueue, Walk, WalkEntry, WalkError, Writer, interruptible,
+    is_interrupted, wait,
 };
 pub use citius_rpc::{TlsMode, process_id};
 pub use client::{AsyncClient, connect_patiently};

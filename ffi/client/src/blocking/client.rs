@@ -245,7 +245,7 @@ impl Client {
                 pause = None;
             }
         });
-        let load = self.0.load_all_in(scope, blocks_in_flight_max, paths).for_each(|(file, loaded)| {
+        let load = self.0.load_all(scope, blocks_in_flight_max, paths).for_each(|(file, loaded)| {
             unfinished.update(|count| count - 1);
             done(file, loaded);
             future::ready(())

@@ -45,11 +45,6 @@ impl File {
     pub fn has_content_of(&self, earlier: FileKey) -> bool {
         wait(self.0.has_content_of(earlier)).unwrap_or(false)
     }
-
-    /// An iterator over views of a range given in bytes, one view for each block that the range touches.
-    pub fn views(&self, range: Range<u64>) -> Views<'_> {
-        Views { file: self, range }
-    }
 }
 
 impl From<AsyncFile> for File {
@@ -61,34 +56,5 @@ impl From<AsyncFile> for File {
 impl core::fmt::Debug for File {
     fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
         self.0.fmt(f)
-    }
-}
-
-/// An iterator over views of a range, one for each block; see [`File::views`]. Each step blocks like [`File::view`].
-/// Ends after the first error.
-#[derive(Debug)]
-pub struct Views<'a> {
-    file: &'a File,
-    range: Range<u64>,
-}
-
-impl Iterator for Views<'_> {
-    type Item = Result<View, Error>;
-
-    fn next(&mut self) -> Option<Self::Item> {
-        if self.range.is_empty() {
-            return None;
-        }
-        let length = usize::try_from(self.range.end - self.range.start).unwrap_or(usize::MAX);
-        let view = self.file.view(self.range.start, length);
-        match &view {
-            Ok(view) if view.is_empty() => {
-                self.range.start = self.range.end;
-                return None;
-            }
-            Ok(view) => self.range.start += view.len() as u64,
-            Err(_) => self.range.start = self.range.end,
-        }
-        Some(view)
     }
 }

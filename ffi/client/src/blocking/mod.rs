@@ -12,7 +12,7 @@ mod writer;
 
 pub use client::{Client, Listing};
 pub use draft::BlockingDraft;
-pub use file::{File, Views};
+pub use file::File;
 pub use interrupt::{interruptible, is_interrupted};
 pub use read_queue::{QueuedRead, ReadQueue};
 pub use walk::{Walk, WalkEntry, WalkError};

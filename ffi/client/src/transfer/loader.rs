@@ -48,15 +48,6 @@ impl AsyncClient {
     /// Yields each file once, in any order, with its length in bytes or its error.
     pub fn load_all<T: AsRef<str>, Paths: Stream<Item = T>>(
         &self,
-        blocks_in_flight_max: usize,
-        paths: Paths,
-    ) -> impl Stream<Item = (T, Result<u64, Error>)> + use<T, Paths> {
-        self.load_all_in(LoadScope::Owners, blocks_in_flight_max, paths)
-    }
-
-    /// As [`AsyncClient::load_all`], with a choice of the workers.
-    pub fn load_all_in<T: AsRef<str>, Paths: Stream<Item = T>>(
-        &self,
         scope: LoadScope,
         blocks_in_flight_max: usize,
         paths: Paths,

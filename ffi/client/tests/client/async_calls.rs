@@ -60,7 +60,11 @@ fn writes_lists_loads_and_reads() {
             writer.close().await?;
             let listed: Vec<_> = client.list("/d")?.into_stream().try_collect().await?;
             assert_eq!((listed.len(), listed[0].length), (1, client.stat("/d/f").await?.length));
-            let loaded = client.load_all(8, stream::iter([String::from("/d/f")])).boxed().next().await;
+            let loaded = client
+                .load_all(citius_client::LoadScope::Owners, 8, stream::iter([String::from("/d/f")]))
+                .boxed()
+                .next()
+                .await;
             assert_eq!(loaded.unwrap().1?, bytes.len() as u64);
             let file = client.open("/d/f").await?;
             let mut found = vec![0; bytes.len()];

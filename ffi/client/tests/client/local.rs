@@ -272,7 +272,7 @@ fn views_keep_their_blocks_mapped() {
     let file = client.open("/f").unwrap();
     let first = file.view(100, usize::MAX).unwrap();
     assert!(first[..] == bytes[100..block]);
-    let views: Vec<_> = file.views(block as u64 - 5..u64::MAX).map(Result::unwrap).collect();
+    let views = [block - 5, block, 2 * block, 3 * block].map(|at| file.view(at as u64, usize::MAX).unwrap());
     assert_eq!(views.iter().map(|view| view.len()).collect::<Vec<_>>(), [5, block, block, 10]);
     assert!(views.iter().flat_map(|view| view.iter()).eq(&bytes[block - 5..]));
     assert!(client.stats().unmaps >= 3, "only one block stays in the cache");
@@ -287,7 +287,6 @@ fn a_view_of_an_empty_file_is_empty() {
     server.put("/empty", Vec::new(), BLOCK);
     let file = near(&server).open("/empty").unwrap();
     assert!(file.view(0, 10).unwrap().is_empty());
-    assert_eq!(file.views(0..100).count(), 0);
 }
 
 #[test]

@@ -14,7 +14,7 @@ use crate::properties::{
     ENCRYPTION, MARKER, Replaced, STORAGE_CLASS, TAGS, find, has_storage_settings, of_copy, properties_of, replacing,
     with_encryption,
 };
-use citius_client::{AsyncFile, AsyncWriter, CreateOptions, FileKey, Persistence, Status, Written};
+use citius_client::{AsyncFile, AsyncWriter, CopyTarget, CreateOptions, FileKey, Persistence, Status, Written};
 use citius_wire::{Expected, Properties, TagLookup, WriteTerms, is_storage_property};
 use http::{HeaderMap, header};
 use s3s::dto::{
@@ -337,7 +337,8 @@ impl Calls {
             exchange.allow_padding();
             true
         };
-        let copy = || self.client.copy_in_store_with(file, key.path.as_str(), *options, terms, on_progress);
+        let copy =
+            || self.client.copy_in_store_to(file, CopyTarget::new(key.path.as_str(), *options, terms), on_progress);
         match self.client.in_turn(copy).await {
             Err(error) if error.status() == Status::Unsupported => None,
             Err(error) if error.status() == Status::VersionChanged => Some(Err(retry_if_changed(error))),

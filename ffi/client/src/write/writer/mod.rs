@@ -296,7 +296,7 @@ impl AsyncClient {
         should_continue: impl Fn() -> bool,
     ) -> Result<Written, Error> {
         let terms = self.terms_of_copy(from, &Attributes::default()).await?;
-        self.copy_in_store_with(from, to, options, &terms, should_continue).await
+        self.copy_in_store_to(from, CopyTarget::new(to, options, &terms), should_continue).await
     }
 
     /// As [`AsyncClient::copy_in_store`], with a condition, attributes and properties for the copy.
@@ -304,18 +304,7 @@ impl AsyncClient {
     /// # Errors
     /// As `copy_in_store` and [`WriteTerms`], except that a failed condition on the destination gives `Conflict`. Here,
     /// `VersionChanged` means that the source has changed.
-    pub async fn copy_in_store_with(
-        &self,
-        from: &AsyncFile,
-        to: &str,
-        options: CreateOptions,
-        terms: &WriteTerms,
-        should_continue: impl Fn() -> bool,
-    ) -> Result<Written, Error> {
-        self.copy_in_store_to(from, CopyTarget::new(to, options, terms), should_continue).await
-    }
-
-    pub(crate) async fn copy_in_store_to(
+    pub async fn copy_in_store_to(
         &self,
         from: &AsyncFile,
         target: CopyTarget<'_>,
