@@ -9,7 +9,6 @@ use citius_wire::{BlockId, Counters, Failure, FileKey, Status};
 use futures::future::BoxFuture;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 /// How long the worker's background tasks wait for a shard's reply.
@@ -40,9 +39,8 @@ impl Shards for Inboxes {
     fn share_block(&self, shard: u16, block: BlockId) -> BoxFuture<'_, Result<SealedBlock, Failure>> {
         Box::pin(async move {
             let no_answer = || Failure::new(Status::Unavailable, format!("shard {shard} does not answer"));
-            let (reply, answer) = oneshot::channel();
             let inbox = self.0.get(usize::from(shard)).ok_or_else(no_answer)?;
-            inbox.send(ShardMessage::ShareBlock { block, reply }).map_err(|_| no_answer())?;
+            let answer = ask(inbox, move |shard| shard.share_block(block));
             let shared =
                 timeout(SHARD_REPLY_TIMEOUT, answer).await.map_err(|_| no_answer())?.map_err(|_| no_answer())??;
             Ok(SealedBlock { crcs: shared.crcs().to_vec(), bytes: Bytes::from_owner(shared) })

@@ -2,14 +2,13 @@
 
 use super::Shard;
 use super::join::JoinStep;
-use super::shared_block::SharedBlock;
 use super::shared_cache::Move;
 use crate::agent::SharedWorkerState;
 use crate::cache::{EntryId, WriterId};
 use crate::inbox::Inbox;
 use crate::net::acceptor::Accepted;
 use crate::warm_restart::ShardShare;
-use citius_wire::{BlockId, Failure, FileKey};
+use citius_wire::{BlockId, FileKey};
 use std::sync::Arc;
 use tokio::sync::oneshot;
 
@@ -41,11 +40,6 @@ pub(crate) enum ShardMessage {
         block: BlockId,
         /// Whether the block stays cached.
         keep: bool,
-    },
-    /// The publisher wants to read a sealed block.
-    ShareBlock {
-        block: BlockId,
-        reply: oneshot::Sender<Result<SharedBlock, Failure>>,
     },
     /// A shard joins the file of this block.
     Join(BlockId, JoinStep),

@@ -293,7 +293,6 @@ impl Shard {
             ShardMessage::Drop { file } => self.drop_file(file),
             // Replies to a receiver that stopped waiting are dropped.
             ShardMessage::Staged { block, keep } => self.mark_staged(block, keep),
-            ShardMessage::ShareBlock { block, reply } => drop(reply.send(self.share_block(block))),
             ShardMessage::Ask(question) => question(self),
             ShardMessage::Join(block, step) => {
                 let this = Rc::clone(self);

@@ -54,21 +54,14 @@ impl Error {
 
     /// The error for a failure on the connection to `address`.
     pub(crate) fn from_fault(fault: Fault, address: &str) -> Self {
-        let (status, message) = (fault.status(), fault.describe(address));
-        let (cause, retry_after_s) = match &fault {
-            Fault::Failed(failure) => (failure.cause, failure.retry_after_s),
-            _ => (Cause::Unspecified, 0),
+        let mut error = match &fault {
+            Fault::Failed(failure) => Self::from(failure.clone()),
+            _ => Self::new(fault.status(), fault.describe(address)),
         };
-        let address = Some(address.to_owned());
-        Self(Arc::new(Detail {
-            status,
-            cause,
-            retry_after_s,
-            message,
-            path: None,
-            address,
-            source: Some(Arc::new(fault)),
-        }))
+        let detail = Arc::make_mut(&mut error.0);
+        detail.address = Some(address.to_owned());
+        detail.source = Some(Arc::new(fault));
+        error
     }
 
     /// Marks this as a failure to read the token.

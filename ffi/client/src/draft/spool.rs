@@ -294,10 +294,8 @@ impl Spool {
 
     /// The parts of `range` that are in the spool.
     pub(super) fn written(&self, range: Range<u64>) -> Vec<Range<u64>> {
-        let gaps = self.gaps(range.clone());
-        let starts = [range.start].into_iter().chain(gaps.iter().map(|gap| gap.end));
-        let ends = gaps.iter().map(|gap| gap.start).chain([range.end]);
-        starts.zip(ends).map(|(start, end)| start..end).filter(|part| !part.is_empty()).collect()
+        let parts = self.ranges.overlapping(&range).map(|part| part.start.max(range.start)..part.end.min(range.end));
+        parts.filter(|part| !part.is_empty()).collect()
     }
 
     /// Stores `bytes` at `offset`. After a failure, the content of that range is unspecified.
