@@ -13,15 +13,16 @@
 //! entry saves hashing it.
 
 use std::borrow::Borrow;
+use std::collections::BTreeMap;
 use std::future::Future;
-use std::hash::{BuildHasher, BuildHasherDefault, Hash, Hasher, RandomState};
+use std::hash::{BuildHasher, Hash, Hasher, RandomState};
 use std::pin::Pin;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, LazyLock};
 
 use citius_wire::{Failure, MountId, is_at_or_below};
 use foldhash::SharedSeed;
-use foldhash::fast::SeedableRandomState;
+use foldhash::fast::{FixedState, SeedableRandomState};
 use futures::FutureExt;
 use futures::future::{Shared, WeakShared};
 use hashbrown::HashMap;
@@ -59,36 +60,19 @@ pub(crate) struct MetadataCache {
 }
 
 struct Shard {
-    entries: LruCache<Key, Entry, PrehashedBuildHasher>,
+    entries: LruCache<Key, Entry, FixedState>,
     bytes: usize,
     bytes_max: usize,
     /// The number of this shard's entries below each directory, keyed by [`hash_of_directory`]. A scan for the entries
     /// below a directory can stop as soon as it has found that many.
-    descendants: HashMap<u64, u32, PrehashedBuildHasher>,
-    in_flight: HashMap<Key, InFlight, PrehashedBuildHasher>,
+    descendants: HashMap<u64, u32, FixedState>,
+    in_flight: HashMap<Key, InFlight, FixedState>,
     /// Changes that this master made to paths of this shard.
     changes: u64,
     /// Lookups answered from the cache.
     hits: u64,
     /// Requests saved for the store of each mount, by a cached entry or a shared fetch.
-    saved_requests: SavedRequests,
-}
-
-/// Counters by mount. There are few mounts, so a vector is searched fastest.
-#[derive(Default)]
-struct SavedRequests(Vec<(MountId, u64)>);
-
-impl SavedRequests {
-    fn count(&mut self, mount: MountId) {
-        match self.0.iter_mut().find(|(counted, _)| *counted == mount) {
-            Some((_, count)) => *count += 1,
-            None => self.0.push((mount, 1)),
-        }
-    }
-
-    fn of(&self, mount: MountId) -> u64 {
-        self.0.iter().find(|(counted, _)| *counted == mount).map_or(0, |(_, count)| *count)
-    }
+    saved_requests: BTreeMap<MountId, u64>,
 }
 
 #[derive(Clone)]
@@ -148,14 +132,14 @@ impl MetadataCache {
         let listings_bytes = bytes_max / LISTINGS_PART;
         let shard = || {
             Mutex::new(Shard {
-                entries: LruCache::unbounded_with_hasher(PrehashedBuildHasher::default()),
+                entries: LruCache::unbounded_with_hasher(FixedState::default()),
                 bytes: 0,
                 bytes_max: (bytes_max - listings_bytes) / SHARDS,
                 descendants: HashMap::default(),
                 in_flight: HashMap::default(),
                 changes: 0,
                 hits: 0,
-                saved_requests: SavedRequests::default(),
+                saved_requests: BTreeMap::new(),
             })
         };
         Self {
@@ -312,7 +296,7 @@ impl MetadataCache {
         let same = running.filter(|running| running.stamp.changes == stamp.changes);
         if let Some((stamp, fetch)) = same.and_then(|running| Some((running.stamp, running.fetch.upgrade()?))) {
             self.joined.fetch_add(1, Relaxed);
-            shard.saved_requests.count(mount);
+            *shard.saved_requests.entry(mount).or_default() += 1;
             return (stamp, fetch);
         }
         self.misses.fetch_add(1, Relaxed);
@@ -386,13 +370,13 @@ impl MetadataCache {
     pub(crate) fn forget(&self, mount: MountId) {
         self.changed_under(mount, "");
         for shard in &self.shards {
-            shard.lock().saved_requests.0.retain(|(counted, _)| *counted != mount);
+            shard.lock().saved_requests.remove(&mount);
         }
     }
 
     /// Requests that the cache saved for the store of a mount.
     pub(crate) fn saved_requests(&self, mount: MountId) -> u64 {
-        self.shards.iter().map(|shard| shard.lock().saved_requests.of(mount)).sum()
+        self.shards.iter().filter_map(|shard| shard.lock().saved_requests.get(&mount).copied()).sum()
     }
 
     /// Figures for the metrics.
@@ -429,7 +413,7 @@ impl Shard {
     fn hit(&mut self, key: &BorrowedKey<'_>, is_valid: impl FnOnce(&Entry) -> bool) -> Option<&Found> {
         let entry = self.entries.get(key as &dyn KeyParts).filter(|entry| is_valid(entry))?;
         self.hits += 1;
-        self.saved_requests.count(key.mount);
+        *self.saved_requests.entry(key.mount).or_default() += 1;
         Some(&entry.found)
     }
 
@@ -533,27 +517,6 @@ impl<'a> Borrow<dyn KeyParts + 'a> for Key {
 /// flight for its whole shard. So the seed affects behavior, and the simulator must be able to reproduce it. The
 /// hasher's default seed is unsuitable, because it is derived from memory addresses.
 static HASH_SEED: LazyLock<SharedSeed> = LazyLock::new(|| SharedSeed::from_u64(RandomState::new().hash_one(())));
-
-/// Builds hashers for keys that hold their hash already.
-type PrehashedBuildHasher = BuildHasherDefault<PrehashedHasher>;
-
-/// Returns the hash that the key holds.
-#[derive(Default)]
-struct PrehashedHasher(u64);
-
-impl Hasher for PrehashedHasher {
-    fn write(&mut self, _: &[u8]) {
-        unreachable!("a key writes its hash and nothing else");
-    }
-
-    fn write_u64(&mut self, hash: u64) {
-        self.0 = hash;
-    }
-
-    fn finish(&self) -> u64 {
-        self.0
-    }
-}
 
 #[cfg(test)]
 mod tests {
