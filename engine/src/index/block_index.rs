@@ -63,15 +63,6 @@ pub struct Located {
     range: Range<u32>,
 }
 
-/// Why bytes cannot be served from memory.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Miss {
-    /// The block is not resident.
-    Absent,
-    /// The block is resident, but some of the bytes are not valid. [`BlockIndex::missing`] returns the ranges to fetch.
-    Partial,
-}
-
 /// A fetch of some grains of a block. No other fetch can include them. End it with `complete_fetch` or `fail_fetch`.
 #[derive(Debug, PartialEq, Eq)]
 #[must_use = "grains stay in flight until the fetch is completed or failed"]
@@ -99,30 +90,26 @@ impl<M> Default for BlockIndex<M> {
 impl<M> BlockIndex<M> {
     /// Returns the bytes at `offset` if all of them are valid. Takes constant time, and allocates nothing.
     ///
-    /// # Errors
-    /// If the block or a part of the range is missing. Bytes past the end of the block are ignored, so a range that is
-    /// entirely past the end is an empty hit.
-    pub fn lookup(&self, id: BlockId, offset: u32, len: u32) -> Result<Hit<'_, M>, Miss> {
+    /// Bytes past the end of the block are ignored, so a range that is entirely past the end is an empty hit. After a
+    /// miss, [`missing`](Self::missing) returns the ranges to fetch.
+    pub fn lookup(&self, id: BlockId, offset: u32, len: u32) -> Option<Hit<'_, M>> {
         let located = self.locate(id, offset, len, |_| {})?;
-        Ok(self.hit(&located).expect("just located"))
+        Some(self.hit(&located).expect("just located"))
     }
 
     /// First half of [`lookup`](Self::lookup): finds the bytes, and prefetches their checksums into the CPU cache. A
     /// cache miss costs 90 ns (measured with 4 KiB reads of 1 GiB). Locate all reads of a batch before the first
     /// [`hit`](Self::hit), so that their cache misses overlap. `found` gets the block even if bytes are missing.
-    ///
-    /// # Errors
-    /// As `lookup`.
-    pub fn locate(&self, id: BlockId, offset: u32, len: u32, found: impl FnOnce(&M)) -> Result<Located, Miss> {
-        let slot = self.find(id).ok_or(Miss::Absent)?;
+    pub fn locate(&self, id: BlockId, offset: u32, len: u32, found: impl FnOnce(&M)) -> Option<Located> {
+        let slot = self.find(id)?;
         let entry = self.entry(slot);
         found(&entry.memory);
         let range = clip(offset, len, entry.length);
         if !entry.has(&range) {
-            return Err(Miss::Partial);
+            return None;
         }
         prefetch(&entry.crcs, sectors_of(&range).start);
-        Ok(Located { slot, generation: self.slots[slot as usize].generation, range })
+        Some(Located { slot, generation: self.slots[slot as usize].generation, range })
     }
 
     /// Second half of [`lookup`](Self::lookup): returns the located bytes if they are still valid.
@@ -222,22 +209,20 @@ impl<M> BlockIndex<M> {
 
     /// Moves the blocks of the key `old` to the key `new`, for example when a written file is persisted.
     ///
-    /// Fetches in flight continue. Blocks that were already resident under the new key are removed and returned.
-    pub fn rekey(&mut self, old: FileKey, new: FileKey) -> Vec<M> {
-        let ids: Vec<BlockId> = self.blocks_of(old).map(|stat| stat.id).collect();
-        let mut displaced = Vec::new();
+    /// Fetches in flight continue. Blocks that were already resident under the new key are removed.
+    pub fn rekey(&mut self, old: FileKey, new: FileKey) {
         if old == new {
-            return displaced;
+            return;
         }
+        let ids: Vec<BlockId> = self.blocks_of(old).map(|stat| stat.id).collect();
         for id in ids {
             let renamed = BlockId { file: new, index: id.index };
-            displaced.extend(self.remove(renamed));
+            self.remove(renamed);
             let slot = self.find(id).expect("just listed");
             self.unlink(slot);
             self.entry_mut(slot).id = renamed;
             self.link(slot);
         }
-        displaced
     }
 }
 

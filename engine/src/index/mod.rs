@@ -12,7 +12,7 @@ mod prefetch;
 #[cfg(test)]
 mod tests;
 
-pub use block_index::{BlockIndex, Fetch, Hit, Located, Miss};
+pub use block_index::{BlockIndex, Fetch, Hit, Located};
 pub use citius_rpc::{SectorCrcs, sector_crcs, verify_sectors};
 pub use entry::BlockStat;
 pub(crate) use entry::{join_adjacent, sectors_of};

@@ -35,11 +35,11 @@ fn fetch_range(index: &mut Index, id: BlockId, range: Range<u32>, seed: u32) {
 fn cold_read_fetches_its_grains_and_then_hits() {
     let mut index = Index::default();
     let block = id(1, 0);
-    assert_eq!(index.lookup(block, 0, 1).unwrap_err(), Miss::Absent);
+    assert!(index.lookup(block, 0, 1).is_none());
     index.insert(block, BLOCK_BYTES_DEFAULT, 77).unwrap();
     assert_eq!(index.insert(block, 1, 78), Err(78), "one block for each id");
     let at = 10 * GRAIN + 5000;
-    assert_eq!(index.lookup(block, at, 4096).unwrap_err(), Miss::Partial);
+    assert!(index.lookup(block, at, 4096).is_none());
     assert_eq!(index.missing(block, at..at + 4096), only(10 * GRAIN..11 * GRAIN), "one grain for one small read");
     fetch_range(&mut index, block, 10 * GRAIN..11 * GRAIN, 100);
     let hit = index.lookup(block, at, 4096).unwrap();
@@ -111,7 +111,7 @@ fn fetch_of_a_removed_block_changes_no_other() {
     let second = index.begin_fetch(block, 0..GRAIN).unwrap();
     let crcs = crcs_for(&fetch.bytes(), 0);
     index.complete_fetch(fetch, &crcs);
-    assert_eq!(index.lookup(block, 0, 1).unwrap_err(), Miss::Partial);
+    assert!(index.lookup(block, 0, 1).is_none());
     index.complete_fetch(second, &crcs);
     assert!(index.stat(block).unwrap().is_complete);
     index.validate();
@@ -127,8 +127,8 @@ fn rekey_moves_blocks_of_a_persisted_file() {
     let fetch = index.begin_fetch(id(1, 2), 0..GRAIN).unwrap();
     index.insert(id(2, 0), GRAIN, 90).unwrap();
     index.insert(id(2, 7), GRAIN, 97).unwrap();
-    let displaced = index.rekey(FileKey([1; 16]), FileKey([2; 16]));
-    assert_eq!(displaced, [90]);
+    index.rekey(FileKey([1; 16]), FileKey([2; 16]));
+    assert_eq!(index.lookup(id(2, 0), GRAIN, 0).unwrap().memory, &0, "the moved block replaces the resident one");
     index.validate();
     assert_eq!(index.blocks_of(FileKey([1; 16])).count(), 0);
     let mut indexes: Vec<u32> = index.blocks_of(FileKey([2; 16])).map(|stat| stat.id.index).collect();
@@ -137,8 +137,9 @@ fn rekey_moves_blocks_of_a_persisted_file() {
     assert_eq!(index.lookup(id(2, 1), 0, 1).unwrap().memory, &1);
     let crcs = crcs_for(&fetch.bytes(), 0);
     index.complete_fetch(fetch, &crcs);
-    assert!(index.lookup(id(2, 2), 0, GRAIN).is_ok(), "fetches in flight continue");
-    assert!(index.rekey(FileKey([2; 16]), FileKey([2; 16])).is_empty());
+    assert!(index.lookup(id(2, 2), 0, GRAIN).is_some(), "fetches in flight continue");
+    index.rekey(FileKey([2; 16]), FileKey([2; 16]));
+    assert_eq!(index.len(), 4);
     index.validate();
 }
 
@@ -319,13 +320,13 @@ fn run(history: Vec<Step>) {
 fn lookup_on_both(index: &Index, model: &Model, at: BlockId, offset: u32, len: u32) {
     let found = index.lookup(at, offset, len);
     let Some(block) = model.blocks.get(&at) else {
-        assert_eq!(found.unwrap_err(), Miss::Absent);
+        assert!(found.is_none());
         return;
     };
     let is_here = block.grains_in(offset, len).iter().all(|g| block.grains[*g] == Grain::Valid);
     match found {
-        Err(miss) => assert_eq!((miss, is_here), (Miss::Partial, false)),
-        Ok(hit) => {
+        None => assert!(!is_here),
+        Some(hit) => {
             assert!(is_here);
             assert_eq!(*hit.memory, block.generation);
             let end = offset.saturating_add(len).min(block.length);
@@ -345,19 +346,15 @@ fn lookup_on_both(index: &Index, model: &Model, at: BlockId, offset: u32, len: u
 }
 
 fn rekey_on_both(index: &mut Index, model: &mut Model, old: u8, new: u8) {
-    let mut displaced: Vec<u32> = index.rekey(FileKey([old; 16]), FileKey([new; 16]));
-    let mut expected = Vec::new();
+    index.rekey(FileKey([old; 16]), FileKey([new; 16]));
     if old != new {
         for block in 0..3 {
             if let Some(moved) = model.blocks.remove(&id(old, block)) {
-                expected.extend(model.remove(id(new, block)));
+                model.remove(id(new, block));
                 model.blocks.insert(id(new, block), moved);
             }
         }
     }
-    displaced.sort_unstable();
-    expected.sort_unstable();
-    assert_eq!(displaced, expected);
 }
 
 proptest! {

@@ -231,7 +231,7 @@ impl Shard {
         let blocks = self.blocks.borrow();
         let block = cached.entry.block.get();
         let lend = |range: Range<u32>| {
-            let crcs = blocks.lookup(block, range.start, range.end - range.start).ok()?.crcs.to_vec();
+            let crcs = blocks.lookup(block, range.start, range.end - range.start)?.crcs.to_vec();
             let span = cached.memory.span(range.start as usize..range.end as usize);
             Some(Piece { range, bytes: Box::new(self.disk.lent.share(span, Box::default(), ())?), crcs })
         };

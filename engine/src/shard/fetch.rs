@@ -229,7 +229,7 @@ impl Shard {
 
     pub(super) fn is_cached(&self, wanted: &BlockRange) -> bool {
         let Range { start, end } = wanted.range;
-        self.blocks.borrow().lookup(wanted.block, start, end - start).is_ok()
+        self.blocks.borrow().lookup(wanted.block, start, end - start).is_some()
     }
 
     /// Starts fetches for all parts of `range` that are neither valid nor in flight.

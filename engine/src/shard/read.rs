@@ -80,12 +80,8 @@ impl Shard {
                 cached.entry.record_read(wanted.range.end);
             }
         };
-        let Ok(located) =
-            blocks.locate(wanted.block, wanted.range.start, wanted.range.end - wanted.range.start, record)
-        else {
-            return Ok(None);
-        };
-        Ok(Some(WarmRead { id, file: Rc::clone(file), read: *read, wanted, located }))
+        let located = blocks.locate(wanted.block, wanted.range.start, wanted.range.end - wanted.range.start, record);
+        Ok(located.map(|located| WarmRead { id, file: Rc::clone(file), read: *read, wanted, located }))
     }
 
     /// Answers the located reads. Reads whose block was evicted meanwhile stay in `warm_reads`.
@@ -280,7 +276,7 @@ impl Shard {
             return None;
         }
         let blocks = self.blocks.borrow();
-        let hit = blocks.lookup(wanted.block, wanted.range.start, wanted.range.end - wanted.range.start).ok()?;
+        let hit = blocks.lookup(wanted.block, wanted.range.start, wanted.range.end - wanted.range.start)?;
         let range = hit.range.start as usize..hit.range.end as usize;
         self.count_read(file, wanted, mode, Source::Memory(&hit.memory.entry));
         Some(ColdReply {
@@ -336,7 +332,7 @@ impl Shard {
     /// `Corrupt` if the cached copy is corrupt and there is no other copy.
     fn evict_if_corrupt(self: &Rc<Self>, file: &AttachedFile, wanted: &BlockRange) -> Result<(), Failure> {
         let blocks = self.blocks.borrow();
-        let Ok(hit) = blocks.lookup(wanted.block, wanted.range.start, wanted.range.end - wanted.range.start) else {
+        let Some(hit) = blocks.lookup(wanted.block, wanted.range.start, wanted.range.end - wanted.range.start) else {
             return Ok(());
         };
         let span = hit.memory.memory.span(hit.range.start as usize..hit.range.end as usize);
