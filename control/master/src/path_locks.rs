@@ -256,15 +256,7 @@ fn prefix_below(directory: &NamespacePath) -> String {
 
 /// The ancestors of a path, nearest first.
 pub(crate) fn ancestors(path: &str) -> impl Iterator<Item = &str> {
-    let mut rest = path;
-    std::iter::from_fn(move || {
-        if rest.len() <= 1 {
-            return None;
-        }
-        let slash = rest.rfind('/')?;
-        rest = if slash == 0 { "/" } else { &rest[..slash] };
-        Some(rest)
-    })
+    path.rmatch_indices('/').filter(move |_| path != "/").map(|(slash, _)| &path[..slash.max(1)])
 }
 
 impl Drop for ReservationGuard<'_> {

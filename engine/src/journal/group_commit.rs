@@ -78,7 +78,7 @@ async fn sweep(journal: Weak<Journal>) {
     loop {
         tokio::time::sleep(SWEEP_INTERVAL).await;
         let Some(journal) = journal.upgrade() else { return };
-        let garbage = journal.lock().space.take_garbage();
+        let garbage = journal.table.lock().space.take_garbage();
         for (number, garbage) in garbage {
             let path = segment::path(&journal.dir, number);
             let free = move |_: &Journal| match garbage {
@@ -114,7 +114,7 @@ impl Writer {
             segment::encode(&mut sectors, block, bytes, crc);
         }
         let written = opened.and_then(|()| self.write(journal, sectors)).map_err(|error| journal.write_failure(&error));
-        let mut table = journal.lock();
+        let mut table = journal.table.lock();
         for (reply, record) in replies {
             if written.is_ok() {
                 table.space.hold(record.segment);
@@ -155,7 +155,7 @@ impl Writer {
         }
         *self = Self { segment: self.segment + 1, ..Self::default() };
         File::options().write(true).create_new(true).mode(0o600).open(segment::path(&journal.dir, self.segment))?;
-        journal.lock().space.hold(self.segment);
+        journal.table.lock().space.hold(self.segment);
         self.is_open = true;
         #[cfg(test)]
         journal.syncs.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
@@ -165,7 +165,7 @@ impl Writer {
     /// Gives up the rest of the segment: its padding, and a batch that has failed.
     fn close(&mut self, journal: &Journal) {
         if std::mem::take(&mut self.is_open) {
-            journal.lock().space.release(self.segment, self.end..self.file_bytes);
+            journal.table.lock().space.release(self.segment, self.end..self.file_bytes);
         }
     }
 }

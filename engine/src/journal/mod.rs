@@ -24,12 +24,12 @@ mod tests;
 use crate::agent::{JournaledBlocks, ReadPiece};
 use crate::error::stopping;
 use crate::index::SectorCrcs;
-use crate::shard::SharedBlock;
+use crate::shard::{SharedBlock, pieces};
 use bytes::Bytes;
 use citius_wire::units::PAGE_BYTES;
 use citius_wire::{BlockId, Failure, FileKey, JournalUsage, Status};
 use futures::future::BoxFuture;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use segment::Record;
 use std::collections::HashSet;
 use std::fs::{DirBuilder, File};
@@ -109,7 +109,7 @@ impl Journal {
         content: SharedBlock,
         release: impl FnOnce() + Send + 'static,
     ) -> Result<(), Failure> {
-        if !self.lock().begin_append(block, content.as_ref().len() as u64)? {
+        if !self.table.lock().begin_append(block, content.as_ref().len() as u64)? {
             return Ok(());
         }
         let journal = Arc::clone(self);
@@ -127,7 +127,7 @@ impl Journal {
     async fn try_append(self: &Arc<Self>, block: BlockId, content: Arc<SharedBlock>) -> AppendEnd {
         let is_small = segment::is_small((*content).as_ref().len());
         let _slot = if is_small { None } else { Some(self.append_slots.acquire().await) };
-        if !self.lock().is_appending(block) {
+        if !self.table.lock().is_appending(block) {
             return AppendEnd::Release;
         }
         let written = if is_small {
@@ -135,14 +135,14 @@ impl Journal {
         } else {
             self.blocking(move |journal| journal.write_large(block, &content)).await.map(|()| None)
         };
-        if let (Err(failure), None) = (&written, self.lock().failure_of(block)) {
+        if let (Err(failure), None) = (&written, self.table.lock().failure_of(block)) {
             tracing::error!(%block, %failure, "cannot journal a block");
         }
         self.end_append(block, written)
     }
 
     fn end_append(self: &Arc<Self>, block: BlockId, written: Result<Option<Record>, Failure>) -> AppendEnd {
-        let end = self.lock().end_append(block, written);
+        let end = self.table.lock().end_append(block, written);
         if end == AppendEnd::Unlink {
             self.unlink(block.file, HashSet::from([block.index]));
         }
@@ -206,7 +206,7 @@ impl Journal {
         if segment::is_small(length as usize) {
             let bytes = read(0..length).await?;
             let record = self.append_record(block, crc32fast::hash(&bytes), Arc::new(bytes)).await?;
-            self.lock().add_synced(block, Some(record));
+            self.table.lock().add_synced(block, Some(record));
             return Ok(());
         }
         let temporary = self.path(block).with_extension(COPY_EXTENSION);
@@ -214,7 +214,7 @@ impl Journal {
             let path = temporary.clone();
             let mut file = self.write_step(move |_| block_file::create(&path)).await?;
             let mut crcs = SectorCrcs::with_capacity(length as usize);
-            for piece in pieces(length) {
+            for piece in pieces(0..length, PAGE_BYTES as u32) {
                 let offset = u64::from(piece.start);
                 let bytes = read(piece).await?;
                 crcs.push(&bytes);
@@ -233,7 +233,7 @@ impl Journal {
         };
         let result = copied.await;
         match result {
-            Ok(()) => self.lock().add_synced(block, None),
+            Ok(()) => self.table.lock().add_synced(block, None),
             Err(_) => drop(tokio::fs::remove_file(temporary).await),
         }
         result
@@ -241,8 +241,9 @@ impl Journal {
 
     /// Reads a whole block and syncs it. A crash may have torn its file, or left it in the page cache.
     fn verify(&self, block: BlockId, length: u32) -> io::Result<()> {
-        pieces(length).try_for_each(|piece| self.read_verified(block, length, piece).map(drop))?;
-        let record = self.lock().record_of(block);
+        pieces(0..length, PAGE_BYTES as u32)
+            .try_for_each(|piece| self.read_verified(block, length, piece).map(drop))?;
+        let record = self.table.lock().record_of(block);
         let path = record.map_or_else(|| self.path(block), |record| segment::path(&self.dir, record.segment));
         File::open(path)?.sync_data()?;
         sync_dir(&self.dir)
@@ -267,7 +268,7 @@ impl Journal {
     async fn wait_for<T>(&self, check: impl Fn(&mut Table) -> Option<T>) -> T {
         loop {
             let table_changed = self.table_changed.notified();
-            if let Some(result) = check(&mut self.lock()) {
+            if let Some(result) = check(&mut self.table.lock()) {
                 return result;
             }
             table_changed.await;
@@ -293,7 +294,7 @@ impl Journal {
     }
 
     fn read_verified(&self, block: BlockId, length: u32, range: Range<u32>) -> io::Result<Vec<u8>> {
-        let Some(record) = self.lock().record_of(block) else {
+        let Some(record) = self.table.lock().record_of(block) else {
             return block_file::read(&self.path(block), block, length, range);
         };
         match segment::read(&self.dir, block, record) {
@@ -302,7 +303,7 @@ impl Journal {
                 _ => Err(io::Error::new(ErrorKind::InvalidData, "the block has another length")),
             },
             // The block was removed during the read, so a hole in its place is no damage.
-            Err(_) if !self.lock().is_synced(block) => Err(ErrorKind::NotFound.into()),
+            Err(_) if !self.table.lock().is_synced(block) => Err(ErrorKind::NotFound.into()),
             Err(error) => Err(error),
         }
     }
@@ -333,31 +334,27 @@ impl Journal {
     fn path(&self, block: BlockId) -> PathBuf {
         self.dir.join(format!("{}-{}", block.file, block.index))
     }
-
-    fn lock(&self) -> MutexGuard<'_, Table> {
-        self.table.lock()
-    }
 }
 
 impl JournaledBlocks for Arc<Journal> {
     fn files(&self) -> Vec<FileKey> {
-        self.lock().files()
+        self.table.lock().files()
     }
 
     fn has(&self, block: BlockId) -> bool {
-        self.lock().is_synced(block)
+        self.table.lock().is_synced(block)
     }
 
     fn usage(&self) -> JournalUsage {
-        self.lock().usage()
+        self.table.lock().usage()
     }
 
     fn close(&self) {
-        self.lock().close();
+        self.table.lock().close();
     }
 
     fn remove(&self, key: FileKey) {
-        let synced = self.lock().remove(key);
+        let synced = self.table.lock().remove(key);
         if !synced.is_empty() {
             self.unlink(key, synced);
         }
@@ -418,9 +415,4 @@ fn sync_dir(dir: &Path) -> io::Result<()> {
 /// Removes an incomplete file. If that fails too, the file does no harm: it fails its checks.
 fn remove_partial(path: &Path) {
     let _ = block_file::remove(path);
-}
-
-/// The parts in which a block is copied and verified.
-fn pieces(length: u32) -> impl Iterator<Item = Range<u32>> {
-    (0..length).step_by(PAGE_BYTES).map(move |start| start..length.min(start + PAGE_BYTES as u32))
 }

@@ -37,11 +37,11 @@ impl Journal {
         bytes: Vec<u8>,
     ) -> Result<(), Failure> {
         self.wait_for_append(old.block).await?;
-        if !self.lock().is_synced(old.block) {
+        if !self.table.lock().is_synced(old.block) {
             return Err(Failure::new(Status::NotFound, format!("block {} is not in the journal", old.block)));
         }
         let Footer { block, length } = new;
-        if !self.lock().begin_append(block, bytes.len() as u64)? {
+        if !self.table.lock().begin_append(block, bytes.len() as u64)? {
             return self.wait_for_append(block).await;
         }
         let _slot = self.append_slots.acquire().await;

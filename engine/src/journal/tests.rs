@@ -102,7 +102,7 @@ async fn a_failed_write_or_sync_closes_the_segment_and_spares_its_records() {
         put(&journal, 1, b"failed").await.unwrap_err();
         std::fs::rename(&aside, &path).unwrap();
         put(&journal, 2, b"behind").await.unwrap();
-        assert_eq!(journal.lock().record_of(block(2)).unwrap().segment, 2);
+        assert_eq!(journal.table.lock().record_of(block(2)).unwrap().segment, 2);
         sweep().await;
 
         drop(journal);

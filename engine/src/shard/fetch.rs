@@ -631,7 +631,7 @@ impl FetchTask {
 }
 
 /// Splits a range into pieces of at most `bytes`.
-pub(super) fn pieces(range: Range<u32>, bytes: u32) -> impl Iterator<Item = Range<u32>> {
+pub(crate) fn pieces(range: Range<u32>, bytes: u32) -> impl Iterator<Item = Range<u32>> {
     let Range { start, end } = range;
     (start..end).step_by(bytes as usize).map(move |at| at..at.saturating_add(bytes).min(end))
 }

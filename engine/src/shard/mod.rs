@@ -70,6 +70,7 @@ mod shared_cache;
 mod spill;
 mod write;
 
+pub(crate) use fetch::pieces;
 pub(crate) use handles::{AttachedFile, BlockRange, Handles};
 pub(crate) use inboxes::Inboxes;
 pub(crate) use message::{ShardInbox, ShardMessage};

@@ -23,11 +23,6 @@ pub struct Consistency {
 pub struct NamePatterns(String);
 
 impl NamePatterns {
-    /// Whether there is no pattern, so that no name matches.
-    pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
-    }
-
     /// The patterns with commas between them.
     pub fn as_str(&self) -> &str {
         &self.0

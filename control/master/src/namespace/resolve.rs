@@ -612,10 +612,8 @@ impl Resolver {
     /// Updates the cache for the ancestors of a changed path, because a new object implicitly creates the directories
     /// above it.
     fn record_change_above(&self, mount: MountId, store_path: &str) {
-        let mut rest = store_path;
-        while let Some((parent, _)) = rest.rsplit_once('/') {
-            self.cache.changed_in(mount, parent);
-            rest = parent;
+        for (slash, _) in store_path.rmatch_indices('/') {
+            self.cache.changed_in(mount, &store_path[..slash]);
         }
     }
 

@@ -54,11 +54,6 @@ impl DirectoryKey {
     }
 }
 
-/// The directory of a path; empty for the root.
-pub(crate) fn parent_of(path: &str) -> &str {
-    path.rsplit_once('/').map_or("", |(parent, _)| parent)
-}
-
 /// The bytes of one call.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Bytes {
@@ -224,7 +219,10 @@ mod tests {
     use super::*;
 
     fn read(counts: &Counts, path: &str) {
-        counts.count_mapped((&DirectoryKey::of(parent_of(path)), path), Bytes { read: 10, ..Bytes::default() });
+        counts.count_mapped(
+            (&DirectoryKey::of(citius_wire::split(path).0), path),
+            Bytes { read: 10, ..Bytes::default() },
+        );
     }
 
     fn calls(counts: &Counts) -> Vec<(String, u64)> {

@@ -12,11 +12,11 @@ use crate::namespace::path_of;
 use crate::read::file::FileState;
 use citius_rpc::{Spent, measure};
 use citius_wire::{
-    AccessOperation, AccessOutcome, ActivityInfo, ActivityReport, CallKind, NameChange, NamespacePath, Operation,
+    AccessOperation, AccessOutcome, ActivityInfo, ActivityReport, CallKind, NameChange, NamespacePath, Operation, split,
 };
 use core::sync::atomic::Ordering::Relaxed;
 use core::time::Duration;
-use counts::{Bytes, Counts, DirectoryKey, parent_of};
+use counts::{Bytes, Counts, DirectoryKey};
 use futures::FutureExt as _;
 use std::sync::Arc;
 use std::time::Instant;
@@ -102,7 +102,7 @@ impl ClientInner {
 
     /// Counts a call on a name, in its directory.
     pub(crate) fn count_at(&self, kind: CallKind, path: &str, spent: Spent) {
-        self.count(kind, parent_of(path), spent, Bytes::default());
+        self.count(kind, split(path).0, spent, Bytes::default());
     }
 
     pub(crate) fn count_listing(&self, directory: &NamespacePath, spent: Spent) {
@@ -111,7 +111,7 @@ impl ClientInner {
 
     pub(crate) fn count_write(&self, path: &NamespacePath, spent: Spent, length: usize) {
         let bytes = Bytes { written: length as u64, ..Bytes::default() };
-        self.count(CallKind::Write, parent_of(path.as_str()), spent, bytes);
+        self.count(CallKind::Write, split(path.as_str()).0, spent, bytes);
     }
 
     fn count(&self, kind: CallKind, directory: &str, spent: Spent, bytes: Bytes) {

@@ -1,6 +1,6 @@
 //! One version of an open file: its metadata, the capability to read it, and its mapped blocks.
 
-use crate::activity::counts::{DirectoryKey, parent_of};
+use crate::activity::counts::DirectoryKey;
 use crate::client::ClientInner;
 use crate::cluster::routes::Routes;
 use crate::cluster::session::KeptClaim;
@@ -15,7 +15,7 @@ use citius_rpc::{Deadline, boxed};
 use citius_wire::units::{block_count, block_length, is_block_bytes, is_packed};
 use citius_wire::{
     Claim, EntryKind, Epoch, FileInfo, FileKey, HoldId, Interface, NEW_HOLD_TIMEOUT, NamespacePath, OpenVersion,
-    Opened, Operation, Outcome, Owner, Persistence, Place, Properties, ReadType, Status, WorkerId, stable_hash,
+    Opened, Operation, Outcome, Owner, Persistence, Place, Properties, ReadType, Status, WorkerId, split, stable_hash,
 };
 use core::sync::atomic::{AtomicBool, AtomicU64};
 use parking_lot::Mutex;
@@ -118,7 +118,7 @@ impl Version {
         let access = access_of(&opened);
         Ok(Self {
             path: path.clone(),
-            directory: DirectoryKey::of(parent_of(path.as_str())),
+            directory: DirectoryKey::of(split(path.as_str()).0),
             missed_bytes: AtomicU64::new(0),
             slots: SlotTable::new(opened.info.version, block_count),
             info: opened.info,
