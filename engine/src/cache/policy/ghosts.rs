@@ -3,7 +3,7 @@
 use super::queue::Queue;
 use super::weight;
 
-/// The most ghosts of one policy. They take 70 to 170 MiB, which only a tier with a million evicted blocks reaches.
+/// The most ghosts of one policy. They take about 100 MiB, which only a tier with a million evicted blocks reaches.
 const GHOSTS_MAX: usize = if cfg!(test) { 1 << 10 } else { 1 << 20 };
 
 /// The history `H` of the most recently evicted blocks, by key.
