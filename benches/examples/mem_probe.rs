@@ -28,8 +28,8 @@ fn main() {
                 report(backing, "start of the pool, 96 pages", began.elapsed());
                 probe(&io, &pool);
             }
-            Ok((_, grant)) => report_text(&format!("{backing}: left out, only {} pages", grant.pages)),
-            Err(error) => report_text(&format!("{backing}: left out, {error}")),
+            Ok((_, grant)) => report_text(&format!("{backing:?}: left out, only {} pages", grant.pages)),
+            Err(error) => report_text(&format!("{backing:?}: left out, {error}")),
         }
     }
 }
@@ -84,7 +84,7 @@ fn probe(io: &IoQueue, pool: &PagePool) {
     report(backing, "first touch of each 4 KiB after it", median(after));
     report(backing, "recycled block, all pages", median(recycle));
     report(backing, "small object of 4 KiB", median(small));
-    report_text(&format!("{backing}: {:?}", slab.usage()));
+    report_text(&format!("{backing:?}: {:?}", slab.usage()));
     drop(objects);
     io.drain(Duration::from_secs(20));
 }
@@ -102,7 +102,7 @@ fn median(mut times: Vec<Duration>) -> Duration {
 }
 
 fn report(backing: Backing, what: &str, took: Duration) {
-    report_text(&format!("{:8} {what:40} {:>10.1} us", backing.to_string(), took.as_secs_f64() * 1e6));
+    report_text(&format!("{:8} {what:40} {:>10.1} us", backing.name(), took.as_secs_f64() * 1e6));
 }
 
 #[allow(clippy::print_stdout)]

@@ -140,7 +140,7 @@ impl From<Fault> for io::Error {
     }
 }
 
-/// Rounds a time to milliseconds for error messages.
-fn round_to_ms(time: Duration) -> Duration {
+/// Rounds a time to milliseconds for error messages: what is left of a deadline has meaningless further digits.
+pub fn round_to_ms(time: Duration) -> Duration {
     Duration::from_millis((time.as_secs_f64() * 1e3).round() as u64)
 }

@@ -53,7 +53,7 @@ pub use channel::Channel;
 pub use checksum::{SectorCrcs, sector_crcs, verify_sectors};
 pub use deadline::{Backoff, Deadline};
 pub use dialer::Dialer;
-pub use fault::Fault;
+pub use fault::{Fault, round_to_ms};
 pub use masters::Masters;
 pub use peer::{Checkout, Peer, Peers, Usage};
 pub use runtime::{Address, Runtime, Socket, race, yield_now};

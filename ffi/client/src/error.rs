@@ -1,6 +1,6 @@
 //! The error type: status, message, and the path and address concerned.
 
-use citius_rpc::Fault;
+use citius_rpc::{Fault, round_to_ms};
 use citius_wire::{Cause, ExitCode, Failure, Status};
 use core::fmt;
 use rustix::io::Errno;
@@ -82,7 +82,7 @@ impl Error {
     pub(crate) fn given_up_after(mut self, allowed: core::time::Duration) -> Self {
         if self.status() != Status::TimedOut {
             let detail = Arc::make_mut(&mut self.0);
-            detail.message = format!("{} (given up after {})", detail.message, round_to_ms(allowed));
+            detail.message = format!("{} (given up after {:?})", detail.message, round_to_ms(allowed));
         }
         self
     }
@@ -226,11 +226,6 @@ impl From<Error> for io::Error {
     fn from(error: Error) -> Self {
         Self::new(error.io_kind(), error)
     }
-}
-
-/// Formats a duration with millisecond precision: what is left of a deadline has meaningless further digits.
-fn round_to_ms(time: core::time::Duration) -> String {
-    format!("{:?}", core::time::Duration::from_millis((time.as_secs_f64() * 1e3).round() as u64))
 }
 
 #[cfg(test)]

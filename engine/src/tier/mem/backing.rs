@@ -3,7 +3,6 @@
 use super::mapping::Mapping;
 use super::memfd::Memfd;
 use citius_wire::units::PAGE_BYTES;
-use core::fmt;
 use rustix::fs::{FallocateFlags, fallocate};
 use std::fs;
 
@@ -46,12 +45,6 @@ impl Backing {
             Self::Collapsed => "thp-collapsed",
             Self::Small => "small",
         }
-    }
-}
-
-impl fmt::Display for Backing {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.name())
     }
 }
 

@@ -27,13 +27,13 @@ fn on_each_backing(pages: u32, test: impl Fn(&IoQueue, &PagePool)) {
         let bytes = u64::from(pages) * PAGE_BYTES as u64;
         match PagePool::start(io.handle(), BackingChoice::Only(backing), bytes) {
             Ok((pool, grant)) if grant.pages == pages => {
-                println!("backing {backing}: {pages} pages");
+                println!("backing {backing:?}: {pages} pages");
                 test(&io, &pool);
                 assert_eq!(trim(&io, &pool), pages, "all pages come back: {:?}", pool.usage());
                 assert!(io.drain(WAIT));
             }
-            Ok((_, grant)) => println!("backing {backing}: skipped, only {} of {pages} pages", grant.pages),
-            Err(error) => println!("backing {backing}: skipped, {error}"),
+            Ok((_, grant)) => println!("backing {backing:?}: skipped, only {} of {pages} pages", grant.pages),
+            Err(error) => println!("backing {backing:?}: skipped, {error}"),
         }
     }
 }

@@ -121,7 +121,7 @@ mod tests {
                 live: true,
                 seen_ms_ago: 0,
                 shards: 1,
-                backing: backing.to_string(),
+                backing: backing.name().to_owned(),
                 tiers: [].into(),
                 devices: Vec::new(),
                 counters: [].into(),
