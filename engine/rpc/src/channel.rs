@@ -9,7 +9,7 @@
 //! A warm 4 KiB read on an unshared connection costs three system calls: `sendmsg`, `poll` and `recv`. Channels that
 //! share a connection also share these system calls.
 
-use crate::checksum::SectorCrcs;
+use crate::checksum::SectorHasher;
 use crate::connection::{ChannelNumber, Connection, Reply};
 use crate::fault::Fault;
 use crate::runtime::yield_now;
@@ -281,13 +281,19 @@ impl Channel {
         {
             return Err(self.close(Fault::Unexpected("its reply to a read is for another range")));
         }
-        let mut crcs = SectorCrcs::with_capacity(length);
-        let hash = &mut |bytes: &[u8]| crcs.push(bytes);
+        let mut sent = reply.crcs.iter().enumerate();
+        let mut first_corrupt = None;
+        let mut compare = |actual: u32| {
+            first_corrupt = first_corrupt.or(sent.next().filter(|(_, crc)| crc.to_native() != actual));
+        };
+        let mut hasher = SectorHasher::default();
+        let hash = &mut |bytes: &[u8]| hasher.push(bytes, &mut compare);
         self.consume_payload(skip_bytes, hash).await?;
         self.read_payload(buffer, hash).await?;
         self.consume_payload(self.payload_left, hash).await?;
-        match crcs.finish().iter().zip(reply.crcs.iter()).position(|(actual, sent)| *actual != sent.to_native()) {
-            Some(sector) => Err(Fault::Corrupt { offset: range.start + (sector * SECTOR_BYTES) as u64 }),
+        hasher.finish().into_iter().for_each(compare);
+        match first_corrupt {
+            Some((sector, _)) => Err(Fault::Corrupt { offset: range.start + (sector * SECTOR_BYTES) as u64 }),
             None => Ok(()),
         }
     }

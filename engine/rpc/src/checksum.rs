@@ -19,12 +19,38 @@ pub fn verify_sectors(bytes: &[u8], crcs: &[u32]) -> Result<(), usize> {
     bytes.chunks(SECTOR_BYTES).enumerate().position(differs).map_or(Ok(()), Err)
 }
 
-/// Computes the checksums of sectors whose bytes arrive in pieces of any size.
+/// Computes the checksums of sectors whose bytes arrive in pieces of any size. Allocates nothing.
+#[derive(Clone, Default)]
+pub(crate) struct SectorHasher {
+    sector: crc32fast::Hasher,
+    sector_bytes: usize,
+}
+
+impl SectorHasher {
+    /// Adds the next bytes, and passes on the checksum of each sector that they complete.
+    pub(crate) fn push(&mut self, mut bytes: &[u8], mut on_sector: impl FnMut(u32)) {
+        while !bytes.is_empty() {
+            let (part, rest) = bytes.split_at(bytes.len().min(SECTOR_BYTES - self.sector_bytes));
+            self.sector.update(part);
+            self.sector_bytes += part.len();
+            bytes = rest;
+            if self.sector_bytes == SECTOR_BYTES {
+                on_sector(std::mem::take(self).sector.finalize());
+            }
+        }
+    }
+
+    /// The checksum of the last sector, if it is short.
+    pub(crate) fn finish(self) -> Option<u32> {
+        (self.sector_bytes > 0).then(|| self.sector.finalize())
+    }
+}
+
+/// Collects the checksums of sectors whose bytes arrive in pieces of any size.
 #[derive(Clone, Default)]
 pub struct SectorCrcs {
     crcs: Vec<u32>,
-    sector: crc32fast::Hasher,
-    sector_bytes: usize,
+    hasher: SectorHasher,
 }
 
 impl SectorCrcs {
@@ -34,16 +60,8 @@ impl SectorCrcs {
     }
 
     /// Adds the next bytes.
-    pub fn push(&mut self, mut bytes: &[u8]) {
-        while !bytes.is_empty() {
-            let (part, rest) = bytes.split_at(bytes.len().min(SECTOR_BYTES - self.sector_bytes));
-            self.sector.update(part);
-            self.sector_bytes += part.len();
-            bytes = rest;
-            if self.sector_bytes == SECTOR_BYTES {
-                self.close_sector();
-            }
-        }
+    pub fn push(&mut self, bytes: &[u8]) {
+        self.hasher.push(bytes, |crc| self.crcs.push(crc));
     }
 
     /// Removes and returns the checksums of the first `bytes` bytes, which must be whole sectors that were added.
@@ -53,15 +71,8 @@ impl SectorCrcs {
 
     /// Returns the checksums of all added bytes. The last sector may be short.
     pub fn finish(mut self) -> Vec<u32> {
-        if self.sector_bytes > 0 {
-            self.close_sector();
-        }
+        self.crcs.extend(self.hasher.finish());
         self.crcs
-    }
-
-    fn close_sector(&mut self) {
-        self.crcs.push(std::mem::take(&mut self.sector).finalize());
-        self.sector_bytes = 0;
     }
 }
 
