@@ -17,7 +17,8 @@ const BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_
 
 /// The connection of a worker to its master.
 pub(crate) struct MasterClient {
-    address: String,
+    /// The configured addresses of masters.
+    pub(super) address: String,
     dialer: Arc<Dialer>,
     masters: Masters,
     serial: AtomicU64,
@@ -46,11 +47,6 @@ impl MasterClient {
             connects_seen: 0.into(),
             named_cluster: watch::Sender::new(None),
         }
-    }
-
-    /// The configured addresses of masters.
-    pub(crate) fn address(&self) -> &str {
-        &self.address
     }
 
     /// `HOST:PORT` of the master that led at the last call.

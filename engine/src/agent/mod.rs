@@ -205,7 +205,7 @@ impl SharedWorkerState {
                 return Err(Error::Twin(failure.message));
             }
             if !master::is_transient(&failure) {
-                return Err(Error::Master { address: self.master.address().to_owned(), reason: failure.to_string() });
+                return Err(Error::Master { address: self.master.address.clone(), reason: failure.to_string() });
             }
             if logged.replace(failure.message.clone()).as_ref() != Some(&failure.message) {
                 tracing::warn!(%failure, "cannot register with the master yet; will retry");

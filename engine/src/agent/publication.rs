@@ -100,7 +100,8 @@ pub(super) struct Publication<'a> {
     headers: Option<Properties>,
     /// The attributes in the object's label, if it has got one in time.
     label: Option<Box<AttributeChange>>,
-    encryption: Properties,
+    /// How the bucket has encrypted the published file.
+    pub(super) encryption: Properties,
     /// Small files are written in batches that share their fsyncs. This is the permit of this file's batch, which is
     /// held until the file is published.
     turn: Turn,
@@ -370,11 +371,6 @@ impl<'a> Publication<'a> {
         };
         self.staged = published.is_err().then_some((store, staged));
         published
-    }
-
-    /// How the bucket has encrypted the published file.
-    pub(super) fn encryption(&self) -> &Properties {
-        &self.encryption
     }
 
     /// Caches the headers of the published object. The masters have its tags, which can change.

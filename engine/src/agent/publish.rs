@@ -410,7 +410,7 @@ impl WrittenFile<'_> {
         self.unsettled_intent = None;
         let [key, blocks_key] = self.publication.log_done(&token, SETTLE_TIMEOUT).await?;
         let etag = etag_of_token(token.as_bytes()).map(str::to_owned);
-        let published = Published { file: key, etag, encryption: self.publication.encryption().clone() };
+        let published = Published { file: key, etag, encryption: self.publication.encryption.clone() };
         // First, so that a repeated `Put` finds either the block or the key.
         self.worker_state.publisher.record_published(file, published.clone());
         if keeps_blocks(self.claims) {
