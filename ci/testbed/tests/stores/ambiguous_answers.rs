@@ -146,8 +146,9 @@ async fn rename_happens_once_on_ambiguous_answers() {
         assert!(!error.is_transient(), "{quirk:?}: {error}");
     }
     let (store, stored) = bucket(Quirk::SourceReplaced);
-    let error = store.rename(&path("from"), &path("to"), &Condition::MustNotExist).await.unwrap_err();
-    assert!(matches!(error, Error::Conflict { .. }), "{error}");
+    // Regression: the rename failed, and said that nothing was overwritten, although it had replaced its target.
+    store.rename(&path("from"), &path("to"), &Condition::MustNotExist).await.unwrap();
+    assert_eq!(stored.lock().unwrap()["/b/to"].0, "content");
     assert_eq!(stored.lock().unwrap()["/b/from"].0, "another", "the new source was deleted without a copy");
 }
 

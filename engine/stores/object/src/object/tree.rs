@@ -217,10 +217,14 @@ impl Inner {
         self.copy(&from_key, source, &to_key, &replaced.map_or(Condition::MustNotExist, Condition::Replaces)).await
     }
 
-    /// Deletes the source of a rename, but only the version that was copied. A newer one belongs to another writer.
+    /// Deletes the source of a rename, but only the version that was copied. A newer one belongs to another writer,
+    /// who counts as having written after the rename. That is no error, because the target is replaced already.
     async fn delete_source(&self, from: &StorePath, source: &Object, to: &StorePath) -> Result<()> {
         let from_key = self.object_key(from)?;
-        self.protocol.delete(&from_key, Some(&source.version)).await?;
+        match self.protocol.delete(&from_key, Some(&source.version)).await {
+            Ok(()) | Err(Error::Conflict { .. }) => {}
+            Err(error) => return Err(error),
+        }
         self.copies.forget(&self.object_key(to)?);
         self.restore_marker(&from_key).await
     }
