@@ -134,7 +134,7 @@ fn a_pin_keeps_new_files_and_lets_go_of_deleted_and_replaced_ones() {
     citius.run(&["cp", "--force", "--write-type", "cache-through", &files[0], &files[1]]);
     cache.read(&cache.files("/data/a", 1), &[]);
     citius.run(&["rm", &files[2]]);
-    // The old versions have lost the pin, and are evicted like any other block.
+    // The old versions have lost the pin, and the new ones outlast other reads.
     cache.read(&cache.files("/data/other", 8), &[]);
     cache.wait_for_pin("/data/a", 3 * FILE_BYTES);
     citius.run(&["mv", "/data/a", "/data/b"]);

@@ -60,7 +60,7 @@ impl Cache {
         }
     }
 
-    /// The idle blocks of a removed, pinned file also leave memory at once, so that the reported use of the pin is right.
+    /// The idle blocks of a removed, pinned file also leave memory at once.
     fn erase_version(&mut self, key: FileKey, cause: ErasureCause) {
         let is_persisted = self.entries.of_file(key).all(|(_, entry)| entry.key != Key::Provisional);
         let was_pinned = is_persisted && cause == ErasureCause::Removed && self.is_pinned(key);

@@ -84,7 +84,8 @@ impl Rules {
         let usage = |rule: &Rule| RuleUsage {
             mount: rule.given.mount,
             path: rule.given.path.clone(),
-            used_bytes: rule.totals.staying(),
+            // The old versions below a pin wait for their eviction, and are no part of what it keeps.
+            used_bytes: rule.totals.staying() - rule.given.quota_bytes.map_or(rule.totals.of(Class::Evictable), |_| 0),
         };
         self.rules.iter().map(usage).collect()
     }

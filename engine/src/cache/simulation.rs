@@ -5,6 +5,7 @@
 //!
 //! `CITIUS_CACHE_EVENTS` sets the number of events.
 
+use super::entries::Class;
 use super::policy::{NextTier, TierChoice, Victim};
 use super::*;
 use citius_wire::{CacheRule, Erasure, ErasureCause, MountId};
@@ -586,7 +587,10 @@ impl Simulation {
             let blocks = blocks.map(|(_, block)| (block.name, block.pages * PAGE, block.retention == Retention::Kept));
             let all = blocks.chain(model.files.values().map(|file| (file.name, file.bytes, false)));
             let copies: Vec<_> = all.filter(|copy| copy.0.directory().starts_with(&rule.path)).collect();
-            assert_eq!(usage.used_bytes, copies.iter().map(|copy| copy.1).sum::<u64>());
+            let top = FilePath::new(rule.mount, &rule.path);
+            let evictable = self.cache.entries.within(&top).filter(|entry| entry.class() == Class::Evictable);
+            let left_out: u64 = evictable.filter(|_| rule.quota_bytes.is_none()).map(|entry| entry.size.bytes).sum();
+            assert_eq!(usage.used_bytes + left_out, copies.iter().map(|copy| copy.1).sum::<u64>());
             assert!(within(copies, rule.quota_bytes.unwrap_or(u64::MAX)), "{rule:?} is exceeded");
         }
     }

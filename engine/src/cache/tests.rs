@@ -430,6 +430,16 @@ fn pinned_blocks_leave_memory_last_and_the_cache_never() {
     assert_eq!([1, 2].map(|key| rig.locations(key)), [[], []]);
 }
 
+/// Regression: a replaced version counted until something evicted it, which in an idle cache is never.
+#[test]
+fn a_pin_counts_only_the_versions_that_it_keeps() {
+    let mut rig = Rig::new(300, &[]);
+    rig.send([rule("hot", true, None)]);
+    rig.load(1, "hot/a");
+    rig.load(2, "hot/a");
+    assert_eq!((rig.locations(1), rig.cache.rule_usage()[0].used_bytes), (vec![MEMORY], BLOCK));
+}
+
 #[test]
 fn a_pinned_block_is_copied_to_a_device_and_counts_once() {
     let mut rig = Rig::new(300, &[300]);

@@ -229,7 +229,7 @@ pub struct RuleUsage {
     pub mount: MountId,
     /// The path of the rule.
     pub path: String,
-    /// The bytes in all tiers.
+    /// The bytes in all tiers. Those that may be evicted count only for a quota.
     pub used_bytes: u64,
 }
 
