@@ -234,7 +234,9 @@ fn disk_tiers_serve_after_a_crash_without_the_under_store() {
         assert_eq!(remote.open(path).unwrap().read_at(&mut found, 0).unwrap(), bytes.len());
         assert!(found == *bytes && local.run(&["cat", path]) == *bytes, "{path}");
     }
-    let counters = poll("the worker has reported its reads", || {
+    // A read moves its block up only if memory can be had at that moment, and the block before may still be mapped.
+    let counters = poll("both large blocks have moved up", || {
+        local.run(&["cat", "/data/written"]);
         let counters = remote.cluster().unwrap().workers[0].counters;
         if counters.promoted_bytes >= 128 * MIB as u64 { Ok(counters) } else { Err(format!("{counters:?}")) }
     });
