@@ -97,6 +97,12 @@ def upgrade(image):
         kubectl("rollout", "status", "--namespace", "citius" if "stateful" in name else "kube-system", name)
 
 
+def fetch_token():
+    Path("token").write_text(
+        kubectl("get", "--namespace=citius", "secret/citius-token", "--output=go-template={{base64decode .data.token}}")
+    )
+
+
 def options_of(bucket):
     return {
         "aws_endpoint": bucket.endpoint,
@@ -136,9 +142,7 @@ def install(root, lake):
     }
     Path("values.yaml").write_text(yaml.dump(values))
     upgrade(cluster.IMAGE)
-    Path("token").write_text(
-        kubectl("get", "--namespace=citius", "secret/citius-token", "--output=go-template={{base64decode .data.token}}")
-    )
+    fetch_token()
     run("bash", "-ec", examples("volumes", "Users")[0])
     apply("Secret", "lake-keys", stringData=options_of(lake))
     for heading in "A new volume", "A directory or a bucket that exists":

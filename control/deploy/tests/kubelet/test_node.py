@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 from commands import examples, run, wait_until
-from installation import NEXT_IMAGE, citius, create_pod, in_pod, installed, kubectl, start_pod, upgrade
+from installation import NEXT_IMAGE, citius, create_pod, fetch_token, in_pod, installed, kubectl, start_pod, upgrade
 
 # The others are for capabilities that the driver does not announce.
 SANITY_TESTS = 28
@@ -143,3 +143,17 @@ def test_pods_go_on_through_an_upgrade_and_kills(fetches):
     assert in_pod("checker", "cat /data/log").split() == closed
     sums = in_pod("checker", f"for name in {' '.join(closed)}; do cksum </data/$name; done")
     assert sums.splitlines() == [in_pod("writer", "cksum </tmp/file")] * len(closed)
+
+
+def test_the_token_is_replaced_as_the_guide_says():
+    start_pod("before", "checkpoints")
+    in_pod("before", "echo kept >/data/token-test")
+    kubectl("delete", "pod", "--all")
+    run("bash", "-ec", examples("kubernetes", "Replace the token")[0])
+    upgrade(NEXT_IMAGE)
+    with pytest.raises(AssertionError, match="the token is not valid for this cluster"):
+        citius("ls", "/")
+    fetch_token()
+    start_pod("after", "checkpoints")
+    assert in_pod("after", "cat /data/token-test; echo new >/data/token-test") == "kept"
+    assert "token-test" in citius("ls", "--recursive", "/volumes")

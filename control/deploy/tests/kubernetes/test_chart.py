@@ -94,7 +94,7 @@ def test_install_creates_the_pods_and_an_upgrade_keeps_the_token(control_plane, 
     values, install = examples("kubernetes", "Install")
     (tmp_path / "citius.yaml").write_text(values)
     (tmp_path / "control").symlink_to(PROJECT / "control")
-    run("bash", "-ec", install)
+    assert "WARNING: Kubernetes v1.34" in run("bash", "-ec", install), "it has zones only with a feature gate"
     pods = [f"pod/citius-{role}-{ordinal}" for role in ["master", "worker"] for ordinal in range(3)]
     wait_until(lambda: get("pods", "--output", "name").split() == pods)
     assert get(pods[3], "--output", "jsonpath={.status.qosClass}") == "Guaranteed"
