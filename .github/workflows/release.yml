@@ -1,4 +1,4 @@
-# Runs ci/release for a tag such as v0.1.0, and attaches the files to a draft release, which a maintainer then publishes.
+# Runs ci/release for a tag such as v0.2.0, and attaches the files to a draft release, which a maintainer then publishes.
 name: Release
 
 on:

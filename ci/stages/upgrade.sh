@@ -1,8 +1,7 @@
 # Build the previous release, upgrade a cluster from it process by process, and run its clients on the current servers.
 
 # Clusters are upgraded from this commit, and its clients must work with the current servers.
-# Until 0.2.0, a change of formats moves it to the commit that made the change, named by its subject.
-previous_release='HEAD^{/^Erase deleted content from disks}'
+previous_release='HEAD^{/^Write the changelog of 0.2.0}'
 
 needs() {
     need_nextest
