@@ -142,7 +142,8 @@ fn secrets_on_the_wire(settings: &[(&'static str, &'static str)], scheme: &str) 
     }
 
     let packets = capture.finish();
-    let secrets = [("token", &token[..]), ("key", key), ("path", PATH), ("content", LINE), ("frames", "CTIU\x0b")];
+    let frame = format!("CTIU{}", char::from(citius_client::raw::wire::PROTOCOL_VERSION));
+    let secrets = [("token", &token[..]), ("key", key), ("path", PATH), ("content", LINE), ("frames", &frame)];
     secrets.into_iter().filter(|(_, secret)| packets.contains(secret)).map(|(name, _)| name).collect()
 }
 
