@@ -151,7 +151,7 @@ impl State {
         let own = self.locate_in_mount(top).ok().map(|(mount, path)| (mount.id, path));
         let below = self.mounts().filter(|mount| mount.path != *top && mount.path.is_under(top));
         for (mount, path) in Vec::from_iter(own.into_iter().chain(below.map(|mount| (mount.id, "")))) {
-            self.erase(Erasure::until(now_ms, mount, path, ErasureCause::Freed));
+            self.erase_in_all_mounts(Erasure::until(now_ms, mount, path, ErasureCause::Freed));
         }
     }
 

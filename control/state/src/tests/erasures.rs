@@ -49,6 +49,8 @@ fn a_change_is_erased_in_all_mounts_that_show_its_path() {
         carry_out(&mut fixture, delete(path, true));
         assert_eq!(next_paths(&fixture, done), erased, "{path}");
     }
+    fixture.state.erase_freed(&citius_wire::NamespacePath::parse("/inner/file").unwrap(), 0);
+    assert_eq!(next_paths(&fixture, done), ["dir/file", "file"]);
     fixture.done(Change::MountRemove { path: "/inner".to_owned() });
     assert_eq!(next_paths(&fixture, done), [""], "the files of a removed mount still exist");
 }
