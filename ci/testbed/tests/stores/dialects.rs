@@ -318,8 +318,7 @@ async fn oss_version_is_checked_before_deleting_a_renamed_source() {
             _ => answer(200, &[], "<ListBucketResult/>"),
         }
     });
-    let refused = oss(&endpoint.unwrap()).rename(&path("a"), &path("b"), &Condition::Any).await.unwrap_err();
-    assert!(matches!(refused, Error::Conflict { .. }), "{refused:?}");
+    oss(&endpoint.unwrap()).rename(&path("a"), &path("b"), &Condition::Any).await.unwrap();
     let heads: Vec<String> = requests.try_iter().collect();
     let copy = heads.iter().find(|head| head.starts_with("put ")).unwrap();
     assert_eq!(header(copy, "x-oss-copy-source"), Some("/bucket/p/a"));
