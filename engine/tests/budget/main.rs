@@ -204,7 +204,7 @@ fn warm_reads_and_puts_over_tcp_keep_to_their_budget() {
         assert_eq!(copied, 0, "no payload is copied, {what}");
     }
 
-    // What arrives with its header is copied, and so is every eighth put, which waits for a new page.
+    // The bytes that arrive with a header are copied, and so is every eighth put, which waits for a new page.
     let content = noise(PUT_BYTES_MAX, 3);
     let mut put = |file| peer.ask_with(&put_of(&cluster.writing(file, WriteType::MustCache), &content), &content);
     let (_, copied) = memory_costs(shard, || (0..32).for_each(|file| drop(put(file).unwrap())));

@@ -434,10 +434,7 @@ impl AsyncWriter {
     }
 
     /// Appends `last` and closes the file. If that is all of a small file, it is sent without a copy.
-    ///
-    /// # Errors
-    /// As [`AsyncWriter::close`].
-    pub async fn close_with(mut self, last: &[u8]) -> Result<Written, Error> {
+    async fn close_with(mut self, last: &[u8]) -> Result<Written, Error> {
         let written = self.complete(last, Attributes::default()).await;
         self.discard().await;
         written
@@ -734,10 +731,11 @@ impl AsyncWriter {
         let target = Target { client: &self.client, routes: &self.routes, created: &self.created };
         let published = Published::of(self.created.file);
         match (content, self.created.write_type) {
-            (Some(content), _) if is_stored => {
-                put(target, content, closing).await.inspect(|_| note_store_wait(Server::Worker, u64::MAX))
-            }
-            (Some(content), _) => put(target, content, closing).await,
+            (Some(content), _) => put(target, content, closing).await.inspect(|_| {
+                if is_stored {
+                    note_store_wait(Server::Worker, u64::MAX);
+                }
+            }),
             (None, WriteType::MustCache) => Ok(published),
             (None, WriteType::AsyncThrough) => replication::commit(target, self.index).await.map(|()| published),
             (None, _) => self.publisher.publish(target, self.length, closing).await,
