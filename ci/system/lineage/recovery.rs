@@ -160,6 +160,15 @@ fn reader_is_told_why_a_file_cannot_be_recomputed() {
     let error = failure(&cluster);
     assert!(error.status() == Status::DataLost && error.message().contains("exited with code 1"), "{error}");
     assert!(cluster.master.fails(1, &["rm", "/data/0"]).contains("citius lineage recompute 1"));
+
+    // The list of pending files and the log advised to delete the file.
+    cluster.client.start_persist("/data/out").unwrap();
+    poll("the list and the log have the reason", || {
+        let log = cluster.master.log();
+        let warning = log.lines().find(|line| line.contains("cannot persist a file yet")).unwrap_or_default();
+        let shown = [&cluster.master.text(&["backlog", "ls"]), warning];
+        shown.iter().all(|text| text.contains("citius lineage recompute 1")).then_some(()).ok_or(format!("{shown:?}"))
+    });
 }
 
 #[test]

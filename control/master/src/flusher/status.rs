@@ -1,7 +1,8 @@
 //! Reports the backlog: the pending changes that are due to reach their under-stores, and why some of them fail.
 
 use citius_wire::{
-    BacklogInfo, Failure, NamespacePath, Outcome, PENDING_LISTED_MAX, PendingInfo, PendingKind, SUCCESS_MARKER, Status,
+    BacklogInfo, Failure, FileKey, NamespacePath, Outcome, PENDING_LISTED_MAX, PendingInfo, PendingKind,
+    SUCCESS_MARKER, Status,
 };
 
 use super::Flusher;
@@ -126,21 +127,16 @@ impl Flusher {
     pub(crate) fn list_backlog(&self, top: &NamespacePath) -> Outcome {
         let now_ms = self.leader.now_ms();
         let plan = self.plan.lock();
-        let info = |path: NamespacePath, kind, age_ms, own: Option<&Failures>| {
+        let info = |path: NamespacePath, kind, age_ms, own: Option<Failure>| {
             let mut above = std::iter::successors(Some(path.clone()), NamespacePath::parent);
-            let failures = own.or_else(|| above.find_map(|path| plan.name_failures_of(&path)));
-            PendingInfo {
-                path: path.into_string(),
-                kind,
-                age_ms,
-                failure: failures.map(|failures| failures.last.clone()),
-            }
+            let failure = own.or_else(|| above.find_map(|path| Some(plan.name_failures_of(&path)?.last.clone())));
+            PendingInfo { path: path.into_string(), kind, age_ms, failure }
         };
         let mut all: Vec<_> = self.leader.state(|state| {
             let files = state.files_below(top).filter_map(|file| {
                 let age_ms = state.time_of_day_ms(now_ms).saturating_sub(file.modified_ms);
-                let info =
-                    info(state.path_of(file), PendingKind::Upload(file.length), age_ms, plan.failures_of(file.key));
+                let own = plan.failures_of(file.key).map(|failures| explained(state, file.key, &failures.last));
+                let info = info(state.path_of(file), PendingKind::Upload(file.length), age_ms, own);
                 (info.failure.is_some() || state.backlog().get(file.key).is_some()).then_some(info)
             });
             let names = state.deferred_around(top).map(|(path, deferred)| {
@@ -157,15 +153,21 @@ impl Flusher {
     }
 }
 
+/// The failure of an upload as users see it. Of a lost output of lineage, a worker knows only that its blocks are gone,
+/// and would advise to delete it.
+pub(super) fn explained(state: &State, key: FileKey, failure: &Failure) -> Failure {
+    let lost = state.file(key).filter(|file| state.is_lost(*file));
+    let Some(record) = lost.and_then(|_| state.lineage_of(key)) else { return failure.clone() };
+    let recomputed = || Failure::new(Status::Busy, format!("it is lost, and lineage record {record} recomputes it"));
+    state.recovery_estimate_ms(record).err().unwrap_or_else(recomputed)
+}
+
 /// Builds the error that explains why `file` is not persisted yet. `cause` is the file whose uploads fail: `file`
 /// itself, or one that must be persisted first.
 fn backlog_failure(state: &State, file: WrittenFile, cause: WrittenFile, failures: &Failures) -> Failure {
     let path = state.path_of(cause);
     let last = &failures.last;
-    // A worker only knows that the blocks are gone, and would advise to delete the file.
-    let record = if state.is_lost(cause) { state.lineage_of(cause.key) } else { None };
-    let of_recovery = record.and_then(|id| state.recovery_estimate_ms(id).err());
-    let mut message = format!("cannot persist {path}: {}", of_recovery.as_ref().unwrap_or(last));
+    let mut message = format!("cannot persist {path}: {}", explained(state, cause.key, last));
     if is_obstructed(last) {
         message +=
             &format!("; if something of another program is in its way, `citius mv {path} NEW` moves only the file");

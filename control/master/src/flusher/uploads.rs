@@ -8,6 +8,7 @@ use citius_wire::{
 };
 
 use super::Flusher;
+use super::status::explained;
 use crate::failure;
 use crate::namespace::batch_cache::BatchCache;
 use crate::namespace::reading::{CAPABILITY_USER, unpersisted_origin};
@@ -56,7 +57,8 @@ impl Flusher {
         self.leader.propose_all(&commands.collect::<Vec<_>>()).await;
         self.leader.recovery_needed.notify_one();
         for (file, failure) in ended.into_iter().filter_map(|(file, id)| Some((file, failure_of(id)?))) {
-            tracing::warn!(%file, %failure, "cannot persist a file yet; retrying");
+            let shown = self.leader.state(|state| explained(state, file, failure));
+            tracing::warn!(%file, failure = %shown, "cannot persist a file yet; retrying");
             self.plan.lock().record_failure(file, failure.clone(), self.leader.now_ms());
             if self.fail_rename_awaiting(file, failure) || !is_obstructed(failure) && failure.status != Status::NotFound
             {
