@@ -8,7 +8,6 @@ use citius_wire::{Cause, Failure, FileKey, NamespacePath, Properties, Status, TA
 use super::Resolver;
 use super::resolve::{PathEntry, parse_store_path};
 use crate::failure;
-use crate::store_wait::StoreWait;
 
 impl Resolver {
     /// Answers [`StoredMetadata`](citius_wire::ObjectOperation::StoredMetadata). It costs the same requests as
@@ -43,7 +42,6 @@ impl Resolver {
         };
         let store_path = parse_store_path(&resolved.mounted, path)?;
         let failed = |error| failure::of_store("reading the metadata of", &error, path);
-        let _wait = StoreWait::begin();
         let mut metadata = match bucket.metadata(&store_path, &file.token).await {
             Err(StoreError::VersionChanged { .. } | StoreError::NotFound { .. }) => {
                 // Refreshes the metadata cache, so that the next open finds the current version.
