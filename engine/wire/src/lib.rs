@@ -187,7 +187,7 @@ pub use meta::{
     Batch, BatchReply, EntryKind, FileInfo, OPERATIONS_MAX, OpenVersion, Opened, Operation, Outcome, Persistence,
     WRITERS_LISTED_MAX,
 };
-pub use mounts::{MountInfo, without_file_scheme};
+pub use mounts::{MountInfo, store_location, without_file_scheme};
 pub use objects::{
     AccessKey, ENCRYPTION_PROPERTY, Expected, IMPLIED_PROPERTY, ObjectChange, ObjectOperation, ObjectOutcome,
     PART_NUMBER_MAX, PARTS_PROPERTY, Part, Properties, STORAGE_CLASS_PROPERTY, TAG_COUNT_PROPERTY, TAGS_PROPERTY,

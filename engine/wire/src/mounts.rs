@@ -10,6 +10,12 @@ pub fn without_file_scheme(uri: &str) -> &str {
     uri.strip_prefix("file://").or_else(|| uri.strip_prefix("file:")).unwrap_or(uri)
 }
 
+/// The folder of an under-store's URI, or its bucket or server and the prefix. The scheme is left out, because a store may
+/// have several. Two mounts show the same files only where one location begins with the other.
+pub fn store_location(uri: &str) -> &str {
+    uri.split_once("://").map_or_else(|| without_file_scheme(uri), |(_, rest)| rest)
+}
+
 /// The description of a mount that users see. It contains no secrets.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct MountInfo {
@@ -70,7 +76,7 @@ impl MountInfo {
 
     /// The bucket or server that its URI names.
     pub fn bucket(&self) -> Option<&str> {
-        self.uri.split_once("://")?.1.split('/').next().filter(|name| !name.is_empty())
+        store_location(&self.uri).split('/').next().filter(|name| !["", crate::SCRATCH_URI].contains(name))
     }
 
     /// Whether the URIs of both mounts name the same bucket or server.

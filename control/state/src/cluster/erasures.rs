@@ -6,7 +6,7 @@
 use crate::State;
 use crate::changes::intents::Intent;
 use crate::files::WrittenFile;
-use citius_wire::{Erasure, ErasureCause, Erasures, FileKey, MountId, NamespacePath};
+use citius_wire::{Erasure, ErasureCause, Erasures, FileKey, MountId, NamespacePath, store_location};
 use rkyv::{Archive, Deserialize, Serialize};
 use std::collections::{BTreeMap, VecDeque};
 use std::path::Path;
@@ -114,9 +114,9 @@ impl State {
     /// bucket of the same name on another server only costs a fetch. Visits all mounts.
     fn erase_in_all_mounts(&mut self, erasure: Erasure) {
         let Some(own) = self.mounts.by_id.get(&erasure.mount) else { return };
-        let stored = own.location().join(&erasure.path);
+        let stored = Path::new(store_location(&own.uri)).join(&erasure.path);
         let in_other = self.mounts().filter(|other| other.id != own.id).filter_map(|other| {
-            let top = other.location();
+            let top = Path::new(store_location(&other.uri));
             let path = if top.starts_with(&stored) { Path::new("") } else { stored.strip_prefix(top).ok()? };
             Some(Erasure { mount: other.id, path: path.to_str()?.to_owned(), ..erasure })
         });

@@ -1,11 +1,8 @@
 //! Mounts: under-stores at paths of the namespace. Ids are never reused.
 
 use crate::command::MountOptions;
-use citius_wire::{
-    FALLBACK_OPTION, MountId, NamespacePath, SCRATCH_SIZE_OPTION, SCRATCH_URI, units, without_file_scheme,
-};
+use citius_wire::{FALLBACK_OPTION, MountId, NamespacePath, SCRATCH_SIZE_OPTION, SCRATCH_URI, units};
 use std::collections::BTreeMap;
-use std::path::Path;
 
 /// Limit for mounts.
 pub const MOUNTS_MAX: usize = 4096;
@@ -53,11 +50,6 @@ impl Mount {
     /// Whether it is a scratch directory.
     pub fn is_scratch(&self) -> bool {
         self.uri == SCRATCH_URI
-    }
-
-    /// Its folder, or its bucket or server and the prefix. The scheme is left out, because a store may have several.
-    pub(crate) fn location(&self) -> &Path {
-        Path::new(self.uri.split_once("://").map_or_else(|| without_file_scheme(&self.uri), |(_, rest)| rest))
     }
 
     /// The size of a scratch directory. No other mount has this option.
