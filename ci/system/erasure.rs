@@ -27,21 +27,31 @@ fn secret(name: &str) -> Vec<u8> {
     format!("secret:{name};").repeat(2000).into_bytes()
 }
 
+fn tier_flag(disk: &TempDir) -> String {
+    format!("--tier=ssd={}:1GiB", disk.path().display())
+}
+
 impl Rig {
     /// Each of the objects `names` has the secret of its name, and is on the disk tier only.
     fn new(test: &str, names: &[&str]) -> Self {
-        let (bucket, disk, ports) = (Prefix::new(test), tempfile::tempdir().unwrap(), Ports::<1>::take().unwrap());
+        let disk = tempfile::tempdir().unwrap();
+        let rig = Self::in_memory(test, names, &[&tier_flag(&disk)], disk);
+        rig.push_to_disk();
+        rig.wait_for(names);
+        rig
+    }
+
+    fn in_memory(test: &str, names: &[&str], flags: &[&str], disk: TempDir) -> Self {
+        let (bucket, ports) = (Prefix::new(test), Ports::<1>::take().unwrap());
         bucket.put_all(names.iter().map(|name| ((*name).to_owned(), secret(name))));
         let store = Store::refusing();
         let master = Process::start(&["master", "--listen", &format!("127.0.0.1:{}", ports[0]), &store.mount()]);
         bucket.mount_at(&master, "/lake", "30s");
-        let tier = format!("--tier=ssd={}:1GiB", disk.path().display());
-        let worker = worker_with(&master, None, &["--memory", "64MiB", "--eviction=lru", "--keep-memory=1m", &tier]);
+        let flags = [&["--memory", "64MiB", "--eviction=lru", "--keep-memory=1m"], flags].concat();
+        let worker = worker_with(&master, None, &flags);
         let client = master.client_with(Config { local: Local::Never, ..Config::default() });
         let rig = Self { worker, master, client, bucket, disk, _parts: (store, ports) };
         names.iter().for_each(|name| rig.read(name, name));
-        rig.push_to_disk();
-        rig.wait_for(names);
         rig
     }
 
@@ -147,6 +157,19 @@ fn a_stopped_worker_erases_at_its_next_start_even_under_another_leader() {
     // The memory that the worker has taken over must not bring anything back.
     rig.push_to_disk();
     rig.wait_for(&["kept", "new"]);
+}
+
+#[test]
+fn the_kept_memory_of_a_worker_without_disks_brings_nothing_back() {
+    let mut rig = Rig::in_memory("erased-kept", &["deleted", "kept"], &[], tempfile::tempdir().unwrap());
+    rig.worker.kill();
+    rig.master.run(&["rm", "/lake/deleted"]);
+    rig.worker.add_flag(&tier_flag(&rig.disk));
+    rig.worker.restart();
+    // Only the kept memory can bring this content to the disk.
+    rig.bucket.put("kept", secret("foreign"));
+    rig.push_to_disk();
+    rig.wait_for(&["kept"]);
 }
 
 #[test]

@@ -52,6 +52,7 @@ impl HostedAgent {
         let memory_bytes = member.weight * PAGE_BYTES as u64;
         let worker_state = SharedWorkerState::new(WorkerStateConfig {
             cache: SharedCache::open(&[], Eviction::default(), &NextTier, memory_bytes, member.weight)?,
+            keeper: std::sync::Weak::new(),
             registration: Register { member, backing: String::new(), memory_bytes },
             master,
             cluster: None,

@@ -222,6 +222,7 @@ impl Worker {
             token: config.token.clone(),
             shards: Box::new(Inboxes(shards.clone())),
             cache: Arc::clone(&cache),
+            keeper: keeper.as_ref().map(Arc::downgrade).unwrap_or_default(),
             under_stores: config.under_stores,
             runtime: Handle::current(),
             network: &citius_rpc::Tokio,
@@ -372,12 +373,14 @@ async fn take_over(
     let keeper = Arc::clone(&takeover.keeper);
     let count = shards.len() as u16;
     let worker = worker_state.worker;
+    let last_erasure = worker_state.cache.last_erasure();
     let divide = move || {
         let member = view.ring.member(worker);
         let shard_of = |label: &Label| member.map_or(0, |member| member.shard_of(label.place, label.block.index));
-        takeover.divide(view.cluster_digest(), &grant, count, shard_of)
+        takeover.divide(view.cluster_digest(), last_erasure, &grant, count, shard_of)
     };
     let (mut shares, joined_pages) = tokio::task::spawn_blocking(divide).await.unwrap_or_default();
+    worker_state.cache.resume_erasures(keeper.erased_until());
     if !worker_state.cache.reserve_kept(u64::from(joined_pages) * PAGE_BYTES as u64).await {
         shares.iter_mut().for_each(|share| share.parts.clear());
     }

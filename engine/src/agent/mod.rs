@@ -41,6 +41,7 @@ use crate::cache::{Cache, Event, FilePath};
 use crate::error::{Error, Result};
 use crate::index::verify_sectors;
 use crate::shard::{SharedCache, keeps_blocks};
+use crate::warm_restart::Keeper;
 use bytes::Bytes;
 use citius_rpc::Runtime;
 use citius_understore::{Registry, UnderStore};
@@ -58,8 +59,8 @@ use publication::SharedSyncs;
 use round_robin::RoundRobin;
 use std::collections::HashMap;
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
@@ -86,6 +87,7 @@ pub(crate) struct SharedWorkerState {
     pub(crate) headers: Arc<HeaderCache>,
     shared_syncs: SharedSyncs,
     pub(crate) cache: Arc<SharedCache>,
+    keeper: Weak<Keeper>,
     pub(crate) journal: Box<dyn JournaledBlocks>,
     /// The folder for spilled blocks. It is created with the first.
     pub(crate) spill_dir: PathBuf,
@@ -132,6 +134,7 @@ pub(crate) struct WorkerStateConfig {
     pub(crate) token: Token,
     pub(crate) shards: Box<dyn Shards>,
     pub(crate) cache: Arc<SharedCache>,
+    pub(crate) keeper: Weak<Keeper>,
     pub(crate) under_stores: Registry,
     pub(crate) runtime: Handle,
     /// Connects to masters and other workers.
@@ -152,6 +155,7 @@ impl SharedWorkerState {
             headers: Arc::new(HeaderCache::new(config.registration.memory_bytes)),
             shared_syncs: SharedSyncs::default(),
             cache: config.cache,
+            keeper: config.keeper,
             journal: config.journal,
             spill_dir: config.spill_dir,
             has_backlog: Notify::new(),
@@ -217,6 +221,7 @@ impl SharedWorkerState {
     async fn register(&self) -> Result<Duration, Failure> {
         let registered = self.master.call(&self.registration).await?;
         self.clock.adjust(registered.now_ms);
+        self.cache.resume_erasures(registered.last_erasure);
         self.install_view(registered.view);
         Ok(Duration::from_millis(u64::from(registered.heartbeat_ms.max(10))))
     }
@@ -315,6 +320,10 @@ impl SharedWorkerState {
             leaving: is_leaving,
             erased_until,
         };
+        // The shards have also taken the erased blocks out of the catalog by now.
+        if let Some((keeper, done)) = self.keeper.upgrade().zip(erased_until) {
+            keeper.note_erased(done);
+        }
         let reply = self.master.call(&heartbeat).await?;
         self.clock.adjust(reply.now_ms);
         // Replies to concurrent heartbeats may arrive out of order. If the master has started to count again, the

@@ -1,7 +1,7 @@
 //! Passes the master's erasures on to the cache, and remembers how far this worker has come.
 //!
-//! Each device has the number of the last erasure in its index, so a worker that starts asks for those that it has
-//! missed.
+//! Each device has the number of the last erasure in its index, and kept memory has it in its catalog. A worker that
+//! starts goes on from the lowest of these and of the number at its registration, so it gets all that it has missed.
 //!
 //! Workers hear of an erasure at different times. So a block from another worker may be one that this worker has erased
 //! already, and the erasures that its source has yet to hear of are repeated for it.
@@ -21,7 +21,7 @@ const RECENT_MAX: usize = 16_384;
 
 pub(super) struct ErasureProgress {
     started: Instant,
-    /// The number of the last erasure that the cache has got. A worker without devices needs none of the past.
+    /// The number of the last erasure that the cache has got. Until the worker registers, it is above all.
     done: AtomicU64,
     /// The erasures up to `done`, without gaps. Locked before the cache, and while `done` advances.
     recent: Mutex<VecDeque<Erasure>>,
@@ -33,12 +33,6 @@ impl ErasureProgress {
     pub(super) fn new() -> Self {
         let (done, restoring) = (AtomicU64::new(u64::MAX), AtomicUsize::new(1));
         Self { started: Instant::now(), done, recent: Mutex::default(), restoring }
-    }
-
-    /// The value of [`citius_wire::Attached::erased_until`].
-    pub(super) fn last_done(&self) -> u64 {
-        let done = self.done.load(Ordering::SeqCst);
-        if done == u64::MAX { 0 } else { done }
     }
 
     /// The clock by which copies are older or newer than an erasure. Unlike the ticks of the cache, it never lags.
@@ -59,20 +53,22 @@ impl SharedCache {
 
     /// The value of [`citius_wire::Heartbeat::erased_until`].
     pub(crate) fn erased_until(&self) -> Option<u64> {
-        let ErasureProgress { done, restoring, .. } = &self.erasures;
-        (restoring.load(Ordering::SeqCst) == 0).then(|| done.load(Ordering::SeqCst))
+        (self.erasures.restoring.load(Ordering::SeqCst) == 0).then(|| self.last_erasure())
     }
 
-    /// Goes on after the last erasure that all devices have seen. A new device has no content, and so has missed none.
-    pub(super) fn resume_erasures(&self) {
-        if self.has_devices() {
-            self.note_erased(self.working_devices().filter_map(|device| device.erased_until).min().unwrap_or(0));
-        }
+    /// The value of [`citius_wire::Attached::erased_until`].
+    pub(crate) fn last_erasure(&self) -> u64 {
+        self.erasures.done.load(Ordering::SeqCst)
     }
 
-    fn note_erased(&self, until: u64) {
-        self.erasures.done.store(until, Ordering::SeqCst);
-        self.working_devices().for_each(|device| device.submit(Job::ErasedUntil(until)));
+    /// Asks for the erasures after `done`, too. Call it before the cache gets content that they may cover.
+    pub(crate) fn resume_erasures(&self, done: u64) {
+        self.erasures.done.fetch_min(done, Ordering::SeqCst);
+        self.record_last_erasure();
+    }
+
+    fn record_last_erasure(&self) {
+        self.working_devices().for_each(|device| device.submit(Job::ErasedUntil(self.last_erasure())));
     }
 
     /// Carries out erasures. `master_ms` is the time of the log at which the master has sent them.
@@ -80,7 +76,7 @@ impl SharedCache {
         let Erasures { mut list, until, intact_mounts, .. } = erasures;
         let before = until - list.len() as u64;
         let mut recent = self.erasures.recent.lock();
-        if before != self.erasures.last_done() {
+        if before != self.last_erasure() {
             recent.clear();
         }
         recent.extend(list.iter().cloned());
@@ -96,14 +92,15 @@ impl SharedCache {
             let until_ms = now_ms.saturating_sub(master_ms.saturating_sub(erasure.cached_until_ms));
             Event::Erased { erasure: Box::new(erasure), number: before + nth, until_ms }
         }));
-        self.note_erased(until);
+        self.erasures.done.store(until, Ordering::SeqCst);
+        self.record_last_erasure();
     }
 
     /// Call it before bytes from another worker become valid. That worker has carried out the erasures up to `source_done`.
     pub(crate) fn note_copied(self: &Arc<Self>, claims: &Claims, offset: u64, source_done: u64) {
         let Claims { file, mount, ref path, block_bytes, .. } = *claims;
         let recent = self.erasures.recent.lock();
-        let missed = self.erasures.last_done().saturating_sub(source_done) as usize;
+        let missed = self.last_erasure().saturating_sub(source_done) as usize;
         let unknown = (missed > recent.len()).then(|| Erasure::until(0, mount, path, ErasureCause::Removed));
         let covers = |erasure: &&Erasure| erasure.mount == mount && is_at_or_below(path, &erasure.path);
         let repeated = recent.iter().rev().take(missed).chain(&unknown).filter(covers).map(|erasure| Event::Erased {

@@ -199,7 +199,7 @@ impl Shard {
     }
 
     pub(crate) fn erased_until(&self) -> u64 {
-        self.cache.shared.erasures.last_done()
+        self.cache.shared.last_erasure()
     }
 
     pub(super) fn is_in_a_tier(self: &Rc<Self>, file: &AttachedFile, wanted: &BlockRange) -> bool {

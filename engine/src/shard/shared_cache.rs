@@ -198,7 +198,9 @@ impl SharedCache {
                 }
             }
         }
-        self.resume_erasures();
+        // A new device has no content, and so has missed none.
+        let seen = self.working_devices().filter_map(|device| device.erased_until);
+        self.resume_erasures(seen.min().unwrap_or(u64::MAX));
         for (device, Record { file, block, mount, path }) in found {
             let mut state = self.lock();
             let id = EntryId(self.next_number());

@@ -2,7 +2,7 @@
 //! shards write through a mapping. So it costs no system call, and is up to date whenever the worker dies.
 //!
 //! ```text
-//! catalog, in 32-bit words:  | cluster id (4) | cell | cell | ... | 0
+//! catalog, in 32-bit words:  | cluster id (4) | last erasure (2) | cell | cell | ... | 0
 //! cell:                      | words of the cell | bytes of the label | CRC32 of the label | label | CRC32 of each sector |
 //! label, in bytes:           | file key (16) | place (8) | memfd (8) | serial (8) | slot | length | block index | mount | path |
 //! ```
@@ -25,11 +25,11 @@ use parking_lot::Mutex;
 use std::io;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
-use std::sync::atomic::AtomicU32;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release, SeqCst};
+use std::sync::atomic::{AtomicU32, AtomicU64};
 
 const WORD_BYTES: usize = 4;
-const CLUSTER_WORDS: usize = size_of::<ClusterId>() / WORD_BYTES;
+const HEADER_WORDS: usize = (size_of::<ClusterId>() + size_of::<u64>()) / WORD_BYTES;
 // Positions within a cell.
 const CELL_WORDS: usize = 0;
 const LABEL_BYTES: usize = 1;
@@ -77,7 +77,7 @@ impl Catalog {
     pub(super) fn map(memfd: &OwnedFd, bytes_min: u64) -> io::Result<Arc<Self>> {
         let bytes = bytes_min.max(rustix::fs::fstat(memfd)?.st_size as u64).next_multiple_of(WORD_BYTES as u64);
         rustix::fs::ftruncate(memfd, bytes)?;
-        let cells = Mutex::new(FreeCells { by_size: Default::default(), end: CLUSTER_WORDS });
+        let cells = Mutex::new(FreeCells { by_size: Default::default(), end: HEADER_WORDS });
         Ok(Arc::new(Self { mapping: MmapRaw::map_raw(memfd)?, cells }))
     }
 
@@ -87,7 +87,7 @@ impl Catalog {
         let words = self.words();
         let is_same_cluster = load_bytes(words, cluster.0.len()).is_some_and(|stored| stored == cluster.0);
         let mut records = Vec::new();
-        let mut cell = CLUSTER_WORDS;
+        let mut cell = HEADER_WORDS;
         loop {
             let size = words[cell + CELL_WORDS].load(Relaxed) as usize;
             if !size.is_power_of_two() || size <= LABEL || cell + size >= words.len() {
@@ -142,6 +142,13 @@ impl Catalog {
 
     fn record(self: &Arc<Self>, cell: usize, crcs: &Range<usize>) -> Record {
         Record { catalog: Arc::clone(self), cell, crcs: cell + crcs.start..cell + crcs.end }
+    }
+
+    pub(super) fn erased_until(&self) -> &AtomicU64 {
+        let words = &self.words()[HEADER_WORDS - 2..HEADER_WORDS];
+        debug_assert!(words.as_ptr().cast::<AtomicU64>().is_aligned());
+        // SAFETY: the two words lie 16 bytes after the start of a page, and are accessed only as this atomic.
+        unsafe { &*words.as_ptr().cast() }
     }
 
     fn words(&self) -> &[AtomicU32] {
@@ -261,7 +268,7 @@ mod tests {
     #[test]
     fn golden_cell() {
         let (_, catalog, _records) = three_records();
-        let cell: Vec<_> = catalog.words()[CLUSTER_WORDS..][..20].iter().map(|word| word.load(Relaxed)).collect();
+        let cell: Vec<_> = catalog.words()[HEADER_WORDS..][..20].iter().map(|word| word.load(Relaxed)).collect();
         let key = 0x0101_0101;
         assert_eq!(cell, [32, 59, 0x7107_3ab5, key, key, key, key, 2, 0, 4, 0, 5, 0, 6, 5000, 0, 3, 0x62_2f61, 0, 9]);
     }

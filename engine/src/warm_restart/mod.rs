@@ -35,7 +35,7 @@ use tokio::sync::oneshot;
 
 /// Version of the catalog, the layout of slabs, and the meaning of file keys. Releases with the same one take
 /// over each other's memory.
-const FORMAT: Format = Format(3);
+const FORMAT: Format = Format(4);
 /// The catalog may grow to one part in this many of the memory: enough for files of 4 KiB with paths of 400 bytes.
 const CATALOG_PART: u64 = 8;
 
@@ -120,6 +120,15 @@ impl Keeper {
     /// See [`Catalog::add`].
     pub(crate) fn record(&self, label: &Label) -> Option<Record> {
         self.catalog.add(label)
+    }
+
+    /// The number of the last erasure whose blocks have left the catalog.
+    pub(crate) fn erased_until(&self) -> u64 {
+        self.catalog.erased_until().load(Ordering::Acquire)
+    }
+
+    pub(crate) fn note_erased(&self, until: u64) {
+        self.catalog.erased_until().store(until, Ordering::Release);
     }
 
     /// The memory that the keeper holds after all earlier requests; `None` if nothing.

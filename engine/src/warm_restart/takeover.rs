@@ -32,16 +32,20 @@ impl Takeover {
     }
 
     /// Keeps the newest blocks of `cluster` that fit into `grant`. Blocks while the others are freed. Also returns the
-    /// pages of the joined files, which are in no share.
+    /// pages of the joined files, which are in no share. Without blocks, no erasure up to `last_erasure` was missed.
     pub(crate) fn divide(
         self,
         cluster: ClusterId,
+        last_erasure: u64,
         grant: &Grant,
         shards: u16,
         shard_of: impl Fn(&Label) -> u16,
     ) -> (Vec<ShardShare>, u32) {
         let Self { keeper, memfds } = self;
         let mut records = keeper.catalog.open(cluster);
+        if records.is_empty() {
+            keeper.note_erased(last_erasure);
+        }
         records.sort_unstable_by_key(|(label, _)| Reverse(label.serial));
         keeper.number_next.fetch_max(records.first().map_or(0, |(newest, _)| newest.serial + 1), Ordering::Relaxed);
         let owners = owners(&records, &shard_of);

@@ -307,8 +307,12 @@ fn serve_master(mut stream: TcpStream, state: &Mutex<MasterState>) {
                     let member: Member = head.read::<Register>().unwrap().member;
                     assert_eq!((member.worker, member.incarnation), (WORKER, Incarnation(1)));
                     state.view.ring = Ring { epoch: Epoch(1), members: vec![member] };
-                    let registered =
-                        Registered { view: state.view.clone(), heartbeat_ms: state.heartbeat_ms, now_ms: now_ms() };
+                    let registered = Registered {
+                        view: state.view.clone(),
+                        heartbeat_ms: state.heartbeat_ms,
+                        now_ms: now_ms(),
+                        last_erasure: state.erasures.len() as u64,
+                    };
                     encoder.reply::<Register>(&mut out, id, &Ok(registered));
                 }
                 Kind::Heartbeat if state.view.ring.members.is_empty() => {
@@ -320,6 +324,7 @@ fn serve_master(mut stream: TcpStream, state: &Mutex<MasterState>) {
                     state.tasks.retain(|task| task.number > beat.task_done);
                     let view = (beat.view_version < state.view.version).then(|| Box::new(state.view.clone()));
                     state.erased_until = beat.erased_until.unwrap_or(state.erased_until);
+                    assert!(state.erased_until <= state.erasures.len() as u64, "the worker would skip erasures");
                     let erasures = beat.erased_until.map(|done| Erasures {
                         list: state.erasures.iter().skip(done as usize).cloned().collect(),
                         until: state.erasures.len() as u64,

@@ -33,6 +33,8 @@ pub struct Registered {
     pub heartbeat_ms: u32,
     /// The time of the log, in milliseconds: capabilities expire by it.
     pub now_ms: u64,
+    /// The number of the newest erasure. All later ones may cover what the worker caches from now on.
+    pub last_erasure: u64,
 }
 
 /// All that a worker needs to serve cache misses without asking a master. Its `Debug` output hides the secrets in it.

@@ -34,6 +34,7 @@ impl Cluster {
             view: self.cluster_view(),
             heartbeat_ms: self.leader.config.heartbeat_ms,
             now_ms: self.leader.now_ms(),
+            last_erasure: self.leader.state(State::last_erasure),
         })
     }
 

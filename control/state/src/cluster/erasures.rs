@@ -74,6 +74,11 @@ impl ErasureLog {
 }
 
 impl State {
+    /// The number of the newest erasure; 0 before the first.
+    pub fn last_erasure(&self) -> u64 {
+        self.erasures.last
+    }
+
     /// The erasures that follow the one with the number `done`.
     pub fn erasures_after(&self, done: u64) -> Erasures {
         let log = &self.erasures;

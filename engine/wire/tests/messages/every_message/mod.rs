@@ -207,7 +207,11 @@ fn master_samples(s: &mut Samples) {
     );
     s.answer::<List>("list", Ok(ListPage { entries: vec![file_info(), directory_info()], unnameable: 1 }), &[]);
     s.ask("register", &Register { member: member(1), backing: "hugetlb".into(), memory_bytes: 1 << 30 }, &[]);
-    s.answer::<Register>("register", Ok(Registered { view: view(), heartbeat_ms: 1_000, now_ms: NOW_MS }), &[]);
+    s.answer::<Register>(
+        "register",
+        Ok(Registered { view: view(), heartbeat_ms: 1_000, now_ms: NOW_MS, last_erasure: 5 }),
+        &[],
+    );
     let heartbeat = Heartbeat {
         worker: WorkerId(1),
         incarnation: Incarnation(5),
