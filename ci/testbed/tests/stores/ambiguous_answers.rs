@@ -2,7 +2,7 @@
 //! server does not support a request. Every operation must still happen exactly once.
 
 use std::{
-    collections::{HashMap, HashSet},
+    collections::{BTreeMap, HashMap, HashSet},
     sync::{Arc, Mutex},
 };
 
@@ -42,14 +42,14 @@ enum Quirk {
     ChangesEtags,
     /// Changes the content of copies.
     CorruptsCopies,
-    /// Another writer replaces the source during the copy. Deletions ignore the version.
+    /// Another writer replaces a source named `from` during its copy. Deletions ignore the version.
     SourceReplaced,
     /// Rejects conditional deletions with this status and code.
     RejectsConditionalDelete(u16, &'static str),
 }
 
 /// Objects of seven bytes by path: their content and their etag.
-type Objects = Arc<Mutex<HashMap<String, (&'static str, &'static str)>>>;
+type Objects = Arc<Mutex<BTreeMap<String, (&'static str, &'static str)>>>;
 
 /// A bucket with one object, at `from`.
 fn bucket(quirk: Quirk) -> (Arc<dyn UnderStore>, Objects) {
@@ -80,6 +80,17 @@ fn bucket(quirk: Quirk) -> (Arc<dyn UnderStore>, Objects) {
                         .into_bytes(),
                 };
             }
+            ("get", None) if rest.contains("prefix=dir%2f") => {
+                let listed = objects.iter().filter_map(|(path, (_, etag))| {
+                    let name = path.strip_prefix("/b/dir/")?;
+                    Some(format!("<Contents><Key>dir/{name}</Key><Size>7</Size><ETag>{etag}</ETag></Contents>"))
+                });
+                return answer(
+                    200,
+                    &[],
+                    &format!("<ListBucketResult>{}</ListBucketResult>", String::from_iter(listed)),
+                );
+            }
             ("get", None) if path == "/b" => return answer(200, &[], NOTHING),
             ("put", found) => {
                 if quirk == Quirk::TargetRaced && found.is_none() {
@@ -94,8 +105,10 @@ fn bucket(quirk: Quirk) -> (Arc<dyn UnderStore>, Objects) {
                         _ => ("content", ETAG),
                     };
                     objects.insert(path.clone(), copy);
-                    if quirk == Quirk::SourceReplaced {
-                        objects.insert("/b/from".to_owned(), ("another", OTHER));
+                    if quirk == Quirk::SourceReplaced
+                        && let Some(source) = header(&head, "x-amz-copy-source").filter(|key| key.ends_with("from"))
+                    {
+                        objects.insert(format!("/{}", source.trim_start_matches('/')), ("another", OTHER));
                     }
                     answer(200, &[], "<CopyObjectResult/>")
                 }
@@ -150,6 +163,21 @@ async fn rename_happens_once_on_ambiguous_answers() {
     store.rename(&path("from"), &path("to"), &Condition::MustNotExist).await.unwrap();
     assert_eq!(stored.lock().unwrap()["/b/to"].0, "content");
     assert_eq!(stored.lock().unwrap()["/b/from"].0, "another", "the new source was deleted without a copy");
+}
+
+/// Regression: the rename stopped with all files at the target and some at the source, and said that it had changed
+/// nothing. Two files or more are deleted in bulk.
+#[tokio::test(flavor = "multi_thread")]
+async fn rename_of_a_directory_leaves_only_the_file_that_was_rewritten_after_its_copy() {
+    for names in [&["from"][..], &["from", "other"]] {
+        let (store, stored) = bucket(Quirk::SourceReplaced);
+        let object = stored.lock().unwrap().remove("/b/from").unwrap();
+        stored.lock().unwrap().extend(names.iter().map(|name| (format!("/b/dir/{name}"), object)));
+        store.rename(&path("dir"), &path("to"), &Condition::MustNotExist).await.unwrap();
+        let left = Vec::from_iter(stored.lock().unwrap().iter().map(|(path, (content, _))| (path.clone(), *content)));
+        let moved = names.iter().map(|name| (format!("/b/to/{name}"), "content"));
+        assert_eq!(left, Vec::from_iter([("/b/dir/from".to_owned(), "another")].into_iter().chain(moved)));
+    }
 }
 
 /// Regression: each of these failures ended a write after all its bytes had been sent: a part that arrived too slowly,

@@ -217,14 +217,15 @@ impl Inner {
         self.copy(&from_key, source, &to_key, &replaced.map_or(Condition::MustNotExist, Condition::Replaces)).await
     }
 
-    /// Deletes the source of a rename, but only the version that was copied. A newer one belongs to another writer,
-    /// who counts as having written after the rename. That is no error, because the target is replaced already.
+    /// Deletes the version that a rename has copied. Returns `false` if the key has a newer one, whose writer counts as
+    /// having written after the rename. That is no error, because the target has changed already.
+    async fn delete_copied_version(&self, key: &str, version: &str) -> Result<bool> {
+        false_on_conflict(self.protocol.delete(key, Some(version)).await.map(|()| true))
+    }
+
     async fn delete_source(&self, from: &StorePath, source: &Object, to: &StorePath) -> Result<()> {
         let from_key = self.object_key(from)?;
-        match self.protocol.delete(&from_key, Some(&source.version)).await {
-            Ok(()) | Err(Error::Conflict { .. }) => {}
-            Err(error) => return Err(error),
-        }
+        self.delete_copied_version(&from_key, &source.version).await?;
         self.copies.forget(&self.object_key(to)?);
         self.restore_marker(&from_key).await
     }
@@ -333,7 +334,7 @@ impl Inner {
         moved.extend(self.copy_all(&from_key, &copied_last, condition).await?);
         self.delete_markers_beside(&from_key).await?;
         deletions.extend(self.unmarked_prefixes(&from_key, deletions.iter().map(|(key, _)| key)));
-        self.delete_copied(deletions).await?;
+        is_emptied &= self.delete_copied(deletions).await?;
         if is_emptied {
             self.delete_marker_without_slash(&from_key).await?;
         }
@@ -423,21 +424,23 @@ impl Inner {
     }
 
     /// Deletes the source objects of a directory rename, each only if it still has the version that was copied.
-    /// Directory markers have no version in `keys`, and are deleted last, unconditionally.
-    async fn delete_copied(&self, keys: Vec<(String, Option<String>)>) -> Result<()> {
+    /// Directory markers have no version in `keys`, and are deleted last, unconditionally. Returns whether all
+    /// objects are gone.
+    async fn delete_copied(&self, keys: Vec<(String, Option<String>)>) -> Result<bool> {
         let (markers, objects): (Vec<_>, Vec<_>) = keys.into_iter().partition(|(key, _)| key.ends_with('/'));
         let objects: Vec<_> = objects.into_iter().filter_map(|(key, version)| Some((key, version?))).collect();
         let mut single = Vec::new();
         for batch in objects.chunks(self.protocol.rules().delete_keys_max.max(1)) {
             let is_bulk = batch.len() > 1 && batch.iter().all(|(key, _)| key.chars().all(is_valid_in_xml));
-            if !is_bulk || !self.protocol.try_delete_all(batch).await? {
+            if !is_bulk || !false_on_conflict(self.protocol.try_delete_all(batch).await)? {
                 single.extend_from_slice(batch);
             }
         }
         let deletes =
-            single.into_iter().map(|(key, version)| async move { self.protocol.delete(&key, Some(&version)).await });
-        run_all(|| self.traffic.concurrency_limit(), deletes).await?;
-        self.delete_markers(markers).await
+            single.into_iter().map(|(key, version)| async move { self.delete_copied_version(&key, &version).await });
+        let deleted = run_all(|| self.traffic.concurrency_limit(), deletes).await?;
+        self.delete_markers(markers).await?;
+        Ok(!deleted.contains(&false))
     }
 
     /// Returns the keys of the markers that the directories of `keys` lack, from `dir_key` down, if the store would go on
@@ -585,4 +588,8 @@ async fn run_all<T>(
 /// Whether XML can contain a character and return it unchanged.
 fn is_valid_in_xml(character: char) -> bool {
     !character.is_control() && !matches!(character, '\u{fffe}' | '\u{ffff}')
+}
+
+fn false_on_conflict(result: Result<bool>) -> Result<bool> {
+    if matches!(result, Err(Error::Conflict { .. })) { Ok(false) } else { result }
 }
