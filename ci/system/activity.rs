@@ -111,3 +111,22 @@ fn histograms_count_each_call_once_under_its_interface() {
         }
     });
 }
+
+/// Any client can report a stuck queue, and the report names files.
+#[test]
+fn a_stuck_queue_concerns_only_its_user_and_superusers() {
+    use citius_client::raw::wire::{Failure, Operation, Poll, Report, Status, StuckQueue};
+
+    let team = Team::start(&[]);
+    let (ada, bo) = (team.client("ada"), team.client("bo"));
+    let stuck = StuckQueue { top: "/data/secret".into(), changes: 2, failure: Failure::new(Status::NoSpace, "full") };
+    let report = Report { stuck_queues: Some(vec![stuck]), ..Report::default() };
+    let told = |client: &citius_client::Client| {
+        ada.batch(vec![Operation::Poll(Poll { report: report.clone(), ..Poll::default() }.into())]).remove(0).unwrap();
+        let backlog = client.batch(vec![Operation::Backlog { path: "/data".into(), until_ms: 0 }]).remove(0).unwrap();
+        let warnings = client.cluster().unwrap().warnings.concat();
+        assert!(warnings.contains("write-back queue"), "{warnings}");
+        [format!("{backlog:?}"), warnings].map(|text| text.contains("/data/secret"))
+    };
+    assert_eq!([&ada, &team.admin, &bo].map(told), [[true; 2], [true; 2], [false; 2]]);
+}

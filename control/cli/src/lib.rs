@@ -79,7 +79,7 @@ fn run() -> ExitCode {
         (Command::Worker(args), _) => serve::run_worker(&cli.global, args, settings),
         (Command::Playground(args), Some((_, matches))) => serve::playground::run(&cli.global, args, matches),
         (Command::Supervise(args), _) => serve::runners::supervise(args),
-        (Command::Umount(args), _) => serve::fuse::run_umount(args),
+        (Command::Umount(args), _) => serve::fuse::run_umount(&cli.global, args),
         (Command::Fuse(args), _) => serve::fuse::run(&cli.global, args, &arguments),
         (Command::FuseServer(args), _) => serve::fuse::run_server(&cli.global, args),
         (Command::Csi(args), _) => serve::csi::run(&cli.global, args),

@@ -23,6 +23,20 @@ pub struct BacklogInfo {
     pub failure: Option<Failure>,
     /// The time of the log in milliseconds; in a [`crate::ClusterInfo`], the leader's wall clock.
     pub now_ms: u64,
+    /// A queue that may have further changes of the path. Only the answer to [`Operation::Backlog`](crate::Operation::Backlog)
+    /// has one. Its failure is `Busy`, and also names the mount.
+    pub stuck_queue: Option<Box<StuckQueue>>,
+}
+
+/// The changes of one under-store that wait in the write-back queue of a POSIX mount, because sending them has failed.
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
+pub struct StuckQueue {
+    /// All of the changes are at or below this path. The empty string stands for the root.
+    pub top: String,
+    /// Their number.
+    pub changes: u64,
+    /// The last error.
+    pub failure: Failure,
 }
 
 /// Limit for the changes in one answer to [`Operation::ListBacklog`](crate::Operation::ListBacklog).

@@ -125,7 +125,8 @@ pub use attributes::{
     OwnAttributes, SYMLINK_MODE, Time, USER_ATTRIBUTE_PREFIX,
 };
 pub use backlog::{
-    BacklogInfo, PENDING_LISTED_MAX, PendingInfo, PendingKind, PersistJob, PersistOrders, PersistReport, conflict_name,
+    BacklogInfo, PENDING_LISTED_MAX, PendingInfo, PendingKind, PersistJob, PersistOrders, PersistReport, StuckQueue,
+    conflict_name,
 };
 pub use cache::{
     CACHE_RULES_MAX, CacheRule, CacheRuleInfo, CacheUsage, DeviceState, DeviceUsage, MEMORY_TIER, PREDICTED_SIZES,

@@ -74,6 +74,8 @@ pub struct Report {
     pub activity: Option<Box<crate::ActivityReport>>,
     /// The requests that it has answered, if it is an S3 endpoint or a POSIX mount.
     pub traffic: Option<Box<crate::InterfaceTraffic>>,
+    /// All stuck queues of a POSIX mount. They are reported every second, and once more when there are none left.
+    pub stuck_queues: Option<Vec<crate::StuckQueue>>,
 }
 
 /// The answer to a [`Poll`].

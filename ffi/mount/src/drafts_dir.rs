@@ -7,10 +7,13 @@
 use citius_client::{AsyncClient, CommitQueue, QUEUE_FILE, QueueEvent, Reach, SpoolSpace};
 use citius_rpc::race;
 use citius_wire::{WriteLeaseId, WriteLeaseStep};
+use std::ffi::OsString;
 use std::fs::{self, File};
 use std::io;
+use std::os::unix::ffi::OsStringExt;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
+use std::sync::mpsc;
 use std::time::Duration;
 
 const PREFIX: &str = "citius-drafts-";
@@ -146,24 +149,41 @@ async fn send_queue(
 /// `dir` must be a canonical path. This call blocks.
 ///
 /// # Errors
-/// If the mount is in use, or its queue cannot be sent; it then stays mounted. If the cluster has refused a change.
-pub fn unmount_safely(dir: &Path) -> io::Result<()> {
-    let mut folder = [0; 4096];
-    let length = rustix::fs::getxattr(dir, "user.citius.drafts", &mut folder).unwrap_or(0);
-    let folder = PathBuf::from(<std::ffi::OsStr as std::os::unix::ffi::OsStrExt>::from_bytes(&folder[..length]));
-    match File::open(dir).and_then(|root| root.sync_all()) {
-        Err(error) if error.kind() != io::ErrorKind::NotConnected => {
-            return Err(io::Error::other(format!("not all of its changes have arrived, as its log tells: {error}")));
-        }
-        _ => crate::mount::unmount_unless_busy(dir)?,
-    }
+/// If the mount is in use, or its queue still fails after `timeout`; it then stays mounted. If the cluster has refused a
+/// change.
+pub fn unmount_safely(dir: &Path, timeout: Duration) -> io::Result<()> {
+    let folder = PathBuf::from(attribute(dir, "user.citius.drafts").unwrap_or_default());
+    sync_mount(dir, timeout)?;
+    crate::mount::unmount_unless_busy(dir)?;
     while DraftsDir::open(folder.clone()).is_ok_and(|drafts| drafts.lock.try_lock().is_err()) {
         std::thread::sleep(CHECK_INTERVAL);
     }
-    if length > 0 && folder.join(QUEUE_FILE).exists() {
+    if !folder.as_os_str().is_empty() && folder.join(QUEUE_FILE).exists() {
         return Err(io::Error::other(format!("it has left changes in {}: mount again to send them", folder.display())));
     }
     Ok(())
+}
+
+/// Syncs in a thread, because an `fsync` has no time limit but that of the mount.
+fn sync_mount(dir: &Path, timeout: Duration) -> io::Result<()> {
+    let (root, (answer, answered)) = (dir.to_owned(), mpsc::channel());
+    std::thread::Builder::new().spawn(move || answer.send(File::open(root).and_then(|root| root.sync_all())))?;
+    loop {
+        let text = match (answered.recv_timeout(timeout), attribute(dir, "user.citius.queue_error")) {
+            (Ok(Ok(())), _) => return Ok(()),
+            (Ok(Err(error)), _) if error.kind() == io::ErrorKind::NotConnected => return Ok(()),
+            (_, Some(cause)) => format!("it cannot send its write-back queue, and keeps trying: {}", cause.display()),
+            (Ok(Err(error)), None) => format!("not all of its changes have arrived, as its log tells: {error}"),
+            (Err(_), None) => continue,
+        };
+        return Err(io::Error::other(text));
+    }
+}
+
+fn attribute(dir: &Path, name: &str) -> Option<OsString> {
+    let mut value = [0; 8192];
+    let length = rustix::fs::getxattr(dir, name, &mut value).ok()?;
+    Some(OsString::from_vec(value[..length].to_vec()))
 }
 
 fn own_folders(spool_dir: &Path) -> impl Iterator<Item = PathBuf> {

@@ -9,6 +9,7 @@ import subprocess
 import time
 
 import pytest
+import servers
 from conftest import folder_cluster, on_a_folder, raises, shell, stopped, wait_until
 from costs import cost_meter
 
@@ -406,3 +407,51 @@ def test_a_queued_file_that_no_journal_has_room_for_goes_to_its_store(directory,
         "large": content,
         "later": b"later",
     }
+
+
+@on_a_folder
+def test_a_stuck_queue_is_reported_with_its_cause_and_persist_cures_it(directory, fuse, tmp_path, monkeypatch):
+    """After the mount had lost its lease, the cluster was called healthy and the files persisted."""
+
+    def refusal(*arguments):
+        command = [small.program, "--quiet", "--timeout=2s", *arguments]
+        failed = subprocess.run(command, capture_output=True, text=True)
+        assert failed.returncode != 0
+        return failed.stderr
+
+    def health():
+        return str(small.json("cluster")["health"])
+
+    # The second cluster changes it.
+    monkeypatch.setenv("CITIUS_HOME", os.environ["CITIUS_HOME"])
+    cure, flags = "persist or delete must-cache files", ["--shards=1", "--hugepage-pool=false"]
+    (folder := tmp_path / "folder").mkdir()
+    with servers.citius_local(tmp_path, 64, *flags, f"--mount=/folder={folder}") as small:
+        small.run("mkdir", directory, f"{directory}/sub", "/folder/elsewhere")
+        (tmp_path / "filler").write_bytes(bytes(4 << 20))
+        for number in range(16):
+            small.run("cp", "--write-type=must-cache", f"file:{tmp_path}/filler", f"/folder/filler-{number}")
+        # A call that waited for the queue would outlast the test.
+        fast = fuse("--write-back", "--timeout=1h", "--spool-dir", tmp_path)
+        written = {name: name for name in ["a", "b", "sub/c"]}
+        for name in written:
+            (fast / name).write_text(name)
+        wait_until(lambda: cure in health())
+        assert f"3 changes at or below {directory} " in health()
+        assert cure in refusal("persist", directory), "while the mount has its lease"
+
+        # The mount would give its lease up only after 20 s.
+        with stopped(fast.server()):
+            assert "does not answer in time" in refusal("persist", fast / "sub")
+            assert small.json("stat", directory), "this waits for the end of the lease"
+        wait_until(lambda: cure in health())
+        assert cure in refusal("persist", directory)
+        assert cure in refusal("persist", fast / "sub")
+        assert cure in refusal("umount", fast.path)
+        small.run("persist", "/folder/elsewhere")
+        subprocess.run(["umount", fast.path], check=True)
+
+        small.run("persist", "/folder")
+        assert files(tmp_path / directory[1:]) == written
+        assert "write-back" not in health() and fast.supervisor.wait() == 0
+        assert "`citius cluster` says why" in (tmp_path / "citius.log").read_text()

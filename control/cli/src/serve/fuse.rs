@@ -92,7 +92,7 @@ async fn when_a_master_answers<T, Attempt: Future<Output = Result<T, CliError>>>
     connect_patiently(Config::default().runtime, Duration::MAX, attempt, is_absence).await
 }
 
-pub(crate) fn run_umount(args: &UmountArgs) -> Result<(), CliError> {
+pub(crate) fn run_umount(global: &GlobalArgs, args: &UmountArgs) -> Result<(), CliError> {
     let dir = resolve(&args.dir)?;
     if !is_mounted(&dir) {
         return Err(CliError::usage(format!(
@@ -100,7 +100,7 @@ pub(crate) fn run_umount(args: &UmountArgs) -> Result<(), CliError> {
             dir.display()
         )));
     }
-    Ok(citius_mount::unmount_safely(&dir)
+    Ok(citius_mount::unmount_safely(&dir, global.timeout)
         .map_err(|error| io::Error::other(format!("cannot finish unmounting {}: {error}", dir.display())))?)
 }
 

@@ -23,6 +23,11 @@ impl<'a> Viewer<'a> {
         self.0.is_none()
     }
 
+    /// Whether a report may show what the clients of this user do.
+    pub(crate) fn sees_all_of(self, name: &str) -> bool {
+        self.0.is_none_or(|user| user.name == name)
+    }
+
     /// Whether a report may show this path to the user. Paths in mounts with `permissions=folder` are hidden, because
     /// checking their permissions would make the report wait for the file system.
     pub(crate) fn sees(self, state: &State, path: &NamespacePath) -> bool {

@@ -21,7 +21,7 @@ use crate::stores::table::{HOME_ROOT, Mounted};
 /// The most files that a status request checks for data loss. The number is limited because the state is locked during
 /// the check. A sample of this size very likely has blocks on every worker, so it reveals the loss of any worker.
 const LOST_SEARCH_FILES_MAX: usize = 16_384;
-/// Limit for the mounts or S3 access keys that one warning names.
+/// Limit for the mounts or S3 access keys that one warning names, and for the warnings about write-back queues.
 const NAMED_MAX: usize = 8;
 
 impl Cluster {
@@ -147,6 +147,8 @@ impl Cluster {
                 .push(format!("retrying {} of the files in the backlog; last error: {failure}; test their mount with `citius mount check --write PATH`", backlog.failing_files));
         }
         warnings.extend(self.writer_warnings(workers));
+        let now_ms = self.leader.now_ms();
+        warnings.extend(self.interfaces.lock().queue_warnings(viewer, now_ms).take(NAMED_MAX));
         warnings.extend(self.masters.clock_warnings());
         if viewer.is_superuser() {
             warnings.extend(self.leader.state(open_warnings));

@@ -36,7 +36,7 @@ impl Flusher {
         until_ms: u64,
         scope: BacklogScope,
         viewer: Viewer<'_>,
-    ) -> Result<Outcome, Failure> {
+    ) -> Result<Box<BacklogInfo>, Failure> {
         let path = NamespacePath::parse(path)?;
         // The client's earlier `Persist` request has cancelled the delays before these uploads. Cancel them here too,
         // because the leader may have changed since, and the cancellation is not replicated.
@@ -48,7 +48,7 @@ impl Flusher {
             }
             self.check_no_conflict(&path, viewer)?;
         }
-        Ok(Outcome::Backlog(Box::new(info)))
+        Ok(Box::new(info))
     }
 
     /// Summarizes the files at and below `path` that were queued for persisting by `until_ms` and are still waiting.

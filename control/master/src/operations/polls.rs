@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use citius_wire::{
     ActivityReport, Claim, NamespacePath, Outcome, Poll, Polled, RECALL_POLL_INTERVAL, RecallPoll, Report, Standing,
+    UserRole,
 };
 use tokio::time::timeout;
 
@@ -42,7 +43,8 @@ impl Service {
         Outcome::Polled(Box::new(polled))
     }
 
-    fn record_report(&self, principal: &Principal, Report { hung_workers, activity, traffic }: &Report) {
+    fn record_report(&self, principal: &Principal, report: &Report) {
+        let Report { hung_workers, activity, traffic, stuck_queues } = report;
         if !hung_workers.is_empty() {
             self.leader.registry.note_passed_by(hung_workers, principal.peer.address, Instant::now());
         }
@@ -50,6 +52,11 @@ impl Service {
         if let Some(growth) = traffic {
             self.cluster.activities.lock().record_latencies(growth.interface.name(), &growth.latencies);
             self.cluster.interfaces.lock().record(principal, growth, self.leader.now_ms());
+        }
+        if let Some(queues) = stuck_queues
+            && principal.user.role >= UserRole::Writer
+        {
+            self.cluster.interfaces.lock().record_stuck(principal, queues, self.leader.now_ms());
         }
     }
 

@@ -2,13 +2,13 @@
 
 use citius_wire::{
     AccessOperation, AccessOutcome, ClientId, Failure, IndexAction, IndexOutcome, NamespacePath, ObjectOperation,
-    ObjectOutcome, Operation, Outcome, WorkersOperation,
+    ObjectOutcome, Operation, Outcome, StuckQueue, WorkersOperation,
 };
 
 use crate::callers::{Links, Principal, Viewer};
 use crate::flusher::status::BacklogScope;
 use crate::service::Service;
-use crate::state::Caller;
+use crate::state::{Caller, WriteLease};
 use crate::stored_attributes::Use;
 
 impl Service {
@@ -31,6 +31,30 @@ impl Service {
             }
             _ => failure,
         })
+    }
+
+    async fn backlog_and_queue(&self, path: &str, until_ms: u64, viewer: Viewer<'_>) -> Result<Outcome, Failure> {
+        // The queue is looked at first, because its changes move into the backlog.
+        let stuck_queue = self.stuck_queue(&NamespacePath::parse(path)?, viewer);
+        let mut backlog = self.flusher.awaited_backlog(path, until_ms, BacklogScope::All, viewer).await?;
+        backlog.stuck_queue = stuck_queue;
+        Ok(Outcome::Backlog(backlog))
+    }
+
+    /// A request for a leased path waits for the queue of the lease's holder, before it waits for anything else.
+    fn wait_reason(&self, caller: Caller, path: &NamespacePath, viewer: Viewer<'_>) -> Result<Outcome, Failure> {
+        let is_of_other = |lease: WriteLease| lease.client != caller.client;
+        match self.stuck_queue(path, viewer) {
+            Some(stuck) if self.leader.state(|state| state.write_leases_around(path.as_str()).any(is_of_other)) => {
+                Err(stuck.failure)
+            }
+            _ => self.resolver.wait_reason(caller, path),
+        }
+    }
+
+    fn stuck_queue(&self, path: &NamespacePath, viewer: Viewer<'_>) -> Option<Box<StuckQueue>> {
+        let now_ms = self.leader.now_ms();
+        self.cluster.interfaces.lock().stuck_queue(path.as_str(), viewer, now_ms)
     }
 
     async fn authorize_and_read(
@@ -120,11 +144,11 @@ impl Service {
                 Ok(Outcome::Checkup(Box::new(self.mounts.check_mount(&path, *may_write).await?)))
             }
             Operation::CacheRules => Ok(Outcome::CacheRules(self.settings.cache_rule_infos())),
-            Operation::Backlog { path, until_ms } => {
-                Box::pin(self.flusher.awaited_backlog(path, *until_ms, BacklogScope::All, viewer)).await
-            }
+            Operation::Backlog { path, until_ms } => Box::pin(self.backlog_and_queue(path, *until_ms, viewer)).await,
             Operation::CommittedBacklog { path, until_ms } => {
-                Box::pin(self.flusher.awaited_backlog(path, *until_ms, BacklogScope::Committed, viewer)).await
+                Box::pin(self.flusher.awaited_backlog(path, *until_ms, BacklogScope::Committed, viewer))
+                    .await
+                    .map(Outcome::Backlog)
             }
             Operation::Writers { path } => {
                 Ok(Outcome::Writers(self.writes.writers(&NamespacePath::parse(path)?).await))
@@ -147,7 +171,7 @@ impl Service {
             Operation::Locks(file) => Ok(Outcome::Locks(Box::new(self.leader.locks(file)))),
             Operation::AwaitBacklog(worker) => Ok(self.flusher.await_urgent_files(*worker).await),
             Operation::ListBacklog { path } => Ok(self.flusher.list_backlog(&NamespacePath::parse(path)?)),
-            Operation::WaitReason { path } => self.resolver.wait_reason(caller, &NamespacePath::parse(path)?),
+            Operation::WaitReason { path } => self.wait_reason(caller, &NamespacePath::parse(path)?, viewer),
             Operation::WallClock { worker, time_ms } => {
                 self.masters.record_worker_clock(*worker, *time_ms);
                 Ok(Outcome::Done)

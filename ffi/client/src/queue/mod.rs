@@ -11,6 +11,7 @@ mod log;
 mod schedule;
 mod sending;
 
+use crate::activity::REPORT_INTERVAL;
 use crate::draft::{Draft, SavedDraft, SpoolHold, SpoolSpace};
 use crate::{AsyncClient, Attributes, Error, FileKey, Status};
 use citius_rpc::{Deadline, race};
@@ -304,6 +305,27 @@ impl CommitQueue {
     /// Sends changes when they are due, and never returns. Cancelling it loses nothing, but only a new queue on the same
     /// folder can go on.
     pub async fn run(&self, report: &(dyn Fn(QueueEvent<'_>) + Sync)) {
+        race(self.keep_sending(report), self.keep_reporting()).await;
+    }
+
+    /// Tells the leader of stuck changes. Nothing else does once the mount has given up its write lease.
+    async fn keep_reporting(&self) {
+        let stuck_queues = || self.inner.lock().schedule.stuck_queues();
+        let mut was_stuck = false;
+        loop {
+            let changed = self.changed.notified();
+            if !was_stuck && stuck_queues().is_empty() {
+                changed.await;
+                continue;
+            }
+            self.client.config().runtime.sleep(REPORT_INTERVAL).await;
+            let stuck = stuck_queues();
+            was_stuck = !stuck.is_empty();
+            self.client.0.session.report(|report| report.stuck_queues = Some(stuck));
+        }
+    }
+
+    async fn keep_sending(&self, report: &(dyn Fn(QueueEvent<'_>) + Sync)) {
         let runtime = self.client.config().runtime;
         let mut runs = FuturesUnordered::new();
         loop {

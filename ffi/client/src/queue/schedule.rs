@@ -7,7 +7,7 @@
 
 use super::{Entry, QueuedChange, QueuedFile};
 use crate::Error;
-use citius_wire::{SUCCESS_MARKER, is_at_or_below, split};
+use citius_wire::{Failure, SUCCESS_MARKER, StuckQueue, is_at_or_below, split};
 use core::iter::successors;
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::time::{Duration, Instant};
@@ -74,6 +74,9 @@ struct StoreQueue {
     run_length: usize,
     phase: Phase,
     failure: Option<(Error, Instant)>,
+    /// The last error, and the number of the last change that it has delayed. The mount may have lost its write lease
+    /// meanwhile, so the store counts as stuck until that change is sent.
+    delay: Option<(Failure, u64)>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -101,6 +104,7 @@ impl Schedule {
             run_length: RUN_CHANGES_MAX,
             phase: Phase::Idle,
             failure: None,
+            delay: None,
         };
         self.stores = tops.into_iter().chain([""]).map(store).collect();
     }
@@ -215,6 +219,17 @@ impl Schedule {
         chosen.filter_map(|(_, store)| store.failure.clone()).min_by_key(|(_, since)| *since)
     }
 
+    pub(super) fn stuck_queues(&self) -> Vec<StuckQueue> {
+        let stuck = |store: &StoreQueue| {
+            let (failure, last) = store.delay.as_ref()?;
+            store.waiting.range(..=last).next()?;
+            let paths = store.waiting.values().map(|(entry, _)| entry.path.as_str());
+            let top = paths.reduce(|top, path| ancestors(top).find(|top| is_at_or_below(path, top)).unwrap_or(""))?;
+            Some(StuckQueue { top: top.to_owned(), changes: store.waiting.len() as u64, failure: failure.clone() })
+        };
+        self.stores.iter().filter_map(stuck).collect()
+    }
+
     /// Begins the runs that are due, and returns the time until the next one is.
     pub(super) fn next_runs(&mut self, now: Instant) -> (Vec<Run>, Option<Duration>) {
         let mut runs = Vec::new();
@@ -231,6 +246,9 @@ impl Schedule {
     /// Ends the run of a store, with the error of its first change that stays in the queue.
     pub(super) fn end_run(&mut self, store: usize, result: Result<(), Error>, has_progressed: bool, now: Instant) {
         let store = &mut self.stores[store];
+        if let Some(error) = result.as_ref().err().or(store.failure.as_ref().map(|(error, _)| error)) {
+            store.delay = Some((Failure::new(error.status(), error.to_string()), self.last));
+        }
         let since = store.failure.take().filter(|_| !has_progressed).map_or(now, |(_, since)| since);
         store.failure = result.err().filter(|_| !store.waiting.is_empty()).map(|error| (error, since));
         (store.phase, store.run_length) = match store.failure {
@@ -381,6 +399,27 @@ mod tests {
         assert!(schedule.awaited("/b/1", Reach::Room).is_empty());
         schedule.hasten(&schedule.awaited("/a/1", Reach::Room));
         assert_eq!(send(&mut schedule, now).concat().len(), RUN_CHANGES_MAX);
+    }
+
+    #[test]
+    fn a_store_is_stuck_until_the_changes_that_a_failure_has_delayed_are_sent() {
+        let now = Instant::now();
+        let mut schedule = queued("f/a/d/1 f/a/d/e/2 f/a/d/e/3", now);
+        let stuck = |schedule: &Schedule| {
+            Vec::from_iter(schedule.stuck_queues().into_iter().map(|queue| (queue.top, queue.changes)))
+        };
+        assert_eq!(stuck(&schedule), []);
+        let failed = schedule.next_runs(now + REST).0.remove(0);
+        schedule.end_run(failed.store, Err(Error::new(Status::NoSpace, "full")), false, now + REST);
+        push(&mut schedule, "f/b/1", now);
+        assert_eq!(stuck(&schedule), [("/a/d".to_owned(), 3)]);
+
+        schedule.remove(&failed.entries[0]);
+        schedule.end_run(failed.store, Ok(()), true, now + REST);
+        assert_eq!(stuck(&schedule), [("/a/d/e".to_owned(), 2)]);
+        send(&mut schedule, now + REST);
+        push(&mut schedule, "f/a/4", now);
+        assert_eq!(stuck(&schedule), []);
     }
 
     #[test]

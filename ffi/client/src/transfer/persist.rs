@@ -4,7 +4,7 @@ use crate::client::AsyncClient;
 use crate::error::Error;
 use crate::namespace::parse_path;
 use citius_rpc::boxed;
-use citius_wire::{BacklogInfo, ExitCode, Operation, Outcome, is_at_or_below, is_temporary_path};
+use citius_wire::{BacklogInfo, ExitCode, Operation, Outcome, Status, is_at_or_below, is_temporary_path};
 use std::time::Duration;
 
 /// The shortest and longest pause between checks for files that still await upload. Within these bounds, the pause is
@@ -38,7 +38,7 @@ impl AsyncClient {
 
     /// Like [`AsyncClient::start_persist`], but then waits until the `must-cache` and `async-through` files at and
     /// below `path` have reached their under-store. It does not wait for files that are closed later, or that are
-    /// deleted or moved away meanwhile.
+    /// deleted or moved away meanwhile. It also waits for a write-back queue that a POSIX mount could not send.
     ///
     /// Waits without a time limit while nothing fails.
     ///
@@ -46,7 +46,7 @@ impl AsyncClient {
     /// `DataLost` or `Corrupt` if a file cannot be read any more. The last upload error if no file is persisted for
     /// [`Config::timeout`](crate::Config::timeout), although the cluster keeps trying. `Conflict` if a file was
     /// persisted under another name because another program wrote its path. That error repeats until the file is
-    /// renamed or deleted.
+    /// renamed or deleted. `TimedOut` if such a queue gets no shorter for that time.
     pub async fn persist(&self, path: &str) -> Result<(), Error> {
         self.persist_with_progress(path, |_| Ok(())).await
     }
@@ -58,10 +58,29 @@ impl AsyncClient {
     pub async fn persist_with_progress(
         &self,
         path: &str,
-        on_progress: impl FnMut(&BacklogInfo) -> Result<(), Error>,
+        mut on_progress: impl FnMut(&BacklogInfo) -> Result<(), Error>,
     ) -> Result<(), Error> {
         let query = |until_ms| Operation::Backlog { path: path.to_owned(), until_ms };
-        self.wait_for_backlog(self.start_persist(path).await?, query, on_progress).await
+        let mut left = self.start_persist(path).await?;
+        let (mut fewest_queued, mut deadline) = (u64::MAX, self.0.deadline());
+        loop {
+            // The backlog goes first, because a stuck queue may need the memory that its files take.
+            let stuck = left.stuck_queue.take();
+            self.wait_for_backlog(left, query, &mut on_progress).await?;
+            let Some(stuck) = stuck else { return Ok(()) };
+            if stuck.changes < fewest_queued {
+                (fewest_queued, deadline) = (stuck.changes, deadline.renewed());
+            }
+            let reason = Error::from(stuck.failure);
+            if deadline
+                .remaining()
+                .is_none_or(|rest| !self.0.config.may_wait(&reason, deadline.allowed().saturating_sub(rest)))
+            {
+                return Err(Error::new(Status::TimedOut, reason.message()));
+            }
+            self.0.config.runtime.sleep(POLL_INTERVAL_MAX).await;
+            left = self.backlog(query(u64::MAX)).await?;
+        }
     }
 
     /// Waits until the output that jobs have committed to a directory is in its under-store. Unlike

@@ -137,7 +137,7 @@ impl Leader {
             match claim {
                 Claim::Write(file) => tracing::info!(%file, "a writer did not renew its lease; its write is aborted"),
                 Claim::Trees(id) => {
-                    tracing::warn!(mount = %id.holder, "a silent mount loses its write lease, so others miss its last changes")
+                    tracing::warn!(mount = %id.holder, "a mount has not renewed its write lease, so others miss its last changes; if it runs and cannot send them, `citius cluster` says why")
                 }
                 Claim::Hold(id) => self.change_scratch(|files, _| files.release(*client, *id)),
                 Claim::Locks(..) | Claim::Close(_) => {}

@@ -578,7 +578,21 @@ fn health_and_backups(s: &mut Samples, info: MasterInfo) {
 
 fn backlog() -> BacklogInfo {
     let failure = Some(Failure::new(Status::UnderStore, "refused"));
-    BacklogInfo { files: 2, bytes: 3, bytes_max: 4, oldest_age_ms: 5, failing_files: 1, failure, now_ms: NOW_MS }
+    let stuck_queue = Some(stuck_queue().into());
+    BacklogInfo {
+        files: 2,
+        bytes: 3,
+        bytes_max: 4,
+        oldest_age_ms: 5,
+        failing_files: 1,
+        failure,
+        now_ms: NOW_MS,
+        stuck_queue,
+    }
+}
+
+fn stuck_queue() -> StuckQueue {
+    StuckQueue { top: "/a".into(), changes: 3, failure: Failure::new(Status::NoSpace, "full") }
 }
 
 fn cluster_info() -> ClusterInfo {

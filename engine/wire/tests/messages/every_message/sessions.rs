@@ -18,7 +18,7 @@ pub(super) fn samples(s: &mut Samples) {
             ],
             released: vec![HoldId(6)],
             can_wait: true,
-            report: Default::default(),
+            report: citius_wire::Report { stuck_queues: Some(vec![super::stuck_queue()]), ..Default::default() },
         })),
     ];
     let report = citius_wire::Report { hung_workers: vec![WorkerId(3)], ..Default::default() };

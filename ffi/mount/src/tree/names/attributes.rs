@@ -268,6 +268,9 @@ impl Vfs {
         if own == "drafts" && id == NodeId::ROOT {
             return Ok(self.config.spool.saved_folder().ok_or(Errno::NODATA)?.as_os_str().as_encoded_bytes().to_vec());
         }
+        if own == "queue_error" && id == NodeId::ROOT {
+            return Ok(self.write_back.queue.failure().ok_or(Errno::NODATA)?.0.to_string().into_bytes());
+        }
         let record = self.nodes.lock().get(id)?.record.clone();
         let number = match own {
             "pinned" => {

@@ -215,8 +215,11 @@ impl Vfs {
     }
 
     /// Whether `path` is a directory with queued changes, so that its node is more current than the master's metadata.
+    /// While the queue fails, the node also stands in without a lease. Otherwise every path through it would time out.
     pub(crate) fn is_ahead_of_master(&self, path: &str) -> bool {
-        self.lease().knows(path, self.lease_time()) && self.write_back.queue.has_changes(path, Reach::Path)
+        let queue = &self.write_back.queue;
+        queue.has_changes(path, Reach::Path)
+            && (queue.failure().is_some() || self.lease().knows(path, self.lease_time()))
     }
 
     /// Adds a change to the write-back queue, and saves it for a server restart. Returns false if the write lease has
