@@ -54,6 +54,7 @@ mod stats;
 mod transfer;
 mod write;
 
+pub use activity::LAST_REPORT_TIMEOUT;
 pub use admin::meter::TrafficMeter;
 pub use blocking::{
     BlockingDraft, Client, File, Listing, QueuedRead, ReadQueue, Walk, WalkEntry, WalkError, Writer, interruptible,

@@ -154,3 +154,13 @@ def test_open_files_outlive_a_restart_of_the_cluster(store, tmp_path, monkeypatc
         with servers.citius_local(tmp_path, 256, *flags, address=address):
             small.close(), large.write(data), large.close()
             assert subprocess.check_output([local.program, "cat", "/small", "/large"]) == b"abc" + data * 2
+
+
+def test_the_last_traffic_of_a_mount_is_counted(cluster, here):
+    def written():
+        return sum(row["written_bytes"] for row in cluster.json("cluster")["interfaces"])
+
+    before = written()
+    (here / "last").write_bytes(bytes(12345))
+    cluster.run("umount", here.path)
+    wait_until(lambda: written() >= before + 12345)

@@ -125,7 +125,8 @@ impl Server {
 
     /// Reports the endpoint's URL to the leader now, instead of with the next periodic report.
     pub async fn announce(&self) {
-        self.endpoint.calls.meter.report(&self.endpoint.calls.client).await;
+        let Calls { client, meter, .. } = &self.endpoint.calls;
+        client.report_now(Some(meter), client.config().timeout).await;
     }
 
     /// Stops accepting requests, and waits for those in progress until `limit` ends.

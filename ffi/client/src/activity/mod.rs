@@ -22,6 +22,8 @@ use std::sync::Arc;
 use std::time::Instant;
 
 pub(crate) const REPORT_INTERVAL: Duration = Duration::from_secs(1);
+/// How long a process that ends should wait for the master to take its last report.
+pub const LAST_REPORT_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// Makes the reports of one client. It outlives the client by one report.
 pub(crate) struct Reporter {
@@ -62,10 +64,10 @@ impl AsyncClient {
         }
     }
 
-    /// Reports the latest calls now, which are otherwise lost if the process ends within a second. Waits only briefly
-    /// for the master, and ignores its errors.
-    pub async fn report_last_calls(&self) {
-        self.0.session.report_now().await;
+    /// Reports the latest calls and the counts of `meter` now, which are otherwise lost if the process ends within a
+    /// second. Waits for the master for at most `timeout`, and ignores its errors.
+    pub async fn report_now(&self, meter: Option<&crate::TrafficMeter>, timeout: Duration) {
+        self.0.session.report_now(meter, timeout).await;
     }
 }
 

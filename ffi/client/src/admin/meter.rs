@@ -6,9 +6,10 @@ use crate::client::AsyncClient;
 use crate::draft::SpoolSpace;
 use crate::mapped::mapping::Touch;
 use crate::mapped::view::ReadBytes;
-use citius_wire::{CallKind, Interface, InterfaceTraffic, Operation, Poll, Report, Usage};
+use citius_wire::{CallKind, Interface, InterfaceTraffic, Usage};
 use core::time::Duration;
 use parking_lot::Mutex;
+use std::sync::Arc;
 
 /// The traffic of one server since its last report.
 pub struct TrafficMeter(Mutex<InterfaceTraffic>, CallLatencies);
@@ -73,25 +74,17 @@ impl TrafficMeter {
         self.0.lock().spool = spool.largest_uses();
     }
 
-    /// Sends the counts to the leader now, and waits for its answer. They are lost if none comes.
-    pub async fn report(&self, client: &AsyncClient) {
-        let poll = Poll { report: Report { traffic: self.take(), ..Report::default() }, ..Poll::default() };
-        drop(client.0.execute(Operation::Poll(Box::new(poll)), client.0.deadline()).await);
-    }
-
-    /// Adds the counts to a poll of the client's session every second, and never returns. Calls `prepare` before each.
-    pub async fn keep_reporting(&self, client: &AsyncClient, prepare: impl Fn()) {
+    /// Has a poll of the client's session take the counts every second, and never returns. Calls `prepare` before each.
+    pub async fn keep_reporting(self: &Arc<Self>, client: &AsyncClient, prepare: impl Fn()) {
         loop {
             client.config().runtime.sleep(REPORT_INTERVAL).await;
             prepare();
-            if let Some(growth) = self.take() {
-                client.0.session.report(|report| report.traffic = Some(growth));
-            }
+            client.0.session.report_traffic(Arc::clone(self));
         }
     }
 
     /// Resets the counts, and returns them unless there is nothing to tell.
-    fn take(&self) -> Option<Box<InterfaceTraffic>> {
+    pub(crate) fn take(&self) -> Option<Box<InterfaceTraffic>> {
         let mut traffic = self.0.lock();
         let next = InterfaceTraffic { urls: traffic.urls.clone(), ..InterfaceTraffic::none(traffic.interface) };
         let growth = InterfaceTraffic { latencies: self.1.take(), ..core::mem::replace(&mut *traffic, next) };

@@ -32,9 +32,9 @@ impl Client {
         wait(AsyncClient::connect(endpoint, config))?.map(Self)
     }
 
-    /// As [`AsyncClient::report_last_calls`], blocking.
+    /// As [`AsyncClient::report_now`], blocking, for a process that is about to end.
     pub fn report_last_calls(&self) {
-        drop(wait(self.0.report_last_calls()));
+        drop(wait(self.0.report_now(None, crate::LAST_REPORT_TIMEOUT)));
     }
 
     /// The same client, for async code.

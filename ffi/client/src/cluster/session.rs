@@ -7,6 +7,7 @@
 
 use super::fallback::Fallback;
 use crate::activity::{REPORT_INTERVAL, Reporter};
+use crate::admin::meter::TrafficMeter;
 use crate::error::Error;
 use crate::namespace::cache::MetadataCache;
 use citius_rpc::{Backoff, Deadline, Masters, Runtime, race};
@@ -30,8 +31,6 @@ const SLEEP_MAX: Duration = Duration::from_secs(1);
 const POLLED_MAX: usize = 10_000;
 /// A poll waits long enough to find the successor of a leader that has gone silent.
 const POLL_TIMEOUT: Duration = Duration::from_secs(4);
-/// How long a process that ends waits for the master to take its last report.
-const LAST_REPORT_TIMEOUT: Duration = Duration::from_millis(200);
 /// The backoff after a failed poll.
 const POLL_BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), RECALL_POLL_INTERVAL);
 
@@ -54,6 +53,8 @@ struct Table {
     /// The holds whose release is still to be sent, and the time to send them.
     released: Option<(Vec<HoldId>, Instant)>,
     reporter: Option<Reporter>,
+    /// The meter whose counts the next poll takes. They add up there while an earlier poll hangs.
+    due_meter: Option<Arc<TrafficMeter>>,
     /// The report for the next poll.
     report: Report,
     task: Task,
@@ -124,12 +125,19 @@ impl Session {
         drop(self.run_by(&mut table, due));
     }
 
-    /// See [`AsyncClient::report_last_calls`](crate::AsyncClient::report_last_calls).
-    pub(crate) async fn report_now(&self) {
+    /// Has the next poll take the counts of a meter, and sends that soon.
+    pub(crate) fn report_traffic(self: &Arc<Self>, meter: Arc<TrafficMeter>) {
+        self.table.lock().due_meter = Some(meter);
+        self.report(|_| ());
+    }
+
+    /// See [`AsyncClient::report_now`](crate::AsyncClient::report_now).
+    pub(crate) async fn report_now(&self, meter: Option<&TrafficMeter>, timeout: Duration) {
         let activity = self.table.lock().reporter.as_mut().and_then(|reporter| self.take_report(reporter, true));
-        if activity.is_some() {
-            let deadline = Deadline::on(self.runtime, LAST_REPORT_TIMEOUT);
-            let batch = batch_of(Poll { report: Report { activity, ..Report::default() }, ..Poll::default() });
+        let report = Report { activity, traffic: meter.and_then(TrafficMeter::take), ..Report::default() };
+        if report != Report::default() {
+            let deadline = Deadline::on(self.runtime, timeout);
+            let batch = batch_of(Poll { report, ..Poll::default() });
             drop(deadline.timeout(self.masters.send_once(&batch, deadline)).await);
         }
     }
@@ -210,7 +218,9 @@ impl Session {
         if released.len() > POLLED_MAX {
             table.released = Some((released.split_off(POLLED_MAX), release_at));
         }
-        let report = Report { activity: self.due_report(&mut table, now), ..core::mem::take(&mut table.report) };
+        let traffic = table.due_meter.take().and_then(|meter| meter.take());
+        let report =
+            Report { activity: self.due_report(&mut table, now), traffic, ..core::mem::take(&mut table.report) };
         if leases.is_none() && claims.is_empty() && released.is_empty() && report == Report::default() {
             let dues = table.rows.values().filter_map(|row| row.due).chain(table.released.iter().map(|(_, at)| *at));
             let dues = dues.chain(table.reporter.iter().map(|reporter| reporter.due));

@@ -1,12 +1,14 @@
-//! Tests a client while the masters of its cluster change.
+//! Tests a client while the masters of its cluster change or are slow.
 
 use crate::async_calls::until;
-use crate::server::TOKEN;
-use citius_client::{AsyncClient, Config, Endpoint};
-use citius_rpc::block_on;
-use citius_wire::{LeaderHint, ServerHandshake, Welcome};
+use crate::server::{InjectedFault, Server, TOKEN};
+use citius_client::{AsyncClient, Config, Endpoint, Local, TrafficMeter};
+use citius_rpc::{block_on, race};
+use citius_wire::{Interface, Kind, LeaderHint, ServerHandshake, Welcome};
 use std::io::Read as _;
 use std::net::{TcpListener, TcpStream};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 const NEW_MASTER: &str = "127.0.0.1:1";
@@ -37,4 +39,21 @@ fn an_idle_client_learns_of_masters_that_join_and_disconnects_when_dropped() {
     drop(client);
     connection.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
     assert_eq!(connection.read(&mut [0]).unwrap(), 0, "the client sends no request");
+}
+
+/// Each second's counts once replaced those that no poll had taken yet.
+#[test]
+fn traffic_is_not_lost_while_a_poll_hangs() {
+    const REQUESTS: u64 = 3;
+    let server = Server::start(1, "elsewhere");
+    let client = crate::connect(&server, crate::config(Local::Never));
+    server.inject(Kind::Batch, [InjectedFault::Delay(Duration::from_secs(REQUESTS))]);
+    let (meter, left) = (Arc::new(TrafficMeter::new(Interface::Fuse, None)), std::cell::Cell::new(REQUESTS));
+    let one_each_second = || {
+        if left.replace(left.get().saturating_sub(1)) > 0 {
+            meter.count_request(false);
+        }
+    };
+    let has_all = || server.state.reported_requests.load(Ordering::Relaxed) == REQUESTS;
+    block_on(race(meter.keep_reporting(client.as_async(), one_each_second), until(client.as_async(), has_all)));
 }

@@ -16,7 +16,7 @@ use super::retries::Retries;
 use crate::accounts::{CommonAccount, HostAccounts};
 use crate::mount::{Callers, Session};
 use crate::tree::{Accounts, Handle, NodeId, Vfs};
-use citius_client::{AsyncClient, NamespacePath, SpoolSpace, TrafficMeter, WriteType};
+use citius_client::{AsyncClient, LAST_REPORT_TIMEOUT, NamespacePath, SpoolSpace, TrafficMeter, WriteType};
 use citius_rpc::{Runtime, System, Watched, block_on, boxed, measure};
 use citius_wire::{BacklogInfo, Interface};
 use core::panic::AssertUnwindSafe;
@@ -97,7 +97,7 @@ pub struct Server {
     /// Keeps invalidations of the kernel's cache in order. A lease recall holds this lock from when it decides to
     /// invalidate a node's attributes until it has notified the kernel.
     pub(crate) recalling: Mutex<()>,
-    pub(crate) meter: TrafficMeter,
+    pub(crate) meter: Arc<TrafficMeter>,
     pub(super) profiler: Profiler,
     calls: Mutex<Calls>,
 }
@@ -246,7 +246,7 @@ impl Server {
             retries,
             recall_turns: Semaphore::new(DIRECTORIES_MAX),
             recalling: Mutex::default(),
-            meter: TrafficMeter::new(Interface::Fuse, None),
+            meter: TrafficMeter::new(Interface::Fuse, None).into(),
             profiler: Profiler::default(),
             calls: Mutex::default(),
         });
@@ -308,13 +308,15 @@ impl Server {
         core::future::pending().await
     }
 
-    /// Waits until this mount's changes have been uploaded to the under-stores, and periodically logs how much is left.
+    /// Ends the work of a mount: reports its last traffic, and waits until its changes have been uploaded to the
+    /// under-stores. Periodically logs how much is left.
     ///
     /// # Errors
     /// If an under-store refuses the changes, or no upload finishes within the client's timeout. The cluster keeps the
     /// changes and goes on trying.
     #[boxed]
     pub async fn wait_for_backlog(&self) -> io::Result<()> {
+        self.client.report_now(Some(&self.meter), LAST_REPORT_TIMEOUT).await;
         let mut reported = Instant::now();
         let report = |left: &BacklogInfo| {
             if left.files > 0 && reported.elapsed() >= PROGRESS_INTERVAL {

@@ -155,6 +155,8 @@ impl State {
                 for (_, activity) in poll.report.activity.iter().flat_map(|report| &report.directories) {
                     self.reported_bytes.fetch_add(activity.read_bytes, Ordering::Relaxed);
                 }
+                self.reported_requests
+                    .fetch_add(poll.report.traffic.as_ref().map_or(0, |traffic| traffic.requests), Ordering::Relaxed);
                 let standing = |claim: &citius_wire::Claim| match claim {
                     citius_wire::Claim::Write(file) => match self.mutate(&Operation::PersistedKey { file: *file }) {
                         Err(failure) if failure.status != Status::FileBusy => citius_wire::Standing::Ended(failure),

@@ -95,6 +95,8 @@ pub(crate) struct State {
     pub(crate) detached: AtomicU64,
     /// The bytes that clients have reported as read.
     pub(crate) reported_bytes: AtomicU64,
+    /// The requests that the meters of interfaces have reported.
+    pub(crate) reported_requests: AtomicU64,
     pub(crate) connections: AtomicU64,
 }
 
