@@ -9,7 +9,7 @@ use super::streaming::End;
 use super::{Draft, Owner, open_if_there};
 use crate::{AsyncWriter, Attributes, CreateOptions, Error, FileKey, Status, WriteTerms, WriteType};
 use citius_rpc::{Runtime, boxed};
-use citius_wire::{Claiming, ClientId, Expected, PUT_BYTES_MAX};
+use citius_wire::{Claiming, ClientId, Expected};
 use std::time::{Duration, Instant};
 
 /// The retry state of one call, and the clock that it is measured by.
@@ -451,8 +451,8 @@ impl Draft {
         // was to create.
         self.writer().await?;
         if self.is_dirty() {
-            // A small new file is sent by the close, straight from the spool.
-            if self.length() > PUT_BYTES_MAX as u64 || self.state.kept() > 0 || self.streamed() > 0 {
+            // The rest of a small file is sent by the close, straight from the spool.
+            if !self.writer.as_ref().is_some_and(|writer| writer.can_put(self.length())) {
                 self.stream_until(End::OfFile).await?;
             }
             let write = self.writer().await?.key();

@@ -684,10 +684,15 @@ impl AsyncWriter {
         Ok(())
     }
 
+    /// Whether the close sends the whole file with a single put, if the file ends at `length`.
+    pub(crate) fn can_put(&self, length: u64) -> bool {
+        self.buffer.len() as u64 == self.length && length <= PUT_BYTES_MAX as u64
+    }
+
     /// Takes the last bytes of the file. Returns its content, which is then not sent yet, if that fits into a single put.
     async fn end_content<'a>(&mut self, last: &'a [u8]) -> Result<Option<Cow<'a, [u8]>>, Error> {
         self.check_failure()?;
-        if self.length == 0 && (1..=PUT_BYTES_MAX).contains(&last.len()) && !self.is_with_workers {
+        if self.length == 0 && !last.is_empty() && !self.is_with_workers && self.can_put(last.len() as u64) {
             self.length = last.len() as u64;
             self.client.count_write(&self.path, Spent::default(), last.len());
             return Ok(Some(last.into()));
@@ -695,8 +700,7 @@ impl AsyncWriter {
         if !last.is_empty() {
             self.append(last).await?;
         }
-        let is_small = self.buffer.len() as u64 == self.length && self.buffer.len() <= PUT_BYTES_MAX;
-        Ok(is_small.then(|| core::mem::take(&mut self.buffer).into()))
+        Ok(self.can_put(self.length).then(|| core::mem::take(&mut self.buffer).into()))
     }
 
     /// Publishes the file, or leaves it with the workers and tells the master. `content` is from `end_content`.
