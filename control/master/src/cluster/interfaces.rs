@@ -1,5 +1,5 @@
-//! The traffic, URLs and stuck queues that S3 endpoints and POSIX mounts report. This module does no I/O, and takes the time as
-//! an argument.
+//! The traffic, URLs and stuck queues that S3 endpoints and POSIX mounts report. This module does no I/O, and takes the
+//! time as an argument.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ use crate::callers::{Principal, Viewer};
 
 /// How long the report of an S3 endpoint or a POSIX mount stays valid. After that, its URLs, its disk usage and its
 /// stuck queues are no longer shown.
-const URL_TIMEOUT_MS: u64 = 5000;
+const REPORT_TIMEOUT_MS: u64 = 5000;
 const SPOOL_HOLDERS_MAX: usize = 4096;
 /// Limits for the stuck queues of all mounts and of one, and for the characters that describe a queue.
 const STUCK_MOUNTS_MAX: usize = 256;
@@ -114,7 +114,7 @@ impl Interfaces {
     /// The stuck queues that were reported recently, each with the user of its mount.
     fn stuck_queues(&self, now_ms: u64) -> impl Iterator<Item = (&str, &StuckQueue)> {
         let mounts = self.stuck_mounts.iter().map(|(_, mount)| mount);
-        let recent = mounts.take_while(move |mount| now_ms < mount.reported_ms + URL_TIMEOUT_MS);
+        let recent = mounts.take_while(move |mount| now_ms < mount.reported_ms + REPORT_TIMEOUT_MS);
         recent.flat_map(|mount| mount.queues.iter().map(|queue| (mount.user.as_str(), queue)))
     }
 
@@ -132,7 +132,7 @@ impl Interfaces {
             .spools
             .iter()
             .map(|(_, report)| report)
-            .take_while(|(_, reported_ms)| now_ms < reported_ms + URL_TIMEOUT_MS);
+            .take_while(|(_, reported_ms)| now_ms < reported_ms + REPORT_TIMEOUT_MS);
         recent.map(|(row, _)| row.clone()).collect()
     }
 
@@ -147,7 +147,7 @@ impl Interfaces {
     }
 
     fn forget_silent(&mut self, now_ms: u64) {
-        self.urls.retain(|_, (_, reported_ms)| now_ms < *reported_ms + URL_TIMEOUT_MS);
+        self.urls.retain(|_, (_, reported_ms)| now_ms < *reported_ms + REPORT_TIMEOUT_MS);
     }
 }
 
