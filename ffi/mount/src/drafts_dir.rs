@@ -9,16 +9,21 @@ use citius_rpc::race;
 use citius_wire::{WriteLeaseId, WriteLeaseStep};
 use std::ffi::OsString;
 use std::fs::{self, File};
-use std::io;
+use std::io::{self, Read as _, Write as _};
 use std::os::unix::ffi::OsStringExt;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::mpsc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 const PREFIX: &str = "citius-drafts-";
 /// The file with the masters that the mount has learnt of. The name of its next version begins in the same way.
 pub(crate) const MASTERS_FILE: &str = "masters";
+/// The file by which a server tells [`unmount_safely`] how it ends. It gets an empty line when the kernel has let go of
+/// the mount, and then perhaps an error.
+const ENDING_FILE: &str = "ending";
+/// An unmount that takes longer says what it waits for.
+const SILENT_WAIT_MAX: Duration = Duration::from_secs(2);
 /// A new mount stops sending the queue of an earlier one when that has failed for this long.
 const FAILING_TIMEOUT: Duration = Duration::from_secs(10);
 const CHECK_INTERVAL: Duration = Duration::from_millis(20);
@@ -42,6 +47,7 @@ impl DraftsDir {
         let path = dir.path.with_file_name(format!("{PREFIX}{}", dir.path.file_name().unwrap_or_default().display()));
         fs::rename(&dir.path, &path)?;
         dir.path = path;
+        File::create(dir.path.join(ENDING_FILE))?;
         Ok(dir)
     }
 
@@ -57,8 +63,14 @@ impl DraftsDir {
 
     /// Whether it has neither drafts nor a queue.
     pub(crate) fn is_empty(&self) -> bool {
-        let is_of_masters = |entry: fs::DirEntry| entry.file_name().to_string_lossy().starts_with(MASTERS_FILE);
-        self.path.read_dir().into_iter().flatten().all(|entry| entry.is_ok_and(is_of_masters))
+        let is_note = |name: OsString| name == ENDING_FILE || name.to_string_lossy().starts_with(MASTERS_FILE);
+        self.path.read_dir().into_iter().flatten().all(|entry| entry.is_ok_and(|entry| is_note(entry.file_name())))
+    }
+
+    /// Adds a line to [`ENDING_FILE`], as far as the spool allows.
+    pub(crate) fn note_ending(&self, line: &str) {
+        let file = File::options().append(true).open(self.path.join(ENDING_FILE));
+        drop(file.and_then(|mut file| writeln!(file, "{line}")));
     }
 
     pub(crate) fn remove(&self) {
@@ -146,22 +158,45 @@ async fn send_queue(
 }
 
 /// Unmounts a mount that no program uses, and waits until the cluster has its changes and its processes have ended.
-/// `dir` must be a canonical path. This call blocks.
+/// `dir` must be a canonical path. This call blocks, and tells `on_wait` why if that takes long.
 ///
 /// # Errors
 /// If the mount is in use, or its queue still fails after `timeout`; it then stays mounted. If the cluster has refused a
-/// change.
-pub fn unmount_safely(dir: &Path, timeout: Duration) -> io::Result<()> {
-    let folder = PathBuf::from(attribute(dir, "user.citius.drafts").unwrap_or_default());
+/// change, or an under-store does not take the backlog. If the mount lives on elsewhere after `timeout`.
+pub fn unmount_safely(dir: &Path, timeout: Duration, on_wait: impl FnOnce(&str)) -> io::Result<()> {
+    let folder = attribute(dir, "user.citius.drafts").map(PathBuf::from);
     sync_mount(dir, timeout)?;
+    // It is opened now, because the mount removes its folder when it ends.
+    let ending = folder.as_ref().map(|folder| File::open(folder.join(ENDING_FILE)));
     crate::mount::unmount_unless_busy(dir)?;
-    while DraftsDir::open(folder.clone()).is_ok_and(|drafts| drafts.lock.try_lock().is_err()) {
-        std::thread::sleep(CHECK_INTERVAL);
+    let Some(folder) = folder else { return Ok(()) };
+    if let Some(Ok(ending)) = ending {
+        wait_for_end(&folder, ending, timeout, on_wait)?;
     }
-    if !folder.as_os_str().is_empty() && folder.join(QUEUE_FILE).exists() {
+    if folder.join(QUEUE_FILE).exists() {
         return Err(io::Error::other(format!("it has left changes in {}: mount again to send them", folder.display())));
     }
     Ok(())
+}
+
+fn wait_for_end(folder: &Path, mut ending: File, timeout: Duration, on_wait: impl FnOnce(&str)) -> io::Result<()> {
+    const ELSEWHERE: &str = "another mount namespace or a bind mount, such as a container's, still has the mount";
+    let (began, mut on_wait, mut lines) = (Instant::now(), Some(on_wait), Vec::new());
+    while DraftsDir::open(folder.to_owned()).is_ok_and(|drafts| drafts.lock.try_lock().is_err()) {
+        ending.read_to_end(&mut lines)?;
+        if lines.is_empty() && began.elapsed() >= timeout.max(SILENT_WAIT_MAX) {
+            return Err(io::Error::other(format!("it is unmounted here, but {ELSEWHERE}")));
+        }
+        if let Some(on_wait) = on_wait.take_if(|_| began.elapsed() >= SILENT_WAIT_MAX) {
+            on_wait(if lines.is_empty() { ELSEWHERE } else { "the mount's changes are not in their under-store yet" });
+        }
+        std::thread::sleep(CHECK_INTERVAL);
+    }
+    ending.read_to_end(&mut lines)?;
+    match String::from_utf8_lossy(&lines).trim() {
+        "" => Ok(()),
+        error => Err(io::Error::other(format!("it is unmounted, but {error}"))),
+    }
 }
 
 /// Syncs in a thread, because an `fsync` has no time limit but that of the mount.

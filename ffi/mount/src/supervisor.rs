@@ -256,7 +256,8 @@ pub async fn serve_supervised(client: AsyncClient, config: ServerConfig) -> io::
     let drafts_dir = PathBuf::from(std::env::var_os(DRAFTS_VARIABLE).unwrap_or_default());
     let session = Session { device, nodes, number: std::env::var(NUMBER_VARIABLE).ok() };
     let server = Server::new(client, config, session, &drafts_dir).await?;
-    let _in_use = DraftsDir::open(drafts_dir);
+    let in_use = DraftsDir::open(drafts_dir);
+    let note_ending = |line: &str| in_use.iter().for_each(|drafts| drafts.note_ending(line));
     let retired = async {
         upgrade.recv().await;
         server.retire().await;
@@ -276,8 +277,9 @@ pub async fn serve_supervised(client: AsyncClient, config: ServerConfig) -> io::
         () = retired => return Ok(()),
         () = stopped => {}
     }
+    note_ending("");
     server.vfs.return_lease().await;
-    server.wait_for_backlog().await
+    server.wait_for_backlog().await.inspect_err(|error| note_ending(&error.to_string()))
 }
 
 /// Whether a server was killed but cannot exit. This happens when one of its threads is blocked in a FUSE notification,

@@ -250,6 +250,21 @@ def test_a_mount_ends_only_when_the_bucket_has_its_backlog(far, later, end):
     assert list(far.files().values()) == DIRECTORIES * FILES * [b"content"]
 
 
+def test_umount_fails_if_the_bucket_refuses_the_backlog(cluster, directory, far, fuse):
+    later = fuse("--write-type=async-through", "--timeout=3s")
+    with open(later / "file", "wb") as file:
+        file.write(b"content")
+        far.refuses.value = 1
+    try:
+        ended = subprocess.run([cluster.program, "umount", later.path], capture_output=True, text=True)
+    finally:
+        far.refuses.value = 0
+    assert ended.returncode != 0 and "unmounted, but not all changes are in their under-store" in ended.stderr
+    assert ended.stderr.startswith("waiting: the mount's changes are not in their under-store yet")
+    cluster.run("persist", directory)
+    assert far.files() == {"file": b"content"}
+
+
 def test_a_temporary_name_is_uploaded_by_its_rename(far, here, there):
     (here / "page.tmp").write_bytes(b"page")
     os.makedirs(here / "7.orbax-checkpoint-tmp/state.orbax-checkpoint-tmp")

@@ -164,3 +164,14 @@ def test_the_last_traffic_of_a_mount_is_counted(cluster, here):
     (here / "last").write_bytes(bytes(12345))
     cluster.run("umount", here.path)
     wait_until(lambda: written() >= before + 12345)
+
+
+def test_umount_says_when_the_mount_lives_on_elsewhere(cluster, here, tmp_path):
+    (bound := tmp_path / "bound").mkdir()
+    subprocess.run(["mount", "--bind", here.path, bound], check=True)
+    try:
+        ended = subprocess.run([cluster.program, "--timeout=1s", "umount", here.path], capture_output=True, text=True)
+    finally:
+        subprocess.run(["umount", bound], check=True)
+    assert ended.returncode != 0 and "unmounted here, but another mount namespace or a bind mount" in ended.stderr
+    assert here.supervisor.wait(TIMEOUT) == 0

@@ -334,7 +334,7 @@ def test_a_stop_waits_for_the_drafts_of_a_server_that_dies_meanwhile(here, store
 @on_a_folder
 def test_no_saved_draft_stays_behind(fuse, tmp_path):
     def saved():
-        return sorted(len(os.listdir(folder)) for folder in tmp_path.glob("citius-drafts-*"))
+        return sorted(len(list(folder.glob("[0-9]*"))) for folder in tmp_path.glob("citius-drafts-*"))
 
     alive, crashed = fuse(f"--spool-dir={tmp_path}"), fuse(f"--spool-dir={tmp_path}")
     with open(alive / "f", "w"):

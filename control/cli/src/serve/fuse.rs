@@ -100,7 +100,12 @@ pub(crate) fn run_umount(global: &GlobalArgs, args: &UmountArgs) -> Result<(), C
             dir.display()
         )));
     }
-    Ok(citius_mount::unmount_safely(&dir, global.timeout)
+    let on_wait = |reason: &str| {
+        if !global.quiet && !global.json {
+            eprint_line!("{}{reason}", WaitObserver::PREFIX);
+        }
+    };
+    Ok(citius_mount::unmount_safely(&dir, global.timeout, on_wait)
         .map_err(|error| io::Error::other(format!("cannot finish unmounting {}: {error}", dir.display())))?)
 }
 
