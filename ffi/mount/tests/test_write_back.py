@@ -3,6 +3,7 @@
 import contextlib
 import errno
 import os
+import re
 import shutil
 import signal
 import subprocess
@@ -447,6 +448,7 @@ def test_a_stuck_queue_is_reported_with_its_cause_and_persist_cures_it(directory
         wait_until(lambda: cure in health())
         assert cure in refusal("persist", directory)
         assert cure in refusal("persist", fast / "sub")
+        assert cure in refusal("persist", f"{directory}/a"), "the cluster has no such file yet"
         assert cure in refusal("umount", fast.path)
         small.run("persist", "/folder/elsewhere")
         subprocess.run(["umount", fast.path], check=True)
@@ -455,3 +457,25 @@ def test_a_stuck_queue_is_reported_with_its_cause_and_persist_cures_it(directory
         assert files(tmp_path / directory[1:]) == written
         assert "write-back" not in health() and fast.supervisor.wait() == 0
         assert "`citius cluster` says why" in (tmp_path / "citius.log").read_text()
+
+
+@on_a_folder
+def test_a_queue_that_waits_for_room_in_the_backlog_counts_as_stuck(directory, fuse, tmp_path, monkeypatch):
+    """It counted only after the mount's timeout, and other clients waited for its lease until then."""
+    # The second cluster changes it.
+    monkeypatch.setenv("CITIUS_HOME", os.environ["CITIUS_HOME"])
+    with folder_cluster(tmp_path, "--backlog-limit=5") as small:
+        small.run("mkdir", directory)
+        # Nothing can be persisted while a file has the name of the staging folder.
+        shutil.rmtree(staging := tmp_path / "folder/.citius-staging", ignore_errors=True)
+        staging.write_text("")
+        small.run("cp", "--write-type=async-through", "file:/etc/passwd", "/folder/filler")
+        fast = fuse("--write-back", "--timeout=1h")
+        (fast / "queued").write_text("queued")
+        wait_until(lambda: re.search("write-back queue.*backlog of /folder is full", str(small.json("cluster"))))
+        refused = subprocess.run([small.program, "--timeout=1s", "umount", fast.path], capture_output=True, text=True)
+        assert refused.returncode != 0 and "backlog of /folder is full" in refused.stderr
+        staging.unlink()
+        small.run("persist", "/folder")
+        small.run("umount", fast.path)
+    assert files(tmp_path / directory[1:]) == {"queued": "queued"}

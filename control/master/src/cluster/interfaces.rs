@@ -78,7 +78,7 @@ impl Interfaces {
                 (if top.is_empty() { "/" } else { &top }, if *changes == 1 { "change" } else { "changes" });
             let text = format!(
                 "the POSIX mount of {user}@{address} has not been able to send {changes} {noun} at or below {path} from its \
-                 write-back queue, and keeps trying; last error: {}",
+                 write-back queue, and keeps trying: {}",
                 printable(&failure.message, STUCK_TEXT_MAX)
             );
             StuckQueue { top, changes: *changes, failure: Failure::new(Status::Busy, text) }

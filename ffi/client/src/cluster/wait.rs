@@ -7,8 +7,10 @@ use crate::error::Error;
 use crate::namespace::path_of;
 use citius_rpc::{Deadline, Fault, Peer, Usage, boxed};
 use citius_wire::{Batch, CountersRequest, Operation, Outcome, Request, Serial, Status};
+use core::cell::Cell;
 use core::fmt;
-use core::future::pending;
+use core::future::{pending, poll_fn};
+use core::pin::pin;
 use core::time::Duration;
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -71,8 +73,31 @@ impl Config {
     /// Reports a wait to [`Config::on_wait`], and returns whether to keep waiting. Code on top of the client can use
     /// this for its own wait loops.
     pub fn may_wait(&self, reason: &Error, waited: Duration) -> bool {
+        if waited >= REPORTED_WAIT_MIN {
+            // A thread that is ending has nobody to tell.
+            let _ = LONG_WAIT.try_with(|wait| wait.set(Some((reason.clone(), waited))));
+        }
         self.on_wait.as_ref().is_none_or(|observer| observer.0(reason, waited))
     }
+}
+
+thread_local! {
+    /// The last long wait that a call on this thread has reported.
+    static LONG_WAIT: Cell<Option<(Error, Duration)>> = const { Cell::new(None) };
+}
+
+/// Runs `work`, and tells `observe` of the long waits of its calls. [`Config::on_wait`] cannot tell whose they are.
+pub(crate) async fn observing_waits<T>(work: impl Future<Output = T>, observe: impl Fn(Error, Duration)) -> T {
+    let mut work = pin!(work);
+    poll_fn(|context| {
+        LONG_WAIT.set(None);
+        let polled = work.as_mut().poll(context);
+        if let Some((reason, waited)) = LONG_WAIT.take() {
+            observe(reason, waited);
+        }
+        polled
+    })
+    .await
 }
 
 /// Monitors a slow request to the master, and finds out why it is slow. The request may be waiting for a path lock, or

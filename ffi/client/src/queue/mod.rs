@@ -204,10 +204,9 @@ impl CommitQueue {
         !self.inner.lock().schedule.awaited(path, reach).is_empty()
     }
 
-    /// The error that has kept changes from being sent for the longest time, and that time.
+    /// The error or the long wait that has kept changes from being sent for the longest time, and that time.
     pub fn failure(&self) -> Option<(Error, Duration)> {
-        let failure = self.inner.lock().schedule.oldest_failure(|_| true);
-        failure.map(|(error, since)| (error, self.client.config().runtime.elapsed(since)))
+        self.inner.lock().schedule.longest_delay(self.client.config().runtime.now())
     }
 
     /// Adds a change, and saves it for a later process. Returns false if it cannot be saved. The caller must keep other

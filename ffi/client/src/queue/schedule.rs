@@ -26,6 +26,9 @@ const RUN_BYTES_MAX: u64 = 256 << 20;
 /// The pause after a failed run is a quarter of the time for which the store has been failing, within these limits.
 const PAUSE_MIN: Duration = Duration::from_millis(10);
 const PAUSE_MAX: Duration = Duration::from_secs(2);
+/// A run that has waited this long for one thing, such as room in the backlog, counts as failing. Its call gives up
+/// only after the mount's timeout, which may be hours.
+const WAIT_MAX: Duration = Duration::from_secs(5);
 
 /// The queued changes that a call on a path must come after.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -74,6 +77,8 @@ struct StoreQueue {
     run_length: usize,
     phase: Phase,
     failure: Option<(Error, Instant)>,
+    /// Why the current run has last waited for longer than [`WAIT_MAX`], and for how long.
+    wait: Option<(Error, Duration)>,
     /// The last error, and the number of the last change that it has delayed. The mount may have lost its write lease
     /// meanwhile, so the store counts as stuck until that change is sent.
     delay: Option<(Failure, u64)>,
@@ -104,6 +109,7 @@ impl Schedule {
             run_length: RUN_CHANGES_MAX,
             phase: Phase::Idle,
             failure: None,
+            wait: None,
             delay: None,
         };
         self.stores = tops.into_iter().chain([""]).map(store).collect();
@@ -219,6 +225,19 @@ impl Schedule {
         chosen.filter_map(|(_, store)| store.failure.clone()).min_by_key(|(_, since)| *since)
     }
 
+    /// The failure or the wait that has kept changes from being sent for the longest time, and that time.
+    pub(super) fn longest_delay(&self, now: Instant) -> Option<(Error, Duration)> {
+        let failure = self.oldest_failure(|_| true).map(|(error, since)| (error, now.saturating_duration_since(since)));
+        self.stores.iter().filter_map(|store| store.wait.clone()).chain(failure).max_by_key(|(_, lasted)| *lasted)
+    }
+
+    pub(super) fn note_wait(&mut self, store: usize, reason: Error, waited: Duration) {
+        if waited >= WAIT_MAX {
+            self.stores[store].delay = Some((Failure::new(reason.status(), reason.to_string()), self.last));
+            self.stores[store].wait = Some((reason, waited));
+        }
+    }
+
     pub(super) fn stuck_queues(&self) -> Vec<StuckQueue> {
         let stuck = |store: &StoreQueue| {
             let (failure, last) = store.delay.as_ref()?;
@@ -249,7 +268,9 @@ impl Schedule {
         if let Some(error) = result.as_ref().err().or(store.failure.as_ref().map(|(error, _)| error)) {
             store.delay = Some((Failure::new(error.status(), error.to_string()), self.last));
         }
-        let since = store.failure.take().filter(|_| !has_progressed).map_or(now, |(_, since)| since);
+        let began_to_wait = store.wait.take().and_then(|(_, waited)| now.checked_sub(waited));
+        let since = store.failure.take().map(|(_, since)| since).or(began_to_wait);
+        let since = since.filter(|_| !has_progressed).unwrap_or(now);
         store.failure = result.err().filter(|_| !store.waiting.is_empty()).map(|error| (error, since));
         (store.phase, store.run_length) = match store.failure {
             None => (Phase::Idle, RUN_CHANGES_MAX.min(2 * store.run_length)),
@@ -420,6 +441,23 @@ mod tests {
         send(&mut schedule, now + REST);
         push(&mut schedule, "f/a/4", now);
         assert_eq!(stuck(&schedule), []);
+    }
+
+    #[test]
+    fn a_long_wait_within_a_run_counts_as_a_failure() {
+        let now = Instant::now();
+        let mut schedule = queued("f/a/1", now);
+        let full = || Error::new(Status::Busy, "full");
+        let lasted = |schedule: &Schedule, now| schedule.longest_delay(now).map(|(_, lasted)| lasted);
+        let (run, later) = (schedule.next_runs(now + REST).0.remove(0), now + 9 * WAIT_MAX);
+        schedule.note_wait(run.store, full(), WAIT_MAX / 2);
+        assert_eq!((lasted(&schedule, later), schedule.stuck_queues().len()), (None, 0));
+
+        schedule.note_wait(run.store, full(), WAIT_MAX);
+        assert_eq!(schedule.stuck_queues().len(), 1);
+        assert_eq!(lasted(&schedule, later), Some(WAIT_MAX), "the run may have gone on since");
+        schedule.end_run(run.store, Err(full()), false, later);
+        assert_eq!(lasted(&schedule, later + WAIT_MAX), Some(2 * WAIT_MAX));
     }
 
     #[test]

@@ -12,6 +12,7 @@
 
 use super::schedule::Run;
 use super::{CommitQueue, Entry, QueueEvent, QueuedChange, QueuedFile, unwritable};
+use crate::cluster::wait::observing_waits;
 use crate::draft::SavedDraft;
 use crate::{AsyncWriter, Attributes, Error, FileKey, NamespacePath, Status, WriteType};
 use citius_wire::{NAME_BYTES_MAX, NameChange, Operation, conflict_name, stable_hash};
@@ -52,7 +53,11 @@ struct Sending<'a> {
 impl CommitQueue {
     pub(super) async fn send_run(&self, run: Run, report: &(dyn Fn(QueueEvent<'_>) + Sync)) {
         let mut sending = Sending { queue: self, run: &run, report, done: Vec::new(), foreign: HashSet::new() };
-        let result = sending.send().await;
+        let note_wait = |reason, waited| {
+            self.inner.lock().schedule.note_wait(run.store, reason, waited);
+            self.changed.notify_waiters();
+        };
+        let result = observing_waits(sending.send(), note_wait).await;
         if let (Err(error), None) = (&result, &run.failure) {
             report(QueueEvent::Delayed(error));
         }

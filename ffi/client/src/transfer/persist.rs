@@ -32,8 +32,18 @@ impl AsyncClient {
     pub async fn start_persist(&self, path: &str) -> Result<BacklogInfo, Error> {
         let path = parse_path(path)?;
         let persist = Operation::Persist { path: path.to_string() };
-        self.0.execute(persist, self.0.deadline()).await.map_err(|error| error.with_path(&path))?;
-        self.backlog(Operation::Backlog { path: path.to_string(), until_ms: u64::MAX }).await
+        let backlog = || self.backlog(Operation::Backlog { path: path.to_string(), until_ms: u64::MAX });
+        match self.0.execute(persist, self.0.deadline()).await.map_err(|error| error.with_path(&path)) {
+            Ok(_) => backlog().await,
+            // The cluster does not know the files in a queue.
+            Err(missing) if missing.status() == Status::NotFound => {
+                Err(match backlog().await.ok().and_then(|backlog| backlog.stuck_queue) {
+                    Some(stuck) => missing.with_remark(&stuck.failure.message),
+                    None => missing,
+                })
+            }
+            Err(error) => Err(error),
+        }
     }
 
     /// Like [`AsyncClient::start_persist`], but then waits until the `must-cache` and `async-through` files at and
