@@ -129,4 +129,9 @@ fn a_stuck_queue_concerns_only_its_user_and_superusers() {
         [format!("{backlog:?}"), warnings].map(|text| text.contains("/data/secret"))
     };
     assert_eq!([&ada, &team.admin, &bo].map(told), [[true; 2], [true; 2], [false; 2]]);
+    poll("the metric", || {
+        told(&ada);
+        let metrics = get(&team.local, "/metrics");
+        metrics.contains("\ncitius_stuck_queue_changes 2\n").then_some(()).ok_or(metrics)
+    });
 }

@@ -100,6 +100,10 @@ impl Interfaces {
         around.max_by_key(|queue| queue.changes).cloned().map(Box::new)
     }
 
+    pub(crate) fn stuck_changes(&self, now_ms: u64) -> u64 {
+        self.stuck_queues(now_ms).fold(0, |sum, (_, queue)| queue.changes.saturating_add(sum))
+    }
+
     /// A warning for each stuck queue.
     pub(crate) fn queue_warnings(&self, viewer: Viewer<'_>, now_ms: u64) -> impl Iterator<Item = String> {
         self.stuck_queues(now_ms).map(move |(user, queue)| {

@@ -163,6 +163,8 @@ impl MetricsPage {
     fn backlog(&mut self, service: &Service, ClusterInfo { backlog, .. }: &ClusterInfo) {
         let journals = service.writes.unsynced_journals();
         let unsynced = journals.values().fold(0, |sum, journal| journal.unsynced_bytes.saturating_add(sum));
+        let now_ms = service.leader.now_ms();
+        let stuck = service.cluster.interfaces.lock().stuck_changes(now_ms);
         self.values(&[
             ("backlog_files", "Files that wait to be persisted", backlog.files),
             ("backlog_bytes", "Bytes that wait to be persisted", backlog.bytes),
@@ -170,6 +172,7 @@ impl MetricsPage {
             ("backlog_oldest_age_seconds", "Age of the oldest file", backlog.oldest_age_ms / 1000),
             ("backlog_failing_files", "Files whose last attempt failed", backlog.failing_files),
             ("backlog_unsynced_bytes", "Acknowledged bytes that journals still lack", unsynced),
+            ("stuck_queue_changes", "Changes that POSIX mounts cannot send from their write-back queues", stuck),
         ]);
         service.leader.state(|state| {
             let rows = &labelled(state.mounts(), |mount| label("mount", &mount.path));

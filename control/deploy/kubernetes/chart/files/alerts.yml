@@ -151,6 +151,14 @@ groups:
           summary: "The backlog of {{ $labels.mount }} is at {{ $value | humanizePercentage }} of its limit"
           description: "New async-through writers wait at the limit. Write less, or raise --backlog-limit."
 
+      - alert: CitiusQueueStuck
+        expr: citius_stuck_queue_changes > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "POSIX mounts cannot send {{ $value }} changes from their write-back queues"
+          description: "Only their own hosts have these changes. `citius cluster` names the mounts, and the cause."
+
       - alert: CitiusMemoryUnevictable
         expr: >-
           citius_worker_memory_pinned_bytes / citius_worker_memory_capacity_bytes > 0.9
