@@ -6,12 +6,16 @@ use super::shared_cache::SharedCache;
 use crate::cache::{AccessKind, Arrival, EntryId, Event, FilePath, Key, Purpose, Retention, Size, WriterId};
 use crate::tier::mem::Memory;
 use crate::warm_restart::Label;
-use citius_wire::{BlockId, Place};
+use citius_wire::{BlockId, ClientId, Place};
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeSet, HashMap};
 use std::ops::{Deref, Range};
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// The socket reads that a client had under way when it got a map arrive within this time.
+const OVERTAKEN_READS_AGE_MAX: Duration = Duration::from_secs(2);
 
 /// The connection of a shard to the cache.
 pub(super) struct CacheLink {
@@ -139,6 +143,7 @@ impl CacheLink {
             shares: Cell::new(0),
             read_end: Cell::new(0),
             served_bytes: Cell::new(0),
+            late_map: Cell::new(None),
             unused: Unused::default(),
             reread_in_batch: Cell::new(0),
         });
@@ -188,6 +193,8 @@ pub(super) struct CacheEntry {
     read_end: Cell<u32>,
     /// Bytes that readers have got since the block was last mapped.
     served_bytes: Cell<u64>,
+    /// The client and the time of the last map, if that had to wait or came in the middle of a pass.
+    late_map: Cell<Option<(ClientId, Instant)>>,
     reread_in_batch: Cell<u64>,
     unused: Unused,
 }
@@ -233,12 +240,23 @@ impl CacheEntry {
     /// Counts a map of the whole block, and returns the bytes that it stands for. A reader often gets the start of a
     /// block over its socket and maps the block then, so the map only completes the current pass. That start
     /// may have come from a disk tier.
-    pub(super) fn count_mapped(&self, length: u32, bytes_from_disk: u64) -> u64 {
-        let bytes = u64::from(length) - (self.served_bytes.get() + bytes_from_disk) % u64::from(length);
+    pub(super) fn count_mapped(&self, length: u32, from_disk: u64, client: Option<ClientId>, was_cached: bool) -> u64 {
+        let (whole, served) = (u64::from(length), self.served_bytes.get());
+        // While a map waits for the block, its reader may get all of it.
+        let bytes = if !was_cached && served == whole { 0 } else { whole - (served + from_disk) % whole };
+        let is_late = !was_cached || bytes < whole;
+        self.late_map.set(client.filter(|_| is_late).map(|client| (client, Instant::now())));
         self.record_whole_read(length);
         self.served_bytes.set(0);
         self.link.sample.borrow_mut().count_read(bytes);
         bytes
+    }
+
+    /// Whether a map has counted this client's read already. A block is mapped in the background while its reader goes
+    /// on through the socket, so the map can overtake some reads.
+    pub(super) fn is_counted_by_map(&self, client: Option<ClientId>) -> bool {
+        let is_recent = |mapped: Instant| mapped.elapsed() < OVERTAKEN_READS_AGE_MAX;
+        self.late_map.get().is_some_and(|(mapper, mapped)| Some(mapper) == client && is_recent(mapped))
     }
 
     /// Records that a program has the whole block, and reads it unseen.

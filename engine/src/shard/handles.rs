@@ -22,6 +22,8 @@ pub(crate) struct AttachedFile {
     pub(crate) token: Option<VersionToken>,
     /// Whether a worker reads it, and not a program.
     pub(crate) is_for_peer: bool,
+    /// The client that has attached it; `None` for a capability that came with its request.
+    pub(crate) client: Option<ClientId>,
 }
 
 /// The handles of one connection.
@@ -29,12 +31,12 @@ pub(crate) struct AttachedFile {
 pub(crate) struct Handles {
     slots: Vec<Option<Rc<AttachedFile>>>,
     free: Vec<u32>,
-    are_for_peer: bool,
+    client: Option<ClientId>,
 }
 
 impl Handles {
     pub(crate) fn of(client: ClientId) -> Self {
-        Self { are_for_peer: client.is_peer(), ..Self::default() }
+        Self { client: Some(client), ..Self::default() }
     }
 
     /// Checks a capability and assigns a handle to it.
@@ -42,8 +44,8 @@ impl Handles {
     /// # Errors
     /// As [`AttachedFile::check`]; `Busy` past [`HANDLES_MAX`].
     pub(crate) fn attach(&mut self, capability: &[u8], keys: &[MacKey], now_ms: u64) -> Result<Handle, Failure> {
-        let attached =
-            Rc::new(AttachedFile { is_for_peer: self.are_for_peer, ..AttachedFile::check(capability, keys, now_ms)? });
+        let (client, is_for_peer) = (self.client, self.client.is_some_and(ClientId::is_peer));
+        let attached = Rc::new(AttachedFile { is_for_peer, client, ..AttachedFile::check(capability, keys, now_ms)? });
         let slot = match self.free.pop() {
             Some(slot) => slot,
             None if self.slots.len() < HANDLES_MAX => {
@@ -126,7 +128,7 @@ impl AttachedFile {
             }
             Origin::Memory { .. } | Origin::Backlog { .. } | Origin::Writer { .. } | Origin::Handover(_) => None,
         };
-        Ok(Self { claims: Arc::new(claims), path, token, is_for_peer: false })
+        Ok(Self { claims: Arc::new(claims), path, token, is_for_peer: false, client: None })
     }
 
     /// Whether it is an `async-through` file that was not persisted when it was opened.

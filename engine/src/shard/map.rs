@@ -41,7 +41,8 @@ impl Shard {
         self.verify_kept(wanted.block).await;
         // Accesses to the mapping are invisible here, so a map counts as one read of the whole block.
         // The owner counts the miss of an extra copy.
-        let outcome: fn(&mut Counters) = if self.is_cached(&wanted) || mode == MapMode::CopyIfRoom {
+        let was_cached = self.is_cached(&wanted);
+        let outcome: fn(&mut Counters) = if was_cached || mode == MapMode::CopyIfRoom {
             |counters| counters.hits += 1
         } else if self.disk_file(file, &wanted).is_some_and(|disk| disk.stored.file.contains(&wanted.range)) {
             |counters| counters.disk_hits += 1
@@ -74,7 +75,8 @@ impl Shard {
                 }
                 self.counters.borrow_mut().maps += 1;
                 outcome(&mut self.counters.borrow_mut());
-                let bytes = hold.count_mapped(wanted.block_length, self.disk.take_served(wanted.block));
+                let from_disk = self.disk.take_served(wanted.block);
+                let bytes = hold.count_mapped(wanted.block_length, from_disk, file.client, was_cached);
                 self.counters.borrow_mut().read_bytes += bytes;
                 return Ok(exported);
             }

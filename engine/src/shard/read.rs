@@ -306,6 +306,9 @@ impl Shard {
             self.counters.borrow_mut().peer_read_bytes += u64::from(bytes);
             return;
         }
+        if matches!(source, Source::Memory(entry) if entry.is_counted_by_map(file.client)) {
+            return;
+        }
         self.counters.borrow_mut().read_bytes += u64::from(bytes);
         self.cache.sample.borrow_mut().count_read(bytes.into());
         let kind = if mode == ReadMode::NoCache { AccessKind::ReadWithoutCaching } else { AccessKind::Read };

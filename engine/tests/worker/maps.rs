@@ -6,7 +6,9 @@ use crate::cluster::{BLOCK_BYTES, Cluster, HOUR_MS, KEY, MEMORY_BYTES, noise};
 use crate::peer::Peer;
 use citius_engine::index::verify_sectors;
 use citius_wire::units::{BLOCK_BYTES_DEFAULT, PAGE_BYTES};
-use citius_wire::{Claims, Free, Handle, Load, Map, MapMode, MapWrite, Resident, Seal, Status, Work, WriteType};
+use citius_wire::{
+    Claims, ClientId, Free, Handle, Load, Map, MapMode, MapWrite, Resident, Seal, Status, Work, WriteType,
+};
 use rustix::mm::{MapFlags, ProtFlags, mmap, munmap};
 use std::os::fd::{AsFd, OwnedFd};
 
@@ -90,6 +92,25 @@ fn blocks_and_small_objects_are_mapped_and_cannot_be_changed() {
     let handle = remote.attach(&large_claims);
     assert_eq!(remote.ask(&Map { handle, index: 0, mode: MapMode::Complete }).unwrap_err().status, Status::Unsupported);
     assert_eq!(cluster.counters().maps, 6);
+}
+
+/// Regression: the reads that a map had overtaken were counted again, as hits.
+#[test]
+fn a_map_and_the_socket_reads_around_it_count_each_byte_once() {
+    let cluster = Cluster::start();
+    let content = noise(BLOCK_BYTES as usize, 1);
+    let claims = cluster.put("file", &content);
+    let mut reader = cluster.unix();
+    let handle = reader.attach(&claims);
+    reader.read(handle, 0, 4096).unwrap();
+    map(&mut reader, handle, 0, &content);
+    reader.read(handle, 4096, 4096).unwrap();
+    assert_eq!(cluster.counters().read_bytes, u64::from(BLOCK_BYTES));
+
+    let mut other = Peer::connect_as(cluster.unix_socket(), ClientId([2; 16]));
+    let handle = other.attach(&claims);
+    other.read(handle, 4096, 4096).unwrap();
+    assert_eq!(cluster.counters().read_bytes, u64::from(BLOCK_BYTES) + 4096);
 }
 
 /// Small files share the memfds of slabs, and a client can read all of a memfd that it gets.
