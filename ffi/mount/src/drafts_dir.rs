@@ -7,6 +7,7 @@
 use citius_client::{AsyncClient, CommitQueue, QUEUE_FILE, QueueEvent, Reach, SpoolSpace};
 use citius_rpc::race;
 use citius_wire::{WriteLeaseId, WriteLeaseStep};
+use futures::future::try_join;
 use std::ffi::OsString;
 use std::fs::{self, File};
 use std::io::{self, Read as _, Write as _};
@@ -122,8 +123,10 @@ async fn send_queue(
 ) -> io::Result<usize> {
     let queue = CommitQueue::open(client.clone(), SpoolSpace::new(spool_dir.to_owned(), None).saving_in(folder)?)?;
     let Some(owner) = queue.owner().filter(|_| !queue.is_empty()) else { return Ok(0) };
-    let cluster = client.cluster().await.map_err(io::Error::other)?.cluster;
-    if owner.cluster != cluster || owner.user != client.whoami().await.map_err(io::Error::other)?.name {
+    // The new mount can serve reads without masters, so it does not wait out its own timeout here.
+    let identity = tokio::time::timeout(FAILING_TIMEOUT, try_join(client.cluster(), client.whoami())).await;
+    let (info, user) = identity.map_err(|_| io::Error::other("no master answers"))?.map_err(io::Error::other)?;
+    if owner.cluster != info.cluster || owner.user != user.name {
         return Err(io::Error::other(format!(
             "they are those of the user {} in the cluster {}",
             owner.user, owner.cluster

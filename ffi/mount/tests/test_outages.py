@@ -15,6 +15,7 @@ import botocore.config
 import pytest
 import servers
 from conftest import raises, stopped, wait_until
+from test_write_back import files, kill_with_queue
 
 import citius
 
@@ -189,6 +190,18 @@ def test_without_masters_a_mount_that_never_changes_is_not_asked_about_each_file
         for name in SAMPLES:
             assert readers[0].read(name) == name.encode()
         assert lake.requests.value - before < len(SAMPLES) / 3
+
+
+def test_without_masters_a_queue_in_the_spool_does_not_keep_a_new_mount_from_reading(lake, objects, fuse, tmp_path):
+    (spool := tmp_path / "spool").mkdir()
+    lake.cluster.mount("/queued", replace(objects, name=f"{objects.name}/queued"))
+    written = kill_with_queue(lake.cluster, fuse("--write-back", "--spool-dir", spool, root="/queued"))
+    assert_reads([Package(lake.address, lake.token)], "pinned")
+    with stopped(lake.cluster.pid):
+        mount = fuse(f"--master={lake.address}", "--timeout=1h", "--spool-dir", spool)
+        assert_reads([Mount(mount.path)], "pinned")
+    assert "cannot be sent now: no master answers" in mount.log.read_text()
+    assert files(fuse("--spool-dir", spool, root="/queued").path) == written
 
 
 def test_without_masters_the_last_chmod_holds_and_a_replaced_file_is_stale(lake, readers, objects, fuse):
