@@ -2,6 +2,7 @@
 
 import contextlib
 import itertools
+import json
 import os
 import signal
 import subprocess
@@ -20,6 +21,7 @@ import servers  # noqa: E402
 TIMEOUT = 60
 STORE_DELAY = 0.002
 NUMBERS = itertools.count()
+SHARED_CLUSTERS = []
 
 
 def wait_until(condition):
@@ -98,7 +100,18 @@ def folder_cluster(top, *flags):
 @pytest.fixture(scope="session")
 def cluster(tmp_path_factory):
     with folder_cluster(tmp_path_factory.mktemp("cluster")) as citius:
+        SHARED_CLUSTERS.append(citius)
         yield citius
+
+
+@pytest.fixture(autouse=True)
+def without_earlier_users():
+    """Removes the users that a test has added. With users, a cluster makes no real links, and keeps more files private."""
+    yield
+    for shared in SHARED_CLUSTERS:
+        listed = subprocess.check_output([shared.program, "--home", shared.home, "--json", "user", "ls"])
+        for name in {json.loads(line)["name"] for line in listed.splitlines()} - {"admin", "client"}:
+            shared.run("user", "rm", name)
 
 
 @pytest.fixture(scope="session")

@@ -3,20 +3,12 @@
 import errno
 import os
 import stat
-from unittest import mock
 
 import pytest
-from conftest import folder_cluster, on_a_folder, raises, shell
+from conftest import on_a_folder, raises, shell
 
 pytestmark = on_a_folder
 TIME_NS = 1_234_567_890_123_456_789
-
-
-@pytest.fixture(scope="module")
-def cluster(tmp_path_factory):
-    """Other tests add users to theirs, which then makes no real links."""
-    with mock.patch.dict(os.environ), folder_cluster(tmp_path_factory.mktemp("cluster")) as citius:
-        yield citius
 
 
 @pytest.mark.parametrize("write_type", ["cache-through", "async-through"])

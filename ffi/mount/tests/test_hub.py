@@ -402,4 +402,6 @@ def test_downloads_outlast_stalls_and_the_end_of_a_signed_url(hub, cluster):
     for hub.signature, asks_the_hub in ("first", False), ("second", True):
         hub.requests.clear()
         cluster.run("free", "/model/weights")
-        assert output_of(cluster, "cat", "/model/weights") == WEIGHTS and bool(hub.requests) == asks_the_hub
+        assert output_of(cluster, "cat", "/model/weights") == WEIGHTS
+        # The master also asks for the revision, whenever a sync interval has passed.
+        assert any("/resolve/" in path for path in hub.requests) == asks_the_hub

@@ -17,7 +17,7 @@ from conftest import TIMEOUT, children, on_a_folder, raises, shell, stopped, wai
 POD = "setpriv --reuid=4321 --regid=4321 --clear-groups"
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture
 def accounts(cluster):
     for name in "train@ml.svc", "serve@ml.svc", "train@other.svc":
         cluster.run("user", "add", name, "--groups", name.split("@")[1])

@@ -470,7 +470,7 @@ def test_a_queue_that_waits_for_room_in_the_backlog_counts_as_stuck(directory, f
         shutil.rmtree(staging := tmp_path / "folder/.citius-staging", ignore_errors=True)
         staging.write_text("")
         small.run("cp", "--write-type=async-through", "file:/etc/passwd", "/folder/filler")
-        fast = fuse("--write-back", "--timeout=1h")
+        fast = fuse("--write-back", "--timeout=1h", "--spool-dir", tmp_path)
         (fast / "queued").write_text("queued")
         wait_until(lambda: re.search("write-back queue.*backlog of /folder is full", str(small.json("cluster"))))
         refused = subprocess.run([small.program, "--timeout=1s", "umount", fast.path], capture_output=True, text=True)
