@@ -28,10 +28,12 @@ const ATTEMPTS_MAX: usize = 3;
 const THREADS: usize = 8;
 
 /// Waits until all background uploads have finished or are stuck. The audit later reports stuck files as missing from
-/// the under-store.
+/// the under-store. Also waits for the publications of killed workers, which keep their paths locked for about 50 s.
 pub(crate) fn await_backlog(cluster: &Cluster) -> Result<()> {
     let client = cluster.connect(CALL_TIMEOUT)?;
-    let files = || client.cluster().map_or(u64::MAX, |cluster| cluster.backlog.files);
+    let is_publishing = |warnings: &[String]| warnings.iter().any(|warning| warning.ends_with("being published"));
+    let files =
+        || client.cluster().map_or(u64::MAX, |info| info.backlog.files + u64::from(is_publishing(&info.warnings)));
     let mut left = files();
     while left > 0 && wait_until(BACKLOG_TIMEOUT, || files() < left).is_ok() {
         left = files();
