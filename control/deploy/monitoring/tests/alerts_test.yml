@@ -137,16 +137,6 @@ tests:
         expr: count by (alertname) (ALERTS{alertstate="firing"})
         exp_samples: [{ labels: '{alertname="CitiusWorkerCutOff"}', value: 1 }]
 
-  - name: CitiusQueueStuck
-    interval: 1m
-    input_series:
-      - { series: citius_stuck_queue_changes, values: 0x27 3x1 0x15 3x15 }
-    promql_expr_test:
-      - { eval_time: 29m, expr: 'ALERTS{alertstate="firing"}', exp_samples: [] }
-      - eval_time: 59m
-        expr: count by (alertname) (ALERTS{alertstate="firing"})
-        exp_samples: [{ labels: '{alertname="CitiusQueueStuck"}', value: 1 }]
-
   - name: CitiusDeviceHung
     interval: 1m
     input_series:
@@ -214,6 +204,16 @@ tests:
       - eval_time: 59m
         expr: count by (alertname) (ALERTS{alertstate="firing"})
         exp_samples: [{ labels: '{alertname="CitiusBacklogNearlyFull"}', value: 1 }]
+
+  - name: CitiusQueueStuck
+    interval: 1m
+    input_series:
+      - { series: citius_stuck_queue_changes, values: 0x27 3x1 0x15 3x15 }
+    promql_expr_test:
+      - { eval_time: 29m, expr: 'ALERTS{alertstate="firing"}', exp_samples: [] }
+      - eval_time: 59m
+        expr: count by (alertname) (ALERTS{alertstate="firing"})
+        exp_samples: [{ labels: '{alertname="CitiusQueueStuck"}', value: 1 }]
 
   - name: CitiusMemoryUnevictable
     interval: 1m
