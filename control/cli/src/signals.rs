@@ -1,7 +1,24 @@
 //! The signals that stop a command or a service.
 
 use crate::error::CliError;
+use signal_hook::consts::{SIGINT, SIGTERM};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, LazyLock};
 use tokio::signal::unix::{Signal, SignalKind, signal};
+
+/// True until there is a [`StopSignals`].
+static IS_UNHANDLED: LazyLock<Arc<AtomicBool>> = LazyLock::new(|| Arc::new(true.into()));
+
+/// Makes SIGINT and SIGTERM end the first process of a container, as they end any other. The kernel drops the signals for
+/// which that process has no handler; see `pid_namespaces(7)`.
+pub(crate) fn exit_on_stop_if_init() {
+    if rustix::process::getpid().is_init() {
+        for signal in [SIGINT, SIGTERM] {
+            signal_hook::flag::register_conditional_shutdown(signal, 128 + signal, Arc::clone(&IS_UNHANDLED))
+                .expect("these signals can be handled");
+        }
+    }
+}
 
 /// SIGINT and SIGTERM, which end the process at once until this exists.
 pub(crate) struct StopSignals {
@@ -16,6 +33,7 @@ impl StopSignals {
     pub(crate) fn listen() -> Result<Self, CliError> {
         let interrupt = signal(SignalKind::interrupt())?;
         let terminate = signal(SignalKind::terminate())?;
+        IS_UNHANDLED.store(false, Ordering::SeqCst);
         Ok(Self { interrupt, terminate, hangup: None })
     }
 

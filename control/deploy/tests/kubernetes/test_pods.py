@@ -4,12 +4,13 @@ import base64
 import json
 import os
 import shutil
+import signal
 from contextlib import ExitStack
 
 import pytest
 from chart import REQUIRED, pod_of, render
 from cluster import PODMAN, built_image
-from commands import Client, background, run, wait_until
+from commands import TIMEOUT_SECONDS, Client, background, run, wait_until
 
 
 @pytest.fixture(scope="module", autouse=True)
@@ -138,14 +139,16 @@ def test_the_first_master_founds_no_second_cluster_when_it_loses_its_volume(new_
         masters = release.start_masters(pods)
         release.client("user", "add", "ada")
         for master in masters:
-            master.terminate(), master.wait()
+            master.terminate(), master.wait(TIMEOUT_SECONDS)
         shutil.rmtree(tmp_path / "citius-master-0/state")
         with (
             (tmp_path / "log").open("w") as log,
             background(*release.command("master", 0, release.master_hosts[0]), stderr=log) as first,
         ):
             wait_until(lambda: "may hold a cluster already" in (tmp_path / "log").read_text(), first)
-            run(*PODMAN, "kill", "citius-master-0")
+            # Regression: as the first process of its container, a service that was still starting lost SIGTERM.
+            first.terminate()
+            assert first.wait(TIMEOUT_SECONDS) == 128 + signal.SIGTERM
         for master, host in zip(
             [release.start_master(pods, 1), release.start_master(pods, 2)], release.master_hosts[1:]
         ):
