@@ -201,20 +201,21 @@ fn pinned_files_return_after_changes_of_the_ring_and_a_restart() {
 #[test]
 fn pinned_files_return_after_their_device_has_failed() {
     let dir = tempfile::tempdir().unwrap();
-    let tier = format!("ssd={0}/a:128MiB,{0}/b:128MiB", dir.path().display());
+    // Either device has room beside all pinned files. One that they filled would get no write that could fail.
+    let tier = format!("ssd={0}/a:160MiB,{0}/b:160MiB", dir.path().display());
     let cache = Cache::start(&["local", "--memory", "64MiB", "--tier", &tier], dir);
     let citius = &cache.citius;
     let files = cache.files("/data/hot", 8);
     citius.run(&["pin", "/data/hot"]);
     let devices = || citius.json(&["cluster"])["workers"][0]["devices"].take();
-    let used = poll("a device has pinned blocks", || {
-        (0..2).find(|number| devices()[number]["blocks"].as_u64() > Some(1)).ok_or_else(String::new)
-    });
+    let written = |number: usize| devices()[number]["written_bytes"].as_u64().unwrap();
+    wait_until(|| written(0) + written(1), |bytes| *bytes >= 8 * FILE_BYTES);
+    let used = usize::from(written(1) > written(0));
     std::fs::remove_dir_all(devices()[used]["path"].as_str().unwrap()).unwrap();
-    let cold = cache.files("/data/cold", 16);
+    cache.files("/data/cold", 16);
     poll("the device is found to have failed", || {
         citius.try_run(&["load", "--jobs", "1", "/data/cold"]);
-        if devices()[used]["failure"].is_string() { Ok(()) } else { Err(cache.cached(&cold).to_string()) }
+        if devices()[used]["failure"].is_string() { Ok(()) } else { Err(devices().to_string()) }
     });
     wait_until(|| cache.cached(&files), |bytes| *bytes == 8 * FILE_BYTES);
 }
