@@ -78,26 +78,26 @@ impl Snapshots {
 
     /// Writes a snapshot of the present state, and makes it the current one.
     pub(crate) fn take(&self) -> io::Result<()> {
-        let (header, body) = self.freeze()?;
+        let (header, body) = self.freeze(|machine| machine.freeze())?;
         self.dir.write(&header, body)?;
         *self.unreported.lock() = Some(header);
         Ok(())
     }
 
-    /// Writes a snapshot of the present state to a file without a name.
+    /// Writes a backup of the present state to a file without a name.
     pub(crate) fn export(&self) -> io::Result<SnapshotFile> {
-        let (header, body) = self.freeze()?;
+        let (header, body) = self.freeze(|machine| machine.freeze_for_backup())?;
         let mut file = self.dir.unnamed_file(&format!("exported-{}", runtime::random()))?;
         snapshot::write(&mut *file, &header, body)?;
         Ok(file)
     }
 
     /// Entries wait only while the machine is frozen, and readers do not wait.
-    fn freeze(&self) -> io::Result<(SnapshotHeader, SnapshotWriter)> {
+    fn freeze(&self, freeze: fn(&dyn AnyMachine) -> SnapshotWriter) -> io::Result<(SnapshotHeader, SnapshotWriter)> {
         let applied = self.applied.read();
         self.is_freezing.store(true, Ordering::Release);
         // An entry that failed may have been applied in part, which its header does not show.
-        let frozen = self.first_error.check().map(|()| (applied.header.clone(), applied.machine.freeze()));
+        let frozen = self.first_error.check().map(|()| (applied.header.clone(), freeze(&applied.machine)));
         // Before the lock is released: from then on, entries must not starve.
         self.is_freezing.store(false, Ordering::Release);
         frozen

@@ -20,7 +20,7 @@ use super::node::Node;
 use super::proposer::{self, Proposal, Queued};
 use super::snapshot::SnapshotHeader;
 use super::stores::Stores;
-use super::{Result, receiver, runtime, startup, ticker};
+use super::{Result, receiver, runtime, snapshot_scheduler, startup, ticker};
 
 /// A handle to the replicated log and its state. Clones share one log. When the last one is dropped, the log closes in
 /// the background.
@@ -179,6 +179,15 @@ impl<M: Machine> Raft<M> {
     /// as long as a snapshot takes. [`offline::import`](crate::offline::import) reads a copy of the file.
     pub fn export(&self) -> Result<Box<dyn File>> {
         self.node.snapshots.export().map_err(Error::io("write a backup in", &self.node.errors.dir))
+    }
+
+    /// Takes a snapshot, and removes all commands that this member has logged so far from its disk.
+    ///
+    /// # Errors
+    /// If the snapshot cannot be written, or some entries are not committed in time. The log goes on in both cases.
+    pub async fn compact(&self) -> Result<()> {
+        let compacted = Box::pin(snapshot_scheduler::compact(&self.node)).await;
+        compacted.map_err(Error::io("compact the log in", &self.node.errors.dir))
     }
 
     async fn change_members(&self, change: impl Future<Output = Result<()>>) -> Result<()> {

@@ -81,6 +81,12 @@ pub trait LogStore: Send + 'static {
     fn truncate_after(&mut self, keep: Option<EntryId>, done: DoneCallback) -> io::Result<()>;
     /// Drops the entries up to and including `upto`.
     fn purge(&mut self, upto: EntryId, done: DoneCallback) -> io::Result<()>;
+    /// Continues in a new file, so that a purge of the entries so far removes their bytes from the disk. A store without
+    /// files has nothing to do.
+    fn start_file(&mut self, done: DoneCallback) -> io::Result<()> {
+        done(Ok(()));
+        Ok(())
+    }
     /// Figures for the metrics.
     fn stats(&self) -> LogStats;
 }

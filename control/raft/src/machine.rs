@@ -44,6 +44,11 @@ pub trait Machine: Send + Sync + 'static {
     /// over its state.
     fn snapshot(&self) -> SnapshotWriter;
 
+    /// As [`Machine::snapshot`], for a file that leaves the cluster.
+    fn backup(&self) -> SnapshotWriter {
+        self.snapshot()
+    }
+
     /// Replaces the state with one that [`Machine::snapshot`] wrote. The checksum of the bytes was verified before. The
     /// machine must read them to the end.
     fn restore(&mut self, from: &mut dyn io::Read) -> io::Result<()>;
@@ -54,6 +59,7 @@ pub(crate) trait AnyMachine: Send + Sync {
     /// Applies the commands of one entry, the first of them at `first`.
     fn apply_all(&mut self, first: Position, commands: &mut dyn Iterator<Item = &[u8]>) -> io::Result<Replies>;
     fn freeze(&self) -> SnapshotWriter;
+    fn freeze_for_backup(&self) -> SnapshotWriter;
     fn restore_from(&mut self, from: &mut dyn io::Read) -> io::Result<()>;
 }
 
@@ -65,6 +71,10 @@ impl<M: Machine> AnyMachine for M {
 
     fn freeze(&self) -> SnapshotWriter {
         self.snapshot()
+    }
+
+    fn freeze_for_backup(&self) -> SnapshotWriter {
+        self.backup()
     }
 
     fn restore_from(&mut self, from: &mut dyn io::Read) -> io::Result<()> {

@@ -42,6 +42,8 @@ pub(crate) struct Node {
     pub(crate) leadership: watch::Sender<Option<u64>>,
     pub(crate) has_proposals_in_flight: AtomicBool,
     pub(crate) partial_snapshot: tokio::sync::Mutex<Option<PartialSnapshot>>,
+    /// Held from the start of a snapshot to the purge that follows it.
+    pub(crate) snapshotting: tokio::sync::Mutex<()>,
     pub(crate) tick_now: Notify,
     pub(crate) stop: Notify,
     /// A copy of `leadership` that needs no lock; 0 for none.
@@ -77,6 +79,7 @@ impl Node {
             leadership: watch::Sender::new(None),
             has_proposals_in_flight: AtomicBool::new(false),
             partial_snapshot: tokio::sync::Mutex::new(None),
+            snapshotting: tokio::sync::Mutex::new(()),
             tick_now: Notify::new(),
             stop: Notify::new(),
             serving_term: AtomicU64::new(0),

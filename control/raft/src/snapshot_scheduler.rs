@@ -4,8 +4,10 @@
 //! longer than necessary and the scheduler tries again later. If openraft itself ran into the error, it would stop for
 //! good.
 
+use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use openraft::LogIdOptionExt;
 use tokio::sync::Notify;
@@ -13,13 +15,17 @@ use tokio::sync::Notify;
 use super::log::{EntryId, index_after};
 use super::members;
 use super::node::Node;
-use super::runtime::unblock;
+use super::runtime::{sleep, timeout, unblock};
+use super::storage::LogStorage;
 
 /// The log that is kept for a follower has at most the size of two snapshots and this many shortest intervals between
 /// them.
 const INTERVALS_KEPT_MAX: u64 = 8;
 /// Nothing is kept for a follower that has been silent for longer.
 const SILENT_MS_MAX: u64 = 3000;
+/// How long a compaction waits for entries to be applied, and for followers to let go of those that it purges.
+const COMPACTION_STEP_TIMEOUT: Duration = Duration::from_secs(10);
+const COMPACTION_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Counts the bytes logged since the last snapshot began.
 #[derive(Debug)]
@@ -69,6 +75,7 @@ pub(crate) async fn run(node: Arc<Node>, log_bytes_min: u64) {
         if !snapshots.growth.is_due() {
             continue;
         }
+        let _snapshotting = node.snapshotting.lock().await;
         let (previous, snapshot_bytes) = snapshots.dir.figures();
         snapshots.growth.reset(bytes_due(log_bytes_min, snapshot_bytes));
         let taking = snapshots.clone();
@@ -86,6 +93,44 @@ pub(crate) async fn run(node: Arc<Node>, log_bytes_min: u64) {
     }
 }
 
+/// See [`Raft::compact`](crate::Raft::compact).
+pub(crate) async fn compact(node: &Node) -> io::Result<()> {
+    let _snapshotting = node.snapshotting.lock().await;
+    let closed = || io::Error::new(io::ErrorKind::BrokenPipe, "the log is closed");
+    let log = LogStorage(node.log.upgrade().ok_or_else(closed)?);
+    let bounds = || log.0.lock().bounds();
+    log.write_durably(|log, done| log.start_file(done)).await?;
+    // The earlier files go only when all their entries are purged. A new leader may truncate some of them instead.
+    let end = index_after(bounds().last);
+    wait_until(|| node.snapshots.applied_next_index.load(Ordering::Acquire) >= end.min(index_after(bounds().last)))
+        .await?;
+    let taking = node.snapshots.clone();
+    unblock(move || taking.take()).await?;
+    let Some(latest) = node.snapshots.dir.figures().0 else { return Ok(()) };
+    report_snapshot(node, Some(latest)).await.ok_or_else(closed)?;
+    node.core.trigger().purge_log(latest.index).await.map_err(|_| closed())?;
+    wait_until(|| index_after(bounds().purged) > latest.index).await?;
+    // This purge changes nothing, and returns when that of openraft is durable.
+    log.write_durably(|log, done| log.purge(latest, done)).await
+}
+
+async fn wait_until(holds: impl Fn() -> bool) -> io::Result<()> {
+    let waiting = async {
+        while !holds() {
+            sleep(COMPACTION_POLL_INTERVAL).await;
+        }
+    };
+    let late = |_| io::Error::new(io::ErrorKind::TimedOut, "some of its entries are still needed");
+    timeout(COMPACTION_STEP_TIMEOUT, waiting).await.map_err(late)
+}
+
+/// Tells openraft of the snapshot that ends at `latest`; `None` if openraft has stopped.
+async fn report_snapshot(node: &Node, latest: Option<EntryId>) -> Option<()> {
+    node.core.trigger().snapshot().await.ok()?;
+    let wait = node.core.wait(None);
+    wait.metrics(|metrics| metrics.snapshot.next_index() >= index_after(latest), "snapshot").await.ok().map(drop)
+}
+
 /// Reports the new snapshot to openraft and purges the log; `None` if openraft has stopped.
 ///
 /// With several members the entries since the `previous` snapshot stay. So a follower needs a snapshot only if it is
@@ -96,11 +141,8 @@ pub(crate) async fn run(node: Arc<Node>, log_bytes_min: u64) {
 /// meanwhile.
 async fn purge(node: &Node, previous: Option<EntryId>, log_bytes_min: u64) -> Option<()> {
     let (latest, snapshot_bytes) = node.snapshots.dir.figures();
-    node.core.trigger().snapshot().await.ok()?;
-    let wait = node.core.wait(None);
-    let metrics =
-        wait.metrics(|metrics| metrics.snapshot.next_index() >= index_after(latest), "snapshot").await.ok()?;
-    let is_alone = metrics.membership_config.nodes().count() == 1;
+    report_snapshot(node, latest).await?;
+    let is_alone = node.with_metrics(|metrics| metrics.membership_config.nodes().count() == 1);
     let log_bytes = node.log.upgrade()?.lock().stats().bytes_on_disk;
     let has_room = log_bytes < 2 * snapshot_bytes + INTERVALS_KEPT_MAX * log_bytes_min;
     let is_needed = members::list(node).iter().any(|member| {

@@ -29,7 +29,7 @@ pub(crate) struct LogStorage(pub(crate) Arc<Mutex<dyn LogStore>>);
 
 impl LogStorage {
     /// Writes, and waits until the write is durable.
-    async fn write_durably(
+    pub(crate) async fn write_durably(
         &self,
         write: impl FnOnce(&mut dyn LogStore, DoneCallback) -> io::Result<()>,
     ) -> io::Result<()> {

@@ -99,10 +99,20 @@ impl WalLog {
 
     /// Applies records, and hands them to the flusher.
     fn write(&mut self, changes: impl IntoIterator<Item = WalRecord>, done: DoneCallback) -> io::Result<()> {
+        self.write_with_limit(self.chunks.full_bytes, changes, done)
+    }
+
+    /// As [`Self::write`], and begins a new file if the last one has `full_bytes`.
+    fn write_with_limit(
+        &mut self,
+        full_bytes: u64,
+        changes: impl IntoIterator<Item = WalRecord>,
+        done: DoneCallback,
+    ) -> io::Result<()> {
         self.first_error.check()?;
         let start = self.end;
         let used_bytes = start - self.starts[self.starts.len() - 1];
-        let new_chunk = (used_bytes >= self.chunks.full_bytes).then_some(start);
+        let new_chunk = (used_bytes >= full_bytes).then_some(start);
         self.starts.extend(new_chunk);
         let is_first = used_bytes == 0 || new_chunk.is_some();
         let checkpoint = is_first.then_some(WalRecord::Checkpoint(self.index.vote, self.index.bounds));
@@ -181,6 +191,10 @@ impl LogStore for WalLog {
     fn purge(&mut self, upto: EntryId, done: DoneCallback) -> io::Result<()> {
         let has_effect = upto.index >= index_after(self.index.bounds.purged);
         self.write(has_effect.then_some(WalRecord::Purge(upto)), done)
+    }
+
+    fn start_file(&mut self, done: DoneCallback) -> io::Result<()> {
+        self.write_with_limit(1, None, done)
     }
 
     fn stats(&self) -> LogStats {

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 
 use citius_raft::{Config, Error, Raft};
 
-use crate::checking_machine::{CheckingMachine, fingerprint, open, small_limits, write};
+use crate::checking_machine::{CheckingMachine, command, fingerprint, open, small_limits, write};
 
 fn frequent_snapshots() -> Config {
     Config { snapshot_log_bytes: 64 << 10, ..small_limits() }
@@ -121,4 +121,30 @@ async fn leftover_temporary_file_is_removed() {
     fs::write(&leftover, b"half").unwrap();
     open(dir.path(), small_limits()).await.shutdown().await;
     assert!(!leftover.exists());
+}
+
+/// A purge frees only whole files, so a command could stay on disk long after its snapshot.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_compaction_leaves_no_earlier_command_on_disk_and_loses_nothing() {
+    let dir = tempfile::tempdir().unwrap();
+    for round in 0..3 {
+        let raft = open(dir.path(), small_limits()).await;
+        write(&raft, 1, 3, 10).await;
+        let logged = command(1, 4 * round + 1, 10);
+        let is_on_disk = || {
+            let mut contents = files(dir.path(), "log").into_iter().filter_map(|path| fs::read(path).ok());
+            contents.any(|bytes| bytes.windows(logged.len()).any(|window| window == logged))
+        };
+        assert!(is_on_disk());
+        raft.compact().await.unwrap();
+        raft.compact().await.unwrap();
+        write(&raft, 1, 1, 10).await;
+        assert!(!is_on_disk());
+        let written = fingerprint(&raft);
+        raft.shutdown().await;
+
+        let raft = open(dir.path(), small_limits()).await;
+        assert_eq!(fingerprint(&raft), written);
+        raft.shutdown().await;
+    }
 }
