@@ -24,10 +24,10 @@ jobs:
         include:
           - { name: system, arguments: system stores }
           - { name: interfaces, arguments: mount s3 python }
-          - { name: workflows, arguments: workflows }
+          - { name: lints, arguments: lint workflows }
           # A new stage needs no change here.
           - name: rest
-            arguments: --full --without=system --without=stores --without=mount --without=s3 --without=python
+            arguments: --full --without=lint --without=system --without=stores --without=mount --without=s3 --without=python
     steps:
       - uses: actions/checkout@v6
         with:
