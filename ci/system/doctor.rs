@@ -53,7 +53,7 @@ fn missing_workers_wrong_addresses_and_dead_masters_are_errors() {
     let folder = tempfile::tempdir().unwrap();
     master.run(&["mount", "add", "/gone", folder.path().to_str().unwrap()]);
     drop(folder);
-    expect(&master, "mount", "`citius mount check '/gone'`");
+    expect(&master, "mount", "`citius mount check /gone`");
 
     master.kill();
     expect(&master, "cluster", "error: cannot be used");

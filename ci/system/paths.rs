@@ -169,3 +169,23 @@ fn removing_by_a_pattern_stays_inside_its_tree() {
     local.run(&["rm", "/data/tree/**/*.tmp"]);
     assert!(data.path().join("real/f.tmp").exists() && !data.path().join("tree/a/f.tmp").exists());
 }
+
+#[test]
+fn a_pasted_command_acts_only_on_the_path_that_its_message_is_about() {
+    let names = ["a b", "a'$(b)", "a`b`", "a\nb", "a\u{202e}", "{a..b}", "?"];
+    let files = names.map(|name| format!("{name}/file"));
+    let (data, local) = cluster(&Vec::from_iter(files.iter().map(String::as_str).chain(["a/file", "b/file"])));
+    let paste = |command: &str| {
+        let mut shell = std::process::Command::new("bash");
+        shell.args(["-c", &format!(r#"citius() {{ "$0" --home "$HOME" "$@"; }}; {command}"#)]);
+        shell.arg(citius().get_program()).env_clear().env("HOME", &local.home).output().unwrap().status.code()
+    };
+    for name in names {
+        let message = local.fails(1, &["rm", &format!("/data/{name}")]);
+        let advice = message.rsplit('`').nth(1).unwrap();
+        assert_eq!(paste(advice), Some(0), "{advice}");
+        // The name is gone now, so nothing but the command itself says that it is no pattern.
+        assert_eq!(paste(advice), Some(NOT_FOUND), "{advice}");
+    }
+    assert_eq!(names_in(&data), "a/file b/file");
+}

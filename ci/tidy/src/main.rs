@@ -14,11 +14,13 @@
 //! | [`unsafe_list`] | only listed files contain unsafe code, each for a stated reason |
 //! | [`layout`] | the top level is fixed, files are short, and their names describe their contents |
 //! | [`forbidden_text`] | no unfinished code, skipped tests, paths of one machine, or registry hosts |
+//! | [`advice`] | messages quote the names in the commands that they advise |
 //! | [`language`] | names and comments use standard terms instead of metaphors |
 //! | [`links`] | relative links in Markdown files have a target |
 //!
 //! [`allowlist`] reads the files that list exceptions from a rule.
 
+mod advice;
 mod allowlist;
 mod arrows;
 mod circles;
@@ -71,6 +73,7 @@ fn check_all(tree: &Tree, metadata: &Metadata) -> Vec<Finding> {
     findings.extend(unsafe_list::check(tree, &sources));
     findings.extend(layout::check(tree));
     findings.extend(forbidden_text::check(tree, &sources));
+    findings.extend(advice::check(&sources));
     findings.extend(language::check(tree));
     findings.extend(links::check(tree));
     findings.sort();

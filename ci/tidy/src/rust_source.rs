@@ -1,4 +1,4 @@
-//! Extracts from a Rust file the paths that it mentions, the macros that it calls, and its attributes.
+//! Extracts from a Rust file the paths that it mentions, the macros that it calls, its attributes and its messages.
 //!
 //! `proc-macro2` splits the text into tokens, so words in comments and strings do not count as code. Macros are not
 //! expanded and names are not resolved: `use std::{fs, time::Instant}` gives the paths `std::fs` and
@@ -23,6 +23,16 @@ pub(crate) struct RustSource {
     /// Names of the called macros, without path and `!`.
     pub(crate) macro_calls: Vec<Mention>,
     pub(crate) attributes: Vec<Attribute>,
+    pub(crate) messages: Vec<Message>,
+}
+
+/// A string among the arguments of a macro, outside test code.
+pub(crate) struct Message {
+    /// The string as it is written, but with its continued lines joined.
+    pub(crate) text: String,
+    /// The first token of each later argument.
+    pub(crate) arguments: Vec<String>,
+    pub(crate) line: usize,
 }
 
 /// A name and the line where it occurs.
@@ -67,8 +77,13 @@ impl RustSource {
     /// Lexes one file.
     pub(crate) fn lex(path: &str, text: &str) -> Result<Self, proc_macro2::LexError> {
         let trees: Vec<TokenTree> = TokenStream::from_str(text)?.into_iter().collect();
-        let mut source =
-            Self { path: path.to_owned(), mentions: Vec::new(), macro_calls: Vec::new(), attributes: Vec::new() };
+        let mut source = Self {
+            path: path.to_owned(),
+            mentions: Vec::new(),
+            macro_calls: Vec::new(),
+            attributes: Vec::new(),
+            messages: Vec::new(),
+        };
         source.walk(&trees, holds_only_tests(path));
         Ok(source)
     }
@@ -152,11 +167,27 @@ impl RustSource {
             name.push_str("::self");
         }
         self.mention(&name, line, in_test);
-        if is_punct(trees.get(next), '!') && matches!(trees.get(next + 1), Some(TokenTree::Group(_))) {
+        if is_punct(trees.get(next), '!')
+            && let Some(TokenTree::Group(arguments)) = trees.get(next + 1)
+        {
             let last = name.rsplit("::").next().unwrap_or_default().to_owned();
             self.macro_calls.push(Mention { name: last, line, in_test });
+            if !in_test {
+                self.message(arguments);
+            }
         }
         next
+    }
+
+    /// Records the first string among the arguments of a macro.
+    fn message(&mut self, arguments: &Group) {
+        let trees: Vec<TokenTree> = arguments.stream().into_iter().collect();
+        let mut starts = trees.split(|tree| is_punct(Some(tree), ',')).filter_map(<[_]>::first);
+        if let Some(string) = starts.find(|tree| matches!(tree, TokenTree::Literal(_))) {
+            let text = string.to_string().split("\\\n").map(str::trim_start).collect();
+            let arguments = starts.map(ToString::to_string).collect();
+            self.messages.push(Message { text, arguments, line: string.span().start().line });
+        }
     }
 
     /// Records the branches of `prefix::{…}`.

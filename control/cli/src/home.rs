@@ -26,7 +26,7 @@
 use crate::error::CliError;
 use citius_api::Setting;
 use citius_client::Token;
-use citius_client::raw::wire::ClusterId;
+use citius_client::raw::wire::{ClusterId, shell_file};
 use rustix::fs::{FlockOperation, flock};
 use std::fs::{self, DirBuilder, File, OpenOptions, Permissions};
 use std::io::{ErrorKind, Write};
@@ -255,7 +255,7 @@ pub(crate) fn read_settings(dir: &Path) -> Result<Vec<Setting>, CliError> {
 /// Refuses a folder that others use: a home is accessible to its owner only.
 fn check_usable(dir: &Path, metadata: &fs::Metadata) -> Result<(), CliError> {
     let refuse = |reason: &str| {
-        let advice = format!("choose a folder of its own, such as --home {}", dir.join("citius").display());
+        let advice = format!("choose a folder of its own, such as --home {}", shell_file(dir.join("citius")));
         Err(CliError::usage(format!("{} {reason}: {advice}", dir.display())))
     };
     if !metadata.is_dir() {

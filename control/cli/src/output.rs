@@ -4,6 +4,7 @@ use crate::args::GlobalArgs;
 use crate::error::CliError;
 use chrono::{DateTime, Datelike as _};
 pub(crate) use citius_api::text::{counted, human_bytes};
+use citius_client::raw::wire::is_unprintable;
 use comfy_table::{Cell, CellAlignment, ContentArrangement, Table, presets};
 use serde::Serialize;
 use std::io::{self, Write};
@@ -113,32 +114,17 @@ pub(crate) fn print_warnings(global: &GlobalArgs, warnings: &[String]) {
     warnings.iter().for_each(|warning| print_hint(global, &format!("warning: {}", escape_unprintable(warning))));
 }
 
-/// Quotes a word, so that people can paste it into a shell.
-pub(crate) fn quoted_for_shell(word: &str) -> String {
-    format!("'{}'", word.replace('\'', r"'\''"))
-}
-
 /// Escapes control and invisible characters of untrusted text, such as file names. Such text can then neither move the
 /// cursor of a terminal, nor reverse the text after it, nor look like another name.
 pub(crate) fn escape_unprintable(text: &str) -> String {
     text.chars().fold(String::with_capacity(text.len()), |mut escaped, c| {
-        if c.is_control() || is_invisible(c) {
+        if is_unprintable(c) {
             escaped.extend(c.escape_default())
         } else {
             escaped.push(c)
         }
         escaped
     })
-}
-
-/// Whether a character has no shape of its own but changes or hides others: Unicode's general category Cf (format),
-/// line and paragraph separators, and blank fillers. Joiners (U+200C, U+200D) and variation selectors do not count,
-/// because Persian, Indic scripts and emoji need them.
-fn is_invisible(c: char) -> bool {
-    matches!(c,
-        '\u{ad}' | '\u{34f}' | '\u{600}'..='\u{605}' | '\u{61c}' | '\u{6dd}' | '\u{70f}' | '\u{115f}' | '\u{1160}'
-        | '\u{180e}' | '\u{200b}' | '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2060}'..='\u{206f}'
-        | '\u{3164}' | '\u{feff}' | '\u{ffa0}' | '\u{fff9}'..='\u{fffb}' | '\u{e0000}'..='\u{e007f}')
 }
 
 #[cfg(test)]

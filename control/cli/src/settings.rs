@@ -64,7 +64,10 @@ fn to_flags(command: &Command, given: &ArgMatches, table: &Table) -> Result<Vec<
             return Err("options belong to their mount: write a [[mount]] table with path, uri and options".to_owned());
         }
         let (_, flag) = settings_of(command).find(|(name, _)| name == key && key != "config").ok_or_else(|| {
-            format!("unknown key {key:?}: the keys are the long flags in `citius {} --help`", command.get_name())
+            format!(
+                "unknown key {key:?}: the keys are the long flags in `citius {command} --help`",
+                command = command.get_name()
+            )
         })?;
         if source_of(flag, given) != Source::Default {
             continue;

@@ -2,6 +2,7 @@
 //! so the messages say how to fix the problem.
 
 use citius_client::Status::*;
+use citius_client::raw::wire::{shell_operand, shell_word};
 use citius_client::{AsyncClient, Config, Endpoint, Error, UserRole, WriteType};
 use core::time::Duration;
 use tokio::sync::OnceCell;
@@ -69,8 +70,8 @@ impl Cluster {
 }
 
 fn unknown_user(user: &str) -> Status {
-    let groups = user.split_once('@').map(|(_, group)| format!(" --groups {group}")).unwrap_or_default();
-    let advice = format!("add it with `citius user add {user}{groups}`");
+    let flags = user.split_once('@').map(|(_, group)| format!(" --groups {}", shell_word(group))).unwrap_or_default();
+    let advice = format!("add it with `citius user add {}{flags}`", shell_operand(&user));
     Status::permission_denied(format!("Citius has no user {user} with the role reader or writer: {advice}"))
 }
 

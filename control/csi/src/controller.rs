@@ -7,6 +7,7 @@
 use crate::cluster::{Cluster, to_status};
 use crate::messages::{Confirmed, CreateVolume, Created, DeleteVolume, Pairs, ValidateVolume, Validated, Volume};
 use crate::volume::{Options, Settings, invalid, parse_path, require};
+use citius_client::raw::wire::shell_operand;
 use citius_client::{AsyncClient, Error, Operation, none_if_missing};
 use tonic::Status;
 
@@ -93,7 +94,7 @@ async fn check_parents(client: &AsyncClient, path: &str) -> Result<(), Status> {
         let Some(info) = none_if_missing(client.stat(parent.as_str()).await).map_err(to_status)? else { continue };
         let mode = info.attributes.and_then(|attributes| attributes.mode);
         if mode.is_none_or(|mode| mode & (OTHERS_WRITE | STICKY) == OTHERS_WRITE) {
-            let advice = format!("run `citius chmod 1777 {parent}`, or give it a stricter mode");
+            let advice = format!("run `citius chmod 1777 {}`, or give it a stricter mode", shell_operand(&parent));
             return Err(Status::failed_precondition(format!(
                 "every user could replace a volume below {parent}: {advice}"
             )));

@@ -8,6 +8,7 @@
 //! | `temporary` | the names that programs give a file until they rename it |
 //! | `attributes` | owner, mode and times that users set |
 //! | `hex` | hexadecimal text form of ids and tokens |
+//! | `shell` | quotes names for the commands that messages advise |
 //! | `frame` | the frame around every message: 32-byte prelude, limits, checksum |
 //! | `messages` | the types that can be the header of a frame, and the reply to each request |
 //! | `codec` | encoder from messages to frames, and decoder from received bytes to frames |
@@ -99,6 +100,7 @@ mod scratch;
 mod secret;
 mod sessions;
 mod shares;
+mod shell;
 mod sign_in;
 mod stat;
 mod status;
@@ -204,6 +206,7 @@ pub use scratch::{HOLD_TIMEOUT, NEW_HOLD_TIMEOUT, SCRATCH_SIZE_OPTION, SCRATCH_U
 pub use secret::Secret;
 pub use sessions::{CLOSE_NOTICE, Claim, Poll, Polled, Report, Standing};
 pub use shares::{Account, FairShare, LimitUse, SharedLimit, Usage, unreserved};
+pub use shell::{WILDCARDS, is_unprintable, shell_file, shell_operand, shell_word};
 pub use sign_in::{ID_TOKEN_BYTES_MAX, SIGN_IN_TOKEN, SignIn, SignedIn};
 pub use stat::{SingleStat, StatAttributes};
 pub use status::{Cause, ExitCode, Failure, Status};

@@ -9,6 +9,7 @@ use crate::ids::ClientId;
 use crate::status::{Failure, Status};
 use crate::units::human_bytes;
 use crate::users::User;
+use crate::{shell_operand, shell_word};
 use rkyv::{Archive, Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -182,7 +183,11 @@ impl FairShare {
             "`citius user show --all` tells an administrator who holds the rest".to_owned()
         } else {
             let unit = if limit.is_of_bytes() { "SIZE" } else { "COUNT" };
-            format!("an administrator raises it with `citius user set {name} --limit {key}={unit}`")
+            format!(
+                "an administrator raises it with `citius user set {} --limit {}`",
+                shell_operand(&name),
+                shell_word(&format_args!("{key}={unit}"))
+            )
         };
         let [used, allowance, used_by_all, size] =
             [self.used, allowance, self.used_by_all, self.size].map(|amount| limit.format(amount));

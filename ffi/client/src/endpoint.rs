@@ -4,7 +4,7 @@ use crate::cluster::masters_file::MastersFile;
 use crate::cluster::sign_in::{Identity, Renewal};
 use crate::error::Error;
 use citius_rpc::{Address, Deadline, Dialer, Runtime as _, System, TlsMode, block_on};
-use citius_wire::{ClientId, KnownMasters, Status, Target, Token, is_address};
+use citius_wire::{ClientId, KnownMasters, Status, Target, Token, is_address, shell_file};
 use core::time::Duration;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
@@ -160,7 +160,10 @@ impl Endpoint {
         if !home.is_dir() {
             return Err(Error::new(
                 Status::NotFound,
-                format!("there is no Citius home at {shown}: start one with `citius local --home {shown}`"),
+                format!(
+                    "there is no Citius home at {shown}: start one with `citius local --home {}`",
+                    shell_file(home)
+                ),
             ));
         }
         let text = read(&home.join(ENDPOINT_FILE)).map_err(|error| match error.kind() {
@@ -170,7 +173,7 @@ impl Endpoint {
             ),
             io::ErrorKind::NotFound => Error::new(
                 Status::Unavailable,
-                format!("Citius is not running in {shown}: start it with `citius local --home {shown}`"),
+                format!("Citius is not running in {shown}: start it with `citius local --home {}`", shell_file(home)),
             ),
             _ => unreadable(&home.join(ENDPOINT_FILE), &error),
         })?;

@@ -8,7 +8,7 @@
 //! Invariant: a key that these rules do not serve is refused, and the refusal says how to mount it.
 
 use citius_client::{MountInfo, NamespacePath, Status};
-use citius_wire::{Failure, MountId};
+use citius_wire::{Failure, MountId, shell_operand, shell_word};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -158,7 +158,8 @@ impl Routes {
             None => self.not_mounted(bucket, key),
             Some(path) => refusal(format!(
                 "the mount at {path} hides s3://{bucket}/{key}: mount the bucket at a further path, with \
-                 `citius mount add PATH s3://{bucket}`"
+                 `citius mount add PATH {}`",
+                shell_operand(&format_args!("s3://{bucket}"))
             )),
         })
     }
@@ -187,7 +188,9 @@ impl Routes {
         let is_taken = self.mounts.values().any(|mount| mount.path.names().next() == Some(bucket));
         let path = if is_taken { "PATH".to_owned() } else { format!("/{bucket}") };
         refusal(format!(
-            "s3://{bucket}/{key} is not mounted in Citius: {advice} `citius mount add {path} s3://{bucket}`"
+            "s3://{bucket}/{key} is not mounted in Citius: {advice} `citius mount add {} {}`",
+            shell_operand(&path),
+            shell_word(&format_args!("s3://{bucket}"))
         ))
     }
 
@@ -206,8 +209,11 @@ impl Routes {
             None => Ok(Some(parts)),
             Some(other) => Err(refusal(format!(
                 "the mounts at {} and {} have buckets named {bucket} on different servers: use the name of a mount \
-                 point as the bucket, or choose one with `citius mount add /{bucket} s3://{bucket}`",
-                parts[0].mount.path, other.mount.path
+                 point as the bucket, or choose one with `citius mount add {} {}`",
+                parts[0].mount.path,
+                other.mount.path,
+                shell_operand(&format_args!("/{bucket}")),
+                shell_word(&format_args!("s3://{bucket}"))
             ))),
         }
     }

@@ -10,7 +10,7 @@ use crate::output::{
 };
 use crate::serve::mounts::{absolute_uri, parse_options};
 use crate::under_stores::UNDER_STORES;
-use citius_client::raw::wire::without_file_scheme;
+use citius_client::raw::wire::{shell_file, without_file_scheme};
 use citius_client::{Client, Status};
 use citius_control::{BackupObject, RecoveredState, real_path, redact, verify_backup};
 use serde_json::json;
@@ -106,12 +106,12 @@ fn install(global: &GlobalArgs, home: &Home, mut state: RecoveredState) -> Resul
     report(global, &state)?;
     if !global.json && !global.quiet {
         old_log.inspect(|folder| eprint_line!("The old log is kept in {}.", folder.display()));
-        let token = if home.dir().join("token").exists() { "" } else { " --token-file OLD_TOKEN" };
+        let flags = if home.dir().join("token").exists() { "" } else { " --token-file OLD_TOKEN" };
         eprint_line!(
-            "Next:\n  1. Start `citius master --home {}{token}` without --join, at an address that workers know.\n  \
+            "Next:\n  1. Start `citius master --home {}{flags}` without --join, at an address that workers know.\n  \
              2. Let the other masters join with empty homes.\n  \
              3. Save what you need with `citius masters rescue`, and run `citius masters finish-recovery`.",
-            home.dir().display()
+            shell_file(home.dir())
         );
     }
     Ok(())

@@ -5,6 +5,7 @@ use super::s3::{endpoint_and_key, print_exports};
 use crate::args::{GlobalArgs, HubCommand};
 use crate::error::CliError;
 use crate::output::{print_hint, print_list, table};
+use citius_client::raw::wire::shell_operand;
 use citius_client::{Client, MountInfo};
 use citius_hub::{COMMIT_ATTRIBUTE, URI_PREFIX, attribute};
 use citius_s3::{HUB_PATH, hub_token};
@@ -64,7 +65,8 @@ pub(super) fn explain_missing(client: &Client, error: CliError) -> CliError {
     match of_hub.find(|path| error.message().starts_with(&format!("{}/", path.trim_end_matches('/')))) {
         Some(path) => error.with_advice(&format!(
             "check the name. The Hub also hides a private repository, unless the mount has a token for it: `citius \
-             mount set {path} --option hf_token=@FILE`"
+             mount set {} --option hf_token=@FILE`",
+            shell_operand(&path)
         )),
         None => error,
     }

@@ -4,9 +4,9 @@ use crate::args::{GlobalArgs, LineageCommand, LineageCreateArgs};
 use crate::error::CliError;
 use crate::output::{
     counted, eprint_line, escape_unprintable, human_bytes, human_nanos, json_line, print_table, print_value,
-    quoted_for_shell,
 };
 use citius_api::Lineage;
+use citius_client::raw::wire::shell_word;
 use citius_client::{Client, LineageId, LineageInfo, LineageSpec, NamespacePath};
 use std::io::{self, Write};
 
@@ -99,8 +99,8 @@ fn row(record: &Lineage) -> Vec<String> {
 }
 
 fn show(record: &Lineage, out: &mut dyn Write) -> io::Result<()> {
-    let environment = record.environment.iter().map(|(name, value)| format!("{name}={}", quoted(value)));
-    let command: Vec<String> = environment.chain(record.command.iter().map(|word| quoted(word))).collect();
+    let environment = record.environment.iter().map(|(name, value)| format!("{name}={}", shell_word(value)));
+    let command: Vec<String> = environment.chain(record.command.iter().map(shell_word)).collect();
     let facts = [
         ("record", record.id.to_string()),
         ("state", record.state.clone()),
@@ -125,12 +125,6 @@ fn show(record: &Lineage, out: &mut dyn Write) -> io::Result<()> {
 
 fn log_line(line: &str) -> String {
     format!("| {}", escape_unprintable(&line.replace('\t', "    ")))
-}
-
-/// A word as one would type it in a shell.
-fn quoted(word: &str) -> String {
-    let is_plain = !word.is_empty() && word.chars().all(|c| c.is_alphanumeric() || "-_./:={}".contains(c));
-    if is_plain { word.to_owned() } else { quoted_for_shell(word) }
 }
 
 fn size(record: &Lineage) -> String {

@@ -2,8 +2,8 @@
 
 use crate::args::{GlobalArgs, MountAttributesArgs};
 use crate::error::CliError;
-use crate::output::{counted, escape_unprintable, human_bytes, print_value, print_warnings, quoted_for_shell};
-use citius_client::raw::wire::INDEXES_LISTED_MAX;
+use crate::output::{counted, escape_unprintable, human_bytes, print_value, print_warnings};
+use citius_client::raw::wire::{INDEXES_LISTED_MAX, shell_operand};
 use citius_client::{Client, EntryKind};
 use serde::Serialize;
 
@@ -78,7 +78,7 @@ fn repair(client: &Client, global: &GlobalArgs, indexes: &[Unreadable], force: b
         let warning = format!(
             "replaced the index of {path}; rights that neither the objects nor the masters had are lost, so check them \
              with `citius ls -l {}`",
-            quoted_for_shell(path)
+            shell_operand(path)
         );
         print_warnings(global, &[warning]);
     }

@@ -5,6 +5,7 @@ use super::job;
 use super::pattern::{Matches, expand};
 use crate::args::{GlobalArgs, MkdirArgs, MvArgs, RmArgs};
 use crate::error::CliError;
+use citius_client::raw::wire::shell_operand;
 use citius_client::{Client, JobKind, JobSpec, Status};
 
 /// Moves files and directories; into the destination if that is a directory, as mv(1) does.
@@ -56,7 +57,8 @@ pub(crate) fn rm(client: &Client, global: &GlobalArgs, args: &RmArgs) -> Result<
     super::for_each(&paths, |path| match client.delete(path, args.recursive) {
         Err(error) if args.force && error.status() == Status::NotFound => Ok(()),
         Err(error) if error.status() == Status::NotEmpty => Err(CliError::failure(format!(
-            "{error}. To remove the directory with its contents, run `citius rm -r {path}`"
+            "{error}. To remove the directory with its contents, run `citius rm -r {}`",
+            shell_operand(&path)
         ))),
         result => Ok(result?),
     })

@@ -7,11 +7,11 @@ use super::local_mounts::is_link;
 use crate::args::GlobalArgs;
 use crate::error::CliError;
 use crate::output::print_warnings;
+use citius_client::raw::wire::WILDCARDS;
 use citius_client::{Client, EntryKind, Error, MountInfo, Status, WalkError};
 use glob::Pattern;
 use std::collections::BTreeSet;
 
-const WILDCARDS: [char; 2] = ['*', '?'];
 /// The most paths that one pattern may stand for.
 const MATCHES_MAX: usize = 1_000_000;
 

@@ -3,8 +3,8 @@
 use super::s3_clients;
 use crate::args::{GlobalArgs, KeyCommand, S3Client, S3Command};
 use crate::error::CliError;
-use crate::output::{eprint_line, json_line, print_hint, print_table, print_value, print_warnings, quoted_for_shell};
-use citius_client::raw::wire::{AccessKey, Interface, ObjectChange};
+use crate::output::{eprint_line, json_line, print_hint, print_table, print_value, print_warnings};
+use citius_client::raw::wire::{AccessKey, Interface, ObjectChange, shell_word};
 use citius_client::{Client, Status, wait};
 use std::collections::BTreeMap;
 use std::io::Write;
@@ -170,6 +170,6 @@ fn print_variables(global: &GlobalArgs, key: &AccessKey, others: &[(&str, &str)]
 
 pub(super) fn print_exports(global: &GlobalArgs, variables: &[(&str, &str)]) -> Result<(), CliError> {
     print_value(global, &BTreeMap::from_iter(variables.iter().copied()), |out| {
-        variables.iter().try_for_each(|(name, value)| writeln!(out, "export {name}={}", quoted_for_shell(value)))
+        variables.iter().try_for_each(|(name, value)| writeln!(out, "export {name}={}", shell_word(value)))
     })
 }

@@ -2,8 +2,7 @@
 //! job's own identity.
 
 use crate::args::S3Client;
-use crate::output::quoted_for_shell;
-use citius_client::raw::wire::AccessKey;
+use citius_client::raw::wire::{AccessKey, shell_word};
 use citius_client::{Error, MountInfo};
 use citius_s3::{REGION, real_name};
 use std::collections::BTreeSet;
@@ -88,7 +87,7 @@ pub(super) fn to_text(
             format!("CREATE OR REPLACE SECRET citius (\n    TYPE s3,\n    SCOPE ({scopes}){options}\n);\n")
         }
         S3Client::S5cmd => {
-            let variables = lines(|name, value| format!("    {name}={} \\\n", quoted_for_shell(value)));
+            let variables = lines(|name, value| format!("    {name}={} \\\n", shell_word(value)));
             format!("s5cmd() {{\n{variables}    command s5cmd \"$@\"\n}}\n")
         }
         S3Client::S3a => {

@@ -6,6 +6,7 @@ use crate::output::{
     escape_unprintable, format_time, human_bytes, print_hint, print_list, print_table, print_value, table,
 };
 use citius_api::{IssuedToken, LimitUse, TokenInfo};
+use citius_client::raw::wire::shell_operand;
 use citius_client::{Client, User, UserRole};
 use std::io::Write;
 
@@ -14,7 +15,7 @@ pub(crate) fn user(client: &Client, global: &GlobalArgs, command: &UserCommand) 
         UserCommand::Add(args) => {
             client.add_user(changed(User::new(&args.name, UserRole::Writer), args))?;
             let caveat = "A mount is open to all users until its root has a mode.";
-            print_hint(global, &format!("Next: `citius token add {}`. {caveat}", args.name));
+            print_hint(global, &format!("Next: `citius token add {}`. {caveat}", shell_operand(&args.name)));
             Ok(())
         }
         UserCommand::Set(args) => {

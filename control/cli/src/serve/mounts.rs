@@ -8,7 +8,7 @@ use crate::error::CliError;
 use crate::home::Home;
 use crate::hub_login::with_hub_login;
 use crate::output::{eprint_line, escape_unprintable};
-use citius_client::raw::wire::without_file_scheme;
+use citius_client::raw::wire::{shell_operand, shell_word, without_file_scheme};
 use citius_client::{
     Attributes, Client, EntryKind, MountChange, MountInfo, MountOptions, NamespacePath, Secret, Token,
 };
@@ -202,16 +202,19 @@ pub(crate) fn ensure(client: &Client, mounts: &[StartupMount], given: &GivenOpti
                 for name in unset {
                     eprint_line!(
                         "warning: removed the option {name} from the mount at {path}, because the options of this start \
-                         have changed and do not include it; `citius mount set {path} --option {name}=VALUE` sets it again"
+                         have changed and do not include it; `citius mount set {} --option {}=VALUE` sets it again",
+                        shell_operand(&path),
+                        shell_word(&name)
                     );
                 }
             }
             Some(existing) => {
                 return Err(CliError::failure(format!(
                     "cannot mount {} at {path}: {} is mounted there since an earlier start; choose another path, or start \
-                     without this --mount and remove the old one with `citius mount rm {path}`",
+                     without this --mount and remove the old one with `citius mount rm {}`",
                     citius_control::redact(&mount.uri),
-                    existing.uri
+                    existing.uri,
+                    shell_operand(&path)
                 )));
             }
             None => drop(client.mount_add(&mount.path, &mount.uri, options(mount))?),

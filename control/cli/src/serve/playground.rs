@@ -6,6 +6,7 @@ use crate::args::{GlobalArgs, PlaygroundArgs};
 use crate::error::CliError;
 use crate::home::Home;
 use crate::output::eprint_line;
+use citius_client::raw::wire::shell_file;
 use citius_client::{Client, Config, Endpoint};
 use clap::ArgMatches;
 use rustix::process::{Pid, Signal, kill_process, set_parent_process_death_signal};
@@ -82,7 +83,7 @@ pub(crate) fn run(global: &GlobalArgs, args: &PlaygroundArgs, matches: &ArgMatch
         for line in mounts::banner_lines(Some(&client), &mounts, &home) {
             eprint_line!("{line}");
         }
-        eprint_line!("Kill any of them, and watch: citius --home {} cluster", home.dir().display());
+        eprint_line!("Kill any of them, and watch: citius --home {} cluster", shell_file(home.dir()));
         web::print_link(&client, &token, &mounts, true);
     }
     let supervise = async {

@@ -14,6 +14,7 @@ use crate::settings::show_default;
 use crate::signals::StopSignals;
 use crate::under_stores::UNDER_STORES;
 use citius_api::Setting;
+use citius_client::raw::wire::{shell_file, shell_operand, shell_word};
 use citius_client::{Client, Config, Endpoint, Token, WORKER_ADDRESS_DEFAULT};
 use citius_control::{Master, MasterConfig, RootSpec, Standby};
 use citius_engine::tier::mem::BackingChoice;
@@ -526,14 +527,18 @@ fn describe_ready(
 /// Returns the last part of the start banner. `mounts` are those of the command line.
 fn next_commands(global: &GlobalArgs, mounts: &[StartupMount]) -> Vec<String> {
     let home_flag = match &global.home {
-        Some(dir) if std::env::var_os("CITIUS_HOME").is_none() => format!(" --home {}", dir.display()),
+        Some(dir) if std::env::var_os("CITIUS_HOME").is_none() => format!(" --home {}", shell_file(dir)),
         _ => String::new(),
     };
     let path = mounts::first_path(mounts).unwrap_or("/");
     let is_hub = mounts.iter().any(|mount| mount.path == path && mount.uri.starts_with(citius_hub::URI_PREFIX));
-    let second = if is_hub { "hub env".to_owned() } else { format!("cp ./file {}/file", path.trim_end_matches('/')) };
-    let commands =
-        [&*format!("ls {path}"), &second, "cluster", "ui"].map(|words| format!("  citius{home_flag} {words}"));
+    let second = if is_hub {
+        "hub env".to_owned()
+    } else {
+        format!("cp ./file {}", shell_word(&format_args!("{}/file", path.trim_end_matches('/'))))
+    };
+    let commands = [&*format!("ls {}", shell_operand(path)), &second, "cluster", "ui"]
+        .map(|words| format!("  citius{home_flag} {words}"));
     ["Next commands:".to_owned()].into_iter().chain(commands).collect()
 }
 

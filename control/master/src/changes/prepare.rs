@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use citius_understore::{Bucket, Error as StoreError};
-use citius_wire::{Attributes, EntryKind, Failure, FileKey, MountId, NamespacePath, Status, WriteType};
+use citius_wire::{Attributes, EntryKind, Failure, FileKey, MountId, NamespacePath, Status, WriteType, shell_operand};
 use futures::StreamExt;
 use futures::future::join;
 
@@ -261,7 +261,7 @@ impl Intents {
             let message = format!(
                 "renaming {from} could open it to users, because its rights cannot be read from the bucket: first run \
                  `citius mount attributes {} --repair`",
-                source.mounted.path
+                shell_operand(&source.mounted.path)
             );
             return Err(Failure::new(Status::UnderStore, message));
         }

@@ -1,6 +1,6 @@
 //! Refuses changes that would replace or drop an existing pin, quota or TTL as a side effect.
 
-use citius_wire::{CacheRule, Failure, JobSpec, NamespacePath, Status, TtlAction};
+use citius_wire::{CacheRule, Failure, JobSpec, NamespacePath, Status, TtlAction, shell_operand};
 use hashbrown::HashSet;
 
 use super::Settings;
@@ -83,9 +83,10 @@ fn check_ttl_at(state: &State, path: &NamespacePath, action: TtlAction) -> Resul
     match state.ttl_action(path) {
         Some(old) if old != action => Err(conflict(format!(
             "{path} has a TTL that {}, which would be replaced by one that {}: if you want that, run \
-             `citius ttl rm {path}` first",
+             `citius ttl rm {}` first",
             verb(old),
-            verb(action)
+            verb(action),
+            shell_operand(&path)
         ))),
         _ => Ok(()),
     }
@@ -114,7 +115,8 @@ fn verb(action: TtlAction) -> &'static str {
 
 fn would_drop(change: &str, setting: &str, command: &str, path: &NamespacePath) -> Failure {
     conflict(format!(
-        "{change} would drop the {setting} of {path}: if you want that, run `citius {command} {path}` first"
+        "{change} would drop the {setting} of {path}: if you want that, run `citius {command} {}` first",
+        shell_operand(&path)
     ))
 }
 

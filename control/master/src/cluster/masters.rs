@@ -3,7 +3,7 @@
 
 use citius_wire::{
     ClusterId, Failure, MASTERS_MAX, MasterHealth, MasterInfo, MastersOperation, MastersOutcome, NamespacePath,
-    Outcome, StateDigest, Status, is_address,
+    Outcome, StateDigest, Status, is_address, shell_operand,
 };
 
 use super::Masters;
@@ -97,7 +97,8 @@ fn problem_of(MasterHealth { info, is_lagging, log_error }: &MasterHealth) -> Op
         Some(format!("the log of the master at {address} has stopped: {why}. {}", crate::raft::STOPPED_LOG_ADVICE))
     } else if info.is_reachable == Some(false) {
         Some(format!(
-            "the master at {address} does not answer; start it again, or remove it with `citius masters rm {address}`"
+            "the master at {address} does not answer; start it again, or remove it with `citius masters rm {}`",
+            shell_operand(&address)
         ))
     } else {
         is_lagging.then(|| {
@@ -126,7 +127,8 @@ fn check_join(raft: &Raft<StateMachine>, id: u64, address: &str, cluster: Option
         "its home is from before the recovery of the cluster: join with an empty home".to_owned()
     } else if others.iter().any(|other| other.address == address) {
         format!(
-            "another master has the address {address}: if its home is lost, first run `citius masters rm {address}`"
+            "another master has the address {address}: if its home is lost, first run `citius masters rm {}`",
+            shell_operand(&address)
         )
     } else if others.len() >= MASTERS_MAX {
         format!("there are {MASTERS_MAX} masters, which is the limit: remove one with `citius masters rm`")

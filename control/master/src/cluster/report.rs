@@ -6,7 +6,7 @@ use std::time::Instant;
 use citius_understore::Traffic;
 use citius_wire::{
     Account, BacklogInfo, BreakerState, CLIENT_USER, CacheRule, ClusterId, ClusterInfo, DeviceState, Failure, MountId,
-    MountInfo, MountTraffic, NamespacePath, Status, Usage, WorkerInfo,
+    MountInfo, MountTraffic, NamespacePath, Status, Usage, WorkerInfo, shell_operand,
 };
 
 use super::Cluster;
@@ -130,15 +130,17 @@ impl Cluster {
         warnings.extend(self.writes.copy_warnings(viewer));
         warnings.extend(mounts.iter().filter_map(|MountInfo { path, degraded_reason, .. }| {
             let reason = degraded_reason.as_ref()?;
-            Some(format!("the mount at {path} is degraded, retrying: {reason}; run `citius mount check {path}`"))
+            Some(format!(
+                "the mount at {path} is degraded, retrying: {reason}; run `citius mount check {}`",
+                shell_operand(&path)
+            ))
         }));
         warnings.extend(mounts.iter().filter_map(|mount| self.store_warning(mount, viewer)));
         warnings.extend(self.leader.stores.all().iter().filter(|mounted| mounted.outage.serves_stale()).map(|mounted| {
             let path = &mounted.path;
             format!(
                 "the under-store of {path} is away, so cached files and listings are served although they may be outdated; run \
-                 `citius mount check {path}`"
-            )
+                 `citius mount check {}`", shell_operand(&path))
         }));
         warnings.extend(self.flusher.conflict_warning(viewer).into_iter().chain(self.mounts.event_queue_warnings()));
         warnings.extend(self.flusher.index_warnings(viewer));

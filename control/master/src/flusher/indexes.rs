@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use citius_wire::{Failure, MountId, NamespacePath};
+use citius_wire::{Failure, MountId, NamespacePath, shell_operand};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 
@@ -158,8 +158,9 @@ impl Flusher {
                 let effect = if state.has_added_users() { ", so only superusers can use them" } else { "" };
                 return Some(format!(
                     "the attributes of {count} of the directories in {top} cannot be read{effect}: {}; if the index cannot be restored, run \
-                     `citius mount attributes {top} --repair`",
-                    viewer.cause(reason)
+                     `citius mount attributes {} --repair`",
+                    viewer.cause(reason),
+                    shell_operand(&top)
                 ));
             }
             let mut waiting =

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use citius_wire::{Failure, MountId, NamespacePath, Status};
+use citius_wire::{Failure, MountId, NamespacePath, Status, shell_operand};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 
@@ -109,8 +109,10 @@ impl Flusher {
         let Some(guard) = guard.filter(|_| self.leader.state(is_due)).map(Arc::new) else { return Ok(false) };
         let is_needed = match (&deferred.stored, &file) {
             (Stored::Nothing, Some(_)) => {
-                let text =
-                    format!("another program's file is in its way: `citius mv {path} NEW` moves only the directory");
+                let text = format!(
+                    "another program's file is in its way: `citius mv {} NEW` moves only the directory",
+                    shell_operand(&path)
+                );
                 return Err(Failure::new(Status::NotADirectory, text));
             }
             (Stored::Nothing, None) => true,

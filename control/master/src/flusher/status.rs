@@ -2,7 +2,7 @@
 
 use citius_wire::{
     BacklogInfo, Failure, FileKey, NamespacePath, Outcome, PENDING_LISTED_MAX, PendingInfo, PendingKind,
-    SUCCESS_MARKER, Status,
+    SUCCESS_MARKER, Status, shell_operand,
 };
 
 use super::Flusher;
@@ -169,8 +169,10 @@ fn backlog_failure(state: &State, file: WrittenFile, cause: WrittenFile, failure
     let last = &failures.last;
     let mut message = format!("cannot persist {path}: {}", explained(state, cause.key, last));
     if is_obstructed(last) {
-        message +=
-            &format!("; if something of another program is in its way, `citius mv {path} NEW` moves only the file");
+        message += &format!(
+            "; if something of another program is in its way, `citius mv {} NEW` moves only the file",
+            shell_operand(&path)
+        );
     }
     if file != cause {
         message += &format!("; {} waits until that file is persisted or deleted", state.path_of(file));

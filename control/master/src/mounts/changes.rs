@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use citius_wire::{Failure, MountId, NamespacePath, Operation, Outcome, Secret, Status};
+use citius_wire::{Failure, MountId, NamespacePath, Operation, Outcome, Secret, Status, shell_operand};
 use tokio::sync::RwLockWriteGuard;
 use tokio::time::timeout;
 
@@ -143,8 +143,10 @@ impl Mounts {
         if !self.leader.state(|state| state.mount_of(path).is_some_and(|mount| state.is_without_mode(mount))) {
             return Ok(());
         }
-        let message =
-            format!("all users could read by this token: first run `citius chmod 700 {path}`, or 755 to allow that");
+        let message = format!(
+            "all users could read by this token: first run `citius chmod 700 {}`, or 755 to allow that",
+            shell_operand(&path)
+        );
         Err(Failure::invalid(message))
     }
 
@@ -243,7 +245,8 @@ impl Mounts {
             )),
             Some(_) => {
                 let message = format!(
-                    "{path} is a mount already: remove it first with `citius mount rm {path}`, or choose another path"
+                    "{path} is a mount already: remove it first with `citius mount rm {}`, or choose another path",
+                    shell_operand(&path)
                 );
                 Err(Failure::new(Status::AlreadyExists, message))
             }

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use citius_understore::{Failure, Operation, Traffic};
-use citius_wire::{FAILURE_NAMES, Latency, MountId, MountTraffic, WorkerId};
+use citius_wire::{FAILURE_NAMES, Latency, MountId, MountTraffic, WorkerId, shell_operand};
 use futures::{StreamExt, stream};
 use hashbrown::HashMap;
 use parking_lot::Mutex;
@@ -226,7 +226,7 @@ impl Fault {
     }
 
     fn advice(&self, path: &str) -> String {
-        let check = format!("`citius mount check {path}`");
+        let check = format!("`citius mount check {}`", shell_operand(&path));
         match self {
             Self::CheckFails(_) => {
                 format!(

@@ -10,7 +10,7 @@ use citius_understore::{Error as StoreError, LocalStat, Stat};
 use citius_wire::units::BLOCK_BYTES_DEFAULT;
 use citius_wire::{
     Access, Claims, EntryKind, Epoch, Failure, FileInfo, FileKey, Label, MountId, NamespacePath, Opened, Operation,
-    Origin, Outcome, Persistence, READ, Ring, Status, User, UserRole, WriteType,
+    Origin, Outcome, Persistence, READ, Ring, Status, User, UserRole, WriteType, shell_operand,
 };
 
 use super::Reader;
@@ -423,7 +423,8 @@ impl Reader {
                 file.epoch,
             ),
             PathEntry::Missing | PathEntry::Directory { .. } => {
-                let message = format!("{path} is a directory, not a file: list it with `citius ls {path}`");
+                let message =
+                    format!("{path} is a directory, not a file: list it with `citius ls {}`", shell_operand(&path));
                 return Err(Failure::new(Status::IsADirectory, message));
             }
         };

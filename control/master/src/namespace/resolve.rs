@@ -16,7 +16,7 @@ use std::sync::Arc;
 use citius_understore::{
     ATTRIBUTES_TREE, Error as StoreError, Kind, LocalDirectory, LocalStat, StorePath, UnderStore, VersionToken,
 };
-use citius_wire::{Failure, FileKey, MountId, NamespacePath, OwnAttributes, Status};
+use citius_wire::{Failure, FileKey, MountId, NamespacePath, OwnAttributes, Status, shell_operand};
 
 use super::Resolver;
 use super::assumptions::Reliance;
@@ -527,7 +527,8 @@ impl Resolver {
             match entry {
                 PathEntry::Directory { .. } => Ok(opened.map(|opened| (id, opened))),
                 PathEntry::Missing => {
-                    let message = format!("{path}: no such directory; create it with `citius mkdir -p {path}`");
+                    let message =
+                        format!("{path}: no such directory; create it with `citius mkdir -p {}`", shell_operand(&path));
                     Err(Failure::new(Status::NotFound, message))
                 }
                 PathEntry::MemoryFile(_) | PathEntry::StoredFile(_) => Err(not_a_directory(path)),

@@ -4,7 +4,7 @@
 //! another cluster has written meanwhile, its entries are merged into the replicated state and the write is retried.
 
 use citius_understore::{ATTRIBUTES_TREE, Bucket, Error as StoreError, StorePath, VersionToken};
-use citius_wire::{Failure, MountId, NamespacePath, Status};
+use citius_wire::{Failure, MountId, NamespacePath, Status, shell_operand};
 use tokio::sync::OwnedMutexGuard;
 use tokio::time::timeout;
 
@@ -154,7 +154,7 @@ impl MountedBucket {
                 let message = format!(
                     "cannot store attributes: {}; run `citius mount attributes {} --repair`",
                     self.fault_of(directory).unwrap_or_default(),
-                    self.mounted.path
+                    shell_operand(&self.mounted.path)
                 );
                 return Err(Failure::new(Status::UnderStore, message));
             }

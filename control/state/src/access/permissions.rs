@@ -26,7 +26,7 @@ use crate::cluster::mounts::Mount;
 use crate::entries::{AttributeEntry, split};
 use citius_wire::{
     Acl, Attributes, EntryKind, Failure, FileInfo, MountId, NamespacePath, Permissions, Persistence, READ, SEARCH,
-    STICKY, SYMLINK_MODE, Status, User, UserRole, WRITE, is_part_name, rights_text,
+    STICKY, SYMLINK_MODE, Status, User, UserRole, WRITE, is_part_name, rights_text, shell_operand,
 };
 use std::sync::Arc;
 
@@ -176,7 +176,7 @@ impl<'a> InForce<'a> {
         let missing = [4, 2, 1].into_iter().filter(|right| wanted & right != 0 && !self.allows(user, *right)).sum();
         let name = &user.name;
         let rights = rights_text(if missing == 0 { wanted } else { missing }).replace('-', "");
-        Err(denied(format!("{name} lacks the right {rights} on {path}: see `citius getfacl {path}`")))
+        Err(denied(format!("{name} lacks the right {rights} on {path}: see `citius getfacl {}`", shell_operand(&path))))
     }
 }
 
@@ -310,7 +310,7 @@ impl Rights<'_> {
             return Err(denied(format!(
                 "{path} is closed, because its rights cannot be read from the bucket: an administrator must run `citius \
                  mount attributes {} --repair`",
-                mount.path
+                shell_operand(&mount.path)
             )));
         }
         let check = |end: usize, found: InForce<'_>| {
@@ -371,8 +371,9 @@ impl Rights<'_> {
             return Ok(());
         }
         Err(denied(format!(
-            "only the owner of {path} may do this, and {} is not: see `citius getfacl {path}`",
-            user.name
+            "only the owner of {path} may do this, and {} is not: see `citius getfacl {}`",
+            user.name,
+            shell_operand(&path)
         )))
     }
 

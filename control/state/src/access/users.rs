@@ -7,6 +7,7 @@ use crate::lineage::LineageChange;
 use citius_wire::{
     ADMIN_USER, Account, CLIENT_USER, EntryKind, Failure, JobId, JobKind, JobSpec, LineageId, LineageSpec, MountId,
     Permissions, Properties, SharedLimit, Status, TokenId, TokenInfo, UploadId, UploadName, User, UserRole,
+    shell_operand,
 };
 use rkyv::{Archive, Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -283,7 +284,11 @@ impl State {
     fn add_user(&mut self, user: &User) -> Result<(), Failure> {
         user.check()?;
         if self.user(&user.name).is_some() {
-            let text = format!("the user {0} exists: change it with `citius user set {0}`", user.name);
+            let text = format!(
+                "the user {} exists: change it with `citius user set {}`",
+                user.name,
+                shell_operand(&user.name)
+            );
             return Err(Failure::new(Status::AlreadyExists, text));
         }
         if self.users.by_name.len() >= USERS_MAX {

@@ -27,7 +27,7 @@ use crate::files::table::FileSlot;
 use crate::namespace::Inode;
 use crate::pending::Upload;
 use crate::writes::{claimed_failure, exists_failure, publishing_failure};
-use citius_wire::{Failure, MountId, NamespacePath, PATH_BYTES_MAX, SharedLimit, Status};
+use citius_wire::{Failure, MountId, NamespacePath, PATH_BYTES_MAX, SharedLimit, Status, shell_operand, shell_word};
 
 impl Action {
     /// The purpose for which the action claims its names.
@@ -181,7 +181,11 @@ impl State {
         self.check_no_mount(from, "rename")?;
         self.check_no_mount(to, "rename over")?;
         if self.mount_of(from).map(|mount| mount.id) != self.mount_of(to).map(|mount| mount.id) {
-            let text = format!("{from} and {to} are in different mounts: `citius mv {from} {to}` moves it by copying");
+            let text = format!(
+                "{from} and {to} are in different mounts: `citius mv {} {}` moves it by copying",
+                shell_operand(&from),
+                shell_word(&to)
+            );
             return refuse(Status::CrossMount, text);
         }
         if to.is_under(from) {
@@ -223,7 +227,7 @@ impl State {
         let text = if path.is_root() {
             format!("cannot {verb} /: it is the root of the namespace; name the paths in it instead")
         } else {
-            format!("cannot {verb} {path}: it is a mount; remove it with `citius mount rm {path}`")
+            format!("cannot {verb} {path}: it is a mount; remove it with `citius mount rm {}`", shell_operand(&path))
         };
         Err(Failure::invalid(text))
     }
@@ -241,7 +245,10 @@ impl State {
             let links = self.namespace.links(member);
             if links.mount.is_some() {
                 let at = self.namespace.path(member);
-                let text = format!("cannot {verb} {path}: {at} is a mount; remove it with `citius mount rm {at}`");
+                let text = format!(
+                    "cannot {verb} {path}: {at} is a mount; remove it with `citius mount rm {}`",
+                    shell_operand(&at)
+                );
                 return Err(Failure::invalid(text));
             }
             if links.claim.is_some() {

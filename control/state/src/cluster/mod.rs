@@ -20,7 +20,9 @@ use crate::command::{Effect, MountOptions, MountSpec, Reply};
 use crate::files::{AbortReason, WorkerIncarnation, WrittenFile};
 use crate::namespace::Inode;
 use crate::{Identity, State};
-use citius_wire::{Attributes, ClusterId, Failure, MacKey, MountId, NamespacePath, Status, is_part_name};
+use citius_wire::{
+    Attributes, ClusterId, Failure, MacKey, MountId, NamespacePath, Status, is_part_name, shell_operand,
+};
 
 impl State {
     pub(crate) fn init(&mut self, cluster: ClusterId, keys: &[MacKey], root: &MountSpec) -> Result<Reply, Failure> {
@@ -68,7 +70,10 @@ impl State {
         }
         if let Some(inode) = self.find_changeable(&path)? {
             if let Some(id) = self.namespace.links(inode).mount {
-                let uri_at = format!("mount {id} is at {path} already: remove it first with `citius mount rm {path}`");
+                let uri_at = format!(
+                    "mount {id} is at {path} already: remove it first with `citius mount rm {}`",
+                    shell_operand(&path)
+                );
                 return Err(Failure::new(Status::AlreadyExists, uri_at));
             }
             let text = if self.namespace.subtree(inode).any(|(below, _)| self.namespace.links(below).mount.is_some()) {
@@ -84,8 +89,10 @@ impl State {
             return Err(Failure::new(Status::FileBusy, text));
         }
         if let Some((changed, _)) = self.deferred_around(&path).next() {
-            let text =
-                format!("the bucket at {path} lacks a change of {changed}: run `citius persist {changed}` first");
+            let text = format!(
+                "the bucket at {path} lacks a change of {changed}: run `citius persist {}` first",
+                shell_operand(&changed)
+            );
             return Err(Failure::new(Status::FileBusy, text));
         }
         if let Some(outer) = self.mount_of(&path).map(|mount| mount.id) {
@@ -144,7 +151,10 @@ impl State {
                 return busy("a multipart upload of the S3 endpoint is open: complete or abort it".to_owned());
             }
             if links.file.is_some() {
-                let text = format!("{at} is not persisted and would be lost: run `citius persist {top}` first");
+                let text = format!(
+                    "{at} is not persisted and would be lost: run `citius persist {}` first",
+                    shell_operand(&top)
+                );
                 return Some((Status::NotEmpty, text));
             }
             return busy(format!("{at} is being written or changed: try again when that is done"));
@@ -165,7 +175,10 @@ impl State {
     fn deferred_change(&self, top: &NamespacePath, id: MountId) -> Option<String> {
         let is_own = |path: &NamespacePath| self.mount_of(path).is_some_and(|mount| mount.id == id);
         if let Some(path) = self.deferred_around(top).map(|(path, _)| path).find(is_own) {
-            return Some(format!("its under-store lacks a change of {path}: run `citius persist {top}` first"));
+            return Some(format!(
+                "its under-store lacks a change of {path}: run `citius persist {}` first",
+                shell_operand(&top)
+            ));
         }
         let is_leased = self.write_leases_around(top.as_str()).next().is_some();
         is_leased.then(|| "it is still being changed: stop its writers, and try again".to_owned())

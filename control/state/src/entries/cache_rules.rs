@@ -8,7 +8,7 @@ use crate::command::Reply;
 use crate::writes::claimed_failure;
 use citius_wire::{
     Account, Added, CACHE_RULES_MAX, CacheRule, Failure, MountId, NamespacePath, PATH_BYTES_MAX, SharedLimit, Status,
-    User, is_at_or_below,
+    User, is_at_or_below, shell_operand,
 };
 use rkyv::{Archive, Deserialize, Serialize};
 
@@ -117,7 +117,10 @@ impl State {
     fn not_pinned_failure(&self, mount: MountId, path: &NamespacePath) -> Failure {
         let above = self.cache_rules().find(|rule| rule.is_pinned && rule.covers(mount, self.store_path(mount, path)));
         let text = match above.and_then(|rule| self.path_in(mount, &rule.path)) {
-            Some(above) => format!("{path} has no pin of its own, but {above} is pinned: run `citius unpin {above}`"),
+            Some(above) => format!(
+                "{path} has no pin of its own, but {above} is pinned: run `citius unpin {}`",
+                shell_operand(&above)
+            ),
             None => format!("{path} is not pinned: `citius pin --list` lists all pins"),
         };
         Failure::new(Status::NotFound, text)

@@ -3,7 +3,7 @@
 
 use super::Objects;
 use crate::State;
-use citius_wire::{AccessKey, Failure, Status};
+use citius_wire::{AccessKey, Failure, Status, shell_operand};
 
 const KEYS_MAX: usize = 1024;
 const TEXT_BYTES_MAX: usize = 64;
@@ -19,8 +19,10 @@ impl Objects {
             return Err(Failure::invalid(text));
         }
         if let Some(other) = self.find_key(&key.name).or_else(|| self.find_key(&key.id)) {
-            let text =
-                format!("the key {other} exists: choose another name, or revoke it with `citius s3 key rm {other}`");
+            let text = format!(
+                "the key {other} exists: choose another name, or revoke it with `citius s3 key rm {}`",
+                shell_operand(&other)
+            );
             return Err(Failure::new(Status::AlreadyExists, text));
         }
         if self.keys.len() == KEYS_MAX {

@@ -6,7 +6,7 @@
 use super::{Pending, Stored, Wanted};
 use crate::State;
 use crate::command::Action;
-use citius_wire::{Failure, NamespacePath, SUCCESS_MARKER, Status, WriteType};
+use citius_wire::{Failure, NamespacePath, SUCCESS_MARKER, Status, WriteType, shell_operand};
 
 /// How long a mkdir or delete that has not reached its bucket blocks an unmount. After that, the unmount discards it.
 const KEEPS_MOUNT_MS: u64 = 60_000;
@@ -94,8 +94,10 @@ impl State {
     pub(crate) fn check_mount_caught_up(&self, top: &NamespacePath, now_ms: u64) -> Result<(), Failure> {
         let is_recent = |(_, deferred): &(String, &Pending)| now_ms < deferred.since_ms + KEEPS_MOUNT_MS;
         let Some((path, _)) = self.pending.deferred_below(top.as_str()).find(is_recent) else { return Ok(()) };
-        let text =
-            format!("cannot unmount {top}: its bucket lacks a change of {path}; run `citius persist {top}` first");
+        let text = format!(
+            "cannot unmount {top}: its bucket lacks a change of {path}; run `citius persist {}` first",
+            shell_operand(&top)
+        );
         Err(Failure::new(Status::FileBusy, text))
     }
 }

@@ -5,7 +5,7 @@ use super::ScratchState;
 use super::recency::{UseNumber, counted_bytes};
 use crate::{Effect, WrittenFile};
 use citius_wire::units::{block_length, human_bytes};
-use citius_wire::{Failure, FileKey, MountId, Ring, SharedLimit, Status, WorkerId};
+use citius_wire::{Failure, FileKey, MountId, Ring, SharedLimit, Status, WorkerId, shell_operand};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -37,7 +37,8 @@ impl ScratchState {
             let [length, size] = [length, usage.size_bytes].map(human_bytes);
             let text = format!(
                 "a file of {length} does not fit into the {size} of the scratch directory {mount}{reason}: raise that \
-                 with `citius mount set {mount} --size SIZE`"
+                 with `citius mount set {} --size SIZE`",
+                shell_operand(&mount)
             );
             Err(Failure::new(status, text))
         };

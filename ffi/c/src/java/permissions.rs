@@ -3,7 +3,7 @@
 use super::client::optional_text;
 use super::error::{Failure, Reason, call, finding};
 use super::{handles, record};
-use citius_client::raw::wire::{SETGID, WRITE, rights_text};
+use citius_client::raw::wire::{SETGID, WRITE, rights_text, shell_operand};
 use citius_client::{
     Acl, AclChange, AclEdit, AclTag, Attributes, Client, EntryKind, Error, NamespacePath, Permissions, Status, User,
     UserRole,
@@ -62,7 +62,7 @@ pub fn access(env: EnvUnowned<'_>, class: JClass<'_>, client: i64, path: JString
             return Ok(());
         } else {
             let letters = rights_text(wanted).replace('-', "");
-            format!("{name} lacks the right {letters} on {path}: see `citius getfacl {path}`")
+            format!("{name} lacks the right {letters} on {path}: see `citius getfacl {}`", shell_operand(&path))
         };
         Err(Failure::new(Reason::AccessDenied, refusal))
     })

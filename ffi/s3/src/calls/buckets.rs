@@ -5,6 +5,7 @@ use crate::REGION;
 use crate::error::{Error, Result, refusal};
 use crate::names::{bucket_path, owner, timestamp};
 use citius_client::{EntryKind, FileInfo, Status};
+use citius_wire::shell_operand;
 use s3s::S3ErrorCode;
 use s3s::dto::{
     Bucket, CreateBucketInput, CreateBucketOutput, DeleteBucketInput, DeleteBucketOutput, HeadBucketInput,
@@ -71,7 +72,11 @@ impl Calls {
     pub(super) async fn delete_bucket(&self, input: DeleteBucketInput) -> Result<DeleteBucketOutput> {
         let FileInfo { path, is_mount, .. } = self.find_bucket(&input.bucket).await?;
         if is_mount {
-            return Err(refusal!(AccessDenied, "the bucket is a mount: remove it with `citius mount rm {path}`"));
+            return Err(refusal!(
+                AccessDenied,
+                "the bucket is a mount: remove it with `citius mount rm {}`",
+                shell_operand(&path)
+            ));
         }
         match self.client.delete_directory(&path).await {
             Err(error) if error.status() == Status::NotEmpty => {

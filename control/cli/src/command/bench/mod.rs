@@ -13,6 +13,7 @@ use crate::serve::mounts::parse_options;
 use crate::under_stores::UNDER_STORES;
 use citius_bench::target::{Folder, Library, Mapped, Store, Target};
 use citius_bench::{Interface, Sweep, Workload};
+use citius_client::raw::wire::shell_operand;
 use citius_client::{Client, Config, CreateOptions, EntryKind, Local, Secret, Status};
 use clap::ValueEnum as _;
 use std::path::Path;
@@ -64,8 +65,9 @@ pub(crate) fn run(client: &Client, global: &GlobalArgs, args: &BenchArgs) -> Res
         report::print(global, &rows)?;
         args.plot.iter().try_for_each(|path| write_plot(path, &report::plot(&rows).to_string()))?;
     }
-    removed
-        .map_err(|error| CliError::from(error).with_advice(&format!("remove it with `citius rm -r {directory}`")))?;
+    removed.map_err(|error| {
+        CliError::from(error).with_advice(&format!("remove it with `citius rm -r {}`", shell_operand(&directory)))
+    })?;
     interrupt.check()?;
     measured
 }

@@ -2,8 +2,9 @@
 
 use super::finding::Finding;
 use super::finding::Severity::{Error, Note, Warning};
-use crate::output::{counted, human_bytes, quoted_for_shell};
+use crate::output::{counted, human_bytes};
 use citius_api::{Cluster, HealthState, Mount, Problem, Worker};
+use citius_client::raw::wire::shell_operand;
 use citius_engine::tier::mem::Backing;
 
 /// Fewer requests say nothing about a ratio.
@@ -57,7 +58,7 @@ pub(super) fn diagnose(contact: &Contact) -> Vec<Finding> {
         Finding::new("worker", address).problem(Error, "this machine cannot connect to it", fix)
     }));
     findings.extend(unlistable.iter().map(|(path, error)| {
-        Finding::new("mount", path).problem(Error, error, format!("`citius mount check {}`", quoted_for_shell(path)))
+        Finding::new("mount", path).problem(Error, error, format!("`citius mount check {}`", shell_operand(path)))
     }));
     findings.extend(live().flat_map(worker));
     findings.extend(cluster.mounts.iter().flat_map(mount));
@@ -83,15 +84,21 @@ fn mount(mount: &Mount) -> Vec<Finding> {
     let mut findings = Vec::new();
     let traffic = &mount.under_store;
     let fact = || Finding::new("mount", &mount.path);
-    let path = quoted_for_shell(&mount.path);
     let requests = traffic.read_requests.saturating_add(traffic.other_requests);
     if requests >= REQUESTS_MIN && exceeds(traffic.retries, RETRIED_PERCENT_MAX, requests) {
         let consequence = format!("{} of {requests} requests were retries", traffic.retries);
-        findings.push(fact().problem(Note, &consequence, format!("`citius mount check {path}`")));
+        findings.push(fact().problem(
+            Note,
+            &consequence,
+            format!("`citius mount check {}`", shell_operand(&mount.path)),
+        ));
     }
     let reads = traffic.latencies.get("read").filter(|latency| latency.requests >= REQUESTS_MIN);
     if reads.is_some_and(|latency| latency.p99_us.is_none_or(|us| us > READ_LATENCY_US_MAX)) {
-        let fix = format!("`citius mount set {path} --option hedge=on`, or `citius load` files before they are needed");
+        let fix = format!(
+            "`citius mount set {} --option hedge=on`, or `citius load` files before they are needed",
+            shell_operand(&mount.path)
+        );
         findings.push(fact().problem(Note, "one read in a hundred has waited for more than a second", fix));
     }
     findings

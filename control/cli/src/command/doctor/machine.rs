@@ -132,7 +132,7 @@ fn memory(machine: &Machine) -> Finding {
         Some(limit) if limit <= machine.cache_bytes() => fact.problem(
             Warning,
             &format!("this control group kills it at {}", human_bytes(limit)),
-            format!("start it with `--memory {}MiB`", (limit / 2) >> 20),
+            format!("start it with `--memory {mib}MiB`", mib = (limit / 2) >> 20),
         ),
         _ => fact,
     }

@@ -28,7 +28,7 @@ use super::{
     known_hosts::{HostKeys, Verdict},
 };
 use crate::tree::{ADVICE_UNREACHABLE, change_timeout};
-use citius_understore::{Error, Result, Secret, time_to_send};
+use citius_understore::{Error, Result, Secret, shell_word, time_to_send};
 
 /// Advice if the login fails.
 const ADVICE_WRONG_CREDENTIALS: &str =
@@ -208,8 +208,11 @@ impl Target {
             ))),
             Ok(Verdict::Unknown) => Err(refused(format!(
                 "{} presents the key {fingerprint}, which is not in {file}; if it is the right one, add it: \
-                 ssh-keyscan -p {} {} >> {file}",
-                self.endpoint, self.port, self.host
+                 `ssh-keyscan -p {} {} >> {}`",
+                self.endpoint,
+                shell_word(&self.port),
+                shell_word(&self.host),
+                shell_word(&file)
             ))),
             Ok(Verdict::Changed) => Err(refused(format!(
                 "{} presents the key {fingerprint}, but {file} has another key for it: it may be another server",

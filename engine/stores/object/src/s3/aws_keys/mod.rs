@@ -33,6 +33,7 @@ use self::{process::Process, sso::Sso};
 use super::{profile::Profile, v4::AccessKeys};
 use citius_store_http::{CredentialError, CredentialSource, IssuedCredential, read_token_file};
 use citius_understore::Secret;
+use citius_understore::shell_word;
 
 /// The credential endpoint of ECS. The path is in the container's environment.
 pub(super) const ECS_ENDPOINT: &str = "http://169.254.170.2";
@@ -215,7 +216,9 @@ impl Source {
         let advice = match self {
             Self::Keys(_) => "check aws_access_key_id and aws_secret_access_key",
             Self::Profile(profile) => &format!("check the keys of the profile \"{}\"", profile.name),
-            Self::Sso(sso) => &format!("run `aws sso login --profile {}` as the user of this server", sso.profile),
+            Self::Sso(sso) => {
+                &format!("run `aws sso login --profile {}` as the user of this server", shell_word(&sso.profile))
+            }
             Self::Process(process) => {
                 &format!("run the command of the profile \"{}\" in a terminal to see its output", process.profile)
             }

@@ -14,6 +14,7 @@ use crate::s3::{
     profile::{Profile, ProfileSettings},
 };
 use citius_store_http::CredentialError;
+use citius_understore::shell_word;
 
 /// The name of the in-memory config file that is presented to `reqsign`. No file of this name is opened on disk.
 const CONFIG_NAME: &str = "config";
@@ -29,7 +30,7 @@ impl Sso {
     pub(super) fn new(profile: &Profile, found: &ProfileSettings) -> Result<Self, String> {
         let line = |settings: &ProfileSettings, name: &str| match settings.get(name) {
             Some(value) => Ok(format!("{name} = {value}\n")),
-            None => Err(format!("{name} is missing; run `aws configure sso --profile {}`", profile.name)),
+            None => Err(format!("{name} is missing; run `aws configure sso --profile {}`", shell_word(&profile.name))),
         };
         let mut config = format!("[default]\n{}{}", line(found, "sso_account_id")?, line(found, "sso_role_name")?);
         let session = match found.get("sso_session") {

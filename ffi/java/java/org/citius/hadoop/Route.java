@@ -141,9 +141,15 @@ final class Route {
         for (Metadata.Mount other : mountsOfStore) {
             if (!other.server.equals(mountsOfStore.get(0).server)) {
                 throw new IOException("the mounts at " + mountsOfStore.get(0).path + " and " + other.path + " have " + store
-                        + " on different servers: choose one with `citius mount add " + named + " " + store + "`");
+                        + " on different servers: choose one with `citius mount add " + shellWord(named) + " "
+                        + shellWord(store) + "`");
             }
         }
+    }
+
+    /** Quotes a name for a command that a message advises. */
+    private static String shellWord(String text) {
+        return text.matches("[\\w./:@-]+") ? text : "'" + text.replace("'", "'\\''") + "'";
     }
 
     private Metadata.Mount mountOf(String storePath) {
