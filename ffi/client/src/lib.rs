@@ -34,6 +34,7 @@
 //! | `admin/` | pins and quotas, jobs, lineage, masters, workers |
 //! | `blocking/` | [`Client`] and the other blocking types, interruption, and [`ReadQueue`] |
 //! | `activity/` | counts calls by directory and kind, and reports them for `citius top` |
+//! | `exit` | [`ExitCheck`]: fails the exit of a program that has lost an unclosed file |
 //! | `error`, `stats` | the error type; the counters of a client |
 
 mod activity;
@@ -45,6 +46,7 @@ mod config;
 mod draft;
 mod endpoint;
 mod error;
+mod exit;
 mod mapped;
 mod namespace;
 mod prefetch;
@@ -69,10 +71,12 @@ pub use cluster::sign_in::Identity;
 pub use cluster::wait::WaitObserver;
 pub use config::{Config, Local};
 pub use draft::{
-    Draft, FILE_BYTES_MAX, FileVersion, LocalCopy, OpenMode, SavedDraft, SpoolSpace, TrackedFile, open_if_there,
+    Draft, FILE_BYTES_MAX, FileVersion, LOG_CHECK_INTERVAL, LocalCopy, LogSchedule, OpenMode, SavedDraft, SpoolSpace,
+    TrackedFile, open_if_there,
 };
 pub use endpoint::{Endpoint, Location};
 pub use error::{Error, none_if_missing};
+pub use exit::ExitCheck;
 pub use mapped::file_map::FileMap;
 pub use mapped::view::{ReadBytes, View};
 pub use namespace::listing::AsyncListing;

@@ -49,6 +49,21 @@ impl BlockingDraft {
         self.change(Draft::publish)
     }
 
+    /// As [`Draft::start_spooling`].
+    pub fn start_spooling(&mut self, space: SpoolSpace) {
+        self.0.start_spooling(space);
+    }
+
+    /// As [`Draft::publish_log`].
+    pub fn publish_log(&mut self) -> Result<(), Error> {
+        self.change(Draft::publish_log)
+    }
+
+    /// As [`Draft::publish_unclosed`].
+    pub fn publish_unclosed(&mut self) -> Result<(), Error> {
+        self.change(Draft::publish_unclosed)
+    }
+
     fn change(&mut self, change: impl AsyncFnOnce(&mut Draft) -> Result<(), Error>) -> Result<(), Error> {
         // An interruption can cancel the change before the draft has seen it. Fail the draft, so that it is not
         // published without the change.

@@ -17,6 +17,7 @@
 //! - `streaming` sends the content to the writer, reusing unchanged ranges of the base.
 //! - `tracked` follows the file in the cluster, also for readers, and `base` identifies its version.
 //! - `descriptors` has the extra methods that a FUSE mount needs for POSIX file descriptors.
+//! - `unclosed` publishes logs and forgotten files, and `log_schedule` decides when a log is due.
 //! - `write_back` prepares a new file for the queue of write-back.
 //! - `spool` and `spool_file` store the written bytes, and `saved` preserves a draft across a restart.
 //! - `local_copy` keeps a whole version in the spool, for a reader of a file that the cluster may lose.
@@ -37,6 +38,7 @@ mod attempts;
 mod base;
 mod descriptors;
 mod local_copy;
+mod log_schedule;
 mod publishing;
 mod saved;
 mod spool;
@@ -45,11 +47,13 @@ mod spool_usage;
 mod state;
 mod streaming;
 mod tracked;
+mod unclosed;
 mod write_back;
 
 pub use base::{FileVersion, open_if_there};
 pub(crate) use base::{has_own_settings, lasting_metadata};
 pub use local_copy::LocalCopy;
+pub use log_schedule::{LOG_CHECK_INTERVAL, LogSchedule};
 pub use saved::SavedDraft;
 pub(crate) use spool::SpoolHold;
 pub use spool::SpoolSpace;

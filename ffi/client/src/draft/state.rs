@@ -388,6 +388,12 @@ impl State {
         }
     }
 
+    /// Forbids a new file to replace another one, if its upload has to start again.
+    pub(super) fn make_exclusive(&mut self) {
+        assert!(!self.has_base(), "the file exists");
+        self.origin = Origin::Exclusive;
+    }
+
     /// Makes appends follow the path: they go to the file that is at the path when they are published.
     pub(super) fn stand_for_name(&mut self) {
         if self.origin == Origin::Existing {

@@ -29,9 +29,10 @@ mod vfs;
 mod write_back;
 
 pub use call::{Call, NewNode, Write};
+pub use citius_client::LOG_CHECK_INTERVAL;
 pub use config::{Accounts, BackingId, Config, Kernel};
 pub use files::closes::{Close, CloseQuestion};
-pub use files::logs::{LOG_CHECK_INTERVAL, LogKind};
+pub use files::logs::LogKind;
 pub use files::versions::StatPurpose;
 pub use handle::{Attempt, Handle, OpenFlags, Opened};
 pub use id::NodeId;

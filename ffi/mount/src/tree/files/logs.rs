@@ -1,10 +1,7 @@
 //! Decides when to publish a log file that stays open. A log is a file that is only appended to, or that is the
 //! standard output or error of its writer. Other files are never published on a timer, because a half-written file,
 //! such as a model checkpoint, must not become visible.
-//!
-//! A longer log is published less often, because each upload sends the whole file. If a file grows fast enough, its
-//! interval grows faster than time passes, so it is published only when it is closed. Such a file is probably a dump or
-//! a download.
+//! [`LogSchedule`](citius_client::LogSchedule) has the intervals.
 
 use crate::error::Result;
 use crate::tree::files::closes::Publication;
@@ -13,21 +10,6 @@ use crate::tree::nodes::log::{NewBytes, Writes};
 use crate::tree::nodes::node::Node;
 use crate::tree::tables::path_locks::Access;
 use crate::tree::vfs::Vfs;
-use core::time::Duration;
-
-/// How often [`Vfs::due_logs`] must be called. New bytes of a small log file wait for `WAIT_MIN` plus at most two of
-/// these intervals, so publishing starts within 30 s.
-pub const LOG_CHECK_INTERVAL: Duration = Duration::from_secs(5);
-const WAIT_MIN: Duration = Duration::from_secs(15);
-/// Longer log files are published less often: each time a file grows by this many bytes, the interval grows by one
-/// second.
-const BYTES_PER_SECOND: u64 = 1 << 20;
-/// Sets the threshold at which publishing a log file counts as slow: the file's normal publishing interval divided by
-/// this number. Publishing blocks the program's writes, so the interval is doubled after a slow publication.
-const STALL_DIVISOR: u32 = 5;
-/// The interval for publishing an open log file doubles after each consecutive slow or failed attempt, at most this
-/// many times.
-const DOUBLINGS_MAX: u32 = 5;
 
 /// The reason to treat an open file as a log file, which is published periodically.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -68,8 +50,7 @@ impl Vfs {
         let began = self.now();
         let published = file.publish_draft(if is_output { Publication::OfOutput } else { Publication::Interim }).await;
         self.nodes.lock().update(id, |node| {
-            let is_setback = published.is_err() || self.age(began) > node.usual_wait() / STALL_DIVISOR;
-            node.log.setbacks = if is_setback { node.log.setbacks + 1 } else { 0 };
+            node.log.schedule.note_attempt(node.record.metadata.length, self.age(began), published.is_ok());
             if published.is_ok() {
                 node.log.new_bytes = NewBytes::None;
                 node.moved_appends.note_published();
@@ -83,8 +64,8 @@ impl Vfs {
     /// Whether an open log file has waited long enough to be published. Always false if its changes are not saved on
     /// the local disk, because a failed publication would then lose them.
     fn is_due(&self, node: &Node) -> bool {
-        let wait = node.usual_wait() * (1 << node.log.setbacks.min(DOUBLINGS_MAX));
-        let has_waited = matches!(node.log.new_bytes, NewBytes::Since(since) if self.age(since) >= wait);
+        let is_due = |since| node.log.schedule.is_due(node.record.metadata.length, self.age(since));
+        let has_waited = matches!(node.log.new_bytes, NewBytes::Since(since) if is_due(since));
         has_waited && !node.authors.is_empty() && !node.record.is_unsaved()
     }
 }
@@ -105,9 +86,5 @@ impl Node {
         } else {
             LogKind::Output(threads.into_iter().flatten().collect())
         }
-    }
-
-    fn usual_wait(&self) -> Duration {
-        WAIT_MIN + Duration::from_secs(self.record.metadata.length / BYTES_PER_SECOND)
     }
 }

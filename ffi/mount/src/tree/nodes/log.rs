@@ -1,6 +1,7 @@
 //! How an open file has been written, which tells whether it is a log.
 
 use crate::tree::call::Write;
+use citius_client::LogSchedule;
 use std::time::Instant;
 
 /// Tracks how a file has been written since it was opened, to recognize log files and publish them periodically. This
@@ -11,8 +12,7 @@ pub(crate) struct Log {
     pub(crate) new_bytes: NewBytes,
     pub(crate) first_writer: Option<u32>,
     pub(crate) last_writer: Option<u32>,
-    /// The number of consecutive timed publications that failed or were slow.
-    pub(crate) setbacks: u32,
+    pub(crate) schedule: LogSchedule,
 }
 
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]

@@ -1,0 +1,42 @@
+//! Publishes a draft that its program has not closed: a log that it has flushed, or a file that it has forgotten.
+
+use super::Draft;
+use super::spool::{Spool, SpoolSpace};
+use super::state::Phase;
+use crate::{Error, Status, none_if_missing};
+
+impl Draft {
+    /// Keeps a copy of further writes in `space`, so that [`Draft::publish_log`] can fail without losing them. Does
+    /// nothing if the draft has a spool with room already.
+    pub fn start_spooling(&mut self, space: SpoolSpace) {
+        if self.spool.bytes() == 0 && !self.spool.has_room(1) {
+            self.spool = Spool::new(space);
+        }
+    }
+
+    /// Publishes a log that stays open, as [`Draft::publish_interim`] does. If some of its bytes have no local copy,
+    /// only their running upload can publish them, so this is a [`Draft::publish`].
+    ///
+    /// # Errors
+    /// As those two.
+    pub async fn publish_log(&mut self) -> Result<(), Error> {
+        if self.can_start_over() { self.publish_interim(|_, _| {}).await } else { self.publish().await }
+    }
+
+    /// Publishes a draft that may be incomplete, if that destroys nothing: it is a new file, or only appends.
+    ///
+    /// # Errors
+    /// `AlreadyExists` if it would replace or overwrite bytes of a file. Otherwise as [`Draft::publish`].
+    pub async fn publish_unclosed(&mut self) -> Result<(), Error> {
+        self.check()?;
+        if self.state.phase() > Phase::Appending {
+            // The draft's writer keeps other clients from creating the file after this check.
+            let (client, path) = (&self.file.client, &self.file.path);
+            if self.file.version().is_some() || none_if_missing(client.stat(path).await)?.is_some() {
+                return Err(Error::new(Status::AlreadyExists, "only a close may replace the file that exists"));
+            }
+            self.state.make_exclusive();
+        }
+        self.publish().await
+    }
+}
