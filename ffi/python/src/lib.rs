@@ -12,6 +12,7 @@
 //! | `file_info` | `FileInfo`: metadata |
 //! | `lineage` | `Lineage`: a lineage record |
 //! | `connection` | the connection of a `Client`, which is made anew in a forked process |
+//! | `ending` | what Python code cannot see: the exception that drops an object, and the exit status |
 //! | `process` | values that only the process may use that created them |
 //! | `path` | paths as arguments: `str` or `os.PathLike` |
 //! | `buffer` | the bytes of Python objects as slices |
@@ -24,6 +25,7 @@ mod call;
 mod calls;
 mod client;
 mod connection;
+mod ending;
 mod file_info;
 mod lineage;
 mod memory;
@@ -37,7 +39,13 @@ mod writer;
 mod _citius {
     #[pymodule_export]
     use super::{
-        calls::Calls, client::Client, file_info::FileInfo, lineage::Lineage, memory::MappedFile, reader::Reader,
+        calls::Calls,
+        client::Client,
+        ending::{OnDrop, fail_exit, run_exit_checks},
+        file_info::FileInfo,
+        lineage::Lineage,
+        memory::MappedFile,
+        reader::Reader,
         writer::Writer,
     };
 }

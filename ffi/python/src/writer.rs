@@ -2,12 +2,14 @@
 
 use crate::buffer::Buffer;
 use crate::call::{call, os_error};
+use crate::ending::fail_exit;
 use crate::process::ProcessOwned;
-use citius_client::{BlockingDraft, Error, is_interrupted};
+use citius_client::{BlockingDraft, Error, ExitCheck, is_interrupted};
 use parking_lot::ReentrantMutex;
 use pyo3::exceptions::{PyRuntimeError, PyValueError};
 use pyo3::prelude::*;
 use std::cell::RefCell;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// How often a thread that waits for the write of another one lets Python handle signals.
@@ -22,13 +24,13 @@ pub(crate) struct Writer {
     /// Locked only by threads that are detached from the interpreter, because writes block. A forked process does not
     /// touch the lock. A signal handler runs within a write, and gets an error instead of a deadlock if it uses the
     /// same file.
-    state: ProcessOwned<ReentrantMutex<RefCell<State>>>,
+    state: ProcessOwned<Arc<ReentrantMutex<RefCell<State>>>>,
 }
 
 impl Writer {
     /// Makes a writer accessible to Python.
     pub(crate) fn new(writer: BlockingDraft) -> Self {
-        Self { state: ProcessOwned::new(ReentrantMutex::new(RefCell::new(Some(Ok(writer))))) }
+        Self { state: ProcessOwned::new(Arc::new(ReentrantMutex::new(RefCell::new(Some(Ok(writer)))))) }
     }
 
     /// Runs `action` on the state. Returns `None` in a forked process.
@@ -103,9 +105,52 @@ impl Writer {
         self.with_state(py, |state| state.take().map(|writer| writer?.publish()).transpose()).map(drop)
     }
 
+    /// Completes a file that the program has not closed, unless that would replace another. If its bytes are lost
+    /// instead, returns a message that says why, and the process will not exit with status 0.
+    fn close_unclosed(&self, py: Python<'_>, name: &str) -> PyResult<Option<String>> {
+        let close = |state: &mut State| {
+            // A file without bytes loses none. Libraries leave such files behind when they refuse their arguments.
+            let is_empty = matches!(state, Some(Ok(draft)) if draft.length() == 0);
+            let message = close_unclosed(state, name).err();
+            if !is_empty && let Some(message) = message.clone() {
+                fail_exit(message);
+            }
+            Ok(message)
+        };
+        self.with_state(py, close).map(Option::flatten)
+    }
+
+    /// If the file is still open when the process exits, it is closed as by `close_unclosed`, or discarded if the exit
+    /// status is not 0.
+    fn close_at_exit(&self, name: String) {
+        let Some(lock) = self.state.get().cloned() else { return };
+        let close = move |is_success: bool| {
+            let guard = lock.lock();
+            let mut state = guard.take();
+            match &state {
+                Some(_) if !is_success => {
+                    Err(format!("{name} was discarded, because the program failed while it was open"))
+                }
+                Some(Ok(draft)) if draft.length() == 0 => close_unclosed(&mut state, &name).or(Ok(())),
+                _ => close_unclosed(&mut state, &name),
+            }
+        };
+        ExitCheck::new(close).keep();
+    }
+
     /// Discards the file, in the cases in which `close` would complete it. Returns whether it did.
     fn discard(&self, py: Python<'_>) -> PyResult<bool> {
         let discard = |state: &mut State| Ok(state.take().and_then(Result::ok).is_some());
         Ok(self.with_state(py, discard)?.unwrap_or(false))
     }
+}
+
+fn close_unclosed(state: &mut State, name: &str) -> Result<(), String> {
+    let published = state.take().map_or(Ok(()), |draft| draft?.publish_unclosed());
+    published.map_err(|error| {
+        format!(
+            "{name} was never closed, and was discarded: {}. Close it, or write it in a `with` block",
+            error.message()
+        )
+    })
 }

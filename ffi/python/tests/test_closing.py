@@ -1,17 +1,13 @@
-"""Only a deliberate close publishes a file, whatever wraps it."""
+"""A deliberate close publishes a file and a failure discards it, whatever wraps it."""
 
 import asyncio
 import contextlib
-import gc
 import gzip
 import io
-import subprocess
-import sys
 
 import fsspec
 import pandas
 import pyarrow.fs
-import pyarrow.parquet
 import pytest
 
 # Each opens a path for writing, and has what to write.
@@ -61,41 +57,7 @@ def test_block_publishes_unless_it_fails(fs, path, opener, data):
     assert content(fs, path) == b"new"
 
 
-@pytest.mark.parametrize("is_in_cycle", [False, True])
-@pytest.mark.parametrize("opener, data", OPENERS.values(), ids=OPENERS)
-def test_collected_file_is_discarded_with_a_warning(fs, path, opener, data, is_in_cycle):
-    with pytest.warns(RuntimeWarning, match="never closed"):
-        file = opener(fs, path)
-        file.write(data)
-        file.cycle = file if is_in_cycle else None
-        del file
-        gc.collect()
-    assert content(fs, path) == b"old"
-    fs.pipe_file(path, b"the path is free")
-
-
-@pytest.mark.parametrize("opener, data", [OPENERS["raw"], OPENERS["text"]], ids=["raw", "text"])
-def test_block_that_is_left_without_a_visible_error_warns(fs, path, opener, data):
-    """Such programs once ended with success, without their file and without a word."""
-
-    def write():
-        with opener(fs, path) as file:
-            yield file.write(data)
-
-    next(generator := write())
-    with pytest.warns(RuntimeWarning, match="generator"):
-        generator.close()
-    with pytest.warns(RuntimeWarning, match="sys.exit"), pytest.raises(SystemExit), opener(fs, path):
-        sys.exit()
-    assert content(fs, path) == b"old"
-
-
-def test_zip_archive_is_published_only_by_the_close_of_its_file(fs, path):
-    """The finalizer of the archive calls `__exit__`, which once published a part of it."""
-    with pytest.warns(RuntimeWarning, match="never closed"):
-        fsspec.filesystem("zip", fo=fs.open(path, "wb"), mode="w").pipe_file("a", b"part")
-        gc.collect()
-    assert content(fs, path) == b"old"
+def test_zip_archive_is_published_by_the_close_of_its_file(fs, path):
     with fs.open(path, "wb") as file:
         archive = fsspec.filesystem("zip", fo=file, mode="w")
         archive.pipe_file("a", b"new")
@@ -117,13 +79,6 @@ def test_close_in_a_handler_publishes_unless_the_program_fails(fs, path):
         except ArithmeticError:
             file.close()
             raise
-    with pytest.warns(RuntimeWarning, match="commit"), pytest.raises(SystemExit):
-        file = fs.open(path, "w")
-        try:
-            file.write(f"{1 / 0}")
-        except ArithmeticError:
-            file.close()
-            sys.exit(1)
     assert content(fs, path) == b"old"
     file, lines = fs.open(path, "w"), iter("new")
     try:
@@ -192,52 +147,25 @@ def test_transaction_leaves_out_a_failed_block(fs, path):
     assert content(fs, path) == b"old"
 
 
-def test_failures_of_pandas_and_pyarrow_leave_the_old_file(fs, path):
+def test_failure_of_pandas_leaves_the_old_file(fs, path):
     class Unprintable:
         def __str__(self):
             raise ZeroDivisionError
 
     with pytest.raises(ZeroDivisionError):
         pandas.DataFrame({"a": ["first", Unprintable()]}).to_csv(f"citius://{path}", chunksize=1)
-    table = pyarrow.table({"a": [1]})
-    with pytest.warns(RuntimeWarning, match="never closed"):
-        pyarrow.parquet.ParquetWriter(path, table.schema, filesystem=fs).write_table(table)
     assert content(fs, path) == b"old"
-
-
-@pytest.mark.parametrize("end", ["pass", "raise KeyboardInterrupt", "os.fork() and os.wait()"])
-def test_end_of_the_interpreter_discards(fs, path, end):
-    code = f"import citius, io, os; file = io.TextIOWrapper(citius.connect().open({path!r}, 'wb')); file.write('new'); {end}"
-    ended = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, timeout=60)
-    assert ended.stderr.count("was discarded") == 1, ended.stderr
-    assert content(fs, path) == b"old"
-    fs.pipe_file(path, b"the path is free")
 
 
 @pytest.mark.parametrize(
     "options", [{"buffer_size": 100}, {"compression": "gzip"}, {"buffer_size": 100, "compression": "gzip"}], ids=str
 )
-def test_collected_stream_of_arrow_is_discarded(fs, path, options):
-    """Its C++ destructor closes the file, which once published a part of it."""
+def test_closed_stream_of_arrow_is_published(fs, path, options):
     arrow = pyarrow.fs.PyFileSystem(pyarrow.fs.FSSpecHandler(fs))
-    with pytest.warns(RuntimeWarning, match="never closed"):
-        arrow.open_output_stream(path, **options).write(b"half")
-    assert content(fs, path) == b"old"
     stream = arrow.open_output_stream(path, **options)
     stream.write(b"new")
     stream.close()
     assert content(fs, path) == b"new"
-
-
-@pytest.mark.parametrize("is_in_cycle", [False, True])
-def test_collected_text_wrapper_of_such_a_stream_is_discarded(fs, path, is_in_cycle):
-    with pytest.warns(RuntimeWarning, match="never closed"):
-        file = io.TextIOWrapper(pyarrow.fs.PyFileSystem(pyarrow.fs.FSSpecHandler(fs)).open_output_stream(path))
-        file.write("half")
-        file.cycle = file if is_in_cycle else None
-        del file
-        gc.collect()
-    assert content(fs, path) == b"old"
 
 
 def test_block_decides_if_a_wrapper_is_collected_in_it(fs, path):

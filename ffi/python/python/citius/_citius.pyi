@@ -1,13 +1,24 @@
 """The native part of the package. Programs import `citius` instead."""
 
 import builtins
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import final
 
 from _typeshed import StrPath
 from typing_extensions import Buffer, disjoint_base
 
-__all__ = ["Calls", "Client", "FileInfo", "Lineage", "MappedFile", "Reader", "Writer"]
+__all__ = [
+    "Calls",
+    "Client",
+    "FileInfo",
+    "Lineage",
+    "MappedFile",
+    "OnDrop",
+    "Reader",
+    "Writer",
+    "fail_exit",
+    "run_exit_checks",
+]
 
 @disjoint_base
 class Client:
@@ -234,8 +245,26 @@ class Writer:
     def close(self) -> None:
         """Completes the file. Does nothing if it was closed or discarded before, or if the parent process is writing it."""
 
+    def close_unclosed(self, name: str) -> str | None:
+        """Completes a file that the program has not closed, unless that would replace another. Otherwise returns why it was lost."""
+
+    def close_at_exit(self, name: str) -> None:
+        """If the file is still open when the process exits, it is closed as by `close_unclosed`, or discarded after a failure."""
+
     def discard(self) -> bool:
         """Discards the file, in the cases in which `close` would complete it. Returns whether it did."""
+
+@final
+class OnDrop:
+    """Calls a function when it is deallocated, with whether an exception is unwinding the stack."""
+
+    def __new__(cls, function: Callable[[bool], object]) -> OnDrop: ...
+
+def fail_exit(message: str) -> None:
+    """Makes the process print a message at its exit, and turns an exit status of 0 into 1."""
+
+def run_exit_checks(status: int) -> int:
+    """Does the work of a normal exit, for a process that is about to call `os._exit`. Returns the status to exit with."""
 
 @final
 class Calls:

@@ -12,7 +12,7 @@ import sys
 from types import FrameType
 
 from citius.callers import callers
-from citius.destructors import is_in_arrow_destructor
+from citius.destructors import is_in_arrow_destructor, is_in_native_destructor
 
 # In `async with`, the wait for `__aexit__` is at most this many instructions after its call.
 AWAIT_INSTRUCTIONS_MAX = 3
@@ -30,9 +30,9 @@ class Reason(enum.Enum):
     DELIBERATE = enum.auto()
     # A `with` block ends by an exception.
     FAILED_BLOCK = enum.auto()
-    # Like FAILED_BLOCK, but nobody will see the exception: a generator is closed, or the program exits with success.
-    ABANDONED_BLOCK = enum.auto()
-    # The close is in a `finally` block that runs for an exception, or in an `except` block that raises or exits.
+    # The exception may mean no failure: a generator is closed, the program exits with success, or its handler exits.
+    ABANDONED = enum.auto()
+    # The close is in a `finally` block that runs for an exception, or in an `except` block that raises.
     FAILED_PROGRAM = enum.auto()
     # The file or its wrapper is being garbage-collected.
     COLLECTED = enum.auto()
@@ -83,7 +83,7 @@ def reason_of_upload() -> Reason:
             names, rest, _, values = inspect.getargvalues(frame)
             kind = values[rest][0] if rest else values[names[1]]
             return Reason.DELIBERATE if kind is None else Reason.FAILED_BLOCK
-    if _is_in_finalizer():
+    if _is_in_finalizer() or is_in_native_destructor():
         return Reason.COLLECTED
     error = sys.exception()
     return Reason.DELIBERATE if error is None else _reason_during(error)
@@ -100,12 +100,15 @@ def _is_in_finalizer() -> bool:
 def _reason_during(error: BaseException) -> Reason:
     # A traceback begins at the frame that handles its exception.
     reason = Reason.DELIBERATE if error.__traceback__ is None else _reason_in_handler(error.__traceback__.tb_frame)
-    return _reason_of_block(error) if reason is Reason.FAILED_BLOCK else reason
+    return Reason.ABANDONED if reason is not Reason.DELIBERATE and _is_silent(error) else reason
 
 
 def _reason_of_block(error: BaseException) -> Reason:
-    is_silent = isinstance(error, GeneratorExit) or (isinstance(error, SystemExit) and error.code in (None, 0))
-    return Reason.ABANDONED_BLOCK if is_silent else Reason.FAILED_BLOCK
+    return Reason.ABANDONED if _is_silent(error) else Reason.FAILED_BLOCK
+
+
+def _is_silent(error: BaseException) -> bool:
+    return isinstance(error, GeneratorExit) or (isinstance(error, SystemExit) and error.code in (None, 0))
 
 
 def _reason_in_handler(frame: FrameType) -> Reason:
@@ -119,7 +122,7 @@ def _reason_in_handler(frame: FrameType) -> Reason:
     current = max((index for offset, index in indexes.items() if offset <= frame.f_lasti), default=0)
     if any(each.opname == "WITH_EXCEPT_START" for each in code[max(0, current - AWAIT_INSTRUCTIONS_MAX) : current + 1]):
         return Reason.FAILED_BLOCK
-    pending, seen = [current], set()
+    pending, seen, reason = [current], set(), Reason.FAILED_PROGRAM
     while pending:
         index = pending.pop()
         if index in seen or index == len(code):
@@ -129,9 +132,10 @@ def _reason_in_handler(frame: FrameType) -> Reason:
         if instruction.opname == "POP_EXCEPT":
             return Reason.DELIBERATE
         if instruction.opcode in dis.hasname and instruction.argval in EXITS:
+            reason = Reason.ABANDONED
             continue
         if instruction.opcode in dis.hasjrel:
             pending.append(indexes[instruction.argval])
         if instruction.opname not in ENDS_OF_FLOW:
             pending.append(index + 1)
-    return Reason.FAILED_PROGRAM
+    return reason

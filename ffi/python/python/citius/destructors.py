@@ -39,8 +39,10 @@ gc.callbacks.extend([_own_phases.__setattr__, _phases.__setitem__, typing.cast(t
 
 
 def is_in_arrow_destructor() -> bool:
-    if "pyarrow" not in sys.modules:
-        return False
+    return "pyarrow" in sys.modules and is_in_native_destructor()
+
+
+def is_in_native_destructor() -> bool:
     if list(_phases)[-1] == "start" and _phases["start"] is getattr(_own_phases, "start", None):
         return True
     frames = (ctypes.c_void_p * FRAMES_MAX)()

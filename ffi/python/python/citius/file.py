@@ -4,27 +4,23 @@ import errno
 import io
 import os
 import re
+import threading
 import warnings
 
 from citius import _citius
 from citius.closing import Opening, Reason
 from citius.parquet import ArrowReader
+from citius.unclosed import Unclosed, release_path
 
 # The length of a range that ends with its file.
 TO_THE_END = 2**63 - 1
 
-# Why a file was discarded, for programs that may have expected to publish it.
-WARNINGS = {
-    Reason.ABANDONED_BLOCK: "sys.exit() or the close of a generator has left its `with` block: close the file before that",
-    Reason.FAILED_PROGRAM: "it was closed while an exception was passing: call commit() to keep it nevertheless",
-    Reason.COLLECTED: "it was never closed: close it, or write it in a `with` block",
-}
-
 
 def report_discarded(name: str, reason: Reason) -> None:
     """Warns of a discarded file, if the program may have expected to publish it."""
-    if reason in WARNINGS:
-        warnings.warn(f"{name} was discarded, because {WARNINGS[reason]}", RuntimeWarning, stacklevel=3)
+    if reason is Reason.FAILED_PROGRAM:
+        cause = "it was closed while an exception was passing: call commit() to keep it nevertheless"
+        warnings.warn(f"{name} was discarded, because {cause}", RuntimeWarning, stacklevel=3)
 
 
 class File(io.RawIOBase):
@@ -34,8 +30,11 @@ class File(io.RawIOBase):
     read a few bytes at a time.
 
     A file being written becomes visible when it is closed, as a whole, and replaces an existing one. Only a deliberate close does that.
-    The file is discarded if it is collected, or closed because of an exception: at the end of a `with` block, or in a `finally` or
-    `except` block that raises or exits. The same holds for wrappers of the file.
+    The file is discarded if it is closed because of an exception: at the end of a `with` block, or in a `finally` or `except` block
+    that raises. The same holds for wrappers of the file.
+
+    A file that is dropped or left open is published if it is new or only appended to, unless an exception ends the program. Otherwise
+    it is discarded, and the program does not exit with status 0.
     """
 
     _reader: _citius.Reader | None = None
@@ -43,7 +42,6 @@ class File(io.RawIOBase):
     _arrow_reader: ArrowReader | None = None
     # Set if the reason of the next close is known.
     _reason: Reason | None = None
-    _is_in_block = False
     # Whether a close has published or discarded it, or left that to a transaction.
     _is_decided = False
 
@@ -60,11 +58,14 @@ class File(io.RawIOBase):
         self.mode = mode
         self._position = 0
         self._autocommit = autocommit
+        release_path(self.name, mode)
         if mode == "rb":
             self._reader = client.open_reader(path)
         elif re.fullmatch(r"[rwxa](b|b\+|\+b)", mode):
             self._opening = Opening()
             self._writer = client.open_writer(path, mode, write_type)
+            self._unclosed = Unclosed(self, self.name, self._writer)
+            self._on_drop = _citius.OnDrop(self._unclosed.drop)
             self._position = self._writer.size() if "a" in mode else 0
         else:
             raise ValueError(
@@ -75,19 +76,18 @@ class File(io.RawIOBase):
         return f"<citius.File {self.name} in mode {self.mode!r}>"
 
     def __enter__(self) -> "File":
-        self._is_in_block = True
+        if self._writer is not None:
+            self._unclosed.block_thread = threading.get_ident()
         return super().__enter__()
 
     def __exit__(self, kind, error, traceback) -> None:
-        self._is_in_block = False
         if self._writer is not None:
+            self._unclosed.block_thread = None
             self._reason = self._opening.reason_of_exit(error)
         self.close()
 
     def __del__(self) -> None:
-        if self._writer is not None:
-            self._reason, self._is_in_block = Reason.COLLECTED, False
-            self.close()
+        """Leaves the file open, because wrappers in the same garbage cycle may still flush. `_on_drop` ends it."""
 
     def _dealloc_warn(self, wrapper) -> None:
         """The wrappers of `io` call this before they close the file because they are collected."""
@@ -197,11 +197,15 @@ class File(io.RawIOBase):
         super().close()
         if self._writer is None or self._is_decided:
             return
-        reason = self._reason or self._opening.reason_of_close()
-        if reason is Reason.COLLECTED and self._is_in_block:
-            # Only a wrapper was collected. The end of the block decides.
+        reason, self._reason = self._reason or self._opening.reason_of_close(), None
+        if reason is Reason.COLLECTED:
+            # Perhaps only a wrapper was collected, and the program will still close this file.
             return
         self._is_decided = True
+        if reason is Reason.ABANDONED:
+            self._unclosed.drop(is_unwinding=True)
+            return
+        self._unclosed.forget()
         if reason is Reason.DELIBERATE:
             if self._autocommit:
                 self._writer.close()
@@ -219,12 +223,16 @@ class File(io.RawIOBase):
         if not self._autocommit and not self.closed:
             raise ValueError(f"{self.name} is still open at the end of its transaction: close it first")
         super().close()
+        if not self._autocommit:
+            # If only the collector has closed the file, it must not replace another.
+            self._unclosed.publish()
+        self._unclosed.forget()
         self._writer.close()
 
     def discard(self) -> None:
         """Discards what was written. An existing file stays as it was."""
         if self._writer is not None:
-            self._writer.discard()
+            self._unclosed.discard()
         self.close()
 
     def _content(self) -> _citius.Reader | _citius.Writer:

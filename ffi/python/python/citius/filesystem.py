@@ -4,6 +4,7 @@ Programs do not import this module: fsspec finds it by the entry point of the pa
 """
 
 import errno
+import functools
 import glob
 import io
 import os
@@ -23,7 +24,7 @@ from fsspec.core import get_compression
 from fsspec.implementations.local import LocalFileSystem
 from fsspec.utils import isfilelike, stringify_path
 
-from citius import overlap, selection
+from citius import _citius, overlap, selection
 from citius.client import Client, user_or_environment
 from citius.closing import Reason, reason_of_upload
 from citius.file import TO_THE_END, File, report_discarded
@@ -242,11 +243,30 @@ class CitiusFileSystem(AbstractFileSystem, metaclass=_CachedByUser):
     def put(self, lpath, rpath, recursive=False, callback=DEFAULT_CALLBACK, maxdepth=None, **kwargs):
         local = _local_file_system(lpath)
         pairs = selection.plan_copy(local, lpath, self, rpath, recursive, maxdepth)
-        if (reason := reason_of_upload()) is not Reason.DELIBERATE:
+        reason = reason_of_upload()
+        if reason in (Reason.COLLECTED, Reason.ABANDONED):
+            return self._put_unclosed(pairs, is_unwinding=reason is Reason.ABANDONED)
+        if reason is not Reason.DELIBERATE:
             return report_discarded(", ".join(target for _, target in pairs), reason)
         selection.check_collisions(local, pairs)
         overlap.check(local, self, pairs)
         super().put(*_unzip(pairs), callback=callback, **kwargs)
+
+    def _put_unclosed(self, pairs: list[tuple[str, str]], is_unwinding: bool) -> None:
+        """Uploads the local files of a cache as files that the program has not closed."""
+        for source, target in pairs:
+            file = None
+            try:
+                file = File(self.client, target, "wb", write_type=self.write_type)
+                with open(source, "rb") as content:
+                    shutil.copyfileobj(content, file)
+            except BaseException as error:
+                # The caller may be a finalizer, whose exceptions Python ignores.
+                _citius.fail_exit(f"{target} was never closed, and its upload failed: {error}")
+                if file is not None:
+                    file.discard()
+                raise
+            file._unclosed.drop(is_unwinding)
 
     def get_file(self, rpath, lpath=None, callback=DEFAULT_CALLBACK, outfile=None, **kwargs):
         """Replaces the local file only when the new one is complete. It may be the source itself, in the folder of a mount."""
@@ -356,17 +376,34 @@ class PathOfServer(str):
 
 
 class CompressedFile(io.BufferedIOBase):
-    """A compressor that closes its file. Those of the standard library leave it open, so it would never be published."""
+    """A compressor that closes its file. Those of the standard library leave it open, so its close would not publish."""
 
     def __init__(self, file: File, compressor):
         self._file, self._compressor = file, compressor
         self.name, self.mode = file.name, file.mode
+        # This also keeps the collector from finalizing the compressor before a text wrapper has flushed.
+        self._on_drop = _citius.OnDrop(functools.partial(self._drop, file, compressor))
 
     def __del__(self) -> None:
-        self._dealloc_warn(self)
-        # The file may have been collected first.
-        with suppress(ValueError):
-            self.close()
+        """Leaves the file open, as `File.__del__` does."""
+
+    @staticmethod
+    def _drop(file: File, compressor: io.IOBase, is_unwinding: bool) -> None:
+        if not file.closed:
+            file._dealloc_warn(compressor)
+            CompressedFile._finish(file, compressor)
+        file._unclosed.drop(is_unwinding)
+
+    @staticmethod
+    def _finish(file: File, compressor: io.IOBase) -> None:
+        try:
+            compressor.close()
+        except BaseException as error:
+            if file._reason is Reason.COLLECTED:
+                file._unclosed.lose(f"it was never closed, and its compressor failed: {error}")
+            file.discard()
+            raise
+        file.close()
 
     def _dealloc_warn(self, wrapper) -> None:
         self._file._dealloc_warn(wrapper)
@@ -384,12 +421,7 @@ class CompressedFile(io.BufferedIOBase):
         if self.closed:
             return
         super().close()
-        try:
-            self._compressor.close()
-        except BaseException:
-            self._file.discard()
-            raise
-        self._file.close()
+        self._finish(self._file, self._compressor)
 
 
 class BufferedFile(io.BufferedReader):
