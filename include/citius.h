@@ -81,7 +81,8 @@ typedef struct citius_mapping citius_mapping;
 // queue adds the time to wake a thread.
 typedef struct citius_queue citius_queue;
 
-// A file being written. No reader sees the changes before it is closed or synced.
+// A file being written. No reader sees the changes before it is closed or synced. If the program exits before
+// that, they are discarded, and an exit status of 0 becomes 1.
 typedef struct citius_writer citius_writer;
 
 // Options of citius_connect(). Fields that are NULL or 0 have defaults.

@@ -3,7 +3,7 @@
 use crate::arguments::{SizedStruct, array, check, free, give, object, read_options, take, text};
 use crate::client::CitiusClient;
 use crate::error::{Failure, call};
-use citius_client::{BlockingDraft, CreateOptions, OpenMode, SpoolSpace, WriteType};
+use citius_client::{BlockingDraft, CreateOptions, Error, ExitCheck, OpenMode, SpoolSpace, WriteType};
 use core::ffi::{c_char, c_int, c_void};
 use std::sync::{Mutex, PoisonError};
 
@@ -17,8 +17,27 @@ pub const CITIUS_WRITE_MUST_CACHE: u32 = 3;
 /// under-store in the background.
 pub const CITIUS_WRITE_ASYNC_THROUGH: u32 = 4;
 
-/// A file being written. No reader sees the changes before it is closed or synced.
-pub struct CitiusWriter(Mutex<BlockingDraft>);
+/// A file being written. No reader sees the changes before it is closed or synced. If the program exits before
+/// that, they are discarded, and an exit status of 0 becomes 1.
+pub struct CitiusWriter(Mutex<OpenFile>);
+
+struct OpenFile {
+    draft: BlockingDraft,
+    path: String,
+    /// Set while the draft has changes that are not published.
+    exit_check: Option<ExitCheck>,
+}
+
+impl OpenFile {
+    fn change(&mut self) -> &mut BlockingDraft {
+        self.exit_check.get_or_insert_with(|| ExitCheck::of_unclosed(&self.path));
+        &mut self.draft
+    }
+
+    fn publish(&mut self) -> Result<(), Error> {
+        self.draft.publish().map(|()| self.exit_check = None)
+    }
+}
 
 /// Options of citius_create(). Fields that are 0 have defaults.
 #[repr(C)]
@@ -98,7 +117,8 @@ unsafe fn open(
         };
         let mode = if is_edit && !options.overwrite { OpenMode::ExistingOrCreate } else { OpenMode::Create };
         let space = if is_edit { SpoolSpace::temporary() } else { SpoolSpace::none() };
-        let created = BlockingDraft::open(&client.0, path, mode, options, space)?;
+        let draft = BlockingDraft::open(&client.0, path, mode, options, space)?;
+        let created = OpenFile { draft, path: path.to_owned(), exit_check: None };
         // SAFETY: The caller passes a valid pointer.
         unsafe { give(writer, CitiusWriter(Mutex::new(created))) };
         Ok(0)
@@ -128,7 +148,7 @@ pub unsafe extern "C" fn citius_write(writer: *mut CitiusWriter, buffer: *const 
     call(|| {
         // SAFETY: The caller passes valid pointers or NULL.
         let (writer, buffer) = unsafe { (object(writer, "writer")?, array(buffer.cast::<u8>(), length, "buffer")?) };
-        writer.0.lock().map_err(stopped)?.write(buffer, None)?;
+        writer.0.lock().map_err(stopped)?.change().write(buffer, None)?;
         Ok(length as i64)
     })
 }
@@ -147,7 +167,7 @@ pub unsafe extern "C" fn citius_pwrite(
     call(|| {
         // SAFETY: The caller passes valid pointers or NULL.
         let (writer, buffer) = unsafe { (object(writer, "writer")?, array(buffer.cast::<u8>(), length, "buffer")?) };
-        writer.0.lock().map_err(stopped)?.write(buffer, Some(offset))?;
+        writer.0.lock().map_err(stopped)?.change().write(buffer, Some(offset))?;
         Ok(length as i64)
     })
 }
@@ -162,7 +182,7 @@ pub unsafe extern "C" fn citius_pwrite(
 pub unsafe extern "C" fn citius_writer_truncate(writer: *mut CitiusWriter, length: u64) -> c_int {
     call(|| {
         // SAFETY: The caller's promise is the same.
-        unsafe { object(writer, "writer") }?.0.lock().map_err(stopped)?.set_length(length)?;
+        unsafe { object(writer, "writer") }?.0.lock().map_err(stopped)?.change().set_length(length)?;
         Ok(0)
     })
 }

@@ -135,6 +135,26 @@ fn examples_are_clean_under_valgrind() {
     });
 }
 
+#[test]
+fn program_that_leaves_changes_unpublished_does_not_exit_with_0() {
+    let server = Server::start();
+    let installation = Installation::new();
+    let source = server.scratch().join("forgetful.c");
+    let ends = [("", 1), ("citius_writer_sync(writer);", 0), ("citius_writer_abort(writer);", 0)];
+    for (number, (end, status)) in ends.into_iter().enumerate() {
+        let body = format!(
+            "citius_writer *writer;\nif (citius_create(client, \"/data/{number}\", NULL, &writer) < 0) return 9;\n\
+             citius_write(writer, \"x\", 1);\n{end}\nprintf(\"buffered\");\n"
+        );
+        fs::write(&source, PROGRAM.join(&body)).unwrap();
+        let output = installation.command(installation.compile(LANGUAGES[0], &source), &server).output().unwrap();
+        let errors = String::from_utf8(output.stderr).unwrap();
+        assert_eq!((output.status.code(), &output.stdout[..]), (Some(status), &b"buffered"[..]), "{errors}");
+        assert_eq!(errors.contains("/data/0 were discarded"), status == 1);
+        assert_eq!(server.stored(&number.to_string()).exists(), end.contains("sync"));
+    }
+}
+
 /// The code blocks of the guide in this language.
 fn blocks(language: &str) -> Vec<String> {
     let guide = fs::read_to_string(checkout().join("docs/c.md")).unwrap();
