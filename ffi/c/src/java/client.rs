@@ -10,7 +10,7 @@ use jni::{Env, EnvUnowned, jni_mangle};
 use std::io::Write;
 
 /// The version of the native methods. `Native.VERSION` in Java has the same number.
-const VERSION: i32 = 9;
+const VERSION: i32 = 10;
 
 #[jni_mangle("org.citius.Native")]
 pub fn version(_env: EnvUnowned<'_>, _class: JClass<'_>) -> i32 {

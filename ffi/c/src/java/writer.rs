@@ -5,16 +5,29 @@ use super::error::{Failure, call, placing};
 use super::file::set_region;
 use super::handles::{self, closed};
 use super::permissions::initial_attributes;
-use citius_client::{Attributes, BlockingDraft, CreateOptions, Error, OpenMode, SpoolSpace, Status, WriteType};
+use citius_client::{
+    Attributes, BlockingDraft, CreateOptions, Error, ExitCheck, LOG_CHECK_INTERVAL, LogSchedule, OpenMode, SpoolSpace,
+    Status, WriteType,
+};
 use jni::objects::{JByteArray, JClass, JString};
 use jni::{EnvUnowned, jni_mangle};
 use parking_lot::Mutex;
+use std::time::{Duration, Instant};
 
 /// Bytes that are copied out of a Java array at once.
 const PIECE_BYTES: usize = 1 << 20;
 
-/// `None` once it was closed.
-type SharedWriter = Mutex<Option<BlockingDraft>>;
+struct SharedWriter {
+    /// `None` once it was closed.
+    draft: Mutex<Option<BlockingDraft>>,
+    log_schedule: Mutex<LogSchedule>,
+}
+
+impl SharedWriter {
+    fn new(draft: BlockingDraft) -> Self {
+        Self { draft: Mutex::new(Some(draft)), log_schedule: Mutex::default() }
+    }
+}
 
 #[jni_mangle("org.citius.Native")]
 #[allow(clippy::too_many_arguments, reason = "those of the Java method")]
@@ -68,7 +81,7 @@ pub fn create(
         let client = handles::client(client)?;
         let path = path.try_to_string(env)?;
         let create = |attributes| BlockingDraft::create(&client, &path, options, attributes);
-        Ok(handles::keep(SharedWriter::new(Some(with_mode(&client, &path, mode, create)?))))
+        Ok(handles::keep(SharedWriter::new(with_mode(&client, &path, mode, create)?)))
     })
 }
 
@@ -93,7 +106,7 @@ pub fn edit(
         let path = path.try_to_string(env)?;
         let opened = BlockingDraft::open(&client, &path, mode, options, SpoolSpace::temporary());
         let opened = if mode == OpenMode::Create { opened.map_err(placing) } else { opened.map_err(Failure::from) }?;
-        Ok(handles::keep(SharedWriter::new(Some(opened))))
+        Ok(handles::keep(SharedWriter::new(opened)))
     })
 }
 
@@ -108,6 +121,43 @@ pub fn publish(env: EnvUnowned<'_>, class: JClass<'_>, writer: i64) {
 }
 
 #[jni_mangle("org.citius.Native")]
+pub fn start_spooling(env: EnvUnowned<'_>, class: JClass<'_>, writer: i64) {
+    call(env, &class, |_| {
+        with_draft(writer, |draft| {
+            draft.start_spooling(SpoolSpace::temporary());
+            Ok(())
+        })
+    })
+}
+
+#[jni_mangle("org.citius.Native")]
+pub fn log_check_interval_ms(_env: EnvUnowned<'_>, _class: JClass<'_>) -> i64 {
+    LOG_CHECK_INTERVAL.as_millis() as i64
+}
+
+#[jni_mangle("org.citius.Native")]
+pub fn publish_log_if_due(env: EnvUnowned<'_>, class: JClass<'_>, writer: i64, waited_ms: i64) -> bool {
+    call(env, &class, |_| {
+        let shared = handles::get::<SharedWriter>(writer)?;
+        let mut schedule = shared.log_schedule.lock();
+        with_draft(writer, |draft| {
+            if !schedule.is_due(draft.length(), Duration::from_millis(waited_ms.cast_unsigned())) {
+                return Ok(false);
+            }
+            let began = Instant::now();
+            let published = draft.publish_log();
+            schedule.note_attempt(draft.length(), began.elapsed(), published.is_ok());
+            published.map(|()| true)
+        })
+    })
+}
+
+#[jni_mangle("org.citius.Native")]
+pub fn fail_exit(env: EnvUnowned<'_>, class: JClass<'_>, path: JString<'_>) -> i64 {
+    call(env, &class, |env| Ok(handles::keep(ExitCheck::of_unclosed(&path.try_to_string(env)?))))
+}
+
+#[jni_mangle("org.citius.Native")]
 pub fn write(
     env: EnvUnowned<'_>,
     class: JClass<'_>,
@@ -119,7 +169,7 @@ pub fn write(
 ) {
     call(env, &class, |env| {
         let shared = handles::get::<SharedWriter>(writer)?;
-        let mut writer = shared.lock();
+        let mut writer = shared.draft.lock();
         let writer = writer.as_mut().ok_or_else(closed)?;
         let (mut offset, mut position) = (offset, u64::try_from(position).ok());
         let mut left = length.max(0) as usize;
@@ -158,7 +208,7 @@ pub fn complete(env: EnvUnowned<'_>, class: JClass<'_>, writer: i64) {
     call(env, &class, |_| {
         let shared = handles::get::<SharedWriter>(writer)?;
         handles::release(writer);
-        let mut writer = shared.lock().take().ok_or_else(closed)?;
+        let mut writer = shared.draft.lock().take().ok_or_else(closed)?;
         writer.publish()?;
         Ok(())
     })
@@ -170,5 +220,5 @@ fn options(write_type: Option<String>) -> Result<CreateOptions, Error> {
 }
 
 fn with_draft<T>(writer: i64, change: impl FnOnce(&mut BlockingDraft) -> Result<T, Error>) -> Result<T, Failure> {
-    Ok(change(handles::get::<SharedWriter>(writer)?.lock().as_mut().ok_or_else(closed)?)?)
+    Ok(change(handles::get::<SharedWriter>(writer)?.draft.lock().as_mut().ok_or_else(closed)?)?)
 }

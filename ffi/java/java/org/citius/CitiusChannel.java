@@ -97,10 +97,14 @@ final class CitiusChannel extends FileChannel {
                 writable.write(at + done, piece, 0, length);
             }
         }
+        publishIfSynchronous();
+        return count;
+    }
+
+    private void publishIfSynchronous() throws IOException {
         if (options.contains(StandardOpenOption.SYNC) || options.contains(StandardOpenOption.DSYNC)) {
             writable.publish();
         }
-        return count;
     }
 
     @Override
@@ -147,6 +151,7 @@ final class CitiusChannel extends FileChannel {
         checkWritable();
         if (size < size()) {
             writable.setSize(size);
+            publishIfSynchronous();
         }
         position = Math.min(position, size);
         return this;

@@ -15,7 +15,7 @@ import java.util.function.BooleanSupplier;
  */
 final class Native {
     /** Changes with the native functions. */
-    private static final int VERSION = 9;
+    private static final int VERSION = 10;
     /** System property with the path of a library to load instead of the one in this jar. */
     private static final String LIBRARY_PROPERTY = "citius.library";
     private static final Cleaner CLEANER = Cleaner.create();
@@ -227,6 +227,18 @@ final class Native {
 
     /** Lets readers see the changes of a file, which stays open. */
     static native void publish(long writer) throws Failure;
+
+    /** Keeps a copy of further writes in {@code TMPDIR}, so that a log survives a publication that fails. */
+    static native void startSpooling(long writer) throws Failure;
+
+    /** How often to call {@link #publishLogIfDue}. */
+    static native long logCheckIntervalMs();
+
+    /** Publishes a log if its new bytes have waited long enough, by the rule of the POSIX mount. Returns whether it did. */
+    static native boolean publishLogIfDue(long writer, long waitedMs) throws Failure;
+
+    /** Until the result is released, an exit of the process reports the file as discarded, and does not have status 0. */
+    static native long failExit(String path) throws Failure;
 
     /** Writes bytes at a position, or at the end if that is negative. */
     static native void write(long writer, long position, byte[] source, int offset, int length) throws Failure;

@@ -8,9 +8,13 @@ import java.time.Duration;
 import java.util.Objects;
 import java.util.UUID;
 
-/** Writes a file, which readers see once it is closed or published. A stream that the program does not close discards the rest. */
+/**
+ * Writes a file, which readers see once it is closed or published. A stream that the program does not close discards the rest.
+ * With {@code java.nio.file}, the program then does not exit with status 0.
+ */
 public final class WritableFile extends OutputStream {
     private static final long AT_END = -1;
+    private static final long NO_HANDLE = 0;
     private static final int BUFFER_BYTES = 64 << 10;
     /** How long an overwrite waits for another writer of the path. */
     private static final Duration BUSY_TIMEOUT = Duration.ofSeconds(5);
@@ -20,29 +24,39 @@ public final class WritableFile extends OutputStream {
     private static final String FLINK_SAFETY_NET = "org.apache.flink.core.fs.SafetyNetCloseableRegistry";
 
     private final Client client;
-    private final long writer;
-    private final Cleaner.Cleanable release;
     private final String path;
-    /** The path that is written. If it differs from path, close renames the file. */
-    private final String stagingPath;
+    private final String writeType;
+    private long writer;
+    private Cleaner.Cleanable release;
+    /** The path that is written. If it differs from path, the first publication renames the file. */
+    private String stagingPath;
     private final byte[] buffer = new byte[BUFFER_BYTES];
     private int buffered;
-    private boolean isClosed;
+    private volatile boolean isClosed;
+    /** Whether the program has asked to publish the file while it is open. */
+    private volatile boolean isLog;
+    private boolean isSpooling;
+    /** Whether the file was changed since it was last published. */
+    private boolean hasChanges;
+    private boolean wasPublished;
+    /** See {@link Native#failExit}. It outlives a stream that is garbage-collected. */
+    private long exitFailure = NO_HANDLE;
 
-    private WritableFile(Client client, long writer, String path, String stagingPath) {
+    private WritableFile(Client client, long writer, String path, String stagingPath, String writeType) {
         this.client = client;
         this.writer = writer;
         this.release = Native.releaseWith(this, writer);
         this.path = path;
         this.stagingPath = stagingPath;
+        this.writeType = writeType;
     }
 
     /**
      * Creates a file. A write type of null stands for the default.
      *
      * <p>Citius allows one writer for a path, but programs expect that an overwrite succeeds. It therefore waits for the
-     * other writer. If that takes too long, as after the crash of a task, it writes a hidden file and renames it at the end,
-     * which aborts the other writer.
+     * other writer. If that takes too long, as after the crash of a task, it writes a hidden file and renames it when it is
+     * published, which aborts the other writer.
      */
     static WritableFile create(Client client, String path, boolean overwrite, boolean parents, int mode, String writeType)
             throws IOException {
@@ -50,7 +64,7 @@ public final class WritableFile extends OutputStream {
         do {
             try {
                 long writer = Native.create(client.handle(), path, overwrite, parents, mode, writeType);
-                return new WritableFile(client, writer, path, path);
+                return new WritableFile(client, writer, path, path, writeType);
             } catch (Native.Failure failure) {
                 if (!overwrite || failure.reason != Failures.Reason.FILE_BUSY) {
                     throw ofCreate(client, path, failure);
@@ -65,12 +79,12 @@ public final class WritableFile extends OutputStream {
         } while (System.nanoTime() - start < BUSY_TIMEOUT.toNanos());
         String hidden = path.substring(0, path.lastIndexOf('/')) + "/.overwrite." + UUID.randomUUID();
         long writer = client.call(path, () -> Native.create(client.handle(), hidden, false, parents, mode, writeType));
-        return new WritableFile(client, writer, path, hidden);
+        return new WritableFile(client, writer, path, hidden, writeType);
     }
 
     static WritableFile edit(Client client, String path, Client.Start start, String writeType) throws IOException {
         try {
-            return new WritableFile(client, Native.edit(client.handle(), path, start.ordinal(), writeType), path, path);
+            return new WritableFile(client, Native.edit(client.handle(), path, start.ordinal(), writeType), path, path, writeType);
         } catch (Native.Failure failure) {
             throw start == Client.Start.NEW ? ofCreate(client, path, failure) : client.exception(path, failure);
         }
@@ -84,7 +98,94 @@ public final class WritableFile extends OutputStream {
 
     /** Makes all bytes so far durable and visible, by writing the whole file anew. */
     public synchronized void publish() throws IOException {
-        afterBuffer(() -> Native.publish(writer));
+        checkOpen();
+        writeBuffer();
+        if (stagingPath.equals(path)) {
+            client.run(path, () -> Native.publish(writer));
+        } else {
+            leaveStagingPath();
+        }
+        isLog = true;
+        notePublished();
+    }
+
+    /**
+     * Has the bytes so far published in the background, as the POSIX mount does with an open log, or when Java exits. Never
+     * waits or fails. If they cannot be stored, {@link #publish} and {@link #close} fail.
+     */
+    public void publishLater() {
+        isLog = true;
+        if (!isClosed) {
+            OpenLogs.add(this);
+        }
+    }
+
+    /** Publishes the bytes that have waited this long since {@link #publishLater}, if that is long enough. */
+    synchronized void publishIfDue(Duration waited) throws IOException {
+        if (isClosed || wasPublished && !hasChanges) {
+            OpenLogs.remove(this);
+        } else if (!stagingPath.equals(path)) {
+            publish();
+        } else {
+            writeBuffer();
+            if (client.call(path, () -> Native.publishLogIfDue(writer, waited.toMillis()))) {
+                notePublished();
+            }
+        }
+    }
+
+    /** Publishes the bytes that still wait since {@link #publishLater}. If it cannot, Java does not exit with status 0. */
+    synchronized void publishAtExit() throws IOException {
+        if (!isClosed) {
+            failExitUntilPublished();
+            publish();
+        }
+    }
+
+    /** Completes the hidden file, renames it, and goes on at its end. */
+    private void leaveStagingPath() throws IOException {
+        try {
+            client.run(path, () -> Native.complete(writer));
+            client.rename(stagingPath, path, true);
+            stagingPath = path;
+            writer = client.call(path, () -> Native.edit(client.handle(), path, Client.Start.EXISTING.ordinal(), writeType));
+        } finally {
+            // After a failure, this leaves a handle with which all calls fail, including the close.
+            release.clean();
+        }
+        release = Native.releaseWith(this, writer);
+    }
+
+    private void beginChange() throws IOException {
+        checkOpen();
+        // Hadoop and Flink abandon the streams of tasks that they repeat, so an unclosed stream is no failure of the job.
+        if (!hasChanges && client.failures == Failures.JDK) {
+            failExitUntilPublished();
+        }
+        hasChanges = true;
+    }
+
+    private void failExitUntilPublished() throws IOException {
+        if (exitFailure == NO_HANDLE) {
+            exitFailure = client.call(path, () -> Native.failExit(path));
+        }
+    }
+
+    private void notePublished() {
+        hasChanges = false;
+        wasPublished = true;
+        endWaiting();
+    }
+
+    /** No bytes wait for a publication any more, or the program knows their fate. */
+    private void endWaiting() {
+        if (isLog) {
+            OpenLogs.remove(this);
+        }
+        if (exitFailure != NO_HANDLE) {
+            Native.release(exitFailure);
+            exitFailure = NO_HANDLE;
+        }
     }
 
     /** The length with all changes, in bytes. */
@@ -95,12 +196,12 @@ public final class WritableFile extends OutputStream {
 
     /** Cuts a file from {@link Client#edit}, or extends it with zeros. */
     public synchronized void setSize(long size) throws IOException {
-        afterBuffer(() -> Native.truncate(writer, size));
+        change(() -> Native.truncate(writer, size));
     }
 
     /** Writes to any position of a file from {@link Client#edit}. A gap before it reads as zeros. */
     synchronized void write(long position, byte[] source, int offset, int length) throws IOException {
-        afterBuffer(() -> Native.write(writer, position, source, offset, length));
+        change(() -> Native.write(writer, position, source, offset, length));
     }
 
     /** Reads a file from {@link Client#edit} with its changes. Returns the number of bytes, which is 0 at its end. */
@@ -110,15 +211,15 @@ public final class WritableFile extends OutputStream {
         return client.call(path, () -> Native.readWritten(writer, position, target));
     }
 
-    private void afterBuffer(Client.Action action) throws IOException {
-        checkOpen();
+    private void change(Client.Action action) throws IOException {
+        beginChange();
         writeBuffer();
         client.run(path, action);
     }
 
     @Override
     public synchronized void write(int value) throws IOException {
-        checkOpen();
+        beginChange();
         if (buffered == buffer.length) {
             writeBuffer();
         }
@@ -128,12 +229,12 @@ public final class WritableFile extends OutputStream {
     @Override
     public synchronized void write(byte[] source, int offset, int length) throws IOException {
         Objects.checkFromIndexSize(offset, length, source.length);
-        checkOpen();
+        beginChange();
         if (length > buffer.length - buffered) {
             writeBuffer();
         }
         if (length >= buffer.length) {
-            client.run(path, () -> Native.write(writer, AT_END, source, offset, length));
+            append(source, offset, length);
         } else {
             System.arraycopy(source, offset, buffer, buffered, length);
             buffered += length;
@@ -155,6 +256,7 @@ public final class WritableFile extends OutputStream {
             throw new IOException(path + " is discarded, because the program did not close it");
         }
         isClosed = true;
+        endWaiting();
         try {
             writeBuffer();
             client.run(path, () -> Native.complete(writer));
@@ -180,6 +282,7 @@ public final class WritableFile extends OutputStream {
     public synchronized boolean discard() {
         boolean wasOpen = !isClosed;
         isClosed = true;
+        endWaiting();
         release.clean();
         return wasOpen;
     }
@@ -188,8 +291,17 @@ public final class WritableFile extends OutputStream {
         if (buffered > 0) {
             int length = buffered;
             buffered = 0;
-            client.run(path, () -> Native.write(writer, AT_END, buffer, 0, length));
+            append(buffer, 0, length);
         }
+    }
+
+    private void append(byte[] source, int offset, int length) throws IOException {
+        // A file that is closed right after its first flush, as Parquet's are, needs no local copy.
+        if (isLog && !isSpooling && !isClosed) {
+            client.run(path, () -> Native.startSpooling(writer));
+            isSpooling = true;
+        }
+        client.run(path, () -> Native.write(writer, AT_END, source, offset, length));
     }
 
     private void checkOpen() throws IOException {

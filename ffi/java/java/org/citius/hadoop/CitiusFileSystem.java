@@ -287,7 +287,11 @@ public class CitiusFileSystem extends FileSystem implements IOStatisticsSource {
         int mode = isChosen(permission, FILE_PERMISSION) ? initialMode(name, false, permission) : Client.NO_MODE;
         WritableFile out = client.create(toChange(name), overwrite, parents, mode, type);
         statistics.incrementWriteOps(1);
-        return new HadoopOutputStream(out, statistics, 0, getConf().getBoolean("fs.citius.syncable", false));
+        return new HadoopOutputStream(out, statistics, 0, isSyncable());
+    }
+
+    private boolean isSyncable() {
+        return getConf().getBoolean("fs.citius.syncable", false);
     }
 
     @Override
@@ -296,7 +300,7 @@ public class CitiusFileSystem extends FileSystem implements IOStatisticsSource {
             long length = client.stat(route.name).length;
             statistics.incrementWriteOps(1);
             WritableFile out = client.edit(toChange(route.name), Client.Start.EXISTING, writeType);
-            return new HadoopOutputStream(out, statistics, length, true);
+            return new HadoopOutputStream(out, statistics, length, isSyncable());
         }, (fs, at) -> fs.append(at, bufferSize, progress));
     }
 

@@ -4,7 +4,7 @@ import java.io.IOException;
 import org.apache.flink.core.fs.FSDataOutputStream;
 import org.citius.WritableFile;
 
-/** Writes a file for Flink. The file is durable and visible once it is closed. */
+/** Writes a file for Flink. The file is durable and visible once it is closed or synced. */
 final class FlinkOutputStream extends FSDataOutputStream {
     private final WritableFile out;
     private long position;
@@ -33,9 +33,10 @@ final class FlinkOutputStream extends FSDataOutputStream {
     @Override
     public void flush() {}
 
-    /** Does nothing. Flink closes a state file before a checkpoint refers to it. */
     @Override
-    public void sync() {}
+    public void sync() throws IOException {
+        out.publish();
+    }
 
     @Override
     public void close() throws IOException {

@@ -16,8 +16,8 @@ final class HadoopOutputStream extends FSDataOutputStream {
     private final WritableFile file;
     private final long start;
     /**
-     * Whether hflush and hsync publish the file. For a new file this needs {@code fs.citius.syncable}, because Spark
-     * flushes its event log constantly, and each flush may upload the whole file.
+     * Whether hflush does the same as hsync. This needs {@code fs.citius.syncable}, because Spark flushes its event log
+     * constantly, Parquet flushes in each close, and each publication may upload the whole file.
      */
     private final boolean isSyncable;
 
@@ -30,21 +30,24 @@ final class HadoopOutputStream extends FSDataOutputStream {
 
     @Override
     public void hflush() throws IOException {
-        hsync();
-    }
-
-    @Override
-    public void hsync() throws IOException {
-        flush();
         if (isSyncable) {
             file.publish();
+        } else {
+            file.publishLater();
         }
     }
 
     @Override
+    public void hsync() throws IOException {
+        file.publish();
+    }
+
+    /** The capability hflush promises that readers see the bytes when the call returns. */
+    @Override
     public boolean hasCapability(String capability) {
         return capability.equalsIgnoreCase(StreamCapabilities.ABORTABLE_STREAM)
-                || isSyncable && (capability.equalsIgnoreCase("hflush") || capability.equalsIgnoreCase("hsync"))
+                || capability.equalsIgnoreCase("hsync")
+                || isSyncable && capability.equalsIgnoreCase("hflush")
                 || capability.equalsIgnoreCase(StreamCapabilities.IOSTATISTICS);
     }
 

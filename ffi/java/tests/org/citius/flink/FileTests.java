@@ -69,6 +69,17 @@ final class FileTests {
     }
 
     @Test
+    void syncPublishes() throws Exception {
+        try (var out = fs().create(target, WriteMode.NO_OVERWRITE)) {
+            out.write('a');
+            out.sync();
+            assertOnlyTarget("a");
+            out.write('b');
+        }
+        assertOnlyTarget("ab");
+    }
+
+    @Test
     void tableThatRecordsAnotherPathCannotBeChanged() throws Exception {
         Path staging = Installation.newPath();
         write(new Path(staging, "metadata/v1.metadata.json"), "{\"location\":\"s3://bucket" + folder.getPath() + "\"}");

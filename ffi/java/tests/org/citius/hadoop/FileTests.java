@@ -212,14 +212,14 @@ final class FileTests {
     }
 
     @Test
-    void fileIsTruncatedAndAppendedToAndHflushPublishes() throws Exception {
+    void fileIsTruncatedAndAppendedToAndHsyncPublishes() throws Exception {
         Path path = new Path(FOLDER, "appended");
         write(path, new byte[5]);
         fs.truncate(path, 2);
         try (FSDataOutputStream out = fs.append(path)) {
             out.write(1);
             assertEquals(2, fs.getFileStatus(path).getLen());
-            out.hflush();
+            out.hsync();
             assertEquals(3, fs.getFileStatus(path).getLen());
             out.write(1);
             assertEquals(4, out.getPos());

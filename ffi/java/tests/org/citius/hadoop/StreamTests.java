@@ -172,18 +172,102 @@ final class StreamTests {
         assertEquals(1, read());
     }
 
-    /** The program that {@link #exitKeepsTheOldFile} runs. At its exit, Hadoop closes the file system. */
+    /** The program that {@link #runProgram} runs. At its exit, Hadoop closes the file system. */
     public static void main(String[] arguments) throws IOException {
-        writeHalf();
+        FSDataOutputStream out = writeHalf();
+        if (arguments[0].equals("hflush")) {
+            out.hflush();
+        }
     }
 
-    @Test
-    void exitKeepsTheOldFile() throws Exception {
-        Process program = new ProcessBuilder("java", "-cp", System.getProperty("java.class.path"), getClass().getName())
+    private void runProgram(String end) throws Exception {
+        Process program = new ProcessBuilder("java", "-cp", System.getProperty("java.class.path"), getClass().getName(), end)
                 .redirectErrorStream(true).start();
         String printed = new String(program.getInputStream().readAllBytes());
         assertEquals(0, program.waitFor(), printed);
+    }
+
+    @Test
+    void exitKeepsTheOldFileUnlessTheNewOneWasFlushed() throws Exception {
+        runProgram("nothing");
         assertEquals(1, read());
+        runProgram("hflush");
+        assertEquals(HALF_FILE_BYTES, length(FILE));
+    }
+
+    private long length(Path path) throws IOException {
+        return fs.exists(path) ? fs.getFileStatus(path).getLen() : -1;
+    }
+
+    @Test
+    void hsyncStoresOrThrows() throws Exception {
+        Path path = FILE.suffix("-synced");
+        FSDataOutputStream out = fs.create(path);
+        assertTrue(out.hasCapability("hsync"));
+        for (int count = 1; count <= 3; count++) {
+            out.write(count);
+            out.hsync();
+            assertEquals(count, stored(path).length());
+        }
+        out.close();
+        FSDataOutputStream deleted = fs.create(path);
+        deleted.write(1);
+        fs.delete(path, false);
+        deleted.hflush();
+        assertThrows(IOException.class, deleted::hsync);
+        deleted.hflush();
+        assertThrows(IOException.class, deleted::close);
+    }
+
+    private static java.io.File stored(Path path) {
+        return new java.io.File(System.getenv("CITIUS_HOME") + "/root" + path.toUri().getPath());
+    }
+
+    /** Such an overwrite writes a hidden file, where a sync used to leave its bytes. */
+    @Test
+    void hsyncOfAnOverwriteThatTookOverReachesItsPath() throws Exception {
+        try (FSDataOutputStream stuck = fs.create(FILE, true); FSDataOutputStream out = fs.create(FILE, true)) {
+            out.write(3);
+            out.hsync();
+            assertEquals(3, read());
+            out.write(4);
+            stuck.abort();
+        }
+        assertEquals(2, length(FILE));
+        assertEquals(1, fs.listStatus(FILE.getParent()).length);
+    }
+
+    /** The long log has no local copy of its first bytes, and the short one has. */
+    @Test
+    void hflushPublishesInTheBackground() throws Exception {
+        Path log = FILE.suffix("-log");
+        try (FSDataOutputStream longLog = writeHalf(); FSDataOutputStream shortLog = fs.create(log)) {
+            assertFalse(shortLog.hasCapability("hflush"));
+            shortLog.write(1);
+            shortLog.hflush();
+            longLog.hflush();
+            assertEquals(-1, length(log));
+            while (length(log) != 1 || length(FILE) != HALF_FILE_BYTES) {
+                Thread.sleep(100);
+            }
+            shortLog.write(2);
+            longLog.write(2);
+        }
+        assertEquals(2, stored(log).length());
+        assertEquals(HALF_FILE_BYTES + 1, stored(FILE).length());
+    }
+
+    @Test
+    void logThatMetAConflictFailsItsClose() throws Exception {
+        Path log = FILE.suffix("-conflict");
+        FSDataOutputStream out = fs.create(log);
+        out.write(1);
+        out.hflush();
+        java.nio.file.Files.writeString(stored(log).toPath(), "theirs");
+        while (stored(log).getParentFile().list((folder, name) -> name.contains(".conflict-")).length == 0) {
+            Thread.sleep(100);
+        }
+        assertThrows(IOException.class, out::close);
     }
 
     private static boolean fails(Callable<?> action) throws Exception {

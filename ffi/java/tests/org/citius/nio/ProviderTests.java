@@ -116,6 +116,44 @@ final class ProviderTests {
     }
 
     @Test
+    void synchronousChannelPublishesEachChange() throws IOException {
+        for (OpenOption option : List.of(StandardOpenOption.SYNC, StandardOpenOption.DSYNC)) {
+            Path path = Places.directoryIn("/").resolve("file");
+            try (FileChannel channel = FileChannel.open(path, StandardOpenOption.CREATE, StandardOpenOption.WRITE, option)) {
+                channel.write(ByteBuffer.allocate(2));
+                assertEquals(2, Files.size(path));
+                channel.truncate(1);
+                assertEquals(1, Files.size(path));
+            }
+        }
+    }
+
+    /** The program that {@link #programThatLosesUnclosedBytesFails} runs. */
+    static final class Forgetful {
+        public static void main(String[] arguments) throws IOException {
+            Path path = Path.of(URI.create(arguments[0]));
+            FileChannel channel = FileChannel.open(path, StandardOpenOption.CREATE, StandardOpenOption.APPEND);
+            channel.write(ByteBuffer.allocate(1));
+            if (arguments[1].equals("force")) {
+                channel.force(false);
+            }
+        }
+    }
+
+    @Test
+    void programThatLosesUnclosedBytesFails() throws Exception {
+        Path path = Places.directoryIn("/").resolve("file");
+        for (String end : List.of("force", "nothing")) {
+            Process program = new ProcessBuilder("java", "-cp", System.getProperty("java.class.path"), Forgetful.class.getName(),
+                    path.toUri().toString(), end).redirectErrorStream(true).start();
+            String printed = new String(program.getInputStream().readAllBytes());
+            assertEquals(end.equals("force") ? 0 : 1, program.waitFor(), printed);
+            assertEquals(end.equals("nothing"), printed.contains("did not close"), printed);
+            assertEquals(1, Files.size(path));
+        }
+    }
+
+    @Test
     void forceShowsChangesAndAClosedFileSystemRefusesCalls() throws IOException {
         Path path = Places.directoryIn("/").resolve("file");
         try (FileChannel channel = FileChannel.open(path, StandardOpenOption.CREATE, StandardOpenOption.WRITE)) {
