@@ -9,6 +9,7 @@ mod ambiguous_answers;
 mod azure;
 mod bridge;
 mod buckets;
+mod conditions;
 mod conformance;
 #[cfg(feature = "all-servers")]
 mod credentials;

@@ -75,36 +75,41 @@ impl S3 {
         }
         let dialect = self.client.dialect;
         let source = self.source(from);
-        let mut condition_header = dialect.put_condition(condition).filter(|_| self.sends_condition(condition));
-        let unchecked = if self.checks_copy_target(condition) { &Condition::Any } else { condition };
-        let (properties, ()) =
-            try_join(self.uncopied_properties(from, object), self.check_copy_target(to, unchecked)).await?;
+        let is_checked = self.checks_copy_target(condition);
+        // A store that ignores the condition in a probe may also be one that refuses every copy that has it.
+        let mut condition_header = dialect.put_condition(condition).filter(|_| {
+            self.sends_condition(condition) && !copy_request(condition).is_some_and(|copy| self.probes.is_ignored(copy))
+        });
         loop {
+            let unchecked = if is_checked { &Condition::Any } else { condition };
+            let (properties, ()) =
+                try_join(self.uncopied_properties(from, object), self.check_copy_target(to, unchecked)).await?;
             let mut headers =
                 vec![(dialect.copy_source, source.as_str()), (dialect.copy_condition, object.version.as_str())];
             headers.extend(properties.headers().chain(condition_header));
             let request = Request { headers: &headers, ..Request::new(Operation::Change, Method::PUT, to) };
-            let answer = self.client.send(&request).await?;
+            let answer = self.send_conditional(&request).await?;
             let Some(failure) = Failure::of(&answer) else { return Ok(answer) };
-            match condition {
-                _ if is_header_rejected(condition_header, &answer) => {}
-                Condition::MustNotExist if dialect.is_exists_error(&failure) => {
-                    // The error does not say which precondition failed. If the target does not exist, the cause must be
-                    // that the source has changed.
-                    let other = Error::VersionChanged { path: from.to_owned() };
-                    return Err(self.target_exists_or(to, &answer, other).await);
+            // A failed precondition does not say which it is. If the target is as expected, the source has changed.
+            let source_changed = Error::VersionChanged { path: from.to_owned() };
+            return Err(match condition {
+                // The store has no such condition, so the check of the target takes its place.
+                _ if !is_checked && is_header_rejected(condition_header, &answer) => {
+                    condition_header = None;
+                    continue;
                 }
-                // A precondition has failed, but the error does not say which. If the target still has the expected
-                // version, either the source has changed or the store mishandles preconditions on the target. To find
-                // out, retry without the target's precondition.
+                Condition::MustNotExist if dialect.is_exists_error(&failure) => {
+                    self.target_exists_or(to, &answer, source_changed).await
+                }
+                _ if failure.status == StatusCode::CONFLICT => self.condition_error(to, condition, &failure),
                 Condition::Replaces(_)
                     if condition_header.is_some() && self.is_condition_failure(&failure, condition) =>
                 {
                     self.check_target(to, condition).await?;
+                    self.copy_error(from, &failure)
                 }
-                _ => return Err(self.copy_error(from, &failure)),
-            }
-            condition_header = None;
+                _ => self.copy_error(from, &failure),
+            });
         }
     }
 
@@ -150,11 +155,8 @@ impl S3 {
 
     /// Whether the store is known to check this condition on the target of a copy.
     fn checks_copy_target(&self, condition: &Condition) -> bool {
-        let (of_puts, request) = match condition {
-            Condition::Any => return true,
-            Condition::MustNotExist => (self.rules().create, ConditionalRequest::CreatingCopy),
-            Condition::Replaces(_) => (self.rules().replace, ConditionalRequest::ReplacingCopy),
-        };
+        let Some(request) = copy_request(condition) else { return true };
+        let of_puts = if *condition == Condition::MustNotExist { self.rules().create } else { self.rules().replace };
         of_puts == ConditionalWrite::Atomic && (!self.needs_probes() || self.probes.is_checked(request))
     }
 
@@ -320,5 +322,14 @@ impl S3 {
             StatusCode::PRECONDITION_FAILED => Error::VersionChanged { path: from.to_owned() },
             _ => self.client.error_of(Action::Copy, from, failure),
         }
+    }
+}
+
+/// The kind of request of a copy with this condition on its target.
+fn copy_request(condition: &Condition) -> Option<ConditionalRequest> {
+    match condition {
+        Condition::Any => None,
+        Condition::MustNotExist => Some(ConditionalRequest::CreatingCopy),
+        Condition::Replaces(_) => Some(ConditionalRequest::ReplacingCopy),
     }
 }

@@ -1,7 +1,8 @@
 //! Deletes objects. If the caller gives a version, it is sent as a precondition, so that a delayed request deletes
 //! nothing newer.
 //!
-//! If a store rejects or misinterprets that precondition, later deletes are sent without it.
+//! If a store rejects or misinterprets that precondition before it has ever accepted one, later deletes are sent without
+//! it. With any other store, no delete is repeated without its precondition.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -48,14 +49,19 @@ impl S3 {
                     continue;
                 }
             }
-            let Some(failure) = self.send_delete(key, condition).await? else { return Ok(()) };
+            let Some(failure) = self.send_delete(key, condition).await? else {
+                condition.inspect(|_| self.probes.delete.record_accepted());
+                return Ok(());
+            };
+            let is_understood = self.probes.delete.is_understood();
             match (failure.status.as_u16(), condition) {
                 (404, _) if failure.code != "NoSuchBucket" => return Ok(()),
                 // An earlier attempt whose answer was lost may have deleted the object, or the store did not understand
                 // the condition.
                 (412, Some((_, version))) if !self.has_version(key, version).await? => return Ok(()),
+                (412, Some(_)) if is_understood => return Err(replaced(key)),
                 (412, Some(_)) => self.has_no_conditional_delete.store(true, Relaxed),
-                (_, Some((name, _))) if failure.rejects_header(name) => {
+                (_, Some((name, _))) if !is_understood && failure.rejects_header(name) => {
                     self.has_no_conditional_delete.store(true, Relaxed)
                 }
                 _ => return Err(self.client.error_of(Action::Delete, key, &failure)),
@@ -65,7 +71,8 @@ impl S3 {
 
     pub(super) async fn send_delete(&self, key: &str, condition: Option<(&str, &str)>) -> Result<Option<Failure>> {
         let delete = Request { headers: condition.as_slice(), ..Request::new(Operation::Change, Method::DELETE, key) };
-        let answer = self.client.send(&delete).await?;
+        let answer =
+            if condition.is_some() { self.send_conditional(&delete).await? } else { self.client.send(&delete).await? };
         self.versioning.examine(&answer);
         Ok(Failure::of(&answer))
     }
@@ -87,7 +94,11 @@ impl S3 {
         if self.client.dialect.delete_condition.is_none() || self.has_no_conditional_bulk_delete.load(Relaxed) {
             return Ok(false);
         }
-        let is_misread = self.are_conditions_misread(objects, self.send_bulk_delete(objects, true).await?).await?;
+        let failures = self.send_bulk_delete(objects, true).await?;
+        if failures.is_empty() {
+            self.probes.bulk_delete.record_accepted();
+        }
+        let is_misread = self.are_conditions_misread(objects, failures).await?;
         self.has_no_conditional_bulk_delete.fetch_or(is_misread, Relaxed);
         Ok(!is_misread)
     }
@@ -111,11 +122,16 @@ impl S3 {
         objects: &[(String, String)],
         failures: Vec<(String, Failure)>,
     ) -> Result<bool> {
+        let is_understood = self.probes.bulk_delete.is_understood();
         for (key, failure) in failures {
             let etag = objects.iter().find(|(sent, _)| *sent == key).map(|(_, etag)| etag);
             match (failure.code.as_str(), etag) {
-                ("MalformedXML" | "NotImplemented" | "InvalidArgument" | "InvalidRequest", _) => return Ok(true),
-                ("PreconditionFailed", Some(etag)) if self.has_version(&key, etag).await? => return Ok(true),
+                ("MalformedXML" | "NotImplemented" | "InvalidArgument" | "InvalidRequest", _) if !is_understood => {
+                    return Ok(true);
+                }
+                ("PreconditionFailed", Some(etag)) if self.has_version(&key, etag).await? => {
+                    return if is_understood { Err(replaced(&key)) } else { Ok(true) };
+                }
                 ("PreconditionFailed", Some(_)) => {}
                 _ => return Err(self.client.error_of(Action::Delete, &key, &failure)),
             }
@@ -163,9 +179,13 @@ impl S3 {
     pub(super) async fn has_version(&self, key: &str, version: &str) -> Result<bool> {
         match self.head(key).await {
             Ok(head) if head.object.version == version => Ok(true),
-            Ok(_) => Err(Error::Conflict { path: key.to_owned(), reason: "it was replaced by another program".into() }),
+            Ok(_) => Err(replaced(key)),
             Err(Error::NotFound { .. }) => Ok(false),
             Err(other) => Err(other),
         }
     }
+}
+
+fn replaced(key: &str) -> Error {
+    Error::Conflict { path: key.to_owned(), reason: "it was replaced by another program".into() }
 }

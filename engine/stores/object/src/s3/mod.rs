@@ -290,9 +290,10 @@ impl S3 {
                 ..Request::new(Operation::Write, Method::POST, key)
             };
             let answer = self.send_conditional(&complete).await?;
-            if !is_header_rejected(condition_header, &answer) {
+            if self.has_guaranteed_conditions || !is_header_rejected(condition_header, &answer) {
                 return Ok(answer);
             }
+            // The store has no such condition, so the caller's check of the target takes its place.
             condition_header = None;
         }
     }

@@ -39,17 +39,24 @@ pub(super) struct Probes {
 pub(super) struct DeleteProbe {
     is_sent: AtomicBool,
     is_checked: AtomicBool,
+    is_understood: AtomicBool,
 }
 
 impl Probes {
     pub(super) fn new(is_guaranteed: bool) -> Self {
-        let probe = || DeleteProbe { is_sent: is_guaranteed.into(), is_checked: is_guaranteed.into() };
+        let known = || AtomicBool::new(is_guaranteed);
+        let probe = || DeleteProbe { is_sent: known(), is_checked: known(), is_understood: known() };
         Self { checks: Default::default(), delete: probe(), bulk_delete: probe() }
     }
 
     /// Whether a probe has shown that the store checks the condition.
     pub(super) fn is_checked(&self, request: ConditionalRequest) -> bool {
         self.checks[request as usize].get() == Some(&ConditionCheck::Checked)
+    }
+
+    /// Whether a probe has shown that the store ignores, rejects or misreads the condition.
+    pub(super) fn is_ignored(&self, request: ConditionalRequest) -> bool {
+        self.checks[request as usize].get() == Some(&ConditionCheck::Ignored)
     }
 }
 
@@ -66,6 +73,15 @@ impl DeleteProbe {
 
     pub(super) fn record(&self, was_refused: bool) {
         self.is_checked.store(was_refused, Relaxed);
+    }
+
+    /// Whether the store has accepted the condition with a right ETag. A later refusal then means what it says.
+    pub(super) fn is_understood(&self) -> bool {
+        self.is_understood.load(Relaxed)
+    }
+
+    pub(super) fn record_accepted(&self) {
+        self.is_understood.store(true, Relaxed);
     }
 }
 

@@ -119,8 +119,9 @@ impl S3 {
                 return Err(self.client.error_of(Action::Write, key, &failure).unpublished_if(is_final));
             }
             // The target has exactly the version that was to be replaced, so the store did not understand the
-            // condition.
+            // condition. If the store is known to understand it, the target has changed and changed back.
             if let Condition::Replaces(token) = condition
+                && !known.is_confirmed
                 && failure.status == 412
                 && let Some(next) = form.next()
                 && self.client.dialect.version == Version::Etag
