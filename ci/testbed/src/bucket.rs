@@ -33,6 +33,7 @@ use citius_understore::{
 /// Limits of the bucket: small, so that small tests reach them.
 const RULES: Rules = Rules {
     key_bytes_max: 1024,
+    has_windows_names: false,
     small_bytes_max: 1 << 20,
     part_bytes: 1 << 20,
     part_bytes_max: 1 << 30,
@@ -409,6 +410,7 @@ impl Protocol for Bucket {
         match self.emulated {
             EmulatedStore::Amazon => RULES,
             EmulatedStore::Azure => Rules {
+                has_windows_names: true,
                 upload_fencing: UploadFencing::Deadline,
                 directory_marker: DirectoryMarker::WithoutSlash,
                 expires_uploads: true,

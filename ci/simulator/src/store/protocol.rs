@@ -24,6 +24,7 @@ use crate::executor::{event, true_wall_ms};
 
 const RULES: Rules = Rules {
     key_bytes_max: 1024,
+    has_windows_names: false,
     small_bytes_max: 1 << 20,
     part_bytes: 1 << 20,
     part_bytes_max: 1 << 30,

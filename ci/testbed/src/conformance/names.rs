@@ -59,8 +59,8 @@ const CONCURRENCY: usize = 4;
 
 /// Splits the unusual names into those that the store supports and those that it must reject.
 fn unusual_names(fixture: &Fixture) -> (Vec<&'static str>, Vec<&'static str>) {
-    let refused = fixture.store.capabilities().refused_characters;
-    UNUSUAL_NAMES.iter().partition(|name| !name.contains(|c| refused.contains(c)))
+    let capabilities = fixture.store.capabilities();
+    UNUSUAL_NAMES.iter().partition(|name| capabilities.check_name(&fixture.path(name)).is_ok())
 }
 
 pub(super) async fn odd_names(fixture: &Fixture) -> PointResult {

@@ -366,6 +366,26 @@ async fn clock_skew_is_not_reported_as_a_wrong_key() {
     assert!(matches!(error, Error::ClockSkew { .. }), "{error:?}");
 }
 
+/// Regression: the service drops final dots, so writing `report.` replaced `report`.
+#[tokio::test(flavor = "multi_thread")]
+async fn names_that_the_service_would_change_are_refused_without_a_request() {
+    let (endpoint, requests) = scripted(Vec::new());
+    let store = open(&with_key(&endpoint)).unwrap();
+    for name in ["report.", "firm=Acme Inc./part-0", "...", "a\\b"] {
+        let results = [
+            store.capabilities().check_name(&path(name)),
+            store.stat(&path(name)).await.map(drop),
+            store.mkdir(&path(name)).await,
+            store.delete_file(&path(name)).await,
+            put_if(&store, name, vec![1], 1, &Condition::Any).await.map(drop),
+        ];
+        assert!(results.iter().all(|result| matches!(result, Err(Error::InvalidName { .. }))), "{name}: {results:?}");
+    }
+    let error = check_error(MountSpec { uri: "az://c/p.".into(), ..with_key(&endpoint) }).await;
+    assert!(matches!(error, Error::InvalidName { .. }), "{error:?}");
+    assert_eq!(heads(&requests), Vec::<String>::new());
+}
+
 /// Services older than 2026 do not support a start name for listings. The client tries it once, then reads listings
 /// from the beginning and drops the names before the start.
 #[tokio::test(flavor = "multi_thread")]

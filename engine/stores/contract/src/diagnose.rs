@@ -572,6 +572,7 @@ pub fn declared(capabilities: Capabilities) -> Vec<Ability> {
         file_bytes_max,
         control_characters,
         refused_characters,
+        final_dots,
         path_bytes_max,
         expires_uploads,
     } = capabilities;
@@ -613,7 +614,7 @@ pub fn declared(capabilities: Capabilities) -> Vec<Ability> {
         ),
         (
             "every other character in names",
-            if refused_characters.is_empty() { "yes" } else { "no: some are refused by name" },
+            if refused_characters.is_empty() && final_dots { "yes" } else { "no: some are refused by name" },
         ),
         (
             "long paths",

@@ -262,6 +262,8 @@ pub struct Capabilities {
     pub control_characters: bool,
     /// Other characters that names cannot contain, besides the slash and NUL.
     pub refused_characters: &'static str,
+    /// Whether a name can end in a dot. A store that would drop the dot must refuse the name, which is another file's.
+    pub final_dots: bool,
     /// Maximum length in bytes of a path below the mount. The server itself may refuse shorter paths, because it also
     /// counts the path of the mounted folder.
     pub path_bytes_max: usize,
@@ -275,6 +277,9 @@ impl Capabilities {
         let refuse = |reason| Err(Error::InvalidName { path: path.to_string(), reason });
         if !self.control_characters && path.as_str().contains(|c: char| c.is_ascii_control()) {
             return refuse("names on this under-store hold no control characters".to_owned());
+        }
+        if !self.final_dots && path.as_str().split('/').any(|name| name.ends_with('.')) {
+            return refuse("names on this under-store do not end in a dot".to_owned());
         }
         match path.as_str().chars().find(|character| self.refused_characters.contains(*character)) {
             Some(character) => refuse(format!("names on this under-store hold no {character:?}")),

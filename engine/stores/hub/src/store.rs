@@ -118,6 +118,7 @@ impl UnderStore for HubStore {
             file_bytes_max: None,
             control_characters: true,
             refused_characters: "",
+            final_dots: true,
             path_bytes_max: PATH_BYTES_MAX,
             expires_uploads: true,
         }

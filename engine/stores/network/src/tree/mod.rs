@@ -96,6 +96,7 @@ impl Inner {
             file_bytes_max: None,
             control_characters: true,
             refused_characters: rules.refused_characters,
+            final_dots: true,
             path_bytes_max: PATH_BYTES_MAX,
             expires_uploads: false,
         }

@@ -42,6 +42,11 @@
 //! read them, and a signature with the account key does not count. This is not implemented, because no emulator
 //! supports it (Azurite 3.37). Copies within a container therefore read and write the content.
 //!
+//! # Names
+//! The service drops dots at the end of a name and of each directory in it (azure-sdk-for-java, issue 36674), and reads
+//! a backslash as a slash (versitygw, issue 845). Azurite keeps the dots. Such a name would reach another blob, so it is
+//! refused.
+//!
 //! A directory is an empty blob at the directory's key without its slash, with the metadata `hdi_isfolder`. Azure
 //! recommends keys that do not end in a slash, and its tools and Hadoop's create such blobs.
 //!
@@ -123,6 +128,7 @@ const COPY_POLL_INTERVAL_MAX: Duration = Duration::from_secs(5);
 /// Limits of Azure: 50,000 blocks of 4,000 MiB, of which we use 10,000.
 const RULES: Rules = Rules {
     key_bytes_max: 1024,
+    has_windows_names: true,
     small_bytes_max: 8 << 20,
     part_bytes: 8 << 20,
     part_bytes_max: 4000 << 20,

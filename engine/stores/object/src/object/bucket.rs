@@ -164,7 +164,7 @@ impl Inner {
     }
 
     async fn head_if_there(&self, key: &str) -> Result<Option<Object>> {
-        if self.check_length(key, key).is_err() {
+        if self.protocol.rules().check_storable(key, key).is_err() {
             return Ok(None);
         }
         match self.protocol.head(key).await {
@@ -378,7 +378,7 @@ impl Bucket for Inner {
         replaces: Option<&VersionToken>,
     ) -> Result<VersionToken> {
         let key = self.attribute_key(directory);
-        self.check_length(&key, &key)?;
+        self.protocol.rules().check_storable(&key, &key)?;
         if content.len() as u64 > ATTRIBUTES_BYTES_MAX {
             return Err(too_large(&key));
         }

@@ -120,7 +120,7 @@ impl Inner {
     /// Checks that a directory marker's key, including any trailing slash, fits the store's key length limit.
     fn check_marker_length(&self, dir_key: &str, path: &StorePath) -> Result<()> {
         match self.protocol.rules().directory_marker {
-            DirectoryMarker::WithSlash => self.check_length(dir_key, path.as_str()),
+            DirectoryMarker::WithSlash => self.protocol.rules().check_storable(dir_key, path.as_str()),
             DirectoryMarker::WithoutSlash => Ok(()),
         }
     }
@@ -254,7 +254,7 @@ impl Inner {
     }
 
     async fn find_object(&self, key: &str) -> Result<Option<Object>> {
-        if self.check_length(key, key).is_err() || self.protocol.check_key(key).is_err() {
+        if self.protocol.rules().check_storable(key, key).is_err() || self.protocol.check_key(key).is_err() {
             return Ok(None);
         }
         match self.protocol.head(key).await {

@@ -170,7 +170,8 @@ impl Inner {
                 rules.file_bytes_max.map_or(parts_bytes_max, |bytes_max| bytes_max.min(parts_bytes_max)),
             ),
             control_characters: false,
-            refused_characters: "",
+            refused_characters: if rules.has_windows_names { "\\" } else { "" },
+            final_dots: !rules.has_windows_names,
             path_bytes_max: rules.key_bytes_max.saturating_sub(prefix_bytes),
             expires_uploads: rules.expires_uploads,
         }
@@ -187,18 +188,8 @@ impl Inner {
             escaped if is_escaped(escaped) => self.prefix_key() + &self.unescape_path(path)?,
             path => self.prefix_key() + path,
         };
-        self.check_length(&key, path.as_str())?;
+        self.protocol.rules().check_storable(&key, path.as_str())?;
         Ok(key)
-    }
-
-    /// Refuses a key that the store would refuse or truncate. Errors call it `shown`.
-    fn check_length(&self, key: &str, shown: &str) -> Result<()> {
-        let bytes_max = self.protocol.rules().key_bytes_max;
-        if key.len() <= bytes_max {
-            return Ok(());
-        }
-        let reason = format!("the key, with the mounted prefix, is longer than {bytes_max} bytes");
-        Err(Error::InvalidName { path: shown.to_owned(), reason })
     }
 
     /// Refuses a rename between two paths that map to the same key, which is possible with escaped names. Such a rename

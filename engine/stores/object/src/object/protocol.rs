@@ -169,6 +169,8 @@ pub enum DirectoryMarker {
 pub struct Rules {
     /// Largest length of a key.
     pub key_bytes_max: usize,
+    /// Whether the store reads a backslash in a key as a slash, and drops the dots before a slash and at the end.
+    pub has_windows_names: bool,
     /// Largest write that is sent as a single PUT.
     pub small_bytes_max: u64,
     /// Length of the first parts of an upload. Parts grow if a file would otherwise have too many.
@@ -195,6 +197,22 @@ pub struct Rules {
     pub expires_uploads: bool,
     /// Whether answers, listings included, show all changes that the store has acknowledged.
     pub is_consistent: bool,
+}
+
+impl Rules {
+    /// Refuses a key that the store would refuse, truncate or change into another. Errors call it `shown`.
+    pub(super) fn check_storable(&self, key: &str, shown: &str) -> Result<()> {
+        // The segments `.` and `..` are left to `Protocol::check_key`, because a listing can show them.
+        let is_changed = |name: &str| name.contains('\\') || name.ends_with('.') && !matches!(name, "." | "..");
+        let reason = if key.len() > self.key_bytes_max {
+            format!("the key, with the mounted prefix, is longer than {} bytes", self.key_bytes_max)
+        } else if self.has_windows_names && key.split('/').any(is_changed) {
+            "the store would take it for another name: a name may not end in a dot, or hold a backslash".to_owned()
+        } else {
+            return Ok(());
+        };
+        Err(Error::InvalidName { path: shown.to_owned(), reason })
+    }
 }
 
 /// The error of [`Protocol::set_tags`] for a store without tags.

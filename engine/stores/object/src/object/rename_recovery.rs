@@ -129,7 +129,7 @@ impl Inner {
     /// Returns the source object of which `copy` is a copy. Returns `None` if there is nothing to move, because the
     /// source does not exist or was written later. Fails with `AlreadyExists` if the source differs from `copy`.
     async fn source_of(&self, source_key: &str, copy: VersionedKey<'_>, begun: &MoveBegun) -> Result<Option<Object>> {
-        if self.check_length(source_key, source_key).is_err() {
+        if self.protocol.rules().check_storable(source_key, source_key).is_err() {
             return Ok(None);
         }
         let source = match self.protocol.head(source_key).await {

@@ -406,7 +406,7 @@ impl Inner {
             .ok_or_else(|| Error::store(&key, "the store listed a key outside the requested prefix"))?;
         self.protocol.check_key(&key)?;
         let target = format!("{to_key}{rest}");
-        self.check_length(&target, &target)?;
+        self.protocol.rules().check_storable(&target, &target)?;
         Ok(MovedKey { key, object, target })
     }
 

@@ -156,6 +156,7 @@ pub(super) static S3: Dialect = Dialect {
     },
     rules: Rules {
         key_bytes_max: 1024,
+        has_windows_names: false,
         small_bytes_max: 8 << 20,
         part_bytes: 8 << 20,
         part_bytes_max: 5 << 30,
