@@ -225,6 +225,12 @@ impl State {
         self.mounts.by_id.values()
     }
 
+    /// Whether a mount besides `/` exists or has existed. After a recovery that is assumed, because the lost part of the
+    /// log may have had one.
+    pub fn has_had_mounts(&self) -> bool {
+        self.mounts.next.0 > 2
+    }
+
     /// The current ring.
     pub fn ring(&self) -> &Arc<Ring> {
         self.workers.ring()

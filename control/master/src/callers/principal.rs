@@ -116,6 +116,12 @@ impl Principal {
         [citius_wire::MOUNT_INTERFACE, "csi"].contains(&self.peer.login.interface.as_str())
     }
 
+    /// Whether the caller turns a recursive mkdir into one plain mkdir for each missing directory, as `mkdir -p` and
+    /// `java.nio.file` do. Its plain mkdir then does not show that anybody has named that directory.
+    pub(crate) fn makes_parents_one_by_one(&self) -> bool {
+        self.is_posix_mount() || self.peer.login.interface == "java"
+    }
+
     /// Whether the caller may see and change work that belongs to `owner`.
     pub(crate) fn can_manage(&self, owner: Option<&str>) -> bool {
         self.restricted_name().is_none_or(|name| owner == Some(name))

@@ -78,6 +78,7 @@ impl Intents {
             && !self.leader.state(|state| state.is_awaited_directory(path));
         let attributes = attributes.filter(|_| is_new);
         if is_new {
+            self.check_meant_for_root(principal, &resolved.mounted, path, !parents).await?;
             let new = NewName {
                 mounted: &resolved.mounted,
                 path,
@@ -239,7 +240,7 @@ impl Intents {
                 }
                 self.resolver.stored.load(&[from.as_str()], Use::Contents).await?;
                 Box::pin(self.resolver.stored.load_tree(from)).await?;
-                self.check_room_below(&source.mounted, from, to)?;
+                Box::pin(self.check_room_below(&source.mounted, from, to)).await?;
                 for path in self.leader.state(|state| state.files_replacing_versions(from)) {
                     self.check_replaced_version(&source.mounted, &path).await?;
                 }

@@ -4,11 +4,11 @@
 use std::sync::Arc;
 
 use citius_understore::{Capabilities, ConditionalWrite, VersionToken};
-use citius_wire::{Failure, MountId, NamespacePath, PATH_BYTES_MAX, Status};
+use citius_wire::{Failure, MountId, NamespacePath, Status};
 
 use super::Intents;
 use crate::namespace::assumptions::Reliance;
-use crate::namespace::resolve::{PathEntry, ResolvedPath, relative_to_mount};
+use crate::namespace::resolve::{PathEntry, ResolvedPath};
 use crate::namespace::revalidation::is_listed_object_store;
 use crate::state::{Change, PendingChange, Reply};
 use crate::stores::table::Mounted;
@@ -61,25 +61,6 @@ impl Intents {
     pub(crate) async fn log_pending(&self, change: PendingChange) -> Result<Reply, Failure> {
         self.leader.propose(None, Change::Pending(Box::new(change))).await
     }
-
-    /// Refuses to rename a directory if the new path of an unpersisted file below it would be too long for the
-    /// under-store or the namespace.
-    pub(super) fn check_room_below(
-        &self,
-        mounted: &Mounted,
-        from: &NamespacePath,
-        to: &NamespacePath,
-    ) -> Result<(), Failure> {
-        let below_bytes = self.leader.state(|state| state.longest_path_below(from));
-        if below_bytes > path_room(mounted, to)? {
-            let message = format!(
-                "a file below {from} could never be persisted below {to}, because its path would be too long for the \
-                 under-store: choose a shorter name"
-            );
-            return Err(Failure::new(Status::InvalidName, message));
-        }
-        Ok(())
-    }
 }
 
 /// Refuses to put an unpersisted file over a stored one if the store cannot overwrite files.
@@ -90,14 +71,6 @@ pub(crate) fn check_replaceable(capabilities: &Capabilities, path: &NamespacePat
     let message =
         format!("{path} could never be persisted, because its under-store replaces no files: delete it first");
     Err(Failure::new(Status::Unsupported, message))
-}
-
-/// Returns how many bytes longer a path could be without exceeding the length limit of the namespace or the
-/// under-store.
-pub(crate) fn path_room(mounted: &Mounted, path: &NamespacePath) -> Result<usize, Failure> {
-    let in_store =
-        mounted.store()?.capabilities().path_bytes_max.saturating_sub(relative_to_mount(mounted, path).len());
-    Ok(in_store.min(PATH_BYTES_MAX - path.as_str().len()))
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@ use citius_wire::{Failure, FileKey, NamespacePath, Status, conflict_name};
 
 use super::Flusher;
 use crate::callers::Viewer;
-use crate::changes::replaced_versions::path_room;
+use crate::changes::path_lengths::path_room;
 use crate::metadata_cache::Found;
 use crate::namespace::resolve::{PathEntry, relative_to_mount};
 use crate::namespace::waits::Turn;

@@ -248,6 +248,7 @@ impl Writes {
                 self.intents.version_to_replace(&resolved, path, reliance).await?
             }
             PathEntry::Missing => {
+                self.intents.check_meant_for_root(principal, &resolved.mounted, path, false).await?;
                 // A tentative write must leave no trace. New parents leave none if they are prefixes without an owner.
                 let is_traceless = user.is_superuser() && bucket_of_keys(principal, &resolved.mounted).is_some();
                 let parents = parents || is_traceless && terms.is_some_and(|terms| terms.is_tentative);

@@ -64,7 +64,10 @@ impl Calls {
                     "the name of a new bucket has 3 to 63 lowercase letters, digits, dots and hyphens"
                 ));
             }
-            self.client.mkdir(path.as_str(), true).await?;
+            match self.client.mkdir(path.as_str(), false).await {
+                Err(error) if error.status() == Status::AlreadyExists => {}
+                made => made?,
+            }
         }
         Ok(CreateBucketOutput { location: Some(path.into_string()) })
     }

@@ -132,37 +132,47 @@ pub(super) fn pages(inner: Arc<Inner>, dir: StorePath, after: String) -> Pages {
 
 /// Deletes `dir` with everything in it, without following links.
 ///
-/// Subdirectories are opened by their path from the top, in which the kernel refuses links. So a directory that is
-/// replaced by a link meanwhile is not entered. The stack contains only the paths of directories.
+/// A directory that is replaced by a link meanwhile is not entered. The way back up leads through `..`, which must be
+/// the directory that the way down came from, so nothing outside is deleted if a directory is moved meanwhile.
 pub(super) fn delete_tree(parent: &OwnedFd, name: &str, shown: &str, change: &BlockingChange) -> Result<()> {
     let failed = |errno| io_error(shown, "delete", errno);
-    let resolve = fs::ResolveFlags::BENEATH | fs::ResolveFlags::NO_SYMLINKS;
-    let mut stack = vec![name.as_bytes().to_vec()];
-    while let Some(path) = stack.pop() {
-        let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
-        let dir = match fs::openat2(parent, path.as_slice(), flags, Mode::empty(), resolve) {
-            Ok(dir) => dir,
-            Err(Errno::NOENT) if path.as_slice() != name.as_bytes() => continue,
-            Err(errno) => return Err(failed(errno)),
-        };
-        let below = unlink_files(&dir, shown, change)?;
-        if below.is_empty() {
-            change.check(shown)?;
-            let removed = match path.iter().rposition(|byte| *byte == b'/') {
-                Some(slash) => fs::openat2(parent, &path[..slash], flags, Mode::empty(), resolve)
-                    .and_then(|above| fs::unlinkat(above, &path[slash + 1..], AtFlags::REMOVEDIR)),
-                None => fs::unlinkat(parent, path.as_slice(), AtFlags::REMOVEDIR),
+    let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+    let identity = |dir: &OwnedFd| fs::fstat(dir).map(|stat| (stat.st_dev, stat.st_ino)).map_err(failed);
+    let mut dir = fs::openat(parent, name, flags, Mode::empty()).map_err(failed)?;
+    let mut below = unlink_files(&dir, shown, change)?;
+    // For each directory above `dir`: its identity, the name that leads down, and its other subdirectories. No path is
+    // built and one directory is open, so the depth has no limit.
+    let mut above = Vec::new();
+    loop {
+        if let Some(child) = below.pop() {
+            let opened = match fs::openat(&dir, child.as_slice(), flags, Mode::empty()) {
+                Err(Errno::NOENT) => continue,
+                opened => opened.map_err(failed)?,
             };
-            match removed {
-                Ok(()) | Err(Errno::NOENT) => {}
-                Err(errno) => return Err(failed(errno)),
-            }
+            above.push((identity(&dir)?, child, below));
+            below = unlink_files(&opened, shown, change)?;
+            dir = opened;
             continue;
         }
-        stack.push(path.clone());
-        stack.extend(below.into_iter().map(|child| [path.as_slice(), b"/", &child].concat()));
+        // Another program may have added entries while the subdirectories were deleted.
+        below = unlink_files(&dir, shown, change)?;
+        if !below.is_empty() {
+            continue;
+        }
+        change.check(shown)?;
+        let remove = |dir: &OwnedFd, name: &[u8]| match fs::unlinkat(dir, name, AtFlags::REMOVEDIR) {
+            Err(Errno::NOENT) => Ok(()),
+            removed => removed.map_err(failed),
+        };
+        let Some((expected, child, others)) = above.pop() else { return remove(parent, name.as_bytes()) };
+        dir = fs::openat(&dir, "..", flags, Mode::empty()).map_err(failed)?;
+        if identity(&dir)? != expected {
+            let reason = "another program moved a directory out of it meanwhile: delete it again".to_owned();
+            return Err(Error::Conflict { path: shown.to_owned(), reason });
+        }
+        remove(&dir, &child)?;
+        below = others;
     }
-    Ok(())
 }
 
 /// Deletes everything except directories, and returns the names of the directories.

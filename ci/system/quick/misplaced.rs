@@ -1,0 +1,63 @@
+//! Writes that miss their mount, and renames that would put files out of reach.
+
+use std::fs;
+
+use citius_client::{Config, CreateOptions, Status};
+
+use crate::support::{files_below, put};
+
+/// Regression: after `mount rm`, or with a mistyped mount, a job wrote its output into the master's home.
+#[test]
+fn a_missing_mount_does_not_become_a_directory_in_the_home() {
+    let (local, data) = super::local_with_folder(&[]);
+    put(data.path().join("tree/file"), b"x");
+    let folder = data.path().to_str().unwrap();
+    local.run(&["mount", "add", "/teams/ada", folder]);
+    local.run(&["mount", "add", "/lake", folder]);
+    local.run(&["mount", "rm", "/lake"]);
+    let client = local.client();
+    let with_parents = CreateOptions { parents: true, ..CreateOptions::default() };
+    for top in ["/lake", "/dtaa", "/teams/aad"] {
+        let mut results = vec![client.mkdir(top, true), client.mkdir(&format!("{top}/out"), true)];
+        for path in [top.to_owned(), format!("{top}/out/part-0")] {
+            results.push(client.write_file(&path, b"x", with_parents).map(drop));
+        }
+        for interface in [citius_client::raw::wire::MOUNT_INTERFACE, "java"] {
+            results.push(local.client_with(Config { interface, ..Config::default() }).mkdir(top, false));
+        }
+        for error in results.into_iter().map(Result::unwrap_err) {
+            assert_eq!(error.status(), Status::PermissionDenied, "{error}");
+            assert!(error.to_string().contains(&format!("nothing is mounted at {top}")), "{error}");
+        }
+        assert!(!local.try_run(&["cp", "-r", "/data/tree", top]).status.success());
+    }
+    let root = local.home.join("root");
+    assert_eq!(
+        fs::read_dir(&root).unwrap().flatten().filter(|entry| entry.file_name() != ".citius-staging").count(),
+        0
+    );
+
+    local.run(&["mkdir", "/lake"]);
+    client.write_file("/lake/out/part-0", b"x", with_parents).unwrap();
+    assert_eq!(files_below(&root.join("lake")).len(), 1);
+}
+
+/// Regression: the rename succeeded, and the deep end of the tree could be neither named nor deleted.
+#[test]
+fn no_rename_makes_a_tree_that_cannot_be_deleted() {
+    let (local, data) = super::local_with_folder(&[]);
+    let chain = vec!["d".repeat(200); 15].join("/");
+    for top in ["a", "b", "c"] {
+        put(data.path().join(format!("{top}/{chain}/file")), b"x");
+    }
+    let client = local.client();
+    let error = client.rename("/data/a", &format!("/data/b/{chain}/a"), false).unwrap_err();
+    assert_eq!(error.status(), Status::InvalidName, "{error}");
+    client.rename("/data/a", "/data/longer", false).unwrap();
+
+    // Another program can make such a tree all the same.
+    fs::rename(data.path().join("c"), data.path().join(format!("b/{chain}/c"))).unwrap();
+    client.delete("/data/b", true).unwrap();
+    assert!(!data.path().join("b").exists());
+    assert_eq!(files_below(&data.path().join("longer")).len(), 1);
+}

@@ -1,0 +1,56 @@
+//! Keeps writes that miss their mount out of the default root.
+//!
+//! The default root is a folder in the master's home, which no backup has. A program with a mistyped or removed mount in
+//! its paths would make its directories there, and succeed. So once a cluster has had a mount, a name that could be a
+//! mount's is made only by a plain mkdir of that very name.
+
+use citius_wire::{Failure, NamespacePath, Status, shell_word};
+
+use super::Intents;
+use crate::callers::Principal;
+use crate::namespace::resolve::PathEntry;
+use crate::stores::table::{HOME_ROOT, Mounted};
+
+impl Intents {
+    /// Checks a name that is about to be created. `is_plain_mkdir` says that it is a directory, and that its parents are
+    /// not created with it.
+    pub(crate) async fn check_meant_for_root(
+        &self,
+        principal: &Principal,
+        mounted: &Mounted,
+        path: &NamespacePath,
+        is_plain_mkdir: bool,
+    ) -> Result<(), Failure> {
+        if !mounted.path.is_root() {
+            return Ok(());
+        }
+        let top = self.leader.state(|state| {
+            let is_guarded = state.has_had_mounts() && state.mount(mounted.id)?.uri == HOME_ROOT;
+            is_guarded.then(|| beside_mounts(path, |above| state.mounts().any(|mount| mount.path.is_under(above))))
+        });
+        let Some(top) = top else { return Ok(()) };
+        let is_meant = if top == *path {
+            is_plain_mkdir && !principal.makes_parents_one_by_one()
+        } else {
+            !matches!(Box::pin(self.resolver.resolve_uncached(&top)).await?.entry, PathEntry::Missing)
+        };
+        if is_meant {
+            return Ok(());
+        }
+        let message = format!(
+            "nothing is mounted at {top}: `citius mount ls` shows the mounts; to keep files in the master's home \
+             instead, which no backup has, first run `citius mkdir {}`",
+            shell_word(&top)
+        );
+        Err(Failure::new(Status::PermissionDenied, message))
+    }
+}
+
+/// Returns the first directory of a path that does not lead to a mount, or else the path itself.
+fn beside_mounts(path: &NamespacePath, leads_to_mount: impl Fn(&NamespacePath) -> bool) -> NamespacePath {
+    let mut top = path.clone();
+    while let Some(above) = top.parent().filter(|above| !leads_to_mount(above)) {
+        top = above;
+    }
+    top
+}
