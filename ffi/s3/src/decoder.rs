@@ -10,6 +10,7 @@ use crate::limits::{
 };
 use crate::names::{bucket_of_host, bucket_path};
 use crate::payload::Checks;
+use crate::xml;
 use bytes::Bytes;
 use citius_shares::{Permit, SharedPool};
 use citius_wire::{ADMIN_USER, SharedLimit, User, UserRole};
@@ -159,7 +160,7 @@ impl Decoder {
                 if response.headers().contains_key(header::CONTENT_RANGE) {
                     *response.status_mut() = StatusCode::PARTIAL_CONTENT;
                 }
-                response
+                xml::escape(response)
             }
             Ok(response) => complete_error(response),
             Err(_) => error_response(refusal!(InternalError, "the answer cannot be encoded")),
@@ -265,7 +266,7 @@ fn complete_error(mut response: HttpResponse) -> HttpResponse {
     {
         *response.body_mut() = [start, b"<ActualObjectSize>", length, b"</ActualObjectSize></Error>"].concat().into();
     }
-    response
+    xml::escape(response)
 }
 
 /// Builds a response with status 200 that sends keep-alive whitespace until `response` is ready, and then the XML body

@@ -17,6 +17,7 @@
 //! - `routes` decides which mount serves a key. `fetched` keeps the master's tables of mounts and access keys.
 //! - `names` converts keys to paths and versions to ETags. `properties` stores metadata and tags.
 //! - `payload` reads the bodies of uploads, and verifies their checksums.
+//! - `xml` keeps the control characters of names intact in answers.
 //! - `limits` defines memory limits and timeouts. `error` converts Citius errors to S3 errors.
 //!
 //! Endpoints keep all essential state in the cluster, so any worker can answer any request.
@@ -37,6 +38,7 @@ mod properties;
 mod routes;
 mod server;
 mod socket;
+mod xml;
 
 pub use access::{key_of_user, new_key};
 pub use calls::calls_only;

@@ -52,7 +52,7 @@ impl Calls {
         self.client.change_objects(ObjectChange::BeginUpload(name, properties.clone())).await?;
         let output = dto::CreateMultipartUploadOutput {
             bucket: Some(input.bucket),
-            key: Some(input.key),
+            key: crate::xml::repeated(input.key),
             upload_id: Some(id.to_string()),
             checksum_algorithm: input.checksum_algorithm,
             checksum_type: input.checksum_type,
@@ -196,7 +196,7 @@ impl Calls {
         let output = dto::CompleteMultipartUploadOutput {
             location: Some(request.uri.path().to_owned()),
             bucket: Some(input.bucket),
-            key: Some(input.key),
+            key: crate::xml::repeated(input.key),
             e_tag: Some(etag),
             ..Default::default()
         };
@@ -339,7 +339,7 @@ impl Calls {
         let page: Vec<_> = later.by_ref().take(count_max as usize).collect();
         Ok(dto::ListPartsOutput {
             bucket: Some(input.bucket),
-            key: Some(input.key),
+            key: crate::xml::repeated(input.key),
             upload_id: Some(input.upload_id),
             owner: Some(owner()),
             storage_class: Some(class.to_owned().into()),
