@@ -14,7 +14,7 @@ use tempfile::TempDir;
 const SLOW_FILES: u64 = 60;
 const SLOW_FILE_BYTES: usize = 512 << 10;
 
-fn mount_folder(process: &Process, path: &str) -> TempDir {
+pub(crate) fn mount_folder(process: &Process, path: &str) -> TempDir {
     let folder = tempfile::tempdir().unwrap();
     process.run(&["mount", "add", path, folder.path().to_str().unwrap()]);
     folder

@@ -167,6 +167,10 @@ impl Attempt {
         self.tally.lock().fail(Failure::new(error.status(), error.to_string()));
     }
 
+    pub(crate) fn has_failed(&self) -> bool {
+        self.tally.lock().failed > 0
+    }
+
     /// Asked before each further file. After one timeout, each would wait as long.
     pub(crate) fn may_begin_file(&self) -> bool {
         let has_timed_out = self.retry_reason.get().is_some();

@@ -127,7 +127,7 @@ fn execute(attempt: &Attempt, config: &ExecutorConfig, turn: &Mutex<()>) -> Resu
         JobKind::Free | JobKind::Expire(TtlAction::Free) => cache::free(attempt),
         JobKind::Expire(TtlAction::Delete) => cache::delete_expired(attempt),
         JobKind::Persist => cache::persist(attempt),
-        JobKind::Move if attempt.task.is_cleanup => transfer::remove_source_directories(attempt),
+        JobKind::Copy | JobKind::Move if attempt.task.is_final(&attempt.job) => transfer::finish(attempt),
         JobKind::Copy | JobKind::Move => transfer::run(attempt),
         JobKind::Recompute(record) => (config.recompute)(attempt, record),
     }

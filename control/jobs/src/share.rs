@@ -6,7 +6,7 @@
 
 use crate::attempt::Attempt;
 use citius_client::{EntryKind, Error, ExitCode, FileInfo, Status, WalkError};
-use citius_wire::{Cursor, JobKind, Share, Tally};
+use citius_wire::{Cursor, JobKind, NamespacePath, Share, Tally};
 
 /// The size of the first share. The n-th is n times as large, up to a limit: small jobs then spread over the workers,
 /// and large ones have few tasks, each of which must find its place in a directory again.
@@ -41,7 +41,11 @@ pub(crate) fn list(attempt: &Attempt, enter: &dyn Fn(&Entry) -> Result<(), Error
         }
         lister.visit_path(&mut at, path)?;
     }
-    let until = lister.share.until.filter(|_| lister.is_complete);
+    // A copy leaves its success markers to a final task. Its last share does not know whether the others have any.
+    let has_markers =
+        attempt.id.number > 0 || lister.files.iter().any(|file| NamespacePath::copy_round(&file.path) > 0);
+    let end = (attempt.job.kind == JobKind::Copy && has_markers).then(|| attempt.job.end());
+    let until = if lister.is_complete { lister.share.until } else { end };
     attempt.split(Share { until, ..lister.share })?;
     Ok(lister.files)
 }

@@ -2,6 +2,8 @@
 //!
 //! A move copies a file to its under-store, and then asks the master to delete the source if both still have the
 //! versions that the task has seen. So at every moment at least one of them exists.
+//!
+//! Success markers are left to a final task, which begins when all others have ended, and walks the sources again.
 
 use crate::attempt::Attempt;
 use crate::modes::{closed_mode, copy_listed_directory};
@@ -10,7 +12,7 @@ use citius_client::{
     Acl, AclChange, AclEdit, Attributes, Client, CreateOptions, EntryKind, Error, Expected, File, FileKey, Status,
     Time, WriteType, is_link, none_if_missing,
 };
-use citius_wire::{AclTag, JobKind, JobOperation, Moved, SYMLINK_MODE, Tally, is_at_or_below};
+use citius_wire::{AclTag, JobKind, JobOperation, Moved, NamespacePath, SYMLINK_MODE, Tally, is_at_or_below};
 use std::cell::{Cell, RefCell};
 use std::time::{Duration, Instant};
 
@@ -28,20 +30,73 @@ pub(crate) fn run(attempt: &Attempt) -> Result<(), Error> {
             settings.iter().map(|setting| format!("{setting} does not move to another mount: set it there again"));
         attempt.add(&Tally { warnings: warnings.chain(properties_warning(attempt)?).collect(), ..Tally::default() });
     }
-    let files = share::list(attempt, &|dir| create_directory(attempt, dir))?;
+    let mut files = share::list(attempt, &|dir| create_directory(attempt, dir))?;
     if attempt.job.kind == JobKind::Move {
         attempt.count_vanished(files.len() as u64, files.iter().map(|file| file.info.length).sum());
     }
-    attempt.for_each(&files, |file| {
-        let to = target_of(attempt, file.root, &file.path);
-        let mut transfer = Transfer { attempt, file, to, overwrite: attempt.job.overwrite, bytes_counted: 0 };
-        let result = transfer.run();
-        if result.is_err() {
-            transfer.set_progress(0);
-        }
-        attempt.record(result.map(|()| 0));
-    });
+    files.retain(|file| NamespacePath::copy_round(&file.path) == 0);
+    attempt.for_each(&files, |file| transfer(attempt, file));
     Ok(())
+}
+
+/// The final task: transfers the success markers unless anything has failed, and removes the directories of a move.
+pub(crate) fn finish(attempt: &Attempt) -> Result<(), Error> {
+    let job = attempt.client.job(attempt.id.job, Duration::ZERO)?;
+    // The other tasks have found the markers, and not transferred them. One that was repeated may have found other files.
+    let markers_left = job.found_files.saturating_sub(job.tally.files);
+    if job.tally.failed == 0 && (markers_left > 0 || job.retries > 0) {
+        transfer_markers(attempt, markers_left)?;
+    }
+    if attempt.job.kind == JobKind::Move && !attempt.has_failed() { remove_source_directories(attempt) } else { Ok(()) }
+}
+
+fn transfer_markers(attempt: &Attempt, expected: u64) -> Result<(), Error> {
+    let mut markers = Vec::new();
+    let mut has_others = false;
+    for (root, path) in attempt.job.paths.iter().enumerate() {
+        if let Some(info) = none_if_missing(attempt.client.stat(path))? {
+            has_others |= find_markers(attempt, Entry { root, path: path.clone(), info }, &mut markers)?;
+        }
+    }
+    // A marker that is newer than the first walk may vouch for files that this walk has missed.
+    if markers.len() as u64 > expected || has_others && attempt.job.kind == JobKind::Move && !markers.is_empty() {
+        let message = "the source has got new files meanwhile, so its success markers were left out: repeat the job";
+        return Err(Error::new(Status::Conflict, message));
+    }
+    markers.sort_by_key(|marker| NamespacePath::copy_round(&marker.path));
+    let rounds =
+        markers.chunk_by(|one, other| NamespacePath::copy_round(&one.path) == NamespacePath::copy_round(&other.path));
+    for round in rounds.take_while(|_| !attempt.has_failed()) {
+        attempt.for_each(round, |marker| transfer(attempt, marker));
+    }
+    Ok(())
+}
+
+/// Collects the success markers at and below an entry. Returns whether a directory there has other files.
+fn find_markers(attempt: &Attempt, entry: Entry, markers: &mut Vec<Entry>) -> Result<bool, Error> {
+    if entry.info.kind == EntryKind::File {
+        markers.extend((NamespacePath::copy_round(&entry.path) > 0).then_some(entry));
+        return Ok(false);
+    }
+    let mut has_others = false;
+    for info in attempt.client.list(&entry.path)? {
+        attempt.check()?;
+        let Some(info) = none_if_missing(info)? else { break };
+        let path = format!("{}/{}", entry.path.trim_end_matches('/'), info.path);
+        has_others |= info.kind == EntryKind::File && NamespacePath::copy_round(&path) == 0;
+        has_others |= find_markers(attempt, Entry { root: entry.root, path, info }, markers)?;
+    }
+    Ok(has_others)
+}
+
+fn transfer(attempt: &Attempt, file: &Entry) {
+    let to = target_of(attempt, file.root, &file.path);
+    let mut transfer = Transfer { attempt, file, to, overwrite: attempt.job.overwrite, bytes_counted: 0 };
+    let result = transfer.run();
+    if result.is_err() {
+        transfer.set_progress(0);
+    }
+    attempt.record(result.map(|()| 0));
 }
 
 /// Names the pins, quotas and TTLs at and below a normalized path other than `/`, such as "the pin of /data/x".
@@ -57,8 +112,8 @@ pub fn settings_below(client: &Client, top: &str) -> Result<Vec<String>, Error> 
     Ok(all.filter(|(_, path)| is_at_or_below(path, top)).map(|(name, path)| format!("the {name} of {path}")).collect())
 }
 
-/// The last task of a move. Files that have appeared meanwhile keep their directories.
-pub(crate) fn remove_source_directories(attempt: &Attempt) -> Result<(), Error> {
+/// Files that have appeared meanwhile keep their directories.
+fn remove_source_directories(attempt: &Attempt) -> Result<(), Error> {
     for (root, path) in attempt.job.paths.iter().enumerate() {
         if none_if_missing(attempt.client.stat(path))?.is_some_and(|info| info.kind == EntryKind::Directory) {
             remove_directory(attempt, root, path)?;

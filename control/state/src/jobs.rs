@@ -189,7 +189,7 @@ impl Job {
             found_files: self.found_files,
             found_bytes: self.found_bytes,
             is_listed: !self.is_stopping()
-                && self.tasks.iter().all(|task| task.spec.share.is_some() || task.spec.is_cleanup),
+                && self.tasks.iter().all(|task| task.spec.share.is_some() || task.spec.is_final(&self.spec)),
             tally: self.tally.clone(),
             task_count: self.task_count,
             retries: self.retries,

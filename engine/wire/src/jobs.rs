@@ -163,10 +163,25 @@ pub struct TaskSpec {
     pub after: Option<Cursor>,
     /// Where it ends; `None` until an attempt has listed that far.
     pub share: Option<Share>,
-    /// Whether it is the last task of a move, which removes the emptied directories.
+    /// Whether it is the last task of a move, which moves the success markers and removes the emptied directories.
     pub is_cleanup: bool,
     /// Number of earlier attempts.
     pub retries: u32,
+}
+
+impl JobSpec {
+    /// The position after all paths of the job.
+    pub fn end(&self) -> Cursor {
+        Cursor { root: self.paths.len() as u32, names: Vec::new() }
+    }
+}
+
+impl TaskSpec {
+    /// Whether it begins only when all other tasks of its job have ended. Such a task copies or moves the success
+    /// markers. That of a copy begins after the [end](JobSpec::end) of the walk.
+    pub fn is_final(&self, job: &JobSpec) -> bool {
+        self.is_cleanup || self.after == Some(job.end())
+    }
 }
 
 /// The results of a task, or of all tasks of a job.

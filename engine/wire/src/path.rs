@@ -56,6 +56,14 @@ impl NamespacePath {
         is_plain
     }
 
+    /// The round in which a copy of many files writes the one at `path`: 0, or a higher number for a success marker. A round
+    /// begins only when all files of the lower ones have succeeded, so a marker never vouches for a part of its directory.
+    /// That directory includes the markers below it, which therefore come earlier.
+    pub fn copy_round(path: &str) -> usize {
+        let mut names = path.rsplit('/');
+        if names.next() == Some(SUCCESS_MARKER) { usize::MAX - names.count() } else { 0 }
+    }
+
     /// The path as text.
     pub fn as_str(&self) -> &str {
         &self.0
@@ -217,6 +225,13 @@ impl fmt::Debug for NamespacePath {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn markers_are_copied_last_and_the_deepest_first() {
+        let mut paths = ["_SUCCESS", "/t/_SUCCESS", "/t/a/_SUCCESS", "/t/_SUCCESS/part", "/t/NO_SUCCESS"];
+        paths.sort_by_key(|path| NamespacePath::copy_round(path));
+        assert_eq!(paths, ["/t/_SUCCESS/part", "/t/NO_SUCCESS", "/t/a/_SUCCESS", "/t/_SUCCESS", "_SUCCESS"]);
+    }
     use proptest::prelude::*;
 
     fn path(text: &str) -> NamespacePath {

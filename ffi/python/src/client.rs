@@ -233,7 +233,14 @@ impl Client {
         Ok(contents.into_iter().map(|content| PyBytes::new(py, &content)).collect())
     }
 
-    /// Writes whole files, each a path and its content. Raises the first failure, after all have been tried.
+    /// The round in which a copy of many files writes this one: 0, or a higher number for a marker such as `_SUCCESS`.
+    #[staticmethod]
+    fn _copy_round(path: &str) -> usize {
+        citius_client::NamespacePath::copy_round(path)
+    }
+
+    /// Writes whole files, each a path and its content. Raises the first failure, after all but success markers have
+    /// been tried.
     #[pyo3(signature = (files, *, overwrite=true, write_type=None))]
     fn write_files(
         &self,
@@ -244,7 +251,10 @@ impl Client {
     ) -> PyResult<()> {
         let options = create_options(overwrite, write_type)?;
         let buffers: Vec<Buffer> = files.iter().map(|(_, content)| Buffer::new(content)).collect::<PyResult<_>>()?;
-        let files: Vec<_> = files.iter().zip(&buffers).map(|((path, _), buffer)| (&**path, buffer.bytes())).collect();
+        let mut files: Vec<_> =
+            files.iter().zip(&buffers).map(|((path, _), buffer)| (&**path, buffer.bytes())).collect();
+        // The first failure is then a cause, and not a marker that was left out.
+        files.sort_by_key(|(path, _)| citius_client::NamespacePath::copy_round(path));
         self.call(py, |client| client.write_files(&files, options).into_iter().try_for_each(|file| file.map(drop)))
     }
 

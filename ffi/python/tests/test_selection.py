@@ -163,6 +163,23 @@ def test_rm_with_a_depth_removes_a_link_and_not_what_is_behind_it(fs, ways):
     assert files(fs, ways["mount"]) == "real/b"
 
 
+def test_a_marker_is_copied_last_and_not_after_a_failure(fs, folder, tmp_path):
+    create(fs, folder, "t/_SUCCESS t/day/_SUCCESS t/day/part t/part")
+    fs.get(f"{folder}/t", f"{tmp_path}/t", recursive=True)
+    # A directory is in the way of the last file.
+    fs.makedirs(f"{folder}/up/t/part"), fs.makedirs(f"{folder}/copy/t/part"), os.makedirs(tmp_path / "down/t/part")
+    for method, source, target in [
+        (fs.put, f"{tmp_path}/t", f"{folder}/up"),
+        (fs.copy, f"{folder}/t", f"{folder}/copy"),
+        (fs.get, f"{folder}/t", f"{tmp_path}/down"),
+    ]:
+        with pytest.raises(OSError):
+            method(source, target, recursive=True)
+    fs.copy([f"{folder}/t/_SUCCESS", f"{folder}/gone"], [f"{folder}/up/_SUCCESS", f"{folder}/up/x"], on_error="ignore")
+    assert fs.glob(f"{folder}/**/_SUCCESS") == [f"{folder}/t/_SUCCESS", f"{folder}/t/day/_SUCCESS"]
+    assert (tmp_path / "t/_SUCCESS").exists() and not list((tmp_path / "down").rglob("_SUCCESS"))
+
+
 def test_get_onto_its_source_keeps_it(fs, ways):
     # Not through Citius, whose cache would hide a loss.
     os.makedirs(f"{ways['local']}/d")

@@ -15,6 +15,7 @@ use citius_client::{
     Walk, WriteType, is_link,
 };
 use citius_jobs::{closed_mode, mode_of_copy, read_chunks, with_buffer};
+use std::collections::BTreeMap;
 use std::fs;
 use std::io::{Read, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
@@ -49,6 +50,20 @@ enum Task {
     /// Files of the namespace that are short enough to be read together.
     SmallReads(Vec<SmallFile<String, PathBuf>>),
 }
+
+impl Task {
+    /// Its [round](NamespacePath::copy_round). Success markers are never among the small files.
+    fn round(&self) -> usize {
+        match self {
+            Self::File { to, .. } => NamespacePath::copy_round(&to.to_string()),
+            Self::Link { to, .. } => NamespacePath::copy_round(&to.to_string_lossy()),
+            Self::SmallWrites(_) | Self::SmallReads(_) => 0,
+        }
+    }
+}
+
+/// The tasks for success markers, by their [round](NamespacePath::copy_round).
+type Markers = BTreeMap<usize, Vec<Task>>;
 
 struct SmallFile<Origin, Target> {
     from: Origin,
@@ -100,17 +115,41 @@ pub(crate) fn run(client: &Client, global: &GlobalArgs, args: &CpArgs) -> Result
     }
     // Without these options, a copy that meets its source is refused anyway.
     let mounts = if has_local && (args.recursive || args.force) { client.mounts()? } else { Vec::new() };
-    let (spec, direct) = plan(client, args, sources, targets, &mounts)?;
+    let (mut spec, direct) = plan(client, args, sources, targets, &mounts)?;
     if args.job.detach {
         direct.into_iter().try_for_each(|refused| refused.map(drop))?;
         return job::detach(client, global, spec);
     }
     let interrupt = Interrupt::watch("removing incomplete files")?;
-    let mut summary = copy_directly(client, global, args, direct, &interrupt);
+    let targets: Vec<CopyPath> = direct.iter().flatten().map(|source| source.to.clone()).collect();
+    let progress = Progress::new(global, "copying");
+    let copier = Copier { client, args, interrupt: &interrupt, progress, bytes: 0.into() };
+    let (mut summary, markers) = copier.copy_all_but_markers(direct);
     interrupt.check()?;
+    if summary.failed > 0 {
+        let pairs = spec.paths.into_iter().zip(spec.targets);
+        (spec.paths, spec.targets) = pairs.filter(|(from, _)| NamespacePath::copy_round(from) == 0).unzip();
+    }
     if !spec.paths.is_empty() {
         summary = summary.with(job::run_attached(client, global, spec, &interrupt)?);
     }
+    for round in markers.into_values() {
+        if summary.failed == 0 {
+            summary.merge(copier.run(|tasks| round.into_iter().try_for_each(|task| tasks.send(Ok(task)))));
+        }
+    }
+    interrupt.check()?;
+    // After a failure, what is at a target may not be the copy.
+    if let Some(ttl) = args.ttl.get().filter(|_| summary.failed == 0) {
+        for target in targets {
+            if let CopyPath::Namespace(path) = target
+                && let Err(error) = client.set_ttl(&path, Some(ttl))
+            {
+                summary.add(Err(error.into()));
+            }
+        }
+    }
+    summary.bytes += copier.bytes.into_inner();
     summary.finish(global, "copied")
 }
 
@@ -188,49 +227,6 @@ fn check_source(
     Ok(Source { from, to, is_dir })
 }
 
-/// Copies from or to this machine.
-fn copy_directly(
-    client: &Client,
-    global: &GlobalArgs,
-    args: &CpArgs,
-    sources: Vec<Result<Source, CliError>>,
-    interrupt: &Interrupt,
-) -> Summary {
-    let copier = Copier { client, args, interrupt, progress: Progress::new(global, "copying"), bytes: 0.into() };
-    let targets: Vec<CopyPath> = sources.iter().flatten().map(|source| source.to.clone()).collect();
-    let mut summary = pool::run(
-        args.jobs,
-        |tasks| {
-            for source in sources {
-                // After a failure, the other sources are still copied.
-                if let Err(error) = source.and_then(|source| copier.list_tasks(&source, tasks)) {
-                    tasks.send(Err(error))?;
-                }
-            }
-            Ok(())
-        },
-        |task| match task {
-            _ if interrupt.check().is_err() => vec![interrupt.check()],
-            Task::File { from, to, mode } => vec![copier.copy(&from, &to, mode)],
-            Task::Link { from, to } => vec![copier.copy_link(&from, &to)],
-            Task::SmallWrites(files) => copier.write_small_files(files),
-            Task::SmallReads(files) => copier.read_small_files(&files),
-        },
-    );
-    copier.progress.clear();
-    // After a failure, what is at a target may not be the copy.
-    if let Some(ttl) = args.ttl.get().filter(|_| summary.failed == 0) {
-        for target in targets {
-            if let CopyPath::Namespace(path) = target
-                && let Err(error) = client.set_ttl(&path, Some(ttl))
-            {
-                summary.add(Err(error.into()));
-            }
-        }
-    }
-    Summary { bytes: copier.bytes.into_inner(), ..summary }
-}
-
 /// The state that the threads of a copy from or to this machine share.
 struct Copier<'a> {
     client: &'a Client,
@@ -241,15 +237,50 @@ struct Copier<'a> {
 }
 
 impl Copier<'_> {
+    /// Copies from or to this machine. Returns the tasks for the success markers, which it has left out.
+    fn copy_all_but_markers(&self, sources: Vec<Result<Source, CliError>>) -> (Summary, Markers) {
+        let mut markers = Markers::new();
+        let summary = self.run(|tasks| {
+            let mut send = |task: Result<Task, CliError>| -> Result<(), CliError> {
+                self.interrupt.check()?;
+                match task {
+                    Ok(task) if task.round() > 0 => markers.entry(task.round()).or_default().push(task),
+                    task => tasks.send(task)?,
+                }
+                Ok(())
+            };
+            for source in sources {
+                // After a failure, the other sources are still copied.
+                if let Err(error) = source.and_then(|source| self.list_tasks(&source, &mut send)) {
+                    tasks.send(Err(error))?;
+                }
+            }
+            Ok(())
+        });
+        (summary, markers)
+    }
+
+    fn run(&self, produce: impl FnOnce(&TaskSender<'_, Task>) -> Result<(), CliError>) -> Summary {
+        let summary = pool::run(self.args.jobs, produce, |task| match task {
+            _ if self.interrupt.check().is_err() => vec![self.interrupt.check()],
+            Task::File { from, to, mode } => vec![self.copy(&from, &to, mode)],
+            Task::Link { from, to } => vec![self.copy_link(&from, &to)],
+            Task::SmallWrites(files) => self.write_small_files(files),
+            Task::SmallReads(files) => self.read_small_files(&files),
+        });
+        self.progress.clear();
+        summary
+    }
+
     /// Sends a task for each file at and below the source, and creates the target directories. A failure concerns one
     /// name only: the listing continues with the others.
-    fn list_tasks(&self, source: &Source, tasks: &TaskSender<'_, Task>) -> Result<(), CliError> {
-        let Self { client, progress, interrupt, .. } = self;
+    fn list_tasks(
+        &self,
+        source: &Source,
+        mut send: impl FnMut(Result<Task, CliError>) -> Result<(), CliError>,
+    ) -> Result<(), CliError> {
+        let Self { client, progress, .. } = self;
         let Source { from, to, is_dir } = source;
-        let send = |task| {
-            interrupt.check()?;
-            tasks.send(task)
-        };
         match from {
             CopyPath::Namespace(path) => {
                 let mut base = None;
@@ -275,7 +306,7 @@ impl Copier<'_> {
                     } else {
                         progress.add_total(entry.info.length);
                         let task = match target {
-                            CopyPath::Local(to) if *is_dir && entry.info.length <= PUT_BYTES_MAX as u64 => {
+                            CopyPath::Local(to) if *is_dir && is_small(&entry.path, entry.info.length) => {
                                 small_files.add(SmallFile { from: entry.path, to, mode }, entry.info.length)
                             }
                             to => Some(Task::File { from: CopyPath::Namespace(entry.path), to, mode }),
@@ -301,7 +332,7 @@ impl Copier<'_> {
                                 progress.add_total(metadata.len());
                                 let mode = Some(metadata.mode());
                                 let task = match target.join(&name) {
-                                    CopyPath::Namespace(to) if metadata.len() <= PUT_BYTES_MAX as u64 => {
+                                    CopyPath::Namespace(to) if is_small(&to, metadata.len()) => {
                                         small_files.add(SmallFile { from: path, to, mode }, metadata.len())
                                     }
                                     to => Some(Task::File { from: CopyPath::Local(path), to, mode }),
@@ -401,6 +432,11 @@ impl Copier<'_> {
     }
 }
 
+/// Whether a file can be copied together with others.
+fn is_small(path: &str, length: u64) -> bool {
+    length <= PUT_BYTES_MAX as u64 && NamespacePath::copy_round(path) == 0
+}
+
 /// The mode of a pipe or a device says nothing about what is read from it.
 fn local_mode(path: &Path) -> Option<u32> {
     fs::metadata(path).ok().filter(|metadata| metadata.is_file() || metadata.is_dir()).map(|metadata| metadata.mode())
@@ -466,6 +502,9 @@ fn write_local(
                 });
             }
             Ok(_) if !args.force => return Err(already_exists(to)),
+            Err(_) if to.is_symlink() => {
+                return Err(CliError::failure(format!("{} is a symbolic link to nothing: remove it", to.display())));
+            }
             _ => {}
         }
     }

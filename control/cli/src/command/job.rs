@@ -11,7 +11,9 @@ use crate::output::{
 };
 use citius_api::cache::Report;
 use citius_api::{Job, jobs};
-use citius_client::{Client, JobId, JobInfo, JobKind, JobSpec, JobState, TtlAction, WaitObserver};
+use citius_client::{
+    Client, Error, JobId, JobInfo, JobKind, JobSpec, JobState, NamespacePath, TtlAction, WaitObserver,
+};
 use std::cell::RefCell;
 use std::io::{Write, stdout};
 use std::time::Duration;
@@ -53,7 +55,13 @@ pub(super) fn submit_moves(
     flags: &JobFlags,
     specs: &[JobSpec],
 ) -> Result<(), CliError> {
+    let is_marker = |spec: &JobSpec| NamespacePath::copy_round(&spec.paths[0]) > 0;
     if flags.detach {
+        if specs.len() > 1 && specs.iter().any(is_marker) {
+            return Err(CliError::usage(
+                "a success marker must wait for the other sources: move their directory, or leave out --detach",
+            ));
+        }
         return super::for_each(specs, |spec| detach(client, global, spec.clone()));
     }
     let interrupt = Interrupt::watch(CANCELLING)?;
@@ -62,6 +70,10 @@ pub(super) fn submit_moves(
         if summary.failures.iter().any(CliError::is_unavailable) {
             summary.is_cut_short = true;
             break;
+        }
+        if summary.failed > 0 && is_marker(spec) {
+            summary.add(Err(Error::marker_left_out(&spec.paths[0]).into()));
+            continue;
         }
         match run_attached(client, global, spec.clone(), &interrupt) {
             Ok(report) => {

@@ -6,14 +6,15 @@ use super::pattern::{Matches, expand};
 use crate::args::{GlobalArgs, MkdirArgs, MvArgs, RmArgs};
 use crate::error::CliError;
 use citius_client::raw::wire::shell_operand;
-use citius_client::{Client, JobKind, JobSpec, Status};
+use citius_client::{Client, Error, JobKind, JobSpec, NamespacePath, Status};
 
 /// Moves files and directories; into the destination if that is a directory, as mv(1) does.
 pub(crate) fn mv(client: &Client, global: &GlobalArgs, args: &MvArgs) -> Result<(), CliError> {
-    let (sources, to) = copy_path::parse_arguments(client, global, &args.paths, JobKind::Move, Matches::Outermost)?;
+    let (mut sources, to) = copy_path::parse_arguments(client, global, &args.paths, JobKind::Move, Matches::Outermost)?;
+    sources.sort_by_key(|source| NamespacePath::copy_round(&source.to_string()));
     let mut targets = Targets::new(client, &args.paths, &sources, to)?;
     let mut jobs = Vec::new();
-    let renamed = super::for_each(&sources, |source| {
+    let mut rename = |source: &CopyPath| {
         let target = targets.of(source)?;
         let (CopyPath::Namespace(from), CopyPath::Namespace(to)) = (source, &target) else {
             return Err(CliError::usage(format!(
@@ -30,6 +31,13 @@ pub(crate) fn mv(client: &Client, global: &GlobalArgs, args: &MvArgs) -> Result<
             }
             renamed => Ok(renamed?),
         }
+    };
+    let mut has_failed = false;
+    let renamed = super::for_each(&sources, |source| {
+        if has_failed && NamespacePath::copy_round(&source.to_string()) > 0 {
+            return Err(Error::marker_left_out(&source.to_string()).into());
+        }
+        rename(source).inspect_err(|_| has_failed = true)
     });
     let moved = if jobs.is_empty() { Ok(()) } else { job::submit_moves(client, global, &args.job, &jobs) };
     if let (Err(earlier), Err(_)) = (&renamed, &moved) {

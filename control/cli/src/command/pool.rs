@@ -42,6 +42,16 @@ impl Summary {
         }
     }
 
+    /// Adds the results of further tasks.
+    pub(crate) fn merge(&mut self, other: Self) {
+        self.succeeded += other.succeeded;
+        self.failed += other.failed;
+        self.bytes += other.bytes;
+        self.is_cut_short |= other.is_cut_short;
+        self.failures.extend(other.failures);
+        self.failures.truncate(FAILURES_MAX);
+    }
+
     /// Adds the results of an operation on many files.
     pub(crate) fn with(mut self, report: Report) -> Self {
         self.succeeded += report.files;

@@ -69,12 +69,16 @@ impl TaskBoard {
                     _ => true,
                 }
         };
-        let is_due = |task: &&Task| task.due_ms <= now_ms && self.holder(task, now_ms).is_none();
+        let is_due = |job: &Job, task: &Task| {
+            task.due_ms <= now_ms
+                && self.holder(task, now_ms).is_none()
+                && (job.tasks.len() == 1 || !task.spec.is_final(&job.spec))
+        };
         let (job, task) = state
             .active_jobs()
             .filter(|job| self.can_run(worker, job))
             .filter(has_room)
-            .filter_map(|job| Some((job, job.tasks.iter().find(is_due)?)))
+            .filter_map(|job| Some((job, job.tasks.iter().find(|task| is_due(job, task))?)))
             .filter(|(job, _)| may_start(job))
             .min_by_key(|(job, _)| job.attempts().count())?;
         self.offers.insert((task.id, task.spec.retries), (worker, now_ms + OFFER_MS));

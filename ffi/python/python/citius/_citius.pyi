@@ -108,6 +108,10 @@ class Client:
     def read_files(self, paths: Sequence[StrPath]) -> builtins.list[bytes]:
         """The contents of whole files, in the order of the paths. For small files this is faster than opening each."""
 
+    @staticmethod
+    def _copy_round(path: str) -> int:
+        """The round in which a copy of many files writes this one: 0, or a higher number for a marker such as `_SUCCESS`."""
+
     def write_files(
         self, files: Sequence[tuple[StrPath, Buffer]], *, overwrite: bool = True, write_type: str | None = None
     ) -> None:

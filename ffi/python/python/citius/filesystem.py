@@ -216,9 +216,7 @@ class CitiusFileSystem(AbstractFileSystem, metaclass=_CachedByUser):
         if self._intrans or not isinstance(path, dict):
             return super().pipe(stringify_path(path), value, mode=mode, **kwargs)
         files = {self._strip_protocol(name): content for name, content in path.items()}
-        for is_marker in (False, True):
-            group = [file for file in files.items() if file[0].endswith("/_SUCCESS") == is_marker]
-            self.client.write_files(group, overwrite=mode != "create", write_type=self.write_type)
+        self.client.write_files(list(files.items()), overwrite=mode != "create", write_type=self.write_type)
 
     def pipe_file(self, path, value, mode="overwrite", **kwargs):
         with self.open(path, "xb" if mode == "create" else "wb") as file:
@@ -250,7 +248,7 @@ class CitiusFileSystem(AbstractFileSystem, metaclass=_CachedByUser):
             return report_discarded(", ".join(target for _, target in pairs), reason)
         selection.check_collisions(local, pairs)
         overlap.check(local, self, pairs)
-        super().put(*_unzip(pairs), callback=callback, **kwargs)
+        super().put(*_unzip(selection.markers_last(pairs)), callback=callback, **kwargs)
 
     def _put_unclosed(self, pairs: list[tuple[str, str]], is_unwinding: bool) -> None:
         """Uploads the local files of a cache as files that the program has not closed."""
@@ -280,12 +278,22 @@ class CitiusFileSystem(AbstractFileSystem, metaclass=_CachedByUser):
         pairs = selection.plan_copy(self, rpath, local, lpath, recursive, maxdepth)
         selection.check_collisions(self, pairs)
         overlap.check(self, local, pairs)
-        super().get(*_unzip(pairs), callback=callback, **kwargs)
+        super().get(*_unzip(selection.markers_last(pairs)), callback=callback, **kwargs)
 
     def copy(self, path1, path2, recursive=False, maxdepth=None, on_error=None, **kwargs):
-        pairs = selection.plan_within(self, selection.plan_copy(self, path1, self, path2, recursive, maxdepth))
+        """As in fsspec, a recursive copy passes over files that are missing by default. It then leaves out `_SUCCESS` too."""
+        pairs = selection.markers_last(selection.plan_copy(self, path1, self, path2, recursive, maxdepth))
+        pairs = selection.plan_within(self, pairs)
         overlap.check(self, self, pairs)
-        super().copy(*_unzip(pairs), recursive=recursive, on_error=on_error, **kwargs)
+        is_whole = True
+        for source, target in pairs:
+            try:
+                if is_whole or not Client._copy_round(target):
+                    self.cp_file(source, target, **kwargs)
+            except FileNotFoundError:
+                if on_error == "raise" or (on_error is None and not recursive):
+                    raise
+                is_whole = False
 
     def cp_file(self, path1, path2, **kwargs):
         source, target = self._strip_protocol(path1), self._strip_protocol(path2)
@@ -338,7 +346,7 @@ class CitiusFileSystem(AbstractFileSystem, metaclass=_CachedByUser):
 
     def mv(self, path1, path2, recursive=False, maxdepth=None, **kwargs):
         """Renames each file or directory atomically. Between mounts, the workers move them as for `citius mv`."""
-        pairs = selection.plan_within(self, self._plan_move(path1, path2, recursive, maxdepth))
+        pairs = selection.plan_within(self, selection.markers_last(self._plan_move(path1, path2, recursive, maxdepth)))
         overlap.check(self, self, pairs)
         for source, target in pairs:
             self.client.mkdir(self._parent(target), parents=True)

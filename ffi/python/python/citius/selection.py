@@ -11,6 +11,7 @@ import posixpath
 
 from fsspec.utils import other_paths
 
+from citius._citius import Client
 from citius.callers import callers
 
 
@@ -66,6 +67,11 @@ def plan_copy(source_fs, source, target_fs, target, recursive, maxdepth, *, remo
             return [each for each in pair(source_fs, source, paths, target_fs, target) if not source_fs.isdir(each[0])]
         paths = [path for path in paths if not source_fs.isdir(path)]
     return pair(source_fs, source, paths, target_fs, target)
+
+
+def markers_last(pairs: list[tuple[str, str]]) -> list[tuple[str, str]]:
+    """Orders the steps of a copy or a move so that `_SUCCESS` follows the files for which it vouches."""
+    return sorted(pairs, key=lambda step: Client._copy_round(step[1]))
 
 
 def pair(source_fs, source, paths, target_fs, target) -> list[tuple[str, str]]:
