@@ -93,6 +93,7 @@ const CASES: &[(&str, Build)] = &[
     ("superuser", |_| op(O::MountCheck { path: "/data".into(), may_write: false })),
     ("administrator", |s| op(O::MountAdd { path: s.fill("/{name}"), uri: s.get("folder"), options: vec![], read_only: false, sync_interval_ms: None, permissions: None })),
     ("administrator", |s| op(O::UpdateRevisions(s.get("mount")))),
+    ("administrator", |s| op(O::ReportWrongHash(s.get("mount")))),
     ("reader dir:x", |s| op(O::Index(s.get("file"), citius_client::raw::wire::IndexAction::Sync))),
     ("reader", |_| op(O::ReportLoss(citius_client::raw::wire::HoldId(1)))),
     ("administrator", |s| op(O::MountSet { path: s.get("mount"), options: vec![], unset: vec![], read_only: None, sync_interval_ms: None })),

@@ -31,6 +31,11 @@ impl Verifier {
     }
 }
 
+/// The SHA-256 of some bytes.
+pub fn sha256(bytes: &[u8]) -> Vec<u8> {
+    ring::digest::digest(&SHA256, bytes).as_ref().to_vec()
+}
+
 /// Whether a text is the full id of a commit or of another git object.
 pub fn is_object_id(text: &str) -> bool {
     is_hex(text, 40)

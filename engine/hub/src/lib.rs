@@ -11,9 +11,9 @@ mod hash;
 mod names;
 mod tree;
 
-pub use hash::{Verifier, is_object_id};
+pub use hash::{Verifier, is_object_id, sha256};
 pub use names::{BRANCH_DEFAULT, Kind, NO_OWNER, Place, Repository, URI_PREFIX};
 pub use tree::{
-    BRANCH_ATTRIBUTE, BRANCHES_PREFIX, COMMIT_ATTRIBUTE, EntryType, LIBRARY_ATTRIBUTE, REFS_ATTRIBUTE, TAGS_PREFIX,
-    TASK_ATTRIBUTE, TRUSTED_ATTRIBUTE, TreeEntry, attribute,
+    BRANCH_ATTRIBUTE, BRANCHES_PREFIX, COMMIT_ATTRIBUTE, EntryType, LIBRARY_ATTRIBUTE, REFS_ATTRIBUTE,
+    SUSPECT_ATTRIBUTE, TAGS_PREFIX, TASK_ATTRIBUTE, TRUSTED_ATTRIBUTE, TreeEntry, attribute,
 };

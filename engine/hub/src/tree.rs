@@ -20,6 +20,8 @@ pub const REFS_ATTRIBUTE: &str = "user.hub.refs";
 /// The extended attribute of the directory `kernels/OWNER` that says whether the Hub trusts this publisher's code:
 /// `true` or `false`.
 pub const TRUSTED_ATTRIBUTE: &str = "user.hub.trusted";
+/// The extended attribute of a file that the Hub has once sent with another hash. Its value is `true`.
+pub const SUSPECT_ATTRIBUTE: &str = "user.hub.suspect";
 /// The prefix of a branch in [`REFS_ATTRIBUTE`].
 pub const BRANCHES_PREFIX: &str = "refs/heads/";
 /// The prefix of a tag in [`REFS_ATTRIBUTE`].

@@ -398,6 +398,8 @@ pub enum Operation {
     ReportLoss(crate::HoldId),
     /// Acts on the indexes of a path in a bucket.
     Index(String, crate::IndexAction),
+    /// Says that the cached content of a file lacks the hash that its store lists. Returns [`Outcome::Done`].
+    ReportWrongHash(String),
 }
 
 /// A file as its reader has opened it.
@@ -412,6 +414,17 @@ pub struct OpenVersion {
 }
 
 impl Operation {
+    /// Whether it sets a mode, an ACL or a modification time. For a symbolic link, only those of the target count.
+    pub fn describes_content(&self) -> bool {
+        match self {
+            Self::SetAttributes { attributes, .. } => {
+                attributes.mode.is_some_and(|mode| mode != crate::SYMLINK_MODE) || attributes.modified.is_some()
+            }
+            Self::Access(access) => matches!(**access, crate::AccessOperation::ChangeAcl(..)),
+            _ => false,
+        }
+    }
+
     /// Whether it changes the namespace, and therefore needs a serial and a log entry.
     pub const fn is_mutation(&self) -> bool {
         match self {
@@ -432,6 +445,7 @@ impl Operation {
             | Self::OpenIfCached(_)
             | Self::ReportEvents { .. }
             | Self::UpdateRevisions(_)
+            | Self::ReportWrongHash(_)
             | Self::ReportLoss(_)
             | Self::Index(..)
             | Self::LinkTarget { .. }

@@ -154,6 +154,7 @@ impl Operation {
             Self::MountCheck { path, .. } => query("mount-check", Superuser).on(path),
             Self::MountAdd { path, .. } => change("mount-add", Administrator).on(path),
             Self::UpdateRevisions(path) => change("update-revisions", Administrator).on(path),
+            Self::ReportWrongHash(path) => change("report-wrong-hash", Administrator).on(path),
             Self::MountSet { path, .. } => change("mount-set", Administrator).on(path),
             Self::Index(path, IndexAction::Sync | IndexAction::SyncTree) => query("sync", Reader).on(path),
             Self::Index(path, IndexAction::List | IndexAction::Inspect) => query("attributes", Superuser).on(path),

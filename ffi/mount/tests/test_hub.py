@@ -376,22 +376,38 @@ def test_wrong_bytes_are_refused(hub, cluster, directory):
     for name in "config.json", "vocabulary":
         assert "does not match" in error_of(cluster, "head", "-c1", f"/hub/acme/model/{name}")
     client = client_of(cluster)
-    for resumed in {}, {"Range": f"bytes={len(WEIGHTS) - 1}-"}:
-        with pytest.raises(httpx2.TransportError):
-            httpx2.get(
-                f"{client.endpoint}/acme/model/resolve/main/weights",
-                headers={"Authorization": f"Bearer {client.token}"} | resumed,
-                timeout=None,
-            )
+    url, headers = f"{client.endpoint}/acme/model/resolve/main/weights", {"Authorization": f"Bearer {client.token}"}
+    resumed = headers | {"Range": f"bytes={len(WEIGHTS) - 1}-"}
+    with pytest.raises(httpx2.TransportError):
+        httpx2.get(url, headers=resumed, timeout=None)
+    assert httpx2.get(url, headers=headers | {"Range": "bytes=0-9"}, timeout=None).status_code == 502
     hub.sends_wrong_bytes = False
     assert output_of(cluster, "cat", "/hub/acme/model/config.json") == b"{}"
+    # The client may have kept wrong bytes of its first attempt.
+    assert httpx2.get(url, headers=resumed, timeout=None).status_code == 409
+    assert httpx2.get(url, headers=headers, timeout=None).content == WEIGHTS
 
 
-def test_a_large_file_is_verified_once_it_is_cached_and_a_wrong_one_is_dropped(hub, cluster, directory):
-    for hub.sends_wrong_bytes, verdict in (True, "it was dropped from the cache"), (False, "matches the Hub's hash"):
-        cluster.run("load", "/hub/acme/model/weights")
-        wait_until(lambda: verdict in (cluster.home.parent / "citius.log").read_text())
-    assert output_of(cluster, "cat", "/hub/acme/model/weights") == WEIGHTS
+def test_a_large_file_that_has_failed_its_hash_is_served_only_verified(hub, tmp_path, monkeypatch):
+    monkeypatch.setenv("CITIUS_HOME", "")
+    monkeypatch.setenv("CITIUS_LOG", "warn,citius_cli::serve::hub_hashes=info")
+    weights, log = "/hub/acme/model/weights", tmp_path / "citius.log"
+    hub.sends_wrong_bytes = True
+    with servers.citius_local(tmp_path, 256, "--shards=1", "--hugepage-pool=false") as cluster:
+        cluster.run("mount", "add", "/hub", "hf://")
+        cluster.run("pin", weights)
+        wait_until(lambda: "it was dropped from the cache" in log.read_text())
+        assert "does not match" in error_of(cluster, "head", "-c1", weights)
+    (cluster.home / "endpoint").unlink(missing_ok=True)
+    with servers.citius_local(tmp_path, 256, "--shards=1", "--hugepage-pool=false") as cluster:
+        assert "does not match" in error_of(cluster, "head", "-c1", weights)
+        cluster.run("unpin", weights)
+        hub.sends_wrong_bytes = False
+        assert output_of(cluster, "cat", weights) == WEIGHTS
+        wait_until(lambda: "matches the Hub's hash" in log.read_text())
+        cluster.run("free", weights)
+        hub.sends_wrong_bytes = True
+        assert "does not match" in error_of(cluster, "cat", weights)
 
 
 def test_downloads_outlast_stalls_and_the_end_of_a_signed_url(hub, cluster):

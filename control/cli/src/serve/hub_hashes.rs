@@ -1,7 +1,8 @@
 //! Compares the large files of the Hugging Face Hub with their hashes, once the cluster has cached them completely.
 //!
 //! The Hub only has a hash of the whole file, but each worker fetches only some of the file's blocks. So the worker
-//! with the first block reads the whole file as an ordinary client, and drops it from the cache if it is wrong.
+//! with the first block reads the whole file as an ordinary client, and tells the master if it is wrong. The
+//! file then gets a new version, of which workers serve only verified bytes.
 
 use citius_client::raw::wire::{MountId, MountInfo};
 use citius_client::{Client, Config, Endpoint, Error, File, FileKey, ReadType};
@@ -74,8 +75,8 @@ fn check_due_files(
     files.into_iter().map(|(version, mount, path)| (version, advance(version, mount, &path))).collect()
 }
 
-/// Returns whether a file is completely cached and matches its hash. On a mismatch, it logs an error and drops the file
-/// from the cache, unless the file is pinned.
+/// Returns whether a file is completely cached and matches its hash. On a mismatch, it logs an error and reports the
+/// file to the master.
 fn check(client: &Client, mounts: &[MountInfo], mount: MountId, store_path: &str) -> Result<bool, Error> {
     let Some(mount) = mounts.iter().find(|info| info.mount == mount) else { return Ok(false) };
     let path = format!("{}/{store_path}", mount.path);
@@ -91,14 +92,13 @@ fn check(client: &Client, mounts: &[MountInfo], mount: MountId, store_path: &str
         tracing::info!(path, "a cached file matches the Hub's hash");
         return Ok(true);
     }
-    let remedy = if file.free()? > 0 {
-        "it was dropped from the cache"
-    } else {
-        "it is pinned, so run `citius unpin` and `citius free`"
-    };
+    client.report_wrong_hash(&path)?;
+    // No open finds the old version any more. This takes it from the programs that have it open too.
+    drop(file.free());
     tracing::error!(
         path,
-        "a cached file does not match the Hub's hash: {remedy}; restart the mounts and programs that have read it"
+        "a cached file does not match the Hub's hash: it was dropped from the cache; restart the programs that have \
+         read it"
     );
     Ok(false)
 }

@@ -1,4 +1,5 @@
-//! Receives change notifications from object stores, through a webhook or a message queue.
+//! Receives change notifications from object stores, through a webhook or a message queue, and workers' reports
+//! of content with a wrong hash.
 //!
 //! An event only invalidates cached metadata and recalls the leases on it. So a repeated, late or forged event costs
 //! just one extra request, and after a lost event the metadata is stale for at most the sync interval. A new leader
@@ -14,7 +15,8 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::Mounts;
 use super::event_formats::{Event, EventKind, parse};
-use crate::namespace::resolve::relative_to_mount;
+use crate::namespace::resolve::{PathEntry, relative_to_mount};
+use crate::state::{CatalogChange, Change};
 use crate::stores::table::Mounted;
 
 /// The number of concurrent long polls on each queue. Each poll returns at most ten messages.
@@ -33,6 +35,25 @@ impl Mounts {
         let mounted = self.leader.stores.all().into_iter().find(|mounted| mounted.path == path);
         let no_mount = || Failure::new(Status::NotFound, format!("{path} is not a mount: see `citius mount ls`"));
         self.apply_events(&*mounted.ok_or_else(no_mount)?, message).await.map(|()| Outcome::Done)
+    }
+
+    /// Marks the version of a file as [suspect](citius_understore::VersionToken::suspect_key). Its store then gives it
+    /// another, for which no cache has the wrong content.
+    pub(crate) async fn report_wrong_hash(&self, path: &str) -> Result<Outcome, Failure> {
+        let path = NamespacePath::parse(path)?;
+        let resolved = self.resolver.resolve(&path, self.leader.now_ms()).await?;
+        let mount = resolved.mounted.id;
+        if let PathEntry::StoredFile(file) = &resolved.entry
+            && self.leader.state(|state| state.catalog(mount).is_some())
+        {
+            let change =
+                CatalogChange { mount, removed: Vec::new(), added: vec![(file.token.suspect_key(), Vec::new())] };
+            self.leader.propose(None, Change::Catalog(Box::new(change))).await?;
+            // The same version can have other paths.
+            self.resolver.cache.changed_under(mount, "");
+            drop(self.leader.recall_for_path(&resolved.mounted.path).await);
+        }
+        Ok(Outcome::Done)
     }
 
     async fn apply_events(&self, mounted: &Mounted, message: &str) -> Result<(), Failure> {

@@ -183,6 +183,7 @@ impl Service {
             | Operation::Job(_)
             | Operation::ReportEvents { .. }
             | Operation::UpdateRevisions(_)
+            | Operation::ReportWrongHash(_)
             | Operation::Index(..)
             | Operation::MountAdd { .. }
             | Operation::MountSet { .. }

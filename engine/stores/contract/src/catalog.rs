@@ -8,7 +8,15 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 
-use crate::Result;
+use crate::{Result, VersionToken};
+
+impl VersionToken {
+    /// The key of the empty record that the master adds when the bytes of this version have failed their hash. The store
+    /// must then give the file another version, of which it returns only verified bytes.
+    pub fn suspect_key(&self) -> String {
+        format!("suspect\0{}\0", String::from_utf8_lossy(self.as_bytes()))
+    }
+}
 
 /// A durable key-value store for one mount. Only the under-store adapter interprets the records. They are deleted with
 /// the mount.

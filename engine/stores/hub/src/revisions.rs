@@ -5,6 +5,7 @@
 //! - `revision·OWNER/NAME@BRANCH·` holds the branch's pinned commit, a [`Revision`].
 //! - `refs·OWNER/NAME·` holds the branches and tags that the repository had when `main` was pinned, as [`Refs`].
 //! - `trusted·OWNER·` holds the Hub's last answer to whether it trusts a publisher of kernels.
+//! - `suspect·VERSION·` exists if the Hub has once sent this version of a file with a wrong hash.
 //! - `tree·OWNER/NAME@COMMIT·DIRECTORY·NAME` holds one directory entry, a [`Listed`].
 //! - `tree·OWNER/NAME@COMMIT·DIRECTORY·` holds the directory's entry count, once all of its entries are stored.
 //!
@@ -26,6 +27,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::api::{Api, Refs};
+use crate::content::token_of;
 use crate::memory_catalog::MemoryCatalog;
 
 const REVISIONS: &str = "revision\0";
@@ -161,6 +163,11 @@ impl Revisions {
             self.replace(vec![encode(key, &is_trusted)]).await?;
         }
         Ok(answer.or(kept))
+    }
+
+    /// Whether the Hub has once sent a file with other content than its hash says.
+    pub(crate) fn is_suspect(&self, file: &Listed) -> Result<bool> {
+        Ok(self.catalog().get(&token_of(file, false)?.suspect_key()).is_some())
     }
 
     /// Looks up a path other than the repository's root. The lookup uses the parent's cached listing, so a missing name

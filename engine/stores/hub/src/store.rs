@@ -10,7 +10,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use citius_hub::{
     BRANCH_ATTRIBUTE, BRANCH_DEFAULT, COMMIT_ATTRIBUTE, EntryType, Kind, LIBRARY_ATTRIBUTE, NO_OWNER, Place,
-    REFS_ATTRIBUTE, Repository, TASK_ATTRIBUTE, TRUSTED_ATTRIBUTE, is_object_id,
+    REFS_ATTRIBUTE, Repository, SUSPECT_ATTRIBUTE, TASK_ATTRIBUTE, TRUSTED_ATTRIBUTE, is_object_id,
 };
 use citius_understore::{
     Capabilities, Catalog, Condition, ConditionalWrite, Depth, Entry, Error, FileId, OrphanedWrite, PAGE_ENTRIES_MAX,
@@ -56,13 +56,13 @@ impl HubStore {
         let place = self.place_of(&directory)?;
         if let Place::Within(repository, path) = &place {
             let (revision, listed) = self.find(repository, path).await?;
-            if stat_of(&revision, listed.as_ref())?.is_file() {
+            if self.stat_of(&revision, listed.as_ref())?.is_file() {
                 return Err(Error::NotADirectory { path: directory.to_string() });
             }
             let entries = self.revisions.entries(repository, &revision, path).await?;
             return entries
                 .iter()
-                .map(|listed| Ok((listed.name().to_owned(), stat_of(&revision, Some(listed))?)))
+                .map(|listed| Ok((listed.name().to_owned(), self.stat_of(&revision, Some(listed))?)))
                 .collect();
         }
         let used = self.revisions.known("").filter_map(|repository| place.path_of(&repository));
@@ -75,16 +75,16 @@ impl HubStore {
         Ok(names.into_iter().map(|name| (name, Stat::dir(0))).collect())
     }
 
+    fn stat_of(&self, revision: &Revision, listed: Option<&Listed>) -> Result<Stat> {
+        let Some(file) = listed.filter(|listed| listed.entry.kind == EntryType::File) else {
+            return Ok(Stat::dir(revision.modified_ms));
+        };
+        Ok(Stat::file(file.entry.size, token_of(file, self.revisions.is_suspect(file)?)?, revision.modified_ms))
+    }
+
     fn refuse_change<T>(&self) -> Result<T> {
         Err(Error::NotSupported { store: self.uri.clone(), operation: "be changed" })
     }
-}
-
-fn stat_of(revision: &Revision, listed: Option<&Listed>) -> Result<Stat> {
-    Ok(match listed.filter(|listed| listed.entry.kind == EntryType::File) {
-        Some(file) => Stat::file(file.entry.size, token_of(file)?, revision.modified_ms),
-        None => Stat::dir(revision.modified_ms),
-    })
 }
 
 /// The extended attributes that have a value.
@@ -142,7 +142,7 @@ impl UnderStore for HubStore {
     async fn stat(&self, path: &StorePath) -> Result<Stat> {
         let Place::Within(repository, path) = self.place_of(path)? else { return Ok(Stat::dir(0)) };
         let (revision, listed) = self.find(&repository, &path).await?;
-        stat_of(&revision, listed.as_ref())
+        self.stat_of(&revision, listed.as_ref())
     }
 
     fn list(&self, dir: &StorePath, after: &str) -> Pages {
@@ -187,7 +187,8 @@ impl UnderStore for HubStore {
         }
         let (revision, listed) = self.find(&repository, &path).await?;
         let mut attributes = if let Some(listed) = listed {
-            listed.entry.attributes().collect()
+            let suspect = self.revisions.is_suspect(&listed)?.then(|| true.to_string());
+            listed.entry.attributes().chain(present([(SUSPECT_ATTRIBUTE, suspect)])).collect()
         } else {
             let refs = (repository.revision == BRANCH_DEFAULT).then(|| self.revisions.refs(&repository, &revision));
             present([(REFS_ATTRIBUTE, refs), (TASK_ATTRIBUTE, revision.task), (LIBRARY_ATTRIBUTE, revision.library)])

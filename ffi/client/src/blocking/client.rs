@@ -86,6 +86,7 @@ impl Client {
         async fn mount_check(path: &str, may_write: bool) -> MountCheckup;
         async fn report_events(path: &str, message: &str) -> ();
         async fn update_revisions(path: &str) -> Vec<String>;
+        async fn report_wrong_hash(path: &str) -> ();
         async fn mount_remove_by_force(path: &str) -> ();
         async fn sync_attributes(path: &str) -> ();
         async fn list_indexes(path: &str) -> Vec<String>;

@@ -13,12 +13,13 @@ use crate::cluster::retry::Retry;
 use crate::error::Error;
 use crate::namespace::cache::Query;
 use crate::namespace::listing::AsyncListing;
-use crate::read::links::describe_target;
+use crate::read::links::{LastName, describe_target, is_link, real_path};
 use citius_rpc::boxed;
 use citius_wire::{
     Attributes, Batch, ClusterInfo, Failure, FileInfo, HEADER_BYTES_MAX, MountCheckup, MountInfo, NamespacePath,
     OPERATIONS_MAX, Operation, Outcome, Secret, Serial, Status, WriterInfo,
 };
+use std::sync::Arc;
 
 /// Estimated bytes that one batch may have, and likewise its reply. A header has at most [`HEADER_BYTES_MAX`] bytes;
 /// the difference leaves room for errors of the estimate.
@@ -62,14 +63,23 @@ impl AsyncClient {
     /// `NotFound`, or another status that the master returns.
     pub async fn stat(&self, path: &str) -> Result<FileInfo, Error> {
         let path = parse_path(path)?;
-        let stat = || Operation::Stat { path: path.to_string() };
-        match self.0.read_metadata(Query::Stat, &path, stat).await.map_err(|error| error.with_path(&path))? {
-            Outcome::Info(mut info) if self.0.must_follow(&info) => {
+        match self.0.stat_no_follow(&path).await {
+            Ok(mut info) if self.0.must_follow(&info) => {
                 describe_target(&self.0, &path, &mut info).await.map(|()| info)
             }
-            Outcome::Info(info) => Ok(info),
-            _ => Err(self.unexpected_outcome()),
+            Err(error) if self.0.may_be_behind_link(&error) => self.stat_behind_links(path, error).await,
+            found => found,
         }
+    }
+
+    #[boxed]
+    async fn stat_behind_links(&self, path: NamespacePath, refusal: Error) -> Result<FileInfo, Error> {
+        let real = real_path(&self.0, &path, LastName::Kept, refusal).await?;
+        let mut info = self.0.stat_no_follow(&real).await?;
+        if is_link(&info) {
+            describe_target(&self.0, &real, &mut info).await?;
+        }
+        Ok(FileInfo { path: path.into_string(), ..info })
     }
 
     /// Lists a directory in the order of names. The listing fetches the entries page by page.
@@ -277,6 +287,15 @@ impl AsyncClient {
         }
     }
 
+    /// Reports that the cached content of a file does not have the hash that its store lists, in a mount of the Hugging
+    /// Face Hub. When this returns, the file has a new version, of which workers serve only verified bytes.
+    ///
+    /// # Errors
+    /// `PermissionDenied` for others than administrators, or another status that the master returns.
+    pub async fn report_wrong_hash(&self, path: &str) -> Result<(), Error> {
+        self.change_at(path, Operation::ReportWrongHash).await
+    }
+
     /// Passes on a message with change events of the object store at a mount, in its own JSON. Returns when no client
     /// has the old metadata of these objects any more.
     ///
@@ -319,6 +338,15 @@ impl AsyncClient {
 }
 
 impl ClientInner {
+    /// The metadata of a path as the master has it, in which a link describes itself.
+    pub(crate) async fn stat_no_follow(self: &Arc<Self>, path: &NamespacePath) -> Result<FileInfo, Error> {
+        let stat = || Operation::Stat { path: path.to_string() };
+        match self.read_metadata(Query::Stat, path, stat).await.map_err(|error| error.with_path(path))? {
+            Outcome::Info(info) => Ok(info),
+            _ => Err(self.protocol_error("its reply does not fit the operation")),
+        }
+    }
+
     /// Executes operations that fit into one request.
     pub(crate) async fn execute_batch(&self, operations: &[Operation]) -> Vec<Result<Outcome, Error>> {
         let (results, mut spent) = self.timed(core::pin::pin!(self.execute_until_final(operations))).await;

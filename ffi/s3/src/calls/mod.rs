@@ -44,7 +44,7 @@ pub(crate) struct Calls {
     pub(crate) client: AsyncClient,
     /// A client with full permissions. It keeps the parts of multipart uploads, which users may not access, and asks
     /// questions whose answers the sender does not get.
-    privileged: AsyncClient,
+    pub(crate) privileged: AsyncClient,
     pub(crate) meter: Arc<TrafficMeter>,
     /// Limits how many buffers of copied data all downloads together hold in memory.
     pieces: Arc<Semaphore>,

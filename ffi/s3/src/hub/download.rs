@@ -4,6 +4,9 @@
 //! client, huggingface_hub, checks only the length. So a full or resumed (`Range: bytes=N-`) download is verified here,
 //! and its last chunk is sent only if the hash is right. A resumed download is hashed from the file's start, because
 //! its client got the earlier bytes from the same cache. Other ranges are not verified.
+//!
+//! A file with a wrong hash is reported to the master before its download is cut off. Downloads of that file can never
+//! be resumed after that: the Hub may send the right bytes by then, while the client still has wrong ones.
 
 use super::refusal::{Refusal, Result};
 use super::set_header;
@@ -11,8 +14,9 @@ use super::snapshot::Snapshot;
 use crate::calls::Calls;
 use crate::decoder::body_of;
 use crate::objects::RangeReader;
-use citius_hub::Verifier;
-use futures::StreamExt as _;
+use citius_client::{AsyncClient, AsyncFile};
+use citius_hub::{SUSPECT_ATTRIBUTE, Verifier, attribute};
+use futures::{StreamExt as _, TryStreamExt as _};
 use http::{Method, Request, StatusCode, header};
 use hyper::body::Incoming;
 use s3s::dto::Range;
@@ -33,8 +37,11 @@ pub(super) async fn answer(
     let mut response = HttpResponse::new(match asked {
         _ if request.method() == Method::HEAD || range.is_empty() => Body::empty(),
         None | Some(Range::Int { last: None, .. }) => {
-            let whole = calls.download(RangeReader::new(file, 0..entry.size)).await?;
-            verified(whole, Verifier::new(entry.hash(), entry.size), range.clone(), snapshot.path_of(path))
+            if range.start > 0 && attribute(&snapshot.attributes_of(path).await?, SUSPECT_ATTRIBUTE).is_some() {
+                return Err(Refusal::NotResumable);
+            }
+            let whole = calls.download(RangeReader::new(file.clone(), 0..entry.size)).await?;
+            verified(whole, Verifier::new(entry.hash(), entry.size), range.clone(), calls.privileged.clone(), file)
         }
         Some(_) => calls.download(RangeReader::new(file, range.clone())).await?,
     });
@@ -52,20 +59,46 @@ pub(super) async fn answer(
     Ok(response)
 }
 
-/// Hashes the whole file while sending only `range`, which must extend to the end of the file. A file with a wrong hash
-/// stays cached on purpose. If it were refetched at once, a resumed download would pass the check, although the client
-/// still has wrong bytes from its first attempt.
-fn verified(whole: Body, mut verifier: Verifier, range: core::ops::Range<u64>, path: String) -> Body {
+/// Hashes the whole file while sending only `range`, which must extend to the end of the file.
+fn verified(
+    whole: Body,
+    mut verifier: Verifier,
+    range: core::ops::Range<u64>,
+    reporter: AsyncClient,
+    file: AsyncFile,
+) -> Body {
     let mut offset = 0;
-    body_of(whole.map(move |piece| {
+    let pieces = whole.map(move |piece| {
         let piece = piece.map_err(io::Error::other)?;
         verifier.update(&piece);
         let skipped = range.start.saturating_sub(offset).min(piece.len() as u64);
         offset += piece.len() as u64;
         if offset == range.end && !verifier.matches() {
-            tracing::error!(path, "a cached file does not match the Hub's hash; drop it with `citius free`");
-            return Err(io::Error::other("wrong hash"));
+            return Err(io::Error::new(io::ErrorKind::InvalidData, "wrong hash"));
         }
         Ok(piece.slice(skipped as usize..))
+    });
+    body_of(pieces.or_else(move |error| {
+        let (reporter, file) = (reporter.clone(), file.clone());
+        async move {
+            if error.kind() == io::ErrorKind::InvalidData {
+                drop_wrong_file(&reporter, &file).await;
+            }
+            Err(error)
+        }
     }))
+}
+
+async fn drop_wrong_file(reporter: &AsyncClient, file: &AsyncFile) {
+    let path = file.path().as_str();
+    match reporter.report_wrong_hash(path).await {
+        Ok(()) => {
+            drop(file.free().await);
+            tracing::error!(path, "a cached file does not match the Hub's hash: it was dropped from the cache");
+        }
+        // The file stays cached, so the next download and the check in the background find the same.
+        Err(error) => {
+            tracing::error!(path, %error, "a cached file does not match the Hub's hash, and cannot be dropped")
+        }
+    }
 }

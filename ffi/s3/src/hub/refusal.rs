@@ -20,6 +20,8 @@ pub(super) enum Refusal {
     /// The repository has no such path. Holds the commit hash, under which huggingface_hub caches the negative answer.
     NoEntry(String),
     WrongRange,
+    /// The bytes that the client has from an earlier attempt may be wrong.
+    NotResumable,
     WrongBody(String),
     TooManyEntries,
     Denied(String),
@@ -55,6 +57,9 @@ impl Refusal {
             }
             Self::NoEntry(_) => (404, "EntryNotFound", "the repository has no such path".into()),
             Self::WrongRange => (416, "", "the file has no such range".into()),
+            Self::NotResumable => {
+                (409, "", "this file has had a wrong hash: download it from its start, with force_download=True".into())
+            }
             Self::WrongBody(message) => (400, "", message.clone()),
             Self::TooManyEntries => {
                 (400, "", "the repository has too many files for one answer: read it through `citius fuse`".into())

@@ -62,6 +62,7 @@ pub(super) fn samples(s: &mut Samples) {
     s.answer::<Batch>("is_old_version", Ok(BatchReply { results }), &[]);
     s.ask("link", &Batch { first: Serial(1), operations: vec![Operation::Link(path(), "/data/c".into())] }, &[]);
     s.ask("update_revisions", &Batch { first: Serial(1), operations: vec![Operation::UpdateRevisions(path())] }, &[]);
+    s.ask("report_wrong_hash", &Batch { first: Serial(1), operations: vec![Operation::ReportWrongHash(path())] }, &[]);
     s.ask(
         "index",
         &Batch { first: Serial(1), operations: vec![Operation::Index(path(), citius_wire::IndexAction::Inspect)] },
