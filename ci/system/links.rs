@@ -4,7 +4,7 @@ use crate::bucket::Prefix;
 use crate::support::{Process, put};
 use crate::users::{Team, mode, write};
 use citius_client::raw::wire::{MOUNT_INTERFACE, SYMLINK_MODE};
-use citius_client::{BlockingDraft, Client, Config, CreateOptions, OpenMode, SpoolSpace, Status};
+use citius_client::{BlockingDraft, Client, Config, CreateOptions, Error, OpenMode, SpoolSpace, Status, WriteType};
 use std::fs;
 
 /// The links of `/data/tree` that lead to no file: name, target, and the status of an open.
@@ -58,6 +58,64 @@ fn libraries_follow_a_link_or_fail() {
     assert_eq!(local.text(&["cat", "/data/tree/blob"]), "weights");
     local.run(&["rm", "-r", "/data/tree"]);
     assert!(bucket.has("kept/f"));
+}
+
+#[test]
+fn reads_go_through_a_link_to_a_directory() {
+    let bucket = Prefix::new("links/through");
+    let (local, client) = start_with_tree(&bucket);
+    link(&client, "/data/kept/up", "../tree/directory/../tree/model");
+    let names = |path| client.list(path).unwrap().map(|info| Ok(info?.path)).collect::<Result<Vec<_>, Error>>();
+    // The second round meets the master's fast paths, and the client's cache.
+    for _ in 0..2 {
+        assert_eq!(client.read_file("/data/tree/directory/f").unwrap(), b"kept");
+        assert_eq!(client.read_files(&["/data/tree/directory/up"]).remove(0).unwrap(), b"weights");
+        let info = client.stat("/data/tree/directory/up").unwrap();
+        assert_eq!((info.path.as_str(), info.length), ("/data/tree/directory/up", 7));
+        assert_eq!(names("/data/tree/directory").unwrap(), ["f", "up"]);
+        assert_eq!(local.text(&["cat", "/data/tree/directory/f"]), "kept");
+        assert_eq!(client.stat("/data/tree/directory/none").unwrap_err().status(), Status::NotFound);
+        assert_eq!(names("/data/tree/model").unwrap_err().status(), Status::NotADirectory);
+        assert_eq!(names("/data/tree/absolute").unwrap_err().status(), Status::EscapesMount);
+        assert_eq!(client.stat("/data/tree/loop/f").unwrap_err().status(), Status::InvalidArgument);
+    }
+}
+
+#[test]
+fn no_change_takes_a_link_for_a_file() {
+    let bucket = Prefix::new("links/change");
+    let (local, client) = start_with_tree(&bucket);
+    let folder = tempfile::tempdir().unwrap();
+    put(folder.path().join("blob"), b"weights");
+    std::os::unix::fs::symlink("blob", folder.path().join("model")).unwrap();
+    std::os::unix::fs::symlink("nothing", folder.path().join("dangling")).unwrap();
+    local.run(&["mount", "add", "/folder", folder.path().to_str().unwrap()]);
+    for write_type in [WriteType::CacheThrough, WriteType::AsyncThrough, WriteType::MustCache] {
+        let options = CreateOptions { overwrite: true, parents: true, write_type, ..CreateOptions::default() };
+        for path in ["/data/tree/model", "/data/tree/directory/new/f", "/folder/model", "/folder/dangling"] {
+            assert_eq!(client.write_file(path, b"new", options).unwrap_err().status(), Status::Unsupported, "{path}");
+        }
+    }
+    let refused = [
+        client.mkdir("/data/tree/directory/new/deep", true),
+        client.delete("/data/tree/directory/f", false),
+        client.rename("/data/tree/blob", "/data/tree/directory/blob", true),
+        client.set_attributes("/data/tree/model", mode(0o600)),
+    ];
+    assert_eq!(refused.map(|result| result.unwrap_err().status()), [Status::Unsupported; 4]);
+    let dangling = format!("file:{}/dangling", folder.path().display());
+    for (command, to) in [("cp", "/data/tree/model"), ("mv", "/data/tree/directory"), ("cp", &dangling)] {
+        assert!(local.fails(1, &[command, "-f", "/data/kept/f", to]).contains("symbolic link"), "{to}");
+    }
+    local.run(&["chmod", "-R", "700", "/data/tree"]);
+    for path in ["/data/tree/model", "/folder/model"] {
+        assert_eq!(client.read_file(path).unwrap(), b"weights");
+    }
+    assert!(folder.path().join("dangling").is_symlink());
+    // A link still replaces a link, and so does a rename.
+    local.run(&["cp", "-f", "/data/tree/dangling", "/data/tree/chain"]);
+    client.rename("/data/kept/f", "/data/tree/model", true).unwrap();
+    assert_eq!(client.read_file("/data/tree/model").unwrap(), b"kept");
 }
 
 #[test]

@@ -144,10 +144,14 @@ impl Config {
         Self { is_async_through: write_type == WriteType::AsyncThrough, shares_master_connection: true, ..self }
     }
 
-    /// Whether the client follows links that are stored as files. A mount leaves that to its kernel, the S3 endpoint
-    /// serves objects as the bucket has them, and a job acts on each link itself.
+    /// Whether the client follows links that are stored as files. A mount leaves that to its kernel, and a job acts
+    /// on each link itself.
     pub(crate) fn follows_links(&self) -> bool {
-        !self.is_posix_mount() && !["job", citius_wire::Interface::S3.name()].contains(&self.interface)
+        !self.is_posix_mount() && self.interface != "job"
+    }
+
+    pub(crate) fn is_s3_endpoint(&self) -> bool {
+        self.interface == citius_wire::Interface::S3.name()
     }
 
     pub(crate) fn is_posix_mount(&self) -> bool {

@@ -5,7 +5,7 @@ use super::url::SCHEME;
 use crate::args::GlobalArgs;
 use crate::error::CliError;
 use crate::output::escape_unprintable;
-use citius_client::{Client, EntryKind, JobKind, NamespacePath, Status, none_if_missing};
+use citius_client::{Client, EntryKind, JobKind, NamespacePath, Status, is_link, none_if_missing};
 use citius_jobs::{closed_mode, copy_directory};
 use std::collections::{HashMap, HashSet};
 use std::fs;
@@ -106,7 +106,7 @@ impl Targets {
         sources: &[CopyPath],
         destination: CopyPath,
     ) -> Result<Self, CliError> {
-        let is_dir = destination.is_dir(client)? == Some(true);
+        let is_dir = destination.leads_to_dir(client)?;
         let has_slash = arguments.last().is_some_and(|text| text.ends_with('/'));
         match sources {
             _ if is_dir => {}
@@ -178,6 +178,15 @@ impl CopyPath {
             None if text.starts_with('/') => Ok(Self::Namespace(text.to_owned())),
             None => Ok(Self::Local(text.strip_prefix("file:").unwrap_or(text).into())),
         }
+    }
+
+    /// Whether it is a directory, or a symbolic link to one.
+    fn leads_to_dir(&self, client: &Client) -> Result<bool, CliError> {
+        let Self::Namespace(path) = self else { return Ok(self.is_dir(client)? == Some(true)) };
+        Ok(match none_if_missing(client.stat(path))? {
+            Some(info) if is_link(&info) => client.list_from(path, "", Some(1))?.all(|entry| entry.is_ok()),
+            found => found.is_some_and(|info| info.kind == EntryKind::Directory),
+        })
     }
 
     pub(super) fn is_local(&self) -> bool {

@@ -11,6 +11,7 @@ use citius_wire::{
 use super::Reader;
 use super::last_directory::LastDirectory;
 use super::reading::{Cached, found_info};
+use super::real_links::may_be_behind_link;
 use super::resolve::not_found;
 use crate::callers::{Links, may_be_guarded};
 use crate::metadata_cache::SyncInterval;
@@ -94,6 +95,7 @@ impl Reader {
                         match self.cached_info(state, &path, &resolution, Links::Followed, now_ms) {
                             Ok(Cached::Info(info)) if info.own.link.is_none() => stat.reply(encoder, replies, info),
                             Ok(_) => return None,
+                            Err(failure) if may_be_behind_link(state, text, &failure) => return None,
                             Err(failure) => stat.reply_with(encoder, replies, Err(failure)),
                         }
                         return Some(());
@@ -120,7 +122,10 @@ impl Reader {
                                 }
                             }
                         }
-                        None => stat.reply_with(encoder, replies, Err(not_found(&path))),
+                        None => match not_found(&path) {
+                            failure if may_be_behind_link(state, text, &failure) => return None,
+                            failure => stat.reply_with(encoder, replies, Err(failure)),
+                        },
                     }
                     Some(())
                 })?

@@ -16,6 +16,7 @@ use citius_wire::{
 use super::Reader;
 use super::labels::{Ask, LabelCheck};
 use super::last_directory::LastDirectory;
+use super::real_links::may_be_behind_link;
 use super::renamed::Blocks;
 use super::resolve::{MemoryFile, PathEntry, ResolvedPath, StateAnswer, not_found, parse_store_path, state_entry};
 use crate::callers::{Links, Principal, check_followed, denied, may_be_guarded};
@@ -118,9 +119,14 @@ impl Reader {
                 }
                 _ => None,
             };
-            match result {
-                Some(result) => results.push(result.and_then(|outcome| links.show(outcome))),
-                None => return false,
+            match (result, operation) {
+                (Some(Err(failure)), ArchivedOperation::Stat { path } | ArchivedOperation::Open { path, .. })
+                    if links != Links::Seen && self.leader.state(|state| may_be_behind_link(state, path, &failure)) =>
+                {
+                    return false;
+                }
+                (Some(result), _) => results.push(result.and_then(|outcome| links.show(outcome))),
+                (None, _) => return false,
             }
         }
         true

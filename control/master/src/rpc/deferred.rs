@@ -17,6 +17,7 @@ use crate::AuditLog;
 use crate::access::Access;
 use crate::callers::{Links, Parts, Principal};
 use crate::namespace::listing::PageSink;
+use crate::namespace::real_links::LastName;
 use crate::service::Service;
 use crate::store_wait::StoreWait;
 use crate::writes::write_leases::Reach;
@@ -110,6 +111,12 @@ impl DeferredRequest {
                     service.access.authorize_listing(&principal, &path).await?;
                     let last =
                         service.reader.list(list, Parts::of(&principal), Links::of(&principal), &mut pages).await;
+                    let last = match last {
+                        Err(failure) => {
+                            Err(service.resolver.blame_link(&principal, &path, LastName::Followed, failure).await)
+                        }
+                        last => last,
+                    };
                     // Permissions are checked again, because a rename may have put another directory at the path
                     // meanwhile.
                     service.access.authorize_listing(&principal, &path).await.and(last)

@@ -5,7 +5,7 @@ use crate::cluster::retry::Retry;
 use crate::cluster::wait::{Awaited, MasterWait};
 use crate::error::Error;
 use crate::namespace::cache::{Answer, LISTED_NAMES_MAX, Lookup, Query, Ticket};
-use crate::read::links::describe_target;
+use crate::read::links::{LastName, describe_target, real_path};
 use citius_rpc::{Checkout, Deadline, Fault, Usage, boxed, race};
 use citius_wire::{FileInfo, Flags, LIST_PAGE_ENTRIES_MAX, LeaseGrant, List, ListPage, NamespacePath};
 use futures::future::try_join_all;
@@ -107,6 +107,10 @@ impl AsyncListing {
             if !self.is_ahead {
                 client.count_listing(&self.path, spent);
             }
+            let fetched = match fetched {
+                Err(error) if !self.is_ahead && client.may_be_behind_link(&error) => self.enter_link(error).await,
+                fetched => fetched,
+            };
             if let Err(error) = fetched {
                 self.stream = PageStream::Ended;
                 return Some(Err(error.with_path(&self.path)));
@@ -135,6 +139,13 @@ impl AsyncListing {
         let entry = self.page.next()?;
         self.remaining = self.remaining.map(|remaining| remaining.saturating_sub(1));
         Some(entry)
+    }
+
+    /// Turns to the directory that the path leads to, which the next request lists.
+    async fn enter_link(&mut self, refusal: Error) -> Result<(), Error> {
+        self.path = real_path(&self.client, &self.path, LastName::Followed, refusal).await?;
+        (self.stream, self.leased) = (PageStream::NotRequested, None);
+        Ok(())
     }
 
     #[boxed]

@@ -7,9 +7,9 @@ use crate::read::shard_requests::describe;
 use crate::read::version::{Version, parse_opened};
 use citius_rpc::{Fault, boxed};
 use citius_wire::{
-    AccessKey, Batch, BatchReply, Expected, NamespacePath, ObjectChange, ObjectOperation, ObjectOutcome, Operation,
-    Outcome, Part, Persistence, Properties, STORAGE_CLASS_PROPERTY, Serial, TAGS_PROPERTY, TagLookup, Upload,
-    UploadName, is_storage_property,
+    AccessKey, Batch, BatchReply, Expected, Label, NamespacePath, ObjectChange, ObjectOperation, ObjectOutcome,
+    Operation, Outcome, Part, Persistence, Properties, STORAGE_CLASS_PROPERTY, Serial, Status, TAGS_PROPERTY,
+    TagLookup, Upload, UploadName, is_storage_property,
 };
 use std::sync::{Arc, LazyLock};
 
@@ -92,7 +92,7 @@ impl AsyncFile {
         }
         let open = Operation::Open { path: version.path.to_string(), stale: Some(version.key()) };
         let opened = parse_opened(client, &version.path, client.execute(open, client.deadline()).await)?;
-        Ok(Self::from_version(client, Version::from_opened(client, &version.path, opened)?))
+        Ok(Self::from_version(client, client.follow_link(Version::from_opened(client, &version.path, opened)?).await?))
     }
 
     /// Adds the properties that the masters keep to the metadata of the object.
@@ -117,13 +117,17 @@ impl AsyncClient {
     /// [properties](AsyncFile::properties) are all of its metadata but for tags. The bucket cannot copy such a file.
     ///
     /// # Errors
-    /// `NotFound`, `InvalidArgument` if the under-store has no version ids, `PermissionDenied` unless the caller is a
+    /// `NotFound`, `InvalidArgument` if the under-store has no version ids or the version is a link, `PermissionDenied` unless the caller is a
     /// superuser, or another status that the master returns.
     pub async fn open_version_id(&self, path: &NamespacePath, id: &str) -> Result<AsyncFile, Error> {
         let open = Operation::Object(Box::new(ObjectOperation::OpenVersionId(path.to_string(), id.to_owned())));
         let Outcome::Opened(opened) = self.0.execute(open, self.0.deadline()).await? else {
             return Err(self.unexpected_outcome());
         };
+        if Label::read(&opened.properties).is_some_and(|label| label.is_link()) {
+            let message = "this version is a symbolic link: name a version of its target";
+            return Err(Error::new(Status::InvalidArgument, message).with_path(path));
+        }
         let file = AsyncFile::from_version(&self.0, Version::from_opened(&self.0, path, *opened)?);
         // The handle must never switch to the current version.
         file.0.pinned();

@@ -105,7 +105,7 @@ impl AsyncClient {
     /// `NotFound`, `IsADirectory`, `DataLost` if the only copies of an unpersisted file are gone, or another status
     /// that the master returns.
     pub async fn open(&self, path: &str) -> Result<AsyncFile, Error> {
-        let opened = Version::open_leased(&self.0, &parse_path(path)?).await?;
+        let opened = self.0.open_last_name(&parse_path(path)?).await?;
         Ok(AsyncFile::from_version(&self.0, self.0.follow_link(opened).await?))
     }
 
@@ -117,7 +117,7 @@ impl AsyncClient {
     /// # Errors
     /// As [`AsyncClient::open`].
     pub async fn open_with(&self, path: &str, read_type: ReadType) -> Result<AsyncFile, Error> {
-        let opened = Version::open_leased(&self.0, &parse_path(path)?).await?;
+        let opened = self.0.open_last_name(&parse_path(path)?).await?;
         let mut version = self.0.follow_link(opened).await?;
         version.read_type = read_type;
         Ok(AsyncFile::from_version(&self.0, version))
@@ -453,7 +453,7 @@ impl FileState {
     /// Makes `next` the successor of `version`, unless there already is one. Returns `false` if `version` is pinned and
     /// `next` has different content, or if the file has become a link.
     fn replace(&self, version: &Version, mut next: Version, has_same_bytes: bool) -> bool {
-        if version.became_link(&self.client, &next.info) {
+        if version.became_link(&next.info) {
             return false;
         }
         let _version_lock = self.version_lock.lock();
@@ -528,7 +528,7 @@ impl FileState {
             self.client.stale_versions.insert(&version.path, version.key());
             return if is_pinned { Err(error) } else { retry.wait(error).await };
         }
-        if version.became_link(&self.client, &next.info) {
+        if version.became_link(&next.info) {
             self.client.metadata.lock().forget(&version.path);
             if may_follow_link && !is_pinned {
                 next = self.client.follow_link(next).await?;

@@ -1,9 +1,12 @@
 //! Follows the symbolic links that are stored as files, as in a bucket. The master follows the real links of a folder.
 //!
-//! The client opens a link's target like any other path, so a link gives its reader no rights. Only the last name of a
-//! path is followed, and only to a file, so that no walk or delete descends through a link.
+//! The client opens a link's target like any other path, so a link gives its reader no rights. A link to a directory is
+//! followed if a stat, an open or a listing names a path through it, which the master answers with `Unsupported`. The
+//! link itself still shows as a file, so that no walk or delete descends into it. Changes follow no link: the master
+//! refuses them.
 //!
-//! Cost: nothing for a plain file. Each link takes a read and a further open, also in a `stat` or a listing.
+//! Cost: nothing for a plain file. Each link takes a read and a further open, also in a `stat` or a listing. A path
+//! through a link also takes a stat of each directory on the way.
 
 use super::file::AsyncFile;
 use super::version::{Version, version_changed};
@@ -11,7 +14,7 @@ use crate::client::{AsyncClient, ClientInner};
 use crate::error::Error;
 use crate::namespace::parse_path;
 use citius_rpc::boxed;
-use citius_wire::{EntryKind, FileInfo, LINK_BYTES_MAX, LINKS_MAX, NamespacePath, SYMLINK_MODE, Status};
+use citius_wire::{EntryKind, FileInfo, LINK_BYTES_MAX, LINKS_MAX, MountId, NamespacePath, SYMLINK_MODE, Status};
 use std::sync::Arc;
 
 /// Whether an entry is a symbolic link that is stored as a file.
@@ -25,7 +28,7 @@ impl AsyncClient {
     /// # Errors
     /// As [`AsyncClient::open`].
     pub async fn open_no_follow(&self, path: &str) -> Result<AsyncFile, Error> {
-        Ok(AsyncFile::from_version(&self.0, Version::open_leased(&self.0, &parse_path(path)?).await?))
+        Ok(AsyncFile::from_version(&self.0, self.0.open_last_name(&parse_path(path)?).await?))
     }
 }
 
@@ -61,6 +64,19 @@ impl ClientInner {
         is_link(info) && self.config.follows_links()
     }
 
+    /// Whether the master may have refused a path because of a link that this client follows.
+    pub(crate) fn may_be_behind_link(&self, error: &Error) -> bool {
+        error.status() == Status::Unsupported && self.config.follows_links()
+    }
+
+    /// Opens a path, and follows all links in it but the last name.
+    pub(crate) async fn open_last_name(self: &Arc<Self>, path: &NamespacePath) -> Result<Version, Error> {
+        match Version::open_leased(self, path).await {
+            Err(error) if self.may_be_behind_link(&error) => open_behind_links(self, path, error).await,
+            opened => opened,
+        }
+    }
+
     /// Returns the file that a link leads to, or else `opened` itself.
     pub(crate) async fn follow_link(self: &Arc<Self>, opened: Version) -> Result<Version, Error> {
         if self.must_follow(&opened.info) { open_target(self, opened).await } else { Ok(opened) }
@@ -91,20 +107,25 @@ pub(crate) async fn describe_target(
     };
     link.attributes.get_or_insert_default().modified = Some(target.modified());
     (link.length, link.block_bytes) = (target.length, target.block_bytes);
-    (link.version, link.modified_ms) = (target.version, target.modified_ms);
+    (link.version, link.modified_ms, link.etag) = (target.version, target.modified_ms, target.etag);
     Ok(())
 }
 
 #[boxed]
 async fn open_target(client: &Arc<ClientInner>, mut opened: Version) -> Result<Version, Error> {
-    let first = opened.path.clone();
+    let (first, mount) = (opened.path.clone(), opened.info.mount);
     for _ in 0..LINKS_MAX {
         let link = opened.path.clone();
         opened = match AsyncFile::from_version(client, opened).read_link().await {
             Err(error) if error.status() == Status::VersionChanged => Version::open_leased(client, &link).await?,
             target => {
                 let target = target?;
-                let next = async { Version::open_leased(client, &path_of_target(&link, &target)?).await };
+                let next = async {
+                    let way = target_names(&link, &target)?;
+                    let parent = link.parent().unwrap_or_else(NamespacePath::root);
+                    let next = Version::open_leased(client, &walk(client, parent, way, LastName::Kept).await?).await?;
+                    check_mount(client, &link, [mount, next.info.mount]).map(|()| next)
+                };
                 next.await.map_err(|error| error.with_remark(&format!("{link} is a symbolic link to {target}")))?
             }
         };
@@ -113,14 +134,104 @@ async fn open_target(client: &Arc<ClientInner>, mut opened: Version) -> Result<V
             return Ok(opened);
         }
     }
-    let message = format!("it begins a loop of symbolic links, or a chain of more than {LINKS_MAX}");
-    Err(Error::new(Status::InvalidArgument, message).with_path(first))
+    Err(too_many_links(&first))
 }
 
-fn path_of_target(link: &NamespacePath, target: &str) -> Result<NamespacePath, Error> {
+#[boxed]
+pub(crate) async fn open_behind_links(
+    client: &Arc<ClientInner>,
+    path: &NamespacePath,
+    refusal: Error,
+) -> Result<Version, Error> {
+    let real = real_path(client, path, LastName::Kept, refusal).await?;
+    let mut opened = Version::open_leased(client, &real).await?;
+    opened.is_link_target = true;
+    Ok(opened)
+}
+
+/// Whether to follow a link that is the last name of a path. It must then lead to a directory.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum LastName {
+    Followed,
+    Kept,
+}
+
+/// Returns the path that `path` leads to, after the master has refused it. Returns that refusal if it has no link.
+#[boxed]
+pub(crate) async fn real_path(
+    client: &Arc<ClientInner>,
+    path: &NamespacePath,
+    last: LastName,
+    refusal: Error,
+) -> Result<NamespacePath, Error> {
+    let names = path.names().rev().map(str::to_owned).collect();
+    let real = walk(client, NamespacePath::root(), names, last).await?;
+    if real == *path { Err(refusal) } else { Ok(real) }
+}
+
+/// Goes from a directory without links along the names in `ahead`, the last one first.
+async fn walk(
+    client: &Arc<ClientInner>,
+    mut real: NamespacePath,
+    mut ahead: Vec<String>,
+    last: LastName,
+) -> Result<NamespacePath, Error> {
+    let mut links = 0;
+    let mut first_link = None;
+    while let Some(name) = ahead.pop() {
+        if name == ".." {
+            // The top directories are the buckets of the S3 endpoint.
+            let parent = real.parent().filter(|parent| !parent.is_root() || !client.config.is_s3_endpoint());
+            real = parent.ok_or_else(|| leads_outside(&real))?;
+            continue;
+        }
+        let next = real.join(&name)?;
+        if ahead.is_empty() && last == LastName::Kept {
+            real = next;
+            break;
+        }
+        let info = client.stat_no_follow(&next).await?;
+        if is_link(&info) {
+            links += 1;
+            if links > LINKS_MAX {
+                return Err(too_many_links(&next));
+            }
+            let link = AsyncFile::from_version(client, Version::open_leased(client, &next).await?);
+            ahead.extend(target_names(&next, &link.read_link().await?)?);
+            first_link.get_or_insert((next, info.mount));
+        } else if info.kind == EntryKind::Directory {
+            real = next;
+        } else {
+            return Err(Error::new(Status::NotADirectory, "it is a file, not a directory").with_path(next));
+        }
+    }
+    if let Some((link, mount)) = first_link
+        && client.config.is_s3_endpoint()
+    {
+        check_mount(client, &link, [mount, client.stat_no_follow(&real).await?.mount])?;
+    }
+    Ok(real)
+}
+
+/// The names in the target of a link, the last one first.
+fn target_names(link: &NamespacePath, target: &str) -> Result<Vec<String>, Error> {
     if target.starts_with('/') {
         let message = "an absolute target is a path of some machine, which only a POSIX mount can follow";
         return Err(Error::new(Status::EscapesMount, message).with_path(link));
     }
-    parse_path(&format!("{link}/../{target}"))
+    Ok(target.rsplit('/').filter(|name| !matches!(*name, "" | ".")).map(str::to_owned).collect())
+}
+
+/// Keeps the S3 endpoint within the mount of a link, because a public bucket must not open any other.
+fn check_mount(client: &ClientInner, link: &NamespacePath, [own, target]: [MountId; 2]) -> Result<(), Error> {
+    if own != target && client.config.is_s3_endpoint() { Err(leads_outside(link)) } else { Ok(()) }
+}
+
+fn leads_outside(path: &NamespacePath) -> Error {
+    Error::new(Status::EscapesMount, "a symbolic link leads out of the bucket or the namespace here").with_path(path)
+}
+
+fn too_many_links(path: &NamespacePath) -> Error {
+    let message = format!("it begins a loop of symbolic links, or a chain of more than {LINKS_MAX}");
+    Error::new(Status::InvalidArgument, message).with_path(path)
 }

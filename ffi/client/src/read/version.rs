@@ -14,8 +14,8 @@ use crate::stats::add;
 use citius_rpc::{Deadline, boxed};
 use citius_wire::units::{block_count, block_length, is_block_bytes, is_packed};
 use citius_wire::{
-    Claim, EntryKind, Epoch, FileInfo, FileKey, HoldId, Interface, NEW_HOLD_TIMEOUT, NamespacePath, OpenVersion,
-    Opened, Operation, Outcome, Owner, Persistence, Place, Properties, ReadType, Status, WorkerId, split, stable_hash,
+    Claim, EntryKind, Epoch, FileInfo, FileKey, HoldId, NEW_HOLD_TIMEOUT, NamespacePath, OpenVersion, Opened,
+    Operation, Outcome, Owner, Persistence, Place, Properties, ReadType, Status, WorkerId, split, stable_hash,
 };
 use core::sync::atomic::{AtomicBool, AtomicU64};
 use parking_lot::Mutex;
@@ -280,7 +280,7 @@ impl Version {
             return Ok(());
         }
         let opened = open_at_master(client, &self.path, deadline).await?;
-        if (opened.info.version, opened.place) != (self.key(), self.place) || self.became_link(client, &opened.info) {
+        if (opened.info.version, opened.place) != (self.key(), self.place) || self.became_link(&opened.info) {
             return Err(version_changed(&self.path));
         }
         add(&client.stats.reopens, 1);
@@ -290,15 +290,15 @@ impl Version {
     }
 
     /// Whether this was opened as a plain file, and is `now` a link, whose content its reader must not get. The version
-    /// can be the same, because the listing of a bucket does not show links. To the S3 endpoint, both are objects.
-    pub(crate) fn became_link(&self, client: &ClientInner, now: &FileInfo) -> bool {
-        is_link(now) && !is_link(&self.info) && client.config.interface != Interface::S3.name()
+    /// can be the same, because the listing of a bucket does not show links.
+    pub(crate) fn became_link(&self, now: &FileInfo) -> bool {
+        is_link(now) && !is_link(&self.info)
     }
 
     /// Takes over the capability of a later open, after a worker has refused this one's. Returns false, and changes
     /// nothing, unless `reopened` is the same file.
     pub(crate) fn adopt(&self, client: &ClientInner, reopened: &Self) -> bool {
-        if reopened.key() != self.key() || self.became_link(client, &reopened.info) {
+        if reopened.key() != self.key() || self.became_link(&reopened.info) {
             return false;
         }
         client.stale_versions.remove_unless(&self.path, None);

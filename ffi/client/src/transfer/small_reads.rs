@@ -4,6 +4,7 @@ use crate::client::{AsyncClient, ClientInner};
 use crate::error::Error;
 use crate::namespace::parse_path;
 use crate::read::file::AsyncFile;
+use crate::read::links::open_behind_links;
 use crate::read::version::{Version, open_operation};
 use citius_rpc::boxed;
 use futures::future::join_all;
@@ -19,7 +20,7 @@ impl AsyncClient {
     /// # Errors
     /// As [`AsyncClient::open`] and [`AsyncFile::read_at`].
     pub async fn read_file(&self, path: &str) -> Result<Vec<u8>, Error> {
-        read_whole(&self.0, Version::open_leased(&self.0, &parse_path(path)?).await).await
+        read_whole(&self.0, path, Version::open_leased(&self.0, &parse_path(path)?).await).await
     }
 
     /// Reads whole files, and returns their contents in the order of the paths. This is much faster than one after the
@@ -34,8 +35,8 @@ impl AsyncClient {
         for part in paths.chunks(FILES_MAX) {
             let paths = part.iter().map(|path| parse_path(path.as_ref())).collect();
             let mut reads = Vec::with_capacity(part.len());
-            for opened in Version::open_all(&self.0, paths, open_operation).await {
-                reads.push(read_whole(&self.0, opened));
+            for (opened, path) in Version::open_all(&self.0, paths, open_operation).await.into_iter().zip(part) {
+                reads.push(read_whole(&self.0, path.as_ref(), opened));
             }
             contents.extend(join_all(reads).await);
         }
@@ -44,7 +45,11 @@ impl AsyncClient {
 }
 
 #[boxed]
-async fn read_whole(client: &Arc<ClientInner>, opened: Result<Version, Error>) -> Result<Vec<u8>, Error> {
+async fn read_whole(client: &Arc<ClientInner>, path: &str, opened: Result<Version, Error>) -> Result<Vec<u8>, Error> {
+    let opened = match opened {
+        Err(error) if client.may_be_behind_link(&error) => open_behind_links(client, &parse_path(path)?, error).await,
+        opened => opened,
+    };
     let version = client.follow_link(opened?).await?;
     // Ask for one byte more than expected, so that a short read proves the end of the file.
     let mut content = vec![0; version.info.length as usize + 1];

@@ -121,7 +121,8 @@ impl AsyncClient {
     ///
     /// # Errors
     /// `AlreadyExists` if the path exists and `overwrite` is false, `FileBusy` if another writer has the path,
-    /// `ReadOnly` if the mount is read-only, or another status that the master returns.
+    /// `ReadOnly` if the mount is read-only, `Unsupported` if the path is a symbolic link or leads through one in a
+    /// bucket, or another status that the master returns.
     pub async fn create(&self, path: &str, options: CreateOptions) -> Result<AsyncWriter, Error> {
         self.create_with(path, options, &WriteTerms::default()).await
     }
