@@ -133,7 +133,8 @@ impl Process {
         process
     }
 
-    fn prepare(environment: &[(&'static str, &'static str)], arguments: &[&str]) -> Self {
+    /// Like [`Process::start_in`], but leaves the start to [`Process::restart`].
+    pub(crate) fn prepare(environment: &[(&'static str, &'static str)], arguments: &[&str]) -> Self {
         let dir = tempfile::tempdir().unwrap();
         Self {
             home: dir.path().join("home"),

@@ -6,6 +6,7 @@
 mod cache;
 mod crashes;
 mod folders;
+mod golden;
 mod misplaced;
 mod rights;
 mod s3;

@@ -28,6 +28,7 @@
 //! | `emulator.rs` | [`Emulator`] | GCS or OSS, backed by SeaweedFS |
 //! | `generated_bucket.rs` | [`GeneratedBucket`] | S3, with any number of generated objects |
 //! | `counting_bucket.rs` | [`CountingBucket`] | S3, with the same content under every key |
+//! | `saved_bucket.rs` | [`SavedBucket`] | S3, with the objects that a test provides |
 //! | `scripted.rs` | [`scripted()`] | HTTP responses that a test provides |
 //!
 //! | file | proxy | |
@@ -72,6 +73,7 @@ mod rclone;
 mod s3_bucket;
 mod s3_server;
 mod s3proxy;
+mod saved_bucket;
 mod scripted;
 mod seaweedfs;
 mod server;
@@ -104,6 +106,7 @@ pub use minio::Minio;
 pub use ports::Ports;
 pub use s3_bucket::S3Bucket;
 pub use s3_server::S3Server;
+pub use saved_bucket::{SavedBucket, SavedObject};
 pub use scripted::scripted;
 pub use seaweedfs::SeaweedFs;
 pub use server::{Processes, Server};
