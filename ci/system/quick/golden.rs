@@ -15,6 +15,7 @@ use tempfile::TempDir;
 const RELEASES: [&str; 1] = [include_str!("../../golden/2d3dbdac.json")];
 /// Each names a mount and a user. The home has the first in its snapshot, and the second in the log after it.
 const PARTS: [&str; 2] = ["snapshot", "log"];
+const INDEX: &str = "log/.citius-attributes/private/.citius-attributes";
 const KEY_ID: &str = "EXAMPLEKEY";
 const SECRET: &str = "example-secret";
 /// The saved TTLs last a year, which is the longest. After this time they may have ended.
@@ -225,4 +226,37 @@ fn a_new_cluster_reads_the_labels_of_a_bucket_that_has_lost_its_indexes() {
         let golden = Golden::unpack(saved);
         check_labels(&golden.start_new().client(), "/data/private", "log");
     }
+}
+
+/// Starts a new cluster on a bucket in which a later release has changed the index of `private`.
+fn with_later_index(old: &str, new: &str) -> (Golden, Process) {
+    let mut saved = saved_states().next().unwrap();
+    let index = &mut saved.objects.get_mut(INDEX).unwrap().content;
+    *index = index.replace(old, new);
+    let golden = Golden::unpack(saved);
+    let local = golden.start_new();
+    (golden, local)
+}
+
+#[test]
+fn the_fields_of_a_later_release_are_ignored_and_survive_a_rewrite() {
+    let (golden, local) = with_later_index(r#""owner":"#, r#""later":[1],"owner":"#);
+    check_attributes(&local.client(), "/data/private", "log");
+    for mode in ["400", "440"] {
+        local.run(&["chmod", mode, "/data/private/labelled"]);
+        local.client().sync_attributes("/data/private").unwrap();
+        let index = golden.bucket.object(INDEX).unwrap().content;
+        assert!(
+            index.contains(&format!(r#""mode":"{mode}""#)) && index.matches(r#""later":[1]"#).count() == 3,
+            "{index}"
+        );
+    }
+}
+
+#[test]
+fn an_index_of_a_later_format_is_not_rewritten() {
+    let (golden, local) = with_later_index(r#""format":2"#, r#""format":3"#);
+    drop(local.try_run(&["chmod", "644", "/data/private/labelled"]));
+    assert!(local.client().sync_attributes("/data/private").is_err());
+    assert!(golden.bucket.object(INDEX).unwrap().content.contains(r#""format":3"#));
 }

@@ -9,6 +9,9 @@
 //! | `--symlink-target` | GeeseFS | the target of a link whose object is empty |
 //!
 //! Citius writes `mode` in octal with a leading zero, the only form that all three programs read alike.
+//!
+//! Readers ignore fields that they do not know, and a new label does not repeat them. So a release that adds a field
+//! which restricts access must also write `format=2`, which closes the file for older releases.
 
 use crate::acl::Acl;
 use crate::attributes::{AttributeChange, Attributes, SYMLINK_MODE, Time};
@@ -187,19 +190,25 @@ impl Label {
         let mut label = Self::own(Attributes::default(), None);
         for field in text.split(';') {
             let (name, value) = field.split_once('=')?;
-            let value = unescape(value)?;
+            let value = unescape(value);
             match name {
-                "mode" => label.attributes.mode = Some(u32::from_str_radix(&value, 8).ok()?),
-                "owner" => label.attributes.owner = Some(value),
-                "group" => label.attributes.group = Some(value),
-                "mtime" => label.attributes.modified = Some(parse_seconds(&value)?),
-                "acl" => label.acl = Some(value.parse().ok()?),
+                "mode" => label.attributes.mode = Some(u32::from_str_radix(&value?, 8).ok()?),
+                "owner" => label.attributes.owner = Some(value?),
+                "group" => label.attributes.group = Some(value?),
+                "mtime" => label.attributes.modified = Some(parse_seconds(&value?)?),
+                "acl" => label.acl = Some(value?.parse().ok()?),
+                "format" if value.as_deref() != Some("1") => return None,
+                _ if is_field_name(name) => {}
                 _ => return None,
             }
         }
         let is_valid = label.attributes.check().is_ok() && (label.acl.is_none() || label.attributes.mode.is_some());
         is_valid.then_some(label)
     }
+}
+
+fn is_field_name(name: &str) -> bool {
+    !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte))
 }
 
 fn find<'a>(metadata: &'a [(String, String)], wanted: &str) -> Option<&'a str> {
@@ -309,7 +318,15 @@ mod tests {
 
     #[test]
     fn a_label_that_is_not_understood_closes_the_file() {
-        assert_eq!(["mode=644;lock=1", "mode=9", "acl=x"].map(|own| mode_in(&[(LABEL_PROPERTY, own)])), [Some(0); 3]);
+        for own in ["format=2;mode=644;lock=1", "mode=9", "acl=x", "owner=%", "mode", " mode=600"] {
+            assert_eq!(mode_in(&[(LABEL_PROPERTY, own)]), Some(0), "{own}");
+        }
+    }
+
+    #[test]
+    fn the_fields_of_a_later_release_are_ignored() {
+        let read = |own| Label::read(&metadata(&[(LABEL_PROPERTY, own)]));
+        assert_eq!(read("tier=cold;mode=640;format=1;sha-256=%FF=;owner=ada"), read("mode=640;owner=ada"));
     }
 
     proptest! {

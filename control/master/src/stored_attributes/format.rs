@@ -1,5 +1,8 @@
 //! The format of an attribute object: a hidden JSON object in a bucket, with the attributes of one directory's
-//! children. docs/attributes.md describes it.
+//! children. docs/reference/attributes.md describes it.
+//!
+//! Readers ignore fields that they do not know. So a release that adds a field which restricts access must raise
+//! [`FORMAT`]. Older releases then close the directory, and do not replace its index.
 
 use std::collections::BTreeMap;
 
@@ -7,6 +10,7 @@ use base64::{Engine, engine::general_purpose::STANDARD as BASE64};
 use citius_understore::{TOKEN_BYTES_MAX, check_component};
 use citius_wire::{Attributes, Time};
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 
 use crate::state::{Basis, Stamp, Stamped, StoredEntry};
 
@@ -17,15 +21,34 @@ const FORMAT: u32 = 2;
 /// attributes are under the empty name.
 pub(crate) type Entries = BTreeMap<String, StoredEntry>;
 
+type Fields = BTreeMap<String, Value>;
+
+/// The fields of an index that a later release has added. A rewrite keeps them, except those of stamps, which describe
+/// one version of an object.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(super) struct UnknownFields {
+    of_document: Fields,
+    of_entries: BTreeMap<String, Fields>,
+}
+
+impl UnknownFields {
+    /// Drops the fields of entries that are gone, so that no new file of the same name gets them.
+    pub(super) fn retain_for(&mut self, entries: &Entries) {
+        self.of_entries.retain(|name, _| entries.contains_key(name));
+    }
+}
+
 #[derive(Serialize, Deserialize)]
 struct Document {
     format: u32,
     entries: BTreeMap<String, Record>,
+    #[serde(flatten)]
+    unknown: Fields,
 }
 
-/// The JSON form of one entry. An unknown field is an error, because it might restrict access.
+/// The JSON form of one entry.
 #[derive(Serialize, Deserialize, Default)]
-#[serde(default, deny_unknown_fields)]
+#[serde(default)]
 struct Record {
     #[serde(skip_serializing_if = "Option::is_none")]
     owner: Option<String>,
@@ -49,10 +72,11 @@ struct Record {
     xattrs: BTreeMap<String, String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     stamp: Option<StampRecord>,
+    #[serde(flatten)]
+    unknown: Fields,
 }
 
 #[derive(Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
 struct StampRecord {
     mtime_ms: u64,
     at_ms: u64,
@@ -73,17 +97,21 @@ enum Subject {
     CopyOf(String),
 }
 
-pub(super) fn encode(entries: &Entries) -> Vec<u8> {
-    let entries = entries.iter().map(|(name, entry)| (name.clone(), Record::of(entry.clone()))).collect();
-    serde_json::to_vec(&Document { format: FORMAT, entries }).expect("all keys are text")
+pub(super) fn encode(entries: &Entries, unknown: &UnknownFields) -> Vec<u8> {
+    let record = |(name, entry): (&String, &StoredEntry)| {
+        (name.clone(), Record::of(entry.clone(), unknown.of_entries.get(name).cloned().unwrap_or_default()))
+    };
+    let entries = entries.iter().map(record).collect();
+    let document = Document { format: FORMAT, entries, unknown: unknown.of_document.clone() };
+    serde_json::to_vec(&document).expect("all keys are text")
 }
 
 /// Parses an attribute object.
 ///
 /// # Errors
 /// Returns a description of the problem if the JSON is malformed, has another format version, or has an invalid entry.
-pub(super) fn decode(content: &[u8]) -> Result<Entries, String> {
-    let Document { format, entries } = serde_json::from_slice(content).map_err(|error| {
+pub(super) fn decode(content: &[u8]) -> Result<(Entries, UnknownFields), String> {
+    let Document { format, entries, unknown } = serde_json::from_slice(content).map_err(|error| {
         // Only the position is reported, because the parser's message may quote the document, which not every user may
         // read.
         format!("it is no document of format {FORMAT} (line {}, column {})", error.line(), error.column())
@@ -91,16 +119,19 @@ pub(super) fn decode(content: &[u8]) -> Result<Entries, String> {
     if !(1..=FORMAT).contains(&format) {
         return Err(format!("it has the format {format}, and this release reads {FORMAT}"));
     }
+    let with_unknown = entries.iter().filter(|(_, record)| !record.unknown.is_empty());
+    let of_entries = with_unknown.map(|(name, record)| (name.clone(), record.unknown.clone())).collect();
     let decode_entry = |(name, record): (String, Record)| {
         let is_name = name.is_empty() || check_component(&name).is_ok();
         let entry = record.into_entry().filter(|entry| is_name && entry.check().is_ok());
         Ok((name, entry.ok_or("one of its entries is invalid")?))
     };
-    entries.into_iter().map(decode_entry).collect()
+    let entries = entries.into_iter().map(decode_entry).collect::<Result<_, String>>()?;
+    Ok((entries, UnknownFields { of_document: unknown, of_entries }))
 }
 
 impl Record {
-    fn of(StoredEntry { attributes, time_valid_until_ms, extended, stamp }: StoredEntry) -> Self {
+    fn of(StoredEntry { attributes, time_valid_until_ms, extended, stamp }: StoredEntry, unknown: Fields) -> Self {
         let text = |token: Vec<u8>| String::from_utf8_lossy(&token).into_owned();
         let extra_ns = |time: Time| Some(time.extra_ns).filter(|ns| *ns > 0);
         Self {
@@ -124,6 +155,7 @@ impl Record {
                     Stamped::CopyOf(token) => Subject::CopyOf(text(token)),
                 },
             }),
+            unknown,
         }
     }
 
@@ -177,12 +209,23 @@ mod tests {
 
     #[test]
     fn reads_and_writes_the_documented_form() {
-        let entries = decode(GOLDEN.as_bytes()).unwrap();
+        let (entries, unknown) = decode(GOLDEN.as_bytes()).unwrap();
         assert_eq!(entries["run"].attributes.mode, Some(0o750));
         assert_eq!(entries["run"].extended, [("user.a".to_owned(), vec![0, 255])]);
-        assert_eq!(encode(&entries), GOLDEN.as_bytes());
+        assert_eq!(encode(&entries, &unknown), GOLDEN.as_bytes());
         let old = GOLDEN.replace(r#""format":2"#, r#""format":1"#).replace(r#","guarded":true"#, "");
-        assert_eq!(decode(old.as_bytes()).unwrap()["run"].attributes, entries["run"].attributes);
+        assert_eq!(decode(old.as_bytes()).unwrap().0["run"].attributes, entries["run"].attributes);
+    }
+
+    #[test]
+    fn ignores_the_fields_of_a_later_release_and_keeps_them_with_their_entry() {
+        let kept = GOLDEN.replace("true}}}}", r#"true},"tier":[1]}},"writer":{"release":9}}"#);
+        let later = kept.replace(r#""guarded""#, r#""crc":7,"guarded""#);
+        let (entries, mut unknown) = decode(later.as_bytes()).unwrap();
+        assert_eq!(entries, decode(GOLDEN.as_bytes()).unwrap().0);
+        assert_eq!(encode(&entries, &unknown), kept.as_bytes());
+        unknown.retain_for(&Entries::new());
+        assert_eq!(encode(&entries, &unknown), kept.replace(r#","tier":[1]"#, "").as_bytes());
     }
 
     #[test]
@@ -191,7 +234,6 @@ mod tests {
             (r#""format":2"#, r#""format":3"#),
             (r#""750""#, r#""17777""#),
             (r#"_ns":6"#, r#"_ns":1000000"#),
-            (r#""mode""#, r#""mask""#),
             (r#""run""#, r#""a/b""#),
             (r#""run""#, r#""..""#),
             ("user.a", "system.citius.ttl-owner"),
@@ -208,8 +250,8 @@ mod tests {
         fn a_damaged_document_is_refused_or_valid(at in 0..GOLDEN.len(), byte: u8) {
             let mut content = GOLDEN.as_bytes().to_vec();
             content[at] = byte;
-            if let Ok(entries) = decode(&content) {
-                prop_assert_eq!(decode(&encode(&entries)), Ok(entries));
+            if let Ok((entries, unknown)) = decode(&content) {
+                prop_assert_eq!(decode(&encode(&entries, &unknown)), Ok((entries, unknown)));
             }
         }
     }

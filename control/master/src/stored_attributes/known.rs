@@ -8,6 +8,7 @@ use std::sync::Arc;
 use citius_understore::{AttributeListing, Stat, VersionToken};
 use citius_wire::is_at_or_below;
 
+use super::format::UnknownFields;
 use crate::state::StoredEntry;
 
 /// The leader's knowledge of which attribute objects a bucket has, and which are loaded. Times use the Raft log's
@@ -58,6 +59,7 @@ pub(super) struct Loaded {
     /// The directory's own attributes, which its attribute object stores under the empty name. Only a mount whose root
     /// is this directory writes them. That may be another mount of the same bucket.
     pub(super) root: Option<StoredEntry>,
+    pub(super) unknown: Arc<UnknownFields>,
     /// For the root of this mount, the permissions of the nearest access-restricted directory above the mounted prefix,
     /// as known when the object was read.
     pub(super) private_above: Option<Above>,

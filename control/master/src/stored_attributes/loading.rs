@@ -8,7 +8,7 @@ use citius_understore::{ATTRIBUTES_TREE, Error as StoreError, Stat, StorePath, V
 use citius_wire::{Failure, Status, is_at_or_below};
 use futures::TryStreamExt;
 
-use super::format::{self, Entries};
+use super::format::{self, Entries, UnknownFields};
 use super::known::{Known, Loaded};
 use super::{CONCURRENT_MAX, MountedBucket, OPTIONAL_TIMEOUT};
 use crate::join::join_bounded;
@@ -132,7 +132,7 @@ impl MountedBucket {
         let outer = self.store()?.read_outer_attributes().await.map_err(|error| self.failure_of_read("", &error))?;
         let mut nearest = None;
         for (name, content) in outer {
-            let mut entries = self.decode("", &content)?;
+            let (mut entries, _) = self.decode("", &content)?;
             let above = ["", &name].into_iter().filter_map(|name| entries.remove(name));
             nearest = above.rev().find(StoredEntry::is_private).or(nearest);
         }
@@ -179,7 +179,7 @@ impl MountedBucket {
         // `at_ms` says how fresh the result is. If the listing shows no attribute object, the store is not asked again.
         // Use 0 then, so that the result does not seem fresher than that listing.
         let at_ms = if listed == Some(None) { 0 } else { self.leader.now_ms() + 1 };
-        let (version, mut stored) = match self.fetch(directory, listed).await {
+        let (version, (mut stored, unknown)) = match self.fetch(directory, listed).await {
             Err(failure) if is_lasting(&failure) => {
                 self.set_fault(directory, Some(failure.message)).await?;
                 let loaded = Loaded { is_unreadable: true, at_ms: self.leader.now_ms(), ..Loaded::default() };
@@ -188,7 +188,8 @@ impl MountedBucket {
             }
             fetched => fetched?,
         };
-        let mut loaded = Loaded { version, root: stored.get("").cloned(), at_ms, ..Loaded::default() };
+        let root = stored.get("").cloned();
+        let mut loaded = Loaded { version, root, unknown: unknown.into(), at_ms, ..Loaded::default() };
         let mut has_vanished = loaded.version.is_none();
         if directory.is_empty() {
             let known = self.state.known.lock();
@@ -212,7 +213,7 @@ impl MountedBucket {
         &self,
         directory: &str,
         listed: Option<Option<Stat>>,
-    ) -> Result<(Option<VersionToken>, Entries), Failure> {
+    ) -> Result<(Option<VersionToken>, (Entries, UnknownFields)), Failure> {
         if listed == Some(None) {
             return Ok(Default::default());
         }
@@ -301,7 +302,7 @@ impl MountedBucket {
         self.log([adopted, BucketChange::Keep(directory.to_owned())]).await
     }
 
-    pub(super) fn decode(&self, directory: &str, content: &[u8]) -> Result<Entries, Failure> {
+    pub(super) fn decode(&self, directory: &str, content: &[u8]) -> Result<(Entries, UnknownFields), Failure> {
         format::decode(content).map_err(|reason| {
             let path = format!("{}/{directory}", self.mounted.path.as_str().trim_end_matches('/'));
             Failure::new(Status::Corrupt, format!("the index of {path} below {ATTRIBUTES_TREE}/ is damaged: {reason}"))

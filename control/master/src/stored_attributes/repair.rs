@@ -44,7 +44,7 @@ impl StoredAttributes {
         let Some(object) = object.map_err(|error| bucket.failure("looking at", &directory, &error))? else {
             return Ok(Default::default());
         };
-        Ok((object.content.len() as u64, bucket.decode(&directory, &object.content)?))
+        Ok((object.content.len() as u64, bucket.decode(&directory, &object.content)?.0))
     }
 
     /// Writes a directory's index with all that the masters know, including what labels have said. An unreadable index

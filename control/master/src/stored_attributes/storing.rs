@@ -8,7 +8,7 @@ use citius_wire::{Failure, MountId, NamespacePath, Status, shell_operand};
 use tokio::sync::OwnedMutexGuard;
 use tokio::time::timeout;
 
-use super::format::{self, Entries};
+use super::format::{self, Entries, UnknownFields};
 use super::known::Loaded;
 use super::{CONCURRENT_MAX, MountedBucket, OPTIONAL_TIMEOUT, StoredAttributes};
 use crate::join::join_bounded;
@@ -168,14 +168,16 @@ impl MountedBucket {
             let root = root_to_store(directory, entries.remove(""), &base);
             entries.extend(root.clone().map(|root| (String::new(), root)));
             let store_path = self.store_path(directory)?;
-            let request = replace(self.store()?, &store_path, &entries, base.version.as_ref());
+            let mut unknown = UnknownFields::clone(&base.unknown);
+            unknown.retain_for(&entries);
+            let request = replace(self.store()?, &store_path, &entries, &unknown, base.version.as_ref());
             let written = self.leader.fence().run(request).await;
             let written = written.ok_or_else(|| Failure::new(Status::NotLeader, "this master no longer leads"))?;
             let now_ms = self.leader.now_ms();
             self.state.known.lock().set_written(directory, now_ms);
             match written {
                 Ok(version) => {
-                    let loaded = Loaded { version, root, at_ms: now_ms + 1, ..base };
+                    let loaded = Loaded { version, root, unknown: unknown.into(), at_ms: now_ms + 1, ..base };
                     self.state.known.lock().set_loaded(directory, loaded.clone(), now_ms);
                     self.state.known.lock().set_stored(directory, last_change.unwrap_or(0));
                     self.tell_overlapping_mounts();
@@ -218,11 +220,12 @@ async fn replace(
     store: &dyn Bucket,
     directory: &StorePath,
     entries: &Entries,
+    unknown: &UnknownFields,
     version: Option<&VersionToken>,
 ) -> Result<Option<VersionToken>, StoreError> {
     match version {
         None if entries.is_empty() => Ok(None),
         Some(version) if entries.is_empty() => store.delete_attributes(directory, version).await.map(|()| None),
-        _ => store.write_attributes(directory, format::encode(entries).into(), version).await.map(Some),
+        _ => store.write_attributes(directory, format::encode(entries, unknown).into(), version).await.map(Some),
     }
 }
