@@ -17,6 +17,7 @@
 //! | [`advice`] | messages quote the names in the commands that they advise |
 //! | [`language`] | names and comments use standard terms instead of metaphors |
 //! | [`links`] | relative links in Markdown files have a target |
+//! | [`lines`] | `ci/tidy/lines.txt` has the lines of code of each crate; `--write-lines` rewrites it |
 //!
 //! [`allowlist`] reads the files that list exceptions from a rule.
 
@@ -28,6 +29,7 @@ mod finding;
 mod forbidden_text;
 mod language;
 mod layout;
+mod lines;
 mod links;
 mod manifests;
 mod metadata;
@@ -51,6 +53,14 @@ use crate::tree::Tree;
 fn main() -> Result<ExitCode> {
     let root = checkout_root()?;
     let tree = Tree::load(Path::new(&root))?;
+    match Vec::from_iter(std::env::args().skip(1)).as_slice() {
+        [] => {}
+        [flag] if flag == lines::WRITE_FLAG => {
+            std::fs::write(Path::new(&root).join(lines::RECORD), lines::record(&tree))?;
+            return Ok(ExitCode::SUCCESS);
+        }
+        _ => bail!("the only option is {}", lines::WRITE_FLAG),
+    }
     let metadata = Metadata::load(Path::new(&root))?;
     let findings = check_all(&tree, &metadata);
 
@@ -76,6 +86,7 @@ fn check_all(tree: &Tree, metadata: &Metadata) -> Vec<Finding> {
     findings.extend(advice::check(&sources));
     findings.extend(language::check(tree));
     findings.extend(links::check(tree));
+    findings.extend(lines::check(tree));
     findings.sort();
     findings
 }

@@ -134,12 +134,9 @@ impl RustSource {
         let mut words = Vec::new();
         collect_words(&trees, &mut words);
         let name = words.first().cloned().unwrap_or_default();
-        // With `not` or `any`, the item is most often product code, so it is treated as such.
-        let has = |word: &str| words.iter().any(|other| other == word);
-        let makes_test = name == "cfg" && has("test") && !has("not") && !has("any");
         self.attributes.push(Attribute { name, words, line: body.span_open().start().line, is_inner });
         self.walk(&trees, in_test);
-        makes_test
+        is_test_attribute(body)
     }
 
     /// Records the path, use tree or macro call that starts with the identifier at `at`, and returns the index after
@@ -211,8 +208,17 @@ impl RustSource {
     }
 }
 
+/// Whether the brackets of an attribute mark its item as test code.
+pub(crate) fn is_test_attribute(body: &Group) -> bool {
+    let mut words = Vec::new();
+    collect_words(&Vec::from_iter(body.stream()), &mut words);
+    // With `not` or `any`, the item is most often product code, so it is treated as such.
+    let has = |word: &str| words.iter().any(|other| other == word);
+    words.first().is_some_and(|name| name == "cfg") && has("test") && !has("not") && !has("any")
+}
+
 /// Whether cargo compiles the file only for tests or benchmarks.
-fn holds_only_tests(path: &str) -> bool {
+pub(crate) fn holds_only_tests(path: &str) -> bool {
     let mut components = path.split('/');
     let file = components.next_back();
     file == Some("tests.rs") || components.any(|folder| matches!(folder, "tests" | "benches"))
