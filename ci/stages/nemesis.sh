@@ -17,7 +17,6 @@ run() {
     weed="$(ci/servers/install seaweedfs | cut -d ' ' -f 3-)/weed"
     [ -z "${CITIUS_LONG:-}" ] || options+=(--faults 1000 --operations 100000)
     [ -z "${CITIUS_SEED:-}" ] || options+=(--seed "$CITIUS_SEED")
-    [ -z "${CITIUS_WRITE_DOCS:-}" ] || options+=(--record)
     build_crates -p citius-nemesis
     "$(target_directory)/debug/citius-nemesis" --weed "$weed" "${options[@]}"
     count 1 0

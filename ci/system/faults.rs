@@ -8,7 +8,6 @@
 use crate::bucket::Prefix;
 use crate::support::{Process, noise, poll, random};
 use citius_client::{Client, Config, CreateOptions, Error, Status, WriteType};
-use citius_testbed::save_figures;
 use citius_testbed::servers::{FaultProxy, HttpFault};
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -464,13 +463,12 @@ fn guarantees_hold_under_thousands_of_bucket_faults() {
     let faults = storm.injected();
     let seconds = started.elapsed().as_secs_f64();
     let failures = workload.failures.load(Ordering::Relaxed);
-    let report = format!(
+    println!(
         "{} faults of {} requests in {seconds:.0} s: {faults:?}; {:?}, and {failures} failures",
         faults.values().sum::<u64>(),
         storm.requests(),
         workload.steps.lock().unwrap()
     );
-    println!("{report}");
     assert_eq!(faults.len(), HttpFault::KINDS, "each kind of fault must occur");
     let unclear = std::mem::take(&mut *workload.unclear_errors.lock().unwrap());
     assert!(unclear.is_empty(), "errors without path, operation or cause: {unclear:#?}");
@@ -479,10 +477,8 @@ fn guarantees_hold_under_thousands_of_bucket_faults() {
     let count = |name: &str| traffic[name].as_u64().unwrap();
     let requests = count("read_requests") + count("other_requests");
     let retries = count("retries");
-    let retried = format!("{retries} retries of {requests} requests, {} more denied", count("retries_denied"));
-    println!("{retried}");
+    println!("{retries} retries of {requests} requests, {} more denied", count("retries_denied"));
     let seconds = started.elapsed().as_secs_f64();
     let retries_max = RETRIES_MAX + RETRIES_PER_REQUEST * requests as f64 + RETRIES_PER_SECOND * seconds;
     assert!(retries > 0 && retries as f64 <= retries_max, "{retries} retries of {requests} requests in {seconds} s");
-    save_figures("storm-of-a-cluster", &format!("{report}; the mount reports {retried}"));
 }

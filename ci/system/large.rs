@@ -3,7 +3,6 @@
 
 use crate::bucket::Prefix;
 use crate::support::{Process, TIMEOUT, noise, poll, put};
-use citius_testbed::save_figures;
 use citius_testbed::servers::GeneratedBucket;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::process::{ChildStdout, Stdio};
@@ -168,17 +167,15 @@ fn bucket_of_a_million_objects_is_listed_page_by_page() {
     assert!(child.wait().unwrap().success());
     assert_eq!(bucket.pages() - pages_before, OBJECTS / 1000, "a page was requested twice");
     let grown = private_bytes(local.id()).saturating_sub(master_bytes);
-    let figures = format!(
+    println!(
         "{OBJECTS} names: the first after {} ms, all after {} ms, of which their reader paused for {} ms; \
          {ahead} pages ahead of it; the command held {command_bytes} bytes; the master grew by {grown}",
         first_after.as_millis(),
         all_after.as_millis(),
         paused.as_millis()
     );
-    println!("{figures}");
     assert!(command_bytes < COMMAND_BYTES_MAX, "the command uses {command_bytes} bytes");
     assert!(grown < GROWTH_BYTES_MAX, "the master's memory grew by {grown} bytes for the last names");
-    save_figures("listing-of-a-large-bucket", &figures);
 }
 
 /// Returns the anonymous memory of a process, without shared and file-backed pages.

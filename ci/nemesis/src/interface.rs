@@ -1,9 +1,6 @@
 //! The ways in which the workload reaches the cluster.
 
-use serde::{Deserialize, Serialize};
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
-#[serde(rename_all = "snake_case")]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub(crate) enum Interface {
     /// The Rust client
     Clients,
@@ -15,12 +12,4 @@ pub(crate) enum Interface {
 
 impl Interface {
     pub(crate) const ALL: [Self; 3] = [Self::Clients, Self::Mounts, Self::Endpoints];
-
-    pub(crate) fn name(self) -> &'static str {
-        match self {
-            Self::Clients => "clients",
-            Self::Mounts => "mounts",
-            Self::Endpoints => "endpoints",
-        }
-    }
 }

@@ -17,7 +17,7 @@
 //! - `process` makes a test program's system calls in a child process.
 //! - `cue` lets a fault request the work that it is likely to break, and `trap` starts it at an exact event.
 //! - `history` records the calls of clients with their outcomes, and `checker` checks them against the guarantees.
-//! - `record` collects the statistics of a run, and `scoreboard` turns them into the tables of docs/faults.md.
+//! - `record` collects the statistics of a run, and `scoreboard` prints them as tables.
 //! - `random` makes seeded random choices.
 
 mod checker;

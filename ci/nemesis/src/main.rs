@@ -3,7 +3,6 @@
 
 use std::env;
 use std::os::unix::process::CommandExt;
-use std::path::Path;
 use std::process::{Command, ExitCode};
 
 use anyhow::{Context, Result};
@@ -15,9 +14,6 @@ use clap::Parser;
 struct Arguments {
     #[command(flatten)]
     options: Options,
-    /// Add the run to ci/record/nemesis.jsonl and generate docs/faults.md, both below the current directory
-    #[arg(long)]
-    record: bool,
     /// This process already runs in its own Linux namespaces
     #[arg(long, hide = true)]
     isolated: bool,
@@ -41,10 +37,6 @@ fn main() -> Result<ExitCode> {
         return Err(error).context("cannot run unshare: install util-linux");
     }
     let record = run(&arguments.options)?;
-    let has_passed = record.has_passed();
-    println!("\n{}", Scoreboard::of(vec![record.clone()]));
-    if arguments.record {
-        Scoreboard::add(Path::new("."), &record)?;
-    }
-    Ok(if has_passed { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    println!("\n{}", Scoreboard(&record));
+    Ok(if record.has_passed() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }

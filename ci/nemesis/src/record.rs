@@ -2,23 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use serde::{Deserialize, Serialize};
-
 use crate::checker;
 use crate::faults::{self, Fault};
 use crate::history::{Call, History, Operation, Outcome, Seen};
-use crate::interface::Interface;
 
-/// The statistics of one run, stored as one line of `ci/record/nemesis.jsonl`.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+/// The statistics of one run.
+#[derive(Clone, Debug, Default)]
 pub struct Record {
-    pub(crate) date: String,
-    pub(crate) commit: String,
-    #[serde(default = "only_clients")]
-    pub(crate) interfaces: Vec<Interface>,
     pub(crate) seed: u64,
-    pub(crate) seconds: u64,
-    pub(crate) cores: usize,
     pub(crate) violations: BTreeMap<checker::Kind, u64>,
     pub(crate) operations: BTreeMap<String, Counts>,
     /// The number of file names that the final audit read directly from an under-store.
@@ -28,7 +19,7 @@ pub struct Record {
     pub(crate) faults: BTreeMap<faults::Kind, Times>,
 }
 
-#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Counts {
     pub(crate) acknowledged: u64,
     pub(crate) refused: u64,
@@ -36,7 +27,7 @@ pub(crate) struct Counts {
 }
 
 /// The stall and recovery times for one kind of fault. Each list has one entry per injected fault.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Times {
     /// The longest time without an acknowledged change, from the beginning of the fault until the recovery.
     pub(crate) stall_ms: Vec<u64>,
@@ -92,11 +83,6 @@ impl Record {
             times.recovery_ms.push((recovered_us - ended_us) / 1000);
         }
     }
-}
-
-/// The default for old records, whose runs used no mounts and no S3 endpoints.
-fn only_clients() -> Vec<Interface> {
-    vec![Interface::Clients]
 }
 
 /// The longest part of `from..to` that contains none of the sorted `times`.

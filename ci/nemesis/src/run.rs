@@ -4,7 +4,6 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, SystemTime};
@@ -71,14 +70,7 @@ pub fn run(options: &Options) -> Result<Record> {
     ensure!(has_mounts || !options.calm, "--calm needs `mounts` in --through");
     let now = SystemTime::now();
     let seed = options.seed.unwrap_or(now.duration_since(SystemTime::UNIX_EPOCH)?.as_secs());
-    let mut record = Record {
-        date: humantime::format_rfc3339(now).to_string()[..10].to_owned(),
-        commit: commit(),
-        interfaces: options.through.clone(),
-        seed,
-        cores: thread::available_parallelism()?.get(),
-        ..Record::default()
-    };
+    let mut record = Record { seed, ..Record::default() };
     let folder = std::path::absolute(options.out.join(seed.to_string()))?;
     if folder.exists() {
         fs::remove_dir_all(&folder)?;
@@ -120,7 +112,6 @@ pub fn run(options: &Options) -> Result<Record> {
         let Violation { kind, evidence } = checker::check(history, calm_until_us).err()?;
         Some(Violation { kind, evidence: format!("{}: {}\n{history}", history.directory, evidence.trim_start()) })
     }));
-    record.seconds = cluster.now().as_secs();
     record.count(&histories, &ended);
     report(&violations, &mut record, &folder)?;
     Ok(record)
@@ -231,11 +222,4 @@ fn report(violations: &[Violation], record: &mut Record, folder: &Path) -> Resul
 fn describe(fault: &Fault) -> String {
     let [began, ended, rejoined] = [fault.began, fault.ended, fault.rejoined].map(|time| time.as_secs_f64());
     format!("{began:9.3} {ended:9.3} {rejoined:9.3} {}: {}\n", fault.kind.label(), fault.detail)
-}
-
-/// Names the git commit that is checked out in the current directory. The binary under test is assumed to be built from
-/// that commit.
-fn commit() -> String {
-    let output = Command::new("git").args(["describe", "--always", "--dirty", "--exclude=*"]).output();
-    output.map_or_else(|_| String::new(), |output| String::from_utf8_lossy(&output.stdout).trim().to_owned())
 }

@@ -59,18 +59,9 @@ run_nextest() {
     return "$status"
 }
 
-# report_nextest STATUS: keeps what the record needs, and ends the stage if tests have failed.
+# report_nextest STATUS: repeats the panics, and ends the stage if tests have failed.
 report_nextest() {
-    suites <"$scratch/test.log" >"$scratch/suites"
     # Repeated at the end, because the logs of servers may hide it. Nextest has printed it once.
     grep -A 8 'panicked at' "$scratch/test.log" | cut -c -600 || true
-    sed -n 's/^ *\(FAIL\|TIMEOUT\|SIG[A-Z]*\) \[.*\] ([ 0-9/]*) \(.*\)$/\2/p' "$scratch/test.log" | sort -u >"$scratch/failed"
     [ "$1" = 0 ] || exit "$1"
-}
-
-# Tests and seconds of each test program, as rows of a table.
-suites() {
-    sed -n 's/^ *[A-Z]* \[ *\([0-9.]*\)s\] ([ 0-9/]*) \([^ ]*\) .*$/\2 \1/p' |
-        awk '{ tests[$1]++; seconds[$1] += $2 }
-            END { for (name in tests) printf "| %s | %d | %.0f |\n", name, tests[name], seconds[name] }' | sort
 }

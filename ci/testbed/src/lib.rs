@@ -42,7 +42,7 @@ pub use fault::{Fault, FaultyStore, Operation};
 pub use fuse::FuseFolder;
 pub use memory::MemoryStore;
 pub use process::{is_subprocess, run_in_subprocess};
-pub use record::{RECORD_DIR_VARIABLE, Suite, SuiteResult, save_figures};
+pub use record::{RECORD_DIR_VARIABLE, Suite, SuiteResult};
 pub use split::SplitStore;
 
 /// All backends of Citius, and the in-memory ones that exist only for tests.

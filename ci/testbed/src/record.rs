@@ -2,8 +2,7 @@
 //! else.
 //!
 //! If `CITIUS_RECORD_DIR` names a folder, each suite writes one file per system there. tests/stores/page.rs generates the page
-//! from them. Counts and times of single tests are saved in the same folder; only the report of the whole run
-//! (`ci/test`) uses them.
+//! from them.
 
 use std::{env, fs, path::PathBuf};
 
@@ -98,24 +97,10 @@ impl SuiteResult {
     /// # Panics
     /// If the file cannot be written.
     pub fn save(&self) {
+        let Some(folder) = env::var_os(RECORD_DIR_VARIABLE).map(PathBuf::from) else { return };
         let suite = serde_json::to_value(self.suite).expect("a suite serializes as a string");
         let file = format!("{}.{}.json", self.system, suite.as_str().expect("a suite serializes as a string"));
         let text = serde_json::to_string_pretty(self).expect("plain data");
-        write(&file, &(text + "\n"));
+        fs::create_dir_all(&folder).and_then(|()| fs::write(folder.join(file), text + "\n")).expect("write the record");
     }
-}
-
-/// Saves counts and times that a test measured but does not assert, if a record folder is set. They become one table
-/// row in the report of the run. `test` must be unique.
-///
-/// # Panics
-/// If the file cannot be written.
-pub fn save_figures(test: &str, figures: &str) {
-    write(&format!("{test}.figures"), &format!("| {test} | {figures} |\n"));
-}
-
-/// Writes a file into the record folder, if one is set.
-fn write(file: &str, text: &str) {
-    let Some(folder) = env::var_os(RECORD_DIR_VARIABLE).map(PathBuf::from) else { return };
-    fs::create_dir_all(&folder).and_then(|()| fs::write(folder.join(file), text)).expect("write the record");
 }

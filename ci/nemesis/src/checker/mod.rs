@@ -8,14 +8,12 @@ mod search;
 mod tests;
 
 use citius_client::WriteType;
-use serde::{Deserialize, Serialize};
 
 use self::model::{Effect, Step};
 use self::search::Verdict;
 use crate::history::{Call, ContentId, History, Name, Operation, Outcome, SUCCESS, Seen};
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Kind {
     Lost,
     Resurrected,

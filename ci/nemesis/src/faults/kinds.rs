@@ -1,11 +1,8 @@
 //! The kinds of fault, and which of them may overlap.
 
-use serde::{Deserialize, Serialize};
-
 use crate::interface::Interface;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Kind {
     MasterKilled,
     MasterStopped,

@@ -12,7 +12,7 @@ use std::{
 
 use crate::files::{collecting_sink, path};
 use bytes::Bytes;
-use citius_testbed::{Bucket, EmulatedStore, Request, RequestFault, save_figures};
+use citius_testbed::{Bucket, EmulatedStore, Request, RequestFault};
 use citius_understore::{Condition, Depth, Error, FileId, Settled, Stat, UnderStore};
 
 /// A pseudo-random generator with a fixed seed.
@@ -584,11 +584,10 @@ async fn acknowledged_writes_survive_ten_thousand_faults() {
     let (injected, reported) = (tally.injected.lock().unwrap(), tally.reported.lock().unwrap());
     let steps = seed * CLIENTS as u64 * STEPS;
     let retries_max = tally.retries_max.load(Relaxed);
-    let figures = format!(
+    println!(
         "{} faults in {steps} steps of {seed} storms: {injected:?}; {retries} retries, {retries_max} of one step at most",
         injected.values().sum::<u64>()
     );
-    println!("{figures}");
     println!("reported by {} errors: {reported:?}", reported.values().sum::<u64>());
     println!("corrupted bodies: {} with a digest, which were detected; {} without", damaged.0, damaged.1);
     assert!(damaged.0 > 10 && damaged.1 > 10 && retries > 100, "{damaged:?} {retries}");
@@ -598,5 +597,4 @@ async fn acknowledged_writes_survive_ten_thousand_faults() {
     let untold: Vec<_> =
         injected.keys().filter(|fault| !reported.contains_key(fault) && !silent.contains(fault)).collect();
     assert!(untold.is_empty(), "no error reported {untold:?}");
-    save_figures("storm-of-buckets", &figures);
 }
