@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::Instant;
 
 const CLIENTS: usize = 8;
-/// How often the leader is killed, unless `CITIUS_LEADER_KILLS` is set. `perf/record` has runs with 100 kills.
+/// How often the leader is killed, unless `CITIUS_LEADER_KILLS` is set.
 const KILLS_DEFAULT: usize = 6;
 const MASTER: [&str; 3] = ["master", "--listen", "127.0.0.1:0"];
 

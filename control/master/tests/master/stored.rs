@@ -64,7 +64,7 @@ fn evicted_modes_come_back_for_a_stat_a_listing_and_a_rename() {
 }
 
 /// The environment variable `CITIUS_ATTRIBUTED_FILES` sets the number of files. Below 100,000, the metadata cache is
-/// shrunk to force evictions. perf/record has results for 100,000 and 5,000,000.
+/// shrunk to force evictions.
 #[test]
 fn the_log_keeps_a_bounded_number_of_paths_however_many_have_attributes() {
     const DIRECTORY_FILES: usize = 500;
