@@ -13,7 +13,7 @@ use crate::{
     mount::check_no_query,
     mounted,
     read_only::ReadOnly,
-    secret::is_shown,
+    secret::{is_shown, shown_value},
     spelling::{DID_YOU_MEAN, did_you_mean, nearest},
     with_lowercase_scheme,
 };
@@ -118,6 +118,9 @@ const S3_COMPATIBLE_SCHEMES: &[&str] = &["s3n", "cos", "cosn", "obs", "b2", "min
 pub struct Registry(&'static [&'static [Backend]]);
 
 impl Registry {
+    /// Begins the value of an option that the masters have encrypted. No store is opened with such a value.
+    pub const ENCRYPTED_PREFIX: &str = "citius-encrypted:";
+
     /// Joins tables of backends. Each scheme must be in one of them only.
     pub const fn new(tables: &'static [&'static [Backend]]) -> Self {
         Self(tables)
@@ -148,6 +151,7 @@ impl Registry {
             return Err(unknown(advice));
         }
         check_no_query(&spec.uri)?;
+        check_decrypted(spec)?;
         let store = backend.open(spec)?;
         Ok(if spec.read_only { Arc::new(ReadOnly::new(store)) } else { store })
     }
@@ -169,6 +173,11 @@ impl Registry {
         spec.options_shown_if(|name| is_shown(name) || self.is_alias_shown(name))
     }
 
+    /// Whether [`Self::redacted_options`] hides this value of an option, or a part of it.
+    pub fn is_secret(&self, name: &str, value: &str) -> bool {
+        !(is_shown(name) || self.is_alias_shown(name)) || shown_value(value) != value
+    }
+
     /// Whether the value of an alias may be shown: only if that is true for all options that it can stand for.
     fn is_alias_shown(&self, name: &str) -> bool {
         let aliases = self.backends().flat_map(|backend| backend.aliases);
@@ -188,6 +197,19 @@ impl Registry {
             .collect();
         schemes.join(", ")
     }
+}
+
+/// Refuses options that are still encrypted. Without them, a backend would look for the credentials of its host.
+fn check_decrypted(spec: &MountSpec) -> Result<()> {
+    let encrypted = spec.options.iter().filter(|(_, value)| value.expose().starts_with(Registry::ENCRYPTED_PREFIX));
+    let names = Vec::from_iter(encrypted.map(|(name, _)| name.as_str()));
+    let Some(first) = names.first() else { return Ok(()) };
+    let reason = format!(
+        "it cannot be decrypted, because the masters lack the file store-key that it was encrypted with; run \
+         `citius mount set` with new values for these options: {}",
+        names.join(", ")
+    );
+    Err(Error::InvalidOption { uri: spec.redacted_uri(), option: (*first).to_owned(), reason })
 }
 
 fn scheme_of(spec: &MountSpec) -> Result<&str> {
