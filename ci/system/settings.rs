@@ -2,6 +2,7 @@
 
 use crate::http_api::Api;
 use crate::support::{Process, citius, put};
+use citius_client::{MountOptions, Status};
 use serde_json::{Value, json};
 
 #[test]
@@ -65,5 +66,46 @@ fn mistakes_in_the_file_are_named_without_its_secrets() {
         let error = String::from_utf8_lossy(&output.stderr);
         assert_eq!(output.status.code(), Some(2), "{error}");
         assert!(error.contains("citius.toml") && error.contains(expected) && !error.contains("hunter2"), "{error}");
+    }
+}
+
+#[test]
+fn files_without_an_end_are_refused_with_their_limit() {
+    let local = Process::local(&[]);
+    for arguments in [
+        &["mount", "add", "/a", "s3://a", "--option", "aws_secret_access_key=@/dev/zero"][..],
+        &["ls", "/", "--token-file", "/dev/zero"],
+        &["local", "--config", "/dev/zero"],
+    ] {
+        let output = local.try_run(arguments);
+        let error = String::from_utf8_lossy(&output.stderr);
+        assert!(!output.status.success() && error.contains("limit of 1 MiB"), "{error}");
+    }
+}
+
+#[test]
+fn files_that_were_saved_on_windows_mean_the_same() {
+    let dir = tempfile::tempdir().unwrap();
+    let save = |name: &str, text: &str| {
+        put(dir.path().join(name), format!("\u{feff}{text}\r\n").as_bytes());
+        dir.path().join(name).display().to_string()
+    };
+    let data = tempfile::tempdir().unwrap();
+    let option = save("option", "no-cache ");
+    let config = format!("[[mount]]\r\npath = '/data'\r\nuri = {:?}\r\noptions.read_type = '@{option}'", data.path());
+    let local = Process::local(&["--config", &save("config", &config)]);
+    let token = save("token", std::fs::read_to_string(local.home.join("token")).unwrap().trim());
+    assert_eq!(local.json(&["cluster", "--token-file", &token])["mounts"][1]["options"]["read_type"], "no-cache");
+}
+
+#[test]
+fn options_beyond_their_limit_or_a_frame_are_refused_and_the_client_goes_on() {
+    let local = Process::local(&[]);
+    let client = local.client();
+    for (bytes, expected) in [(100 << 10, "limit is 64 KiB"), (5 << 20, "too large to be sent")] {
+        let options = vec![("read_type".to_owned(), "x".repeat(bytes).into())];
+        let error = client.mount_add("/a", "/a", MountOptions { options, ..MountOptions::default() }).unwrap_err();
+        assert!(error.status() == Status::InvalidArgument && error.to_string().contains(expected), "{error}");
+        client.stat("/").unwrap();
     }
 }

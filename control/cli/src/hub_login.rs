@@ -4,6 +4,7 @@
 
 use crate::error::CliError;
 use citius_client::Secret;
+use citius_client::raw::wire::read_settings;
 use citius_hub::URI_PREFIX;
 use citius_hub_store::{ENDPOINT_OPTION, TOKEN_OPTION};
 use citius_s3::{HUB_PATH, HUB_TOKEN_PREFIX};
@@ -44,7 +45,7 @@ fn token() -> Option<Secret> {
     }
     let mut in_variables = ["HF_TOKEN", "HUGGING_FACE_HUB_TOKEN"].into_iter().filter_map(variable);
     let token = in_variables.find(|token| !token.starts_with(HUB_TOKEN_PREFIX));
-    token.or_else(|| std::fs::read_to_string(token_file()?).ok()).map(Secret::from)
+    token.or_else(|| std::fs::File::open(token_file()?).and_then(read_settings).ok()).map(Secret::from)
 }
 
 fn token_file() -> Option<PathBuf> {

@@ -5,6 +5,7 @@
 
 use crate::error::CliError;
 use citius_api::{Setting, Source};
+use citius_client::raw::wire::read_settings;
 use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Command};
 use std::ffi::OsString;
@@ -48,7 +49,7 @@ fn settings_of(command: &Command) -> impl Iterator<Item = (&str, &Arg)> {
 }
 
 fn read(file: &Path) -> Result<Table, String> {
-    let text = std::fs::read_to_string(file).map_err(|error| error.to_string())?;
+    let text = std::fs::File::open(file).and_then(read_settings).map_err(|error| error.to_string())?;
     // The parser's own text quotes the line, which may hold a secret.
     text.parse().map_err(|error: toml::de::Error| {
         let before = text.bytes().take(error.span().map_or(0, |span| span.start));

@@ -4,6 +4,7 @@ use crate::external::{ExternalJob, Phase};
 use crate::failed;
 use crate::launch::{Launch, words};
 use citius_client::Error;
+use citius_wire::read_settings;
 use serde_json::{Value, json};
 
 /// Prints one line with the conditions that hold. Its prefix tells it from warnings.
@@ -69,8 +70,9 @@ impl ExternalJob for KubernetesJob<'_> {
     fn submit(&self) -> Result<(), Error> {
         let invalid =
             |reason: String| failed(format!("the worker cannot use the template {}: {reason}", self.template));
-        let bytes = std::fs::read(self.template).map_err(|cause| invalid(cause.to_string()))?;
-        let template = serde_json::from_slice(&bytes).map_err(|cause| invalid(cause.to_string()))?;
+        let text =
+            std::fs::File::open(self.template).and_then(read_settings).map_err(|cause| invalid(cause.to_string()))?;
+        let template = serde_json::from_str(&text).map_err(|cause| invalid(cause.to_string()))?;
         let manifest = self.manifest(template).ok_or_else(|| invalid("it is no Job with a container".to_owned()))?;
         let file = self.launch.write_file("job.json", &manifest.to_string())?;
         self.launch.run_tool(&self.kubectl(&["create", "--filename", &file]))

@@ -5,11 +5,13 @@
 //! but at most one per [`FETCH_INTERVAL`].
 
 use crate::id_token::{IdToken, Subject};
-use citius_wire::UserRole;
+use citius_wire::{UserRole, read_key_list, read_settings};
 use reqwest::{Certificate, Client, Url, redirect::Policy};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::error::Error;
+use std::fs::File;
+use std::io;
 use std::str::FromStr;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -113,7 +115,7 @@ impl Provider {
         drop(rustls::crypto::ring::default_provider().install_default());
         let mut builder = Client::builder().redirect(Policy::none()).timeout(REQUEST_TIMEOUT);
         if let Some(file) = &self.ca_file {
-            builder = builder.tls_certs_only(Certificate::from_pem_bundle(&tokio::fs::read(file).await?)?);
+            builder = builder.tls_certs_only(Certificate::from_pem_bundle(&read_file(file, read_key_list).await?)?);
         }
         if is_loopback(&checked_url(&self.issuer)?) {
             builder = builder.no_proxy();
@@ -131,7 +133,7 @@ impl Provider {
     async fn get(&self, client: &Client, url: &str) -> Fetched<Value> {
         let mut request = client.get(checked_url(url)?);
         if let Some(file) = &self.token_file {
-            request = request.bearer_auth(tokio::fs::read_to_string(file).await?.trim());
+            request = request.bearer_auth(read_file(file, read_settings).await?.trim());
         }
         let mut response = request.send().await?.error_for_status()?;
         let mut body = Vec::new();
@@ -167,7 +169,7 @@ impl FromStr for Provider {
         };
         checked_url(&provider.issuer)?;
         for file in provider.ca_file.iter().chain(&provider.token_file) {
-            std::fs::File::open(file).map_err(|error| format!("cannot read {file}: {error}"))?;
+            File::open(file).and_then(read_key_list).map_err(|error| format!("cannot read {file}: {error}"))?;
         }
         settings.keys().next().map_or(Ok(provider), |name| Err(format!("unknown setting {name}: {expected}")))
     }
@@ -188,6 +190,12 @@ fn checked_url(text: &str) -> Result<Url, String> {
 
 fn is_loopback(url: &Url) -> bool {
     matches!(url.host_str(), Some("127.0.0.1" | "[::1]" | "localhost"))
+}
+
+async fn read_file<T: Send + 'static>(path: &str, read: fn(File) -> io::Result<T>) -> Fetched<T> {
+    let file = path.to_owned();
+    let content = tokio::task::spawn_blocking(move || File::open(file).and_then(read)).await?;
+    Ok(content.map_err(|error| format!("cannot read {path}: {error}"))?)
 }
 
 #[cfg(test)]

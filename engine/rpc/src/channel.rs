@@ -16,8 +16,8 @@ use crate::runtime::yield_now;
 use crate::waits::note_store_wait;
 use citius_wire::units::SECTOR_BYTES;
 use citius_wire::{
-    Access, Attach, Detach, Failure, FileKey, Flags, HEADER_ALIGN, Handle, Head, Kind, Miss, PRELUDE_BYTES, Prelude,
-    ReadReply, Request, Status, Welcome,
+    Access, Attach, Detach, Failure, FileKey, Flags, FrameError, HEADER_ALIGN, Handle, Head, Kind, Miss, PRELUDE_BYTES,
+    Prelude, ReadReply, Request, Status, Welcome,
 };
 use core::fmt;
 use core::future::poll_fn;
@@ -46,6 +46,8 @@ pub struct Channel {
     number: ChannelNumber,
     queued: u32,
     unanswered: usize,
+    /// Why a queued request does not fit into a frame, until [`Channel::flush`] reports it.
+    oversized: Option<FrameError>,
     /// The last reply that was received.
     reply: Option<Reply>,
     miss: Miss,
@@ -59,7 +61,17 @@ impl Channel {
     pub(crate) fn new(connection: Arc<Connection>) -> Self {
         let number = connection.add_channel();
         let miss = Miss::default();
-        Self { connection, number, queued: 0, unanswered: 0, reply: None, miss, payload_left: 0, attached: None }
+        Self {
+            connection,
+            number,
+            queued: 0,
+            unanswered: 0,
+            oversized: None,
+            reply: None,
+            miss,
+            payload_left: 0,
+            attached: None,
+        }
     }
 
     pub(crate) fn connection(&self) -> &Arc<Connection> {
@@ -120,8 +132,10 @@ impl Channel {
     fn queue_with_payload<R: Request>(&mut self, request: &R, payload: &[u8]) -> u64 {
         let id = self.take_request_id();
         let outgoing = &mut self.connection.state.lock().outgoing;
-        outgoing.encoder.request(&mut outgoing.bytes, id, request, payload.len());
-        outgoing.bytes.extend_from_slice(payload);
+        match outgoing.encoder.try_request(&mut outgoing.bytes, id, request, payload.len()) {
+            Ok(()) => outgoing.bytes.extend_from_slice(payload),
+            Err(error) => (self.oversized, self.unanswered) = (Some(error), self.unanswered - 1),
+        }
         id
     }
 
@@ -139,8 +153,11 @@ impl Channel {
     /// Sends all queued requests.
     ///
     /// # Errors
-    /// The fault that has closed the connection.
+    /// The fault that has closed the connection; `InvalidArgument` if a request does not fit into a frame.
     pub async fn flush(&mut self) -> Result<(), Fault> {
+        if let Some(error) = self.oversized.take() {
+            return Err(too_large(&error));
+        }
         let connection = &self.connection;
         if connection.state.lock().is_shared() {
             // Yield first, so that the other futures of this task can queue their requests and one system call sends
@@ -154,13 +171,13 @@ impl Channel {
     /// frame closes the connection.
     ///
     /// # Errors
-    /// The fault that has closed the connection.
+    /// Those of [`Channel::flush`].
     pub async fn send_with_payload<R: Request>(&mut self, request: &R, mut payload: &[u8]) -> Result<(), Fault> {
         let id = self.take_request_id();
         let connection = &self.connection;
         let length = payload.len();
         let mut unfinished = UnfinishedFrame(None);
-        poll_fn(|context| {
+        let encoded = poll_fn(|context| {
             connection.poll(self.number, context, |state| {
                 if unfinished.0.is_none() {
                     state.check()?;
@@ -168,16 +185,20 @@ impl Channel {
                     if outgoing.payload_at.is_some() {
                         return Poll::Pending;
                     }
-                    outgoing.encoder.request(&mut outgoing.bytes, id, request, length);
+                    if let Err(error) = outgoing.encoder.try_request(&mut outgoing.bytes, id, request, length) {
+                        // The connection stays open for its other channels.
+                        return Poll::Ready(Ok(Err(error)));
+                    }
                     outgoing.payload_at = Some(outgoing.bytes.len());
                     unfinished.0 = Some(connection);
                 }
-                connection.poll_send(state, Some(&mut payload))
+                connection.poll_send(state, Some(&mut payload)).map_ok(Ok)
             })
         })
         .await?;
         unfinished.0 = None;
-        Ok(())
+        self.unanswered -= usize::from(encoded.is_err());
+        encoded.map_err(|error| too_large(&error))
     }
 
     /// Waits for the next reply, and receives its head, which is everything before the payload. Any unread payload of
@@ -403,4 +424,9 @@ fn successful(reply: Option<&Reply>, kind: Kind) -> Result<Head<'_>, Fault> {
 /// with other lengths are received as well.
 fn read_reply_head_bytes(payload: usize) -> usize {
     PRELUDE_BYTES + (16 + payload.div_ceil(SECTOR_BYTES) * 4).next_multiple_of(HEADER_ALIGN)
+}
+
+#[cold]
+fn too_large(error: &FrameError) -> Fault {
+    Failure::invalid(format!("the request is too large to be sent ({error})")).into()
 }

@@ -3,6 +3,7 @@
 
 use crate::acceptor::http_config;
 use crate::authority::Identity;
+use citius_wire::read_key_list;
 use core::time::Duration;
 use parking_lot::Mutex;
 use rustls::ServerConfig;
@@ -52,7 +53,7 @@ impl CertificateFiles {
 fn load(certificate: &Path, key: &Path) -> io::Result<Arc<ServerConfig>> {
     let invalid =
         |file: &Path, why: &dyn core::fmt::Display| io::Error::other(format!("cannot use {}: {why}", file.display()));
-    let read = |file: &Path| std::fs::read(file).map_err(|error| invalid(file, &error));
+    let read = |file: &Path| std::fs::File::open(file).and_then(read_key_list).map_err(|error| invalid(file, &error));
     // Drop the parser's errors, because they quote the file, which may hold a private key.
     let chain = CertificateDer::pem_slice_iter(&read(certificate)?)
         .collect::<Result<_, _>>()

@@ -9,6 +9,7 @@
 //! | `attributes` | owner, mode and times that users set |
 //! | `hex` | hexadecimal text form of ids and tokens |
 //! | `shell` | quotes names for the commands that messages advise |
+//! | `settings_file` | limits and encoding of the files that options and settings name |
 //! | `frame` | the frame around every message: 32-byte prelude, limits, checksum |
 //! | `messages` | the types that can be the header of a frame, and the reply to each request |
 //! | `codec` | encoder from messages to frames, and decoder from received bytes to frames |
@@ -99,6 +100,7 @@ mod rules;
 mod scratch;
 mod secret;
 mod sessions;
+mod settings_file;
 mod shares;
 mod shell;
 mod sign_in;
@@ -205,6 +207,7 @@ pub use rules::{Callers, Rule};
 pub use scratch::{HOLD_TIMEOUT, NEW_HOLD_TIMEOUT, SCRATCH_SIZE_OPTION, SCRATCH_URI, ScratchUsage};
 pub use secret::Secret;
 pub use sessions::{CLOSE_NOTICE, Claim, Poll, Polled, Report, Standing};
+pub use settings_file::{KEY_LIST_BYTES_MAX, SETTINGS_BYTES_MAX, read_key_list, read_settings};
 pub use shares::{Account, FairShare, LimitUse, SharedLimit, Usage, unreserved};
 pub use shell::{WILDCARDS, is_unprintable, shell_file, shell_operand, shell_word};
 pub use sign_in::{ID_TOKEN_BYTES_MAX, SIGN_IN_TOKEN, SignIn, SignedIn};

@@ -4,7 +4,7 @@ use crate::cluster::masters_file::MastersFile;
 use crate::cluster::sign_in::{Identity, Renewal};
 use crate::error::Error;
 use citius_rpc::{Address, Deadline, Dialer, Runtime as _, System, TlsMode, block_on};
-use citius_wire::{ClientId, KnownMasters, Status, Target, Token, is_address, shell_file};
+use citius_wire::{ClientId, KnownMasters, Status, Target, Token, is_address, read_settings, shell_file};
 use core::time::Duration;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
@@ -16,8 +16,6 @@ const ENDPOINT_FILE: &str = "endpoint";
 const VERSION_FILE: &str = "version";
 /// File in a home with the token.
 const TOKEN_FILE: &str = "token";
-/// Bytes read of a file at most.
-const FILE_BYTES_MAX: u64 = 1 << 20;
 
 /// Address of a master and the token of its cluster.
 #[derive(Clone, Debug)]
@@ -221,16 +219,14 @@ pub(crate) fn read_text(path: &Path) -> Result<String, Error> {
 }
 
 fn read(path: &Path) -> io::Result<String> {
-    use io::Read as _;
-    let mut text = String::new();
-    std::fs::File::open(path)?.take(FILE_BYTES_MAX).read_to_string(&mut text)?;
-    Ok(text)
+    std::fs::File::open(path).and_then(read_settings)
 }
 
 fn unreadable(path: &Path, error: &io::Error) -> Error {
     let (status, hint) = match error.kind() {
         io::ErrorKind::NotFound => (Status::NotFound, ": start Citius there, or check the path"),
         io::ErrorKind::PermissionDenied => (Status::PermissionDenied, ": only the user who runs Citius may read it"),
+        io::ErrorKind::FileTooLarge | io::ErrorKind::InvalidData => (Status::InvalidArgument, ""),
         _ => (Status::Unavailable, ""),
     };
     Error::new(status, format!("cannot read {}: {error}{hint}", path.display()))

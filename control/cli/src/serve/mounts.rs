@@ -8,7 +8,7 @@ use crate::error::CliError;
 use crate::home::Home;
 use crate::hub_login::with_hub_login;
 use crate::output::{eprint_line, escape_unprintable};
-use citius_client::raw::wire::{shell_operand, shell_word, without_file_scheme};
+use citius_client::raw::wire::{read_settings, shell_operand, shell_word, without_file_scheme};
 use citius_client::{
     Attributes, Client, EntryKind, MountChange, MountInfo, MountOptions, NamespacePath, Secret, Token,
 };
@@ -113,10 +113,10 @@ fn parse_option(text: &str) -> Result<(String, Secret), CliError> {
         .ok_or_else(|| CliError::usage("invalid --option: expected KEY=VALUE, such as aws_region=eu-central-1"))?;
     let value = match value.strip_prefix('@') {
         Some(file) => {
-            let content = std::fs::read_to_string(file).map(Secret::from);
+            let content = std::fs::File::open(file).and_then(read_settings).map(Secret::from);
             let content =
                 content.map_err(|error| CliError::usage(format!("cannot read {file} for --option {key}: {error}")))?;
-            content.expose().trim_end_matches('\n').into()
+            content.expose().trim_end().into()
         }
         None => value.into(),
     };

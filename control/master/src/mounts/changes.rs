@@ -20,6 +20,19 @@ const STORE_ATTRIBUTES_TIMEOUT: Duration = Duration::from_secs(10);
 /// The default permission mode of a mount whose credentials belong to one person. It keeps other users from reading
 /// with those credentials.
 const CLOSED_MODE: u32 = 0o700;
+/// The most bytes in the names and values of a mount's options. A worker gets those of all mounts in one frame.
+const OPTIONS_BYTES_MAX: usize = 64 << 10;
+
+fn check_size_of_options(options: &[(String, Secret)]) -> Result<(), Failure> {
+    let bytes: usize = options.iter().map(|(name, value)| name.len() + value.expose().len()).sum();
+    if bytes > OPTIONS_BYTES_MAX {
+        let kib = OPTIONS_BYTES_MAX >> 10;
+        return Err(Failure::invalid(format!(
+            "the options of the mount have {bytes} bytes, and their limit is {kib} KiB"
+        )));
+    }
+    Ok(())
+}
 
 impl Mounts {
     /// Adds, changes or removes a mount.
@@ -39,6 +52,7 @@ impl Mounts {
         }
         match operation {
             Operation::MountAdd { uri, options, read_only, sync_interval_ms, mut permissions, .. } => {
+                check_size_of_options(&options)?;
                 self.check_unmounted(&path)?;
                 self.check_no_file(&path).await?;
                 self.settings.check_mount_keeps_settings(&path)?;
@@ -231,6 +245,7 @@ impl Mounts {
                 None => merged.push((name, value)),
             }
         }
+        check_size_of_options(&merged)?;
         Ok(Mount { options: MountOptions(merged), ..mount })
     }
 

@@ -23,7 +23,7 @@ use super::{
     BufferedResponse, CredentialCache, CredentialSource, IssuedCredential, Request, ServiceClient, chain,
     credential_cache::RENEWAL_INTERVAL_MIN,
 };
-use citius_understore::{Advice, Error, Idempotency, Operation, Result};
+use citius_understore::{Advice, Error, Idempotency, Operation, Result, read_settings};
 
 /// Minimum remaining lifetime of credentials from `object_store`. It renews those that expire sooner, and does not
 /// return their expiry.
@@ -233,7 +233,9 @@ pub async fn request_credentials(
 
 /// Reads the token that authenticates requests to a credential source, from a file that another program renews.
 pub async fn read_token_file(file: &Path) -> Result<Zeroizing<String>, CredentialError> {
-    let read = tokio::fs::read_to_string(file).await;
+    let path = file.to_owned();
+    let read = tokio::task::spawn_blocking(move || std::fs::File::open(path).and_then(read_settings)).await;
+    let read = read.unwrap_or_else(|interrupted| Err(interrupted.into()));
     let text = Zeroizing::new(read.map_err(|error| format!("the token file {}: {error}", file.display()))?);
     match text.trim() {
         "" => Err(CredentialError::Refused(format!("the token file {} is empty", file.display()))),

@@ -8,7 +8,7 @@ use std::fs;
 use object_store::ClientOptions;
 
 use super::chain;
-use citius_understore::TrafficSettings;
+use citius_understore::{TrafficSettings, read_key_list};
 
 /// The option with the path of a certificate file in PEM format.
 pub const CA_FILE: &str = "ca_certificate_file";
@@ -27,7 +27,7 @@ pub fn certificates<C, E: std::error::Error>(
     file: &str,
     parse: impl FnOnce(&[u8]) -> Result<Vec<C>, E>,
 ) -> Result<Vec<C>, String> {
-    let pem = fs::read(file).map_err(|error| format!("{file}: {error}"))?;
+    let pem = fs::File::open(file).and_then(read_key_list).map_err(|error| format!("{file}: {error}"))?;
     match parse(&pem) {
         Ok(certificates) if certificates.is_empty() => Err(format!("{file} holds no certificate")),
         Ok(certificates) => Ok(certificates),

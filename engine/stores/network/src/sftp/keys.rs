@@ -6,10 +6,10 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use russh::keys::{Error, PrivateKey, load_secret_key};
+use russh::keys::{Error, PrivateKey, decode_secret_key};
 
 use super::connect::KEY_PASSPHRASE;
-use citius_understore::Secret;
+use citius_understore::{Secret, read_settings};
 
 /// The key files that are tried if no option names one.
 const DEFAULT_KEY_FILES: &[&str] = &["id_ed25519", "id_ecdsa"];
@@ -58,8 +58,11 @@ impl KeyFiles {
     fn key_in(&self, file: &Path) -> Result<PrivateKey, String> {
         let passphrase = self.passphrase.as_ref().map(Secret::expose);
         let shown = file.display();
-        let is_encrypted = || load_secret_key(file, None).is_err_and(|error| matches!(error, Error::KeyIsEncrypted));
-        match load_secret_key(file, passphrase) {
+        let text = std::fs::File::open(file).and_then(read_settings).map(Secret::from);
+        let text = text.map_err(|error| format!("{shown} cannot be used: {error}"))?;
+        let is_encrypted =
+            || decode_secret_key(text.expose(), None).is_err_and(|error| matches!(error, Error::KeyIsEncrypted));
+        match decode_secret_key(text.expose(), passphrase) {
             Ok(key) if key.algorithm().is_rsa() => Err(format!(
                 "{shown} is an RSA key, which is not supported; use an ed25519 or ecdsa key, or an SSH agent"
             )),

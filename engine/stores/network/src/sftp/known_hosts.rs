@@ -42,7 +42,7 @@ impl HostKeys {
     /// # Errors
     /// If the file cannot be read.
     pub(super) fn read(file: &Path, host: &str, port: u16) -> std::io::Result<Self> {
-        match std::fs::read(file) {
+        match std::fs::File::open(file).and_then(citius_understore::read_key_list) {
             Ok(text) => Ok(Self::parse(&String::from_utf8_lossy(&text), host, port)),
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(Self::parse("", host, port)),
             Err(error) => Err(error),
