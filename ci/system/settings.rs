@@ -109,3 +109,25 @@ fn options_beyond_their_limit_or_a_frame_are_refused_and_the_client_goes_on() {
         client.stat("/").unwrap();
     }
 }
+
+/// The limits are files on a tmpfs, which only the server sees.
+#[test]
+fn default_sizes_follow_the_limit_of_a_container() {
+    use std::os::unix::fs::PermissionsExt;
+    let dir = tempfile::tempdir().unwrap();
+    let script = dir.path().join("citius");
+    for file in ["memory.max", "memory/memory.limit_in_bytes"] {
+        let limit = format!(
+            "mount -t tmpfs none /sys/fs/cgroup && mkdir /sys/fs/cgroup/memory && echo {} >/sys/fs/cgroup/{file}",
+            512 << 20
+        );
+        let program = citius().get_program().display().to_string();
+        let text =
+            format!("#!/bin/sh\nexec unshare --mount sh -c '{limit} && exec \"$0\" \"$@\"' '{program}' \"$@\"\n");
+        put(&script, text.as_bytes());
+        std::fs::set_permissions(&script, std::fs::Permissions::from_mode(0o700)).unwrap();
+        let local = Process::start_program(script.to_str(), &["local", "--listen=127.0.0.1:0", "--shards=1"]);
+        assert_eq!(local.json(&["cluster"])["tiers"][0]["capacity_bytes"], 128 << 20, "{file}");
+        assert!(local.text(&["config"]).lines().any(|line| line.contains("metadata-cache") && line.contains("64 MiB")));
+    }
+}

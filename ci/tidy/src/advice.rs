@@ -12,8 +12,7 @@ const CHECK: &str = "advice";
 const PRODUCT: &[&str] = &["control", "engine", "ffi"];
 
 /// Names of variables that need no quotes, because they hold numbers, or words that the program itself has chosen.
-const SAFE_NAMES: &[&str] =
-    &["id", "worker", "process_id", "pages", "needed", "mib", "runner", "feature", "command", "flags"];
+const SAFE_NAMES: &[&str] = &["id", "worker", "process_id", "pages", "needed", "runner", "feature", "command", "flags"];
 
 const OPERAND: &str = "shell_operand";
 const QUOTING_FUNCTIONS: &[&str] = &[OPERAND, "shell_word", "shell_file"];

@@ -9,6 +9,7 @@
 //! too.
 
 use crate::{FileState, Kind};
+use citius_client::raw::memory_budget;
 use citius_client::{Client, EntryKind, Error, FileInfo, Status, TokenId, Walk, WalkError};
 use parking_lot::{Condvar, Mutex};
 use serde::{Deserialize, Serialize};
@@ -19,7 +20,7 @@ use std::time::{Duration, Instant};
 use utoipa::ToSchema;
 
 const LISTINGS_MAX: usize = 64;
-/// About four million entries with short names.
+/// About four million entries with short names. It is less where memory is short.
 const BYTES_MAX: usize = 256 << 20;
 /// A listing that nobody has asked for this long pauses.
 const PAUSE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -139,7 +140,7 @@ impl Listings {
         let is_expired = |listing: &mut Arc<Listing>| {
             let state = listing.state.lock();
             bytes += state.table.bytes;
-            bytes > BYTES_MAX || state.asked.elapsed() > IDLE_TIMEOUT
+            bytes > memory_budget(BYTES_MAX) || state.asked.elapsed() > IDLE_TIMEOUT
         };
         let expired: Vec<_> = self.0.lock().extract_if(.., is_expired).collect();
         expired.iter().for_each(|listing| listing.cancel());
@@ -275,7 +276,7 @@ struct Table {
 impl Table {
     fn push(&mut self, entry: Entry) {
         let bytes = self.bytes + size_of::<Entry>() + size_of::<u32>() + entry.name.len();
-        self.is_full |= bytes > BYTES_MAX;
+        self.is_full |= bytes > memory_budget(BYTES_MAX);
         if !self.is_full {
             self.bytes = bytes;
             self.entries.push(entry);
@@ -348,7 +349,7 @@ mod tests {
 
     #[test]
     fn a_full_table_takes_no_more_entries() {
-        let mut table = Table { bytes: BYTES_MAX - 100, ..Table::default() };
+        let mut table = Table { bytes: memory_budget(BYTES_MAX) - 100, ..Table::default() };
         ["a", "a name that no longer fits", "c"].iter().for_each(|name| table.push(entry(name, 0)));
         assert!(table.is_full && table.entries.len() == 1 && table.bytes <= BYTES_MAX);
     }

@@ -1,8 +1,6 @@
-//! The allocator, and the memory that this process may use.
+//! The allocator.
 
 use mimalloc::MiMalloc;
-use std::fs::read_to_string;
-use std::path::Path;
 use std::time::Duration;
 
 const PURGE_INTERVAL: Duration = Duration::from_secs(5);
@@ -22,12 +20,4 @@ pub(crate) async fn keep_purging() {
             libmimalloc_sys::mi_collect(true);
         }
     }
-}
-
-/// The lowest memory limit of this process's control group (version 2) and those above it, in bytes.
-pub(crate) fn cgroup_limit() -> Option<u64> {
-    let groups = read_to_string("/proc/self/cgroup").ok()?;
-    let own = Path::new(groups.lines().find_map(|line| line.strip_prefix("0::/"))?);
-    let limit_of = |group| read_to_string(Path::new("/sys/fs/cgroup").join(group).join("memory.max")).ok();
-    own.ancestors().filter_map(|group| limit_of(group)?.trim().parse().ok()).min()
 }

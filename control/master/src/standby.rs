@@ -74,7 +74,11 @@ struct Freshness {
 impl Standby {
     /// Creates a standby on the current tokio runtime. `under_stores` are the kinds that can be mounted.
     pub fn new(token: Token, under_stores: Registry) -> Arc<Self> {
-        let config = MasterConfig { under_stores, cache_bytes_max: CACHE_BYTES_MAX, ..MasterConfig::new("", token) };
+        let config = MasterConfig {
+            under_stores,
+            cache_bytes_max: citius_rpc::memory_budget(CACHE_BYTES_MAX),
+            ..MasterConfig::new("", token)
+        };
         let transfer = Transfer { hash: [0; 32], offset: 0, bytes: Vec::new(), asked_at: Instant::now(), reported: 0 };
         Arc::new(Self {
             serving: crate::master::serving(&config, Arc::default()),

@@ -59,7 +59,10 @@ pub use peer::{Checkout, Peer, Peers, Usage};
 pub use runtime::{Address, Runtime, Socket, race, yield_now};
 #[cfg(feature = "tokio")]
 pub use standby::{Duplex, Standby, StandbyConnection};
-pub use system::{STOP_CHECK_INTERVAL, System, Watched, block_on, block_on_until, process_id, unblock};
+pub use system::{
+    STOP_CHECK_INTERVAL, System, Watched, block_on, block_on_until, installed_memory, memory_budget, process_id,
+    unblock, usable_memory,
+};
 pub use tls::{Route, Stream, TlsMode, TlsSession};
 pub use waits::{Server, Spent, measure, note_store_wait, waiting_for};
 

@@ -106,9 +106,9 @@ pub use citius_wire::{
     units::{block_count, block_length, parse_size},
 };
 
-/// Single connections, for tools that measure or probe a worker or the master.
+/// Single connections and the limits of this process, for servers and for tools that measure or probe them.
 pub mod raw {
     pub use crate::blocking::raw::Connection;
-    pub use citius_rpc::{Address, Deadline, Fault};
+    pub use citius_rpc::{Address, Deadline, Fault, installed_memory, memory_budget, usable_memory};
     pub use citius_wire as wire;
 }

@@ -11,7 +11,7 @@
 
 use crate::access::token_id;
 use crate::error::{Result, refusal};
-use crate::limits::{CHANGES_MAX, IDLE_TIMEOUT};
+use crate::limits::{CHANGES_MAX, IDLE_TIMEOUT, within_memory};
 use citius_client::{AsyncClient, Config, Endpoint, User, UserRole};
 use citius_shares::{Permit, SharedPool};
 use citius_wire::{Account, HandshakeLimiter, HandshakeSlot, SharedLimit};
@@ -82,7 +82,7 @@ impl Callers {
             known: Mutex::new(LruCache::sparse(CLIENTS_MAX)),
             strangers: HandshakeLimiter::new(strangers_max),
             connections: SharedPool::new(SharedLimit::Connections, known_max as u64),
-            turns: SharedPool::new(SharedLimit::S3Changes, CHANGES_MAX as u64),
+            turns: SharedPool::new(SharedLimit::S3Changes, within_memory(CHANGES_MAX) as u64),
         }
     }
 

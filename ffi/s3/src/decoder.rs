@@ -123,8 +123,8 @@ impl Decoder {
         builder.set_access(access);
         builder.set_host(Names(domains));
         builder.set_validation(Names(Vec::new()));
-        let [unparsed_budget, form_budget] =
-            [UNPARSED_BYTES_MAX, FORM_BYTES_MAX].map(|bytes| SharedPool::new(SharedLimit::S3BufferBytes, bytes as u64));
+        let [unparsed_budget, form_budget] = [UNPARSED_BYTES_MAX, FORM_BYTES_MAX]
+            .map(|bytes| SharedPool::new(SharedLimit::S3BufferBytes, citius_rpc::memory_budget(bytes) as u64));
         Self { service: builder.build(), unparsed_budget, form_budget }
     }
 

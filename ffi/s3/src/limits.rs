@@ -36,3 +36,8 @@ pub(crate) const SEND_TIMEOUT: Duration = Duration::from_secs(60);
 /// delete or multipart completion sends whitespace to keep the client waiting, and a recursive listing ends its page
 /// early.
 pub(crate) const ANSWER_TIMEOUT: Duration = Duration::from_millis(1500);
+
+/// Lowers the limit for things that each take a buffer, where the machine or the container has little memory.
+pub(crate) fn within_memory(count_max: usize) -> usize {
+    citius_rpc::memory_budget(count_max * PIECE_BYTES).div_ceil(PIECE_BYTES)
+}

@@ -102,9 +102,9 @@ pub(crate) struct BackupLocation {
 pub(crate) struct PlaygroundArgs {
     #[command(flatten)]
     pub(crate) mounts: MountArgs,
-    /// Memory of each worker.
-    #[arg(long, value_name = "SIZE", default_value = "512MiB", value_parser = parse_size)]
-    pub(crate) memory: u64,
+    /// Memory of each worker [default: 512MiB, or an eighth of the memory of this machine or container if that is less].
+    #[arg(long, value_name = "SIZE", value_parser = parse_size)]
+    pub(crate) memory: Option<u64>,
     /// Runner for lineage that the workers offer, such as local; see `citius worker --help`. Can be repeated.
     #[arg(long = "runner", value_name = "RUNNER")]
     pub(crate) runners: Vec<String>,

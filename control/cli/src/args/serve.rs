@@ -103,7 +103,8 @@ pub(crate) struct WorkerFlags {
     /// directory].
     #[arg(long, env = "CITIUS_JOURNAL", value_name = "DIR")]
     pub(crate) journal: Option<PathBuf>,
-    /// Memory for cached data, such as 512MiB or 8GiB [default: a quarter of this machine's memory].
+    /// Memory for cached data, such as 512MiB or 8GiB [default: a quarter of the memory of this machine or
+    /// container].
     #[arg(long, env = "CITIUS_MEMORY", value_name = "SIZE", value_parser = parse_size)]
     pub(crate) memory: Option<u64>,
     /// A cache tier below memory, with a folder and a size for each of its disks, such as

@@ -22,7 +22,7 @@ mod tls;
 pub(crate) mod warm_restart;
 mod web;
 
-pub(crate) use processes::{run_local, run_master, run_worker};
+pub(crate) use processes::{default_memory, run_local, run_master, run_worker};
 
 use crate::error::CliError;
 use crate::home::Home;

@@ -6,6 +6,7 @@ use crate::args::{GlobalArgs, PlaygroundArgs};
 use crate::error::CliError;
 use crate::home::Home;
 use crate::output::eprint_line;
+use citius_client::raw::memory_budget;
 use citius_client::raw::wire::shell_file;
 use citius_client::{Client, Config, Endpoint};
 use clap::ArgMatches;
@@ -17,6 +18,7 @@ use std::time::{Duration, Instant};
 
 const MASTERS: usize = 3;
 const WORKERS: usize = 2;
+const WORKER_BYTES_DEFAULT: usize = 512 << 20;
 const ANY_PORT: &str = "127.0.0.1:0";
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const START_TIMEOUT: Duration = Duration::from_secs(60);
@@ -56,7 +58,7 @@ pub(crate) fn run(global: &GlobalArgs, args: &PlaygroundArgs, matches: &ArgMatch
         masters.push(master);
     }
     let endpoint = addresses.join(",");
-    let memory = args.memory.to_string();
+    let memory = args.memory.unwrap_or_else(|| memory_budget(WORKER_BYTES_DEFAULT) as u64).to_string();
     for number in 1..=WORKERS {
         let flags =
             ["--master", &endpoint, "--data-listen", ANY_PORT, "--memory", &memory, "--shards=1", "--keep-memory=0"];

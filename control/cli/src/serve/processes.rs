@@ -15,6 +15,7 @@ use crate::signals::StopSignals;
 use crate::under_stores::UNDER_STORES;
 use citius_api::Setting;
 use citius_client::raw::wire::{shell_file, shell_operand, shell_word};
+use citius_client::raw::{installed_memory, usable_memory};
 use citius_client::{Client, Config, Endpoint, Token, WORKER_ADDRESS_DEFAULT};
 use citius_control::{Master, MasterConfig, RootSpec, Standby};
 use citius_engine::tier::mem::BackingChoice;
@@ -252,12 +253,12 @@ fn show_worker_defaults(settings: &mut [Setting], home: &Home, listen: &str, sha
     show_default(settings, "shards", &shards);
 }
 
-fn default_memory() -> u64 {
-    (installed_memory() / 4).max(MEMORY_BYTES_MIN)
+pub(crate) fn default_memory() -> u64 {
+    (usable_memory() / 4).max(MEMORY_BYTES_MIN)
 }
 
 fn default_metadata_cache() -> u64 {
-    installed_memory().min(crate::memory::cgroup_limit().unwrap_or(u64::MAX)) / 8
+    usable_memory() / 8
 }
 
 fn default_journal(home: &Home) -> PathBuf {
@@ -319,12 +320,6 @@ pub(super) fn resolve(flag: &str, text: &str) -> Result<SocketAddr, CliError> {
     text.to_socket_addrs().ok().and_then(|mut addresses| addresses.next()).ok_or_else(|| {
         CliError::usage(format!("invalid {flag} {text:?}: expected HOST:PORT of this machine, such as 127.0.0.1:7700"))
     })
-}
-
-/// Bytes of memory in this machine.
-fn installed_memory() -> u64 {
-    let system = rustix::system::sysinfo();
-    system.totalram.saturating_mul(u64::from(system.mem_unit))
 }
 
 /// The configuration of a worker that may join any cluster, and advertises the address that it listens on.

@@ -12,9 +12,11 @@
 mod driver;
 mod host;
 mod io_thread;
+mod memory;
 pub(crate) mod socket;
 
 pub use host::process_id;
+pub use memory::{installed_memory, memory_budget, usable_memory};
 
 use crate::runtime::{Address, Runtime, Socket};
 use core::pin::pin;

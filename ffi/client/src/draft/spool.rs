@@ -4,6 +4,7 @@
 use super::spool_file::{DraftFolder, Loaded, SpoolFile, descriptors_max};
 use super::spool_usage::{Holder, Usage};
 use crate::{Error, Status};
+use citius_rpc::{memory_budget, usable_memory};
 use citius_wire::LimitUse;
 use core::ops::Range;
 use core::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -17,7 +18,9 @@ use std::sync::Arc;
 /// A spool moves from memory to disk when a byte beyond this offset is written.
 const IN_MEMORY_BYTES_MAX: u64 = 1 << 20;
 /// The most memory that all spools of one `SpoolSpace` use together.
-const MEMORY_BYTES_MAX: u64 = 128 << 20;
+const MEMORY_BYTES_MAX: usize = 128 << 20;
+/// From `linux/magic.h`.
+const TMPFS_MAGIC: rustix::fs::FsWord = 0x0102_1994;
 
 /// A pool of local disk space and memory for spools, which buffer the unpublished writes of open files. Cloning is
 /// cheap.
@@ -61,12 +64,18 @@ pub(super) enum Need {
     Moved,
 }
 
+fn default_size(folder: &std::path::Path) -> u64 {
+    let Ok(space) = rustix::fs::statfs(folder) else { return 0 };
+    let half_of_free = space.f_bavail * space.f_frsize.unsigned_abs() / 2;
+    // The files of a tmpfs count against the container's limit, whatever size it reports.
+    if space.f_type == TMPFS_MAGIC { half_of_free.min(usable_memory() / 4) } else { half_of_free }
+}
+
 impl SpoolSpace {
     /// Creates a spool space that keeps unnamed temporary files in `folder`. `bytes_max` defaults to half of the free
-    /// disk space there.
+    /// disk space there, but on a tmpfs to at most a quarter of the memory of this machine or container.
     pub fn new(folder: PathBuf, bytes_max: Option<u64>) -> Self {
-        let half_of_free = || rustix::fs::statvfs(&folder).map_or(0, |space| space.f_bavail * space.f_frsize / 2);
-        let bytes_max = bytes_max.unwrap_or_else(half_of_free);
+        let bytes_max = bytes_max.unwrap_or_else(|| default_size(&folder));
         let space =
             Space { folder, bytes_max, bytes: Mutex::default(), files: Mutex::default(), memory_bytes: 0.into() };
         Self { shared: Arc::new(space), saved: None, holder: Holder::Administrator }
@@ -443,7 +452,8 @@ impl Spool {
         }
         let space = &self.space.shared;
         let growth = range.end.saturating_sub(self.memory.len() as u64);
-        if range.end <= IN_MEMORY_BYTES_MAX && take(&space.memory_bytes, growth, MEMORY_BYTES_MAX) {
+        if range.end <= IN_MEMORY_BYTES_MAX && take(&space.memory_bytes, growth, memory_budget(MEMORY_BYTES_MAX) as u64)
+        {
             let memory = Arc::make_mut(&mut self.memory);
             memory.resize(memory.len() + growth as usize, 0);
             memory[range.start as usize..range.end as usize].copy_from_slice(bytes);

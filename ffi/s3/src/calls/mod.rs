@@ -26,7 +26,7 @@ mod writes;
 
 use crate::callers::Caller;
 use crate::error::{Error, Result, refusal};
-use crate::limits::PIECES_MAX;
+use crate::limits::{PIECES_MAX, within_memory};
 use citius_client::{AsyncClient, CallKind, TrafficMeter};
 use citius_shares::Pacer;
 use citius_wire::Account;
@@ -62,7 +62,7 @@ impl Calls {
             privileged: client.clone(),
             client,
             meter: Arc::new(meter),
-            pieces: Arc::new(Semaphore::new(PIECES_MAX)),
+            pieces: Arc::new(Semaphore::new(within_memory(PIECES_MAX))),
             head_starts: Arc::default(),
             pacer: Arc::new(Pacer::new(threads)),
             account: Account::CLUSTER,

@@ -31,8 +31,10 @@ pub(super) struct Machine {
     pub(super) io_uring: Result<(), String>,
     pub(super) cores: u64,
     pub(super) clock_source: Option<String>,
+    /// That of the machine, or the limit of its container.
     pub(super) memory_bytes: u64,
-    pub(super) cgroup_bytes_max: Option<u64>,
+    /// The default of `--memory`.
+    pub(super) cache_bytes: u64,
     pub(super) swap_bytes: u64,
     /// The best kind of page that a new worker would get.
     pub(super) backing: Backing,
@@ -91,13 +93,6 @@ pub(super) fn slow_mount(dir: &Path) -> Finding {
     fact.problem(Note, "they wait for the cluster at each", fix)
 }
 
-impl Machine {
-    /// The default of `--memory`.
-    fn cache_bytes(&self) -> u64 {
-        self.memory_bytes / 4
-    }
-}
-
 fn build(machine: &Machine) -> Finding {
     let fact = Finding::new("build", concat!("citius ", env!("CARGO_PKG_VERSION")));
     let fix = "`cargo build --release -p citius`";
@@ -125,22 +120,13 @@ fn cores(machine: &Machine) -> Finding {
 }
 
 fn memory(machine: &Machine) -> Finding {
-    let installed = human_bytes(machine.memory_bytes);
-    let cache = human_bytes(machine.cache_bytes());
-    let fact = Finding::new("memory", format!("{installed}, of which a worker takes {cache} by default"));
-    match machine.cgroup_bytes_max {
-        Some(limit) if limit <= machine.cache_bytes() => fact.problem(
-            Warning,
-            &format!("this control group kills it at {}", human_bytes(limit)),
-            format!("start it with `--memory {mib}MiB`", mib = (limit / 2) >> 20),
-        ),
-        _ => fact,
-    }
+    let [usable, cache] = [machine.memory_bytes, machine.cache_bytes].map(human_bytes);
+    Finding::new("memory", format!("{usable}, of which a worker takes {cache} by default"))
 }
 
 fn hugepages(machine: &Machine) -> Finding {
     let fact = |text: &str| Finding::new("hugepages", text);
-    let pages = machine.hugepages_total + machine.cache_bytes() / PAGE_BYTES as u64;
+    let pages = machine.hugepages_total + machine.cache_bytes / PAGE_BYTES as u64;
     let fix = format!("`sudo sysctl vm.nr_hugepages={pages}`, then start the worker");
     match machine.backing {
         Backing::Hugetlb => fact(&format!("a pool of {}", human_bytes(machine.hugepages_total * PAGE_BYTES as u64))),
@@ -215,7 +201,7 @@ mod tests {
             cores: 2,
             clock_source: Some("tsc".to_owned()),
             memory_bytes: 16 << 30,
-            cgroup_bytes_max: Some((4 << 30) + 1),
+            cache_bytes: 4 << 30,
             swap_bytes: 0,
             backing: Backing::Collapsed,
             hugepages_total: 0,
@@ -240,7 +226,6 @@ mod tests {
             (Machine { io_uring: Err("seccomp".to_owned()), ..sound() }, "seccomp"),
             (Machine { cores: 1, ..sound() }, "two cores"),
             (Machine { clock_source: Some("hpet".to_owned()), ..sound() }, "clocksource"),
-            (Machine { cgroup_bytes_max: Some(4 << 30), ..sound() }, "--memory 2048MiB"),
             (Machine { backing: Backing::Small, ..sound() }, "nr_hugepages=2048"),
             (Machine { swap_bytes: 1, ..sound() }, "nr_hugepages=2048"),
             (Machine { hugepages_total: 100, ..sound() }, "nr_hugepages=2148"),
