@@ -281,15 +281,18 @@ fn command_says_that_it_waits_for_a_mount_that_is_not_open() {
 }
 
 #[test]
-fn pinned_and_read_only_files_outlast_the_bucket_but_nothing_is_reported_missing() {
+fn files_outlast_the_bucket_only_on_request_and_nothing_is_reported_missing() {
     use crate::identity::{assert_degraded, wait_for_warning};
     let prefix = Prefix::new("away/stale");
     prefix.put_all(["models/a/weights", "plain/f"].map(|name| (name.to_owned(), b"old".to_vec())));
     let mut proxy = Proxy::start(prefix.endpoint());
     let local = Process::local(&[]);
-    for (path, flag) in [("/data", None), ("/lake", Some("--read-only")), ("/any", Some("--option=stale_if_error=1h"))]
-    {
-        let flags = Vec::from_iter(flag.into_iter().chain(["--sync-interval=1s"]));
+    for (path, flags) in [
+        ("/data", ["--sync-interval=1s", "--read-only"]),
+        ("/lake", ["--sync-interval=1s", "--option=stale_if_error=1h"]),
+        ("/never", ["--sync-interval=never", "--read-only"]),
+        ("/immutable", ["--sync-interval=1s", "--option=immutable=weights"]),
+    ] {
         prefix.mount_through(&format!("http://{}", proxy.address()), &local, path, &flags);
     }
     local.run(&["pin", "/data/models/a"]);
@@ -300,14 +303,13 @@ fn pinned_and_read_only_files_outlast_the_bucket_but_nothing_is_reported_missing
     };
     let list = |path: &str| client.list(path).unwrap().map(|entry| entry.unwrap().path).collect::<Vec<_>>();
     let check_cached = || {
-        assert_eq!([list("/data/models/a"), list("/lake/plain")], [["weights"], ["f"]]);
-        assert!(client.stat("/data/models").is_ok());
-        for path in ["/data/models/a/weights", "/lake/plain/f", "/any/plain/f"] {
+        assert_eq!([list("/never/models/a"), list("/lake/plain")], [["weights"], ["f"]]);
+        for path in ["/immutable/models/a/weights", "/lake/plain/f", "/never/plain/f"] {
             assert_eq!(read(path).unwrap(), b"old");
         }
     };
     check_cached();
-    read("/data/plain/f").unwrap();
+    read("/data/models/a/weights").unwrap();
     proxy.close();
     prefix.put("plain/new", b"new".to_vec());
     std::thread::sleep(Duration::from_millis(1100));
@@ -317,7 +319,8 @@ fn pinned_and_read_only_files_outlast_the_bucket_but_nothing_is_reported_missing
     // A name that the listing lacks gets an error that no client retries.
     let error = read("/lake/plain/new").unwrap_err();
     assert!(error.status() == Status::UnderStore && error.to_string().contains("is away"), "{error}");
-    let error = read("/data/plain/f").unwrap_err();
+    // Neither a pin nor a read-only mount asks for stale answers.
+    let error = read("/data/models/a/weights").unwrap_err();
     assert!(matches!(error.status(), Status::TimedOut | Status::Unavailable), "{error}");
     proxy.open();
     poll("the listing is current", || Some(list("/lake/plain")).filter(|names| names.len() == 2).ok_or(String::new()));

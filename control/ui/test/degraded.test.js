@@ -63,7 +63,7 @@ async function addWorker(name, ...flags) {
 }
 
 test("a store that is away", {}, async (user, page) => {
-  const store = await mountStore("/away", "--sync-interval=1s");
+  const store = await mountStore("/away", "--sync-interval=1s", "--option=stale_if_error=1h");
   await server.run("cat", "/away/file");
   store.answer = (response) => response.destroy();
   await warnsAfter(page, "/away is away, so cached files", () => server.run("cat", "/away/file"));

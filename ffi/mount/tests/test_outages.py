@@ -95,7 +95,7 @@ class Lake:
             servers.delayed(direct, 0, hangs=self.cut_bucket, requests=self.requests)
         )
         cluster.mount("/lake", replace(bucket, name=f"{bucket.name}/outages"), sync_interval="1s")
-        cluster.run("mount", "set", "/lake", "--read-only")
+        cluster.run("mount", "set", "/lake", "--read-only", "--option=stale_if_error=1h")
         cluster.run("pin", "/lake/pinned")
         self.token = (cluster.home / "token").read_text().strip()
 

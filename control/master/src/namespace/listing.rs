@@ -214,7 +214,7 @@ impl Reader {
             resolver.cache.is_listed_for_readers((mounted.id, relative_to_mount(mounted, path)), age_max, now_ms)
         };
         let stale_age_max =
-            (may_be_cached && !was_listed(age_max)).then(|| resolver.stale_age_max(mounted, path)).flatten();
+            (may_be_cached && !was_listed(age_max)).then(|| super::stale::stale_age_max(mounted)).flatten();
         let mut listing_now = listing(age_max);
         if let Some(stale_age_max) = stale_age_max.filter(|age_max| was_listed(*age_max)) {
             let request =

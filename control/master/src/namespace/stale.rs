@@ -1,10 +1,10 @@
 //! Serves readers from expired metadata while its under-store is away, as with HTTP's `stale-if-error` (RFC 5861).
+//! A mount must ask for that, with its option `stale_if_error`.
 //!
 //! Only what existed is served: a name that was missing fails with the outage's error, since it may exist by now.
 //! Clients must therefore not keep an expired listing, so no lease outlasts a stale answer. Changes never come here.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use citius_wire::{Cause, Failure, NamespacePath, Status};
 
@@ -14,14 +14,18 @@ use crate::metadata_cache::{Found, SyncInterval};
 use crate::store_wait::StoreWait;
 use crate::stores::table::Mounted;
 
-/// The option `stale_if_error` for pinned paths and read-only mounts, unless their mount sets it.
-const STALE_IF_ERROR_DEFAULT: Duration = Duration::from_secs(24 * 3600);
-
 /// The error for a name that was missing before the outage. It is final, because programs look for optional files all
 /// the time: Spark asks for `_spark_metadata` before each query, and would wait for its time limit.
 pub(super) fn unknown_while_away(path: &NamespacePath) -> Failure {
     let message = format!("the under-store is away, so it is unknown whether {path} exists by now; try again later");
     Failure::new(Status::UnderStore, message).caused_by(Cause::Store)
+}
+
+/// How old the metadata of a mount may be while its store is away. `None` if that is no older than at other times.
+pub(super) fn stale_age_max(mounted: &Mounted) -> Option<SyncInterval> {
+    let SyncInterval::Millis(interval_ms) = mounted.interval else { return None };
+    let stale = mounted.stale_if_error.filter(|stale| !stale.is_zero() && mounted.is_remote())?;
+    Some(SyncInterval::Millis(interval_ms.saturating_add(stale.as_millis().try_into().unwrap_or(u64::MAX))))
 }
 
 impl Resolver {
@@ -33,19 +37,9 @@ impl Resolver {
         entry: Option<&'a (Found, u64)>,
         now_ms: u64,
     ) -> Option<(&'a Found, u64)> {
-        let age_max = self.stale_age_max(mounted, path)?;
+        let age_max = stale_age_max(mounted)?;
         let known = self.cache.last_known(mounted.id, relative_to_mount(mounted, path), entry)?;
         age_max.is_fresh(known.1, now_ms).then_some(known)
-    }
-
-    /// How old the metadata of a path may be while its store is away. `None` if that is no older than at other times.
-    pub(super) fn stale_age_max(&self, mounted: &Mounted, path: &NamespacePath) -> Option<SyncInterval> {
-        let SyncInterval::Millis(interval_ms) = mounted.interval else { return None };
-        let leads_to_pin =
-            || self.leader.state(|state| state.touches_pin(mounted.id, relative_to_mount(mounted, path)));
-        let default = || (mounted.read_only || leads_to_pin()).then_some(STALE_IF_ERROR_DEFAULT);
-        let stale = mounted.stale_if_error.or_else(default).filter(|stale| !stale.is_zero() && mounted.is_remote())?;
-        Some(SyncInterval::Millis(interval_ms.saturating_add(stale.as_millis().try_into().unwrap_or(u64::MAX))))
     }
 
     /// Returns the answer to a request to the store of a mount, or `None` if that is away.

@@ -39,12 +39,6 @@ impl State {
         self.rules().any(|(own, top, rule)| own == mount && rule.is_pinned && is_at_or_below(store_path, top))
     }
 
-    /// Whether a path in the under-store of a mount is pinned, or is a directory above a pin.
-    pub fn touches_pin(&self, mount: MountId, store_path: &str) -> bool {
-        let touches = |top| is_at_or_below(store_path, top) || is_at_or_below(top, store_path);
-        self.rules().any(|(own, top, rule)| own == mount && rule.is_pinned && touches(top))
-    }
-
     pub(crate) fn set_pinned(&mut self, path: &str, is_pinned: bool) -> Result<Reply, Failure> {
         let path = NamespacePath::parse(path)?;
         let (mount, rule) = self.rule_at(&path)?;
