@@ -1,10 +1,13 @@
 //! Workers that stop, die, drain or are removed while they hold files that are in no under-store.
 
 use crate::async_through::{BLOCK_BYTES, LENGTH, Store, assert_reads, journal, options, write, write_as};
+use crate::bucket::Prefix;
 use crate::cluster::{worker, worker_with};
 use crate::full_disk::get;
 use crate::support::{Process, citius, noise, poll, put};
-use citius_client::{Config, Local, Persistence, WriteType};
+use citius_client::raw::wire::NameChange;
+use citius_client::{Client, Config, Local, Persistence, WriteType};
+use citius_testbed::servers::CountingProxy;
 use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 use std::process::Command;
@@ -200,8 +203,34 @@ fn stop_names_the_files_that_it_cannot_save() {
         let mut local = Process::local(&[&store.mount(), flag]);
         write_as(WriteType::MustCache, &local.client(), "/data/f", b"content").unwrap();
         set_journal_broken(&journal_dir(&local), true);
-        assert_eq!(local.terminate(), Some(0));
+        assert_eq!(local.terminate(), Some(6), "{flag}");
         assert!(local.log().contains(expected), "{flag}");
+    }
+}
+
+#[test]
+fn a_worker_without_a_master_names_the_files_that_end_with_it() {
+    let store = Store::refusing();
+    let mut master = store.master();
+    let mut worker = worker_with(&master, None, &["--stop-timeout=0"]);
+    write_as(WriteType::MustCache, &master.client(), "/data/f", b"content").unwrap();
+    master.kill();
+    assert_eq!(worker.terminate(), Some(6));
+    assert!(worker.log().contains(r#"["f in mount"#));
+}
+
+#[test]
+fn a_stop_fails_until_the_store_has_every_file() {
+    for command in [&["local", "--listen=127.0.0.1:0", "--shards=1"][..], &["playground"]] {
+        let store = Store::refusing();
+        let mut cluster = Process::start(&[command, &["--memory=256MiB", &store.mount()]].concat());
+        write(&cluster.client(), "/data/f", b"content");
+        assert_eq!(cluster.terminate(), Some(5), "{}", cluster.log());
+        store.accept();
+        cluster.restart();
+        cluster.run(&["persist", "/data"]);
+        assert_eq!(cluster.terminate(), Some(0), "{}", cluster.log());
+        store.assert_holds(&[("f", b"content")]);
     }
 }
 
@@ -225,4 +254,22 @@ fn files_of_a_removed_worker_are_lost_instead_of_pending() {
     master.fails(6, &["cat", "/data/f"]);
     master.fails(6, &["persist", "/data"]);
     assert!(!master.text(&["workers", "ls"]).contains(&id(&gone)));
+}
+
+#[test]
+fn a_stop_fails_if_the_bucket_lacks_a_mkdir_or_a_mode() {
+    let bucket = Prefix::new("drain/unstored");
+    bucket.put("f", b"content".to_vec());
+    let upstream = bucket.endpoint().strip_prefix("http://").unwrap();
+    let proxy = CountingProxy::start_with_policy(upstream, |request| !request.method.is_safe()).unwrap();
+    let mkdir = |client: &Client| {
+        client.batch(vec![NameChange::Mkdir("/data/d".into(), None).with(WriteType::AsyncThrough)]).remove(0).map(drop)
+    };
+    let chmod = |client: &Client| client.set_attributes("/data/f", crate::users::mode(0o755)).map(drop);
+    for change in [mkdir, chmod] {
+        let mut local = Process::local(&["--stop-timeout=1s"]);
+        bucket.mount_through(&proxy.endpoint(), &local, "/data", &[]);
+        change(&local.client()).unwrap();
+        assert_eq!(local.terminate(), Some(5), "{}", local.log());
+    }
 }

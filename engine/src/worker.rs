@@ -320,9 +320,9 @@ impl Worker {
 
     /// Has the files that only this worker holds copied or persisted, until `limit` ends; not at all without one. Then
     /// waits, however long, until no acknowledged `async-through` block depends on its memory. Logs the files that it
-    /// could not save.
-    pub async fn drain(&self, limit: Option<BoxFuture<'_, ()>>) {
-        self.worker_state.drain(limit).await;
+    /// could not save, and returns the number of those that are lost.
+    pub async fn drain(&self, limit: Option<BoxFuture<'_, ()>>) -> u64 {
+        self.worker_state.drain(limit).await
     }
 
     /// Tells the master that the worker leaves, finishes running operations, and stops. Returns what stays for the next

@@ -351,8 +351,10 @@ impl Master {
     }
 
     /// Stops accepting, closes all connections, and closes the log with everything that it has acknowledged. When this
-    /// returns, another process can start in the same home.
-    pub async fn shutdown(mut self) {
+    /// returns, another process can start in the same home. Returns the number of changes that their stores still lack:
+    /// files, mkdirs, deletes, and directories with changed attributes.
+    pub async fn shutdown(mut self) -> u64 {
+        let mut unstored = 0;
         if let Some(service) = self.member.service() {
             // Try to write changed attributes to their buckets. Any that are not written stay in the Raft log, but a
             // cluster that later mounts the bucket with another home directory would not see them.
@@ -363,16 +365,19 @@ impl Master {
                 )
                 .await,
             );
+            unstored = service.flusher.unstored_indexes();
         }
+        unstored += self.backlog_files() + self.deferred_changes();
         self.close().await;
         if !self.config.ephemeral {
-            return;
+            return unstored;
         }
         for folder in ["raft", "root"].map(|name| self.config.home.join(name)) {
             if let Err(error) = fs::remove_dir_all(&folder) {
                 tracing::warn!(folder = %folder.display(), %error, "cannot delete an ephemeral folder");
             }
         }
+        unstored
     }
 
     /// Stops the tasks and the servers, and closes the log. It can be repeated.

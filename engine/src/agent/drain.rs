@@ -32,8 +32,8 @@ const NOTICE_INTERVAL: Duration = Duration::from_secs(10);
 impl SharedWorkerState {
     /// Waits until the files that only this worker has are saved elsewhere. The wait ends early if saving them is
     /// stuck, or if the future `limit` completes. If `limit` is `None`, skips this wait. Then syncs the journal, leaves
-    /// the cluster, and logs the unsaved files.
-    pub(crate) async fn drain(&self, limit: Option<impl Future<Output = ()>>) {
+    /// the cluster, and logs the unsaved files. Returns the number of `must-cache` files that are lost.
+    pub(crate) async fn drain(&self, limit: Option<impl Future<Output = ()>>) -> u64 {
         let mut last = None;
         if let Some(limit) = limit {
             tokio::select! {
@@ -46,7 +46,7 @@ impl SharedWorkerState {
         let Some(last) = last else { return self.name_memory_only_files().await };
         // Ask again, because files may have been closed or saved since the last status. The worker has left, so no more
         // files can come to depend on it.
-        name_unsaved(&self.drain_status(Duration::ZERO).await.unwrap_or(last).holdings);
+        name_unsaved(&self.drain_status(Duration::ZERO).await.unwrap_or(last).holdings)
     }
 
     /// Waits until no file depends on this worker, or until waiting longer cannot help. `last` receives the latest
@@ -118,7 +118,7 @@ impl SharedWorkerState {
         self.shards.memory_only_files().await.into_iter().collect()
     }
 
-    async fn name_memory_only_files(&self) {
+    async fn name_memory_only_files(&self) -> u64 {
         let files = Vec::from_iter(self.memory_only_files().await);
         if !files.is_empty() {
             tracing::error!(
@@ -127,6 +127,7 @@ impl SharedWorkerState {
                 list(&files[..files.len().min(HOLDINGS_PATHS_MAX)], files.len() as u64)
             );
         }
+        files.len() as u64
     }
 }
 
@@ -157,7 +158,7 @@ fn is_due(notice: &mut Instant) -> bool {
     is_due
 }
 
-fn name_unsaved(Holdings { files, memory_only_files, paths, failure, .. }: &Holdings) {
+fn name_unsaved(Holdings { files, memory_only_files, paths, failure, .. }: &Holdings) -> u64 {
     let (lost, journaled) = paths.split_at(paths.len().min(*memory_only_files as usize));
     let reason = failure.as_ref().map_or("there was no more time (--stop-timeout)", |failure| &failure.message);
     if *memory_only_files > 0 {
@@ -170,6 +171,7 @@ fn name_unsaved(Holdings { files, memory_only_files, paths, failure, .. }: &Hold
             list(journaled, files - memory_only_files)
         );
     }
+    *memory_only_files
 }
 
 /// Formats a sample of paths together with the total number of files.

@@ -127,15 +127,13 @@ pub(super) async fn start_local(
 }
 
 /// Waits for `end`, and meanwhile supervises the FUSE mount, if there is one. An unmount does not end the wait, so the
-/// cluster keeps running without the mount.
-pub(super) async fn keep_until<T>(mount: &mut Option<Supervisor>, end: impl Future<Output = T>) -> T {
+/// cluster keeps running without the mount. `mount` then becomes the result with which it has ended.
+pub(super) async fn keep_until<T>(mount: &mut io::Result<Option<Supervisor>>, end: impl Future<Output = T>) -> T {
     let keep = async {
-        if let Some(supervisor) = mount
-            && let Err(error) = supervisor.run().await
-        {
-            tracing::error!(%error, "the mount has ended");
+        if let Ok(Some(supervisor)) = mount {
+            let ended = supervisor.run().await.inspect_err(|error| tracing::error!(%error, "the mount has ended"));
+            *mount = ended.map(|()| None);
         }
-        *mount = None;
         std::future::pending().await
     };
     tokio::select! {
@@ -144,7 +142,13 @@ pub(super) async fn keep_until<T>(mount: &mut Option<Supervisor>, end: impl Futu
     }
 }
 
-pub(super) async fn unmount(supervisor: Supervisor, stop: &mut StopSignals) -> Result<(), CliError> {
+/// Ends what [`keep_until`] has left of a mount. Fails if changes may not have reached the cluster.
+pub(super) async fn end_local(mount: io::Result<Option<Supervisor>>, stop: &mut StopSignals) -> Result<(), CliError> {
+    let Some(supervisor) = mount? else { return Ok(()) };
+    unmount(supervisor, stop).await
+}
+
+async fn unmount(supervisor: Supervisor, stop: &mut StopSignals) -> Result<(), CliError> {
     let impatience = async {
         tokio::time::sleep(QUIET_STOP_TIMEOUT).await;
         eprint_line!(

@@ -2,8 +2,8 @@
 //! them down.
 //!
 //! Each locks its home, starts its services on a tokio runtime that does not use the shards' cores, and prints their
-//! addresses and the next commands to standard error. SIGINT, SIGTERM or SIGHUP ends it: a worker is drained, requests
-//! in progress are finished, and the exit code is 0.
+//! addresses and the next commands to standard error. SIGINT, SIGTERM or SIGHUP ends it: a worker is drained, and
+//! requests in progress are finished. A stop fails if it loses files, and that of `local` also if a store lacks a change.
 
 mod cores;
 pub(crate) mod csi;

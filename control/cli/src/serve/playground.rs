@@ -24,6 +24,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// Long enough to watch the cluster without the process.
 const RESTART_INTERVAL: Duration = Duration::from_secs(10);
+/// How long the stop waits for a store that makes no progress.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(10);
 /// Set for the children.
 const CHILD_VARIABLE: &str = "CITIUS_PLAYGROUND";
 
@@ -97,9 +99,15 @@ pub(crate) fn run(global: &GlobalArgs, args: &PlaygroundArgs, matches: &ArgMatch
     runtime.block_on(async {
         tokio::select! {
             failed = supervise => failed,
-            () = stop.next() => Ok(()),
+            () = stop.next() => Ok::<_, CliError>(()),
         }
-    })
+    })?;
+    workers.iter_mut().try_for_each(Process::stop)?;
+    // The masters send mkdirs, deletes and attributes, and know of the files that the workers have left.
+    let config = Config { timeout: FLUSH_TIMEOUT, ..Config::default() };
+    let persisted = Client::connect(Endpoint::new(endpoint, token), config).and_then(|client| client.persist("/"));
+    persisted
+        .map_err(|error| CliError::unavailable(format!("stopped with changes that are not in their store: {error}")))
 }
 
 /// A child. Dropping it stops it.
@@ -143,12 +151,27 @@ impl Process {
             }
             std::thread::sleep(POLL_INTERVAL);
         }
-        let log = std::fs::read_to_string(self.home.with_extension("log"))?;
-        Err(CliError::failure(format!(
-            "{} did not start: {}",
-            self.name,
-            log.lines().last().unwrap_or("its log is empty")
-        )))
+        Err(self.failure("did not start"))
+    }
+
+    fn failure(&self, what: &str) -> CliError {
+        let log = std::fs::read_to_string(self.home.with_extension("log")).unwrap_or_default();
+        CliError::failure(format!("{} {what}: {}", self.name, log.lines().last().unwrap_or("its log is empty")))
+    }
+
+    /// Stops it, unless it has ended before.
+    fn stop(&mut self) -> Result<(), CliError> {
+        if self.child.try_wait()?.is_none() {
+            // The user may have suspended it.
+            for signal in [Signal::TERM, Signal::CONT] {
+                let _ = kill_process(Pid::from_child(&self.child), signal);
+            }
+            // A signal ends it only while it is still starting.
+            if self.child.wait()?.code().is_some_and(|code| code != 0) {
+                return Err(self.failure("has failed"));
+            }
+        }
+        Ok(())
     }
 
     fn restart_if_due(&mut self) -> Result<(), CliError> {
@@ -169,12 +192,6 @@ impl Process {
 
 impl Drop for Process {
     fn drop(&mut self) {
-        if let Ok(None) = self.child.try_wait() {
-            // The user may have suspended it.
-            for signal in [Signal::TERM, Signal::CONT] {
-                let _ = kill_process(Pid::from_child(&self.child), signal);
-            }
-            let _ = self.child.wait();
-        }
+        drop(self.stop());
     }
 }

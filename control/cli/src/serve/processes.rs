@@ -16,7 +16,7 @@ use crate::under_stores::UNDER_STORES;
 use citius_api::Setting;
 use citius_client::raw::wire::{shell_file, shell_operand, shell_word};
 use citius_client::raw::{installed_memory, usable_memory};
-use citius_client::{Client, Config, Endpoint, Token, WORKER_ADDRESS_DEFAULT};
+use citius_client::{Client, Config, Endpoint, Status, Token, WORKER_ADDRESS_DEFAULT};
 use citius_control::{Master, MasterConfig, RootSpec, Standby};
 use citius_engine::tier::mem::BackingChoice;
 use citius_engine::{Worker, WorkerConfig};
@@ -68,10 +68,10 @@ pub(crate) fn run_local(
         let executor = executor::start(&home, &worker, &args.worker, &endpoint, &secrets)?;
         let s3 = s3::start(s3, endpoint.clone()).await?;
         let _socket = sign_in::start(args.worker.sign_in_socket.as_deref(), endpoint.clone()).await?;
-        let mut mount = match &args.fuse {
+        let mut mount = Ok(match &args.fuse {
             Some(dir) => Some(fuse::start_local(global, home.dir(), &endpoint.master, dir).await?),
             None => None,
-        };
+        });
         let mut stop = announce_ready(&home, &endpoint.master)?;
         if !global.quiet {
             let mount_lines = mounts::banner_lines(Some(&client), &mounts, &home);
@@ -80,24 +80,24 @@ pub(crate) fn run_local(
             web::print_link(&client, &token, &mounts, true);
         }
         let is_released = master.run_until(fuse::keep_until(&mut mount, wait_for_stop(&worker, &mut stop))).await;
-        if let Some(supervisor) = mount
-            && let Err(error) = fuse::unmount(supervisor, &mut stop).await
-        {
-            error.report(global.json);
-        }
+        let unmounted = fuse::end_local(mount, &mut stop).await;
         s3::stop(s3, stop_limit(&args.worker, &mut stop)).await;
         drop(executor);
-        if args.ephemeral && !drain_backlog(&master, &mut stop).await {
+        let stopped = if args.ephemeral && !drain_backlog(&master, &mut stop).await {
             shut_down(worker.stop()).await;
+            Ok(())
         } else {
             wait_for_deferred(&master, args.worker.stop_timeout, &mut stop).await;
-            stop_worker(global, &args.worker, worker, &mut stop).await;
-        }
+            stop_worker(global, &args.worker, worker, is_released, &mut stop).await
+        };
         if is_released {
             master.run_until(stop.next()).await;
         }
-        shut_down(master.shutdown()).await;
-        Ok(())
+        let unstored = shut_down(master.shutdown()).await;
+        match stopped.and(check_all_stored(unstored, args.ephemeral)) {
+            Ok(()) => unmounted,
+            Err(error) => Err(error.with_previous(Vec::from_iter(unmounted.err()))),
+        }
     })
 }
 
@@ -188,11 +188,24 @@ pub(crate) fn run_worker(global: &GlobalArgs, args: &WorkerArgs, mut settings: V
             lines.extend(s3.iter().map(describe_s3).chain(describe_tiers(&worker)));
             print_together(&lines);
         }
-        wait_for_stop(&worker, &mut stop).await;
+        let is_released = wait_for_stop(&worker, &mut stop).await;
         s3::stop(s3, stop_limit(&args.worker, &mut stop)).await;
         drop(executor);
-        stop_worker(global, &args.worker, worker, &mut stop).await;
-        Ok(())
+        stop_worker(global, &args.worker, worker, is_released, &mut stop).await
+    })
+}
+
+/// `unstored` is the number of changes that stores lack; `None` if the master did not stop in time to tell.
+fn check_all_stored(unstored: Option<u64>, is_ephemeral: bool) -> Result<(), CliError> {
+    let what = match unstored {
+        Some(0) => return Ok(()),
+        Some(count) => format!("under-stores lack {}", counted(count, "change")),
+        None => "under-stores may lack changes".to_owned(),
+    };
+    Err(if is_ephemeral {
+        CliError::from_status(Status::DataLost, format!("{what}, and an ephemeral cluster keeps nothing"))
+    } else {
+        CliError::unavailable(format!("{what}: keep this home and start Citius in it again, which sends the rest"))
     })
 }
 
@@ -212,11 +225,23 @@ async fn stop_limit(flags: &WorkerFlags, stop: &mut StopSignals) {
     let _ = tokio::time::timeout(flags.stop_timeout, stop.next_interrupt()).await;
 }
 
-/// Saves the data that only the worker holds, and stops it.
-async fn stop_worker(global: &GlobalArgs, flags: &WorkerFlags, worker: Worker, stop: &mut StopSignals) {
+/// Saves the data that only the worker holds, and stops it. Fails if that loses files. Those in its journal are not
+/// lost, and a released worker holds only what others have too.
+async fn stop_worker(
+    global: &GlobalArgs,
+    flags: &WorkerFlags,
+    worker: Worker,
+    is_released: bool,
+    stop: &mut StopSignals,
+) -> Result<(), CliError> {
     let limit = stop_limit(flags, stop);
-    worker.drain(if flags.stop_timeout.is_zero() { None } else { Some(Box::pin(limit)) }).await;
+    let lost = worker.drain(if flags.stop_timeout.is_zero() { None } else { Some(Box::pin(limit)) }).await;
     shut_down(async { warm_restart::print_kept(global, flags, worker.stop().await) }).await;
+    if lost > 0 && !is_released {
+        let message = format!("the stop has lost {}", counted(lost, "must-cache file"));
+        return Err(CliError::from_status(Status::DataLost, message));
+    }
+    Ok(())
 }
 
 /// Waits until something listens at the master's address, because services of one machine or cluster start in any
@@ -447,16 +472,13 @@ async fn wait_for_deferred(master: &Master, limit: Duration, stop: &mut StopSign
     tokio::select! {
         biased;
         () = caught_up => {}
-        _ = tokio::time::timeout(limit, stop.next_interrupt()) => {
-            eprint_line!("buckets get {} at the next start", counted(master.deferred_changes(), "change"));
-        }
+        _ = tokio::time::timeout(limit, stop.next_interrupt()) => {}
     }
 }
 
-async fn shut_down(shutdown: impl Future) {
-    if tokio::time::timeout(SHUTDOWN_TIMEOUT, shutdown).await.is_err() {
-        tracing::warn!("shutdown did not finish within {SHUTDOWN_TIMEOUT:?} and was aborted");
-    }
+async fn shut_down<T>(shutdown: impl Future<Output = T>) -> Option<T> {
+    let ended = tokio::time::timeout(SHUTDOWN_TIMEOUT, shutdown).await;
+    ended.inspect_err(|_| tracing::warn!("shutdown did not finish within {SHUTDOWN_TIMEOUT:?} and was aborted")).ok()
 }
 
 fn describe_worker(worker: &Worker) -> String {

@@ -149,6 +149,16 @@ impl Flusher {
         Box::pin(futures::future::join_all(stored)).await.into_iter().collect()
     }
 
+    /// The number of directories whose changed attributes have yet to reach their buckets. Automatic times do not count.
+    pub(crate) fn unstored_indexes(&self) -> u64 {
+        let mounts = self.leader.stores.all();
+        self.leader.state(|state| {
+            let storing = mounts.iter().filter(|mounted| mounted.stores_attributes());
+            let directories = storing.flat_map(|mounted| state.unstored_directories(mounted.id));
+            directories.filter(|(_, unstored)| unstored.last_urgent > 0).count() as u64
+        })
+    }
+
     /// Returns a warning for each mount with an index that cannot be read or written.
     pub(crate) fn index_warnings(&self, viewer: Viewer<'_>) -> Vec<String> {
         let WaitingIndexes(by_mount) = &*self.waiting_indexes.lock();
