@@ -393,6 +393,33 @@ fn commands_need_a_runner_and_get_neither_a_shell_nor_secrets() {
 }
 
 #[test]
+fn names_never_become_code() {
+    let mut cluster = Cluster::start(1);
+    let name = "it's $(touch $FOLDER); b";
+    put(cluster.local("data").join(name), b"odd\n");
+    let refusal = cluster.client.lineage_create(&cluster.step(name, "1")).unwrap_err();
+    assert!(refusal.to_string().contains(r#""$CITIUS_INPUT""#), "{refusal}");
+    cluster.create(&cluster.script(name, "1", &format!(r#"$CITIUS cat "$CITIUS_INPUT" | {STORE}"#)));
+
+    // The script has `{output}` without quotes.
+    let renamed = format!("{name} 2");
+    cluster.master.run(&["mv", "/data/1", &format!("/data/{renamed}")]);
+    cluster.lose_memory();
+    assert_eq!(cluster.cat(&renamed), "odd\n");
+}
+
+#[test]
+fn yarn_gets_no_path_that_it_would_expand() {
+    let mut cluster = Cluster::start(0);
+    put(cluster.local("bin/yarn"), b"#!/bin/sh\n");
+    std::fs::set_permissions(cluster.local("bin/yarn"), PermissionsExt::from_mode(0o755)).unwrap();
+    cluster.add_worker("spark-yarn");
+    let said =
+        cluster.master.fails(1, &["lineage", "create", "--runner", "spark-yarn", "-o", "/data/$(a)", "--", "job.jar"]);
+    assert!(said.contains("as code"), "{said}");
+}
+
+#[test]
 fn command_line_and_api_manage_the_same_records() {
     let cluster = Cluster::start(1);
     let master = &cluster.master;

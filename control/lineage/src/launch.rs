@@ -1,5 +1,6 @@
 //! A command that is ready to start: its real paths, its time limit, its log and its temporary folder.
 
+use crate::placeholders::Placeholders;
 use crate::{Host, failed};
 use citius_client::{Error, Status};
 use citius_jobs::Attempt;
@@ -29,14 +30,12 @@ impl<'a> Launch<'a> {
         spec: &LineageSpec,
         outputs: &[String],
     ) -> Result<Self, Error> {
-        let paths: Vec<(String, &String)> = spec.placeholders().zip(spec.inputs.iter().chain(outputs)).collect();
-        let given = spec.environment.iter().map(|(name, value)| (name.clone(), fill(value, &paths)));
-        let added = paths.iter().map(|(name, path)| (format!("CITIUS_{}", name.to_uppercase()), (*path).clone()));
+        let paths = Placeholders(spec.placeholders().zip(spec.inputs.iter().chain(outputs)).collect());
         let folder = std::fs::create_dir_all(&host.folder).and_then(|()| tempfile::tempdir_in(&host.folder));
         Ok(Self {
             host,
-            command: spec.command.iter().map(|argument| fill(argument, &paths)).collect(),
-            environment: given.chain(added).collect(),
+            command: paths.fill_command(&spec.command)?,
+            environment: paths.fill_environment(&spec.environment)?,
             time_limit: Duration::from_millis(spec.time_limit_ms),
             time_used: Duration::ZERO,
             folder: folder.map_err(|cause| failed(format!("cannot write in {}: {cause}", host.folder.display())))?,
@@ -89,19 +88,6 @@ pub(crate) fn check_attempt(attempt: &Attempt) -> Result<(), Error> {
         true if attempt.is_cancelled() => Err(failed("its job was cancelled")),
         true => Err(Error::new(Status::Unavailable, "its worker has stopped")),
     }
-}
-
-/// Replaces each `{NAME}` by its path. Other braces stay, also those in the paths.
-fn fill(template: &str, paths: &[(String, &String)]) -> String {
-    let mut parts = template.split('{');
-    let mut text = parts.next().unwrap_or_default().to_owned();
-    for part in parts {
-        let filled = paths
-            .iter()
-            .find_map(|(name, path)| Some([path.as_str(), part.strip_prefix(name.as_str())?.strip_prefix('}')?]));
-        text.extend(filled.unwrap_or(["{", part]));
-    }
-    text
 }
 
 /// The words of a command line.

@@ -6,6 +6,7 @@
 //! | `room` | frees memory for a rerun |
 //! | `runner` | the runners that an administrator can offer |
 //! | `launch` | a command with its real paths, its time limit and its log |
+//! | `placeholders` | puts the paths into a command, so that no name becomes code |
 //! | `process`, `supervisor` | local processes, which never outlive their worker |
 //! | `sandbox` | what the command of a user can see |
 //! | `external`, `yarn`, `kubernetes` | commands in other systems, which do, and are found again by an id |
@@ -13,6 +14,7 @@
 mod external;
 mod kubernetes;
 mod launch;
+mod placeholders;
 mod process;
 mod room;
 mod run;

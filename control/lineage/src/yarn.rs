@@ -1,8 +1,10 @@
 //! YARN applications, found by a tag. The command `yarn` brings the site's configuration and authentication with it.
 
 use crate::external::{ExternalJob, Phase};
+use crate::failed;
 use crate::launch::{Launch, words};
 use citius_client::Error;
+use citius_wire::is_unprintable;
 
 pub(crate) struct YarnApplication<'a> {
     pub(crate) launch: &'a Launch<'a>,
@@ -15,6 +17,16 @@ pub(crate) enum Submission<'a> {
     DistributedShell { jar: &'a str, options: &'a [String] },
     /// Spark with its driver in the cluster.
     Spark { submit: &'a [String] },
+}
+
+fn is_variable_of_path(name: &str) -> bool {
+    matches!(name.trim_end_matches(|c: char| c.is_ascii_digit()), "CITIUS_INPUT" | "CITIUS_OUTPUT")
+}
+
+/// YARN writes the variables and arguments of Spark's driver into a shell script, between double quotes. Before that it
+/// replaces `{{NAME}}`, `<LOG_DIR>` and the like.
+fn is_expanded_by_yarn(path: &str) -> bool {
+    path.contains(|c| "\"\\$`<".contains(c) || is_unprintable(c)) || path.contains("{{") || path.contains("}}")
 }
 
 impl YarnApplication<'_> {
@@ -55,6 +67,10 @@ impl ExternalJob for YarnApplication<'_> {
                 launch.run_tool(&[&client, &words(&["-appname", tag, "-application_tags", tag]), options].concat())
             }
             Submission::Spark { submit } => {
+                let mut paths = launch.environment.iter().filter(|(name, _)| is_variable_of_path(name));
+                if let Some((_, path)) = paths.find(|(_, path)| is_expanded_by_yarn(path)) {
+                    return Err(failed(format!("YARN would take a part of {path:?} as code: give it another name")));
+                }
                 let variables = launch.environment.iter().map(|(name, value)| format!("appMasterEnv.{name}={value}"));
                 let settings = variables.chain([format!("tags={tag}"), "submit.waitAppCompletion=false".to_owned()]);
                 let mut options = words(&["--master", "yarn", "--deploy-mode", "cluster"]);

@@ -180,6 +180,7 @@ pub use leases::{LeaseGrant, RECALL_POLL_INTERVAL, RecallPoll, Recalls, SESSION_
 pub use lineage::{
     LINEAGE_FILES_MAX, LINEAGE_PATHS_MAX, LINEAGE_SPEC_BYTES_MAX, LineageInfo, LineageOperation, LineageSpec,
     LineageState, OutputFile, RUN_DIRECTORY_PREFIX, RUN_LOG_BYTES_MAX, RunInfo, RunPhase, RunReport,
+    placeholder_variable,
 };
 pub use listing::{LIST_PAGE_ENTRIES_MAX, List, ListPage};
 pub use locks::{FileLocks, LOCK_LEASE, LOCKS_MAX, Lock, LockChange, LockedFile};
@@ -209,7 +210,7 @@ pub use secret::Secret;
 pub use sessions::{CLOSE_NOTICE, Claim, Poll, Polled, Report, Standing};
 pub use settings_file::{KEY_LIST_BYTES_MAX, SETTINGS_BYTES_MAX, read_key_list, read_settings};
 pub use shares::{Account, FairShare, LimitUse, SharedLimit, Usage, unreserved};
-pub use shell::{WILDCARDS, is_unprintable, shell_file, shell_operand, shell_word};
+pub use shell::{WILDCARDS, is_plain_word, is_unprintable, shell_file, shell_operand, shell_word};
 pub use sign_in::{ID_TOKEN_BYTES_MAX, SIGN_IN_TOKEN, SignIn, SignedIn};
 pub use stat::{SingleStat, StatAttributes};
 pub use status::{Cause, ExitCode, Failure, Status};

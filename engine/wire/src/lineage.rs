@@ -16,6 +16,11 @@ pub const RUN_LOG_BYTES_MAX: usize = 8 << 10;
 /// Begins the name of the directory, next to an output, in which a run writes that output.
 pub const RUN_DIRECTORY_PREFIX: &str = ".lineage-run-";
 
+/// The environment variable that has the path of a placeholder, such as `CITIUS_INPUT2` for `input2`.
+pub fn placeholder_variable(name: &str) -> String {
+    format!("CITIUS_{}", name.to_uppercase())
+}
+
 /// A command with its inputs and outputs.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct LineageSpec {

@@ -43,7 +43,7 @@ pub fn is_unprintable(c: char) -> bool {
 
 fn quote(bytes: &[u8]) -> String {
     match str::from_utf8(bytes) {
-        Ok(text) if is_plain(text) => text.to_owned(),
+        Ok(text) if is_plain_word(text) => text.to_owned(),
         Ok(text) if !text.contains(needs_escape) && !text.contains("  ") => {
             format!("'{}'", text.replace('\'', r"'\''"))
         }
@@ -51,7 +51,8 @@ fn quote(bytes: &[u8]) -> String {
     }
 }
 
-fn is_plain(text: &str) -> bool {
+/// Whether a shell takes the text as one word, and as it is.
+pub fn is_plain_word(text: &str) -> bool {
     // Shells expand `{a..z}`, and zsh also `=name`.
     let is_expanded = text.starts_with('=') || (text.contains('{') && text.contains(".."));
     let is_ordinary = |c: char| (c.is_alphanumeric() && !is_unprintable(c)) || "-_./:=@+{}".contains(c);

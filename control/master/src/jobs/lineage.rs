@@ -6,7 +6,10 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use citius_wire::{Failure, LineageId, LineageOperation, LineageSpec, NamespacePath, Outcome, RunReport, Status};
+use citius_wire::{
+    Failure, LineageId, LineageOperation, LineageSpec, NamespacePath, Outcome, RunReport, Status, is_plain_word,
+    placeholder_variable,
+};
 
 use super::Jobs;
 use crate::callers::Principal;
@@ -67,6 +70,13 @@ impl Jobs {
         if let Some(name) = unbound_placeholder(spec) {
             let message = format!("the command uses {{{name}}}, but there is no such path: add an --input or --output");
             return Err(Failure::invalid(message));
+        }
+        if let Some((name, path)) = placeholder_without_quotes(spec) {
+            return Err(Failure::invalid(format!(
+                "{path:?} needs quotes, so {{{name}}} cannot stand for it inside a longer argument: make {{{name}}} an \
+                 argument of its own, or write \"${}\" in a script",
+                placeholder_variable(&name)
+            )));
         }
         for input in &spec.inputs {
             let resolved = self.resolver.resolve(&NamespacePath::parse(input)?, self.leader.now_ms()).await?;
@@ -141,9 +151,25 @@ impl Jobs {
 /// Returns the name of a placeholder for which the record has no path, such as `{input3}` in a record with only one
 /// input.
 fn unbound_placeholder(spec: &LineageSpec) -> Option<&str> {
-    let texts = spec.command.iter().chain(spec.environment.iter().map(|(_, value)| value));
-    let names = texts.flat_map(|text| text.split('{').skip(1)).filter_map(|rest| Some(rest.split_once('}')?.0));
+    let names =
+        templates(spec).flat_map(|text| text.split('{').skip(1)).filter_map(|rest| Some(rest.split_once('}')?.0));
     names
         .filter(|name| matches!(name.trim_end_matches(|digit: char| digit.is_ascii_digit()), "input" | "output"))
         .find(|name| spec.placeholders().all(|bound| bound != *name))
+}
+
+/// Returns a placeholder and its path, if that needs quotes and would become a part of a longer text, which may be code.
+/// A URL of the path is no such text.
+fn placeholder_without_quotes(spec: &LineageSpec) -> Option<(String, &String)> {
+    spec.placeholders().zip(spec.paths()).find(|(name, path)| {
+        let placeholder = format!("{{{name}}}");
+        let is_inside =
+            |text: &String| text.contains(&placeholder) && text.trim_start_matches("citius://") != placeholder;
+        !is_plain_word(path) && templates(spec).any(is_inside)
+    })
+}
+
+/// The texts in which placeholders are replaced.
+fn templates(spec: &LineageSpec) -> impl Iterator<Item = &String> {
+    spec.command.iter().chain(spec.environment.iter().map(|(_, value)| value))
 }
