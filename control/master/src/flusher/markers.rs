@@ -6,7 +6,7 @@ use parking_lot::Mutex;
 
 use super::Flusher;
 use crate::bounded::BoundedLru;
-use crate::state::{Action, Caller, Change, Presence, Upload};
+use crate::state::{Action, Caller, Change, ExchangeChange, Presence, Upload};
 
 /// The maximum number of waiting `_SUCCESS` writes whose start time is remembered. Such a write waits only for files
 /// that were closed before it started. If its start time is forgotten, it waits for later files too.
@@ -24,19 +24,22 @@ impl Flusher {
     /// # Errors
     /// `Busy`, which clients retry; `DataLost` if one of these files will never be persisted.
     pub(crate) fn check_marker_order(&self, caller: Caller, change: &Change) -> Result<(), Failure> {
-        let Some(marker) = self.marker_published_by(change) else { return Ok(()) };
+        self.markers_published_by(change).iter().flatten().try_for_each(|marker| self.check_marker(caller, marker))
+    }
+
+    fn check_marker(&self, caller: Caller, marker: &NamespacePath) -> Result<(), Failure> {
         let asked_ms = *self.waiting_markers.0.lock().get_or_insert(caller, || self.leader.now_ms());
         let mut plan = self.plan.lock();
         self.leader.state(|state| {
-            self.hasten_files(&mut plan, state, &state.files_before(&marker, asked_ms).collect::<Vec<_>>());
-            if let Some(path) = state.removal_before(&marker, asked_ms) {
+            self.hasten_files(&mut plan, state, &state.files_before(marker, asked_ms).collect::<Vec<_>>());
+            if let Some(path) = state.removal_before(marker, asked_ms) {
                 plan.hasten_names(asked_ms);
                 let message =
                     format!("{marker} waits until {path} has left its bucket: `citius cluster` shows the backlog");
                 return Err(Failure::new(Status::Busy, message));
             }
             let is_lost = |file| self.leader.presence(state, file) == Presence::Lost && !state.is_recoverable(file);
-            let Some(file) = state.files_before(&marker, asked_ms).max_by_key(|file| is_lost(*file)) else {
+            let Some(file) = state.files_before(marker, asked_ms).max_by_key(|file| is_lost(*file)) else {
                 return Ok(());
             };
             let path = state.path_of(file);
@@ -51,8 +54,8 @@ impl Flusher {
         })
     }
 
-    /// Returns the path of the `_SUCCESS` file that a change is about to put into an under-store, if any.
-    fn marker_published_by(&self, change: &Change) -> Option<NamespacePath> {
+    /// Returns the paths of the `_SUCCESS` files that a change is about to put into an under-store.
+    fn markers_published_by(&self, change: &Change) -> [Option<NamespacePath>; 2] {
         let marker = |path: &str| {
             let is_marker = path.strip_suffix(SUCCESS_MARKER).is_some_and(|directory| directory.ends_with('/'));
             is_marker.then(|| NamespacePath::parse(path).ok()).flatten()
@@ -60,21 +63,32 @@ impl Flusher {
         match change {
             // A `_SUCCESS` file is checked twice: at its create and at its close. Most of the waiting should happen at
             // the create. By the close, the upload has begun, and a long wait would let it expire.
-            Change::Create(create) if create.write_type.is_persisted_at_close() => marker(&create.path),
+            Change::Create(create) if create.write_type.is_persisted_at_close() => [marker(&create.path), None],
             Change::PublishIntent { file, .. } => self.leader.state(|state| {
-                let marker = state.file(*file).filter(|file| file.is_leased() && state.is_marker(*file))?;
-                Some(state.path_of(marker))
+                let marker = state.file(*file).filter(|file| file.is_leased() && state.is_marker(*file));
+                [marker.map(|marker| state.path_of(marker)), None]
             }),
             Change::IntentBegin { action: Action::Rename { from, to, .. }, versions, must_store, .. } => {
-                let to = marker(to)?;
-                let from = NamespacePath::parse(from).ok()?;
-                let is_stored_file = self.leader.state(|state| match state.file_at(&from) {
-                    Some(_) => state.upload_before_rename([&from, &to], versions, *must_store) != Upload::None,
-                    None => versions.source.is_some(),
+                let [source, target] = [marker(from), marker(to)];
+                if source.is_none() && target.is_none() {
+                    return [None, None];
+                }
+                let [Ok(from), Ok(to)] = [from, to].map(|path| NamespacePath::parse(path)) else { return [None, None] };
+                let upload = self.leader.state(|state| {
+                    state.file_at(&from).map(|_| state.upload_before_rename([&from, &to], versions, *must_store))
                 });
-                is_stored_file.then_some(to)
+                match upload {
+                    Some(Upload::ToSource) => [source, target],
+                    Some(Upload::ToTarget) => [None, target],
+                    None if versions.source.is_some() => [None, target],
+                    _ => [None, None],
+                }
             }
-            _ => None,
+            Change::IntentBegin { action: Action::Link { to, .. }, .. } => [marker(to), None],
+            Change::Exchange(exchange) if let ExchangeChange::Begin([one, other]) = &**exchange => {
+                [marker(one), marker(other)]
+            }
+            _ => [None, None],
         }
     }
 }

@@ -6,6 +6,9 @@
 //! marker forever. Markers in parent directories do not count, so two markers cannot wait for each other. The
 //! uncommitted output of other jobs does not count either.
 //!
+//! A rename that uploads a marker holds its paths meanwhile, which can keep other files from being persisted. So the
+//! marker then waits only for the files of that rename, and the rename waits for the others before it begins.
+//!
 //! This module has only queries. The master runs them before it proposes the command that lets a marker reach the
 //! under-store.
 
@@ -56,7 +59,10 @@ impl State {
     pub fn files_awaited_by(&self, file: WrittenFile) -> impl Iterator<Item = WrittenFile> + use<'_> {
         let entry = self.is_marker(file).then(|| self.backlog.get(file.key)).flatten();
         let named_ms = entry.map(|_| self.named_ms(file));
-        named_ms.into_iter().flat_map(move |named_ms| self.files_before(&self.path_of(file), named_ms))
+        let rename_of = move |file| self.rename_awaiting(file).map(|rename| rename.id);
+        let rename = entry.and_then(|_| rename_of(file));
+        let before = named_ms.into_iter().flat_map(move |named_ms| self.files_before(&self.path_of(file), named_ms));
+        before.filter(move |earlier| rename.is_none() || rename_of(*earlier) == rename)
     }
 
     /// Returns the time at which a queued `_SUCCESS` file was created or renamed to its path. The result may be later

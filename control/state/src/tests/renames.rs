@@ -78,6 +78,20 @@ fn a_file_is_uploaded_before_it_is_renamed_onto_a_link_of_a_folder() {
     assert!(fixture.can_persist(FILE));
 }
 
+/// Regression: the marker waited for the target, which could not be persisted while the rename had claimed it.
+#[test]
+fn a_marker_that_a_rename_uploads_waits_only_for_the_files_of_that_rename() {
+    for (from, to, count) in [("/data/d/_SUCCESS", "/data/d/part", 0), ("/data/d", "/data/e", 1)] {
+        let mut fixture = Fixture::with_bucket();
+        fixture.pending(key(1), "/data/d/part", None);
+        fixture.pending(FILE, "/data/d/_SUCCESS", OLD);
+        let awaited = |fixture: &Fixture| fixture.state.files_awaited_by(fixture.state.file(FILE).unwrap()).count();
+        assert_eq!(awaited(&fixture), 1);
+        fixture.begun(rename(from, to, true));
+        assert_eq!(awaited(&fixture), count);
+    }
+}
+
 /// Regression: while the bucket refused the new content, everybody could read the old one.
 #[test]
 fn a_private_object_keeps_its_rights_until_it_is_replaced() {
