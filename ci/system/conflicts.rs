@@ -3,8 +3,9 @@
 
 use crate::bucket::Prefix;
 use crate::support::{Process, noise, poll, put};
-use citius_client::{Client, CreateOptions, Error, Status, WriteType};
+use citius_client::{BlockingDraft, Client, CreateOptions, Error, OpenMode, SpoolSpace, Status, WriteType};
 use std::fs;
+use std::os::unix::fs::PermissionsExt;
 use tempfile::TempDir;
 
 fn write_as(write_type: WriteType, client: &Client, path: &str, bytes: &[u8]) -> Result<(), Error> {
@@ -86,6 +87,49 @@ fn unpersisted_file_is_renamed_and_deleted_without_what_others_put_at_its_path()
     client.persist("/data").unwrap();
     theirs.iter().for_each(|path| assert_eq!(fs::read(path).unwrap(), b"theirs"));
     ["saved", "saved too"].iter().for_each(|name| assert_eq!(fs::read(folder.path().join(name)).unwrap(), b"ours"));
+}
+
+/// Regression: the directories came back with the default mode, which opened the file to everybody on the host.
+#[test]
+fn directories_that_another_program_has_removed_come_back_with_their_modes() {
+    let (folder, mut local) = folder();
+    let client = local.client();
+    let at = |name: &str| folder.path().join(name);
+    let mode = |name: &str| fs::metadata(at(name)).unwrap().permissions().mode() & 0o777;
+    for (name, mode) in [("theirs", 0o750), ("theirs/sub", 0o711), ("forgotten", 0o750)] {
+        fs::create_dir(at(name)).unwrap();
+        fs::set_permissions(at(name), PermissionsExt::from_mode(mode)).unwrap();
+    }
+    local.run(&["mkdir", "/data/ours"]);
+    local.run(&["chmod", "710", "/data/ours"]);
+    ["theirs/sub", "ours"].iter().for_each(|name| write(&client, &format!("/data/{name}/file"), b"secret"));
+    ["theirs", "ours"].iter().for_each(|name| fs::remove_dir_all(at(name)).unwrap());
+    client.persist("/data").unwrap();
+    assert_eq!(["theirs", "theirs/sub", "ours"].map(mode), [0o750, 0o711, 0o710]);
+
+    // A new leader has never seen the mode. The staging folder's name is taken, so that nothing is persisted before.
+    fs::remove_dir_all(at(".citius-staging")).unwrap();
+    put(at(".citius-staging"), b"");
+    write_as(WriteType::AsyncThrough, &client, "/data/forgotten/file", b"secret").unwrap();
+    local.kill();
+    fs::remove_dir(at("forgotten")).unwrap();
+    fs::remove_file(at(".citius-staging")).unwrap();
+    local.restart();
+    local.run(&["persist", "/data"]);
+    assert_eq!(mode("forgotten"), 0o700);
+}
+
+#[test]
+fn open_file_does_not_bring_back_a_directory_that_another_client_has_moved() {
+    let (folder, local) = folder();
+    let client = local.client();
+    let options = CreateOptions { parents: true, ..CreateOptions::default() };
+    let mut draft =
+        BlockingDraft::open(&client, "/data/private/file", OpenMode::Create, options, SpoolSpace::temporary()).unwrap();
+    draft.write(b"secret", None).unwrap();
+    local.run(&["mv", "/data/private", "/data/archive"]);
+    assert_eq!(draft.publish().unwrap_err().status(), Status::NotFound);
+    assert!(!folder.path().join("private").exists());
 }
 
 #[test]

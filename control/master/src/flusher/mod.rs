@@ -3,7 +3,8 @@
 //! - `plan` decides what is due. The order of changes is the state's.
 //! - `uploads` assigns files to workers, and `names` makes deferred mkdirs and deletes in buckets.
 //! - `indexes` writes changed attributes to buckets.
-//! - `conflicts` handles files whose path another program has written.
+//! - `conflicts` handles files whose path another program has written, and `parents` those whose directory it has
+//!   removed.
 //! - `markers` delays a `_SUCCESS` file whose writer waits for the store, until the earlier files are persisted.
 //! - `limits` keeps the backlog within its bounds, and `status` reports it.
 
@@ -12,6 +13,7 @@ mod indexes;
 pub(crate) mod limits;
 mod markers;
 mod names;
+mod parents;
 mod plan;
 pub(crate) mod status;
 pub(crate) mod uploads;
@@ -31,6 +33,7 @@ use crate::namespace::resolve::{PathEntry, not_found};
 use crate::state::{Change, State, WrittenFile};
 use indexes::WaitingIndexes;
 use markers::WaitingMarkers;
+use parents::DirectoryModes;
 use plan::Plan;
 use status::BacklogScope;
 
@@ -52,6 +55,7 @@ pub(crate) struct Flusher {
     names_awaited: Notify,
     waiting_markers: WaitingMarkers,
     waiting_indexes: Mutex<WaitingIndexes>,
+    directory_modes: DirectoryModes,
 }
 
 impl Flusher {
@@ -71,6 +75,7 @@ impl Flusher {
             names_awaited: Notify::new(),
             waiting_markers: WaitingMarkers::default(),
             waiting_indexes: Mutex::default(),
+            directory_modes: DirectoryModes::default(),
         })
     }
 

@@ -9,11 +9,8 @@ use citius_wire::{
 
 use super::Flusher;
 use super::status::explained;
-use crate::failure;
 use crate::namespace::batch_cache::BatchCache;
 use crate::namespace::reading::{CAPABILITY_USER, unpersisted_origin};
-use crate::namespace::resolve::parse_store_path;
-use crate::namespace::waits::Turn;
 use crate::state::{Change, Command, State, WorkerIncarnation, WrittenFile};
 
 /// The timeout of the long poll by which a worker learns that a client is waiting for a file to be persisted.
@@ -96,22 +93,6 @@ impl Flusher {
         let text = format!("cannot store {destination}, so nothing was renamed: {failure}");
         self.intents.awaited_uploads.fail(rename.id, Failure::new(status, text));
         rename.moves_overlay_file
-    }
-
-    /// Recreates the parent directory of a file that waits to be persisted, after another program has removed it from
-    /// the under-store. A worker must not do this: without the path lock it could bring back a directory that a user
-    /// has just deleted.
-    async fn restore_parent(&self, file: FileKey) -> Result<(), Failure> {
-        let Some((path, _guard)) = self.resolver.lock_file(file, Turn::InLine).await? else { return Ok(()) };
-        let mounted = self.resolver.resolve_uncached(&path).await?.mounted;
-        let Some(parent) = parse_store_path(&mounted, &path)?.parent().filter(|parent| !parent.is_root()) else {
-            return Ok(());
-        };
-        self.intents
-            .make_missing_directory(&**mounted.store()?, &parent, None)
-            .await
-            .map(drop)
-            .map_err(|error| failure::of_store("writing", &error, &path))
     }
 
     async fn begin_attempts(&self, publisher: WorkerIncarnation) -> Result<Vec<PersistJob>, Failure> {

@@ -507,6 +507,7 @@ impl Service {
         self.masters.check_no_former_requests(&prepared)?;
         let prepared = self.intents.edit_if_possible(prepared, item.write_type());
         self.flusher.check_marker_order(item.caller, &prepared)?;
+        self.flusher.note_parents(&prepared).await;
         self.reader.after_dependants(prepared).await.map(Some)
     }
 

@@ -22,13 +22,15 @@
 //! - `order` says what must reach a store before what, and `markers` what a `_SUCCESS` file waits for.
 //! - `backlog` has the files that are due for an upload, and the attempts at it.
 //! - `renames` has the uploads that a rename waits for.
-//! - `conflicts` moves a file aside when another program has taken its path.
+//! - `conflicts` moves a file aside when another program has taken its path, and `parents` has the rights of a
+//!   directory that such a program has removed.
 
 mod backlog;
 mod conflicts;
 mod edits;
 mod markers;
 mod order;
+mod parents;
 mod renames;
 mod table;
 

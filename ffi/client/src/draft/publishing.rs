@@ -9,7 +9,7 @@ use super::streaming::End;
 use super::{Draft, Owner, open_if_there};
 use crate::{AsyncWriter, Attributes, CreateOptions, Error, FileKey, Status, WriteTerms, WriteType};
 use citius_rpc::{Runtime, boxed};
-use citius_wire::{Claiming, ClientId, Expected};
+use citius_wire::{Claiming, ClientId, Expected, is_at_or_below};
 use std::time::{Duration, Instant};
 
 /// The retry state of one call, and the clock that it is measured by.
@@ -308,12 +308,21 @@ impl Draft {
     /// writer.
     #[boxed]
     async fn start_writer(&mut self) -> Result<Box<AsyncWriter>, Error> {
+        // Only the open makes directories. One that is missing later would come back without the rights that it had.
+        let mut has_made_parents = core::mem::take(&mut self.options.parents);
         while self.file.path().is_some() {
             let terms = self.terms();
             let overwrite = !self.state.is_exclusive();
             let create = || self.create_writer(overwrite, &terms, Claiming::Logged);
             let mut writer = match self.file.client.in_turn(create).await {
                 Ok(writer) => writer,
+                // A scratch directory loses directories with its leader.
+                Err(missing) if missing.status() == Status::NotFound && core::mem::take(&mut has_made_parents) => {
+                    let mounts = self.file.client.mounts().await?;
+                    let mut scratch = mounts.iter().filter(|mount| mount.scratch.is_some());
+                    self.options.parents = scratch.any(|mount| is_at_or_below(&self.file.path, &mount.path));
+                    continue;
+                }
                 Err(refusal) => {
                     self.catch_up(&terms, refusal).await?;
                     continue;
