@@ -8,10 +8,12 @@ import shutil
 import signal
 import subprocess
 import time
+from collections.abc import Callable
+from pathlib import Path
 
 import pytest
 import servers
-from conftest import folder_cluster, on_a_folder, raises, shell, stopped, wait_until
+from conftest import Mount, folder_cluster, immutable, on_a_folder, raises, shell, stopped, wait_until
 from costs import cost_meter
 
 
@@ -179,6 +181,63 @@ def test_the_late_changes_of_a_silent_host_replace_and_delete_nothing_newer(clus
     assert found == dict.fromkeys(["both", "rewritten", "in-the-way"], "newer") | dict.fromkeys(
         ["_both", "only-late", "_file"], "late"
     )
+
+
+@on_a_folder
+@pytest.mark.parametrize(
+    ("change", "names"), [("rm old; echo new >old", ["old"]), ("mkdir d; chmod 750 d; echo new >d/f", ["d/f", "old"])]
+)
+def test_a_change_that_the_store_refuses_is_kept_until_the_store_takes_it(
+    cluster: servers.Citius, directory: str, fast: Mount, stored: Callable[[], Path], change: str, names: list[str]
+) -> None:
+    (stored() / "old").write_text("old\n")
+    with immutable(stored()):
+        shell(change, fast.path)
+        for _ in range(2):
+            with raises(errno.EIO):
+                sync_directory(fast.path)
+    sync_directory(fast.path)
+    cluster.run("persist", directory)
+    assert sorted(files(stored())) == names and files(stored())[names[0]] == "new\n"
+
+
+@on_a_folder
+def test_a_user_can_give_up_a_refused_change(fast: Mount, there: Mount, stored: Callable[[], Path]) -> None:
+    (stored() / "closed").mkdir()
+    with immutable(stored() / "closed"):
+        shell("ls >/dev/null; mkdir first closed/refused; echo later >later", fast.path)
+        advice = wait_until(lambda: re.search(r"creating the file (\S+)", fast.log.read_text()))
+        Path(advice[1]).touch()
+        with raises(errno.EIO):
+            sync_directory(fast.path)
+        assert files(there.path) == {"later": "later\n"}
+    wait_until(lambda: not Path(advice[1]).exists())
+    assert os.listdir(there / "closed") == [] and "closed/refused was given up" in fast.log.read_text()
+
+
+def test_the_directories_of_a_silent_host_come_back_with_their_rights(
+    cluster: servers.Citius, directory: str, fast: Mount, there: Mount
+) -> None:
+    def rights(top: str) -> list[object]:
+        found = [cluster.json("getfacl", f"{directory}/{top}/{name}") for name in ("", "old")]
+        return [{**of_one, "path": None} for of_one in found]
+
+    server = fast.server()
+    shell("mkdir -p team/old blocked; setfacl -m u:daemon:rx,o::- team; setfacl -dm u:daemon:r team", there.path)
+    cluster.run("chown", "ada:lab", f"{directory}/team/old")
+    shell("mkdir team/old/first; chmod 2750 team/old; chmod 700 blocked; mkdir blocked/first; sync .", fast.path)
+    (fast / "team/old/second").mkdir()
+    with without_cluster(cluster, fast / "blocked"):
+        shell("mkdir -m 710 team/old/new; echo secret | tee team/old/new/file blocked/file", fast.path)
+        os.kill(server, signal.SIGSTOP)
+    try:
+        shell("mv team archive; rm -r blocked; touch blocked", there.path)
+    finally:
+        os.kill(server, signal.SIGCONT)
+    with raises(errno.EIO):
+        sync_directory(fast.path)
+    assert rights("team") == rights("archive") and (there / "team/old/new").stat().st_mode & 0o777 == 0o710
+    assert [kept.stat().st_mode & 0o777 for kept in there.path.glob("_file.conflict-*")] == [0o600]
 
 
 @on_a_folder
@@ -448,12 +507,16 @@ def test_a_stuck_queue_is_reported_with_its_cause_and_persist_cures_it(directory
         wait_until(lambda: cure in health())
         assert cure in refusal("persist", directory)
         assert cure in refusal("persist", fast / "sub")
-        assert cure in refusal("persist", f"{directory}/a"), "the cluster has no such file yet"
+        assert cure in refusal("persist", f"{directory}/a")
         assert cure in refusal("umount", fast.path)
         small.run("persist", "/folder/elsewhere")
         subprocess.run(["umount", fast.path], check=True)
 
+        waiting = subprocess.Popen([small.program, "persist", f"{directory}/a"])
+        missing = subprocess.Popen([small.program, "persist", f"{directory}/missing"])
+        assert cure in refusal("persist", directory) and waiting.poll() is None
         small.run("persist", "/folder")
+        assert waiting.wait() == 0 and missing.wait() != 0
         assert files(tmp_path / directory[1:]) == written
         assert "write-back" not in health() and fast.supervisor.wait() == 0
         assert "`citius cluster` says why" in (tmp_path / "citius.log").read_text()

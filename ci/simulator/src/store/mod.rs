@@ -65,8 +65,6 @@ pub(crate) struct Store {
     pub(crate) changes: Option<Vec<ObjectChange>>,
     /// The paths whose attributes the folder has refused to set.
     pub(crate) refused_attributes: Vec<String>,
-    /// The paths that the store has refused to delete.
-    pub(crate) refused_deletes: Vec<String>,
 }
 
 /// An error with which the store answers requests without executing them.
@@ -299,12 +297,8 @@ fn draw_refusal(sender: Machine, request: Request, key: &str) -> Option<Error> {
         _ => return None,
     };
     event(kind, format_args!("{sender}: {request:?} {key}"));
-    match request {
-        Request::SetAttributes if matches!(refusal, Refusal::Denied) => {
-            cluster().store.lock().refused_attributes.push(key.to_owned())
-        }
-        Request::Delete => cluster().store.lock().refused_deletes.push(key.to_owned()),
-        _ => {}
+    if matches!((request, refusal), (Request::SetAttributes, Refusal::Denied)) {
+        cluster().store.lock().refused_attributes.push(key.to_owned());
     }
     Some(error)
 }

@@ -21,6 +21,8 @@ use std::path::{Path, PathBuf};
 
 /// The name of a queue's file in its folder.
 pub const QUEUE_FILE: &str = "queue";
+/// A user creates this file beside the queue's to give up the changes that are refused, until the queue is empty.
+const GIVE_UP_FILE: &str = "give-up";
 const MAGIC: &[u8; 8] = b"CITIUSQ1";
 /// The file is written anew when it has grown by this much.
 const GROWTH_BYTES_MAX: u64 = if cfg!(test) { 1000 } else { 16 << 20 };
@@ -77,6 +79,10 @@ impl Log {
         self.owner.as_ref()
     }
 
+    pub(super) fn give_up_file(&self) -> PathBuf {
+        self.path.as_deref().unwrap_or(Path::new("")).with_file_name(GIVE_UP_FILE)
+    }
+
     pub(super) fn set_owner(&mut self, owner: QueueOwner) -> io::Result<()> {
         self.owner = Some(owner.clone());
         if self.file.is_some() { self.append([Record::Owner(owner)]) } else { Ok(()) }
@@ -121,7 +127,9 @@ impl Log {
     }
 
     fn remove(&mut self) -> io::Result<()> {
-        self.file.take().and(self.path.as_ref()).map_or(Ok(()), fs::remove_file)
+        let Some(path) = self.file.take().and(self.path.as_ref()) else { return Ok(()) };
+        drop(fs::remove_file(self.give_up_file()));
+        fs::remove_file(path)
     }
 }
 
@@ -157,7 +165,7 @@ mod tests {
     use citius_wire::{ClientId, ClusterId};
 
     fn entry(number: u64) -> Entry {
-        Entry { number, path: format!("/{number}"), change: QueuedChange::Delete(None) }
+        Entry { number, path: format!("/{number}"), change: QueuedChange::Delete(None), parents: Vec::new() }
     }
 
     fn new_log(folder: &Path) -> Log {

@@ -6,8 +6,10 @@
 //! - `schedule` decides what is sent when, and in which order.
 //! - `log` is the queue's file.
 //! - `sending` commits runs of changes to the cluster, and handles refusals.
+//! - `parents` makes the directories of a change again, with the rights that they had.
 
 mod log;
+mod parents;
 mod schedule;
 mod sending;
 
@@ -15,13 +17,14 @@ use crate::activity::REPORT_INTERVAL;
 use crate::draft::{Draft, SavedDraft, SpoolHold, SpoolSpace};
 use crate::{AsyncClient, Attributes, Error, FileKey, Status};
 use citius_rpc::{Deadline, race};
-use citius_wire::{ClientId, ClusterId};
+use citius_wire::{Added, ClientId, ClusterId};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use log::{Log, Record};
+use parents::{KnownRights, Rights};
 use parking_lot::Mutex;
 use rkyv::{Archive, Deserialize, Serialize};
-use schedule::{Run, Schedule};
+use schedule::{Run, Schedule, ancestors};
 use std::collections::BTreeMap;
 use std::io;
 use std::time::Duration;
@@ -67,6 +70,9 @@ struct Entry {
     number: u64,
     path: String,
     change: QueuedChange,
+    /// The rights of its directories, from its own upwards.
+    #[rkyv(with = Added<1001>)]
+    parents: Vec<Rights>,
 }
 
 /// The mount for which a queue is sent.
@@ -98,7 +104,7 @@ pub enum QueueEvent<'a> {
         /// Its path, if that is not the one with which it was queued.
         kept_at: Option<&'a str>,
     },
-    /// The cluster has refused a change. The text says what has become of it.
+    /// A change has left the queue without taking effect at its path. The text says what has become of it.
     Refused(&'a str),
     /// Sending has begun to fail. The change is kept, and the later ones of its under-store wait.
     Delayed(&'a Error),
@@ -118,6 +124,7 @@ struct Inner {
     log: Log,
     /// The room in the spool that queued files take, by the numbers of their changes.
     holds: BTreeMap<u64, SpoolHold>,
+    rights: KnownRights,
 }
 
 impl Inner {
@@ -143,7 +150,8 @@ impl CommitQueue {
         for entry in entries {
             schedule.push(entry, None);
         }
-        Ok(Self { client, spool, inner: Mutex::new(Inner { schedule, log, holds }), changed: Notify::new() })
+        let inner = Mutex::new(Inner { schedule, log, holds, rights: KnownRights::default() });
+        Ok(Self { client, spool, inner, changed: Notify::new() })
     }
 
     /// The mount that has made the changes, or is ready to.
@@ -173,6 +181,7 @@ impl CommitQueue {
         let mut inner = self.inner.lock();
         if inner.schedule.is_empty() {
             inner.schedule.set_stores(&stores);
+            inner.rights = KnownRights::default();
             let owner = QueueOwner { cluster, user, root: root.to_owned(), holder, client: self.client.id(), stores };
             inner.log.set_owner(owner).map_err(unwritable)?;
         }
@@ -213,10 +222,12 @@ impl CommitQueue {
     /// clients away from the path until the change is sent.
     pub fn push(&self, path: &str, change: QueuedChange) -> bool {
         let mut inner = self.inner.lock();
-        let entry = Entry { number: inner.schedule.next_number(), path: path.to_owned(), change };
+        let parents = inner.rights.of_parents(path, &change);
+        let entry = Entry { number: inner.schedule.next_number(), path: path.to_owned(), change, parents };
         if !inner.schedule.has_room_for(entry.bytes()) || inner.log.append([Record::Entry(entry.clone())]).is_err() {
             return false;
         }
+        inner.rights.note(path, &entry.change);
         inner.holds.insert(entry.number, self.spool.hold(entry.bytes()));
         if inner.schedule.push(entry, Some(self.client.config().runtime.now())) {
             self.changed.notify_waiters();
@@ -301,6 +312,25 @@ impl CommitQueue {
         }
     }
 
+    /// As [`CommitQueue::wait`] for all changes of the under-stores at and below a path.
+    ///
+    /// # Errors
+    /// Also `UnderStore`, as soon as one of the changes is denied again. It stays in the queue.
+    pub async fn sync(&self, path: &str) -> Result<(), Error> {
+        let began = self.client.config().runtime.now();
+        let awaited = self.inner.lock().schedule.awaited(path, Reach::Stores);
+        let denied = async {
+            loop {
+                let changed = self.changed.notified();
+                if let Some(denial) = self.inner.lock().schedule.denial_since(&awaited, began) {
+                    return Err(Error::new(Status::UnderStore, denial.message()));
+                }
+                changed.await;
+            }
+        };
+        race(self.wait(path, Reach::Stores), denied).await
+    }
+
     /// Sends changes when they are due, and never returns. Cancelling it loses nothing, but only a new queue on the same
     /// folder can go on.
     pub async fn run(&self, report: &(dyn Fn(QueueEvent<'_>) + Sync)) {
@@ -347,7 +377,7 @@ impl CommitQueue {
     /// Ends a run, and takes `entries` out of the queue. Its file is written before any content is removed.
     fn finish(&self, run: &Run, entries: &[&Entry], result: Result<(), Error>) {
         let mut inner = self.inner.lock();
-        let Inner { schedule, log, holds } = &mut *inner;
+        let Inner { schedule, log, holds, .. } = &mut *inner;
         for entry in entries {
             schedule.remove(entry);
             holds.remove(&entry.number);

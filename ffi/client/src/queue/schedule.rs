@@ -5,6 +5,7 @@
 //!
 //! Files become visible in order. The directories of a run appear before its files, and get their attributes last.
 
+use super::sending::is_denial;
 use super::{Entry, QueuedChange, QueuedFile};
 use crate::Error;
 use citius_wire::{Failure, SUCCESS_MARKER, StuckQueue, is_at_or_below, split};
@@ -76,6 +77,8 @@ struct StoreQueue {
     /// It is 1 after a failure and doubles with each success, so that a change that keeps failing wastes no others.
     run_length: usize,
     phase: Phase,
+    /// When the last run began.
+    ran_at: Option<Instant>,
     failure: Option<(Error, Instant)>,
     /// Why the current run has last waited for longer than [`WAIT_MAX`], and for how long.
     wait: Option<(Error, Duration)>,
@@ -91,7 +94,8 @@ enum Phase {
     PausedUntil(Instant),
 }
 
-fn ancestors(path: &str) -> impl Iterator<Item = &str> {
+/// A path and the directories above it, upwards.
+pub(super) fn ancestors(path: &str) -> impl Iterator<Item = &str> {
     successors(Some(path), |path| Some(path.rsplit_once('/')?.0))
 }
 
@@ -108,6 +112,7 @@ impl Schedule {
             begun: 0,
             run_length: RUN_CHANGES_MAX,
             phase: Phase::Idle,
+            ran_at: None,
             failure: None,
             wait: None,
             delay: None,
@@ -225,6 +230,23 @@ impl Schedule {
         chosen.filter_map(|(_, store)| store.failure.clone()).min_by_key(|(_, since)| *since)
     }
 
+    /// The denial with which a run that has begun since this time has left an awaited change in the queue.
+    pub(super) fn denial_since(&self, awaited: &Awaited, since: Instant) -> Option<Error> {
+        awaited.iter().find_map(|(index, number)| {
+            let store = self.stores.get(*index)?;
+            store.waiting.range(..=number).next()?;
+            let (error, _) = store.failure.as_ref()?;
+            (is_denial(error.status()) && store.phase != Phase::Sending && store.ran_at? >= since)
+                .then(|| error.clone())
+        })
+    }
+
+    /// The directories between a path and the top of its store, upwards.
+    pub(super) fn directories_of<'a>(&self, path: &'a str) -> impl Iterator<Item = &'a str> + use<'a> {
+        let top_bytes = self.stores[self.store_of(path)].top.len();
+        ancestors(path).skip(1).take_while(move |directory| directory.len() > top_bytes)
+    }
+
     /// The failure or the wait that has kept changes from being sent for the longest time, and that time.
     pub(super) fn longest_delay(&self, now: Instant) -> Option<(Error, Duration)> {
         let failure = self.oldest_failure(|_| true).map(|(error, since)| (error, now.saturating_duration_since(since)));
@@ -329,7 +351,7 @@ impl StoreQueue {
         }
         let begun = self.begun;
         self.begun = entries.last().map_or(begun, |last| begun.max(last.number));
-        self.phase = Phase::Sending;
+        (self.phase, self.ran_at) = (Phase::Sending, Some(now));
         Run { store: index, entries, begun, failure: self.failure.clone().map(|(error, since)| (error, now - since)) }
     }
 }
@@ -366,7 +388,10 @@ mod tests {
             "s" => QueuedChange::SetAttributes(Attributes::default()),
             _ => QueuedChange::Delete(None),
         };
-        schedule.push(Entry { number: schedule.next_number(), path: path.to_owned(), change }, Some(now));
+        schedule.push(
+            Entry { number: schedule.next_number(), path: path.to_owned(), change, parents: Vec::new() },
+            Some(now),
+        );
     }
 
     /// Sends all that is due, and returns the numbers of each run's changes.

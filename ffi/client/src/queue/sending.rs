@@ -8,14 +8,15 @@
 //! one entry for each level of the tree. The content shares the syncs of the workers' journals.
 //!
 //! The changes are already acknowledged, so a failure cannot be returned to the program. Each is retried until the
-//! cluster accepts or refuses it, and a file whose name is refused is kept under another one.
+//! cluster accepts it, another client's change makes it pointless, or a user gives it up. A file whose name cannot be had
+//! is kept under another one.
 
 use super::schedule::Run;
 use super::{CommitQueue, Entry, QueueEvent, QueuedChange, QueuedFile, unwritable};
 use crate::cluster::wait::observing_waits;
 use crate::draft::SavedDraft;
 use crate::{AsyncWriter, Attributes, Error, FileKey, NamespacePath, Status, WriteType};
-use citius_wire::{NAME_BYTES_MAX, NameChange, Operation, conflict_name, stable_hash};
+use citius_wire::{NAME_BYTES_MAX, NameChange, Operation, conflict_name, split, stable_hash};
 use core::time::Duration;
 use futures::{StreamExt, stream};
 use std::collections::{BTreeMap, HashSet};
@@ -29,14 +30,26 @@ const UNJOURNALED_BYTES_MIN: u64 = 4 << 20;
 /// Limit for the files of a run whose content is on its way at the same time. Each takes a descriptor.
 const FILES_IN_FLIGHT_MAX: usize = 256;
 const CHUNK_BYTES: u64 = 1 << 20;
+/// The bits of a mode that a file keeps if it has to leave its directory, which may have protected it.
+const OWNER_BITS: u32 = 0o700;
+const USUAL_FILE_MODE: u32 = 0o644;
 
-/// Whether the error is a definite refusal, which a retry would only repeat.
+/// Whether the error is a definite refusal, which an immediate retry would only repeat.
 pub fn is_refusal(status: Status) -> bool {
     use Status::*;
+    is_about_others(status) || is_denial(status) || matches!(status, InvalidArgument | InvalidName | Unsupported)
+}
+
+/// Whether a change has found something else at its path than the mount had seen there.
+fn is_about_others(status: Status) -> bool {
+    use Status::*;
     let is_about_names = matches!(status, NotFound | AlreadyExists | NotEmpty | NotADirectory | IsADirectory);
-    let is_about_others = matches!(status, VersionChanged | Conflict | FileBusy);
-    let is_invalid = matches!(status, InvalidArgument | InvalidName | Unsupported);
-    is_about_names || is_about_others || is_invalid || matches!(status, PermissionDenied | ReadOnly)
+    is_about_names || matches!(status, VersionChanged | Conflict | FileBusy)
+}
+
+/// Whether a change lacks a right, which somebody may yet grant.
+pub(super) fn is_denial(status: Status) -> bool {
+    matches!(status, Status::PermissionDenied | Status::ReadOnly)
 }
 
 /// A run that is being sent.
@@ -108,21 +121,45 @@ impl<'a> Sending<'a> {
 
     /// Lets a mkdir, a delete or a change of attributes leave the queue after an error, unless it must be retried.
     async fn settle(&mut self, entry: &'a Entry, error: Error) -> Result<(), Error> {
-        match (error.status(), &entry.change) {
-            (Status::NotFound, QueuedChange::Mkdir(_)) if self.make_parents(&entry.path).await? => return Err(error),
-            (Status::AlreadyExists, _) => self.foreign.extend((entry.number > self.run.begun).then_some(&*entry.path)),
-            (Status::NotFound, _) => {}
-            (status, _) if is_refusal(status) || status == Status::NoSpace => {
-                (self.report)(QueueEvent::Refused(&format!(
-                    "a change of {} was refused, and is dropped: {}",
-                    entry.path,
-                    error.message()
-                )));
+        let error = match (error.status(), &entry.change) {
+            (Status::NotFound, QueuedChange::Mkdir(_)) => match self.queue.make_parents(entry).await {
+                Ok(()) => return Err(error),
+                Err(refusal) => refusal,
+            },
+            (Status::NotFound | Status::AlreadyExists, _) => {
+                let is_foreign = error.status() == Status::AlreadyExists && entry.number > self.run.begun;
+                self.foreign.extend(is_foreign.then_some(&*entry.path));
+                self.done.push(entry);
+                return Ok(());
+            }
+            _ => error,
+        };
+        let fate = match error.status() {
+            status if is_about_others(status) => "comes too late",
+            status if is_refusal(status) || status == Status::NoSpace => {
+                self.check_given_up(entry, &error).map(|()| "was given up")?
             }
             _ => return Err(error),
-        }
+        };
+        (self.report)(QueueEvent::Refused(&format!("a change of {} {fate}: {}", entry.path, error.message())));
         self.done.push(entry);
         Ok(())
+    }
+
+    /// Returns the error that keeps a refused change in the queue, unless a user has given up such changes.
+    fn check_given_up(&self, entry: &Entry, refusal: &Error) -> Result<(), Error> {
+        let file = self.queue.inner.lock().log.give_up_file();
+        if file.exists() {
+            return Ok(());
+        }
+        let text = format!(
+            "a change of {} is refused: {}; remove the cause, or give the change up by creating the file {} on the host \
+             of the mount",
+            entry.path,
+            refusal.message(),
+            file.display()
+        );
+        Err(Error::new(refusal.status(), text))
     }
 
     async fn set_attributes(&mut self) -> Result<(), Error> {
@@ -291,13 +328,20 @@ impl<'a> Sending<'a> {
     /// Prepares the retry of a file that has failed: makes its missing directory, or gives it another name. A file that
     /// no name helps leaves the queue, and stays in the spool as a plain file.
     async fn make_way(&mut self, (entry, file): (&'a Entry, &'a QueuedFile), error: Error) -> Result<(), Error> {
+        let error = match error.status() {
+            Status::NotFound => match self.queue.make_parents(entry).await {
+                Ok(()) => return Err(error),
+                Err(refusal) => refusal,
+            },
+            _ => error,
+        };
         let is_refused = match error.status() {
             Status::FileBusy => self
                 .run
                 .failure
                 .as_ref()
                 .is_some_and(|(last, lasted)| last.status() == Status::FileBusy && *lasted >= BUSY_MAX),
-            Status::NotFound => !self.make_parents(entry.target()).await?,
+            status if is_denial(status) => self.check_given_up(entry, &error).map(|()| true)?,
             status => is_refusal(status),
         };
         let is_damaged =
@@ -308,7 +352,13 @@ impl<'a> Sending<'a> {
         let (path, reason) = (&entry.path, error.message());
         if let Some(kept_at) = self.aside(entry).filter(|_| is_refused) {
             (self.report)(QueueEvent::Refused(&format!("{path} is kept as {kept_at}: {reason}")));
-            let change = QueuedChange::Put(QueuedFile { kept_at: Some(kept_at), write: None, ..file.clone() });
+            let mut attributes = file.attributes.clone();
+            if split(&kept_at).0 != split(path).0 {
+                let mode = attributes.mode.or_else(|| self.load(file).ok()?.into_attributes().mode);
+                attributes.mode = Some(mode.unwrap_or(USUAL_FILE_MODE) & OWNER_BITS);
+            }
+            let change =
+                QueuedChange::Put(QueuedFile { kept_at: Some(kept_at), write: None, attributes, ..file.clone() });
             self.queue.inner.lock().update(vec![Entry { change, ..entry.clone() }]).map_err(unwritable)?;
             return Err(error);
         }
@@ -332,16 +382,6 @@ impl<'a> Sending<'a> {
         let tag = stable_hash(&serial.to_string(), &client.0) as u32;
         let name = conflict_name(entry.path.rsplit('/').next()?, tag, NAME_BYTES_MAX);
         Some(directory.join(&name).ok().filter(|_| directory.is_under(&root))?.into_string())
-    }
-
-    /// Makes the directories of a path again, which another client has removed. Returns false if that is refused.
-    async fn make_parents(&self, path: &str) -> Result<bool, Error> {
-        let Some((parent, _)) = path.rsplit_once('/').filter(|(parent, _)| !parent.is_empty()) else { return Ok(true) };
-        match self.execute(&[Operation::Mkdir { path: parent.to_owned(), parents: true, attributes: None }]).await.pop()
-        {
-            Some(Err(error)) if is_refusal(error.status()) => Ok(false),
-            made => made.transpose().map(|_| true),
-        }
     }
 
     async fn execute(&self, operations: &[Operation]) -> Vec<Result<(), Error>> {

@@ -286,9 +286,7 @@ impl Round {
     }
 
     fn record(&self) -> Record {
-        let is_refused = |name: &&str| cluster().store.lock().refused_deletes.contains(&self.key(name));
-        let refused_deletes = NAMES.into_iter().filter(is_refused).collect();
-        Record { calls: self.calls.lock().clone(), changes: changes_below(&self.key("")), refused_deletes }
+        Record { calls: self.calls.lock().clone(), changes: changes_below(&self.key("")) }
     }
 
     fn has_refused_attribute(&self) -> bool {

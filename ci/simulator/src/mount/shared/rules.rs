@@ -33,8 +33,6 @@ pub(super) struct Breach {
 pub(super) struct Record {
     pub(super) calls: Vec<Call>,
     pub(super) changes: Vec<Change>,
-    /// The names that the store has refused to delete.
-    pub(super) refused_deletes: Vec<Name>,
 }
 
 /// A name that a file may have had.
@@ -152,20 +150,12 @@ impl Record {
     }
 
     /// There is no conflict without another writer.
-    ///
-    /// Citius has one known exception. Write-back drops a delete that the store refuses, so the next file finds its
-    /// name taken.
     fn check_conflict(&self, change: &Change) -> Option<Breach> {
         let name = name_in_conflict(&change.name)?;
         let has_other_writer = self.changes.iter().any(|other| {
             other.party != change.party && other.name == name && (1..=change.at_us).contains(&other.at_us)
         });
-        let is_delete_dropped = self.refused_deletes.contains(&name)
-            && self.effective_calls().any(|call| {
-                matches!(call.operation, Operation::Delete { name: deleted } if deleted == name)
-                    && matches!(call.caller, Caller::Mount(_, settings) if settings.writes_back)
-            });
-        breach_if(!has_other_writer && !is_delete_dropped, "conflict without another writer", || format!("[{change}]"))
+        breach_if(!has_other_writer, "conflict without another writer", || format!("[{change}]"))
     }
 
     /// A call that waits for the store succeeds only if the store has its file under the name that it has asked for.

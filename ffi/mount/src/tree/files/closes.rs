@@ -105,7 +105,7 @@ impl Vfs {
     /// a read-only handle.
     pub async fn sync(&self, id: NodeId, handle: Handle) -> Result<()> {
         let (_, _guard) = self.lock_paths([(id, None)], Access::Use).await;
-        self.wait_for_queue(id).await?;
+        self.sync_queue(id).await?;
         let mut file = self.edit(id).await?;
         file.check(handle)?;
         if file.record()?.has_failed {
@@ -118,7 +118,7 @@ impl Vfs {
             open.tracked_mut().identify().await?;
         }
         drop(file);
-        self.sync_attributes(id).await
+        self.sync_held_back(id).await
     }
 
     /// Releases a handle after its last descriptor and mapping are gone. `flock_owner` is the owner of its `flock`, if

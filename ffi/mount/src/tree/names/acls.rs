@@ -88,6 +88,7 @@ impl Vfs {
             AclKind::Default => AclChange { default: replace_by(new), ..AclChange::default() },
         };
         self.client().change_acl(&path, change).await?;
+        self.write_back.queue.forget_rights(&path);
         self.nodes.lock().change(id, |node| {
             node.record.metadata = Metadata { mode, has_acl: true, changed_ns: now_ns(), ..node.record.metadata };
             node.permissions = None;

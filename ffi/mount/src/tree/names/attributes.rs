@@ -216,7 +216,13 @@ impl Vfs {
         }
         match (file.draft_if_any().filter(|_| !is_foreign), path.filter(|_| !is_queued)) {
             (Some(draft), _) => draft.set_attributes(attributes).await?,
-            (None, Some(path)) if !attributes.is_empty() => self.client().set_attributes(&path, attributes).await?,
+            (None, Some(path)) if !attributes.is_empty() => {
+                let has_rights = attributes.has_rights();
+                self.client().set_attributes(&path, attributes).await?;
+                if has_rights {
+                    self.write_back.queue.forget_rights(&path);
+                }
+            }
             (None, _) => {}
         }
         self.nodes.lock().change(id, |node| {

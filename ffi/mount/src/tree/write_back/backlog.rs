@@ -1,5 +1,5 @@
 //! Tracks the changes of this mount that reach the under-store later: every change on an `async-through` mount, and
-//! files with temporary names on a `cache-through` mount.
+//! files with temporary names on a `cache-through` mount that holds them back.
 
 use crate::error::{Error, Result};
 use crate::tree::id::NodeId;
@@ -54,13 +54,15 @@ impl Vfs {
         Ok(self.root.client.sync_attributes_below(if top.is_empty() { "/" } else { &top }).await?)
     }
 
-    /// Waits until a bucket has the attributes of a node, if this mount's writes wait for the under-store. The root
-    /// stands for all nodes, because `citius umount` syncs it.
-    pub(crate) async fn sync_attributes(&self, id: NodeId) -> Result<()> {
-        match self.last_path(id).filter(|_| self.config.write_type.is_persisted_at_close()) {
-            Some(path) => self.client().sync_attributes(&path).await?,
-            None => return Ok(()),
-        }
+    /// Ends an `fsync`. If this mount's writes wait for the under-store, waits until a bucket has what is held back of a
+    /// node: its attributes, and its content if its name is temporary. The root stands for the attributes of all nodes,
+    /// because `citius umount` syncs it.
+    pub(crate) async fn sync_held_back(&self, id: NodeId) -> Result<()> {
+        let Some(path) = self.last_path(id).filter(|_| self.config.write_type.is_persisted_at_close()) else {
+            return Ok(());
+        };
+        self.upload_temporary([&path]).await?;
+        self.client().sync_attributes(&path).await?;
         if id == NodeId::ROOT { self.sync_changed_attributes().await } else { Ok(()) }
     }
 
@@ -68,6 +70,7 @@ impl Vfs {
     /// the name as free. If the change is uploaded in the background, `wait_for_backlog` also waits for it.
     pub(crate) fn note_change(&self, path: &str) {
         self.lease().note_name(path);
+        self.write_back.queue.forget_rights(path);
         self.left_in_backlog.lock().note(path);
         if self.is_async() || self.holds_back() && is_temporary_path(path) {
             self.left_in_backlog.lock().add(path);
@@ -88,8 +91,8 @@ impl Vfs {
         })
     }
 
-    /// Stores the files that are held back at and below these paths, before they are swapped.
-    pub(crate) async fn upload_temporary(&self, paths: [&str; 2]) -> Result<()> {
+    /// Stores the files that are held back at and below those of these paths that are temporary.
+    pub(crate) async fn upload_temporary<const N: usize>(&self, paths: [&str; N]) -> Result<()> {
         for path in paths.into_iter().filter(|path| self.may_hold_back(path)) {
             self.upload(path).await?;
         }

@@ -21,7 +21,7 @@ use crate::tree::vfs::Vfs;
 use citius_client::{
     Attributes, CommitQueue, EntryKind, FileVersion, QueueEvent, QueuedChange, Reach, Status, Time, is_refusal,
 };
-use citius_wire::WriteLeaseStep;
+use citius_wire::{SUCCESS_MARKER, WriteLeaseStep};
 use parking_lot::MutexGuard;
 use rustix::fs::FileType;
 use std::collections::HashSet;
@@ -34,6 +34,7 @@ const PATH_BYTES_MAX: usize = 320;
 /// The bits of a directory's mode that let its owner change its entries, and the sticky bit.
 const OWNER_MAY_CHANGE: u32 = 0o300;
 const STICKY: u32 = 0o1000;
+const READ_BY_ALL: u32 = 0o444;
 
 /// Whether every kind of under-store accepts this path. Only such paths are queued, because a later refusal would not
 /// reach the program.
@@ -57,12 +58,19 @@ impl Vfs {
         self.write_back.changed.notify_waiters();
     }
 
-    /// Handles the fsync of a directory by sending the write-back queue. Fails if, since the previous call, the cluster
-    /// refused a queued change or a file had to be stored under another name.
+    /// Handles the fsync of a directory by sending the write-back queue. Also fails if, since the previous call, a
+    /// queued change has left the queue without taking effect, or a file had to be stored under another name.
     pub async fn sync_directory(&self, id: NodeId) -> Result<()> {
-        self.wait_for_queue(id).await?;
+        self.sync_queue(id).await?;
         self.write_back.refusal.lock().take().map_or(Ok(()), Err)?;
-        self.sync_attributes(id).await
+        self.sync_held_back(id).await
+    }
+
+    /// As `wait_for_queue`, for an `fsync`, which fails as soon as a change is denied.
+    pub(crate) async fn sync_queue(&self, id: NodeId) -> Result<()> {
+        let path = if self.has_queued_changes() { self.last_path(id) } else { None };
+        let Some(path) = path else { return Ok(()) };
+        Ok(self.write_back.queue.sync(&path).await?)
     }
 
     pub(crate) fn lease(&self) -> MutexGuard<'_, WriteLease> {
@@ -121,6 +129,7 @@ impl Vfs {
         if has_acl || !is_plain(path) || !self.lease_directory(parent).await? {
             return Ok(None);
         }
+        self.write_back.queue.learn_parents(path).await?;
         let guard = self.write_back.creating.read().await;
         self.lease().note_use(self.lease_time());
         let is_free = self.lease().is_free(path, self.lease_time());
@@ -154,15 +163,20 @@ impl Vfs {
         path: &str,
         call: &NameChange<'_>,
     ) -> Result<bool> {
-        let closed = |node: &Node| (node.record.handles == 0).then_some((node.record.id, node.record.metadata.kind()));
+        let closed = |node: &Node| (node.record.handles == 0).then_some((node.record.id, node.record.metadata));
         let found = self.nodes.lock().child(parent, name).and_then(closed);
-        let Some((id, kind)) = found.filter(|_| !call.is_resent()) else { return Ok(false) };
+        let Some((id, metadata)) = found.filter(|_| !call.is_resent()) else { return Ok(false) };
+        // A bucket must see these deletes before the master acknowledges them. If it refused one, a new file could not
+        // take the name, so the program has to learn of it.
+        if name == SUCCESS_MARKER || metadata.has_acl || metadata.mode & READ_BY_ALL != READ_BY_ALL {
+            return Ok(false);
+        }
         // Do not queue the delete of a name that no longer exists: another host may have deleted it just before the
         // lease began.
         if !self.lease_directory(parent).await? || self.lease().is_free(path, self.lease_time()) {
             return Ok(false);
         }
-        let seen = match kind {
+        let seen = match metadata.kind() {
             FileType::Directory
                 if self.lease_directory(id).await? && self.lease().is_empty_directory(path, self.lease_time()) =>
             {
@@ -352,6 +366,9 @@ impl Editor<'_> {
         let Some((path, draft)) = path.zip(draft).filter(|_| !is_announced) else {
             return Ok(false);
         };
+        if vfs.write_back.queue.learn_parents(&path).await.is_err() {
+            return Ok(false);
+        }
         // Keep the modification time that the program has seen. git and make would treat a later time as a change.
         let is_automatic = draft.set_time().is_none_or(|time| time.is_automatic);
         let modified = Some(Time { is_automatic, ..Time::from_ns(record.metadata.modified_ns) });
