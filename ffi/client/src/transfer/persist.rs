@@ -25,7 +25,8 @@ pub enum Uploads {
 
 impl AsyncClient {
     /// Starts to persist the `must-cache` files at and below a path, and immediately retries failed uploads under that
-    /// path. Does not wait, and returns a summary of what is left to upload.
+    /// path. Does not wait, and returns a summary of what is left to upload. A missing path is no error while a stuck
+    /// write-back queue may have it.
     ///
     /// # Errors
     /// `Conflict` as [`AsyncClient::persist`], `NotFound`, or another status that the master returns.
@@ -37,10 +38,7 @@ impl AsyncClient {
             Ok(_) => backlog().await,
             // The cluster does not know the files in a queue.
             Err(missing) if missing.status() == Status::NotFound => {
-                Err(match backlog().await.ok().and_then(|backlog| backlog.stuck_queue) {
-                    Some(stuck) => missing.with_remark(&stuck.failure.message),
-                    None => missing,
-                })
+                backlog().await.ok().filter(|backlog| backlog.stuck_queue.is_some()).ok_or(missing)
             }
             Err(error) => Err(error),
         }
@@ -90,6 +88,10 @@ impl AsyncClient {
             }
             self.0.config.runtime.sleep(POLL_INTERVAL_MAX).await;
             left = self.backlog(query(u64::MAX)).await?;
+            if left.stuck_queue.is_none() {
+                // Only now can the cluster tell whether the path exists.
+                left = self.start_persist(path).await?;
+            }
         }
     }
 
@@ -118,6 +120,12 @@ impl AsyncClient {
             Uploads::All => Operation::Backlog { path: path.to_owned(), until_ms },
         };
         self.wait_for_backlog(self.backlog(query(u64::MAX)).await?, query, on_progress).await
+    }
+
+    /// Fails with `Conflict` if the master keeps a file of this path under another name. Waits for no upload.
+    #[allow(dead_code)]
+    pub(crate) async fn check_no_conflict(&self, path: &str) -> Result<(), Error> {
+        self.backlog(Operation::CommittedBacklog { path: path.to_owned(), until_ms: 0 }).await.map(drop)
     }
 
     /// Lists the changes at and below a path that have not reached their under-store: those that fail before the
