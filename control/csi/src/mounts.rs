@@ -294,13 +294,14 @@ impl Mounts {
     }
 
     fn config(&self, record: &Record) -> Result<ServerConfig, Status> {
-        let Options { uid, gid, write_type, attribute_timeout, .. } = Options::parse(&record.options)?;
+        let Options { uid, gid, write_type, holds_back_temporary, attribute_timeout, .. } =
+            Options::parse(&record.options)?;
         let root = parse_path(&record.path)?;
         let spool = self.spool.for_volume(root.as_str());
         Ok(ServerConfig {
             root,
             write_type,
-            holds_back_temporary: true,
+            holds_back_temporary,
             writes_back: false,
             spool,
             attribute_timeout,

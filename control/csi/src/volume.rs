@@ -72,6 +72,7 @@ pub(crate) struct Options {
     pub(crate) uid: u32,
     pub(crate) gid: u32,
     pub(crate) write_type: WriteType,
+    pub(crate) holds_back_temporary: bool,
     pub(crate) attribute_timeout: Duration,
 }
 
@@ -89,9 +90,15 @@ impl Options {
     }
 
     pub(crate) fn parse(words: &[String]) -> Result<Self, Status> {
-        let write_type = WriteType::CacheThrough;
-        let attribute_timeout = Duration::from_secs(1);
-        let mut options = Self { is_read_only: false, is_noexec: false, uid: 0, gid: 0, write_type, attribute_timeout };
+        let mut options = Self {
+            is_read_only: false,
+            is_noexec: false,
+            uid: 0,
+            gid: 0,
+            write_type: WriteType::CacheThrough,
+            holds_back_temporary: false,
+            attribute_timeout: Duration::from_secs(1),
+        };
         for word in words {
             let (name, value) = word.split_once('=').unwrap_or((word, ""));
             options.set(name, value).map_err(|error| invalid(format!("invalid mount option {name:?}: {error}")))?;
@@ -107,8 +114,13 @@ impl Options {
             ("uid", _) => self.uid = value.parse()?,
             ("gid", _) => self.gid = value.parse()?,
             ("write-type", _) => self.write_type = value.parse()?,
+            ("hold-back-temporary", _) => self.holds_back_temporary = value.parse()?,
             ("attribute-timeout", _) => self.attribute_timeout = humantime::parse_duration(value)?,
-            _ => return Err("expected ro, noexec, uid=N, gid=N, write-type=TYPE or attribute-timeout=DURATION".into()),
+            _ => {
+                return Err("expected ro, noexec, uid=N, gid=N, write-type=TYPE, hold-back-temporary=BOOL or \
+                            attribute-timeout=DURATION"
+                    .into());
+            }
         }
         Ok(())
     }

@@ -9,17 +9,18 @@ import random
 import shutil
 import subprocess
 import time
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from pathlib import Path
 
 import pytest
 import servers
-from conftest import NUMBERS, raises, shell, wait_until
+from conftest import NUMBERS, Mount, raises, shell, wait_until
 
 DIRECTORIES, FILES, MIB = 4, 15, 1 << 20
 # Longer than a change that waits for the bucket relies on the cache.
 PAUSE = 4.1
-AT_FDCWD, RENAME_NOREPLACE = -100, 1
+AT_FDCWD, RENAME_NOREPLACE, RENAME_EXCHANGE = -100, 1, 2
 
 
 def counter():
@@ -86,6 +87,15 @@ def directory(cluster, far):
 @pytest.fixture
 def later(fuse):
     return fuse("--write-type", "async-through")
+
+
+@pytest.fixture
+def holding(fuse: Callable[..., Mount]) -> Mount:
+    return fuse("--hold-back-temporary", "true")
+
+
+def rename_with(flags: int, source: Path, target: Path) -> int:
+    return ctypes.CDLL(None, use_errno=True).renameat2(AT_FDCWD, bytes(source), AT_FDCWD, bytes(target), flags)
 
 
 def write_tree(top):
@@ -265,34 +275,34 @@ def test_umount_fails_if_the_bucket_refuses_the_backlog(cluster, directory, far,
     assert far.files() == {"file": b"content"}
 
 
-def test_a_temporary_name_is_uploaded_by_its_rename(far, here, there):
-    (here / "page.tmp").write_bytes(b"page")
-    os.makedirs(here / "7.orbax-checkpoint-tmp/state.orbax-checkpoint-tmp")
-    (here / "7.orbax-checkpoint-tmp/state.orbax-checkpoint-tmp/shard").write_bytes(large := os.urandom(9 << 20))
-    os.rename(here / "7.orbax-checkpoint-tmp/state.orbax-checkpoint-tmp", here / "7.orbax-checkpoint-tmp/state")
+def test_a_temporary_name_is_uploaded_by_its_rename(far, holding, there):
+    (holding / "page.tmp").write_bytes(b"page")
+    os.makedirs(holding / "7.orbax-checkpoint-tmp/state.orbax-checkpoint-tmp")
+    (holding / "7.orbax-checkpoint-tmp/state.orbax-checkpoint-tmp/shard").write_bytes(large := os.urandom(9 << 20))
+    os.rename(holding / "7.orbax-checkpoint-tmp/state.orbax-checkpoint-tmp", holding / "7.orbax-checkpoint-tmp/state")
     assert (there / "page.tmp").read_bytes() == b"page" and far.files() == {}
-    os.rename(here / "page.tmp", here / "page")
+    os.rename(holding / "page.tmp", holding / "page")
     assert far.files() == {"page": b"page"}
-    os.rename(here / "7.orbax-checkpoint-tmp", here / "7")
+    os.rename(holding / "7.orbax-checkpoint-tmp", holding / "7")
     assert far.files() == {"page": b"page", "7/state/shard": large} and far.copies.value == 0
 
 
-def test_a_file_that_is_renamed_while_open_keeps_the_promise_of_its_new_name(far, here):
-    with open(here / "log.tmp", "wb", buffering=0) as file:
+def test_a_file_that_is_renamed_while_open_keeps_the_promise_of_its_new_name(far, holding):
+    with open(holding / "log.tmp", "wb", buffering=0) as file:
         file.write(b"one ")
-        os.rename(here / "log.tmp", here / "log")
+        os.rename(holding / "log.tmp", holding / "log")
         assert far.files() == {"log": b"one "}
         file.write(b"two")
     assert far.files() == {"log": b"one two"}
 
 
-def test_the_rename_of_a_temporary_name_returns_the_refusal_of_the_bucket(cluster, directory, far, here, there):
+def test_the_rename_of_a_temporary_name_returns_the_refusal_of_the_bucket(cluster, directory, far, holding, there):
     far.put("file", b"old")
-    (here / "file.tmp").write_bytes(b"new")
+    (holding / "file.tmp").write_bytes(b"new")
     with while_set(far.refuses), raises(errno.EACCES):
-        os.rename(here / "file.tmp", here / "file")
+        os.rename(holding / "file.tmp", holding / "file")
     assert (there / "file").read_bytes() == b"old" and (there / "file.tmp").read_bytes() == b"new"
-    (here / "file.tmp").unlink()
+    (holding / "file.tmp").unlink()
     cluster.run("persist", directory)
     assert far.files() == {"file": b"old"}
 
@@ -306,30 +316,76 @@ def test_a_close_returns_the_refusal_of_a_bucket_that_refuses_reads_too(far, her
     assert far.files() == {"file": b"stored"}
 
 
-def test_an_exclusive_rename_of_a_temporary_name_loses_to_another_program(far, here):
-    (here / "1.json.tmp").write_bytes(b"ours")
-    assert not (here / "1.json").exists()
+def test_an_exclusive_rename_of_a_temporary_name_loses_to_another_program(far, holding):
+    (holding / "1.json.tmp").write_bytes(b"ours")
+    assert not (holding / "1.json").exists()
     far.put("1.json", b"theirs")
-    rename = ctypes.CDLL(None, use_errno=True).renameat2
-    commit = lambda name: rename(AT_FDCWD, bytes(here / "1.json.tmp"), AT_FDCWD, bytes(here / name), RENAME_NOREPLACE)  # noqa: E731
+    commit = lambda name: rename_with(RENAME_NOREPLACE, holding / "1.json.tmp", holding / name)  # noqa: E731
     assert commit("1.json") == -1 and ctypes.get_errno() == errno.EEXIST
     assert commit("2.json") == 0 and far.files() == {"1.json": b"theirs", "2.json": b"ours"}
 
 
-def test_a_directory_is_temporary_only_for_the_mount_that_has_made_it(far, here, there):
-    (here / "team-tmp").mkdir()
-    (here / "team-tmp/held").write_bytes(b"held")
-    (there / "team-tmp/stored").write_bytes(b"stored")
+def test_a_directory_is_temporary_only_for_the_mount_that_has_made_it(far, holding, fuse):
+    (holding / "team-tmp").mkdir()
+    (holding / "team-tmp/held").write_bytes(b"held")
+    (fuse("--hold-back-temporary", "true") / "team-tmp/stored").write_bytes(b"stored")
     assert far.files() == {"team-tmp/stored": b"stored"}
 
 
-def test_a_temporary_name_is_uploaded_by_the_unmount_or_at_once_if_asked_or_if_the_spool_is_too_small(far, fuse):
-    (fuse("--hold-back-temporary", "false") / "asked.tmp").write_bytes(b"x")
-    (fuse("--spool-size", "6MiB") / "large.tmp").write_bytes(large := os.urandom(12 << 20))
-    ((mount := fuse()) / "left.tmp").write_bytes(b"x")
-    assert far.files() == {"asked.tmp": b"x", "large.tmp": large}
-    mount.supervisor.terminate()
-    assert mount.supervisor.wait() == 0 and "left.tmp" in far.files()
+def test_a_temporary_name_is_uploaded_by_the_unmount_or_at_once_if_the_spool_is_too_small(far, fuse, holding):
+    cramped = fuse("--hold-back-temporary", "true", "--spool-size", "6MiB")
+    (cramped / "large.tmp").write_bytes(large := os.urandom(12 << 20))
+    (holding / "left.tmp").write_bytes(b"x")
+    assert far.files() == {"large.tmp": large}
+    holding.supervisor.terminate()
+    assert holding.supervisor.wait() == 0 and "left.tmp" in far.files()
+
+
+def test_by_default_a_close_stores_a_file_of_any_name(far: Far, here: Mount) -> None:
+    names = ["a.tmp", "a.partial", ".a.Ab12cd", ".git/index.lock", "7-tmp/shard", "_temporary/part"]
+    for name in names:
+        (here / name).parent.mkdir(exist_ok=True)
+        (here / name).write_bytes(b"x")
+    assert far.files() == dict.fromkeys(names, b"x")
+
+
+def test_an_fsync_stores_what_is_held_back_or_fails(far: Far, holding: Mount) -> None:
+    shell("mkdir d.tmp; echo 1 | tee closed.tmp d.tmp/below held.tmp", holding.path)
+    with open(holding / "open.tmp", "wb", buffering=0) as file:
+        file.write(b"1\n")
+        os.fsync(file.fileno())
+        shell("sync closed.tmp d.tmp; echo 1 | dd of=written.tmp oflag=sync status=none", holding.path)
+        assert far.files() == dict.fromkeys(["open.tmp", "closed.tmp", "d.tmp/below", "written.tmp"], b"1\n")
+        with while_set(far.refuses), raises(errno.EACCES):
+            file.write(b"2\n")
+            os.fsync(file.fileno())
+
+
+def test_a_marker_is_moved_onto_the_files_that_it_waits_for(
+    cluster: servers.Citius, directory: str, far: Far, later: Mount
+) -> None:
+    """The rename waited for the marker, the marker for an earlier file, and that file for the rename."""
+    for name in "renamed", "swapped":
+        far.put(f"{name}/_SUCCESS", b"old")
+    for name in sorted(os.listdir(later.path)):
+        (later / name / "earlier.tmp").write_bytes(b"earlier")
+        (later / name / "_SUCCESS").write_bytes(b"new")
+    os.rename(later / "renamed/_SUCCESS", later / "renamed/earlier.tmp")
+    assert rename_with(RENAME_EXCHANGE, later / "swapped/_SUCCESS", later / "swapped/earlier.tmp") == 0
+    cluster.run("persist", directory)
+    assert far.files() == {"renamed/earlier.tmp": b"new", "swapped/earlier.tmp": b"new", "swapped/_SUCCESS": b"earlier"}
+
+
+@pytest.mark.parametrize(("name", "mode"), [("_SUCCESS", 0o644), ("private", 0o600)])
+def test_write_back_reports_the_refusal_of_a_delete_that_a_new_file_could_not_replace(
+    far: Far, fuse: Callable[..., Mount], name: str, mode: int
+) -> None:
+    shell(f"echo old >{name}; chmod {mode:o} {name}", fuse().path)
+    fast = fuse("--write-back", "--attribute-timeout=1m")
+    shell(f"mkdir first; sync .; cat {name}", fast.path)
+    with while_set(far.refuses), raises(errno.EACCES):
+        (fast / name).unlink()
+    assert (fast / name).read_text() == "old\n"
 
 
 def test_a_name_that_the_bucket_would_refuse_is_refused_below_a_deferred_directory_too(far, later):

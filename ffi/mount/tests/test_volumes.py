@@ -7,6 +7,7 @@ import os
 import random
 import signal
 import subprocess
+from collections.abc import Callable
 from pathlib import Path
 
 import csi
@@ -72,6 +73,15 @@ def test_any_uid_has_the_rights_of_its_service_account(driver, cluster, director
     for name, mode in ("secret", "r"), ("d/f", "w"), ("d/f", "a"), ("d/new", "w"):
         with raises(errno.EACCES):
             open(other / name, mode)
+
+
+@pytest.mark.parametrize("store", ["s3"])
+def test_a_volume_holds_back_temporary_names_only_if_asked(
+    driver: csi.Driver, directory: str, stored: Callable[[], Path]
+) -> None:
+    (driver.publish(path=directory, options=["hold-back-temporary=true"]) / "held.tmp").write_text("held")
+    (driver.publish(path=directory) / "stored.tmp").write_text("stored")
+    assert os.listdir(stored()) == ["stored.tmp"]
 
 
 @on_a_folder

@@ -71,8 +71,8 @@ pub(crate) struct FuseServerArgs {
     #[arg(long, conflicts_with_all = ["write_type", "multi_user"])]
     pub(crate) write_back: bool,
     /// Delay the upload of a file with a temporary name, such as NAME.tmp, until it is renamed or has been idle for a
-    /// while. Until then it is only as durable as an async-through file.
-    #[arg(long, value_name = "BOOL", default_value_t = true, action = clap::ArgAction::Set)]
+    /// while. Its close then makes it only as durable as an async-through file. An fsync still uploads it.
+    #[arg(long, value_name = "BOOL", default_value_t = false, action = clap::ArgAction::Set)]
     pub(crate) hold_back_temporary: bool,
     #[command(flatten)]
     pub(crate) spool: SpoolFlags,

@@ -13,7 +13,7 @@ pub struct Config {
     /// Whether a published file is stored in the cache, the under-store or both, and whether publishing waits for the
     /// upload.
     pub write_type: WriteType,
-    /// Whether the upload of a `cache-through` file with a temporary name is delayed until the file is renamed.
+    /// Whether the upload of a `cache-through` file with a temporary name is delayed until its rename or `fsync`.
     pub holds_back_temporary: bool,
     /// Whether new files, mkdirs and deletes are acknowledged locally, and sent to the cluster later. This requires
     /// `async-through`, a single-user mount, and a task that runs `Vfs::write_back`.
