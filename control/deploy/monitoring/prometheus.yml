@@ -9,8 +9,8 @@ scrape_configs:
   # The alert CitiusMasterDown relies on this name.
   - job_name: citius
     authorization:
-      # A copy of the file in the home of the master.
-      credentials_file: client-token
+      # From `citius user add prometheus --role monitor` and `citius token add prometheus`.
+      credentials_file: prometheus.token
     # For a master on another machine, after `citius tls ca > citius-ca.pem`:
     # scheme: https
     # tls_config: { ca_file: citius-ca.pem }

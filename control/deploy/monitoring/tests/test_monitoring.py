@@ -91,7 +91,9 @@ class Scraped(unittest.TestCase):
         example = (MONITORING / "prometheus.yml").read_text()
         (cls.folder / "prometheus.yml").write_text(example.replace("127.0.0.1:7702", cls.master).replace("15s", "1s"))
         shutil.copy(MONITORING / "alerts.yml", cls.folder)
-        shutil.copy(cls.home / "client-token", cls.folder)
+        citius = (CITIUS, "--home", cls.home)
+        run(*citius, "user", "add", "prometheus", "--role=monitor", env={})
+        (cls.folder / "prometheus.token").write_text(run(*citius, "token", "add", "prometheus", env={}))
         flags = "--config.file=prometheus.yml --storage.tsdb.path=series --web.listen-address=127.0.0.1:0".split()
         log = cls.folder / "prometheus.log"
         with log.open("w") as output:
@@ -108,7 +110,7 @@ class Scraped(unittest.TestCase):
             poll(query, lambda: self.ask("query", query=query)["result"])
 
     def test_metrics_follow_the_conventions_of_prometheus(self):
-        token = (self.home / "client-token").read_text().strip()
+        token = (self.folder / "prometheus.token").read_text().strip()
         run("promtool", "check", "metrics", input=get(f"http://{self.master}/metrics", Authorization=f"Bearer {token}"))
 
     def test_alerts_select_existing_series_and_are_silent_on_a_healthy_cluster(self):

@@ -54,7 +54,7 @@ def test_cache_survives_a_restart_a_crash_and_an_upgrade(machine):
 def test_worker_is_confined_and_maps_blocks_for_the_user_that_it_is_given(machine):
     machine.write("/etc/systemd/system/citius-worker.service.d/user.conf", examples("debian", "Mapped reads")[0])
     machine(f"cp /file /shared; {CLI} mount add /data /shared")
-    machine("useradd spark; install -o spark /var/lib/citius/master/client-token /token")
+    machine(f"useradd spark; {CLI} user add spark; {CLI} token add spark >/token")
     machine("systemctl daemon-reload; systemctl restart citius-worker")
     pid = wait_for_worker(machine)
     assert machine(f"ps -o user= {pid}") == "spark"
