@@ -1,12 +1,15 @@
 // Users, tokens and permissions, and the pages as users without administration see them.
 
 import assert from "node:assert/strict";
+import { chmodSync, statSync } from "node:fs";
 import { browserTests, eventually } from "./browser.js";
 import { Server } from "./server.js";
 
 const server = new Server();
 for (const name of ["team/notes.txt", "team/secret.txt", "closed/x"]) server.write(`data/${name}`, `Text of ${name}`);
-await server.start();
+server.write("plain/key", "secret");
+chmodSync(server.path("plain/key"), 0o600);
+await server.start(`--mount=/plain=${server.path("plain")}`);
 await server.run("user", "add", "ada", "--groups=staff,ml");
 await server.run("user", "add", "rita", "--role=reader");
 await server.run("user", "add", "mo", "--role=monitor", "--groups=ops");
@@ -108,6 +111,23 @@ test(
     await user.sees("ada lacks the right w on /data:");
   },
 );
+
+test("an edit of an ACL keeps the rest of the real mode", { path: "/plain/key" }, async (user) => {
+  const key = server.path("plain/key");
+  await user.click("Permissions");
+  await user.click("Change ACL");
+  const shown = await user.find("textbox", "ACL").inputValue();
+  assert.equal(shown, "user::rw-\ngroup::---\nother::---");
+  // Another program takes a right away while the dialog is open.
+  chmodSync(key, 0o400);
+  await user.fill("ACL", `${shown}\nuser:ada:r--`);
+  await user.click("Save");
+  await user.sees("mask::r--");
+  // The bits of the group show the mask.
+  assert.equal(statSync(key).mode & 0o7777, 0o440);
+  const [saved] = await server.json("getfacl", "/plain/key");
+  assert.deepEqual(saved.access, ["user::r--", "user:ada:r--", "group::---", "mask::r--", "other::---"]);
+});
 
 test("an administrator sees who uses the shared limits", {}, async (user) => {
   await user.follow("Users");

@@ -59,3 +59,7 @@ export function CurrentDialog() {
   const dialog = useStore(current);
   return dialog && html`<${Dialog} ...${dialog} onClose=${() => current.value === dialog && closeDialog()} />`;
 }
+
+/** The entries of `fields` whose text differs from that in `before`. */
+export const changedFields = (fields, before) =>
+  Object.entries(fields).filter(([name, value]) => String(value) !== String(before[name]));

@@ -1,7 +1,7 @@
 // Adding, changing and removing a user; making and revoking a token.
 
-import { post, put, remove } from "../api.js";
-import { openDialog } from "../components/dialog.js";
+import { get, post, put, remove } from "../api.js";
+import { changedFields, openDialog } from "../components/dialog.js";
 import { Checkbox, Field, Notice } from "../components/elements.js";
 import { announce } from "../components/toasts.js";
 import { DAY_MS, splitList, visible } from "../format.js";
@@ -44,7 +44,12 @@ export function changeUser(user) {
     title: `Change ${user.name}`,
     action: "Save",
     body: html`<${UserFields} user=${user} />`,
-    submit: (fields) => put("/users", { ...userOf({ ...fields, name: user.name }), limits: user.limits }),
+    async submit(fields) {
+      // The request replaces the whole user, whom somebody else may have changed since the dialog was opened.
+      const now = (await get("/users")).find(({ name }) => name === user.name) ?? user;
+      const changed = changedFields(userOf({ ...fields, name: user.name }), user);
+      await put("/users", { ...now, ...Object.fromEntries(changed) });
+    },
   });
 }
 

@@ -1,7 +1,7 @@
 // The owner, mode and ACLs that are in force at a path. Mode and ACL have a form each, because each changes the other.
 
 import { get, patch, put } from "../../api.js";
-import { openDialog } from "../../components/dialog.js";
+import { changedFields, openDialog } from "../../components/dialog.js";
 import { Button, Facts, Field, IconButton, Pending } from "../../components/elements.js";
 import { NONE, splitList, visible } from "../../format.js";
 import { hasRole, useUser } from "../../identity.js";
@@ -24,7 +24,14 @@ function editableText(acl) {
   return acl.filter((entry) => hasEffect || !isMask(entry)).join("\n");
 }
 
-const changedFields = (fields, before) => Object.entries(fields).filter(([name, value]) => value !== before[name]);
+const tagOf = (entry) => entry.slice(0, entry.lastIndexOf(":"));
+
+/** Applies the lines that the user has changed to the ACL as it is now, which somebody else may have changed too. */
+function editedAcl(before, after, now) {
+  const changed = after.filter((entry) => !before.includes(entry));
+  const replaced = [...changed, ...before.filter((entry) => !after.includes(entry))].map(tagOf);
+  return after.length === 0 ? [] : [...now.filter((entry) => !replaced.includes(tagOf(entry))), ...changed];
+}
 
 function changeOwnerAndMode(target, { owner, group, mode }, user) {
   const before = { owner: owner ?? "", group: group ?? "", mode: octal(mode) };
@@ -55,7 +62,11 @@ function changeAcl(target, permissions) {
       ${field("access", "ACL", "One entry on each line, such as user:ada:rw- or group:ml:r-x.")}
       ${target.kind === "directory" && field("default", "Default ACL", "New files and folders in it get these entries.")}`,
     async submit(fields) {
-      const changed = changedFields(fields, before).map(([name, text]) => [name, splitList(text)]);
+      const now = await get("/permissions", { path: target.path });
+      const changed = changedFields(fields, before).map(([name, text]) => [
+        name,
+        editedAcl(...[before[name], text, editableText(now[name])].map((lines) => splitList(lines))),
+      ]);
       if (changed.length > 0) await put("/acl", { path: target.path, ...Object.fromEntries(changed) });
       showPermissions(target);
     },
