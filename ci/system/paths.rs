@@ -127,7 +127,7 @@ fn chmod_chown_and_touch_show_in_a_long_listing() {
     let (data, local) = cluster(&["d/f", "d/e/g"]);
     let columns =
         |path: &str| local.text(&["ls", "-ld", path]).split_whitespace().take(6).collect::<Vec<_>>().join(" ");
-    assert!(columns("/data/d/f").starts_with("-rw-rw-rw- - - 3 "));
+    assert!(columns("/data/d/f").starts_with("-rw-r--r-- - - 3 "));
     local.run(&["chmod", "-R", "u=rwX,go=rX", "/data/d"]);
     local.run(&["chmod", "-w", "/data/d/?/g"]);
     local.run(&["chown", "-R", "ada:research", "/data/d"]);
@@ -137,7 +137,7 @@ fn chmod_chown_and_touch_show_in_a_long_listing() {
     assert_eq!(columns("/data/d/f"), "-rw-r--r-- ada staff 3 2001-02-03 04:05:06");
     assert_eq!(columns("/data/d/e"), "drwxr-xr-x ada research 0 2001-02-03 04:05:06");
     assert_eq!(columns("/data/d/e/g"), "-r--r--r-- ada research 5 2001-02-03 04:05:06");
-    assert_eq!(columns("/data/dated"), "-rw-rw-rw- - - 0 2001-02-03 04:05:06");
+    assert_eq!(columns("/data/dated"), "-rw-r--r-- - - 0 2001-02-03 04:05:06");
 
     local.run(&["touch", "/data/d/f", "/data/new"]);
     local.run(&["touch", "-c", "/data/none"]);

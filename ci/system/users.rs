@@ -361,6 +361,7 @@ fn a_move_to_another_mount_opens_a_file_to_nobody() {
     let moved = |client, from: &str, to: &str| {
         ended(client, JobSpec { targets: vec![to.to_owned()], ..JobSpec::new(JobKind::Move, vec![from.to_owned()]) })
     };
+    team.local.run(&["chmod", "777", "/data"]);
     ["/data/shared", "/data/given"].iter().for_each(|path| write(&ada, path).unwrap());
     team.local.run(&["chmod", "600", "/data/shared"]);
     team.local.run(&["setfacl", "-m", "user:eve:rw", "/data/shared"]);

@@ -55,6 +55,7 @@ def add_user(folder: Path, name: str) -> tuple[str, list[str]]:
     run("user", "add", name)
     (folder / name).write_text(run("token", "add", name))
     (folder / "data" / name).mkdir()
+    run("chown", name, f"/data/{name}")
     key = json.loads(run(f"--token-file={folder / name}", "--json", "s3", "env"))
     url = key["AWS_ENDPOINT_URL"]
     s3 = boto3.Session(key["AWS_ACCESS_KEY_ID"], key["AWS_SECRET_ACCESS_KEY"]).client("s3", endpoint_url=url)

@@ -7,6 +7,7 @@
 //! - `interfaces` tests HTTP, S3 and the command line, with the cases in `*.txt`. It enumerates their operations from
 //!   the OpenAPI document, the table of S3 calls and the manual.
 //! - `privacy` tests access after copies and renames, and rights that are revoked during a call.
+//! - `real_modes` tests that the shown modes are enforced: in folders, by default, and through a second mount.
 //!
 //! A case is a line `NEEDS | REQUEST | ANSWER | REFUSAL`. `model` defines the words in `NEEDS`, and `scene` the
 //! placeholders in `REQUEST`. `ANSWER` is given only if allowed callers get an error, and `REFUSAL` only if other users
@@ -15,6 +16,7 @@
 pub(crate) mod interfaces;
 mod model;
 mod privacy;
+mod real_modes;
 mod scene;
 mod wire;
 
@@ -64,6 +66,8 @@ fn read_source(path: &str) -> String {
 /// Runs all test cases. Each operation must have a case whose name starts with the operation's name. The first case
 /// must be read-only, because it is also sent repeatedly to probe whether a token works.
 fn check<I: Interface>(team: &Team, interface: &I, operations: &[String], cases: &[Case<I::Request>]) {
+    // The model knows only the modes inside a scene.
+    team.local.run(&["chmod", "777", "/", "/data"]);
     let is_of = |case: &Case<_>, operation: &String| {
         case.name.strip_prefix(operation).is_some_and(|rest| rest.is_empty() || rest.starts_with([' ', '?', '(', ')']))
     };

@@ -144,6 +144,10 @@ fn nobody_gains_by_inherited_permissions() {
         for name in ["file", "tree/file", "changed"] {
             write(&team.admin, &format!("/data/team/{name}")).unwrap();
         }
+        if let Ok(tree) = std::fs::File::open(team.folder.path().join("team/tree")) {
+            // In a folder, the real mode must allow the move too.
+            tree.set_permissions(std::os::unix::fs::PermissionsExt::from_mode(0o777)).unwrap();
+        }
         eve.mkdir("/data/eve", false).unwrap();
         for (name, file) in [("file", "/data/eve/file"), ("tree", "/data/eve/tree/file")] {
             eve.rename(&format!("/data/team/{name}"), &format!("/data/eve/{name}"), false).unwrap();

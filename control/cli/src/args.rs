@@ -255,8 +255,8 @@ pub(crate) enum Command {
     Touch(TouchArgs),
     /// Change the mode of files and directories.
     ///
-    /// Modes hold for all users but superusers; the under-store is not changed. A path without a mode has that of
-    /// its directory, or else 666 as a file and 777 as a directory.
+    /// Modes hold for all users but superusers. A path without a mode has that of its directory, or else 644 as a
+    /// file and 755 as a directory. In a mounted folder, the real file gets the mode too.
     Chmod(ChmodArgs),
     /// Change the owner and group of files and directories.
     ///

@@ -28,9 +28,9 @@ enum Permissions {
     OfClass(u32),
 }
 
-/// Returns the mode of a path. If none was ever set, it is 777 for a directory and 666 for a file, as in Hadoop.
+/// Returns the mode of a path. The master names none for a directory with 755, or a file with 644, that has no attributes.
 pub(crate) fn mode_of(info: &FileInfo) -> u32 {
-    let default = if info.kind == EntryKind::Directory { 0o777 } else { 0o666 };
+    let default = if info.kind == EntryKind::Directory { 0o755 } else { 0o644 };
     info.attributes.as_ref().and_then(|attributes| attributes.mode).map_or(default, |mode| mode & 0o7777)
 }
 

@@ -92,8 +92,8 @@ pub(crate) async fn validate(cluster: &Cluster, request: ValidateVolume) -> Resu
 async fn check_parents(client: &AsyncClient, path: &str) -> Result<(), Status> {
     for parent in core::iter::successors(parse_path(path)?.parent(), citius_client::NamespacePath::parent) {
         let Some(info) = none_if_missing(client.stat(parent.as_str()).await).map_err(to_status)? else { continue };
-        let mode = info.attributes.and_then(|attributes| attributes.mode);
-        if mode.is_none_or(|mode| mode & (OTHERS_WRITE | STICKY) == OTHERS_WRITE) {
+        let mode = client.permissions(parent.as_str()).await.map_err(to_status)?.mode();
+        if mode & (OTHERS_WRITE | STICKY) == OTHERS_WRITE {
             let advice = format!("run `citius chmod 1777 {}`, or give it a stricter mode", shell_operand(&parent));
             return Err(Status::failed_precondition(format!(
                 "every user could replace a volume below {parent}: {advice}"

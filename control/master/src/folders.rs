@@ -1,4 +1,4 @@
-//! Tells whether a copy between two paths of this machine would write into its own source.
+//! Tells whether two paths of this machine overlap: a copy and its source, or two mounted folders.
 //!
 //! Paths are compared by device and inode, so symbolic links, hard links and bind mounts hide nothing.
 
@@ -17,6 +17,33 @@ pub(crate) const LINK_SEARCH_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Device and inode.
 type FileId = (u64, u64);
+
+/// Where a mounted folder is on this machine.
+#[derive(Clone)]
+pub(crate) struct Location {
+    /// Its path without links.
+    path: PathBuf,
+    /// The ids of the folder and of its ancestors, innermost first.
+    ids: Vec<FileId>,
+    /// Whether it belongs to the Linux account of this process.
+    pub(crate) is_own: bool,
+}
+
+impl Location {
+    pub(crate) fn of(folder: &Path) -> std::io::Result<Self> {
+        let path = folder.canonicalize()?;
+        let is_own = fs::metadata(&path)?.uid() == nix::unistd::geteuid().as_raw();
+        Ok(Self { ids: ids_around(&path), path, is_own })
+    }
+
+    /// Returns the way from `outer` down to this folder, if it is that folder or lies inside it. The paths count too,
+    /// because a folder gets another id when it is replaced.
+    pub(crate) fn path_in(&self, outer: &Self) -> Option<&str> {
+        let mut around = self.path.ancestors().zip(&self.ids);
+        let (top, _) = around.find(|(path, id)| outer.ids.first() == Some(id) || *path == outer.path)?;
+        self.path.strip_prefix(top).ok()?.to_str()
+    }
+}
 
 /// Returns the local directory that a mount's URI refers to, or `None` if the under-store is not a local folder.
 pub fn mounted_folder(uri: &str) -> Option<PathBuf> {

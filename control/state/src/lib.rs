@@ -56,6 +56,7 @@ mod tests;
 
 pub use access::permissions::{FolderLookup, RESERVED_ATTRIBUTE_PREFIX, Rights, check_not_part};
 pub use access::shares::account_of;
+pub use access::stores::{RealMode, Stores};
 pub use access::users::AccessChange;
 pub use changes::exchanges::{Exchange, ExchangeChange};
 pub use changes::intents::{INTENTS_MAX, Intent, IntentId};

@@ -25,6 +25,13 @@ def accounts(cluster):
 
 
 @pytest.fixture
+def directory(cluster, directory):
+    """Every account may write to it."""
+    cluster.run("chmod", "777", directory)
+    return directory
+
+
+@pytest.fixture
 def keeper(cluster, public):
     with csi.keeper(cluster.program, public / "state") as keeper:
         yield keeper
@@ -46,6 +53,7 @@ def held(keeper, name="/dev/fuse"):
 
 def test_nobody_can_replace_the_volume_of_another(driver, cluster, tmp_path):
     cluster.run("mount", "add", "/claims", tmp_path)
+    cluster.run("chmod", "777", "/claims")
     with pytest.raises(csi.Refused, match="citius chmod 1777 /claims`"):
         driver.create("v", 1 << 30, parent="/claims/all")
     cluster.run("chmod", "1777", "/claims")
@@ -261,6 +269,7 @@ def test_kills_of_the_worker_fail_no_writer(bucket, tmp_path, public, monkeypatc
         csi.Driver(master, public) as driver,
     ):
         master.mount("/slow", slow), master.run("user", "add", "train@ml.svc"), master.run("mkdir", "/slow/worker")
+        master.run("chown", "train@ml.svc", "/slow/worker")
         volume = driver.publish(path="/slow/worker")
         with worker():
             descriptor = os.open(volume / "open", os.O_WRONLY | os.O_CREAT, 0o640)
@@ -355,7 +364,7 @@ def test_a_bucket_is_read_from_the_memory_of_a_worker_that_restarts(tmp_path, pu
 @on_a_folder
 def test_a_volume_shows_the_links_and_modes_of_a_folder(driver, directory, stored):
     """It followed the links, so `rm -r` emptied the directories that they lead to."""
-    shell("mkdir kept tree; echo one >kept/script; chmod 755 kept/script; ln -s ../kept tree/link", stored())
+    shell("mkdir -m 777 kept tree; echo one >kept/script; chmod 755 kept/script; ln -s ../kept tree/link", stored())
     volume = driver.publish(path=directory)
     shell("rm -r tree", volume)
     assert os.listdir(stored()) == ["kept"] and (stored() / "kept/script").read_text() == "one\n"

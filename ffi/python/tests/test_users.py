@@ -31,6 +31,7 @@ def token(server):
 @pytest.fixture
 def secret(token, folder):
     """A file that only alice may read."""
+    run("chmod", "777", folder)
     alice = citius.connect(token=token, acts_for="alice")
     with alice.open(f"{folder}/secret", "wb") as file:
         file.write(b"mine")

@@ -4,6 +4,7 @@ use super::attributes::change_all;
 use super::pattern::{Matches, expand};
 use crate::args::{GetfaclArgs, GlobalArgs, SetfaclArgs};
 use crate::error::CliError;
+use crate::mode::mode_of;
 use crate::output::{escape_unprintable, print_value};
 use citius_client::raw::wire::{AccessOperation, Failure, rights_text};
 use citius_client::{AclChange, AclEdit, AclEntry, AclTag, Client, EntryKind, Permissions};
@@ -39,19 +40,23 @@ fn text_of(path: &str, Permissions { owner, group, flags, access, default }: &Pe
 pub(crate) fn setfacl(client: &Client, global: &GlobalArgs, args: &SetfaclArgs) -> Result<(), CliError> {
     let parse = |search| change_of(args, search).map_err(|failure| CliError::usage(failure.message));
     let of_directory = parse("x")?;
-    let mut of_file = parse("-")?;
+    let [mut of_program, mut of_file] = [of_directory.clone(), parse("-")?];
     if args.targets.recursive {
-        of_file.default = AclEdit::default();
+        (of_program.default, of_file.default) = Default::default();
     }
     let names = if args.force { Vec::new() } else { of_directory.names() };
     change_all(client, global, &args.targets, &names, |path, info| {
-        let change = if info.kind == EntryKind::Directory { &of_directory } else { &of_file };
+        let change = match info.kind {
+            EntryKind::Directory => &of_directory,
+            EntryKind::File if mode_of(info) & 0o111 != 0 => &of_program,
+            EntryKind::File => &of_file,
+        };
         Ok(AccessOperation::ChangeAcl(path.to_owned(), change.clone()).into())
     })
 }
 
 /// Builds the ACL change from the arguments. Each `X` in the permissions is replaced by the value of `search`: `x` for
-/// directories, and `-` for files.
+/// directories and executable files, and `-` for other files.
 fn change_of(args: &SetfaclArgs, search: &str) -> Result<AclChange, Failure> {
     let mut edits =
         [args.remove_all, args.remove_all || args.remove_default].map(|strip| AclEdit { strip, ..AclEdit::default() });

@@ -13,10 +13,7 @@ const BATCH_CHANGES_MAX: usize = 256;
 /// Runs `citius chmod`.
 pub(crate) fn chmod(client: &Client, global: &GlobalArgs, args: &ChmodArgs) -> Result<(), CliError> {
     change_all(client, global, &args.targets, &[], |path, info| {
-        let has_own = info.attributes.as_ref().is_some_and(|attributes| attributes.mode.is_some());
-        let is_absolute = args.mode.apply(0, info.kind) == args.mode.apply(0o7777, info.kind);
-        let before = if has_own || is_absolute { mode_of(info) } else { client.permissions(path)?.mode() };
-        Ok(setting(path, Attributes { mode: Some(args.mode.apply(before, info.kind)), ..Attributes::default() }))
+        Ok(setting(path, Attributes::of_mode(Some(args.mode.apply(mode_of(info), info.kind)))))
     })
 }
 

@@ -2,16 +2,16 @@
 
 use citius_oidc::Subject;
 use citius_wire::{
-    ADMIN_USER, AccessOperation, AccessOutcome, Account, AclChange, AclTag, CLIENT_USER, EntryKind, Failure,
-    NamespacePath, Outcome, Permissions, Role, Secret, SharedLimit, SignedIn, Status, TokenId, TokenInfo, Ttl,
-    TtlAction, User, UserRole,
+    ADMIN_USER, AccessOperation, AccessOutcome, Account, Acl, AclChange, AclEdit, AclEntry, AclTag, CLIENT_USER,
+    EntryKind, Failure, NamespacePath, Outcome, Permissions, Role, Secret, SharedLimit, SignedIn, Status, TokenId,
+    TokenInfo, Ttl, TtlAction, User, UserRole,
 };
 
 use super::Access;
 use crate::callers::Principal;
 use crate::namespace::assumptions::Reliance;
-use crate::namespace::resolve::{PathEntry, not_found};
-use crate::state::{AccessChange, Change, Mount, State};
+use crate::namespace::resolve::{PathEntry, not_found, relative_to_mount};
+use crate::state::{AccessChange, Change, Mount, RealMode, State};
 
 /// The most users, and the most tokens, in one page of a listing. A page fits into one RPC frame even with the longest
 /// names.
@@ -46,11 +46,10 @@ impl Access {
             })),
             AccessOperation::Permissions(path) => {
                 let path = NamespacePath::parse(path)?;
-                let is_directory = match self.resolver.resolve(&path, now_ms).await?.entry {
+                match self.resolver.resolve(&path, now_ms).await?.entry {
                     PathEntry::Missing => return Err(not_found(&path)),
-                    entry => matches!(entry, PathEntry::Directory { .. }),
-                };
-                AccessOutcome::Permissions(self.leader.rights(|rights| rights.permissions(&path, is_directory))?)
+                    entry => AccessOutcome::Permissions(self.shown_permissions(&path, &entry)?),
+                }
             }
             AccessOperation::CheckNames(path, names) => {
                 let path = NamespacePath::parse(path)?;
@@ -156,19 +155,29 @@ impl Access {
                 format!("{path} is a file: only directories have a default ACL"),
             ));
         }
-        let mut permissions = self.leader.rights(|rights| rights.permissions(path, is_directory))?;
-        // If the file has its own mode in the under-store, base the ACL edit on that mode. The result is written back
-        // to the file, so starting from another mode could make a private file readable.
-        let kind = if is_directory { EntryKind::Directory } else { EntryKind::File };
-        let shown = |own: u16| {
-            self.leader
-                .state(|state| state.own_mode_to_show(resolved.mounted.id, resolved.store_path(path), own.into(), kind))
-        };
-        if let Some(mode) = resolved.entry.own().and_then(|own| shown(own.mode?)) {
-            permissions =
-                Permissions { flags: mode & 0o7000, access: permissions.access.with_mode(mode), ..permissions };
+        let shown = self.shown_permissions(path, &resolved.entry)?;
+        let mut permissions = shown.clone().change(change)?;
+        // A file that has not got the earlier edits would bring back the entries that they removed.
+        if resolved.entry.own().is_some()
+            && !resolved.mounted.read_only
+            && let Some(real) = resolved.mounted.real_permissions(resolved.store_path(path)).await?
+        {
+            permissions = with_real_entries(permissions, &shown, &real, change);
         }
-        Ok(AccessChange::SetPermissions(path.to_string(), resolved.mounted.id, permissions.change(change)?))
+        Ok(AccessChange::SetPermissions(path.to_string(), resolved.mounted.id, permissions))
+    }
+
+    /// Returns the permissions of a path with the mode that `stat` shows. Every edit starts from them, and its result
+    /// is written to the file in a folder, so any other mode would change rights that nobody asked to change.
+    fn shown_permissions(&self, path: &NamespacePath, entry: &PathEntry) -> Result<Permissions, Failure> {
+        let mounted = self.leader.find_mount(path)?;
+        let kind = if matches!(entry, PathEntry::Directory { .. }) { EntryKind::Directory } else { EntryKind::File };
+        // The entry of a mount point or of a pending path may lack the mode that the store has.
+        let real = match mounted.local_mode(relative_to_mount(&mounted, path)) {
+            Some(RealMode::Of(real_kind, mode)) if real_kind == kind => Some(mode),
+            _ => entry.own().and_then(|own| own.mode),
+        };
+        self.leader.rights(|rights| rights.permissions_with(path, kind, real))
     }
 
     /// Builds the reply that gives a newly issued token to the caller.
@@ -192,6 +201,45 @@ impl Access {
         });
         let Some(change) = change else { return Ok(()) };
         self.leader.propose(None, change.into()).await.map(drop)
+    }
+}
+
+/// Adds the ACL entries that other programs have set on the file in a folder. They are missing from `shown`, and
+/// would be lost when the `edited` permissions are written to the file.
+fn with_real_entries(edited: Permissions, shown: &Permissions, real: &Permissions, change: &AclChange) -> Permissions {
+    let merge = |edited: Acl, shown: &Acl, real: &Acl, edit: &AclEdit| {
+        let is_untouched = edit == &AclEdit::default();
+        if edited.0.is_empty() {
+            return if is_untouched { real.clone() } else { edited };
+        }
+        let real_mask = real.get(&AclTag::Mask).filter(|_| !edit.strip || !edit.set.is_empty());
+        let Some(real_mask) = real_mask else { return edited };
+        let is_hidden = |entry: &&AclEntry| {
+            matches!(entry.tag, AclTag::User(_) | AclTag::Group(_))
+                && edited.get(&entry.tag).or(shown.get(&entry.tag)).is_none()
+                && !edit.remove.contains(&entry.tag)
+        };
+        let mut entries = Vec::from_iter(real.0.iter().filter(is_hidden).cloned());
+        if entries.is_empty() {
+            return edited;
+        }
+        entries.iter_mut().for_each(|entry| entry.rights &= real_mask);
+        let mode = edited.mode();
+        for mut entry in edited.0.into_iter().filter(|entry| entry.tag != AclTag::Mask) {
+            // The mode has shown the real mask in the place of the group's rights.
+            if entry.tag == AclTag::OwningGroup && entry.rights == real_mask {
+                entry.rights &= real.get(&AclTag::OwningGroup).unwrap_or(0);
+            }
+            entries.push(entry);
+        }
+        entries.push(AclEntry { tag: AclTag::Mask, rights: 0 });
+        entries.sort_by(|one, other| one.tag.cmp(&other.tag));
+        Acl(entries).with_mode(mode)
+    };
+    Permissions {
+        access: merge(edited.access, &shown.access, &real.access, &change.access),
+        default: merge(edited.default, &shown.default, &real.default, &change.default),
+        ..edited
     }
 }
 

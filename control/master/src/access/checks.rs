@@ -23,6 +23,7 @@ impl Access {
     /// Checks that a user may list a directory.
     pub(crate) async fn authorize_listing(&self, principal: &Principal, path: &str) -> Result<(), Failure> {
         self.resolver.read_permissions(&[path], Use::Contents).await?;
+        self.resolver.read_real_modes(&principal.user, &[path]).await?;
         self.check_hidden_directory(path, PathUse::ReadOrRemove)?;
         self.leader.check_current(principal)?;
         let rule = Rule::of_listing(path);
@@ -35,13 +36,14 @@ impl Access {
         if user.is_superuser() {
             return Ok(());
         }
-        match Box::pin(self.resolver.behind_links(&NamespacePath::parse(path)?, last)).await? {
-            // The message does not name the real path, which may come from a link in a private directory.
-            Some(real) if self.leader.check_rights(user, real.as_str(), wanted).is_err() => {
-                Err(denied(format!("{path} leads through a symbolic link to a path that is closed to {}", user.name)))
-            }
-            _ => Ok(()),
-        }
+        let Some(real) = Box::pin(self.resolver.behind_links(&NamespacePath::parse(path)?, last)).await? else {
+            return Ok(());
+        };
+        self.resolver.read_real_modes(user, &[real.as_str()]).await?;
+        // The message does not name the real path, which may come from a link in a private directory.
+        self.leader.check_rights(user, real.as_str(), wanted).map_err(|_| {
+            denied(format!("{path} leads through a symbolic link to a path that is closed to {}", user.name))
+        })
     }
 
     /// Refuses a user's change behind a real link of a folder. Its permissions would be recorded for the wrong path.
@@ -79,6 +81,7 @@ impl Access {
         if principal.user.is_superuser() {
             return Ok(());
         }
+        Box::pin(self.resolver.read_real_modes(&principal.user, &paths_of(operation))).await?;
         self.check_rule(&principal.user, &operation.rule())?;
         if let Some(path) = path_decided_by_label(operation).filter(|_| self.leader.stores.has_remote()) {
             Box::pin(self.learn_label(&NamespacePath::parse(path)?)).await?;
@@ -183,7 +186,7 @@ impl Access {
     }
 
     async fn read_permissions_for(&self, principal: &Principal, operation: &Operation) -> Result<(), Failure> {
-        let mut paths: Vec<&str> = operation.rule().paths.into_iter().flatten().collect();
+        let paths = paths_of(operation);
         let purpose = match operation {
             Operation::Stat { .. } | Operation::Lease { .. } => Use::Name,
             Operation::Object(object) if matches!(**object, ObjectOperation::DirectoryProperties(_)) => Use::Name,
@@ -203,10 +206,6 @@ impl Access {
                 if principal.user.is_superuser() =>
             {
                 return self.leader.read_folders(&paths).await.map(drop);
-            }
-            Operation::Job(job) if let JobOperation::Submit(spec) = &**job => {
-                paths = spec.paths.iter().chain(&spec.targets).map(String::as_str).collect();
-                Use::Contents
             }
             _ => Use::Contents,
         };
@@ -304,6 +303,7 @@ impl Access {
             Operation::Lineage(lineage) => match &**lineage {
                 LineageOperation::Create(spec) => {
                     self.resolver.read_permissions(&spec.inputs, Use::Contents).await?;
+                    self.resolver.read_real_modes(user, &spec.inputs).await?;
                     spec.inputs.iter().try_for_each(|input| self.leader.check_rights(user, input, READ))?;
                     for output in &spec.outputs {
                         self.check_could_write(user, &parse(output)?).await?;
@@ -392,6 +392,7 @@ impl Access {
         match owner {
             None => Ok(()),
             Some((_, Some(user))) if user.role >= UserRole::Writer => {
+                self.resolver.read_real_modes(&user, &[path.as_str()]).await?;
                 if !user.is_superuser() {
                     self.check_not_behind_link(path).await?;
                 }
@@ -451,11 +452,16 @@ impl Access {
         let walks = self.leader.read_folders(&[&opened.info.path]).await?;
         let path = NamespacePath::parse(&opened.info.path)?;
         self.resolver.stored.load_file((&opened.info).into()).await?;
+        self.resolver.read_real_modes(user, &[path.as_str()]).await?;
         self.check_hidden_directory(path.as_str(), PathUse::ReadOrRemove)?;
         self.check_behind_links(user, path.as_str(), READ, LastName::Followed).await?;
         self.leader.state(|state| {
-            let folders = &|id, store_path: &str| Some(Arc::clone(&walks.get(&id)?.get(store_path)?.permissions));
-            Rights { state, folders }.check_rights(user, &path, READ)?;
+            let folders = &|id, store_path: &str| match walks.get(&id).and_then(|walk| walk.get(store_path)) {
+                Some(step) => Some(Arc::clone(&step.permissions)),
+                // The directories above this folder, in another mount.
+                None => self.leader.stores.get(id)?.folder_permissions.as_ref()?.get(store_path),
+            };
+            self.leader.rights_in(state, |rights| Rights { folders, ..rights }.check_rights(user, &path, READ))?;
             let replaced = || Err(Failure::new(Status::Busy, format!("{path} was replaced while it was opened")));
             let claims = Claims::check(&opened.capability, &Vec::from_iter(self.leader.signing_keys(state)), 0)?;
             // An index that was loaded since the open may describe another version, and so have other rights.
@@ -487,6 +493,16 @@ impl Principal {
             _ => return,
         };
         *id = self.own_client(*id);
+    }
+}
+
+/// Returns the paths on which an operation needs rights.
+fn paths_of(operation: &Operation) -> Vec<&str> {
+    match operation {
+        Operation::Job(job) if let JobOperation::Submit(spec) = &**job => {
+            spec.paths.iter().chain(&spec.targets).map(String::as_str).collect()
+        }
+        _ => operation.rule().paths.into_iter().flatten().collect(),
     }
 }
 

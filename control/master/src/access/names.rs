@@ -166,6 +166,7 @@ impl Access {
     /// Checks that a user could write a file now, for work that will do so later.
     pub(super) async fn check_could_write(&self, user: &User, path: &NamespacePath) -> Result<(), Failure> {
         self.resolver.read_permissions(&[path.as_str()], Use::Contents).await?;
+        self.resolver.read_real_modes(user, &[path.as_str()]).await?;
         self.leader.rights(|rights| rights.check_rights(user, path, 0))?;
         let mut existing = path.clone();
         let mut wanted = WRITE;
@@ -204,6 +205,7 @@ impl Access {
         let mut tree = TreeCheck { leader: &self.leader, user, directory: path.clone(), pending: vec![path.clone()] };
         while let Some(directory) = tree.pending.pop() {
             self.check_hidden_directory(directory.as_str(), PathUse::ReadOrRemove)?;
+            self.resolver.read_real_modes(user, &[directory.as_str()]).await?;
             let list = List { path: directory.to_string(), ..List::default() };
             tree.directory = directory;
             match self.reader.list(list, Parts::Shown, Links::Followed, &mut tree).await {
@@ -222,7 +224,9 @@ impl Access {
         from: &NamespacePath,
         to: &NamespacePath,
     ) -> Result<(), Failure> {
-        if !self.leader.state(|state| state.would_inherit_otherwise(from, to)) {
+        // A real mode protects a file only as long as the file does not inherit the user as its owner.
+        let keeps_real_mode = !user.is_superuser() && self.leader.find_mount(from)?.has_modes();
+        if !self.leader.state(|state| state.would_inherit_otherwise(from, to, keeps_real_mode)) {
             return Ok(());
         }
         let entry = self.resolver.resolve_uncached(from).await?.entry;

@@ -31,7 +31,7 @@ impl<'a> Viewer<'a> {
     /// Whether a report may show this path to the user. Paths in mounts with `permissions=folder` are hidden, because
     /// checking their permissions would make the report wait for the file system.
     pub(crate) fn sees(self, state: &State, path: &NamespacePath) -> bool {
-        self.0.is_none_or(|user| Rights { state, folders: &|_, _| None }.is_visible_to(user, path.as_str()))
+        self.0.is_none_or(|user| Rights::of(state).is_visible_to(user, path.as_str()))
     }
 
     /// Formats an error of a store or a worker. Only superusers see the text, because it may name any file.

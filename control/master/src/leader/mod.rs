@@ -30,7 +30,7 @@ use crate::log::Log;
 use crate::raft::Raft;
 use crate::state::{Applied, Caller, Change, Command, Effect, Presence, Reply, State, WrittenFile};
 use crate::state_machine::StateMachine;
-use crate::stores::table::{MountTable, Mounted};
+use crate::stores::table::{MountTable, Mounted, OpenStore};
 pub(crate) use claims::OpenWrite;
 use claims::{ClaimsOfClients, Provisional};
 use leases::Leases;
@@ -250,6 +250,7 @@ impl Leader {
         change: Change,
         store: Arc<dyn UnderStore>,
     ) -> Result<Reply, Failure> {
+        let store = OpenStore::locate(store).await?;
         let applied = self.append(Some(caller), change).await?;
         if let Reply::Mount(id) = applied.reply {
             // `store` is already open, so put it into the mount table first. Otherwise applying the command's effects
@@ -284,7 +285,7 @@ impl Leader {
     }
 
     /// Updates the mount table from the state, and opens new mounts in the background.
-    fn update_mounts(&self, opened: Option<&(MountId, Arc<dyn UnderStore>)>) {
+    fn update_mounts(&self, opened: Option<&(MountId, OpenStore)>) {
         let unopened = self.state(|state| self.stores.update(state.mounts(), opened));
         for mounted in unopened {
             let mounts = Arc::clone(&self.stores);

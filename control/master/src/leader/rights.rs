@@ -22,6 +22,7 @@ impl Leader {
         decide(Rights {
             state,
             folders: &|id, store_path| self.stores.get(id)?.folder_permissions.as_ref()?.get(store_path),
+            stores: &*self.stores,
         })
     }
 

@@ -14,6 +14,7 @@ use parking_lot::{Mutex, RwLock};
 use super::{Leader, Scope};
 use crate::state::{CatalogChange, Effect, ScratchState, State};
 use crate::stores::directories::Directories;
+use crate::stores::table::OpenStore;
 use citius_wire::{MountId, NamespacePath};
 
 /// Limit for the files that a recursive delete removes while it has the state locked.
@@ -103,7 +104,8 @@ impl Leader {
         for mount in own.mounts() {
             open.entry(mount.id).or_insert_with(|| {
                 let directories = Arc::new(Directories::new(&logged.saved_directories(mount.id)));
-                self.stores.update(own.mounts(), Some(&(mount.id, directories.clone())));
+                let store = OpenStore { store: directories.clone(), location: None };
+                self.stores.update(own.mounts(), Some(&(mount.id, store)));
                 directories
             });
         }

@@ -71,12 +71,12 @@ impl Reader {
         }
         self.leader.state(|state| {
             for info in entries {
-                if self.may_have_attributes(state, info) || info.modified_ms == 0 {
+                if self.may_have_attributes(state, info) || info.modified_ms == 0 || info.is_mount {
                     let store_path = if info.is_mount { String::new() } else { join(directory, &info.path) };
                     self.add_attributes(state, &store_path, info);
                 } else {
-                    // An empty path will do here, because this mount has no per-path attributes to look up.
-                    state.show_own_mode("", info);
+                    // Any path but the root's will do here, because this mount has no per-path attributes to look up.
+                    self.leader.rights_in(state, |rights| rights.show_mode("-", info));
                 }
                 links.trim(info);
             }
@@ -89,10 +89,12 @@ impl Reader {
     #[inline]
     pub(super) fn add_attributes(&self, state: &State, store_path: &str, info: &mut FileInfo) {
         let is_undated = info.kind == EntryKind::Directory && info.modified_ms == 0;
-        if self.may_have_attributes(state, info) {
-            self.leader.rights_in(state, |rights| rights.describe(store_path, info));
-        }
-        state.show_own_mode(store_path, info);
+        self.leader.rights_in(state, |rights| {
+            if self.may_have_attributes(state, info) {
+                rights.describe(store_path, info);
+            }
+            rights.show_mode(store_path, info);
+        });
         if is_undated {
             self.date_directory(state, store_path, info);
         }

@@ -9,7 +9,7 @@ use citius_wire::{MountId, NamespacePath, StatAttributes, User};
 
 use super::real_links::may_be_link;
 use crate::leader::Leader;
-use crate::state::State;
+use crate::state::{State, Stores};
 use crate::stores::table::Mounted;
 
 /// One user's cached permission checks for the directory that it used last. This must not be used in mounts with
@@ -34,8 +34,15 @@ pub(super) struct Directory {
 }
 
 impl LastDirectory {
+    /// Must be called when requests have arrived. The modes in a file system change without a log entry, so their checks
+    /// hold only for the requests that were already there.
+    pub(crate) fn begin_requests(&mut self) {
+        self.0.take_if(|last| last.mounted.has_modes());
+    }
+
     /// Returns the cached checks for the parent directory of a normalized path, or `None` if the user may not traverse
-    /// that directory. It is also `None` if a real link may be on the way, which only the full check follows.
+    /// that directory. It is also `None` if the full check is needed: for a real link on the way, for the modes of a
+    /// remote file system, and for a folder that is mounted twice.
     pub(super) fn enter(&mut self, leader: &Leader, state: &State, user: &User, path: &str) -> Option<&mut Directory> {
         if !self.0.as_ref().is_some_and(|last| last.applied_commands == state.applied_commands() && last.has(path)) {
             let parsed = NamespacePath::parse(path).ok().filter(|parsed| parsed.as_str() == path)?;
@@ -45,7 +52,10 @@ impl LastDirectory {
             let prefix = path[..=path.rfind('/')?].to_owned();
             let mounted = leader.stores.get(mount.id)?;
             let inside = &prefix[start..];
-            if inside.match_indices('/').any(|(end, _)| may_be_link(&mounted, &inside[..end])) {
+            if inside.match_indices('/').any(|(end, _)| may_be_link(&mounted, &inside[..end]))
+                || mounted.has_modes() && mounted.is_remote()
+                || !leader.stores.other_paths(mount.id, inside.trim_end_matches('/')).is_empty()
+            {
                 return None;
             }
             let entries = state.has_entries_below(mount.id, &prefix[start..]).then_some((mount.id, start));
@@ -74,8 +84,10 @@ impl LastDirectory {
         }
         let Ok(parsed) = NamespacePath::parse(path) else { return false };
         let is_allowed = leader.rights_in(state, |rights| rights.check_rights(user, &parsed, wanted)).is_ok();
-        // The result for a mount point is not cached, because it has the permissions of its own mount.
+        // The result is not cached where each file has a real mode, or for a mount point, which has the permissions of
+        // its own mount.
         if is_allowed
+            && !directory.mounted.has_modes()
             && directory.inherits_all(state, path)
             && state.mount_of(&parsed).is_some_and(|mount| mount.path != parsed)
         {

@@ -14,6 +14,7 @@
 //! | `staging` | saves requests in the staging directories of Hadoop and Spark jobs |
 //! | `overlap` | refuses to copy or move data into itself, by whichever paths |
 //! | `real_links` | finds where a path leads through the symbolic links of a folder |
+//! | `real_modes` | reads the modes of a remote file system ahead of a user's checks |
 //! | `batch_cache` | shares parent directory lookups and new file ids among batched operations |
 //! | `waits`, `pending_intents` | wait for path locks; track slow operations and stalled changes, to explain delays |
 //! | `reading` | `stat`, `open` and `ring` |
@@ -43,6 +44,7 @@ pub(crate) mod pending_intents;
 mod pipelined_stats;
 pub(crate) mod reading;
 pub(crate) mod real_links;
+mod real_modes;
 pub(crate) mod recent_mkdirs;
 pub(crate) mod renamed;
 pub(crate) mod resolve;

@@ -73,7 +73,10 @@ impl Service {
         match &outcome {
             _ if principal.user.is_superuser() => return Ok(outcome),
             Outcome::Opened(opened) => self.access.check_opened(&principal.user, opened).await?,
-            Outcome::Located(path) => self.resolver.read_permissions(path.as_slice(), Use::Name).await?,
+            Outcome::Located(path) => {
+                self.resolver.read_permissions(path.as_slice(), Use::Name).await?;
+                self.resolver.read_real_modes(&principal.user, path.as_slice()).await?;
+            }
             _ => {}
         }
         self.access.conceal(principal, outcome)

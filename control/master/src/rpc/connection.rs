@@ -404,6 +404,7 @@ impl<'a> Dispatcher<'a> {
             self.principal = self.service.leader.principal_of(&self.peer);
             self.last_directory = LastDirectory::default();
         }
+        self.last_directory.begin_requests();
         let answer_stats = |principal: &Principal| {
             self.service.reader.answer_stats(
                 &principal.user,

@@ -25,6 +25,8 @@ use parking_lot::{Mutex, RwLock};
 
 use super::catalog::LoggedCatalog;
 use super::folder_permissions::FolderPermissions;
+use super::real_modes::RemoteModes;
+use crate::folders::{Location, folder_of_store};
 use crate::log::Log;
 use crate::metadata_cache::SyncInterval;
 use crate::state::{Mount, MountSpec};
@@ -37,9 +39,7 @@ const REFUSALS_MAX: u32 = 2;
 /// How long an under-store may take to open, and to pass its check.
 pub(crate) const CHECK_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// A placeholder URI for the folder `root` in the master's home directory. The Raft log stores this instead of the real
-/// path, so that the home directory can be moved and copied.
-pub(crate) const HOME_ROOT: &str = "home:root";
+pub(crate) const HOME_ROOT: &str = Mount::HOME_ROOT;
 
 /// Returns `home_root` if `uri` is the placeholder `HOME_ROOT`, and otherwise `uri` itself.
 pub(crate) fn resolve_home_root<'a>(uri: &'a str, home_root: &'a str) -> &'a str {
@@ -62,6 +62,11 @@ pub(crate) struct Mounted {
     /// Whether its option `attributes` is `masters`.
     keeps_attributes_in_masters: bool,
     pub(crate) folder_permissions: Option<Arc<FolderPermissions>>,
+    pub(super) remote_modes: RemoteModes,
+    /// Where its folder is, from the moment when the store is open. The folder in the master's home has no location,
+    /// because a mount above the home would close it.
+    pub(super) location: OnceLock<Location>,
+    is_home_root: bool,
     pub(crate) interval: SyncInterval,
     pub(crate) sync_interval_ms: i64,
     /// The files that never change once they are written.
@@ -95,6 +100,26 @@ pub(crate) struct Mounted {
     /// then treated as not open.
     is_disputed: AtomicBool,
     pub(crate) events: Mutex<EventStatus>,
+}
+
+/// An under-store that has passed its check.
+pub(crate) struct OpenStore {
+    pub(crate) store: Arc<dyn UnderStore>,
+    /// `None` unless the store is a folder.
+    pub(crate) location: Option<Location>,
+}
+
+impl OpenStore {
+    pub(crate) async fn locate(store: Arc<dyn UnderStore>) -> Result<Self, Failure> {
+        let Some(folder) = store.folder().and_then(|_| folder_of_store(&*store)) else {
+            return Ok(Self { store, location: None });
+        };
+        let located = tokio::time::timeout(CHECK_TIMEOUT, crate::raft::host::unblock(move || Location::of(&folder)));
+        let location = located.await.unwrap_or_else(|late| Err(late.into())).map_err(|error| {
+            Failure::new(Status::Unavailable, format!("cannot find the folder {}: {error}", store.uri()))
+        })?;
+        Ok(Self { store, location: Some(location) })
+    }
 }
 
 /// The result of the last attempt to open a store, which failed.
@@ -290,6 +315,9 @@ impl Mounted {
             may_prefetch: own.may_prefetch.unwrap_or(true),
             keeps_attributes_in_masters: own.attributes.as_deref() == Some("masters"),
             folder_permissions: mount.has_folder_permissions().then(|| FolderPermissions::new(folder_of(uri))),
+            remote_modes: RemoteModes::default(),
+            location: OnceLock::new(),
+            is_home_root: mount.uri == HOME_ROOT,
             interval: SyncInterval::from_ms(if is_standby {
                 mount.standby_interval_ms()
             } else {
@@ -424,7 +452,7 @@ impl Mounted {
         }
         match self.open_and_check().await {
             Ok(store) => {
-                self.set_store(store);
+                self.set_store(&store);
                 *self.open_error.lock() = None;
                 true
             }
@@ -449,15 +477,18 @@ impl Mounted {
         *last = Some(OpenError { message: failure.message, refusals });
     }
 
-    fn set_store(&self, store: Arc<dyn UnderStore>) {
+    fn set_store(&self, OpenStore { store, location }: &OpenStore) {
+        if let Some(location) = location.as_ref().filter(|_| !self.is_home_root) {
+            self.location.get_or_init(|| location.clone());
+        }
         if let Some(catalog) = self.catalog.clone() {
             store.use_catalog(catalog);
         }
         // Two attempts may run at once. Either store will do.
-        drop(self.store.set(store));
+        drop(self.store.set(Arc::clone(store)));
     }
 
-    async fn open_and_check(&self) -> Result<Arc<dyn UnderStore>, Failure> {
+    async fn open_and_check(&self) -> Result<OpenStore, Failure> {
         let store = match self.unchecked_store.get() {
             Some(store) => store,
             None => {
@@ -470,7 +501,7 @@ impl Mounted {
         if !self.catalog.as_ref().is_some_and(|catalog| catalog.has_records()) {
             check(store, &self.spec).await?;
         }
-        Ok(Arc::clone(store))
+        OpenStore::locate(Arc::clone(store)).await
     }
 
     /// Converts a path of the under-store to a path of the namespace.
@@ -523,6 +554,11 @@ impl MountTable {
         self.get(id).ok_or_else(|| Failure::new(Status::Unavailable, "mounts are being updated: try again"))
     }
 
+    /// Collects what `pick` returns for each mount.
+    pub(super) fn filter_map<T>(&self, pick: impl Fn(&Mounted) -> Option<T>) -> Vec<T> {
+        self.mounts.read().values().filter_map(|mounted| pick(mounted)).collect()
+    }
+
     /// All mounts, by id.
     pub(crate) fn all(&self) -> Vec<Arc<Mounted>> {
         let mut all: Vec<_> = self.mounts.read().values().cloned().collect();
@@ -536,7 +572,7 @@ impl MountTable {
     pub(crate) fn update<'a>(
         &self,
         mounts: impl Iterator<Item = &'a Mount>,
-        opened: Option<&(MountId, Arc<dyn UnderStore>)>,
+        opened: Option<&(MountId, OpenStore)>,
     ) -> Vec<Arc<Mounted>> {
         let mut table = self.mounts.write();
         let mut updated = HashMap::new();
@@ -554,7 +590,7 @@ impl MountTable {
                 },
             };
             if let Some((_, store)) = opened.filter(|(id, _)| *id == mount.id) {
-                mounted.set_store(Arc::clone(store));
+                mounted.set_store(store);
             }
             let is_new = previous.as_ref().is_none_or(|previous| !Arc::ptr_eq(previous, &mounted));
             if is_new && mounted.store.get().is_none() {

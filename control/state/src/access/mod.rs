@@ -2,8 +2,10 @@
 //!
 //! - `users` has the users and their tokens.
 //! - `permissions` decides what modes and ACLs allow them.
+//! - `stores` is what those decisions must know about under-stores.
 //! - `shares` limits the part of each table that one user may take.
 
 pub(crate) mod permissions;
 pub(crate) mod shares;
+pub(crate) mod stores;
 pub(crate) mod users;

@@ -1,9 +1,9 @@
 //! Decides what a user may do with a path, from owners, modes and ACLs.
 //!
 //! A path without a mode of its own inherits owner, group, mode and ACL from the nearest ancestor directory in its
-//! mount that has them. If there is no such directory, the path has no owner and is open to all. Thanks to inheritance,
-//! the replicated state needs no record for files that other programs have put into the under-store. Three rules keep
-//! users from gaining rights through inheritance:
+//! mount that has them. If there is no such directory, the path has no owner and the usual mode, 644 or 755. Thanks to
+//! inheritance, the replicated state needs no record for files that other programs have put into the under-store. Three
+//! rules keep users from gaining rights through inheritance:
 //! - A rename first copies the inherited permissions onto the path. A chmod does the same with the inherited owner and
 //!   group.
 //! - A path that inherits from a sticky directory does not inherit the write permission of the group or of others.
@@ -14,6 +14,10 @@
 //! POSIX mounts in such a cluster record no mode for a file that has the default mode. If such a file inherited from
 //! its directory, a chmod of the directory would change the file's mode too.
 //!
+//! The modes that are shown and the modes that are enforced both come from `Rights::mode_to_show`, which adds the
+//! defaults and the real modes of a file system. Commands of the log never use it: all masters must get the same result
+//! from them, whatever their release and their stores.
+//!
 //! In a local-folder under-store that is mounted with `permissions=folder`, nothing is inherited: the caller reads each
 //! file's permissions from the file system. The replicated state holds the permissions of new files until they exist
 //! there, and may override those of the mount's root.
@@ -21,6 +25,7 @@
 //! ACLs are extended attributes with reserved names, and so follow renames and deletions. The mode overrides the three
 //! ACL entries that correspond to it, so a chmod need not rewrite the ACL.
 
+use super::stores::{RealMode, Stores};
 use crate::State;
 use crate::cluster::mounts::Mount;
 use crate::entries::{AttributeEntry, split};
@@ -37,6 +42,8 @@ const DEFAULT_ACL: &str = "system.citius.acl.default";
 pub(crate) const ACL_NAMES: [&str; 2] = [ACCESS_ACL, DEFAULT_ACL];
 pub(crate) const TTL_OWNER: &str = "system.citius.ttl-owner";
 const OPEN_MODE: u32 = 0o777;
+/// The mode of a mount's root that has none, in a cluster with users. As in `/tmp`, they can add names of their own.
+const ROOT_MODE_DEFAULT: u32 = STICKY | OPEN_MODE;
 /// The permissions that are enforced for a symbolic link, although `stat` shows 0777. A link is stored as a file that
 /// contains its target, so enforcing 0777 would let anybody change the target.
 const LINK_RIGHTS: u32 = 0o755;
@@ -53,6 +60,8 @@ pub struct Rights<'a> {
     /// The permissions that were read from local-folder under-stores with `permissions=folder`. In such a mount, access
     /// is denied to a path that this lookup does not know.
     pub folders: FolderLookup<'a>,
+    /// The real modes in all other file systems, and the mounts that overlap.
+    pub stores: &'a dyn Stores,
 }
 
 /// A borrowed view of the permissions that are in force at a path.
@@ -67,13 +76,15 @@ pub(crate) struct InForce<'a> {
     is_inherited: bool,
     /// The file's permissions in a local-folder under-store. They apply wherever the replicated state has none.
     folder: Option<Arc<Permissions>>,
+    /// The result of [`Rights::mode_to_show`], which replaces the mode of `source`.
+    shown: Option<u32>,
 }
 
 impl<'a> InForce<'a> {
     /// Returns the permissions in force for a child of this directory. `own` holds the child's own attributes.
     #[inline]
     fn child(&self, own: Option<&'a AttributeEntry>, root: &Self) -> Self {
-        let Some(own) = own else { return Self { is_inherited: true, folder: None, ..*self } };
+        let Some(own) = own else { return Self { is_inherited: true, folder: None, shown: None, ..*self } };
         let is_inherited = own.attributes.mode.is_none();
         let above = if is_inherited { self } else { root };
         Self {
@@ -82,6 +93,7 @@ impl<'a> InForce<'a> {
             source: if is_inherited { self.source } else { Some(own) },
             is_inherited,
             folder: None,
+            shown: None,
         }
     }
 
@@ -113,11 +125,11 @@ impl<'a> InForce<'a> {
     }
 
     fn has_own_mode(&self) -> bool {
-        self.folder.is_some() || !self.is_inherited
+        self.folder.is_some() || self.shown.is_some() || !self.is_inherited
     }
 
     fn mode(&self) -> u32 {
-        match self.shown_mode(true) {
+        match self.shown.or_else(|| self.shown_mode(true)) {
             Some(SYMLINK_MODE) => LINK_RIGHTS,
             mode => mode.unwrap_or(OPEN_MODE) & 0o7777,
         }
@@ -200,11 +212,102 @@ fn ends_of_names(store_path: &str) -> impl Iterator<Item = usize> {
     (1..=store_path.len()).filter(|end| store_path.as_bytes().get(*end).is_none_or(|byte| *byte == b'/'))
 }
 
+/// The mode of a path that neither has nor inherits one.
+fn usual_mode(kind: EntryKind) -> u32 {
+    if kind == EntryKind::Directory { 0o755 } else { 0o644 }
+}
+
 fn denied(text: String) -> Failure {
     Failure::new(Status::PermissionDenied, text)
 }
 
+impl<'a> Rights<'a> {
+    /// The rights by the replicated state alone.
+    pub fn of(state: &'a State) -> Self {
+        Self { state, folders: &|_, _| None, stores: &() }
+    }
+}
+
 impl Rights<'_> {
+    /// Returns the mode of a path, if it is not simply the one that the path has or inherits in the replicated state.
+    /// `found` has those permissions, and `own` is the path's mode in the under-store.
+    fn mode_to_show(
+        &self,
+        mount: &Mount,
+        store_path: &str,
+        found: &InForce<'_>,
+        kind: EntryKind,
+        own: Option<u16>,
+    ) -> Option<u32> {
+        if mount.has_folder_permissions() {
+            return None;
+        }
+        let has_default = found.source.is_none() && !mount.is_open_by_default();
+        // No other program writes to a master's home, so the modes there say no more than the replicated state.
+        let is_ignored = mount.uri == Mount::HOME_ROOT && self.state.has_added_users();
+        match own {
+            _ if store_path.is_empty() => has_default.then(|| self.default_mode_of_root(mount)),
+            Some(own) if !is_ignored => self.state.mode_with_own(mount.id, store_path, own.into(), kind),
+            _ => has_default.then(|| usual_mode(kind)),
+        }
+    }
+
+    /// Users cannot add names to a folder that is private, or that belongs to another account than the servers'.
+    fn default_mode_of_root(&self, mount: &Mount) -> u32 {
+        let usual = usual_mode(EntryKind::Directory);
+        if !self.state.has_added_users() {
+            return usual;
+        }
+        match self.real_mode(mount, "") {
+            RealMode::Of(_, own) if u32::from(own) & usual != usual || !self.stores.is_own_folder(mount.id) => {
+                own.into()
+            }
+            RealMode::Of(..) | RealMode::Absent | RealMode::Link => ROOT_MODE_DEFAULT,
+            RealMode::Unknown => usual,
+        }
+    }
+
+    fn real_mode(&self, mount: &Mount, store_path: &str) -> RealMode {
+        if self.state.enforces_real_mode(mount, store_path) {
+            self.stores.real_mode(mount.id, store_path)
+        } else {
+            RealMode::Absent
+        }
+    }
+
+    /// Sets the mode that `stat` shows, after [`Self::describe`]. To keep replies short, the usual mode is left out if
+    /// `info` has no other attributes.
+    #[inline]
+    pub fn show_mode(&self, store_path: &str, info: &mut FileInfo) {
+        let is_usual = |mode| mode == usual_mode(info.kind) && info.attributes.is_none();
+        if (info.own.mode.is_some_and(|own| !is_usual(own.into())) || store_path.is_empty())
+            && let Some(mount) = self.state.mount(info.mount)
+            && let found = self.state.in_force(mount.id, store_path)
+            && let Some(mode) = self.mode_to_show(mount, store_path, &found, info.kind, info.own.mode)
+            && !is_usual(mode)
+        {
+            info.attributes.get_or_insert_default().mode = Some(mode);
+        }
+    }
+
+    /// Returns the permissions that are enforced for a path whose mode in the under-store is `real`. An unknown mode
+    /// takes no right away here, so a check must refuse it first.
+    fn enforced<'f>(
+        &self,
+        mount: &Mount,
+        store_path: &str,
+        found: InForce<'f>,
+        kind: EntryKind,
+        real: RealMode,
+    ) -> InForce<'f> {
+        let (kind, own) = match real {
+            RealMode::Absent | RealMode::Link => (kind, None),
+            RealMode::Unknown => (kind, Some(OPEN_MODE as u16)),
+            RealMode::Of(kind, own) => (kind, Some(own)),
+        };
+        InForce { shown: self.mode_to_show(mount, store_path, &found, kind, own), ..found }
+    }
+
     fn in_force(&self, mount: &Mount, store_path: &str) -> InForce<'_> {
         let entry = |store_path| self.state.entries.attributes(mount.id, store_path);
         if !mount.has_folder_permissions() {
@@ -223,8 +326,17 @@ impl Rights<'_> {
         }
     }
 
-    fn in_force_at(&self, path: &NamespacePath) -> Result<InForce<'_>, Failure> {
-        self.state.locate_in_mount(path).map(|(mount, store_path)| self.in_force(mount, store_path))
+    fn in_force_at(&self, path: &NamespacePath, kind: EntryKind) -> Result<InForce<'_>, Failure> {
+        let (mount, store_path) = self.state.locate_in_mount(path)?;
+        Ok(self.enforced(mount, store_path, self.in_force(mount, store_path), kind, self.real_mode(mount, store_path)))
+    }
+
+    /// Returns the permissions that count for a path besides its own: those of the same file in other mounts.
+    fn in_other_mounts(&self, path: &NamespacePath) -> Result<Vec<InForce<'_>>, Failure> {
+        let (mount, store_path) = self.state.locate_in_mount(path)?;
+        let others = self.stores.other_paths(mount.id, store_path);
+        let governing = others.iter().filter(|(id, at)| self.state.governs((*id, at), (mount.id, store_path)));
+        Ok(governing.map(|(id, at)| self.state.in_force(*id, at)).collect())
     }
 
     /// The permissions that are in force at a path.
@@ -232,7 +344,24 @@ impl Rights<'_> {
     /// # Errors
     /// `Unavailable` before the cluster is set up.
     pub fn permissions(&self, path: &NamespacePath, is_directory: bool) -> Result<Permissions, Failure> {
-        Ok(self.in_force_at(path)?.to_permissions(is_directory))
+        let kind = if is_directory { EntryKind::Directory } else { EntryKind::File };
+        Ok(self.in_force_at(path, kind)?.to_permissions(is_directory))
+    }
+
+    /// The permissions with the mode that `stat` shows for a path whose mode in the under-store is `own`.
+    ///
+    /// # Errors
+    /// `Unavailable` before the cluster is set up.
+    pub fn permissions_with(
+        &self,
+        path: &NamespacePath,
+        kind: EntryKind,
+        own: Option<u16>,
+    ) -> Result<Permissions, Failure> {
+        let (mount, store_path) = self.state.locate_in_mount(path)?;
+        let real = own.map_or(RealMode::Absent, |own| RealMode::Of(kind, own));
+        let found = self.enforced(mount, store_path, self.in_force(mount, store_path), kind, real);
+        Ok(found.to_permissions(kind == EntryKind::Directory))
     }
 
     /// The attributes that `stat` shows: owner, group and mode as they are in force, and the times of the path itself.
@@ -302,9 +431,48 @@ impl Rights<'_> {
             return Ok(());
         }
         check_not_part(path)?;
+        self.check_way(user, path, wanted)?;
+        let (mount, store_path) = self.state.locate_in_mount(path)?;
+        self.stores.other_paths(mount.id, store_path).iter().try_for_each(|(other, at)| {
+            self.state
+                .mount(*other)
+                .map_or(Ok(()), |other| self.check_other_mount(user, (other, at), (mount, store_path), wanted))
+        })
+    }
+
+    /// Checks the rights on a file of a folder by its path `at` in another mount. Where the two mounts overlap, only
+    /// the modes that were set in the other mount count. It does not know this mount's owners, so the real modes would
+    /// lock them out.
+    fn check_other_mount(
+        &self,
+        user: &User,
+        (other, at): (&Mount, &str),
+        (mount, store_path): (&Mount, &str),
+        wanted: u8,
+    ) -> Result<(), Failure> {
+        let path_to = |end: usize| NamespacePath::parse(&format!("{}/{}", other.path, &at[..end]));
+        // The overlap begins at the root of the inner mount.
+        let start =
+            if at.len() > store_path.len() { at[..at.len() - store_path.len()].trim_end_matches('/').len() } else { 0 };
+        if let Some(above) = path_to(start)?.parent() {
+            self.check_way(user, &above, SEARCH)?;
+        }
+        self.state.walk(other.id, at).filter(|(end, _)| *end >= start).try_for_each(|(end, found)| {
+            if end < at.len() && !found.is_inherited {
+                found.check(user, SEARCH, path_to(end)?.as_str())
+            } else if end == at.len() && self.state.governs((other.id, at), (mount.id, store_path)) {
+                found.check(user, wanted, path_to(end)?.as_str())
+            } else {
+                Ok(())
+            }
+        })
+    }
+
+    /// As [`Self::check_rights`], but only by this path.
+    fn check_way(&self, user: &User, path: &NamespacePath, wanted: u8) -> Result<(), Failure> {
         let (mount, store_path) = self.state.locate_in_mount(path)?;
         if let Some(above) = mount.path.parent() {
-            self.check_rights(user, &above, SEARCH)?;
+            self.check_way(user, &above, SEARCH)?;
         }
         if self.state.unreadable_index_over(mount.id, store_path).is_some() {
             return Err(denied(format!(
@@ -313,20 +481,29 @@ impl Rights<'_> {
                 shell_operand(&mount.path)
             )));
         }
-        let check = |end: usize, found: InForce<'_>| {
+        let mut is_behind_link = false;
+        let mut check = |end: usize, found: InForce<'_>| {
             let shown = if end == 0 {
                 mount.path.as_str()
             } else {
                 &path.as_str()[..path.as_str().len() - store_path.len() + end]
             };
-            found.check(user, if end == store_path.len() { wanted } else { SEARCH }, shown)
+            let at = &store_path[..end];
+            let mut wanted = if end == store_path.len() { wanted } else { SEARCH };
+            let real = if wanted == 0 || is_behind_link { RealMode::Absent } else { self.real_mode(mount, at) };
+            let found = self.enforced(mount, at, found, EntryKind::Directory, real);
+            match real {
+                RealMode::Unknown => return Err(denied(format!("the mode of {shown} is not known yet: try again"))),
+                // The request itself reports that a file is no directory.
+                RealMode::Of(EntryKind::File, _) => wanted &= !SEARCH,
+                RealMode::Link => is_behind_link = true,
+                RealMode::Of(..) | RealMode::Absent => {}
+            }
+            found.check(user, wanted, shown)
         };
         if mount.has_folder_permissions() {
             let mut ends = core::iter::once(0).chain(ends_of_names(store_path));
             return ends.try_for_each(|end| check(end, self.in_force(mount, &store_path[..end])));
-        }
-        if !self.state.has_attributes(mount.id) {
-            return Ok(());
         }
         let last = if wanted == 0 { split(store_path).0 } else { store_path };
         self.state.walk(mount.id, last).try_for_each(|(end, found)| check(end, found))
@@ -342,7 +519,7 @@ impl Rights<'_> {
             return Ok(());
         }
         core::iter::successors(Some(path.clone()), NamespacePath::parent).try_for_each(|at| {
-            let found = self.in_force_at(&at)?;
+            let found = self.in_force_at(&at, EntryKind::Directory)?;
             if found.is_owner(user) {
                 Ok(())
             } else {
@@ -367,7 +544,12 @@ impl Rights<'_> {
     /// # Errors
     /// `PermissionDenied`.
     pub fn check_owner(&self, user: &User, path: &NamespacePath) -> Result<(), Failure> {
-        if user.is_superuser() || self.in_force_at(path)?.is_owner(user) {
+        if user.is_superuser() {
+            return Ok(());
+        }
+        let (mount, store_path) = self.state.locate_in_mount(path)?;
+        let agrees = |other: &InForce<'_>| other.is_owner(user) || other.is_inherited && other.owner.is_none();
+        if self.in_force(mount, store_path).is_owner(user) && self.in_other_mounts(path)?.iter().all(agrees) {
             return Ok(());
         }
         Err(denied(format!(
@@ -385,19 +567,29 @@ impl Rights<'_> {
         let directory = path.parent().unwrap_or_else(NamespacePath::root);
         self.check_rights(user, &directory, WRITE | SEARCH)?;
         self.check_rights(user, path, 0)?;
-        let found = self.in_force_at(&directory)?;
-        if found.mode() & STICKY == 0 || found.is_owner(user) || self.check_owner(user, path).is_ok() {
+        let is_free = |found: &InForce<'_>| found.mode() & STICKY == 0 || found.is_owner(user);
+        if self.check_owner(user, path).is_ok()
+            || is_free(&self.in_force_at(&directory, EntryKind::Directory)?)
+                && self.in_other_mounts(&directory)?.iter().all(is_free)
+        {
             return Ok(());
         }
         Err(denied(format!("{directory} has the sticky bit, and {} owns neither it nor {path}", user.name)))
     }
 
     /// Whether a user may delete the whole tree below a path without a check of each file. This requires that nothing
-    /// in the tree has permissions of its own.
+    /// in the tree has permissions of its own, a real mode, or a second mount.
     pub fn is_tree_open_to(&self, user: &User, path: &NamespacePath) -> bool {
         self.state.locate_in_mount(path).is_ok_and(|(mount, store_path)| {
-            let found = self.in_force(mount, store_path);
+            let found = self.enforced(
+                mount,
+                store_path,
+                self.in_force(mount, store_path),
+                EntryKind::Directory,
+                RealMode::Absent,
+            );
             let is_open = !mount.has_folder_permissions()
+                && self.stores.real_mode(mount.id, "") == RealMode::Absent
                 && found.allows(user, 7)
                 && (found.mode() & STICKY == 0 || found.is_owner(user));
             let entries = &self.state.entries;
@@ -417,7 +609,27 @@ impl State {
         self.has_added_users()
     }
 
-    /// Whether a mount has no permissions at all: its root has no mode, and it is not mounted with
+    /// Whether users are held to the mode that a path has in its under-store, if it has one there. A mode of the root in
+    /// Citius replaces that of the mounted folder.
+    pub fn enforces_real_mode(&self, mount: &Mount, store_path: &str) -> bool {
+        self.has_added_users()
+            && !mount.is_open_by_default()
+            && !mount.has_folder_permissions()
+            && mount.uri != Mount::HOME_ROOT
+            && (!store_path.is_empty() || self.is_without_mode(mount))
+    }
+
+    /// Whether the mode that a file has or inherits in another mount counts for it. It does unless the file's own mount
+    /// has a mode that is nearer.
+    fn governs(&self, other: (MountId, &str), own: (MountId, &str)) -> bool {
+        let levels_to_mode = |(mount, store_path): (MountId, &str)| {
+            let mut around = core::iter::successors(Some(store_path), |at| (!at.is_empty()).then(|| split(at).0));
+            around.position(|at| self.entries.attributes(mount, at).is_some_and(|own| own.attributes.mode.is_some()))
+        };
+        levels_to_mode(other).is_some_and(|levels| levels_to_mode(own).is_none_or(|own| levels <= own))
+    }
+
+    /// Whether a mount has no permissions of its own: its root has no mode, and it is not mounted with
     /// `permissions=folder`.
     pub fn is_without_mode(&self, mount: &Mount) -> bool {
         !mount.has_folder_permissions() && self.in_force(mount.id, "").source.is_none()
@@ -479,8 +691,8 @@ impl State {
     }
 
     /// Whether a rename would change the permissions that a path inherits. Always false if the path has a mode of its
-    /// own. Also false if no ancestor has a mode, because the path is then open to all, and has no protection to lose.
-    pub fn would_inherit_otherwise(&self, from: &NamespacePath, to: &NamespacePath) -> bool {
+    /// own. If no ancestor has a mode, the path has no protection to lose, unless `keeps_real_mode`.
+    pub fn would_inherit_otherwise(&self, from: &NamespacePath, to: &NamespacePath, keeps_real_mode: bool) -> bool {
         let Ok((mount, old_path)) = self.locate_in_mount(from) else { return false };
         if !self.inherits_permissions()
             || mount.has_folder_permissions()
@@ -490,7 +702,8 @@ impl State {
         }
         let found = self.in_force(mount.id, old_path);
         let inherited = |store_path| self.inherited_from(mount.id, split(store_path).0).to_permissions(true);
-        found.is_inherited && found.source.is_some() && inherited(old_path) != inherited(self.store_path(mount.id, to))
+        let is_protected = found.source.is_some() || keeps_real_mode && self.enforces_real_mode(mount, old_path);
+        found.is_inherited && is_protected && inherited(old_path) != inherited(self.store_path(mount.id, to))
     }
 
     pub(crate) fn keep_permissions(&mut self, path: &str, kind: EntryKind) -> Result<(), Failure> {

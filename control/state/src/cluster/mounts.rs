@@ -28,12 +28,21 @@ pub struct Mount {
 }
 
 impl Mount {
+    /// A placeholder URI for the folder `root` in the master's home directory. The Raft log stores this instead of the
+    /// real path, so that the home directory can be moved and copied.
+    pub const HOME_ROOT: &str = "home:root";
     /// The option that is `folder` if files have the owners, modes and ACLs that they have in the mounted folder.
     pub const PERMISSIONS_OPTION: &str = "permissions";
 
     /// Whether that option is `folder`.
     pub fn has_folder_permissions(&self) -> bool {
         self.options.get(Self::PERMISSIONS_OPTION) == Some("folder")
+    }
+
+    /// Whether only the rights that were set through Citius count, so that a path without any is open to every user.
+    /// That holds in scratch directories, and if the option is `mount`.
+    pub fn is_open_by_default(&self) -> bool {
+        self.is_scratch() || self.options.get(Self::PERMISSIONS_OPTION) == Some("mount")
     }
 
     /// Whether its options ask for fallback. Every acknowledged change must then be in the under-store, because that is

@@ -11,8 +11,8 @@
 //! Invariants:
 //! - A change of attributes is recorded in the replicated state first. It stays there even if the under-store refuses
 //!   to set it on the file.
-//! - Permissions normally stay in the replicated state after they are set on the file, because access checks read them
-//!   there. They are dropped in two cases: the mount has `permissions=folder`, or they let everybody read and the state
+//! - Permissions normally stay in the replicated state after they are set on the file, because the file has no owner
+//!   of the cluster. They are dropped in two cases: the mount has `permissions=folder`, or they let everybody read and the state
 //!   must save memory.
 //! - The permissions of a mount's root are never set on the folder. They apply to the mount, while the folder's own
 //!   permissions protect its files on the host.
@@ -25,14 +25,11 @@ use crate::access::permissions::{ACL_NAMES, acl_in};
 use crate::command::Reply;
 use crate::files::WrittenFile;
 use citius_wire::{
-    Acl, AttributeChange, Attributes, EntryKind, FileInfo, MountId, NamespacePath, SYMLINK_MODE, Time,
+    Acl, AttributeChange, Attributes, EntryKind, MountId, NamespacePath, STICKY, SYMLINK_MODE, Time,
     USER_ATTRIBUTE_PREFIX,
 };
 use rkyv::{Archive, Deserialize, Serialize};
 
-/// The default modes that are shown for a file and for a directory without a mode of its own.
-const USUAL_FILE_MODE: u32 = 0o644;
-const USUAL_DIRECTORY_MODE: u32 = 0o755;
 /// If more paths than this have attributes, the replicated state saves memory: it drops its copy of timestamps and
 /// world-readable modes once they are set on the files in the under-store.
 const REPEATED_PATHS_MAX: usize = if cfg!(test) { 4 } else { 100_000 };
@@ -136,20 +133,15 @@ fn is_set_as(own: u32, mode: u32, kind: EntryKind) -> bool {
     [mode, mode | needed].iter().any(|set| (own ^ set) & compared == 0)
 }
 
-/// Returns the mode that `stat` shows for a path that inherits its permissions from a restricted directory. `None`
-/// means that the inherited mode is shown unchanged. `directory` is the directory's mode, and `own` is the path's mode
-/// in the under-store.
+/// Returns the rights that both a mode of the replicated state and the path's mode in the under-store (`own`) give.
 ///
-/// The inherited mode is adjusted to be private if `own` is private, and executable if `own` is executable. Programs
-/// such as `cp` copy the mode that they see, and would otherwise make a public or non-executable copy.
-fn mode_below(directory: Option<u32>, own: u32, kind: EntryKind) -> Option<u32> {
-    let inherited = match kind {
-        EntryKind::Directory => directory.unwrap_or(USUAL_DIRECTORY_MODE),
-        EntryKind::File => directory.map_or(USUAL_FILE_MODE, |mode| mode & 0o666),
-    };
-    let with_x = inherited | own & (inherited & 0o444) >> 2;
-    let shown = if lacks_rights(own) { with_x & (own | !0o077) } else { with_x };
-    (shown != inherited).then_some(shown)
+/// An executable file stays executable for all who may read it. Programs such as `cp` copy the mode that they see, and
+/// would otherwise make a copy that cannot be run.
+fn narrowed(mode: u32, own: u32, kind: EntryKind) -> u32 {
+    match kind {
+        EntryKind::Directory => mode & (own | !0o777) | own & STICKY,
+        EntryKind::File => (mode & 0o666 | (mode & 0o444) >> 2) & own,
+    }
 }
 
 impl State {
@@ -222,31 +214,23 @@ impl State {
         self.entries.attributes(mount, store_path)?.modified(0)
     }
 
-    /// Decides whether `stat` should show a path's mode from the under-store (`own`) instead of its mode from the
-    /// replicated state. If so, returns the mode to show, which is based on `own`.
+    /// Combines a path's mode in the under-store (`own`) with its mode in the replicated state. In a cluster with
+    /// users, the result gives no right that either of them withholds.
     ///
     /// Returns `None` to keep the replicated mode. That is the case if Citius has not set that mode on the file yet, or
     /// if the file still has the mode that Citius set.
-    pub fn own_mode_to_show(&self, mount: MountId, store_path: &str, own: u32, kind: EntryKind) -> Option<u32> {
-        if self.mount(mount)?.has_folder_permissions() {
-            return None;
+    pub(crate) fn mode_with_own(&self, mount: MountId, store_path: &str, own: u32, kind: EntryKind) -> Option<u32> {
+        if let Some(entry) = self.entries.attributes(mount, store_path)
+            && let Some(mode) = entry.attributes.mode
+        {
+            let changed = if self.has_added_users() { narrowed(mode, own, kind) } else { own };
+            return (entry.is_mode_on_file && !is_set_as(own, mode, kind)).then_some(changed);
         }
-        let mode_at = |store_path| {
-            let entry = self.entries.attributes(mount, store_path)?;
-            Some((entry.attributes.mode?, entry.is_mode_on_file))
-        };
-        match mode_at(store_path) {
-            Some((mode, is_on_file)) => (is_on_file && !is_set_as(own, mode, kind)).then_some(own),
-            None => match self.in_force(mount, store_path) {
-                inherited
-                    if self.has_public_root(mount) && inherited.source().is_none_or(AttributeEntry::is_public) =>
-                {
-                    Some(own)
-                }
-                _ if store_path.is_empty() => None,
-                inherited => mode_below(inherited.shown_mode(true), own, kind),
-            },
-        }
+        let inherited = self.in_force(mount, store_path);
+        let is_unrestricted = !self.has_added_users()
+            && self.has_public_root(mount)
+            && inherited.source().is_none_or(AttributeEntry::is_public);
+        Some(inherited.shown_mode(true).filter(|_| !is_unrestricted).map_or(own, |mode| narrowed(mode, own, kind)))
     }
 
     /// Gives a file the mode that it would have inherited in its under-store, if that keeps somebody from reading and the
@@ -259,19 +243,6 @@ impl State {
 
     fn has_public_root(&self, mount: MountId) -> bool {
         self.entries.attributes(mount, "").is_none_or(AttributeEntry::is_public)
-    }
-
-    /// Replaces the mode in `info` with the one that `own_mode_to_show` derives from the path's mode in the
-    /// under-store, if there is one. To keep replies short, this is skipped if the under-store has the default mode
-    /// (644 or 755) and `info` has no attributes.
-    #[inline]
-    pub fn show_own_mode(&self, store_path: &str, info: &mut FileInfo) {
-        let usual = if info.kind == EntryKind::Directory { USUAL_DIRECTORY_MODE } else { USUAL_FILE_MODE };
-        if let Some(own) = info.own.mode.map(u32::from).filter(|own| *own != usual || info.attributes.is_some())
-            && let Some(own) = self.own_mode_to_show(info.mount, store_path, own, info.kind)
-        {
-            info.attributes.get_or_insert_default().mode = Some(own);
-        }
     }
 
     /// Drops the replicated state's copy of attributes that have now been set on the file in the under-store.

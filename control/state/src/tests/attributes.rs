@@ -150,5 +150,5 @@ fn a_time_survives_a_rename_in_an_object_store() {
 }
 
 pub(super) fn rights(state: &crate::State) -> crate::Rights<'_> {
-    crate::Rights { state, folders: &|_, _| None }
+    crate::Rights::of(state)
 }

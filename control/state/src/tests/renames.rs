@@ -147,7 +147,7 @@ fn a_link_that_was_listed_before_its_upload_is_still_a_link() {
         own: Default::default(),
     };
     fixture.upload(FILE, ATTEMPT, b"new");
-    crate::Rights { state: &fixture.state, folders: &|_, _| None }.describe("link", &mut listed);
+    crate::Rights::of(&fixture.state).describe("link", &mut listed);
     assert_eq!(listed.attributes.unwrap().mode, mode);
 }
 

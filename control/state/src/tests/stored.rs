@@ -124,7 +124,7 @@ fn rights(owner: Option<&str>, mode: u32) -> Attributes {
 }
 
 fn rights_at(fixture: &Fixture, store_path: &str) -> Attributes {
-    let rights = crate::Rights { state: &fixture.state, folders: &|_, _| None };
+    let rights = crate::Rights::of(&fixture.state);
     rights.attributes(DATA, store_path, citius_wire::EntryKind::File, 0).unwrap_or_default().take_rights()
 }
 

@@ -37,7 +37,7 @@ pub struct Metadata {
     /// Whether the entry may have an ACL besides its mode.
     pub has_acl: bool,
     /// Whether the cluster may have an owner, a group or a mode for the entry, set directly or inherited from its
-    /// mount.
+    /// mount. The mode 1777 alone does not count: the root of a mount has it by default, and passes on the usual modes.
     pub has_permissions: bool,
 }
 
@@ -76,7 +76,7 @@ impl Metadata {
             modified_ns,
             changed_ns: modified_ns.min(now_ns()),
             has_acl: info.has_acl,
-            has_permissions: set.has_rights(),
+            has_permissions: set.has_rights() && (set.mode, &set.owner, &set.group) != (Some(0o1777), &None, &None),
         }
     }
 

@@ -230,14 +230,14 @@ final class AttributeView implements PosixFileAttributeView {
         @Override
         public Set<PosixFilePermission> permissions() {
             Set<PosixFilePermission> all = EnumSet.allOf(PosixFilePermission.class);
-            int mode = permissions == null ? 0777 : hasNoMode() ? permissions.mode & ~UMASK : permissions.mode;
+            int mode = permissions == null ? 0777 : permissions.mode;
             all.removeIf(one -> (mode & OWNER_READ >> one.ordinal()) == 0);
             return all;
         }
 
         /** Whether no mode was set or is inherited. The path then shows 644 or 755, as on a POSIX mount. */
         boolean hasNoMode() {
-            return entry.mode < 0 && permissions.mode == (entry.isDirectory ? 0777 : 0666);
+            return entry.mode < 0;
         }
     }
 

@@ -618,8 +618,9 @@ public class CitiusFileSystem extends FileSystem implements IOStatisticsSource {
 
     private FileStatus status(Metadata.Entry entry, Path path) {
         FsPermission unset = entry.isDirectory ? DIRECTORY_PERMISSION : FILE_PERMISSION;
-        FsPermission permission = entry.mode < 0 ? unset : new FsPermission((short) entry.mode);
-        return new CitiusFileStatus(entry, permission, user, path);
+        // `hadoop fs -chmod u+x` starts from this mode, so it must be the one in force.
+        int mode = entry.mode >= 0 ? entry.mode : unset.toShort() & ~(isBucket() ? 0 : MASTER_UMASK);
+        return new CitiusFileStatus(entry, new FsPermission((short) mode), user, path);
     }
 
     // --- ACLs
