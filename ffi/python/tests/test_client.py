@@ -70,11 +70,11 @@ def test_load_and_free(client, folder):
         client.load(f"{folder}/missing")
 
 
-@pytest.mark.filterwarnings("ignore:.*never closed")
 def test_errors_are_those_of_python(client, folder):
     put(client, f"{folder}/x")
     client.mkdir(f"{folder}/d")
     put(client, f"{folder}/d/y")
+    busy = client.open(f"{folder}/z", "wb")
     for kind, number, action in [
         (FileNotFoundError, errno.ENOENT, lambda: client.stat(f"{folder}/missing")),
         (FileNotFoundError, errno.ENOENT, lambda: client.open(f"{folder}/missing")),
@@ -89,12 +89,13 @@ def test_errors_are_those_of_python(client, folder):
         (NotADirectoryError, errno.ENOTDIR, lambda: client.open(f"{folder}/x/y", "wb")),
         (OSError, errno.ENOTEMPTY, lambda: client.delete(f"{folder}/d")),
         (OSError, errno.EINVAL, lambda: client.stat("relative")),
-        (OSError, errno.EBUSY, lambda: (client.open(f"{folder}/z", "wb"), client.open(f"{folder}/z", "wb"))),
+        (OSError, errno.EBUSY, lambda: client.open(f"{folder}/z", "wb")),
     ]:
         with pytest.raises(kind) as caught:
             action()
         assert caught.value.errno == number
         assert len(caught.value.strerror) > 10
+    busy.discard()
 
 
 def test_connects_by_address_url_and_token(server, client):
