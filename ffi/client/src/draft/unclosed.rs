@@ -3,7 +3,7 @@
 use super::Draft;
 use super::spool::{Spool, SpoolSpace};
 use super::state::Phase;
-use crate::{Error, Status, none_if_missing};
+use crate::{Error, Expected, Status, WriteTerms, none_if_missing};
 
 impl Draft {
     /// Keeps a copy of further writes in `space`, so that [`Draft::publish_log`] can fail without losing them. Does
@@ -20,7 +20,29 @@ impl Draft {
     /// # Errors
     /// As those two.
     pub async fn publish_log(&mut self) -> Result<(), Error> {
-        if self.can_start_over() { self.publish_interim(|_, _| {}).await } else { self.publish().await }
+        if !self.can_start_over() {
+            return self.publish().await;
+        }
+        if self.file.version().is_none() && self.options.write_type.is_persisted_at_close() {
+            self.prepare_restart().await?;
+        }
+        self.publish_interim(|_, _| {}).await
+    }
+
+    /// An interim publication replaces the writer of the create. The next writer must not revive a write that another
+    /// client has aborted, nor replace a file that has appeared since the create.
+    async fn prepare_restart(&mut self) -> Result<(), Error> {
+        let Some(writer) = self.writer.as_mut().filter(|_| self.state.phase() == Phase::Replacing) else {
+            return Ok(());
+        };
+        // The master checks this against what the create has found.
+        let terms = WriteTerms { replaces: Expected::File, ..self.created_with.clone().into() };
+        match writer.set_terms(terms).await {
+            Err(error) if error.status() == Status::NotFound => self.state.make_exclusive(),
+            Err(error) if error.status() == Status::Aborted => return Err(self.fail(error)),
+            checked => checked?,
+        }
+        Ok(())
     }
 
     /// Publishes a draft that may be incomplete, if that destroys nothing: it is a new file, or only appends.

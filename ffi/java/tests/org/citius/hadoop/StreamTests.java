@@ -10,7 +10,9 @@ import java.io.InputStream;
 import java.io.OutputStream;
 import java.nio.ByteBuffer;
 import java.nio.ReadOnlyBufferException;
+import java.nio.file.Files;
 import java.util.Arrays;
+import java.util.List;
 import java.util.Set;
 import java.util.concurrent.Callable;
 import java.util.concurrent.CountDownLatch;
@@ -189,10 +191,11 @@ final class StreamTests {
 
     @Test
     void exitKeepsTheOldFileUnlessTheNewOneWasFlushed() throws Exception {
-        runProgram("nothing");
-        assertEquals(1, read());
         runProgram("hflush");
         assertEquals(HALF_FILE_BYTES, length(FILE));
+        overwrite(1);
+        runProgram("nothing");
+        assertEquals(1, read());
     }
 
     private long length(Path path) throws IOException {
@@ -210,6 +213,7 @@ final class StreamTests {
             assertEquals(count, stored(path).length());
         }
         out.close();
+        fs.delete(path, false);
         FSDataOutputStream deleted = fs.create(path);
         deleted.write(1);
         fs.delete(path, false);
@@ -258,16 +262,27 @@ final class StreamTests {
     }
 
     @Test
-    void logThatMetAConflictFailsItsClose() throws Exception {
-        Path log = FILE.suffix("-conflict");
-        FSDataOutputStream out = fs.create(log);
-        out.write(1);
-        out.hflush();
-        java.nio.file.Files.writeString(stored(log).toPath(), "theirs");
-        while (stored(log).getParentFile().list((folder, name) -> name.contains(".conflict-")).length == 0) {
-            Thread.sleep(100);
+    void logThatMetAConflictOrWasDeletedFailsItsClose() throws Exception {
+        Path contested = FILE.suffix("-contested");
+        Path deleted = FILE.suffix("-deleted");
+        List<FSDataOutputStream> logs = List.of(fs.create(contested), fs.create(deleted));
+        for (FSDataOutputStream log : logs) {
+            log.write(1);
+            log.hflush();
         }
-        assertThrows(IOException.class, out::close);
+        Files.writeString(stored(contested).toPath(), "theirs");
+        fs.delete(deleted, false);
+        // The others are due no later than this one.
+        Path last = FILE.suffix("-last");
+        try (FSDataOutputStream log = fs.create(last)) {
+            log.hflush();
+            while (length(last) < 0) {
+                Thread.sleep(100);
+            }
+        }
+        logs.forEach(log -> assertThrows(IOException.class, log::close));
+        assertEquals("theirs", Files.readString(stored(contested).toPath()));
+        assertFalse(fs.exists(deleted));
     }
 
     private static boolean fails(Callable<?> action) throws Exception {
