@@ -7,10 +7,9 @@ use std::{
     time::{Duration, SystemTime},
 };
 
+use citius_understore::read_settings;
 use zeroize::Zeroizing;
 
-/// Largest file that is read.
-const FILE_BYTES_MAX: u64 = 1 << 20;
 /// Shortest time between two checks of a file for changes.
 pub(crate) const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -24,11 +23,9 @@ pub(crate) fn file_stamp(file: &Path) -> FileStamp {
 
 /// Reads a whole file. `None` if it does not exist.
 pub(crate) fn read_text(file: &Path) -> Result<Option<Zeroizing<String>>, String> {
-    let failed = |error: std::io::Error| format!("{} cannot be read: {error}", file.display());
-    match fs::metadata(file) {
-        Ok(metadata) if metadata.len() > FILE_BYTES_MAX => Err(format!("{} is larger than 1 MiB", file.display())),
-        Ok(_) => fs::read_to_string(file).map(|text| Some(Zeroizing::new(text))).map_err(failed),
+    match fs::File::open(file).and_then(read_settings) {
+        Ok(text) => Ok(Some(Zeroizing::new(text))),
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(failed(error)),
+        Err(error) => Err(format!("{} cannot be read: {error}", file.display())),
     }
 }

@@ -88,7 +88,7 @@ impl FileRead for Files {
     async fn file_read(&self, path: &str) -> reqsign_core::Result<Vec<u8>> {
         match path {
             CONFIG_NAME => Ok(self.config.clone().into_bytes()),
-            token_cache => Ok(tokio::fs::read(token_cache).await?),
+            token_cache => Ok(citius_understore::read_settings(std::fs::File::open(token_cache)?)?.into_bytes()),
         }
     }
 }
