@@ -136,7 +136,13 @@ pub fn log_check_interval_ms(_env: EnvUnowned<'_>, _class: JClass<'_>) -> i64 {
 }
 
 #[jni_mangle("org.citius.Native")]
-pub fn publish_log_if_due(env: EnvUnowned<'_>, class: JClass<'_>, writer: i64, waited_ms: i64) -> bool {
+pub fn publish_log_if_due(
+    env: EnvUnowned<'_>,
+    class: JClass<'_>,
+    writer: i64,
+    waited_ms: i64,
+    may_restart: bool,
+) -> bool {
     call(env, &class, |_| {
         let shared = handles::get::<SharedWriter>(writer)?;
         let mut schedule = shared.log_schedule.lock();
@@ -145,7 +151,7 @@ pub fn publish_log_if_due(env: EnvUnowned<'_>, class: JClass<'_>, writer: i64, w
                 return Ok(false);
             }
             let began = Instant::now();
-            let published = draft.publish_log();
+            let published = if may_restart { draft.publish_log() } else { draft.publish() };
             schedule.note_attempt(draft.length(), began.elapsed(), published.is_ok());
             published.map(|()| true)
         })

@@ -54,6 +54,9 @@ public final class Client implements Closeable {
     private static final long UNCONNECTED = 0;
     private static final long CLOSED = -1;
 
+    /** Counts the calls of this process that change owners, modes or ACLs. */
+    static final AtomicLong RIGHTS_CHANGES = new AtomicLong();
+
     final Failures failures;
     private final AtomicLong handle;
     private final Call<Long> connect;
@@ -217,12 +220,12 @@ public final class Client implements Closeable {
 
     /** Sets owner and group. Null leaves one as it is. */
     public void setOwner(String path, String owner, String group) throws IOException {
-        run(path, () -> Native.setOwner(handle(), path, owner, group));
+        changeRights(path, () -> Native.setOwner(handle(), path, owner, group));
     }
 
     /** Sets the permission bits. */
     public void setMode(String path, int mode) throws IOException {
-        run(path, () -> Native.setMode(handle(), path, mode));
+        changeRights(path, () -> Native.setMode(handle(), path, mode));
     }
 
     /**
@@ -240,7 +243,12 @@ public final class Client implements Closeable {
 
     /** Changes both ACLs of a path at once. They are text such as {@code user::rwx,group:ml:r-x}; null leaves one as it is. */
     public void changeAcl(String path, AclChange kind, String access, String defaults) throws IOException {
-        run(path, () -> Native.changeAcl(handle(), path, kind.ordinal(), access, defaults));
+        changeRights(path, () -> Native.changeAcl(handle(), path, kind.ordinal(), access, defaults));
+    }
+
+    private void changeRights(String path, Action action) throws IOException {
+        RIGHTS_CHANGES.incrementAndGet();
+        run(path, action);
     }
 
     /** Throws unless the user of this client has these rights, which are a digit of a mode. */

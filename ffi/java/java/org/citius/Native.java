@@ -234,8 +234,11 @@ final class Native {
     /** How often to call {@link #publishLogIfDue}. */
     static native long logCheckIntervalMs();
 
-    /** Publishes a log if its new bytes have waited long enough, by the rule of the POSIX mount. Returns whether it did. */
-    static native boolean publishLogIfDue(long writer, long waitedMs) throws Failure;
+    /**
+     * Publishes a log if its new bytes have waited long enough, by the rule of the POSIX mount. Returns whether it did. Unless it may
+     * restart the write, it waits for the under-store.
+     */
+    static native boolean publishLogIfDue(long writer, long waitedMs, boolean mayRestart) throws Failure;
 
     /** Until the result is released, an exit of the process reports the file as discarded, and does not have status 0. */
     static native long failExit(String path) throws Failure;

@@ -39,6 +39,7 @@ public final class WritableFile extends OutputStream {
     /** Whether the file was changed since it was last published. */
     private boolean hasChanges;
     private boolean wasPublished;
+    private final long rightsChangesAtOpen = Client.RIGHTS_CHANGES.get();
     /** See {@link Native#failExit}. It outlives a stream that is garbage-collected. */
     private long exitFailure = NO_HANDLE;
 
@@ -128,7 +129,7 @@ public final class WritableFile extends OutputStream {
             publish();
         } else {
             writeBuffer();
-            if (client.call(path, () -> Native.publishLogIfDue(writer, waited.toMillis()))) {
+            if (client.call(path, () -> Native.publishLogIfDue(writer, waited.toMillis(), mayRestart()))) {
                 notePublished();
             }
         }
@@ -140,6 +141,11 @@ public final class WritableFile extends OutputStream {
             failExitUntilPublished();
             publish();
         }
+    }
+
+    /** Rights that were set on a new file belong to its write until that is published, and another write would lack them. */
+    private boolean mayRestart() {
+        return wasPublished || Client.RIGHTS_CHANGES.get() == rightsChangesAtOpen;
     }
 
     /** Completes the hidden file, renames it, and goes on at its end. */
@@ -297,7 +303,7 @@ public final class WritableFile extends OutputStream {
 
     private void append(byte[] source, int offset, int length) throws IOException {
         // A file that is closed right after its first flush, as Parquet's are, needs no local copy.
-        if (isLog && !isSpooling && !isClosed) {
+        if (isLog && !isSpooling && !isClosed && mayRestart()) {
             client.run(path, () -> Native.startSpooling(writer));
             isSpooling = true;
         }

@@ -23,6 +23,7 @@ import org.apache.hadoop.fs.FileContext;
 import org.apache.hadoop.fs.FileSystem;
 import org.apache.hadoop.fs.Path;
 import org.apache.hadoop.fs.StreamCapabilities;
+import org.apache.hadoop.fs.permission.FsPermission;
 import org.junit.jupiter.api.BeforeEach;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.Timeout;
@@ -241,22 +242,27 @@ final class StreamTests {
         assertEquals(1, fs.listStatus(FILE.getParent()).length);
     }
 
-    /** The long log has no local copy of its first bytes, and the short one has. */
+    /** The long log has no local copy of its first bytes, and the private one must keep its first write. */
     @Test
     void hflushPublishesInTheBackground() throws Exception {
         Path log = FILE.suffix("-log");
-        try (FSDataOutputStream longLog = writeHalf(); FSDataOutputStream shortLog = fs.create(log)) {
+        Path secret = FILE.suffix("-secret");
+        FSDataOutputStream privateLog = FileSystem.create(fs, secret, new FsPermission((short) 0600));
+        try (privateLog; FSDataOutputStream longLog = writeHalf(); FSDataOutputStream shortLog = fs.create(log)) {
+            privateLog.write(1);
+            privateLog.hflush();
             assertFalse(shortLog.hasCapability("hflush"));
             shortLog.write(1);
             shortLog.hflush();
             longLog.hflush();
             assertEquals(-1, length(log));
-            while (length(log) != 1 || length(FILE) != HALF_FILE_BYTES) {
+            while (length(log) != 1 || length(secret) != 1 || length(FILE) != HALF_FILE_BYTES) {
                 Thread.sleep(100);
             }
             shortLog.write(2);
             longLog.write(2);
         }
+        assertEquals("rw-------", fs.getFileStatus(secret).getPermission().toString());
         assertEquals(2, stored(log).length());
         assertEquals(HALF_FILE_BYTES + 1, stored(FILE).length());
     }
