@@ -5,7 +5,7 @@ use super::tree::visit_all;
 use crate::args::{ChmodArgs, ChownArgs, GlobalArgs, Targets, TouchArgs};
 use crate::error::CliError;
 use crate::mode::mode_of;
-use citius_client::{AclTag, Attributes, Client, CreateOptions, FileInfo, Operation, Status, Time, Walk};
+use citius_client::{AclTag, Attributes, Client, CreateOptions, FileInfo, Operation, Status, Time, Walk, is_link};
 
 /// The most changes that are sent in one batch. The master commits a batch as one Raft log entry.
 const BATCH_CHANGES_MAX: usize = 256;
@@ -78,7 +78,11 @@ pub(super) fn change_all(
         }
         let mut batch = Vec::new();
         let visited = visit_all(Walk::new(client, path)?, global, |entry| {
-            batch.push(change(&entry.path, &entry.info)?);
+            let operation = change(&entry.path, &entry.info)?;
+            // Like chmod(1) and setfacl(1), this passes over the links in a tree.
+            if !(is_link(&entry.info) && operation.describes_content()) {
+                batch.push(operation);
+            }
             if batch.len() < BATCH_CHANGES_MAX { Ok(()) } else { send(&mut batch) }
         });
         send(&mut batch).and(visited)
