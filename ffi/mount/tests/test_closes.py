@@ -13,9 +13,12 @@ import subprocess
 import sys
 import threading
 import time
+from collections.abc import Callable
+from pathlib import Path
 
 import pytest
-from conftest import NUMBERS, TIMEOUT, on_a_folder, shell, wait_until
+import servers
+from conftest import NUMBERS, TIMEOUT, Mount, immutable, on_a_folder, raises, shell, wait_until
 
 MIB = 1 << 20
 on_s3 = pytest.mark.parametrize("store", ["s3"])
@@ -231,6 +234,44 @@ def test_open_logs_arrive_also_while_the_bucket_is_away_but_other_files_wait(gat
         for file in busy:
             file.write(b"2")
     assert [gate.stored(name) for name in ("checkpoint", "opened", "old", "added")] == [b"12", b"012", b"12", b"1+2"]
+
+
+@on_a_folder
+def test_a_log_that_has_met_a_conflict_fails_its_fsync_and_its_close(
+    cluster: servers.Citius, directory: str, fuse: Callable[..., Mount], stored: Callable[[], Path]
+) -> None:
+    here, later, there, folder = fuse(), fuse("--write-type=async-through"), fuse(), stored()
+    mounts = {"plain": here, "restarted": fuse(), "background": later, "emptied": here}
+    logs = {name: os.open(mount / name, os.O_WRONLY | os.O_CREAT | os.O_APPEND) for name, mount in mounts.items()}
+    # The folder takes no file while it is immutable, so the other program gets there first.
+    with immutable(folder):
+        for log in logs.values():
+            os.write(log, b"ours\n")
+        wait_until(lambda: time.sleep(0.5) or sorted(os.listdir(there.path)) == sorted(logs))
+        # No upload may come between.
+        os.kill(cluster.pid, signal.SIGSTOP)
+    contested = ["plain", "restarted", "background"]
+    try:
+        for name in contested:
+            (folder / name).write_bytes(b"theirs\n")
+    finally:
+        os.kill(cluster.pid, signal.SIGCONT)
+    with pytest.raises(subprocess.CalledProcessError):
+        cluster.run("persist", directory)
+    mounts["restarted"].kill_server()
+    os.truncate(there / "emptied", 0)
+    for name in "plain", "emptied":
+        os.write(logs[name], b"more\n")
+    with raises(errno.ESTALE):
+        os.fsync(logs["plain"])
+    for name in contested:
+        with raises(errno.ESTALE):
+            os.close(logs[name])
+    os.close(logs["emptied"])
+    assert [(folder / name).read_bytes() for name in ("plain", "emptied")] == [b"theirs\nmore\n", b"more\n"]
+    for kept in folder.glob("_*.conflict-*"):
+        assert kept.read_bytes() == b"ours\n"
+        (there / kept.name).unlink()
 
 
 @on_s3

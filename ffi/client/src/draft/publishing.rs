@@ -4,7 +4,7 @@
 
 use super::attempts::Attempts;
 use super::base::{Base, FileVersion, Series, has_own_settings, lasting_metadata};
-use super::state::{Found, Phase, State, Step, Verdict};
+use super::state::{Found, Interim, Phase, State, Step, Verdict};
 use super::streaming::End;
 use super::{Draft, Owner, open_if_there};
 use crate::{AsyncWriter, Attributes, CreateOptions, Error, FileKey, Status, WriteTerms, WriteType};
@@ -169,12 +169,43 @@ impl Draft {
         while let Err(error) = self.write_out(&before_close, &retries).await {
             self.start_over(error, &mut retries).await?;
         }
+        if self.state.interim() == Interim::Confirmed { Ok(()) } else { self.confirm_interim().await }
+    }
+
+    /// Checks that the interim publications of a draft without changes have met no conflict so far. A draft with changes
+    /// is checked when it is published.
+    ///
+    /// # Errors
+    /// `Conflict` as [`Draft::publish_interim`] describes, or any status that the master returns.
+    pub async fn check_interim(&mut self) -> Result<(), Error> {
+        if self.is_dirty() || self.state.interim() == Interim::Confirmed {
+            return Ok(());
+        }
+        if matches!(self.file.newer_version().await, Ok(Some(_))) {
+            self.state.doubt_interim();
+        }
+        self.confirm_interim().await
+    }
+
+    /// Another version at the path may be a client's append or truncation, or may have pushed the draft's own version
+    /// aside. Only the master can tell.
+    #[boxed]
+    async fn confirm_interim(&mut self) -> Result<(), Error> {
+        if let Some(path) = self.file.path().filter(|_| self.state.interim() == Interim::InDoubt) {
+            self.file.client.check_no_conflict(path).await?;
+        }
+        if self.options.write_type.is_persisted_at_close() {
+            self.state.confirm_interim();
+        }
         Ok(())
     }
 
     /// Publishes the content written so far, so that other clients can see it while the file is still open. The
     /// application has not asked for a sync and should not be delayed, so this call tries once and does not wait for
     /// the under-store (`async-through`). If the draft's own write type is more durable, the draft stays dirty.
+    ///
+    /// If another program writes the path before the upload, the master keeps this version under another name. The next
+    /// [`Draft::publish`] then adds the later bytes to that program's file, and fails with `Conflict`.
     ///
     /// # Errors
     /// As [`Draft::publish`]. The draft keeps its changes, unless some have no local copy, or no master can be
@@ -195,6 +226,7 @@ impl Draft {
             return result;
         }
         self.end(result)?;
+        self.state.note_interim();
         if is_weaker {
             self.state.stay_dirty();
         }

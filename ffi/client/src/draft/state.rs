@@ -16,7 +16,7 @@
 //! - A draft that has only appended has all of its base intact.
 
 use crate::error::Error;
-use citius_wire::Status;
+use citius_wire::{Added, Status};
 use core::ops::Range;
 use rkyv::{Archive, Deserialize, Serialize};
 
@@ -72,6 +72,18 @@ enum Order {
     Scattered,
     /// The file was deleted while open. It will never be published, so the written bytes stay in the local spool.
     Unlinked,
+}
+
+/// What has become of the bytes that the draft has published while it stayed open, without waiting for the under-store.
+#[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Interim {
+    /// There are none, or the under-store has them.
+    #[default]
+    Confirmed,
+    /// They are part of the base.
+    InBase,
+    /// The draft has switched to a version that may lack them.
+    InDoubt,
 }
 
 /// The operation in progress on the draft. A cancelled operation never resets this to `Idle`, and the next one treats
@@ -157,6 +169,8 @@ pub(super) struct State {
     /// The running call. It is not serialized, because only idle drafts are saved.
     #[rkyv(with = rkyv::with::Skip)]
     step: Step,
+    #[rkyv(with = Added<1000>)]
+    interim: Interim,
 }
 
 impl State {
@@ -171,6 +185,7 @@ impl State {
             kept: length,
             length,
             step: Step::Idle,
+            interim: Interim::Confirmed,
         }
     }
 
@@ -234,6 +249,28 @@ impl State {
 
     pub(super) fn is_interim(&self) -> bool {
         matches!(self.step, Step::PublishingInterim)
+    }
+
+    pub(super) fn interim(&self) -> Interim {
+        self.interim
+    }
+
+    /// Records that an interim publication has succeeded.
+    pub(super) fn note_interim(&mut self) {
+        if self.interim == Interim::Confirmed {
+            self.interim = Interim::InBase;
+        }
+    }
+
+    /// Records that the path has another version than the base.
+    pub(super) fn doubt_interim(&mut self) {
+        if self.interim == Interim::InBase {
+            self.interim = Interim::InDoubt;
+        }
+    }
+
+    pub(super) fn confirm_interim(&mut self) {
+        self.interim = Interim::Confirmed;
     }
 
     /// Marks the draft as needing another publication. This is used when its content was just published, but with a
@@ -362,6 +399,7 @@ impl State {
         assert!(self.phase <= Phase::Appending, "other changes depend on their base");
         let appended = self.kept..self.length;
         let before = self.clone();
+        self.doubt_interim();
         self.reset(base_length);
         if before.origin != Origin::Existing {
             self.stand_for_name();
@@ -375,6 +413,7 @@ impl State {
 
     /// Switches to another base, and keeps the written bytes at their offsets.
     pub(super) fn overlay(&mut self, base_length: u64) {
+        self.doubt_interim();
         self.intact = self.intact.min(base_length);
         self.kept = base_length;
         self.length = self.length.max(base_length);
@@ -408,15 +447,16 @@ impl State {
     }
 
     /// Drops all changes and starts over from a file version of `base_length` bytes, or from no file if it is `None`.
-    /// Keeps `step`, the record of the operation in progress.
+    /// Keeps `step`, the record of the operation in progress, and `interim`.
     pub(super) fn reset(&mut self, base_length: Option<u64>) {
         let order = if self.is_unlinked() { Order::Unlinked } else { Order::Ascending { end: 0 } };
-        *self = Self { order, step: core::mem::take(&mut self.step), ..Self::clean(base_length) };
+        *self =
+            Self { order, step: core::mem::take(&mut self.step), interim: self.interim, ..Self::clean(base_length) };
     }
 
     /// Drops all changes as [`State::reset`] does, and also clears a recorded failure.
     pub(super) fn revert(&mut self, base_length: Option<u64>) {
-        self.step = Step::Idle;
+        (self.step, self.interim) = (Step::Idle, Interim::Confirmed);
         self.reset(base_length);
     }
 

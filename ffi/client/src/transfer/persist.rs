@@ -123,7 +123,6 @@ impl AsyncClient {
     }
 
     /// Fails with `Conflict` if the master keeps a file of this path under another name. Waits for no upload.
-    #[allow(dead_code)]
     pub(crate) async fn check_no_conflict(&self, path: &str) -> Result<(), Error> {
         self.backlog(Operation::CommittedBacklog { path: path.to_owned(), until_ms: 0 }).await.map(drop)
     }

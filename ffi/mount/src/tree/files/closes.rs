@@ -96,6 +96,8 @@ impl Vfs {
             let must_publish = self.nodes.lock().note_close(id, owner, close)?;
             if must_publish && !file.queue_publication().await? {
                 result = file.publish().await;
+            } else {
+                result = file.check_log().await;
             }
         }
         result.and(file.unlock_all(|lock| !lock.is_flock && lock.owner == owner).await)
@@ -111,6 +113,7 @@ impl Vfs {
         if file.record()?.has_failed {
             return Err(Error::lost("an earlier write of this file has failed: write it again"));
         }
+        file.check_log().await?;
         file.publish().await?;
         // Fetch the file's stable id, which survives renames. Now that the file is published, another host can rename
         // it while it is still open here, and the id lets this mount follow it.
@@ -239,6 +242,12 @@ impl Editor<'_> {
         drop(claim);
         announce(&client, &path, false).await;
         published
+    }
+
+    /// Fails if a log that has nothing left to publish has met a conflict.
+    async fn check_log(&mut self) -> Result<()> {
+        let Some(draft) = self.draft_if_any() else { return Ok(()) };
+        Ok(draft.check_interim().await?)
     }
 
     /// Tells the master that the file is about to be published, so that opens on other hosts wait for the new content.
