@@ -72,8 +72,8 @@ pub use command::{
     Action, Applied, Caller, Change, Command, Create, Effect, MountOptions, MountSpec, PriorVersions, Reply,
 };
 pub use entries::{
-    Basis, BucketChange, Changed, CopiedFile, LabelledObject, Outgoing, SetOccasion, SetOnFile, Stamp, Stamped,
-    StoredEntry, TTLS_MAX, Unstored, join, split,
+    Basis, BucketChange, Changed, CopiedFile, HARD_LINKS_FORMAT, LabelledObject, Outgoing, SetOccasion, SetOnFile,
+    Stamp, Stamped, StoredEntry, TTLS_MAX, Unstored, join, split,
 };
 pub use files::{
     AbortReason, OrphanedUpload, Phase, PublishIntent, RECORD_BYTES_MAX, StagedWrite, TOKEN_BYTES_MAX,
@@ -103,8 +103,8 @@ use namespace::{Links, Namespace};
 use std::collections::BTreeMap;
 
 /// The newest format of the log. A leader uses its commands only when all masters know them, because a master stops at
-/// an unknown one. Lower numbers belong to homes that are refused, so no command depends on the format at present.
-pub const LOG_FORMAT: u32 = 8;
+/// an unknown one. Numbers below 8 belong to homes that are refused.
+pub const LOG_FORMAT: u32 = 9;
 
 /// The cluster's id and keys.
 #[derive(Clone)]
@@ -203,6 +203,7 @@ impl State {
 
     /// Ends a change, whether it has succeeded or not.
     fn take_effects(&mut self) -> Vec<Effect> {
+        self.entries.end_lone_link_groups();
         core::mem::take(&mut self.effects)
     }
 

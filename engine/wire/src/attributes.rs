@@ -91,6 +91,9 @@ pub struct OwnAttributes {
     pub extra_ns: u32,
     /// Set if the path is a symbolic link. All else describes its target, if that can be reached.
     pub link: Option<Box<Link>>,
+    /// Whether it is a file with a hard link. Every client gets this with an open, where links that are copies count too.
+    #[rkyv(with = Added<190>)]
+    pub has_other_names: bool,
 }
 
 /// A symbolic link in a mounted folder.

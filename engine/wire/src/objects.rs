@@ -213,6 +213,10 @@ pub struct WriteTerms {
     /// set that mode.
     #[rkyv(with = Added<55>)]
     pub sources: Vec<Permissions>,
+    /// The path of the file that this new file copies as its hard link. While both exist, a write with `id` or `is_open`
+    /// fails with `Unsupported` for either. The create fails with `CrossMount` if they are in different mounts.
+    #[rkyv(with = Added<191>)]
+    pub link_of: Option<String>,
 }
 
 /// Identifies a multipart upload.

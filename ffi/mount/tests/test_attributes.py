@@ -295,9 +295,9 @@ def test_objects_keep_their_metadata_through_appends_edits_and_renames(bucket, d
     assert bucket.Object(f"{prefix}/page.html").content_type == "text/html"
 
 
-def test_linked_names_are_one_inode_until_either_changes(here):
+def test_linked_names_are_one_inode_until_either_is_replaced(here):
     identity = lambda name: ((here / name).stat().st_ino, (here / name).stat().st_nlink)  # noqa: E731
-    for number, change in enumerate(["echo more >>a{0}", "echo more >>b{0}", "rm a{0}; echo new >a{0}"]):
+    for number, change in enumerate(["echo new >c; mv c a{0}", "echo new >c; mv c b{0}", "rm a{0}; echo new >a{0}"]):
         shell(f"echo old >a{number}; ln a{number} b{number}", here.path)
         assert identity(f"b{number}") == (identity(f"a{number}")[0], 2)
         shell(change.format(number), here.path)

@@ -194,7 +194,7 @@ def test_a_change_of_a_name_that_got_no_answer_is_not_repeated(fuse, bucket, clu
         key = top.removeprefix("slow/")
         wait_until(lambda: {it.key[len(key) :] for it in bucket.objects.filter(Prefix=f"{key}/")} - {"/"} != {"/f"})
         os.kill(server, signal.SIGSTOP)
-        shell("printf new >f", there / top)
+        shell("printf new >new; mv new f", there / top)
         os.kill(server, signal.SIGKILL)
         assert caller.wait(TIMEOUT) == 0
         assert (

@@ -44,7 +44,7 @@ def test_links_lead_past_no_rights(cluster, directory, here, stored):
     cluster.run("user", "add", eve)
     (here / "f").write_text("public")
     os.setxattr(here / "f", "user.origin", b"here")
-    shell("ln f hard; ln -s f symbolic; chmod 600 f; echo secret >f", here.path)
+    shell("ln f hard; ln -s f symbolic; chmod 600 f; rm f; umask 077; echo secret >f", here.path)
     cat = f"{cluster.program} --act-for {eve} cat {directory}"
     assert shell(f"{cat}/hard; {cat}/symbolic 2>/dev/null || printf ' denied'", here.path) == "public denied"
     assert (stored() / "hard").stat().st_mode & 0o044 and (here / "symbolic").read_text() == "secret\n"

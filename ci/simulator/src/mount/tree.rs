@@ -29,10 +29,12 @@ struct Tree {
     /// An index into [`SUBDIRECTORIES`].
     subdirectory: usize,
     files: BTreeMap<String, File>,
+    last_inode: u64,
 }
 
 #[derive(Clone, Debug)]
 struct File {
+    inode: u64,
     content: String,
     mode: u32,
     /// The modification time, if a program has set it since the content last changed.
@@ -94,7 +96,7 @@ enum Change {
 
 impl Tree {
     async fn create() -> Result<Tree> {
-        let tree = Tree { root: format!("tree-{}", now_us()), subdirectory: 0, files: BTreeMap::new() };
+        let tree = Tree { root: format!("tree-{}", now_us()), subdirectory: 0, files: BTreeMap::new(), last_inode: 0 };
         any_host().mkdir(&tree.root).await?;
         any_host().mkdir(&tree.directory(0)).await?;
         Ok(tree)
@@ -159,12 +161,15 @@ impl Tree {
         }
     }
 
-    /// Applies a change to the model as a local disk would, except that a hard link makes a copy.
+    /// Applies a change to the model as a local disk would, except that a hard link makes a copy, and keeps both names
+    /// from being written.
     fn apply(&mut self, change: &Change) -> Result<()> {
         match change {
             Change::Replace { path, text, attributes } => {
-                let mode = self.files.get(path).map_or(0o644, |old| old.mode);
-                self.files.insert(path.clone(), File { content: text.clone(), mode, modified_ns: None });
+                self.last_inode += 1;
+                let new = File { inode: self.last_inode, content: String::new(), mode: 0o644, modified_ns: None };
+                self.files.entry(path.clone()).or_insert(new);
+                self.content_to_change(path)?.clone_from(text);
                 self.file(path)?.set(attributes);
             }
             Change::SetAttributes { path, attributes } => self.file(path)?.set(attributes),
@@ -206,6 +211,10 @@ impl Tree {
     }
 
     fn content_to_change(&mut self, path: &str) -> Result<&mut String> {
+        let inode = self.file(path)?.inode;
+        if self.files.values().filter(|file| file.inode == inode).count() > 1 {
+            return Err(Errno::OPNOTSUPP);
+        }
         let file = self.file(path)?;
         file.modified_ns = None;
         Ok(&mut file.content)
@@ -345,7 +354,7 @@ impl Workload for Trees {
 fn compare(call: &dyn std::fmt::Debug, answer: Result<()>, expected: Result<()>) -> Result<()> {
     match answer {
         _ if answer == expected => {}
-        Ok(()) | Err(Errno::NOENT | Errno::EXIST | Errno::NOTEMPTY) => {
+        Ok(()) | Err(Errno::NOENT | Errno::EXIST | Errno::NOTEMPTY | Errno::OPNOTSUPP) => {
             fail(Violation::WrongAnswer(format!("{call:?} gave {answer:?} instead of {expected:?}")));
         }
         Err(errno) => return Err(errno),

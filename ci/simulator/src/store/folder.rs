@@ -288,7 +288,7 @@ impl Node {
             let link = Link { length: stat.len, modified, end: LinkEnd::Nowhere };
             OwnAttributes { link: Some(Box::new(link)), ..OwnAttributes::default() }
         } else {
-            OwnAttributes { mode: Some(self.mode as u16), extra_ns: modified.extra_ns, link: None }
+            OwnAttributes { mode: Some(self.mode as u16), extra_ns: modified.extra_ns, ..OwnAttributes::default() }
         };
         Stat { own, ..stat }
     }

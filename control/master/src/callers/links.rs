@@ -64,7 +64,11 @@ impl Links {
                 }
                 self.trim(info);
             }
-            Outcome::Opened(opened) => self.trim(&mut opened.info),
+            Outcome::Opened(opened) => {
+                let has_other_names = opened.info.own.has_other_names;
+                self.trim(&mut opened.info);
+                opened.info.own.has_other_names = has_other_names;
+            }
             _ => {}
         }
         Ok(outcome)

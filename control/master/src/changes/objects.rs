@@ -45,6 +45,9 @@ impl Intents {
                 (ObjectChange::SetTerms(_, terms), _) if !terms.sources.is_empty() => {
                     return Err(Failure::invalid("only a create can name the sources of a copy"));
                 }
+                (ObjectChange::SetTerms(_, terms), _) if terms.link_of.is_some() => {
+                    return Err(Failure::invalid("only a create can make a hard link"));
+                }
                 (ObjectChange::BeginUpload(name, properties), Some(owner)) => {
                     AccessChange::BeginUpload(owner.to_owned(), name, properties).into()
                 }

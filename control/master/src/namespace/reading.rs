@@ -384,7 +384,7 @@ impl Reader {
         &self,
         resolved: &ResolvedPath,
         path: &NamespacePath,
-        (info, check): (FileInfo, LabelCheck),
+        (mut info, check): (FileInfo, LabelCheck),
         now_ms: u64,
     ) -> Result<Opened, Failure> {
         let mount = resolved.mounted.id;
@@ -448,8 +448,12 @@ impl Reader {
             expires_ms,
         };
         let stored_ms = if let PathEntry::StoredFile(file) = &resolved.entry { file.modified_ms } else { 0 };
+        let properties = self.leader.state(|state| {
+            info.own.has_other_names |= state.linked_names(mount, store_path).next().is_some();
+            state.properties(path, Some(info.version), stored_ms).to_vec()
+        });
         Ok(Opened {
-            properties: self.leader.state(|state| state.properties(path, Some(info.version), stored_ms).to_vec()),
+            properties,
             info,
             place,
             epoch,

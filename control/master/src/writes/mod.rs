@@ -5,11 +5,13 @@
 //! - `write_leases` grants and recalls the leases that let a POSIX mount change a directory tree locally.
 //! - `publication` logs the steps by which a file becomes visible in its under-store.
 //! - `staged_attributes` sets a file's attributes before it becomes visible in a file-system under-store.
+//! - `hard_links` refuses to change a file in place while it has several names.
 //! - `metadata` builds the metadata of a new object in a bucket.
 //! - `copies` and `copy_plan` drain and remove workers, and re-replicate unpersisted files.
 
 mod copies;
 mod copy_plan;
+mod hard_links;
 mod metadata;
 mod publication;
 mod staged_attributes;

@@ -105,6 +105,10 @@ impl Writes {
             .terms
             .map(|terms| self.access.close_copy(&principal.user, path, is_new, terms.clone()))
             .transpose()?;
+        let terms = match terms {
+            Some(terms) => Some(self.admit_link(&principal.user, terms).await?),
+            None => None,
+        };
         let create = Create {
             path: path.as_str().to_owned(),
             mount: resolved.mounted.id,
@@ -245,6 +249,9 @@ impl Writes {
             }
             PathEntry::MemoryFile(_) | PathEntry::StoredFile(_) => {
                 self.access.check_replacement(user, path, terms)?;
+                if terms.is_some_and(|terms| terms.is_open || terms.id.is_some()) {
+                    Box::pin(self.check_sole_name(user, &resolved, path)).await?;
+                }
                 self.intents.version_to_replace(&resolved, path, reliance).await?
             }
             PathEntry::Missing => {

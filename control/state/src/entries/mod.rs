@@ -14,6 +14,7 @@
 //! - A pin, quota or TTL survives writes. It also survives a rename onto the path, unless the source has its own. It is
 //!   dropped when a new mount hides the path.
 //! - A conflict record survives writes. It is dropped when a rename replaces the path or a new mount hides it.
+//! - The link group is dropped when a write or a rename replaces the path.
 //!
 //! The submodules:
 //! - `table` holds the entries by mount and path, with their secondary indexes.
@@ -26,10 +27,12 @@
 //! - `properties` handles the object metadata and tags of file versions and directories.
 //! - `terms` handles the precondition of a write, and the metadata that takes effect with its content.
 //! - `stable_ids` assigns the file ids that survive renames.
+//! - `hard_links` groups the names of a file whose hard links are copies.
 //! - `cache_rules` handles pins and quotas, and `ttls` handles times to live.
 
 mod attributes;
 mod cache_rules;
+mod hard_links;
 mod labels;
 mod on_files;
 mod properties;
@@ -43,6 +46,7 @@ mod ttls;
 
 pub(crate) use attributes::{ALL_EXTENDED_BYTES_MAX, ATTRIBUTED_PATHS_MAX, AttributeEntry, Details};
 pub(crate) use cache_rules::Rule;
+pub use hard_links::HARD_LINKS_FORMAT;
 pub use labels::LabelledObject;
 pub use on_files::{Outgoing, SetOccasion, SetOnFile};
 pub(crate) use properties::PropertyEntry;
@@ -56,7 +60,7 @@ pub(crate) use ttls::TtlEntry;
 use crate::State;
 use crate::changes::intents::Intent;
 use crate::command::Action;
-use citius_wire::{MountId, NamespacePath, StableId};
+use citius_wire::{FileKey, MountId, NamespacePath, StableId};
 
 /// How far an under-store's clock is assumed to run ahead of the cluster's at most. This also covers stores that round
 /// times up to whole seconds.
@@ -78,6 +82,7 @@ pub(crate) struct Entry {
     /// The attributes of a file that another cluster has stored at the path of a new file that is not stored yet. They
     /// apply again if the new file loses.
     pub(crate) rival: Option<Box<StoredEntry>>,
+    pub(crate) link_group: Option<Box<FileKey>>,
 }
 
 /// Whether a delete or a rename affects the entry of one path or the entries of a whole tree.
@@ -101,7 +106,8 @@ impl Entry {
                 rule: None,
                 ttl: None,
                 conflict: None,
-                rival: None
+                rival: None,
+                link_group: None
             }
         )
     }
@@ -208,6 +214,7 @@ impl State {
         self.entries.change(intent.mount, source, |entry| {
             entry.properties.iter_mut().for_each(|properties| properties.renamed(modified_ms_max));
         });
+        self.entries.set_link_group(intent.mount, &intent.store_path, self.entries.link_group(intent.mount, source));
         let mut shared = self.entries.attributes(intent.mount, source).cloned().unwrap_or_default();
         shared.set_text(crate::access::permissions::TTL_OWNER, None);
         if self.has_room_for_attributes() {

@@ -5,7 +5,7 @@ use super::stored::Bucket;
 use super::{AttributeEntry, Details, Entries, Entry, PropertyEntry, Rule, Stamp, StoredEntry, TtlEntry, Unstored};
 use crate::cluster::mounts::Mounts;
 use crate::cow::CowMap;
-use citius_wire::{MountId, StableId};
+use citius_wire::{FileKey, MountId, StableId};
 use rkyv::{Archive, Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -22,6 +22,7 @@ enum Field {
     Stamp(Box<Stamp>),
     ModeOnFile,
     Rival(Box<StoredEntry>),
+    LinkGroup(Box<FileKey>),
 }
 
 /// The most names in one snapshot record of attribute changes that are not yet written to their bucket. The changes of
@@ -57,7 +58,7 @@ pub(crate) struct EntryRecord {
 
 impl EntryRecord {
     fn of(mount: MountId, path: String, entry: Entry) -> Self {
-        let Entry { id, mut attributes, stamp, properties, rule, ttl, conflict, rival } = entry;
+        let Entry { id, mut attributes, stamp, properties, rule, ttl, conflict, rival, link_group } = entry;
         let details = attributes.as_mut().map(|attributes| core::mem::take(&mut attributes.details));
         let is_mode_on_file = attributes.as_ref().is_some_and(|attributes| attributes.is_mode_on_file);
         let fields = [
@@ -70,6 +71,7 @@ impl EntryRecord {
             conflict.map(Field::Conflict),
             stamp.map(Field::Stamp),
             rival.map(Field::Rival),
+            link_group.map(Field::LinkGroup),
             is_mode_on_file.then_some(Field::ModeOnFile),
         ];
         Self { mount, path, fields: fields.into_iter().flatten().collect() }
@@ -87,6 +89,7 @@ impl EntryRecord {
             | Field::Rule(_)
             | Field::Ttl(_)
             | Field::Stamp(_)
+            | Field::LinkGroup(_)
             | Field::ModeOnFile => 0,
         });
         self.path.len() + field_bytes.sum::<usize>()
@@ -104,6 +107,7 @@ impl Entry {
             Field::Ttl(ttl) => self.ttl = Some(ttl),
             Field::Conflict(name) => self.conflict = Some(name),
             Field::Rival(rival) => self.rival = Some(rival),
+            Field::LinkGroup(group) => self.link_group = Some(group),
             Field::Stamp(stamp) => self.stamp = Some(stamp),
             Field::ModeOnFile => self.attributes.iter_mut().for_each(|attributes| attributes.is_mode_on_file = true),
         }

@@ -315,6 +315,7 @@ impl State {
 
     /// Takes the attributes of a new file from its path, because that file will not be stored there.
     pub(crate) fn withdraw_entry(&mut self, mount: MountId, store_path: &str) {
+        self.entries.set_link_group(mount, store_path, None);
         let rival = self.entries.change(mount, store_path, |entry| entry.rival.take());
         self.replace_entry(mount, store_path, &rival.unwrap_or_default());
     }

@@ -6,6 +6,7 @@
 //!   read from there.
 //! - The indexes follow from the entries. Only [`Indexes::add`] and [`Indexes::remove`] change them.
 
+use super::hard_links::LinkGroups;
 use super::stored::Bucket;
 use super::{AttributeEntry, Entry, Extent, Rule, StoredEntry, TtlEntry};
 use crate::cow::CowMap;
@@ -34,6 +35,7 @@ pub(crate) struct Indexes {
     pub(crate) rules: BTreeMap<MountPath, Rule>,
     pub(crate) ttls: BTreeMap<MountPath, TtlEntry>,
     pub(crate) conflicts: BTreeMap<MountPath, Box<str>>,
+    pub(super) links: LinkGroups,
     /// The number of paths with attributes, for the mounts that have any.
     pub(crate) attributed_paths: BTreeMap<MountId, usize>,
     /// The number of paths with attributes or a recorded modification time, for the mounts that have any.
@@ -80,6 +82,9 @@ impl Indexes {
         self.rules.extend(entry.rule.as_deref().map(|rule| (key(), *rule)));
         self.ttls.extend(entry.ttl.as_deref().map(|ttl| (key(), *ttl)));
         self.conflicts.extend(entry.conflict.clone().map(|name| (key(), name)));
+        if let Some(group) = &entry.link_group {
+            self.links.add((mount, **group), path);
+        }
         if entry.attributes.is_some() {
             *self.attributed_paths.entry(mount).or_default() += 1;
         }
@@ -98,6 +103,9 @@ impl Indexes {
             self.rules.remove(&key);
             self.ttls.remove(&key);
             self.conflicts.remove(&key);
+        }
+        if let Some(group) = &entry.link_group {
+            self.links.remove((mount, **group), path);
         }
         if entry.attributes.is_some() {
             count_down(&mut self.attributed_paths, mount);

@@ -104,6 +104,7 @@ impl State {
         }
         self.check_id(path, terms.id)?;
         self.check_expected(terms.replaces, replaced)?;
+        terms.link_of.iter().try_for_each(|source| self.check_link(mount, source))?;
         if !terms.properties.is_empty() {
             self.check_room_for_properties(&terms.properties)?;
         }
@@ -116,8 +117,9 @@ impl State {
             let path = self.path_of(file).into_string();
             self.objects.set_phase(&UploadName { path, id }, UploadPhase::Open, now_ms);
         }
+        terms.link_of.iter().for_each(|source| self.join_links(file, source));
         let attributes = self.give_rights_to_new_file(file, terms.attributes.clone());
-        self.objects.set_terms(file.key, WriteTerms { attributes, ..terms.clone() });
+        self.objects.set_terms(file.key, WriteTerms { attributes, link_of: None, ..terms.clone() });
     }
 
     pub(crate) fn set_terms(
@@ -220,6 +222,8 @@ impl State {
         let store_path = self.store_path(file.mount, &path);
         if self.replaced_by(file).is_none() {
             self.stamp_directory_of(file.mount, store_path, now_ms);
+        } else {
+            self.entries.set_link_group(file.mount, store_path, None);
         }
         self.entries.change(file.mount, store_path, |entry| {
             entry.attributes.iter_mut().for_each(|attributes| attributes.content_changed());

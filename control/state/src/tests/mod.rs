@@ -13,6 +13,7 @@ mod deferred;
 mod discard;
 mod edge;
 mod erasures;
+mod hard_links;
 mod jobs;
 mod lineage;
 mod locks;

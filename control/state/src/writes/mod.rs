@@ -79,7 +79,9 @@ impl State {
             );
         }
         if create.replaces.is_none() && self.file_at(&path).is_none() {
-            self.forget_vanished_file(create.mount, self.store_path(create.mount, &path));
+            let store_path = self.store_path(create.mount, &path);
+            self.forget_vanished_file(create.mount, store_path);
+            self.entries.set_link_group(create.mount, store_path, None);
         }
         let epoch = self.workers.pin_current_ring();
         let inode = self.namespace.ensure(&path);

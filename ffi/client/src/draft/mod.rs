@@ -18,6 +18,7 @@
 //! - `tracked` follows the file in the cluster, also for readers, and `base` identifies its version.
 //! - `descriptors` has the extra methods that a FUSE mount needs for POSIX file descriptors.
 //! - `unclosed` publishes logs and forgotten files, and `log_schedule` decides when a log is due.
+//! - `hard_links` checks that the file has no other name.
 //! - `write_back` prepares a new file for the queue of write-back.
 //! - `spool` and `spool_file` store the written bytes, and `saved` preserves a draft across a restart.
 //! - `local_copy` keeps a whole version in the spool, for a reader of a file that the cluster may lose.
@@ -37,6 +38,7 @@
 mod attempts;
 mod base;
 mod descriptors;
+mod hard_links;
 mod local_copy;
 mod log_schedule;
 mod publishing;
@@ -126,7 +128,7 @@ impl Draft {
     /// Opens or creates a file.
     ///
     /// # Errors
-    /// As [`AsyncClient::create`] and [`AsyncClient::open`].
+    /// As [`AsyncClient::create`], [`AsyncClient::open`] and [`AsyncClient::check_sole_name`].
     #[boxed]
     pub async fn open(
         client: &AsyncClient,
@@ -143,6 +145,9 @@ impl Draft {
                 Some(file) => draft.reset(Some(Base::of(file))),
                 None => draft.create_unless_there().await?,
             },
+        }
+        if let Some(file) = draft.file.content().await? {
+            client.check_sole_name(file, options).await?;
         }
         draft.file.identify().await?;
         Ok(draft)

@@ -19,11 +19,11 @@ pub struct TrackedFile {
     pub(super) client: AsyncClient,
     pub(super) path: String,
     presence: Presence,
-    stable_id: Option<StableId>,
+    pub(super) stable_id: Option<StableId>,
     /// The version that is read. `None` until a new file is published.
     pub(super) base: Option<Base>,
     /// Whether the file was found moved or deleted since the last [`TrackedFile::take_moved`].
-    has_moved: bool,
+    pub(super) has_moved: bool,
     /// Whether the file may be evicted because it was last written as `must-cache`, like all files in scratch
     /// directories.
     pub(super) may_be_evicted: bool,

@@ -283,6 +283,9 @@ fn changed_paths(state: &State, change: &Change, creates: &[Arc<Provisional>]) -
             PendingChange::RecordConflict { file, .. } => of_file(*file),
             PendingChange::SetConflict(..) => Vec::new(),
         },
+        Change::Create(create) => {
+            create.terms.iter().flat_map(|terms| &terms.link_of).flat_map(|path| named(path)).collect()
+        }
         Change::WriteLease(change) => change.1.path().map_or_else(Vec::new, named),
         Change::Complete { file, .. } | Change::PublishIntent { file, .. } | Change::ForgetOutdated { file } => {
             of_file(*file)
@@ -298,7 +301,6 @@ fn changed_paths(state: &State, change: &Change, creates: &[Arc<Provisional>]) -
         Change::IntentDone { .. }
         | Change::Exchange(_)
         | Change::PublishFailed { .. }
-        | Change::Create(_)
         | Change::Abort { .. }
         | Change::StageStarted { .. }
         | Change::OrphanedUploadCleaned { .. }

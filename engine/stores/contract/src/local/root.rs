@@ -259,7 +259,12 @@ fn missing_below_file(error: Error) -> Error {
 
 /// Converts the metadata of a file or directory. Refuses everything else, naming its kind.
 pub(super) fn to_stat(path: &str, stat: &fs::Stat) -> Result<Stat> {
-    let own = OwnAttributes { mode: Some((stat.st_mode & 0o7777) as u16), extra_ns: extra_ns(stat), link: None };
+    let own = OwnAttributes {
+        mode: Some((stat.st_mode & 0o7777) as u16),
+        extra_ns: extra_ns(stat),
+        link: None,
+        has_other_names: stat.st_nlink > 1 && FileType::from_raw_mode(stat.st_mode).is_file(),
+    };
     match FileType::from_raw_mode(stat.st_mode) {
         FileType::Directory => Ok(Stat { own, ..Stat::dir(mtime_ms(stat)) }),
         FileType::RegularFile => Ok(Stat { own, ..Stat::file(stat.st_size as u64, to_token(stat), mtime_ms(stat)) }),

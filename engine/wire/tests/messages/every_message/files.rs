@@ -99,9 +99,18 @@ pub(super) fn samples(s: &mut super::Samples) {
     s.ask("batch.staged_attributes", &Batch { first: Serial(1), operations: vec![intent] }, &[]);
     let link =
         citius_wire::Link { length: 4, modified: Time::from_ns(1_000_000_007), end: citius_wire::LinkEnd::Inside };
-    let own = citius_wire::OwnAttributes { mode: Some(0o750), extra_ns: 9, link: Some(link.into()) };
+    let own =
+        citius_wire::OwnAttributes { mode: Some(0o750), extra_ns: 9, link: Some(link.into()), ..Default::default() };
     let results = vec![Ok(Outcome::AttributesToSet(change)), Ok(Outcome::Info(FileInfo { own, ..file_info() }))];
     s.answer::<Batch>("batch.own_attributes", Ok(BatchReply { results }), &[]);
+    let own = citius_wire::OwnAttributes { has_other_names: true, ..Default::default() };
+    let results = vec![Ok(Outcome::Info(FileInfo { own, ..file_info() }))];
+    s.answer::<Batch>("batch.other_names", Ok(BatchReply { results }), &[]);
+    let terms = WriteTerms { link_of: Some("/a".into()), ..WriteTerms::default() };
+    let link = Operation::Object(
+        citius_wire::ObjectOperation::Change(citius_wire::ObjectChange::SetTerms(file, terms)).into(),
+    );
+    s.ask("batch.link_of", &Batch { first: Serial(1), operations: vec![link] }, &[]);
     let closing = Closing { attributes, metadata: Some(vec![("content-type".into(), "text/plain".into())]) };
     s.ask("publish.closing", &Publish { handle: Handle(1), length: 5, closing: closing.clone() }, &[]);
     s.ask("put.closing", &Put { capability: vec![].into(), incarnation, must_sync: false, crc: 0, closing }, &[]);

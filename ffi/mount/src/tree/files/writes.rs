@@ -47,7 +47,7 @@ impl Vfs {
             return Err(error);
         }
         if let Some(path) = self.last_path(id).filter(|_| flags.may_change()) {
-            file.check_writable(&path).await?;
+            file.check_writable().await?;
             if !self.config.kernel_checks_modes {
                 if file.record()?.metadata.mode & WRITE_RIGHTS == 0 {
                     return Err(Errno::ACCESS.into());
@@ -197,7 +197,7 @@ impl Editor<'_> {
             None if self.is_old_version()? || self.revalidate(Occasion::Open).await? != Standing::Current => {
                 return Err(Errno::STALE.into());
             }
-            None => {}
+            None => self.check_writable().await?,
         }
         if length == 0 {
             self.leave_to_readers()?;
@@ -207,19 +207,26 @@ impl Editor<'_> {
         if handle.is_none() { self.publish().await } else { Ok(()) }
     }
 
-    /// Fails with `EROFS` if the file's under-store is read-only. Programs expect that from `open`, but the cluster
-    /// would report it only later, when the written data is committed.
-    async fn check_writable(&mut self, path: &str) -> Result<()> {
-        let Some(mut is_read_only) = self.tracked()?.content().await?.map(AsyncFile::is_read_only) else {
-            return Ok(());
-        };
-        // Another handle may have kept this version open since before `citius mount set`.
+    /// Fails with `EROFS` if the file's under-store is read-only, and with `EOPNOTSUPP` if the file has a hard link.
+    /// Programs expect that from `open`, but the cluster would report it only later, when the written data is committed.
+    async fn check_writable(&mut self) -> Result<()> {
+        let vfs = self.vfs;
+        let Some(mut file) = self.tracked()?.content().await?.cloned() else { return Ok(()) };
+        let Some(path) = vfs.last_path(self.id) else { return Ok(()) };
+        // Another handle may have kept this version open since before a link or `citius mount set`.
         if self.record()?.handles > 0
-            && let Ok(newest) = self.vfs.client().open(path).await
+            && let Ok(newest) = vfs.client().open(&path).await
         {
-            is_read_only = newest.is_read_only();
+            file = newest;
         }
-        if is_read_only { Err(Errno::ROFS.into()) } else { Ok(()) }
+        if file.is_read_only() {
+            return Err(Errno::ROFS.into());
+        }
+        if file.info().own.has_other_names {
+            // The delete of the other name may be in the write-back queue.
+            vfs.wait_for_stores(&[path]).await?;
+        }
+        Ok(vfs.client().check_sole_name(&file, vfs.create_options()).await?)
     }
 
     /// Whether a reader should bypass the page cache, because the file is like a page of a KV cache, which is read whole

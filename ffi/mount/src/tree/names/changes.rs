@@ -10,7 +10,9 @@ use crate::tree::metadata::{Entry, Metadata, now_ns};
 use crate::tree::nodes::tree::Nodes;
 use crate::tree::tables::path_locks::Access;
 use crate::tree::vfs::Vfs;
-use citius_client::{AsyncFile, Attributes, CopyTarget, EntryKind, PathChange, Persistence, Status, WriteType};
+use citius_client::{
+    AsyncFile, Attributes, CopyTarget, EntryKind, PathChange, Persistence, Status, WriteTerms, WriteType,
+};
 use citius_rpc::Deadline;
 use citius_wire::is_at_or_below;
 use core::time::Duration;
@@ -115,7 +117,7 @@ impl Vfs {
 
     /// Gives a file a second name, which must not exist yet. This is atomic across hosts. A closed file in a
     /// local-folder under-store gets a real hard link if possible; any other file is copied. Both names are reported as
-    /// one inode until either changes.
+    /// one inode, and neither can be changed in place while both exist.
     pub async fn link(&self, id: NodeId, (parent, name): Name<'_>, call: Call) -> Result<Entry> {
         let ([from, to], _guard) = self.lock_names([(id, None), (parent, Some(name))], Access::Use).await?;
         self.begin_change(&[&to]).await?;
@@ -131,8 +133,8 @@ impl Vfs {
         }
         // If the file is open, copy it instead of making a real hard link. In a local-folder under-store, adding or
         // removing a hard link changes the file's version. Readers of the old version can continue only as long as the
-        // leading master remembers that change.
-        let may_link = found.own.mode.is_some() && file.record()?.handles == 0;
+        // leading master remembers that change. But a copy would not count as a link of the file's other real names.
+        let may_link = found.own.mode.is_some() && (file.record()?.handles == 0 || found.own.has_other_names);
         let version = if may_link && self.link_in_folder([&from, &to], &change).await? {
             self.client().stat(&from).await?.version
         } else {
@@ -148,6 +150,10 @@ impl Vfs {
         self.nodes.lock().change(id, |node| node.record.metadata.changed_ns = now_ns())?;
         let copy = self.finish_new((parent, name), &to).await?;
         let mut nodes = self.nodes.lock();
+        if nodes.get(id)?.record.writers > 0 {
+            nodes.update(id, |node| node.linked_as = Some(copy.node))?;
+            nodes.update(copy.node, |node| node.linked_as = Some(id))?;
+        }
         match nodes.get(copy.node)?.source_of_times {
             Some((of_copy, _)) => nodes.join_as_links((id, version), (copy.node, of_copy)),
             None => Ok(copy),
@@ -176,7 +182,7 @@ impl Vfs {
             return Ok(());
         }
         let note = |write| change.note_write(write);
-        let terms = attributes.into();
+        let terms = WriteTerms { link_of: Some(source.path().to_string()), ..attributes.into() };
         let mut target = CopyTarget::new(to, self.create_options(), &terms);
         target.acl = acl.as_ref();
         target.on_create = &note;
@@ -407,10 +413,26 @@ impl Vfs {
         Ok(Some(file))
     }
 
+    /// The path of a hard link that was made while a file was open for writing. If the file loses its own name, its
+    /// writers go on with that one.
+    fn heir_of(&self, id: NodeId) -> Option<String> {
+        let nodes = self.nodes.lock();
+        let link = nodes.get(id).ok().filter(|node| node.record.writers > 0)?.linked_as?;
+        // A later file of the same name can have the same node id.
+        let is_same_file = nodes.get(link).ok()?.linked_as == Some(id);
+        drop(nodes);
+        self.path((link, None)).filter(|_| is_same_file)
+    }
+
     async fn finish_removal(&self, (parent, name): Name<'_>, victim: Option<Editor<'_>>) -> Result<()> {
         if let Some(mut file) = victim {
+            let heir = self.heir_of(file.id);
             if let Some(open) = &mut *file.open {
-                open.unlink().await;
+                match heir {
+                    // The delete is done. Without a stable id, the writes still go to that path.
+                    Some(path) => drop(open.tracked_mut().follow_link(path).await),
+                    None => open.unlink().await,
+                }
                 // Save the file's state as unlinked before removing the node's name. Otherwise a restarted server would
                 // think that another host deleted the file.
                 if open.draft().is_none_or(|draft| draft.check().is_ok()) {

@@ -3,8 +3,8 @@
 //!
 //! Programs that use a hard link as a lock check that both names have the same inode number and two links. Other
 //! programs assume that files with the same inode number have the same content. So all names get their own numbers back
-//! as soon as one is opened for writing, replaced, deleted or dropped from the kernel's inode cache. Until then, the
-//! kernel may not cache their metadata.
+//! as soon as one is replaced, deleted or dropped from the kernel's inode cache. Until then, the kernel may not cache
+//! their metadata.
 
 use citius_wire::FileKey;
 use std::sync::Arc;

@@ -47,6 +47,8 @@ pub(crate) struct Node {
     pub(crate) kernel_pages: KernelPages,
     pub(crate) moved_appends: MovedAppends,
     pub(crate) link: Option<Link>,
+    /// The other node of the last hard link that was made while the file was open for writing.
+    pub(crate) linked_as: Option<NodeId>,
     /// The unpublished changes that the previous server process saved, until this process resumes them.
     pub(crate) inherited: Option<Box<SavedDraft>>,
     /// The [FUSE request id](crate::tree::Write::call) of the file's last write, which keeps a resent write from being
@@ -134,7 +136,8 @@ impl Node {
         let record = &self.record;
         let is_in_use = record.handles > 0 || record.backing.is_some() || Arc::strong_count(&self.content) > 1;
         let has_draft = record.is_private || record.saved_as.is_some() || self.failure.is_some();
-        (record.place.is_some() && !is_in_use && !has_draft && self.link.is_none()).then(|| Dormant {
+        let is_linked = self.link.is_some() || self.linked_as.is_some();
+        (record.place.is_some() && !is_in_use && !has_draft && !is_linked).then(|| Dormant {
             record: record.clone(),
             changed_at: self.changed_at,
             source_of_times: self.source_of_times,

@@ -205,6 +205,9 @@ impl Nodes {
         } else if before.writers < node.record.writers {
             self.lost.retain(|place| Some(place) != node.record.place.as_ref());
         }
+        if before.writers == 0 && node.record.writers > 0 {
+            node.linked_as = None;
+        }
         if node.record.writers > before.writers || node.record.is_private {
             node.link = None;
         }
