@@ -4,9 +4,15 @@
 //! As in NFS, locks also synchronize the content. Taking a lock switches to the newest version, and releasing a lock
 //! publishes the buffered writes. Writes made under locks that were lost are never published.
 //!
+//! Memory that processes share through a mapped file cannot be shared with another host. A process shows such use by
+//! sizing a file or writing to its mapping, and then giving up only a part of its `fcntl` locks on it, as SQLite does in
+//! WAL mode. From then on the mount *monopolizes* that file and the others in its directory that the process has locked:
+//! to other hosts, each is locked as a whole until its last lock here ends. If two hosts begin at once, each has a read
+//! lock that is in the other's way. The one that notices revokes its own, and refuses that process until it starts anew.
+//!
 //! Each lock change costs one entry in the master's log. The client's session renews the locks, without any.
 
-use crate::error::Result;
+use crate::error::{Error as MountError, Result};
 use crate::tree::files::editor::Editor;
 use crate::tree::files::versions::{Occasion, Standing};
 use crate::tree::handle::Handle;
@@ -23,6 +29,10 @@ use std::sync::Arc;
 
 /// How long locks are relied on after the master has confirmed them.
 const CONFIRMED_FOR: Duration = LOCK_LEASE.checked_div(2).expect("it is not 0");
+
+/// The lock by which a mount monopolizes a file. Only the master and other mounts see it.
+const MONOPOLY: Lock =
+    Lock { owner: u64::MAX, first: 0, last: i64::MAX as u64, pid: 0, is_exclusive: true, is_flock: false };
 
 impl Vfs {
     /// Returns another owner's lock that conflicts with the lock `wanted`, if any. A lock held through another mount is
@@ -51,6 +61,7 @@ impl Vfs {
         if let Some(draft) = file.draft_if_any() {
             draft.yield_path().await;
         }
+        self.check_not_revoked(id, wanted.owner)?;
         let before = file.locks().await?;
         if conflict(&before, &wanted).is_some() {
             return Err(Errno::AGAIN.into());
@@ -69,6 +80,7 @@ impl Vfs {
         })?;
         if !wanted.is_exclusive && before.iter().any(|lock| lock.excludes(&wanted)) {
             file.publish_writes().await?;
+            file.monopolize_if_mapped(&wanted, true).await?;
         }
         file.tracked()?.identify().await?;
         file.has_left().await?;
@@ -96,6 +108,11 @@ impl Vfs {
         let (_, _guard) = self.lock_paths([(id, None)], Access::Use).await;
         let mut file = self.edit(id).await?;
         let rest = without(&file.locks().await?, &range);
+        self.nodes.lock().update(id, |node| node.revoked_locks = without(&node.revoked_locks, &range))?;
+        if rest.iter().any(|lock| lock.owner == range.owner) {
+            // An unlock cannot be refused. The next one tries again.
+            drop(file.monopolize_if_mapped(&range, false).await);
+        }
         file.give_up_all_but(rest).await.and_then(|()| file.check(handle))
     }
 
@@ -133,7 +150,9 @@ impl Vfs {
     async fn own_locks<'a>(&self, id: NodeId, state: &'a mut LockState) -> Result<&'a [Lock], Error> {
         if state.locks.is_none() && self.nodes.lock().get(id).is_ok_and(|node| node.record.uses_locks) {
             let client = self.client_of_locks(id, true).await?;
-            state.locks = Some(client.locks(self.locked_file(id)).await?.own);
+            let mut own = client.locks(self.locked_file(id)).await?.own;
+            state.is_monopoly = own.pop_if(|lock| *lock == MONOPOLY).is_some();
+            state.locks = Some(own);
         }
         Ok(state.locks.get_or_insert_default())
     }
@@ -148,12 +167,50 @@ impl Vfs {
         let is_held = had_locks || state.locks.as_ref().is_some_and(|locks| !locks.is_empty());
         let asked = self.client().config().runtime.lease_time();
         let client = self.client_of_locks(id, is_held).await?;
-        client.set_locks(LockChange { file: self.locked_file(id), locks: locks.clone(), is_held }).await?;
+        let is_monopoly = state.is_monopoly && locks.iter().any(|lock| !lock.is_flock);
+        let sent = locks.iter().copied().chain(is_monopoly.then_some(MONOPOLY)).collect();
+        client.set_locks(LockChange { file: self.locked_file(id), locks: sent, is_held }).await?;
         // Without a claim, `restore_locks` renews them.
         let claim = (!locks.is_empty()).then(|| client.keep_claim(Claim::Locks(self.holder, id.0), LOCK_LEASE).ok());
-        drop(self.nodes.lock().update(id, |node| node.record.has_locks = !locks.is_empty()));
-        *state = LockState { locks: Some(locks), confirmed: Some(asked), claim: claim.flatten() };
+        drop(self.nodes.lock().update(id, |node| {
+            node.record.has_locks = !locks.is_empty();
+            node.may_be_mapped &= node.record.has_locks;
+        }));
+        *state = LockState { locks: Some(locks), is_monopoly, confirmed: Some(asked), claim: claim.flatten() };
         Ok(())
+    }
+
+    /// Monopolizes a file if `owner` has an `fcntl` lock on it. Fails with `EAGAIN` if another host has one too. With
+    /// `may_revoke`, an owner that only reads the file then loses its locks.
+    async fn monopolize(&self, id: NodeId, owner: u64, may_revoke: bool) -> Result<()> {
+        let Ok(content) = self.nodes.lock().get(id).map(|node| Arc::clone(&node.content)) else { return Ok(()) };
+        self.check_not_revoked(id, owner)?;
+        let mut state = content.locks.lock().await;
+        let locks = self.own_locks(id, &mut state).await?.to_vec();
+        let (owned, rest): (Vec<Lock>, _) = locks.iter().partition(|lock| lock.owner == owner && !lock.is_flock);
+        if state.is_monopoly || owned.is_empty() {
+            return Ok(());
+        }
+        state.is_monopoly = true;
+        let Err(error) = self.send_locks(id, &mut state, locks).await else { return Ok(()) };
+        state.is_monopoly = false;
+        if error.status() != Status::FileBusy {
+            return Err(error.into());
+        }
+        if may_revoke && !owned.iter().any(|lock| lock.is_exclusive) {
+            self.nodes.lock().update(id, |node| node.revoked_locks.extend(owned))?;
+            self.send_locks(id, &mut state, rest).await?;
+        }
+        Err(Errno::AGAIN.into())
+    }
+
+    fn check_not_revoked(&self, id: NodeId, owner: u64) -> Result<()> {
+        if !self.nodes.lock().get(id)?.revoked_locks.iter().any(|lock| lock.owner == owner) {
+            return Ok(());
+        }
+        let path = self.path_or_placeholder(id);
+        let reason = format!("{path} is used with shared memory, and another host has come first: open it again");
+        Err(MountError::Explained(Errno::NOLCK, reason))
     }
 
     /// Returns the client through which this mount locks a file at the master. Each user has a separate client, but all
@@ -179,6 +236,7 @@ impl Editor<'_> {
         if !self.record()?.uses_locks {
             return Ok(());
         }
+        self.vfs.nodes.lock().update(self.id, |node| node.revoked_locks.retain(|lock| !ends(lock)))?;
         let mut rest = self.locks().await?;
         rest.retain(|lock| !ends(lock));
         self.give_up_all_but(rest).await
@@ -190,6 +248,26 @@ impl Editor<'_> {
             Ok(()) => Ok(()),
             Err(error) => self.lose_locks(error).await,
         }
+    }
+
+    /// Monopolizes the file if it may be shared memory, before `change` weakens a lock on it. Such memory describes
+    /// files beside it, such as a database and its log. Another host must not begin to read those either, because it
+    /// would go on with outdated content once this host is done. `may_refuse` says whether a failure ends `change`.
+    async fn monopolize_if_mapped(&mut self, change: &Lock, may_refuse: bool) -> Result<()> {
+        let directory = |node: &Node| node.record.place.as_ref().map(|place| place.0);
+        let locked: Vec<_> = {
+            let nodes = self.vfs.nodes.lock();
+            let own = nodes.get(self.id)?;
+            if change.is_flock || !own.may_be_mapped {
+                return Ok(());
+            }
+            let locked = nodes.open().filter(|node| node.record.uses_locks && directory(node) == directory(own));
+            locked.map(|node| node.record.id).collect()
+        };
+        for id in locked {
+            self.vfs.monopolize(id, change.owner, may_refuse && id != self.id).await?;
+        }
+        self.vfs.nodes.lock().update(self.id, |node| node.may_be_mapped = false)
     }
 
     /// Switches to the newest version after taking a lock. Locks are taken by path, so the lock is taken again if the

@@ -139,6 +139,7 @@ impl Vfs {
             node.record.metadata.touch();
             node.authors.insert(write.author);
             node.log.note_write(&write);
+            node.may_be_mapped |= node.record.has_locks && write.call.is_none();
             node.written_by = write.call.map_or(node.written_by, |call| call.id);
             if !handle.has_truncated() && node.record.version.is_some_and(|version| version.length > 0) {
                 node.record.make_mutable();
@@ -202,7 +203,7 @@ impl Editor<'_> {
         if length == 0 {
             self.leave_to_readers()?;
         }
-        self.vfs.nodes.lock().update(self.id, |node| node.link = None)?;
+        self.vfs.nodes.lock().update(self.id, |node| node.may_be_mapped |= node.record.has_locks)?;
         self.draft()?.set_length(length).await?;
         if handle.is_none() { self.publish().await } else { Ok(()) }
     }

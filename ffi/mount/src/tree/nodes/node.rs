@@ -11,7 +11,7 @@ use crate::tree::nodes::open_file::Content;
 use crate::tree::saved::dormant::Dormant;
 use crate::tree::saved::record::{Record, Usage};
 use citius_client::{SavedDraft, Time};
-use citius_wire::{FileInfo, FileKey, MountId, Permissions};
+use citius_wire::{FileInfo, FileKey, Lock, MountId, Permissions};
 use core::time::Duration;
 use std::cell::Cell;
 use std::collections::{HashMap, HashSet};
@@ -80,6 +80,10 @@ pub(crate) struct Node {
     /// Maps a lock owner id to the read-only handle through which it took its last `fcntl` lock. Releasing that handle
     /// releases the owner's locks.
     pub(crate) read_lockers: HashMap<u64, Handle>,
+    /// Whether the file was sized, or written through a mapping, under the locks that are held on it.
+    pub(crate) may_be_mapped: bool,
+    /// The locks that the mount has taken from their owners, who do not know it. They get no others until these end.
+    pub(crate) revoked_locks: Vec<Lock>,
     /// On a multi-user mount, the users whom the master has allowed to see this node's metadata within the attribute
     /// timeout.
     pub(crate) viewers: Vec<Viewer>,

@@ -30,6 +30,8 @@ pub(crate) struct Content {
 pub(crate) struct LockState {
     /// The locks that are held. After a server restart this is `None` until they have been fetched from the master.
     pub(crate) locks: Option<Vec<Lock>>,
+    /// Whether the file is locked as a whole for other hosts, because it is used with shared memory.
+    pub(crate) is_monopoly: bool,
     /// The send time of the last lock request that the master granted.
     pub(crate) confirmed: Option<Instant>,
     /// Renews the locks, as long as the master has exactly these.
