@@ -3,9 +3,12 @@
 import errno
 import os
 import stat
+from collections.abc import Callable
+from pathlib import Path
 
 import pytest
-from conftest import on_a_folder, raises, shell
+from conftest import Mount, on_a_folder, raises, shell
+from servers import Citius
 
 pytestmark = on_a_folder
 TIME_NS = 1_234_567_890_123_456_789
@@ -29,6 +32,21 @@ def test_a_second_rsync_finds_nothing_to_change_in_the_folder(
     cluster.run("persist", directory)
     for target in stored(), there.path:
         assert shell(f"rsync -aAXni --checksum --modify-window=-1 source/ {target}/tree/", tmp_path) == ""
+
+
+@pytest.mark.parametrize("promise", ["--write-type=async-through", "--write-type=must-cache", "--write-back"])
+def test_a_file_keeps_its_own_rights_and_a_set_time_while_its_change_is_pending(
+    fuse: Callable[..., Mount], there: Mount, cluster: Citius, directory: str, stored: Callable[[], Path], promise: str
+) -> None:
+    shell("echo old | tee edited appended emptied renamed; chmod 710 *; chown daemon *; setfacl -m u:bin:x *", stored())
+    here = fuse(promise, "--attribute-timeout=0s")
+    script = "printf E | dd of=edited conv=notrunc status=none; echo new | tee -a appended renamed >emptied"
+    shell(f"{script}; touch -d @1000 *; mv renamed moved", here.path)
+    shown = "stat -c '%a %Y' *"
+    assert shell(shown, here.path) == shell(shown, there.path) == "710 1000\n" * 4
+    cluster.run("persist", directory)
+    assert shell(shown, here.path) == shell(shown, stored()) == "710 1000\n" * 4
+    assert shell("stat -c %U *; getfacl * | grep bin", stored()) == "daemon\n" * 4 + "user:bin:--x\n" * 4
 
 
 def test_files_show_their_own_modes_times_and_extended_attributes(fuse, stored):

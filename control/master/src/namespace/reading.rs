@@ -503,7 +503,7 @@ fn entry_info(mount: MountId, entry: &PathEntry, links: Links) -> Option<FileInf
         PathEntry::Directory { modified_ms, is_mount, ref own } => {
             Some(FileInfo { is_mount, own: own.clone(), ..directory_info(mount, modified_ms) })
         }
-        PathEntry::MemoryFile(MemoryFile { written, presence }) => Some(FileInfo {
+        PathEntry::MemoryFile(MemoryFile { written, presence, own_mode }) => Some(FileInfo {
             kind: EntryKind::File,
             length: written.length,
             version: written.key,
@@ -513,6 +513,7 @@ fn entry_info(mount: MountId, entry: &PathEntry, links: Links) -> Option<FileInf
                 _ => Persistence::MemoryOnly,
             },
             block_bytes: written.block_bytes,
+            own: citius_wire::OwnAttributes { mode: own_mode, ..Default::default() },
             ..directory_info(mount, written.modified_ms)
         }),
         PathEntry::StoredFile(ref file) => {

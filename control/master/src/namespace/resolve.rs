@@ -56,6 +56,8 @@ pub(crate) enum PathEntry {
 pub(crate) struct MemoryFile {
     pub(crate) written: WrittenFile,
     pub(crate) presence: Presence,
+    /// The mode that it will inherit in its under-store.
+    pub(crate) own_mode: Option<u16>,
 }
 
 /// The result of looking up a path in the replicated state, before the under-store is consulted.
@@ -152,9 +154,11 @@ pub(super) fn state_entry(leader: &Leader, state: &State, overlay: Overlay<'_>) 
     Some(match overlay {
         Overlay::None => return None,
         Overlay::Hidden => PathEntry::Missing,
-        Overlay::File(written) => {
-            PathEntry::MemoryFile(MemoryFile { written, presence: leader.presence(state, written) })
-        }
+        Overlay::File(written) => PathEntry::MemoryFile(MemoryFile {
+            written,
+            presence: leader.presence(state, written),
+            own_mode: state.replaced_mode(written),
+        }),
         Overlay::Implied => PathEntry::directory(false),
         Overlay::Mount(_) => PathEntry::directory(true),
     })

@@ -280,7 +280,9 @@ impl State {
         }
         self.namespace.relink(file.inode, |links| links.file = None);
         // A writer that overwrites the file replaces this version.
-        let own_mode = self.pending.get(path.as_str()).and_then(|replaced| replaced.own_mode);
+        let own_mode = self.pending.get(path.as_str()).and_then(|replaced| replaced.own_mode).map(|inherited| {
+            self.attributes_to_set(file.mount, store_path, false).attributes.mode.map_or(inherited, |set| set as u16)
+        });
         self.note_stored_file(&path, Some(token), self.stored_entry(&path), own_mode, now_ms);
         self.release_stored_file(&path);
         self.write_outcomes.record(id, WriteOutcome::Persisted(to, is_guarded));

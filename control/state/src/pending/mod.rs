@@ -43,6 +43,7 @@ use crate::State;
 use crate::changes::Begun;
 use crate::command::{Action, PriorVersions, Reply};
 use crate::entries::StoredEntry;
+use crate::files::WrittenFile;
 use crate::read::Overlay;
 use crate::writes::claimed_failure;
 use citius_wire::{Failure, FileKey, MountId, NamespacePath};
@@ -149,6 +150,14 @@ impl State {
     /// replace. `None` means that the under-store must have no file there.
     pub fn replaced_token(&self, path: &NamespacePath) -> Option<&[u8]> {
         self.pending.get(path.as_str()).filter(|pending| !pending.is_deferred())?.stored.token()
+    }
+
+    /// The mode that an unpersisted file will inherit in a file system, from the stored file that it replaces.
+    pub fn replaced_mode(&self, file: WrittenFile) -> Option<u16> {
+        if self.pending.is_empty() || self.is_bucket(file.mount) {
+            return None;
+        }
+        self.pending.get(self.path_of(file).as_str())?.own_mode
     }
 
     /// The number of acknowledged mkdirs and deletes that have not reached their buckets yet.

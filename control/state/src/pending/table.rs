@@ -17,6 +17,10 @@ impl PendingTable {
         self.deferred_count
     }
 
+    pub(super) fn is_empty(&self) -> bool {
+        self.by_directory.is_empty()
+    }
+
     #[inline]
     pub(crate) fn has_deferred(&self) -> bool {
         self.deferred_count > 0
