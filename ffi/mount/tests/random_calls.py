@@ -1,12 +1,12 @@
 """Runs random calls on a mount and in a local folder, compares results and trees, and shrinks what differs.
 
-A call is a tuple, such as `("rename", "a", "d/b")`. A *sequence* of calls follows from its seed, and runs in an empty
-directory.
+A call is a tuple, such as `("rename", "a", "d/b")`. A *sequence* of calls follows from its seed, and runs in a new
+directory. Its first calls, such as `("stored", "a", "text", "600")`, name the files that the store has there before.
 
 All that is left out of the comparison is a difference from a local disk that docs/reference/mount.md documents:
 
-- Times, inode numbers, link counts, the sizes of directories, and the order of a listing.
-- Two names of one file, because hard links are copies. Each `link` is followed by the `unlink` of its source.
+- Times that no call has set, inode numbers, link counts, the sizes and times of directories, and the order of a listing.
+- While a file has two names: a change of its attributes, and a rename between them. A write in place must fail.
 - Special files, names that a store may refuse, owners, and the setuid, setgid and sticky bits.
 """
 
@@ -24,8 +24,11 @@ from dataclasses import dataclass
 from pathlib import Path
 
 SEQUENCE_CALLS = 50
-# A mount holds back the files with the last name, and all files in the last directory.
-FILES, DIRECTORIES = ["a", "b", "a.tmp"], ["d", "e", "d.tmp"]
+# A marker is uploaded after the other files, and a temporary name may be held back.
+FILES, DIRECTORIES = ["a", "b", "x.tmp", "_SUCCESS"], ["d", "e", "d.tmp"]
+STORED_PATHS = [*FILES, "d/a", "d/_SUCCESS", "d.tmp/b"]
+# Calls set only times before this one, in seconds since 1970.
+SET_TIME_MAX = 1_500_000_000
 TARGETS = ["a", "b", "d", "d/a", "missing"]
 MODES = [0o600, 0o640, 0o644, 0o700, 0o755]
 # Most calls that fail test only the kernel.
@@ -66,9 +69,25 @@ def move_by_link(old, new):
     os.unlink(old)
 
 
+def store(path: Path, text: str, mode: str) -> None:
+    path.parent.mkdir(parents=True, exist_ok=True)
+    path.write_text(text)
+    path.chmod(int(mode, 8))
+
+
+def truncate(path: Path, length: int) -> None:
+    """File systems differ in whether a truncation to the same length changes the time."""
+    os.truncate(path, length + (length == path.stat().st_size))
+
+
+def set_time(mode: int, seconds: float) -> int | None:
+    return int(seconds) if stat.S_ISREG(mode) and seconds < SET_TIME_MAX else None
+
+
 def status(path):
     found = os.lstat(path)
-    return stat.filemode(found.st_mode), None if stat.S_ISDIR(found.st_mode) else found.st_size
+    length = None if stat.S_ISDIR(found.st_mode) else found.st_size
+    return stat.filemode(found.st_mode), length, set_time(found.st_mode, found.st_mtime)
 
 
 def shown(content):
@@ -78,27 +97,32 @@ def shown(content):
 
 # Each takes the top directory, and the arguments of the call.
 CALLS = {
+    "stored": lambda top, name, text, mode: store(top / name, text, mode),
     "create": lambda top, name, text, mode: write(top / name, os.O_CREAT | os.O_EXCL, text, int(mode, 8)),
     "overwrite": lambda top, name, text: write(top / name, os.O_CREAT | os.O_TRUNC, text),
     "overwrite and fsync": lambda top, name, text: write(top / name, os.O_CREAT | os.O_TRUNC, text, syncs=True),
     "append": lambda top, name, text: write(top / name, os.O_CREAT | os.O_APPEND, text),
     "edit": lambda top, name, text, offset: write(top / name, 0, text, offset=offset),
-    "truncate": lambda top, name, length: os.truncate(top / name, length),
+    "truncate": lambda top, name, length: truncate(top / name, length),
     "rename": lambda top, old, new: os.rename(top / old, top / new),
     "rename exclusively": lambda top, old, new: renameat2(top / old, top / new, RENAME_NOREPLACE),
     "exchange": lambda top, one, other: renameat2(top / one, top / other, RENAME_EXCHANGE),
     "link and unlink": lambda top, old, new: move_by_link(top / old, top / new),
+    "link": lambda top, old, new: os.link(top / old, top / new, follow_symlinks=False),
     "symlink": lambda top, name, target: os.symlink(target, top / name),
     "unlink": lambda top, name: os.unlink(top / name),
     "mkdir": lambda top, name, mode: os.mkdir(top / name, int(mode, 8)),
     "rmdir": lambda top, name: os.rmdir(top / name),
     "chmod": lambda top, name, mode: os.chmod(top / name, int(mode, 8)),
+    "utime": lambda top, name, seconds: os.utime(top / name, (seconds, seconds)),
     "fsync": lambda top, name: fsync(top / name),
     "read": lambda top, name: shown((top / name).read_bytes()),
     "readlink": lambda top, name: os.readlink(top / name),
     "stat": lambda top, name: status(top / name),
     "list": lambda top, name: sorted(os.listdir(top / name)),
+    "walk": lambda top: tree(top),
 }
+WRITES_IN_PLACE = {"overwrite", "overwrite and fsync", "append", "edit", "truncate"}
 
 
 def outcome(top, call):
@@ -108,6 +132,23 @@ def outcome(top, call):
         return errno.errorcode[error.errno]
 
 
+def has_other_name(path: Path) -> bool:
+    return os.path.isfile(path) and path.stat().st_nlink > 1
+
+
+def is_left_out(local: Path, call: tuple) -> bool:
+    if call[0] in ("rename", "rename exclusively", "exchange") and call[1] != call[2]:
+        paths = [local / name for name in call[1:]]
+        return all(map(os.path.lexists, paths)) and os.path.samestat(*map(os.lstat, paths))
+    return call[0] in ("chmod", "utime") and has_other_name(local / call[1])
+
+
+def local_outcome(local: Path, call: tuple) -> object:
+    if call[0] in WRITES_IN_PLACE and has_other_name(local / call[1]):
+        return errno.errorcode[errno.EOPNOTSUPP]
+    return outcome(local, call)
+
+
 def draw(chance, text):
     """One call, or the two with which programs replace a file or a link."""
 
@@ -115,7 +156,7 @@ def draw(chance, text):
         return "/".join([*chance.choices(DIRECTORIES, k=chance.choice([0, 0, 0, 1, 1, 2])), chance.choice(names)])
 
     file, directory, one, other = path(FILES), path(DIRECTORIES), *(path(FILES * 2 + DIRECTORIES) for _ in range(2))
-    temporary = str(Path(file).with_name(chance.choice(["a.tmp", "new"])))
+    temporary = str(Path(file).with_name(chance.choice(["x.tmp", "new"])))
     mode, target, offset = f"{chance.choice(MODES):o}", chance.choice(TARGETS), chance.choice([0, 2, 9, 5000])
     weighted = [
         (3, [("create", file, text, mode)]),
@@ -130,16 +171,19 @@ def draw(chance, text):
         (5, [("rename exclusively", one, other)]),
         (12, [("exchange", one, other)]),
         (4, [("link and unlink", one, other)]),
+        (3, [("link", one, other)]),
         (2, [("symlink", file, target)]),
         (6, [("unlink", one)]),
         (4, [("mkdir", directory, chance.choice(["755", "755", "700"]))]),
         (4, [("rmdir", directory)]),
         (4, [("chmod", one, mode)]),
+        (3, [("utime", one, chance.randrange(SET_TIME_MAX))]),
         (2, [("fsync", chance.choice([".", one]))]),
         (4, [("read", one)]),
         (4, [("readlink", one)]),
         (3, [("stat", one)]),
         (2, [("list", chance.choice([".", directory]))]),
+        (2, [("walk",)]),
         (1.5, [("persist",)]),
         (0.4, [("pause",)]),
     ]
@@ -149,11 +193,17 @@ def draw(chance, text):
 
 def generate(seed, scratch):
     """The sequence of a seed. It is tried out in the new directory `scratch`, so that most of its calls succeed."""
-    chance, calls = random.Random(seed), []
+    chance = random.Random(seed)
+    stored = chance.sample(STORED_PATHS, chance.randrange(len(STORED_PATHS)))
+    calls = [("stored", path, f"old {path}", f"{chance.choice(MODES):o}") for path in stored]
     scratch.mkdir()
+    for call in calls:
+        outcome(scratch, call)
     while len(calls) < SEQUENCE_CALLS:
         for call in draw(chance, f"<{len(calls)}>"):
-            has_failed = call[0] in CALLS and outcome(scratch, call) in errno.errorcode.values()
+            if is_left_out(scratch, call):
+                break
+            has_failed = call[0] in CALLS and local_outcome(scratch, call) in errno.errorcode.values()
             if has_failed and chance.random() > FAILING_SHARE:
                 break
             calls.append(call)
@@ -162,16 +212,17 @@ def generate(seed, scratch):
 
 
 def tree(top, below=""):
-    """Maps each path to its kind and mode as `ls` shows them, and its content or target."""
+    """Maps each path to its kind and mode as `ls` shows them, its content or target, and a time that was set."""
     found = {}
     for name in os.listdir(top / below):
         path = os.path.join(below, name)
-        mode = os.lstat(top / path).st_mode
+        own = os.lstat(top / path)
+        mode = own.st_mode
         if stat.S_ISDIR(mode):
-            found |= {path: (stat.filemode(mode), None), **tree(top, path)}
+            found |= {path: (stat.filemode(mode), None, None), **tree(top, path)}
         else:
             content = os.readlink(top / path).encode() if stat.S_ISLNK(mode) else (top / path).read_bytes()
-            found[path] = (stat.filemode(mode), shown(content))
+            found[path] = (stat.filemode(mode), shown(content), set_time(mode, own.st_mtime))
     return found
 
 
@@ -193,10 +244,11 @@ class Difference:
 
 @dataclass
 class Tester:
-    """Runs each sequence in a new directory. `persist` and `stored_tree` take the name of that directory."""
+    """Runs each sequence in a new directory. The three functions take the name of that directory."""
 
     mount: Path
     local: Path
+    prepare: Callable[[str], None]  # Copies the local directory into the store, without Citius.
     persist: Callable[[str], str | None]  # Returns the error.
     stored_tree: Callable[[str], dict]
     numbers = itertools.count()
@@ -205,8 +257,11 @@ class Tester:
         """Returns the first difference and the calls up to it, or None."""
         name = f"run-{next(self.numbers)}"
         mounted, local = self.mount / name, self.local / name
-        mounted.mkdir()
         local.mkdir()
+        for call in calls:
+            if call[0] == "stored":
+                outcome(local, call)
+        self.prepare(name)
         try:
             for count, call in enumerate([*calls, ("persist",)], 1):
                 if difference := self.step(name, call):
@@ -219,13 +274,15 @@ class Tester:
             shutil.rmtree(local)
 
     def step(self, name, call):
+        if call[0] == "stored" or is_left_out(self.local / name, call):
+            return None
         if call == ("pause",):
             return time.sleep(PAUSE)
         if call == ("persist",):
             if error := self.persist(name):
                 return Difference("persist", error)
             return compare_trees("the store", lambda: self.stored_tree(name), tree(self.local / name))
-        found, expected = outcome(self.mount / name, call), outcome(self.local / name, call)
+        found, expected = outcome(self.mount / name, call), local_outcome(self.local / name, call)
         return Difference(f"the call {call[0]}", f"{found} instead of {expected}") if found != expected else None
 
     def shrink(self, difference, calls):
