@@ -17,5 +17,5 @@ run() {
         install -D -s "$scratch/previous/target/debug/citius" "$CITIUS_PREVIOUS_BIN"
     fi
     targets=(--test system)
-    run_nextest 'test(/^masters::a.*_upgrade/) | test(/^previous_clients::/)'
+    run_nextest 'test(/^masters::a.*_upgrade/) | test(/^store_keys::an_upgrade/) | test(/^previous_clients::/)'
 }

@@ -2,8 +2,11 @@
 
 use crate::async_through::{wait_for_empty_journal, write, write_as};
 use crate::bucket::Prefix;
+use crate::http_api::Api;
+use crate::sign_in::Provider;
 use crate::support::{Process, citius, files_below, noise, poll, put};
-use citius_client::{Persistence, Status, WriteType};
+use crate::users::Team;
+use citius_client::{Config, Persistence, Status, WriteType};
 use citius_testbed::servers::Ports;
 use citius_understore::STAGING;
 use std::os::unix::fs::PermissionsExt;
@@ -188,6 +191,45 @@ fn a_recovered_master_changes_no_bucket_while_former_requests_may_arrive() {
     });
     master.run(&["mount", "set", "/long", "--option=request_timeout=10s"]);
     master.run(&["mkdir", "/long/new"]);
+}
+
+#[test]
+fn a_restore_names_all_credentials_and_refuses_them_until_the_recovery_is_finished() {
+    let (provider, dir) = (Provider::start(), tempfile::tempdir().unwrap());
+    let mut team = Team::start(&[&provider.flag()]);
+    let [kept, revoked] = ["ada", "bo"].map(|user| team.token(user));
+    let revoked_id = revoked.id().unwrap().to_string();
+    team.local.run(&["s3", "key", "add", "trino"]);
+    let backup = text(dir.path().join("backup"));
+    team.local.run(&["masters", "backup", &backup]);
+    let revoke = |master: &Process| {
+        master.run(&["token", "rm", &revoked_id]);
+        master.run(&["user", "rm", "eve"]);
+    };
+    revoke(&team.local);
+    team.local.kill();
+    std::fs::remove_dir_all(team.local.home.join("raft")).unwrap();
+    let report = team.local.text(&["masters", "restore", &backup]);
+    for line in [&format!("  {revoked_id} of bo"), "  eve\n", "  trino\n"] {
+        assert!(report.contains(line), "{report}");
+    }
+    team.local.restart();
+
+    let master = &team.local;
+    provider.trust(master);
+    let signs_in = |user| provider.sign_in(&master.endpoint(), &provider.token(user, "citius", 3600)).is_ok();
+    let connects = |token| team.connect(token, Config::default()).is_ok();
+    let has_s3_key = || master.text(&["s3", "key", "ls"]).contains("trino");
+    assert_eq!([connects(&kept), connects(&revoked), signs_in("ada"), signs_in("eve"), has_s3_key()], [false; 5]);
+    Api::of(master).with_token(&revoked.to_hex()).expect(401, "GET /metrics", &serde_json::Value::Null);
+    let new = master.client().issue_token("ada", "", None).unwrap();
+    assert!(connects(&new));
+    wait_for_warning(master, "from before are refused");
+
+    revoke(master);
+    master.run(&["masters", "finish-recovery"]);
+    assert_eq!([connects(&kept), signs_in("ada"), has_s3_key()], [true; 3]);
+    assert_eq!([connects(&revoked), signs_in("eve")], [false; 2]);
 }
 
 #[test]

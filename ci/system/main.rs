@@ -59,6 +59,7 @@ mod sign_in;
 mod slow_log;
 mod spread;
 mod store_health;
+mod store_keys;
 mod support;
 mod systems;
 mod tiers;

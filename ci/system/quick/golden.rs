@@ -1,6 +1,6 @@
 //! This build opens what earlier releases have stored. `ci/golden/make.py` has saved each state, and tells what it holds.
 
-use crate::support::{Process, citius};
+use crate::support::{Process, citius, files_below};
 use base64::{Engine, engine::general_purpose::STANDARD as BASE64};
 use citius_client::{Client, Config, Endpoint, JobKind, JobState, LineageState, Status, Token, WriteType};
 use citius_testbed::servers::{SavedBucket, SavedObject};
@@ -94,6 +94,14 @@ impl Golden {
         Process::mounting(&spec, &[])
     }
 
+    /// Checks that the first start has taken the clear keys of the mounts out of the home.
+    fn check_keys_are_encrypted(&self) {
+        let has_secret = |bytes: Vec<u8>| bytes.windows(SECRET.len()).any(|window| window == SECRET.as_bytes());
+        for file in files_below(&self.path("home")) {
+            assert!(!fs::read(&file).is_ok_and(has_secret), "{file:?}");
+        }
+    }
+
     /// Checks what a home and a backup both have.
     fn check_state(&self, local: &Process) {
         let client = local.client();
@@ -171,6 +179,7 @@ fn check_attributes(client: &Client, directory: &str, owner: &str) {
 fn a_home_opens_whole_with_its_journal_and_its_disk_tier() {
     for golden in saved_states().map(Golden::unpack) {
         let mut local = golden.start();
+        golden.check_keys_are_encrypted();
         assert_eq!(local.text(&["cat", "/log/cached"]), "/log/cached");
         assert!(!golden.bucket.downloads().contains(&"log/cached".to_owned()), "the disk tier has it");
         golden.check_state(&local);
@@ -195,7 +204,10 @@ fn a_backup_is_restored_whole() {
         restore.args(["masters", "restore"]).arg(golden.path("backup")).arg("--home").arg(golden.path("home"));
         let restored = restore.output().unwrap();
         assert!(restored.status.success(), "{}", String::from_utf8_lossy(&restored.stderr));
-        golden.check_state(&golden.start());
+        let local = golden.start();
+        golden.check_keys_are_encrypted();
+        local.run(&["masters", "finish-recovery"]);
+        golden.check_state(&local);
     }
 }
 

@@ -5,6 +5,7 @@
 //!   version          format of this directory
 //!   lock             locked (flock) by the process that uses the home; contains its process id
 //!   token      0600  the cluster's token, for workers and administration
+//!   store-key  0600  the key of a master for the secrets in its log and its backups
 //!   client-token  0600  the token for machines that only read and write files; derived from the first
 //!   worker           id of the worker that uses the home
 //!   cluster          id of the cluster that this worker belongs to

@@ -11,7 +11,7 @@ use std::time::Duration;
 use std::{fs, io};
 
 use citius_understore::{Condition, FileId, Registry, StorePath, UnderStore};
-use citius_wire::{Cause, Failure, NamespacePath, Secret, Status, Token};
+use citius_wire::{Cause, Failure, NamespacePath, Secret, Status, Token, TokenInfo, User};
 use futures::future::join_all;
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 
@@ -19,8 +19,9 @@ use crate::leader::wall_ms;
 use crate::member::transport;
 use crate::raft::offline;
 use crate::raft::offline::Coverage;
-use crate::state::Abandoned;
+use crate::state::{Abandoned, Mount};
 use crate::state_machine::StateMachine;
+use crate::stores::keyring;
 use crate::stores::table::{HOME_ROOT, open_checked, store_spec};
 use crate::{failure, home};
 
@@ -87,6 +88,27 @@ impl RecoveredState {
     /// not part of the recovered state.
     pub fn has_root_in_home(&self) -> bool {
         self.machine.state.mount_of(&NamespacePath::root()).is_some_and(|root| root.uri == HOME_ROOT)
+    }
+
+    /// The mounts with encrypted options, which need the file [`STORE_KEY_FILE`](crate::STORE_KEY_FILE).
+    pub fn encrypted_mounts(&self) -> Vec<&str> {
+        let is_encrypted = |mount: &&Mount| mount.options.0.iter().any(|(_, value)| keyring::is_encrypted(value));
+        self.machine.state.mounts().filter(is_encrypted).map(|mount| mount.path.as_str()).collect()
+    }
+
+    /// The users who cannot sign in until the recovery is finished.
+    pub fn suspended_users(&self) -> impl Iterator<Item = &User> {
+        self.machine.state.added_users().map(|user| &**user)
+    }
+
+    /// The tokens that are refused until the recovery is finished.
+    pub fn suspended_tokens(&self) -> impl Iterator<Item = &TokenInfo> {
+        self.machine.state.tokens_after(None, self.coverage.time_ms)
+    }
+
+    /// The names of the S3 keys that are refused until the recovery is finished.
+    pub fn suspended_access_keys(&self) -> impl Iterator<Item = &str> {
+        self.machine.state.access_keys().map(|key| key.name.as_str())
     }
 
     /// Checks that none of the old masters is running. A recovery would permanently stop such a master from serving.

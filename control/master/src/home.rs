@@ -5,9 +5,11 @@
 //!    format       the name of its format
 //!    listen       with several masters: the last listen address
 //!    home-root    in a master that has joined: the URI of root/ in the home of the first master; may be empty
+//!    compacted    the revision of the encryption up to which the log was compacted
 //!    room-probe   for a moment, while the master waits for room on a full disk
 //!    retired      in a master that must not start, because the cluster was recovered without it
 //!  raft-until-*/  the log before `citius masters recover`
+//!  store-key      the keys that encrypt the secrets in the log, one in each line
 //!  root/          the default under-store of /
 //! ```
 
@@ -20,6 +22,9 @@ use crate::raft::private;
 
 pub(crate) const LISTEN_FILE: &str = "listen";
 pub(crate) const HOME_ROOT_FILE: &str = "home-root";
+pub(crate) const COMPACTED_FILE: &str = "compacted";
+/// The file in the home of a master that has the keys for the secrets in its log and its backups.
+pub const STORE_KEY_FILE: &str = "store-key";
 pub(crate) const RETIRED_FILE: &str = "retired";
 /// The format of the home that this release reads and writes.
 const FORMAT: &str = "citius-master 4";

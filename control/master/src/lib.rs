@@ -87,7 +87,7 @@ pub use error::Error;
 #[doc(hidden)]
 pub use fault::{FaultHook, FaultPoint};
 pub use folders::{is_copy_into_source, mounted_folder, real_path};
-pub use home::check_home;
+pub use home::{STORE_KEY_FILE, check_home};
 pub use http::{HttpApplication, HttpApplicationFactory, ListenAddresses};
 pub use master::{Master, MasterConfig, RootSpec};
 pub use mounts::checkup::check_under_store;

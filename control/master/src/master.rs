@@ -34,6 +34,7 @@ use crate::rpc::RpcServer;
 use crate::service::Service;
 use crate::state::{Change, LOG_FORMAT, MountOptions, MountSpec};
 use crate::state_machine::StateMachine;
+use crate::stores::keyring::Keyring;
 use crate::stores::table::{HOME_ROOT, check_options, folder_of, open_checked, resolve_home_root, store_spec};
 use crate::{home, http, raft, rpc};
 
@@ -140,7 +141,7 @@ pub struct MasterConfig {
     pub http_connections_max: usize,
     /// A snapshot is taken after this many bytes of log; `None` for the default of the log.
     pub snapshot_log_bytes: Option<u64>,
-    /// Whether `raft/` and `root/` are deleted at shutdown.
+    /// Whether `raft/`, `root/` and the store key are deleted at shutdown.
     pub ephemeral: bool,
     /// Crashes the master at a point that a test chooses.
     #[doc(hidden)]
@@ -217,6 +218,10 @@ impl Master {
         let advertised = config.advertise.clone().unwrap_or_else(|| default_advertised(rpc_address));
         let (member, term) = open_member(&config, &rpc_listener, addresses, &advertised).await?;
 
+        if term.is_some() {
+            member.follow_encryption(&raft_dir).await;
+        }
+
         let (stop, stopped) = watch::channel(false);
         let running = Arc::clone(&member);
         spawn_until_stopped(&stop, async move {
@@ -224,7 +229,8 @@ impl Master {
                 running.run(term),
                 running.hand_over_when_cut_off(),
                 running.retire_former_masters(),
-                running.upgrade_log_format()
+                running.upgrade_log_format(),
+                running.keep_secrets_encrypted(&raft_dir)
             );
         });
         let unauthenticated_max = part_of_open_files(UNAUTHENTICATED_DIVISOR, UNAUTHENTICATED_RANGE);
@@ -261,7 +267,16 @@ impl Master {
                 return Err(Error::Join(failure));
             }
         }
+        master.save_store_keys().await;
         Ok(master)
+    }
+
+    /// Called when this master has joined and before it stops, because the next start may have another token, which
+    /// does not open the keys in the log.
+    async fn save_store_keys(&self) {
+        if let Err(error) = self.member.save_store_keys(&self.config.home).await {
+            tracing::warn!(%error, "cannot save the store key");
+        }
     }
 
     /// Runs until `end` completes. If a full disk stops the Raft log meanwhile, the master restarts as soon as there is
@@ -370,8 +385,10 @@ impl Master {
         unstored += self.backlog_files() + self.deferred_changes();
         self.close().await;
         if !self.config.ephemeral {
+            self.save_store_keys().await;
             return unstored;
         }
+        drop(fs::remove_file(self.config.home.join(home::STORE_KEY_FILE)));
         for folder in ["raft", "root"].map(|name| self.config.home.join(name)) {
             if let Err(error) = fs::remove_dir_all(&folder) {
                 tracing::warn!(folder = %folder.display(), %error, "cannot delete an ephemeral folder");
@@ -435,6 +452,7 @@ pub(crate) fn service_config(config: &MasterConfig, home_root: String) -> Servic
         audits_opens: config.audit.as_ref().is_some_and(|log| log.has_opens),
         home_root,
         token: config.token.clone(),
+        keyring: Keyring::new(&config.token, config.under_stores).into(),
         lease_ms: config.lease_ms,
         heartbeat_ms: config.heartbeat_ms,
         heartbeats_missed_max: config.heartbeats_missed_max,
@@ -526,6 +544,7 @@ async fn open_member(
     let is_joining = inherited.is_some();
     let home_root = inherited.map_or_else(|| home_root(config), Ok)?;
     let root = root_spec(config, &home_root)?;
+    let keyring = Keyring::of_home(&config.home, &config.token, config.under_stores)?.into();
     let defaults = raft::Config::default();
     let log = raft::Config {
         address: advertised.to_owned(),
@@ -537,7 +556,8 @@ async fn open_member(
     let raft = Raft::open(&raft_dir, log, StateMachine::default()).await?;
     let addresses = Addresses { rpc: addresses.rpc.to_string(), http: addresses.http.to_string() };
     let listen_file = raft_dir.join(home::LISTEN_FILE);
-    let member = Member::new(raft, service_config(config, home_root), addresses, listen_file);
+    let member =
+        Member::new(raft, ServiceConfig { keyring, ..service_config(config, home_root) }, addresses, listen_file);
     let Some(service) = member.new_service() else { return Ok((member, None)) };
     let founded = if config.join.is_some() && !config.is_founder && !is_joining && member.is_alone() {
         let message = "this home holds a cluster of its own: leave out --join, or choose an empty home";
@@ -596,7 +616,7 @@ pub(crate) fn root_spec(config: &MasterConfig, home_root: &str) -> Result<MountS
 }
 
 /// Creates the cluster at the first start. Later, checks that the configured root is the one it was created with.
-pub(crate) async fn bootstrap(service: &Service, config: &MasterConfig, root: MountSpec) -> Result<(), Error> {
+pub(crate) async fn bootstrap(service: &Service, config: &MasterConfig, mut root: MountSpec) -> Result<(), Error> {
     let home_root = &service.leader.config.home_root;
     let logged = service.leader.state(|state| state.mount_of(&NamespacePath::root()).map(|mount| mount.uri.clone()));
     let has = logged.map(|uri| resolve_home_root(&uri, home_root).to_owned());
@@ -614,8 +634,12 @@ pub(crate) async fn bootstrap(service: &Service, config: &MasterConfig, root: Mo
     let mut key = [0; 32];
     getrandom::fill(&mut cluster).map_err(|error| Error::Random(error.to_string()))?;
     getrandom::fill(&mut key).map_err(|error| Error::Random(error.to_string()))?;
+    let keyring = &service.leader.config.keyring;
+    let sharing = keyring.share(&[]).map_err(Error::Refused)?;
+    keyring.encrypt_options(&mut root.options).map_err(Error::Refused)?;
     let init = Change::Init { cluster: ClusterId(cluster), keys: vec![MacKey(key)], root };
-    service.leader.propose_each(vec![init, Change::SetLogFormat(LOG_FORMAT)]).await.map_err(Error::Refused)
+    let changes = [init].into_iter().chain(sharing).chain([Change::SetLogFormat(LOG_FORMAT)]);
+    service.leader.propose_each(changes.collect()).await.map_err(Error::Refused)
 }
 
 #[cfg(test)]

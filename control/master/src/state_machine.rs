@@ -49,6 +49,11 @@ impl Machine for StateMachine {
         Box::new(move |out| frozen?.write_to(out))
     }
 
+    fn backup(&self) -> SnapshotWriter {
+        let frozen = self.state.freeze_for_backup();
+        Box::new(move |out| frozen?.write_to(out))
+    }
+
     /// Does the same as [`State::restore`], but builds the tree of names on a second thread.
     fn restore(&mut self, from: &mut dyn io::Read) -> io::Result<()> {
         let (queue, sections) = mpsc::sync_channel(SECTIONS_QUEUED_MAX);

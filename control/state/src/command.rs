@@ -276,6 +276,8 @@ pub enum Change {
     WriteLease(Box<(crate::WriteLease, citius_wire::WriteLeaseStep)>),
     /// Returns [`Reply::Done`].
     Catalog(Box<crate::CatalogChange>),
+    /// Returns [`Reply::Done`].
+    Encryption(Box<crate::EncryptionChange>),
 }
 
 impl Change {

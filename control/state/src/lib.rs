@@ -15,6 +15,7 @@
 //! | `clients/` | the recorded answers, locks, write leases and other claims of clients |
 //! | `access/` | users, their rights, and their shares of the tables |
 //! | `objects/` | the terms of writes, multipart uploads and access keys |
+//! | `encryption` | the store keys that masters share, and the replacement of secrets by encrypted ones |
 //! | `jobs` | jobs with their tasks |
 //! | `lineage/` | commands from which lost files are recomputed; checkpointing |
 //! | `scratch/` | the files of scratch directories: a second state, which is not logged and evicts |
@@ -39,6 +40,7 @@ mod clients;
 mod cluster;
 mod command;
 mod cow;
+mod encryption;
 mod entries;
 mod files;
 mod jobs;
@@ -57,7 +59,7 @@ mod tests;
 pub use access::permissions::{FolderLookup, RESERVED_ATTRIBUTE_PREFIX, Rights, check_not_part};
 pub use access::shares::account_of;
 pub use access::stores::{RealMode, Stores};
-pub use access::users::AccessChange;
+pub use access::users::{AccessChange, Credential};
 pub use changes::exchanges::{Exchange, ExchangeChange};
 pub use changes::intents::{INTENTS_MAX, Intent, IntentId};
 pub use clients::claims::{OwnedClaim, claim_of_locks};
@@ -71,6 +73,7 @@ pub use cluster::workers::Worker;
 pub use command::{
     Action, Applied, Caller, Change, Command, Create, Effect, MountOptions, MountSpec, PriorVersions, Reply,
 };
+pub use encryption::{ENCRYPTED_LOG_FORMAT, Encryption, EncryptionChange};
 pub use entries::{
     Basis, BucketChange, Changed, CopiedFile, HARD_LINKS_FORMAT, LabelledObject, Outgoing, SetOccasion, SetOnFile,
     Stamp, Stamped, StoredEntry, TTLS_MAX, Unstored, join, split,
@@ -82,6 +85,7 @@ pub use files::{
 pub use jobs::{JOBS_ACTIVE_MAX, JOBS_ENDED_MAX, Job, JobChange, JobTotals, Task, TaskAttempt};
 pub use lineage::{Dependant, Fate, LINEAGE_RECORDS_MAX, LineageChange};
 pub use namespace::{INODES_MAX, Inode};
+pub use objects::check_access_key;
 pub use pending::{Backlog, BacklogEntry, Conflict, Pending, PendingChange, PersistAttempt, Stored, Upload, Wanted};
 pub use read::{Overlay, Presence, Resolution};
 pub use scratch::ScratchState;
@@ -134,6 +138,7 @@ pub struct State {
     reservations: writes::reservations::Reservations,
     objects: objects::Objects,
     users: access::users::Users,
+    encryption: Encryption,
     jobs: Jobs,
     lineage: lineage::Records,
     recovery: Option<Recovery>,
@@ -275,6 +280,7 @@ impl State {
             Change::Pending(change) => self.change_pending(change, now_ms)?,
             Change::WriteLease(change) => self.change_write_lease(change.0, &change.1)?,
             Change::Catalog(change) => self.change_catalog(change)?,
+            Change::Encryption(change) => self.change_encryption(change),
             Change::SetOnFile(set) => self.note_set_on_file(set),
             Change::Workers(change) => self.change_workers(change, now_ms)?,
         })

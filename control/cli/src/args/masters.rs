@@ -30,22 +30,23 @@ pub(crate) enum MastersCommand {
     Verify,
     /// Save the state of the running cluster to a file.
     ///
-    /// The backup has the mounts with their secrets, the names of unpersisted files, attributes, pins, jobs and a
-    /// checksum, but neither the content of files nor the token. A local file gets the mode 0600. An existing file is
-    /// replaced.
+    /// The backup has the mounts, users, the names of unpersisted files, attributes, pins, jobs and a checksum, but not
+    /// the content of files. The keys of stores are encrypted in it. Keep copies of the files token and store-key from
+    /// the home of a master, apart from it. A local file gets the mode 0600. An existing file is replaced.
     #[command(before_help = "Examples:
   citius masters backup ./citius.backup
   citius masters backup s3://vault/citius.backup --option aws_region=eu-west-1")]
     Backup {
         #[command(flatten)]
         location: BackupLocation,
-        /// Write also into a mounted under-store, where every client can read the secrets.
+        /// Write also into a mounted under-store, where every client can read the names and rights in it.
         #[arg(long)]
         allow_mounted: bool,
     },
     /// Make the home of a master from a backup, when all masters are lost.
     ///
-    /// The home must have no log, and no old master may run. It prints what may be missing.
+    /// The home must have no log, and no old master may run. It prints what may be missing. Afterwards, copy the files
+    /// token and store-key of an old master into the home.
     #[command(before_help = "Example:
   citius masters restore ./citius.backup --home /var/lib/citius")]
     Restore {
@@ -80,7 +81,9 @@ pub(crate) enum MastersCommand {
         #[arg(long, value_name = "DIR")]
         to: PathBuf,
     },
-    /// Let workers delete the files that a restored or recovered state does not know.
+    /// Let users in again, and let workers delete the files that a restored or recovered state does not know.
+    ///
+    /// The tokens, users and S3 keys of that state are refused until then. First remove those that had been revoked.
     #[command(before_help = "Example:
   citius masters finish-recovery")]
     FinishRecovery,

@@ -6,13 +6,13 @@ use crate::error::CliError;
 use crate::home::Home;
 use crate::home_dir;
 use crate::output::{
-    counted, eprint_line, escape_unprintable, format_time, human_bytes, json_line, print_summary, table,
+    counted, eprint_line, escape_unprintable, format_time, human_bytes, json_line, print_hint, print_summary, table,
 };
 use crate::serve::mounts::{absolute_uri, parse_options};
 use crate::under_stores::UNDER_STORES;
 use citius_client::raw::wire::{shell_file, without_file_scheme};
 use citius_client::{Client, Status};
-use citius_control::{BackupObject, RecoveredState, real_path, redact, verify_backup};
+use citius_control::{BackupObject, RecoveredState, STORE_KEY_FILE, real_path, redact, verify_backup};
 use serde_json::json;
 use std::fs::{DirBuilder, File};
 use std::io::{self, Seek, Write};
@@ -34,7 +34,7 @@ pub(super) fn take(
     };
     if let Some(mount) = client.mounts()?.iter().find(|mount| !allow_mounted && is_above(&mount.uri)) {
         return Err(CliError::usage(format!(
-            "{shown} lies in the mount at {}, where every client could read the secrets of all mounts: choose another \
+            "{shown} lies in the mount at {}, where every client could read its names and rights: choose another \
              place, or add --allow-mounted",
             mount.path
         )));
@@ -59,7 +59,9 @@ pub(super) fn take(
     }
     let index = coverage.last.index;
     let summary = format!("saved the state up to log entry {index} in {shown} ({})", human_bytes(bytes));
-    print_summary(global, &json!({ "file": shown, "bytes": bytes, "last_index": index }), &summary)
+    print_summary(global, &json!({ "file": shown, "bytes": bytes, "last_index": index }), &summary)?;
+    print_hint(global, &format!("a restore also needs the files token and {STORE_KEY_FILE} from the home of a master"));
+    Ok(())
 }
 
 /// Creates a master's home (its state directory) from a backup.
@@ -106,11 +108,19 @@ fn install(global: &GlobalArgs, home: &Home, mut state: RecoveredState) -> Resul
     report(global, &state)?;
     if !global.json && !global.quiet {
         old_log.inspect(|folder| eprint_line!("The old log is kept in {}.", folder.display()));
+        if !state.encrypted_mounts().is_empty() && !home.dir().join(STORE_KEY_FILE).exists() {
+            eprint_line!(
+                "Copy the file {STORE_KEY_FILE} of an old master into {}. Without it, give the mounts their keys again \
+                 with `citius mount set`.",
+                home.dir().display()
+            );
+        }
         let flags = if home.dir().join("token").exists() { "" } else { " --token-file OLD_TOKEN" };
         eprint_line!(
             "Next:\n  1. Start `citius master --home {}{flags}` without --join, at an address that workers know.\n  \
              2. Let the other masters join with empty homes.\n  \
-             3. Save what you need with `citius masters rescue`, and run `citius masters finish-recovery`.",
+             3. Remove the tokens, users and S3 keys that were revoked since.\n  \
+             4. Save what you need with `citius masters rescue`, and run `citius masters finish-recovery`.",
             shell_file(home.dir())
         );
     }
@@ -122,8 +132,12 @@ fn report(global: &GlobalArgs, state: &RecoveredState) -> Result<(), CliError> {
     let coverage = &state.coverage;
     let abandoned = &state.abandoned;
     let writes: Vec<_> = abandoned.writes.iter().map(ToString::to_string).collect();
+    let mounts = state.encrypted_mounts().into_iter().map(str::to_owned).collect();
+    let users = state.suspended_users().map(|user| user.name.clone()).collect();
+    let keys = state.suspended_access_keys().map(str::to_owned).collect();
     let mut out = io::stdout().lock();
     if global.json {
+        let tokens = state.suspended_tokens().map(|token| json!({ "id": token.id.to_string(), "user": token.user }));
         let ttls: Vec<_> =
             abandoned.ttls.iter().map(|ttl| json!({ "path": ttl.path, "expires_ms": ttl.expires_ms })).collect();
         let report = json!({
@@ -135,6 +149,10 @@ fn report(global: &GlobalArgs, state: &RecoveredState) -> Result<(), CliError> {
             "interrupted_changes": abandoned.changes,
             "cancelled_jobs": abandoned.jobs.iter().map(|job| job.0).collect::<Vec<_>>(),
             "removed_ttls": ttls,
+            "encrypted_mounts": mounts,
+            "suspended_users": users,
+            "suspended_tokens": tokens.collect::<Vec<_>>(),
+            "suspended_s3_keys": keys,
         });
         return Ok(json_line(&mut out, &report)?);
     }
@@ -158,11 +176,17 @@ fn report(global: &GlobalArgs, state: &RecoveredState) -> Result<(), CliError> {
     }
     let jobs = abandoned.jobs.iter().map(ToString::to_string).collect();
     let ttls = abandoned.ttls.iter().map(|ttl| format!("{} at {}", ttl.path, format_time(ttl.expires_ms))).collect();
+    let tokens =
+        state.suspended_tokens().map(|token| format!("{} of {} {}", token.id, token.user, token.note)).collect();
     for (title, items) in [
         ("Writes that are aborted, unless they have reached their under-store", &writes),
         ("Paths whose change is not continued; it may have happened, or a part of it", &abandoned.changes),
         ("Jobs that are cancelled", &jobs),
         ("TTLs that are removed, because their paths may hold new data; set them again", &ttls),
+        ("Mounts whose keys are encrypted, and need the file store-key", &mounts),
+        ("Tokens that are refused until the recovery is finished; remove revoked ones with `citius token rm`", &tokens),
+        ("Users who cannot sign in until the recovery is finished; remove former ones with `citius user rm`", &users),
+        ("S3 keys that are refused until the recovery is finished; remove revoked ones with `citius s3 key rm`", &keys),
     ] {
         if !items.is_empty() {
             writeln!(out, "{title}:")?;

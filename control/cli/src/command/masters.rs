@@ -3,7 +3,7 @@
 use super::backup;
 use crate::args::{GlobalArgs, MastersCommand};
 use crate::error::CliError;
-use crate::output::{counted, escape_unprintable, print_list, print_summary, table};
+use crate::output::{counted, escape_unprintable, print_hint, print_list, print_summary, table};
 use citius_api::Master;
 use citius_client::{Client, Status};
 use std::time::{Duration, Instant};
@@ -23,7 +23,11 @@ pub(crate) fn run(global: &GlobalArgs, command: &MastersCommand) -> Result<(), C
         MastersCommand::Restore { location, dry_run } => backup::restore(global, location, *dry_run),
         MastersCommand::Recover { dry_run } => backup::recover(global, *dry_run),
         MastersCommand::Rescue { journals, to } => backup::rescue(global, journals, to),
-        MastersCommand::FinishRecovery => Ok(client()?.finish_recovery()?),
+        MastersCommand::FinishRecovery => {
+            client()?.finish_recovery()?;
+            print_hint(global, "all tokens, users and S3 keys from before the recovery are accepted again");
+            Ok(())
+        }
     }
 }
 

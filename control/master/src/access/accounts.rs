@@ -11,7 +11,7 @@ use super::Access;
 use crate::callers::Principal;
 use crate::namespace::assumptions::Reliance;
 use crate::namespace::resolve::{PathEntry, not_found, relative_to_mount};
-use crate::state::{AccessChange, Change, Mount, RealMode, State};
+use crate::state::{AccessChange, Change, Credential, Mount, RealMode, State};
 
 /// The most users, and the most tokens, in one page of a listing. A page fits into one RPC frame even with the longest
 /// names.
@@ -75,7 +75,7 @@ impl Access {
             AccessOperation::RevokeToken(id) => {
                 let is_allowed =
                     |token: &TokenInfo| principal.peer.role == Role::Administrator || principal.can_see(token);
-                if !self.leader.state(|state| state.token(id, self.leader.now_ms()).is_some_and(is_allowed)) {
+                if !self.leader.state(|state| state.listed_token(id, self.leader.now_ms()).is_some_and(is_allowed)) {
                     let message = format!("there is no token {id}: see `citius token ls`");
                     return Err(Failure::new(Status::NotFound, message));
                 }
@@ -128,6 +128,11 @@ impl Access {
             let message = format!("{user:?} cannot sign in: only the users of `citius user add` can");
             return Err(Failure::new(Status::Unauthenticated, message));
         };
+        if self.leader.state(|state| state.is_suspended(&Credential::SignIn(user.to_owned()))) {
+            let message =
+                format!("{user:?} cannot sign in until an administrator runs `citius masters finish-recovery`");
+            return Err(Failure::new(Status::Unauthenticated, message));
+        }
         let now_ms = self.leader.now_ms();
         let left_ms = |token: &TokenInfo| token.expires_ms.map_or(0, |end_ms| end_ms - now_ms);
         let is_shared =

@@ -3,8 +3,8 @@
 
 use citius_understore::{Error as StoreError, VersionToken};
 use citius_wire::{
-    Expected, Failure, FileKey, IMPLIED_PROPERTY, NamespacePath, ObjectChange, ObjectOperation, ObjectOutcome, Outcome,
-    Properties, Status, TAGS_PROPERTY, is_storage_property,
+    AccessKey, Expected, Failure, FileKey, IMPLIED_PROPERTY, NamespacePath, ObjectChange, ObjectOperation,
+    ObjectOutcome, Outcome, Properties, Status, TAGS_PROPERTY, is_storage_property,
 };
 
 use super::Intents;
@@ -13,7 +13,8 @@ use crate::callers::Principal;
 use crate::failure;
 use crate::namespace::assumptions::Reliance;
 use crate::namespace::resolve::{PathEntry, ResolvedPath, not_a_directory, not_found, parse_store_path};
-use crate::state::{AccessChange, Change};
+use crate::state::{AccessChange, Change, Credential, check_access_key};
+use crate::stores::keyring::is_encrypted;
 use crate::stores::table::Mounted;
 
 impl Intents {
@@ -50,6 +51,13 @@ impl Intents {
                 }
                 (ObjectChange::BeginUpload(name, properties), Some(owner)) => {
                     AccessChange::BeginUpload(owner.to_owned(), name, properties).into()
+                }
+                (ObjectChange::AddKey(mut key), _) => {
+                    check_access_key(&key)?;
+                    if self.leader.encrypts() {
+                        key.secret = self.leader.config.keyring.encrypt(&key.secret)?;
+                    }
+                    Change::Object(Box::new(ObjectChange::AddKey(key)))
                 }
                 (change, _) => Change::Object(Box::new(change)),
             });
@@ -195,7 +203,14 @@ impl Intents {
                 ObjectOperation::ExpiredUploads(idle_ms) => {
                     ObjectOutcome::Uploads(state.expired_uploads(*idle_ms, now_ms))
                 }
-                ObjectOperation::Keys => ObjectOutcome::Keys(state.access_keys().cloned().collect()),
+                ObjectOperation::Keys => {
+                    let is_accepted = |key: &&AccessKey| !state.is_suspended(&Credential::AccessKey(key.id.clone()));
+                    let mut keys = Vec::from_iter(state.access_keys().filter(is_accepted).cloned());
+                    keys.iter_mut().for_each(|key| self.leader.config.keyring.decrypt(&mut key.secret));
+                    // Anybody with a backup could sign with the encrypted form of a secret.
+                    keys.retain(|key| !is_encrypted(&key.secret));
+                    ObjectOutcome::Keys(keys)
+                }
                 _ => unreachable!("the batch executes changes elsewhere"),
             };
             Ok(Outcome::Object(Box::new(outcome)))

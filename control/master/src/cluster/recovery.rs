@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 
 use super::Masters;
 use crate::metadata_cache::Found;
-use crate::state::{Change, ExchangeChange};
+use crate::state::{Change, ExchangeChange, State};
 
 /// The most concurrent under-store lookups for files that restored metadata lists as unpersisted, but that no worker
 /// has any more.
@@ -84,9 +84,15 @@ impl Masters {
     pub(super) fn recovery_warning(&self) -> Option<String> {
         self.leader.state(|state| state.is_recovering()).then(|| {
             let copies: usize = self.recovering.unknown_files.lock().values().sum();
+            let refused = if self.leader.state(State::has_suspended_credentials) {
+                "; until then, the tokens, S3 keys and sign-ins from before are refused, so remove those that were revoked"
+            } else {
+                ""
+            };
             format!(
                 "the masters were recovered from a state that may be older, so workers keep the files that it does not \
-                 know ({copies} reported); save them with `citius masters rescue`, then run `citius masters finish-recovery`"
+                 know ({copies} reported); save them with `citius masters rescue`, then run `citius masters finish-recovery`\
+                 {refused}"
             )
         })
     }

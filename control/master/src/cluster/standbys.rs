@@ -165,8 +165,10 @@ impl Standbys {
         let mut bytes = Vec::new();
         // A standby has no audit log.
         if !self.leader.config.audits_opens
-            && let Some(state) = self.leader.state(State::for_standby)
+            && let Some(mut state) = self.leader.state(State::for_standby)
         {
+            // A standby has no store key. It keeps the snapshot in memory, as its worker does the same secrets.
+            state.change_secrets(|secret| self.leader.config.keyring.decrypt(secret));
             let written = crate::raft::host::unblock(move || state.snapshot(&mut bytes).map(|()| bytes)).await;
             bytes = written.map_err(|error| Failure::new(Status::Internal, error.to_string()))?;
         }

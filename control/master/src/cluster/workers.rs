@@ -148,7 +148,8 @@ impl Cluster {
                 .map(|mount| MountSecret {
                     mount: mount.id,
                     uri: self.leader.stores.uri(mount).to_owned(),
-                    options: store_options(&mount.options.0, mount.read_only).collect(),
+                    options: store_options(&self.leader.config.keyring.decrypted(&mount.options), mount.read_only)
+                        .collect(),
                     read_only: mount.read_only,
                     generation: mount.generation,
                 })

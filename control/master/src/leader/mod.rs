@@ -28,8 +28,9 @@ use crate::failure;
 use crate::fault::{FaultHook, FaultPoint};
 use crate::log::Log;
 use crate::raft::Raft;
-use crate::state::{Applied, Caller, Change, Command, Effect, Presence, Reply, State, WrittenFile};
+use crate::state::{Applied, Caller, Change, Command, Effect, MountSpec, Presence, Reply, State, WrittenFile};
 use crate::state_machine::StateMachine;
+use crate::stores::keyring::Keyring;
 use crate::stores::table::{MountTable, Mounted, OpenStore};
 pub(crate) use claims::OpenWrite;
 use claims::{ClaimsOfClients, Provisional};
@@ -58,6 +59,7 @@ pub(crate) struct ServiceConfig {
     pub(crate) audits_opens: bool,
     /// The cluster's secret token, from which user tokens are derived.
     pub(crate) token: citius_wire::Token,
+    pub(crate) keyring: Arc<Keyring>,
     pub(crate) lease_ms: u32,
     pub(crate) heartbeat_ms: u32,
     pub(crate) heartbeats_missed_max: u32,
@@ -119,7 +121,12 @@ impl Leader {
             term,
             started: Instant::now(),
             runtime,
-            stores: Arc::new(MountTable::new(config.under_stores, config.home_root.clone(), Some(log.clone()))),
+            stores: Arc::new(MountTable::new(
+                config.under_stores,
+                config.home_root.clone(),
+                Arc::clone(&config.keyring),
+                Some(log.clone()),
+            )),
             leases: Leases::new(&log),
             claims: ClaimsOfClients::new(Duration::from_millis(config.lease_ms.into())),
             registry: Arc::default(),
@@ -247,9 +254,14 @@ impl Leader {
     pub(crate) async fn propose_mount(
         &self,
         caller: Caller,
-        change: Change,
+        mut change: Change,
         store: Arc<dyn UnderStore>,
     ) -> Result<Reply, Failure> {
+        if let Change::MountAdd { spec: MountSpec { options, .. }, .. } | Change::MountSet { options, .. } = &mut change
+            && self.encrypts()
+        {
+            self.config.keyring.encrypt_options(options)?;
+        }
         let store = OpenStore::locate(store).await?;
         let applied = self.append(Some(caller), change).await?;
         if let Reply::Mount(id) = applied.reply {
@@ -258,6 +270,11 @@ impl Leader {
             self.update_mounts(Some(&(id, store)));
         }
         self.apply_effects(Ok(applied))
+    }
+
+    /// Whether secrets are encrypted before they are logged. They are not while a master of an earlier release may run.
+    pub(crate) fn encrypts(&self) -> bool {
+        self.log.state(|state| !state.encryption().shared_keys.is_empty())
     }
 
     fn apply_effects(&self, applied: Result<Applied, Failure>) -> Result<Reply, Failure> {

@@ -10,6 +10,7 @@
 //! of the log works in no other term. So a failover needs no recovery of its own: it takes the path that every start
 //! takes.
 
+mod encryption;
 pub(crate) mod handover;
 pub(crate) mod join;
 pub(crate) mod log_format;
@@ -150,11 +151,13 @@ impl Member {
 
     /// Starts to serve.
     pub(crate) async fn begin(&self, service: Arc<Service>) -> Term {
+        self.config.keyring.learn(&service.leader.state(|state| state.encryption().shared_keys.clone()));
         service.leader.open_mounts(|_| true).await;
         service.masters.catch_up_time_of_day().await;
         if self.raft.members().len() == 1 {
             self.raise_log_format(&service.leader).await;
         }
+        encryption::encrypt_secrets(&service.leader).await;
         let (stop, stopped) = watch::channel(false);
         schedule::start(&service, &Handle::current(), &stopped);
         self.serving.send_replace(Some(Arc::clone(&service)));

@@ -57,7 +57,7 @@ impl Member {
                 Some(store) => store,
                 None => {
                     let uri = resolve_home_root(&mount.uri, &self.config.home_root);
-                    let spec = store_spec(uri, &mount.options.0, mount.read_only);
+                    let spec = store_spec(uri, &self.config.keyring.decrypted(&mount.options), mount.read_only);
                     open_unchecked(self.config.under_stores, &spec, None).await.ok()?
                 }
             };

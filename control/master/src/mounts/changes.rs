@@ -230,7 +230,7 @@ impl Mounts {
             Failure::new(Status::NotFound, message)
         })?;
         let is_same = |one: &str, other: &str| one.eq_ignore_ascii_case(other);
-        let mut merged = mount.options.0;
+        let mut merged = self.leader.config.keyring.decrypted(&mount.options);
         for name in unset {
             let Some(at) = merged.iter().position(|(known, _)| is_same(known, name)) else {
                 let known: Vec<&str> = merged.iter().map(|(known, _)| known.as_str()).collect();

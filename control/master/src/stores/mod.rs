@@ -1,6 +1,7 @@
 //! The open under-stores behind the mounts.
 //!
 //! - `table` opens the under-stores, and looks them up by mount.
+//! - `keyring` encrypts their keys for the log, and decrypts them.
 //! - `catalog` lets a versioned under-store keep key-value records in the Raft log, such as the commit of a branch.
 //! - `directories` is the in-memory under-store of a scratch directory (a cache-only mount).
 //! - `folder_permissions` reads owners, modes and ACLs from a local-folder under-store.
@@ -9,5 +10,6 @@
 mod catalog;
 pub(crate) mod directories;
 pub(crate) mod folder_permissions;
+pub(crate) mod keyring;
 mod real_modes;
 pub(crate) mod table;

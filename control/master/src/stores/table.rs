@@ -25,6 +25,7 @@ use parking_lot::{Mutex, RwLock};
 
 use super::catalog::LoggedCatalog;
 use super::folder_permissions::FolderPermissions;
+use super::keyring::Keyring;
 use super::real_modes::RemoteModes;
 use crate::folders::{Location, folder_of_store};
 use crate::log::Log;
@@ -133,6 +134,7 @@ struct OpenError {
 pub(crate) struct MountTable {
     under_stores: Registry,
     home_root: String,
+    keyring: Arc<Keyring>,
     /// The Raft log, in which under-stores can keep key-value records (their catalogs).
     log: Option<Log>,
     mounts: RwLock<HashMap<MountId, Arc<Mounted>>>,
@@ -155,13 +157,18 @@ pub fn store_spec(uri: &str, options: &[(String, Secret)], read_only: bool) -> S
 pub(crate) fn store_options(options: &[(String, Secret)], read_only: bool) -> impl Iterator<Item = (String, Secret)> {
     let own = OwnOptions::of(options).ok();
     let acts_for_users = !read_only && own.as_ref().is_some_and(|own| own.permissions.as_deref() == Some("folder"));
-    let others = options.iter().filter(|(name, _)| !OwnOptions::NAMES.iter().any(|own| name.eq_ignore_ascii_case(own)));
+    let others = options.iter().filter(|(name, _)| !is_own_option(name));
     // Workers must know the size of a scratch directory.
     let size = own.and_then(|own| Some((SCRATCH_SIZE_OPTION.to_owned(), Secret::new(own.size?))));
     others
         .cloned()
         .chain(size)
         .chain(acts_for_users.then(|| (Mount::PERMISSIONS_OPTION.to_owned(), Secret::new("folder"))))
+}
+
+/// Whether Citius handles this mount option itself. None of these is a secret.
+pub(super) fn is_own_option(name: &str) -> bool {
+    OwnOptions::NAMES.iter().any(|own| name.eq_ignore_ascii_case(own))
 }
 
 /// The mount options that Citius handles itself, rather than the under-store. An option that is not set is `None`.
@@ -302,7 +309,7 @@ impl Mounted {
     fn new(table: &MountTable, mount: &Mount, previous: Option<&Self>) -> Result<Self, Failure> {
         let under_stores = table.under_stores;
         let uri = table.uri(mount);
-        let spec = store_spec(uri, &mount.options.0, mount.read_only);
+        let spec = store_spec(uri, &table.keyring.decrypted(&mount.options), mount.read_only);
         let own = OwnOptions::of(&mount.options.0)?;
         let is_standby = matches!(table.log, Some(Log::Standby(_)));
         let mut options_shown = under_stores.redacted_options(&spec);
@@ -512,11 +519,12 @@ impl Mounted {
 
 impl MountTable {
     /// An empty table. `under_stores` are the kinds that can be mounted, `home_root` is the URI for [`HOME_ROOT`].
-    pub(crate) fn new(under_stores: Registry, home_root: String, log: Option<Log>) -> Self {
+    pub(crate) fn new(under_stores: Registry, home_root: String, keyring: Arc<Keyring>, log: Option<Log>) -> Self {
         Self {
             log,
             under_stores,
             home_root,
+            keyring,
             mounts: RwLock::default(),
             has_folder_permissions: false.into(),
             has_remote: false.into(),
@@ -696,6 +704,10 @@ mod tests {
 
     const ID: MountId = MountId(1);
 
+    fn table_of(registry: Registry) -> MountTable {
+        MountTable::new(registry, String::new(), Keyring::new(&citius_wire::Token([7; 32]), registry).into(), None)
+    }
+
     fn mount(generation: u64) -> Mount {
         let path = NamespacePath::parse("/m").unwrap();
         let options = MountOptions::default();
@@ -707,7 +719,7 @@ mod tests {
     #[tokio::test]
     async fn setting_options_reopens_a_mount_without_closing_it() {
         let registry = Registry::new(&[citius_understore::FOLDERS]);
-        let table = MountTable::new(registry, String::new(), None);
+        let table = table_of(registry);
         let update = |generation| table.update([mount(generation)].iter(), None);
         let current_store = || Arc::clone(table.get(ID).unwrap().open().unwrap());
         assert!(update(0).remove(0).try_open().await);
@@ -733,7 +745,7 @@ mod tests {
     async fn first_refusal_is_retryable_and_the_second_is_final() {
         let parent = tempfile::tempdir().unwrap();
         let folder = parent.path().join("missing");
-        let table = MountTable::new(Registry::new(&[citius_understore::FOLDERS]), String::new(), None);
+        let table = table_of(Registry::new(&[citius_understore::FOLDERS]));
         let missing = Mount { uri: format!("file://{}", folder.display()), ..mount(0) };
         let mounted = table.update([missing].iter(), None).remove(0);
 

@@ -10,7 +10,7 @@ use citius_wire::{
     shell_operand,
 };
 use rkyv::{Archive, Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{Excluded, Unbounded};
 use std::sync::{Arc, LazyLock};
 
@@ -77,12 +77,25 @@ pub(crate) enum Work {
     Upload(String, [u8; 16]),
 }
 
+/// A way into the cluster that can be revoked.
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Credential {
+    /// The token of a user.
+    Token(TokenId),
+    /// Signing in as this user, without a token.
+    SignIn(String),
+    /// The S3 key with this id.
+    AccessKey(String),
+}
+
 #[derive(Clone, Default)]
 pub(crate) struct Users {
     by_name: BTreeMap<String, Arc<User>>,
     by_account: BTreeMap<Account, Arc<User>>,
     tokens: BTreeMap<TokenId, TokenInfo>,
     owners: BTreeMap<Work, String>,
+    /// See [`State::is_suspended`].
+    suspended: BTreeSet<Credential>,
     /// A counter that increases whenever a user or a token changes. It is not saved in snapshots.
     pub(crate) version: u64,
 }
@@ -93,6 +106,7 @@ pub(crate) enum UserRecord {
     User(User),
     Token(TokenInfo),
     Owner(Work, String),
+    Suspended(Credential),
 }
 
 impl UserRecord {
@@ -101,7 +115,7 @@ impl UserRecord {
             Self::User(user) => user.groups.iter().map(String::len).sum(),
             Self::Token(token) => token.note.len(),
             Self::Owner(Work::Upload(path, _), _) => path.len(),
-            Self::Owner(..) => 0,
+            Self::Owner(..) | Self::Suspended(_) => 0,
         }
     }
 }
@@ -116,7 +130,8 @@ impl Users {
     pub(crate) fn records(self) -> impl Iterator<Item = UserRecord> {
         let users = self.by_name.into_values().map(|user| UserRecord::User(Arc::unwrap_or_clone(user)));
         let owners = self.owners.into_iter().map(|(work, user)| UserRecord::Owner(work, user));
-        users.chain(self.tokens.into_values().map(UserRecord::Token)).chain(owners)
+        let suspended = self.suspended.into_iter().map(UserRecord::Suspended);
+        users.chain(self.tokens.into_values().map(UserRecord::Token)).chain(owners).chain(suspended)
     }
 
     pub(crate) fn restore(&mut self, record: UserRecord) {
@@ -128,6 +143,7 @@ impl Users {
             }
             UserRecord::Token(token) => drop(self.tokens.insert(token.id, token)),
             UserRecord::Owner(work, user) => drop(self.owners.insert(work, user)),
+            UserRecord::Suspended(credential) => drop(self.suspended.insert(credential)),
         }
     }
 }
@@ -176,13 +192,41 @@ impl State {
     pub fn users_after(&self, after: &str, count: usize) -> Vec<User> {
         let added = self.users.by_name.range::<str, _>((Excluded(after), Unbounded)).take(count);
         let names = added.map(|(name, _)| name.as_str()).chain([ADMIN_USER, CLIENT_USER]).filter(|name| *name > after);
-        let names: std::collections::BTreeSet<_> = names.collect();
+        let names: BTreeSet<_> = names.collect();
         names.into_iter().take(count).filter_map(|name| Some(User::clone(self.user(name)?))).collect()
     }
 
-    /// A token that is neither revoked nor expired.
+    /// A token that is accepted.
     pub fn token(&self, id: TokenId, now_ms: u64) -> Option<&TokenInfo> {
+        self.listed_token(id, now_ms).filter(|_| !self.is_suspended(&Credential::Token(id)))
+    }
+
+    /// A token that is neither revoked nor expired, but may be suspended.
+    pub fn listed_token(&self, id: TokenId, now_ms: u64) -> Option<&TokenInfo> {
         self.users.tokens.get(&id).filter(|token| is_live(token, now_ms))
+    }
+
+    /// Whether a credential comes from a recovered state, and is refused until the recovery is finished. The lost part
+    /// of the log may have revoked it.
+    pub fn is_suspended(&self, credential: &Credential) -> bool {
+        self.users.suspended.contains(credential)
+    }
+
+    /// Whether any credential is [suspended](Self::is_suspended).
+    pub fn has_suspended_credentials(&self) -> bool {
+        !self.users.suspended.is_empty()
+    }
+
+    pub(crate) fn suspend_credentials(&mut self) {
+        let tokens = self.users.tokens.keys().copied().map(Credential::Token);
+        let users = self.added_users().map(|user| Credential::SignIn(user.name.clone()));
+        let keys = self.access_keys().map(|key| Credential::AccessKey(key.id.clone()));
+        self.users.suspended = tokens.chain(users).chain(keys).collect();
+    }
+
+    pub(crate) fn resume_credentials(&mut self) {
+        self.users.suspended.clear();
+        self.users.version += 1;
     }
 
     /// Lists the valid tokens in order of id, starting after `after`.

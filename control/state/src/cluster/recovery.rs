@@ -2,12 +2,12 @@
 //! surviving master.
 //!
 //! Workers, under-stores and users may have moved on since. So the recovered state must not resume its old operations,
-//! must not delete a file just because it does not know it, and must not hand out an id that may have been used
-//! meanwhile.
+//! must not delete a file just because it does not know it, must not hand out an id that may have been used meanwhile,
+//! and must not accept a credential that may have been revoked.
 
-use crate::State;
 use crate::command::Reply;
 use crate::files::{AbortReason, WrittenFile};
+use crate::{LOG_FORMAT, State};
 use citius_wire::{
     ClusterId, Epoch, Failure, FileKey, JobId, LineageId, MountId, NamespacePath, Status, TtlAction, TtlInfo,
 };
@@ -98,6 +98,9 @@ impl State {
         key_prefixes.truncate(FORMER_MASTERS_MAX);
         self.recovery = Some(Recovery { former_masters, is_finished: false, key_prefixes });
         self.skip_ids(now_ms);
+        self.suspend_credentials();
+        // The only master of the new log is of this release.
+        self.log_format = self.log_format.max(LOG_FORMAT);
 
         let writes = self.abandon_writes();
         let mut changes: Vec<_> = self.intents().flat_map(|intent| intent.action.paths()).map(str::to_owned).collect();
@@ -169,6 +172,7 @@ impl State {
         if let Some(recovery) = &mut self.recovery {
             recovery.is_finished = true;
         }
+        self.resume_credentials();
         Reply::Done
     }
 

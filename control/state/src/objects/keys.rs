@@ -1,5 +1,5 @@
-//! The access keys of the S3 API. Checking a signature requires the secret itself, so the log stores the secrets, as it
-//! does the credentials of under-stores.
+//! The access keys of the S3 API. Checking a signature requires the secret itself, so the log stores the secrets,
+//! encrypted like the credentials of under-stores.
 
 use super::Objects;
 use crate::State;
@@ -8,16 +8,22 @@ use citius_wire::{AccessKey, Failure, Status, shell_operand};
 const KEYS_MAX: usize = 1024;
 const TEXT_BYTES_MAX: usize = 64;
 
+/// Checks a new key, before its secret is encrypted.
+///
+/// # Errors
+/// `InvalidArgument`.
+pub fn check_access_key(key: &AccessKey) -> Result<(), Failure> {
+    let is_word =
+        |text: &str| (1..=TEXT_BYTES_MAX).contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_graphic());
+    if [&key.name, &key.id, key.secret.expose()].into_iter().all(is_word) {
+        return Ok(());
+    }
+    let text = format!("name, id and secret of a key must have 1 to {TEXT_BYTES_MAX} ASCII characters, without spaces");
+    Err(Failure::invalid(text))
+}
+
 impl Objects {
     pub(super) fn add_key(&mut self, key: &AccessKey) -> Result<(), Failure> {
-        let is_word =
-            |text: &str| (1..=TEXT_BYTES_MAX).contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_graphic());
-        if ![&key.name, &key.id, key.secret.expose()].into_iter().all(is_word) {
-            let text = format!(
-                "name, id and secret of a key must have 1 to {TEXT_BYTES_MAX} ASCII characters, without spaces"
-            );
-            return Err(Failure::invalid(text));
-        }
         if let Some(other) = self.find_key(&key.name).or_else(|| self.find_key(&key.id)) {
             let text = format!(
                 "the key {other} exists: choose another name, or revoke it with `citius s3 key rm {}`",

@@ -8,6 +8,8 @@
 mod keys;
 mod uploads;
 
+pub use keys::check_access_key;
+
 use super::State;
 use super::command::{Caller, Reply};
 use super::cow::CowMap;
@@ -39,7 +41,7 @@ pub(super) struct Objects {
     /// The parts of open uploads, by upload id and part number.
     parts: Table<Part>,
     /// The access keys, by name.
-    keys: BTreeMap<String, AccessKey>,
+    pub(super) keys: BTreeMap<String, AccessKey>,
     /// How much each multipart upload counts against its owner's fair-share limits, by upload id. It counts until the
     /// upload's record is dropped.
     pub(super) charges: BTreeMap<[u8; 16], Charge>,
@@ -218,7 +220,13 @@ impl State {
             ObjectChange::AbortUpload(name) => self.abort_upload(name, now_ms)?,
             ObjectChange::ForgetUpload(name) => self.objects.forget_upload(name),
             ObjectChange::AddSource(name, source) => self.add_source(name, source)?,
-            ObjectChange::AddKey(key) => self.objects.add_key(key)?,
+            ObjectChange::AddKey(key) => {
+                // An encrypted secret can be checked only by the master that logs it.
+                if self.log_format < crate::ENCRYPTED_LOG_FORMAT {
+                    check_access_key(key)?;
+                }
+                self.objects.add_key(key)?;
+            }
             ObjectChange::RemoveKey(name) => self.objects.remove_key(name)?,
         }
         Ok(Reply::Done)

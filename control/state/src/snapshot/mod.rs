@@ -44,7 +44,7 @@ use crate::snapshot::frozen::Frozen;
 use crate::snapshot::old_backup::OldBackup;
 use crate::snapshot::tree_snapshot::{FileLoader, NameLoader, TreeSection};
 use crate::writes::reservations::KeptName;
-use crate::{Identity, State};
+use crate::{ENCRYPTED_LOG_FORMAT, Encryption, Identity, State};
 use citius_wire::{
     ClientId, ClusterId, FileKey, Layout, LineageId, MacKey, MountId, NamespacePath, Ring, Serial, StableId, WorkerId,
     append_archive, read_archive,
@@ -54,7 +54,9 @@ use std::io::{self, Read, Write};
 use std::sync::Arc;
 
 const MAGIC: [u8; 8] = *b"CITIUSST";
-const VERSION: u32 = 12;
+const VERSION: u32 = 13;
+/// The version without encrypted secrets. It is written until all masters know the next one.
+const VERSION_CLEAR: u32 = 12;
 const HEADER_BYTES: usize = 16;
 
 /// A section ends when it has about this many bytes.
@@ -106,6 +108,7 @@ enum Section {
     Catalogs(Vec<CatalogRecord>) = 40,
     Pending(Vec<(String, Pending)>) = 41,
     Erasures(Vec<ErasureRecord>) = 42,
+    Encryption(Box<Encryption>) = 43,
 }
 
 const _: () = assert!(size_of::<ArchivedSection>() == old_backup::ROOT_BYTES, "old backups must stay readable");
@@ -151,15 +154,30 @@ impl State {
     /// # Errors
     /// If a table cannot be serialised.
     pub fn freeze(&self) -> io::Result<Frozen> {
+        let is_used = self.encryption != Encryption::default();
+        self.freeze_with(is_used.then(|| Section::Encryption(Box::new(self.encryption.clone()))).as_ref())
+    }
+
+    /// As [`Self::freeze`], without the shared store keys, so that the cluster's token does not decrypt a backup.
+    ///
+    /// # Errors
+    /// If a table cannot be serialised.
+    pub fn freeze_for_backup(&self) -> io::Result<Frozen> {
+        self.freeze_with(None)
+    }
+
+    fn freeze_with(&self, last: Option<&Section>) -> io::Result<Frozen> {
         let mut frozen = Frozen::default();
         self.freeze_into(&mut frozen)?;
+        last.into_iter().chain([&Section::End]).try_for_each(|section| write_section(&mut frozen, section))?;
         Ok(frozen)
     }
 
     fn freeze_into(&self, to: &mut Frozen) -> io::Result<()> {
         let mut header = [0; HEADER_BYTES];
         header[..8].copy_from_slice(&MAGIC);
-        header[8..12].copy_from_slice(&VERSION.to_le_bytes());
+        let version = if self.log_format < ENCRYPTED_LOG_FORMAT { VERSION_CLEAR } else { VERSION };
+        header[8..12].copy_from_slice(&version.to_le_bytes());
         to.write_all(&header)?;
 
         let scalars = Scalars {
@@ -233,7 +251,7 @@ impl State {
         to.defer(move |to| write_all(to, users.records(), UserRecord::bytes, Section::Users));
         let sessions: Vec<_> = self.sessions.iter().map(|(client, session)| (*client, Arc::clone(session))).collect();
         to.defer(move |to| write_all(to, session_records(&sessions), SessionRecord::bytes, Section::Sessions));
-        write_section(to, &Section::End)
+        Ok(())
     }
 
     fn freeze_mounts(&self, to: &mut Frozen) -> io::Result<()> {
@@ -275,7 +293,7 @@ impl NamelessState {
         }
         let version = u32::from_le_bytes([header[8], header[9], header[10], header[11]]);
         let mut old = (version == old_backup::VERSION).then(OldBackup::default);
-        if version != VERSION && old.is_none() {
+        if ![VERSION, VERSION_CLEAR].contains(&version) && old.is_none() {
             let text = format!(
                 "the snapshot has version {version}, and this release reads version {VERSION}: run the release that wrote it"
             );
@@ -383,6 +401,7 @@ impl Contents {
             Section::LastLineage(id) => state.lineage.last = id,
             Section::Lineage(items) => items.into_iter().for_each(|record| state.lineage.insert(record)),
             Section::Recovery(recovery) => state.recovery = Some(*recovery),
+            Section::Encryption(encryption) => state.encryption = *encryption,
             Section::End => return Ok(false),
         }
         Ok(true)

@@ -12,6 +12,7 @@ mod copies;
 mod deferred;
 mod discard;
 mod edge;
+mod encryption;
 mod erasures;
 mod hard_links;
 mod jobs;

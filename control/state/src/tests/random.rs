@@ -519,6 +519,7 @@ fn name_of(change: &Change) -> &'static str {
         },
         Change::WriteLease(_) => "WriteLease",
         Change::Catalog(_) => "Catalog",
+        Change::Encryption(_) => "Encryption",
         Change::MountAdd { .. } => "MountAdd",
         Change::MountRemove { .. } => "MountRemove",
         Change::MountSet { .. } => "MountSet",

@@ -5,7 +5,7 @@ use std::path::Path;
 
 /// Reads a golden file. With `CITIUS_WRITE_GOLDEN=1` a missing one is written first; an existing one is never
 /// overwritten.
-fn golden(name: &str, written: &[u8]) -> Vec<u8> {
+pub(super) fn golden(name: &str, written: &[u8]) -> Vec<u8> {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/tests/golden").join(name);
     if std::env::var_os("CITIUS_WRITE_GOLDEN").is_some() && !path.exists() {
         std::fs::write(&path, written).unwrap();
@@ -188,7 +188,7 @@ fn damaged_snapshots_are_refused() {
     let longer = [&bytes[..], &[0]].concat();
     assert_eq!(kind(&longer), Some(std::io::ErrorKind::InvalidData));
     let mut other = bytes;
-    other[8] += 1;
+    other[8] = u8::MAX;
     assert_eq!(kind(&other), Some(std::io::ErrorKind::Unsupported));
     other[0] = b'X';
     assert_eq!(kind(&other), Some(std::io::ErrorKind::InvalidData));

@@ -317,6 +317,7 @@ fn changed_paths(state: &State, change: &Change, creates: &[Arc<Provisional>]) -
         | Change::SetExtendedAttribute { .. }
         | Change::SetLocks(_)
         | Change::Catalog(_)
+        | Change::Encryption(_)
         | Change::Identify(_)
         | Change::Object(_)
         | Change::Job(_)
