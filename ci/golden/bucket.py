@@ -2,6 +2,7 @@
 
 import hashlib
 import time
+from contextlib import suppress
 from dataclasses import dataclass
 from email.utils import formatdate
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
@@ -80,8 +81,10 @@ class Handler(BaseHTTPRequestHandler):
         self.send_response_only(status)
         for name, value in {**headers, "content-length": str(len(content))}.items():
             self.send_header(name, value)
-        self.end_headers()
-        if self.command != "HEAD":
-            self.wfile.write(content.encode())
+        # Citius cancels requests, and is killed.
+        with suppress(ConnectionError):
+            self.end_headers()
+            if self.command != "HEAD":
+                self.wfile.write(content.encode())
 
     do_GET = do_HEAD = do_PUT = do_DELETE = respond

@@ -121,11 +121,11 @@ def fill_tier() -> None:
     write("/log/cached")
     with open("filler", "wb") as filler:
         filler.truncate(384 << 20)
-    run("cp filler /filler")
-    run("load /filler")
-    run("load /filler")
+    run("cp filler /in-the-home/filler")
+    run("load /in-the-home/filler")
+    run("load /in-the-home/filler")
     wait_until(lambda: "ssd" in run("stat /log/cached"))
-    run("rm /filler")
+    run("rm /in-the-home/filler")
     wait_until(lambda: sum(file.stat().st_size for file in Path("tier").rglob("*")) < 1 << 20)
 
 
@@ -139,14 +139,15 @@ def make() -> None:
     with cluster():
         run("masters finish-recovery")
         fill("log")
-        write("/in-the-home")
+        run("mkdir /in-the-home")
+        write("/in-the-home/file")
         fill_tier()
         # The journal has a file for each block of this size, and shared segments for smaller ones.
         write("/log/pending-large", "--write-type async-through", zeros=256 << 10)
         run("masters backup backup")
-        with mounted("--write-back --spool-dir spool") as folder:
+        with mounted("--path /in-the-home --write-back --spool-dir spool") as folder:
             (folder / "queued/directory").mkdir(parents=True)
-            (folder / "queued/directory/file").write_text("/queued/directory/file")
+            (folder / "queued/directory/file").write_text("queued")
     if not any(Path("spool").glob("*/queue")):
         sys.exit("the mount has sent its queue before it was killed: run this again")
 

@@ -187,7 +187,7 @@ fn a_home_opens_whole_with_its_journal_and_its_disk_tier() {
         local.kill();
         local.restart();
         golden.check_state(&local);
-        assert_eq!(local.text(&["cat", "/in-the-home"]), "/in-the-home");
+        assert_eq!(local.text(&["cat", "/in-the-home/file"]), "/in-the-home/file");
         for part in PARTS {
             local.client().persist(&format!("/{part}")).unwrap();
             assert_eq!(golden.bucket.object(&format!("{part}/pending")).unwrap().content, format!("/{part}/pending"));
@@ -218,9 +218,9 @@ fn the_queue_in_a_spool_is_sent() {
         let sender = local.client_with(Config::without_leases().for_mount(WriteType::AsyncThrough));
         let runtime = tokio::runtime::Runtime::new().unwrap();
         let news = runtime.block_on(citius_mount::send_left_queues(sender.as_async(), &golden.path("spool")));
-        sender.persist("/queued").unwrap();
-        let stored = fs::read_to_string(golden.path("home/root/queued/directory/file"));
-        assert_eq!(stored.ok().as_deref(), Some("/queued/directory/file"), "{news:?}");
+        sender.persist("/in-the-home").unwrap();
+        let stored = fs::read_to_string(golden.path("home/root/in-the-home/queued/directory/file"));
+        assert_eq!(stored.ok().as_deref(), Some("queued"), "{news:?}");
     }
 }
 
