@@ -324,34 +324,36 @@ fn replayed_create(team: &Team, client: ClientId) -> Status {
 #[test]
 fn jobs_and_ttls_have_the_rights_of_their_user() {
     let team = Team::start(&[]);
+    team.local.run(&["mkdir", "/home"]);
+    team.local.run(&["chmod", "777", "/home"]);
     let [ada, bo] = ["ada", "bo"].map(|user| team.client(user));
     ["d/open", "d/private"].iter().for_each(|name| write(&ada, &format!("/data/team/{name}")).unwrap());
     ada.set_attributes("/data/team/d/private", mode(0o600)).unwrap();
     let transfer =
         |kind, to: &str| JobSpec { targets: vec![to.to_owned()], ..JobSpec::new(kind, vec!["/data/team/d".into()]) };
-    assert_eq!(ended(&bo, transfer(JobKind::Copy, "/copy")).unwrap(), JobState::Failed);
-    assert_eq!(bo.permissions("/copy/open").unwrap().owner.as_deref(), Some("bo"));
-    assert_eq!(status(bo.stat("/copy/private")), Some(Status::NotFound));
-    assert_eq!(ended(&bo, transfer(JobKind::Move, "/taken")).unwrap(), JobState::Failed);
+    assert_eq!(ended(&bo, transfer(JobKind::Copy, "/home/copy")).unwrap(), JobState::Failed);
+    assert_eq!(bo.permissions("/home/copy/open").unwrap().owner.as_deref(), Some("bo"));
+    assert_eq!(status(bo.stat("/home/copy/private")), Some(Status::NotFound));
+    assert_eq!(ended(&bo, transfer(JobKind::Move, "/home/taken")).unwrap(), JobState::Failed);
     assert_eq!(status(ada.cancel_job(bo.jobs().unwrap()[0].id)), DENIED);
-    assert_eq!(ended(&ada, transfer(JobKind::Move, "/moved")).unwrap(), JobState::Succeeded);
+    assert_eq!(ended(&ada, transfer(JobKind::Move, "/home/moved")).unwrap(), JobState::Succeeded);
     assert_eq!(status(ada.stat("/data/team/d")), Some(Status::NotFound));
-    assert_eq!(status(bo.read_file("/moved/private")), DENIED, "a move keeps the mode");
+    assert_eq!(status(bo.read_file("/home/moved/private")), DENIED, "a move keeps the mode");
 
     let ttl = |duration_ms| Some(Ttl { duration_ms, action: TtlAction::Delete });
-    assert_eq!(status(bo.set_ttl("/moved", ttl(1))), DENIED);
-    bo.set_ttl("/copy", ttl(1)).unwrap();
-    poll("the TTL deletes", || team.admin.stat("/copy").err().ok_or(String::new()));
+    assert_eq!(status(bo.set_ttl("/home/moved", ttl(1))), DENIED);
+    bo.set_ttl("/home/copy", ttl(1)).unwrap();
+    poll("the TTL deletes", || team.admin.stat("/home/copy").err().ok_or(String::new()));
     // Set a TTL, and then make the directory read-only, so that the TTL's delete must be denied. One batch does both,
     // so that the TTL cannot expire in between.
-    write(&bo, "/kept/f").unwrap();
-    let set_ttl = citius_client::raw::wire::JobOperation::SetTtl("/kept".into(), ttl(5000)).into();
-    let close = Operation::SetAttributes { path: "/kept".into(), attributes: Box::new(mode(0o555)) };
+    write(&bo, "/home/kept/f").unwrap();
+    let set_ttl = citius_client::raw::wire::JobOperation::SetTtl("/home/kept".into(), ttl(5000)).into();
+    let close = Operation::SetAttributes { path: "/home/kept".into(), attributes: Box::new(mode(0o555)) };
     assert!(bo.batch(vec![set_ttl, close]).iter().all(Result::is_ok));
     team.audit(|line| {
-        line["action"] == "delete-expired" && line["path"] == "/kept" && line["result"] == "PermissionDenied"
+        line["action"] == "delete-expired" && line["path"] == "/home/kept" && line["result"] == "PermissionDenied"
     });
-    ada.stat("/kept/f").unwrap();
+    ada.stat("/home/kept/f").unwrap();
 }
 
 #[test]
@@ -361,23 +363,24 @@ fn a_move_to_another_mount_opens_a_file_to_nobody() {
     let moved = |client, from: &str, to: &str| {
         ended(client, JobSpec { targets: vec![to.to_owned()], ..JobSpec::new(JobKind::Move, vec![from.to_owned()]) })
     };
-    team.local.run(&["chmod", "777", "/data"]);
+    team.local.run(&["mkdir", "/home"]);
+    team.local.run(&["chmod", "777", "/data", "/home"]);
     ["/data/shared", "/data/given"].iter().for_each(|path| write(&ada, path).unwrap());
     team.local.run(&["chmod", "600", "/data/shared"]);
     team.local.run(&["setfacl", "-m", "user:eve:rw", "/data/shared"]);
     let dated = Attributes { modified: Some(citius_client::Time::from_ms(7000)), ..Attributes::default() };
     ada.set_attributes("/data/shared", dated).unwrap();
     let before = ada.permissions("/data/shared").unwrap();
-    assert_eq!(moved(&ada, "/data/shared", "/shared").unwrap(), JobState::Succeeded);
-    assert_eq!(ada.permissions("/shared").unwrap(), before);
-    assert_eq!(ada.stat("/shared").unwrap().modified_ms, 7000);
-    assert_eq!([&bo, &eve].map(|client| status(client.read_file("/shared"))), [DENIED, None]);
-    assert_eq!(moved(&eve, "/data/given", "/given").unwrap(), JobState::Succeeded);
-    assert_eq!(eve.permissions("/given").unwrap().owner.as_deref(), Some("eve"));
+    assert_eq!(moved(&ada, "/data/shared", "/home/shared").unwrap(), JobState::Succeeded);
+    assert_eq!(ada.permissions("/home/shared").unwrap(), before);
+    assert_eq!(ada.stat("/home/shared").unwrap().modified_ms, 7000);
+    assert_eq!([&bo, &eve].map(|client| status(client.read_file("/home/shared"))), [DENIED, None]);
+    assert_eq!(moved(&eve, "/data/given", "/home/given").unwrap(), JobState::Succeeded);
+    assert_eq!(eve.permissions("/home/given").unwrap().owner.as_deref(), Some("eve"));
 
-    let shared = ada.open("/shared").unwrap();
-    ada.copy_with_attributes(&shared, "/copy", CreateOptions::default(), &mode(0o600), &|_| true).unwrap();
-    assert_eq!(status(bo.read_file("/copy")), DENIED);
+    let shared = ada.open("/home/shared").unwrap();
+    ada.copy_with_attributes(&shared, "/home/copy", CreateOptions::default(), &mode(0o600), &|_| true).unwrap();
+    assert_eq!(status(bo.read_file("/home/copy")), DENIED);
 }
 
 /// A FUSE mount sends a file's attributes with its close. For `cache-through` they reach the master via a worker, and
@@ -385,6 +388,7 @@ fn a_move_to_another_mount_opens_a_file_to_nobody() {
 #[test]
 fn a_write_or_a_mkdir_sets_only_what_its_user_could_set() {
     let team = Team::start(&[]);
+    team.local.run(&["mount", "set", "/data", "--sync-interval=0"]);
     let [ada, bo] = ["ada", "bo"].map(|user| team.client(user));
     let close_with = |client: &Client, path: &str, write_type, attributes| {
         let file = TrackedFile::new(client.as_async(), path);
@@ -400,10 +404,9 @@ fn a_write_or_a_mkdir_sets_only_what_its_user_could_set() {
     assert_eq!(status(ada.create_with("/data/team/f", options, &given_away.clone().into())), DENIED);
     assert_eq!(status(ada.mkdir_with("/data/team/d", false, &given_away)), DENIED);
     let must_exist = WriteTerms { replaces: Expected::File, ..WriteTerms::default() };
-    assert_eq!(status(bo.create_with("/missing", options, &must_exist)), Some(Status::NotFound));
-    let root = team.admin.mounts().unwrap().into_iter().find(|mount| mount.path == "/").unwrap();
-    std::fs::write(format!("{}/missing", root.uri.strip_prefix("file://").unwrap()), "").unwrap();
-    assert_eq!(team.admin.permissions("/missing").unwrap().owner, None, "a refused create claims no name");
+    assert_eq!(status(bo.create_with("/data/missing", options, &must_exist)), Some(Status::NotFound));
+    std::fs::write(team.folder.path().join("missing"), "").unwrap();
+    assert_eq!(team.admin.permissions("/data/missing").unwrap().owner, None, "a refused create claims no name");
     for write_type in [WriteType::CacheThrough, WriteType::MustCache] {
         let path = &format!("/data/team/{}", write_type.name());
         assert_eq!(status(close_with(&ada, path, write_type, given_away.clone())), DENIED);
@@ -428,16 +431,16 @@ fn a_write_or_a_mkdir_sets_only_what_its_user_could_set() {
 #[test]
 fn names_that_are_used_again_give_no_rights() {
     let team = Team::start(&[]);
+    team.local.run(&["mount", "set", "/data", "--sync-interval=0"]);
     let [ada, bo, ro] = ["ada", "bo", "ro"].map(|user| team.client(user));
     write(&ada, "/data/team/link").unwrap();
     ada.set_attributes("/data/team/link", mode(citius_client::raw::wire::SYMLINK_MODE)).unwrap();
-    assert_eq!(status(write(&bo, "/data/team/link")), DENIED);
+    assert_eq!(status(write(&bo, "/data/team/link")), Some(Status::Unsupported));
 
-    write(&ada, "/left").unwrap();
-    let root = team.admin.mounts().unwrap().into_iter().find(|mount| mount.path == "/").unwrap();
-    std::fs::remove_file(format!("{}/left", root.uri.strip_prefix("file://").unwrap())).unwrap();
-    write(&team.admin, "/left").unwrap();
-    assert_eq!(team.admin.permissions("/left").unwrap().owner, None, "another program has deleted ada's file");
+    write(&ada, "/data/left").unwrap();
+    std::fs::remove_file(team.folder.path().join("left")).unwrap();
+    write(&team.admin, "/data/left").unwrap();
+    assert_eq!(team.admin.permissions("/data/left").unwrap().owner, None, "another program has deleted ada's file");
 
     let ttl = |duration_ms, action| Some(Ttl { duration_ms, action });
     let load = JobSpec { ttl: ttl(1 << 30, TtlAction::Free), ..JobSpec::new(JobKind::Load, vec!["/data/team".into()]) };
@@ -447,11 +450,11 @@ fn names_that_are_used_again_give_no_rights() {
     ada.set_attributes("/data/team", mode(0o711)).unwrap();
     assert_eq!([&ada, &bo].map(|client| client.ttls().unwrap().len()), [1, 0]);
 
-    ["/kept/old", "/kept/new"].iter().for_each(|path| write(&bo, path).unwrap());
+    ["/data/kept/old", "/data/kept/new"].iter().for_each(|path| write(&bo, path).unwrap());
     let changes = vec![
-        citius_client::raw::wire::JobOperation::SetTtl("/kept/old".into(), ttl(5000, TtlAction::Delete)).into(),
-        Operation::Rename { from: "/kept/new".into(), to: "/kept/old".into(), overwrite: true },
-        Operation::SetAttributes { path: "/kept".into(), attributes: Box::new(mode(0o555)) },
+        citius_client::raw::wire::JobOperation::SetTtl("/data/kept/old".into(), ttl(5000, TtlAction::Delete)).into(),
+        Operation::Rename { from: "/data/kept/new".into(), to: "/data/kept/old".into(), overwrite: true },
+        Operation::SetAttributes { path: "/data/kept".into(), attributes: Box::new(mode(0o555)) },
     ];
     assert!(bo.batch(changes).iter().all(Result::is_ok));
     assert_eq!(team.audit(|line| line["action"] == "delete-expired")["result"], "PermissionDenied");

@@ -67,7 +67,8 @@ fn read_source(path: &str) -> String {
 /// must be read-only, because it is also sent repeatedly to probe whether a token works.
 fn check<I: Interface>(team: &Team, interface: &I, operations: &[String], cases: &[Case<I::Request>]) {
     // The model knows only the modes inside a scene.
-    team.local.run(&["chmod", "777", "/", "/data"]);
+    team.local.run(&["mkdir", "/moved"]);
+    team.local.run(&["chmod", "777", "/", "/data", "/moved"]);
     let is_of = |case: &Case<_>, operation: &String| {
         case.name.strip_prefix(operation).is_some_and(|rest| rest.is_empty() || rest.starts_with([' ', '?', '(', ')']))
     };

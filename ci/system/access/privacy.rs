@@ -106,12 +106,13 @@ fn copies_of_directories_moves_and_uploads_open_nothing() {
     for line in [
         "chown :admin /data/moved",
         "chmod 640 /data/moved",
-        "--act-for=ada mv /data/moved /moved",
+        "--act-for=ada mkdir /ada",
+        "--act-for=ada mv /data/moved /ada/moved",
         "chmod 700 /data/team",
     ] {
         run(&team, line);
     }
-    assert_eq!(readers(&team, "/moved"), ["ada"]);
+    assert_eq!(readers(&team, "/ada/moved"), ["ada"]);
     let private = tempfile::NamedTempFile::new().unwrap();
     run(&team, &format!("cp file:{} /data/team/uploaded", private.path().display()));
     assert_eq!(readers(&team, "/data/team/uploaded"), [""; 0]);

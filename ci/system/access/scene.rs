@@ -62,11 +62,12 @@ impl<'a> Scene<'a> {
             "dir" => {
                 let dir = self.fill("/{name}");
                 let file = self.fill("/{name}/file");
+                self.owner().mkdir(&dir, false)?;
                 match self.modes.file {
                     Some(bits) => {
                         write(self.owner(), &file).and_then(|()| self.owner().set_attributes(&file, mode(bits)))?
                     }
-                    None => self.owner().mkdir(&dir, false).and_then(|()| write(admin, &file))?,
+                    None => write(admin, &file)?,
                 }
                 self.owner().set_attributes(&dir, mode(self.modes.dir))?;
                 self.original.set(self.listing()).unwrap();

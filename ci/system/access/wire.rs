@@ -61,10 +61,10 @@ const CASES: &[(&str, Build)] = &[
     ("writer dir:wx", |s| op(O::Mkdir { path: s.get("new"), parents: false, attributes: None })),
     ("writer dir:wx", |s| op(O::Delete { path: s.get("file"), recursive: false })),
     ("writer dir:rwx", |s| op(O::Delete { path: s.get("dir"), recursive: true })),
-    ("writer dir:wx", |s| op(O::Rename { from: s.get("file"), to: s.fill("/{name}-moved"), overwrite: false })),
+    ("writer dir:wx", |s| op(O::Rename { from: s.get("file"), to: s.fill("/moved/{name}"), overwrite: false })),
     ("writer dir:wx", |s| op(NameChange::Mkdir(s.get("new"), None).with(WriteType::AsyncThrough))),
     ("writer dir:wx", |s| op(NameChange::Delete(s.get("file")).with(WriteType::AsyncThrough))),
-    ("writer dir:wx", |s| op(NameChange::Rename(s.get("file"), s.fill("/{name}-moved"), false).with(WriteType::AsyncThrough))),
+    ("writer dir:wx", |s| op(NameChange::Rename(s.get("file"), s.fill("/moved/{name}"), false).with(WriteType::AsyncThrough))),
     ("writer dir:wx", |s| op(NameChange::DeleteSeen(s.get("file"), Some(version(s))).with(WriteType::AsyncThrough))),
     ("writer", |_| op(O::WriteLease(WriteLeaseRequest { id: WriteLeaseId { holder: ClientId([7; 16]), number: 1 }, step: WriteLeaseStep::Return }.into()))),
     ("writer dir:wx | NotFound", |s| op(O::Exchange(s.get("file"), s.get("new")))),
@@ -277,7 +277,7 @@ impl Interface for Master {
         let result = match build(scene) {
             Frame::Batch(operation) => self.execute(token, operation).map(drop),
             Frame::OfWrite(build) => {
-                let path = format!("/written-{}", self.serials.lock().unwrap().next().unwrap());
+                let path = format!("/moved/written-{}", self.serials.lock().unwrap().next().unwrap());
                 let Outcome::Created(created) = self.execute(Some(&self.owner), create(path)).unwrap() else {
                     unreachable!()
                 };
