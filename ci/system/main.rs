@@ -41,6 +41,7 @@ mod links;
 mod linux_permissions;
 mod load;
 mod manual;
+mod markers;
 mod master_health;
 mod masters;
 mod metrics;
