@@ -15,6 +15,7 @@
 //! | `overlap` | refuses to copy or move data into itself, by whichever paths |
 //! | `real_links` | finds where a path leads through the symbolic links of a folder |
 //! | `real_modes` | reads the modes of a remote file system ahead of a user's checks |
+//! | `link_files` | refuses requests that would take a link in a bucket for a plain file |
 //! | `batch_cache` | shares parent directory lookups and new file ids among batched operations |
 //! | `waits`, `pending_intents` | wait for path locks; track slow operations and stalled changes, to explain delays |
 //! | `reading` | `stat`, `open` and `ring` |
@@ -36,6 +37,7 @@ mod directory_times;
 mod inputs;
 pub(crate) mod labels;
 pub(crate) mod last_directory;
+mod link_files;
 pub(crate) mod listing;
 mod object_metadata;
 mod outputs;

@@ -10,8 +10,8 @@ use citius_wire::{
 
 use super::Reader;
 use super::last_directory::LastDirectory;
+use super::link_files::may_be_behind_link;
 use super::reading::{Cached, found_info};
-use super::real_links::may_be_behind_link;
 use super::resolve::not_found;
 use crate::callers::{Links, may_be_guarded};
 use crate::metadata_cache::SyncInterval;

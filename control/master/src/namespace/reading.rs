@@ -16,7 +16,7 @@ use citius_wire::{
 use super::Reader;
 use super::labels::{Ask, LabelCheck};
 use super::last_directory::LastDirectory;
-use super::real_links::may_be_behind_link;
+use super::link_files::may_be_behind_link;
 use super::renamed::Blocks;
 use super::resolve::{MemoryFile, PathEntry, ResolvedPath, StateAnswer, not_found, parse_store_path, state_entry};
 use crate::callers::{Links, Principal, check_followed, denied, may_be_guarded};

@@ -25,7 +25,6 @@ use crate::fault::FaultPoint;
 use crate::join::join_bounded;
 use crate::namespace::assumptions::Reliance;
 use crate::namespace::batch_cache::BatchCache;
-use crate::namespace::real_links::LastName;
 use crate::namespace::resolve::{PathEntry, not_found};
 use crate::path_locks::{LockRequest, LockScope, ancestors};
 use crate::service::Service;
@@ -130,7 +129,12 @@ impl Service {
 
     async fn execute_group(&self, class: Class, group: Vec<Item<'_>>) -> Outcomes {
         match class {
-            Class::Read => join_bounded(group.len(), CONCURRENT_MAX, |i| self.execute_read(&group[i])).await,
+            Class::Read => {
+                join_bounded(group.len(), CONCURRENT_MAX, |i| {
+                    self.read_as(group[i].principal, group[i].caller, &group[i].operation)
+                })
+                .await
+            }
             Class::Backlog => {
                 let change = async |i: usize| {
                     let Item { principal, operation, .. } = &group[i];
@@ -169,20 +173,6 @@ impl Service {
             Class::Name => self.execute_name_changes(group).await,
             Class::File => self.execute_file_changes(&group).await,
             Class::Exchange => self.execute_changes(&group).await,
-        }
-    }
-
-    async fn execute_read(&self, Item { principal, caller, operation, .. }: &Item<'_>) -> Result<Outcome, Failure> {
-        if let Operation::ReportWrongHash(path) = operation {
-            self.access.authorize(principal, operation).await?;
-            return Box::pin(self.mounts.report_wrong_hash(path)).await;
-        }
-        match (self.read_as(principal, *caller, operation).await, operation) {
-            (
-                Err(failure),
-                Operation::Stat { path } | Operation::Open { path, .. } | Operation::ExtendedAttributes { path },
-            ) => Err(Box::pin(self.resolver.blame_link(principal, path, LastName::Kept, failure)).await),
-            (result, _) => result,
         }
     }
 
@@ -395,9 +385,6 @@ impl Service {
     async fn prepare(&self, item: &Item<'_>, batch_cache: &BatchCache) -> Result<Option<Change>, Failure> {
         let reliance = item.reliance();
         let prepared = self.prepare_relying(item, reliance, batch_cache).await?;
-        if let (Some(Change::Create(create)), Some(path)) = (&prepared, item.description.created_path()) {
-            self.resolver.check_replaces_no_link(item.principal, path, create).await?;
-        }
         let Some(Change::IntentBegin { mount, .. }) = &prepared else { return Ok(prepared) };
         if reliance != Reliance::Cached || !self.leader.state(|state| state.is_bucket(*mount)) {
             return Ok(prepared);

@@ -7,6 +7,7 @@ use citius_wire::{
 
 use crate::callers::{Links, Principal, Viewer};
 use crate::flusher::status::BacklogScope;
+use crate::namespace::real_links::LastName;
 use crate::service::Service;
 use crate::state::{Caller, WriteLease};
 use crate::stored_attributes::Use;
@@ -65,7 +66,13 @@ impl Service {
     ) -> Result<Outcome, Failure> {
         self.access.authorize(principal, operation).await?;
         self.refresh_before_open(operation).await?;
-        let result = self.read(principal, caller, operation).await;
+        let result = match (self.read(principal, caller, operation).await, operation) {
+            (
+                Err(failure),
+                Operation::Stat { path } | Operation::Open { path, .. } | Operation::ExtendedAttributes { path },
+            ) => Err(Box::pin(self.resolver.blame_link(principal, path, LastName::Kept, failure)).await),
+            (result, _) => result,
+        };
         // Check the permissions again, because they may have changed while the read waited. Do so after an error too,
         // because even `NotFound` reveals something.
         self.access.authorize_again(principal, operation).await?;
@@ -140,6 +147,7 @@ impl Service {
             }
             Operation::ReportEvents { path, message } => Box::pin(self.mounts.receive_events(path, message)).await,
             Operation::UpdateRevisions(path) => Box::pin(self.mounts.update_revisions(path)).await,
+            Operation::ReportWrongHash(path) => Box::pin(self.mounts.report_wrong_hash(path)).await,
             Operation::Index(path, action) => Box::pin(self.act_on_index(&NamespacePath::parse(path)?, *action)).await,
             Operation::Ring { epoch } => self.reader.ring(*epoch),
             Operation::MountCheck { path, may_write } => {

@@ -248,6 +248,7 @@ impl Writes {
                 return Err(Failure::new(Status::AlreadyExists, message));
             }
             PathEntry::MemoryFile(_) | PathEntry::StoredFile(_) => {
+                self.resolver.check_replaces_no_link(principal, &resolved, path, terms).await?;
                 self.access.check_replacement(user, path, terms)?;
                 if terms.is_some_and(|terms| terms.is_open || terms.id.is_some()) {
                     Box::pin(self.check_sole_name(user, &resolved, path)).await?;
