@@ -1,5 +1,5 @@
-//! What Python code cannot see when an object or the program ends: the exception that is unwinding the stack, and the
-//! exit status.
+//! Shows two things that Python code cannot see when an object or the program ends: the exception that is unwinding the
+//! stack, and the exit status.
 
 use citius_client::ExitCheck;
 use pyo3::prelude::*;

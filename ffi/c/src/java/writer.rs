@@ -136,24 +136,25 @@ pub fn log_check_interval_ms(_env: EnvUnowned<'_>, _class: JClass<'_>) -> i64 {
 }
 
 #[jni_mangle("org.citius.Native")]
-pub fn publish_log_if_due(
-    env: EnvUnowned<'_>,
-    class: JClass<'_>,
-    writer: i64,
-    waited_ms: i64,
-    may_restart: bool,
-) -> bool {
+pub fn is_log_due(env: EnvUnowned<'_>, class: JClass<'_>, writer: i64, waited_ms: i64) -> bool {
+    call(env, &class, |_| {
+        let schedule = *handles::get::<SharedWriter>(writer)?.log_schedule.lock();
+        with_draft(
+            writer,
+            |draft| Ok(schedule.is_due(draft.length(), Duration::from_millis(waited_ms.cast_unsigned()))),
+        )
+    })
+}
+
+#[jni_mangle("org.citius.Native")]
+pub fn publish_log(env: EnvUnowned<'_>, class: JClass<'_>, writer: i64, may_restart: bool) {
     call(env, &class, |_| {
         let shared = handles::get::<SharedWriter>(writer)?;
-        let mut schedule = shared.log_schedule.lock();
         with_draft(writer, |draft| {
-            if !schedule.is_due(draft.length(), Duration::from_millis(waited_ms.cast_unsigned())) {
-                return Ok(false);
-            }
             let began = Instant::now();
             let published = if may_restart { draft.publish_log() } else { draft.publish() };
-            schedule.note_attempt(draft.length(), began.elapsed(), published.is_ok());
-            published.map(|()| true)
+            shared.log_schedule.lock().note_attempt(draft.length(), began.elapsed(), published.is_ok());
+            published
         })
     })
 }

@@ -231,14 +231,14 @@ final class Native {
     /** Keeps a copy of further writes in {@code TMPDIR}, so that a log survives a publication that fails. */
     static native void startSpooling(long writer) throws Failure;
 
-    /** How often to call {@link #publishLogIfDue}. */
+    /** How often to call {@link #isLogDue}. */
     static native long logCheckIntervalMs();
 
-    /**
-     * Publishes a log if its new bytes have waited long enough, by the rule of the POSIX mount. Returns whether it did. Unless it may
-     * restart the write, it waits for the under-store.
-     */
-    static native boolean publishLogIfDue(long writer, long waitedMs, boolean mayRestart) throws Failure;
+    /** Whether the new bytes of a log have waited long enough, by the rule of the POSIX mount. */
+    static native boolean isLogDue(long writer, long waitedMs) throws Failure;
+
+    /** Publishes a log that is due. Unless it may restart the write, it waits for the under-store. */
+    static native void publishLog(long writer, boolean mayRestart) throws Failure;
 
     /** Until the result is released, an exit of the process reports the file as discarded, and does not have status 0. */
     static native long failExit(String path) throws Failure;

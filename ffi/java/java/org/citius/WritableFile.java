@@ -108,6 +108,7 @@ public final class WritableFile extends OutputStream {
         }
         isLog = true;
         notePublished();
+        spoolIfLog();
     }
 
     /**
@@ -127,11 +128,11 @@ public final class WritableFile extends OutputStream {
             OpenLogs.remove(this);
         } else if (!stagingPath.equals(path)) {
             publish();
-        } else {
+        } else if (client.call(path, () -> Native.isLogDue(writer, waited.toMillis()))) {
+            spoolIfLog();
             writeBuffer();
-            if (client.call(path, () -> Native.publishLogIfDue(writer, waited.toMillis(), mayRestart()))) {
-                notePublished();
-            }
+            client.run(path, () -> Native.publishLog(writer, mayRestart()));
+            notePublished();
         }
     }
 
@@ -227,6 +228,7 @@ public final class WritableFile extends OutputStream {
     public synchronized void write(int value) throws IOException {
         beginChange();
         if (buffered == buffer.length) {
+            spoolIfLog();
             writeBuffer();
         }
         buffer[buffered++] = (byte) value;
@@ -236,11 +238,12 @@ public final class WritableFile extends OutputStream {
     public synchronized void write(byte[] source, int offset, int length) throws IOException {
         Objects.checkFromIndexSize(offset, length, source.length);
         beginChange();
-        if (length > buffer.length - buffered) {
+        if (length >= buffer.length - buffered) {
+            spoolIfLog();
             writeBuffer();
         }
         if (length >= buffer.length) {
-            append(source, offset, length);
+            client.run(path, () -> Native.write(writer, AT_END, source, offset, length));
         } else {
             System.arraycopy(source, offset, buffer, buffered, length);
             buffered += length;
@@ -297,17 +300,16 @@ public final class WritableFile extends OutputStream {
         if (buffered > 0) {
             int length = buffered;
             buffered = 0;
-            append(buffer, 0, length);
+            client.run(path, () -> Native.write(writer, AT_END, buffer, 0, length));
         }
     }
 
-    private void append(byte[] source, int offset, int length) throws IOException {
-        // A file that is closed right after its first flush, as Parquet's are, needs no local copy.
-        if (isLog && !isSpooling && !isClosed && mayRestart()) {
+    /** This is put off until it is needed: a file that is closed right after its flush, as Parquet's are, needs no local copy. */
+    private void spoolIfLog() throws IOException {
+        if (isLog && !isSpooling && mayRestart()) {
             client.run(path, () -> Native.startSpooling(writer));
             isSpooling = true;
         }
-        client.run(path, () -> Native.write(writer, AT_END, source, offset, length));
     }
 
     private void checkOpen() throws IOException {
