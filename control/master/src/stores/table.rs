@@ -733,9 +733,10 @@ mod tests {
         let second = current_store();
         assert!(!Arc::ptr_eq(&second, &first));
 
-        let opened = (ID, registry.open(&store_spec("file:///", &[], false)).unwrap());
+        let store = registry.open(&store_spec("file:///", &[], false)).unwrap();
+        let opened = (ID, OpenStore { store, location: None });
         assert!(table.update([mount(6)].iter(), Some(&opened)).is_empty(), "it was opened before it was logged");
-        assert!(Arc::ptr_eq(&current_store(), &opened.1));
+        assert!(Arc::ptr_eq(&current_store(), &opened.1.store));
         assert!(update(6).is_empty());
     }
 
