@@ -17,6 +17,9 @@ class Server:
     def __init__(self, directory):
         self.home = directory / "home"
         self.log = directory / "log"
+        # Beside mounts, the default root would refuse the names that tests write to.
+        self.root = directory / "root"
+        self.root.mkdir()
         # The folder of a second mount, at /other and again at /alias.
         self.other = directory / "other"
         self.other.mkdir()
@@ -37,7 +40,7 @@ class Server:
         ]
         # Beside a fixed port, these would take their default ports.
         arguments += ["--data-listen", "127.0.0.1:0", "--http-listen", "127.0.0.1:0", "--mount", f"/other={self.other}"]
-        arguments += ["--mount", f"/alias={self.other}"]
+        arguments += ["--mount", f"/alias={self.other}", "--root", self.root]
         with open(self.log, "ab") as log:
             self.process = subprocess.Popen(
                 [os.environ["CITIUS_BIN"], "local", "--runner=local", *arguments, *flags],

@@ -202,7 +202,7 @@ def test_unclosed_files_release_what_they_hold(client, folder):
 
 def test_file_that_is_replaced_before_its_first_read(server, client, folder):
     """The read once failed with ESTALE, although the program had seen nothing of the old version."""
-    stored = server.home / f"root{folder}/file"
+    stored = server.root / f"{folder[1:]}/file"
     stored.write_bytes(b"old")
     unread, measured = client.open(f"{folder}/file"), client.open(f"{folder}/file")
     assert measured.size == 3

@@ -225,7 +225,7 @@ final class StreamTests {
     }
 
     private static java.io.File stored(Path path) {
-        return new java.io.File(System.getenv("CITIUS_HOME"), "root" + path.toUri().getPath());
+        return new java.io.File(System.getenv("ROOT_FOLDER"), path.toUri().getPath());
     }
 
     /** Such an overwrite writes a hidden file, where a sync used to leave its bytes. */

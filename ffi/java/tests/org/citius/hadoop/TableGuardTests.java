@@ -113,7 +113,7 @@ final class TableGuardTests {
 
     @Test
     void metadataIsFoundAfterMoreManifestsThanAreListed() throws IOException {
-        var metadata = Files.createDirectories(Paths.get(System.getenv("CITIUS_HOME"), "root", table, "metadata"));
+        var metadata = Files.createDirectories(Paths.get(System.getenv("ROOT_FOLDER"), table, "metadata"));
         Files.writeString(metadata.resolve("v7.metadata.json"), iceberg("citius://" + table));
         Files.writeString(metadata.resolve("version-hint.text"), "7");
         for (int i = 0; i < 1024; i++) {

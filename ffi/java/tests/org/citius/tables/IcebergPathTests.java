@@ -44,7 +44,7 @@ final class IcebergPathTests {
     /** The removal of orphans would delete through the store's own file system, so only the load can be refused. */
     @Test
     void tableIsNotLoadedUnderAnotherDirectory() {
-        String location = "file:" + Paths.get(System.getenv("CITIUS_HOME"), "root", name);
+        String location = "file:" + Paths.get(System.getenv("ROOT_FOLDER"), name);
         tables.create(SCHEMA, location);
         assertRefused(location, () -> tables.load(other));
     }
