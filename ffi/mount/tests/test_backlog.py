@@ -356,9 +356,8 @@ def test_an_fsync_stores_what_is_held_back_or_fails(far: Far, holding: Mount) ->
         os.fsync(file.fileno())
         shell("sync closed.tmp d.tmp; echo 1 | dd of=written.tmp oflag=sync status=none", holding.path)
         assert far.files() == dict.fromkeys(["open.tmp", "closed.tmp", "d.tmp/below", "written.tmp"], b"1\n")
-        with while_set(far.refuses), raises(errno.EACCES):
-            file.write(b"2\n")
-            os.fsync(file.fileno())
+    with open(holding / "held.tmp") as file, while_set(far.refuses), raises(errno.EACCES):
+        os.fsync(file.fileno())
 
 
 def test_a_marker_is_moved_onto_the_files_that_it_waits_for(

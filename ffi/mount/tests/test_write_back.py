@@ -225,10 +225,12 @@ def test_the_directories_of_a_silent_host_come_back_with_their_rights(
     server = fast.server()
     shell("mkdir -p team/old blocked; setfacl -m u:daemon:rx,o::- team; setfacl -dm u:daemon:r team", there.path)
     cluster.run("chown", "ada:lab", f"{directory}/team/old")
-    shell("mkdir team/old/first; chmod 2750 team/old; chmod 700 blocked; mkdir blocked/first; sync .", fast.path)
+    shell("mkdir team/old/first; chmod 2750 team/old; chmod 700 blocked; sync .", fast.path)
     (fast / "team/old/second").mkdir()
     with without_cluster(cluster, fast / "blocked"):
-        shell("mkdir -m 710 team/old/new; echo secret | tee team/old/new/file blocked/file", fast.path)
+        (fast / "team/old/new").mkdir(0o710)
+        for name in "team/old/new/file", "blocked/file":
+            (fast / name).write_text("secret")
         os.kill(server, signal.SIGSTOP)
     try:
         shell("mv team archive; rm -r blocked; touch blocked", there.path)
