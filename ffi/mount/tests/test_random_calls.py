@@ -1,6 +1,6 @@
 """With every write type, a mount and its store behave like a local folder under the calls of random_calls.py.
 
-CITIUS_RANDOM_CALLS sets the number of calls for each of the ten tests, and CITIUS_RANDOM_SEED the seed of their first
+CITIUS_RANDOM_CALLS sets the number of calls for each of the twelve tests, and CITIUS_RANDOM_SEED the seed of their first
 sequence. CITIUS_RANDOM_REPLAY runs a list of calls instead, as a failure prints it.
 """
 
@@ -18,7 +18,7 @@ import pytest
 import random_calls
 
 WRITE_TYPES = ["cache-through", "through", "async-through", "must-cache"]
-PROMISES = [*(f"--write-type={name}" for name in WRITE_TYPES), "--write-back"]
+PROMISES = [*(f"--write-type={name}" for name in WRITE_TYPES), "--write-back", "--hold-back-temporary=true"]
 if os.environ.get("CITIUS_LONG"):
     CALLS = 10_000
 else:

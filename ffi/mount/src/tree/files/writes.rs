@@ -69,8 +69,8 @@ impl Vfs {
             self.undo_create(&new, call).await?;
         }
         let (metadata, attributes) = self.describe_new(&path, FileType::RegularFile, &new).await?;
-        if self.is_temporary(&path) {
-            // Learn whether it is in a scratch directory, which has nothing to hold back.
+        if self.is_temporary(&path) || !self.config.writes_back && citius_wire::has_temporary_name(&path) {
+            // Learn whether it is in a scratch directory, where such a file is not held back, and is cheaper to close.
             self.scratch_usage(new.parent).await;
         }
         let mut draft = self.new_file(&path);
