@@ -388,7 +388,7 @@ fn commands_need_a_runner_and_get_neither_a_shell_nor_secrets() {
     );
     let echoed = cluster
         .master
-        .fails(1, &["lineage", "create", "-i", "/data/0", "-o", "/x", "--", "echo", "$HOME;{{input}}{x}"]);
+        .fails(1, &["lineage", "create", "-i", "/data/0", "-o", "/data/x", "--", "echo", "$HOME;{{input}}{x}"]);
     assert!(echoed.starts_with("| $HOME;{/data/0}{x}\n"), "{echoed}");
 }
 

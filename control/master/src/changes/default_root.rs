@@ -4,7 +4,7 @@
 //! its paths would make its directories there, and succeed. So once a cluster has had a mount, a name that could be a
 //! mount's is made only by a plain mkdir of that very name.
 
-use citius_wire::{Failure, NamespacePath, Status, shell_word};
+use citius_wire::{Failure, NamespacePath, Status, shell_operand};
 
 use super::Intents;
 use crate::callers::Principal;
@@ -40,7 +40,7 @@ impl Intents {
         let message = format!(
             "nothing is mounted at {top}: `citius mount ls` shows the mounts; to keep files in the master's home \
              instead, which no backup has, first run `citius mkdir {}`",
-            shell_word(&top)
+            shell_operand(&top)
         );
         Err(Failure::new(Status::PermissionDenied, message))
     }
