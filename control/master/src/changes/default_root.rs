@@ -4,7 +4,7 @@
 //! its paths would make its directories there, and succeed. So once a cluster has had a mount, a name that could be a
 //! mount's is made only by a plain mkdir of that very name.
 
-use citius_wire::{Failure, NamespacePath, Status, shell_operand};
+use citius_wire::{Failure, NamespacePath, Status, is_part_name, shell_operand};
 
 use super::Intents;
 use crate::callers::Principal;
@@ -21,7 +21,8 @@ impl Intents {
         path: &NamespacePath,
         is_plain_mkdir: bool,
     ) -> Result<(), Failure> {
-        if !mounted.path.is_root() {
+        // The parts of an S3 upload lie in the root of their mount, and the upload's own path is checked.
+        if !mounted.path.is_root() || path.name().is_some_and(is_part_name) {
             return Ok(());
         }
         let top = self.leader.state(|state| {
