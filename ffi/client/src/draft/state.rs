@@ -74,7 +74,7 @@ enum Order {
     Unlinked,
 }
 
-/// What has become of the bytes that the draft has published while it stayed open, without waiting for the under-store.
+/// The state of the bytes that the draft has published while it stayed open, without waiting for the under-store.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Interim {
     /// There are none, or the under-store has them.

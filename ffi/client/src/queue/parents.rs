@@ -16,7 +16,7 @@ const DIRECTORIES_MAX: usize = 1 << 16;
 const CLOSED_MODE: u32 = 0o700;
 const GROUP_BITS: u32 = 0o070;
 
-/// Who may use a directory.
+/// The owner, group, mode and ACLs of a directory.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Rights {
     /// Owner, group and mode.
