@@ -324,36 +324,36 @@ fn replayed_create(team: &Team, client: ClientId) -> Status {
 #[test]
 fn jobs_and_ttls_have_the_rights_of_their_user() {
     let team = Team::start(&[]);
-    team.local.run(&["mkdir", "/home"]);
-    team.local.run(&["chmod", "777", "/home"]);
+    team.local.run(&["mkdir", "/area"]);
+    team.local.run(&["chmod", "777", "/area"]);
     let [ada, bo] = ["ada", "bo"].map(|user| team.client(user));
     ["d/open", "d/private"].iter().for_each(|name| write(&ada, &format!("/data/team/{name}")).unwrap());
     ada.set_attributes("/data/team/d/private", mode(0o600)).unwrap();
     let transfer =
         |kind, to: &str| JobSpec { targets: vec![to.to_owned()], ..JobSpec::new(kind, vec!["/data/team/d".into()]) };
-    assert_eq!(ended(&bo, transfer(JobKind::Copy, "/home/copy")).unwrap(), JobState::Failed);
-    assert_eq!(bo.permissions("/home/copy/open").unwrap().owner.as_deref(), Some("bo"));
-    assert_eq!(status(bo.stat("/home/copy/private")), Some(Status::NotFound));
-    assert_eq!(ended(&bo, transfer(JobKind::Move, "/home/taken")).unwrap(), JobState::Failed);
+    assert_eq!(ended(&bo, transfer(JobKind::Copy, "/area/copy")).unwrap(), JobState::Failed);
+    assert_eq!(bo.permissions("/area/copy/open").unwrap().owner.as_deref(), Some("bo"));
+    assert_eq!(status(bo.stat("/area/copy/private")), Some(Status::NotFound));
+    assert_eq!(ended(&bo, transfer(JobKind::Move, "/area/taken")).unwrap(), JobState::Failed);
     assert_eq!(status(ada.cancel_job(bo.jobs().unwrap()[0].id)), DENIED);
-    assert_eq!(ended(&ada, transfer(JobKind::Move, "/home/moved")).unwrap(), JobState::Succeeded);
+    assert_eq!(ended(&ada, transfer(JobKind::Move, "/area/moved")).unwrap(), JobState::Succeeded);
     assert_eq!(status(ada.stat("/data/team/d")), Some(Status::NotFound));
-    assert_eq!(status(bo.read_file("/home/moved/private")), DENIED, "a move keeps the mode");
+    assert_eq!(status(bo.read_file("/area/moved/private")), DENIED, "a move keeps the mode");
 
     let ttl = |duration_ms| Some(Ttl { duration_ms, action: TtlAction::Delete });
-    assert_eq!(status(bo.set_ttl("/home/moved", ttl(1))), DENIED);
-    bo.set_ttl("/home/copy", ttl(1)).unwrap();
-    poll("the TTL deletes", || team.admin.stat("/home/copy").err().ok_or(String::new()));
+    assert_eq!(status(bo.set_ttl("/area/moved", ttl(1))), DENIED);
+    bo.set_ttl("/area/copy", ttl(1)).unwrap();
+    poll("the TTL deletes", || team.admin.stat("/area/copy").err().ok_or(String::new()));
     // Set a TTL, and then make the directory read-only, so that the TTL's delete must be denied. One batch does both,
     // so that the TTL cannot expire in between.
-    write(&bo, "/home/kept/f").unwrap();
-    let set_ttl = citius_client::raw::wire::JobOperation::SetTtl("/home/kept".into(), ttl(5000)).into();
-    let close = Operation::SetAttributes { path: "/home/kept".into(), attributes: Box::new(mode(0o555)) };
+    write(&bo, "/area/kept/f").unwrap();
+    let set_ttl = citius_client::raw::wire::JobOperation::SetTtl("/area/kept".into(), ttl(5000)).into();
+    let close = Operation::SetAttributes { path: "/area/kept".into(), attributes: Box::new(mode(0o555)) };
     assert!(bo.batch(vec![set_ttl, close]).iter().all(Result::is_ok));
     team.audit(|line| {
-        line["action"] == "delete-expired" && line["path"] == "/home/kept" && line["result"] == "PermissionDenied"
+        line["action"] == "delete-expired" && line["path"] == "/area/kept" && line["result"] == "PermissionDenied"
     });
-    ada.stat("/home/kept/f").unwrap();
+    ada.stat("/area/kept/f").unwrap();
 }
 
 #[test]
@@ -363,24 +363,24 @@ fn a_move_to_another_mount_opens_a_file_to_nobody() {
     let moved = |client, from: &str, to: &str| {
         ended(client, JobSpec { targets: vec![to.to_owned()], ..JobSpec::new(JobKind::Move, vec![from.to_owned()]) })
     };
-    team.local.run(&["mkdir", "/home"]);
-    team.local.run(&["chmod", "777", "/data", "/home"]);
+    team.local.run(&["mkdir", "/area"]);
+    team.local.run(&["chmod", "777", "/data", "/area"]);
     ["/data/shared", "/data/given"].iter().for_each(|path| write(&ada, path).unwrap());
     team.local.run(&["chmod", "600", "/data/shared"]);
     team.local.run(&["setfacl", "-m", "user:eve:rw", "/data/shared"]);
     let dated = Attributes { modified: Some(citius_client::Time::from_ms(7000)), ..Attributes::default() };
     ada.set_attributes("/data/shared", dated).unwrap();
     let before = ada.permissions("/data/shared").unwrap();
-    assert_eq!(moved(&ada, "/data/shared", "/home/shared").unwrap(), JobState::Succeeded);
-    assert_eq!(ada.permissions("/home/shared").unwrap(), before);
-    assert_eq!(ada.stat("/home/shared").unwrap().modified_ms, 7000);
-    assert_eq!([&bo, &eve].map(|client| status(client.read_file("/home/shared"))), [DENIED, None]);
-    assert_eq!(moved(&eve, "/data/given", "/home/given").unwrap(), JobState::Succeeded);
-    assert_eq!(eve.permissions("/home/given").unwrap().owner.as_deref(), Some("eve"));
+    assert_eq!(moved(&ada, "/data/shared", "/area/shared").unwrap(), JobState::Succeeded);
+    assert_eq!(ada.permissions("/area/shared").unwrap(), before);
+    assert_eq!(ada.stat("/area/shared").unwrap().modified_ms, 7000);
+    assert_eq!([&bo, &eve].map(|client| status(client.read_file("/area/shared"))), [DENIED, None]);
+    assert_eq!(moved(&eve, "/data/given", "/area/given").unwrap(), JobState::Succeeded);
+    assert_eq!(eve.permissions("/area/given").unwrap().owner.as_deref(), Some("eve"));
 
-    let shared = ada.open("/home/shared").unwrap();
-    ada.copy_with_attributes(&shared, "/home/copy", CreateOptions::default(), &mode(0o600), &|_| true).unwrap();
-    assert_eq!(status(bo.read_file("/home/copy")), DENIED);
+    let shared = ada.open("/area/shared").unwrap();
+    ada.copy_with_attributes(&shared, "/area/copy", CreateOptions::default(), &mode(0o600), &|_| true).unwrap();
+    assert_eq!(status(bo.read_file("/area/copy")), DENIED);
 }
 
 /// A FUSE mount sends a file's attributes with its close. For `cache-through` they reach the master via a worker, and

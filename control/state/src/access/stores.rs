@@ -1,4 +1,4 @@
-//! What access checks must know about under-stores, beyond the replicated state.
+//! The facts about under-stores that access checks need, beyond the replicated state.
 
 use citius_wire::{EntryKind, MountId};
 
