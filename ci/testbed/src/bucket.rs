@@ -33,7 +33,8 @@ use citius_understore::{
 /// Limits of the bucket: small, so that small tests reach them.
 const RULES: Rules = Rules {
     key_bytes_max: 1024,
-    has_windows_names: false,
+    changes_backslashes: false,
+    drops_final_dots: false,
     small_bytes_max: 1 << 20,
     part_bytes: 1 << 20,
     part_bytes_max: 1 << 30,
@@ -410,7 +411,8 @@ impl Protocol for Bucket {
         match self.emulated {
             EmulatedStore::Amazon => RULES,
             EmulatedStore::Azure => Rules {
-                has_windows_names: true,
+                changes_backslashes: true,
+                drops_final_dots: true,
                 upload_fencing: UploadFencing::Deadline,
                 directory_marker: DirectoryMarker::WithoutSlash,
                 expires_uploads: true,

@@ -24,7 +24,8 @@ use crate::executor::{event, true_wall_ms};
 
 const RULES: Rules = Rules {
     key_bytes_max: 1024,
-    has_windows_names: false,
+    changes_backslashes: false,
+    drops_final_dots: false,
     small_bytes_max: 1 << 20,
     part_bytes: 1 << 20,
     part_bytes_max: 1 << 30,

@@ -213,8 +213,14 @@ async fn delete_directory(fixture: &Fixture, name: &str) -> PointResult {
 }
 
 pub(super) async fn backslashes_in_names(fixture: &Fixture) -> PointResult {
-    fixture.put(&fixture.path("back\\slash"), &body(10, 1)).await?;
+    let written = fixture.put(&fixture.path("back\\slash"), &body(10, 1)).await;
+    if fixture.store.capabilities().refused_characters.contains('\\') && written.is_err() {
+        ensure_err!(written, Error::InvalidName { .. });
+        return Err(NotPassed::Skip("the server takes a backslash for a slash"));
+    }
+    written?;
     let listed = fixture.names(&fixture.dir).await?;
+    // A server that Citius does not recognize, such as SeaweedFS behind a proxy.
     if listed == ["back/"] {
         return Err(NotPassed::Skip("the server takes a backslash for a slash"));
     }

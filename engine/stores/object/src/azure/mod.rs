@@ -128,7 +128,8 @@ const COPY_POLL_INTERVAL_MAX: Duration = Duration::from_secs(5);
 /// Limits of Azure: 50,000 blocks of 4,000 MiB, of which we use 10,000.
 const RULES: Rules = Rules {
     key_bytes_max: 1024,
-    has_windows_names: true,
+    changes_backslashes: true,
+    drops_final_dots: true,
     small_bytes_max: 8 << 20,
     part_bytes: 8 << 20,
     part_bytes_max: 4000 << 20,

@@ -170,8 +170,8 @@ impl Inner {
                 rules.file_bytes_max.map_or(parts_bytes_max, |bytes_max| bytes_max.min(parts_bytes_max)),
             ),
             control_characters: false,
-            refused_characters: if rules.has_windows_names { "\\" } else { "" },
-            final_dots: !rules.has_windows_names,
+            refused_characters: if rules.changes_backslashes { "\\" } else { "" },
+            final_dots: !rules.drops_final_dots,
             path_bytes_max: rules.key_bytes_max.saturating_sub(prefix_bytes),
             expires_uploads: rules.expires_uploads,
         }

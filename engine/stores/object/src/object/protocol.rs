@@ -169,8 +169,10 @@ pub enum DirectoryMarker {
 pub struct Rules {
     /// Largest length of a key.
     pub key_bytes_max: usize,
-    /// Whether the store reads a backslash in a key as a slash, and drops the dots before a slash and at the end.
-    pub has_windows_names: bool,
+    /// Whether the store reads a backslash in a key as a slash.
+    pub changes_backslashes: bool,
+    /// Whether the store drops the dots before a slash and at the end of a key.
+    pub drops_final_dots: bool,
     /// Largest write that is sent as a single PUT.
     pub small_bytes_max: u64,
     /// Length of the first parts of an upload. Parts grow if a file would otherwise have too many.
@@ -203,11 +205,13 @@ impl Rules {
     /// Refuses a key that the store would refuse, truncate or change into another. Errors call it `shown`.
     pub(super) fn check_storable(&self, key: &str, shown: &str) -> Result<()> {
         // The segments `.` and `..` are left to `Protocol::check_key`, because a listing can show them.
-        let is_changed = |name: &str| name.contains('\\') || name.ends_with('.') && !matches!(name, "." | "..");
+        let ends_in_dot = |name: &str| name.ends_with('.') && !matches!(name, "." | "..");
         let reason = if key.len() > self.key_bytes_max {
             format!("the key, with the mounted prefix, is longer than {} bytes", self.key_bytes_max)
-        } else if self.has_windows_names && key.split('/').any(is_changed) {
-            "the store would take it for another name: a name may not end in a dot, or hold a backslash".to_owned()
+        } else if self.changes_backslashes && key.contains('\\') {
+            "the store would take its backslash for a slash, and reach another file".to_owned()
+        } else if self.drops_final_dots && key.split('/').any(ends_in_dot) {
+            "the store would drop the dot at the end of a name, and reach another file".to_owned()
         } else {
             return Ok(());
         };

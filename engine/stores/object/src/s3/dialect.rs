@@ -156,7 +156,8 @@ pub(super) static S3: Dialect = Dialect {
     },
     rules: Rules {
         key_bytes_max: 1024,
-        has_windows_names: false,
+        changes_backslashes: false,
+        drops_final_dots: false,
         small_bytes_max: 8 << 20,
         part_bytes: 8 << 20,
         part_bytes_max: 5 << 30,

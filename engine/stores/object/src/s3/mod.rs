@@ -354,6 +354,7 @@ impl Protocol for S3 {
         if self.has_no_part_copy.load(Relaxed) || self.is_rclone() {
             rules.copies_parts = false;
         }
+        rules.changes_backslashes = self.is_seaweedfs.load(Relaxed);
         rules
     }
 

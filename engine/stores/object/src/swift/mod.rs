@@ -118,7 +118,8 @@ const SEGMENT_NAME_BYTES: usize = "/01234567890123456789012345678901-01234567/m0
 /// Limits and guarantees of Swift.
 const RULES: Rules = Rules {
     key_bytes_max: KEY_BYTES_MAX,
-    has_windows_names: false,
+    changes_backslashes: false,
+    drops_final_dots: false,
     small_bytes_max: 8 << 20,
     part_bytes: 8 << 20,
     part_bytes_max: 5 << 30,
