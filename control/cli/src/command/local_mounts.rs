@@ -43,12 +43,6 @@ pub(super) fn is_into_itself(
     is_any_here(client, overlapping)
 }
 
-/// Whether a Citius path is a symbolic link in a local-folder under-store on this machine.
-pub(super) fn is_link(client: &Client, mounts: &[MountInfo], path: &str) -> Result<bool, CliError> {
-    let place = places(mounts, path).next().filter(|place| place.below.is_empty() && place.path != place.folder);
-    is_any_here(client, place.filter(|place| place.path.is_symlink()))
-}
-
 /// Whether any of these under-store folders is accessible on this machine, at the same path as on the servers.
 fn is_any_here<'a>(client: &Client, places: impl IntoIterator<Item = Place<'a>>) -> Result<bool, CliError> {
     for place in places {

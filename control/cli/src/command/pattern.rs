@@ -3,12 +3,11 @@
 //! A path component is taken literally if an entry of exactly that name exists and no earlier component was expanded.
 //! So the path of an existing file never matches other files, even if it contains wildcard characters.
 
-use super::local_mounts::is_link;
 use crate::args::GlobalArgs;
 use crate::error::CliError;
 use crate::output::print_warnings;
 use citius_client::raw::wire::WILDCARDS;
-use citius_client::{Client, EntryKind, Error, MountInfo, Status, WalkError};
+use citius_client::{Client, EntryKind, Error, Status, WalkError};
 use glob::Pattern;
 use std::collections::BTreeSet;
 
@@ -37,8 +36,6 @@ enum Part {
 struct Search<'a> {
     client: &'a Client,
     global: &'a GlobalArgs,
-    /// The mounts, which are needed to detect symbolic links. They are fetched only if the pattern has `**`.
-    mounts: Vec<MountInfo>,
     is_for_directories: bool,
     found: BTreeSet<String>,
 }
@@ -85,8 +82,7 @@ fn expand_one(client: &Client, global: &GlobalArgs, text: &str, matches: Matches
     if parts.is_empty() {
         return Ok(vec![top]);
     }
-    let mounts = if parts.contains(&Part::AnyDepth) { client.mounts()? } else { Vec::new() };
-    let mut search = Search { client, global, mounts, is_for_directories: text.ends_with('/'), found: BTreeSet::new() };
+    let mut search = Search { client, global, is_for_directories: text.ends_with('/'), found: BTreeSet::new() };
     search.visit(&top, EntryKind::Directory, &parts)?;
     let found = search.found;
     let is_outermost = |path: &&String| !path.match_indices('/').any(|(end, _)| found.contains(&path[..end]));
@@ -145,7 +141,7 @@ impl Search<'_> {
                 }
             }
             Part::Names(pattern) => {
-                for (child, kind) in self.children(path, |name| pattern.matches(name))? {
+                for (child, kind, _) in self.children(path, |name| pattern.matches(name))? {
                     self.visit(&child, kind, rest)?;
                 }
             }
@@ -153,12 +149,12 @@ impl Search<'_> {
                 if !rest.is_empty() {
                     self.visit(path, kind, rest)?;
                 }
-                for (child, kind) in self.children(path, |_| true)? {
+                for (child, kind, is_link) in self.children(path, |_| true)? {
                     if rest.is_empty() {
                         self.add(&child, kind)?;
                     }
                     // `**` does not follow links, as in a shell. Otherwise `rm` would reach files outside the tree.
-                    if kind == EntryKind::Directory && !is_link(self.client, &self.mounts, &child)? {
+                    if kind == EntryKind::Directory && !is_link {
                         self.visit(&child, kind, parts)?;
                     }
                 }
@@ -179,15 +175,17 @@ impl Search<'_> {
         Ok(())
     }
 
-    /// Returns the wanted children of a directory. The listing is read to its end before the search descends, because
-    /// each open listing takes a connection.
-    fn children(&self, dir: &str, is_wanted: impl Fn(&str) -> bool) -> Result<Vec<(String, EntryKind)>, Error> {
+    /// Returns the wanted children of a directory, and whether each is a link. The listing is read to its end before the
+    /// search descends, because each open listing takes a connection.
+    fn children(&self, dir: &str, is_wanted: impl Fn(&str) -> bool) -> Result<Vec<(String, EntryKind, bool)>, Error> {
         let mut children = Vec::new();
         let dir_path = format!("{dir}/");
         let mut listing = self.client.list(&dir_path)?;
         for info in &mut listing {
             match info {
-                Ok(info) if is_wanted(&info.path) => children.push((format!("{dir}/{}", info.path), info.kind)),
+                Ok(info) if is_wanted(&info.path) => {
+                    children.push((format!("{dir}/{}", info.path), info.kind, info.own.link.is_some()))
+                }
                 Err(error) if !is_missing(&error) => return Err(error),
                 _ => {}
             }

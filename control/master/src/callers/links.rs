@@ -1,7 +1,7 @@
 //! Decides how callers see the symbolic links in a local-folder under-store. POSIX mounts see the links themselves; all
 //! other callers see the links' targets.
 
-use citius_wire::{Failure, FileInfo, LinkEnd, Outcome, OwnAttributes, Status, etag_of_token};
+use citius_wire::{EntryKind, Failure, FileInfo, LinkEnd, Outcome, OwnAttributes, Status, etag_of_token};
 
 use super::Principal;
 use crate::metadata_cache::FoundFile;
@@ -52,6 +52,15 @@ impl Links {
     pub(crate) fn trim(self, info: &mut FileInfo) {
         if self != Self::Seen {
             info.own = OwnAttributes::default();
+        }
+    }
+
+    /// Like [`Links::trim`], for an entry of a listing. A link to a directory stays marked, so that a search can leave
+    /// it out.
+    pub(crate) fn trim_entry(self, info: &mut FileInfo) {
+        if self != Self::Seen {
+            let link = info.own.link.take_if(|_| info.kind == EntryKind::Directory);
+            info.own = OwnAttributes { link, ..OwnAttributes::default() };
         }
     }
 

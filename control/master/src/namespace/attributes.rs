@@ -78,7 +78,7 @@ impl Reader {
                     // Any path but the root's will do here, because this mount has no per-path attributes to look up.
                     self.leader.rights_in(state, |rights| rights.show_mode("-", info));
                 }
-                links.trim(info);
+                links.trim_entry(info);
             }
         });
         Ok(())
