@@ -134,6 +134,13 @@ fn a_start_with_other_options_names_those_that_it_removes() {
     local.add_flag("--option=hedge=on");
     local.restart();
     assert!(local.log().contains("removed the option read_type"));
+
+    // A new token is no change of the command line. Regression: the keys that `mount set` had given were removed.
+    local.run(&["mount", "set", "/data", "--option", "read_type=no-cache"]);
+    local.kill();
+    std::fs::write(local.home.join("token"), "ab".repeat(32)).unwrap();
+    local.restart();
+    assert!(local.text(&["--json", "mount", "ls"]).contains("read_type"));
 }
 
 /// Regression: merging a tree into its own parent overwrote source files before they were read.

@@ -185,6 +185,10 @@ impl GivenOptions {
 /// mounted at the same path.
 pub(crate) fn ensure(client: &Client, mounts: &[StartupMount], given: &GivenOptions) -> Result<(), CliError> {
     let existing: Vec<MountInfo> = if mounts.is_empty() { Vec::new() } else { client.mounts()? };
+    // The line of no mount shows whether the others were written with this key. After a restore or with a new token they
+    // tell nothing, and no option may be removed: without its keys, a mount would use the credentials of the host.
+    let key_line = given.line("", &[]);
+    let is_comparable = given.lines().contains(&key_line);
     for mount in mounts {
         let line = given.line(&mount.path, &mount.options);
         let path = NamespacePath::parse(&mount.path)?;
@@ -194,7 +198,8 @@ pub(crate) fn ensure(client: &Client, mounts: &[StartupMount], given: &GivenOpti
                     continue;
                 }
                 let is_given = |name: &str| mount.options.iter().any(|(given, _)| given.eq_ignore_ascii_case(name));
-                let unset = existing.options.iter().map(|(name, _)| name).filter(|name| !is_given(name));
+                let unset =
+                    existing.options.iter().map(|(name, _)| name).filter(|name| is_comparable && !is_given(name));
                 let unset: Vec<String> = unset.cloned().collect();
                 let change =
                     MountChange { options: mount.options.clone(), unset: unset.clone(), ..MountChange::default() };
@@ -221,7 +226,7 @@ pub(crate) fn ensure(client: &Client, mounts: &[StartupMount], given: &GivenOpti
         }
         given.record(&mount.path, line)?;
     }
-    Ok(())
+    if mounts.is_empty() || is_comparable { Ok(()) } else { given.record("", key_line) }
 }
 
 /// Compares the URI of an existing mount, in which the master has redacted secrets, with a requested one.
