@@ -9,7 +9,7 @@ use std::time::Instant;
 
 /// Starts a cluster with `folder` mounted at `/data`.
 fn start_with(folder: &tempfile::TempDir) -> Process {
-    Process::local(&["--mount", &format!("/data={}", folder.path().display())])
+    Process::with_root(&["--mount", &format!("/data={}", folder.path().display())])
 }
 
 fn lines(text: &str) -> Vec<&str> {
@@ -417,21 +417,23 @@ fn ephemeral_cluster_leaves_no_state() {
     put(data.path().join("f"), b"f");
     let mut local = Process::local(&["--ephemeral", "--mount", &format!("/data={}", data.path().display())]);
     let source = data.path().join("f");
-    local.run(&["cp", &format!("file:{}", source.display()), "/in-root"]);
-    assert_eq!(local.text(&["cat", "/in-root"]), "f");
+    local.run(&["mkdir", "/in-root"]);
+    local.run(&["cp", &format!("file:{}", source.display()), "/in-root/f"]);
+    assert_eq!(local.text(&["cat", "/in-root/f"]), "f");
     assert_eq!(local.terminate(), Some(0));
     assert!(!local.home.exists(), "the home did not exist before");
     local.restart();
-    local.fails(3, &["cat", "/in-root"]);
+    local.fails(3, &["cat", "/in-root/f"]);
     // A killed process cannot clean up; the next start does.
-    local.run(&["cp", &format!("file:{}", source.display()), "/in-root"]);
+    local.run(&["mkdir", "/in-root"]);
+    local.run(&["cp", &format!("file:{}", source.display()), "/in-root/f"]);
     local.kill();
     local.restart();
     let temporary = std::fs::read_dir(&local.home)
         .unwrap()
         .filter(|entry| entry.as_ref().unwrap().file_name().to_string_lossy().starts_with("passing-"));
     assert_eq!(temporary.count(), 1);
-    local.fails(3, &["cat", "/in-root"]);
+    local.fails(3, &["cat", "/in-root/f"]);
 }
 
 #[test]
@@ -606,7 +608,7 @@ fn interrupted_cp_removes_incomplete_files() {
     assert_eq!(names(), 1, "the temporary file must be removed");
 
     let big = format!("file:{}", data.path().join("big").display());
-    interrupt(&big, "/to", &|| !crate::support::files_below(&local.home.join("root")).is_empty());
+    interrupt(&big, "/to", &|| !crate::support::files_below(&local.root()).is_empty());
     local.run(&["cp", &format!("file:{}", other.path().join("small").display()), "/to"]);
     assert_eq!(local.text(&["cat", "/to"]), "small");
 }

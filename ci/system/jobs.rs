@@ -68,7 +68,7 @@ fn complete(process: &Process, id: &str) -> Value {
 /// sorting whole paths gives another order than sorting each directory.
 #[test]
 fn tasks_cover_each_file_once() {
-    let local = Process::local(&[]);
+    let local = Process::with_root(&[]);
     let data = mount_folder(&local, "/data");
     let dirs = ["x/a", "x/a/5.d", "x/a-b", "x/a.b/c", "y"];
     for (dir, i) in dirs.iter().flat_map(|dir| (0..700).map(move |i| (dir, i))) {
@@ -85,7 +85,7 @@ fn tasks_cover_each_file_once() {
 
 #[test]
 fn a_tree_of_several_tasks_moves_to_another_mount() {
-    let local = Process::local(&[]);
+    let local = Process::with_root(&[]);
     let from = mount_folder(&local, "/from");
     let to = mount_folder(&local, "/to");
     let name = |i: u64| format!("d/{}/{i}", i % 4);
@@ -103,7 +103,7 @@ fn a_tree_of_several_tasks_moves_to_another_mount() {
 /// another program's file that merely has the right length.
 #[test]
 fn a_copy_outlives_its_shell_and_the_cluster() {
-    let mut local = Process::local(&[]);
+    let mut local = Process::with_root(&[]);
     let _bucket = mount_slow_bucket(&local, "job-copy");
     let to = mount_folder(&local, "/to");
     let foreign = to.path().join("d/2/8");
@@ -125,7 +125,7 @@ fn a_copy_outlives_its_shell_and_the_cluster() {
 /// neither completed nor aborted yet.
 #[test]
 fn a_repeated_copy_waits_for_a_target_that_is_being_written() {
-    let mut local = Process::local(&[]);
+    let mut local = Process::with_root(&[]);
     let _bucket = mount_slow_bucket(&local, "job-busy");
     let to = mount_folder(&local, "/to");
     local.run(&["cp", "-r", "--detach", "/slow/d", "/to"]);
@@ -188,7 +188,7 @@ fn a_move_goes_on_under_the_next_leader() {
 /// reporting.
 #[test]
 fn a_silent_attempt_loses_its_task_and_its_write() {
-    let local = Process::local(&[]);
+    let local = Process::with_root(&[]);
     let client = local.client();
     let job = client
         .submit_job(JobSpec { ability: Some("rare".into()), ..JobSpec::new(JobKind::Free, vec!["/".into()]) })
@@ -207,7 +207,7 @@ fn a_silent_attempt_loses_its_task_and_its_write() {
 
 #[test]
 fn cancelled_jobs_leave_each_file_whole_in_one_place() {
-    let local = Process::local(&[]);
+    let local = Process::with_root(&[]);
     let bucket = mount_slow_bucket(&local, "job-cancel");
     let to = mount_folder(&local, "/to");
     local.run(&["mv", "--detach", "/slow/d", "/to"]);
@@ -244,7 +244,7 @@ fn only_detached_jobs_wait_for_a_worker() {
 
 #[test]
 fn a_source_is_deleted_only_while_it_and_its_copy_are_unchanged() {
-    let local = Process::local(&[]);
+    let local = Process::with_root(&[]);
     let data = mount_folder(&local, "/data");
     let client = local.client();
     let version = |path| client.stat(path).unwrap().version;
@@ -273,7 +273,7 @@ fn a_source_is_deleted_only_while_it_and_its_copy_are_unchanged() {
 
 #[test]
 fn a_move_loses_nothing_through_a_second_mount_or_a_link() {
-    let local = Process::local(&[]);
+    let local = Process::with_root(&[]);
     let data = mount_folder(&local, "/data");
     local.run(&["mount", "add", "/again", data.path().to_str().unwrap()]);
     put(data.path().join("kept/f"), b"f");
@@ -300,7 +300,7 @@ fn a_move_loses_nothing_through_a_second_mount_or_a_link() {
 
 #[test]
 fn a_ttl_frees_by_default_and_deletes_only_if_asked() {
-    let mut local = Process::local(&[]);
+    let mut local = Process::with_root(&[]);
     let data = mount_folder(&local, "/data");
     put(data.path().join("d/f"), &noise(5000, 1));
     local.run(&["load", "--ttl", "1ms", "/data/d"]);
@@ -354,7 +354,7 @@ fn mounts_stay_as_they_are_at_the_paths_of_an_active_job() {
 /// Regression: a TTL outlived its directory, and then deleted the next directory of the same name.
 #[test]
 fn a_ttl_ends_with_its_directory_in_whatever_way() {
-    let local = Process::local(&[]);
+    let local = Process::with_root(&[]);
     let bucket = Prefix::new("ttl-ends");
     let folder = tempfile::tempdir().unwrap();
     let client = local.client();
@@ -387,15 +387,15 @@ fn a_ttl_ends_with_its_directory_in_whatever_way() {
     client.rename("/data/new", "/data/moved", false).unwrap();
     assert_eq!(ttls(), ["/lake/kept"]);
 
-    put(local.home.join("root/watched/f"), b"f");
+    put(local.root().join("watched/f"), b"f");
     set_ttl("/watched");
-    fs::remove_dir_all(local.home.join("root/watched")).unwrap();
+    fs::remove_dir_all(local.root().join("watched")).unwrap();
     poll("the TTL has ended", || if ttls() == ["/lake/kept"] { Ok(()) } else { Err(format!("{:?}", ttls())) });
 }
 
 #[test]
 fn jobs_and_ttls_over_http() {
-    let local = Process::local(&[]);
+    let local = Process::with_root(&[]);
     let data = mount_folder(&local, "/data");
     let api = Api::of(&local);
     put(data.path().join("f"), b"f");

@@ -423,12 +423,13 @@ fn the_playground_survives_a_kill_and_a_restart_and_leaves_no_process() {
         .map(|name| playground.home.join("playground").join(name));
     let first = std::fs::read_to_string(homes[0].join("lock")).unwrap();
     assert!(std::process::Command::new("kill").args(["-KILL", first.trim()]).status().unwrap().success());
-    write(&playground.client(), "/a", b"kept", WriteType::CacheThrough).unwrap();
+    playground.run(&["mkdir", "/d"]);
+    write(&playground.client(), "/d/a", b"kept", WriteType::CacheThrough).unwrap();
     poll("the restart", || playground.log().contains("master-1 is back").then_some(()).ok_or(String::new()));
     assert_eq!(playground.terminate(), Some(0));
 
     playground.restart();
-    assert_eq!(playground.text(&["cat", "/a"]), "kept");
+    assert_eq!(playground.text(&["cat", "/d/a"]), "kept");
     poll("the banner", || playground.log().contains("  mount   /added -> ").then_some(()).ok_or(playground.log()));
     playground.kill();
     for home in homes {

@@ -13,7 +13,7 @@ const PARTIAL: i32 = 7;
 pub(crate) fn cluster(names: &[&str]) -> (TempDir, Process) {
     let data = tempfile::tempdir().unwrap();
     names.iter().for_each(|name| put(data.path().join(name), name.as_bytes()));
-    let local = Process::local(&["--mount", &format!("/data={}", data.path().display())]);
+    let local = Process::with_root(&["--mount", &format!("/data={}", data.path().display())]);
     (data, local)
 }
 

@@ -90,6 +90,21 @@ impl Process {
         Self::start(&all)
     }
 
+    /// Like [`Process::local`], with a chosen root, which takes new names beside the mounts.
+    pub(crate) fn with_root(arguments: &[&str]) -> Self {
+        let local = ["local", "--listen", "127.0.0.1:0", "--memory", MEMORY, "--shards", "1"];
+        let mut process = Self::prepare(&[], &[&local, arguments].concat());
+        std::fs::create_dir(process.root()).unwrap();
+        process.arguments.push(format!("--root={}", process.root().display()));
+        process.restart();
+        process
+    }
+
+    /// The folder at `/` of [`Process::with_root`].
+    pub(crate) fn root(&self) -> PathBuf {
+        self.home.with_file_name("root")
+    }
+
     /// Like [`Process::local`], with an under-store mounted at `/data`.
     pub(crate) fn mounting(spec: &MountSpec, arguments: &[&str]) -> Self {
         let mount = [vec!["--mount".to_owned(), format!("/data={}", spec.uri)], flags(spec)].concat();
