@@ -108,7 +108,8 @@ pub(crate) async fn revocation() {
     if eve().await.is_ok() && are_workers_told {
         fail(Violation::PrivateContentRead("eve reads in fallback, although she could not before".to_owned()));
     }
-    exactly(RIGHTS_MS).await;
+    // The clock of a worker may be slower than this one.
+    exactly(RIGHTS_MS * 6 / 5).await;
     if bob().await.is_ok() || eve().await.is_ok() {
         fail(Violation::PrivateContentRead("a read succeeds with rights that have expired".to_owned()));
     }
