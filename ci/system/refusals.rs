@@ -151,3 +151,23 @@ fn a_tree_is_not_merged_over_itself() {
     assert!(String::from_utf8_lossy(&output.stderr).contains("/data/m/m/m would replace it"), "{output:?}");
     assert_eq!(local.text(&["cat", "/data/m/m/z"]), "m/m/z");
 }
+
+/// Regression: these calls succeeded, and `citius persist` then failed for good.
+#[test]
+fn what_needs_too_long_a_key_is_refused_at_once() {
+    const KEY_BYTES_MAX: usize = 1024;
+    let bucket = Prefix::new("long-keys");
+    let local = bucket.local();
+    let prefix_bytes = bucket.uri().splitn(4, '/').last().unwrap().len() + 1;
+    // Returns a path below `top` whose key has this length.
+    let path_of = |top: &str, key_bytes: usize| {
+        let upper = format!("{top}/{}", format!("{}/", "d".repeat(200)).repeat(4));
+        format!("/data/{upper}{}", "e".repeat(key_bytes - prefix_bytes - upper.len()))
+    };
+    let (shallow, deep) = (path_of("a", KEY_BYTES_MAX - 38), path_of("a", KEY_BYTES_MAX - 37));
+    local.run(&["mkdir", "-p", &format!("{shallow}/x"), &format!("{deep}/x")]);
+    local.run(&["chmod", "700", &format!("{shallow}/x")]);
+    let refusal = local.try_run(&["chmod", "700", &format!("{deep}/x")]);
+    assert!(String::from_utf8_lossy(&refusal.stderr).contains("would be too long"), "{refusal:?}");
+    local.run(&["persist", "/data"]);
+}

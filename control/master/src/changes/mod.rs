@@ -4,7 +4,7 @@
 //!   carries it out in the under-store.
 //! - `exchanges` swaps two paths by three renames, and `uploads` waits for the files that a rename stores first.
 //! - `replaced_versions` checks the stored versions that unpersisted files will overwrite.
-//! - `default_root` refuses new names that have missed their mount, and `path_lengths` renames that make paths too long.
+//! - `default_root` refuses new names that have missed their mount, and `path_lengths` changes that need too long a path.
 //! - `objects` handles S3-style operations, such as conditional deletes, tags and multipart uploads.
 //! - `implied` marks the directories that S3 puts create implicitly, and decides which of them get marker objects.
 //! - `attributes` changes owner, mode, times and extended attributes.

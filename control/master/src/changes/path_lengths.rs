@@ -1,20 +1,58 @@
-//! Refuses the rename of a directory that would make a path below it too long to be stored, or to be named again.
+//! Refuses changes that would need a longer path than a store can take, or than can be named again.
 //!
-//! An object store checks its own keys, because it lists them for the rename anyway.
+//! In the rename of a stored directory, an object store checks its own keys, because it lists them anyway.
 
-use citius_understore::{StorePath, UnderStore};
-use citius_wire::{Failure, NamespacePath, PATH_BYTES_MAX, Status};
+use citius_understore::{ATTRIBUTES_TREE, StorePath, UnderStore};
+use citius_wire::{Failure, NamespacePath, Operation, PATH_BYTES_MAX, Status, User};
 use futures::StreamExt;
 
 use super::Intents;
 use crate::namespace::resolve::{parse_store_path, relative_to_mount};
+use crate::path_locks::LockRequest;
 use crate::stores::table::Mounted;
 
 /// The most entries of a folder that a rename looks at, so that it stays quick. A single chain of directories with a
 /// path of the greatest length has fewer. A recursive delete removes a deep tree that this search has missed.
 const SEARCHED_ENTRIES_MAX: usize = PATH_BYTES_MAX;
+/// How much longer the key of an index is than that of its directory.
+const INDEX_KEY_EXTRA_BYTES: usize = 2 * (ATTRIBUTES_TREE.len() + "/".len());
 
 impl Intents {
+    /// Refuses to give attributes to a path in a bucket if its directory can have no index.
+    pub(crate) fn check_room_for_index(
+        &self,
+        user: &User,
+        operation: &Operation,
+        locks: &[LockRequest],
+    ) -> Result<(), Failure> {
+        let named = |has_attributes: bool| if has_attributes { Some(locks.first()?.path.clone()) } else { None };
+        let path = match operation {
+            Operation::SetAttributes { .. } | Operation::Access(_) => named(true),
+            Operation::SetExtendedAttribute(change) => named(change.value.is_some()),
+            // A user's new name gets an owner.
+            Operation::Mkdir { attributes, .. } => named(attributes.is_some() || !user.is_superuser()),
+            Operation::Create { terms, .. } => {
+                named(terms.as_ref().is_some_and(|terms| !terms.attributes.is_empty()) || !user.is_superuser())
+            }
+            Operation::Complete { file, attributes: Some(_), .. }
+            | Operation::PublishIntent { file, attributes: Some(_), .. } => {
+                self.leader.open_write(*file).map(|write| write.path)
+            }
+            _ => None,
+        };
+        let Some((directory, path)) = path.and_then(|path| Some((path.parent()?, path))) else { return Ok(()) };
+        let Ok(mounted) = self.leader.find_mount(&path) else { return Ok(()) };
+        let has_indexes = mounted.stores_attributes() && mounted.open().is_some_and(|store| store.bucket().is_some());
+        if !has_indexes || path == mounted.path || path_room(&mounted, &directory)? >= INDEX_KEY_EXTRA_BYTES {
+            return Ok(());
+        }
+        let message = format!(
+            "{path} can have no owner, mode or time of its own, because the key of its directory's index would be too \
+             long for the bucket: choose a shorter path"
+        );
+        Err(Failure::new(Status::InvalidName, message))
+    }
+
     /// Budget: no request to a remote store.
     pub(super) async fn check_room_below(
         &self,
@@ -24,7 +62,9 @@ impl Intents {
     ) -> Result<(), Failure> {
         let room = path_room(mounted, to)?;
         let store = &**mounted.store()?;
-        let harm = if self.leader.state(|state| state.longest_path_below(from)) > room {
+        // The key of a directory's marker has a slash more.
+        let marker_bytes = usize::from(store.bucket().is_some());
+        let harm = if self.leader.state(|state| state.longest_path_below(from)) + marker_bytes > room {
             "could never be persisted"
         } else if to.as_str().len() > from.as_str().len()
             && store.local().is_some()

@@ -417,6 +417,7 @@ impl Service {
         let Item { principal, .. } = *item;
         self.access.authorize(principal, &item.operation).await?;
         self.resolver.check_follows_no_link(principal, &item.operation, lock_requests).await?;
+        self.intents.check_room_for_index(&principal.user, &item.operation, lock_requests)?;
         self.writes.end_tentative_writes(&item.operation, lock_requests).await?;
         let prepared = match &item.operation {
             create if let Some(options) = CreateOptions::of(create) => {
