@@ -397,7 +397,7 @@ fn full_memory_tier_refuses_writes_and_serves_reads() {
     put(own.path().join("s"), &noise(9 << 20, 4));
     let mut kept = 0;
     let said = loop {
-        let output = local.try_run(&["cp", "--write-type", "must-cache", &source, &format!("/k{kept}")]);
+        let output = local.try_run(&["cp", "--write-type", "must-cache", &source, &format!("/data/k{kept}")]);
         if !output.status.success() {
             assert_eq!(output.status.code(), Some(1));
             break String::from_utf8(output.stderr).unwrap();
@@ -407,26 +407,26 @@ fn full_memory_tier_refuses_writes_and_serves_reads() {
     };
     assert!(said.contains("full") && said.contains("--memory"), "{said}");
     assert!(kept >= 1);
-    local.fails(3, &["stat", &format!("/k{kept}")]);
+    local.fails(3, &["stat", &format!("/data/k{kept}")]);
     for _ in 0..2 {
         assert!(local.run(&["cat", "/data/cold"]) == noise(20 << 20, 3), "read without caching");
     }
     assert_serves(&local);
     for i in 0..kept {
-        assert!(local.run(&["cat", &format!("/k{i}")]) == noise(9 << 20, 4), "a dirty block was evicted");
+        assert!(local.run(&["cat", &format!("/data/k{i}")]) == noise(9 << 20, 4), "a dirty block was evicted");
     }
     for i in 0..kept {
-        local.run(&["rm", &format!("/k{i}")]);
+        local.run(&["rm", &format!("/data/k{i}")]);
     }
     // This succeeds at once, because a full worker asks the master which files were deleted.
-    local.run(&["cp", "--write-type", "must-cache", &source, "/again"]);
-    assert!(local.run(&["cat", "/again"]) == noise(9 << 20, 4));
+    local.run(&["cp", "--write-type", "must-cache", &source, "/data/again"]);
+    assert!(local.run(&["cat", "/data/again"]) == noise(9 << 20, 4));
     local.run(&["load", "/data/cold"]);
     // A load also succeeds at once after a delete. Repeat it, because in a single round a heartbeat could report the
     // deletes in time by chance.
     let client = local.client();
     for _ in 0..3 {
-        let names: Vec<String> = (1..kept).map(|i| format!("/k{i}")).collect();
+        let names: Vec<String> = (1..kept).map(|i| format!("/data/k{i}")).collect();
         names.iter().for_each(|name| drop(local.run(&["cp", "--write-type", "must-cache", &source, name])));
         client.open("/data/cold").unwrap().free().unwrap();
         names.iter().for_each(|name| client.delete(name, false).unwrap());
@@ -496,8 +496,9 @@ fn run_with_limits(limits: &[&str]) -> String {
     }
     let run = |arguments: &[&str]| -> Output { citius().arg("--home").arg(&home).args(arguments).output().unwrap() };
     let cat = run(&["cat", "/data/long"]);
-    let copy = run(&["cp", "/data/long", "/copy"]);
-    let cat_copy = run(&["cat", "/copy"]);
+    run(&["mkdir", "/other"]);
+    let copy = run(&["cp", "/data/long", "/other/copy"]);
+    let cat_copy = run(&["cat", "/other/copy"]);
     Command::new("kill").arg(child.id().to_string()).status().unwrap();
     let output = child.wait_with_output().unwrap();
     let said = String::from_utf8_lossy(&output.stderr).into_owned();

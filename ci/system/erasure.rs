@@ -47,6 +47,7 @@ impl Rig {
         let store = Store::refusing();
         let master = Process::start(&["master", "--listen", &format!("127.0.0.1:{}", ports[0]), &store.mount()]);
         bucket.mount_at(&master, "/lake", "30s");
+        master.run(&["mkdir", "/spare"]);
         let flags = [&["--memory", "64MiB", "--eviction=lru", "--keep-memory=1m"], flags].concat();
         let worker = worker_with(&master, None, &flags);
         let client = master.client_with(Config { local: Local::Never, ..Config::default() });
@@ -66,10 +67,10 @@ impl Rig {
     /// Takes all memory with an unfinished file, so that each cached block has to move to the disk or leave the cache.
     fn push_to_disk(&self) {
         let options = CreateOptions { write_type: WriteType::MustCache, overwrite: true, ..CreateOptions::default() };
-        let mut filler = self.client.create("/filler", options).unwrap();
+        let mut filler = self.client.create("/spare/filler", options).unwrap();
         filler.append(&vec![0; 64 << 20]).unwrap();
         filler.close().unwrap();
-        self.client.delete("/filler", false).unwrap();
+        self.client.delete("/spare/filler", false).unwrap();
     }
 
     /// Waits until the disk tier and the journal have exactly these secrets.

@@ -8,7 +8,7 @@ use citius_client::{Attributes, Client, Config, CreateOptions, Error, FileInfo, 
 /// change only if the master invalidates its cache.
 fn cluster(name: &str) -> (Prefix, Process) {
     let prefix = Prefix::new(name);
-    let local = Process::local(&[]);
+    let local = Process::with_root(&[]);
     prefix.mount_at(&local, "/data", "1h");
     (prefix, local)
 }

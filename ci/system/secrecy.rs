@@ -22,13 +22,14 @@ fn copies_of_private_files_are_private() {
     }
     let copy = |words: &[&str]| team.local.run(&[&["--act-for=ada", "cp", "-r"], words].concat());
     let mode_of = |path: &str| team.admin.permissions(path).unwrap().mode();
+    team.local.run(&["--act-for=ada", "mkdir", "/other"]);
     copy(&[&format!("file:{here}/tree"), "/data/up"]);
     copy(&["/data/up", "/data/within"]);
-    copy(&["--write-type=cache-through", "/data/within", "/across"]);
-    copy(&["/across", &format!("file:{here}/down")]);
+    copy(&["--write-type=cache-through", "/data/within", "/other/across"]);
+    copy(&["/other/across", &format!("file:{here}/down")]);
     for (name, mode) in modes {
         assert_eq!(
-            ["/data/up", "/data/within", "/across"].map(|top| mode_of(&format!("{top}{name}"))),
+            ["/data/up", "/data/within", "/other/across"].map(|top| mode_of(&format!("{top}{name}"))),
             [mode; 3],
             "{name}"
         );
@@ -142,6 +143,7 @@ fn the_escaped_name_of_a_hidden_directory_passes_no_permissions_and_takes_no_fil
     assert_eq!(closed.map(|result| result.unwrap_err().status()), [Status::PermissionDenied; 3]);
 
     bucket.put("above/open", b"x".into());
+    team.admin.set_attributes("/data/above", mode(0o777)).unwrap();
     team.client("ada").mkdir("/data/above/private", false).unwrap();
     team.admin.set_attributes("/data/above/private", mode(0o700)).unwrap();
     ["above/private/x", "above/private"].iter().for_each(|key| bucket.put(key, b"x".into()));

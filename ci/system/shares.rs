@@ -136,6 +136,8 @@ impl Cluster {
         let mount = format!("--mount=/stuck={}", stuck.path().display());
         let team = Team::start(&[&provider.flag(), &mount, "--backlog-limit=1MiB", "--runner=local"]);
         provider.trust(&team.local);
+        // Users take limits for files of others too, and for files that do not exist.
+        team.local.run(&["mount", "set", "/data", "--option=permissions=mount"]);
         team.local.run(&["user", "add", "chief", "--role=administrator"]);
         let cluster = Self { team, provider, _stuck: stuck };
         for name in ["eve", "bo"] {

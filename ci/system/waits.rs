@@ -23,7 +23,7 @@ fn wait_for_warning(process: &Process, words: &str, is_expected: bool) {
 fn start_with_full_backlog() -> (Process, TempDir) {
     let folder = tempfile::tempdir().unwrap();
     put(folder.path().join(citius_understore::STAGING), b"");
-    let local = Process::local(&[&format!("--mount=/full={}", folder.path().display()), "--backlog-limit=5"]);
+    let local = Process::with_root(&[&format!("--mount=/full={}", folder.path().display()), "--backlog-limit=5"]);
     crate::async_through::write(&local.client(), "/full/first", b"first");
     (local, folder)
 }
@@ -49,6 +49,7 @@ fn a_writer_without_memory_is_told_why_and_leaves_the_queue_at_its_time_limit() 
     let source = tempfile::NamedTempFile::new().unwrap();
     bucket.put("block", vec![1; 64 * MIB]);
     bucket.mount_through(bucket.endpoint(), &local, "/slow", &["--option", "read_bytes_per_second=1048576"]);
+    local.run(&["mkdir", "/d"]);
     // This load holds all memory for a minute.
     local.run(&["load", "--detach", "/slow/block"]);
     poll("the load has the memory", || {
@@ -58,7 +59,7 @@ fn a_writer_without_memory_is_told_why_and_leaves_the_queue_at_its_time_limit() 
     put(source.path(), &vec![2; 30 * MIB]);
     let from = format!("file:{}", source.path().display());
     std::thread::scope(|scope| {
-        let copy = scope.spawn(|| local.fails(5, &["cp", "--timeout=8s", &from, "/d"]));
+        let copy = scope.spawn(|| local.fails(5, &["cp", "--timeout=8s", &from, "/d/f"]));
         wait_for_warning(&local, "writers wait for memory on the worker at", true);
         let said = copy.join().unwrap();
         assert!(said.starts_with("waiting: the worker at") && said.contains("--memory (given up after"), "{said}");

@@ -105,6 +105,7 @@ fn input_is_protected_under_its_other_names() {
 
     // A move between mounts is a job, which deletes its source in a way of its own.
     cluster.create(&cluster.step("0", "c"));
+    cluster.master.run(&["mkdir", "/moved"]);
     cluster.master.run(&["mv", "/data/0", "/moved"]);
     assert!(cluster.local("data/c").exists());
 }

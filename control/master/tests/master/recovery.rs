@@ -259,8 +259,9 @@ fn a_publication_that_is_slow_to_settle_delays_no_later_one() {
     register(&mut client, 1, 2);
     eventually("the master waits for the store", || SLOW_CALLS.load(Relaxed) > 0);
 
-    let later = client.create("/g", WriteType::CacheThrough).unwrap();
-    log_publish_intent_as(Incarnation(2), &rig, &mut client, "/g", &later, b"content").unwrap();
+    fs::create_dir(rig.root().join("d")).unwrap();
+    let later = client.create("/d/g", WriteType::CacheThrough).unwrap();
+    log_publish_intent_as(Incarnation(2), &rig, &mut client, "/d/g", &later, b"content").unwrap();
     register(&mut client, 1, 3);
     eventually(
         "the later one is settled",

@@ -203,9 +203,10 @@ fn capabilities_have_all_that_a_worker_checks() {
 fn retry_returns_the_recorded_results() {
     let (mut rig, mut client) = writing_rig();
     fs::write(rig.root().join("x"), "").unwrap();
+    fs::create_dir(rig.root().join("e")).unwrap();
     let operations = vec![
         Operation::Create {
-            path: "/f".into(),
+            path: "/e/f".into(),
             overwrite: false,
             parents: false,
             write_type: WriteType::MustCache,
