@@ -481,15 +481,15 @@ def test_a_listing_during_an_upload_leaves_a_directory_its_time(cluster, directo
     assert (there / "tree").stat().st_mtime == 7
 
 
-def test_git_copies_nothing_in_the_bucket_and_leaves_a_whole_repository(far, here):
+def test_git_copies_nothing_in_the_bucket_and_leaves_a_whole_repository(far, holding):
     shell(
         "git init -q --template=; echo one >file; git add .; git -c user.name=a -c user.email=a@example.org commit -qm one",
-        here.path,
+        holding.path,
     )
     assert far.files() == {
-        str(path.relative_to(here.path)): path.read_bytes() for path in here.path.rglob("*") if path.is_file()
+        str(path.relative_to(holding.path)): path.read_bytes() for path in holding.path.rglob("*") if path.is_file()
     }
-    assert far.copies.value == 0 and shell("git fsck; git status --short", here.path) == ""
+    assert far.copies.value == 0 and shell("git fsck; git status --short", holding.path) == ""
 
 
 def test_the_default_asks_once_after_a_pause(far, here):

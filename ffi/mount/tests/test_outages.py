@@ -37,7 +37,7 @@ class Mount:
         return sorted(os.listdir(self.path / "lake" / name))
 
     def write(self):
-        (self.path / "new").write_bytes(b"new")
+        (self.path / "own/new").write_bytes(b"new")
 
 
 class Package:
@@ -52,7 +52,7 @@ class Package:
         return [os.path.basename(entry.path) for entry in self.client.list(f"/lake/{name}")]
 
     def write(self):
-        with self.client.open("/new", "wb") as file:
+        with self.client.open("/own/new", "wb") as file:
             file.write(b"new")
 
 
@@ -166,6 +166,7 @@ def cut_off(switch):
 
 @pytest.mark.parametrize("how", ["killed", "paused", "cut off"])
 def test_without_masters_all_files_are_read_and_writes_fail(lake, readers, fuse, how):
+    lake.cluster.run("mkdir", "/own")
     pid = lake.cluster.pid
     with {"killed": killed(pid), "paused": stopped(pid), "cut off": cut_off(lake.cut_master)}[how]:
         # No worker has the headers of an object that nobody has read.

@@ -197,8 +197,9 @@ def test_s3_and_the_command_line_reach_it_and_bad_requests_say_what_to_do(cluste
     bucket.upload_file(tmp_path / "parts", "a/parts")
     bucket.put_object(Key="a/small", Body=b"small", Metadata={"layer": "7"})
     assert (here / "a/parts").read_bytes() == page(0, 9 * MIB) and bucket.Object("a/small").metadata == {"layer": "7"}
+    cluster.run("mkdir", "/saved")
     cluster.run("cp", "-r", "citius:///kv/a", "citius:///saved")
-    cluster.run("cp", "-r", "citius:///saved", "citius:///kv/b")
+    cluster.run("cp", "-r", "citius:///saved/a", "citius:///kv/b")
     assert [found.key for found in bucket.objects.all()] == ["a/parts", "a/small", "b/parts", "b/small"]
     checked = citius(cluster, "mount", "check", "/kv", "--write")
     assert checked.returncode == 0 and "no under-store" in checked.stdout and "feature" not in checked.stdout
@@ -245,10 +246,12 @@ def test_the_files_of_a_lost_worker_go_with_their_names(cluster, here, there, tm
 
 def test_it_gives_way_to_other_files_but_not_to_one_that_can_never_fit(cluster, here):
     cluster.run("mount", "set", "/kv", "--size", "200GiB")
-    put(cluster, "/stored", 3 * NOISE, "--write-type=through")
+    cluster.run("mkdir", "/own")
+    put(cluster, "/own/stored", 3 * NOISE, "--write-type=through")
     cluster.run("mount", "add", "/tiny", "scratch:", "--size=1MiB")
     assert "outgrows the 1.0 MiB" in citius(cluster, "cp", "./source", "/tiny/file").stderr
-    for command, undo in ("cp --write-type=must-cache ./source /kept", "rm /kept"), ("pin /stored", "unpin /stored"):
+    keep = ("cp --write-type=must-cache ./source /own/kept", "rm /own/kept")
+    for command, undo in keep, ("pin /own/stored", "unpin /own/stored"):
         wait_until(lambda: memory_used(cluster) < 32 * MIB)
         for number in range(40):
             store(here, number, 2 * MIB)
