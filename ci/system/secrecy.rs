@@ -126,6 +126,8 @@ fn the_escaped_name_of_a_hidden_directory_passes_no_permissions_and_takes_no_fil
     let bucket = Prefix::new("hidden");
     let local = Process::local(&[]);
     bucket.mount_at(&local, "/data", "0s");
+    // Users change the objects of other programs here.
+    local.run(&["mount", "set", "/data", "--option=permissions=mount"]);
     let team = Team::on(local, tempfile::tempdir().unwrap());
     let eve = team.client("eve");
     write(&team.client("ada"), "/data/team/private").unwrap();
@@ -143,7 +145,6 @@ fn the_escaped_name_of_a_hidden_directory_passes_no_permissions_and_takes_no_fil
     assert_eq!(closed.map(|result| result.unwrap_err().status()), [Status::PermissionDenied; 3]);
 
     bucket.put("above/open", b"x".into());
-    team.admin.set_attributes("/data/above", mode(0o777)).unwrap();
     team.client("ada").mkdir("/data/above/private", false).unwrap();
     team.admin.set_attributes("/data/above/private", mode(0o700)).unwrap();
     ["above/private/x", "above/private"].iter().for_each(|key| bucket.put(key, b"x".into()));

@@ -164,6 +164,17 @@ def cut_off(switch):
         switch.value = False
 
 
+def is_written(writer):
+    """A write that begins while the workers join again may be aborted, and asks to be repeated."""
+    try:
+        writer.write()
+    except OSError as error:
+        if error.errno != errno.ECANCELED:
+            raise
+        return False
+    return True
+
+
 @pytest.mark.parametrize("how", ["killed", "paused", "cut off"])
 def test_without_masters_all_files_are_read_and_writes_fail(lake, readers, fuse, how):
     lake.cluster.run("mkdir", "/own")
@@ -180,7 +191,7 @@ def test_without_masters_all_files_are_read_and_writes_fail(lake, readers, fuse,
         new_readers = [Package(lake.address, lake.token), Mount(fuse(f"--master={lake.address}").path)]
         assert_reads(new_readers, "cold")
     if how != "killed":
-        readers[1].write()
+        wait_until(lambda: is_written(readers[1]))
 
 
 def test_without_masters_a_mount_that_never_changes_is_not_asked_about_each_file(lake, readers):
