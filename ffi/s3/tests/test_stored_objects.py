@@ -334,5 +334,6 @@ def test_a_listed_link_or_private_object_has_headers(here, direct):
     modes = {"private/f": "33152", "link/f": "41471"}
     for name, mode in modes.items():
         direct.put(name, b"x", Metadata={"mode": mode})
+    direct.put("link/x", b"target", Metadata={"mode": "33188"})
     here.names()
-    assert {name: here.head(name)["Metadata"]["mode"] for name in modes} == modes
+    assert [here.head(name)["Metadata"]["mode"] for name in modes] == ["33152", "33188"]

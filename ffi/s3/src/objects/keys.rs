@@ -118,8 +118,10 @@ impl KeyListing {
     async fn next_name(&mut self) -> Result<Option<(String, FileInfo)>, Error> {
         if !core::mem::replace(&mut self.is_started, true) {
             let key = self.query.prefix.trim_end_matches(|character| character != '/');
-            let info = self.find(key).await?.filter(|info| info.kind == EntryKind::Directory);
-            return Ok(info.map(|info| (key.to_owned(), info)));
+            // A link shows as a file. The listing of its path follows it, or finds that it leads to no directory.
+            let info =
+                self.find(key).await?.filter(|info| info.kind == EntryKind::Directory || citius_client::is_link(info));
+            return Ok(info.map(|info| (key.to_owned(), FileInfo { kind: EntryKind::Directory, ..info })));
         }
         while let Some(mut directory) = self.stack.pop() {
             if directory.page.is_empty() {
