@@ -19,7 +19,7 @@ use futures::{StreamExt, TryStreamExt};
 async fn memory_bucket_passes_conformance() {
     let bucket = |emulated| Bucket::default().emulating(emulated);
     let whole = &["descriptors_show_one_version"][..];
-    let timed = &["sweep_takes_the_dead_only", "descriptors_show_one_version"][..];
+    let timed = &["backslashes_in_names", "sweep_takes_the_dead_only", "descriptors_show_one_version"][..];
     let runs = [
         (EmulatedStore::Amazon, ""),
         (EmulatedStore::Amazon, "deep/pre fix%"),
