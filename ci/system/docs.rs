@@ -70,7 +70,7 @@ fn metrics_page(exposition: &str) -> Result<String, String> {
 
 #[test]
 fn first_steps_print_what_the_page_shows() {
-    let page = read("first-steps.md");
+    let page = read("quick-start.md");
     let folder = tempfile::tempdir().unwrap();
     let program = citius();
     let blocks = page.split("```console").skip(1).map(|rest| rest.split_once("\n```").unwrap().0);
@@ -104,7 +104,7 @@ fn spark_example_of_the_readme_is_from_the_guide() {
 
 #[test]
 fn recommended_commands_and_options_exist() {
-    for page in ["alluxio.md", "operations.md", "../control/deploy/monitoring/alerts.yml"] {
+    for page in ["comparison.md", "operations.md", "../control/deploy/monitoring/alerts.yml"] {
         let text = read(page);
         let lines: Vec<_> = text.split('`').filter_map(|span| span.strip_prefix("citius ")).collect();
         assert!(!lines.is_empty(), "{page}");

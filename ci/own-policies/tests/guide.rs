@@ -39,7 +39,7 @@ fn wait_until(what: &str, holds: impl Fn() -> bool) {
 
 #[test]
 fn the_guide_shows_these_files() {
-    let guide = include_str!("../../../docs/adding-a-policy.md");
+    let guide = include_str!("../README.md");
     for source in [include_str!("../src/clock.rs"), include_str!("../src/logs.rs"), include_str!("../src/main.rs")] {
         assert!(guide.contains(source), "{source}");
     }

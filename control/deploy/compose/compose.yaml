@@ -1,4 +1,4 @@
-# A trial on one machine: Citius, and an S3 server whose bucket is mounted at /lake. docs/deploy/compose.md is the guide.
+# A trial on one machine: Citius, and an S3 server whose bucket is mounted at /lake. docs/quick-start.md is the guide.
 name: citius-trial
 
 services:

@@ -143,11 +143,13 @@ def install(root, lake):
     Path("values.yaml").write_text(yaml.dump(values))
     upgrade(cluster.IMAGE)
     fetch_token()
-    run("bash", "-ec", examples("volumes", "Users")[0])
+    run("bash", "-ec", examples("kubernetes", "Volumes")[0])
     apply("Secret", "lake-keys", stringData=options_of(lake))
     for heading in "A new volume", "A directory or a bucket that exists":
         kubectl(
-            "apply", "--filename=-", input=examples("volumes", heading)[0].replace("s3://bucket", f"s3://{lake.name}")
+            "apply",
+            "--filename=-",
+            input=examples("kubernetes", heading)[0].replace("s3://bucket", f"s3://{lake.name}"),
         )
 
 

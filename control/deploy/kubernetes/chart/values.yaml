@@ -50,7 +50,7 @@ worker:
   nodeSelector: {}
   tolerations: []
 
-# The CSI driver, which gives pods volumes, and lets workers keep their memory. See docs/deploy/volumes.md.
+# The CSI driver, which gives pods volumes, and lets workers keep their memory. See docs/deploy/kubernetes.md.
 csi:
   enabled: true
   # Volumes and storage classes choose the driver by this name. Default: that of the release.

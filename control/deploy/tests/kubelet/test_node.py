@@ -63,7 +63,7 @@ def test_metrics_and_s3_have_the_certificate_of_the_secret():
 
 
 def test_a_claim_is_shared_has_a_quota_and_keeps_its_files():
-    kubectl("apply", "--filename=-", input=examples("volumes", "A new volume")[0].replace("checkpoints", "shared"))
+    kubectl("apply", "--filename=-", input=examples("kubernetes", "A new volume")[0].replace("checkpoints", "shared"))
     start_pod("one", "shared"), start_pod("other", {"persistentVolumeClaim": {"claimName": "shared", "readOnly": True}})
     in_pod("one", "echo hello >/data/f")
     assert in_pod("other", "cat /data/f; ! touch /data/g") == "hello"
@@ -77,7 +77,9 @@ def test_a_claim_is_shared_has_a_quota_and_keeps_its_files():
 
 
 def test_events_say_what_is_wrong():
-    static = re.sub(r".*(uri|option|SecretRef).*\n", "", examples("volumes", "A directory or a bucket that exists")[0])
+    static = re.sub(
+        r".*(uri|option|SecretRef).*\n", "", examples("kubernetes", "A directory or a bucket that exists")[0]
+    )
     kubectl("apply", "--filename=-", input=static.replace("lake", "missing"))
     citius("user", "add", "stranger@default.svc")
     kubectl("create", "serviceaccount", "unknown"), kubectl("create", "serviceaccount", "stranger")

@@ -23,9 +23,9 @@ cloud_final_modules: [scripts-user]
 """
 
 
-def write_user_data(guide, masters, folder):
+def write_user_data(cloud, masters, folder):
     addresses = ",".join(master.address for master in masters)
-    script = examples(guide, "Make the user data")[0].replace("10.0.0.10,10.0.0.11,10.0.0.12", addresses)
+    script = examples("machines", cloud)[1].replace("10.0.0.10,10.0.0.11,10.0.0.12", addresses)
     script = re.sub(r'"\w+://my-data/citius"(\noptions.*)*', '"/shared"', script)
     (folder / "control").symlink_to(PROJECT / "control")
     run("bash", "-ec", script, cwd=folder)
@@ -69,7 +69,7 @@ def start_launch(package, new_machine, tmp_path):
 
 def test_one_master_and_a_worker_form_a_cluster(start_launch, new_machine, shared, tmp_path):
     master = new_machine()
-    write_user_data("ec2", [master], tmp_path)
+    write_user_data("Amazon EC2", [master], tmp_path)
     for boot in start_launch(master, "founder"), start_launch(new_machine(), "worker"):
         boot.result()
     client = Client(master.address, TOKEN, tmp_path)
@@ -81,7 +81,7 @@ def test_one_master_and_a_worker_form_a_cluster(start_launch, new_machine, share
 
 def test_three_masters_form_one_cluster_and_survive_losses(start_launch, new_machine, package, shared, tmp_path):
     founder, second, third = masters = [new_machine() for _ in range(3)]
-    write_user_data("google-cloud", masters, tmp_path)
+    write_user_data("Google Cloud", masters, tmp_path)
     # The founder boots last, and the third master gets the founder's user data by mistake.
     boots = [start_launch(new_machine(), "worker"), start_launch(second, "master"), start_launch(third, "founder")]
     boots[0].result()
@@ -116,7 +116,7 @@ def test_three_masters_form_one_cluster_and_survive_losses(start_launch, new_mac
 
 def test_refused_download_fails_the_boot_and_its_advice_works(new_machine, package, tmp_path):
     machine, objects = new_machine(), {"citius.deb": package.read_bytes()}
-    write_user_data("google-cloud", [machine], tmp_path)
+    write_user_data("Google Cloud", [machine], tmp_path)
     with cloud_stand_in.serve(objects, tmp_path) as certificate:
         launch(machine, tmp_path / "founder.yaml", certificate)
         machine("systemctl is-failed cloud-final; test ! -e /usr/bin/citius")
@@ -127,7 +127,7 @@ def test_refused_download_fails_the_boot_and_its_advice_works(new_machine, packa
 
 def test_master_at_an_unlisted_address_fails_the_boot(new_machine, new_host, tmp_path):
     machine = new_machine()
-    write_user_data("google-cloud", [new_host()], tmp_path)
+    write_user_data("Google Cloud", [new_host()], tmp_path)
     launch(machine, tmp_path / "founder.yaml", certificate="")
     assert "is none of the masters" in machine("systemctl is-failed cloud-final; cat /var/log/cloud-init-output.log")
 

@@ -1,4 +1,4 @@
-"""The package and its units under systemd, by the commands of docs/deploy/debian.md."""
+"""The package and its units under systemd, by the commands of docs/deploy/machines.md."""
 
 import json
 import shutil
@@ -12,7 +12,7 @@ FILE_BYTES = 4 << 20
 
 def install(machine, package):
     shutil.copy(package, machine.root)
-    machine.boot()(examples("debian", "Install")[1])
+    machine.boot()(examples("machines", "Install the Debian package")[1])
     return machine
 
 
@@ -30,7 +30,7 @@ def cached_bytes(machine):
 def machine(new_machine, package):
     """A master and a worker with the settings of the package, and a cached file."""
     machine = install(new_machine(), package)
-    machine(examples("debian", "One machine")[0])
+    machine(examples("machines", "One machine with systemd")[0])
     wait_for_worker(machine)
     machine(f"head -c {FILE_BYTES} /dev/urandom >/file; {CLI} cp ./file /file")
     return machine
@@ -52,7 +52,7 @@ def test_cache_survives_a_restart_a_crash_and_an_upgrade(machine):
 
 
 def test_worker_is_confined_and_maps_blocks_for_the_user_that_it_is_given(machine):
-    machine.write("/etc/systemd/system/citius-worker.service.d/user.conf", examples("debian", "Mapped reads")[0])
+    machine.write("/etc/systemd/system/citius-worker.service.d/user.conf", examples("machines", "Mapped reads")[0])
     machine(f"cp /file /shared; {CLI} mount add /data /shared")
     machine(f"useradd spark; {CLI} user add spark; {CLI} token add spark >/token")
     machine("systemctl daemon-reload; systemctl restart citius-worker")
@@ -70,7 +70,7 @@ def test_worker_is_confined_and_maps_blocks_for_the_user_that_it_is_given(machin
 
 def test_a_mount_comes_up_after_the_services_and_goes_down_before_them(machine):
     """The machines have no FUSE, so a tmpfs gets those options of the guide's line that systemd reads."""
-    _, point, _, options, *_ = examples("debian", "A POSIX mount at boot")[0].split()
+    _, point, _, options, *_ = examples("machines", "A POSIX mount at boot")[0].split()
     options = [option for option in options.split(",") if option.startswith(("_netdev", "nofail", "x-systemd"))]
     machine.write("/etc/fstab", f"tmpfs {point} tmpfs {','.join(options)} 0 0\n")
     order = ["citius-master.service", "citius-worker.service", "mnt-citius.mount"]
@@ -115,7 +115,7 @@ def test_installation_starts_nothing_and_wrong_settings_fail_once(new_machine, p
 
 def test_worker_joins_a_master_that_starts_later_on_another_machine(new_machine, package, shared, tmp_path):
     master, worker = install(new_machine(), package), install(new_machine(), package)
-    master_settings, worker_settings = examples("debian", "Several machines")
+    master_settings, worker_settings = examples("machines", "Several machines with systemd")
     token = master("cat /etc/citius/token")
     master.write("/etc/citius/master.toml", master_settings.replace("s3://bucket/prefix", "/shared"))
     worker.write("/etc/citius/worker.toml", worker_settings.replace("10.0.0.10", master.address))

@@ -44,7 +44,7 @@ def server(tmp_path, monkeypatch):
 
 
 def test_checksums_cover_the_files_that_the_guide_lists():
-    listed = re.findall(r"^\| `(.+?)`", (PROJECT / "docs/install.md").read_text(), re.MULTILINE)
+    listed = re.findall(r"^\| `(.+?)`", (PROJECT / "docs/quick-start.md").read_text(), re.MULTILINE)
     names = {artifact(name.replace("VERSION", "[0-9]*").replace("ARCH", "*")).name for name in listed}
     assert names == set(os.listdir(RELEASE))
     checked = run("sha256sum", "--check", "--strict", "SHA256SUMS", cwd=RELEASE)

@@ -1,4 +1,4 @@
-"""The image alone, and in the trial of docs/deploy/compose.md, with Docker Compose on the API of Podman."""
+"""The image alone, and in the trial of docs/quick-start.md, with Docker Compose on the API of Podman."""
 
 import os
 import shutil
@@ -55,8 +55,8 @@ def test_image_has_the_command_certificates_and_licenses():
 
 def test_trial_serves_its_bucket_to_the_host_and_survives_a_restart(bucket_image, engine):
     text = (PROJECT / "LICENSE").read_text().strip()
-    write, link, variables = examples("compose", "Use")
-    shell(*examples("compose", "Start"))
+    write, link, variables = examples("../quick-start", "Use the trial")
+    shell(*examples("../quick-start", "Start a trial with Compose"))
     shell(write)
     assert shell("docker compose exec bucket wget -q -O - http://127.0.0.1:8888/buckets/lake/LICENSE") == text
     assert "<title>" in run("curl", "--fail", shell(link))
@@ -65,5 +65,5 @@ def test_trial_serves_its_bucket_to_the_host_and_survives_a_restart(bucket_image
     signed = "--aws-sigv4 aws:amz:us-east-1:s3 --user $AWS_ACCESS_KEY_ID:$AWS_SECRET_ACCESS_KEY -H x-amz-content-sha256:UNSIGNED-PAYLOAD"
     assert shell(f"{variables}curl --fail-with-body {signed} $AWS_ENDPOINT_URL/lake/LICENSE") == text
 
-    shell(*examples("compose", "Stop"))
+    shell(*examples("../quick-start", "Stop the trial"))
     assert run("podman", "volume", "ls", "--quiet") == ""

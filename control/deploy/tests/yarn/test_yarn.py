@@ -1,4 +1,4 @@
-"""Workers as a YARN service on Hadoop's mini cluster, by the commands of docs/deploy/yarn.md; and the lineage runner `yarn`."""
+"""Workers as a YARN service on Hadoop's mini cluster, by the commands of docs/deploy/machines.md; and the lineage runner `yarn`."""
 
 import os
 import shutil
@@ -22,7 +22,7 @@ def environment(tmp_path):
     libraries, conf = Path(os.environ["HADOOP_LIBRARIES"]), tmp_path / "conf"
     conf.mkdir()
     shutil.copy(libraries / "log4j.properties", conf)
-    settings = examples("yarn", "What YARN needs")[0].replace("zookeeper.example.com", "127.0.0.1")
+    settings = examples("machines", "On YARN")[0].replace("zookeeper.example.com", "127.0.0.1")
     (conf / "yarn-site.xml").write_text(f"<configuration>{settings}</configuration>")
     environment = os.environ | {
         "CLASSPATH": ":".join(map(str, [conf, *sorted(libraries.glob("jars/*.jar"))])),
@@ -61,7 +61,7 @@ def test_service_starts_replaces_a_worker_grows_and_ends(hadoop, client, shared,
     shutil.copy(CITIUS, tmp_path / "citius")
     service = (DEPLOY / "yarn/citius.json").read_text()
     (tmp_path / "citius.json").write_text(service.replace("master.example.com", "127.0.0.1"))
-    hadoop(examples("yarn", "Start")[0].replace("resourcemanager.example.com", "localhost"))
+    hadoop(examples("machines", "Start the YARN service")[0].replace("resourcemanager.example.com", "localhost"))
     workers = client.wait_for_workers(2)
     assert [worker["tiers"]["mem"]["capacity_bytes"] for worker in workers] == [4 << 30] * 2
     client.check_round_trip(shared, "first")
@@ -73,7 +73,7 @@ def test_service_starts_replaces_a_worker_grows_and_ends(hadoop, client, shared,
     client.wait_for_workers(2)
     client.check_round_trip(shared, "second")
 
-    grow, end = examples("yarn", "Resize and stop")
+    grow, end = examples("machines", "Resize or stop the YARN service")
     hadoop(grow)
     client.wait_for_workers(3)
     client.check_round_trip(shared, "third")
