@@ -511,6 +511,10 @@ impl Protocol for Bucket {
         is_current.then(Properties::default).ok_or_else(|| Error::VersionChanged { path: key.to_owned() })
     }
 
+    fn can_split_listings(&self) -> bool {
+        self.emulated == EmulatedStore::Amazon
+    }
+
     async fn keys(&self, ask: &ListQuery<'_>) -> Result<Keys> {
         let fault = self.apply_fault(Request::Keys, ask.prefix).await?;
         let start = match ask.from {

@@ -1,6 +1,6 @@
 //! `example://name`: a file system in the memory of this process, and the smallest possible under-store.
 //!
-//! It is the worked example that docs/adding-an-under-store.md quotes, and it passes the same conformance suite as
+//! It is the worked example that engine/stores/README.md quotes, and it passes the same conformance suite as
 //! every other system. Operations that it does not support use the defaults of [`Protocol`].
 
 use std::{

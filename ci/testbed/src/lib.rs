@@ -7,7 +7,7 @@
 //! | `conformance/` | [`conformance()`]: checks the contract of an under-store, point by point |
 //! | `bucket.rs` | [`Bucket`]: an object store in memory, with injected faults |
 //! | `memory.rs` | [`MemoryStore`]: `memory://` |
-//! | `example.rs` | `example://`: the worked example of docs/adding-an-under-store.md |
+//! | `example.rs` | `example://`: the worked example of engine/stores/README.md |
 //! | `fault.rs` | [`FaultyStore`]: wraps a store and injects faults |
 //! | `split.rs` | [`SplitStore`]: writes through one store and reads through another |
 //! | `fuse.rs` | [`FuseFolder`]: a mounted file system that can stop answering |

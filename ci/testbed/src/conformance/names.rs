@@ -237,7 +237,11 @@ pub(super) async fn names_of_the_greatest_length(fixture: &Fixture) -> PointResu
     fixture.store.delete_file(&fixture.path(&name)).await?;
     // The marker of an empty directory may need a name that is longer than the directory's.
     let is_marked = match fixture.store.mkdir(&fixture.path(&name)).await {
-        Err(Error::InvalidName { .. }) if !fixture.store.capabilities().real_directories => false,
+        Err(Error::InvalidName { .. } | Error::NameTooLong { .. })
+            if !fixture.store.capabilities().real_directories =>
+        {
+            false
+        }
         made => made.map(|()| true)?,
     };
     fixture.put(&fixture.path(&format!("{name}/f")), &body(10, 2)).await?;
@@ -304,7 +308,9 @@ pub(super) async fn paths_of_the_greatest_length(fixture: &Fixture) -> PointResu
     // Large files may need additional object names, derived from the key.
     match fixture.put(&longest, &body(LARGE_BYTES, 2)).await {
         Ok(_) => ensure!(fixture.get(&longest).await? == body(LARGE_BYTES, 2), "the large file has other content"),
-        Err(Error::InvalidName { .. }) => ensure_err!(store.stat(&longest).await, Error::NotFound { .. }),
+        Err(Error::InvalidName { .. } | Error::NameTooLong { .. }) => {
+            ensure_err!(store.stat(&longest).await, Error::NotFound { .. })
+        }
         Err(other) => return Err(other.into()),
     }
     // The key of a directory's marker is one slash longer.
@@ -313,7 +319,7 @@ pub(super) async fn paths_of_the_greatest_length(fixture: &Fixture) -> PointResu
             ensure!(fixture.names(&dir).await?.is_empty(), "a new directory has entries");
             store.delete_dir(&dir, Depth::Empty).await?;
         }
-        Err(Error::InvalidName { .. }) => {}
+        Err(Error::InvalidName { .. } | Error::NameTooLong { .. }) => {}
         Err(other) => return Err(other.into()),
     }
     ensure_err!(store.stat(&dir).await, Error::NotFound { .. });
@@ -329,15 +335,15 @@ pub(super) async fn paths_of_the_greatest_length(fixture: &Fixture) -> PointResu
 async fn longer_paths_are_refused(fixture: &Fixture, existing: &StorePath, bytes: usize) -> PointResult {
     let store = &fixture.store;
     let long = path_of(fixture, bytes + 1, "l");
-    ensure_err!(store.stat(&long).await, Error::InvalidName { .. });
-    ensure_err!(fixture.names(&long).await, Error::InvalidName { .. });
-    ensure_err!(fixture.put(&long, &body(1, 1)).await, Error::InvalidName { .. });
-    ensure_err!(store.mkdir(&long).await, Error::InvalidName { .. });
-    ensure_err!(store.rename(existing, &long, &Condition::MustNotExist).await, Error::InvalidName { .. });
+    ensure_err!(store.stat(&long).await, Error::NameTooLong { .. });
+    ensure_err!(fixture.names(&long).await, Error::NameTooLong { .. });
+    ensure_err!(fixture.put(&long, &body(1, 1)).await, Error::NameTooLong { .. });
+    ensure_err!(store.mkdir(&long).await, Error::NameTooLong { .. });
+    ensure_err!(store.rename(existing, &long, &Condition::MustNotExist).await, Error::NameTooLong { .. });
     let first = &existing.as_str()[..fixture.dir.as_str().len() + 1 + 100];
     let from = StorePath::parse(first)?;
     let to = StorePath::parse(&format!("{first}d"))?;
-    ensure_err!(store.rename(&from, &to, &Condition::MustNotExist).await, Error::InvalidName { .. });
+    ensure_err!(store.rename(&from, &to, &Condition::MustNotExist).await, Error::NameTooLong { .. });
     ensure!(fixture.get(existing).await? == body(10, 1), "the rejected rename changed the content");
     Ok(())
 }

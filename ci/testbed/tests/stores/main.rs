@@ -36,6 +36,7 @@ mod objects;
 mod opendal;
 mod owners;
 mod page;
+mod parallel_listings;
 mod policies;
 mod properties;
 mod redirects;

@@ -156,7 +156,7 @@ async fn directory_rename_checks_all_names_first() {
     let long = "z".repeat(store.capabilities().path_bytes_max - "d/".len());
     bucket.put_object(&format!("d/{long}"), Bytes::from_static(b"x"));
     let error = store.rename(&path("d"), &path("longer"), &Condition::MustNotExist).await.unwrap_err();
-    assert!(matches!(error, Error::InvalidName { .. }), "{error}");
+    assert!(matches!(error, Error::NameTooLong { .. }), "{error}");
     assert!(bucket.all_keys().iter().all(|key| key.starts_with("d/")), "something was copied");
     assert_eq!(bucket.all_keys().len(), COUNT + 1);
 }
@@ -248,7 +248,7 @@ async fn million_names_are_listed_page_by_page() {
         }
     }
     assert_eq!((next, longest), (COUNT, PAGE_ENTRIES_MAX));
-    assert!(requests() <= (COUNT / PAGE_ENTRIES_MAX) as u64 + 1, "{} requests", requests());
+    assert!(requests() <= (COUNT / PAGE_ENTRIES_MAX * 6 / 5) as u64, "{} requests", requests());
     let after = bucket.mount("data").list(&StorePath::root(), "part-0999990");
     let names: Vec<_> = after.try_collect::<Vec<_>>().await.unwrap().remove(0).entries;
     assert_eq!(names.first().map(|entry| entry.name.as_str()), Some("part-0999991"));

@@ -247,7 +247,7 @@ const BEFORE: &str = "# Under-stores
 
 You want to know whether Citius can mount your storage system, and with which URI. Find it in the table below.
 [Options of a mount](mount-options.md) has its settings, and `citius mount check URI` tests your own server. If your
-system is missing, you can [add it](adding-an-under-store.md).
+system is missing, you can [add it](../engine/stores/README.md).
 
 The last column comes from recorded test runs (`ci/record/under-stores.json`). It names two suites:
 
@@ -438,7 +438,7 @@ fn every_named_credential_has_a_record() {
 /// The quotes must match code that is compiled and tested.
 #[test]
 fn quotes_of_the_worked_example_match_the_sources() {
-    let page = fs::read_to_string(project_path("docs/adding-an-under-store.md")).unwrap();
+    let page = fs::read_to_string(project_path("engine/stores/README.md")).unwrap();
     let sources = ["src/example.rs", "src/lib.rs", "tests/stores/conformance.rs"]
         .map(|name| fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(name)).unwrap());
     let quotes: Vec<&str> = page.split("```rust\n").skip(1).map(|rest| rest.split("```").next().unwrap()).collect();

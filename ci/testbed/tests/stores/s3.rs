@@ -99,7 +99,7 @@ async fn check_longest_keys(server: &SeaweedFs) {
     store.delete_file(&path(&moved)).await.unwrap();
     let before = store.traffic().totals().requests();
     let refused = store.stat(&path(&at(KEY_BYTES + 1, "g"))).await.unwrap_err();
-    assert!(matches!(refused, Error::InvalidName { .. }) && refused.to_string().contains("1024 bytes"), "{refused}");
+    assert!(matches!(refused, Error::NameTooLong { .. }) && refused.to_string().contains("1024 bytes"), "{refused}");
     assert_eq!(store.traffic().totals().requests(), before);
 }
 

@@ -130,6 +130,9 @@ pub trait Bucket: Send + Sync {
     /// listing finds it, and that tree is used for all directories in it. Each costs a request for each listing.
     fn set_inner_mounts(&self, directories: Vec<StorePath>);
 
+    /// Whether the key of a directory's attribute object is short enough for the store. Costs no request.
+    fn can_have_attributes(&self, directory: &StorePath) -> bool;
+
     /// Lists the directories at and below `top` whose entries have attributes stored in hidden objects. Makes at most
     /// `pages_max` sequential requests. The result is empty if the credentials may list the mount but not these
     /// objects.

@@ -199,6 +199,14 @@ pub enum Error {
         /// The rule that it breaks.
         reason: String,
     },
+    /// A name or the whole path is too long for the store.
+    #[error("{path:?}: this name is not allowed: {reason}")]
+    NameTooLong {
+        /// The path.
+        path: String,
+        /// The limit that it exceeds.
+        reason: String,
+    },
     /// A symbolic link leads out of the mounted folder.
     #[error("{path}: a symbolic link leads out of the mounted folder; mount the folder it points to")]
     EscapesMount {
@@ -419,7 +427,8 @@ impl Error {
             Self::Throttled { retry_after: Some(pause), .. } => pause.as_secs().clamp(1, u32::MAX.into()) as u32,
             _ => 0,
         };
-        Failure { retry_after_s, ..Failure::new(self.status(), self.to_message(action, path)) }
+        let is_name_too_long = matches!(self, Self::NameTooLong { .. });
+        Failure { retry_after_s, is_name_too_long, ..Failure::new(self.status(), self.to_message(action, path)) }
     }
 
     /// Formats the action, the path and the cause, without repeating the path.
@@ -468,7 +477,7 @@ impl Error {
             Self::NotADirectory { .. } => Status::NotADirectory,
             Self::IsADirectory { .. } => Status::IsADirectory,
             Self::NotEmpty { .. } => Status::NotEmpty,
-            Self::InvalidName { .. } => Status::InvalidName,
+            Self::InvalidName { .. } | Self::NameTooLong { .. } => Status::InvalidName,
             Self::EscapesMount { .. } => Status::EscapesMount,
             Self::NotAFile { .. } | Self::Unreadable { .. } | Self::NotSupported { .. } | Self::TooLarge { .. } => {
                 Status::Unsupported

@@ -171,7 +171,7 @@ async fn large_file_with_too_long_segment_names_is_rejected_without_a_request() 
         staged.write(Bytes::from(vec![0; 9 << 20])).await.unwrap_err()
     };
     let refused = write(1000).await;
-    assert!(matches!(refused, Error::InvalidName { .. }), "{refused:?}");
+    assert!(matches!(refused, Error::NameTooLong { .. }), "{refused:?}");
     assert!(refused.to_string().contains("segments named after it"), "{refused}");
     assert!(heads(&requests).is_empty());
     // With enough room, the container for segments is requested.
@@ -206,7 +206,7 @@ async fn directory_rename_checks_segment_names_first() {
     let from = StorePath::parse("d").unwrap();
     let to = StorePath::parse(&vec!["n".repeat(199); 5].join("/")).unwrap();
     let refused = store.rename(&from, &to, &Condition::MustNotExist).await.unwrap_err();
-    assert!(matches!(refused, Error::InvalidName { .. }), "{refused:?}");
+    assert!(matches!(refused, Error::NameTooLong { .. }), "{refused:?}");
     assert!(refused.to_string().contains("segments named after it"), "{refused}");
     let requests: Vec<String> = requests.try_iter().collect();
     assert!(requests.iter().all(|line| line.starts_with("HEAD ") || line.starts_with("GET ")), "{requests:?}");

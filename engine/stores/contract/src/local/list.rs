@@ -65,7 +65,9 @@ impl Listing {
                 Err(Error::NotFound { .. }) => {}
                 Err(Error::NotAFile { what, .. }) => page.refused.push(refuse(what)),
                 Err(Error::PermissionDenied { .. }) => page.refused.push(refuse("access is denied")),
-                Err(Error::InvalidName { .. }) => page.refused.push(refuse("the path is too long")),
+                Err(Error::InvalidName { .. } | Error::NameTooLong { .. }) => {
+                    page.refused.push(refuse("the path is too long"))
+                }
                 Err(other) => return Err(other),
             }
         }

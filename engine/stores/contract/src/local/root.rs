@@ -284,7 +284,8 @@ pub(super) fn stat_of_link(path: &StorePath, link: &fs::Stat, target: Result<fs:
             Error::EscapesMount { .. }
             | Error::NotAFile { .. }
             | Error::PermissionDenied { .. }
-            | Error::InvalidName { .. },
+            | Error::InvalidName { .. }
+            | Error::NameTooLong { .. },
         ) => (itself(), LinkEnd::Outside),
         Err(other) => return Err(other),
     };
@@ -340,7 +341,7 @@ pub(super) fn io_error(path: &str, operation: &'static str, errno: Errno) -> Err
         Errno::ACCESS | Errno::PERM => Error::PermissionDenied { path, reason: errno.to_string() },
         Errno::NOSPC | Errno::DQUOT => Error::NoSpace { path },
         Errno::ROFS => Error::ReadOnly { path },
-        Errno::NAMETOOLONG => Error::InvalidName { path, reason: "it is too long for this file system".to_owned() },
+        Errno::NAMETOOLONG => Error::NameTooLong { path, reason: "it is too long for this file system".to_owned() },
         // The file system does not allow these characters, as NTFS does not allow ':'.
         Errno::ILSEQ => {
             Error::InvalidName { path, reason: "this file system does not allow these characters".to_owned() }

@@ -437,8 +437,8 @@ fn too_long_paths_are_refused_in_open_directories() {
     for (name_bytes, is_refused) in [(254, false), (255, true)] {
         let name = "y".repeat(name_bytes);
         let whole = store.stat_local(&dir.join(&name).unwrap());
-        assert_eq!(matches!(whole, Err(Error::InvalidName { .. })), is_refused, "{whole:?}");
-        assert_eq!(matches!(opened.stat_local(&name), Err(Error::InvalidName { .. })), is_refused);
+        assert_eq!(matches!(whole, Err(Error::NameTooLong { .. })), is_refused, "{whole:?}");
+        assert_eq!(matches!(opened.stat_local(&name), Err(Error::NameTooLong { .. })), is_refused);
     }
 }
 

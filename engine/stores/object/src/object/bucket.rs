@@ -325,6 +325,10 @@ impl Bucket for Inner {
         }
     }
 
+    fn can_have_attributes(&self, directory: &StorePath) -> bool {
+        self.attribute_key(directory).len() <= self.protocol.rules().key_bytes_max
+    }
+
     async fn list_attributes(&self, top: &StorePath, pages_max: usize) -> Result<AttributeListing> {
         let mut found = BTreeMap::new();
         let (mut is_complete, mut outer_refusal) = (true, None);

@@ -15,8 +15,9 @@ use std::{
     sync::Arc,
 };
 
+use citius_rpc::memory_budget;
 use futures::future::try_join;
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, SemaphorePermit};
 
 use super::{Inner, NewObject, Object, replaced_copy, retry_while_unavailable, write::UploadTarget};
 use citius_understore::{Condition, ConditionCheck, ConditionalRequest, ConditionalWrite, Error, FileId, Result};
@@ -27,11 +28,26 @@ const BUFFERED_BYTES_MAX: usize = 256 << 20;
 const COPY_BYTES_MAX: u64 = 64 << 20;
 
 /// Limits the memory of copies whose content passes through this process.
-pub(super) struct CopyMemory(Semaphore);
+pub(super) struct CopyMemory {
+    free_bytes: Semaphore,
+    bytes_max: usize,
+}
 
 impl Default for CopyMemory {
     fn default() -> Self {
-        Self(Semaphore::new(BUFFERED_BYTES_MAX))
+        Self::new(memory_budget(BUFFERED_BYTES_MAX))
+    }
+}
+
+impl CopyMemory {
+    fn new(bytes_max: usize) -> Self {
+        Self { free_bytes: Semaphore::new(bytes_max), bytes_max }
+    }
+
+    /// Waits for the memory to copy an object. A copy that needs more than the limit runs alone.
+    async fn reserve(&self, object_bytes: u64) -> SemaphorePermit<'_> {
+        let bytes = object_bytes.min(COPY_BYTES_MAX).min(self.bytes_max as u64);
+        self.free_bytes.acquire_many(bytes as u32).await.expect("nothing closes it")
     }
 }
 
@@ -83,8 +99,7 @@ impl Inner {
             try_join(self.protocol.head(from), self.protocol.properties(from, &object.version)).await?;
         let new = Arc::new(NewObject { file_id: source.file_id.unwrap_or_else(random_file_id), properties });
         let is_buffered = method == CopyMethod::Put || !self.protocol.rules().copies_parts;
-        let buffered_bytes = if is_buffered { object.len.min(COPY_BYTES_MAX) } else { 0 };
-        let _memory = self.copy_memory.0.acquire_many(buffered_bytes as u32).await.expect("nothing closes it");
+        let _memory = self.copy_memory.reserve(if is_buffered { object.len } else { 0 }).await;
         let written = match method {
             CopyMethod::Upload => self.upload_copy(from, object, to, &new, condition).await,
             _ => self.put_copy(from, object, to, &new, condition).await,
@@ -149,4 +164,18 @@ impl Inner {
 pub(crate) fn random_file_id() -> FileId {
     let random = || u128::from(RandomState::new().hash_one("file id"));
     FileId((random() << 64 | random()).to_be_bytes())
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt;
+
+    use super::*;
+
+    #[test]
+    fn a_copy_that_exceeds_a_small_limit_runs_alone() {
+        let memory = CopyMemory::new(32 << 20);
+        let large = memory.reserve(1 << 30).now_or_never();
+        assert!(large.is_some() && memory.reserve(1).now_or_never().is_none());
+    }
 }

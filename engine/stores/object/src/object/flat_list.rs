@@ -11,8 +11,9 @@ use futures::{StreamExt, stream};
 use super::{
     Inner,
     escape::is_escaped,
+    key_pages::KeyPages,
     list::{KEYS_MAX, entries_of, name_of},
-    protocol::{Key, Keys, ListQuery, ListStart},
+    protocol::{Key, ListStart},
     to_stat,
 };
 use citius_understore::{Entry, Error, Result, Stat, StorePath, TreePages};
@@ -76,19 +77,17 @@ pub(super) fn trees_from(inner: Arc<Inner>, first: &StorePath) -> Option<TreePag
         return None;
     }
     let prefix = inner.dir_key(&first.parent()?).ok()?;
-    let start = ListStart::After(inner.key(first).ok()?);
+    let key_pages = KeyPages::new(Arc::clone(&inner), prefix.clone(), false, Some(inner.key(first).ok()?));
     let listing = TreeListing { inner, prefix, incomplete: BTreeMap::new() };
-    let pages = stream::try_unfold((listing, Some(start)), |(mut listing, from)| async move {
-        let Some(from) = from else { return Ok(None) };
-        let query = ListQuery { prefix: &listing.prefix, is_delimited: false, count_max: KEYS_MAX, from: &from };
-        let Keys { keys, next } = listing.inner.protocol.keys(&query).await?;
+    let pages = stream::try_unfold((listing, Some(key_pages)), |(mut listing, key_pages)| async move {
+        let Some(mut key_pages) = key_pages else { return Ok(None) };
+        let page = key_pages.next().await?;
         if !listing.inner.protocol.lists_in_order() {
             return Ok(None);
         }
-        let directories = listing.add_page(keys, next.is_none()).await;
+        let directories = listing.add_page(page.keys, page.is_last).await;
         let has_room = listing.incomplete.values().map(Vec::len).sum::<usize>() < HELD_KEYS_MAX;
-        let is_new = |next: &String| !matches!(&from, ListStart::Token(token) if token == next);
-        Ok(Some((directories, (listing, next.filter(|next| has_room && is_new(next)).map(ListStart::Token)))))
+        Ok(Some((directories, (listing, (has_room && !page.is_last).then_some(key_pages)))))
     });
     Some(pages.boxed())
 }

@@ -21,6 +21,7 @@ use futures::{StreamExt, TryStreamExt, stream};
 use super::{
     Inner,
     escape::{escape, escape_hidden, head_of, is_empty_or_dots, segment_before},
+    key_pages::KeyPages,
     markers::is_folder_marker,
     protocol::{DirectoryMarker, Key, Keys, ListQuery, ListStart, Object},
     to_stat,
@@ -77,7 +78,7 @@ impl Inner {
         Ok((page.keys, page.next))
     }
 
-    async fn page_of_keys(&self, query: &ListQuery<'_>) -> Result<Keys> {
+    pub(super) async fn page_of_keys(&self, query: &ListQuery<'_>) -> Result<Keys> {
         let page = self.protocol.keys(query).await?;
         if let ListStart::Token(token) = query.from {
             if page.next.as_ref() == Some(token) {
@@ -143,8 +144,9 @@ struct Listing {
     same_head: BTreeMap<String, Stat>,
     entries: VecDeque<Entry>,
     refused: VecDeque<Refusal>,
-    /// Start of the next page; `None` after the last one.
-    next: Option<ListStart>,
+    /// `None` after the last page.
+    key_pages: Option<KeyPages>,
+    is_first_page: bool,
     has_entries: bool,
 }
 
@@ -163,7 +165,7 @@ pub(super) fn pages(inner: Arc<Inner>, dir: StorePath, after: String) -> Pages {
 
 /// Converts all keys and common prefixes of a directory to entries. Returns `None` if one cannot be converted.
 pub(super) async fn entries_of(inner: Arc<Inner>, dir: StorePath, mut keys: Vec<Key>) -> Option<Vec<Entry>> {
-    let mut listing = Listing { next: None, ..Listing::new(inner, dir, String::new()).ok()? };
+    let mut listing = Listing { key_pages: None, ..Listing::new(inner, dir, String::new()).ok()? };
     let mut entries = Vec::new();
     keys.sort_by(|a, b| name_of(a).cmp(name_of(b)));
     keys.into_iter().for_each(|key| listing.add(key));
@@ -178,7 +180,8 @@ impl Listing {
     fn new(inner: Arc<Inner>, dir: StorePath, after: String) -> Result<Self> {
         let prefix = inner.dir_key(&dir)?;
         let start = segment_before(&after).to_owned();
-        let next = if start.is_empty() { ListStart::First } else { ListStart::After(format!("{prefix}{start}")) };
+        let start_key = (!start.is_empty()).then(|| format!("{prefix}{start}"));
+        let key_pages = Some(KeyPages::new(Arc::clone(&inner), prefix.clone(), true, start_key));
         Ok(Self {
             inner,
             dir,
@@ -190,7 +193,8 @@ impl Listing {
             same_head: BTreeMap::new(),
             entries: VecDeque::new(),
             refused: VecDeque::new(),
-            next: Some(next),
+            key_pages,
+            is_first_page: true,
             has_entries: false,
         })
     }
@@ -202,18 +206,21 @@ impl Listing {
             if self.entries.len() >= PAGE_ENTRIES_MAX || self.refused.len() >= REFUSALS_BUFFERED_MAX {
                 break;
             }
-            let Some(from) = self.next.take() else {
+            let Some(key_pages) = self.key_pages.take() else {
                 self.end_head();
                 break;
             };
-            self.fetch(&from).await?;
+            self.fetch(key_pages).await?;
         }
         let mut page = Page::default();
         page.entries.extend(self.entries.drain(..PAGE_ENTRIES_MAX.min(self.entries.len())));
         let room = PAGE_ENTRIES_MAX - page.entries.len();
         page.refused.extend(self.refused.drain(..room.min(self.refused.len())));
         if page == Page::default() {
-            debug_assert!(self.next.is_none() && self.refused.is_empty(), "an empty page would end the stream early");
+            debug_assert!(
+                self.key_pages.is_none() && self.refused.is_empty(),
+                "an empty page would end the stream early"
+            );
             return Ok(None);
         }
         Ok(Some(page))
@@ -265,15 +272,16 @@ impl Listing {
         }
     }
 
-    async fn fetch(&mut self, from: &ListStart) -> Result<()> {
-        let (keys, next) = match (self.inner.keys(&self.prefix, true, KEYS_MAX, from).await?, from) {
-            (page, _) if self.inner.protocol.lists_in_order() => page,
-            ((keys, None), ListStart::First) => (keys, None),
-            (_, ListStart::First | ListStart::After(_)) => (self.inner.sorted_keys(&self.prefix).await?, None),
+    async fn fetch(&mut self, mut key_pages: KeyPages) -> Result<()> {
+        let is_first_page = std::mem::take(&mut self.is_first_page);
+        let (keys, is_last) = match key_pages.next().await? {
+            page if self.inner.protocol.lists_in_order() => (page.keys, page.is_last),
             // The earlier pages were treated as sorted, so this listing cannot be continued.
-            (_, ListStart::Token(_)) => {
+            _ if !is_first_page => {
                 return Err(Error::store(&self.prefix, "the store turned out not to sort its keys; try again"));
             }
+            page if page.is_last && self.start.is_empty() => (page.keys, true),
+            _ => (self.inner.sorted_keys(&self.prefix).await?, true),
         };
         let keys = self.inner.without_deleted_prefixes(&self.prefix, keys).await?;
         self.has_entries |= !keys.is_empty();
@@ -283,7 +291,7 @@ impl Listing {
             // files, and each delete would otherwise have to check for the marker.
             self.inner.markers.remember(&self.dir);
         }
-        if !self.has_entries && next.is_none() && !self.dir.is_root() {
+        if !self.has_entries && is_last && !self.dir.is_root() {
             let has_others = !self.start.is_empty() && self.inner.has_keys(&self.prefix).await?;
             if !has_others {
                 self.check_is_directory().await?;
@@ -296,9 +304,10 @@ impl Listing {
             let is_dir = segment >= self.start && self.is_directory(&segment).await?;
             self.order.resolve(segment, is_dir);
         }
-        self.next = next.map(ListStart::Token);
-        if self.next.is_none() {
+        if is_last {
             self.order.finish();
+        } else {
+            self.key_pages = Some(key_pages);
         }
         Ok(())
     }
@@ -306,7 +315,11 @@ impl Listing {
     async fn is_directory(&self, segment: &str) -> Result<bool> {
         match self.inner.has_keys(&format!("{}{segment}/", self.prefix)).await {
             // Some stores reject a prefix with an empty or dot segment. They cannot have such a directory.
-            Err(Error::InvalidName { .. } | Error::Store { .. }) if is_empty_or_dots(segment) => Ok(false),
+            Err(Error::InvalidName { .. } | Error::NameTooLong { .. } | Error::Store { .. })
+                if is_empty_or_dots(segment) =>
+            {
+                Ok(false)
+            }
             listed => listed,
         }
     }
@@ -314,7 +327,7 @@ impl Listing {
     /// Checks that the listed path is a directory, after its listing has returned no keys. It can still be one, because
     /// some directory markers have keys outside the directory's prefix.
     async fn check_is_directory(&self) -> Result<()> {
-        if self.inner.stat(&self.dir).await?.is_file() {
+        if self.inner.stat_by_listing(&self.dir).await?.is_file() {
             return Err(Error::NotADirectory { path: self.dir.to_string() });
         }
         Ok(())

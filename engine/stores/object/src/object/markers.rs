@@ -193,7 +193,12 @@ impl Inner {
         match put {
             // Go on without a marker if it may not be written, if a file of the same name hides the directory anyway,
             // or if its key is too long.
-            Err(Error::PermissionDenied { .. } | Error::AlreadyExists { .. } | Error::InvalidName { .. }) => Ok(()),
+            Err(
+                Error::PermissionDenied { .. }
+                | Error::AlreadyExists { .. }
+                | Error::InvalidName { .. }
+                | Error::NameTooLong { .. },
+            ) => Ok(()),
             put => put,
         }
     }

@@ -253,4 +253,15 @@ mod tests {
         ];
         assert_eq!(written(&swift::METADATA_HEADERS, &metadata), ["x-object-meta-city: =?UTF-8?B?S8O2bG4=?="]);
     }
+
+    /// Regression test: `mode`, which only repeats the label for s3fs, pushed the user's metadata off the object.
+    #[test]
+    fn metadata_that_fits_beside_the_label_stays_on_the_object() {
+        let headers = crate::s3::S3_METADATA;
+        let own = headers.write(&vec![("x-amz-meta-a".to_owned(), "v".repeat(1970))]);
+        let mut label = AttributeChange::default();
+        label.attributes.mode = Some(0o600);
+        let labelled = headers.with_label(&own, &label);
+        assert_eq!(Vec::from_iter(labelled.headers().map(|(name, _)| name)), [LABEL_PROPERTY, "x-amz-meta-a"]);
+    }
 }

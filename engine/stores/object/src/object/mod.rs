@@ -14,6 +14,7 @@
 //! | `protocol.rs` | [`Protocol`]: the requests that each store implements |
 //! | `digest.rs` | checksums of content that is sent and received |
 //! | `list.rs` | listings |
+//! | `key_pages/` | the pages of a listing; requests those of a large one in parallel |
 //! | `escape.rs`, `escaped_paths.rs` | names for keys that are no paths; finds the keys of such names |
 //! | `flat_list.rs` | listings without a delimiter: of many directories at once, and in place of a stat |
 //! | `markers.rs` | keeps directories, and knows the markers of other tools |
@@ -36,6 +37,7 @@ mod empty_folders;
 mod escape;
 mod escaped_paths;
 mod flat_list;
+mod key_pages;
 mod list;
 mod markers;
 mod metadata;
@@ -689,10 +691,12 @@ mod tests {
     #[test]
     fn refuses_unsupported_names() {
         let inner = mounted("s3://b/prefix");
-        for bad in ["a\nb", "a\t0a", &vec!["x".repeat(250); 5].join("/")] {
+        for bad in ["a\nb", "a\t0a"] {
             let refused = inner.key(&StorePath::parse(bad).unwrap());
             assert!(matches!(refused, Err(Error::InvalidName { .. })), "{bad:?}");
         }
+        let long = StorePath::parse(&vec!["x".repeat(250); 5].join("/")).unwrap();
+        assert!(matches!(inner.key(&long), Err(Error::NameTooLong { .. })));
         assert!(matches!(inner.object_key(&StorePath::root()), Err(Error::IsADirectory { .. })));
         assert_eq!(inner.dir_key(&StorePath::root()).unwrap(), "prefix/");
         assert_eq!(mounted("s3://b").dir_key(&StorePath::root()).unwrap(), "");

@@ -206,9 +206,11 @@ impl Rules {
     pub(super) fn check_storable(&self, key: &str, shown: &str) -> Result<()> {
         // The segments `.` and `..` are left to `Protocol::check_key`, because a listing can show them.
         let ends_in_dot = |name: &str| name.ends_with('.') && !matches!(name, "." | "..");
-        let reason = if key.len() > self.key_bytes_max {
-            format!("the key, with the mounted prefix, is longer than {} bytes", self.key_bytes_max)
-        } else if self.changes_backslashes && key.contains('\\') {
+        if key.len() > self.key_bytes_max {
+            let reason = format!("the key, with the mounted prefix, is longer than {} bytes", self.key_bytes_max);
+            return Err(Error::NameTooLong { path: shown.to_owned(), reason });
+        }
+        let reason = if self.changes_backslashes && key.contains('\\') {
             "the store would take its backslash for a slash, and reach another file".to_owned()
         } else if self.drops_final_dots && key.split('/').any(ends_in_dot) {
             "the store would drop the dot at the end of a name, and reach another file".to_owned()
@@ -312,6 +314,12 @@ pub trait Protocol: Send + Sync {
     /// Whether each page of a listing continues the order of the one before it, as far as the answers so far show.
     fn lists_in_order(&self) -> bool {
         true
+    }
+
+    /// Whether the store lists in byte order from any [`ListStart::After`], as far as the answers so far show. Large
+    /// listings are then requested in parallel.
+    fn can_split_listings(&self) -> bool {
+        false
     }
 
     /// Whether a directory can exist without any key, as far as the answers so far show. [`Protocol::delete`] of the

@@ -268,7 +268,8 @@ impl Client {
             }
             (403, _) => Error::PermissionDenied { path: shown.to_owned(), reason },
             (404, _) => Error::NotFound { path: shown.to_owned() },
-            (_, "KeyTooLongError" | "KeyTooLong" | "InvalidObjectName" | "XMinioInvalidObjectName") => {
+            (_, "KeyTooLongError" | "KeyTooLong") => Error::NameTooLong { path: shown.to_owned(), reason },
+            (_, "InvalidObjectName" | "XMinioInvalidObjectName") => {
                 Error::InvalidName { path: shown.to_owned(), reason }
             }
             (507, _) | (_, "QuotaExceeded") => Error::NoSpace { path: shown.to_owned() },

@@ -460,6 +460,10 @@ impl Protocol for S3 {
         !self.is_rclone()
     }
 
+    fn can_split_listings(&self) -> bool {
+        !self.is_rclone() && !self.is_seaweedfs.load(Relaxed)
+    }
+
     fn has_empty_folders(&self) -> bool {
         self.is_rclone()
     }

@@ -106,6 +106,7 @@ impl S3 {
             Err(
                 error @ (Error::PermissionDenied { .. }
                 | Error::InvalidName { .. }
+                | Error::NameTooLong { .. }
                 | Error::NotFound { .. }
                 | Error::Store { .. }),
             ) => {

@@ -289,7 +289,9 @@ impl Swift {
             Ok(Some(info)) => Ok(Key { name: Ok(line.name), object: Some(info.head.object) }),
             // The object may already be deleted, have a name that no request can contain, or not be readable. It is
             // still listed.
-            Ok(None) | Err(Error::InvalidName { .. } | Error::PermissionDenied { .. }) => Ok(line.into()),
+            Ok(None) | Err(Error::InvalidName { .. } | Error::NameTooLong { .. } | Error::PermissionDenied { .. }) => {
+                Ok(line.into())
+            }
             Err(other) => Err(other),
         }
     }
@@ -734,7 +736,7 @@ fn check_segment_names(key: &str) -> Result<()> {
          including the mounted prefix",
         RULES.small_bytes_max
     );
-    Err(Error::InvalidName { path: key.to_owned(), reason })
+    Err(Error::NameTooLong { path: key.to_owned(), reason })
 }
 
 /// The checksum that Swift compares with the content of a PUT.
