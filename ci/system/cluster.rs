@@ -198,6 +198,21 @@ fn a_hanging_worker_is_passed_by_until_it_answers() {
     });
 }
 
+/// Regression: a master counted its own pause as the silence of its workers, and aborted the first writes after it.
+#[test]
+fn a_master_that_was_paused_waits_for_its_workers() {
+    let cluster = Cluster::start(1);
+    let mut writer = cluster.client(Local::Never).create("/data/file", options(WriteType::CacheThrough)).unwrap();
+    [&cluster.workers[0], &cluster.master].iter().for_each(|process| process.signal("STOP"));
+    std::thread::sleep(Duration::from_secs(11));
+    // The master looks for dead workers before a heartbeat can arrive.
+    cluster.master.signal("CONT");
+    std::thread::sleep(Duration::from_secs(2));
+    cluster.workers[0].signal("CONT");
+    writer.append(b"content").unwrap();
+    writer.close().unwrap();
+}
+
 #[test]
 fn a_worker_that_only_clients_cannot_reach_is_named() {
     let mut cluster = Cluster::start(1);

@@ -119,6 +119,32 @@ fn directories_that_another_program_has_removed_come_back_with_their_modes() {
     assert_eq!(mode("forgotten"), 0o700);
 }
 
+/// Regression: the close of a log that had nothing left to publish succeeded, although its bytes were not at its path.
+#[test]
+fn close_of_a_flushed_log_reports_its_conflict() {
+    let (folder, local) = folder();
+    let client = local.client();
+    let options = CreateOptions { write_type: WriteType::AsyncThrough, ..CreateOptions::default() };
+    // The staging folder's name is taken, so that the other program writes first.
+    let staging = folder.path().join(".citius-staging");
+    drop(fs::remove_dir_all(&staging));
+    put(&staging, b"");
+    let [mut log, mut calm] = ["/data/log", "/data/calm"].map(|path| {
+        let mut log = BlockingDraft::open(&client, path, OpenMode::Create, options, SpoolSpace::temporary()).unwrap();
+        log.write(b"ours", None).unwrap();
+        log.publish_log().unwrap();
+        log
+    });
+    put(folder.path().join("log"), b"theirs");
+    fs::remove_file(staging).unwrap();
+    poll("the conflict is found", || match client.persist("/data") {
+        Err(error) if error.status() == Status::Conflict => Ok(()),
+        other => Err(format!("{other:?}")),
+    });
+    assert_eq!(log.publish().unwrap_err().status(), Status::Conflict);
+    calm.publish().unwrap();
+}
+
 #[test]
 fn open_file_does_not_bring_back_a_directory_that_another_client_has_moved() {
     let (folder, local) = folder();

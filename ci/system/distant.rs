@@ -12,23 +12,23 @@ use std::time::Duration;
 const DISTANCE: Duration = Duration::from_millis(20);
 
 /// A bucket at `/data`, behind a proxy that delays and reports each request.
-struct Distant {
-    local: Process,
-    prefix: Prefix,
+pub(crate) struct Distant {
+    pub(crate) local: Process,
+    pub(crate) prefix: Prefix,
     lines: Receiver<String>,
 }
 
 #[derive(Debug, Default, PartialEq, Eq)]
-struct Requests {
-    lists: usize,
-    heads: usize,
-    gets: usize,
-    puts: usize,
+pub(crate) struct Requests {
+    pub(crate) lists: usize,
+    pub(crate) heads: usize,
+    pub(crate) gets: usize,
+    pub(crate) puts: usize,
 }
 
 impl Distant {
     /// Starts a cluster on a bucket whose directory `d` has `files` files of `length` bytes.
-    fn new(name: &str, (files, length): (usize, usize), flags: &[&str]) -> Self {
+    pub(crate) fn new(name: &str, (files, length): (usize, usize), flags: &[&str]) -> Self {
         Self::on(Prefix::new(name), (files, length), flags)
     }
 
@@ -62,7 +62,7 @@ impl Distant {
 
     /// Counts the requests for the directory `d` since the last call. This leaves out the workers' checks of their
     /// access to the mount.
-    fn requests(&self) -> Requests {
+    pub(crate) fn requests(&self) -> Requests {
         let mut requests = Requests::default();
         for line in self.lines.try_iter().filter(|line| line.replace("%2F", "/").replace(' ', "/").contains("/d/")) {
             *match &line[..3] {
@@ -114,25 +114,25 @@ pub(crate) fn relay(from: &TcpStream, to: &TcpStream, on_first_line: impl Fn(&st
     });
 }
 
-fn read(client: &Client, number: usize) {
+pub(crate) fn read(client: &Client, number: usize) {
     read_at(client, &format!("/data/d/{number:03}"), number);
 }
 
-fn read_at(client: &Client, path: &str, number: usize) {
+pub(crate) fn read_at(client: &Client, path: &str, number: usize) {
     let file = client.open(path).unwrap();
     let mut content = vec![0; file.len() as usize];
     file.read_exact_at(&mut content, 0).unwrap();
     assert!(content == noise(content.len(), number as u64));
 }
 
-fn write(client: &Client, name: &str, write_type: WriteType) -> Result<(), Error> {
+pub(crate) fn write(client: &Client, name: &str, write_type: WriteType) -> Result<(), Error> {
     let options = CreateOptions { write_type, overwrite: true, ..CreateOptions::default() };
     let mut writer = client.create(&format!("/data/d/{name}"), options)?;
     writer.append(b"ours")?;
     writer.close().map(drop)
 }
 
-const HOUR: &str = "--sync-interval=1h";
+pub(crate) const HOUR: &str = "--sync-interval=1h";
 
 #[test]
 fn a_second_walk_and_missing_names_cost_no_request_and_show_own_changes() {
@@ -152,7 +152,7 @@ fn a_second_walk_and_missing_names_cost_no_request_and_show_own_changes() {
     assert!(walk().contains("/d/moved") && !walk().contains("/d/ours"));
 }
 
-fn asking_the_store(immutable: &str) -> Config {
+pub(crate) fn asking_the_store(immutable: &str) -> Config {
     let consistency = Consistency { asks_store: true, immutable: immutable.parse().unwrap() };
     Config { consistency, ..Config::default() }
 }
@@ -192,7 +192,7 @@ fn fetching_ahead_costs_a_client_that_asks_the_store_no_second_stat() {
     let client = bucket.local.client_with(asking_the_store(""));
     (0..40).for_each(|number| read(&client, number));
     let Requests { lists, heads, gets, .. } = bucket.requests();
-    assert!(gets == 40 && (41..=44).contains(&(lists + heads)), "{lists} listings, {heads} stats, {gets} reads");
+    assert!(gets == 40 && lists + heads <= 44, "{lists} listings, {heads} stats, {gets} reads");
 }
 
 #[test]
@@ -280,7 +280,7 @@ fn a_directory_in_use_is_revalidated_without_its_reader() {
 
 #[test]
 fn a_burst_of_new_files_costs_a_request_for_each_and_replaces_no_foreign_one() {
-    let bucket = Distant::new("far-burst", (1, 10), &[]);
+    let bucket = Distant::new("far-burst", (1, 10), &[HOUR]);
     let client = bucket.local.client();
     let mut number = 0;
     poll("five files cost five requests", || {

@@ -77,7 +77,11 @@ fn reads_go_on_while_the_master_is_dead_or_paused_and_see_the_bucket_as_it_is() 
     assert_eq!(names(&client, "/lake/dir"), ["old"]);
 
     let newcomer = lake.impatient_client();
-    assert_eq!(newcomer.mounts().unwrap()[1].sync_interval_ms, 30_000, "the configured interval");
+    assert_eq!(
+        newcomer.mounts().unwrap()[1].sync_interval_ms,
+        citius_client::AUTOMATIC_SYNC_INTERVAL_MS,
+        "the configured interval"
+    );
     assert_waits_for_a_master(newcomer.stat("/elsewhere"));
     assert_waits_for_a_master(newcomer.list("/").unwrap().next().unwrap());
     let refusal = newcomer.mkdir("/more", false).unwrap_err();

@@ -26,6 +26,7 @@ mod erasure;
 mod fallback;
 mod faults;
 mod folder_permissions;
+mod freshness;
 mod full_disk;
 mod http_api;
 mod hung_file_system;

@@ -90,6 +90,7 @@ fn mount_metrics_match_the_requests_of_the_server() {
     bucket.put("denied", vec![7; 1000]);
     let witness = CountingProxy::start(bucket.endpoint().strip_prefix("http://").unwrap()).unwrap();
     let local = bucket.local_at(&witness.endpoint());
+    local.run(&["mount", "set", "/data", "--sync-interval=1h"]);
     let idle = Metrics::of(&local);
     assert_eq!((idle.count("read_requests"), idle.count("read_bytes"), idle.count("write_bytes")), (0, 0, 0));
 

@@ -4,13 +4,21 @@
 use crate::bucket::Prefix;
 use crate::http_api::Api;
 use crate::paths::{cluster, names_in};
-use crate::support::Process;
-use citius_client::{JobKind, JobSpec, Ttl, TtlAction};
+use crate::support::{Process, poll, put};
+use citius_client::raw::wire::{Edit, NameChange};
+use citius_client::{Client, Error, JobKind, JobSpec, Operation, Ttl, TtlAction, WriteType};
+use rustix::io::Errno;
 use serde_json::json;
 use std::os::unix::fs::symlink;
 
 const FAILURE: i32 = 1;
 const USAGE: i32 = 2;
+
+/// Changes a name as a POSIX mount with `async-through` does.
+fn defer(client: &Client, change: NameChange) -> Result<(), Error> {
+    let edit = Operation::Edit(Box::new(Edit { change, write_type: WriteType::AsyncThrough }));
+    client.batch(vec![edit]).remove(0).map(drop)
+}
 
 fn assert_refused(local: &Process, from: &str, to: &str) {
     for command in [["cp", "-rf"], ["mv", "-f"]] {
@@ -166,8 +174,63 @@ fn what_needs_too_long_a_key_is_refused_at_once() {
     };
     let (shallow, deep) = (path_of("a", KEY_BYTES_MAX - 38), path_of("a", KEY_BYTES_MAX - 37));
     local.run(&["mkdir", "-p", &format!("{shallow}/x"), &format!("{deep}/x")]);
-    local.run(&["chmod", "700", &format!("{shallow}/x")]);
+    local.run(&["chmod", "775", &format!("{shallow}/x")]);
     let refusal = local.try_run(&["chmod", "700", &format!("{deep}/x")]);
     assert!(String::from_utf8_lossy(&refusal.stderr).contains("would be too long"), "{refusal:?}");
+
+    let client = local.client();
+    let is_too_long =
+        |result: Result<(), Error>| result.is_err_and(|error| error.errno() == Errno::NAMETOOLONG.raw_os_error());
+    assert!(is_too_long(client.mkdir(&path_of("a", KEY_BYTES_MAX + 1), false)));
+    assert!(is_too_long(client.rename(&format!("{shallow}/x"), &format!("{deep}/moved"), false)));
+    assert!(is_too_long(client.rename("/data/a", "/data/ab", false)));
+    client.rename("/data/a", "/data/b", false).unwrap();
+
+    // The key of a pending directory's marker has a slash more than its path.
+    let pending = path_of("c", KEY_BYTES_MAX - 1);
+    for (end, _) in format!("{pending}/").match_indices('/').skip(2) {
+        defer(&client, NameChange::Mkdir(pending[..end].to_owned(), None)).unwrap();
+    }
+    let refusal = defer(&client, NameChange::Rename("/data/c".into(), "/data/cd".into(), false)).unwrap_err();
+    assert!(refusal.to_string().contains("never be persisted"), "{refusal}");
     local.run(&["persist", "/data"]);
+}
+
+/// Regression: the refusal advised `citius cp -r`, which fails at such a link too.
+#[test]
+fn the_advice_for_a_move_with_a_dangling_link_works() {
+    let (from, to) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    put(from.path().join("tree/file"), b"x");
+    symlink("nothing", from.path().join("tree/link")).unwrap();
+    let [from, to] =
+        [("from", &from), ("to", &to)].map(|(name, dir)| format!("--mount=/{name}={}", dir.path().display()));
+    let local = Process::local(&[&from, &to]);
+    let said = local.fails(USAGE, &["mv", "/from/tree", "/to/tree"]);
+    assert!(said.contains("`citius rm /from/tree/link`"), "{said}");
+    local.run(&["rm", "/from/tree/link"]);
+    local.run(&["mv", "/from/tree", "/to/tree"]);
+}
+
+/// Regression: only the state refused the unmount, and only for a minute. Then it dropped the delete.
+#[test]
+fn a_mount_stays_until_its_deferred_delete_is_stored_or_given_up() {
+    let bucket = Prefix::new("unmounted");
+    bucket.put("d/file", b"x".into());
+    let gate = bucket.gate();
+    let local = Process::local(&[]);
+    bucket.mount_through(&gate.endpoint(), &local, "/data", &["--sync-interval=1h"]);
+    let client = local.client();
+    assert_eq!(client.list("/data/d").unwrap().count(), 1);
+    gate.revoke_all();
+    defer(&client, NameChange::Delete("/data/d/file".into())).unwrap();
+    poll("the unmount names the change", || {
+        let said = local.fails(FAILURE, &["mount", "rm", "/data"]);
+        said.contains("`citius backlog discard /data/d/file`").then_some(()).ok_or(said)
+    });
+    // Only a change that has failed once can be given up.
+    poll("the change is given up", || {
+        local.try_run(&["backlog", "discard", "/data/d/file"]);
+        let output = local.try_run(&["mount", "rm", "/data"]);
+        output.status.success().then_some(()).ok_or(format!("{output:?}"))
+    });
 }

@@ -223,7 +223,7 @@ fn a_process_signs_in_as_its_account_also_after_a_crash() {
 fn the_audit_log_has_the_callers_of_http_and_s3_with_right_and_wrong_keys() {
     let team = Team::start(&[]);
     let token = team.token("ada");
-    let environment = team.local.text(&["s3", "env"]);
+    let environment = team.local.text(&["s3", "env", "--key=default"]);
     let s3: String = environment
         .split("http://")
         .nth(1)

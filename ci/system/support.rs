@@ -18,6 +18,7 @@ pub(crate) use citius_testbed::noise;
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 /// Memory tier of a test process: small enough for several on any machine.
 pub(crate) const MEMORY: &str = "512MiB";
+const LOCAL: [&str; 7] = ["local", "--listen", "127.0.0.1:0", "--memory", MEMORY, "--shards", "1"];
 /// Every server prints this with its addresses, a moment after it has written its endpoint.
 const READY: &str = " is ready";
 
@@ -85,15 +86,12 @@ pub(crate) struct Process {
 impl Process {
     /// Starts `citius local` in a new home, and waits until it is ready.
     pub(crate) fn local(arguments: &[&str]) -> Self {
-        let mut all = vec!["local", "--listen", "127.0.0.1:0", "--memory", MEMORY, "--shards", "1"];
-        all.extend_from_slice(arguments);
-        Self::start(&all)
+        Self::start(&[&LOCAL, arguments].concat())
     }
 
     /// Like [`Process::local`], with a chosen root, which takes new names beside the mounts.
     pub(crate) fn with_root(arguments: &[&str]) -> Self {
-        let local = ["local", "--listen", "127.0.0.1:0", "--memory", MEMORY, "--shards", "1"];
-        let mut process = Self::prepare(&[], &[&local, arguments].concat());
+        let mut process = Self::prepare(&[], &[&LOCAL, arguments].concat());
         std::fs::create_dir(process.root()).unwrap();
         process.arguments.push(format!("--root={}", process.root().display()));
         process.restart();
@@ -118,8 +116,7 @@ impl Process {
 
     /// Like [`Process::local`], for a test that sets a file size limit while the process runs.
     pub(crate) fn local_limited() -> Self {
-        let arguments = ["local", "--listen", "127.0.0.1:0", "--memory", MEMORY, "--shards", "1"];
-        let mut process = Self::prepare(&[], &arguments);
+        let mut process = Self::prepare(&[], &LOCAL);
         process.is_limited = true;
         process.restart();
         process

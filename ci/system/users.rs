@@ -263,13 +263,16 @@ fn only_a_trusted_service_acts_for_others_and_the_client_token_can_be_restricted
     let acting = |user: &str| team.connect(&token, Config { acts_for: Some(user.into()), ..Config::default() });
     assert!(acting("ada").is_err());
     team.local.run(&["user", "set", "eve", "--impersonate"]);
-    assert!(["admin", "client", "unknown"].iter().all(|user| acting(user).is_err()));
+    assert!(["admin", "unknown"].iter().all(|user| acting(user).is_err()));
     write(&acting("ada").unwrap(), "/data/team/line\nbreak").unwrap();
     let line = team.audit(|line| line["action"] == "create");
     let expected = json!({ "time": line["time"], "user": "ada", "by": "eve", "token": token.id().unwrap().to_string(), "address": "127.0.0.1",
         "interface": "rust", "action": "create", "path": "/data/team/line\nbreak", "result": "Ok" });
     assert_eq!(line, expected);
     let shared = team.connect(&team.admin.endpoint().token.for_clients(), Config::default()).unwrap();
+    assert_eq!(status(shared.read_file("/data/team/line\nbreak")), DENIED);
+    team.local.run(&["user", "set", "client", "--role=superuser"]);
+    assert!(acting("client").is_err());
     shared.read_file("/data/team/line\nbreak").unwrap();
     team.audit(|line| line["action"] == "open" && line["user"] == "client" && line["result"] == "Ok");
     team.local.run(&["user", "set", "client", "--role=writer"]);

@@ -1,5 +1,5 @@
-//! Injects random faults into a real cluster, and checks what its clients saw. docs/faults.md says what it covers and
-//! how to read a failure.
+//! Injects random faults into a real cluster, and checks what its clients saw. ci/nemesis/README.md says what it
+//! covers and how to read a failure.
 //!
 //! ```text
 //!  faults ──▶ cluster: hosts, network, disks, clocks, under-stores, mounts

@@ -1,4 +1,4 @@
-//! Prints the statistics of a run. docs/faults.md explains them.
+//! Prints the statistics of a run. ci/nemesis/README.md explains them.
 
 use std::fmt;
 

@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock};
 
 use citius_control::host::HostedMaster;
 use citius_raft::host::{FOUNDER_ID, Stores, timeout};
-use citius_wire::Token;
+use citius_wire::{AUTOMATIC_SYNC_INTERVAL_MS, Token};
 use futures::FutureExt;
 use parking_lot::Mutex;
 
@@ -106,8 +106,8 @@ impl Cluster {
             sync_interval_ms: match options.scenario {
                 Scenario::Scale => 30_000,
                 Scenario::SharedFolder => 0,
-                Scenario::SharedStore | Scenario::Labels => choose(&[0, 1000, 5000, 30_000]),
-                _ => choose(&[0, 30_000, 30_000]),
+                Scenario::SharedStore | Scenario::Labels => choose(&[0, 1000, 5000, AUTOMATIC_SYNC_INTERVAL_MS]),
+                _ => choose(&[0, 30_000, AUTOMATIC_SYNC_INTERVAL_MS]),
             },
             store_retries_max: choose(&[0, 2]),
             network: Mutex::default(),

@@ -1,4 +1,4 @@
-//! A deterministic simulator of a cluster. docs/simulator.md says what it covers and how to replay a seed.
+//! A deterministic simulator of a cluster. ci/simulator/README.md says what it covers and how to replay a seed.
 //!
 //! ```text
 //!  scenario, races, scale ── faults ──▶ cluster: machines that start, pause and crash

@@ -13,7 +13,10 @@ fn a_few_histories_of_each_scenario_are_correct() {
     for &scenario in Scenario::value_variants() {
         let options = Options { scenario, workers: 3, ..Options::default() };
         for (seed, report) in SEEDS.zip(simulate_in(env!("CARGO_BIN_EXE_citius-simulator").as_ref(), SEEDS, options)) {
-            assert_eq!(report.violation, None, "seed {seed} of {scenario:?}; docs/simulator.md shows how to replay it");
+            assert_eq!(
+                report.violation, None,
+                "seed {seed} of {scenario:?}; ci/simulator/README.md shows how to replay it"
+            );
         }
     }
 }

@@ -74,7 +74,9 @@ fn simulate(seed: u64, options: Options) -> Report {
 fn correct_histories(scenario: Scenario, seeds: Range<u64>) -> impl Iterator<Item = Report> {
     seeds.clone().zip(simulate_all(seeds, Options { scenario, ..Options::default() })).map(move |(seed, report)| {
         if let Some(violation) = &report.violation {
-            panic!("seed {seed} of the scenario {scenario:?}: {violation}\ndocs/simulator.md shows how to replay it");
+            panic!(
+                "seed {seed} of the scenario {scenario:?}: {violation}\nci/simulator/README.md shows how to replay it"
+            );
         }
         report
     })
@@ -222,9 +224,9 @@ fn a_file_that_never_rests_is_persisted_after_two_minutes() {
 /// The client could not fetch the ring of the write, and passed that `NotFound` on. Programs take it for a missing
 /// directory.
 #[test]
-fn a_create_that_is_aborted_at_once_does_not_report_a_missing_path() {
+fn a_create_that_is_aborted_at_once_is_repeated() {
     correct_histories(Scenario::AbortedCreate, 0..3)
-        .for_each(|report| assert_eq!(report.events["operation failed"], 1));
+        .for_each(|report| assert!(!report.events.contains_key("operation failed")));
 }
 
 #[test]

@@ -105,7 +105,7 @@ impl Interface for S3 {
 
 impl S3 {
     pub(crate) fn of(team: &Team) -> Self {
-        Self { url: team.local.json(&["s3", "env"])["AWS_ENDPOINT_URL"].as_str().unwrap().to_owned() }
+        Self { url: team.local.json(&["s3", "env", "--key=default"])["AWS_ENDPOINT_URL"].as_str().unwrap().to_owned() }
     }
 
     /// Sends a request, given as space-separated words: the operation's name, the method, the target, and then headers

@@ -237,6 +237,9 @@ fn the_keys_of_users_list_and_prune_as_in_s3() {
 fn an_administrator_learns_what_is_open_and_what_was_changed() {
     let team = start();
     let is_open = |words: &str| run(&team, "cluster").contains(words);
+    assert!(team.local.fails(2, &["s3", "env"]).contains("--key default"));
+    assert!(!is_open("the client token can") && !is_open("S3 keys"));
+    run(&team, "user set client --role=superuser");
     run(&team, "s3 key add spark");
     assert!(is_open("the client token can") && is_open("mounts at /, /data") && is_open("spark"));
     assert!(String::from_utf8_lossy(&team.local.try_run(&["doctor"]).stdout).contains("still open"));
@@ -269,7 +272,7 @@ fn an_administrator_learns_what_is_open_and_what_was_changed() {
 #[test]
 fn the_audit_log_names_keys_and_has_or_counts_every_wrong_one() {
     let team = start();
-    let environment = team.local.json(&["s3", "env"]);
+    let environment = team.local.json(&["s3", "env", "--key=default"]);
     let [url, id, secret] = ["ENDPOINT_URL", "ACCESS_KEY_ID", "SECRET_ACCESS_KEY"]
         .map(|name| environment[format!("AWS_{name}")].as_str().unwrap());
     let put = |key: &str| {

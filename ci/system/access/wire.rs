@@ -30,7 +30,7 @@ type Build = fn(&Scene<'_>) -> Frame;
 #[rustfmt::skip]
 const CASES: &[(&str, Build)] = &[
     ("monitor", |_| access(A::WhoAmI)),
-    ("reader dir:r", |s| Frame::List(List { path: s.get("dir"), after: String::new(), limit: 0, may_be_cached: true, begins_walk: false, is_ahead: false })),
+    ("reader dir:r", |s| Frame::List(List { path: s.get("dir"), after: String::new(), limit: 0, may_be_cached: true, begins_walk: false, is_ahead: false, freshness: None })),
     ("reader dir:x", |s| op(O::Stat { path: s.get("file") })),
     ("reader dir:x | NotFound", |s| op(O::Stat { path: s.get("new") })),
     ("reader file:r", |s| op(O::Open { path: s.get("file"), stale: None })),
@@ -38,6 +38,8 @@ const CASES: &[(&str, Build)] = &[
     ("reader file:r", |s| op(O::OpenIfCached(s.get("file")))),
     ("reader file:r", |s| op(O::OpenMoved(OpenVersion { path: s.get("file"), version: version(s), place: Place(0) }.into()))),
     ("reader dir:x", |s| op(O::Lease { path: s.get("file"), is_listing: false })),
+    ("reader", |_| op(O::Within(Default::default()))),
+    ("reader dir:x", |s| op(O::CheckRead(citius_client::raw::wire::EarlierRead { path: s.get("file"), version: KEY, opened_ms: 0, age_ms: None }.into()))),
     ("reader", |_| op(O::Poll(Box::default()))),
     ("reader dir:x", |s| op(O::LinkTarget { path: s.get("file") })),
     ("reader file:r", |s| op(O::ExtendedAttributes { path: s.get("file") })),

@@ -4,7 +4,7 @@ use std::fs;
 
 use citius_client::{Config, CreateOptions, Status};
 
-use crate::support::{files_below, put};
+use crate::support::{Process, files_below, put};
 
 /// Regression: after `mount rm`, or with a mistyped mount, a job wrote its output into the master's home.
 #[test]
@@ -40,6 +40,27 @@ fn a_missing_mount_does_not_become_a_directory_in_the_home() {
     local.run(&["mkdir", "/lake"]);
     client.write_file("/lake/out/part-0", b"x", with_parents).unwrap();
     assert_eq!(files_below(&root.join("lake")).len(), 1);
+}
+
+/// Regression: after `mount rm`, a job wrote its output into the store of the mount above.
+#[test]
+fn a_removed_mount_does_not_become_a_directory_of_another_store() {
+    let mut local = Process::with_root(&[]);
+    let folder = tempfile::tempdir().unwrap();
+    local.run(&["mount", "add", "/lake", folder.path().to_str().unwrap()]);
+    local.run(&["mount", "rm", "/lake"]);
+    assert_eq!(local.terminate(), Some(0));
+    local.restart();
+    let client = local.client();
+    let write = |path| client.write_file(path, b"x", CreateOptions { parents: true, ..CreateOptions::default() });
+    let error = write("/lake/out/part-0").unwrap_err();
+    assert!(error.to_string().contains("nothing is mounted at /lake"), "{error}");
+    write("/lakes/out/part-0").unwrap();
+    assert!(client.rename("/lakes", "/lake", false).unwrap_err().to_string().contains("nothing is mounted at /lake"));
+
+    local.run(&["mkdir", "/lake"]);
+    client.delete("/lake", false).unwrap();
+    write("/lake/out/part-0").unwrap();
 }
 
 /// Regression: the rename succeeded, and the deep end of the tree could be neither named nor deleted.

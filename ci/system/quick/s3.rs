@@ -23,7 +23,7 @@ impl Bucket {
         server.run(&["chmod", "755", "/data"]);
         let key = citius_s3::key_of_user(&server.client().issue_token("cache", "test", None).unwrap()).unwrap();
         let spec = MountSpec::new("s3://data")
-            .option("aws_endpoint", server.json(&["s3", "env"])["AWS_ENDPOINT_URL"].as_str().unwrap())
+            .option("aws_endpoint", server.json(&["s3", "env", "--key=default"])["AWS_ENDPOINT_URL"].as_str().unwrap())
             .option("aws_region", citius_s3::REGION)
             .option("aws_access_key_id", &key.id)
             .option("aws_secret_access_key", key.secret.expose())

@@ -5,7 +5,7 @@
 //!             engine, control ──► wire, understore        control ──► raft, state ──► wire
 //!             object-stores, network-stores ──► store-http ──► understore ──► wire
 //!             cli, engine, control ──► slow-log
-//!             c, python ──► client ──► wire               client, engine, control ──► rpc ──► wire
+//!             c, python ──► client ──► wire               client, engine, control, object-stores ──► rpc ──► wire
 //!             cli, engine, control, s3 ──► tls ──► rpc, wire
 //!             object-store ──► client, rpc, wire
 //!   perf, benches, ci ──► any room; nothing ──► them, but tests ──► ci/testbed, ci/features
@@ -25,7 +25,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("citius-shares", &["citius-wire"]),
     ("citius-understore", &["citius-wire"]),
     ("citius-store-http", &["citius-understore"]),
-    ("citius-object-stores", &["citius-store-http", "citius-understore", "citius-wire"]),
+    ("citius-object-stores", &["citius-rpc", "citius-store-http", "citius-understore", "citius-wire"]),
     ("citius-network-stores", &["citius-store-http", "citius-understore", "citius-wire"]),
     ("citius-hub", &[]),
     ("citius-hub-store", &["citius-hub", "citius-store-http", "citius-understore"]),

@@ -163,7 +163,7 @@ pub(crate) enum Command {
     FuseServer(FuseServerArgs),
     /// Run the CSI driver, which gives volumes to the pods of Kubernetes.
     ///
-    /// The Helm chart starts it: see docs/deploy/volumes.md.
+    /// The Helm chart starts it: see docs/deploy/kubernetes.md.
     Csi(CsiArgs),
     /// Point S3 clients at Citius, and manage their keys.
     ///
@@ -387,7 +387,7 @@ pub(crate) enum Command {
     },
     /// Get the certificate that HTTPS clients need.
     ///
-    /// The cluster has a certificate authority of its own. See docs/tls.md.
+    /// The cluster has a certificate authority of its own. See docs/security.md.
     #[command(subcommand)]
     #[command(before_help = "Example:
   citius tls ca > citius-ca.pem")]

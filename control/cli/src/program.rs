@@ -7,7 +7,7 @@ use std::sync::OnceLock;
 /// It is global because clap's parsers of values take no context.
 static RUNNING: OnceLock<Program> = OnceLock::new();
 
-/// The whole `citius` program: its servers and all its commands. docs/adding-a-policy.md has an example.
+/// The whole `citius` program: its servers and all its commands. ci/own-policies/README.md has an example.
 #[derive(Debug)]
 pub struct Program {
     evictions: Vec<Eviction>,

@@ -80,7 +80,8 @@ impl Attempt {
             on_wait: Some(log_waits(Arc::clone(&tally))),
             read_type: job.read_type,
             mapped_blocks_max: MAPPED_BLOCKS_MAX,
-            ..Config::without_leases()
+            // Its opens follow its listings, however long the files in between take.
+            ..Config::without_leases().for_work(citius_wire::Freshness::AGE_MS)
         };
         let client = Client::connect(endpoint, config)?;
         let Some(JobOutcome::Claimed(task)) = client.job_operation(JobOperation::Claim(id, worker), LEADER_TIMEOUT)?

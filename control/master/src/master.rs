@@ -604,8 +604,7 @@ pub(crate) fn root_spec(config: &MasterConfig, home_root: &str) -> Result<MountS
     let in_home = || RootSpec { uri: HOME_ROOT.to_owned(), options: Vec::new(), sync_interval_ms: None };
     let spec = config.root.clone().unwrap_or_else(in_home);
     let uri = citius_understore::with_lowercase_scheme(&spec.uri).into_owned();
-    let sync_interval_ms =
-        spec.sync_interval_ms.unwrap_or_else(|| SyncInterval::default_ms(resolve_home_root(&uri, home_root)));
+    let sync_interval_ms = SyncInterval::logged_ms(spec.sync_interval_ms, resolve_home_root(&uri, home_root));
     SyncInterval::from_ms(sync_interval_ms).map_err(Error::Refused)?;
     if uri == SCRATCH_URI {
         let text = "the root cannot be a scratch directory: add one with `citius mount add /kv scratch: --size SIZE`";

@@ -231,6 +231,11 @@ impl State {
         self.mounts.next.0 > 2
     }
 
+    /// The paths of the latest removed mounts, unless they have been mounted again or made directories since.
+    pub fn removed_mounts(&self) -> &[NamespacePath] {
+        &self.mounts.removed
+    }
+
     /// The current ring.
     pub fn ring(&self) -> &Arc<Ring> {
         self.workers.ring()

@@ -9,6 +9,7 @@ server.write("data/trips/a.csv", "a");
 server.write("data/trips/b.csv", "b");
 server.write("data/kept", "kept");
 await server.start();
+await server.run("mkdir", "/archive");
 const test = await browserTests(server);
 
 test("a move is started and followed to its end", { failures: /404/ }, async (user, page) => {
@@ -17,14 +18,14 @@ test("a move is started and followed to its end", { failures: /404/ }, async (us
   await user.click("New job");
   await page.getByLabel("Kind").selectOption("move");
   await user.fill("Path", "/data/missing");
-  await user.fill("New path", "/archive");
+  await user.fill("New path", "/archive/trips");
   await user.click("Start");
   await user.sees("/data/missing", user.find("alert"));
   await user.fill("Path", "/data/trips");
   await user.click("Start");
   await user.sees("Succeeded");
   await user.sees("2 of 2 files");
-  assert.equal(await server.run("cat", "/archive/a.csv", "/archive/b.csv"), "ab");
+  assert.equal(await server.run("cat", "/archive/trips/a.csv", "/archive/trips/b.csv"), "ab");
   assert.ok(!server.has("data/trips"));
 });
 

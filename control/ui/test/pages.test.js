@@ -18,7 +18,8 @@ await server.run("pin", "/data/models");
 await server.run("quota", "set", "/data", "400MiB");
 await server.run("cat", "/data/trips.csv", "/data/trips.csv");
 await server.run("load", "--ttl=7d", "/data/2026-01");
-await server.run("cp", "/data/trips.csv", "/trips.csv");
+await server.run("mkdir", "/copies");
+await server.run("cp", "/data/trips.csv", "/copies/trips.csv");
 await server.run("load", "--detach", "/data/README.md", "/data/<b>missing");
 await server.run("user", "add", "ada", "--groups=staff,ml");
 await server.run("token", "add", "ada", "--note=laptop", "--expires=30d");
@@ -53,7 +54,7 @@ const VIEWS = [
   { name: "table", hash: "#/files/data/trips.csv", texts: ["Bergen", "Persisted"] },
   { name: "blocks", hash: "#/files/data/models/weights.bin", texts: ["#2", workers[0].data, "Memory 2 MiB"] },
   { name: "job", hash: "#/jobs/3", texts: ["1 failure", "/data/<b>missing"] },
-  { name: "jobs", hash: "#/jobs", texts: ["3 jobs", "to /trips.csv", "1 TTL"] },
+  { name: "jobs", hash: "#/jobs", texts: ["3 jobs", "to /copies/trips.csv", "1 TTL"] },
   { name: "add-job", button: "New job", texts: ["Start a job"] },
   { name: "workers", hash: "#/workers", texts: [workers[0].id, server.path("ssd")] },
   { name: "users", hash: "#/users", texts: ["3 users", "staff, ml", "laptop"] },

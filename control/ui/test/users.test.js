@@ -114,6 +114,8 @@ test(
 
 test("an edit of an ACL keeps the rest of the real mode", { path: "/plain/key" }, async (user) => {
   const key = server.path("plain/key");
+  // The chmod below would fail a read of the preview that is still under way.
+  await user.sees("secret");
   await user.click("Permissions");
   await user.click("Change ACL");
   const shown = await user.find("textbox", "ACL").inputValue();
@@ -193,7 +195,7 @@ test("a monitor gets no page that fails, and more pages with a new role", { link
   const pages = {
     Overview: "Hit ratio",
     Workers: "1 worker",
-    Mounts: "2 mounts",
+    Mounts: "3 mounts",
     Users: "1 token",
     Configuration: "Only administrators can",
   };

@@ -1,5 +1,5 @@
-//! The servers' side of TLS, for masters, workers and the S3 endpoint. `docs/tls.md` is the guide, and `citius-rpc` has
-//! the client's side.
+//! The servers' side of TLS, for masters, workers and the S3 endpoint. `docs/security.md` is the guide, and
+//! `citius-rpc` has the client's side.
 //!
 //! ```text
 //! cluster's token ──► Authority ──► a certificate for each address of a server, new each day ──┐

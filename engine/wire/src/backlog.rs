@@ -100,11 +100,14 @@ pub struct PersistJob {
     pub replaces: Option<Vec<u8>>,
 }
 
-/// The name for a file in conflict, at most `room_bytes` longer than its `name` if that is possible. It begins with an
-/// underscore, so that Hadoop, Spark and Arrow do not read the file as a part of a table.
+/// The name for a file in conflict, at most `room_bytes` longer than its `name`. It begins with an underscore, so that
+/// Hadoop, Spark and Arrow do not read the file as a part of a table. If room is short, the name is cut first, and then
+/// all but the end of the tag.
 pub fn conflict_name(name: &str, tag: u32, room_bytes: usize) -> String {
+    let bytes_max = NAME_BYTES_MAX.min(name.len() + room_bytes).saturating_sub("_".len());
     let suffix = format!(".conflict-{tag:08x}");
-    let kept_bytes = NAME_BYTES_MAX.min(name.len() + room_bytes).saturating_sub("_".len() + suffix.len());
+    let suffix = &suffix[suffix.len().saturating_sub(bytes_max)..];
+    let kept_bytes = bytes_max - suffix.len();
     let kept = (0..=kept_bytes.min(name.len())).rev().find_map(|end| name.get(..end)).unwrap_or_default();
     format!("_{kept}{suffix}")
 }
@@ -118,6 +121,7 @@ mod tests {
         let name = |name: &str, room_bytes| conflict_name(name, 0xabab_abab, room_bytes);
         assert_eq!(name("1.json", 100), "_1.json.conflict-abababab");
         assert_eq!(name("1.json", 16), "_1.j.conflict-abababab");
+        assert_eq!([0, 3].map(|room_bytes| name("1.json", room_bytes)), ["_babab", "_abababab"]);
         assert_eq!(name(&"n".repeat(NAME_BYTES_MAX), 100).len(), NAME_BYTES_MAX);
         assert_eq!(name(&format!("n{}", "ü".repeat(127)), 100).len(), NAME_BYTES_MAX - 1);
     }

@@ -1,5 +1,7 @@
 //! How closely a client's view must follow the changes that other programs make in an under-store.
 
+use crate::hello::Login;
+use crate::ids::FileKey;
 use crate::status::Failure;
 use core::str::FromStr;
 use rkyv::{Archive, Deserialize, Serialize};
@@ -7,11 +9,61 @@ use rkyv::{Archive, Deserialize, Serialize};
 /// The longest list of patterns in bytes. It must fit into a hello.
 const PATTERNS_BYTES_MAX: usize = 1024;
 
+/// The sync interval with which each request says how old its answer may be. It is the default of remote stores.
+pub const AUTOMATIC_SYNC_INTERVAL_MS: i64 = -2;
+
+/// How old the answer to a stat, an open or a listing may be. A sync interval that a user has set replaces it, except
+/// for a client that [asks the store](Consistency::asks_store).
+#[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Freshness {
+    /// The store must have been asked at most this long before the request.
+    pub age_ms: u32,
+    /// Whether a cache may say that a name is missing.
+    pub trusts_missing: bool,
+    /// In a scan, how long the answers that are fetched ahead now will serve it. Otherwise 0.
+    pub scan_ms: u32,
+}
+
+impl Freshness {
+    /// The age of answers outside a scan.
+    pub const AGE_MS: u32 = 1_000;
+    /// The age of answers in a scan, and the limit for any request.
+    pub const AGE_MS_MAX: u32 = 30_000;
+
+    /// The freshness of a request that names none. A client that stands in for the store hears "not found" only from the
+    /// store, because table formats learn a new name from a catalog and open it at once.
+    pub fn of(login: &Login) -> Self {
+        let asks_store = login.consistency.asks_store;
+        let stands_in = asks_store || login.interface == crate::Interface::S3.name();
+        Self { age_ms: if asks_store { 0 } else { Self::AGE_MS }, trusts_missing: !stands_in, scan_ms: 0 }
+    }
+}
+
+impl From<&ArchivedFreshness> for Freshness {
+    fn from(&ArchivedFreshness { age_ms, trusts_missing, scan_ms }: &ArchivedFreshness) -> Self {
+        Self { age_ms: age_ms.into(), trusts_missing, scan_ms: scan_ms.into() }
+    }
+}
+
+/// A version whose content a program has got without a request to the store.
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
+pub struct EarlierRead {
+    /// The path of the file.
+    pub path: String,
+    /// The version that was read.
+    pub version: FileKey,
+    /// When it was opened, in milliseconds since 1970.
+    pub opened_ms: u64,
+    /// How old the master's knowledge of the file may be: the time since then. `None` for any age.
+    pub age_ms: Option<u64>,
+}
+
 /// A client's limits on the answers that the master may give from its metadata cache. The default follows the settings
 /// of each mount.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 pub struct Consistency {
-    /// Whether listings, stats, opens and changes ask the under-store, whatever the sync interval of their mount.
+    /// Whether listings, stats, opens and changes ask the under-store, whatever the sync interval of their mount. Only a
+    /// scan uses cached answers, for at most a second, and never to say that a name is missing.
     pub asks_store: bool,
     /// The files that never change once they are written, besides those that their mount declares. Once such a file is
     /// cached, its stats and opens ask nothing.

@@ -61,6 +61,7 @@ impl Operation {
             | Self::OpenIfCached(_)
             | Self::OpenMoved(_)
             | Self::Lease { .. }
+            | Self::Within(_)
             | Self::LinkTarget { .. }
             | Self::ExtendedAttributes { .. }
             | Self::PersistedKey { .. }

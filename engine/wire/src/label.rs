@@ -129,17 +129,18 @@ impl Label {
         (!label.is_empty()).then(|| (LABEL_PROPERTY.to_owned(), label.text()))
     }
 
-    /// Gives an object's metadata the label for attributes from [`Self::held_of`]. The label comes first, because
-    /// stores leave out what exceeds their limit. Keys of other programs that the writer has given stay unchanged.
+    /// Gives an object's metadata the label for attributes from [`Self::held_of`]. Stores leave out what exceeds their
+    /// limit, so Citius' own key comes first, and the keys that only repeat it for other programs come last. If the
+    /// writer has given such keys, they stay unchanged.
     pub fn write(held: &AttributeChange, metadata: &mut Properties) {
         metadata.retain(|(name, _)| name != LABEL_PROPERTY);
         let mode = held.attributes.mode.filter(|mode| *mode != DEFAULT_MODE);
         let mode = mode.map(|mode| if mode == SYMLINK_MODE { mode } else { REGULAR_FILE | mode & 0o777 });
         let shared = [(MODE, mode.map(|mode| format!("0{mode:o}"))), (MTIME, held.attributes.modified.map(seconds))];
         let shared = shared.into_iter().filter(|(name, _)| find(metadata, name).is_none());
-        let shared = shared.filter_map(|(name, value)| Some((name.to_owned(), value?)));
-        let label: Properties = Self::own_property(held).into_iter().chain(shared).collect();
-        metadata.splice(..0, label);
+        let shared: Properties = shared.filter_map(|(name, value)| Some((name.to_owned(), value?))).collect();
+        metadata.splice(..0, Self::own_property(held));
+        metadata.extend(shared);
     }
 
     /// Whether it says nothing but the defaults.
@@ -293,7 +294,7 @@ mod tests {
         Label::write(&Label::held_of(&shared_with(1)), &mut written);
         let own = "mode=640;owner=zo%C3%AB%3B%20x;mtime=1798761600.5;\
                    acl=user::rw-,user:reader00:r--,group::---,mask::r--,other::---";
-        let all = [(LABEL_PROPERTY, own), (MODE, "0100640"), (MTIME, "1798761600.5"), ("content-type", "text/plain")];
+        let all = [(LABEL_PROPERTY, own), ("content-type", "text/plain"), (MODE, "0100640"), (MTIME, "1798761600.5")];
         assert_eq!(written, metadata(&all));
         assert_eq!(Label::held_in(&written), shared_with(1));
         assert_eq!(Label::read(&written).unwrap().into_change(), shared_with(1));

@@ -34,6 +34,10 @@ pub struct LeaseGrant {
     pub listed_names: u32,
     /// Whether a short file in a listing may be a symbolic link that only a stat would reveal.
     pub may_hide_links: bool,
+    /// How old that metadata may be already, if the sync interval of its mount is automatic. The client then uses it only
+    /// for calls whose [`Freshness`](crate::Freshness) it meets.
+    #[rkyv(with = crate::Added<201>)]
+    pub age_ms: Option<u32>,
 }
 
 /// The part of a [`Poll`](crate::Poll) that asks for recalls of metadata leases, which name the directories that the

@@ -145,7 +145,7 @@ pub use cluster::{
     Task, Work,
 };
 pub use codec::{Encoder, FrameBuffer, Head, Request};
-pub use consistency::{Consistency, NamePatterns};
+pub use consistency::{AUTOMATIC_SYNC_INTERVAL_MS, Consistency, EarlierRead, Freshness, NamePatterns};
 pub use data::{
     Attach, Attached, COPIED_RANGES_MAX, Commit, CopiedRange, CountersRequest, Describe, Described, Detach, Done,
     FindSource, FoundSource, Free, Freed, Get, JoinFiles, Load, LoadReason, Map, MapFile, MapMode, MapWrite, Mapped,

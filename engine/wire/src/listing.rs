@@ -15,14 +15,16 @@ pub struct List {
     pub after: String,
     /// The most entries to return; 0 for all.
     pub limit: u64,
-    /// Whether the master may answer from its cached listing of the under-store, if that listing is not older than the
-    /// mount's sync interval.
+    /// Whether the master may answer from its cached listing of the under-store, if that listing is fresh enough.
     pub may_be_cached: bool,
     /// Whether the client will also list all directories below this one. With `may_be_cached`, the master then fetches
     /// them with one recursive listing.
     pub begins_walk: bool,
     /// Whether the client lists ahead, so that no program sees the entries.
     pub is_ahead: bool,
+    /// How old a cached listing may be; `None` for [the default of the client](crate::Freshness::of).
+    #[rkyv(with = crate::Added<200>)]
+    pub freshness: Option<crate::Freshness>,
 }
 
 /// One page of a listing, in name order. [`crate::Flags::MORE`] on its frame means that another page follows.

@@ -43,6 +43,13 @@ pub struct Batch {
     pub operations: Vec<Operation>,
 }
 
+impl Batch {
+    /// The freshness that it names with [`Operation::Within`].
+    pub fn freshness(&self) -> Option<crate::Freshness> {
+        if let Some(Operation::Within(freshness)) = self.operations.first() { Some(*freshness) } else { None }
+    }
+}
+
 /// Answers [`Batch`].
 #[derive(Archive, Serialize, Deserialize, Clone, Debug)]
 pub struct BatchReply {
@@ -137,7 +144,7 @@ pub enum Operation {
         /// Whether writes are refused.
         read_only: bool,
         /// The sync interval: the time in milliseconds for which cached metadata of the under-store is used. -1 means
-        /// forever, 0 never. `None` selects the default of the URI scheme.
+        /// forever, 0 never, -2 automatic. `None` selects the default of the URI scheme.
         sync_interval_ms: Option<i64>,
         /// The owner, group and mode that its root has from its first moment.
         permissions: Option<Box<Attributes>>,
@@ -400,6 +407,11 @@ pub enum Operation {
     Index(String, crate::IndexAction),
     /// Says that the cached content of a file lacks the hash that its store lists. Returns [`Outcome::Done`].
     ReportWrongHash(String),
+    /// As the first operation of a batch, says how old the answers to the others may be. Returns [`Outcome::Done`].
+    Within(crate::Freshness),
+    /// Fails with `Conflict` if another program had replaced a file in its store before it was read. Otherwise returns
+    /// [`Outcome::Done`].
+    CheckRead(Box<crate::EarlierRead>),
 }
 
 /// A file as its reader has opened it.
@@ -443,6 +455,8 @@ impl Operation {
             | Self::Locate(_)
             | Self::OpenMoved(_)
             | Self::OpenIfCached(_)
+            | Self::Within(_)
+            | Self::CheckRead(_)
             | Self::ReportEvents { .. }
             | Self::UpdateRevisions(_)
             | Self::ReportWrongHash(_)

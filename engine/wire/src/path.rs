@@ -36,10 +36,10 @@ impl NamespacePath {
         }
         let path = if is_plain(text) { text.to_owned() } else { normalize(text)? };
         if path.len() > PATH_BYTES_MAX {
-            return Err(Failure::new(
-                Status::InvalidName,
-                format!("the path has {} bytes, at most {PATH_BYTES_MAX} are allowed", path.len()),
-            ));
+            return Err(Failure::name_too_long(format!(
+                "the path has {} bytes, at most {PATH_BYTES_MAX} are allowed",
+                path.len()
+            )));
         }
         Ok(Self(path))
     }
@@ -199,10 +199,11 @@ fn normalize(text: &str) -> Result<String, Failure> {
 /// Checks the length and the characters of one name.
 fn check_name(name: &str) -> Result<(), Failure> {
     if name.len() > NAME_BYTES_MAX {
-        return Err(Failure::new(
-            Status::InvalidName,
-            format!("a file name has {} bytes, at most {NAME_BYTES_MAX} are allowed: {}", name.len(), Quoted(name)),
-        ));
+        return Err(Failure::name_too_long(format!(
+            "a file name has {} bytes, at most {NAME_BYTES_MAX} are allowed: {}",
+            name.len(),
+            Quoted(name)
+        )));
     }
     if name.contains('\0') {
         return Err(Failure::new(Status::InvalidName, "a file name contains a NUL byte"));

@@ -105,6 +105,8 @@ impl Operation {
             // permissions are checked later, once the master has found it.
             Self::OpenMoved(_) => query("open-moved", Reader),
             Self::Lease { path, .. } => query("lease", Reader).on(path),
+            Self::Within(_) => query("within", Reader),
+            Self::CheckRead(read) => query("check-read", Reader).on(&read.path),
             Self::ReportLoss(_) => query("report-loss", Reader),
             Self::Poll(poll) if poll.report.traffic.as_ref().is_some_and(|traffic| !traffic.urls.is_empty()) => {
                 internal("announce-endpoint")

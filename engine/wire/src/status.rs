@@ -159,12 +159,22 @@ pub struct Failure {
     /// If the rate limit of an under-store is reached, the seconds until a request can succeed; otherwise 0.
     #[rkyv(with = Added<120>)]
     pub retry_after_s: u32,
+    /// With [`Status::InvalidName`]: whether only the length is wrong. It is no [`Cause`], because a peer or a log reader
+    /// of an earlier release cannot decode a new variant.
+    #[rkyv(with = Added<122>)]
+    pub is_name_too_long: bool,
 }
 
 impl Failure {
     /// A failure without a ring.
     pub fn new(status: Status, message: impl Into<String>) -> Self {
-        Self { status, message: message.into(), ring: None, cause: Cause::Unspecified, retry_after_s: 0 }
+        let message = message.into();
+        Self { status, message, ring: None, cause: Cause::Unspecified, retry_after_s: 0, is_name_too_long: false }
+    }
+
+    /// A failure with [`Status::InvalidName`] for a name or a path that is too long.
+    pub fn name_too_long(message: impl Into<String>) -> Self {
+        Self { is_name_too_long: true, ..Self::new(Status::InvalidName, message) }
     }
 
     /// A failure with [`Status::InvalidArgument`].

@@ -9,6 +9,7 @@ use crate::cluster::wait::Questions;
 use crate::config::Config;
 use crate::endpoint::Endpoint;
 use crate::error::Error;
+use crate::freshness::{EarlierReads, Scans};
 use crate::mapped::blocks::BlockCache;
 use crate::mapped::file_map::FileMaps;
 use crate::mapped::recall::RecallListeners;
@@ -45,6 +46,8 @@ pub(crate) struct ClientInner {
     pub(crate) masters: Arc<Masters>,
     pub(crate) fallback: Arc<Fallback>,
     pub(crate) metadata: Arc<Mutex<MetadataCache>>,
+    pub(crate) scans: Mutex<Scans>,
+    pub(crate) earlier_reads: Mutex<EarlierReads>,
     pub(crate) peers: Peers,
     pub(crate) rings: Rings,
     pub(crate) questions: Questions,
@@ -87,7 +90,7 @@ impl AsyncClient {
         mut config: Config,
     ) -> Result<Self, Error> {
         if config.consistency.asks_store {
-            (config.cached_names_max, config.cached_listings) = (0, false);
+            config.cached_names_max = 0;
         }
         endpoint.renew(&config).await;
         let mut id = [0; 16];
@@ -103,6 +106,8 @@ impl AsyncClient {
             masters,
             fallback,
             metadata,
+            scans: Mutex::default(),
+            earlier_reads: Mutex::default(),
             peers: Peers::new(Arc::clone(&dialer)),
             rings: Rings::default(),
             questions: Questions::default(),

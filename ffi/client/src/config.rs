@@ -100,11 +100,15 @@ pub struct Config {
     /// Number of names whose metadata is cached under leases; each takes about 500 bytes. Default: 131,072. With 0,
     /// every stat, open and listing asks the master. Changes through Citius are seen at once in both cases.
     pub cached_names_max: usize,
-    /// Whether the master may answer listings from its cache, within the sync interval of their mount. Default: true.
+    /// Whether the master may answer listings from its cache, if that is fresh enough. Default: true.
     pub cached_listings: bool,
     /// Whether to be as consistent as the under-store, and which files never change. Default: as each mount is set. A
-    /// client that asks the store caches no metadata itself, whatever the two settings above say.
+    /// client that asks the store caches no metadata itself, whatever [`Config::cached_names_max`] says.
     pub consistency: Consistency,
+    /// For a client that does one piece of work: its answers show the under-store as it was at this time or later, and are
+    /// at most 30 s old. A sync interval that a user has set replaces this. Default: none, so answers are at most a second
+    /// old, except in a scan.
+    pub fresh_since: Option<std::time::Instant>,
     /// Number of blocks that are fetched and mapped beyond the one that a sequential reader is in. Default: 3.
     pub readahead_blocks: u32,
     /// Number of connections that concurrent calls may use to each shard and to the master; further calls share
@@ -136,6 +140,13 @@ impl Config {
     /// short-lived ones, whose leases would outlive them.
     pub fn without_leases() -> Self {
         Self { cached_names_max: 0, cached_listings: false, ..Self::default() }
+    }
+
+    /// This configuration for one piece of work, which may use the answers from `age_ms` before now on; see
+    /// [`Config::fresh_since`].
+    #[must_use]
+    pub fn for_work(self, age_ms: u32) -> Self {
+        Self { fresh_since: self.runtime.lease_time().checked_sub(Duration::from_millis(age_ms.into())), ..self }
     }
 
     /// This configuration for a POSIX mount whose changes have this write type.
@@ -199,6 +210,7 @@ impl Default for Config {
             cached_names_max: 128 << 10,
             cached_listings: true,
             consistency: Consistency::default(),
+            fresh_since: None,
             readahead_blocks: 3,
             connections_max: 64,
             shares_master_connection: false,

@@ -19,6 +19,7 @@ struct Detail {
     status: Status,
     cause: Cause,
     retry_after_s: u32,
+    is_name_too_long: bool,
     message: String,
     path: Option<String>,
     address: Option<String>,
@@ -45,6 +46,7 @@ impl Error {
             status,
             cause: Cause::Unspecified,
             retry_after_s: 0,
+            is_name_too_long: false,
             message,
             path: None,
             address: None,
@@ -153,6 +155,7 @@ impl Error {
             Status::NotADirectory => (Errno::NOTDIR, io::ErrorKind::NotADirectory),
             Status::IsADirectory => (Errno::ISDIR, io::ErrorKind::IsADirectory),
             Status::NotEmpty => (Errno::NOTEMPTY, io::ErrorKind::DirectoryNotEmpty),
+            Status::InvalidName if self.0.is_name_too_long => (Errno::NAMETOOLONG, io::ErrorKind::InvalidFilename),
             Status::InvalidArgument | Status::InvalidName => (Errno::INVAL, io::ErrorKind::InvalidInput),
             Status::EscapesMount
             | Status::Unauthenticated
@@ -218,6 +221,7 @@ impl From<Failure> for Error {
         let mut error = Self::new(failure.status, failure.message);
         let detail = Arc::make_mut(&mut error.0);
         (detail.cause, detail.retry_after_s) = (failure.cause, failure.retry_after_s);
+        detail.is_name_too_long = failure.is_name_too_long;
         error
     }
 }

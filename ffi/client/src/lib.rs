@@ -25,6 +25,7 @@
 //! | `config`, `endpoint` | configuration and internal limits; address and token of the master |
 //! | `cluster/` | signing in, calls to the master, the session that renews claims, routes to workers, retries, why a call waits, which parts answer, and the file of known masters |
 //! | `namespace/` | stat, list, mkdir, delete, rename, mounts, batches; the cache of metadata and its leases |
+//! | `freshness/` | how old each answer may be: scans, and the check of outdated reads |
 //! | `read/` | open files, their requests to the owners of blocks, and symbolic links |
 //! | `prefetch` | has workers fetch other files of a directory that is being read; `read/ahead` does so within a file |
 //! | `mapped/` | reads through memory that is shared with a local worker |
@@ -47,6 +48,7 @@ mod draft;
 mod endpoint;
 mod error;
 mod exit;
+mod freshness;
 mod mapped;
 mod namespace;
 mod prefetch;
@@ -77,6 +79,7 @@ pub use draft::{
 pub use endpoint::{Endpoint, Location};
 pub use error::{Error, none_if_missing};
 pub use exit::ExitCheck;
+pub use freshness::Asker;
 pub use mapped::file_map::FileMap;
 pub use mapped::view::{ReadBytes, View};
 pub use namespace::listing::AsyncListing;
@@ -95,14 +98,14 @@ pub use write::writer::{AsyncWriter, CreateOptions, Written};
 
 /// Types of the wire protocol that appear in this crate's interface.
 pub use citius_wire::{
-    Acl, AclChange, AclEdit, AclEntry, AclTag, ActivityInfo, Attributes, BacklogInfo, CacheRuleInfo, CallKind,
-    CheckedAbility, CheckedStep, ClusterInfo, Consistency, DeviceState, DeviceUsage, EntryKind, ExitCode, Expected,
-    FileInfo, FileKey, JobId, JobInfo, JobKind, JobSpec, JobState, LimitUse, LineageId, LineageInfo, LineageSpec,
-    LineageState, MEMORY_TIER, MasterHealth, MasterInfo, MountCheckup, MountInfo, MountTraffic, NamePatterns,
-    NamespacePath, Operation, Outcome, PUT_BYTES_MAX, Permissions, Persistence, ReadType, ResidentBlock, RunInfo,
-    SCRATCH_SIZE_OPTION, Secret, SharedLimit, StableId, StateDigest, Status, StepResult, Tally, TierUsage, Time, Token,
-    TokenId, TokenInfo, Ttl, TtlAction, TtlInfo, User, UserRole, WorkerInfo, WorkerState, WorkerStatus, WriteTerms,
-    WriteType, WriterInfo,
+    AUTOMATIC_SYNC_INTERVAL_MS, Acl, AclChange, AclEdit, AclEntry, AclTag, ActivityInfo, Attributes, BacklogInfo,
+    CacheRuleInfo, CallKind, CheckedAbility, CheckedStep, ClusterInfo, Consistency, DeviceState, DeviceUsage,
+    EntryKind, ExitCode, Expected, FileInfo, FileKey, JobId, JobInfo, JobKind, JobSpec, JobState, LimitUse, LineageId,
+    LineageInfo, LineageSpec, LineageState, MEMORY_TIER, MasterHealth, MasterInfo, MountCheckup, MountInfo,
+    MountTraffic, NamePatterns, NamespacePath, Operation, Outcome, PUT_BYTES_MAX, Permissions, Persistence, ReadType,
+    ResidentBlock, RunInfo, SCRATCH_SIZE_OPTION, Secret, SharedLimit, StableId, StateDigest, Status, StepResult, Tally,
+    TierUsage, Time, Token, TokenId, TokenInfo, Ttl, TtlAction, TtlInfo, User, UserRole, WorkerInfo, WorkerState,
+    WorkerStatus, WriteTerms, WriteType, WriterInfo,
     units::{block_count, block_length, parse_size},
 };
 

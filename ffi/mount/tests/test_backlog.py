@@ -72,7 +72,8 @@ def far(cluster, bucket):
     with servers.delayed(
         bucket.direct, 0.002, requests=far.requests, copies=far.copies, sent=far.sent, **faults
     ) as proxy:
-        cluster.mount(f"/{far.name}", proxy, sync_interval=None)
+        # With the default, the count of requests would depend on the speed of the machine.
+        cluster.mount(f"/{far.name}", proxy, sync_interval="30s")
         yield far
         cluster.run("persist", f"/{far.name}")
         cluster.run("mount", "rm", f"/{far.name}")
@@ -506,7 +507,9 @@ def test_the_default_asks_once_after_a_pause(far, here):
     assert (here / "shared/theirs").read_bytes() == b"theirs"
 
 
-def test_async_through_does_not_wait_for_the_bucket_after_a_pause(cluster, directory, far, later):
+@pytest.mark.parametrize("interval", ["auto", "30s"])
+def test_async_through_does_not_wait_for_the_bucket_after_a_pause(cluster, directory, far, later, interval):
+    cluster.run("mount", "set", f"/{far.name}", f"--sync-interval={interval}")
     (later / "tree").mkdir()
     for name in "replaced", "touched":
         (later / f"tree/{name}").write_bytes(b"old")

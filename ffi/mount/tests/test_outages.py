@@ -51,8 +51,8 @@ class Package:
     def list(self, name):
         return [os.path.basename(entry.path) for entry in self.client.list(f"/lake/{name}")]
 
-    def write(self):
-        with self.client.open("/own/new", "wb") as file:
+    def write(self, name="new"):
+        with self.client.open(f"/own/{name}", "wb") as file:
             file.write(b"new")
 
 
@@ -164,17 +164,6 @@ def cut_off(switch):
         switch.value = False
 
 
-def is_written(writer):
-    """A write that begins while the workers join again may be aborted, and asks to be repeated."""
-    try:
-        writer.write()
-    except OSError as error:
-        if error.errno != errno.ECANCELED:
-            raise
-        return False
-    return True
-
-
 @pytest.mark.parametrize("how", ["killed", "paused", "cut off"])
 def test_without_masters_all_files_are_read_and_writes_fail(lake, readers, fuse, how):
     lake.cluster.run("mkdir", "/own")
@@ -191,7 +180,8 @@ def test_without_masters_all_files_are_read_and_writes_fail(lake, readers, fuse,
         new_readers = [Package(lake.address, lake.token), Mount(fuse(f"--master={lake.address}").path)]
         assert_reads(new_readers, "cold")
     if how != "killed":
-        wait_until(lambda: is_written(readers[1]))
+        # The creates that have timed out may reach the master now, and hold their name for a moment.
+        readers[1].write("later")
 
 
 def test_without_masters_a_mount_that_never_changes_is_not_asked_about_each_file(lake, readers):

@@ -30,7 +30,7 @@ PERSIST_TIMEOUT = "5s"
 
 
 def bucket_tree(bucket, prefix):
-    """Like `random_calls.tree`, from the objects, their labels and the indexes (docs/reference/attributes.md)."""
+    """Like `random_calls.tree`, from the objects, their labels and the indexes (docs/attributes.md)."""
     modes, times, contents = {}, {}, {}
     for found in bucket.objects.filter(Prefix=f".citius-attributes/{prefix}"):
         directory = PurePosixPath(found.key).parent.relative_to(f".citius-attributes/{prefix}")
@@ -80,7 +80,7 @@ def test_random_calls(cluster, fuse, store, directory, request, tmp_path, promis
             # Replace the cached listing that lacks the new name.
             cluster.run("mount", "set", "/s3", "--sync-interval=1ms")
             cluster.run("ls", directory)
-            cluster.run("mount", "set", "/s3", "--sync-interval=30s")
+            cluster.run("mount", "set", "/s3", "--sync-interval=auto")
             cluster.run("mount", "attributes", f"{directory}/{name}", "--scan")
         # This recalls the write lease, under which the mount would not look for the new name.
         cluster.run("stat", f"{directory}/{name}")

@@ -6,6 +6,7 @@ use crate::connection::Connection;
 use crate::file_info::FileInfo;
 use crate::lineage::{Lineage, duration_ms};
 use crate::path::{PathText, strings};
+use crate::prefix;
 use crate::reader::Reader;
 use crate::writer::Writer;
 use citius_client::{
@@ -72,11 +73,13 @@ impl Client {
         Ok(FileInfo::new(info.path.clone(), &info))
     }
 
-    /// The entries of a directory, in the order of their names.
-    fn list(&self, py: Python<'_>, path: PathText) -> PyResult<Vec<FileInfo>> {
+    /// The entries of a directory, in the order of their names. With `prefix`, only the names that begin with it.
+    #[pyo3(signature = (path, *, prefix=""))]
+    fn list(&self, py: Python<'_>, path: PathText, prefix: &str) -> PyResult<Vec<FileInfo>> {
         self.call(py, |client| {
-            let entries = client.list(&path)?;
-            entries.map(|entry| entry.map(|entry| FileInfo::listed(&path, &entry))).collect()
+            let mut entries = Vec::new();
+            prefix::list(client, &path, prefix, |entry| entries.push(FileInfo::listed(&path, entry)))?;
+            Ok(entries)
         })
     }
 

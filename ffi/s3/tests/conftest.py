@@ -123,7 +123,8 @@ def cluster(tmp_path_factory):
 @pytest.fixture(scope="session")
 def endpoints(cluster):
     """The variables of `citius s3 env`, for each of the two workers."""
-    variables, (first, second) = cluster.json("s3", "env"), cluster.json("cluster")["interfaces"][0]["urls"]
+    variables = cluster.json("s3", "env", "--key=default")
+    first, second = cluster.json("cluster")["interfaces"][0]["urls"]
     return [{**variables, "AWS_ENDPOINT_URL": url} for url in (first, second)]
 
 

@@ -197,7 +197,8 @@ JOB = {
 
 
 def printed_for(cluster, client):
-    return subprocess.check_output([cluster.program, "--home", cluster.home, "s3", "env", "--for", client], text=True)
+    command = [cluster.program, "--home", cluster.home, "s3", "env", "--key=default", "--for", client]
+    return subprocess.check_output(command, text=True)
 
 
 @on_a_folder
@@ -208,7 +209,7 @@ import boto3, polars
 polars.DataFrame({{"a": [7]}}).write_parquet("s3:/{here.path}f")
 boto3.client("s3").head_object(**{here.at("f")})
 assert boto3.Session().get_credentials().token is None"""
-    evaluate = f'eval "$({cluster.program} --home {cluster.home} s3 env)"'
+    evaluate = f'eval "$({cluster.program} --home {cluster.home} s3 env --key=default)"'
     command = ["bash", "-ec", f'{evaluate}; {evaluate}; "$0" -c "$1"', sys.executable, script]
     done = subprocess.run(command, env=os.environ | JOB, stderr=subprocess.PIPE, text=True)
     assert done.returncode == 0 and done.stderr.count("replace the AWS identity from AWS_ACCESS_KEY_ID") == 1, done

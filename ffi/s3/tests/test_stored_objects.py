@@ -196,7 +196,8 @@ def test_a_listing_fails_if_the_bucket_refuses_a_part_of_it(cluster, endpoints, 
     direct.put("a/1"), direct.put("forbidden/2"), direct.put("z/3")
     name = f"refusing-{next(NUMBERS)}"
     with servers.delayed(remote, 0, refuses=multiprocessing.Value("b", 1), refused_text=b"forbidden") as proxy:
-        cluster.mount(f"/{name}", proxy)
+        # Otherwise one recursive listing would bring all keys, and no request would name that directory.
+        cluster.mount(f"/{name}", proxy, sync_interval="0")
         error = error_of(Place(endpoints[0], name, direct.prefix).names)
         cluster.run("mount", "rm", f"/{name}")
     assert error == "AccessDenied"

@@ -34,7 +34,7 @@ struct NewMount {
     /// Refuse writes.
     #[serde(default)]
     read_only: bool,
-    /// How long cached metadata is used; -1 for ever. The default depends on the URI.
+    /// How long cached metadata is used; -1 for ever, -2 automatic. The default depends on the URI.
     sync_interval_ms: Option<i64>,
     /// The owner of its root.
     owner: Option<String>,
@@ -58,7 +58,7 @@ struct MountChange {
     unset: Vec<String>,
     /// Whether to refuse writes from now on.
     read_only: Option<bool>,
-    /// How long cached metadata is used from now on; -1 for ever.
+    /// How long cached metadata is used from now on; -1 for ever, -2 automatic.
     sync_interval_ms: Option<i64>,
 }
 

@@ -18,7 +18,7 @@ pub struct Mount {
     pub options: BTreeMap<String, String>,
     /// True if writes are refused.
     pub read_only: bool,
-    /// How long cached metadata is used; -1 for ever.
+    /// How long cached metadata is used; -1 for ever, -2 automatic.
     pub sync_interval_ms: i64,
     /// The requests to its under-store.
     pub under_store: Traffic,

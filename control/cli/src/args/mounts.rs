@@ -44,7 +44,8 @@ pub(crate) enum MountCommand {
     Rm {
         /// Path of the mount to remove.
         path: String,
-        /// Remove it even if its bucket does not take the last changes of attributes, which are then lost.
+        /// Remove it even if its bucket does not take the last changes of attributes, or deferred mkdirs and
+        /// deletes. These are then lost.
         #[arg(short, long)]
         force: bool,
     },
@@ -118,11 +119,11 @@ pub(crate) struct MountAddArgs {
     /// Allow writes to the mounts of --all-buckets.
     #[arg(long, requires = "all_buckets", conflicts_with = "read_only")]
     pub(crate) writable: bool,
-    /// Time until cached metadata is checked again: a duration, 0 (check every time) or never
-    /// [default: 0 for folders, 30s for object stores].
+    /// Time until cached metadata is checked again: a duration, 0 (check every time), never, or auto (a second,
+    /// and longer only in a scan) [default: 0 for folders, auto for other stores].
     #[arg(long, value_name = "DURATION")]
     pub(crate) sync_interval: Option<String>,
-    /// Mode of the mount's root from its first moment, such as 750 [default: open to every user].
+    /// Mode of the mount's root from its first moment, such as 750 [default: like /tmp].
     #[arg(long, value_name = "MODE")]
     pub(crate) mode: Option<crate::mode::ModeChange>,
     /// Owner of the mount's root, its group after a colon, or both.
@@ -153,7 +154,7 @@ pub(crate) struct MountSetArgs {
     /// This fails while files in the mount are being written, or if some are not persisted.
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     pub(crate) read_only: Option<bool>,
-    /// Time until cached metadata is checked again: a duration, 0 (check every time) or never.
+    /// Time until cached metadata is checked again: a duration, 0 (check every time), never or auto.
     #[arg(long, value_name = "DURATION")]
     pub(crate) sync_interval: Option<String>,
 }

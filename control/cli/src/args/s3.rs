@@ -38,9 +38,9 @@ pub(crate) struct S3Flags {
 pub(crate) enum S3Command {
     /// Print the environment variables that point S3 clients at Citius.
     ///
-    /// They contain the URL of an S3 endpoint, and an access key with its secret. The key named `default` is created if
-    /// it is missing. The variables replace the shell's identity for all services of AWS; --for prints settings that
-    /// affect only S3.
+    /// They contain the URL of an S3 endpoint, and an access key with its secret. That is the token of the caller's
+    /// user, or, in a cluster without users, the key named `default`, which is created if it is missing. The variables
+    /// replace the shell's identity for all services of AWS; --for prints settings that affect only S3.
     #[command(before_help = "Examples:
   citius s3 env
   citius s3 env --key trino --json
@@ -82,7 +82,7 @@ pub(crate) enum S3Client {
 pub(crate) enum KeyCommand {
     /// Create an S3 access key, and print its id and secret.
     ///
-    /// Like the cluster's shared client token, the key can read and write all files.
+    /// The key can read and write all files, whatever their modes.
     #[command(before_help = "Example:
   citius s3 key add trino")]
     Add {

@@ -89,7 +89,7 @@ pub(crate) struct MasterFlags {
     /// OpenID Connect provider whose ID tokens sign users in. Can be repeated; give all masters the same.
     ///
     /// Further settings: claim (names the user; default sub), suffix (is appended to that name), create-users,
-    /// groups-claim, ca-file and token-file (for fetching the provider's keys). See docs/reference/security.md.
+    /// groups-claim, ca-file and token-file (for fetching the provider's keys). See docs/security.md.
     #[arg(long, value_name = "issuer=URL,audience=NAME,...")]
     pub(crate) oidc: Vec<citius_control::Provider>,
 }

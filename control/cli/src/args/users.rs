@@ -16,7 +16,7 @@ pub(crate) enum UserCommand {
     /// Change the role, the groups or the limits of a user.
     ///
     /// The built-in user `client` represents everyone who uses the cluster's shared client token. It may access all
-    /// files unless you give it another role.
+    /// files while the cluster has no users, and is then a writer, unless you give it a role.
     #[command(before_help = "Examples:
   citius user set ada --groups research
   citius user set ada --limit must-cache-bytes=100GiB --limit jobs=fair

@@ -5,7 +5,7 @@ use crate::args::{GlobalArgs, MountAddArgs};
 use crate::error::CliError;
 use crate::output::eprint_line;
 use crate::serve::mounts::parse_add_args;
-use citius_client::raw::wire::{ADMIN_USER, CLIENT_USER};
+use citius_client::raw::wire::ADMIN_USER;
 use citius_client::{Attributes, Client, MountOptions, NamespacePath};
 use citius_object_stores::{ListedBucket, list_buckets};
 
@@ -19,7 +19,7 @@ pub(super) fn run(client: &Client, global: &GlobalArgs, args: &MountAddArgs) -> 
     }
     let top = NamespacePath::parse(&path)?;
     let options = MountOptions { read_only: !args.writable, ..options };
-    let has_users = client.users()?.iter().any(|user| ![ADMIN_USER, CLIENT_USER].contains(&user.name.as_str()));
+    let has_users = super::users::has_added_users(client)?;
     let buckets = list(&uri, &options)?;
     if buckets.is_empty() {
         return Err(CliError::not_found("the key lists no buckets: mount one by its name, as s3://BUCKET"));

@@ -118,6 +118,7 @@ pub(crate) fn as_table(mounts: &[Mount]) -> String {
                 },
                 if mount.read_only { "read-only" } else { "read-write" }.to_owned(),
                 match mount.sync_interval_ms {
+                    citius_client::AUTOMATIC_SYNC_INTERVAL_MS => "auto".to_owned(),
                     -1 => "never".to_owned(),
                     0 => "always".to_owned(),
                     ms => format!("{} s", ms as f64 / 1000.0),

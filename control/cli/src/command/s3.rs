@@ -89,8 +89,20 @@ pub(super) fn endpoint_and_key(client: &Client, name: Option<&str>) -> Result<(S
     Ok((url, key))
 }
 
+/// Like [`endpoint_and_key`], for a key that is printed for a job. No mode restricts the default key, so a cluster with
+/// users gives it only by name.
+fn endpoint_and_job_key(client: &Client, name: Option<&str>) -> Result<(String, AccessKey), CliError> {
+    if name.is_none() && client.endpoint().token.id().is_none() && super::users::has_added_users(client)? {
+        return Err(CliError::usage(
+            "this cluster has users, and the default key would open all their files: pass the token of a user with \
+             --token-file, or ask for that key with `--key default`",
+        ));
+    }
+    endpoint_and_key(client, name)
+}
+
 fn print_environment(client: &Client, global: &GlobalArgs, name: Option<&str>) -> Result<(), CliError> {
-    let (url, key) = endpoint_and_key(client, name)?;
+    let (url, key) = endpoint_and_job_key(client, name)?;
     let mut variables = vec![
         ("AWS_ENDPOINT_URL", url.as_str()),
         // s5cmd reads only this one.
@@ -150,7 +162,7 @@ fn print_settings(
     name: Option<&str>,
     s3_client: S3Client,
 ) -> Result<(), CliError> {
-    let (url, key) = endpoint_and_key(client, name)?;
+    let (url, key) = endpoint_and_job_key(client, name)?;
     let settings = s3_clients::settings(s3_client, &url, &key);
     let mut out = std::io::stdout().lock();
     if global.json {

@@ -7,6 +7,7 @@ use crate::output::{
 };
 use citius_api::{IssuedToken, LimitUse, TokenInfo};
 use citius_client::raw::wire::shell_operand;
+use citius_client::raw::wire::{ADMIN_USER, CLIENT_USER};
 use citius_client::{Client, User, UserRole};
 use std::io::Write;
 
@@ -14,7 +15,7 @@ pub(crate) fn user(client: &Client, global: &GlobalArgs, command: &UserCommand) 
     match command {
         UserCommand::Add(args) => {
             client.add_user(changed(User::new(&args.name, UserRole::Writer), args))?;
-            let caveat = "A mount is open to all users until its root has a mode.";
+            let caveat = "Until a mount's root has a mode, all users may add names there.";
             print_hint(global, &format!("Next: `citius token add {}`. {caveat}", shell_operand(&args.name)));
             Ok(())
         }
@@ -29,6 +30,10 @@ pub(crate) fn user(client: &Client, global: &GlobalArgs, command: &UserCommand) 
         UserCommand::Show { name: None, .. } => print_uses(client, global, Some(&client.whoami()?.name)),
         UserCommand::Ls => print_users(global, &client.users()?),
     }
+}
+
+pub(super) fn has_added_users(client: &Client) -> Result<bool, CliError> {
+    Ok(client.users()?.iter().any(|user| ![ADMIN_USER, CLIENT_USER].contains(&user.name.as_str())))
 }
 
 pub(crate) fn whoami(client: &Client, global: &GlobalArgs) -> Result<(), CliError> {

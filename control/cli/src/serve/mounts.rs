@@ -247,13 +247,15 @@ pub(crate) fn with_size(options: &[String], size: Option<&str>) -> Vec<String> {
     options.iter().cloned().chain(size.map(|size| format!("{}={size}", citius_client::SCRATCH_SIZE_OPTION))).collect()
 }
 
-/// Parses the value of `--sync-interval` into milliseconds, of which -1 means never.
+/// Parses the value of `--sync-interval` into milliseconds, of which -1 means never and -2 auto.
 pub(crate) fn parse_sync_interval(text: &str) -> Result<i64, CliError> {
-    if text == "never" {
-        return Ok(-1);
+    match text {
+        "never" => return Ok(-1),
+        "auto" => return Ok(citius_client::AUTOMATIC_SYNC_INTERVAL_MS),
+        _ => {}
     }
     let invalid =
-        |error| CliError::usage(format!("invalid --sync-interval {text:?}: {error}; 0 and never are also valid"));
+        |error| CliError::usage(format!("invalid --sync-interval {text:?}: {error}; auto, 0 and never are also valid"));
     Ok(parse_duration(text).map_err(invalid)?.as_millis() as i64)
 }
 

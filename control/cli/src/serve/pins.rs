@@ -7,7 +7,7 @@
 //! Budget: the master answers these listings from its cache. So all workers together cost a bucket one listing of the
 //! pinned directory and one recursive listing in each sync interval, as long as the tree fits into that cache.
 
-use citius_client::raw::wire::{Place, Ring, WorkerId};
+use citius_client::raw::wire::{Freshness, Place, Ring, WorkerId};
 use citius_client::{
     CacheRuleInfo, Client, Config, Endpoint, Error, ExitCode, FileKey, Persistence, Status, Walk, WalkEntry, WalkError,
     block_count,
@@ -83,7 +83,9 @@ impl Rounds {
     /// room for another. Sets `listing_time` to how long the listings took, even if one of them or a load fails.
     fn round(&mut self, listing_time: &mut Duration) -> Result<(), Error> {
         let view = self.pins.view_version();
-        let client = Client::connect(self.endpoint.clone(), Config { cached_names_max: 0, ..Config::default() })?;
+        // The oldest listings will do, so that all workers share one.
+        let config = Config { cached_names_max: 0, ..Config::default() }.for_work(Freshness::AGE_MS_MAX);
+        let client = Client::connect(self.endpoint.clone(), config)?;
         let rules = client.cache_rules()?;
         let mounts = client.mounts()?;
         let started = Instant::now();

@@ -208,7 +208,7 @@ impl Access {
             self.resolver.read_real_modes(user, &[directory.as_str()]).await?;
             let list = List { path: directory.to_string(), ..List::default() };
             tree.directory = directory;
-            match self.reader.list(list, Parts::Shown, Links::Followed, &mut tree).await {
+            match self.reader.list((list, Default::default()), Parts::Shown, Links::Followed, &mut tree).await {
                 Err(failure) if failure.status == Status::NotFound => {}
                 last => tree.page(last?).await?,
             }

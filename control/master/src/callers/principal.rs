@@ -5,10 +5,12 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use citius_wire::{
-    ADMIN_USER, CLIENT_USER, Callers, ClientId, Failure, Interface, Login, Role, Rule, Status, User, UserRole,
+    ADMIN_USER, CLIENT_USER, Callers, ClientId, Failure, Freshness, Interface, Login, Role, Rule, Status, User,
+    UserRole,
 };
 
 use super::denied;
+use crate::metadata_cache::AgeLimit;
 use crate::state::State;
 
 /// The other end of a connection: the identity that its handshake authenticated, and what it says about itself.
@@ -29,6 +31,8 @@ pub(crate) struct Principal {
     pub(crate) actor: Option<Arc<User>>,
     /// The id under which the master knows the client; see [`Principal::own_client`].
     pub(crate) client: ClientId,
+    /// How old the answers to this request may be.
+    pub(crate) age_limit: AgeLimit,
 }
 
 impl Peer {
@@ -45,7 +49,9 @@ impl Peer {
 
     pub(crate) fn principal(self: &Arc<Self>, state: &State, now_ms: u64) -> Result<Principal, Failure> {
         let (user, actor) = self.users(state, now_ms)?;
-        Ok(Principal { peer: Arc::clone(self), client: self.client.in_account(user.account()), user, actor })
+        let age_limit =
+            AgeLimit { freshness: Freshness::of(&self.login), is_binding: self.login.consistency.asks_store };
+        Ok(Principal { peer: Arc::clone(self), client: self.client.in_account(user.account()), user, actor, age_limit })
     }
 
     /// Returns the effective user and, in the case of impersonation, the owner of the token.
@@ -88,6 +94,11 @@ impl Principal {
             return Ok(());
         }
         Err(Failure::new(Status::Busy, format!("the user {} has just been changed: try again", self.user.name)))
+    }
+
+    /// The sender of a request that may name its freshness.
+    pub(crate) fn within(self, freshness: Option<Freshness>) -> Self {
+        Self { age_limit: self.age_limit.within(freshness), ..self }
     }
 
     /// Maps a client-chosen id into the id range of the client's user. Open writes, locks and the replies kept for

@@ -1,8 +1,9 @@
-//! Keeps writes that miss their mount out of the default root.
+//! Keeps writes that miss their mount out of other stores.
 //!
 //! The default root is a folder in the master's home, which no backup has. A program with a mistyped or removed mount in
 //! its paths would make its directories there, and succeed. So once a cluster has had a mount, a name that could be a
-//! mount's is made only by a plain mkdir of that very name.
+//! mount's is made only by a plain mkdir of that very name. In any other store, that holds for the paths of removed
+//! mounts.
 
 use citius_wire::{Failure, NamespacePath, Status, is_part_name, shell_operand};
 
@@ -22,14 +23,18 @@ impl Intents {
         is_plain_mkdir: bool,
     ) -> Result<(), Failure> {
         // The parts of an S3 upload lie in the root of their mount, and the upload's own path is checked.
-        if !mounted.path.is_root() || path.name().is_some_and(is_part_name) {
+        if path.name().is_some_and(is_part_name) {
             return Ok(());
         }
-        let top = self.leader.state(|state| {
-            let is_guarded = state.has_had_mounts() && state.mount(mounted.id)?.uri == HOME_ROOT;
-            is_guarded.then(|| beside_mounts(path, |above| state.mounts().any(|mount| mount.path.is_under(above))))
+        let guarded = self.leader.state(|state| {
+            if state.has_had_mounts() && state.mount(mounted.id)?.uri == HOME_ROOT {
+                let top = beside_mounts(path, |above| state.mounts().any(|mount| mount.path.is_under(above)));
+                return Some((top, "the master's home instead, which no backup has"));
+            }
+            let mut around = state.removed_mounts().iter().filter(|removed| path.is_under(removed));
+            Some((around.rfind(|removed| removed.is_under(&mounted.path))?.clone(), "the mount above it instead"))
         });
-        let Some(top) = top else { return Ok(()) };
+        let Some((top, place)) = guarded else { return Ok(()) };
         let is_meant = if top == *path {
             is_plain_mkdir && !principal.makes_parents_one_by_one()
         } else {
@@ -39,8 +44,8 @@ impl Intents {
             return Ok(());
         }
         let message = format!(
-            "nothing is mounted at {top}: `citius mount ls` shows the mounts; to keep files in the master's home \
-             instead, which no backup has, first run `citius mkdir {}`",
+            "nothing is mounted at {top}: `citius mount ls` shows the mounts; to keep files in {place}, first run \
+             `citius mkdir {}`",
             shell_operand(&top)
         );
         Err(Failure::new(Status::PermissionDenied, message))

@@ -2,11 +2,12 @@
 //!
 //! In the rename of a stored directory, an object store checks its own keys, because it lists them anyway.
 
-use citius_understore::{ATTRIBUTES_TREE, StorePath, UnderStore};
-use citius_wire::{Failure, NamespacePath, Operation, PATH_BYTES_MAX, Status, User};
+use citius_understore::{StorePath, UnderStore};
+use citius_wire::{Failure, NamespacePath, Operation, PATH_BYTES_MAX};
 use futures::StreamExt;
 
 use super::Intents;
+use crate::callers::Principal;
 use crate::namespace::resolve::{parse_store_path, relative_to_mount};
 use crate::path_locks::LockRequest;
 use crate::stores::table::Mounted;
@@ -14,17 +15,16 @@ use crate::stores::table::Mounted;
 /// The most entries of a folder that a rename looks at, so that it stays quick. A single chain of directories with a
 /// path of the greatest length has fewer. A recursive delete removes a deep tree that this search has missed.
 const SEARCHED_ENTRIES_MAX: usize = PATH_BYTES_MAX;
-/// How much longer the key of an index is than that of its directory.
-const INDEX_KEY_EXTRA_BYTES: usize = 2 * (ATTRIBUTES_TREE.len() + "/".len());
 
 impl Intents {
     /// Refuses to give attributes to a path in a bucket if its directory can have no index.
     pub(crate) fn check_room_for_index(
         &self,
-        user: &User,
+        principal: &Principal,
         operation: &Operation,
         locks: &[LockRequest],
     ) -> Result<(), Failure> {
+        let user = &principal.user;
         let named = |has_attributes: bool| if has_attributes { Some(locks.first()?.path.clone()) } else { None };
         let path = match operation {
             Operation::SetAttributes { .. } | Operation::Access(_) => named(true),
@@ -32,7 +32,13 @@ impl Intents {
             // A user's new name gets an owner.
             Operation::Mkdir { attributes, .. } => named(attributes.is_some() || !user.is_superuser()),
             Operation::Create { terms, .. } => {
-                named(terms.as_ref().is_some_and(|terms| !terms.attributes.is_empty()) || !user.is_superuser())
+                // Among users, a POSIX mount sends the mode with the close, whose failure many programs ignore.
+                let gets_mode = principal.is_posix_mount() && self.leader.state(|state| state.has_added_users());
+                named(
+                    terms.as_ref().is_some_and(|terms| !terms.attributes.is_empty())
+                        || !user.is_superuser()
+                        || gets_mode,
+                )
             }
             Operation::Complete { file, attributes: Some(_), .. }
             | Operation::PublishIntent { file, attributes: Some(_), .. } => {
@@ -40,17 +46,20 @@ impl Intents {
             }
             _ => None,
         };
-        let Some((directory, path)) = path.and_then(|path| Some((path.parent()?, path))) else { return Ok(()) };
-        let Ok(mounted) = self.leader.find_mount(&path) else { return Ok(()) };
-        let has_indexes = mounted.stores_attributes() && mounted.open().is_some_and(|store| store.bucket().is_some());
-        if !has_indexes || path == mounted.path || path_room(&mounted, &directory)? >= INDEX_KEY_EXTRA_BYTES {
-            return Ok(());
-        }
-        let message = format!(
-            "{path} can have no owner, mode or time of its own, because the key of its directory's index would be too \
-             long for the bucket: choose a shorter path"
-        );
-        Err(Failure::new(Status::InvalidName, message))
+        let Some(path) = path else { return Ok(()) };
+        self.leader.find_mount(&path).map_or(Ok(()), |mounted| check_index_of(&mounted, &path))
+    }
+
+    /// Refuses a rename that would move attributes to a directory without an index. The state must have them all.
+    pub(super) fn check_room_for_moved_attributes(
+        &self,
+        mounted: &Mounted,
+        from: &NamespacePath,
+        to: &NamespacePath,
+    ) -> Result<(), Failure> {
+        let (from, store_path_to) = (relative_to_mount(mounted, from), relative_to_mount(mounted, to));
+        let deepest = self.leader.state(|state| state.deepest_indexed_target(mounted.id, from, store_path_to));
+        deepest.map_or(Ok(()), |path| check_index_of(mounted, &mounted.namespace_path(&path)?))
     }
 
     /// Budget: no request to a remote store.
@@ -78,8 +87,21 @@ impl Intents {
             "a file below {from} {harm} below {to}, because its path would be too long for the under-store: choose a \
              shorter name"
         );
-        Err(Failure::new(Status::InvalidName, message))
+        Err(Failure::name_too_long(message))
     }
+}
+
+/// Checks that the bucket can store the index that has the attributes of this path.
+fn check_index_of(mounted: &Mounted, path: &NamespacePath) -> Result<(), Failure> {
+    let Some(bucket) = mounted.open().and_then(|store| store.bucket()) else { return Ok(()) };
+    let directory = parse_store_path(mounted, path)?.parent();
+    if !mounted.stores_attributes() || directory.is_none_or(|directory| bucket.can_have_attributes(&directory)) {
+        return Ok(());
+    }
+    Err(Failure::name_too_long(format!(
+        "{path} can have no owner, mode or time of its own, because the key of its directory's index would be too long \
+         for the bucket: choose a shorter path"
+    )))
 }
 
 /// Whether a path below `top` is found that adds more than `room` bytes to it. Directories that cannot be listed are

@@ -253,6 +253,7 @@ impl Intents {
                 let file = SeenFile { mount: source.mounted.id, path: from.as_str(), version, length, modified_ms };
                 Box::pin(self.resolver.stored.load_file(file)).await?;
             }
+            self.check_room_for_moved_attributes(&source.mounted, from, to)?;
         }
         // The rights that an unreadable index has for the source would stay behind.
         let loses_rights = |state: &crate::state::State| {

@@ -219,7 +219,7 @@ async fn find(store: &dyn UnderStore, path: &StorePath) -> citius_understore::Re
         Err(error) if is_missing(&error) => Ok(None),
         // An escaped name (an alias for a key that is not a valid path) becomes invalid when its object is gone, so
         // this error means "not found".
-        Err(StoreError::InvalidName { .. }) => Ok(None),
+        Err(StoreError::InvalidName { .. } | StoreError::NameTooLong { .. }) => Ok(None),
         Err(error) => Err(error),
     }
 }

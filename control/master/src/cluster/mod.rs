@@ -39,6 +39,7 @@ use clocks::WorkerClocks;
 use interfaces::Interfaces;
 use recovery::Recovering;
 use standbys::Standbys;
+pub(crate) use workers::Listening;
 
 /// The group of masters: its members, its clock, its backups and its recoveries.
 pub(crate) struct Masters {

@@ -12,6 +12,29 @@ use crate::leader::registry::{RENAMED_PER_REPLY_MAX, TASK_NUMBER_MAX};
 use crate::state::{Change, State, WorkerIncarnation, WriteOutcome};
 use crate::stores::table::store_options;
 
+/// If the leader has not looked for dead workers for this long, it was itself paused or without a quorum.
+const ABSENCE_MIN: Duration = Duration::from_secs(4);
+
+/// The time for which the leader has been able to receive heartbeats without a break.
+pub(crate) struct Listening {
+    since: Instant,
+    last_seen: Instant,
+}
+
+impl Listening {
+    pub(crate) fn new(since: Instant) -> Self {
+        Self { since, last_seen: since }
+    }
+
+    /// Records that the leader is listening now, and returns for how long it has been.
+    fn extend(&mut self, now: Instant) -> Duration {
+        if now - std::mem::replace(&mut self.last_seen, now) >= ABSENCE_MIN {
+            self.since = now;
+        }
+        now - self.since
+    }
+}
+
 impl Cluster {
     /// Registers a worker, or a new incarnation of one.
     pub(crate) async fn register(&self, register: Register) -> Result<Registered, Failure> {
@@ -114,10 +137,12 @@ impl Cluster {
         Duration::from_millis(self.leader.config.heartbeat_ms.into()) * self.leader.config.heartbeats_missed_max
     }
 
-    /// Removes workers from the ring that have missed too many heartbeats. After a restart of the master, the timeout
-    /// counts from its start, so that workers have time to reconnect.
-    pub(crate) async fn expire_dead_workers(&self) {
+    /// Removes workers from the ring that have missed too many heartbeats. After a restart or a pause of the
+    /// master, the timeout starts again, so that workers have time to reconnect. Otherwise the first writes after an
+    /// outage would be aborted with their workers.
+    pub(crate) async fn expire_dead_workers(&self, listening: &mut Listening) {
         let now = Instant::now();
+        let listened = listening.extend(now);
         let timeout = self.worker_timeout();
         let live: Vec<WorkerIncarnation> = self.leader.state(|state| {
             let live = state.workers().filter(|worker| worker.live).map(|worker| &worker.member);
@@ -125,7 +150,7 @@ impl Cluster {
         });
         for worker in live {
             let seen = self.leader.registry.last_seen(worker.worker, worker.incarnation, now);
-            let silence = seen.map_or(now - self.leader.started, |seen| seen.ago);
+            let silence = seen.map_or(listened, |seen| seen.ago.min(listened));
             if silence > timeout {
                 tracing::warn!(worker = %worker.worker, ?silence, "a worker sent no heartbeat for too long; removing it from the ring");
                 if let Err(failure) = self.remove_worker(worker).await {

@@ -2,8 +2,10 @@
 //!
 //! They get the rights that they had. The log has those that were set through Citius. A file system also has modes of
 //! its own, which are gone with the directory, so the leader notes them when such a file is created.
+//!
+//! A client's write-back queue remembers rights too, for the changes that no master has seen yet.
 
-use citius_understore::{Depth, KeptAttributes, StorePath};
+use citius_understore::{Depth, StorePath};
 use citius_wire::{Failure, FileKey, NamespacePath};
 use parking_lot::Mutex;
 
@@ -38,9 +40,10 @@ impl Flusher {
         if create.write_type.is_persisted_at_close() {
             return;
         }
-        let has_modes = |mounted: &&Mounted| mounted.kept_attributes() != KeptAttributes::Nothing;
-        let mounted = self.leader.stores.get(create.mount);
-        let Some(mounted) = mounted.as_deref().filter(has_modes) else { return };
+        let Some(mounted) = self.leader.stores.get(create.mount) else { return };
+        if !mounted.has_modes() {
+            return;
+        }
         let now_ms = self.leader.now_ms();
         let parent = NamespacePath::parse(&create.path).ok().and_then(|path| path.parent());
         for directory in std::iter::successors(parent, NamespacePath::parent).take_while(|path| *path != mounted.path) {

@@ -2,7 +2,9 @@
 //! the affected paths are locked.
 
 use citius_understore::VersionToken;
-use citius_wire::{Failure, FileKey, JobKind, JobOperation, JobSpec, Moved, NamespacePath, Status, TtlAction};
+use citius_wire::{
+    Failure, FileKey, JobKind, JobOperation, JobSpec, LinkEnd, Moved, NamespacePath, Status, TtlAction, shell_operand,
+};
 
 use super::Jobs;
 use crate::callers::{Links, Principal};
@@ -206,11 +208,16 @@ async fn is_behind_link(mounted: &Mounted, root: &NamespacePath, path: &Namespac
 /// Refuses to move a tree that contains a symbolic link to a path in the same tree. The move could delete the link's
 /// target before it has copied the data through the link.
 async fn check_no_inner_link(mounted: &Mounted, root: &NamespacePath) -> Result<(), Failure> {
-    let found = mounted.store()?.find_inner_link(&parse_store_path(mounted, root)?).await;
+    let store = mounted.store()?;
+    let found = store.find_inner_link(&parse_store_path(mounted, root)?).await;
     let Some(link) = found.map_err(|error| failure::of_store("looking at", &error, root))? else { return Ok(()) };
-    Err(Failure::invalid(format!(
-        "cannot move {root} to another mount: {root}/{} is a symbolic link into it, and would break; \
-         use `citius cp -r`, which copies the targets of links, and then `citius rm -r`",
-        link.display()
-    )))
+    let link = NamespacePath::parse(&format!("{root}/{}", link.display()))?;
+    let stat = store.stat(&parse_store_path(mounted, &link)?).await;
+    let reason = if stat.is_ok_and(|stat| stat.own.link.is_some_and(|link| link.end == LinkEnd::Nowhere)) {
+        format!("to nothing, which cannot be copied; first run `citius rm {}`", shell_operand(&link))
+    } else {
+        "into it, and would break; use `citius cp -r`, which copies the targets of links, and then `citius rm -r`"
+            .into()
+    };
+    Err(Failure::invalid(format!("cannot move {root} to another mount: {link} is a symbolic link {reason}")))
 }

@@ -79,6 +79,8 @@ struct Shard {
 struct Entry {
     found: Found,
     requested_ms: u64,
+    /// Whether this version was written through this master.
+    is_own: bool,
 }
 
 impl Entry {
@@ -199,9 +201,19 @@ impl MetadataCache {
         let running = shard.in_flight.get(&key as &dyn KeyParts).map(|fetch| fetch.stamp.at_ms);
         drop(shard);
         let is_fresh = |at_ms: &u64| interval.is_fresh(*at_ms, now_ms);
-        let uncached = || self.missing_since(mount, path).filter(is_fresh).into_iter().chain(running).min();
-        let requested_ms = cached.filter(is_fresh).or_else(uncached);
-        requested_ms.map_or(0, |at_ms| now_ms.saturating_sub(at_ms))
+        let age_of = |at_ms| now_ms.saturating_sub(at_ms);
+        // A listing that is under way may bring the answer.
+        let uncached = || {
+            let own = self.missing_since(mount, path).into_iter().chain(running).filter(is_fresh).map(age_of);
+            own.fold(self.listing_age_ms(mount, split(path).0, interval, now_ms), u64::max)
+        };
+        cached.filter(is_fresh).map_or_else(uncached, age_of)
+    }
+
+    /// Whether the cached version of a file was written through this master.
+    pub(crate) fn is_own(&self, mount: MountId, path: &str) -> bool {
+        let (key, shard) = self.locate(mount, path);
+        shard.entries.peek(&key as &dyn KeyParts).is_some_and(|entry| entry.is_own)
     }
 
     /// The last metadata of a path, however old.
@@ -223,7 +235,7 @@ impl MetadataCache {
     /// began.
     pub(super) fn keep_listed(&self, mount: MountId, path: &str, found: Found, requested_ms: u64) {
         let (key, mut shard) = self.locate(mount, path);
-        shard.keep(&key, Entry { found, requested_ms });
+        shard.keep(&key, found, requested_ms);
     }
 
     /// Caches a store's answer, unless a path of the shard was changed since the request.
@@ -232,7 +244,7 @@ impl MetadataCache {
         let exists = found != Found::Nothing;
         let existed = shard.entries.peek(&key as &dyn KeyParts).is_some_and(|entry| entry.found != Found::Nothing);
         if shard.changes == stamp.changes {
-            shard.keep(&key, Entry { found, requested_ms: stamp.at_ms });
+            shard.keep(&key, found, stamp.at_ms);
         }
         drop(shard);
         match (existed, exists) {
@@ -269,7 +281,7 @@ impl MetadataCache {
         }
         // Continue with the stamp of the shared fetch. If this caller joins a running fetch, the answer is as old as
         // the start of that fetch.
-        let (stamp, fetch) = self.join_or_start(stamp, mount, path, fetch);
+        let (stamp, fetch) = self.join_or_start(stamp, (mount, path), interval, fetch);
         let answer = fetch.await;
         let (key, mut shard) = self.locate(mount, path);
         shard.remove_finished_fetch(&key);
@@ -283,17 +295,19 @@ impl MetadataCache {
         answer
     }
 
-    /// Joins the fetch in progress for a path, or starts one.
+    /// Joins the fetch in progress for a path if that has started late enough, or else starts one.
     fn join_or_start(
         &self,
         stamp: FetchStamp,
-        mount: MountId,
-        path: &str,
+        (mount, path): (MountId, &str),
+        interval: SyncInterval,
         fetch: impl Future<Output = FetchResult> + Send + 'static,
     ) -> (FetchStamp, Shared<Fetch>) {
         let (key, mut shard) = self.locate(mount, path);
         let running = shard.in_flight.get(&key as &dyn KeyParts);
-        let same = running.filter(|running| running.stamp.changes == stamp.changes);
+        let same = running.filter(|InFlight { stamp: running, .. }| {
+            running.changes == stamp.changes && interval.is_fresh(running.at_ms, stamp.at_ms)
+        });
         if let Some((stamp, fetch)) = same.and_then(|running| Some((running.stamp, running.fetch.upgrade()?))) {
             self.joined.fetch_add(1, Relaxed);
             *shard.saved_requests.entry(mount).or_default() += 1;
@@ -328,7 +342,7 @@ impl MetadataCache {
         let (key, mut shard) = self.locate(mount, path);
         shard.changes += 1;
         match found {
-            Some(found) => shard.put(&key, Entry { found, requested_ms: now_ms }),
+            Some(found) => shard.put(&key, Entry { found, requested_ms: now_ms, is_own: true }),
             None => drop(shard.remove(&key)),
         }
     }
@@ -400,11 +414,13 @@ impl MetadataCache {
 }
 
 impl Shard {
-    /// Caches `entry`, unless the cached entry comes from a later request. That can happen during a slow listing, when
+    /// Caches a store's answer, unless the cached entry comes from a later request. That can happen during a slow listing, when
     /// single paths are fetched meanwhile.
-    fn keep(&mut self, key: &BorrowedKey<'_>, entry: Entry) {
-        if self.entries.get(key as &dyn KeyParts).is_none_or(|known| known.requested_ms <= entry.requested_ms) {
-            self.put(key, entry);
+    fn keep(&mut self, key: &BorrowedKey<'_>, found: Found, requested_ms: u64) {
+        let known = self.entries.get(key as &dyn KeyParts);
+        if known.is_none_or(|known| known.requested_ms <= requested_ms) {
+            let is_own = known.is_some_and(|known| known.is_own && !known.found.differs_from(&found));
+            self.put(key, Entry { found, requested_ms, is_own });
         }
     }
 

@@ -4,31 +4,37 @@
 //! A page of a listing has the metadata of 1,000 files, but on S3 it costs as much as 12 HEAD requests. So listing pays
 //! off only for programs that use many files, and nothing is prefetched for the others.
 
-use std::ops::Range;
+use citius_wire::Freshness;
 
+use super::Tolerance;
 use crate::bounded::BoundedLru;
 
-/// Limit for the listing pages that are prefetched for one directory. That many fill half of the default cache.
-const PAGES_MAX: usize = 128;
-/// A directory is idle when nobody has used it for this long.
-const IDLE_TIMEOUT_MS: u64 = 120_000;
 /// A tree is listed from the current subdirectory on, once this many subdirectories were used in ascending order.
 const ASCENDING_MIN: u32 = 3;
 /// A tree is listed from its start, once programs have waited for this many of its directories in any order. A directory
 /// alone gets a page for each this many waits for its names.
 const WAITS_MIN: u32 = 6;
-/// The pages that a tree gets on trial. A listing that is served from the cache earns it one credit, and a page costs
-/// `PAGE_COST`. It can save up to `CREDIT_MAX`.
+/// The price of a listing, in stats.
+const LISTING_PRICE: u32 = 12;
+/// The pages that a tree gets on trial. Each request that the cache saves earns it that request's price as credit, and a
+/// page costs `PAGE_COST`. It can save up to `CREDIT_MAX`.
 const TRIAL_PAGES: u32 = 2;
-const PAGE_COST: i32 = 2;
-const CREDIT_MAX: i32 = 8;
+const PAGE_COST: i64 = 2 * LISTING_PRICE as i64;
+const CREDIT_MAX: i64 = 4 * PAGE_COST;
 /// A tree whose size can be estimated gets all its pages, if it has at most this many for each subdirectory that was
 /// waited for.
 const PAGES_PER_BRANCH: u32 = 4;
-/// A tree of up to this many pages, which have paid off, is listed again at the first wait after they have expired.
-const REPEATED_PAGES_MAX: u32 = 4;
+/// The most pages that are granted at once, if their entries serve for only a second.
+const SHORT_PAGES_MAX: u32 = 8;
 /// A request waits for at most this many pages of a tree that is listed from its start.
 const AWAITED_PAGES_MAX: usize = 32;
+/// The longest time for which waits are counted, and for which one recursive listing is continued. Every page is cached
+/// with the listing's start time, so later pages would expire too soon.
+const PERIOD_MS_MAX: u64 = 15_000;
+/// A directory is idle when nobody has used it for this long. With an automatic sync interval it is idle once its scans
+/// have ended, because the next scan cannot use earlier answers.
+const IDLE_TIMEOUT_MS: u64 = 120_000;
+const SCAN_IDLE_TIMEOUT_MS: u64 = 2 * Freshness::AGE_MS as u64;
 /// The name after which the listing of a whole tree starts. It sorts before the first subdirectory, because SeaweedFS
 /// 4.48 omits the contents of a directory whose name is given as the start.
 const FIRST_NAME: &str = "!";
@@ -39,20 +45,27 @@ const WALKS_MAX: usize = 4096;
 /// counts for all trees around it. The smallest tree is the directory alone, for which each wait for a name counts. `T`
 /// is the recursive listing of a tree.
 ///
-/// The waste is bounded: in one period a tree gets `TRIAL_PAGES` twice, at most `PAGES_PER_BRANCH` for each wait, and one for
-/// every two listings that it has saved.
+/// The waste is bounded: in one period a tree gets `TRIAL_PAGES` twice, at most `PAGES_PER_BRANCH` for each wait, and pages
+/// for half the price of the requests that it has saved. A period also ends at a request for which its listing is too old.
 #[derive(Default)]
 pub(crate) struct Walks<T>(BoundedLru<String, Walk<T>, WALKS_MAX>);
 
 #[derive(Default)]
 struct Walk<T> {
+    began_ms: u64,
     until_ms: u64,
     demand: Demand,
     extent: Extent,
     listing: T,
-    credit: i32,
+    credit: i64,
     pages: u32,
-    hits: u32,
+    /// The price of the requests that the listing has saved.
+    saved: i64,
+    /// The pages of the last listing of the whole tree, if they have paid off. It is repeated at the next wait.
+    paid_pages: Option<u32>,
+    /// Whether the last listing of any part has paid off. The whole tree is then listed at the next wait, if it is small.
+    has_paid: bool,
+    is_announced: bool,
     names: NameDemand,
 }
 
@@ -60,9 +73,20 @@ struct Walk<T> {
 #[derive(Default)]
 struct NameDemand {
     waits: u32,
+    /// The opens since the last background listing began. They pay for the pages of the next one.
+    opens: Option<u32>,
     used_ms: u64,
-    /// When the task that lists the directory began. That also tells it from an earlier task that has yet to end.
-    task_ms: Option<u64>,
+    task: Option<NameTask>,
+}
+
+/// The task that lists a directory in the background.
+#[derive(Clone, Copy)]
+struct NameTask {
+    /// This also tells the task from an earlier one that has yet to end.
+    began_ms: u64,
+    paid_pages: u32,
+    pages_max: u32,
+    idle_timeout_ms: u64,
 }
 
 /// The waits in a tree during one period.
@@ -114,28 +138,58 @@ impl Demand {
     }
 }
 
+/// The end of a period that begins with this request.
+fn period_end_ms(asker: &Tolerance) -> u64 {
+    let shortest_ms = if asker.has_own_limit() { Freshness::AGE_MS.into() } else { 0 };
+    asker.now_ms + (asker.lifetime_ms / 2).clamp(shortest_ms, PERIOD_MS_MAX)
+}
+
+/// The most pages that arrive in time to serve a request's sender.
+fn pages_max(asker: &Tolerance) -> u32 {
+    if asker.has_own_limit() && asker.lifetime_ms <= Freshness::AGE_MS.into() { SHORT_PAGES_MAX } else { u32::MAX }
+}
+
 impl<T: Clone + Default> Walk<T> {
-    /// Begins a new period if the last one is over.
-    fn renew(&mut self, period_ms: &Range<u64>) {
-        if period_ms.start < self.until_ms {
-            return;
+    fn is_too_old_for(&self, asker: &Tolerance) -> bool {
+        self.extent != Extent::Nothing && asker.is_later_than(self.began_ms)
+    }
+
+    /// Begins a new period if the last one is over. Returns false if the tree is of no use to the request: its listing
+    /// is too old for that request, but goes on for a long scan.
+    fn renew(&mut self, asker: &Tolerance) -> bool {
+        let is_running = asker.now_ms < self.until_ms;
+        if is_running && self.is_too_old_for(asker) && self.pages > pages_max(asker) {
+            return false;
         }
-        let Self { extent, pages, hits, names, .. } = core::mem::take(self);
-        if names.task_ms.is_some() {
-            self.names = names;
+        if !is_running || self.is_too_old_for(asker) {
+            self.end_period();
+            self.until_ms = period_end_ms(asker);
         }
-        self.until_ms = period_ms.end;
-        if extent == Extent::Whole && (1..=REPEATED_PAGES_MAX).contains(&pages) && hits >= 2 * pages {
-            self.begin(Extent::Whole, pages, period_ms);
+        // Only a scan has shown that it will use a large tree again.
+        let repeated_max = if asker.is_scan { pages_max(asker) } else { SHORT_PAGES_MAX };
+        if let Some(pages) = self.paid_pages.take_if(|pages| *pages <= repeated_max) {
+            self.begin(Extent::Whole, pages, asker);
         }
+        true
+    }
+
+    fn end_period(&mut self) {
+        let Self { extent, pages, saved, paid_pages, has_paid, is_announced, names, .. } = core::mem::take(self);
+        self.has_paid = if pages == 0 { has_paid } else { saved >= PAGE_COST * i64::from(pages) };
+        // A long walk in order goes on where it is.
+        let is_repeated =
+            extent == Extent::Whole && pages > 0 && self.has_paid && (!is_announced || pages <= SHORT_PAGES_MAX);
+        self.paid_pages = if is_repeated { Some(pages) } else { paid_pages };
+        self.names = NameDemand { waits: if names.task.is_some() { names.waits } else { 0 }, ..names };
     }
 
     /// Grants pages for a part of the tree. A listing of that part goes on.
-    fn begin(&mut self, extent: Extent, pages: u32, period_ms: &Range<u64>) {
+    fn begin(&mut self, extent: Extent, pages: u32, asker: &Tolerance) {
         if self.extent != extent {
-            (self.extent, self.listing, self.until_ms) = (extent, T::default(), period_ms.end);
+            (self.extent, self.listing) = (extent, T::default());
+            (self.began_ms, self.until_ms) = (asker.now_ms, period_end_ms(asker));
         }
-        self.credit = self.credit.max(pages.cast_signed() * PAGE_COST);
+        self.credit = self.credit.max(i64::from(pages) * PAGE_COST);
     }
 }
 
@@ -146,39 +200,44 @@ fn ancestors(path: &str) -> impl DoubleEndedIterator<Item = &str> {
 
 impl<T: Clone + Default> Walks<T> {
     /// Returns the recursive listing whose next pages may contain a directory, if one has credit.
-    pub(crate) fn step<'a>(&mut self, directory: &'a str, period_ms: &Range<u64>) -> Option<WalkStep<'a, T>> {
+    pub(crate) fn step<'a>(&mut self, directory: &'a str, asker: &Tolerance) -> Option<WalkStep<'a, T>> {
         ancestors(directory).find_map(|top| {
             let walk = self.0.get_mut(top)?;
-            walk.renew(period_ms);
+            let is_of_use = walk.renew(asker);
             let (first, pages_max) = match &walk.extent {
-                _ if walk.credit <= 0 => return None,
+                _ if !is_of_use || walk.credit <= 0 => return None,
                 Extent::Whole => (format!("{top}/{FIRST_NAME}"), AWAITED_PAGES_MAX),
-                Extent::From(first) if *directory >= **first => (first.clone(), 1),
+                Extent::From(first) if *directory >= **first => {
+                    (first.clone(), if walk.is_announced { AWAITED_PAGES_MAX } else { 1 })
+                }
                 Extent::From(_) | Extent::Nothing => return None,
             };
             Some(WalkStep { top, first, listing: walk.listing.clone(), pages_max })
         })
     }
 
-    /// Counts a wait for a directory in the mount at `root`. The largest tree that has earned it gets pages, which last
-    /// for `period_ms`. `pages_of` estimates the size of a tree.
+    /// Counts a wait for a directory in the mount at `root`. The largest tree that has earned it gets pages. `pages_of`
+    /// estimates the size of a tree.
     pub(crate) fn on_wait(
         &mut self,
         (root, directory): (&str, &str),
-        period_ms: &Range<u64>,
+        asker: &Tolerance,
         pages_of: impl Fn(&str) -> Option<usize>,
     ) {
         for top in ancestors(directory).filter(|top| top.len() >= root.trim_end_matches('/').len()) {
             let walk = self.0.get_or_insert_mut_ref(top, Walk::default);
-            walk.renew(period_ms);
+            if !walk.renew(asker) {
+                continue;
+            }
             let is_branch = walk.demand.add(top, directory);
             let Demand { waits, branches, ascending, .. } = walk.demand;
             let has_doubled =
                 is_branch && branches.is_multiple_of(WAITS_MIN) && (branches / WAITS_MIN).is_power_of_two();
-            let pages_max = branches * PAGES_PER_BRANCH;
+            let is_known = core::mem::take(&mut walk.has_paid) && walk.extent == Extent::Nothing;
+            let pages_max = pages_max(asker).min(branches * PAGES_PER_BRANCH);
             let is_scattered = waits >= WAITS_MIN && (2..waits).contains(&branches);
             let (extent, pages) = match &walk.extent {
-                _ if has_doubled && pages_of(top).is_some_and(|pages| pages <= pages_max as usize) => {
+                _ if (has_doubled || is_known) && pages_of(top).is_some_and(|pages| pages <= pages_max as usize) => {
                     (Extent::Whole, pages_max)
                 }
                 Extent::Nothing if ascending >= ASCENDING_MIN => (Extent::From(directory.to_owned()), TRIAL_PAGES),
@@ -186,65 +245,98 @@ impl<T: Clone + Default> Walks<T> {
                 Extent::From(first) if is_scattered && *directory < **first => (Extent::Whole, TRIAL_PAGES),
                 _ => continue,
             };
-            return walk.begin(extent, pages, period_ms);
+            return walk.begin(extent, pages, asker);
         }
     }
 
     /// Counts a wait for a name in `directory`. Returns whether the caller must start a task that lists the directory in
-    /// the background. The start of `period_ms` then identifies it.
-    pub(crate) fn on_wait_for_name(&mut self, directory: &str, period_ms: &Range<u64>) -> bool {
+    /// the background. The time of the request then identifies it.
+    pub(crate) fn on_wait_for_name(&mut self, directory: &str, asker: &Tolerance) -> bool {
         let walk = self.0.get_or_insert_mut_ref(directory, Walk::default);
-        walk.renew(period_ms);
-        let NameDemand { waits, used_ms, task_ms } = &mut walk.names;
-        (*waits, *used_ms) = (waits.saturating_add(1), period_ms.start);
-        let must_start = task_ms.is_none() && *waits >= WAITS_MIN;
-        if must_start {
-            *task_ms = Some(period_ms.start);
+        if asker.now_ms >= walk.until_ms {
+            walk.renew(asker);
         }
-        must_start
+        let NameDemand { waits, opens, used_ms, task } = &mut walk.names;
+        let pages_max = pages_max(asker);
+        if task.take_if(|task| asker.is_later_than(task.began_ms) && task.pages_max <= pages_max).is_some() {
+            *waits = 0;
+        }
+        (*waits, *used_ms) = (waits.saturating_add(1), asker.now_ms);
+        if let Some(task) = task {
+            task.pages_max = task.pages_max.max(pages_max);
+            return false;
+        }
+        let paid_pages = opens.filter(|_| asker.has_own_limit()).unwrap_or(0) / LISTING_PRICE;
+        let idle_timeout_ms = if asker.has_own_limit() { SCAN_IDLE_TIMEOUT_MS } else { IDLE_TIMEOUT_MS };
+        if *waits >= WAITS_MIN || paid_pages > 0 && asker.is_scan {
+            (*task, *opens) =
+                (Some(NameTask { began_ms: asker.now_ms, paid_pages, pages_max, idle_timeout_ms }), Some(0));
+        }
+        task.is_some()
     }
 
-    /// Records an open in `directory`. That keeps its background listing going, but starts none.
+    /// Records an open in `directory`. That keeps its background listing going and pays for listings, but starts none.
     pub(crate) fn on_open(&mut self, directory: &str, now_ms: u64) {
-        self.0.get_mut(directory).into_iter().for_each(|walk| walk.names.used_ms = now_ms);
+        if let Some(Walk { names, .. }) = self.0.get_mut(directory) {
+            (names.used_ms, names.opens) = (now_ms, names.opens.map(|opens| opens.saturating_add(1)));
+        }
+        self.earn(directory, 1);
     }
 
     /// Takes back the wait of the lookup that has preceded a create.
     pub(crate) fn on_create(&mut self, directory: &str) {
-        if let Some(walk) = self.0.peek_mut(directory).filter(|walk| walk.names.task_ms.is_none()) {
+        if let Some(walk) = self.0.peek_mut(directory).filter(|walk| walk.names.task.is_none()) {
             walk.names.waits = walk.names.waits.saturating_sub(1);
         }
     }
 
     /// Returns how many pages a background task may list in each pass over `directory`. `None` means that it must stop.
     pub(crate) fn pages_earned(&self, directory: &str, task_ms: u64, now_ms: u64) -> Option<usize> {
-        let names = &self.0.peek(directory)?.names;
-        let is_wanted = names.task_ms == Some(task_ms) && now_ms <= names.used_ms + IDLE_TIMEOUT_MS;
-        is_wanted.then_some(PAGES_MAX.min((names.waits / WAITS_MIN) as usize))
+        let NameDemand { waits, used_ms, task, .. } = self.0.peek(directory)?.names;
+        let task = task.filter(|task| task.began_ms == task_ms && now_ms <= used_ms + task.idle_timeout_ms)?;
+        Some(task.pages_max.min(task.paid_pages + waits / WAITS_MIN) as usize)
     }
 
     /// Records that a background task has ended, so that another one starts only after new waits.
     pub(crate) fn on_task_end(&mut self, directory: &str, task_ms: u64) {
-        if let Some(walk) = self.0.peek_mut(directory).filter(|walk| walk.names.task_ms == Some(task_ms)) {
-            walk.names = NameDemand::default();
+        if let Some(Walk { names, .. }) = self.0.peek_mut(directory)
+            && names.task.take_if(|task| task.began_ms == task_ms).is_some()
+        {
+            names.waits = 0;
         }
     }
 
-    /// Records that a program has announced a walk of the whole tree below `top`, so that it need not be detected. A
-    /// recursive listing that is under way goes on, and serves both programs.
-    pub(crate) fn on_announced(&mut self, top: &str, period_ms: &Range<u64>) {
+    /// Records that a program has announced a walk of the tree below `top` from the name `first` on, so that it need not
+    /// be detected. A recursive listing that is under way goes on if it covers that part, and serves both programs.
+    pub(crate) fn on_announced(&mut self, (top, first): (&str, &str), asker: &Tolerance) {
         let walk = self.0.get_or_insert_mut_ref(top, Walk::default);
-        walk.renew(period_ms);
-        walk.begin(Extent::Whole, PAGES_MAX as u32, period_ms);
+        if asker.now_ms >= walk.until_ms || walk.is_too_old_for(asker) {
+            walk.end_period();
+        }
+        let wanted = format!("{top}/{first}");
+        let extent = match &walk.extent {
+            _ if first.is_empty() => Extent::Whole,
+            Extent::Whole => Extent::Whole,
+            Extent::From(running) if *running <= wanted => Extent::From(running.clone()),
+            Extent::From(_) | Extent::Nothing => Extent::From(wanted),
+        };
+        (walk.paid_pages, walk.is_announced) = (None, true);
+        // The walk has its own limit, so the listing need not end with the second for which other requests can use it.
+        let lifetime_ms = if asker.has_own_limit() { Freshness::AGE_MS_MAX.into() } else { asker.lifetime_ms };
+        walk.begin(extent, u32::MAX, &Tolerance { lifetime_ms, ..*asker });
     }
 
-    /// Records that a directory listing was served from the cache. That suggests that prefetching pays off, so each
-    /// tree around the directory may get a little more.
+    /// Records that a directory listing was served from the cache.
     pub(crate) fn on_hit(&mut self, directory: &str) {
+        self.earn(directory, LISTING_PRICE.into());
+    }
+
+    /// Credits the price of a saved request to each tree around a directory, whose listing may then go a little further.
+    fn earn(&mut self, directory: &str, price: i64) {
         for top in ancestors(directory) {
             if let Some(walk) = self.0.peek_mut(top).filter(|walk| walk.extent != Extent::Nothing) {
-                walk.credit += i32::from(walk.credit < CREDIT_MAX);
-                walk.hits = walk.hits.saturating_add(1);
+                walk.credit += if walk.credit < CREDIT_MAX { price } else { 0 };
+                walk.saved += price;
             }
         }
     }
@@ -279,6 +371,70 @@ impl<T: Clone + Default> Walks<T> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::metadata_cache::{AgeLimit, SyncInterval};
+
+    /// A request in a mount whose periods take a millisecond.
+    fn at(now_ms: u64) -> Tolerance {
+        Tolerance::of_mount(SyncInterval::Millis(2), now_ms)
+    }
+
+    /// A request with an automatic sync interval, in a scan that began at `since_ms` unless `scan_ms` is 0.
+    fn since(since_ms: u64, now_ms: u64, scan_ms: u32) -> Tolerance {
+        let freshness = Freshness { age_ms: (now_ms - since_ms) as u32, trusts_missing: true, scan_ms };
+        Tolerance::new(SyncInterval::Automatic, AgeLimit { freshness, is_binding: false }, now_ms)
+    }
+
+    /// Lists a tree of 100 pages for a scan in any order, which then uses it.
+    fn after_an_epoch() -> Walks<()> {
+        let (mut walks, scan) = (Walks::default(), since(0, 10, 30_000));
+        (0..48).for_each(|miss| walks.on_wait(("/top", &format!("/top/{}", 999 - miss)), &scan, |_| Some(100)));
+        for _ in 0..100 {
+            assert!(walks.take_page("/top"));
+            walks.on_page("/top");
+        }
+        (0..1000).for_each(|_| walks.on_hit("/top/1"));
+        walks
+    }
+
+    #[test]
+    fn a_new_scan_has_a_tree_that_paid_off_listed_again_at_its_first_wait() {
+        for now_ms in [5_000, 500_000] {
+            let mut walks = after_an_epoch();
+            assert!(walks.step("/top/1", &since(now_ms - 1_000, now_ms, 0)).is_none(), "one stat lists no large tree");
+            assert!(walks.step("/top/1", &since(now_ms - 1_000, now_ms, 30_000)).is_some());
+            assert_eq!(walks.pages("/top"), Some(0));
+        }
+    }
+
+    #[test]
+    fn a_small_tree_is_listed_at_the_first_wait_once_a_part_of_it_has_paid_off() {
+        for (pages, is_listed) in [(4, true), (5, false)] {
+            let mut walks = Walks::<()>::default();
+            assert!(["/top/1", "/top/2", "/top/3"].map(|path| wait(&mut walks, path, 0, |_| None))[2].is_some());
+            walks.on_page("/top");
+            (0..2).for_each(|_| walks.on_hit("/top/4"));
+            assert_eq!(wait(&mut walks, "/top/9", 5, |top| (top == "/top").then_some(pages)).is_some(), is_listed);
+        }
+    }
+
+    #[test]
+    fn a_single_request_does_not_end_the_listing_of_a_long_scan() {
+        let mut walks = after_an_epoch();
+        walks.on_wait(("/top", "/top/1"), &since(4_000, 5_000, 0), |_| None);
+        assert!(walks.step("/top/1", &since(0, 5_000, 30_000)).is_some());
+        assert_eq!(walks.pages("/top"), Some(100));
+    }
+
+    #[test]
+    fn the_opens_of_one_scan_pay_for_the_next_listing_of_their_directory() {
+        let mut walks = Walks::<()>::default();
+        assert_eq!((1..=6).find(|_| walks.on_wait_for_name("/d", &since(0, 10, 30_000))), Some(6));
+        (0..1200).for_each(|_| walks.on_open("/d", 3_000));
+        assert!(!walks.on_wait_for_name("/d", &since(2_000, 3_000, 0)), "that listing still serves the scan");
+        assert!(walks.on_wait_for_name("/d", &since(2_000, 3_001, 30_000)));
+        assert_eq!([10, 3_001].map(|task_ms| walks.pages_earned("/d", task_ms, 3_001)), [None, Some(100)]);
+        assert_eq!(walks.pages_earned("/d", 3_001, 6_000), None, "an idle directory costs nothing");
+    }
 
     fn wait<'a>(
         walks: &mut Walks<()>,
@@ -286,10 +442,10 @@ mod tests {
         now_ms: u64,
         size: impl Fn(&str) -> Option<usize>,
     ) -> Option<WalkStep<'a, ()>> {
-        let period_ms = now_ms..now_ms + 1;
-        walks.step(directory, &period_ms).or_else(|| {
-            walks.on_wait(("/", directory), &period_ms, size);
-            walks.step(directory, &period_ms)
+        let asker = at(now_ms);
+        walks.step(directory, &asker).or_else(|| {
+            walks.on_wait(("/", directory), &asker, size);
+            walks.step(directory, &asker)
         })
     }
 
@@ -310,27 +466,27 @@ mod tests {
     #[test]
     fn no_request_waits_for_a_tree_whose_listing_has_stalled() {
         let mut walks = Walks::<()>::default();
-        walks.on_announced("/top", &(0..1));
+        walks.on_announced(("/top", ""), &at(0));
         let before = walks.pages("/top");
         walks.on_page("/top");
-        assert!(!walks.end_if_stalled("/top", before) && walks.step("/top/a", &(0..1)).is_some());
-        assert!(walks.end_if_stalled("/top", walks.pages("/top")) && walks.step("/top/a", &(0..1)).is_none());
+        assert!(!walks.end_if_stalled("/top", before) && walks.step("/top/a", &at(0)).is_some());
+        assert!(walks.end_if_stalled("/top", walks.pages("/top")) && walks.step("/top/a", &at(0)).is_none());
     }
 
     #[test]
     fn waits_for_names_earn_their_directory_pages_until_it_is_idle() {
         let mut walks = Walks::<()>::default();
-        assert!((0..100).all(|now_ms| !walks.on_wait_for_name("/polled", &(now_ms..now_ms + 1))));
+        assert!((0..100).all(|now_ms| !walks.on_wait_for_name("/polled", &at(now_ms))));
         for _ in 0..100 {
-            assert!(!walks.on_wait_for_name("/written", &(0..1)));
+            assert!(!walks.on_wait_for_name("/written", &at(0)));
             walks.on_create("/written");
         }
-        assert_eq!(Vec::from_iter((1..=11).filter(|_| walks.on_wait_for_name("/d", &(0..1)))), [6]);
-        assert!(!walks.on_wait_for_name("/d", &(5..6)), "the task outlasts the period");
+        assert_eq!(Vec::from_iter((1..=11).filter(|_| walks.on_wait_for_name("/d", &at(0)))), [6]);
+        assert!(!walks.on_wait_for_name("/d", &at(5)), "the task outlasts the period");
         walks.on_open("/d", 9);
         assert_eq!([9, 10].map(|late_ms| walks.pages_earned("/d", 0, IDLE_TIMEOUT_MS + late_ms)), [Some(2), None]);
         walks.on_task_end("/d", 0);
-        assert!(!walks.on_wait_for_name("/d", &(5..6)) && walks.pages_earned("/d", 0, 5).is_none());
+        assert!(!walks.on_wait_for_name("/d", &at(5)) && walks.pages_earned("/d", 0, 5).is_none());
     }
 
     #[test]

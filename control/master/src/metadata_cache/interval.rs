@@ -1,11 +1,13 @@
 //! How long cached metadata of an under-store is used without asking again.
 
-use citius_wire::Failure;
+use citius_wire::{AUTOMATIC_SYNC_INTERVAL_MS, Failure, Freshness};
 
-/// The default for object stores, in milliseconds.
-const OBJECT_STORE_DEFAULT_MS: i64 = 30_000;
+/// The log's number for an automatic interval. Every release has stored it for a bucket whose user chose no interval.
+const LOGGED_AUTOMATIC_MS: i64 = 30_000;
+/// The log's number for a chosen interval of that length.
+const LOGGED_CHOSEN_MS: i64 = LOGGED_AUTOMATIC_MS - 1;
 
-/// The sync interval of a mount.
+/// The sync interval of a mount, or the limit for one answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum SyncInterval {
     /// Cached metadata never expires.
@@ -14,11 +16,15 @@ pub(crate) enum SyncInterval {
     Zero,
     /// Cached metadata expires after this many milliseconds.
     Millis(u64),
+    /// Each request has a limit of its own; see [`Tolerance`](super::Tolerance). The master's own lookups have the
+    /// longest that a request can have.
+    Automatic,
+    /// Metadata must have been requested at this time or later. It does not expire during a slow call.
+    Since(u64),
 }
 
 impl SyncInterval {
-    /// Converts the number used in messages and options: -1 means infinite, 0 always asks the store, others are
-    /// milliseconds.
+    /// Converts the number in the log: -1 means infinite, 0 always asks the store, others are milliseconds.
     ///
     /// # Errors
     /// `InvalidArgument` for any other negative number.
@@ -26,39 +32,60 @@ impl SyncInterval {
         match ms {
             -1 => Ok(Self::Infinite),
             0 => Ok(Self::Zero),
+            LOGGED_AUTOMATIC_MS => Ok(Self::Automatic),
             1.. => Ok(Self::Millis(ms.unsigned_abs())),
             _ => Err(Failure::invalid(format!(
-                "a sync interval of {ms} ms is invalid: use -1 (for ever), 0 (always ask) or milliseconds"
+                "a sync interval of {ms} ms is invalid: use -2 (automatic), -1 (for ever), 0 (always ask) or milliseconds"
             ))),
         }
     }
 
-    /// Returns the default sync interval for a mount. It is 0 (always ask the store) for a local directory, which
-    /// answers fast and may change at any time. It is also 0 for the Hugging Face Hub: that store keeps its answers in
-    /// the Raft log, and its listings leave out names that exist.
-    pub(crate) fn default_ms(uri: &str) -> i64 {
-        if ["/", "file:", "hf:", citius_wire::SCRATCH_URI].iter().any(|start| uri.starts_with(start)) {
-            0
-        } else {
-            OBJECT_STORE_DEFAULT_MS
+    /// Returns the log's number for the interval that a user has chosen, or else for the default of `uri`.
+    ///
+    /// The default is 0 (always ask the store) for a local directory, which answers fast and may change at any time. It is
+    /// also 0 for the Hugging Face Hub: that store keeps its answers in the Raft log, and its listings leave out names
+    /// that exist.
+    pub(crate) fn logged_ms(chosen_ms: Option<i64>, uri: &str) -> i64 {
+        let is_always_asked =
+            || ["/", "file:", "hf:", citius_wire::SCRATCH_URI].iter().any(|start| uri.starts_with(start));
+        match chosen_ms {
+            None if is_always_asked() => 0,
+            None | Some(AUTOMATIC_SYNC_INTERVAL_MS) => LOGGED_AUTOMATIC_MS,
+            Some(LOGGED_AUTOMATIC_MS) => LOGGED_CHOSEN_MS,
+            Some(ms) => ms,
         }
     }
 
-    /// The length in milliseconds.
+    /// The inverse of [`Self::logged_ms`]: the number that users see.
+    pub(crate) fn chosen_ms(logged_ms: i64) -> i64 {
+        match logged_ms {
+            LOGGED_AUTOMATIC_MS => AUTOMATIC_SYNC_INTERVAL_MS,
+            LOGGED_CHOSEN_MS => LOGGED_AUTOMATIC_MS,
+            ms => ms,
+        }
+    }
+
+    /// The limit for a request that is in no scan.
+    pub(crate) fn outside_scans(self) -> Self {
+        if self == Self::Automatic { Self::Millis(Freshness::AGE_MS.into()) } else { self }
+    }
+
+    /// The greatest age of an answer, in milliseconds.
     pub(crate) fn as_ms(self) -> u64 {
         match self {
             Self::Infinite => u64::MAX,
             Self::Zero => 0,
             Self::Millis(interval) => interval,
+            Self::Automatic | Self::Since(_) => Freshness::AGE_MS_MAX.into(),
         }
     }
 
     /// Whether metadata requested at `at_ms` may still be used at `now_ms`.
     pub(crate) fn is_fresh(self, at_ms: u64, now_ms: u64) -> bool {
         match self {
+            Self::Since(since_ms) => at_ms >= since_ms,
             Self::Infinite => true,
-            Self::Zero => false,
-            Self::Millis(interval) => now_ms.saturating_sub(at_ms) < interval,
+            _ => now_ms.saturating_sub(at_ms) < self.as_ms(),
         }
     }
 }
@@ -74,13 +101,23 @@ mod tests {
         assert!(interval.is_fresh(100, 109) && !interval.is_fresh(100, 110));
         assert!(!SyncInterval::from_ms(0).unwrap().is_fresh(100, 100));
         assert!(SyncInterval::from_ms(-1).unwrap().is_fresh(0, u64::MAX));
-        assert_eq!(SyncInterval::from_ms(-2).unwrap_err().status, Status::InvalidArgument);
+        assert_eq!(SyncInterval::from_ms(-3).unwrap_err().status, Status::InvalidArgument);
     }
 
     #[test]
     fn local_directories_are_always_asked() {
-        assert_eq!(SyncInterval::default_ms("/a"), 0);
-        assert_eq!(SyncInterval::default_ms("file:///a"), 0);
-        assert_eq!(SyncInterval::default_ms("s3://b"), 30_000);
+        assert_eq!(["/a", "file:///a"].map(|uri| SyncInterval::logged_ms(None, uri)), [0, 0]);
+    }
+
+    /// A home of an earlier release has 30,000 for the default of a bucket.
+    #[test]
+    fn a_chosen_interval_is_shown_as_it_was_set_and_is_never_automatic() {
+        assert_eq!(SyncInterval::logged_ms(None, "s3://b"), 30_000);
+        for chosen_ms in [AUTOMATIC_SYNC_INTERVAL_MS, -1, 0, 1_000, 30_000] {
+            let logged_ms = SyncInterval::logged_ms(Some(chosen_ms), "s3://b");
+            assert_eq!(SyncInterval::chosen_ms(logged_ms), chosen_ms);
+            let is_automatic = SyncInterval::from_ms(logged_ms).unwrap() == SyncInterval::Automatic;
+            assert_eq!(is_automatic, chosen_ms == AUTOMATIC_SYNC_INTERVAL_MS);
+        }
     }
 }

@@ -10,6 +10,9 @@ use super::directories::{Directory, ListingStamp};
 use super::{Found, MetadataCache, SyncInterval};
 use crate::state::{join, split};
 
+/// The most subdirectories from which the size of a tree is estimated.
+const SAMPLES_MAX: usize = 64;
+
 /// Consecutive entries of a directory. A page without entries ends its listing.
 pub(crate) struct ListedPage {
     pub(crate) entries: Vec<(String, Found)>,
@@ -61,23 +64,26 @@ impl MetadataCache {
     }
 
     /// Estimates how many pages a recursive listing of a tree takes, from the cached listings of its root and of some
-    /// subdirectories. Returns `None` unless it would save half of the requests needed to list the remaining
-    /// subdirectories one by one.
+    /// subdirectories, however old. Returns `None` unless it would save half of the requests needed to list one by one the
+    /// subdirectories whose listings are older than `interval`.
     pub(crate) fn tree_pages(
         &self,
         (mount, top): (MountId, &str),
         interval: SyncInterval,
         now_ms: u64,
     ) -> Option<usize> {
-        let page = |path: &str, after: &str| Some(self.page((mount, path), after, interval, now_ms)?.entries);
+        let page =
+            |path: &str, after: &str| Some(self.page((mount, path), after, SyncInterval::Infinite, now_ms)?.entries);
         let entries = std::iter::successors(page(top, ""), |entries| page(top, &entries.last()?.0)).flatten();
         let (files, directories): (Vec<_>, Vec<_>) = entries.partition(|(_, found)| found.file().is_some());
         let paths = directories.iter().map(|(name, _)| join(top, name));
-        let read = paths.filter(|path| self.is_listed_for_readers((mount, path), interval, now_ms));
-        let listed: Vec<_> = read.filter_map(|path| Some(page(&path, "")?.len() + 1)).collect();
-        let keys = files.len() + (listed.iter().sum::<usize>() * directories.len()).checked_div(listed.len())?;
+        let listed_within =
+            |age_max| paths.clone().filter(move |path| self.is_listed_for_readers((mount, path), age_max, now_ms));
+        let samples = listed_within(SyncInterval::Infinite).filter_map(|path| Some(page(&path, "")?.len() + 1));
+        let sizes: Vec<_> = samples.take(SAMPLES_MAX).collect();
+        let keys = files.len() + (sizes.iter().sum::<usize>() * directories.len()).checked_div(sizes.len())?;
         let pages = keys.div_ceil(LIST_PAGE_ENTRIES_MAX);
-        (2 * pages <= directories.len() - listed.len()).then_some(pages)
+        (2 * pages <= directories.len() - listed_within(interval).count()).then_some(pages)
     }
 
     pub(crate) fn end_tree(&self, tree: &ListingStamp) {
@@ -164,7 +170,8 @@ impl MetadataCache {
     }
 
     /// Serves the listing page that follows the name `after` from the cache. Returns `None` if the cached listing has
-    /// expired, or if any part of the page is unknown or older than the listing's start.
+    /// expired, or if a part of the page is unknown or older than the listing's start. Only a page after the first may end
+    /// early, at such a part.
     pub(crate) fn page(
         &self,
         (mount, path): (MountId, &str),
@@ -174,18 +181,23 @@ impl MetadataCache {
     ) -> Option<ListedPage> {
         let mut directories = self.directories.lock();
         let directory = directories.get(mount, path)?;
-        let at_ms = directory.gap_at("").1.filter(|at_ms| interval.is_fresh(*at_ms, now_ms))?;
+        let listed_ms = |name| directory.gap_at(name).1.filter(|at_ms| interval.is_fresh(*at_ms, now_ms));
+        let at_ms = listed_ms("").or_else(|| listed_ms(after))?;
         let mut entries = Vec::new();
         let mut names = directory.names_after(after);
         let mut gap_ms = directory.gap_at(after).1;
-        while entries.len() < LIST_PAGE_ENTRIES_MAX {
-            gap_ms.filter(|gap_ms| *gap_ms >= at_ms)?;
-            let Some((name, next_gap_ms)) = names.next() else { break };
-            let (found, _) = self.last_with_time(mount, &join(path, name)).filter(|(_, own_ms)| *own_ms >= at_ms)?;
-            entries.extend((found != Found::Nothing).then(|| (name.to_owned(), found)));
-            gap_ms = next_gap_ms;
-        }
-        Some(ListedPage { entries, at_ms })
+        let mut fill = || {
+            while entries.len() < LIST_PAGE_ENTRIES_MAX {
+                gap_ms.filter(|gap_ms| *gap_ms >= at_ms)?;
+                let Some((name, next_gap_ms)) = names.next() else { break };
+                let (found, _) =
+                    self.last_with_time(mount, &join(path, name)).filter(|(_, own_ms)| *own_ms >= at_ms)?;
+                entries.extend((found != Found::Nothing).then(|| (name.to_owned(), found)));
+                gap_ms = next_gap_ms;
+            }
+            Some(())
+        };
+        (fill().is_some() || !after.is_empty() && !entries.is_empty()).then_some(ListedPage { entries, at_ms })
     }
 
     /// Returns the greatest age that a listing of this directory can have if it is served from the cache now.

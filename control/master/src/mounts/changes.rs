@@ -9,6 +9,7 @@ use tokio::time::timeout;
 
 use super::Mounts;
 use crate::failure;
+use crate::metadata_cache::SyncInterval;
 use crate::namespace::resolve::{PathEntry, parse_store_path};
 use crate::path_locks::{LockRequest, LockScope};
 use crate::state::{Caller, Change, Mount, MountOptions, Overlay, Reply};
@@ -77,9 +78,10 @@ impl Mounts {
             }
             _ => {
                 let id = self.mount_at(&path);
+                let is_forced = matches!(operation, Operation::MountRemove { force: true, .. });
                 if id.is_some()
                     && let Err(failure) = self.store_attributes(&path).await
-                    && !matches!(operation, Operation::MountRemove { force: true, .. })
+                    && !is_forced
                 {
                     let message = format!(
                         "only the masters have some attributes of {path}, which would be lost ({failure}); add --force \
@@ -88,8 +90,21 @@ impl Mounts {
                     return Err(Failure::new(Status::UnderStore, message));
                 }
                 let _no_new_jobs = if id.is_some() { Some(self.check_no_job(&path, "unmount").await?) } else { None };
-                let dropped: Vec<_> =
-                    self.leader.state(|state| state.deferred_around(&path).map(|(at, _)| at).collect());
+                let dropped: Vec<_> = self.leader.state(|state| {
+                    let deferred = state.deferred_around(&path).map(|(at, _)| at);
+                    deferred.filter(|at| state.mount_of(at).map(|mount| mount.id) == id).collect()
+                });
+                if let Some(first) = dropped.first()
+                    && !is_forced
+                {
+                    let message = format!(
+                        "cannot unmount {path}: its bucket lacks a change of {first}; run `citius persist {}` first, or \
+                         give the change up with `citius backlog discard {}`",
+                        shell_operand(&path),
+                        shell_operand(first)
+                    );
+                    return Err(Failure::new(Status::FileBusy, message));
+                }
                 let path = path.as_str().to_owned();
                 let reply = self.leader.propose(Some(caller), Change::MountRemove { path }).await?;
                 if let Some(first) = dropped.first() {
@@ -115,7 +130,7 @@ impl Mounts {
             self.leader.stores.uri(&mount),
             mount.options.0.clone(),
             read_only.unwrap_or(mount.read_only),
-            sync_interval_ms.or(Some(mount.sync_interval_ms)),
+            sync_interval_ms.or(Some(SyncInterval::chosen_ms(mount.sync_interval_ms))),
         )?;
         let previous_traffic = self.leader.stores.get(mount.id).and_then(|mounted| mounted.traffic().cloned());
         let store_spec = store_spec(&spec.uri, &spec.options.0, spec.read_only);
@@ -127,6 +142,7 @@ impl Mounts {
             // The masters keep what the bucket does not take.
             drop(self.store_attributes(&mount.path).await);
         }
+        let sync_interval_ms = sync_interval_ms.and(Some(spec.sync_interval_ms));
         let change =
             Change::MountSet { path: mount.path.into_string(), options: spec.options, read_only, sync_interval_ms };
         let reply = self.leader.propose_mount(caller, change, store).await?;

@@ -17,7 +17,7 @@ use super::resolve::{ResolvedPath, is_valid_name, listed_as_missing, relative_to
 use super::revalidation::{is_listed_object_store, page_around};
 use super::staging::is_staged;
 use crate::callers::Principal;
-use crate::metadata_cache::{Found, SyncInterval, Trust};
+use crate::metadata_cache::{Found, SyncInterval, Tolerance, Trust};
 use crate::state::{Overlay, split};
 use crate::stores::table::Mounted;
 
@@ -26,7 +26,7 @@ use crate::stores::table::Mounted;
 const RECENT_MS: u64 = 4_000;
 /// The minimum time between two listings of one directory that are made to validate namespace changes. Without it, each
 /// change in a large directory might list another page.
-const LISTING_INTERVAL_MS: u64 = 1_000;
+const LISTING_INTERVAL_MS: u64 = 500;
 /// A CLI command that has sent this many requests is taken to be a bulk operation, which may rely on the cache.
 const COMMAND_REQUESTS_MAX: Serial = Serial(32);
 
@@ -64,7 +64,7 @@ impl Reliance {
     pub(super) fn age_max(self, mounted: &Mounted) -> SyncInterval {
         match self {
             Self::Never => SyncInterval::Zero,
-            Self::Recent => SyncInterval::Millis(mounted.interval.as_ms().min(RECENT_MS)),
+            Self::Recent => SyncInterval::Millis(mounted.interval.outside_scans().as_ms().min(RECENT_MS)),
             Self::Cached => mounted.interval,
         }
     }
@@ -98,14 +98,17 @@ impl Resolver {
             let is_free = failure.status == Status::NotFound && is_valid_name(&**mounted.open()?, store_path);
             return is_free.then_some(ResolvedPath::cached(mounted, Found::Nothing));
         }
-        let mut found = self.cached(&mounted, path, reliance);
-        let is_aging = |listed_ms| self.leader.now_ms() >= listed_ms + reliance.age_max(&mounted).as_ms() / 4 * 3;
+        let age_max = reliance.age_max(&mounted);
+        let mut found = self.cached(&mounted, path, age_max);
+        // The listing must also answer the lookups that a POSIX mount makes before its creates.
+        let strictest = if mounted.interval == SyncInterval::Automatic { Reliance::Recent } else { reliance };
+        let is_aging = |listed_ms| self.leader.now_ms() >= listed_ms + strictest.age_max(&mounted).as_ms() / 4 * 3;
         if !matches!(self.cache.last(mounted.id, store_path), Some(Found::File(_)))
             && self.cache.listed_around_ms(mounted.id, store_path).is_none_or(is_aging)
         {
             match found {
                 Some(_) => self.list_in_background(&mounted, path),
-                None => found = self.list_and_look_up(&mounted, path, reliance).await,
+                None => found = self.list_and_look_up(&mounted, path, age_max).await,
             }
         }
         self.assume_parent(path, reliance, batch_cache);
@@ -116,12 +119,13 @@ impl Resolver {
     /// that has listed a directory will probably go on to its other files.
     pub(crate) async fn assume_existing(&self, path: &NamespacePath, reliance: Reliance) -> Option<ResolvedPath> {
         let mounted = self.bucket_deciding(path, reliance)?;
-        let found = match self.cached(&mounted, path, reliance.for_directory()) {
+        let age_max = reliance.age_max(&mounted);
+        let found = match self.cached(&mounted, path, reliance.for_directory().age_max(&mounted)) {
             Some(directory @ Found::Directory { .. }) => directory,
-            _ if let Some(found) = self.cached(&mounted, path, reliance) => found,
+            _ if let Some(found) = self.cached(&mounted, path, age_max) => found,
             _ => {
                 self.cache.listed_around_ms(mounted.id, relative_to_mount(&mounted, path))?;
-                self.list_and_look_up(&mounted, path, reliance).await?
+                self.list_and_look_up(&mounted, path, age_max).await?
             }
         };
         (found != Found::Nothing).then(|| ResolvedPath::cached(mounted, found))
@@ -145,7 +149,8 @@ impl Resolver {
     /// Whether the parent directory of a path was listed within the sync interval to serve reads, rather than only to
     /// validate a change.
     pub(crate) fn is_in_read_directory(&self, path: &NamespacePath) -> bool {
-        self.bucket_deciding(path, Reliance::Cached).is_some_and(|mounted| self.is_read_beside(&mounted, path))
+        self.bucket_deciding(path, Reliance::Cached)
+            .is_some_and(|mounted| self.is_read_beside(&mounted, path, mounted.interval))
     }
 
     /// Whether a listing shows that `path` is missing, and may be used to answer `reader`.
@@ -158,23 +163,24 @@ impl Resolver {
         reader: &Principal,
         mounted: &Arc<Mounted>,
         path: &NamespacePath,
-        now_ms: u64,
+        tolerance: &Tolerance,
     ) -> bool {
-        let is_read = self.is_read_beside(mounted, path);
-        let reliance = if is_read || reader.peer.login.is_async_through { Reliance::Cached } else { Reliance::Recent };
-        let is_missing = || listed_as_missing(&self.cache, mounted, path, reliance.age_max(mounted), now_ms);
+        let is_read = self.is_read_beside(mounted, path, tolerance.age_max);
+        let is_tolerant = is_read || reader.peer.login.is_async_through || tolerance.has_own_limit();
+        let age_max = if is_tolerant { tolerance.age_max } else { Reliance::Recent.age_max(mounted) };
+        let is_missing = || listed_as_missing(&self.cache, mounted, path, age_max, tolerance.now_ms);
         if !reader.is_posix_mount() {
             return is_read && is_missing();
         }
         is_missing()
             || is_listed_object_store(mounted)
                 && self.cache.was_missing_in_small_directory(mounted.id, relative_to_mount(mounted, path))
-                && self.list_and_look_up(mounted, path, reliance).await == Some(Found::Nothing)
+                && self.list_and_look_up(mounted, path, age_max).await == Some(Found::Nothing)
     }
 
-    pub(super) fn is_read_beside(&self, mounted: &Mounted, path: &NamespacePath) -> bool {
+    pub(super) fn is_read_beside(&self, mounted: &Mounted, path: &NamespacePath, age_max: SyncInterval) -> bool {
         let directory = (mounted.id, split(relative_to_mount(mounted, path)).0);
-        self.cache.is_listed_for_readers(directory, mounted.interval, self.leader.now_ms())
+        self.cache.is_listed_for_readers(directory, age_max, self.leader.now_ms())
     }
 
     /// Whether a directory is known to be empty without asking the store. That requires a complete cached listing, in
@@ -227,8 +233,7 @@ impl Resolver {
         is_listed_object_store(&mounted).then_some(mounted)
     }
 
-    fn cached(&self, mounted: &Mounted, path: &NamespacePath, reliance: Reliance) -> Option<Found> {
-        let age_max = reliance.age_max(mounted);
+    fn cached(&self, mounted: &Mounted, path: &NamespacePath, age_max: SyncInterval) -> Option<Found> {
         let now_ms = self.leader.now_ms();
         let found = self.cache.fresh(mounted.id, relative_to_mount(mounted, path), age_max, now_ms);
         found.or_else(|| listed_as_missing(&self.cache, mounted, path, age_max, now_ms).then_some(Found::Nothing))
@@ -245,13 +250,13 @@ impl Resolver {
         &self,
         mounted: &Arc<Mounted>,
         path: &NamespacePath,
-        reliance: Reliance,
+        age_max: SyncInterval,
     ) -> Option<Found> {
         if !self.may_list(mounted, path) {
             return None;
         }
         Box::pin(page_around(self, mounted, path, Trust::Assumes)).await.ok()?;
-        self.cached(mounted, path, reliance)
+        self.cached(mounted, path, age_max)
     }
 
     fn list_in_background(&self, mounted: &Arc<Mounted>, path: &NamespacePath) {

@@ -116,7 +116,7 @@ impl Reader {
         {
             let list = List { path: directory.to_string(), ..List::default() };
             search.directory = directory;
-            match self.list(list, Parts::Shown, Links::Seen, &mut search).await {
+            match self.list((list, Default::default()), Parts::Shown, Links::Seen, &mut search).await {
                 // The command could not read it either.
                 Err(failure) if matches!(failure.status, Status::NotFound | Status::PermissionDenied) => {}
                 last => search.page(last?).await?,

@@ -26,7 +26,7 @@ use super::{Reader, Resolver};
 use crate::callers::{Links, Parts};
 use crate::leader::leases::is_unsettled;
 use crate::leader::wall_ms;
-use crate::metadata_cache::{Found, FoundFile, SyncInterval, Trust};
+use crate::metadata_cache::{AgeLimit, Found, FoundFile, SyncInterval, Tolerance, Trust};
 use crate::state::{Intent, Overlay, State, join};
 use crate::stores::table::Mounted;
 
@@ -78,12 +78,13 @@ impl Reader {
     /// Lists a directory. Sends all pages except the last to `sink`, and returns the last.
     pub(crate) async fn list(
         &self,
-        list: List,
+        (list, age_limit): (List, AgeLimit),
         parts: Parts,
         links: Links,
         sink: &mut impl PageSink,
     ) -> Result<ListPage, Failure> {
         self.leader.check_read_lease()?;
+        let began_ms = self.leader.now_ms();
         let path = NamespacePath::parse(&list.path)?;
         self.resolver.wait_for_locks(&path, self.resolver.locks.wait_until_readable(path.as_str())).await?;
         self.wait_for_renamed_files(&path).await?;
@@ -102,7 +103,7 @@ impl Reader {
         }
         let mut state_cursor = StateCursor { chunk: VecDeque::new(), after: list.after.clone(), is_finished: false };
         self.refill_from_state(&path, &mut state_cursor);
-        let opening = self.open_store_cursor(&mounted, &path, &list, is_known_directory);
+        let opening = self.open_store_cursor(&mounted, &path, (&list, age_limit, began_ms), is_known_directory);
         let (mut store_cursor, ()) = Box::pin(try_join(opening, self.resolver.stored.load_directory(&path))).await?;
         let wall_clock_ms = wall_ms();
         let mut remaining = if list.limit == 0 { u64::MAX } else { list.limit };
@@ -120,7 +121,7 @@ impl Reader {
                 // Restart the under-store listing, so that it is newer than the names just read from the replicated
                 // state. Persisting moves a file from the state to the store, so with an older page of the store, both
                 // sides could miss the file.
-                store_cursor = self.open_store_cursor(&mounted, &path, &rest, true).await?;
+                store_cursor = self.open_store_cursor(&mounted, &path, (&rest, age_limit, began_ms), true).await?;
                 store_cursor.unnameable = store_cursor.unnameable.max(unnameable);
             }
             if store_cursor.entries.is_empty() {
@@ -193,28 +194,32 @@ impl Reader {
         &self,
         mounted: &Arc<Mounted>,
         path: &NamespacePath,
-        list: &List,
+        (list, age_limit, began_ms): (&List, AgeLimit, u64),
         may_be_missing: bool,
     ) -> Result<StoreCursor, Failure> {
         if self.leader.state(|state| state.is_deferred_directory(path)) {
             return Ok(StoreCursor { listing: None, entries: VecDeque::new(), unnameable: 0 });
         }
+        let tolerance = Tolerance::new(mounted.interval, age_limit, began_ms);
         // Bypass the cache while a change is in progress, because another reader may already have seen its result in
         // the under-store.
         let may_be_cached = list.may_be_cached
-            && mounted.interval != SyncInterval::Zero
+            && tolerance.age_max != SyncInterval::Zero
             && !self.leader.state(|state| is_unsettled(state, path));
-        let age_max = if may_be_cached { mounted.interval } else { SyncInterval::Zero };
+        let age_max = if may_be_cached { tolerance.age_max } else { SyncInterval::Zero };
         if may_be_cached && list.begins_walk {
-            self.resolver.expect_walk(mounted, path);
+            self.resolver.expect_walk(path, &list.after, &tolerance);
         }
-        let listing = |age_max| StoreListing::new(mounted, path, &list.after, age_max, Trust::Replaces);
+        let listing = |age_max| {
+            StoreListing::new(mounted, path, &list.after, Tolerance { age_max, ..tolerance }, Trust::Replaces)
+        };
         let (resolver, now_ms) = (&self.resolver, self.leader.now_ms());
         let was_listed = |age_max| {
             resolver.cache.is_listed_for_readers((mounted.id, relative_to_mount(mounted, path)), age_max, now_ms)
         };
-        let stale_age_max =
-            (may_be_cached && !was_listed(age_max)).then(|| super::stale::stale_age_max(mounted)).flatten();
+        let stale_age_max = (may_be_cached && !age_limit.is_binding && !was_listed(age_max))
+            .then(|| super::stale::stale_age_max(mounted))
+            .flatten();
         let mut listing_now = listing(age_max);
         if let Some(stale_age_max) = stale_age_max.filter(|age_max| was_listed(*age_max)) {
             let request =

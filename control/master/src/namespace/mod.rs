@@ -10,6 +10,7 @@
 //! | `walks` | lists many directories with one request, ahead of a program that walks a tree |
 //! | `revalidation` | lists busy directories in the background, in place of many stats |
 //! | `stale` | serves expired metadata while a store is away |
+//! | `earlier_reads` | refuses to replace a file whose outdated content a program has read |
 //! | `assumptions` | lets changes in a bucket rely on the cache |
 //! | `staging` | saves requests in the staging directories of Hadoop and Spark jobs |
 //! | `overlap` | refuses to copy or move data into itself, by whichever paths |
@@ -34,6 +35,7 @@ pub(crate) mod assumptions;
 mod attributes;
 pub(crate) mod batch_cache;
 mod directory_times;
+mod earlier_reads;
 mod inputs;
 pub(crate) mod labels;
 pub(crate) mod last_directory;

@@ -4,17 +4,15 @@
 //!
 //! These requests cannot be handled as one `Batch` request, because each needs its own reply.
 
-use citius_wire::{
-    Encoder, EntryKind, FrameBuffer, MountId, NamespacePath, SingleStat, StatAttributes, User, UserRole,
-};
+use citius_wire::{Encoder, EntryKind, FrameBuffer, MountId, NamespacePath, SingleStat, StatAttributes, UserRole};
 
 use super::Reader;
 use super::last_directory::LastDirectory;
 use super::link_files::may_be_behind_link;
-use super::reading::{Cached, found_info};
+use super::reading::{Asker, Cached, found_info};
 use super::resolve::not_found;
-use crate::callers::{Links, may_be_guarded};
-use crate::metadata_cache::SyncInterval;
+use crate::callers::{Principal, may_be_guarded};
+use crate::metadata_cache::{SyncInterval, Tolerance};
 use crate::state::{Overlay, Resolution};
 
 /// The most `stat` requests that are answered under one read lock on the state. Log entries cannot be applied while
@@ -27,14 +25,14 @@ struct StoreDirectory {
     /// The directory's path, with a trailing slash.
     prefix: String,
     mount: MountId,
-    interval: SyncInterval,
+    tolerance: Tolerance,
     /// The offset at which the mount-relative part of a path begins.
     store_path_start: usize,
 }
 
 impl StoreDirectory {
     /// Finds the topmost directory above `path` that has no entries in the replicated state.
-    fn above(path: &str, resolution: &Resolution<'_>) -> Option<Self> {
+    fn above(path: &str, resolution: &Resolution<'_>, asker: Asker) -> Option<Self> {
         let Resolution { mount, store_path, overlay: Overlay::None, is_changing: false, known_bytes, .. } = *resolution
         else {
             return None;
@@ -43,7 +41,7 @@ impl StoreDirectory {
         Some(Self {
             prefix: path[..=slash].to_owned(),
             mount: mount.id,
-            interval: SyncInterval::from_ms(mount.sync_interval_ms).ok()?,
+            tolerance: asker.tolerance(SyncInterval::from_ms(mount.sync_interval_ms).ok()?),
             store_path_start: path.len() - store_path.len(),
         })
     }
@@ -52,16 +50,18 @@ impl StoreDirectory {
 impl Reader {
     /// Answers the `stat` requests at the front of `requests`, and appends the answers to `replies`. Stops at the first
     /// request that cannot be answered from memory. Returns the number answered. The replies are for callers who
-    /// [follow links](Links::Followed).
+    /// [follow links](crate::callers::Links::Followed).
     pub(crate) fn answer_stats(
         &self,
-        user: &User,
+        principal: &Principal,
         last: &mut LastDirectory,
         requests: &mut FrameBuffer,
         replies: &mut Vec<u8>,
         encoder: &mut Encoder,
         now_ms: u64,
     ) -> u64 {
+        let user = &*principal.user;
+        let asker = Asker::of(principal, now_ms);
         if requests.buffered() == 0 || user.role < UserRole::Reader || self.leader.check_read_lease().is_err() {
             return 0;
         }
@@ -90,9 +90,9 @@ impl Reader {
                     if user.is_superuser() { None } else { Some(last.enter(&self.leader, state, user, text)?) };
                 if !in_store.as_ref().is_some_and(|above| text.starts_with(&above.prefix)) {
                     let resolution = state.resolve(&path).ok()?;
-                    in_store = StoreDirectory::above(text, &resolution);
+                    in_store = StoreDirectory::above(text, &resolution, asker);
                     if in_store.is_none() {
-                        match self.cached_info(state, &path, &resolution, Links::Followed, now_ms) {
+                        match self.cached_info(state, &path, &resolution, asker) {
                             Ok(Cached::Info(info)) if info.own.link.is_none() => stat.reply(encoder, replies, info),
                             Ok(_) => return None,
                             Err(failure) if may_be_behind_link(state, text, &failure) => return None,
@@ -101,9 +101,9 @@ impl Reader {
                         return Some(());
                     }
                 }
-                let &StoreDirectory { mount, interval, store_path_start, .. } = in_store.as_ref()?;
+                let &StoreDirectory { mount, tolerance, store_path_start, .. } = in_store.as_ref()?;
                 let store_path = &text[store_path_start..];
-                self.resolver.cache.read_fresh(mount, store_path, interval, now_ms, |found| {
+                self.resolver.cache.read_fresh(mount, store_path, tolerance.age_max, now_ms, |found| {
                     match found_info(mount, found) {
                         Some(info) if info.own.link.is_some() => return None,
                         Some(mut info) => {
@@ -122,6 +122,7 @@ impl Reader {
                                 }
                             }
                         }
+                        None if !tolerance.trusts_missing => return None,
                         None => match not_found(&path) {
                             failure if may_be_behind_link(state, text, &failure) => return None,
                             failure => stat.reply_with(encoder, replies, Err(failure)),

@@ -21,7 +21,7 @@ use super::renamed::Blocks;
 use super::resolve::{MemoryFile, PathEntry, ResolvedPath, StateAnswer, not_found, parse_store_path, state_entry};
 use crate::callers::{Links, Principal, check_followed, denied, may_be_guarded};
 use crate::failure;
-use crate::metadata_cache::{Found, FoundFile, SyncInterval};
+use crate::metadata_cache::{AgeLimit, Found, FoundFile, SyncInterval, Tolerance};
 use crate::state::{Overlay, Presence, Resolution, State};
 use crate::stores::table::Mounted;
 
@@ -41,6 +41,25 @@ enum Opener {
     Program,
     /// A client that expects a program to open the file.
     Prefetch,
+}
+
+/// The properties of a read that decide what it may get from the cache.
+#[derive(Clone, Copy)]
+pub(crate) struct Asker {
+    links: Links,
+    age_limit: AgeLimit,
+    now_ms: u64,
+}
+
+impl Asker {
+    pub(crate) fn of(principal: &Principal, now_ms: u64) -> Self {
+        Self { links: Links::of(principal), age_limit: principal.age_limit, now_ms }
+    }
+
+    #[inline]
+    pub(super) fn tolerance(self, interval: SyncInterval) -> Tolerance {
+        Tolerance::new(interval, self.age_limit, self.now_ms)
+    }
 }
 
 /// The result of looking a path up in the replicated state and the metadata cache, without asking the under-store.
@@ -66,11 +85,15 @@ impl Reader {
         let links = Links::of(principal);
         if batch.operations.len() > INLINE_OPERATIONS_MAX
             || user.role < UserRole::Reader
-            || principal.asks_store()
             || self.leader.check_read_lease().is_err()
         {
             return false;
         }
+        let freshness = match batch.operations.first() {
+            Some(ArchivedOperation::Within(freshness)) => Some(freshness.into()),
+            _ => None,
+        };
+        let asker = Asker { links, age_limit: principal.age_limit.within(freshness), now_ms };
         let must_wait = |path: &str| {
             (self.leader.stores.has_folder_permissions() || self.leader.stores.has_remote())
                 && self.leader.state(|state| {
@@ -106,17 +129,22 @@ impl Reader {
         for operation in batch.operations.iter() {
             let result = match operation {
                 ArchivedOperation::Stat { path } if is_allowed(path, 0) => {
-                    self.try_stat(path.as_str(), links, now_ms).filter(|_| user.is_superuser() || is_allowed(path, 0))
+                    self.try_stat(path.as_str(), asker).filter(|_| user.is_superuser() || is_allowed(path, 0))
                 }
                 // Only the general path writes lines of the audit log.
                 ArchivedOperation::Open { path, stale } if stale.is_none() && !self.leader.config.audits_opens => {
-                    open(path, &|| self.try_open(path, (Opener::Program, links), now_ms))
+                    open(path, &|| self.try_open(path, Opener::Program, asker))
                 }
-                ArchivedOperation::OpenIfCached(path) => open(path, &|| Some(self.open_if_cached(path, links, now_ms))),
+                ArchivedOperation::OpenIfCached(path) => open(path, &|| Some(self.open_if_cached(path, asker))),
+                ArchivedOperation::Within(_) => Some(Ok(Outcome::Done)),
                 ArchivedOperation::Ring { epoch } => Some(self.ring(Epoch(epoch.0.into()))),
-                ArchivedOperation::Lease { path, is_listing } if is_allowed(path, 0) => {
-                    Some(self.leader.grant_lease(&self.resolver.cache, principal, path, *is_listing))
-                }
+                ArchivedOperation::Lease { path, is_listing } if is_allowed(path, 0) => Some(self.leader.grant_lease(
+                    &self.resolver.cache,
+                    (principal, asker.age_limit),
+                    path,
+                    *is_listing,
+                    now_ms,
+                )),
                 _ => None,
             };
             match (result, operation) {
@@ -162,9 +190,7 @@ impl Reader {
         if stale.is_some() {
             Box::pin(self.resolver.check_label_is_known(&resolved, &path)).await?;
         }
-        if !principal.asks_store() {
-            self.note_open(&resolved, &path, now_ms);
-        }
+        self.note_open(&resolved, &path, Asker::of(principal, now_ms));
         let checked = self.checked_info(&resolved, &path, Links::of(principal))?;
         Ok(Outcome::Opened(Box::new(self.grant_read(&resolved, &path, checked, now_ms)?)))
     }
@@ -225,7 +251,8 @@ impl Reader {
         }
     }
 
-    fn try_stat(&self, path: &str, links: Links, now_ms: u64) -> Option<Result<Outcome, Failure>> {
+    fn try_stat(&self, path: &str, asker: Asker) -> Option<Result<Outcome, Failure>> {
+        let links = asker.links;
         let answer = || {
             let path = NamespacePath::parse(path)?;
             if !self.resolver.locks.is_readable(path.as_str()) {
@@ -233,14 +260,12 @@ impl Reader {
             }
             let cached = self.leader.state(|state| {
                 let resolution = state.resolve(&path)?;
-                (!resolution.is_changing)
-                    .then(|| self.cached_info(state, &path, &resolution, links, now_ms))
-                    .transpose()
+                (!resolution.is_changing).then(|| self.cached_info(state, &path, &resolution, asker)).transpose()
             })?;
             let info = match cached {
                 None => return Ok(None),
                 Some(Cached::Info(info)) => info,
-                Some(Cached::Unknown(answer)) => match self.resolver.try_resolve(&path, answer, now_ms)? {
+                Some(Cached::Unknown(answer)) => match self.resolver.try_resolve(&path, answer, asker)? {
                     Some(resolved) if !self.needs_label(&resolved, &path, links) => {
                         self.resolved_info(&resolved, &path, links)?
                     }
@@ -258,24 +283,28 @@ impl Reader {
         state: &State,
         path: &NamespacePath,
         resolution: &Resolution<'_>,
-        links: Links,
-        now_ms: u64,
+        asker: Asker,
     ) -> Result<Cached, Failure> {
-        let mount = resolution.mount.id;
+        let (mount, Asker { links, now_ms, .. }) = (resolution.mount.id, asker);
         let unknown = |entry| Ok(Cached::Unknown(StateAnswer { mount, entry, is_changing: resolution.is_changing }));
         let info = match state_entry(&self.leader, state, resolution.overlay) {
             implied if matches!(resolution.overlay, Overlay::Implied) => return unknown(implied),
             Some(entry) => entry_info(mount, &entry, links),
             None if resolution.is_changing => return unknown(None),
             None => {
-                let interval = SyncInterval::from_ms(resolution.mount.sync_interval_ms)?;
+                let tolerance = asker.tolerance(SyncInterval::from_ms(resolution.mount.sync_interval_ms)?);
                 let read = |found: &Found| {
                     let needs_label =
                         |file| self.resolver.needs_label(state, mount, resolution.store_path, file, links);
                     let info = || Some(FileInfo { etag: links.etag_of(found.file()), ..found_info(mount, found)? });
-                    (!found.file().is_some_and(needs_label)).then(info)
+                    (tolerance.trusts(found) && !found.file().is_some_and(needs_label)).then(info)
                 };
-                match self.resolver.cache.read_fresh(mount, resolution.store_path, interval, now_ms, read).flatten() {
+                match self
+                    .resolver
+                    .cache
+                    .read_fresh(mount, resolution.store_path, tolerance.age_max, now_ms, read)
+                    .flatten()
+                {
                     Some(info) => info,
                     None => return unknown(None),
                 }
@@ -324,14 +353,15 @@ impl Reader {
 
     /// Answers an `open` without waiting. Returns `None` while a rename has locked the path, or another change of it is
     /// in progress.
-    fn try_open(&self, path: &str, (opener, links): (Opener, Links), now_ms: u64) -> Option<Result<Outcome, Failure>> {
+    fn try_open(&self, path: &str, opener: Opener, asker: Asker) -> Option<Result<Outcome, Failure>> {
+        let Asker { links, now_ms, .. } = asker;
         let answer = || {
             let path = NamespacePath::parse(path)?;
             if !self.leader.closers(&path).is_empty() || !self.resolver.locks.is_readable(path.as_str()) {
                 return Ok(None);
             }
             let answer = self.resolver.query_state(&path)?;
-            let Some(resolved) = self.resolver.try_resolve(&path, answer, now_ms)? else { return Ok(None) };
+            let Some(resolved) = self.resolver.try_resolve(&path, answer, asker)? else { return Ok(None) };
             if opener == Opener::Prefetch && !matches!(resolved.entry, PathEntry::StoredFile(_)) {
                 return Ok(None);
             }
@@ -343,23 +373,23 @@ impl Reader {
             if matches!(checked, Ok((_, LabelCheck::Missing))) && must_ask() {
                 return Ok(None);
             }
-            self.note_open(&resolved, &path, now_ms);
+            self.note_open(&resolved, &path, asker);
             self.grant_read(&resolved, &path, checked?, now_ms).map(|opened| Some(Outcome::Opened(Box::new(opened))))
         };
         answer().transpose()
     }
 
-    fn note_open(&self, resolved: &ResolvedPath, path: &NamespacePath, now_ms: u64) {
+    fn note_open(&self, resolved: &ResolvedPath, path: &NamespacePath, asker: Asker) {
         if resolved.mounted.is_remote()
+            && asker.tolerance(resolved.mounted.interval).age_max != SyncInterval::Zero
             && let Some(directory) = path.parent_str()
         {
-            self.resolver.walks.lock().on_open(directory, now_ms);
+            self.resolver.walks.lock().on_open(directory, asker.now_ms);
         }
     }
 
-    pub(crate) fn open_if_cached(&self, path: &str, links: Links, now_ms: u64) -> Result<Outcome, Failure> {
-        let opened =
-            if self.leader.config.audits_opens { None } else { self.try_open(path, (Opener::Prefetch, links), now_ms) };
+    pub(crate) fn open_if_cached(&self, path: &str, asker: Asker) -> Result<Outcome, Failure> {
+        let opened = if self.leader.config.audits_opens { None } else { self.try_open(path, Opener::Prefetch, asker) };
         opened.unwrap_or(Ok(Outcome::Done))
     }
 

@@ -22,11 +22,12 @@ use super::Resolver;
 use super::assumptions::Reliance;
 use super::batch_cache::{BatchCache, Directory};
 use super::labels::Ask;
+use super::reading::Asker;
 use super::stale::unknown_while_away;
 use crate::callers::{Links, Principal};
 use crate::failure;
 use crate::leader::Leader;
-use crate::metadata_cache::{Found, FoundFile, ListingStamp, MetadataCache, SyncInterval};
+use crate::metadata_cache::{Found, FoundFile, ListingStamp, MetadataCache, SyncInterval, Tolerance};
 use crate::state::{Overlay, Presence, Resolution, State, WrittenFile};
 use crate::store_wait::StoreWait;
 use crate::stores::table::Mounted;
@@ -272,7 +273,7 @@ impl Resolver {
         &self,
         path: &NamespacePath,
         StateAnswer { mount: id, entry, is_changing }: StateAnswer,
-        now_ms: u64,
+        asker: Asker,
     ) -> Result<Option<ResolvedPath>, Failure> {
         if is_changing {
             return Ok(None);
@@ -282,12 +283,13 @@ impl Resolver {
             return Ok(Some(ResolvedPath::current(mounted, entry)));
         }
         let store_path = relative_to_mount(&mounted, path);
-        if let Some(found) = self.cache.fresh(id, store_path, mounted.interval, now_ms) {
+        let tolerance = asker.tolerance(mounted.interval);
+        if let Some(found) = self.tolerated(id, store_path, &tolerance) {
             return Ok(Some(ResolvedPath::cached(mounted, found)));
         }
         let Some(local) = mounted.open().and_then(|store| store.local()) else { return Ok(None) };
         let parsed = parse_store_path(&mounted, path)?;
-        let asked = self.cache.fetch_stamp(id, store_path, now_ms);
+        let asked = self.cache.fetch_stamp(id, store_path, tolerance.now_ms);
         let previous = || self.cache.last(id, store_path);
         let Some(found) = convert_local_stat(local.stat_local(&parsed), id, store_path, path, previous)? else {
             return Ok(None);
@@ -296,7 +298,12 @@ impl Resolver {
         Ok(Some(ResolvedPath::current(mounted, found.into())))
     }
 
-    /// Resolves a path. Cached metadata is at most as old as the mount's sync interval.
+    /// The cached metadata of a path, if a request may get it.
+    fn tolerated(&self, mount: MountId, store_path: &str, tolerance: &Tolerance) -> Option<Found> {
+        self.cache.fresh(mount, store_path, tolerance.age_max, tolerance.now_ms).filter(|found| tolerance.trusts(found))
+    }
+
+    /// Resolves a path for the master itself. Cached metadata is at most as old as the mount's sync interval.
     pub(crate) async fn resolve(&self, path: &NamespacePath, now_ms: u64) -> Result<ResolvedPath, Failure> {
         self.resolve_for(None, path, now_ms).await
     }
@@ -305,8 +312,7 @@ impl Resolver {
     /// This is done only if `reader` is a client that caches metadata itself. CLI commands and jobs are excluded,
     /// because they are often given a path that another program has just created.
     ///
-    /// Budget: no request for a cached immutable file. Otherwise one if the reader asks the store, or the cached
-    /// metadata has expired.
+    /// Budget: no request for a cached immutable file. Otherwise one if the cached metadata is too old for the reader.
     pub(crate) async fn resolve_for(
         &self,
         reader: Option<&Principal>,
@@ -320,30 +326,38 @@ impl Resolver {
             return Ok(ResolvedPath::current(mounted, entry));
         }
         let store_path = relative_to_mount(&mounted, path);
-        let asks_store = reader.is_some_and(Principal::asks_store);
-        let interval = if is_changing || asks_store { SyncInterval::Zero } else { mounted.interval };
+        let tolerance = match reader {
+            _ if is_changing => Tolerance::of_mount(SyncInterval::Zero, now_ms),
+            Some(reader) => Tolerance::new(mounted.interval, reader.age_limit, now_ms),
+            None => Tolerance::of_mount(mounted.interval, now_ms),
+        };
         let is_immutable = !is_changing && reader.is_some_and(|reader| is_immutable(reader, &mounted, path));
         let cached = if is_immutable { self.cache.immutable_file(id, store_path) } else { None };
-        if let Some(found) = cached.or_else(|| self.cache.fresh(id, store_path, interval, now_ms)) {
+        if let Some(found) = cached.or_else(|| self.tolerated(id, store_path, &tolerance)) {
             return Ok(ResolvedPath::cached(mounted, found));
         }
         let last = self.cache.last_with_time(id, store_path);
         let is_file_likely = last.is_none() && self.cache.has_found_file_beside(id, store_path);
         let likely = if is_file_likely { Likely::File } else { Likely::DirectoryOrNothing };
-        if asks_store {
+        let asks_store = reader.is_some_and(Principal::asks_store);
+        if asks_store && tolerance.age_max == SyncInterval::Zero {
             let found = Box::pin(self.stat_likely(&mounted, path, likely)).await?;
             return Ok(ResolvedPath::current(mounted, found.into()));
         }
         let reader = reader.filter(|_| !is_changing);
         // A listing that has not expired says without the store that a name is missing.
-        let has_expired = |(_, at_ms)| !interval.is_fresh(at_ms, now_ms);
-        let can_be_stale =
-            reader.is_some() && self.stale_answer(&mounted, path, last.as_ref(), now_ms).is_some_and(has_expired);
+        let has_expired = |(found, at_ms)| !tolerance.age_max.is_fresh(at_ms, now_ms) || !tolerance.trusts(found);
+        let can_be_stale = reader.is_some()
+            && !asks_store
+            && self.stale_answer(&mounted, path, last.as_ref(), now_ms).is_some_and(has_expired);
         let previous = last.map(|(found, _)| found);
-        if can_be_stale {
+        // The writes of an `async-through` mount must not depend on the store, and each begins with a lookup.
+        let outlasts_outage =
+            tolerance.has_own_limit() && reader.is_some_and(|reader| reader.peer.login.is_async_through);
+        if can_be_stale || outlasts_outage {
             let (reader, own, at) = (reader.cloned(), Arc::clone(&mounted), path.clone());
             let request = async move |this: Arc<Self>| {
-                this.resolve_in_store(reader.as_ref(), own, &at, (previous, likely), interval, now_ms).await
+                this.resolve_in_store(reader.as_ref(), own, &at, (previous, likely), tolerance).await
             };
             if let Some(answer) = Box::pin(self.ask_unless_away(&mounted, path, request)).await {
                 return answer;
@@ -351,13 +365,20 @@ impl Resolver {
             // The file may have been changed through Citius during the wait.
             let is_unchanged = self.query_state(path).is_ok_and(|now| now.entry.is_none() && !now.is_changing);
             let last = self.cache.last_with_time(id, store_path);
+            if let Some((found, at_ms)) = self.cache.last_known(id, store_path, last.as_ref())
+                && outlasts_outage
+                && is_unchanged
+                && mounted.interval.is_fresh(at_ms, now_ms)
+            {
+                return Ok(ResolvedPath::cached(mounted, found.clone()));
+            }
             return match self.stale_answer(&mounted, path, last.as_ref(), now_ms) {
                 Some((Found::Nothing, _)) if is_unchanged => Err(unknown_while_away(path)),
                 Some((found, _)) if is_unchanged => Ok(ResolvedPath::cached(mounted, found.clone())),
                 _ => Box::pin(self.resolve(path, self.leader.now_ms())).await,
             };
         }
-        self.resolve_in_store(reader, mounted, path, (previous, likely), interval, now_ms).await
+        self.resolve_in_store(reader, mounted, path, (previous, likely), tolerance).await
     }
 
     /// Resolves a path that neither the replicated state nor the cache has, by a listing or a stat.
@@ -367,30 +388,41 @@ impl Resolver {
         mounted: Arc<Mounted>,
         path: &NamespacePath,
         (previous, likely): (Option<Found>, Likely),
-        interval: SyncInterval,
-        now_ms: u64,
+        tolerance: Tolerance,
     ) -> Result<ResolvedPath, Failure> {
         let (id, store_path) = (mounted.id, relative_to_mount(&mounted, path));
+        let Tolerance { age_max, now_ms, .. } = tolerance;
         let parsed = parse_store_path(&mounted, path)?;
-        let caching_reader = reader.filter(|reader| self.leader.leases.has_session(reader.client));
-        if let Some(reader) = caching_reader {
-            Box::pin(self.list_before_stat(&mounted, path)).await;
-            if self.is_missing_for(reader, &mounted, path, now_ms).await {
+        let steady_reader = reader.filter(|reader| tolerance.is_scan || self.leader.leases.has_session(reader.client));
+        if let Some(reader) = steady_reader {
+            Box::pin(self.list_before_stat(&mounted, path, &tolerance)).await;
+            if tolerance.trusts_missing && self.is_missing_for(reader, &mounted, path, &tolerance).await {
                 return Ok(ResolvedPath::cached(mounted, Found::Nothing));
             }
         }
-        let is_listed = self.cache.fresh(id, store_path, interval, now_ms).is_some();
-        let answer = stat_store(Arc::clone(mounted.store()?), id, parsed, path.clone(), previous, likely);
-        let found = self.cache.get(id, store_path, interval, now_ms, answer).await?;
+        let store = mounted.store()?;
+        let stat = |age_max| {
+            let answer = stat_store(Arc::clone(store), id, parsed.clone(), path.clone(), previous.clone(), likely);
+            self.cache.get(id, store_path, age_max, now_ms, answer)
+        };
+        let listed = self.cache.fresh(id, store_path, age_max, now_ms);
+        let is_distrusted = listed.as_ref().is_some_and(|listed| !tolerance.trusts(listed));
+        let mut found = stat(if is_distrusted { SyncInterval::Zero } else { age_max }).await?;
+        // The request that this one has joined may have been sent before the file was written.
+        let is_earlier = || self.cache.last_with_time(id, store_path).is_none_or(|(_, at_ms)| at_ms < now_ms);
+        if !tolerance.trusts(&found) && !is_distrusted && age_max != SyncInterval::Zero && is_earlier() {
+            found = stat(SyncInterval::Zero).await?;
+        }
         mounted.outage.note_answer();
-        if reader.is_some() && !is_listed && !matches!(found, Found::Directory { .. }) {
-            self.note_wait_for_name(&mounted, path);
+        let could_be_listed = listed.is_none() && age_max != SyncInterval::Zero && tolerance.trusts(&found);
+        if reader.is_some() && could_be_listed && !matches!(found, Found::Directory { .. }) {
+            self.note_wait_for_name(&mounted, path, &tolerance);
         }
         // A missing name does not count for the trees around it, because it may be about to be created.
-        if caching_reader.is_some() && !is_listed && found.file().is_some() {
-            path.parent().inspect(|directory| self.note_wait(&mounted, directory));
+        if steady_reader.is_some() && could_be_listed && found.file().is_some() {
+            path.parent().inspect(|directory| self.note_wait(&mounted, directory, &tolerance));
         }
-        Ok(ResolvedPath { mounted, entry: found.into(), is_from_cache: interval != SyncInterval::Zero })
+        Ok(ResolvedPath { mounted, entry: found.into(), is_from_cache: age_max != SyncInterval::Zero })
     }
 
     /// Looks up a path in the replicated state, in preparation for changing it. A name that the under-store would

@@ -2,7 +2,7 @@
 //! stat per file.
 //!
 //! This costs one request per 1,000 files in each sync interval (the lifetime of cached metadata). The listing is
-//! repeated while files of the directory are being opened and for two minutes afterwards.
+//! repeated while files of the directory are being opened, until `demand` calls the directory idle.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -13,8 +13,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use super::Resolver;
 use super::resolve::relative_to_mount;
 use super::store_listing::StoreListing;
-use super::walks::period_ms;
-use crate::metadata_cache::{BYTES_PER_NAME, SyncInterval, Trust};
+use crate::metadata_cache::{BYTES_PER_NAME, SyncInterval, Tolerance, Trust};
 use crate::stores::table::Mounted;
 
 /// Limit for background listing requests in flight, so that they do not slow down the requests that programs wait for.
@@ -73,7 +72,8 @@ pub(super) async fn page_around(
 ) -> Result<(), Failure> {
     let Some(directory) = path.parent() else { return Ok(()) };
     let after = resolver.cache.name_before(mounted.id, relative_to_mount(mounted, path));
-    let mut listing = StoreListing::new(mounted, &directory, &after, SyncInterval::Zero, trust);
+    let uncached = Tolerance::of_mount(SyncInterval::Zero, resolver.leader.now_ms());
+    let mut listing = StoreListing::new(mounted, &directory, &after, uncached, trust);
     // A page that is not full is normally the last one. Read once more, which then costs no request, so that the cache
     // learns where the directory ends.
     if (1..LIST_PAGE_ENTRIES_MAX).contains(&listing.next(resolver).await?.entries.len()) {
@@ -84,22 +84,23 @@ pub(super) async fn page_around(
 
 impl Resolver {
     /// Counts a stat in the store that a listing of the parent directory would have saved.
-    pub(super) fn note_wait_for_name(&self, mounted: &Mounted, path: &NamespacePath) {
-        let period_ms = period_ms(mounted, self.leader.now_ms());
+    pub(super) fn note_wait_for_name(&self, mounted: &Mounted, path: &NamespacePath, asker: &Tolerance) {
         if is_worth_listing(mounted)
             && let (Some(directory), Some(name)) = (path.parent(), path.name())
             && !mounted.immutable.matches(name)
-            && self.walks.lock().on_wait_for_name(directory.as_str(), &period_ms)
+            && self.walks.lock().on_wait_for_name(directory.as_str(), asker)
         {
-            self.leader.runtime.spawn(revalidate(Weak::clone(&self.weak), directory, period_ms.start));
+            self.leader.runtime.spawn(revalidate(Weak::clone(&self.weak), directory, *asker));
         }
     }
 
-    fn begin_round(&self, directory: &NamespacePath) -> Option<Round> {
+    /// A round may begin with the pages of a recent listing, unless `must_ask`.
+    fn begin_round(&self, directory: &NamespacePath, must_ask: bool) -> Option<Round> {
         let mounted = self.leader.stores.get(self.leader.state(|state| Some(state.mount_of(directory)?.id))?)?;
         let interval_ms = is_worth_listing(&mounted).then_some(mounted.interval.as_ms())?;
-        let listing =
-            StoreListing::new(&mounted, directory, "", SyncInterval::Millis(interval_ms / 2), Trust::Confirms);
+        let age_max = if must_ask { SyncInterval::Zero } else { SyncInterval::Millis(interval_ms / 2) };
+        let tolerance = Tolerance::of_mount(age_max, self.leader.now_ms());
+        let listing = StoreListing::new(&mounted, directory, "", tolerance, Trust::Confirms);
         let period_ms = interval_ms / 5 * 4;
         Some(Round { listing: Some(listing), entries: 0, period_ms, next_ms: u64::MAX, share: None })
     }
@@ -114,7 +115,7 @@ impl Resolver {
         if now_ms >= round.next_ms {
             round.share.take();
             let share = Arc::clone(entries).try_acquire_many_owned(round.entries as u32).ok()?;
-            *round = Round { share: Some(share), ..self.begin_round(directory)? };
+            *round = Round { share: Some(share), ..self.begin_round(directory, false)? };
         }
         let Some(listing) = &mut round.listing else { return Some(IDLE_INTERVAL_MS.min(round.next_ms - now_ms)) };
         if round.entries >= pages_max * LIST_PAGE_ENTRIES_MAX {
@@ -135,8 +136,9 @@ impl Resolver {
 }
 
 /// Keeps the metadata of a directory fresh while it is in use.
-async fn revalidate(resolver: Weak<Resolver>, directory: NamespacePath, task_ms: u64) {
-    let mut round = resolver.upgrade().and_then(|resolver| resolver.begin_round(&directory));
+async fn revalidate(resolver: Weak<Resolver>, directory: NamespacePath, asker: Tolerance) {
+    let task_ms = asker.now_ms;
+    let mut round = resolver.upgrade().and_then(|resolver| resolver.begin_round(&directory, asker.has_own_limit()));
     while let Some(resolver) = resolver.upgrade() {
         let step = async { resolver.revalidation_step(&directory, task_ms, round.as_mut()?).await };
         let Some(pause_ms) = step.await else {

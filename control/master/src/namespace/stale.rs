@@ -23,7 +23,7 @@ pub(super) fn unknown_while_away(path: &NamespacePath) -> Failure {
 
 /// How old the metadata of a mount may be while its store is away. `None` if that is no older than at other times.
 pub(super) fn stale_age_max(mounted: &Mounted) -> Option<SyncInterval> {
-    let SyncInterval::Millis(interval_ms) = mounted.interval else { return None };
+    let interval_ms = Some(mounted.interval.as_ms()).filter(|ms| (1..u64::MAX).contains(ms))?;
     let stale = mounted.stale_if_error.filter(|stale| !stale.is_zero() && mounted.is_remote())?;
     Some(SyncInterval::Millis(interval_ms.saturating_add(stale.as_millis().try_into().unwrap_or(u64::MAX))))
 }

@@ -10,7 +10,7 @@ use futures::StreamExt;
 use super::Resolver;
 use super::resolve::{parse_store_path, relative_to_mount};
 use crate::failure;
-use crate::metadata_cache::{ListedPage, ListingStamp, SyncInterval, Trust, found_entries};
+use crate::metadata_cache::{ListedPage, ListingStamp, SyncInterval, Tolerance, Trust, found_entries};
 use crate::store_wait::StoreWait;
 use crate::stores::table::Mounted;
 
@@ -19,7 +19,7 @@ pub(crate) struct StoreListing {
     path: NamespacePath,
     after: String,
     /// How old a cached page may be.
-    age_max: SyncInterval,
+    tolerance: Tolerance,
     trust: Trust,
     /// The listing in the under-store, which starts at the first cache miss.
     request: Option<Request>,
@@ -39,13 +39,13 @@ impl StoreListing {
         mounted: &Arc<Mounted>,
         path: &NamespacePath,
         after: &str,
-        age_max: SyncInterval,
+        tolerance: Tolerance,
         trust: Trust,
     ) -> Self {
         let mounted = Arc::clone(mounted);
         let path = path.clone();
         let after = after.to_owned();
-        Self { mounted, path, after, age_max, trust, request: None, unnameable: 0 }
+        Self { mounted, path, after, tolerance, trust, request: None, unnameable: 0 }
     }
 
     /// The next page. It has no entries only at the end.
@@ -61,19 +61,20 @@ impl StoreListing {
     }
 
     async fn cached_page(&mut self, resolver: &Resolver) -> Option<ListedPage> {
-        if self.request.is_some() || self.age_max == SyncInterval::Zero {
+        let age_max = self.tolerance.age_max;
+        if self.request.is_some() || age_max == SyncInterval::Zero {
             return None;
         }
         let directory = (self.mounted.id, relative_to_mount(&self.mounted, &self.path));
         let look_up = || {
             let now_ms = resolver.leader.now_ms();
             let is_listed =
-                self.trust == Trust::Assumes || resolver.cache.is_listed_for_readers(directory, self.age_max, now_ms);
-            is_listed.then(|| resolver.cache.page(directory, &self.after, self.age_max, now_ms))?
+                self.trust == Trust::Assumes || resolver.cache.is_listed_for_readers(directory, age_max, now_ms);
+            is_listed.then(|| resolver.cache.page(directory, &self.after, age_max, now_ms))?
         };
         let page = match self.trust {
             Trust::Replaces if self.after.is_empty() => {
-                resolver.first_cached_page(&self.mounted, &self.path, look_up).await?
+                resolver.first_cached_page(&self.mounted, &self.path, &self.tolerance, look_up).await?
             }
             _ => look_up()?,
         };
@@ -85,7 +86,7 @@ impl StoreListing {
 
     async fn fetch_page(&mut self, resolver: &Resolver) -> Result<ListedPage, Failure> {
         let cache = &resolver.cache;
-        let Mounted { id, interval, .. } = &*self.mounted;
+        let (id, interval) = (&self.mounted.id, &self.mounted.interval.outside_scans());
         let directory = relative_to_mount(&self.mounted, &self.path);
         if self.request.is_none() {
             let at_ms = resolver.leader.now_ms();

@@ -6,7 +6,6 @@
 //! The same waits decide when `revalidation` lists one directory again and again, for programs that only open its files.
 //! `staging` lists the directory of a job for tasks that create names in it.
 
-use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,13 +18,9 @@ use parking_lot::Mutex;
 use super::Resolver;
 use super::resolve::{parse_store_path, relative_to_mount};
 use super::revalidation::{is_listed_object_store, is_worth_listing, page_around};
-use crate::metadata_cache::{ListedPage, ListingStamp, Trust, WalkStep, Walks, found_entries};
+use crate::metadata_cache::{ListedPage, ListingStamp, SyncInterval, Tolerance, Trust, WalkStep, Walks, found_entries};
 use crate::store_wait::StoreWait;
 use crate::stores::table::Mounted;
-
-/// How long a tree walk may keep fetching pages from one recursive listing. Half of the mount's sync interval applies
-/// if that is shorter. Every page is cached with the listing's start time, so later pages would expire too soon.
-const WALK_MS_MAX: u64 = 15_000;
 
 /// A request that waits for the pages that another one fetches goes on by itself if none has arrived for this long.
 const PAGE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -41,16 +36,11 @@ pub(super) enum TreeListing {
     Ended,
 }
 
-/// The time during which a tree walk that begins now may fetch pages.
-pub(super) fn period_ms(mounted: &Mounted, now_ms: u64) -> Range<u64> {
-    now_ms..now_ms + WALK_MS_MAX.min(mounted.interval.as_ms() / 2)
-}
-
 impl Resolver {
-    /// Notes that a client is about to list all directories below `top`. Costs no request until one of them misses the
-    /// cache.
-    pub(super) fn expect_walk(&self, mounted: &Mounted, top: &NamespacePath) {
-        self.walks.lock().on_announced(top.as_str().trim_end_matches('/'), &period_ms(mounted, self.leader.now_ms()));
+    /// Notes that a client is about to list all directories below `top`, from the name `first` on. Costs no request until
+    /// one of them misses the cache.
+    pub(super) fn expect_walk(&self, top: &NamespacePath, first: &str, asker: &Tolerance) {
+        self.walks.lock().on_announced((top.as_str().trim_end_matches('/'), first), asker);
     }
 
     /// Returns the first page of a directory from `cached_page`. A miss counts as a wait, and may make it list a tree.
@@ -58,13 +48,14 @@ impl Resolver {
         &self,
         mounted: &Arc<Mounted>,
         directory: &NamespacePath,
+        asker: &Tolerance,
         cached_page: impl Fn() -> Option<ListedPage>,
     ) -> Option<ListedPage> {
         let mut page = cached_page();
         if page.is_none() {
-            let step = self.walk_around(mounted, directory).or_else(|| {
-                self.note_wait(mounted, directory);
-                self.walk_around(mounted, directory)
+            let step = self.walk_around(mounted, directory, asker).or_else(|| {
+                self.note_wait(mounted, directory, asker);
+                self.walk_around(mounted, directory, asker)
             });
             page = self.list_until(mounted, step?, cached_page).await;
         }
@@ -73,40 +64,45 @@ impl Resolver {
 
     /// Before a stat, lists the tree around the path if that has credit. Otherwise lists its directory if the last name
     /// there was missing, because a program that searches goes on, and each such stat is a listing anyway.
-    pub(super) async fn list_before_stat(&self, mounted: &Arc<Mounted>, path: &NamespacePath) {
-        let is_listed = || self.is_read_beside(mounted, path).then_some(());
+    pub(super) async fn list_before_stat(&self, mounted: &Arc<Mounted>, path: &NamespacePath, asker: &Tolerance) {
+        let is_listed = || self.is_read_beside(mounted, path, asker.age_max).then_some(());
         let Some(directory) = path.parent().filter(|_| is_listed().is_none() && *path != mounted.path) else { return };
-        if let Some(step) = self.walk_around(mounted, &directory)
+        if let Some(step) = self.walk_around(mounted, &directory, asker)
             && self.list_until(mounted, step, is_listed).await.is_some()
         {
             return;
         }
         let store_path = relative_to_mount(mounted, path);
         if is_listed_object_store(mounted)
+            && asker.trusts_missing
             && !self.cache.has_found_file_beside(mounted.id, store_path)
             && self.cache.listed_around_ms(mounted.id, store_path).is_none()
             && self.may_list(mounted, path)
             && page_around(self, mounted, path, Trust::Replaces).await.is_ok()
         {
-            self.note_wait(mounted, &directory);
+            self.note_wait(mounted, &directory, asker);
         }
     }
 
     /// Counts a request to the store that a listing of `directory` would have saved.
-    pub(super) fn note_wait(&self, mounted: &Mounted, directory: &NamespacePath) {
-        let now_ms = self.leader.now_ms();
+    pub(super) fn note_wait(&self, mounted: &Mounted, directory: &NamespacePath, asker: &Tolerance) {
         let size = |top: &str| {
             let top = NamespacePath::parse(if top.is_empty() { "/" } else { top }).ok()?;
-            self.cache.tree_pages((mounted.id, top.relative_to(&mounted.path)?), mounted.interval, now_ms)
+            self.cache.tree_pages((mounted.id, top.relative_to(&mounted.path)?), asker.age_max, asker.now_ms)
         };
         if is_worth_listing(mounted) {
-            self.walks.lock().on_wait((mounted.path.as_str(), directory.as_str()), &period_ms(mounted, now_ms), size);
+            self.walks.lock().on_wait((mounted.path.as_str(), directory.as_str()), asker, size);
         }
     }
 
-    fn walk_around<'a>(&self, mounted: &Mounted, directory: &'a NamespacePath) -> Option<WalkStep<'a, SharedListing>> {
-        let may_walk = is_worth_listing(mounted) && *directory != mounted.path;
-        may_walk.then(|| self.walks.lock().step(directory.as_str(), &period_ms(mounted, self.leader.now_ms())))?
+    fn walk_around<'a>(
+        &self,
+        mounted: &Mounted,
+        directory: &'a NamespacePath,
+        asker: &Tolerance,
+    ) -> Option<WalkStep<'a, SharedListing>> {
+        let may_walk = is_worth_listing(mounted) && asker.age_max != SyncInterval::Zero && *directory != mounted.path;
+        may_walk.then(|| self.walks.lock().step(directory.as_str(), asker))?
     }
 
     /// Continues a recursive listing until `look_up` finds something in the cache, or the tree has no credit left.
@@ -165,7 +161,7 @@ impl Resolver {
         let mut replaced = Vec::new();
         for (path, entries) in directories {
             let entries = found_entries(mounted.id, path.as_str(), entries);
-            if cache.keep_directory(&stamp, path.as_str(), &entries, mounted.interval) {
+            if cache.keep_directory(&stamp, path.as_str(), &entries, mounted.interval.outside_scans()) {
                 replaced.extend(mounted.namespace_path(path.as_str()));
             }
         }

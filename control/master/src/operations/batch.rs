@@ -417,7 +417,7 @@ impl Service {
         let Item { principal, .. } = *item;
         self.access.authorize(principal, &item.operation).await?;
         self.resolver.check_follows_no_link(principal, &item.operation, lock_requests).await?;
-        self.intents.check_room_for_index(&principal.user, &item.operation, lock_requests)?;
+        self.intents.check_room_for_index(principal, &item.operation, lock_requests)?;
         self.writes.end_tentative_writes(&item.operation, lock_requests).await?;
         let prepared = match &item.operation {
             create if let Some(options) = CreateOptions::of(create) => {
@@ -511,6 +511,9 @@ impl Service {
         let to = NamespacePath::parse(to)?;
         let links = Links::of(principal);
         let rename = self.intents.prepare_rename(&from, &to, overwrite, links, reliance, batch_cache).await?;
+        if self.leader.state(|state| state.removed_mounts().contains(&to)) {
+            self.intents.check_meant_for_root(principal, &*self.leader.find_mount(&to)?, &to, false).await?;
+        }
         self.access.check_move_of_link(&principal.user, &rename)?;
         // A caller that follows symbolic links sees a link as a regular file, and may rename it over its own target by
         // mistake. Other callers skip the check: if they see the same file under both names, those are hard links.

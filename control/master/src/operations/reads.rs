@@ -7,6 +7,7 @@ use citius_wire::{
 
 use crate::callers::{Links, Principal, Viewer};
 use crate::flusher::status::BacklogScope;
+use crate::namespace::reading::Asker;
 use crate::namespace::real_links::LastName;
 use crate::service::Service;
 use crate::state::{Caller, WriteLease};
@@ -133,15 +134,21 @@ impl Service {
             Operation::Stat { path } => self.reader.stat(principal, path, now_ms).await,
             // Granting a metadata lease never waits, so the lease is in place before the reads that follow it in the
             // batch, although they run concurrently.
-            Operation::Lease { path, is_listing } => {
-                self.leader.grant_lease(&self.resolver.cache, principal, path, *is_listing)
-            }
+            Operation::Lease { path, is_listing } => self.leader.grant_lease(
+                &self.resolver.cache,
+                (principal, principal.age_limit),
+                path,
+                *is_listing,
+                now_ms,
+            ),
+            Operation::Within(_) => Ok(Outcome::Done),
+            Operation::CheckRead(read) => Box::pin(self.resolver.check_read(read, now_ms)).await,
             Operation::WriteLease(request) => Box::pin(self.writes.change_write_lease(caller.client, request)).await,
             Operation::Poll(poll) => Ok(self.poll(principal, poll).await),
             Operation::CompareFolder(comparison) => Box::pin(self.mounts.compare_folder(comparison)).await,
             Operation::ReportAccess(report) => Ok(self.mounts.record_access(report)),
             Operation::Open { path, stale } => self.reader.open(principal, path, *stale, now_ms).await,
-            Operation::OpenIfCached(path) => self.reader.open_if_cached(path, Links::of(principal), now_ms),
+            Operation::OpenIfCached(path) => self.reader.open_if_cached(path, Asker::of(principal, now_ms)),
             Operation::OpenMoved(open) => {
                 Ok(Outcome::Opened(Box::new(Box::pin(self.reader.open_moved(open, Links::of(principal))).await?)))
             }

@@ -407,7 +407,7 @@ impl<'a> Dispatcher<'a> {
         self.last_directory.begin_requests();
         let answer_stats = |principal: &Principal| {
             self.service.reader.answer_stats(
-                &principal.user,
+                principal,
                 &mut self.last_directory,
                 buffer,
                 &mut self.out,
@@ -415,9 +415,8 @@ impl<'a> Dispatcher<'a> {
                 now_ms,
             )
         };
-        let takes_cached_stats = |principal: &&Principal| {
-            self.gate.is_none() && Links::of(principal) == Links::Followed && !principal.asks_store()
-        };
+        let takes_cached_stats =
+            |principal: &&Principal| self.gate.is_none() && Links::of(principal) == Links::Followed;
         let mut requests = self.principal.iter().find(takes_cached_stats).map_or(0, answer_stats);
         let next_step = loop {
             if self.out.len() >= REPLY_BYTES_TARGET {
@@ -483,7 +482,7 @@ impl<'a> Dispatcher<'a> {
                 let gate = |gate: &Gate, leader: &Leader, user: &User| gate.admit_listing(leader, user, &list.path);
                 let admitted = self.admit(head, &mut std::iter::once(Rule::of_listing(&list.path)), gate);
                 if let Some(principal) = admitted {
-                    self.defer(head, DeferredRequest::List(principal, list));
+                    self.defer(head, DeferredRequest::List(principal.within(list.freshness), list));
                 }
             }
             Kind::Register => self.defer(head, DeferredRequest::Register(Box::new(head.read::<Register>()?))),
@@ -520,7 +519,7 @@ impl<'a> Dispatcher<'a> {
             let gate = |gate: &Gate, leader: &Leader, user: &User| gate.admit_batch(leader, user, &batch.operations);
             let admitted = self.admit(head, &mut batch.operations.iter().map(citius_wire::Operation::rule), gate);
             if let Some(principal) = admitted {
-                self.defer(head, DeferredRequest::Batch(principal, batch));
+                self.defer(head, DeferredRequest::Batch(principal.within(batch.freshness()), batch));
             }
             return Ok(());
         }

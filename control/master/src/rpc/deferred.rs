@@ -109,8 +109,10 @@ impl DeferredRequest {
                     };
                     service.writes.recall(principal.client, &path, Reach::Path).await?;
                     service.access.authorize_listing(&principal, &path).await?;
-                    let last =
-                        service.reader.list(list, Parts::of(&principal), Links::of(&principal), &mut pages).await;
+                    let last = service
+                        .reader
+                        .list((list, principal.age_limit), Parts::of(&principal), Links::of(&principal), &mut pages)
+                        .await;
                     let last = match last {
                         Err(failure) => {
                             Err(service.resolver.blame_link(&principal, &path, LastName::Followed, failure).await)

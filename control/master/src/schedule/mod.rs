@@ -30,6 +30,7 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
+use crate::cluster::Listening;
 use crate::service::Service;
 use crate::state::{Change, JobChange};
 use crate::stores::table::REOPEN_INTERVAL;
@@ -96,11 +97,12 @@ async fn conclude_intents(service: Arc<Service>) {
 async fn run_expiry(service: Arc<Service>) {
     let mut ticks = interval(EXPIRY_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut listening = Listening::new(service.leader.started);
     loop {
         ticks.tick().await;
         if service.leader.check_read_lease().is_ok() {
             service.leader.tend_claims().await;
-            service.cluster.expire_dead_workers().await;
+            service.cluster.expire_dead_workers(&mut listening).await;
             service.mounts.prune_access();
             service.jobs.tend_jobs().await;
             service.masters.drop_idle_backups();

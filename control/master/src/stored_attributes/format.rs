@@ -1,5 +1,5 @@
 //! The format of an attribute object: a hidden JSON object in a bucket, with the attributes of one directory's
-//! children. docs/reference/attributes.md describes it.
+//! children. docs/attributes.md describes it.
 //!
 //! Readers ignore fields that they do not know. So a release that adds a field which restricts access must raise
 //! [`FORMAT`]. Older releases then close the directory, and do not replace its index.

@@ -5,11 +5,13 @@
 //! - `catalog` lets a versioned under-store keep key-value records in the Raft log, such as the commit of a branch.
 //! - `directories` is the in-memory under-store of a scratch directory (a cache-only mount).
 //! - `folder_permissions` reads owners, modes and ACLs from a local-folder under-store.
-//! - `real_modes` gives access checks the modes of files, and the other mounts of a folder.
+//! - `real_modes` gives access checks the modes of files.
+//! - `overlaps` knows the other mounts of a folder.
 
 mod catalog;
 pub(crate) mod directories;
 pub(crate) mod folder_permissions;
 pub(crate) mod keyring;
+mod overlaps;
 mod real_modes;
 pub(crate) mod table;

@@ -15,7 +15,7 @@ use super::folder_permissions::FolderPermissions;
 use super::table::{MountTable, Mounted, folder_of};
 use crate::bounded::BoundedLru;
 use crate::metadata_cache::Found;
-use crate::state::{RealMode, Stores, join};
+use crate::state::{RealMode, Stores};
 
 /// Limit for the paths of one mount whose modes are kept. It is far more than the requests in progress need.
 const PATHS_MAX: usize = 1 << 16;
@@ -85,23 +85,10 @@ impl Stores for MountTable {
     }
 
     fn is_own_folder(&self, mount: MountId) -> bool {
-        self.get(mount).is_some_and(|mounted| mounted.location.get().is_some_and(|location| location.is_own))
+        self.overlaps.is_own_folder(mount)
     }
 
     fn other_paths(&self, mount: MountId, store_path: &str) -> Vec<(MountId, String)> {
-        let mounted = self.get(mount);
-        let Some(own) = mounted.as_ref().and_then(|mounted| mounted.location.get()) else { return Vec::new() };
-        self.filter_map(|other| {
-            let location = other.location.get().filter(|_| other.id != mount)?;
-            let path = match own.path_in(location) {
-                Some(way_down) if store_path.is_empty() => way_down.to_owned(),
-                Some(way_down) => join(way_down, store_path),
-                None => {
-                    let rest = store_path.strip_prefix(location.path_in(own)?)?;
-                    if rest.is_empty() { rest } else { rest.strip_prefix('/')? }.to_owned()
-                }
-            };
-            Some((other.id, path))
-        })
+        self.overlaps.other_paths(mount, store_path)
     }
 }

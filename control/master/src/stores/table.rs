@@ -26,6 +26,7 @@ use parking_lot::{Mutex, RwLock};
 use super::catalog::LoggedCatalog;
 use super::folder_permissions::FolderPermissions;
 use super::keyring::Keyring;
+use super::overlaps::FolderOverlaps;
 use super::real_modes::RemoteModes;
 use crate::folders::{Location, folder_of_store};
 use crate::log::Log;
@@ -64,9 +65,9 @@ pub(crate) struct Mounted {
     keeps_attributes_in_masters: bool,
     pub(crate) folder_permissions: Option<Arc<FolderPermissions>>,
     pub(super) remote_modes: RemoteModes,
-    /// Where its folder is, from the moment when the store is open. The folder in the master's home has no location,
-    /// because a mount above the home would close it.
-    pub(super) location: OnceLock<Location>,
+    /// The table's. It learns where the folder is when the store opens, except for the folder in the master's home,
+    /// because a mount above the home would close that.
+    overlaps: Arc<FolderOverlaps>,
     is_home_root: bool,
     pub(crate) interval: SyncInterval,
     pub(crate) sync_interval_ms: i64,
@@ -138,6 +139,7 @@ pub(crate) struct MountTable {
     /// The Raft log, in which under-stores can keep key-value records (their catalogs).
     log: Option<Log>,
     mounts: RwLock<HashMap<MountId, Arc<Mounted>>>,
+    pub(super) overlaps: Arc<FolderOverlaps>,
     /// Whether any mount has the option `permissions=folder`. Most clusters have none, and this flag saves their
     /// requests a lookup.
     has_folder_permissions: AtomicBool,
@@ -323,14 +325,14 @@ impl Mounted {
             keeps_attributes_in_masters: own.attributes.as_deref() == Some("masters"),
             folder_permissions: mount.has_folder_permissions().then(|| FolderPermissions::new(folder_of(uri))),
             remote_modes: RemoteModes::default(),
-            location: OnceLock::new(),
+            overlaps: Arc::clone(&table.overlaps),
             is_home_root: mount.uri == HOME_ROOT,
             interval: SyncInterval::from_ms(if is_standby {
                 mount.standby_interval_ms()
             } else {
                 mount.sync_interval_ms
             })?,
-            sync_interval_ms: mount.sync_interval_ms,
+            sync_interval_ms: SyncInterval::chosen_ms(mount.sync_interval_ms),
             immutable: own.immutable.unwrap_or_default(),
             stale_if_error: own.stale_if_error,
             fallback_max: if let Some(FallbackOption::For(duration)) = own.fallback { Some(duration) } else { None },
@@ -486,7 +488,7 @@ impl Mounted {
 
     fn set_store(&self, OpenStore { store, location }: &OpenStore) {
         if let Some(location) = location.as_ref().filter(|_| !self.is_home_root) {
-            self.location.get_or_init(|| location.clone());
+            self.overlaps.locate(self.id, location);
         }
         if let Some(catalog) = self.catalog.clone() {
             store.use_catalog(catalog);
@@ -526,6 +528,7 @@ impl MountTable {
             home_root,
             keyring,
             mounts: RwLock::default(),
+            overlaps: Arc::default(),
             has_folder_permissions: false.into(),
             has_remote: false.into(),
             has_scratch: false.into(),
@@ -562,11 +565,6 @@ impl MountTable {
         self.get(id).ok_or_else(|| Failure::new(Status::Unavailable, "mounts are being updated: try again"))
     }
 
-    /// Collects what `pick` returns for each mount.
-    pub(super) fn filter_map<T>(&self, pick: impl Fn(&Mounted) -> Option<T>) -> Vec<T> {
-        self.mounts.read().values().filter_map(|mounted| pick(mounted)).collect()
-    }
-
     /// All mounts, by id.
     pub(crate) fn all(&self) -> Vec<Arc<Mounted>> {
         let mut all: Vec<_> = self.mounts.read().values().cloned().collect();
@@ -583,6 +581,8 @@ impl MountTable {
         opened: Option<&(MountId, OpenStore)>,
     ) -> Vec<Arc<Mounted>> {
         let mut table = self.mounts.write();
+        let mounts = Vec::from_iter(mounts);
+        self.overlaps.set_mounts(mounts.iter().map(|mount| mount.id));
         let mut updated = HashMap::new();
         let mut unopened = Vec::new();
         for mount in mounts {
@@ -677,7 +677,7 @@ pub(crate) fn mount_spec(
 ) -> Result<MountSpec, Failure> {
     check_options(uri, &options)?;
     let uri = citius_understore::with_lowercase_scheme(uri).into_owned();
-    let sync_interval_ms = sync_interval_ms.unwrap_or_else(|| SyncInterval::default_ms(&uri));
+    let sync_interval_ms = SyncInterval::logged_ms(sync_interval_ms, &uri);
     SyncInterval::from_ms(sync_interval_ms)?;
     if uri == SCRATCH_URI && (read_only || sync_interval_ms != 0) {
         return Err(Failure::invalid("a scratch directory cannot be read-only, and has no sync interval"));

@@ -22,7 +22,7 @@ impl Reach {
     fn of(operation: &Operation) -> Option<Self> {
         use Operation::*;
         match operation {
-            Lease { .. } | WriteLease(_) | WaitReason { .. } | ReportEvents { .. } => None,
+            Lease { .. } | CheckRead(_) | WriteLease(_) | WaitReason { .. } | ReportEvents { .. } => None,
             Stat { .. } | Open { .. } | OpenIfCached(_) | LinkTarget { .. } | ExtendedAttributes { .. } => {
                 Some(Self::Path)
             }

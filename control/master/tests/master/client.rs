@@ -228,6 +228,7 @@ impl Client {
             may_be_cached: false,
             begins_walk: false,
             is_ahead: false,
+            freshness: None,
         });
         let mut pages = Vec::new();
         loop {

@@ -20,6 +20,8 @@ const NOTE_BYTES_MAX: usize = 256;
 
 static ADMIN: LazyLock<Arc<User>> = LazyLock::new(|| User::new(ADMIN_USER, UserRole::Administrator).into());
 static CLIENT: LazyLock<Arc<User>> = LazyLock::new(|| User::new(CLIENT_USER, UserRole::Superuser).into());
+/// Any job may have got the client token before there were users, so it must not open their files.
+static CLIENT_AMONG_USERS: LazyLock<Arc<User>> = LazyLock::new(|| User::new(CLIENT_USER, UserRole::Writer).into());
 
 /// A change of users, tokens or permissions.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
@@ -161,6 +163,7 @@ impl State {
     pub fn user(&self, name: &str) -> Option<&Arc<User>> {
         self.users.by_name.get(name).or(match name {
             ADMIN_USER => Some(&*ADMIN),
+            CLIENT_USER if self.has_added_users() => Some(&*CLIENT_AMONG_USERS),
             CLIENT_USER => Some(&*CLIENT),
             _ => None,
         })
@@ -273,10 +276,12 @@ impl State {
         }
         let concerns_workers = match change {
             AccessChange::AddUser(user) | AccessChange::SetUser(user) if is_exceptional(user) => true,
+            // The first user changes the role of `client`.
+            AccessChange::AddUser(_) => !self.has_added_users() && self.log_format >= crate::ENCRYPTED_LOG_FORMAT,
             // Without users, read-only mounts have fallback again.
             AccessChange::RemoveUser(_) if self.users.by_name.len() == 1 => true,
             AccessChange::SetUser(User { name, .. }) | AccessChange::RemoveUser(name) => {
-                self.user(name).is_some_and(|user| is_exceptional(user))
+                self.users.by_name.get(name).is_none_or(|user| is_exceptional(user))
             }
             _ => false,
         };

@@ -85,6 +85,7 @@ impl State {
                 attributes.iter().try_for_each(|attributes| self.check_new_attributes(mount, &path, attributes))?;
                 let action =
                     Action::Mkdir { path: path.to_string(), parents: *parents, attributes: attributes.clone() };
+                self.mounts.forget_removed(&path);
                 Ok(self.claim(begun, action, &[path]))
             }
             Action::Link { from, to } => {
@@ -213,7 +214,7 @@ impl State {
         }
         if to.as_str().len() + moved.path_bytes_max.max(self.longest_deferred_below(from)) > PATH_BYTES_MAX {
             let text = format!("a path below {from} would be longer than {PATH_BYTES_MAX} bytes below {to}");
-            return refuse(Status::InvalidName, text);
+            return Err(Failure::name_too_long(text));
         }
         moved.writers.extend(replaced.writers);
         Ok(moved.writers)

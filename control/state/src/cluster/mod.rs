@@ -210,6 +210,10 @@ impl State {
         self.check_mount_caught_up(&path, now_ms)?;
         self.pending.take_below(path.as_str(), |_| true);
         self.mounts.by_id.remove(&id);
+        // Masters of an earlier format would not have the same state.
+        if self.log_format >= crate::ENCRYPTED_LOG_FORMAT {
+            self.mounts.note_removed(path.clone());
+        }
         self.catalogs.forget(id);
         self.lineage.path_changed(|| path.clone());
         self.remove_entries_of(id);
@@ -221,6 +225,7 @@ impl State {
 
     fn insert_mount(&mut self, path: NamespacePath, spec: &MountSpec) -> MountId {
         let id = self.mounts.next_id();
+        self.mounts.forget_removed(&path);
         self.namespace.link(&path, |links| links.mount = Some(id));
         let MountSpec { uri, options, read_only, sync_interval_ms } = spec.clone();
         self.mounts.by_id.insert(id, Mount { id, path, uri, options, read_only, sync_interval_ms, generation: 0 });

@@ -77,15 +77,20 @@ impl MountOptions {
     }
 }
 
+/// The most removed mounts whose paths are remembered.
+const REMOVED_MAX: usize = 256;
+
 /// All mounts.
 pub(crate) struct Mounts {
     pub(crate) next: MountId,
     pub(crate) by_id: BTreeMap<MountId, Mount>,
+    /// The paths of removed mounts, oldest first. A path leaves when it is mounted again or made a directory.
+    pub(crate) removed: Vec<NamespacePath>,
 }
 
 impl Default for Mounts {
     fn default() -> Self {
-        Self { next: MountId(1), by_id: BTreeMap::new() }
+        Self { next: MountId(1), by_id: BTreeMap::new(), removed: Vec::new() }
     }
 }
 
@@ -101,8 +106,19 @@ impl Mounts {
         id
     }
 
+    pub(crate) fn note_removed(&mut self, path: NamespacePath) {
+        if self.removed.len() == REMOVED_MAX {
+            self.removed.remove(0);
+        }
+        self.removed.push(path);
+    }
+
+    pub(crate) fn forget_removed(&mut self, path: &NamespacePath) {
+        self.removed.retain(|removed| removed != path);
+    }
+
     pub(crate) fn validate(&self) {
-        assert!(self.by_id.len() <= MOUNTS_MAX);
+        assert!(self.by_id.len() <= MOUNTS_MAX && self.removed.len() <= REMOVED_MAX);
         assert!(self.by_id.iter().all(|(id, mount)| *id == mount.id && *id < self.next));
     }
 }

@@ -377,6 +377,13 @@ impl State {
         entries
     }
 
+    /// Of the paths to which a rename would move the entries of indexes, returns the one with the longest directory.
+    pub fn deepest_indexed_target(&self, mount: MountId, from: &str, to: &str) -> Option<String> {
+        let indexed = self.entries.tree(mount, from).filter(|(_, entry)| StoredEntry::indexed(entry).is_some());
+        let (deepest, _) = indexed.max_by_key(|(path, _)| split(path).0.len())?;
+        Some(format!("{to}{}", &deepest[from.len()..]))
+    }
+
     /// Returns the directories into which a rename moves paths that some user may not read.
     pub fn directories_of_private_arrivals(&self, rename: &Intent) -> Vec<String> {
         let moved = self.entries.tree(rename.mount, &rename.store_path);

@@ -8,7 +8,7 @@ use crate::State;
 use crate::command::Action;
 use citius_wire::{Failure, NamespacePath, SUCCESS_MARKER, Status, WriteType, shell_operand};
 
-/// How long a mkdir or delete that has not reached its bucket blocks an unmount. After that, the unmount discards it.
+/// How long a mkdir or delete that has not reached its bucket blocks even a forced unmount, which then discards it.
 const KEEPS_MOUNT_MS: u64 = 60_000;
 
 impl State {

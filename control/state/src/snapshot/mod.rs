@@ -46,8 +46,8 @@ use crate::snapshot::tree_snapshot::{FileLoader, NameLoader, TreeSection};
 use crate::writes::reservations::KeptName;
 use crate::{ENCRYPTED_LOG_FORMAT, Encryption, Identity, State};
 use citius_wire::{
-    ClientId, ClusterId, FileKey, Layout, LineageId, MacKey, MountId, NamespacePath, Ring, Serial, StableId, WorkerId,
-    append_archive, read_archive,
+    Added, ClientId, ClusterId, FileKey, Layout, LineageId, MacKey, MountId, NamespacePath, Ring, Serial, StableId,
+    WorkerId, append_archive, read_archive,
 };
 use rkyv::{Archive, Deserialize, Serialize};
 use std::io::{self, Read, Write};
@@ -119,6 +119,8 @@ struct Scalars {
     mount_next: MountId,
     intent_next: IntentId,
     view_version: u64,
+    #[rkyv(with = Added<123>)]
+    removed_mounts: Vec<String>,
 }
 
 #[derive(Archive, Serialize, Deserialize)]
@@ -185,6 +187,7 @@ impl State {
             mount_next: self.mounts.next,
             intent_next: self.intents.next,
             view_version: self.view_version,
+            removed_mounts: self.mounts.removed.iter().map(NamespacePath::to_string).collect(),
         };
         write_section(to, &Section::Scalars(scalars))?;
         if self.time_of_day_offset_ms != 0 {
@@ -414,7 +417,9 @@ impl Contents {
         state.view_version = scalars.view_version;
         state.intents.next = scalars.intent_next;
         let mounts = self.mounts.into_iter().map(MountRecord::into_mount);
+        let removed: Result<_, _> = scalars.removed_mounts.iter().map(|path| NamespacePath::parse(path)).collect();
         state.mounts = Mounts {
+            removed: removed.map_err(|_| invalid("a removed mount has an invalid path"))?,
             next: scalars.mount_next,
             by_id: mounts
                 .map(|mount| mount.map(|mount| (mount.id, mount)))

@@ -61,6 +61,19 @@ fn mounts_must_not_hide_anything() {
 }
 
 #[test]
+fn the_latest_removed_mounts_are_remembered_until_they_return() {
+    let mut fixture = Fixture::new();
+    fixture.done(Change::SetLogFormat(crate::ENCRYPTED_LOG_FORMAT));
+    for number in 0..=256 {
+        fixture.done(mount_add(&format!("/{number}")));
+        fixture.done(Change::MountRemove { path: format!("/{number}") });
+    }
+    fixture.done(mount_add("/1"));
+    fixture.restart();
+    assert_eq!(fixture.state.removed_mounts(), Vec::from_iter((2..=256).map(|number| path(&format!("/{number}")))));
+}
+
+#[test]
 fn only_unused_mounts_can_be_removed() {
     let remove = |path: &str| Change::MountRemove { path: path.to_owned() };
     let mut fixture = Fixture::new();

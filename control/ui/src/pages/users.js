@@ -94,7 +94,7 @@ function List({ route, noun, ...table }) {
 }
 
 const AllUsers = () => html`
-  <${PageHeader} title="Users" subtitle="A mount is open to all of them until its root has a mode">
+  <${PageHeader} title="Users" subtitle="They may add names to a mount until its root has a mode">
     <${Button} tone="good" icon="Plus" onClick=${addUser}>Add user<//>
   <//>
   <${List} route="/users" noun="user" columns=${[...USER_COLUMNS, USER_ACTIONS]} />`;

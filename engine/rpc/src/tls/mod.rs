@@ -1,4 +1,4 @@
-//! TLS 1.3 for RPC connections. `docs/tls.md` is the guide.
+//! TLS 1.3 for RPC connections. `docs/security.md` is the guide.
 //!
 //! A client with a token (a shared secret) does not verify the server's certificate. Instead, both sides prove inside
 //! TLS that they know the token. Their MACs cover the session's [`ChannelBinding`](citius_wire::ChannelBinding), which

@@ -3,7 +3,7 @@
 //! A policy only orders items. The cache decides when to evict, and keeps dirty and pinned blocks away from it.
 //! Policies read no clock and use no randomness, so the same calls give the same victims.
 //!
-//! docs/adding-a-policy.md shows how another crate adds its own.
+//! ci/own-policies/README.md shows how another crate adds its own.
 
 mod ghosts;
 mod lrfu;

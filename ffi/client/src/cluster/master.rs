@@ -6,6 +6,7 @@ use crate::cluster::routes::Routes;
 use crate::cluster::wait::{Awaited, MasterWait};
 use crate::config::MEMBERSHIP_CHECK_INTERVAL;
 use crate::error::Error;
+use crate::freshness::Need;
 use crate::namespace::{parse_path, path_of};
 use citius_rpc::{Deadline, Fault, SharedCall, Usage, boxed, race};
 use citius_wire::{Batch, BatchReply, Epoch, Failure, Operation, Outcome, Owner, Ring, Serial, Status};
@@ -72,6 +73,19 @@ impl ClientInner {
         self.execute_retrying(serial, operation, deadline, Status::is_retryable)
     }
 
+    /// As [`ClientInner::execute`], for a read with this need.
+    #[boxed]
+    pub(crate) async fn execute_within(
+        &self,
+        need: Need,
+        read: Operation,
+        deadline: Deadline,
+    ) -> Result<Outcome, Error> {
+        let batch =
+            Batch { first: self.reserve_serials(0), operations: self.within(need).into_iter().chain([read]).collect() };
+        self.execute_last(&batch, deadline, Status::is_retryable, |_| {}).await
+    }
+
     /// As [`ClientInner::execute`], with a given serial. Retries only the failures that `is_retried` accepts.
     #[boxed]
     pub(crate) async fn execute_retrying(
@@ -88,6 +102,7 @@ impl ClientInner {
             return call.await;
         }
         let (result, spent) = self.timed(call).await;
+        self.note_change();
         self.count_operation(&batch.operations[0], spent);
         // A program that finds a name taken looks it up next, as `mkdir -p` does.
         if result.as_ref().is_err_and(|error| error.status() == Status::AlreadyExists)

@@ -124,13 +124,13 @@ pub(crate) enum Awaited<'a> {
 
 impl Awaited<'_> {
     /// Builds a batch of `WaitReason` queries, one per awaited operation and with that operation's serial number.
-    /// Returns `None` if the first operation names no path.
+    /// Returns `None` if no operation names a path.
     fn questions(self) -> Option<Batch> {
         let question = |path: &str| Operation::WaitReason { path: path.to_owned() };
         match self {
             Self::Listing(path) => Some(Batch { first: Serial(0), operations: vec![question(path)] }),
             Self::Batch(Batch { first, operations }) => {
-                let first_path = path_of(operations.first()?)?;
+                let first_path = operations.iter().find_map(path_of)?;
                 let operations =
                     operations.iter().map(|operation| question(path_of(operation).unwrap_or(first_path))).collect();
                 Some(Batch { first: *first, operations })

@@ -139,7 +139,7 @@ impl Draft {
     ) -> Result<Self, Error> {
         let mut draft = Self::new(TrackedFile::new(client, path), options, space, Owner::Program);
         match mode {
-            OpenMode::Create => draft.take_path(options.overwrite).await?,
+            OpenMode::Create => draft.begin_anew(client, path, options).await?,
             OpenMode::Existing => draft.reset(Some(Base::of(open_to_edit(client, path).await?))),
             OpenMode::ExistingOrCreate => match open_if_there(client, path).await? {
                 Some(file) => draft.reset(Some(Base::of(file))),
@@ -167,7 +167,14 @@ impl Draft {
     ) -> Result<Self, Error> {
         let mut draft = Self::new(TrackedFile::new(client, path), options, SpoolSpace::none(), Owner::Program);
         draft.created_with = attributes;
-        draft.take_path(options.overwrite).await.map(|()| draft)
+        draft.begin_anew(client, path, options).await.map(|()| draft)
+    }
+
+    async fn begin_anew(&mut self, client: &AsyncClient, path: &str, options: CreateOptions) -> Result<(), Error> {
+        if options.overwrite {
+            client.check_earlier_read(path, options.write_type).await?;
+        }
+        self.take_path(options.overwrite).await
     }
 
     /// The length in bytes, with all changes.
@@ -216,13 +223,16 @@ impl Draft {
     ///
     /// # Errors
     /// `Conflict` if another client has changed the file, unless the draft only appends or has emptied it. `FileBusy`
-    /// if another client has been writing it for the whole time limit. Otherwise as [`AsyncWriter::close`].
+    /// if another client has been writing it for the whole time limit. Otherwise as [`Draft::check_interim`] and
+    /// [`AsyncWriter::close`].
     pub async fn publish(&mut self) -> Result<(), Error> {
+        self.check()?;
+        self.check_interim().await?;
         self.publish_with(|_, _| {}).await
     }
 
     /// Like [`Draft::publish`], but calls `before_close` with the write's id and the file's length before each attempt
-    /// can take effect.
+    /// can take effect. A draft without changes is not checked.
     pub async fn publish_with(&mut self, before_close: impl Fn(FileKey, u64)) -> Result<(), Error> {
         self.begin(Step::Publishing)?;
         let has_appended = self.has_only_appended();

@@ -21,7 +21,7 @@ impl Draft {
     /// As those two.
     pub async fn publish_log(&mut self) -> Result<(), Error> {
         if !self.can_start_over() {
-            return self.publish().await;
+            return self.publish_with(|_, _| {}).await;
         }
         if self.file.version().is_none() && self.options.write_type.is_persisted_at_close() {
             self.prepare_restart().await?;

@@ -8,6 +8,7 @@ use super::cache::{Ahead, Answer, Lookup, MetadataCache, Query, Ticket};
 use super::listing::AsyncListing;
 use crate::client::ClientInner;
 use crate::error::Error;
+use crate::freshness::{Need, Subject};
 use crate::stats::add;
 use citius_rpc::{Deadline, boxed};
 use citius_wire::{Batch, CallKind, LeaseGrant, NamespacePath, Operation, Outcome, Status};
@@ -16,10 +17,9 @@ use parking_lot::MutexGuard;
 use std::sync::Arc;
 
 impl ClientInner {
-    pub(crate) fn look_up(&self, query: Query, path: &NamespacePath) -> Lookup {
-        let runtime = self.config.runtime;
+    pub(crate) fn look_up(&self, query: Query, path: &NamespacePath, need: Need) -> Lookup {
         let mut cache = self.metadata.lock();
-        let lookup = cache.look_up(query, path, runtime.lease_time());
+        let lookup = cache.look_up(query, path, need);
         self.poll_if_useful(cache);
         add(&self.stats.metadata_hits, u64::from(matches!(lookup, Lookup::Hit(_))));
         lookup
@@ -50,13 +50,17 @@ impl ClientInner {
         operation: impl FnOnce() -> Operation,
     ) -> Result<Outcome, Error> {
         let read = pin!(async {
-            match self.look_up(query, path) {
+            let need = self.need(Subject { path: path.as_str(), is_listing: false });
+            match self.look_up(query, path, need) {
                 Lookup::Hit(answer) => outcome_of(query, answer),
-                Lookup::Miss(ticket) => Arc::clone(self).read_under_lease(query, path, operation(), ticket).await,
-                Lookup::Uncacheable => self.execute(operation(), self.deadline()).await,
+                Lookup::Miss(ticket) => {
+                    Arc::clone(self).read_under_lease(query, path, operation(), (ticket, need)).await
+                }
+                Lookup::Uncacheable => self.execute_within(need, operation(), self.deadline()).await,
             }
         });
         let (result, spent) = self.timed(read).await;
+        self.note_answer(path.as_str(), result.as_ref());
         self.count_at(if query == Query::Stat { CallKind::Stat } else { CallKind::Open }, path.as_str(), spent);
         result
     }
@@ -67,14 +71,16 @@ impl ClientInner {
         query: Query,
         path: &NamespacePath,
         operation: Operation,
-        ticket: Ticket,
+        (ticket, need): (Ticket, Need),
     ) -> Result<Outcome, Error> {
-        let plan = self.metadata.lock().plan_ahead(query, path, self.config.runtime.lease_time());
+        let plan = self.metadata.lock().plan_ahead(query, path, need);
         let mut ahead = match plan {
             Ahead::Opens(paths) => paths,
             Ahead::Listing => {
-                self.list_ahead(&path.parent().unwrap_or_else(NamespacePath::root)).await;
-                if let Lookup::Hit(answer) = self.look_up(query, path) {
+                self.list_ahead(&path.parent().unwrap_or_else(NamespacePath::root), need).await;
+                if let Lookup::Hit(answer) =
+                    self.look_up(query, path, Need { now: self.config.runtime.lease_time(), ..need })
+                {
                     return outcome_of(query, answer);
                 }
                 Vec::new()
@@ -87,11 +93,13 @@ impl ClientInner {
         }
         let lease = Operation::Lease { path: path.to_string(), is_listing: false };
         let opens = ahead.iter().map(|path| Operation::OpenIfCached(path.to_string()));
-        let operations = [lease].into_iter().chain(opens).chain([operation]).collect();
+        let within = self.within(need);
+        let has_within = within.is_some();
+        let operations = within.into_iter().chain([lease]).chain(opens).chain([operation]).collect();
         let batch = Batch { first: self.reserve_serials(0), operations };
         let mut others = Vec::new();
         let result = self.execute_last(&batch, self.deadline(), Status::is_retryable, |results| others = results).await;
-        let mut others = others.into_iter();
+        let mut others = others.into_iter().skip(has_within.into());
         let grant = if let Some(Ok(Outcome::Lease(grant))) = others.next() { grant } else { None };
         let mut opened = ahead
             .iter()
@@ -118,9 +126,9 @@ impl ClientInner {
     }
 
     /// Lists a directory into the cache. Errors are ignored, because no program has asked for the listing.
-    async fn list_ahead(self: &Arc<Self>, directory: &NamespacePath) {
+    async fn list_ahead(self: &Arc<Self>, directory: &NamespacePath, need: Need) {
         add(&self.stats.listings_ahead, 1);
-        let mut listing = AsyncListing::new(Arc::clone(self), directory.clone(), String::new(), None).ahead();
+        let mut listing = AsyncListing::new(Arc::clone(self), directory.clone(), String::new(), None).ahead(need);
         if listing.is_cached().await {
             while let Some(Ok(_)) = listing.next().await {}
         }
@@ -131,14 +139,14 @@ impl ClientInner {
     pub(crate) async fn lease_listing(
         &self,
         path: &NamespacePath,
-        ticket: Ticket,
+        (ticket, need): (Ticket, Need),
         deadline: Deadline,
     ) -> Result<Option<(Ticket, LeaseGrant)>, Error> {
-        if let Some(unused) = self.metadata.lock().take_unused_lease(path, self.config.runtime.lease_time()) {
+        if let Some(unused) = self.metadata.lock().take_unused_lease(path, need) {
             return Ok(Some(unused));
         }
         let lease = Operation::Lease { path: path.to_string(), is_listing: true };
-        if let Outcome::Lease(Some(grant)) = self.execute(lease, deadline).await? {
+        if let Outcome::Lease(Some(grant)) = self.execute_within(need, lease, deadline).await? {
             return Ok(Some((ticket, grant)));
         }
         self.metadata.lock().record(Query::List, path, ticket, None);

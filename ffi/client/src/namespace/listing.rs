@@ -4,6 +4,7 @@ use crate::client::ClientInner;
 use crate::cluster::retry::Retry;
 use crate::cluster::wait::{Awaited, MasterWait};
 use crate::error::Error;
+use crate::freshness::{Need, Subject};
 use crate::namespace::cache::{Answer, LISTED_NAMES_MAX, Lookup, Query, Ticket};
 use crate::read::links::{LastName, describe_target, real_path};
 use citius_rpc::{Checkout, Deadline, Fault, Usage, boxed, race};
@@ -29,6 +30,8 @@ pub struct AsyncListing {
     page: std::vec::IntoIter<FileInfo>,
     /// See [`List::is_ahead`].
     is_ahead: bool,
+    /// The freshness of all pages, from the first request on.
+    need: Option<Need>,
     /// Whether the page has links that are still to be followed.
     has_links: bool,
     stream: PageStream,
@@ -59,6 +62,7 @@ impl AsyncListing {
         };
         Self {
             is_ahead: false,
+            need: None,
             has_links: false,
             client,
             path,
@@ -73,8 +77,8 @@ impl AsyncListing {
     }
 
     /// Makes this a listing that no program has asked for.
-    pub(crate) fn ahead(self) -> Self {
-        Self { is_ahead: true, ..self }
+    pub(crate) fn ahead(self, need: Need) -> Self {
+        Self { is_ahead: true, need: Some(need), ..self }
     }
 
     /// The number of names so far that exist in the under-store but cannot be represented in Citius. They are skipped.
@@ -103,8 +107,10 @@ impl AsyncListing {
             // Keep looping after an empty page: it is not the end if all of its names were skipped as invalid in
             // Citius.
             let client = Arc::clone(&self.client);
+            let is_first = self.after.is_empty();
             let (fetched, spent) = client.timed(self.fetch_page()).await;
             if !self.is_ahead {
+                client.note_page(self.path.as_str(), is_first, self.page.as_slice());
                 client.count_listing(&self.path, spent);
             }
             let fetched = match fetched {
@@ -171,16 +177,29 @@ impl AsyncListing {
                 || self.leased.as_ref().is_some_and(|(_, grant, _)| grant.listed_names > 0))
     }
 
+    fn need(&mut self) -> Need {
+        let path = self.path.as_str();
+        let need = *self.need.get_or_insert_with(|| {
+            if self.begins_walk {
+                self.client.note_walk(path);
+            }
+            self.client.need(Subject { path, is_listing: true })
+        });
+        // Outside a scan the age stays, so that a client that asks the store does not come to accept a millisecond.
+        if need.scan_ms == 0 { need } else { Need { now: self.client.config.runtime.lease_time(), ..need } }
+    }
+
     /// Takes the whole listing from the cache, or else asks for a lease under which to cache it.
     async fn consult_cache(&mut self, deadline: Deadline) -> Result<(), Error> {
-        match self.client.look_up(Query::List, &self.path) {
+        let need = self.need();
+        match self.client.look_up(Query::List, &self.path, need) {
             Lookup::Hit(Answer::Listing(listing)) => {
                 let ListPage { entries, unnameable } = Arc::unwrap_or_clone(listing);
                 (self.page, self.unnameable, self.stream) = (entries.into_iter(), unnameable, PageStream::Ended);
                 return Ok(());
             }
             Lookup::Miss(ticket) => {
-                let leased = self.client.lease_listing(&self.path, ticket, deadline).await?;
+                let leased = self.client.lease_listing(&self.path, (ticket, need), deadline).await?;
                 self.leased = leased.map(|(ticket, grant)| (ticket, grant, Vec::new()));
             }
             Lookup::Hit(_) | Lookup::Uncacheable => {}
@@ -268,7 +287,8 @@ impl AsyncListing {
     }
 
     /// The request for the rest of the listing.
-    fn list(&self) -> List {
+    fn list(&mut self) -> List {
+        let need = self.need();
         List {
             path: self.path.to_string(),
             after: self.after.clone(),
@@ -276,6 +296,7 @@ impl AsyncListing {
             may_be_cached: self.client.config.cached_listings,
             begins_walk: self.begins_walk,
             is_ahead: self.is_ahead,
+            freshness: Some(need.freshness()),
         }
     }
 

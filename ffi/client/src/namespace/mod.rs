@@ -17,7 +17,7 @@ use crate::read::links::{LastName, describe_target, is_link, real_path};
 use citius_rpc::boxed;
 use citius_wire::{
     Attributes, Batch, ClusterInfo, Failure, FileInfo, HEADER_BYTES_MAX, MountCheckup, MountInfo, NamespacePath,
-    OPERATIONS_MAX, Operation, Outcome, Secret, Serial, Status, WriterInfo,
+    OPERATIONS_MAX, Operation, Outcome, Secret, Serial, Status, WriteType, WriterInfo,
 };
 use std::sync::Arc;
 
@@ -36,7 +36,7 @@ pub struct MountOptions {
     /// Whether to reject writes.
     pub read_only: bool,
     /// How long the master uses cached metadata of the under-store, in milliseconds: 0 to check on each access, -1 to
-    /// never check again, `None` for the default of the URI's scheme.
+    /// never check again, -2 for automatic, `None` for the default of the URI's scheme.
     pub sync_interval_ms: Option<i64>,
     /// The owner, group and mode that its root has from its first moment. Without a mode it is open to every user.
     pub permissions: Attributes,
@@ -99,6 +99,17 @@ impl AsyncClient {
         Ok(AsyncListing::new(self.0.clone(), parse_path(path)?, after.to_owned(), limit))
     }
 
+    /// Like [`AsyncClient::list_from`], for a caller that will also list all directories below the entries. The master then
+    /// fetches those with one recursive listing.
+    ///
+    /// # Errors
+    /// As [`AsyncClient::list`].
+    pub fn list_for_walk(&self, path: &str, after: &str, limit: Option<u64>) -> Result<AsyncListing, Error> {
+        let mut listing = self.list_from(path, after, limit)?;
+        listing.begins_walk = true;
+        Ok(listing)
+    }
+
     /// Creates a directory. With `parents`, also creates missing parent directories, and succeeds if the directory
     /// exists.
     ///
@@ -121,8 +132,9 @@ impl AsyncClient {
     /// Deletes a file or an empty directory. With `recursive`, deletes a directory with all its contents.
     ///
     /// # Errors
-    /// `NotFound`, `NotEmpty`, or another status that the master returns.
+    /// `NotFound`, `NotEmpty`, or another status that the master returns; as [`AsyncClient::check_earlier_read`].
     pub async fn delete(&self, path: &str, recursive: bool) -> Result<(), Error> {
+        self.check_earlier_read(path, WriteType::CacheThrough).await?;
         self.change_at(path, |path| Operation::Delete { path, recursive }).await
     }
 
@@ -130,10 +142,13 @@ impl AsyncClient {
     ///
     /// # Errors
     /// `NotFound`, `AlreadyExists`, `CrossMount` if the paths are in different mounts, or another status that the
-    /// master returns.
+    /// master returns; as [`AsyncClient::check_earlier_read`].
     pub async fn rename(&self, from: &str, to: &str, overwrite: bool) -> Result<(), Error> {
         let from = parse_path(from)?;
         let to = parse_path(to)?;
+        for path in [&from].into_iter().chain(overwrite.then_some(&to)) {
+            self.check_earlier_read(path.as_str(), WriteType::CacheThrough).await?;
+        }
         self.execute_expecting_done(Operation::Rename { from: from.to_string(), to: to.to_string(), overwrite }, &from)
             .await
     }
@@ -350,6 +365,9 @@ impl ClientInner {
     /// Executes operations that fit into one request.
     pub(crate) async fn execute_batch(&self, operations: &[Operation]) -> Vec<Result<Outcome, Error>> {
         let (results, mut spent) = self.timed(core::pin::pin!(self.execute_until_final(operations))).await;
+        if operations.iter().any(Operation::is_mutation) {
+            self.note_change();
+        }
         // Each operation took the whole time, but the program has waited only once.
         for operation in operations {
             self.count_operation(operation, spent);

@@ -4,16 +4,17 @@
 //! The client cannot tell whether such a cache is still in use, because cache hits never reach it. So it keeps renewing
 //! its session with the master until the last of these leases has ended.
 
-use super::cache::{Lookup, Query};
+use super::cache::{Lookup, Query, Term};
 use super::parse_path;
 use crate::client::AsyncClient;
 use crate::error::Error;
-use citius_wire::FileInfo;
+use crate::freshness::Subject;
+use citius_wire::{FileInfo, Freshness};
 use core::sync::atomic::{AtomicBool, Ordering};
 use core::task::{Poll, Waker};
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 /// A promise from the master to report changes to the entries of one directory, so that they can be cached. It does not
 /// cover files that are not persisted.
@@ -22,9 +23,15 @@ pub struct Lease {
     /// A flag that is shared by all leases granted on the directory since its last recall.
     is_recalled: Arc<AtomicBool>,
     until: Instant,
+    age: Duration,
 }
 
 impl Lease {
+    /// How much of the second for which they may be cached had passed for the entries, when the lease was given out.
+    pub fn age(&self) -> Duration {
+        self.age
+    }
+
     /// When the lease expires, on the clock of [`Runtime::lease_time`](citius_rpc::Runtime::lease_time).
     pub fn until(&self) -> Instant {
         self.until
@@ -48,7 +55,12 @@ pub(super) struct Watches {
 }
 
 impl Watches {
-    pub(super) fn add(&mut self, directory: &str, until: Instant) -> Lease {
+    pub(super) fn add(&mut self, directory: &str, Term { until, fetched }: Term, now: Instant) -> Lease {
+        // The other cache does not tell a scan from a program that polls, so it keeps an answer for at most a second. An
+        // older one is a scan's, whose stats and opens of that name are one use.
+        let second = Duration::from_millis(Freshness::AGE_MS.into());
+        let age = fetched.map(|fetched| now - fetched).filter(|age| *age < second).unwrap_or_default();
+        let until = if fetched.is_some() { until.min(now + second - age) } else { until };
         if self.by_directory.len() > self.prune_at {
             self.by_directory.retain(|_, flag| flag.strong_count() > 0);
             self.prune_at = 2 * self.by_directory.len();
@@ -59,7 +71,7 @@ impl Watches {
             flag
         });
         self.until = self.until.max(Some(until));
-        Lease { is_recalled, until }
+        Lease { is_recalled, until, age }
     }
 
     pub(super) fn needs_session(&self, now: Instant) -> bool {
@@ -85,7 +97,8 @@ impl Watches {
 impl AsyncClient {
     /// The lease that covers `info`, which [`AsyncClient::stat`] has just returned for a path. Sends no request.
     pub fn lease_of(&self, path: &str, info: &FileInfo) -> Option<Lease> {
-        let lease = self.0.metadata.lock().watch_entry(&parse_path(path).ok()?, info)?;
+        let lease =
+            self.0.metadata.lock().watch_entry(&parse_path(path).ok()?, info, self.0.config.runtime.lease_time())?;
         self.0.poll_for_watches();
         Some(lease)
     }
@@ -99,10 +112,11 @@ impl AsyncClient {
     /// Any status that the master returns.
     pub async fn lease_directory(&self, path: &str) -> Result<Option<Lease>, Error> {
         let path = parse_path(path)?;
-        let lease = match self.0.look_up(Query::List, &path) {
-            Lookup::Hit(_) => self.0.metadata.lock().watch_listing(&path),
+        let need = self.0.need(Subject { path: path.as_str(), is_listing: true });
+        let lease = match self.0.look_up(Query::List, &path, need) {
+            Lookup::Hit(_) => self.0.metadata.lock().watch_listing(&path, need.now),
             Lookup::Miss(ticket) => {
-                let leased = self.0.lease_listing(&path, ticket, self.0.deadline()).await?;
+                let leased = self.0.lease_listing(&path, (ticket, need), self.0.deadline()).await?;
                 leased.and_then(|(ticket, grant)| self.0.metadata.lock().watch_directory(&path, ticket, grant))
             }
             Lookup::Uncacheable => None,

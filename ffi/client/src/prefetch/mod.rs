@@ -8,12 +8,13 @@
 mod siblings;
 
 use crate::client::ClientInner;
+use crate::freshness::Need;
 use crate::namespace::listing::AsyncListing;
 use crate::namespace::parse_path;
 use crate::read::dispatch::dispatch;
 use crate::read::file::FileState;
 use crate::read::shard_requests::load_at_owner;
-use crate::read::version::{Version, open_listed_operation};
+use crate::read::version::{Opener, Version};
 use crate::stats::add;
 use citius_wire::{EntryKind, LoadReason, NamespacePath, Persistence, ReadType, Status};
 use futures::future::join_all;
@@ -161,7 +162,7 @@ impl ClientInner {
                 after.clone(),
                 (!is_tree).then_some(limit as u64),
             )
-            .ahead();
+            .ahead(Need::of_background(self.config.runtime.lease_time()));
             store_listings += usize::from(is_tree && !listing.is_cached().await);
             if store_listings > limit / NAMES_PER_STORE_LISTING {
                 return (files, false);
@@ -198,7 +199,7 @@ impl ClientInner {
                 None => unopened.push(path),
             }
         }
-        versions.extend(Version::open_all(self, unopened, open_listed_operation).await);
+        versions.extend(Version::open_all(self, unopened, Opener::Prefetch).await);
         let load = |opened: Result<Version, _>| async move {
             let request = vec![load_at_owner(0, reason)];
             let loaded = async { dispatch(self, &opened?, request, self.deadline()).await }.await;

@@ -106,7 +106,7 @@ impl AsyncClient {
     /// that the master returns.
     pub async fn open(&self, path: &str) -> Result<AsyncFile, Error> {
         let opened = self.0.open_last_name(&parse_path(path)?).await?;
-        Ok(AsyncFile::from_version(&self.0, self.0.follow_link(opened).await?))
+        Ok(AsyncFile::from_version(&self.0, self.0.follow_link(opened).await?).for_program())
     }
 
     /// Like [`AsyncClient::open`], but `read_type` overrides the read type set for the client or the mount.
@@ -120,7 +120,7 @@ impl AsyncClient {
         let opened = self.0.open_last_name(&parse_path(path)?).await?;
         let mut version = self.0.follow_link(opened).await?;
         version.read_type = read_type;
-        Ok(AsyncFile::from_version(&self.0, version))
+        Ok(AsyncFile::from_version(&self.0, version).for_program())
     }
 }
 

@@ -5,6 +5,7 @@ use crate::client::ClientInner;
 use crate::cluster::routes::Routes;
 use crate::cluster::session::KeptClaim;
 use crate::error::Error;
+use crate::freshness::{Need, Subject};
 use crate::mapped::blocks::SlotTable;
 use crate::namespace::cache::Query;
 use crate::read::ahead::method::wastes_memory;
@@ -69,8 +70,13 @@ pub(crate) struct ReadAccess {
     salt: u64,
 }
 
-/// Makes the operation that opens a path.
-type OpenOperation = fn(&ClientInner, &NamespacePath) -> Operation;
+/// On whose behalf files are opened.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Opener {
+    Program,
+    /// The files were just listed, and are only to be prefetched.
+    Prefetch,
+}
 
 impl Version {
     /// Opens a path, using a cached result instead of asking the master if a metadata lease covers the path.
@@ -93,12 +99,27 @@ impl Version {
     pub(crate) async fn open_all(
         client: &ClientInner,
         paths: Vec<Result<NamespacePath, Error>>,
-        operation: OpenOperation,
+        opener: Opener,
     ) -> Vec<Result<Self, Error>> {
-        let operations: Vec<_> = paths.iter().flatten().map(|path| operation(client, path)).collect();
-        let mut outcomes = client.execute_batch(&operations).await.into_iter();
+        let need_of = |path: &NamespacePath| match opener {
+            Opener::Program => client.need(Subject { path: path.as_str(), is_listing: false }),
+            Opener::Prefetch => Need::of_background(client.config.runtime.lease_time()),
+        };
+        let strictest = paths.iter().flatten().map(need_of).max_by_key(|need| (need.scan_ms == 0, need.since));
+        let within = strictest.and_then(|need| client.within(need));
+        let others = usize::from(within.is_some());
+        // A client that asks the store does so when it reads a file, so a prefetch must not cost a second request.
+        let operation = |path: &NamespacePath| match opener {
+            Opener::Prefetch if client.config.consistency.asks_store => Operation::OpenIfCached(path.to_string()),
+            _ => open_operation(client, path),
+        };
+        let operations: Vec<_> = within.into_iter().chain(paths.iter().flatten().map(operation)).collect();
+        let mut outcomes = client.execute_batch(&operations).await.into_iter().skip(others);
         let mut open = |path: NamespacePath| {
             let outcome = outcomes.next().expect("each operation has an outcome");
+            if opener == Opener::Program {
+                client.note_answer(path.as_str(), outcome.as_ref());
+            }
             Self::from_opened(client, &path, parse_opened(client, &path, outcome)?)
         };
         paths.into_iter().map(|path| open(path?)).collect()
@@ -350,13 +371,6 @@ fn access_of(opened: &Opened) -> ReadAccess {
 /// master which.
 pub(crate) fn open_operation(client: &ClientInner, path: &NamespacePath) -> Operation {
     Operation::Open { path: path.to_string(), stale: client.stale_versions.get(path) }
-}
-
-/// Like [`open_operation`], for a file that was just listed and is only to be prefetched. A client that asks the store
-/// does so when it reads such a file, so this open must not cost a second request.
-pub(crate) fn open_listed_operation(client: &ClientInner, path: &NamespacePath) -> Operation {
-    let asks_store = client.config.consistency.asks_store;
-    if asks_store { Operation::OpenIfCached(path.to_string()) } else { open_operation(client, path) }
 }
 
 /// Extracts the opened file from the result of an open.

@@ -14,7 +14,7 @@ use crate::namespace::parse_path;
 use crate::read::dispatch::{Target, dispatch, dispatch_retrying};
 use crate::read::file::AsyncFile;
 use crate::read::shard_requests::load_at;
-use crate::read::version::{Version, open_operation};
+use crate::read::version::{Opener, Version};
 use citius_rpc::{Deadline, boxed};
 use citius_wire::{LoadReason, Persistence, Status};
 use core::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -103,7 +103,7 @@ struct Progress<T> {
 impl Loader {
     async fn open<T: AsRef<str>>(self: Arc<Self>, items: Vec<T>) -> Vec<Arc<FileLoad<T>>> {
         let paths = items.iter().map(|item| parse_path(item.as_ref())).collect();
-        let opened = Version::open_all(&self.client, paths, open_operation).await;
+        let opened = Version::open_all(&self.client, paths, Opener::Program).await;
         let start = |(item, opened): (T, Result<Version, Error>)| {
             let file = opened.map(|version| AsyncFile::from_version(&self.client, version));
             let progress = Mutex::new(Some(Progress { item, steps_done: 0, failure: None }));

@@ -5,7 +5,7 @@ use crate::error::Error;
 use crate::namespace::parse_path;
 use crate::read::file::AsyncFile;
 use crate::read::links::open_behind_links;
-use crate::read::version::{Version, open_operation};
+use crate::read::version::{Opener, Version};
 use citius_rpc::boxed;
 use futures::future::join_all;
 use std::sync::Arc;
@@ -35,7 +35,7 @@ impl AsyncClient {
         for part in paths.chunks(FILES_MAX) {
             let paths = part.iter().map(|path| parse_path(path.as_ref())).collect();
             let mut reads = Vec::with_capacity(part.len());
-            for (opened, path) in Version::open_all(&self.0, paths, open_operation).await.into_iter().zip(part) {
+            for (opened, path) in Version::open_all(&self.0, paths, Opener::Program).await.into_iter().zip(part) {
                 reads.push(read_whole(&self.0, path.as_ref(), opened));
             }
             contents.extend(join_all(reads).await);
@@ -53,7 +53,7 @@ async fn read_whole(client: &Arc<ClientInner>, path: &str, opened: Result<Versio
     let version = client.follow_link(opened?).await?;
     // Ask for one byte more than expected, so that a short read proves the end of the file.
     let mut content = vec![0; version.info.length as usize + 1];
-    let file = AsyncFile::from_version(client, version);
+    let file = AsyncFile::from_version(client, version).for_program();
     let mut filled = 0;
     loop {
         filled += file.read_at(&mut content[filled..], filled as u64).await?;

@@ -22,6 +22,19 @@ fn aborted(server: &Server) -> bool {
     server.state.mutations.lock().unwrap().iter().any(|operation| matches!(operation, Operation::Abort { .. }))
 }
 
+/// Regression test: the open failed with `Aborted` if the workers changed between the create and the fetch of its ring.
+#[test]
+fn a_create_whose_ring_is_gone_is_repeated() {
+    let server = Server::start(2, "x");
+    let client = connect(&server, config(Local::Never));
+    server.set_ring(2, &[0]);
+    let gone = InjectedFault::Fail(Failure::new(Status::NotFound, "no such epoch"));
+    server.inject(Kind::Batch, [InjectedFault::Delay(std::time::Duration::ZERO), gone]);
+    write(&client, "/file", b"content", WriteType::CacheThrough);
+    let mutations = server.state.mutations.lock().unwrap();
+    assert_eq!(mutations.iter().filter(|operation| matches!(operation, Operation::Create { .. })).count(), 2);
+}
+
 #[test]
 fn writes_each_write_type_over_tcp_and_mapped_memory() {
     for local in [Local::Never, Local::Always] {

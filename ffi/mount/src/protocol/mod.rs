@@ -9,6 +9,7 @@
 //! - `retries` recognizes the opens that the kernel repeats after `ESTALE`.
 //! - `descriptors` finds out whether a process is closing its last descriptor of a file, or uses the file as its
 //!   standard output.
+//! - `processes` finds the process of a thread, because each process has its own scans.
 //! - `profile` counts requests by process, for `citius profile`.
 //! - `logs` periodically publishes log files that programs keep open.
 //!
@@ -22,6 +23,7 @@ mod logs;
 mod messages;
 mod operations;
 mod passthrough;
+mod processes;
 mod profile;
 mod recalls;
 mod retries;

@@ -153,12 +153,10 @@ impl Profiler {
         if let Some(known) = self.processes.lock().get(&thread) {
             return known.clone();
         }
-        // Unlike most of `/proc`, these two files take no lock that a process may hold while it waits for the mount.
-        let read = |id: u32, file| std::fs::read(format!("/proc/{id}/{file}")).ok();
-        let found = read(thread, "status").and_then(|status| {
-            let status = String::from_utf8_lossy(&status);
-            let pid = status.lines().find_map(|line| line.strip_prefix("Tgid:"))?.trim().parse().ok()?;
-            Some((pid, String::from_utf8_lossy(&read(pid, "comm")?).trim_end().to_owned()))
+        // Unlike most of `/proc`, this file takes no lock that a process may hold while it waits for the mount.
+        let found = super::processes::process_id(thread).and_then(|pid| {
+            let program = std::fs::read(format!("/proc/{pid}/comm")).ok()?;
+            Some((pid, String::from_utf8_lossy(&program).trim_end().to_owned()))
         });
         let process = found.unwrap_or_else(|| (thread, if thread == 0 { "(kernel)" } else { "(unknown)" }.to_owned()));
         let mut processes = self.processes.lock();

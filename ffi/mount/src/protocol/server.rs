@@ -10,13 +10,14 @@
 use super::interrupts::OnSignal;
 use super::messages::{Buffers, Device, Opcode, Request, Timeouts};
 use super::passthrough::HostKernel;
+use super::processes::Processes;
 use super::profile::Profiler;
 use super::recalls::DIRECTORIES_MAX;
 use super::retries::Retries;
 use crate::accounts::{CommonAccount, HostAccounts};
 use crate::mount::{Callers, Session};
 use crate::tree::{Accounts, Handle, NodeId, Vfs};
-use citius_client::{AsyncClient, LAST_REPORT_TIMEOUT, NamespacePath, SpoolSpace, TrafficMeter, WriteType};
+use citius_client::{Asker, AsyncClient, LAST_REPORT_TIMEOUT, NamespacePath, SpoolSpace, TrafficMeter, WriteType};
 use citius_rpc::{Runtime, System, Watched, block_on, boxed, measure};
 use citius_wire::{BacklogInfo, Interface};
 use core::panic::AssertUnwindSafe;
@@ -99,6 +100,7 @@ pub struct Server {
     pub(crate) recalling: Mutex<()>,
     pub(crate) meter: Arc<TrafficMeter>,
     pub(super) profiler: Profiler,
+    processes: Processes,
     calls: Mutex<Calls>,
 }
 
@@ -248,6 +250,7 @@ impl Server {
             recalling: Mutex::default(),
             meter: TrafficMeter::new(Interface::Fuse, None).into(),
             profiler: Profiler::default(),
+            processes: Processes::default(),
             calls: Mutex::default(),
         });
         if server.vfs.is_taken_over() {
@@ -492,6 +495,7 @@ impl Server {
             on_signal.until_stop_is_wanted(request.thread).await;
         };
         let executed = core::pin::pin!(self.execute(&request, &passed_on));
+        let executed = Asker::Process(self.processes.of(request.thread)).run(executed);
         let mut call = measure(&System, AssertUnwindSafe(executed).catch_unwind()).map(|(result, spent)| {
             self.meter.time_request(request.opcode.kind(), spent.total);
             self.profiler.count(&request, spent);

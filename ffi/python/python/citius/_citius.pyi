@@ -39,8 +39,8 @@ class Client:
     def stat(self, path: StrPath) -> FileInfo:
         """Metadata of a file or directory."""
 
-    def list(self, path: StrPath) -> list[FileInfo]:
-        """The entries of a directory, in the order of their names."""
+    def list(self, path: StrPath, *, prefix: str = "") -> list[FileInfo]:
+        """The entries of a directory, in the order of their names. With `prefix`, only the names that begin with it."""
 
     def mkdir(self, path: StrPath, parents: bool = False) -> None:
         """Creates a directory. With `parents`, also its missing parents, and it may exist."""

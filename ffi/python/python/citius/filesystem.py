@@ -13,6 +13,7 @@ import shutil
 import time
 import uuid
 from collections import defaultdict
+from collections.abc import Sequence
 from contextlib import contextmanager, suppress
 from datetime import datetime, UTC
 
@@ -116,10 +117,12 @@ class CitiusFileSystem(AbstractFileSystem, metaclass=_CachedByUser):
     def info(self, path, **kwargs):
         return _entry(self.client.stat(self._strip_protocol(path)))
 
-    def ls(self, path, detail=True, **kwargs):
+    def ls(self, path, detail=True, *, _prefixes: Sequence[str] = (), **kwargs):
         path = self._strip_protocol(path)
+        depth = path.rstrip("/").count("/")
+        prefix = _prefixes[depth] if depth < len(_prefixes) else ""
         try:
-            entries = [_entry(info) for info in self.client.list(path)]
+            entries = [_entry(info) for info in self.client.list(path, prefix=prefix)]
         except NotADirectoryError:
             entries = [self.info(path)]
         return entries if detail else [entry["name"] for entry in entries]
@@ -145,7 +148,9 @@ class CitiusFileSystem(AbstractFileSystem, metaclass=_CachedByUser):
         return super().walk(path, maxdepth, topdown, on_error or _raise_unless_missing, **kwargs)
 
     def glob(self, path, maxdepth=None, **kwargs):
-        return super().glob(stringify_path(path), maxdepth, **kwargs)
+        """Lists only the names that begin as the pattern does. fsspec passes `_prefixes` on to each `ls`."""
+        prefixes = selection.name_prefixes(self._strip_protocol(path))
+        return super().glob(stringify_path(path), maxdepth, _prefixes=prefixes, **kwargs)
 
     def tree(self, path="/", *args, **kwargs):
         return super().tree(stringify_path(path), *args, **kwargs)

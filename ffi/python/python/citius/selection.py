@@ -8,6 +8,7 @@ import errno
 import glob
 import os
 import posixpath
+import re
 
 from fsspec.utils import other_paths
 
@@ -45,6 +46,18 @@ def expand(fs, paths, recursive=False, maxdepth=None, *, removes=False) -> list[
     if not expanded:
         raise FileNotFoundError(errno.ENOENT, f"nothing matches {paths}")
     return sorted(expanded)
+
+
+def name_prefixes(pattern: str) -> list[str]:
+    """For each depth of an absolute glob pattern, as far as it is known, the text that a matching name begins with."""
+    prefixes = []
+    for part in pattern.split("/")[1:]:
+        # A listing cannot start at a control character or a surrogate.
+        prefixes.append(re.split(r"[*?[\x00-\x1f\ud800-\udfff]", part, maxsplit=1)[0])
+        # These can match a slash, so later parts have no fixed depth.
+        if "**" in part or "[" in part:
+            break
+    return prefixes
 
 
 def outermost(paths: list[str]) -> list[str]:

@@ -8,7 +8,7 @@ use crate::limits::ANSWER_TIMEOUT;
 use crate::names::{etag_of, owner, timestamp};
 use crate::objects::{KeyListing, KeyQuery, Listed};
 use crate::properties::STORAGE_CLASS_DEFAULT;
-use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine as _};
+use citius_client::Asker;
 use citius_wire::{UploadId, UploadName};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use s3s::dto::{self, CommonPrefix, EncodingType, Object};
@@ -66,7 +66,16 @@ impl PageRequest {
 }
 
 impl Calls {
-    async fn page(&self, bucket: &str, request: &PageRequest, with_owner: bool) -> Result<Page> {
+    fn now(&self) -> Instant {
+        self.client.config().runtime.lease_time()
+    }
+
+    /// Returns a page that shows the bucket as it is now, or was when its listing `began`.
+    async fn page(&self, bucket: &str, request: &PageRequest, with_owner: bool, began: Instant) -> Result<Page> {
+        Asker::Since(began).run(Box::pin(self.fill_page(bucket, request, with_owner))).await
+    }
+
+    async fn fill_page(&self, bucket: &str, request: &PageRequest, with_owner: bool) -> Result<Page> {
         // A prefix above the mounted ones is refused, because a client would take a partial listing for the whole.
         let (router, _) = self.route(bucket, parent_of(&request.query.prefix)).await?;
         let path_of = move |key: &str| router.route(key).map(|route| route.path_of(key));
@@ -106,7 +115,7 @@ impl Calls {
     pub(super) async fn list_objects(&self, input: dto::ListObjectsInput) -> Result<dto::ListObjectsOutput> {
         let texts = [input.prefix, input.delimiter, input.marker];
         let request = PageRequest::new(texts, input.max_keys, input.encoding_type.as_ref())?;
-        let page = self.page(&input.bucket, &request, true).await?;
+        let page = self.page(&input.bucket, &request, true, self.now()).await?;
         Ok(dto::ListObjectsOutput {
             name: Some(input.bucket),
             prefix: request.show(&request.query.prefix),
@@ -123,17 +132,17 @@ impl Calls {
     }
 
     pub(super) async fn list_objects_v2(&self, input: dto::ListObjectsV2Input) -> Result<dto::ListObjectsV2Output> {
-        let decode = |token| String::from_utf8(BASE64_URL_SAFE_NO_PAD.decode(token).ok()?).ok();
-        let after = match input.continuation_token.as_ref().filter(|token| !token.is_empty()) {
-            Some(token) => Some(
-                decode(token)
-                    .ok_or_else(|| refusal!(InvalidArgument, "no listing has returned this continuation token"))?,
-            ),
-            None => input.start_after.clone(),
+        let unknown = || refusal!(InvalidArgument, "no listing has returned this continuation token");
+        let (after, began) = match input.continuation_token.as_ref().filter(|token| !token.is_empty()) {
+            Some(token) => self.tokens.read(token, self.now()).ok_or_else(unknown)?,
+            None => (input.start_after.clone().unwrap_or_default(), self.now()),
         };
-        let request =
-            PageRequest::new([input.prefix, input.delimiter, after], input.max_keys, input.encoding_type.as_ref())?;
-        let page = self.page(&input.bucket, &request, input.fetch_owner == Some(true)).await?;
+        let request = PageRequest::new(
+            [input.prefix, input.delimiter, Some(after)],
+            input.max_keys,
+            input.encoding_type.as_ref(),
+        )?;
+        let page = self.page(&input.bucket, &request, input.fetch_owner == Some(true), began).await?;
         Ok(dto::ListObjectsV2Output {
             name: Some(input.bucket),
             prefix: request.show(&request.query.prefix),
@@ -144,7 +153,7 @@ impl Calls {
             encoding_type: input.encoding_type,
             key_count: Some((page.objects.len() + page.groups.len()) as i32),
             is_truncated: Some(page.more_after.is_some()),
-            next_continuation_token: page.more_after.map(|key| BASE64_URL_SAFE_NO_PAD.encode(key)),
+            next_continuation_token: page.more_after.map(|key| self.tokens.make(&key, began, self.now())),
             contents: Some(page.objects),
             common_prefixes: Some(page.groups),
             request_charged: None,
@@ -158,7 +167,7 @@ impl Calls {
     ) -> Result<dto::ListObjectVersionsOutput> {
         let texts = [input.prefix, input.delimiter, input.key_marker];
         let request = PageRequest::new(texts, input.max_keys, input.encoding_type.as_ref())?;
-        let page = self.page(&input.bucket, &request, true).await?;
+        let page = self.page(&input.bucket, &request, true, self.now()).await?;
         let null = || Some(NULL_VERSION.to_owned());
         let version = |Object { key, e_tag, size, last_modified, owner, .. }| dto::ObjectVersion {
             key,

@@ -53,12 +53,14 @@ pub(crate) struct Calls {
     account: Account,
     is_signed: bool,
     mounts: Arc<Mounts>,
+    tokens: crate::objects::Tokens,
 }
 
 impl Calls {
     pub(crate) fn new(client: AsyncClient, threads: usize, meter: TrafficMeter, has_root_buckets: bool) -> Self {
         Self {
             mounts: Arc::new(Mounts::new(client.clone(), has_root_buckets)),
+            tokens: crate::objects::Tokens::new(&client),
             privileged: client.clone(),
             client,
             meter: Arc::new(meter),

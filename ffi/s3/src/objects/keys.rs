@@ -4,8 +4,8 @@
 //! with `a/`, which follows it. So a directory is deferred until a later name has been seen. A directory is a key
 //! itself, `a/`, if it is empty or has properties.
 //!
-//! A listing costs one request per 1,000 entries of each directory. Starting in the middle of a directory also costs a
-//! few stats.
+//! A recursive listing announces its walk, so the bucket gets one request per 1,000 keys, and one per 1,000 entries of the
+//! top directory. Starting in the middle of a directory also costs a few stats.
 
 use citius_client::{AsyncClient, EntryKind, Error, FileInfo, Status};
 use citius_wire::{Failure, LIST_PAGE_ENTRIES_MAX, UPLOAD_FILE_PREFIX};
@@ -17,6 +17,9 @@ use std::collections::VecDeque;
 /// `SMALL_ENTRIES_MAX` entries.
 const DIRECTORIES_AHEAD_MAX: usize = 32;
 const SMALL_ENTRIES_MAX: usize = 100;
+/// The entries in a page of a directory, but for the first. A page that reaches beyond what the master has cached waits for
+/// the bucket, even if the listing ends before those entries.
+const LATER_ENTRIES_MAX: usize = LIST_PAGE_ENTRIES_MAX / 4;
 
 /// Selects the keys to list. An empty field has no effect.
 #[derive(Clone, Debug, Default)]
@@ -72,6 +75,11 @@ struct Directory {
 }
 
 impl KeyQuery {
+    /// Whether the directory with this key is the top of a recursive listing of all its entries.
+    fn begins_walk(&self, key: &str) -> bool {
+        self.delimiter.is_empty() && key == self.prefix
+    }
+
     /// Returns the common prefix into which the delimiter rolls a key up, or `None` if the key is listed by itself.
     pub(crate) fn group_of<'a>(&self, key: &'a str) -> Option<&'a str> {
         let rest = key.strip_prefix(&self.prefix).filter(|_| !self.delimiter.is_empty())?;
@@ -117,11 +125,17 @@ impl KeyListing {
     /// prefix names.
     async fn next_name(&mut self) -> Result<Option<(String, FileInfo)>, Error> {
         if !core::mem::replace(&mut self.is_started, true) {
-            let key = self.query.prefix.trim_end_matches(|character| character != '/');
+            let key = self.query.prefix.trim_end_matches(|character| character != '/').to_owned();
+            if !can_be_path(&key) {
+                return Ok(None);
+            }
             // A link shows as a file. The listing of its path follows it, or finds that it leads to no directory.
-            let info =
-                self.find(key).await?.filter(|info| info.kind == EntryKind::Directory || citius_client::is_link(info));
-            return Ok(info.map(|info| (key.to_owned(), FileInfo { kind: EntryKind::Directory, ..info })));
+            let top = self.open(&key).await?;
+            if top.is_key {
+                self.stack.push(Directory { ahead: vec![top], ..Directory::default() });
+                return Ok(self.find(&key).await?.map(|info| (key, FileInfo { kind: EntryKind::Directory, ..info })));
+            }
+            self.stack.push(top);
         }
         while let Some(mut directory) = self.stack.pop() {
             if directory.page.is_empty() {
@@ -192,15 +206,21 @@ impl KeyListing {
     async fn read_page(&self, directory: &mut Directory) -> Result<bool, Error> {
         let Some(after) = directory.more_after.take() else { return Ok(true) };
         // Ask for the first page without an entry limit, because the client library caches only unlimited listings.
-        let limit = (!after.is_empty()).then_some(LIST_PAGE_ENTRIES_MAX as u64);
+        let count = if after.is_empty() { LIST_PAGE_ENTRIES_MAX } else { LATER_ENTRIES_MAX };
+        let limit = (!after.is_empty()).then_some(count as u64);
         let path = (self.path_of)(&directory.key)?;
         let list = async {
-            self.client.list_from(&path, &after, limit)?.into_stream().take(LIST_PAGE_ENTRIES_MAX).try_collect().await
+            let list = if self.query.begins_walk(&directory.key) {
+                AsyncClient::list_for_walk
+            } else {
+                AsyncClient::list_from
+            };
+            list(&self.client, &path, &after, limit)?.into_stream().take(count).try_collect().await
         };
         let Some(page) = self.unless_hidden(&directory.key, list.await)? else { return Ok(false) };
         directory.page = page;
         let wanted = self.query.prefix.strip_prefix(&directory.key).unwrap_or_default();
-        let last = directory.page.get(LIST_PAGE_ENTRIES_MAX - 1).filter(|last| last.path.starts_with(wanted));
+        let last = directory.page.get(count - 1).filter(|last| last.path.starts_with(wanted));
         directory.more_after = last.map(|last| last.path.clone());
         Ok(true)
     }
@@ -211,6 +231,8 @@ impl KeyListing {
     fn unless_hidden<T>(&self, key: &str, result: Result<T, Error>) -> Result<Option<T>, Error> {
         let is_hidden = |error: &Error| match error.status() {
             Status::NotFound | Status::NotADirectory | Status::InvalidName => true,
+            // A link that points outside a local-folder under-store is in no listing, so no key begins with it.
+            Status::EscapesMount => true,
             Status::PermissionDenied => !error.is_from_store() && !self.query.prefix.starts_with(key),
             _ => false,
         };
@@ -222,14 +244,13 @@ impl KeyListing {
 
     /// Looks up the metadata of one key. As in a listing, the result's `path` holds only the last component.
     async fn find(&self, key: &str) -> Result<Option<FileInfo>, Error> {
-        if key.split_terminator('/').any(|name| matches!(name, "" | "." | "..")) {
+        if !can_be_path(key) {
             return Ok(None);
         }
         let path = (self.path_of)(key)?;
         let info = match self.unless_hidden(key, self.client.stat(&path).await) {
-            // Treat special files, and symbolic links that point outside a local-folder under-store, as absent.
-            // Directory listings omit them, and this stat stands in for a listing entry.
-            Err(error) if matches!(error.status(), Status::EscapesMount | Status::Unsupported) => None,
+            // Treat special files as absent. Directory listings omit them, and this stat stands in for a listing entry.
+            Err(error) if error.status() == Status::Unsupported => None,
             found => found?,
         };
         let name = key.split_terminator('/').next_back().unwrap_or_default();
@@ -262,6 +283,10 @@ impl Directory {
             }
         }
     }
+}
+
+fn can_be_path(key: &str) -> bool {
+    !key.split_terminator('/').any(|name| matches!(name, "" | "." | ".."))
 }
 
 /// Returns, in order, the names that must be looked up separately when a listing resumes after `name`.

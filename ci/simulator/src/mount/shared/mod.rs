@@ -162,7 +162,8 @@ async fn persist(hosts: usize) -> Vec<Breach> {
         }
     }
     // A clock may be slow by 6%.
-    let cached_ms = CACHED_MS_MIN.max(cluster().sync_interval_ms as u64) * 12 / 10;
+    let interval_ms = u64::try_from(cluster().sync_interval_ms).unwrap_or(citius_wire::Freshness::AGE_MS_MAX.into());
+    let cached_ms = CACHED_MS_MIN.max(interval_ms) * 12 / 10;
     sleep_ms(cached_ms..cached_ms + 1).await;
 
     let changes = changes_below(PREFIX);

@@ -27,7 +27,7 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 use super::{Leader, Provisional};
 use crate::callers::Principal;
 use crate::log::Log;
-use crate::metadata_cache::{MetadataCache, SyncInterval};
+use crate::metadata_cache::{AgeLimit, MetadataCache, SyncInterval, Tolerance};
 use crate::state::{AccessChange, Action, BucketChange, Change, Mount, PendingChange, State};
 use table::{LEASES_MAX, LeaseTable, PendingRecall};
 
@@ -142,14 +142,14 @@ impl Leader {
     pub(crate) fn grant_lease(
         &self,
         cache: &MetadataCache,
-        principal: &Principal,
+        (principal, age_limit): (&Principal, AgeLimit),
         path: &str,
         is_listing: bool,
+        now_ms: u64,
     ) -> Result<Outcome, Failure> {
         let client = principal.client;
         let path = NamespacePath::parse(path)?;
         let directory = path.parent().filter(|_| !is_listing).unwrap_or_else(|| path.clone());
-        let now_ms = self.now_ms();
         let mut table = self.leases.table.lock();
         let mut grant = self.state(|state| {
             let resolution = state.resolve(&path)?;
@@ -162,9 +162,10 @@ impl Leader {
             {
                 return Ok::<_, Failure>(None);
             }
+            let Tolerance { age_max, lifetime_ms, .. } = Tolerance::new(interval, age_limit, now_ms);
             let age_ms = if is_listing { MetadataCache::listing_age_ms } else { MetadataCache::age_ms };
-            let age_ms = age_ms(cache, resolution.mount.id, resolution.store_path, interval, now_ms);
-            let fresh_ms = interval.as_ms().saturating_sub(age_ms);
+            let age_ms = age_ms(cache, resolution.mount.id, resolution.store_path, age_max, now_ms);
+            let fresh_ms = lifetime_ms.saturating_sub(age_ms);
             let valid_ms = fresh_ms.min(LEASE_MS_MAX).min(self.config.capability_ms / 2);
             // The master keeps the lease a quarter longer than the client does, in case the client's clock is slower.
             let now = Instant::now();
@@ -173,12 +174,13 @@ impl Leader {
                 is_unsettled(state, &directory) || state.write_leases_around(directory.as_str()).next().is_some()
             });
             let mount = resolution.mount;
-            let listed = |listed| cache.listed_names((mount.id, listed), interval, now_ms);
+            let listed = |listed| cache.listed_names((mount.id, listed), age_max, now_ms);
             Ok(session.map(|session| LeaseGrant {
                 session,
                 valid_ms: valid_ms as u32,
                 listed_names: directory.relative_to(&mount.path).and_then(listed).unwrap_or(0) as u32,
                 may_hide_links: state.is_bucket(mount.id) && state.has_attributes(mount.id),
+                age_ms: (interval == SyncInterval::Automatic).then_some(age_ms as u32),
             }))
         })?;
         drop(table);

@@ -202,6 +202,7 @@ fn master_samples(s: &mut Samples) {
             may_be_cached: false,
             begins_walk: false,
             is_ahead: false,
+            freshness: None,
         },
         &[],
     );

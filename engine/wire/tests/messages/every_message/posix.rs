@@ -48,6 +48,20 @@ pub(super) fn samples(s: &mut Samples) {
         Operation::CommittedBacklog { path: "/a".into(), until_ms: NOW_MS },
     ];
     s.ask("batch.distant", &Batch { first: Serial(1), operations }, &[]);
+    let freshness = citius_wire::Freshness { age_ms: 1_500, trusts_missing: true, scan_ms: 30_000 };
+    let read =
+        citius_wire::EarlierRead { path: "/a".into(), version: FileKey([2; 16]), opened_ms: NOW_MS, age_ms: Some(5) };
+    let operations = vec![Operation::Within(freshness), Operation::CheckRead(Box::new(read))];
+    s.ask("batch.freshness", &Batch { first: Serial(1), operations }, &[]);
+    let session = citius_wire::SessionId(1);
+    let grant =
+        citius_wire::LeaseGrant { session, valid_ms: 900, listed_names: 0, may_hide_links: false, age_ms: Some(100) };
+    s.answer::<Batch>("batch.freshness", Ok(BatchReply { results: vec![Ok(Outcome::Lease(Some(grant)))] }), &[]);
+    s.ask(
+        "list.freshness",
+        &citius_wire::List { path: "/a".into(), freshness: Some(freshness), ..Default::default() },
+        &[],
+    );
     let renamed = vec![RenamedFile { file: FileKey([2; 16]), mount: MountId(1), path: "b".into(), at_ms: 0 }];
     s.answer::<Heartbeat>(
         "heartbeat.renamed",

@@ -33,6 +33,7 @@ pub(super) fn samples(s: &mut Samples) {
             may_be_cached: true,
             begins_walk: false,
             is_ahead: false,
+            freshness: None,
         },
         &[],
     );
@@ -43,6 +44,7 @@ pub(super) fn samples(s: &mut Samples) {
         may_be_cached: true,
         begins_walk: true,
         is_ahead: false,
+        freshness: None,
     };
     s.ask("list.walk", &walk, &[]);
     let set = Operation::MountSet {
@@ -56,7 +58,13 @@ pub(super) fn samples(s: &mut Samples) {
     s.ask("load.speculative", &Load { capability: vec![7].into(), index: 0, reason: LoadReason::Speculative }, &[]);
     s.ask("batch.leases", &Batch { first: Serial(1), operations }, &[]);
     let results = vec![
-        Ok(Outcome::Lease(Some(LeaseGrant { session, valid_ms: 30_000, listed_names: 7, may_hide_links: true }))),
+        Ok(Outcome::Lease(Some(LeaseGrant {
+            session,
+            valid_ms: 30_000,
+            listed_names: 7,
+            may_hide_links: true,
+            age_ms: None,
+        }))),
         Ok(Outcome::Polled(Box::new(Polled {
             recalls: Some(Recalls { count: 3, directories: Some(vec!["/a".into()]) }),
             standings: vec![Standing::Held, Standing::Recalled, Standing::Ended(Failure::new(Status::Aborted, "late"))],

@@ -10,6 +10,7 @@
 
 use super::watch::{Lease, Watches};
 use crate::error::Error;
+use crate::freshness::Need;
 use citius_wire::{
     EntryKind, FileInfo, LINK_BYTES_MAX, LeaseGrant, ListPage, NamespacePath, Opened, Persistence, Properties,
     RECALL_POLL_INTERVAL, RecallPoll, Recalls, SESSION_TERM, SESSION_TIMEOUT, SessionId, Status,
@@ -128,16 +129,25 @@ struct Directory {
     calls: usize,
 }
 
+/// The times that limit the use of a cached answer.
+#[derive(Clone, Copy)]
+pub(super) struct Term {
+    /// The end of its lease.
+    pub(super) until: Instant,
+    /// The store was asked at this time or later. `None` if a user has set a sync interval, which the lease then keeps.
+    pub(super) fetched: Option<Instant>,
+}
+
 #[derive(Clone, Copy)]
 struct Listed {
-    until: Instant,
+    term: Term,
     unnameable: u64,
 }
 
 struct Name {
     /// `None` if the answer has turned out to be wrong.
     answer: Option<Answer>,
-    until: Instant,
+    term: Term,
     source: Source,
     /// The headers of the opened object.
     headers: Option<Properties>,
@@ -173,9 +183,24 @@ fn is_ordinary(path: &NamespacePath, name: &str) -> bool {
         && path.as_str().len() <= PATH_BYTES_MAX
 }
 
+impl Term {
+    fn new(grant: LeaseGrant, Ticket { asked_at, .. }: Ticket) -> Self {
+        let fetched = grant.age_ms.map(|age_ms| asked_at - Duration::from_millis(age_ms.into()));
+        Self { until: asked_at + Duration::from_millis(grant.valid_ms.into()), fetched }
+    }
+
+    fn meets(self, need: Need) -> bool {
+        need.now < self.until && self.fetched.is_none_or(|fetched| fetched >= need.since)
+    }
+
+    fn proves_missing(self, need: Need) -> bool {
+        self.meets(need) && (need.trusts_missing || self.fetched.is_none())
+    }
+}
+
 impl Name {
-    fn new(answer: Answer, until: Instant, source: Source) -> Self {
-        Self { answer: Some(answer), until, source, headers: None }
+    fn new(answer: Answer, term: Term, source: Source) -> Self {
+        Self { answer: Some(answer), term, source, headers: None }
     }
 
     fn info(&self) -> Option<&FileInfo> {
@@ -183,7 +208,7 @@ impl Name {
     }
 
     fn is_open(&self, now: Instant) -> bool {
-        now < self.until && matches!(self.answer, Some(Answer::Opened(_)))
+        now < self.term.until && matches!(self.answer, Some(Answer::Opened(_)))
     }
 }
 
@@ -199,12 +224,12 @@ impl Answer {
 }
 
 impl Directory {
-    fn listed(&self, now: Instant) -> Option<Listed> {
-        self.listed.filter(|listed| now < listed.until)
+    fn listed(&self, need: Need) -> Option<Listed> {
+        self.listed.filter(|listed| listed.term.meets(need))
     }
 
-    fn listing(&self, now: Instant) -> Option<Answer> {
-        let Listed { unnameable, .. } = self.listed(now)?;
+    fn listing(&self, need: Need) -> Option<Answer> {
+        let Listed { unnameable, .. } = self.listed.filter(|listed| listed.term.proves_missing(need))?;
         let mut entries = Vec::with_capacity(self.names.len());
         for (name, known) in self.names.iter().filter(|(name, _)| !name.is_empty()) {
             if name.starts_with(RESERVED_PREFIX) && known.source != Source::Listed {
@@ -216,18 +241,20 @@ impl Directory {
         Some(Answer::Listing(Arc::new(ListPage { entries, unnameable })))
     }
 
-    fn answer(&self, query: Query, path: &NamespacePath, now: Instant) -> Option<Answer> {
+    fn answer(&self, query: Query, path: &NamespacePath, need: Need) -> Option<Answer> {
         let (_, name) = key(query, path);
         let grant = self.grant?;
         let Some(known) = self.names.get(name) else {
-            let is_missing = self.listed(now)?.unnameable == 0 && is_ordinary(path, name);
+            let Listed { term, unnameable } = self.listed?;
+            let is_missing = term.proves_missing(need) && unnameable == 0 && is_ordinary(path, name);
             let missing = || Error::new(Status::NotFound, format!("{path}: no such file or directory"));
             return is_missing.then(|| Answer::Missing(missing()));
         };
         let may_be_link = |info: &FileInfo| info.kind == EntryKind::File && info.length <= LINK_BYTES_MAX;
         let is_doubtful = known.source == Source::Doubted
             || known.source != Source::Asked && grant.may_hide_links && known.info().is_some_and(may_be_link);
-        match (query, known.answer.as_ref().filter(|_| now < known.until)?) {
+        match (query, known.answer.as_ref().filter(|_| known.term.meets(need))?) {
+            (_, Answer::Missing(_)) if !known.term.proves_missing(need) => None,
             (Query::Open, Answer::Info(_)) => None,
             (Query::Stat, _) if is_doubtful => None,
             (_, answer) => Some(answer.clone()),
@@ -247,8 +274,8 @@ impl MetadataCache {
         self.credit = self.credit.saturating_add(credit).min(self.size_max.saturating_mul(2));
     }
 
-    pub(crate) fn look_up(&mut self, query: Query, path: &NamespacePath, now: Instant) -> Lookup {
-        let (directory, name) = key(query, path);
+    pub(crate) fn look_up(&mut self, query: Query, path: &NamespacePath, need: Need) -> Lookup {
+        let ((directory, name), now) = (key(query, path), need.now);
         let is_live = self.is_live(now);
         let miss = Lookup::Miss(Ticket { generation: self.generation, asked_at: now });
         let directory = match self.directories.get_mut(directory) {
@@ -257,7 +284,7 @@ impl MetadataCache {
             Some(directory) => directory,
             None => return miss,
         };
-        let answer = if query == Query::List { directory.listing(now) } else { directory.answer(query, path, now) };
+        let answer = if query == Query::List { directory.listing(need) } else { directory.answer(query, path, need) };
         let Some(answer) = answer else { return miss };
         self.was_useful |= self.found_at.replace(now).is_some_and(|before| now < before + RECALL_POLL_INTERVAL);
         if !is_live {
@@ -273,12 +300,12 @@ impl MetadataCache {
     }
 
     /// Counts a stat or an open that has to go to the master, and decides what to fetch with it.
-    pub(super) fn plan_ahead(&mut self, query: Query, path: &NamespacePath, now: Instant) -> Ahead {
+    pub(super) fn plan_ahead(&mut self, query: Query, path: &NamespacePath, need: Need) -> Ahead {
         self.earn(CREDIT_PER_CALL);
         let (parent, name) = key(query, path);
         let nothing = Ahead::Opens(Vec::new());
         let Some(directory) = self.directories.get_mut(parent) else { return nothing };
-        let is_listed = directory.listed(now).is_some();
+        let is_listed = directory.listed(need).is_some();
         let names = if is_listed {
             directory.names.len()
         } else {
@@ -299,7 +326,7 @@ impl MetadataCache {
             query == Query::Open || directory.names.get(name).is_some_and(|known| known.source == Source::Doubted);
         let (Some(parent), true) = (path.parent(), needs_opens) else { return nothing };
         let is_closed = |(_, known): &(&String, &Name)| {
-            !known.is_open(now) && known.info().is_some_and(|info| info.kind == EntryKind::File && info.length > 0)
+            !known.is_open(need.now) && known.info().is_some_and(|info| info.kind == EntryKind::File && info.length > 0)
         };
         // Begin after this file, for a program that reads in order.
         let later = directory.names.range::<str, _>((Excluded(name), Unbounded));
@@ -319,7 +346,7 @@ impl MetadataCache {
         &mut self,
         query: Query,
         path: &NamespacePath,
-        Ticket { generation, asked_at }: Ticket,
+        ticket @ Ticket { generation, asked_at }: Ticket,
         leased: Option<(LeaseGrant, Answer)>,
     ) {
         let (directory, name) = key(query, path);
@@ -332,11 +359,11 @@ impl MetadataCache {
             return;
         }
         self.enter_session(grant.session, asked_at);
-        let until = asked_at + Duration::from_millis(grant.valid_ms.into());
+        let (term, mut kept_opens) = (Term::new(grant, ticket), 0);
         self.change(directory, size, |directory| {
             let Answer::Listing(listing) = answer else {
                 directory.grant = Some(grant);
-                return drop(directory.names.insert(name.to_owned(), Name::new(answer, until, Source::Asked)));
+                return drop(directory.names.insert(name.to_owned(), Name::new(answer, term, Source::Asked)));
             };
             let ListPage { entries, unnameable } = Arc::unwrap_or_clone(listing);
             let mut earlier = core::mem::take(&mut directory.names);
@@ -344,11 +371,15 @@ impl MetadataCache {
                 let own_path = path.join(&info.path).ok()?.into_string();
                 let name = core::mem::replace(&mut info.path, own_path);
                 let same = earlier.remove(&name).filter(|known| known.is_open(asked_at) && known.info() == Some(&info));
-                Some((name, same.unwrap_or_else(|| Name::new(Answer::Info(info.into()), until, Source::Listed))))
+                let confirm = |known: Name| Name { term: Term { fetched: term.fetched, ..known.term }, ..known };
+                kept_opens += usize::from(same.is_some());
+                Some((name, same.map_or_else(|| Name::new(Answer::Info(info.into()), term, Source::Listed), confirm)))
             };
             directory.names = entries.into_iter().filter_map(entry).collect();
-            directory.listed = Some(Listed { until, unnameable });
+            directory.listed = Some(Listed { term, unnameable });
         });
+        // A listing that confirms opens saves their calls.
+        self.earn(kept_opens);
     }
 
     /// Keeps the files of a listing from answering stats, until they have been opened ahead.
@@ -365,11 +396,11 @@ impl MetadataCache {
     pub(super) fn record_ahead(&mut self, path: &NamespacePath, ticket: Ticket, opened: Opened) {
         let (directory, name) = key(Query::Open, path);
         if let Some(directory) = self.directories.get_mut(directory).filter(|_| ticket.generation == self.generation)
-            && let Some(Listed { until, .. }) = directory.listed
+            && let Some(Listed { term, .. }) = directory.listed
             && let Some(known) = directory.names.get_mut(name)
             && known.info().is_some_and(|info| info.version == opened.info.version)
         {
-            *known = Name::new(Answer::Opened(opened.into()), until, Source::OpenedAhead);
+            *known = Name::new(Answer::Opened(opened.into()), term, Source::OpenedAhead);
         }
     }
 
@@ -378,7 +409,7 @@ impl MetadataCache {
         let (directory, name) = key(Query::Open, path);
         let known = self.directories.get(directory)?.names.get(name)?;
         match &known.answer {
-            Some(Answer::Opened(opened)) if self.is_live(now) && now < known.until => Some(Arc::clone(opened)),
+            Some(Answer::Opened(opened)) if self.is_live(now) && now < known.term.until => Some(Arc::clone(opened)),
             _ => None,
         }
     }
@@ -398,21 +429,21 @@ impl MetadataCache {
 
     /// Returns a lease that lets an external cache, such as the kernel's, keep `info`. Returns `None` unless this cache
     /// has the same metadata for the path.
-    pub(super) fn watch_entry(&mut self, path: &NamespacePath, info: &FileInfo) -> Option<Lease> {
+    pub(super) fn watch_entry(&mut self, path: &NamespacePath, info: &FileInfo, now: Instant) -> Option<Lease> {
         let (directory, name) = key(Query::Stat, path);
         let known = self.directories.get(directory)?.names.get(name)?;
-        (known.info() == Some(info)).then(|| self.watches.add(directory, known.until))
+        (known.info() == Some(info)).then(|| self.watches.add(directory, known.term, now))
     }
 
     /// Returns a lease that lets another cache keep the listing that this one has.
-    pub(super) fn watch_listing(&mut self, path: &NamespacePath) -> Option<Lease> {
-        Some(self.watches.add(path.as_str(), self.directories.get(path.as_str())?.listed?.until))
+    pub(super) fn watch_listing(&mut self, path: &NamespacePath, now: Instant) -> Option<Lease> {
+        Some(self.watches.add(path.as_str(), self.directories.get(path.as_str())?.listed?.term, now))
     }
 
     /// Takes the lease that [`Self::watch_directory`] has left for the next listing, if it is still good.
-    pub(super) fn take_unused_lease(&mut self, path: &NamespacePath, now: Instant) -> Option<(Ticket, LeaseGrant)> {
+    pub(super) fn take_unused_lease(&mut self, path: &NamespacePath, need: Need) -> Option<(Ticket, LeaseGrant)> {
         let lease = self.directories.get_mut(path.as_str())?.unused_lease.take();
-        lease.filter(|(ticket, _)| ticket.generation == self.generation && now < ticket.asked_at + SESSION_TERM)
+        lease.filter(|(ticket, _)| ticket.generation == self.generation && need.now < ticket.asked_at + SESSION_TERM)
     }
 
     /// Turns the master's grant into a lease that lets another cache, such as the kernel's, keep a directory. Returns
@@ -423,7 +454,7 @@ impl MetadataCache {
             self.change(path.as_str(), 0, |directory| {
                 (directory.listed, directory.unused_lease) = (None, Some((ticket, grant)))
             });
-            self.watches.add(path.as_str(), ticket.asked_at + Duration::from_millis(grant.valid_ms.into()))
+            self.watches.add(path.as_str(), Term::new(grant, ticket), ticket.asked_at)
         })
     }
 

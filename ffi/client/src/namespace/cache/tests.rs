@@ -4,7 +4,11 @@ use super::*;
 use citius_wire::{Epoch, FileKey, MountId, Place, ReadType};
 
 const GRANT: LeaseGrant =
-    LeaseGrant { session: SessionId(1), valid_ms: 30_000, listed_names: 0, may_hide_links: false };
+    LeaseGrant { session: SessionId(1), valid_ms: 30_000, listed_names: 0, may_hide_links: false, age_ms: None };
+
+fn usual(now: Instant) -> Need {
+    Need::usual(citius_wire::Freshness::of(&Default::default()), now)
+}
 
 struct Rig {
     cache: MetadataCache,
@@ -23,7 +27,7 @@ impl Rig {
     }
 
     fn look_up(&mut self, path: &str) -> Lookup {
-        self.cache.look_up(Query::Stat, &NamespacePath::parse(path).unwrap(), self.now)
+        self.cache.look_up(Query::Stat, &NamespacePath::parse(path).unwrap(), usual(self.now))
     }
 
     fn hits(&mut self, path: &str) -> bool {
@@ -105,8 +109,8 @@ impl Rig {
         (rig.cache.size_max, rig.cache.credit) = (size_max, 2 * size_max);
         let (mut calls, mut names) = (0, 0);
         for path in files.map(|number| parse(&format!("/{}/{}", number / 1000, number % 1000))) {
-            let Lookup::Miss(ticket) = rig.cache.look_up(Query::Open, &path, rig.now) else { continue };
-            match rig.cache.plan_ahead(Query::Open, &path, rig.now) {
+            let Lookup::Miss(ticket) = rig.cache.look_up(Query::Open, &path, usual(rig.now)) else { continue };
+            match rig.cache.plan_ahead(Query::Open, &path, usual(rig.now)) {
                 Ahead::Listing => {
                     rig.list(&path.parent().unwrap(), 0);
                     (calls, names) = (calls + 2, names + 1000);
@@ -145,7 +149,7 @@ fn a_listing_answers_only_what_it_proves() {
     assert!(!rig.hits("/c/7") && rig.hits("/c/8"));
     rig.cache.doubt_listed_files(&parse("/c"));
     assert!(!rig.hits("/c/8") && rig.hits("/c/missing"), "no program has asked for the listing");
-    assert!(matches!(rig.cache.look_up(Query::List, &parse("/c"), rig.now), Lookup::Miss(_)));
+    assert!(matches!(rig.cache.look_up(Query::List, &parse("/c"), usual(rig.now)), Lookup::Miss(_)));
     rig.list(&parse("/c"), 1);
     assert!(rig.hits("/c/7") && !rig.hits("/c/missing"), "the listing has left a name out");
     rig.fetch("/c/x", LeaseGrant { may_hide_links: true, ..GRANT });
@@ -159,16 +163,18 @@ fn a_file_that_was_opened_ahead_ends_with_the_lease_of_its_listing() {
         rig.cache.size_max = 10_000;
         rig.list(&parse("/a"), 0);
         let path = parse("/a/7");
-        let Lookup::Miss(ticket) = rig.cache.look_up(Query::Open, &path, rig.now) else { panic!("it is only listed") };
+        let Lookup::Miss(ticket) = rig.cache.look_up(Query::Open, &path, usual(rig.now)) else {
+            panic!("it is only listed")
+        };
         rig.now += Duration::from_secs(29);
         rig.cache.record_ahead(&path, Ticket { asked_at: rig.now, ..ticket }, opened(&path));
         rig.cache.was_useful = true;
         rig.poll(&[]);
-        assert!(matches!(rig.cache.look_up(Query::Open, &path, rig.now), Lookup::Hit(Answer::Opened(_))));
+        assert!(matches!(rig.cache.look_up(Query::Open, &path, usual(rig.now)), Lookup::Hit(Answer::Opened(_))));
         rig.now += Duration::from_secs((!is_recalled).into());
         rig.cache.was_useful = true;
         rig.poll(if is_recalled { &["/a"] } else { &[] });
-        assert!(matches!(rig.cache.look_up(Query::Open, &path, rig.now), Lookup::Miss(_)));
+        assert!(matches!(rig.cache.look_up(Query::Open, &path, usual(rig.now)), Lookup::Miss(_)));
     }
 }
 
@@ -234,4 +240,16 @@ fn the_size_is_bounded() {
         let size: usize = rig.cache.directories.values().map(|directory| 1 + directory.names.len()).sum();
         assert!(size == rig.cache.size && size <= 8, "{size}");
     }
+}
+
+#[test]
+fn an_answer_of_an_automatic_mount_serves_only_the_calls_for_which_it_is_fresh_enough() {
+    let mut rig = Rig::new();
+    rig.fetch("/a/y", LeaseGrant { age_ms: Some(1_500), ..GRANT });
+    let scan = Need::of_background(rig.now);
+    let needs = [usual(rig.now), scan, Need { trusts_missing: false, ..scan }];
+    let mut hits =
+        |path| needs.map(|need| matches!(rig.cache.look_up(Query::Stat, &parse(path), need), Lookup::Hit(_)));
+    assert_eq!(hits("/a/y"), [false, true, false]);
+    assert_eq!(hits("/a/x"), [true; 3], "a sync interval that a user has set decides alone");
 }

@@ -13,36 +13,30 @@
 //! Nothing is guaranteed before [`AsyncWriter::close`] returns. The first failure is final: all later calls return it,
 //! the master discards the file, and no reader ever sees a part of it.
 
+mod create;
 mod reuse;
 
 use crate::client::{AsyncClient, ClientInner};
-use crate::cluster::retry::Retry;
 use crate::cluster::routes::Routes;
 use crate::cluster::session::KeptClaim;
 use crate::config::{ABORT_TIMEOUT, WRITE_PIECE_BYTES};
 use crate::error::Error;
-use crate::namespace::parse_path;
-use crate::read::file::AsyncFile;
 use crate::read::version::Version;
-use crate::transfer::copy::CopyTarget;
 use crate::write::block_writer::{BlockWriter, Target};
 use crate::write::publisher::Publisher;
 use crate::write::put::put;
 use crate::write::replication;
-use crate::write::unfinished::{self, Unfinished};
+use crate::write::unfinished::Unfinished;
 use citius_rpc::{Deadline, Server, Spent, boxed, note_store_wait, yield_now};
-use citius_wire::units::is_block_bytes;
 use citius_wire::{
-    Attributes, CallKind, Claim, Claiming, Closing, Created, FileKey, MountId, NamespacePath, ObjectChange, Operation,
-    Outcome, PUT_BYTES_MAX, Persistence, Properties, Published, Status, TRANSFER_BYTES_MAX, WriteTerms, WriteType,
+    Attributes, CallKind, Closing, Created, FileKey, NamespacePath, ObjectChange, Operation, Outcome, PUT_BYTES_MAX,
+    Properties, Published, Status, TRANSFER_BYTES_MAX, WriteTerms, WriteType,
 };
 use core::fmt;
 use core::pin::pin;
-use parking_lot::Mutex;
 use reuse::Reused;
 use std::borrow::Cow;
 use std::sync::Arc;
-use std::time::Duration;
 
 /// Less than the smallest part of a multipart upload.
 const EARLY_UPLOAD_BYTES_MIN: u32 = 4 << 20;
@@ -112,267 +106,6 @@ pub struct AsyncWriter {
     /// Declared after `copies` so that it is dropped later: workers must not receive data once the master has discarded
     /// the file.
     unfinished: Unfinished,
-}
-
-impl AsyncClient {
-    /// Creates a file for writing. Waits until the master answers, for at most
-    /// [`Config::timeout`](crate::Config::timeout). An `async-through` file also waits while the backlog of its
-    /// mount is full, for at most [`Config::wait_timeout`](crate::Config::wait_timeout), and then fails with `Busy`.
-    ///
-    /// # Errors
-    /// `AlreadyExists` if the path exists and `overwrite` is false, `FileBusy` if another writer has the path,
-    /// `ReadOnly` if the mount is read-only, `Unsupported` if the path is a symbolic link or leads through one in a
-    /// bucket, or another status that the master returns.
-    pub async fn create(&self, path: &str, options: CreateOptions) -> Result<AsyncWriter, Error> {
-        self.create_with(path, options, &WriteTerms::default()).await
-    }
-
-    /// As [`AsyncClient::create`], with a precondition, attributes and properties for the file, which are sent in the
-    /// same request.
-    ///
-    /// # Errors
-    /// As `create`, and as described for [`WriteTerms`] and [`AsyncClient::set_attributes`].
-    pub async fn create_with(
-        &self,
-        path: &str,
-        options: CreateOptions,
-        terms: &WriteTerms,
-    ) -> Result<AsyncWriter, Error> {
-        self.create_claiming(path, options, terms, Claiming::Logged).await
-    }
-
-    /// As [`AsyncClient::create_with`], and says how firmly the name is taken.
-    pub(crate) async fn create_claiming(
-        &self,
-        path: &str,
-        options: CreateOptions,
-        terms: &WriteTerms,
-        claiming: Claiming,
-    ) -> Result<AsyncWriter, Error> {
-        let terms = (*terms != WriteTerms::default()).then_some(terms);
-        let mut may_give_way = true;
-        loop {
-            let path = parse_path(path)?;
-            let CreateOptions { overwrite, parents, write_type, block_bytes } = options;
-            let terms = terms.cloned().map(Box::new);
-            let create = Operation::Create {
-                path: path.to_string(),
-                overwrite,
-                parents,
-                write_type,
-                block_bytes,
-                terms,
-                claiming,
-            };
-            let mut writer = self.begin_write(path, write_type, create).await?;
-            writer.is_provisional = claiming == Claiming::Provisional;
-            if !writer.created.is_upload_overdue || !core::mem::take(&mut may_give_way) {
-                return Ok(writer);
-            }
-            self.give_way_to_upload(writer).await;
-        }
-    }
-
-    #[boxed]
-    async fn begin_write(
-        &self,
-        path: NamespacePath,
-        write_type: WriteType,
-        operation: Operation,
-    ) -> Result<AsyncWriter, Error> {
-        let client = self.0.clone();
-        let mut backlog = Retry::new(client.wait_deadline(), &client);
-        let outcome = loop {
-            if write_type != WriteType::AsyncThrough {
-                break unfinished::create(&client, operation, Status::is_retryable).await;
-            }
-            // Each attempt gets a new request serial number, because the master rejects numbers that are too old.
-            match unfinished::create(&client, operation.clone(), |status| {
-                status.is_retryable() && status != Status::Busy
-            })
-            .await
-            {
-                Err(full) if full.status() == Status::Busy && full.address().is_none() => {
-                    backlog.wait(full.with_path(&path)).await?
-                }
-                outcome => break outcome,
-            }
-        };
-        self.writer_of(path, outcome).await
-    }
-
-    /// Creates files that must not exist, with one request and one entry of the master's log.
-    pub(crate) async fn create_all(
-        &self,
-        paths: impl Iterator<Item = &str> + Clone,
-        write_type: WriteType,
-    ) -> Vec<Result<AsyncWriter, Error>> {
-        let create = |path: &str| Operation::Create {
-            path: path.to_owned(),
-            overwrite: false,
-            parents: false,
-            write_type,
-            block_bytes: 0,
-            terms: None,
-            claiming: Claiming::Logged,
-        };
-        let outcomes = self.batch(paths.clone().map(create).collect::<Vec<_>>()).await;
-        let mut writers = Vec::new();
-        for (path, outcome) in paths.zip(outcomes) {
-            writers.push(async { self.writer_of(parse_path(path)?, outcome).await }.await);
-        }
-        writers
-    }
-
-    async fn writer_of(&self, path: NamespacePath, outcome: Result<Outcome, Error>) -> Result<AsyncWriter, Error> {
-        let client = self.0.clone();
-        let created = match outcome.map_err(|error| error.with_path(&path))? {
-            Outcome::Created(created) if is_block_bytes(created.block_bytes) => *created,
-            _ => return Err(client.protocol_error("its reply does not hold a created file").with_path(&path)),
-        };
-        let mut unfinished = Unfinished::new(&client, created.file);
-        let prepared = client.routes_of_epoch(created.epoch, client.deadline()).await.and_then(|routes| {
-            let lease = Duration::from_millis(u64::from(created.lease_ms));
-            Ok((routes, client.session.keep(Claim::Write(created.file), lease)?))
-        });
-        let (routes, lease) = match prepared {
-            Ok(prepared) => prepared,
-            // The master keeps a version of the worker ring as long as a file uses it, so a missing ring means that the
-            // write was aborted. Report `Aborted`, because the caller would mistake `NotFound` for a missing directory.
-            Err(error) if error.status() == Status::NotFound => {
-                let message = "the write was aborted just after it had begun: create the file again";
-                return Err(Error::new(Status::Aborted, message).with_path(&path));
-            }
-            Err(error) => {
-                unfinished.discard().await;
-                return Err(error.with_path(&path));
-            }
-        };
-        Ok(AsyncWriter {
-            client,
-            path,
-            created,
-            is_provisional: false,
-            routes,
-            lease,
-            publisher: Publisher::default(),
-            copies: Vec::new(),
-            index: 0,
-            block_filled: 0,
-            buffer: Vec::new(),
-            length: 0,
-            reused: Reused::default(),
-            is_with_workers: false,
-            failed: None,
-            is_interrupted: false,
-            unfinished,
-        })
-    }
-
-    /// Writes a whole file. A small one costs two round trips: the master creates it, and a worker stores and caches
-    /// it. Concurrent calls share log entries and syncs, so many at once are much faster than one after the other.
-    ///
-    /// # Errors
-    /// As [`AsyncClient::create`], [`AsyncWriter::append`] and [`AsyncWriter::close`].
-    pub async fn write_file(&self, path: &str, content: &[u8], options: CreateOptions) -> Result<Written, Error> {
-        self.create(path, options).await?.close_with(content).await
-    }
-
-    /// Copies a file within its under-store. The data does not pass through this program, and the copy is not cached.
-    /// In an object store it has the properties of its source, such as content type, encryption key and storage class.
-    ///
-    /// Waits until the copy is complete, without a time limit while the worker is in the ring. Meanwhile
-    /// `should_continue` is called a few times per second; returning `false` cancels the copy.
-    ///
-    /// # Errors
-    /// `Unsupported` if the under-store cannot copy the file: the paths are in
-    /// different under-stores, the file is unpersisted, or the under-store has no copy operation. Nothing was
-    /// written then; read and write the file instead. `Aborted` if the copy was cancelled. Otherwise as
-    /// [`AsyncFile::read_at`], [`AsyncClient::create`] and [`AsyncWriter::close`].
-    pub async fn copy_in_store(
-        &self,
-        from: &AsyncFile,
-        to: &str,
-        options: CreateOptions,
-        should_continue: impl Fn() -> bool,
-    ) -> Result<Written, Error> {
-        let terms = self.terms_of_copy(from, &Attributes::default()).await?;
-        self.copy_in_store_to(from, CopyTarget::new(to, options, &terms), should_continue).await
-    }
-
-    /// As [`AsyncClient::copy_in_store`], with a condition, attributes and properties for the copy.
-    ///
-    /// # Errors
-    /// As `copy_in_store` and [`WriteTerms`], except that a failed condition on the destination gives `Conflict`. Here,
-    /// `VersionChanged` means that the source has changed.
-    pub async fn copy_in_store_to(
-        &self,
-        from: &AsyncFile,
-        target: CopyTarget<'_>,
-        should_continue: impl Fn() -> bool,
-    ) -> Result<Written, Error> {
-        let refused = Mutex::new(None);
-        let copy = |source| self.copy_version(source, target, &refused, &should_continue);
-        from.0.with_version(self.0.transfer_deadline(), copy, |_| false).await
-    }
-
-    /// Has the under-store copy one version. `refused` remembers the last version that the store reported as changed,
-    /// which is not tried again.
-    async fn copy_version(
-        &self,
-        source: &Version,
-        target: CopyTarget<'_>,
-        refused: &Mutex<Option<FileKey>>,
-        should_continue: &impl Fn() -> bool,
-    ) -> Result<Written, Error> {
-        let info = &source.info;
-        let to = &parse_path(target.path)?;
-        let options = target.options;
-        let is_stored = info.persistence == Persistence::Persisted && options.write_type.is_persisted_at_close();
-        let unsupported = || Error::new(Status::Unsupported, "the under-store cannot copy the file: read and write it");
-        let dir = to.parent().filter(|_| is_stored && *refused.lock() != Some(source.key())).ok_or_else(unsupported)?;
-        // If the directory is unusable, return `Unsupported`. The caller then creates the file itself and gets the real
-        // error.
-        let mounts = [info.mount, self.mount_around(dir, options.parents).await.ok_or_else(unsupported)?];
-        if self.0.mounts_without_copy.lock().contains(&mounts) || !self.share_a_store(mounts).await? {
-            self.0.mounts_without_copy.lock().insert(mounts);
-            return Err(unsupported());
-        }
-        let mut writer = self.create_target(target).await.map_err(|error| match error.status() {
-            Status::VersionChanged => Error::new(Status::Conflict, error.message()).with_path(to),
-            _ => error,
-        })?;
-        writer.copy(source, should_continue).await;
-        let copied = writer.close().await;
-        match copied.as_ref().map_err(Error::status) {
-            Err(Status::Unsupported) => drop(self.0.mounts_without_copy.lock().insert(mounts)),
-            // Remember the refused version: if the master still reports it as current, another attempt would fail too.
-            Err(Status::VersionChanged) => *refused.lock() = Some(source.key()),
-            _ => {}
-        }
-        copied
-    }
-
-    /// Returns the mount that contains `directory`. If `is_created` is true, the directory need not exist yet, because
-    /// the copy creates it. The result is then the mount of its nearest existing ancestor.
-    #[boxed]
-    async fn mount_around(&self, mut directory: NamespacePath, is_created: bool) -> Option<MountId> {
-        loop {
-            match self.stat(directory.as_str()).await {
-                Err(error) if is_created && error.status() == Status::NotFound => directory = directory.parent()?,
-                found => return found.ok().map(|info| info.mount),
-            }
-        }
-    }
-
-    async fn share_a_store(&self, [from, to]: [MountId; 2]) -> Result<bool, Error> {
-        if from == to {
-            return Ok(true);
-        }
-        let mounts = self.mounts().await?;
-        let find = |id| mounts.iter().find(|info| info.mount == id);
-        Ok(find(from).zip(find(to)).is_some_and(|(from, to)| from.shares_bucket_with(to)))
-    }
 }
 
 impl AsyncWriter {

@@ -44,7 +44,10 @@ impl State {
             })),
             Operation::Stat { path } => Ok(Outcome::Info(info(path, &find(path)?))),
             Operation::Ring { epoch } => Ok(Outcome::Ring(Box::new(self.ring_of(*epoch)?))),
-            Operation::WaitReason { .. } | Operation::OpenIfCached(_) => Ok(Outcome::Done),
+            Operation::WaitReason { .. }
+            | Operation::OpenIfCached(_)
+            | Operation::Within(_)
+            | Operation::CheckRead(_) => Ok(Outcome::Done),
             Operation::Lease { .. } => Ok(Outcome::Lease(None)),
             Operation::MountList => Ok(Outcome::Mounts(Vec::new())),
             Operation::Open { path, .. } => {

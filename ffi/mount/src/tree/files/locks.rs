@@ -277,7 +277,8 @@ impl Editor<'_> {
             self.set_locks(before.to_vec()).await?;
             self.set_locks(with(before, wanted)).await?;
         }
-        self.switch_to_newest(Occasion::Lock).await
+        let asker = citius_client::Asker::Since(self.vfs.lease_time());
+        asker.run(Box::pin(self.switch_to_newest(Occasion::Lock))).await
     }
 
     async fn locks(&self) -> Result<Vec<Lock>> {

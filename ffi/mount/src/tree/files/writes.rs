@@ -37,6 +37,9 @@ impl Vfs {
             return Err(Errno::TXTBSY.into());
         }
         file.authorize(flags).await?;
+        if let Some(path) = self.last_path(id).filter(|_| flags.truncates) {
+            self.check_earlier_read(&path).await?;
+        }
         if let Err(error) = file.prepare_open(flags).await {
             if flags.can_write {
                 // The kernel may retry this failed open for writing, so disable FUSE passthrough for the file now.
@@ -55,10 +58,22 @@ impl Vfs {
                 self.authorize_write(&path).await?;
             }
         }
+        if !flags.truncates && !flags.is_appender() {
+            file.opened()?.published().await?.inspect(|file| file.note_read());
+        }
         file.choose_backing(flags).await?;
         let is_direct = flags.is_direct || !flags.may_change() && !flags.executes && file.is_read_once().await?;
         file.copy_if_scratch_code(flags).await;
         file.add_handle(OpenFlags { is_direct, ..flags }, call).await
+    }
+
+    /// Fails with `EBUSY` if a program is about to replace or remove a file that was read here in an outdated version. After `ESTALE`
+    /// the kernel would repeat the call by itself.
+    pub(crate) async fn check_earlier_read(&self, path: &str) -> Result<()> {
+        self.client().check_earlier_read(path, self.config.write_type).await.map_err(|error| match error.status() {
+            Status::Conflict => Error::Explained(Errno::BUSY, error.to_string()),
+            _ => error.into(),
+        })
     }
 
     /// Creates a file and opens it. Other hosts see the file only once it is published. Until then the name is

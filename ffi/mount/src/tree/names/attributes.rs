@@ -131,6 +131,9 @@ impl Vfs {
             Err(error) if error.errno() == Errno::ACCESS && self.user_of_open(id).is_some() => None,
             found => found?.map(|info| (Metadata::of(&info, &self.config), info)),
         };
+        let lease =
+            found.as_ref().filter(|_| self.uses_leases()).and_then(|(_, info)| self.client().lease_of(&path, info));
+        let age = lease.map(|lease| lease.age()).unwrap_or_default();
         self.nodes.lock().update(id, |node| {
             let kind = node.record.metadata.kind();
             match found.filter(|(metadata, _)| metadata.kind() == kind) {
@@ -140,7 +143,7 @@ impl Vfs {
                 None if node.record.handles == 0 => return Err(Errno::STALE.into()),
                 None => {}
             }
-            Ok(node.entry())
+            Ok(Entry { age, ..node.entry() })
         })?
     }
 

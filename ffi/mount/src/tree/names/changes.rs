@@ -200,6 +200,7 @@ impl Vfs {
     /// Deletes a file or an empty directory. An open file stays usable through a local copy and through cached data.
     pub async fn remove(&self, (parent, name): Name<'_>, call: Call) -> Result<()> {
         let ([path], _guard) = self.lock_names([(parent, Some(name))], Access::Change).await?;
+        self.check_earlier_read(&path).await?;
         let change = self.name_change(parent, call);
         if self.queue_delete((parent, name), &path, &change).await? {
             return self.finish_removal((parent, name), None).await;
@@ -222,6 +223,9 @@ impl Vfs {
         let may_stay_queued = from.0 == to.0 && !call.is_resent && self.has_no_other_nodes([from, to]);
         if may_stay_queued && let Some(id) = self.rename_queued(from, [&old, &new]) {
             return self.move_node(id, [from, to], call);
+        }
+        for path in [&old].into_iter().chain(overwrite.then_some(&new)) {
+            self.check_earlier_read(path).await?;
         }
         self.begin_change(&[&old, &new]).await?;
         self.rename_locked([from, to], [&old, &new], overwrite, call).await?;

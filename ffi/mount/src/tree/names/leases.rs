@@ -108,7 +108,7 @@ impl Vfs {
     /// Extends an entry's cache lifetime to the end of `lease`, if the entry matches what the cluster reported under
     /// that lease.
     pub(crate) fn with_lease(&self, entry: Entry, info: &FileInfo, lease: &Lease, asked_at: Stamp) -> Entry {
-        let now = self.lease_time();
+        let (now, entry) = (self.lease_time(), Entry { age: lease.age(), ..entry });
         let mut nodes = self.nodes.lock();
         let Ok(Node { record, changed_at, .. }) = nodes.get(entry.node) else { return entry };
         let is_same_version = record.handles == 0 || record.version.is_some_and(|version| version.key == info.version);
@@ -163,7 +163,11 @@ impl Vfs {
             .filter(|entry| now < entry.until && node.changed_at <= entry.asked_at)?;
         node.told_at.set(Some(now));
         node.is_refreshed.set(false);
-        Some(Entry { leased_for: leased.until - now, ..node.entry() })
+        Some(Entry {
+            leased_for: leased.until - now,
+            age: directory.lease.age() + (now - directory.told_at),
+            ..node.entry()
+        })
     }
 
     pub(crate) fn is_valid(&self, lease: &Lease) -> bool {

@@ -217,7 +217,7 @@ final class FallbackTests {
     void withoutTheBucketPinnedFilesAreReadUnderTheirPathsInCitius() throws Throwable {
         Tap tap = new Tap();
         List<String> words = new ArrayList<>(List.of("mount", "add", "/pinned", at("inner").toString().replace("s3a:", "s3:")));
-        words.add("--sync-interval=1s");
+        words.addAll(List.of("--sync-interval=1s", "--option=stale_if_error=1d"));
         words.addAll(tap.mountOptions(false));
         citius(words.toArray(new String[0]));
         citius("pin", "/pinned");

@@ -15,6 +15,7 @@ import java.nio.charset.StandardCharsets;
 import java.util.Arrays;
 import java.util.List;
 import org.apache.hadoop.conf.Configuration;
+import org.apache.hadoop.fs.FSDataOutputStream;
 import org.apache.hadoop.fs.FileContext;
 import org.apache.hadoop.fs.FileSystem;
 import org.apache.hadoop.fs.Options.Rename;
@@ -124,6 +125,24 @@ final class RouteTests {
         assertEquals(List.of(), tap.during("HEAD", () -> {
             assertEquals(1, fs.listLocatedStatus(at("inner")).next().getBlockLocations().length);
         }).stream().filter(request -> request.endsWith("/b")).toList());
+    }
+
+    /** Parquet calls hflush in every close. The long file has left the buffers of the stream and of the client by then. */
+    @Test
+    void fileThatIsClosedRightAfterHflushIsUploadedOnce() throws Exception {
+        // A mount sends its first small upload twice, to learn whether the server honours conditions.
+        write(fs, at("first"), "first");
+        for (int length : new int[] {1, 3 << 20}) {
+            Path path = at(length + ".parquet");
+            List<String> uploads = tap.during("PUT", () -> {
+                try (FSDataOutputStream out = fs.create(path)) {
+                    out.write(new byte[length]);
+                    out.hflush();
+                }
+            });
+            assertEquals(List.of("PUT /bucket" + path.toUri().getPath()), uploads);
+            assertEquals(length, lake.store().getFileStatus(path).getLen());
+        }
     }
 
     @Test

@@ -1,0 +1,124 @@
+//! How old answers may be when another program changes a bucket, and what fresh answers cost.
+
+use crate::distant::{Distant, HOUR, Requests, asking_the_store, read, read_at, write};
+use crate::support::noise;
+use citius_client::{Client, Config, Status, WriteType};
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+/// A little more than the age of answers outside a scan.
+const SECOND: Duration = Duration::from_millis(1_050);
+
+fn names(client: &Client) -> Vec<String> {
+    client.list("/data/d").unwrap().map(|entry| entry.unwrap().path).collect()
+}
+
+fn length(client: &Client, name: &str) -> Result<u64, Status> {
+    client.open(&format!("/data/d/{name}")).map(|file| file.len()).map_err(|error| error.status())
+}
+
+/// A table of 60 directories with two files each, which were written so long ago that a scan takes them for old.
+fn table(name: &str) -> (Distant, Vec<String>) {
+    let bucket = Distant::new(name, (0, 0), &[]);
+    let keys: Vec<_> = (0..120).map(|number| format!("d/day={:02}/{number}", number / 2)).collect();
+    bucket.prefix.put_all(keys.iter().enumerate().map(|(number, key)| (key.clone(), noise(10, number as u64))));
+    bucket.local.run(&["load", "/data/d"]);
+    sleep(2 * SECOND);
+    bucket.requests();
+    (bucket, keys.iter().map(|key| format!("/data/{key}")).collect())
+}
+
+#[test]
+fn by_default_a_library_sees_foreign_changes_after_a_second() {
+    let bucket = Distant::new("fresh-second", (2, 10), &[]);
+    let client = bucket.local.client();
+    for _ in 0..3 {
+        assert_eq!(names(&client), ["000", "001"]);
+        assert_eq!(["000", "001", "002"].map(|name| length(&client, name)), [Ok(10), Ok(10), Err(Status::NotFound)]);
+    }
+    bucket.prefix.put_all(["d/000", "d/002"].map(|key| (key.to_owned(), vec![1])));
+    bucket.prefix.delete("d/001");
+    sleep(SECOND);
+    assert_eq!(["000", "001", "002"].map(|name| length(&client, name)), [Ok(1), Err(Status::NotFound), Ok(1)]);
+    assert_eq!(names(&client), ["000", "002"]);
+}
+
+/// A table format learns the name of a new file from its catalog, and opens it at once.
+#[test]
+fn what_stands_in_for_the_store_finds_each_new_name_at_once() {
+    let bucket = Distant::new("fresh-missing", (8, 10), &[]);
+    let clients = [Config { interface: "s3", ..Config::default() }, asking_the_store("")];
+    for (kind, client) in clients.map(|config| bucket.local.client_with(config)).iter().enumerate() {
+        for number in 0..8 {
+            let name = format!("new-{kind}-{number}");
+            assert!(!names(client).contains(&name));
+            read(client, number);
+            assert_eq!([(); 2].map(|()| length(client, &name)), [Err(Status::NotFound); 2]);
+            bucket.prefix.put(&format!("d/{name}"), vec![1]);
+            assert_eq!(length(client, &name), Ok(1));
+            assert!(names(client).contains(&name));
+        }
+    }
+}
+
+#[test]
+fn a_scan_of_a_cached_table_costs_a_few_requests_a_second_and_an_idle_cluster_none() {
+    let (bucket, paths) = table("fresh-scan");
+    for config in [asking_the_store(""), Config::default()] {
+        let (client, began) = (bucket.local.client_with(config), Instant::now());
+        for (number, path) in paths.iter().enumerate() {
+            client.stat(path).unwrap();
+            read_at(&client, path, number);
+        }
+        let requests_max = 12 * (1 + began.elapsed().as_secs() as usize);
+        let Requests { lists, heads, gets, .. } = bucket.requests();
+        assert!(gets == 0 && lists + heads <= requests_max.min(60), "{lists} listings, {heads} stats, {gets} reads");
+        sleep(2 * SECOND);
+        assert_eq!(bucket.requests(), Requests::default());
+    }
+}
+
+#[test]
+fn a_program_that_polls_during_a_scan_sees_a_commit_and_then_the_files_of_that_commit() {
+    let (bucket, paths) = table("fresh-poll");
+    let client = bucket.local.client();
+    let mut unread = paths.iter().enumerate();
+    let mut scan_for = |time: Duration| {
+        let began = Instant::now();
+        for (number, path) in unread.by_ref().take_while(|_| began.elapsed() < time) {
+            read_at(&client, path, number);
+            sleep(time / 30);
+        }
+    };
+    assert_eq!(length(&client, "_SUCCESS"), Err(Status::NotFound));
+    scan_for(SECOND);
+    bucket.prefix.put("d/day=59/late", vec![1]);
+    bucket.prefix.put("d/_SUCCESS", vec![1]);
+    scan_for(SECOND);
+    assert_eq!(length(&client, "_SUCCESS"), Ok(1));
+    assert_eq!(client.list("/data/d/day=59").unwrap().count(), 3);
+}
+
+#[test]
+fn an_outdated_read_fails_the_next_replacement_of_its_file() {
+    let bucket = Distant::new("fresh-update", (4, 10), &[HOUR]);
+    let (client, other) = (bucket.local.client(), bucket.local.client());
+    let replace = |name| write(&client, name, WriteType::CacheThrough).map_err(|error| error.status());
+    (0..4).for_each(|number| read(&client, number));
+    bucket.prefix.put_all(["d/000", "d/001"].map(|key| (key.to_owned(), b"theirs".to_vec())));
+    (0..2).for_each(|number| read(&client, number));
+    assert_eq!(["000"; 2].map(replace), [Err(Status::Conflict); 2]);
+    assert_eq!(client.delete("/data/d/000", false).unwrap_err().status(), Status::Conflict);
+    assert_eq!(client.rename("/data/d/000", "/data/d/000~", false).unwrap_err().status(), Status::Conflict);
+    replace("new").unwrap();
+    assert_eq!(client.rename("/data/d/new", "/data/d/001", true).unwrap_err().status(), Status::Conflict);
+    assert_eq!(["d/000", "d/001"].map(|key| bucket.prefix.get(key).unwrap()), [b"theirs"; 2]);
+    assert_eq!(client.read_file("/data/d/000").unwrap(), b"theirs");
+    assert_eq!(replace("000"), Ok(()));
+
+    // The last writer wins if the content was current when it was read.
+    write(&other, "002", WriteType::CacheThrough).unwrap();
+    sleep(SECOND);
+    bucket.prefix.put("d/003", b"theirs".to_vec());
+    assert_eq!(["002", "003"].map(replace), [Ok(()); 2]);
+}

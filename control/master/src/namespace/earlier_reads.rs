@@ -1,0 +1,35 @@
+//! Keeps a program from replacing a file with what it has made of outdated content.
+
+use citius_wire::{EarlierRead, Failure, NamespacePath, Outcome, Status};
+
+use super::Resolver;
+use super::resolve::{PathEntry, relative_to_mount};
+
+impl Resolver {
+    /// Answers [`CheckRead`](citius_wire::Operation::CheckRead). A version that was written through Citius, or after the
+    /// read, is no conflict: the program would have replaced it without Citius too.
+    ///
+    /// Budget: one request, unless the store has been asked about the file since the read.
+    pub(crate) async fn check_read(&self, read: &EarlierRead, now_ms: u64) -> Result<Outcome, Failure> {
+        let path = NamespacePath::parse(&read.path)?;
+        let mounted = self.leader.find_mount(&path)?;
+        let known = self.cache.last_with_time(mounted.id, relative_to_mount(&mounted, &path));
+        let is_known =
+            read.age_ms.is_none_or(|age_ms| known.is_some_and(|(_, at_ms)| at_ms.saturating_add(age_ms) > now_ms));
+        let resolved = if is_known { self.resolve(&path, now_ms).await? } else { self.resolve_uncached(&path).await? };
+        match &resolved.entry {
+            PathEntry::StoredFile(file)
+                if file.version != read.version
+                    && file.modified_ms <= read.opened_ms
+                    && !self.cache.is_own(resolved.mounted.id, resolved.store_path(&path)) =>
+            {
+                let message = format!(
+                    "{path} was read from the cache after another program had changed it in the under-store: read it \
+                     again before you replace or remove it"
+                );
+                Err(Failure::new(Status::Conflict, message))
+            }
+            _ => Ok(Outcome::Done),
+        }
+    }
+}

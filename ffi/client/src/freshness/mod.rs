@@ -1,0 +1,213 @@
+//! Decides how old the answer to each stat, open and listing may be. docs/guarantees.md has the rule.
+//!
+//! | file | content |
+//! |---|---|
+//! | `scan` | notices that a process scans a tree |
+//! | `earlier_reads` | keeps an outdated read from ending in a lost update |
+
+mod earlier_reads;
+mod scan;
+
+use crate::client::ClientInner;
+use crate::error::Error;
+use citius_wire::{EntryKind, FileInfo, Freshness, Operation, Outcome, Persistence, Status};
+use core::cell::Cell;
+use core::future::poll_fn;
+use core::hash::{BuildHasher, BuildHasherDefault, Hash};
+use core::pin::Pin;
+pub(crate) use earlier_reads::EarlierReads;
+pub(crate) use scan::Subject;
+use scan::{Scan, Sight};
+use std::collections::HashMap;
+use std::hash::DefaultHasher;
+use std::time::{Duration, Instant, SystemTime};
+
+const AGE_MAX: Duration = Duration::from_millis(Freshness::AGE_MS_MAX as u64);
+/// Stores tell the time of a file in whole seconds.
+const TIME_RESOLUTION_MS: u64 = 1_000;
+/// The master adds the time that a request takes to reach it to the request's age. Without this allowance, the listing with
+/// which a scan has begun would be too old for a slower request of that scan.
+const TRANSIT_MAX: Duration = Duration::from_millis(100);
+
+/// On whose behalf calls are made, which decides how old their answers may be.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Asker {
+    /// A process, of which a POSIX mount serves many. Each has its own scans.
+    Process(u32),
+    /// One piece of work, which must see the store as it was at this time or later. The time is on the clock of
+    /// [`Runtime::lease_time`](citius_rpc::Runtime::lease_time).
+    Since(Instant),
+}
+
+thread_local! {
+    static ASKER: Cell<Asker> = const { Cell::new(Asker::Process(0)) };
+}
+
+impl Asker {
+    /// Runs `calls` on behalf of this asker.
+    pub fn run<F: Future + Unpin>(self, mut calls: F) -> impl Future<Output = F::Output> {
+        struct Restore(Asker);
+        impl Drop for Restore {
+            fn drop(&mut self) {
+                ASKER.set(self.0);
+            }
+        }
+        poll_fn(move |context| {
+            let _outer = Restore(ASKER.replace(self));
+            Pin::new(&mut calls).poll(context)
+        })
+    }
+}
+
+/// The freshness that one call needs.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Need {
+    pub(crate) now: Instant,
+    /// The earliest time at which the answer may have been fetched from the store.
+    pub(crate) since: Instant,
+    pub(crate) trusts_missing: bool,
+    /// See [`Freshness::scan_ms`].
+    pub(crate) scan_ms: u32,
+}
+
+impl Need {
+    /// The need of a call that is in no scan.
+    pub(crate) fn usual(usual: Freshness, now: Instant) -> Self {
+        Self { now, since: before(now, usual.age_ms), trusts_missing: usual.trusts_missing, scan_ms: 0 }
+    }
+
+    /// The need of work that no program waits for. Its results serve only calls for which they are fresh enough.
+    pub(crate) fn of_background(now: Instant) -> Self {
+        Self::of_work(before(now, Freshness::AGE_MS_MAX), Freshness::AGE_MS_MAX, now)
+    }
+
+    fn of_work(since: Instant, scan_ms: u32, now: Instant) -> Self {
+        Self { now, since: since.max(before(now, Freshness::AGE_MS_MAX)), trusts_missing: true, scan_ms }
+    }
+
+    /// The need of a call in a scan that began at `began`. A client that asks the store has short scans.
+    fn in_scan(usual: Freshness, began: Instant, now: Instant) -> Self {
+        let need = Self::usual(usual, now);
+        if usual.age_ms == 0 {
+            return Self { since: began.max(before(now, Freshness::AGE_MS)), scan_ms: Freshness::AGE_MS, ..need };
+        }
+        let since = need.since.min(began.checked_sub(TRANSIT_MAX).unwrap_or(began));
+        Self::of_work(since, Freshness::AGE_MS_MAX, now)
+    }
+
+    /// The need as a request names it.
+    pub(crate) fn freshness(self) -> Freshness {
+        let age = self.now.saturating_duration_since(self.since).min(AGE_MAX);
+        Freshness { age_ms: age.as_millis() as u32, trusts_missing: self.trusts_missing, scan_ms: self.scan_ms }
+    }
+}
+
+fn before(now: Instant, ms: u32) -> Instant {
+    now.checked_sub(Duration::from_millis(ms.into())).unwrap_or(now)
+}
+
+fn hash_of(value: impl Hash) -> u64 {
+    BuildHasherDefault::<DefaultHasher>::default().hash_one(value)
+}
+
+fn wall_ms() -> u64 {
+    SystemTime::UNIX_EPOCH.elapsed().map_or(0, |time| time.as_millis() as u64)
+}
+
+/// The scans of a client's processes.
+#[derive(Default)]
+pub(crate) struct Scans {
+    by_process: HashMap<u32, Scan>,
+    prune_at: usize,
+}
+
+impl Scans {
+    fn of(&mut self, process: u32, now: Instant) -> &mut Scan {
+        if self.by_process.len() > self.prune_at {
+            self.by_process.retain(|_, scan| !scan.has_ended(now));
+            self.prune_at = 2 * self.by_process.len();
+        }
+        self.by_process.entry(process).or_insert_with(|| Scan::new(now))
+    }
+}
+
+fn sight_of(entries: &[FileInfo]) -> Sight {
+    let digest = entries.iter().fold(0, |digest: u32, info| {
+        digest.wrapping_mul(31).wrapping_add(u128::from_le_bytes(info.version.0) as u32 | 1)
+    });
+    // A change that is still pending was made through Citius, where every answer shows it.
+    let stored =
+        entries.iter().filter(|info| info.kind == EntryKind::File && info.persistence == Persistence::Persisted);
+    let age_of = |newest_ms: u64| wall_ms().saturating_sub(newest_ms.saturating_add(TIME_RESOLUTION_MS));
+    Sight { digest, age_min: stored.map(|info| info.modified_ms).max().map(age_of).map(Duration::from_millis) }
+}
+
+impl ClientInner {
+    fn usual_freshness(&self) -> Freshness {
+        Freshness::of(&self.dialer.login)
+    }
+
+    /// Changes the scan of the calling process. The S3 endpoint has none, because it cannot tell programs apart.
+    fn with_scan<T>(&self, change: impl FnOnce(&mut Scan, Instant) -> T) -> Option<T> {
+        let Asker::Process(process) = ASKER.get() else { return None };
+        let now = self.config.runtime.lease_time();
+        (!self.config.is_s3_endpoint() && self.config.fresh_since.is_none())
+            .then(|| change(self.scans.lock().of(process, now), now))
+    }
+
+    /// Decides how fresh the answer to a program's question must be.
+    pub(crate) fn need(&self, subject: Subject<'_>) -> Need {
+        let (usual, now) = (self.usual_freshness(), self.config.runtime.lease_time());
+        match (ASKER.get(), self.config.fresh_since) {
+            (Asker::Since(since), _) => return Need::of_work(since, Freshness::AGE_MS, now),
+            (_, Some(since)) => return Need::of_work(since, Freshness::AGE_MS_MAX, now),
+            _ => {}
+        }
+        let (began, follows_writer) =
+            self.with_scan(|scan, now| (scan.ask(subject, now), scan.follows_writer())).unwrap_or_default();
+        let need = match began {
+            Some(began) => Need::in_scan(usual, began, now),
+            None if subject.is_listing && !usual.trusts_missing => Need { since: now, ..Need::usual(usual, now) },
+            None => Need::usual(usual, now),
+        };
+        Need { trusts_missing: need.trusts_missing && (subject.is_listing || !follows_writer), ..need }
+    }
+
+    /// The operation that must lead a batch of reads with this need, if any.
+    pub(crate) fn within(&self, need: Need) -> Option<Operation> {
+        let freshness = need.freshness();
+        (freshness != self.usual_freshness()).then_some(Operation::Within(freshness))
+    }
+
+    /// Records the answer to a program's stat or open.
+    pub(crate) fn note_answer(&self, path: &str, answer: Result<&Outcome, &Error>) {
+        let info = match answer {
+            Ok(Outcome::Info(info)) => Some(info),
+            Ok(Outcome::Opened(opened)) => Some(&opened.info),
+            _ => None,
+        };
+        let is_missing = answer.is_err_and(|error| error.status() == Status::NotFound);
+        let sight = sight_of(info.map_or(&[], core::slice::from_ref));
+        self.with_scan(|scan, now| match is_missing || info.is_some_and(|info| info.kind == EntryKind::File) {
+            true => scan.note_answer(Subject { path, is_listing: false }, sight, now),
+            false => scan.note_more(sight, now),
+        });
+    }
+
+    /// Records a page of a program's listing.
+    pub(crate) fn note_page(&self, path: &str, is_first: bool, entries: &[FileInfo]) {
+        let sight = sight_of(entries);
+        self.with_scan(|scan, now| match is_first {
+            true => scan.note_answer(Subject { path, is_listing: true }, sight, now),
+            false => scan.note_more(sight, now),
+        });
+    }
+
+    pub(crate) fn note_walk(&self, top: &str) {
+        self.with_scan(|scan, now| scan.announce(top, now));
+    }
+
+    pub(crate) fn note_change(&self) {
+        self.with_scan(Scan::note_change);
+    }
+}

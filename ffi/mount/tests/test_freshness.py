@@ -1,0 +1,86 @@
+"""What a mount shows, with default settings, when another program changes the bucket."""
+
+import errno
+import os
+import subprocess
+import time
+
+import pytest
+
+SECOND = 1.05
+
+
+@pytest.fixture
+def store():
+    return "s3"
+
+
+@pytest.fixture
+def put(bucket, directory):
+    # The master knows for a second that the new directory is empty.
+    time.sleep(SECOND)
+    return lambda name, content: bucket.put_object(Key=f"{directory.removeprefix('/s3/')}/{name}", Body=content)
+
+
+def test_stats_opens_and_listings_show_a_foreign_change_after_a_second(here, put):
+    put("d/changed", b"old")
+    gone = put("d/gone", b"old")
+    for _ in range(3):
+        assert {path.name: path.read_bytes() for path in (here / "d").iterdir()} == {"changed": b"old", "gone": b"old"}
+        assert not (here / "d/new").exists()
+    put("d/changed", b"longer")
+    put("d/new", b"new")
+    gone.delete()
+    time.sleep(SECOND)
+    assert (here / "d/changed").stat().st_size == 6
+    assert not (here / "d/gone").exists()
+    assert {path.name: path.read_bytes() for path in (here / "d").iterdir()} == {"changed": b"longer", "new": b"new"}
+
+
+def test_the_scan_of_one_process_gives_no_old_answer_to_another(here, put):
+    for number in range(100):
+        put(f"d/{number:03}", b"old")
+    time.sleep(2 * SECOND)
+    paths = sorted((here / "d").iterdir())
+    for path in paths[:90]:
+        if path.name == "020":
+            put("d/099", b"new")
+        assert path.read_bytes() == b"old"
+        time.sleep(SECOND / 70)
+    assert subprocess.check_output(["cat", paths[99]]) == b"new"
+
+
+@pytest.mark.parametrize("way", ["open", "rename", "unlink", "backup"])
+def test_an_outdated_read_fails_the_next_replacement(cluster, here, put, stored, way):
+    def replace():
+        target = here / "list"
+        if way == "unlink":
+            target.unlink()
+        if way == "backup":
+            os.rename(target, here / "list~")
+        (here / "new" if way == "rename" else target).write_bytes(b"mine")
+        if way == "rename":
+            os.rename(here / "new", target)
+
+    put("list", b"old")
+    cluster.run("mount", "set", "/s3", "--sync-interval=1h")
+    try:
+        assert (here / "list").read_bytes() == b"old"
+        put("list", b"theirs")
+        assert (here / "list").read_bytes() == b"old"
+        with pytest.raises(OSError, check=lambda error: error.errno == errno.EBUSY):
+            replace()
+    finally:
+        cluster.run("mount", "set", "/s3", "--sync-interval=auto")
+    assert (stored() / "list").read_bytes() == (here / "list").read_bytes() == b"theirs"
+    replace()
+    assert (stored() / "list").read_bytes() == b"mine"
+
+
+def test_an_append_after_an_outdated_read_keeps_both_lines(here, put, stored):
+    put("log", b"a\n")
+    assert (here / "log").read_bytes() == b"a\n"
+    put("log", b"a\nother\n")
+    with open(here / "log", "ab") as log:
+        log.write(b"mine\n")
+    assert (stored() / "log").read_bytes() == b"a\nother\nmine\n"
