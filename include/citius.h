@@ -1,4 +1,4 @@
-// The C library of Citius. Guide: docs/c.md. Generated from ffi/c; do not edit.
+// The C library of Citius. Guide: docs/libraries.md. Generated from ffi/c; do not edit.
 //
 // - Functions return 0 or more if they succeed, and a negative errno number if they fail. citius_last_error() then has
 //   the message. Arguments that are NULL, and others that cannot be right, are refused with -EINVAL.

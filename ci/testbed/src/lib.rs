@@ -14,7 +14,7 @@
 //! | `process.rs` | runs a test in its own process |
 //! | `with_bucket.rs` | the program that shares one S3 server among test processes |
 //! | `run_conformance.rs` | the program that runs the conformance suite on a user's own store |
-//! | `record.rs` | records suite results for docs/under-stores.md |
+//! | `record.rs` | records suite results for ci/record/under-stores.md |
 
 #![allow(clippy::missing_panics_doc)]
 

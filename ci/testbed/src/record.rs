@@ -1,5 +1,5 @@
-//! Records which suite passed on which server. docs/under-stores.md is generated from these records and claims nothing
-//! else.
+//! Records which suite passed on which server. ci/record/under-stores.md is generated from these records and claims
+//! nothing else.
 //!
 //! If `CITIUS_RECORD_DIR` names a folder, each suite writes one file per system there. tests/stores/page.rs generates the page
 //! from them.
@@ -28,7 +28,7 @@ pub enum Suite {
 /// The result of a suite that passed.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct SuiteResult {
-    /// The system, by the name that docs/under-stores.md uses.
+    /// The system, by the name that ci/record/under-stores.md uses.
     pub system: String,
     /// The suite that ran.
     pub suite: Suite,

@@ -1,5 +1,5 @@
 //! `conformance URI [--option NAME=VALUE]...` runs the conformance suite in a new directory of any under-store, and
-//! deletes that directory. docs/under-stores.md describes it.
+//! deletes that directory. ci/record/under-stores.md describes it.
 
 #![allow(clippy::print_stdout, clippy::print_stderr)]
 

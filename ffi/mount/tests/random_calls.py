@@ -3,7 +3,7 @@
 A call is a tuple, such as `("rename", "a", "d/b")`. A *sequence* of calls follows from its seed, and runs in a new
 directory. Its first calls, such as `("stored", "a", "text", "600")`, name the files that the store has there before.
 
-All that is left out of the comparison is a difference from a local disk that docs/reference/mount.md documents:
+All that is left out of the comparison is a difference from a local disk that docs/mount.md or ffi/mount/README.md documents:
 
 - Times that no call has set, inode numbers, link counts, the sizes and times of directories, and the order of a listing.
 - While a file has two names: a change of its attributes, and a rename between them. A write in place must fail.

@@ -1,4 +1,4 @@
-"""Objects, listings and uploads with boto3. "Rule" refers to the list in docs/s3.md."""
+"""Objects, listings and uploads with boto3. "Rule" refers to the list in ffi/s3/README.md."""
 
 import base64
 import datetime

@@ -18,7 +18,7 @@ const POINTS: usize = 46;
 pub(crate) const MINIO_PREFIX_SKIPS: [&str; 3] =
     ["names_of_the_greatest_length", "sweep_takes_the_dead_only", "descriptors_show_one_version"];
 
-/// Runs the suite on a store and records the result. `system` is its name in docs/under-stores.md.
+/// Runs the suite on a store and records the result. `system` is its name in ci/record/under-stores.md.
 async fn check_contract(system: &str, server: &str, store: Arc<dyn UnderStore>, skips: &[&str]) {
     check_report(system, server, &conformance(store).await, skips);
 }

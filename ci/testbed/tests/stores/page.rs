@@ -1,4 +1,4 @@
-//! docs/under-stores.md is generated from recorded suite results and claims nothing else.
+//! ci/record/under-stores.md is generated from recorded suite results and claims nothing else.
 //!
 //! `CITIUS_RECORD_DIR=DIR CITIUS_WRITE_DOCS=1 ci/test --all` saves the result of every suite in DIR, replaces the
 //! record, ci/record/under-stores.json, with these results only, and generates the page. This test program runs after
@@ -233,7 +233,7 @@ const ROWS: &[Row] = &[
     },
     Row {
         name: "Other services of OpenDAL",
-        uris: "`opendal+<service>://`, with `--read-only`: Dropbox, OneDrive, Google Drive, GitHub and others; [mount-options.md](mount-options.md) has them, and why some are left out",
+        uris: "`opendal+<service>://`, with `--read-only`: Dropbox, OneDrive, Google Drive, GitHub and others; [the manual](../../docs/under-stores.md#services-of-opendal) has them",
         options: "each service's own",
         credentials: "each service's own",
         proof: Proof::NotRun(
@@ -243,11 +243,10 @@ const ROWS: &[Row] = &[
     },
 ];
 
-const BEFORE: &str = "# Under-stores
+const BEFORE: &str = "# Tested under-stores
 
-You want to know whether Citius can mount your storage system, and with which URI. Find it in the table below.
-[Options of a mount](mount-options.md) has its settings, and `citius mount check URI` tests your own server. If your
-system is missing, you can [add it](../engine/stores/README.md).
+This page says how each storage system was tested, and what it can do. [The manual](../../docs/under-stores.md) has its
+settings, and `citius mount check URI` tests your own server.
 
 The last column comes from recorded test runs (`ci/record/under-stores.json`). It names two suites:
 
@@ -256,9 +255,6 @@ The last column comes from recorded test runs (`ci/record/under-stores.json`). I
 - **day** is a day's use from the command line (`ci/system/systems.rs`). It mounts the system, reads a file twice,
   changes it behind Citius' back, writes, renames, deletes, survives `kill -9` and unmounts. On a read-only system, it
   checks that every change is refused.
-
-All systems that Citius reaches over a network also take the options for traffic, and those with HTTPS take the options
-for certificates. A file system that the machine itself has mounted takes neither.
 
 To run the contract suite on your own bucket, run this in a clone of the repository, with the options of your mount:
 
@@ -270,7 +266,7 @@ It creates one directory `citius-conformance-…` under the prefix, changes noth
 also after Ctrl-C. It writes some thousand objects and some hundred megabytes. With versioning, their old versions stay
 until a lifecycle rule removes them. The exit code is 0 if no point fails, 1 if one does, and 2 after any other error.
 
-The Hugging Face Hub can be mounted too, as `hf://`. It is not in the record; [models.md](models.md) is its guide.
+The Hugging Face Hub can be mounted too, as `hf://`. It is not in the record; [models.md](../../docs/models.md) is its guide.
 
 | system | URI | options | credentials | how it was tested |
 |---|---|---|---|---|
@@ -378,7 +374,7 @@ fn row_name(system: &str) -> &str {
 #[test]
 fn page_matches_the_record() {
     let record_path = project_path("ci/record/under-stores.json");
-    let page_path = project_path("docs/under-stores.md");
+    let page_path = project_path("ci/record/under-stores.md");
     let record = record(&record_path);
     let made = page(&record);
     if is_update() {

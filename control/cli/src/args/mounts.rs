@@ -100,7 +100,7 @@ pub(crate) struct MountAddArgs {
     pub(crate) uri: String,
     /// Option of the under-store, such as aws_region=eu-central-1. Can be repeated.
     ///
-    /// A value of @FILE is read from that file. docs/mount-options.md lists all options.
+    /// A value of @FILE is read from that file. docs/under-stores.md lists all options.
     /// Every mount takes read_type=cache, cache-promote or no-cache, and immutable=*.parquet,*.avro for files that
     /// never change.
     #[arg(long = "option", value_name = "KEY=VALUE")]

@@ -51,7 +51,7 @@ pub(crate) struct MountArgs {
     /// Option of the preceding --mount or --root, such as aws_region=eu-central-1. Can be repeated.
     ///
     /// Object stores take the option names of object_store: aws_endpoint, aws_region, aws_access_key_id,
-    /// aws_secret_access_key, aws_allow_http and others (docs/mount-options.md). A value of @FILE is read from that
+    /// aws_secret_access_key, aws_allow_http and others (docs/under-stores.md). A value of @FILE is read from that
     /// file.
     #[arg(long = "option", value_name = "KEY=VALUE")]
     pub(crate) option: Vec<String>,

@@ -5,7 +5,7 @@
 //! that contains both names. So does a value that has no equivalent. The aliases come from the documentation and
 //! defaults of those programs.
 //!
-//! Each system has a table of aliases. docs/mount-options.md lists it, and it determines which values are shown or
+//! Each system has a table of aliases. docs/under-stores.md lists it, and it determines which values are shown or
 //! hidden, as for Citius' own options. A function beside the table handles the rest: names that contain a bucket or an
 //! account, and values that are meaningful only together.
 

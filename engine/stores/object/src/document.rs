@@ -1,6 +1,6 @@
-//! Checks that the tables in docs/mount-options.md list exactly the options that the code accepts.
+//! Checks that the tables in docs/under-stores.md list exactly the options that the code accepts.
 
-const DOCUMENT: &str = include_str!("../../../../docs/mount-options.md");
+const DOCUMENT: &str = include_str!("../../../../docs/under-stores.md");
 
 /// Asserts that the tables of a section list exactly these option and alias names in their first column. `heading` is
 /// the beginning of the section's heading.
@@ -12,19 +12,19 @@ pub(crate) fn lists(heading: &str, names: impl IntoIterator<Item = impl AsRef<st
 pub(crate) fn lists_in_columns(columns: usize, heading: &str, names: impl IntoIterator<Item = impl AsRef<str>>) {
     let start = DOCUMENT
         .find(&format!("\n## {heading}"))
-        .unwrap_or_else(|| panic!("docs/mount-options.md has no section {heading}"));
+        .unwrap_or_else(|| panic!("docs/under-stores.md has no section {heading}"));
     let section = &DOCUMENT[start + 1..];
     let section = &section[..section.find("\n## ").unwrap_or(section.len())];
     let rows = section.lines().filter(|line| line.starts_with('|'));
     let listed: Vec<&str> = rows.flat_map(|row| row.split('|').skip(1).take(columns)).flat_map(quoted).collect();
     let names: Vec<String> = names.into_iter().map(|name| name.as_ref().to_owned()).collect();
     for name in &names {
-        assert!(listed.contains(&name.as_str()), "docs/mount-options.md does not list {name} in \"{heading}\"");
+        assert!(listed.contains(&name.as_str()), "docs/under-stores.md does not list {name} in \"{heading}\"");
     }
     for name in listed {
         assert!(
             names.iter().any(|known| known == name),
-            "docs/mount-options.md lists {name} in \"{heading}\", which is not an option"
+            "docs/under-stores.md lists {name} in \"{heading}\", which is not an option"
         );
     }
 }

@@ -1,4 +1,4 @@
-//! C programs, compiled against an installed library and run: the examples, and those of the guide `docs/c.md`.
+//! C programs, compiled against an installed library and run: the examples, and those of the guide `docs/libraries.md`.
 
 use crate::server::{Server, build_dir, pattern, put};
 use std::fs;
@@ -157,7 +157,7 @@ fn program_that_leaves_changes_unpublished_does_not_exit_with_0() {
 
 /// The code blocks of the guide in this language.
 fn blocks(language: &str) -> Vec<String> {
-    let guide = fs::read_to_string(checkout().join("docs/c.md")).unwrap();
+    let guide = fs::read_to_string(checkout().join("docs/libraries.md")).unwrap();
     let start = format!("\n```{language}\n");
     guide.split(&start).skip(1).map(|rest| rest.split("```").next().unwrap().to_owned()).collect()
 }

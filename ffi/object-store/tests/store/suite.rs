@@ -1,5 +1,9 @@
-//! Runs the integration test suite of the `object_store` crate against Citius. `docs/object-store.md` lists the tests
-//! that do not apply.
+//! Runs the integration test suite of the `object_store` crate against Citius. Five of its 19 functions do not apply:
+//!
+//! - `multipart`, `multipart_with_opts` and `multipart_put_part_out_of_order` test the trait `MultipartStore`, whose
+//!   parts any process can send by number. A file of Citius has one writer.
+//! - `list_paginated` tests the trait `PaginatedListStore`, which this store does not implement.
+//! - `response_extensions` tests stores that use HTTP.
 
 use crate::server::Server;
 use citius_client::{Config, Local, WriteType};

@@ -148,7 +148,7 @@ impl CredentialIssuer {
         self.kinds.lock().unwrap().push(kind.to_owned());
     }
 
-    /// Saves the recorded kinds for docs/under-stores.md.
+    /// Saves the recorded kinds for ci/record/under-stores.md.
     pub(crate) fn save(&self, server: &str) {
         SuiteResult::login(self.system, server, self.kinds.lock().unwrap().clone()).save();
     }

@@ -1,4 +1,4 @@
-//! Tests every kind of cloud credentials that docs/mount-options.md names. Each test logs in, writes and reads a real
+//! Tests every kind of cloud credentials that docs/under-stores.md names. Each test logs in, writes and reads a real
 //! store, and logs in again before the credentials expire or after their file was replaced.
 //!
 //! An `InterceptingProxy` emulates the issuers of keys and tokens at their real addresses. An `AuthProxy` in front of

@@ -1,6 +1,6 @@
 //! The options for a mount's requests. They are the same for every system that is accessed over a network.
 //!
-//! docs/mount-options.md lists the options, and a test compares it with the table here.
+//! docs/under-stores.md lists the options, and a test compares it with the table here.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -265,11 +265,11 @@ mod tests {
     /// The document has a row for each option, with its default.
     #[test]
     fn documentation_lists_every_option() {
-        let document = include_str!("../../../../../docs/mount-options.md");
+        let document = include_str!("../../../../../docs/under-stores.md");
         let defaults = ["256", "5", "35s", "off", "off", "off", "5s", "20s"];
         for (name, default) in TrafficSettings::NAMES.iter().zip(defaults) {
             let row = format!("| `{name}` | {default} |");
-            assert!(document.contains(&row), "docs/mount-options.md lacks a row that begins with {row}");
+            assert!(document.contains(&row), "docs/under-stores.md lacks a row that begins with {row}");
             if default != "off" || *name == "hedge" {
                 let (parsed, _) = TrafficSettings::split(&options(&[(name, default)]), "s3://b").unwrap();
                 assert_eq!(parsed, TrafficSettings::default(), "{name}");

@@ -124,7 +124,7 @@ fn skips_signature(classes: &str) -> std::result::Result<String, String> {
         Some([first, rest @ ..]) if rest.iter().all(|other| other == first) => Ok((*first).to_owned()),
         _ => Err(format!(
             "only {PACKAGE}SimpleAWSCredentialsProvider, TemporaryAWSCredentialsProvider and \
-             AnonymousAWSCredentialsProvider are supported, and {}; docs/mount-options.md lists the sources of keys",
+             AnonymousAWSCredentialsProvider are supported, and {}; docs/under-stores.md lists the sources of keys",
             CHAINS[0]
         )),
     }

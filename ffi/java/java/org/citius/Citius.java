@@ -6,7 +6,7 @@ import java.nio.file.Path;
 import java.nio.file.ProviderMismatchException;
 
 /**
- * What Citius can do beyond {@link Files}. Get a path with {@code Path.of(URI.create("citius:///data/file"))}; docs/java.md is the
+ * What Citius can do beyond {@link Files}. Get a path with {@code Path.of(URI.create("citius:///data/file"))}; docs/libraries.md is the
  * guide. All methods throw a {@link ProviderMismatchException} for a path of another file system.
  */
 public final class Citius {

@@ -32,7 +32,7 @@ import java.util.zip.ZipFile;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.Timeout;
 
-/** What the random calls do not reach, and the examples of docs/java.md. */
+/** What the random calls do not reach, and the examples of docs/libraries.md. */
 @Timeout(300)
 final class ProviderTests {
     /** Each runs in a JVM that has only the jar. */
