@@ -7,11 +7,8 @@ use std::fmt::Write;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-const METRICS_HEAD: &str = "# Metrics
-
-The master serves these at `/metrics`, to requests with `Authorization: Bearer TOKEN`; this page is generated from that answer.
-Workers report their values once a second. [Operations](../operations.md#dashboard-and-alerts) has a dashboard and alert rules.
-";
+/// The generated part of the page of metrics begins with this line, and ends with the page.
+const METRICS_TABLE_HEAD: &str = "| name | type | meaning |\n";
 
 fn path_of(page: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs").join(page)
@@ -51,21 +48,25 @@ fn reference_of_metrics_is_current() {
     local.run(&["mount", "add", "/kv", "scratch:", "--size=1MiB"]);
     local.run(&["user", "add", "ada"]);
     local.run(&["token", "add", "ada"]);
-    assert_current("reference/metrics.md", &poll("a series of each metric", || metrics_page(&get(&local, "/metrics"))));
+    let page = read("reference/metrics.md");
+    let (prose, _) = page.split_once(METRICS_TABLE_HEAD).unwrap();
+    let table = poll("a series of each metric", || metrics_table(&get(&local, "/metrics")));
+    assert_current("reference/metrics.md", &format!("{prose}{table}"));
 }
 
 /// Turns the Prometheus text format into a table. Fails with the name of a metric that has no series.
-fn metrics_page(exposition: &str) -> Result<String, String> {
-    let mut page = format!("{METRICS_HEAD}\n| name | type | labels | meaning |\n|---|---|---|---|\n");
+fn metrics_table(exposition: &str) -> Result<String, String> {
+    let mut table = format!("{METRICS_TABLE_HEAD}|---|---|---|\n");
     for family in exposition.split("# HELP ").skip(1) {
         let mut lines = family.lines();
         let (name, help) = lines.next().unwrap().split_once(' ').unwrap();
         let (_, kind) = lines.next().unwrap().rsplit_once(' ').unwrap();
         let pairs = lines.next().ok_or(name)?.split(['{', ',']).filter_map(|pair| pair.split_once("=\""));
         let labels: Vec<_> = pairs.map(|(label, _)| label).filter(|label| *label != "le").collect();
-        writeln!(page, "| `{name}` | {kind} | {} | {help} |", labels.join(", ")).unwrap();
+        let labels = if labels.is_empty() { String::new() } else { format!("{{{}}}", labels.join(",")) };
+        writeln!(table, "| `{name}{labels}` | {kind} | {help} |").unwrap();
     }
-    Ok(page)
+    Ok(table)
 }
 
 #[test]

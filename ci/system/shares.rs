@@ -387,6 +387,6 @@ fn every_bound_of_a_server_has_a_rule() {
         [[""; 0]; 2],
         "bounds without a rule, and rules without a bound"
     );
-    let guide = source("docs/security.md");
+    let guide = source("docs/reference/limits.md");
     SharedLimit::ALL.iter().for_each(|limit| assert!(guide.contains(&format!("`{}`", limit.name())), "{limit:?}"));
 }

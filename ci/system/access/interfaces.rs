@@ -44,11 +44,10 @@ fn every_s3_call_obeys_the_model() {
 fn every_command_obeys_the_model() {
     let team = start();
     let manual = team.local.text(&["man", "--markdown"]);
-    let usages = manual
-        .lines()
-        .filter_map(|line| line.strip_prefix("Usage: citius "))
-        .filter(|usage| !usage.ends_with("<COMMAND>"));
-    let commands = usages.map(|usage| usage.split(['[', '<']).next().unwrap().trim().to_owned());
+    let headings = manual.lines().filter(|line| line.starts_with("##"));
+    let names = Vec::from_iter(headings.filter_map(|line| line.trim_start_matches('#').strip_prefix(" citius ")));
+    let is_group = |name: &str| names.iter().any(|other| other.starts_with(&format!("{name} ")));
+    let commands = names.iter().filter(|name| !is_group(name)).map(|&name| name.to_owned());
     check(&team, &CommandLine { master: team.local.endpoint() }, &Vec::from_iter(commands), &cases("commands.txt"));
 }
 

@@ -1,4 +1,4 @@
-// Requests to /api/v1 (docs/http-api.md), and the session that they carry.
+// Requests to /api/v1 (docs/reference/metrics.md), and the session that they carry.
 
 import { Store } from "./store.js";
 

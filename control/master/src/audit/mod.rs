@@ -1,4 +1,4 @@
-//! The audit log: a line of JSON for each change and each refusal. docs/security.md has its fields.
+//! The audit log: a line of JSON for each change and each refusal. control/master/README.md has its fields.
 //!
 //! Requests never wait for the disk: a thread writes the lines. If it falls far behind, a line says how many were lost.
 //! Every text is a JSON string, so a crafted name cannot inject a line.

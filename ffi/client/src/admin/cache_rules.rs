@@ -1,4 +1,4 @@
-//! Pins and quotas. docs/cache-control.md describes what workers do with them.
+//! Pins and quotas. docs/cache.md describes what workers do with them.
 
 use crate::client::AsyncClient;
 use crate::cluster::retry::BACKOFF;
