@@ -9,7 +9,7 @@ use std::time::Duration;
 
 /// Large enough for many fetches.
 const LENGTH: usize = 12 << 20;
-/// Two changes of a file with this interval have different modification times: see docs/guarantees.md.
+/// Two changes of a file with this interval have different modification times: see control/master/WRITES.md.
 const CLOCK_TICK: Duration = Duration::from_millis(20);
 /// Access through shared memory and the Unix socket where possible, and through TCP only.
 const ACCESS_MODES: [Local; 2] = [Local::Auto, Local::Never];
