@@ -366,7 +366,7 @@ fn every_bound_of_a_server_has_a_rule() {
         listed.extend(bounds.split(' ').map(str::to_owned));
     }
     let mut found = Vec::new();
-    for folder in ["control/state", "control/master", "control/api", "ffi/s3"] {
+    for folder in ["control/state", "control/view", "control/master", "control/api", "ffi/s3"] {
         let folder = std::path::PathBuf::from(format!("{}/../../{folder}/src", env!("CARGO_MANIFEST_DIR")));
         for file in files_below(&folder)
             .iter()

@@ -105,6 +105,8 @@ impl Cluster {
             snapshot_log_bytes: if is_scale { u64::MAX } else { choose(&[1000, 3000, u64::MAX]) },
             sync_interval_ms: match options.scenario {
                 Scenario::Scale => 30_000,
+                Scenario::Freshness if options.bug == Some(Bug::TrustedCache) => 30_000,
+                Scenario::Freshness => AUTOMATIC_SYNC_INTERVAL_MS,
                 Scenario::SharedFolder => 0,
                 Scenario::SharedStore | Scenario::Labels => choose(&[0, 1000, 5000, AUTOMATIC_SYNC_INTERVAL_MS]),
                 _ => choose(&[0, 30_000, AUTOMATIC_SYNC_INTERVAL_MS]),

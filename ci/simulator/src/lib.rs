@@ -27,6 +27,7 @@ mod fallback;
 mod faults;
 mod file_disk;
 mod fork;
+mod freshness;
 mod labels;
 mod linearizability;
 mod log_disk;
@@ -93,6 +94,8 @@ pub enum Scenario {
     /// Two clusters with users and another program write private files and links, while indexes are late, unreadable or
     /// gone, and one cluster dies
     Labels,
+    /// Clients poll and scan while another program changes the bucket, and the masters fail
+    Freshness,
     /// Conditional and multipart puts through two S3 endpoints, under the faults of `random`
     Endpoints,
     /// Programs store and load pages in a small scratch directory, under the faults of `random`
@@ -176,6 +179,8 @@ pub enum Bug {
     InheritedMode,
     /// Objects lose their metadata, so that only the indexes have kinds and rights
     DroppedLabel,
+    /// The cache is trusted for 30 s, whatever a request asks for
+    TrustedCache,
 }
 
 /// Simulates one history. The same build, seed and options give the same report.

@@ -35,6 +35,7 @@ pub(crate) async fn run(options: Options, surroundings: Surroundings) {
         Scenario::Mounts | Scenario::WriteBack => mount::run().await,
         Scenario::SharedStore | Scenario::SharedFolder => mount::shared::run().await,
         Scenario::Labels => return crate::labels::run().await,
+        Scenario::Freshness => return crate::freshness::run().await,
         Scenario::Outages => return crate::outages::run().await,
         Scenario::Zones => crate::zones::run().await,
         Scenario::Endpoints => endpoint::run().await,

@@ -111,6 +111,12 @@ fn reads_in_fallback_are_linearizable() {
 }
 
 #[test]
+fn no_answer_is_older_than_the_rule_of_freshness_allows() {
+    let expected = ["cached answer", "earlier state in a scan", "metadata lease used", "crash", "fallback"];
+    check_histories(Scenario::Freshness, INTERFACE_SEEDS, &expected);
+}
+
+#[test]
 fn fallback_begins_within_three_seconds_and_undoes_no_revocation() {
     for report in correct_histories(Scenario::Revocation, RACE_SEEDS) {
         assert!(report.measurements["first read in fallback, ms"] < 3000, "{:?}", report.measurements);

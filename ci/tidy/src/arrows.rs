@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   cli ──► engine, control, client, object-stores, network-stores
-//!             engine, control ──► wire, understore        control ──► raft, state ──► wire
+//!             engine, control ──► wire, understore        control ──► raft, state, view ──► wire
 //!             object-stores, network-stores ──► store-http ──► understore ──► wire
 //!             cli, engine, control ──► slow-log
 //!             c, python ──► client ──► wire               client, engine, control, object-stores ──► rpc ──► wire
@@ -43,6 +43,7 @@ const ARROWS: &[(&str, &[&str])] = &[
         ],
     ),
     ("citius-state", &["citius-wire"]),
+    ("citius-view", &["citius-understore", "citius-wire"]),
     ("citius-raft", &[]),
     ("citius-oidc", &["citius-wire"]),
     (
@@ -55,6 +56,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "citius-slow-log",
             "citius-state",
             "citius-tls",
+            "citius-view",
             "citius-wire",
             "citius-understore",
         ],

@@ -1,7 +1,8 @@
 //! Converts errors of the log and of under-stores to failures that cross the wire.
 
 use citius_understore::Error as StoreError;
-use citius_wire::{Cause, Failure, NamespacePath, Status};
+pub(crate) use citius_view::failure_of_store as of_store;
+use citius_wire::{Cause, Failure, Status};
 
 use crate::raft;
 
@@ -20,21 +21,6 @@ pub(crate) fn of_log(error: &raft::Error) -> Failure {
         _ => Status::Internal,
     };
     Failure::new(status, error.to_string())
-}
-
-/// Converts an error of an under-store to a failure for the client. `action` says what was being done to `path`, such
-/// as "deleting".
-pub(crate) fn of_store(action: &str, error: &StoreError, path: &NamespacePath) -> Failure {
-    let status = error.status();
-    let words = match status {
-        Status::NotFound => format!("{path}: no such file or directory"),
-        Status::AlreadyExists => format!("{path} exists already: choose another name, or overwrite"),
-        Status::NotADirectory => format!("{path} is not a directory"),
-        Status::IsADirectory => format!("{path} is a directory"),
-        Status::NotEmpty => format!("{path} is a directory with entries: delete them first, or delete recursively"),
-        _ => return error.to_failure(action, path).caused_by(Cause::Store),
-    };
-    Failure::new(status, words).caused_by(Cause::Store)
 }
 
 /// Converts the error of an under-store that cannot be mounted. The store's message is kept as it is, because it tells
@@ -63,7 +49,7 @@ mod tests {
     #[test]
     fn a_refusal_by_a_store_is_a_permission_error_that_names_its_cause() {
         let refusal = StoreError::PermissionDenied { path: String::new(), reason: String::new() };
-        for failure in [of_store("listing", &refusal, &NamespacePath::root()), of_mount(&refusal)] {
+        for failure in [of_store("listing", &refusal, &citius_wire::NamespacePath::root()), of_mount(&refusal)] {
             assert_eq!((failure.status, failure.cause), (Status::PermissionDenied, Cause::Store));
         }
     }

@@ -11,7 +11,7 @@
 //! | `home` | reads and writes the small files in the master's state directory |
 //! | [`state`] | the replicated state: everything that cannot be fetched from an under-store again |
 //! | [`raft`] | the durable, replicated log of commands that change the state |
-//! | `metadata_cache` | the bounded cache of under-store metadata |
+//! | [`view`] | what is known of the under-stores, and how old that may be |
 //! | `service` | the metadata service of one term, which holds the parts below |
 //! | `operations` | executes the requests of clients and workers with these parts |
 //! | `cluster` | masters, workers, backups and reports |
@@ -27,7 +27,6 @@
 //! | `log` | gives a service its state: the replicated one, or the snapshot of a standby |
 //! | `state_machine` | decodes commands and applies them to the state |
 //! | `failure`, `fault`, `join` | errors as wire types; crash points for tests; a bounded join of futures |
-//! | `store_wait` | how long a request has waited for under-stores, for its reply |
 //! | `bounded` | an LRU table with its size limit in its type |
 //! | `schedule` | background tasks: lease and heartbeat expiry, recovery, garbage collection |
 //! | `audit` | the audit log |
@@ -60,7 +59,6 @@ mod leader;
 mod log;
 mod master;
 mod member;
-mod metadata_cache;
 mod mounts;
 mod namespace;
 mod operations;
@@ -70,7 +68,6 @@ mod schedule;
 mod service;
 mod standby;
 mod state_machine;
-mod store_wait;
 mod stored_attributes;
 mod stores;
 mod writes;
@@ -82,6 +79,8 @@ pub use citius_raft as raft;
 /// The replicated state, in a crate of its own.
 pub use citius_state as state;
 pub use citius_understore::{FOLDERS, Registry, redact, with_lowercase_scheme};
+/// The view of the under-stores, in a crate of its own.
+pub use citius_view as view;
 pub use disaster::{BackupObject, RecoveredState, verify_backup};
 pub use error::Error;
 #[doc(hidden)]

@@ -28,7 +28,6 @@ use crate::http::{AppState, HttpApplicationFactory, ListenAddresses};
 use crate::leader::{Addresses, ServiceConfig};
 use crate::member::transport::TcpTransport;
 use crate::member::{Member, Term, join};
-use crate::metadata_cache::{CACHE_BYTES_DEFAULT, SyncInterval};
 use crate::raft::Raft;
 use crate::rpc::RpcServer;
 use crate::service::Service;
@@ -36,6 +35,7 @@ use crate::state::{Change, LOG_FORMAT, MountOptions, MountSpec};
 use crate::state_machine::StateMachine;
 use crate::stores::keyring::Keyring;
 use crate::stores::table::{HOME_ROOT, check_options, folder_of, open_checked, resolve_home_root, store_spec};
+use crate::view::{CACHE_BYTES_DEFAULT, SyncInterval};
 use crate::{home, http, raft, rpc};
 
 /// Default writer lease: a write is aborted if its client is silent for this long.

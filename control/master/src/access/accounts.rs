@@ -9,9 +9,9 @@ use citius_wire::{
 
 use super::Access;
 use crate::callers::Principal;
-use crate::namespace::assumptions::Reliance;
-use crate::namespace::resolve::{PathEntry, not_found, relative_to_mount};
+use crate::namespace::resolve::{PathEntry, not_found};
 use crate::state::{AccessChange, Change, Credential, Mount, RealMode, State};
+use crate::view::Reliance;
 
 /// The most users, and the most tokens, in one page of a listing. A page fits into one RPC frame even with the longest
 /// names.
@@ -178,7 +178,7 @@ impl Access {
         let mounted = self.leader.find_mount(path)?;
         let kind = if matches!(entry, PathEntry::Directory { .. }) { EntryKind::Directory } else { EntryKind::File };
         // The entry of a mount point or of a pending path may lack the mode that the store has.
-        let real = match mounted.local_mode(relative_to_mount(&mounted, path)) {
+        let real = match mounted.local_mode(mounted.relative(path)) {
             Some(RealMode::Of(real_kind, mode)) if real_kind == kind => Some(mode),
             _ => entry.own().and_then(|own| own.mode),
         };

@@ -15,13 +15,13 @@ use super::checks::check_owners;
 use super::hidden_directories::PathUse;
 use crate::callers::{Links, Parts};
 use crate::leader::Leader;
-use crate::metadata_cache::Found;
 use crate::namespace::batch_cache::BatchCache;
 use crate::namespace::listing::PageSink;
 use crate::namespace::resolve::{PathEntry, not_found};
 use crate::state::{AccessChange, State};
 use crate::stored_attributes::Use;
 use crate::stores::table::Mounted;
+use crate::view::Found;
 
 /// A name that was just found missing, and is about to be created.
 #[derive(Clone, Copy)]

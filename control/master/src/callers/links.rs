@@ -4,7 +4,7 @@
 use citius_wire::{EntryKind, Failure, FileInfo, LinkEnd, Outcome, OwnAttributes, Status, etag_of_token};
 
 use super::Principal;
-use crate::metadata_cache::FoundFile;
+use crate::view::FoundFile;
 
 /// Whether a caller sees symbolic links themselves or their targets. A caller that sees the links also gets the other
 /// attributes of the under-store's file ([`FileInfo::own`]).

@@ -10,8 +10,8 @@ use citius_wire::{
 };
 
 use super::denied;
-use crate::metadata_cache::AgeLimit;
 use crate::state::State;
+use crate::view::AgeLimit;
 
 /// The other end of a connection: the identity that its handshake authenticated, and what it says about itself.
 pub(crate) struct Peer {

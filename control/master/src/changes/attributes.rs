@@ -4,10 +4,10 @@ use citius_wire::{Attributes, EntryKind, ExtendedChange, Failure, NamespacePath,
 
 use super::Settings;
 use crate::callers::Principal;
-use crate::namespace::assumptions::Reliance;
 use crate::namespace::labels::Ask;
 use crate::namespace::resolve::{PathEntry, ResolvedPath};
 use crate::state::{Change, RESERVED_ATTRIBUTE_PREFIX};
+use crate::view::Reliance;
 
 impl Settings {
     /// Validates a change of attributes before it is logged. The path must exist or be open for writing: Spark, for

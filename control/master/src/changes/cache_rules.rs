@@ -6,9 +6,9 @@
 use citius_wire::{CacheRuleInfo, Failure, NamespacePath, Status};
 
 use super::Settings;
-use crate::namespace::assumptions::Reliance;
 use crate::namespace::resolve::{PathEntry, not_found};
 use crate::state::Change;
+use crate::view::Reliance;
 
 impl Settings {
     pub(crate) async fn prepare_set_pinned(&self, path: &NamespacePath, is_pinned: bool) -> Result<Change, Failure> {

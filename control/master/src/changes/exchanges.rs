@@ -13,12 +13,12 @@ use super::Intents;
 use super::intents::Actor;
 use crate::callers::Links;
 use crate::fault::FaultPoint;
-use crate::namespace::assumptions::Reliance;
 use crate::namespace::batch_cache::BatchCache;
 use crate::namespace::resolve::{PathEntry, not_found};
 use crate::path_locks::{LockGuard, LockRequest, LockScope};
 use crate::state::{Caller, Change, Exchange, ExchangeChange, IntentId, Reply, State};
 use crate::stored_attributes::Use;
+use crate::view::Reliance;
 
 /// How often an interrupted exchange of two paths tries to continue. A rename that it has already logged is retried
 /// separately, with its own backoff.

@@ -18,7 +18,7 @@ use citius_wire::{Failure, IMPLIED_PROPERTY, NamespacePath, ObjectChange, User};
 use super::Intents;
 use crate::callers::Principal;
 use crate::failure;
-use crate::namespace::resolve::{PathEntry, parse_store_path};
+use crate::namespace::resolve::PathEntry;
 use crate::state::Change;
 use crate::stores::table::Mounted;
 
@@ -80,7 +80,7 @@ impl Intents {
         {
             return Ok(());
         }
-        let store_path = parse_store_path(mounted, directory)?;
+        let store_path = mounted.store_path(directory)?;
         let kept = self.leader.fence().run(bucket.keep_directory(&store_path)).await;
         kept.unwrap_or_else(|| Err(StoreError::Cancelled { path: store_path.to_string() }))
             .map_err(|error| failure::of_store("making", &error, directory))

@@ -28,15 +28,12 @@ use crate::callers::ESCAPE;
 use crate::failure;
 use crate::fault::FaultPoint;
 use crate::join::join_bounded;
-use crate::metadata_cache::{Found, FoundFile, ListingStamp};
 use crate::namespace::pending_intents::unknown_result;
 use crate::namespace::renamed::RenameStart;
-use crate::namespace::resolve::parse_store_path;
-use crate::namespace::revalidation::is_listed_object_store;
 use crate::path_locks::{LockGuard, LockRequest, LockScope};
 use crate::state::{Action, BucketChange, Change, Command, CopiedFile, Intent, IntentId, Upload};
-use crate::store_wait::StoreWait;
 use crate::stores::table::Mounted;
+use crate::view::{Found, FoundFile, StoreWait};
 
 /// Limit for the under-store changes (intents) that one group of batched operations runs concurrently.
 const CONCURRENT_MAX: usize = 32;
@@ -248,7 +245,7 @@ impl Intents {
             let parse = |path: &str| StorePath::parse(path).map_err(|error| failure::of_mount(&error));
             let (at, to) = match &intent.action {
                 Action::Link { from, .. } => {
-                    (parse_store_path(&mounted, &NamespacePath::parse(from)?)?, parse(&intent.store_path)?)
+                    (mounted.store_path(&NamespacePath::parse(from)?)?, parse(&intent.store_path)?)
                 }
                 _ => (parse(&intent.store_path)?, parse(&intent.store_path_to)?),
             };
@@ -276,7 +273,7 @@ impl Intents {
         let change = StoreChange { store: &*store, intent: &intent, at: &at, to: &to, may_be_missing, is_flush };
         let mut copied = Vec::new();
         let is_mkdir = matches!(intent.action, Action::Mkdir { parents: false, .. });
-        let stamp = is_mkdir.then(|| self.begin_new_directory(&mounted, &intent.store_path)).flatten();
+        let stamp = is_mkdir.then(|| self.resolver.view.begin_new_directory(&mounted, &intent.store_path)).flatten();
         let began = RenameStart { at_ms: self.leader.now_ms(), events: mounted.events.lock().count };
         let attempt = async {
             match progress {
@@ -295,11 +292,11 @@ impl Intents {
             return self.retry_later(&intent, &Failure::new(Status::NotLeader, "this master no longer leads"), 0);
         };
         if matches!(intent.action, Action::Link { .. }) {
-            self.resolver.record_change(intent.mount, at.as_str(), None);
+            self.resolver.view.changed(intent.mount, at.as_str(), None);
         }
         let is_certain = matches!((progress, &outcome), (Progress::New { .. }, Ok(ChangedScope::Name)));
         let known = if is_certain && stamp.is_some() {
-            self.resolver.record_new_directory(intent.mount, &intent.store_path, stamp.as_ref());
+            self.resolver.view.record_new_directory(intent.mount, &intent.store_path, stamp.as_ref());
             Vec::new()
         } else {
             let left = (is_certain && self.leaves_nothing(&mounted, &intent)).then_some(Found::Nothing);
@@ -363,24 +360,15 @@ impl Intents {
         Failure { status: if error.is_transient() { Status::UnderStore } else { failure.status }, ..failure }
     }
 
-    /// Tells the metadata cache that a directory is about to be created. Pass the result to
-    /// [`Resolver::record_new_directory`].
-    ///
-    /// [`Resolver::record_new_directory`]: crate::namespace::Resolver::record_new_directory
-    pub(super) fn begin_new_directory(&self, mounted: &Mounted, store_path: &str) -> Option<ListingStamp> {
-        is_listed_object_store(mounted)
-            .then(|| self.resolver.cache.begin_new_directory(mounted.id, store_path, mounted.interval))?
-    }
-
     /// Whether the deleted path, or the source of a rename, can be cached as missing once the intent succeeds. This is
     /// not a given, because removing an object can uncover a directory of the same name.
     fn leaves_nothing(&self, mounted: &Mounted, intent: &Intent) -> bool {
         let hidden = format!("{}{ESCAPE}", intent.store_path);
-        let is_fresh = |at_ms| mounted.interval.is_fresh(at_ms, self.leader.now_ms());
-        is_listed_object_store(mounted)
+        let is_fresh = |at_ms| mounted.interval.since(self.leader.now_ms()).accepts(at_ms);
+        mounted.is_listed_object_store()
             && matches!(intent.action, Action::Delete { recursive: false, .. } | Action::Rename { .. })
             && !intent.moves_overlay_file
-            && self.resolver.cache.missing_since(mounted.id, &hidden).is_some_and(is_fresh)
+            && self.resolver.view.cache.missing_since(mounted.id, &hidden).is_some_and(is_fresh)
     }
 
     /// Whether the replicated state has any entry inside this directory, such as an unpersisted file.
@@ -398,15 +386,15 @@ impl Intents {
     /// Removes the paths of an intent from the metadata cache, with their subtrees if `is_tree`. `left` is the new
     /// state of the intent's first path, if it is known. Returns the files that the cache had there.
     fn invalidate_cache(&self, intent: &Intent, is_tree: bool, mut left: Option<Found>) -> Vec<(String, FoundFile)> {
-        let source = self.resolver.cache.last(intent.mount, &intent.store_path);
+        let source = self.resolver.view.cache.last(intent.mount, &intent.store_path);
         let mut files =
             Vec::from_iter(source.and_then(|found| Some((intent.store_path.clone(), found.file()?.clone()))));
         let second = matches!(intent.action, Action::Rename { .. }).then_some(&intent.store_path_to);
         for path in std::iter::once(&intent.store_path).chain(second) {
             if is_tree {
-                files.extend(self.resolver.cache.changed_under(intent.mount, path));
+                files.extend(self.resolver.view.cache.changed_under(intent.mount, path));
             }
-            self.resolver.record_change(intent.mount, path, left.take());
+            self.resolver.view.changed(intent.mount, path, left.take());
             if !self.leader.state(|state| state.is_bucket(intent.mount)) {
                 self.resolver.note_changed_entry(intent.mount, path);
             }

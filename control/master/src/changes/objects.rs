@@ -11,11 +11,11 @@ use super::Intents;
 use super::implied::bucket_of_keys;
 use crate::callers::Principal;
 use crate::failure;
-use crate::namespace::assumptions::Reliance;
-use crate::namespace::resolve::{PathEntry, ResolvedPath, not_a_directory, not_found, parse_store_path};
+use crate::namespace::resolve::{PathEntry, ResolvedPath, not_a_directory, not_found};
 use crate::state::{AccessChange, Change, Credential, check_access_key};
 use crate::stores::keyring::is_encrypted;
 use crate::stores::table::Mounted;
+use crate::view::Reliance;
 
 impl Intents {
     /// Validates an S3-style object operation, and returns the change to append to the log. The caller must hold the
@@ -114,7 +114,7 @@ impl Intents {
             (Some(bucket), ObjectOperation::DeleteDirectory(_), Err(Failure { status: Status::NotEmpty, .. }))
                 if resolved.mounted.check_writable(&path).is_ok() =>
             {
-                let store_path = parse_store_path(&resolved.mounted, &path)?;
+                let store_path = resolved.mounted.store_path(&path)?;
                 let deleted = self.leader.fence().run(bucket.delete_marker(&store_path)).await;
                 deleted.transpose().map_err(|error| failure::of_store("deleting", &error, &path))?;
             }
@@ -233,7 +233,7 @@ pub(crate) fn check_storage_settings(mounted: &Mounted, properties: &Properties)
 async fn store_tags(resolved: &ResolvedPath, path: &NamespacePath, tags: &str) -> Result<(), Failure> {
     if let PathEntry::StoredFile(_) = resolved.entry
         && let Some(bucket) = resolved.mounted.store()?.bucket()
-        && let Err(error) = bucket.set_tags(&parse_store_path(&resolved.mounted, path)?, tags).await
+        && let Err(error) = bucket.set_tags(&resolved.mounted.store_path(path)?, tags).await
         && !matches!(error, StoreError::NotSupported { .. })
     {
         return Err(failure::of_store("tagging", &error, path));

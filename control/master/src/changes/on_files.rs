@@ -11,7 +11,7 @@ use citius_wire::{
 
 use super::Settings;
 use crate::failure;
-use crate::namespace::resolve::{PathEntry, parse_store_path, relative_to_mount};
+use crate::namespace::resolve::PathEntry;
 use crate::state::{Change, Overlay, SetOccasion, SetOnFile, State};
 use crate::stores::table::Mounted;
 
@@ -68,9 +68,9 @@ impl Settings {
         let modified_ms_max =
             self.time_of_properties(path).await?.map(|ms| ms.max(change.attributes.modified.map_or(0, |time| time.ms)));
         let store = mounted.store()?;
-        let store_path = parse_store_path(&mounted, path)?;
+        let store_path = mounted.store_path(path)?;
         let set = self.leader.fence().run(store.set_attributes(&store_path, &change)).await;
-        self.resolver.record_change(mounted.id, store_path.as_str(), None);
+        self.resolver.view.changed(mounted.id, store_path.as_str(), None);
         let is_required =
             mounted.folder_permissions.is_some() || change.extended.iter().any(|(_, value)| value.is_none());
         let result = match set.unwrap_or_else(|| Err(StoreError::Cancelled { path: path.to_string() })) {
@@ -106,8 +106,7 @@ impl Settings {
                 let found = state.resolve(path).ok().filter(|_| !mounted.read_only)?;
                 let waits =
                     matches!(found.overlay, Overlay::File(_)) || found.writer.is_some() && kept != KeptAttributes::All;
-                let mut change =
-                    state.attributes_to_set(mounted.id, relative_to_mount(mounted, path), has_new_acls(operation));
+                let mut change = state.attributes_to_set(mounted.id, mounted.relative(path), has_new_acls(operation));
                 if let Operation::SetAttributes { attributes, .. }
                 | Operation::Mkdir { attributes: Some(attributes), parents: false, .. } = operation
                 {

@@ -8,7 +8,6 @@ use futures::StreamExt;
 
 use super::Intents;
 use crate::callers::Principal;
-use crate::namespace::resolve::{parse_store_path, relative_to_mount};
 use crate::path_locks::LockRequest;
 use crate::stores::table::Mounted;
 
@@ -57,7 +56,7 @@ impl Intents {
         from: &NamespacePath,
         to: &NamespacePath,
     ) -> Result<(), Failure> {
-        let (from, store_path_to) = (relative_to_mount(mounted, from), relative_to_mount(mounted, to));
+        let (from, store_path_to) = (mounted.relative(from), mounted.relative(to));
         let deepest = self.leader.state(|state| state.deepest_indexed_target(mounted.id, from, store_path_to));
         deepest.map_or(Ok(()), |path| check_index_of(mounted, &mounted.namespace_path(&path)?))
     }
@@ -77,7 +76,7 @@ impl Intents {
             "could never be persisted"
         } else if to.as_str().len() > from.as_str().len()
             && store.local().is_some()
-            && has_longer_path(store, parse_store_path(mounted, from)?, room).await
+            && has_longer_path(store, mounted.store_path(from)?, room).await
         {
             "could no longer be read or deleted"
         } else {
@@ -94,7 +93,7 @@ impl Intents {
 /// Checks that the bucket can store the index that has the attributes of this path.
 fn check_index_of(mounted: &Mounted, path: &NamespacePath) -> Result<(), Failure> {
     let Some(bucket) = mounted.open().and_then(|store| store.bucket()) else { return Ok(()) };
-    let directory = parse_store_path(mounted, path)?.parent();
+    let directory = mounted.store_path(path)?.parent();
     if !mounted.stores_attributes() || directory.is_none_or(|directory| bucket.can_have_attributes(&directory)) {
         return Ok(());
     }
@@ -132,7 +131,6 @@ async fn has_longer_path(store: &dyn UnderStore, top: StorePath, room: usize) ->
 /// Returns how many bytes longer a path could be without exceeding the length limit of the namespace or the
 /// under-store.
 pub(crate) fn path_room(mounted: &Mounted, path: &NamespacePath) -> Result<usize, Failure> {
-    let in_store =
-        mounted.store()?.capabilities().path_bytes_max.saturating_sub(relative_to_mount(mounted, path).len());
+    let in_store = mounted.store()?.capabilities().path_bytes_max.saturating_sub(mounted.relative(path).len());
     Ok(in_store.min(PATH_BYTES_MAX - path.as_str().len()))
 }

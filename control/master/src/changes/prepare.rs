@@ -15,13 +15,11 @@ use super::replaced_versions::check_replaceable;
 use crate::access::names::{NewName, Parents};
 use crate::callers::{Links, Principal};
 use crate::failure;
-use crate::metadata_cache::FoundFile;
-use crate::namespace::assumptions::Reliance;
 use crate::namespace::batch_cache::{BatchCache, Directory};
-use crate::namespace::resolve::{Likely, PathEntry, ResolvedPath, is_valid_name, not_found, parse_store_path};
-use crate::namespace::revalidation::is_listed_object_store;
+use crate::namespace::resolve::{PathEntry, ResolvedPath, not_found};
 use crate::state::{Action, Change, Overlay, PendingChange, PriorVersions, State};
 use crate::stored_attributes::{SeenFile, Use};
+use crate::view::{FoundFile, Likely, Reliance};
 
 impl Intents {
     /// Validates a mkdir and returns the change to log.
@@ -282,12 +280,10 @@ impl Intents {
             // Names are validated here, because the store would refuse an invalid one only after the change was
             // acknowledged.
             let is_valid = |path: &str| {
-                let path = NamespacePath::parse(path).ok();
-                let store_path = path.as_ref().and_then(|path| path.relative_to(&mounted.path));
-                mounted.open().zip(store_path).is_some_and(|(store, store_path)| is_valid_name(&**store, store_path))
+                NamespacePath::parse(path).is_ok_and(|path| path.is_under(&mounted.path) && mounted.accepts(&path))
             };
             let may_defer = write_type == Some(WriteType::AsyncThrough)
-                && is_listed_object_store(&mounted)
+                && mounted.is_listed_object_store()
                 && action.paths().all(is_valid);
             self.leader.state(|state| state.can_edit(mount, &action, &versions, may_defer))
         });
@@ -311,7 +307,7 @@ impl Intents {
         {
             return Ok(());
         }
-        let mut pages = resolved.mounted.store()?.list(&parse_store_path(&resolved.mounted, path)?, "");
+        let mut pages = resolved.mounted.store()?.list(&resolved.mounted.store_path(path)?, "");
         while is_empty && let Some(page) = pages.next().await {
             match page {
                 Ok(page) => {
@@ -353,24 +349,24 @@ impl Intents {
         {
             return Box::pin(self.find_new_prefixes(resolved, parent, reliance, batch_cache)).await;
         }
-        let store_path = parse_store_path(&resolved.mounted, &parent)?;
+        let store_path = resolved.mounted.store_path(&parent)?;
         let _recalled = Box::pin(self.leader.recall_for_path(&parent)).await;
         let has_parent = parents.is_some_and(|reliance| self.resolver.has_cached_parent(&parent, reliance))
             || parent.parent().is_some_and(|above| self.resolver.is_staged_directory(&resolved.mounted, &above));
-        let stamp = self.begin_new_directory(&resolved.mounted, store_path.as_str());
+        let stamp = self.resolver.view.begin_new_directory(&resolved.mounted, store_path.as_str());
         let existing = store_path.parent().filter(|_| has_parent);
         let created = self.make_missing_directory(&**resolved.mounted.store()?, &store_path, existing.as_ref()).await;
         // In an object store, cache the new directory without a stat. Directories there have no modification time, so a
         // stat would tell nothing new.
         let is_known = created.is_ok() && resolved.mounted.open().is_some_and(|store| store.key_prefix().is_some());
         match is_known {
-            true => self.resolver.record_new_directory(resolved.mounted.id, store_path.as_str(), stamp.as_ref()),
-            false => self.resolver.record_change(resolved.mounted.id, store_path.as_str(), None),
+            true => self.resolver.view.record_new_directory(resolved.mounted.id, store_path.as_str(), stamp.as_ref()),
+            false => self.resolver.view.changed(resolved.mounted.id, store_path.as_str(), None),
         }
         let made = created.map_err(|error| failure::of_store("making", &error, &parent))?;
         // The next directory up is cached too, because it has just been seen or created.
         if let Some(above) = store_path.parent().filter(|above| is_known && !has_parent && !above.is_root()) {
-            self.resolver.record_directory(resolved.mounted.id, above.as_str());
+            self.resolver.view.record_directory(resolved.mounted.id, above.as_str());
         }
         batch_cache.invalidate(&parent);
         made.iter().for_each(|directory| self.resolver.note_changed_entry(resolved.mounted.id, directory.as_str()));

@@ -7,11 +7,10 @@ use citius_understore::{Capabilities, ConditionalWrite, VersionToken};
 use citius_wire::{Failure, MountId, NamespacePath, Status};
 
 use super::Intents;
-use crate::namespace::assumptions::Reliance;
 use crate::namespace::resolve::{PathEntry, ResolvedPath};
-use crate::namespace::revalidation::is_listed_object_store;
 use crate::state::{Change, PendingChange, Reply};
 use crate::stores::table::Mounted;
+use crate::view::Reliance;
 
 impl Intents {
     /// Returns the version token (such as an ETag) of the under-store file that a change of this path may replace or
@@ -27,7 +26,7 @@ impl Intents {
             PathEntry::StoredFile(file) => Ok(Some(file.token.as_bytes().to_vec())),
             PathEntry::MemoryFile(_) => {
                 // A caller that does not wait for the bucket leaves it to the flusher to notice another version.
-                if reliance != Reliance::Cached || !is_listed_object_store(&resolved.mounted) {
+                if reliance != Reliance::Cached || !resolved.mounted.is_listed_object_store() {
                     self.check_replaced_version(&resolved.mounted, path).await?;
                 }
                 Ok(self.leader.state(|state| state.replaced_token(path).map(Vec::from)))

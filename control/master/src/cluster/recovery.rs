@@ -10,8 +10,8 @@ use hashbrown::HashMap;
 use parking_lot::Mutex;
 
 use super::Masters;
-use crate::metadata_cache::Found;
 use crate::state::{Change, ExchangeChange, State};
+use crate::view::Found;
 
 /// The most concurrent under-store lookups for files that restored metadata lists as unpersisted, but that no worker
 /// has any more.

@@ -261,7 +261,7 @@ impl Cluster {
     fn describe(&self, mounted: &Mounted, worker_traffic: Option<&MountTraffic>) -> MountInfo {
         let totals = mounted.traffic().map(Traffic::totals).unwrap_or_default();
         let mut traffic = MountTraffic { mount: mounted.id, ..totals };
-        traffic.saved_requests += self.resolver.cache.saved_requests(mounted.id);
+        traffic.saved_requests += self.resolver.view.cache.saved_requests(mounted.id);
         if let Some(worker_traffic) = worker_traffic {
             traffic.add(worker_traffic);
         }

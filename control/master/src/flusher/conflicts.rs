@@ -6,10 +6,10 @@ use citius_wire::{Failure, FileKey, NamespacePath, Status, conflict_name};
 use super::Flusher;
 use crate::callers::Viewer;
 use crate::changes::path_lengths::path_room;
-use crate::metadata_cache::Found;
-use crate::namespace::resolve::{PathEntry, relative_to_mount};
+use crate::namespace::resolve::PathEntry;
 use crate::namespace::waits::Turn;
 use crate::state::{Conflict, PendingChange};
+use crate::view::Found;
 
 impl Flusher {
     /// Handles a file that could not be persisted because the under-store has something unexpected at its path. Updates
@@ -33,7 +33,7 @@ impl Flusher {
                 let name = conflict_name(path.name().unwrap_or_default(), tag, path_room(&mounted, &path)?);
                 // The metadata cache is invalidated before the file is renamed, so that it cannot show an older version
                 // at the path.
-                self.resolver.record_change(mounted.id, relative_to_mount(&mounted, &path), None);
+                self.resolver.view.changed(mounted.id, mounted.relative(&path), None);
                 self.intents.log_pending(PendingChange::RecordConflict { file, name: name.clone() }).await?;
                 tracing::warn!(%path, name, "another program wrote the path of a pending file, which gets another name");
             }

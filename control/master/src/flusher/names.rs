@@ -16,11 +16,10 @@ use futures::stream::FuturesUnordered;
 use super::Flusher;
 use crate::changes::intents::Actor;
 use crate::join::join_bounded;
-use crate::metadata_cache::Found;
-use crate::namespace::resolve::{Likely, parse_store_path};
 use crate::path_locks::{LockRequest, LockScope};
 use crate::state::{Pending, PendingChange, Reply, State, Stored};
 use crate::stores::table::Mounted;
+use crate::view::{Found, Likely};
 
 /// The tolerance for comparing a store's times. Stores report both their clock and the times of objects in whole
 /// seconds.
@@ -138,7 +137,7 @@ impl Flusher {
         if file.is_some() || is_directory {
             tracing::warn!(%path, "a deleted path comes back, because another program has written there");
         }
-        self.resolver.record_change(mounted.id, parse_store_path(mounted, path)?.as_str(), None);
+        self.resolver.view.changed(mounted.id, mounted.store_path(path)?.as_str(), None);
         self.intents.log_pending(PendingChange::Forget(path.to_string())).await.map(|_| true)
     }
 }
@@ -158,7 +157,7 @@ async fn list_removed_files(
         let directory = first.parent()?;
         let mut before = first.name()?.to_owned();
         before.pop();
-        let page = mounted.open()?.list(&parse_store_path(mounted, &directory).ok()?, &before).next().await?.ok()?;
+        let page = mounted.open()?.list(&mounted.store_path(&directory).ok()?, &before).next().await?.ok()?;
         let files = page.entries.into_iter().filter(|entry| entry.stat.is_file()).filter_map(|entry| {
             let modified_ms = u64::try_from(entry.stat.mtime_ms).ok()?;
             Some((directory.join(&entry.name).ok()?, (entry.stat.token.as_bytes().to_vec(), modified_ms)))

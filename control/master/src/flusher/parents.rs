@@ -13,7 +13,6 @@ use super::Flusher;
 use crate::bounded::BoundedLru;
 use crate::changes::on_files::keep_settable;
 use crate::failure;
-use crate::namespace::resolve::parse_store_path;
 use crate::namespace::waits::Turn;
 use crate::state::Change;
 use crate::stores::table::Mounted;
@@ -67,7 +66,7 @@ impl Flusher {
     pub(super) async fn restore_parent(&self, file: FileKey) -> Result<(), Failure> {
         let Some((path, _guard)) = self.resolver.lock_file(file, Turn::InLine).await? else { return Ok(()) };
         let mounted = self.resolver.resolve_uncached(&path).await?.mounted;
-        let Some(parent) = parse_store_path(&mounted, &path)?.parent().filter(|parent| !parent.is_root()) else {
+        let Some(parent) = mounted.store_path(&path)?.parent().filter(|parent| !parent.is_root()) else {
             return Ok(());
         };
         let store = mounted.store()?;
@@ -94,7 +93,7 @@ impl Flusher {
             return Ok(());
         }
         let set = self.leader.fence().run(mounted.store()?.set_attributes(directory, &rights)).await;
-        self.resolver.record_change(mounted.id, directory.as_str(), None);
+        self.resolver.view.changed(mounted.id, directory.as_str(), None);
         match set {
             Some(Err(error)) if error.is_transient() => return Err(failure::of_store("changing", &error, &path)),
             Some(Err(error)) => tracing::warn!(%path, %error, "the under-store refuses the rights of a directory"),

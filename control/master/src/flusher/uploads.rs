@@ -85,7 +85,7 @@ impl Flusher {
         });
         let Some((rename, destination)) = awaiting else { return false };
         if let Ok(mounted) = self.leader.stores.find(rename.mount) {
-            self.resolver.note_refused_file(&mounted, &destination);
+            self.resolver.view.record_refusal(&mounted, &destination);
         }
         let may_pass = is_obstructed(failure)
             || matches!(failure.status, Status::NotFound | Status::UnderStore | Status::TimedOut | Status::Aborted);

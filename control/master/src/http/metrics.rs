@@ -116,7 +116,7 @@ impl MetricsPage {
         let masters = masters::health(leader.raft());
         let unreachable = masters.iter().filter(|master| master.info.is_reachable == Some(false)).count();
         let lagging = masters.iter().filter(|master| master.is_lagging).count();
-        let cache = resolver.cache.figures();
+        let cache = resolver.view.cache.figures();
         let (intents, publications, remains) = leader.state(|state| {
             (state.intents().count() as u64, state.unsettled().count() as u64, state.orphaned_uploads().count() as u64)
         });

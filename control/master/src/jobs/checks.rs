@@ -10,11 +10,10 @@ use super::Jobs;
 use crate::callers::{Links, Principal};
 use crate::changes::settings::ttl_paths;
 use crate::failure;
-use crate::metadata_cache::FoundFile;
-use crate::namespace::assumptions::Reliance;
-use crate::namespace::resolve::{PathEntry, ResolvedPath, not_found, parse_store_path};
+use crate::namespace::resolve::{PathEntry, ResolvedPath, not_found};
 use crate::state::{Change, JobChange};
 use crate::stores::table::Mounted;
+use crate::view::{FoundFile, Reliance};
 
 /// Limits for the parallelism and the timeout of a job. For a load job, the parallelism is the number of blocks in
 /// flight. For other jobs it is a number of worker threads, so its limit is lower.
@@ -200,8 +199,8 @@ impl Jobs {
 /// Whether `path` lies behind a symbolic link, and so does not belong to the moved tree at `root`.
 async fn is_behind_link(mounted: &Mounted, root: &NamespacePath, path: &NamespacePath) -> Result<bool, Failure> {
     // A mount may have been added inside the tree since the move began.
-    let top = parse_store_path(mounted, if root.is_under(&mounted.path) { root } else { &mounted.path })?;
-    let found = mounted.store()?.is_behind_link(&top, &parse_store_path(mounted, path)?).await;
+    let top = mounted.store_path(if root.is_under(&mounted.path) { root } else { &mounted.path })?;
+    let found = mounted.store()?.is_behind_link(&top, &mounted.store_path(path)?).await;
     found.map_err(|error| failure::of_store("looking at", &error, path))
 }
 
@@ -209,10 +208,10 @@ async fn is_behind_link(mounted: &Mounted, root: &NamespacePath, path: &Namespac
 /// target before it has copied the data through the link.
 async fn check_no_inner_link(mounted: &Mounted, root: &NamespacePath) -> Result<(), Failure> {
     let store = mounted.store()?;
-    let found = store.find_inner_link(&parse_store_path(mounted, root)?).await;
+    let found = store.find_inner_link(&mounted.store_path(root)?).await;
     let Some(link) = found.map_err(|error| failure::of_store("looking at", &error, root))? else { return Ok(()) };
     let link = NamespacePath::parse(&format!("{root}/{}", link.display()))?;
-    let stat = store.stat(&parse_store_path(mounted, &link)?).await;
+    let stat = store.stat(&mounted.store_path(&link)?).await;
     let reason = if stat.is_ok_and(|stat| stat.own.link.is_some_and(|link| link.end == LinkEnd::Nowhere)) {
         format!("to nothing, which cannot be copied; first run `citius rm {}`", shell_operand(&link))
     } else {

@@ -158,7 +158,7 @@ impl Mounts {
     fn update_dispute(&self, table: &Table, mounted: &Mounted) {
         if mounted.is_disputed() != table.is_disputed(mounted.id) {
             // The mount's cache is cleared, because it may have metadata of the wrong folder.
-            self.resolver.cache.changed_under(mounted.id, "");
+            self.resolver.view.cache.changed_under(mounted.id, "");
             mounted.set_disputed(!mounted.is_disputed());
             tracing::warn!(mount = %mounted.path, "{}", mounted.open_error().as_deref().unwrap_or("a degraded mount is open again"));
         }

@@ -9,12 +9,12 @@ use tokio::time::timeout;
 
 use super::Mounts;
 use crate::failure;
-use crate::metadata_cache::SyncInterval;
-use crate::namespace::resolve::{PathEntry, parse_store_path};
+use crate::namespace::resolve::PathEntry;
 use crate::path_locks::{LockRequest, LockScope};
 use crate::state::{Caller, Change, Mount, MountOptions, Overlay, Reply};
 use crate::stored_attributes::Use;
 use crate::stores::table::{folder_of, mount_spec, open_checked, store_spec};
+use crate::view::SyncInterval;
 
 /// How long an unmount waits for the mount's file attributes to be written to its bucket.
 const STORE_ATTRIBUTES_TIMEOUT: Duration = Duration::from_secs(10);
@@ -111,7 +111,7 @@ impl Mounts {
                     tracing::warn!(count = dropped.len(), %first, "the bucket of a removed mount never gets these mkdirs and deletes");
                 }
                 if let Some(id) = id {
-                    self.resolver.cache.forget(id);
+                    self.resolver.view.cache.forget(id);
                 }
                 Ok(reply)
             }
@@ -147,7 +147,7 @@ impl Mounts {
             Change::MountSet { path: mount.path.into_string(), options: spec.options, read_only, sync_interval_ms };
         let reply = self.leader.propose_mount(caller, change, store).await?;
         // The new options may point to another endpoint or account, so cached metadata may be wrong.
-        self.resolver.cache.changed_under(mount.id, "");
+        self.resolver.view.cache.changed_under(mount.id, "");
         Ok(reply)
     }
 
@@ -156,10 +156,10 @@ impl Mounts {
     pub(crate) async fn update_revisions(&self, path: &str) -> Result<Outcome, Failure> {
         let path = NamespacePath::parse(path)?;
         let mounted = self.leader.find_mount(&path)?;
-        let updated = mounted.store()?.update_revisions(&parse_store_path(&mounted, &path)?).await;
+        let updated = mounted.store()?.update_revisions(&mounted.store_path(&path)?).await;
         // Clear the mount's cached metadata even if the update failed, because some repositories may already show their
         // new revisions.
-        self.resolver.cache.changed_under(mounted.id, "");
+        self.resolver.view.cache.changed_under(mounted.id, "");
         drop(self.leader.recall_for_path(&mounted.path).await);
         let updated = updated.map_err(|error| failure::of_store("updating", &error, &path))?;
         let directories =

@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::Mounts;
 use super::event_formats::{Event, EventKind, parse};
-use crate::namespace::resolve::{PathEntry, relative_to_mount};
+use crate::namespace::resolve::PathEntry;
 use crate::state::{CatalogChange, Change};
 use crate::stores::table::Mounted;
 
@@ -50,7 +50,7 @@ impl Mounts {
                 CatalogChange { mount, removed: Vec::new(), added: vec![(file.token.suspect_key(), Vec::new())] };
             self.leader.propose(None, Change::Catalog(Box::new(change))).await?;
             // The same version can have other paths.
-            self.resolver.cache.changed_under(mount, "");
+            self.resolver.view.cache.changed_under(mount, "");
             drop(self.leader.recall_for_path(&resolved.mounted.path).await);
         }
         Ok(Outcome::Done)
@@ -70,7 +70,7 @@ impl Mounts {
             if let Some(path) =
                 mounted.namespace_path(&key[prefix.len()..]).ok().filter(|path| path.is_under(&mounted.path))
             {
-                self.invalidate(mounted, relative_to_mount(mounted, &path), *kind);
+                self.invalidate(mounted, mounted.relative(&path), *kind);
                 paths.push(path);
             }
         }
@@ -84,11 +84,11 @@ impl Mounts {
 
     fn invalidate(&self, mounted: &Mounted, store_path: &str, kind: EventKind) {
         if kind == EventKind::Tree {
-            self.resolver.cache.changed_under(mounted.id, store_path);
+            self.resolver.view.cache.changed_under(mounted.id, store_path);
         }
-        self.resolver.record_change(mounted.id, store_path, None);
+        self.resolver.view.changed(mounted.id, store_path, None);
         for (at, _) in store_path.match_indices('/').filter(|_| kind != EventKind::Written) {
-            self.resolver.cache.changed(mounted.id, &store_path[..at], None, self.leader.now_ms());
+            self.resolver.view.cache.changed(mounted.id, &store_path[..at], None, self.leader.now_ms());
         }
     }
 

@@ -7,17 +7,16 @@ use futures::TryStreamExt;
 use super::Mounts;
 use crate::failure;
 use crate::join::join_bounded;
-use crate::metadata_cache::{Found, FoundFile};
 use crate::namespace::labels::{Ask, LABELS_AT_ONCE_MAX};
-use crate::namespace::resolve::parse_store_path;
 use crate::state::join;
 use crate::stores::table::Mounted;
+use crate::view::{Found, FoundFile};
 
 impl Mounts {
     /// Compares the index of a directory with the labels of its objects. Costs one request for each entry of a file.
     pub(crate) async fn inspect_index(&self, path: &NamespacePath) -> Result<IndexInfo, Failure> {
         let mounted = self.leader.find_mount(path)?;
-        let directory = parse_store_path(&mounted, path)?;
+        let directory = mounted.store_path(path)?;
         let (bytes, entries) = match self.resolver.stored.read_index(path).await {
             Err(failure) if !failure.status.is_retryable() => {
                 return Ok(IndexInfo { fault: Some(failure.message), ..IndexInfo::default() });
@@ -57,7 +56,7 @@ impl Mounts {
         check_indexes_are_writable(&mounted)?;
         self.resolver.stored.load_directory(path).await?;
         self.resolver.stored.adopt_mode_of_marker(path).await?;
-        let directory = parse_store_path(&mounted, path)?;
+        let directory = mounted.store_path(path)?;
         let mut pages = mounted.store()?.list(&directory, "");
         loop {
             let page = match pages.try_next().await {

@@ -5,12 +5,10 @@ use std::collections::BTreeMap;
 use citius_understore::{Error as StoreError, KeptAttributes};
 use citius_wire::{EntryKind, Failure, FileInfo, MountId, NamespacePath, Outcome};
 
-use super::resolve::{parse_store_path, relative_to_mount};
 use super::{Reader, Resolver};
 use crate::callers::Links;
 use crate::failure;
-use crate::metadata_cache::Found;
-use crate::state::{Overlay, RESERVED_ATTRIBUTE_PREFIX, State, join, split};
+use crate::state::{RESERVED_ATTRIBUTE_PREFIX, State, join, split};
 use crate::stored_attributes::Use;
 use crate::stores::table::Mounted;
 
@@ -27,7 +25,7 @@ impl Reader {
         let mut all = BTreeMap::new();
         let store = mounted.store()?;
         if store.kept_attributes() >= KeptAttributes::AllButOwners || !store.capabilities().writes {
-            match store.extended_attributes(&parse_store_path(&mounted, path)?).await {
+            match store.extended_attributes(&mounted.store_path(path)?).await {
                 Err(StoreError::NotFound { .. } | StoreError::NotADirectory { .. }) => {}
                 on_file => all.extend(on_file.map_err(|error| failure::of_store("looking at", &error, path))?),
             }
@@ -50,7 +48,7 @@ impl Reader {
         // Load the file attributes that the bucket stores for this directory. This is repeated for each page, because
         // they may have been evicted during a long listing.
         self.resolver.stored.load_directory(directory).await?;
-        let directory = relative_to_mount(mounted, directory);
+        let directory = mounted.relative(directory);
         // Fail on unreadable permissions only if the listed mount itself takes its permissions from a local folder.
         // Otherwise the error comes from a nested mount, whose missing folder must not fail this listing.
         if mounted.folder_permissions.is_some()
@@ -134,39 +132,9 @@ impl Resolver {
         self.stored.load(paths, purpose).await
     }
 
-    /// Advances a directory's modification time when a listing shows entries that other programs have added.
-    /// `unexpected` holds the names for which the listing contradicts the cache.
-    pub(super) fn note_listed_entries(
-        &self,
-        mounted: &Mounted,
-        directory: &str,
-        entries: &[(String, Found)],
-        unexpected: &[&str],
-    ) {
-        let mount = mounted.id;
-        let newest_ms = self.leader.state(|state| {
-            let is_foreign = |name: &str| !is_own_entry(state, mounted, &join(directory, name));
-            let noticed_ms =
-                unexpected.iter().any(|name| is_foreign(name)).then(|| state.time_of_day_ms(self.leader.now_ms()));
-            let dated_ms = state.directory_dated_ms(mount, directory).filter(|_| state.is_bucket(mount));
-            let files = entries.iter().filter_map(|(name, found)| Some((name, found.file()?.modified_ms)));
-            let newer = files.filter(|(name, time_ms)| dated_ms.is_some_and(|ms| *time_ms > ms) && is_foreign(name));
-            newer.map(|(_, time_ms)| time_ms).chain(noticed_ms).max()
-        });
-        newest_ms.into_iter().for_each(|time_ms| self.directory_times.note_change(mount, directory, time_ms));
-    }
-
     /// Advances the in-memory modification time of the parent directory after a path was created or removed. This is
     /// for changes that record no such time in the replicated state.
     pub(crate) fn note_changed_entry(&self, mount: MountId, store_path: &str) {
         self.directory_times.note_change(mount, split(store_path).0, self.leader.time_of_day_ms());
     }
-}
-
-/// Whether a listed entry was created through Citius, so that its directory's modification time already reflects it.
-/// Such an entry normally has a recorded timestamp. But a new upload can appear in a listing before its timestamp is
-/// recorded, so any path that the replicated state still tracks counts too.
-fn is_own_entry(state: &State, mounted: &Mounted, store_path: &str) -> bool {
-    let is_in_log = |path| state.resolve(&path).is_ok_and(|found| found.overlay != Overlay::None || found.is_changing);
-    state.stamp(mounted.id, store_path).is_some() || mounted.namespace_path(store_path).is_ok_and(is_in_log)
 }

@@ -3,7 +3,7 @@
 use citius_wire::{EarlierRead, Failure, NamespacePath, Outcome, Status};
 
 use super::Resolver;
-use super::resolve::{PathEntry, relative_to_mount};
+use super::resolve::PathEntry;
 
 impl Resolver {
     /// Answers [`CheckRead`](citius_wire::Operation::CheckRead). A version that was written through Citius, or after the
@@ -13,7 +13,7 @@ impl Resolver {
     pub(crate) async fn check_read(&self, read: &EarlierRead, now_ms: u64) -> Result<Outcome, Failure> {
         let path = NamespacePath::parse(&read.path)?;
         let mounted = self.leader.find_mount(&path)?;
-        let known = self.cache.last_with_time(mounted.id, relative_to_mount(&mounted, &path));
+        let known = self.view.cache.last_with_time(mounted.id, mounted.relative(&path));
         let is_known =
             read.age_ms.is_none_or(|age_ms| known.is_some_and(|(_, at_ms)| at_ms.saturating_add(age_ms) > now_ms));
         let resolved = if is_known { self.resolve(&path, now_ms).await? } else { self.resolve_uncached(&path).await? };
@@ -21,7 +21,7 @@ impl Resolver {
             PathEntry::StoredFile(file)
                 if file.version != read.version
                     && file.modified_ms <= read.opened_ms
-                    && !self.cache.is_own(resolved.mounted.id, resolved.store_path(&path)) =>
+                    && !self.view.cache.is_own(resolved.mounted.id, resolved.store_path(&path)) =>
             {
                 let message = format!(
                     "{path} was read from the cache after another program had changed it in the under-store: read it \

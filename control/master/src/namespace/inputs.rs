@@ -12,7 +12,7 @@ use citius_wire::{EntryKind, Failure, LineageId, List, ListPage, NamespacePath, 
 use super::Reader;
 use super::listing::PageSink;
 use super::real_links::LastName;
-use super::resolve::{PathEntry, relative_to_mount};
+use super::resolve::PathEntry;
 use crate::callers::{Links, Parts};
 use crate::folders::{folder_of_store, real_path};
 use crate::state::{Change, Fate, LineageChange};
@@ -60,7 +60,7 @@ impl Reader {
     fn names_in_other_mounts(&self, path: &NamespacePath) -> Result<Vec<String>, Failure> {
         let own = self.leader.find_mount(path)?;
         let Some(top) = location(&own) else { return Ok(Vec::new()) };
-        let stored = format!("{top}/{}", relative_to_mount(&own, path));
+        let stored = format!("{top}/{}", own.relative(path));
         let stored = stored.trim_end_matches('/');
         let name_in = |other: &Mounted| {
             let top = location(other)?;

@@ -25,9 +25,9 @@ use crate::bounded::BoundedLru;
 use crate::callers::Links;
 use crate::failure;
 use crate::join::join_bounded;
-use crate::metadata_cache::{Found, FoundFile};
 use crate::state::{BucketChange, Change, LabelledObject, State, split};
 use crate::stores::table::Mounted;
+use crate::view::{Found, FoundFile};
 
 /// The most labels that are asked for at once, and logged together.
 pub(crate) const LABELS_AT_ONCE_MAX: usize = 32;
@@ -177,10 +177,10 @@ impl Resolver {
             && self.leader.state(|state| self.doubts_listing(state, mounted.id, store_path, file, links))
         {
             let (own, store_path, file) = (Arc::clone(mounted), store_path.to_owned(), file.clone());
-            let request =
-                |this: Arc<Self>| async move { this.learn_labels(&own, &[(&store_path, &file)], Ask::IfUnknown).await };
+            let this = self.shared();
+            let request = async move { this.learn_labels(&own, &[(&store_path, &file)], Ask::IfUnknown).await };
             // The workers still check the label before they serve anything.
-            drop(Box::pin(self.ask_store(mounted, request)).await);
+            drop(Box::pin(self.view.ask(mounted, request)).await);
         }
         Ok(())
     }
@@ -264,7 +264,7 @@ impl Resolver {
         match bucket.label(&at, &file.token).await {
             Ok(label) => Ok(Some(label)),
             Err(StoreError::VersionChanged { .. } | StoreError::NotFound { .. } | StoreError::IsADirectory { .. }) => {
-                self.record_change(mounted.id, store_path, None);
+                self.view.changed(mounted.id, store_path, None);
                 Ok(None)
             }
             // The workers still check the label before they serve anything.
@@ -291,7 +291,7 @@ impl Resolver {
         }
         // A change through Citius reaches the metadata cache before the state. So if the cache still has this version,
         // the stamp that was read above is not of a later one.
-        if self.cache.last(mount, store_path).is_some_and(|last| last.differs_from(&Found::File(file.clone()))) {
+        if self.view.cache.last(mount, store_path).is_some_and(|last| last.differs_from(&Found::File(file.clone()))) {
             return None;
         }
         if !has_attributes {
@@ -331,7 +331,7 @@ impl Resolver {
         let (PathEntry::StoredFile(file), Some(bucket)) = (&resolved.entry, resolved.mounted.store()?.bucket()) else {
             return Ok(None);
         };
-        let label = bucket.label(&super::resolve::parse_store_path(&resolved.mounted, path)?, &file.token).await;
+        let label = bucket.label(&resolved.mounted.store_path(path)?, &file.token).await;
         Ok(label.map_err(|error| failure::of_store("looking at", &error, path))?.and_then(|label| label.link_target))
     }
 }

@@ -20,15 +20,14 @@ use citius_wire::{Failure, FileInfo, LIST_PAGE_ENTRIES_MAX, List, ListPage, Name
 use futures::future::try_join;
 
 use super::reading::list_entry;
-use super::resolve::{PathEntry, not_a_directory, not_found, relative_to_mount, state_entry};
-use super::store_listing::StoreListing;
+use super::resolve::{PathEntry, not_a_directory, not_found, state_entry};
 use super::{Reader, Resolver};
 use crate::callers::{Links, Parts};
 use crate::leader::leases::is_unsettled;
 use crate::leader::wall_ms;
-use crate::metadata_cache::{AgeLimit, Found, FoundFile, SyncInterval, Tolerance, Trust};
 use crate::state::{Intent, Overlay, State, join};
 use crate::stores::table::Mounted;
+use crate::view::{AgeLimit, Found, FoundFile, Since, StoreListing, Tolerance};
 
 /// Receives all pages of a listing except the last.
 pub(crate) trait PageSink: Send {
@@ -46,6 +45,7 @@ struct StateCursor {
 }
 
 /// A listing's position in the names from the under-store, which are merged with those from the replicated state.
+#[derive(Default)]
 struct StoreCursor {
     /// `None` if the under-store has no such directory, or has no more pages.
     listing: Option<StoreListing>,
@@ -54,19 +54,9 @@ struct StoreCursor {
 }
 
 impl StoreCursor {
-    /// Reads the first page.
-    async fn open(resolver: &Resolver, listing: StoreListing, may_be_missing: bool) -> Result<Self, Failure> {
-        let mut cursor = Self { listing: Some(listing), entries: VecDeque::new(), unnameable: 0 };
-        match cursor.refill(resolver).await {
-            Err(failure) if failure.status == Status::NotFound && may_be_missing => cursor.listing = None,
-            other => other?,
-        }
-        Ok(cursor)
-    }
-
     async fn refill(&mut self, resolver: &Resolver) -> Result<(), Failure> {
         if let Some(listing) = &mut self.listing {
-            self.entries = listing.next(resolver).await?.entries.into();
+            self.entries = listing.next(&resolver.view).await?.entries.into();
             self.unnameable = self.unnameable.max(listing.unnameable);
             self.listing.take_if(|_| self.entries.is_empty());
         }
@@ -99,7 +89,7 @@ impl Reader {
         })?;
         let mounted = self.leader.stores.find(mount)?;
         if links == Links::Seen && !list.is_ahead {
-            self.resolver.note_shown(&mounted, relative_to_mount(&mounted, &path));
+            self.resolver.note_shown(&mounted, mounted.relative(&path));
         }
         let mut state_cursor = StateCursor { chunk: VecDeque::new(), after: list.after.clone(), is_finished: false };
         self.refill_from_state(&path, &mut state_cursor);
@@ -163,7 +153,7 @@ impl Reader {
         file: &FoundFile,
         files: &mut Vec<(String, FoundFile)>,
     ) {
-        let store_path = join(relative_to_mount(mounted, directory), name);
+        let store_path = join(mounted.relative(directory), name);
         let is_new = files.last().is_none_or(|(last, _)| *last != store_path);
         if is_new && self.leader.state(|state| self.resolver.expects_label(state, mounted.id, &store_path, file)) {
             files.push((store_path, file.clone()));
@@ -198,38 +188,27 @@ impl Reader {
         may_be_missing: bool,
     ) -> Result<StoreCursor, Failure> {
         if self.leader.state(|state| state.is_deferred_directory(path)) {
-            return Ok(StoreCursor { listing: None, entries: VecDeque::new(), unnameable: 0 });
+            return Ok(StoreCursor::default());
         }
         let tolerance = Tolerance::new(mounted.interval, age_limit, began_ms);
         // Bypass the cache while a change is in progress, because another reader may already have seen its result in
         // the under-store.
         let may_be_cached = list.may_be_cached
-            && tolerance.age_max != SyncInterval::Zero
+            && tolerance.since != Since::NEVER
             && !self.leader.state(|state| is_unsettled(state, path));
-        let age_max = if may_be_cached { tolerance.age_max } else { SyncInterval::Zero };
+        let tolerance = if may_be_cached { tolerance } else { tolerance.without_cache() };
         if may_be_cached && list.begins_walk {
-            self.resolver.expect_walk(path, &list.after, &tolerance);
+            self.resolver.view.expect_walk(path, &list.after, &tolerance);
         }
-        let listing = |age_max| {
-            StoreListing::new(mounted, path, &list.after, Tolerance { age_max, ..tolerance }, Trust::Replaces)
-        };
-        let (resolver, now_ms) = (&self.resolver, self.leader.now_ms());
-        let was_listed = |age_max| {
-            resolver.cache.is_listed_for_readers((mounted.id, relative_to_mount(mounted, path)), age_max, now_ms)
-        };
-        let stale_age_max = (may_be_cached && !age_limit.is_binding && !was_listed(age_max))
-            .then(|| super::stale::stale_age_max(mounted))
-            .flatten();
-        let mut listing_now = listing(age_max);
-        if let Some(stale_age_max) = stale_age_max.filter(|age_max| was_listed(*age_max)) {
-            let request =
-                async move |resolver: Arc<Resolver>| StoreCursor::open(&resolver, listing_now, may_be_missing).await;
-            if let Some(answer) = resolver.ask_unless_away(mounted, path, request).await {
-                return answer;
-            }
-            listing_now = listing(stale_age_max);
+        match self.resolver.view.list(&mounted.source, path, &list.after, tolerance).await {
+            Ok((listing, page)) => Ok(StoreCursor {
+                unnameable: listing.unnameable,
+                listing: (!page.entries.is_empty()).then_some(listing),
+                entries: page.entries.into(),
+            }),
+            Err(failure) if failure.status == Status::NotFound && may_be_missing => Ok(StoreCursor::default()),
+            Err(failure) => Err(failure),
         }
-        StoreCursor::open(resolver, listing_now, may_be_missing).await
     }
 
     /// Reads the next chunk of names from the state.

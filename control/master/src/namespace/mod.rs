@@ -5,11 +5,8 @@
 //!
 //! | file | content |
 //! |---|---|
-//! | `resolve` | path resolution: state first, then the under-store through the metadata cache |
-//! | `store_listing` | lists an under-store directory through the metadata cache |
-//! | `walks` | lists many directories with one request, ahead of a program that walks a tree |
-//! | `revalidation` | lists busy directories in the background, in place of many stats |
-//! | `stale` | serves expired metadata while a store is away |
+//! | `resolve` | path resolution: state first, then the view of the under-store |
+//! | `view_host` | connects the view of the under-stores to the leader |
 //! | `earlier_reads` | refuses to replace a file whose outdated content a program has read |
 //! | `assumptions` | lets changes in a bucket rely on the cache |
 //! | `staging` | saves requests in the staging directories of Hadoop and Spark jobs |
@@ -52,39 +49,32 @@ mod real_modes;
 pub(crate) mod recent_mkdirs;
 pub(crate) mod renamed;
 pub(crate) mod resolve;
-pub(crate) mod revalidation;
 mod staging;
-mod stale;
-pub(crate) mod store_listing;
+mod view_host;
 pub(crate) mod waits;
-mod walks;
 
 use std::sync::{Arc, Weak};
 
 use crate::leader::Leader;
-use crate::metadata_cache::MetadataCache;
 use crate::path_locks::PathLocks;
 use crate::stored_attributes::StoredAttributes;
+use crate::view::View;
 pub(crate) use directory_times::DirectoryTimes;
 use outputs::LineageDemand;
 use pending_intents::PendingIntents;
 use renamed::RenamedFiles;
-use revalidation::Revalidations;
 use waits::{LockWaits, RunningIntents};
-use walks::SharedWalks;
 
-/// Resolves paths to files and directories. It owns the metadata cache, the attributes loaded from buckets, and the
+/// Resolves paths to files and directories. It owns the view of the under-stores, the attributes loaded from buckets, and the
 /// path locks.
 pub(crate) struct Resolver {
     leader: Arc<Leader>,
     /// A reference to this resolver, for the background tasks that requests start.
     weak: Weak<Self>,
-    pub(crate) cache: MetadataCache,
+    pub(crate) view: Arc<View>,
     pub(crate) stored: Arc<StoredAttributes>,
     pub(crate) directory_times: Arc<DirectoryTimes>,
     labels: labels::Labels,
-    revalidations: Revalidations,
-    walks: SharedWalks,
     pub(crate) locks: PathLocks,
     lock_waits: LockWaits,
     pub(crate) running_intents: RunningIntents,
@@ -96,17 +86,19 @@ impl Resolver {
         Arc::new_cyclic(|weak| Self {
             leader: Arc::clone(leader),
             weak: Weak::clone(weak),
-            cache: MetadataCache::new(leader.config.cache_bytes_max),
+            view: view_host::new_view(leader, directory_times),
             stored: StoredAttributes::new(leader),
             directory_times: Arc::clone(directory_times),
-            revalidations: Revalidations::new(leader.config.cache_bytes_max),
             labels: labels::Labels::default(),
-            walks: SharedWalks::default(),
             locks: PathLocks::default(),
             lock_waits: LockWaits::default(),
             running_intents: RunningIntents::default(),
             pending_intents: PendingIntents::default(),
         })
+    }
+
+    fn shared(&self) -> Arc<Self> {
+        self.weak.upgrade().expect("its owner calls it")
     }
 }
 

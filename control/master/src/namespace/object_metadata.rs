@@ -1,12 +1,10 @@
 //! Reads the metadata that an object has in its bucket: content type, user metadata and tags.
 
-use std::sync::Arc;
-
 use citius_understore::Error as StoreError;
 use citius_wire::{Cause, Failure, FileKey, NamespacePath, Properties, Status, TAGS_PROPERTY, TagLookup};
 
 use super::Resolver;
-use super::resolve::{PathEntry, parse_store_path};
+use super::resolve::PathEntry;
 use crate::failure;
 
 impl Resolver {
@@ -23,8 +21,8 @@ impl Resolver {
         }
         let mounted = self.leader.find_mount(&path)?;
         let away = format!("the under-store is away, so the metadata of {path} is unknown");
-        let request = |this: Arc<Self>| async move { this.ask_for_metadata(&path, version, tags).await };
-        let answer = self.ask_store(&mounted, request).await;
+        let this = self.shared();
+        let answer = self.view.ask(&mounted, async move { this.ask_for_metadata(&path, version, tags).await }).await;
         answer.unwrap_or_else(|| Err(Failure::new(Status::UnderStore, away).caused_by(Cause::Store)))
     }
 
@@ -40,7 +38,7 @@ impl Resolver {
             (PathEntry::StoredFile(file), Some(bucket)) if file.version == version => (file, bucket),
             _ => return Err(changed()),
         };
-        let store_path = parse_store_path(&resolved.mounted, path)?;
+        let store_path = resolved.mounted.store_path(path)?;
         let failed = |error| failure::of_store("reading the metadata of", &error, path);
         let mut metadata = match bucket.metadata(&store_path, &file.token).await {
             Err(StoreError::VersionChanged { .. } | StoreError::NotFound { .. }) => {

@@ -15,7 +15,7 @@ use hashbrown::HashMap;
 use tokio::sync::Semaphore;
 
 use super::Resolver;
-use super::resolve::{PathEntry, parse_store_path, relative_to_mount};
+use super::resolve::PathEntry;
 use crate::callers::hiding_name;
 use crate::folders::{LINK_SEARCH_TIMEOUT, folder_of_store, is_copy_into_source};
 use crate::state::{Change, PriorVersions};
@@ -131,7 +131,7 @@ impl Resolver {
             return Ok(Outcome::LinkTarget(Some(target)));
         }
         let mounted = self.leader.find_mount(path)?;
-        let target = mounted.store()?.link_target(&parse_store_path(&mounted, path)?).await;
+        let target = mounted.store()?.link_target(&mounted.store_path(path)?).await;
         target.map(Outcome::LinkTarget).map_err(|error| crate::failure::of_store("looking at", &error, path))
     }
 
@@ -195,13 +195,13 @@ impl Resolver {
 impl Side<'_> {
     /// Returns this path on the local file system. `root` is the local folder behind its mount.
     fn below(&self, root: &Path) -> PathBuf {
-        root.components().chain(Path::new(relative_to_mount(&self.mounted, self.path)).components()).collect()
+        root.components().chain(Path::new(self.mounted.relative(self.path)).components()).collect()
     }
 
     /// Returns the path within the whole bucket or server. Citius adds a suffix to the name of a directory if an object
     /// has the same name. That suffix is removed here.
     fn key(&self) -> PathBuf {
-        let names = relative_to_mount(&self.mounted, self.path).split('/');
+        let names = self.mounted.relative(self.path).split('/');
         self.root().join(names.map(|name| hiding_name(name).unwrap_or(name)).collect::<PathBuf>())
     }
 

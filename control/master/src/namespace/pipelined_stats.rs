@@ -9,11 +9,11 @@ use citius_wire::{Encoder, EntryKind, FrameBuffer, MountId, NamespacePath, Singl
 use super::Reader;
 use super::last_directory::LastDirectory;
 use super::link_files::may_be_behind_link;
-use super::reading::{Asker, Cached, found_info};
+use super::reading::{Cached, ReadTerms, found_info};
 use super::resolve::not_found;
 use crate::callers::{Principal, may_be_guarded};
-use crate::metadata_cache::{SyncInterval, Tolerance};
 use crate::state::{Overlay, Resolution};
+use crate::view::{SyncInterval, Tolerance};
 
 /// The most `stat` requests that are answered under one read lock on the state. Log entries cannot be applied while
 /// that lock is held.
@@ -32,7 +32,7 @@ struct StoreDirectory {
 
 impl StoreDirectory {
     /// Finds the topmost directory above `path` that has no entries in the replicated state.
-    fn above(path: &str, resolution: &Resolution<'_>, asker: Asker) -> Option<Self> {
+    fn above(path: &str, resolution: &Resolution<'_>, asker: ReadTerms) -> Option<Self> {
         let Resolution { mount, store_path, overlay: Overlay::None, is_changing: false, known_bytes, .. } = *resolution
         else {
             return None;
@@ -61,7 +61,7 @@ impl Reader {
         now_ms: u64,
     ) -> u64 {
         let user = &*principal.user;
-        let asker = Asker::of(principal, now_ms);
+        let asker = ReadTerms::of(principal, now_ms);
         if requests.buffered() == 0 || user.role < UserRole::Reader || self.leader.check_read_lease().is_err() {
             return 0;
         }
@@ -103,7 +103,7 @@ impl Reader {
                 }
                 let &StoreDirectory { mount, tolerance, store_path_start, .. } = in_store.as_ref()?;
                 let store_path = &text[store_path_start..];
-                self.resolver.cache.read_fresh(mount, store_path, tolerance.age_max, now_ms, |found| {
+                self.resolver.view.cache.read(mount, store_path, &tolerance, |found| {
                     match found_info(mount, found) {
                         Some(info) if info.own.link.is_some() => return None,
                         Some(mut info) => {
@@ -122,7 +122,6 @@ impl Reader {
                                 }
                             }
                         }
-                        None if !tolerance.trusts_missing => return None,
                         None => match not_found(&path) {
                             failure if may_be_behind_link(state, text, &failure) => return None,
                             failure => stat.reply_with(encoder, replies, Err(failure)),

@@ -18,12 +18,12 @@ use super::labels::{Ask, LabelCheck};
 use super::last_directory::LastDirectory;
 use super::link_files::may_be_behind_link;
 use super::renamed::Blocks;
-use super::resolve::{MemoryFile, PathEntry, ResolvedPath, StateAnswer, not_found, parse_store_path, state_entry};
+use super::resolve::{MemoryFile, PathEntry, ResolvedPath, StateAnswer, not_found, state_entry};
 use crate::callers::{Links, Principal, check_followed, denied, may_be_guarded};
 use crate::failure;
-use crate::metadata_cache::{AgeLimit, Found, FoundFile, SyncInterval, Tolerance};
 use crate::state::{Overlay, Presence, Resolution, State};
 use crate::stores::table::Mounted;
+use crate::view::{AgeLimit, Found, FoundFile, SyncInterval, Tolerance};
 
 /// The placeholder user name in every read capability. Workers do not need the real user, because the master has
 /// checked the rights.
@@ -45,13 +45,13 @@ enum Opener {
 
 /// The properties of a read that decide what it may get from the cache.
 #[derive(Clone, Copy)]
-pub(crate) struct Asker {
+pub(crate) struct ReadTerms {
     links: Links,
     age_limit: AgeLimit,
     now_ms: u64,
 }
 
-impl Asker {
+impl ReadTerms {
     pub(crate) fn of(principal: &Principal, now_ms: u64) -> Self {
         Self { links: Links::of(principal), age_limit: principal.age_limit, now_ms }
     }
@@ -93,7 +93,7 @@ impl Reader {
             Some(ArchivedOperation::Within(freshness)) => Some(freshness.into()),
             _ => None,
         };
-        let asker = Asker { links, age_limit: principal.age_limit.within(freshness), now_ms };
+        let asker = ReadTerms { links, age_limit: principal.age_limit.within(freshness), now_ms };
         let must_wait = |path: &str| {
             (self.leader.stores.has_folder_permissions() || self.leader.stores.has_remote())
                 && self.leader.state(|state| {
@@ -139,7 +139,7 @@ impl Reader {
                 ArchivedOperation::Within(_) => Some(Ok(Outcome::Done)),
                 ArchivedOperation::Ring { epoch } => Some(self.ring(Epoch(epoch.0.into()))),
                 ArchivedOperation::Lease { path, is_listing } if is_allowed(path, 0) => Some(self.leader.grant_lease(
-                    &self.resolver.cache,
+                    &self.resolver.view.cache,
                     (principal, asker.age_limit),
                     path,
                     *is_listing,
@@ -190,7 +190,7 @@ impl Reader {
         if stale.is_some() {
             Box::pin(self.resolver.check_label_is_known(&resolved, &path)).await?;
         }
-        self.note_open(&resolved, &path, Asker::of(principal, now_ms));
+        self.note_open(&resolved, &path, ReadTerms::of(principal, now_ms));
         let checked = self.checked_info(&resolved, &path, Links::of(principal))?;
         Ok(Outcome::Opened(Box::new(self.grant_read(&resolved, &path, checked, now_ms)?)))
     }
@@ -206,7 +206,7 @@ impl Reader {
         let path = NamespacePath::parse(path)?;
         let mounted = self.leader.find_mount(&path)?;
         let no_ids = || Failure::invalid(format!("{path} is in no S3 bucket, so its only version id is null"));
-        let store_path = parse_store_path(&mounted, &path)?;
+        let store_path = mounted.store_path(&path)?;
         let (stat, properties) = match mounted.store()?.bucket().ok_or_else(no_ids)?.stat_version(&store_path, id).await
         {
             Err(StoreError::NotSupported { .. }) => return Err(no_ids()),
@@ -231,7 +231,7 @@ impl Reader {
     pub(crate) async fn is_old_version(&self, path: &str, id: &str) -> Result<bool, Failure> {
         let path = NamespacePath::parse(path)?;
         let mounted = self.leader.find_mount(&path)?;
-        let (store, store_path) = (mounted.store()?, parse_store_path(&mounted, &path)?);
+        let (store, store_path) = (mounted.store()?, mounted.store_path(&path)?);
         let Some(bucket) = store.bucket() else { return Ok(false) };
         let failed = |error| failure::of_store("looking at a version of", &error, &path);
         let version = match bucket.stat_version(&store_path, id).await.map_err(failed) {
@@ -251,7 +251,7 @@ impl Reader {
         }
     }
 
-    fn try_stat(&self, path: &str, asker: Asker) -> Option<Result<Outcome, Failure>> {
+    fn try_stat(&self, path: &str, asker: ReadTerms) -> Option<Result<Outcome, Failure>> {
         let links = asker.links;
         let answer = || {
             let path = NamespacePath::parse(path)?;
@@ -283,9 +283,9 @@ impl Reader {
         state: &State,
         path: &NamespacePath,
         resolution: &Resolution<'_>,
-        asker: Asker,
+        asker: ReadTerms,
     ) -> Result<Cached, Failure> {
-        let (mount, Asker { links, now_ms, .. }) = (resolution.mount.id, asker);
+        let (mount, links) = (resolution.mount.id, asker.links);
         let unknown = |entry| Ok(Cached::Unknown(StateAnswer { mount, entry, is_changing: resolution.is_changing }));
         let info = match state_entry(&self.leader, state, resolution.overlay) {
             implied if matches!(resolution.overlay, Overlay::Implied) => return unknown(implied),
@@ -297,14 +297,9 @@ impl Reader {
                     let needs_label =
                         |file| self.resolver.needs_label(state, mount, resolution.store_path, file, links);
                     let info = || Some(FileInfo { etag: links.etag_of(found.file()), ..found_info(mount, found)? });
-                    (tolerance.trusts(found) && !found.file().is_some_and(needs_label)).then(info)
+                    (!found.file().is_some_and(needs_label)).then(info)
                 };
-                match self
-                    .resolver
-                    .cache
-                    .read_fresh(mount, resolution.store_path, tolerance.age_max, now_ms, read)
-                    .flatten()
-                {
+                match self.resolver.view.cache.read(mount, resolution.store_path, &tolerance, read).flatten() {
                     Some(info) => info,
                     None => return unknown(None),
                 }
@@ -353,8 +348,8 @@ impl Reader {
 
     /// Answers an `open` without waiting. Returns `None` while a rename has locked the path, or another change of it is
     /// in progress.
-    fn try_open(&self, path: &str, opener: Opener, asker: Asker) -> Option<Result<Outcome, Failure>> {
-        let Asker { links, now_ms, .. } = asker;
+    fn try_open(&self, path: &str, opener: Opener, asker: ReadTerms) -> Option<Result<Outcome, Failure>> {
+        let ReadTerms { links, now_ms, .. } = asker;
         let answer = || {
             let path = NamespacePath::parse(path)?;
             if !self.leader.closers(&path).is_empty() || !self.resolver.locks.is_readable(path.as_str()) {
@@ -379,16 +374,11 @@ impl Reader {
         answer().transpose()
     }
 
-    fn note_open(&self, resolved: &ResolvedPath, path: &NamespacePath, asker: Asker) {
-        if resolved.mounted.is_remote()
-            && asker.tolerance(resolved.mounted.interval).age_max != SyncInterval::Zero
-            && let Some(directory) = path.parent_str()
-        {
-            self.resolver.walks.lock().on_open(directory, asker.now_ms);
-        }
+    fn note_open(&self, resolved: &ResolvedPath, path: &NamespacePath, asker: ReadTerms) {
+        self.resolver.view.note_open(&resolved.mounted, path, &asker.tolerance(resolved.mounted.interval));
     }
 
-    pub(crate) fn open_if_cached(&self, path: &str, asker: Asker) -> Result<Outcome, Failure> {
+    pub(crate) fn open_if_cached(&self, path: &str, asker: ReadTerms) -> Result<Outcome, Failure> {
         let opened = if self.leader.config.audits_opens { None } else { self.try_open(path, Opener::Prefetch, asker) };
         opened.unwrap_or(Ok(Outcome::Done))
     }
@@ -513,7 +503,7 @@ fn etag_of_version(stat: &Stat) -> Option<String> {
 /// Reads the mode of a directory from its local-folder under-store. A stat of a directory with unpersisted files is
 /// answered from the replicated state. This lets such a stat still report the mode that the directory has on disk.
 fn mode_of_implied_directory(mounted: &Mounted, path: &NamespacePath) -> Option<u16> {
-    match mounted.open()?.local()?.stat_local(&parse_store_path(mounted, path).ok()?) {
+    match mounted.open()?.local()?.stat_local(&mounted.store_path(path).ok()?) {
         Ok(LocalStat::Found(stat)) if !stat.is_file() => stat.own.mode,
         _ => None,
     }

@@ -7,7 +7,6 @@ use citius_understore::{LocalStat, StorePath};
 use citius_wire::{Failure, LINKS_MAX, NamespacePath};
 
 use super::Resolver;
-use super::resolve::relative_to_mount;
 use crate::failure;
 use crate::stores::table::Mounted;
 
@@ -45,7 +44,7 @@ impl Resolver {
         let Some(mounted) = self.leader.find_mount(path).ok().filter(|mounted| follows_links(mounted)) else {
             return Ok(None);
         };
-        let mut ahead = Vec::from_iter(relative_to_mount(&mounted, path).rsplit('/').map(str::to_owned));
+        let mut ahead = Vec::from_iter(mounted.relative(path).rsplit('/').map(str::to_owned));
         let mut passed = Vec::new();
         let mut links = 0;
         while let Some(name) = ahead.pop() {

@@ -7,9 +7,8 @@ use std::iter::successors;
 use citius_wire::{ExitCode, Failure, NamespacePath, User};
 
 use super::Resolver;
-use super::resolve::relative_to_mount;
-use crate::metadata_cache::Found;
 use crate::state::Stores;
+use crate::view::Found;
 
 impl Resolver {
     /// Reads the modes of these paths and of their ancestors, also in the other mounts of their folders.
@@ -19,7 +18,7 @@ impl Resolver {
         }
         for path in paths.iter().filter_map(|path| NamespacePath::parse(path.as_ref()).ok()) {
             let mounted = self.leader.find_mount(&path)?;
-            for (other, store_path) in self.leader.stores.other_paths(mounted.id, relative_to_mount(&mounted, &path)) {
+            for (other, store_path) in self.leader.stores.other_paths(mounted.id, mounted.relative(&path)) {
                 let other = self.leader.stores.find(other)?.namespace_path(&store_path)?;
                 Box::pin(self.leader.read_folders(&[other.as_str()])).await?;
                 Box::pin(self.read_modes_down_to(other)).await?;
@@ -32,17 +31,18 @@ impl Resolver {
     async fn read_modes_down_to(&self, path: NamespacePath) -> Result<(), Failure> {
         for at in successors(Some(path), NamespacePath::parent) {
             let mounted = self.leader.find_mount(&at)?;
-            let store_path = relative_to_mount(&mounted, &at);
+            let store_path = mounted.relative(&at);
             let is_needed = self.leader.state(|state| {
                 state.mount(mounted.id).is_some_and(|mount| state.enforces_real_mode(mount, store_path))
             });
             if !is_needed || mounted.local_mode(store_path).is_some() {
                 continue;
             }
-            let found = match self.cache.fresh(mounted.id, store_path, mounted.interval, self.leader.now_ms()) {
-                Some(found) => Ok(found),
-                None => self.stat_uncached(&mounted, &at).await,
-            };
+            let found =
+                match self.view.cache.fresh(mounted.id, store_path, mounted.interval.since(self.leader.now_ms())) {
+                    Some(found) => Ok(found),
+                    None => self.stat_uncached(&mounted, &at).await,
+                };
             match found {
                 Ok(found) => mounted.keep_remote_mode(store_path, &found),
                 // The store refuses the path to the servers too, and the request itself reports that.

@@ -20,9 +20,9 @@ use super::Reader;
 use super::resolve::not_found;
 use crate::bounded::BoundedLru;
 use crate::callers::Links;
-use crate::metadata_cache::{Found, FoundFile};
 use crate::state::{Intent, State, WriteOutcome, WrittenFile};
 use crate::stores::table::Mounted;
+use crate::view::{Found, FoundFile};
 
 /// The maximum number of renamed files that keep their cached blocks. The table takes about 25 MB at the limit.
 const BLOCKS_MAX: usize = 256 << 10;
@@ -162,7 +162,7 @@ impl Reader {
             // has sent a change notification since the rename began.
             let events = mounted.events.lock();
             if copy.len > 0 && events.count == began.events {
-                self.resolver.cache.changed(mount, &to, Some(Found::of_stat(mount, &to, copy, None)), began.at_ms);
+                self.resolver.view.cache.changed(mount, &to, Some(Found::of_stat(mount, &to, copy, None)), began.at_ms);
             }
             drop(events);
             let is_guarded = self.leader.state(|state| [&from, &to].iter().any(|at| state.may_be_guarded(mount, at)));

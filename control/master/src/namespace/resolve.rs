@@ -1,5 +1,5 @@
-//! Finds out what is at a path. It looks in the replicated state first, then in the metadata cache, and then in the
-//! mount's under-store. Concurrent lookups of a path in a remote store share one request.
+//! Finds out what is at a path. It looks in the replicated state first, and then in the view of the
+//! mount's under-store.
 //!
 //! ```text
 //!  path ──▶ state: memory-only file? hidden? mount? ──unknown──▶ cache, if fresh ──▶ under-store
@@ -13,24 +13,18 @@
 
 use std::sync::Arc;
 
-use citius_understore::{
-    ATTRIBUTES_TREE, Error as StoreError, Kind, LocalDirectory, LocalStat, StorePath, UnderStore, VersionToken,
-};
+use citius_understore::VersionToken;
 use citius_wire::{Failure, FileKey, MountId, NamespacePath, OwnAttributes, Status, shell_operand};
 
 use super::Resolver;
-use super::assumptions::Reliance;
 use super::batch_cache::{BatchCache, Directory};
 use super::labels::Ask;
-use super::reading::Asker;
-use super::stale::unknown_while_away;
+use super::reading::ReadTerms;
 use crate::callers::{Links, Principal};
-use crate::failure;
 use crate::leader::Leader;
-use crate::metadata_cache::{Found, FoundFile, ListingStamp, MetadataCache, SyncInterval, Tolerance};
 use crate::state::{Overlay, Presence, Resolution, State, WrittenFile};
-use crate::store_wait::StoreWait;
 use crate::stores::table::Mounted;
+use crate::view::{Found, FoundFile, Habits, Likely, Reliance, Since, SyncInterval, Tolerance};
 
 /// A resolved path: its mount, and what is there.
 pub(crate) struct ResolvedPath {
@@ -135,18 +129,8 @@ impl ResolvedPath {
 
     /// The path relative to the mount, as its under-store names it.
     pub(crate) fn store_path<'a>(&self, path: &'a NamespacePath) -> &'a str {
-        relative_to_mount(&self.mounted, path)
+        self.mounted.relative(path)
     }
-}
-
-/// A path relative to its mount, as the under-store names it.
-pub(crate) fn relative_to_mount<'a>(mounted: &Mounted, path: &'a NamespacePath) -> &'a str {
-    path.relative_to(&mounted.path).expect("the state resolved the path to this mount")
-}
-
-/// A path relative to its mount, parsed for the under-store.
-pub(crate) fn parse_store_path(mounted: &Mounted, path: &NamespacePath) -> Result<StorePath, Failure> {
-    StorePath::parse(relative_to_mount(mounted, path)).map_err(|error| failure::of_store("looking at", &error, path))
 }
 
 /// Converts what the replicated state has at a path into an entry, or into `None` if it has nothing.
@@ -165,98 +149,6 @@ pub(super) fn state_entry(leader: &Leader, state: &State, overlay: Overlay<'_>) 
     })
 }
 
-/// Whether a cached listing no older than `age_max` shows that a path does not exist, which saves a stat. Returns false
-/// for a name that the store may reject, so that the stat reports the error.
-pub(super) fn listed_as_missing(
-    cache: &MetadataCache,
-    mounted: &Mounted,
-    path: &NamespacePath,
-    age_max: SyncInterval,
-    now_ms: u64,
-) -> bool {
-    if age_max != SyncInterval::Zero
-        && let Some(at_ms) = cache.missing_since(mounted.id, relative_to_mount(mounted, path))
-        && age_max.is_fresh(at_ms, now_ms)
-        && let Some(store) = mounted.open()
-        && is_valid_name(&**store, relative_to_mount(mounted, path))
-    {
-        store.traffic().count_saved(1);
-        return true;
-    }
-    false
-}
-
-/// Whether the reader or the mount has declared that a file of this name never changes once it is written. In a folder
-/// that does not count, because a stat there costs no request.
-fn is_immutable(reader: &Principal, mounted: &Mounted, path: &NamespacePath) -> bool {
-    let declared = [&reader.peer.login.consistency.immutable, &mounted.immutable];
-    path.name().is_some_and(|name| declared.iter().any(|patterns| patterns.matches(name))) && mounted.is_remote()
-}
-
-/// Whether the under-store accepts this path as the name of a file or directory.
-pub(crate) fn is_valid_name(store: &dyn UnderStore, store_path: &str) -> bool {
-    let capabilities = store.capabilities();
-    StorePath::parse(store_path).is_ok_and(|path| capabilities.check_name(&path).is_ok())
-        && store_path.len() < capabilities.path_bytes_max
-        && !store_path.contains(ATTRIBUTES_TREE)
-}
-
-/// A guess at the kind of entry at a path, used when the cache gives no hint. If the guess is right, a stat in an
-/// object store takes only one request.
-#[derive(Clone, Copy)]
-pub(crate) enum Likely {
-    File,
-    DirectoryOrNothing,
-}
-
-/// Stats a path in the under-store. A missing path is an answer, not an error.
-pub(crate) async fn stat_store(
-    store: Arc<dyn UnderStore>,
-    mount: MountId,
-    store_path: StorePath,
-    path: NamespacePath,
-    previous: Option<Found>,
-    likely: Likely,
-) -> Result<Found, Failure> {
-    if let Some(local) = store.local()
-        && let Some(found) =
-            convert_local_stat(local.stat_local(&store_path), mount, store_path.as_str(), &path, || previous.clone())?
-    {
-        return Ok(found);
-    }
-    let expects_file =
-        matches!((&previous, likely), (Some(Found::File(_)), _) | (None | Some(Found::Nothing), Likely::File));
-    let answer = if expects_file { store.stat(&store_path).await } else { store.stat_by_listing(&store_path).await };
-    match answer {
-        Ok(stat) => {
-            debug_assert!(stat.kind == Kind::File || stat.len == 0);
-            let found = Found::of_stat(mount, store_path.as_str(), &stat, previous.as_ref());
-            Ok(if expects_file { found } else { found.listed(None) })
-        }
-        // Nothing can exist below a file, so `NotADirectory` means that the path is missing.
-        Err(StoreError::NotFound { .. } | StoreError::NotADirectory { .. }) => Ok(Found::Nothing),
-        Err(error) => Err(failure::of_store("looking at", &error, &path)),
-    }
-}
-
-/// Converts the result of a stat in a local-folder under-store. Returns `None` if the path leads to another file
-/// system, where a stat might block. `previous` supplies the path's cached metadata, and is called only if the path
-/// exists.
-fn convert_local_stat(
-    stat: citius_understore::Result<LocalStat>,
-    mount: MountId,
-    store_path: &str,
-    path: &NamespacePath,
-    previous: impl FnOnce() -> Option<Found>,
-) -> Result<Option<Found>, Failure> {
-    match stat {
-        Ok(LocalStat::Found(stat)) => Ok(Some(Found::of_stat(mount, store_path, &stat, previous().as_ref()))),
-        Ok(LocalStat::Missing) => Ok(Some(Found::Nothing)),
-        Ok(LocalStat::OtherFileSystem) => Ok(None),
-        Err(error) => Err(failure::of_store("looking at", &error, path)),
-    }
-}
-
 impl Resolver {
     /// Looks up a path in the replicated state only.
     #[inline]
@@ -273,7 +165,7 @@ impl Resolver {
         &self,
         path: &NamespacePath,
         StateAnswer { mount: id, entry, is_changing }: StateAnswer,
-        asker: Asker,
+        asker: ReadTerms,
     ) -> Result<Option<ResolvedPath>, Failure> {
         if is_changing {
             return Ok(None);
@@ -282,25 +174,12 @@ impl Resolver {
         if let Some(entry) = entry {
             return Ok(Some(ResolvedPath::current(mounted, entry)));
         }
-        let store_path = relative_to_mount(&mounted, path);
         let tolerance = asker.tolerance(mounted.interval);
-        if let Some(found) = self.tolerated(id, store_path, &tolerance) {
+        if let Some(found) = self.view.cached(&mounted, path, &tolerance, None) {
             return Ok(Some(ResolvedPath::cached(mounted, found)));
         }
-        let Some(local) = mounted.open().and_then(|store| store.local()) else { return Ok(None) };
-        let parsed = parse_store_path(&mounted, path)?;
-        let asked = self.cache.fetch_stamp(id, store_path, tolerance.now_ms);
-        let previous = || self.cache.last(id, store_path);
-        let Some(found) = convert_local_stat(local.stat_local(&parsed), id, store_path, path, previous)? else {
-            return Ok(None);
-        };
-        self.cache.keep(asked, id, store_path, found.clone());
-        Ok(Some(ResolvedPath::current(mounted, found.into())))
-    }
-
-    /// The cached metadata of a path, if a request may get it.
-    fn tolerated(&self, mount: MountId, store_path: &str, tolerance: &Tolerance) -> Option<Found> {
-        self.cache.fresh(mount, store_path, tolerance.age_max, tolerance.now_ms).filter(|found| tolerance.trusts(found))
+        let found = self.view.stat_at_once(&mounted, path, tolerance.now_ms)?;
+        Ok(found.map(|found| ResolvedPath::current(mounted, found.into())))
     }
 
     /// Resolves a path for the master itself. Cached metadata is at most as old as the mount's sync interval.
@@ -308,11 +187,7 @@ impl Resolver {
         self.resolve_for(None, path, now_ms).await
     }
 
-    /// Like `resolve`, but may save a stat by reporting a path as missing if a cached listing of its parent lacks it.
-    /// This is done only if `reader` is a client that caches metadata itself. CLI commands and jobs are excluded,
-    /// because they are often given a path that another program has just created.
-    ///
-    /// Budget: no request for a cached immutable file. Otherwise one if the cached metadata is too old for the reader.
+    /// Resolves a path for a client, or else for the master itself.
     pub(crate) async fn resolve_for(
         &self,
         reader: Option<&Principal>,
@@ -325,104 +200,35 @@ impl Resolver {
         if let Some(entry) = entry {
             return Ok(ResolvedPath::current(mounted, entry));
         }
-        let store_path = relative_to_mount(&mounted, path);
+        let asks_store = reader.is_some_and(Principal::asks_store);
+        let reader = reader.filter(|_| !is_changing);
         let tolerance = match reader {
-            _ if is_changing => Tolerance::of_mount(SyncInterval::Zero, now_ms),
             Some(reader) => Tolerance::new(mounted.interval, reader.age_limit, now_ms),
-            None => Tolerance::of_mount(mounted.interval, now_ms),
+            None => Tolerance::of_mount(if is_changing { SyncInterval::Zero } else { mounted.interval }, now_ms),
         };
-        let is_immutable = !is_changing && reader.is_some_and(|reader| is_immutable(reader, &mounted, path));
-        let cached = if is_immutable { self.cache.immutable_file(id, store_path) } else { None };
-        if let Some(found) = cached.or_else(|| self.tolerated(id, store_path, &tolerance)) {
+        let immutable = reader.map(|reader| &reader.peer.login.consistency.immutable);
+        if let Some(found) = self.view.cached(&mounted, path, &tolerance, immutable) {
             return Ok(ResolvedPath::cached(mounted, found));
         }
-        let last = self.cache.last_with_time(id, store_path);
-        let is_file_likely = last.is_none() && self.cache.has_found_file_beside(id, store_path);
-        let likely = if is_file_likely { Likely::File } else { Likely::DirectoryOrNothing };
-        let asks_store = reader.is_some_and(Principal::asks_store);
-        if asks_store && tolerance.age_max == SyncInterval::Zero {
-            let found = Box::pin(self.stat_likely(&mounted, path, likely)).await?;
+        let is_from_cache = tolerance.since != Since::NEVER;
+        if asks_store && !is_from_cache {
+            let found = Box::pin(self.stat_likely(&mounted, path, self.view.likely(&mounted, path))).await?;
             return Ok(ResolvedPath::current(mounted, found.into()));
         }
-        let reader = reader.filter(|_| !is_changing);
-        // A listing that has not expired says without the store that a name is missing.
-        let has_expired = |(found, at_ms)| !tolerance.age_max.is_fresh(at_ms, now_ms) || !tolerance.trusts(found);
-        let can_be_stale = reader.is_some()
-            && !asks_store
-            && self.stale_answer(&mounted, path, last.as_ref(), now_ms).is_some_and(has_expired);
-        let previous = last.map(|(found, _)| found);
-        // The writes of an `async-through` mount must not depend on the store, and each begins with a lookup.
-        let outlasts_outage =
-            tolerance.has_own_limit() && reader.is_some_and(|reader| reader.peer.login.is_async_through);
-        if can_be_stale || outlasts_outage {
-            let (reader, own, at) = (reader.cloned(), Arc::clone(&mounted), path.clone());
-            let request = async move |this: Arc<Self>| {
-                this.resolve_in_store(reader.as_ref(), own, &at, (previous, likely), tolerance).await
-            };
-            if let Some(answer) = Box::pin(self.ask_unless_away(&mounted, path, request)).await {
-                return answer;
-            }
-            // The file may have been changed through Citius during the wait.
-            let is_unchanged = self.query_state(path).is_ok_and(|now| now.entry.is_none() && !now.is_changing);
-            let last = self.cache.last_with_time(id, store_path);
-            if let Some((found, at_ms)) = self.cache.last_known(id, store_path, last.as_ref())
-                && outlasts_outage
-                && is_unchanged
-                && mounted.interval.is_fresh(at_ms, now_ms)
-            {
-                return Ok(ResolvedPath::cached(mounted, found.clone()));
-            }
-            return match self.stale_answer(&mounted, path, last.as_ref(), now_ms) {
-                Some((Found::Nothing, _)) if is_unchanged => Err(unknown_while_away(path)),
-                Some((found, _)) if is_unchanged => Ok(ResolvedPath::cached(mounted, found.clone())),
-                _ => Box::pin(self.resolve(path, self.leader.now_ms())).await,
-            };
+        let habits = reader.map(|reader| Habits {
+            has_session: self.leader.leases.has_session(reader.client),
+            looks_before_creating: reader.is_posix_mount(),
+            writes_behind: reader.peer.login.is_async_through,
+        });
+        if let Some(found) = self.view.fetch(&mounted.source, path, tolerance, habits).await {
+            return Ok(ResolvedPath { mounted, entry: found?.into(), is_from_cache });
         }
-        self.resolve_in_store(reader, mounted, path, (previous, likely), tolerance).await
-    }
-
-    /// Resolves a path that neither the replicated state nor the cache has, by a listing or a stat.
-    async fn resolve_in_store(
-        &self,
-        reader: Option<&Principal>,
-        mounted: Arc<Mounted>,
-        path: &NamespacePath,
-        (previous, likely): (Option<Found>, Likely),
-        tolerance: Tolerance,
-    ) -> Result<ResolvedPath, Failure> {
-        let (id, store_path) = (mounted.id, relative_to_mount(&mounted, path));
-        let Tolerance { age_max, now_ms, .. } = tolerance;
-        let parsed = parse_store_path(&mounted, path)?;
-        let steady_reader = reader.filter(|reader| tolerance.is_scan || self.leader.leases.has_session(reader.client));
-        if let Some(reader) = steady_reader {
-            Box::pin(self.list_before_stat(&mounted, path, &tolerance)).await;
-            if tolerance.trusts_missing && self.is_missing_for(reader, &mounted, path, &tolerance).await {
-                return Ok(ResolvedPath::cached(mounted, Found::Nothing));
-            }
+        // The file may have been changed through Citius during the wait.
+        let habits = habits.filter(|_| self.is_only_in_store(path));
+        match habits.and_then(|habits| self.view.answer_while_away(&mounted, path, &tolerance, habits)) {
+            Some(found) => Ok(ResolvedPath::cached(mounted, found?)),
+            None => Box::pin(self.resolve(path, self.leader.now_ms())).await,
         }
-        let store = mounted.store()?;
-        let stat = |age_max| {
-            let answer = stat_store(Arc::clone(store), id, parsed.clone(), path.clone(), previous.clone(), likely);
-            self.cache.get(id, store_path, age_max, now_ms, answer)
-        };
-        let listed = self.cache.fresh(id, store_path, age_max, now_ms);
-        let is_distrusted = listed.as_ref().is_some_and(|listed| !tolerance.trusts(listed));
-        let mut found = stat(if is_distrusted { SyncInterval::Zero } else { age_max }).await?;
-        // The request that this one has joined may have been sent before the file was written.
-        let is_earlier = || self.cache.last_with_time(id, store_path).is_none_or(|(_, at_ms)| at_ms < now_ms);
-        if !tolerance.trusts(&found) && !is_distrusted && age_max != SyncInterval::Zero && is_earlier() {
-            found = stat(SyncInterval::Zero).await?;
-        }
-        mounted.outage.note_answer();
-        let could_be_listed = listed.is_none() && age_max != SyncInterval::Zero && tolerance.trusts(&found);
-        if reader.is_some() && could_be_listed && !matches!(found, Found::Directory { .. }) {
-            self.note_wait_for_name(&mounted, path, &tolerance);
-        }
-        // A missing name does not count for the trees around it, because it may be about to be created.
-        if steady_reader.is_some() && could_be_listed && found.file().is_some() {
-            path.parent().inspect(|directory| self.note_wait(&mounted, directory, &tolerance));
-        }
-        Ok(ResolvedPath { mounted, entry: found.into(), is_from_cache: age_max != SyncInterval::Zero })
     }
 
     /// Looks up a path in the replicated state, in preparation for changing it. A name that the under-store would
@@ -430,9 +236,7 @@ impl Resolver {
     async fn answer_for_change(&self, path: &NamespacePath) -> Result<(Arc<Mounted>, Option<PathEntry>), Failure> {
         let StateAnswer { mount: id, entry, .. } = self.query_state(path)?;
         let mounted = self.leader.stores.find(id)?;
-        if matches!(entry, Some(PathEntry::Missing))
-            && mounted.open().is_some_and(|store| !is_valid_name(&**store, relative_to_mount(&mounted, path)))
-        {
+        if matches!(entry, Some(PathEntry::Missing)) && mounted.open().is_some() && !mounted.accepts(path) {
             Box::pin(self.stat_uncached(&mounted, path)).await?;
         }
         Ok((mounted, entry))
@@ -488,7 +292,7 @@ impl Resolver {
             None => None,
         };
         let found = match directory.as_deref().and_then(|directory| directory.opened.as_ref()) {
-            Some((mount, opened)) if *mount == mounted.id => self.stat_in_directory(&mounted, path, opened)?,
+            Some((mount, opened)) if *mount == mounted.id => self.view.stat_in_directory(&mounted, path, opened)?,
             // The open directory is not used if it belongs to another mount, since mounts may have changed after it was
             // opened.
             _ => None,
@@ -504,31 +308,6 @@ impl Resolver {
             None => self.stat_for_change(&mounted, path, Likely::DirectoryOrNothing).await?,
         };
         Ok((ResolvedPath::current(mounted, found.into()), directory))
-    }
-
-    /// Stats a path in an open directory of a local store; `None` if the store could not answer without waiting.
-    fn stat_in_directory(
-        &self,
-        mounted: &Mounted,
-        path: &NamespacePath,
-        opened: &LocalDirectory,
-    ) -> Result<Option<Found>, Failure> {
-        let store_path = relative_to_mount(mounted, path);
-        let previous = || self.cache.last(mounted.id, store_path);
-        let stat = opened.stat_local(path.name().unwrap_or_default());
-        let found = convert_local_stat(stat, mounted.id, store_path, path, previous)?;
-        self.drop_cached_unless(mounted, store_path, found.as_ref());
-        Ok(found)
-    }
-
-    /// Drops the cached metadata of a path if it differs from `found`, the result of a stat through an open directory
-    /// handle. `found` itself is not cached, because the directory may have been moved since it was opened.
-    fn drop_cached_unless(&self, mounted: &Mounted, store_path: &str, found: Option<&Found>) {
-        if mounted.interval != SyncInterval::Zero
-            && self.cache.last(mounted.id, store_path).is_some_and(|cached| Some(&cached) != found)
-        {
-            self.cache.changed(mounted.id, store_path, None, self.leader.now_ms());
-        }
     }
 
     /// Returns the parent directory of a path, loading it into `batch_cache` if needed. Returns `None` for `/`.
@@ -547,7 +326,7 @@ impl Resolver {
             let mounted = self.leader.stores.find(id)?;
             let opened = match (&entry, mounted.open().and_then(|store| store.local())) {
                 (None | Some(PathEntry::Directory { .. }), Some(local)) => {
-                    local.open_local_dir(&parse_store_path(&mounted, path)?).ok()
+                    local.open_local_dir(&mounted.store_path(path)?).ok()
                 }
                 _ => None,
             };
@@ -605,53 +384,11 @@ impl Resolver {
         path: &NamespacePath,
         likely: Likely,
     ) -> Result<Found, Failure> {
-        let store = mounted.store()?;
-        let store_path = relative_to_mount(mounted, path);
-        let asked = self.cache.fetch_stamp(mounted.id, store_path, self.leader.now_ms());
-        let previous = self.cache.last(mounted.id, store_path);
-        let parsed = parse_store_path(mounted, path)?;
-        let wait = StoreWait::begin();
-        let found = stat_store(Arc::clone(store), mounted.id, parsed, path.clone(), previous.clone(), likely).await?;
-        drop(wait);
-        self.cache.keep(asked, mounted.id, store_path, found.clone());
-        // If the stat found something that the cache did not know, make clients drop their cached metadata too.
-        // Otherwise a client's change could fail because of another program's file, while its cached listing still says
-        // that the file does not exist.
-        if previous.map_or(found.file().is_some(), |previous| found.differs_from(&previous)) {
-            drop(Box::pin(self.leader.recall_for_path(path)).await);
-        }
+        let found = self.view.stat(&mounted.source, path, likely).await?;
         if let Some(file) = found.file().filter(|_| mounted.is_remote()) {
-            Box::pin(self.learn_labels(mounted, &[(store_path, file)], Ask::IfLikely)).await?;
+            Box::pin(self.learn_labels(mounted, &[(mounted.relative(path), file)], Ask::IfLikely)).await?;
         }
         Ok(found)
-    }
-
-    /// Caches a directory of an object store. The caller has just seen it, and must keep it from being removed
-    /// meanwhile.
-    pub(crate) fn record_directory(&self, mount: MountId, store_path: &str) {
-        let stamp = self.cache.fetch_stamp(mount, store_path, self.leader.now_ms());
-        self.cache.keep(stamp, mount, store_path, Found::directory(0));
-    }
-
-    /// Updates the metadata cache after a change of a path, which may also have changed its ancestors.
-    pub(crate) fn record_change(&self, mount: MountId, store_path: &str, found: Option<Found>) {
-        self.cache.changed(mount, store_path, found, self.leader.now_ms());
-        self.record_change_above(mount, store_path);
-    }
-
-    /// Updates the metadata cache after a directory was created; see [`MetadataCache::begin_new_directory`].
-    pub(crate) fn record_new_directory(&self, mount: MountId, store_path: &str, stamp: Option<&ListingStamp>) {
-        let Some(stamp) = stamp else { return self.record_change(mount, store_path, Some(Found::directory(0))) };
-        self.cache.keep_new_directory(stamp, self.leader.now_ms());
-        self.record_change_above(mount, store_path);
-    }
-
-    /// Updates the cache for the ancestors of a changed path, because a new object implicitly creates the directories
-    /// above it.
-    fn record_change_above(&self, mount: MountId, store_path: &str) {
-        for (slash, _) in store_path.rmatch_indices('/') {
-            self.cache.changed_in(mount, &store_path[..slash]);
-        }
     }
 
     /// Checks that the parent directory of a path exists. `known` is the directory if the caller has looked it up

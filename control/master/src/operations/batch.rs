@@ -23,12 +23,13 @@ use crate::changes::intents::Actor;
 use crate::changes::on_files::sets_attributes;
 use crate::fault::FaultPoint;
 use crate::join::join_bounded;
-use crate::namespace::assumptions::Reliance;
+use crate::namespace::assumptions::reliance_of;
 use crate::namespace::batch_cache::BatchCache;
 use crate::namespace::resolve::{PathEntry, not_found};
 use crate::path_locks::{LockRequest, LockScope, ancestors};
 use crate::service::Service;
 use crate::state::{AccessChange, Caller, Change, Command, Fate, IntentId, PendingChange, Reply};
+use crate::view::Reliance;
 use crate::writes::Writes;
 use crate::writes::writing::CreateOptions;
 
@@ -68,7 +69,7 @@ impl<'a> Item<'a> {
             Operation::SetAttributes { .. } => !self.principal.peer.login.is_async_through,
             _ => self.write_type() != Some(WriteType::AsyncThrough),
         };
-        Reliance::of(self.principal, self.caller.serial, waits_for_store)
+        reliance_of(self.principal, self.caller.serial, waits_for_store)
     }
 
     fn actor<'u>(&self, user: Option<&'u str>) -> Actor<'u> {

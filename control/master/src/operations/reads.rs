@@ -7,7 +7,7 @@ use citius_wire::{
 
 use crate::callers::{Links, Principal, Viewer};
 use crate::flusher::status::BacklogScope;
-use crate::namespace::reading::Asker;
+use crate::namespace::reading::ReadTerms;
 use crate::namespace::real_links::LastName;
 use crate::service::Service;
 use crate::state::{Caller, WriteLease};
@@ -135,7 +135,7 @@ impl Service {
             // Granting a metadata lease never waits, so the lease is in place before the reads that follow it in the
             // batch, although they run concurrently.
             Operation::Lease { path, is_listing } => self.leader.grant_lease(
-                &self.resolver.cache,
+                &self.resolver.view.cache,
                 (principal, principal.age_limit),
                 path,
                 *is_listing,
@@ -148,7 +148,7 @@ impl Service {
             Operation::CompareFolder(comparison) => Box::pin(self.mounts.compare_folder(comparison)).await,
             Operation::ReportAccess(report) => Ok(self.mounts.record_access(report)),
             Operation::Open { path, stale } => self.reader.open(principal, path, *stale, now_ms).await,
-            Operation::OpenIfCached(path) => self.reader.open_if_cached(path, Asker::of(principal, now_ms)),
+            Operation::OpenIfCached(path) => self.reader.open_if_cached(path, ReadTerms::of(principal, now_ms)),
             Operation::OpenMoved(open) => {
                 Ok(Outcome::Opened(Box::new(Box::pin(self.reader.open_moved(open, Links::of(principal))).await?)))
             }

@@ -13,7 +13,7 @@ use crate::callers::Principal;
 use crate::namespace::reading::INLINE_OPERATIONS_MAX;
 use crate::service::Service;
 use crate::state::{Caller, Mount};
-use crate::store_wait::StoreWait;
+use crate::view::StoreWait;
 
 /// The service that an operation is routed to.
 #[derive(PartialEq)]

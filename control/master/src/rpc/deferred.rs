@@ -19,7 +19,7 @@ use crate::callers::{Links, Parts, Principal};
 use crate::namespace::listing::PageSink;
 use crate::namespace::real_links::LastName;
 use crate::service::Service;
-use crate::store_wait::StoreWait;
+use crate::view::StoreWait;
 use crate::writes::write_leases::Reach;
 
 /// A frame of a reply, for the connection to write.

@@ -27,7 +27,7 @@ const EVICTION_SCAN_PATHS_MAX: usize = 1 << 14;
 impl StoredAttributes {
     /// Whether the replicated state should evict some entries of a mount.
     pub(crate) fn is_overfull(&self, state: &State, mount: MountId) -> bool {
-        let paths_max = self.leader.config.cache_bytes_max / crate::metadata_cache::BYTES_PER_NAME;
+        let paths_max = self.leader.config.cache_bytes_max / crate::view::BYTES_PER_NAME;
         state.described_paths(mount) > RESIDENT_PATHS_MAX.min(paths_max)
     }
 

@@ -7,14 +7,13 @@
 //! Stores are opened without a lock and on a blocking thread: they read files, such as certificates, that may lie on a
 //! server that is unreachable.
 
+use std::ops::Deref;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use citius_understore::{
-    Folder, KeptAttributes, MountSpec as StoreSpec, Outage, Registry, Traffic, UnderStore, redact,
-};
+use citius_understore::{Folder, KeptAttributes, MountSpec as StoreSpec, Registry, Traffic, UnderStore, redact};
 use citius_wire::units::{SECTOR_BYTES, parse_size};
 use citius_wire::{
     FALLBACK_OPTION, Failure, MountId, NamePatterns, NamespacePath, ReadType, SCRATCH_SIZE_OPTION, SCRATCH_URI, Secret,
@@ -30,14 +29,11 @@ use super::overlaps::FolderOverlaps;
 use super::real_modes::RemoteModes;
 use crate::folders::{Location, folder_of_store};
 use crate::log::Log;
-use crate::metadata_cache::SyncInterval;
 use crate::state::{Mount, MountSpec};
+use crate::view::{Source, SyncInterval};
 
 /// The pause between attempts to open degraded mounts.
 pub(crate) const REOPEN_INTERVAL: Duration = Duration::from_secs(5);
-/// After this many refusals in a row, reads stop waiting for a mount. One refusal is not enough, because a folder or a
-/// machine's credentials may become available a moment after the master has started.
-const REFUSALS_MAX: u32 = 2;
 /// How long an under-store may take to open, and to pass its check.
 pub(crate) const CHECK_TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -56,8 +52,7 @@ pub(crate) fn folder_of(uri: &str) -> &str {
 
 /// A mount and its under-store.
 pub(crate) struct Mounted {
-    pub(crate) id: MountId,
-    pub(crate) path: NamespacePath,
+    pub(crate) source: Arc<Source>,
     pub(crate) read_only: bool,
     pub(crate) read_type: ReadType,
     pub(crate) may_prefetch: bool,
@@ -69,17 +64,9 @@ pub(crate) struct Mounted {
     /// because a mount above the home would close that.
     overlaps: Arc<FolderOverlaps>,
     is_home_root: bool,
-    pub(crate) interval: SyncInterval,
     pub(crate) sync_interval_ms: i64,
-    /// The files that never change once they are written.
-    pub(crate) immutable: NamePatterns,
-    /// For how long after their expiry cached files and listings are served while the store is away, if that is set.
-    pub(crate) stale_if_error: Option<Duration>,
     /// For how long workers answer reads with the last known rights, if that is set.
     pub(crate) fallback_max: Option<Duration>,
-    pub(crate) outage: Arc<Outage>,
-    /// The URI without secrets.
-    pub(crate) uri_shown: String,
     /// The options without secrets.
     pub(crate) options_shown: Vec<(String, String)>,
     under_stores: Registry,
@@ -93,14 +80,6 @@ pub(crate) struct Mounted {
     /// The store, once it is opened but before it has passed its check. Repeated checks reuse this instance, which
     /// limits the number of calls that can hang on an unreachable folder.
     unchecked_store: OnceLock<Arc<dyn UnderStore>>,
-    store: OnceLock<Arc<dyn UnderStore>>,
-    /// Why the store is not open.
-    open_error: Mutex<Option<OpenError>>,
-    /// Whether a request has needed the store since this was last cleared.
-    pub(crate) was_used: AtomicBool,
-    /// Whether the workers see a different directory behind this local-folder mount than this master does. The store is
-    /// then treated as not open.
-    is_disputed: AtomicBool,
     pub(crate) events: Mutex<EventStatus>,
 }
 
@@ -124,11 +103,12 @@ impl OpenStore {
     }
 }
 
-/// The result of the last attempt to open a store, which failed.
-struct OpenError {
-    message: String,
-    /// How many attempts in a row found a fault that a person must mend, such as a deleted bucket or revoked keys.
-    refusals: u32,
+impl Deref for Mounted {
+    type Target = Source;
+
+    fn deref(&self) -> &Source {
+        &self.source
+    }
 }
 
 /// All mounts, by id.
@@ -316,9 +296,13 @@ impl Mounted {
         let is_standby = matches!(table.log, Some(Log::Standby(_)));
         let mut options_shown = under_stores.redacted_options(&spec);
         options_shown.extend(own.shown());
+        let interval =
+            SyncInterval::from_ms(if is_standby { mount.standby_interval_ms() } else { mount.sync_interval_ms })?;
+        let name = (mount.id, mount.path.clone(), redact(uri));
+        let source = Source::new(name, interval, own.immutable.unwrap_or_default(), own.stale_if_error);
+        source.set_disputed(previous.is_some_and(|previous| previous.is_disputed()));
         Ok(Self {
-            id: mount.id,
-            path: mount.path.clone(),
+            source: Arc::new(source),
             read_only: mount.read_only,
             read_type: own.read_type.unwrap_or_default(),
             may_prefetch: own.may_prefetch.unwrap_or(true),
@@ -327,17 +311,8 @@ impl Mounted {
             remote_modes: RemoteModes::default(),
             overlaps: Arc::clone(&table.overlaps),
             is_home_root: mount.uri == HOME_ROOT,
-            interval: SyncInterval::from_ms(if is_standby {
-                mount.standby_interval_ms()
-            } else {
-                mount.sync_interval_ms
-            })?,
             sync_interval_ms: SyncInterval::chosen_ms(mount.sync_interval_ms),
-            immutable: own.immutable.unwrap_or_default(),
-            stale_if_error: own.stale_if_error,
             fallback_max: if let Some(FallbackOption::For(duration)) = own.fallback { Some(duration) } else { None },
-            outage: Outage::new(),
-            uri_shown: redact(uri),
             options_shown: options_shown.into_iter().collect(),
             under_stores,
             spec,
@@ -345,31 +320,13 @@ impl Mounted {
             generation: mount.generation,
             previous_traffic: previous.and_then(Self::traffic).cloned(),
             unchecked_store: OnceLock::new(),
-            store: OnceLock::new(),
-            open_error: Mutex::new(None),
-            was_used: AtomicBool::new(false),
             events: Mutex::default(),
-            is_disputed: AtomicBool::new(previous.is_some_and(Self::is_disputed)),
         })
-    }
-
-    /// The store, if it is open.
-    pub(crate) fn open(&self) -> Option<&Arc<dyn UnderStore>> {
-        self.store.get().filter(|_| !self.is_disputed())
-    }
-
-    /// Whether the store is open, and is not a file system of this machine.
-    pub(crate) fn is_remote(&self) -> bool {
-        self.open().is_some_and(|store| store.local().is_none()) && !self.is_scratch()
-    }
-
-    pub(crate) fn is_scratch(&self) -> bool {
-        self.spec.uri == SCRATCH_URI
     }
 
     /// The attributes that its under-store keeps on its own files.
     pub(crate) fn kept_attributes(&self) -> KeptAttributes {
-        self.store.get().map_or(KeptAttributes::Nothing, |store| store.kept_attributes())
+        self.checked().map_or(KeptAttributes::Nothing, |store| store.kept_attributes())
     }
 
     /// Whether Citius writes attributes to the under-store, if that is a bucket.
@@ -380,20 +337,12 @@ impl Mounted {
     /// Returns the under-store's folder if it is a local folder. Unlike `open`, this also answers while the master and
     /// the workers see different directories at its path.
     pub(crate) fn folder(&self) -> Option<Folder> {
-        self.store.get()?.folder()
-    }
-
-    pub(crate) fn is_disputed(&self) -> bool {
-        self.is_disputed.load(Relaxed)
-    }
-
-    pub(crate) fn set_disputed(&self, is_disputed: bool) {
-        self.is_disputed.store(is_disputed, Relaxed);
+        self.checked()?.folder()
     }
 
     /// The traffic with the under-store so far; `None` if it was never open.
     pub(crate) fn traffic(&self) -> Option<&Traffic> {
-        self.store.get().map(|store| store.traffic()).or(self.previous_traffic.as_ref())
+        self.checked().map(|store| store.traffic()).or(self.previous_traffic.as_ref())
     }
 
     pub(crate) fn is_writable(&self) -> bool {
@@ -418,72 +367,21 @@ impl Mounted {
         Err(Failure::new(Status::ReadOnly, message))
     }
 
-    /// The store.
-    ///
-    /// # Errors
-    /// `Unavailable` while it is not open.
-    pub(crate) fn store(&self) -> Result<&Arc<dyn UnderStore>, Failure> {
-        // Read the flag before setting it. Writing it on every request would make the cores contend for its cache line.
-        if !self.was_used.load(Relaxed) {
-            self.was_used.store(true, Relaxed);
-        }
-        self.open().ok_or_else(|| {
-            let reason = self.reason_not_open();
-            let message = format!("the mount at {} ({}) is not open: {reason}", self.path, self.uri_shown);
-            Failure::new(Status::Unavailable, message)
-        })
-    }
-
-    /// Why the store is not open: the error of the store.
-    pub(crate) fn open_error(&self) -> Option<String> {
-        if self.is_disputed() {
-            let reason = "the leading master has another folder at this path than its workers: mount the same file system on \
-                          its host, or restart the workers if theirs is the old one";
-            return Some(reason.to_owned());
-        }
-        self.open_error.lock().as_ref().map(|error| error.message.clone())
-    }
-
-    /// Tells users why the store is not open, also while the first attempt to open it is under way.
-    pub(crate) fn reason_not_open(&self) -> String {
-        self.open_error().unwrap_or_else(|| "its under-store has not answered yet".to_owned())
-    }
-
-    /// Whether the store keeps refusing to open, so that waiting for it is unlikely to help.
-    pub(crate) fn is_refused(&self) -> bool {
-        self.open_error.lock().as_ref().is_some_and(|error| error.refusals >= REFUSALS_MAX)
-    }
-
     /// Tries to open the store. Returns whether it is open now.
     pub(crate) async fn try_open(&self) -> bool {
-        if self.store.get().is_some() {
+        if self.checked().is_some() {
             return !self.is_disputed();
         }
         match self.open_and_check().await {
             Ok(store) => {
                 self.set_store(&store);
-                *self.open_error.lock() = None;
                 true
             }
             Err(failure) => {
-                self.record_open_error(failure);
+                self.set_open_error(failure);
                 false
             }
         }
-    }
-
-    fn record_open_error(&self, failure: Failure) {
-        let mut last = self.open_error.lock();
-        if last.as_ref().is_none_or(|last| last.message != failure.message) {
-            tracing::warn!(mount = %self.path, reason = %failure, "a mount is degraded; retrying");
-        }
-        let refusals = match failure.status {
-            Status::InvalidArgument | Status::PermissionDenied => {
-                last.as_ref().map_or(0, |last| last.refusals).saturating_add(1)
-            }
-            _ => 0,
-        };
-        *last = Some(OpenError { message: failure.message, refusals });
     }
 
     fn set_store(&self, OpenStore { store, location }: &OpenStore) {
@@ -493,8 +391,7 @@ impl Mounted {
         if let Some(catalog) = self.catalog.clone() {
             store.use_catalog(catalog);
         }
-        // Two attempts may run at once. Either store will do.
-        drop(self.store.set(Arc::clone(store)));
+        self.set_open(Arc::clone(store));
     }
 
     async fn open_and_check(&self) -> Result<OpenStore, Failure> {
@@ -511,11 +408,6 @@ impl Mounted {
             check(store, &self.spec).await?;
         }
         OpenStore::locate(Arc::clone(store)).await
-    }
-
-    /// Converts a path of the under-store to a path of the namespace.
-    pub(crate) fn namespace_path(&self, store_path: &str) -> Result<NamespacePath, Failure> {
-        NamespacePath::parse(&format!("{}/{store_path}", self.path))
     }
 }
 
@@ -601,7 +493,7 @@ impl MountTable {
                 mounted.set_store(store);
             }
             let is_new = previous.as_ref().is_none_or(|previous| !Arc::ptr_eq(previous, &mounted));
-            if is_new && mounted.store.get().is_none() {
+            if is_new && mounted.checked().is_none() {
                 unopened.push(Arc::clone(&mounted));
                 updated.insert(mount.id, previous.unwrap_or(mounted));
             } else {
@@ -756,7 +648,7 @@ mod tests {
         assert!(!mounted.try_open().await);
         assert!(mounted.is_refused(), "after two refusals");
 
-        mounted.record_open_error(Failure::new(Status::TimedOut, "the store did not answer"));
+        mounted.set_open_error(Failure::new(Status::TimedOut, "the store did not answer"));
         assert!(!mounted.is_refused(), "a timeout is no refusal");
         assert!(!mounted.try_open().await);
         assert!(!mounted.is_refused(), "a timeout restarts the count");

@@ -14,10 +14,10 @@ use citius_wire::{Failure, FileKey, Outcome, Status};
 
 use super::Writes;
 use super::writing::Published;
-use crate::metadata_cache::Found;
 use crate::namespace::waits::Turn;
 use crate::path_locks::LockGuard;
 use crate::state::{Change, Command, Reply, WriteOutcome};
+use crate::view::Found;
 
 /// How often an upload that waits for its path checks whether it was cancelled.
 const CANCEL_CHECK_INTERVAL: Duration = Duration::from_millis(20);
@@ -71,7 +71,7 @@ impl Writes {
             // If the under-store keeps attributes on its files, the new file's metadata is not cached, because only a
             // stat can tell its mode and time.
             let is_known = self.leader.stores.find(file.mount)?.kept_attributes() == KeptAttributes::Nothing;
-            self.resolver.record_change(file.mount, &store_path, is_known.then_some(Found::File(found)));
+            self.resolver.view.changed(file.mount, &store_path, is_known.then_some(Found::File(found)));
             set_on_files.extend(Box::pin(self.restore_directory_time(file, &store_path)).await);
             set_on_files.extend(self.take_staged_attributes(id, file.mount, store_path));
         }

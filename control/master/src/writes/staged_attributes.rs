@@ -64,7 +64,7 @@ impl Writes {
             Some(self.leader.state(|state| state.time_of_pending_directory(file.mount, directory))?);
         let at = StorePath::parse(directory).ok()?;
         let set = self.leader.fence().run(mounted.open()?.set_attributes(&at, &change)).await;
-        self.resolver.record_change(file.mount, directory, None);
+        self.resolver.view.changed(file.mount, directory, None);
         set?.ok()?;
         let store_path = directory.to_owned();
         let occasion = SetOccasion::Request { modified_ms_max: None };

@@ -17,12 +17,11 @@ use crate::changes::objects::check_storage_settings;
 use crate::changes::replaced_versions::check_replaceable;
 use crate::failure;
 use crate::leader::Scope;
-use crate::metadata_cache::FoundFile;
-use crate::namespace::assumptions::Reliance;
 use crate::namespace::batch_cache::BatchCache;
-use crate::namespace::resolve::{PathEntry, ResolvedPath, relative_to_mount};
+use crate::namespace::resolve::{PathEntry, ResolvedPath};
 use crate::path_locks::LockRequest;
 use crate::state::{AbortReason, Caller, Change, Create, Mount, Upload, WorkerIncarnation, WrittenFile};
+use crate::view::{FoundFile, Reliance};
 
 /// How long a write capability (the signed permission to write a file) is valid. This can be long, because an abandoned
 /// write already ends when its writer lease expires. It only keeps leftover capabilities from being valid for ever.
@@ -293,7 +292,7 @@ impl Writes {
                 self.leader.state(|state| state.file(*file).map(|written| (written.mount, state.path_of(written))))
             && let Some(mounted) = self.leader.stores.get(mount).filter(|mounted| path.is_under(&mounted.path))
         {
-            self.resolver.note_refused_file(&mounted, &path);
+            self.resolver.view.record_refusal(&mounted, &path);
         }
         if let Operation::Complete { file, .. } | Operation::PublishIntent { file, .. } = operation {
             self.access.check_publication(*file)?;
@@ -421,7 +420,7 @@ impl Writes {
             file,
             place,
             mount,
-            path: relative_to_mount(&mounted, path).to_owned(),
+            path: mounted.relative(path).to_owned(),
             origin: Origin::Writer { write_type, epoch },
             length: 0,
             block_bytes,

@@ -27,8 +27,8 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 use super::{Leader, Provisional};
 use crate::callers::Principal;
 use crate::log::Log;
-use crate::metadata_cache::{AgeLimit, MetadataCache, SyncInterval, Tolerance};
 use crate::state::{AccessChange, Action, BucketChange, Change, Mount, PendingChange, State};
+use crate::view::{AgeLimit, MetadataCache, SyncInterval, Tolerance};
 use table::{LEASES_MAX, LeaseTable, PendingRecall};
 
 /// The maximum duration of a metadata lease. It applies to mounts whose sync interval is longer than this.
@@ -162,9 +162,9 @@ impl Leader {
             {
                 return Ok::<_, Failure>(None);
             }
-            let Tolerance { age_max, lifetime_ms, .. } = Tolerance::new(interval, age_limit, now_ms);
+            let Tolerance { since, lifetime_ms, .. } = Tolerance::new(interval, age_limit, now_ms);
             let age_ms = if is_listing { MetadataCache::listing_age_ms } else { MetadataCache::age_ms };
-            let age_ms = age_ms(cache, resolution.mount.id, resolution.store_path, age_max, now_ms);
+            let age_ms = age_ms(cache, resolution.mount.id, resolution.store_path, since, now_ms);
             let fresh_ms = lifetime_ms.saturating_sub(age_ms);
             let valid_ms = fresh_ms.min(LEASE_MS_MAX).min(self.config.capability_ms / 2);
             // The master keeps the lease a quarter longer than the client does, in case the client's clock is slower.
@@ -174,7 +174,7 @@ impl Leader {
                 is_unsettled(state, &directory) || state.write_leases_around(directory.as_str()).next().is_some()
             });
             let mount = resolution.mount;
-            let listed = |listed| cache.listed_names((mount.id, listed), age_max, now_ms);
+            let listed = |listed| cache.listed_names((mount.id, listed), since);
             Ok(session.map(|session| LeaseGrant {
                 session,
                 valid_ms: valid_ms as u32,

@@ -4,18 +4,18 @@
 use std::ops::Range;
 
 use citius_understore::Entry;
-use citius_wire::{LIST_PAGE_ENTRIES_MAX, MountId};
+use citius_wire::{LIST_PAGE_ENTRIES_MAX, MountId, split};
 
 use super::directories::{Directory, ListingStamp};
-use super::{Found, MetadataCache, SyncInterval};
-use crate::state::{join, split};
+use crate::{Found, MetadataCache, Since, SyncInterval};
 
 /// The most subdirectories from which the size of a tree is estimated.
 const SAMPLES_MAX: usize = 64;
 
 /// Consecutive entries of a directory. A page without entries ends its listing.
-pub(crate) struct ListedPage {
-    pub(crate) entries: Vec<(String, Found)>,
+pub struct ListedPage {
+    /// The names in order, each with its metadata.
+    pub entries: Vec<(String, Found)>,
     /// When the store was asked.
     pub(crate) at_ms: u64,
 }
@@ -33,6 +33,10 @@ pub(crate) enum Trust {
     Assumes,
 }
 
+fn join(directory: &str, name: &str) -> String {
+    if directory.is_empty() { name.to_owned() } else { format!("{directory}/{name}") }
+}
+
 /// Converts the entries of an under-store listing into metadata cache entries.
 pub(crate) fn found_entries(mount: MountId, directory: &str, entries: Vec<Entry>) -> Vec<(String, Found)> {
     let convert = |Entry { name, stat }| {
@@ -43,54 +47,40 @@ pub(crate) fn found_entries(mount: MountId, directory: &str, entries: Vec<Entry>
 }
 
 impl MetadataCache {
-    /// Call this before listing the directories below `top`, and pass the result to [`MetadataCache::keep_directory`].
-    pub(crate) fn begin_tree(&self, mount: MountId, top: &str, now_ms: u64) -> ListingStamp {
-        self.directories.lock().begin_tree((mount, top.to_owned()), now_ms)
+    /// Call this before listing the directories below `top`, and pass the result to [`Self::keep_directory`].
+    pub(crate) fn begin_tree(&self, mount: MountId, top: &str, interval: SyncInterval, now_ms: u64) -> ListingStamp {
+        self.directories.lock().begin_tree((mount, top.to_owned()), interval, now_ms)
     }
 
     /// Caches all entries of one directory from a recursive listing, unless the directory has changed since that
     /// listing began. Returns whether the entries replaced different cached metadata.
-    pub(crate) fn keep_directory(
-        &self,
-        tree: &ListingStamp,
-        path: &str,
-        entries: &[(String, Found)],
-        interval: SyncInterval,
-    ) -> bool {
+    pub(crate) fn keep_directory(&self, tree: &ListingStamp, path: &str, entries: &[(String, Found)]) -> bool {
         let Some(stamp) = self.directories.lock().stamp_in_tree(tree, path) else { return false };
-        let keep =
-            |after, entries| !self.keep_page(&stamp, Some(after), entries, (Trust::Replaces, interval)).is_empty();
+        let keep = |after, entries| !self.keep_page(&stamp, Some(after), entries, Trust::Replaces).is_empty();
         keep("", entries) | entries.last().is_some_and(|(last, _)| keep(last, &[]))
     }
 
     /// Estimates how many pages a recursive listing of a tree takes, from the cached listings of its root and of some
     /// subdirectories, however old. Returns `None` unless it would save half of the requests needed to list one by one the
-    /// subdirectories whose listings are older than `interval`.
-    pub(crate) fn tree_pages(
-        &self,
-        (mount, top): (MountId, &str),
-        interval: SyncInterval,
-        now_ms: u64,
-    ) -> Option<usize> {
-        let page =
-            |path: &str, after: &str| Some(self.page((mount, path), after, SyncInterval::Infinite, now_ms)?.entries);
+    /// subdirectories whose listings are older than `since`.
+    pub(crate) fn tree_pages(&self, (mount, top): (MountId, &str), since: Since) -> Option<usize> {
+        let page = |path: &str, after: &str| Some(self.page((mount, path), after, Since::EVER)?.entries);
         let entries = std::iter::successors(page(top, ""), |entries| page(top, &entries.last()?.0)).flatten();
         let (files, directories): (Vec<_>, Vec<_>) = entries.partition(|(_, found)| found.file().is_some());
         let paths = directories.iter().map(|(name, _)| join(top, name));
-        let listed_within =
-            |age_max| paths.clone().filter(move |path| self.is_listed_for_readers((mount, path), age_max, now_ms));
-        let samples = listed_within(SyncInterval::Infinite).filter_map(|path| Some(page(&path, "")?.len() + 1));
+        let listed_within = |since| paths.clone().filter(move |path| self.is_listed_for_readers((mount, path), since));
+        let samples = listed_within(Since::EVER).filter_map(|path| Some(page(&path, "")?.len() + 1));
         let sizes: Vec<_> = samples.take(SAMPLES_MAX).collect();
         let keys = files.len() + (sizes.iter().sum::<usize>() * directories.len()).checked_div(sizes.len())?;
         let pages = keys.div_ceil(LIST_PAGE_ENTRIES_MAX);
-        (2 * pages <= directories.len() - listed_within(interval).count()).then_some(pages)
+        (2 * pages <= directories.len() - listed_within(since).count()).then_some(pages)
     }
 
     pub(crate) fn end_tree(&self, tree: &ListingStamp) {
         self.directories.lock().end_tree(tree);
     }
 
-    /// Call this before listing a directory, and pass the result to [`MetadataCache::keep_page`].
+    /// Call this before listing a directory, and pass the result to [`Self::keep_page`].
     pub(crate) fn begin_listing(
         &self,
         mount: MountId,
@@ -109,7 +99,7 @@ impl MetadataCache {
         stamp: &ListingStamp,
         after: Option<&str>,
         entries: &'a [(String, Found)],
-        (trust, interval): (Trust, SyncInterval),
+        trust: Trust,
     ) -> Vec<&'a str> {
         let mount = stamp.directory.0;
         let path_of = |name: &str| join(&stamp.directory.1, name);
@@ -132,7 +122,7 @@ impl MetadataCache {
             }
             let exists = |name: &str| {
                 let cached = self.last_with_time(mount, &path_of(name));
-                cached.is_some_and(|(found, at_ms)| found != Found::Nothing && interval.is_fresh(at_ms, stamp.at_ms))
+                cached.is_some_and(|(found, at_ms)| found != Found::Nothing && stamp.recent.accepts(at_ms))
             };
             let names: Vec<&str> = entries.iter().map(|(name, _)| name.as_str()).collect();
             match after {
@@ -172,16 +162,10 @@ impl MetadataCache {
     /// Serves the listing page that follows the name `after` from the cache. Returns `None` if the cached listing has
     /// expired, or if a part of the page is unknown or older than the listing's start. Only a page after the first may end
     /// early, at such a part.
-    pub(crate) fn page(
-        &self,
-        (mount, path): (MountId, &str),
-        after: &str,
-        interval: SyncInterval,
-        now_ms: u64,
-    ) -> Option<ListedPage> {
+    pub fn page(&self, (mount, path): (MountId, &str), after: &str, since: Since) -> Option<ListedPage> {
         let mut directories = self.directories.lock();
         let directory = directories.get(mount, path)?;
-        let listed_ms = |name| directory.gap_at(name).1.filter(|at_ms| interval.is_fresh(*at_ms, now_ms));
+        let listed_ms = |name| directory.gap_at(name).1.filter(|at_ms| since.accepts(*at_ms));
         let at_ms = listed_ms("").or_else(|| listed_ms(after))?;
         let mut entries = Vec::new();
         let mut names = directory.names_after(after);
@@ -201,17 +185,17 @@ impl MetadataCache {
     }
 
     /// Returns the greatest age that a listing of this directory can have if it is served from the cache now.
-    pub(crate) fn listing_age_ms(&self, mount: MountId, path: &str, interval: SyncInterval, now_ms: u64) -> u64 {
+    pub fn listing_age_ms(&self, mount: MountId, path: &str, since: Since, now_ms: u64) -> u64 {
         let mut directories = self.directories.lock();
-        let is_fresh = |at_ms: &u64| interval.is_fresh(*at_ms, now_ms);
-        let listed_ms = directories.get(mount, path).and_then(|directory| directory.listed_ms(is_fresh));
-        let oldest_ms = directories.trees_begun_ms(mount, path).filter(is_fresh).chain(listed_ms).min();
+        let listed_ms = directories.get(mount, path).and_then(|directory| directory.listed_ms(since));
+        let oldest_ms =
+            directories.trees_begun_ms(mount, path).filter(|at_ms| since.accepts(*at_ms)).chain(listed_ms).min();
         oldest_ms.map_or(0, |at_ms| now_ms.saturating_sub(at_ms))
     }
 
     /// Returns the time of the listing that showed a path to be missing, unless the cache has a file or directory at
     /// that path.
-    pub(crate) fn missing_since(&self, mount: MountId, path: &str) -> Option<u64> {
+    pub fn missing_since(&self, mount: MountId, path: &str) -> Option<u64> {
         // The lock stays held, so that no change comes between the two lookups.
         let mut directories = self.directories.lock();
         let gap_ms = directories.missing_since(mount, path);
@@ -232,31 +216,21 @@ impl MetadataCache {
     }
 
     /// When the directory of a path was last known to exist.
-    pub(crate) fn directory_seen_ms(&self, mount: MountId, path: &str) -> Option<u64> {
+    pub fn directory_seen_ms(&self, mount: MountId, path: &str) -> Option<u64> {
         let own =
             self.last_with_time(mount, split(path).0).filter(|(found, _)| matches!(found, Found::Directory { .. }));
         own.map(|(_, at_ms)| at_ms).max(self.listed_around_ms(mount, path))
     }
 
     /// Whether a directory was listed within the sync interval to serve reads, rather than only to validate a change.
-    pub(crate) fn is_listed_for_readers(
-        &self,
-        (mount, path): (MountId, &str),
-        interval: SyncInterval,
-        now_ms: u64,
-    ) -> bool {
+    pub(crate) fn is_listed_for_readers(&self, (mount, path): (MountId, &str), since: Since) -> bool {
         let read_ms = self.directories.lock().get(mount, path).and_then(|directory| directory.read_ms);
-        read_ms.is_some_and(|read_ms| interval.is_fresh(read_ms, now_ms))
+        read_ms.is_some_and(|read_ms| since.accepts(read_ms))
     }
 
     /// The number of names in a directory, if its listing was cached to its end for readers, within the sync interval.
-    pub(crate) fn listed_names(
-        &self,
-        (mount, path): (MountId, &str),
-        interval: SyncInterval,
-        now_ms: u64,
-    ) -> Option<usize> {
-        self.directories.lock().get(mount, path)?.listed_names(|at_ms| interval.is_fresh(at_ms, now_ms))
+    pub fn listed_names(&self, (mount, path): (MountId, &str), since: Since) -> Option<usize> {
+        self.directories.lock().get(mount, path)?.listed_names(since)
     }
 
     /// Reserves the listing of the parent of `path` for `period_ms`, so that only one caller lists it in that period.
@@ -277,7 +251,7 @@ impl MetadataCache {
         self.directories.lock().follow(&(mount, split(path).0.to_owned())).forget_gaps();
     }
 
-    /// Call this before making a directory, and pass the result to [`MetadataCache::keep_new_directory`]. Returns
+    /// Call this before making a directory, and pass the result to [`Self::keep_new_directory`]. Returns
     /// `None` unless the cache knows the path to be missing, because only then is the new directory sure to be empty.
     pub(crate) fn begin_new_directory(
         &self,
@@ -302,7 +276,7 @@ impl MetadataCache {
     }
 
     /// Whether the cached names of the parent directory include this path, because it was listed or changed.
-    pub(crate) fn may_exist(&self, mount: MountId, path: &str) -> bool {
+    pub fn may_exist(&self, mount: MountId, path: &str) -> bool {
         let (parent, name) = split(path);
         self.directories.lock().get(mount, parent).is_some_and(|directory| directory.gap_at(name).0 == name)
     }
@@ -340,12 +314,12 @@ mod tests {
     }
 
     fn keep_all(cache: &MetadataCache, stamp: &ListingStamp, entries: &[(String, Found)]) {
-        cache.keep_page(stamp, Some(""), entries, (Trust::Replaces, MINUTE));
-        cache.keep_page(stamp, entries.last().map(|(name, _)| &**name), &[], (Trust::Replaces, MINUTE));
+        cache.keep_page(stamp, Some(""), entries, Trust::Replaces);
+        cache.keep_page(stamp, entries.last().map(|(name, _)| &**name), &[], Trust::Replaces);
     }
 
     fn list(cache: &MetadataCache, now_ms: u64) -> Option<Entries> {
-        cache.page((MOUNT, "d"), "", MINUTE, now_ms).map(|page| page.entries)
+        cache.page((MOUNT, "d"), "", MINUTE.since(now_ms)).map(|page| page.entries)
     }
 
     #[test]
@@ -357,8 +331,8 @@ mod tests {
         assert_eq!(list(&cache, 60_999), Some(vec![entry("a", 1), entry("b", 2)]));
         assert_eq!(list(&cache, 61_000), None);
         assert_eq!(["d/b", "d/c"].map(|path| cache.missing_since(MOUNT, path)), [None, Some(1_000)]);
-        assert_eq!(cache.age_ms(MOUNT, "d/c", MINUTE, 5_000), 4_000, "a lease ends with the listing");
-        assert_eq!(cache.listing_age_ms(MOUNT, "d", MINUTE, 5_000), 4_000);
+        assert_eq!(cache.age_ms(MOUNT, "d/c", Since::EVER, 5_000), 4_000, "a lease ends with the listing");
+        assert_eq!(cache.listing_age_ms(MOUNT, "d", Since::EVER, 5_000), 4_000);
     }
 
     /// Regression test: the last pages of a slow listing showed the directory as it was when the listing began. They
@@ -379,10 +353,10 @@ mod tests {
     fn the_listing_of_a_tree_skips_directories_that_have_changed_since() {
         let after = |change: fn(&MetadataCache)| {
             let cache = MetadataCache::new(1 << 20);
-            let tree = cache.begin_tree(MOUNT, "", 1_000);
-            assert_eq!(cache.listing_age_ms(MOUNT, "d", MINUTE, 2_000), 1_000, "a lease ends with the listing");
+            let tree = cache.begin_tree(MOUNT, "", MINUTE, 1_000);
+            assert_eq!(cache.listing_age_ms(MOUNT, "d", Since::EVER, 2_000), 1_000, "a lease ends with the listing");
             change(&cache);
-            cache.keep_directory(&tree, "d", &[entry("a", 1)], MINUTE);
+            cache.keep_directory(&tree, "d", &[entry("a", 1)]);
             list(&cache, 3_000)
         };
         assert_eq!(after(|cache| cache.changed(MOUNT, "e/b", None, 2_000)), Some(vec![entry("a", 1)]));
@@ -402,7 +376,8 @@ mod tests {
     #[tokio::test]
     async fn a_listing_that_omits_a_readable_name_proves_nothing() {
         let cache = MetadataCache::new(1 << 20);
-        assert!(cache.get(MOUNT, "d/z", MINUTE, 0, async { Ok(entry("z", 1).1) }).await.is_ok());
+        let asker = crate::Tolerance::of_mount(MINUTE, 0);
+        assert!(cache.fetch(MOUNT, "d/z", &asker, || async { Ok(entry("z", 1).1) }).await.is_ok());
         keep_all(&cache, &cache.begin_listing(MOUNT, "d", MINUTE, 1), &[entry("b", 1)]);
         assert_eq!(cache.missing_since(MOUNT, "d/a"), None);
     }
@@ -413,7 +388,7 @@ mod tests {
         keep_all(&cache, &cache.begin_listing(MOUNT, "d", MINUTE, 0), &[entry("a", 1)]);
         let stamp = cache.begin_listing(MOUNT, "d", MINUTE, 1);
         let entries = [entry("a", 1), entry("b", 1)];
-        let keep = |count| cache.keep_page(&stamp, Some(""), &entries[..count], (Trust::Replaces, MINUTE));
+        let keep = |count| cache.keep_page(&stamp, Some(""), &entries[..count], Trust::Replaces);
         assert_eq!([1, 2].map(keep), [vec![], vec!["b"]]);
     }
 
@@ -450,7 +425,7 @@ mod tests {
                     _ => {
                         let (stamp, after, mut page) = listings.remove(at % listings.len());
                         let rest = page.split_off(page.len().min(2));
-                        cache.keep_page(&stamp, Some(&after), &page, (Trust::Replaces, MINUTE));
+                        cache.keep_page(&stamp, Some(&after), &page, Trust::Replaces);
                         listings.extend(page.pop().map(|(last, _)| (stamp, last, rest)));
                     }
                 }

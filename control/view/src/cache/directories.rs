@@ -4,7 +4,7 @@
 //! ```text
 //!  ""  ─ empty at 12:00 ─  "a"  ─ empty at 12:00 ─  "c"  ─ unknown ─  "x"  ─ empty at 12:01 ─▶
 //! ```
-//! A name here only *may* exist; `cache` has its metadata. So a change never has to remove a name, and a directory that
+//! A name here only *may* exist; the cache has its metadata. So a change never has to remove a name, and a directory that
 //! was listed in part still tells which names of that part are missing.
 //!
 //! Invariant: when this master changes a path, it adds the name here. So an earlier listing never makes that name count
@@ -13,11 +13,10 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound::{Excluded, Included, Unbounded};
 
-use citius_wire::{LIST_PAGE_ENTRIES_MAX, MountId, is_at_or_below};
+use citius_wire::{LIST_PAGE_ENTRIES_MAX, MountId, is_at_or_below, split};
 use lru::LruCache;
 
-use super::SyncInterval;
-use crate::state::split;
+use crate::{Since, SyncInterval};
 
 /// The most recursive listings that are tracked at a time. The next constant limits how many directories may change
 /// during such a listing before the cache stops accepting its results.
@@ -32,10 +31,12 @@ const DIRECTORY_BYTES: usize = 640;
 
 /// Records when a listing began, so that its pages do not override later changes.
 #[derive(Clone, Debug)]
-pub(crate) struct ListingStamp {
+pub struct ListingStamp {
     pub(super) directory: DirectoryKey,
     serial: u64,
     pub(super) at_ms: u64,
+    /// The cached entries that show the listing to lag if it lacks them.
+    pub(super) recent: Since,
 }
 
 /// A mount, and a path in its store.
@@ -125,13 +126,14 @@ impl Directories {
     ) -> ListingStamp {
         self.outdate(directory.0, &directory.1);
         let begun_ms = &mut self.follow(&directory).begun_ms;
-        *begun_ms = begun_ms.filter(|at_ms| interval.is_fresh(*at_ms, now_ms)).or(Some(now_ms));
-        ListingStamp { directory, serial: self.serial, at_ms: now_ms }
+        let recent = interval.since(now_ms);
+        *begun_ms = begun_ms.filter(|at_ms| recent.accepts(*at_ms)).or(Some(now_ms));
+        ListingStamp { directory, serial: self.serial, at_ms: now_ms, recent }
     }
 
-    pub(super) fn begin_tree(&mut self, top: DirectoryKey, now_ms: u64) -> ListingStamp {
+    pub(super) fn begin_tree(&mut self, top: DirectoryKey, interval: SyncInterval, now_ms: u64) -> ListingStamp {
         self.serial += 1;
-        let stamp = ListingStamp { directory: top, serial: self.serial, at_ms: now_ms };
+        let stamp = ListingStamp { directory: top, serial: self.serial, at_ms: now_ms, recent: interval.since(now_ms) };
         self.trees.truncate(TREES_MAX - 1);
         self.trees.push_front(Tree { stamp: stamp.clone(), outdated: BTreeSet::new() });
         stamp
@@ -145,7 +147,7 @@ impl Directories {
         if self.follow(&directory).gap_at("").1.is_some_and(|listed_ms| listed_ms >= tree.at_ms) {
             return None;
         }
-        Some(ListingStamp { directory, serial: self.serial, at_ms: tree.at_ms })
+        Some(ListingStamp { directory, serial: self.serial, ..*tree })
     }
 
     pub(super) fn end_tree(&mut self, tree: &ListingStamp) {
@@ -221,9 +223,9 @@ impl Directory {
     }
 
     /// The number of names, if a listing for readers has recently shown both ends of the directory.
-    pub(super) fn listed_names(&self, is_fresh: impl Fn(u64) -> bool) -> Option<usize> {
+    pub(super) fn listed_names(&self, since: Since) -> Option<usize> {
         let ends = [self.names.first_key_value()?.1.gap_ms, self.names.last_key_value()?.1.gap_ms, self.read_ms];
-        ends.into_iter().all(|at_ms| at_ms.is_some_and(&is_fresh)).then(|| self.names.len() - 1)
+        ends.into_iter().all(|at_ms| at_ms.is_some_and(|at_ms| since.accepts(at_ms))).then(|| self.names.len() - 1)
     }
 
     /// Returns when a listing last showed that `name` does not exist.
@@ -238,10 +240,10 @@ impl Directory {
         self.names.range::<str, _>((Excluded(after), Unbounded)).map(|(name, entry)| (&**name, entry.gap_ms))
     }
 
-    /// Returns when the cached listing of this directory began. If there is none that `is_fresh` accepts, tries the
+    /// Returns when the cached listing of this directory began. If there is none that `since` accepts, tries the
     /// listing in progress instead.
-    pub(super) fn listed_ms(&self, is_fresh: impl Fn(&u64) -> bool) -> Option<u64> {
-        self.gap_at("").1.into_iter().chain(self.begun_ms).find(is_fresh)
+    pub(super) fn listed_ms(&self, since: Since) -> Option<u64> {
+        self.gap_at("").1.into_iter().chain(self.begun_ms).find(|at_ms| since.accepts(*at_ms))
     }
 
     pub(super) fn has_changed_since(&self, stamp: &ListingStamp, name: &str) -> bool {

@@ -4,10 +4,12 @@
 //! A page of a listing has the metadata of 1,000 files, but on S3 it costs as much as 12 HEAD requests. So listing pays
 //! off only for programs that use many files, and nothing is prefetched for the others.
 
-use citius_wire::Freshness;
+use std::num::NonZeroUsize;
 
-use super::Tolerance;
-use crate::bounded::BoundedLru;
+use citius_wire::Freshness;
+use lru::LruCache;
+
+use crate::Tolerance;
 
 /// A tree is listed from the current subdirectory on, once this many subdirectories were used in ascending order.
 const ASCENDING_MIN: u32 = 3;
@@ -39,7 +41,7 @@ const SCAN_IDLE_TIMEOUT_MS: u64 = 2 * Freshness::AGE_MS as u64;
 /// 4.48 omits the contents of a directory whose name is given as the start.
 const FIRST_NAME: &str = "!";
 /// The most directory trees whose waits are counted at the same time.
-const WALKS_MAX: usize = 4096;
+const WALKS_MAX: NonZeroUsize = NonZeroUsize::new(4096).expect("it is not zero");
 
 /// Decides which trees are listed ahead. Each wait for a directory, in a listing or in the stat of one of its files,
 /// counts for all trees around it. The smallest tree is the directory alone, for which each wait for a name counts. `T`
@@ -47,8 +49,13 @@ const WALKS_MAX: usize = 4096;
 ///
 /// The waste is bounded: in one period a tree gets `TRIAL_PAGES` twice, at most `PAGES_PER_BRANCH` for each wait, and pages
 /// for half the price of the requests that it has saved. A period also ends at a request for which its listing is too old.
-#[derive(Default)]
-pub(crate) struct Walks<T>(BoundedLru<String, Walk<T>, WALKS_MAX>);
+pub(super) struct Walks<T>(LruCache<String, Walk<T>>);
+
+impl<T> Default for Walks<T> {
+    fn default() -> Self {
+        Self(LruCache::sparse(WALKS_MAX))
+    }
+}
 
 #[derive(Default)]
 struct Walk<T> {
@@ -112,13 +119,13 @@ enum Extent {
 }
 
 /// Tells the caller which recursive listing to continue, because its next pages may contain the requested directory.
-pub(crate) struct WalkStep<'a, T> {
-    pub(crate) top: &'a str,
+pub(super) struct WalkStep<'a, T> {
+    pub(super) top: &'a str,
     /// The directory at which the listing starts.
-    pub(crate) first: String,
-    pub(crate) listing: T,
+    pub(super) first: String,
+    pub(super) listing: T,
     /// How many pages the caller should wait for at most.
-    pub(crate) pages_max: usize,
+    pub(super) pages_max: usize,
 }
 
 impl Demand {
@@ -140,13 +147,13 @@ impl Demand {
 
 /// The end of a period that begins with this request.
 fn period_end_ms(asker: &Tolerance) -> u64 {
-    let shortest_ms = if asker.has_own_limit() { Freshness::AGE_MS.into() } else { 0 };
+    let shortest_ms = if asker.has_own_limit { Freshness::AGE_MS.into() } else { 0 };
     asker.now_ms + (asker.lifetime_ms / 2).clamp(shortest_ms, PERIOD_MS_MAX)
 }
 
 /// The most pages that arrive in time to serve a request's sender.
 fn pages_max(asker: &Tolerance) -> u32 {
-    if asker.has_own_limit() && asker.lifetime_ms <= Freshness::AGE_MS.into() { SHORT_PAGES_MAX } else { u32::MAX }
+    if asker.has_own_limit && asker.lifetime_ms <= Freshness::AGE_MS.into() { SHORT_PAGES_MAX } else { u32::MAX }
 }
 
 impl<T: Clone + Default> Walk<T> {
@@ -200,7 +207,7 @@ fn ancestors(path: &str) -> impl DoubleEndedIterator<Item = &str> {
 
 impl<T: Clone + Default> Walks<T> {
     /// Returns the recursive listing whose next pages may contain a directory, if one has credit.
-    pub(crate) fn step<'a>(&mut self, directory: &'a str, asker: &Tolerance) -> Option<WalkStep<'a, T>> {
+    pub(super) fn step<'a>(&mut self, directory: &'a str, asker: &Tolerance) -> Option<WalkStep<'a, T>> {
         ancestors(directory).find_map(|top| {
             let walk = self.0.get_mut(top)?;
             let is_of_use = walk.renew(asker);
@@ -218,7 +225,7 @@ impl<T: Clone + Default> Walks<T> {
 
     /// Counts a wait for a directory in the mount at `root`. The largest tree that has earned it gets pages. `pages_of`
     /// estimates the size of a tree.
-    pub(crate) fn on_wait(
+    pub(super) fn on_wait(
         &mut self,
         (root, directory): (&str, &str),
         asker: &Tolerance,
@@ -251,7 +258,7 @@ impl<T: Clone + Default> Walks<T> {
 
     /// Counts a wait for a name in `directory`. Returns whether the caller must start a task that lists the directory in
     /// the background. The time of the request then identifies it.
-    pub(crate) fn on_wait_for_name(&mut self, directory: &str, asker: &Tolerance) -> bool {
+    pub(super) fn on_wait_for_name(&mut self, directory: &str, asker: &Tolerance) -> bool {
         let walk = self.0.get_or_insert_mut_ref(directory, Walk::default);
         if asker.now_ms >= walk.until_ms {
             walk.renew(asker);
@@ -266,8 +273,8 @@ impl<T: Clone + Default> Walks<T> {
             task.pages_max = task.pages_max.max(pages_max);
             return false;
         }
-        let paid_pages = opens.filter(|_| asker.has_own_limit()).unwrap_or(0) / LISTING_PRICE;
-        let idle_timeout_ms = if asker.has_own_limit() { SCAN_IDLE_TIMEOUT_MS } else { IDLE_TIMEOUT_MS };
+        let paid_pages = opens.filter(|_| asker.has_own_limit).unwrap_or(0) / LISTING_PRICE;
+        let idle_timeout_ms = if asker.has_own_limit { SCAN_IDLE_TIMEOUT_MS } else { IDLE_TIMEOUT_MS };
         if *waits >= WAITS_MIN || paid_pages > 0 && asker.is_scan {
             (*task, *opens) =
                 (Some(NameTask { began_ms: asker.now_ms, paid_pages, pages_max, idle_timeout_ms }), Some(0));
@@ -276,7 +283,7 @@ impl<T: Clone + Default> Walks<T> {
     }
 
     /// Records an open in `directory`. That keeps its background listing going and pays for listings, but starts none.
-    pub(crate) fn on_open(&mut self, directory: &str, now_ms: u64) {
+    pub(super) fn on_open(&mut self, directory: &str, now_ms: u64) {
         if let Some(Walk { names, .. }) = self.0.get_mut(directory) {
             (names.used_ms, names.opens) = (now_ms, names.opens.map(|opens| opens.saturating_add(1)));
         }
@@ -284,21 +291,21 @@ impl<T: Clone + Default> Walks<T> {
     }
 
     /// Takes back the wait of the lookup that has preceded a create.
-    pub(crate) fn on_create(&mut self, directory: &str) {
+    pub(super) fn on_create(&mut self, directory: &str) {
         if let Some(walk) = self.0.peek_mut(directory).filter(|walk| walk.names.task.is_none()) {
             walk.names.waits = walk.names.waits.saturating_sub(1);
         }
     }
 
     /// Returns how many pages a background task may list in each pass over `directory`. `None` means that it must stop.
-    pub(crate) fn pages_earned(&self, directory: &str, task_ms: u64, now_ms: u64) -> Option<usize> {
+    pub(super) fn pages_earned(&self, directory: &str, task_ms: u64, now_ms: u64) -> Option<usize> {
         let NameDemand { waits, used_ms, task, .. } = self.0.peek(directory)?.names;
         let task = task.filter(|task| task.began_ms == task_ms && now_ms <= used_ms + task.idle_timeout_ms)?;
         Some(task.pages_max.min(task.paid_pages + waits / WAITS_MIN) as usize)
     }
 
     /// Records that a background task has ended, so that another one starts only after new waits.
-    pub(crate) fn on_task_end(&mut self, directory: &str, task_ms: u64) {
+    pub(super) fn on_task_end(&mut self, directory: &str, task_ms: u64) {
         if let Some(Walk { names, .. }) = self.0.peek_mut(directory)
             && names.task.take_if(|task| task.began_ms == task_ms).is_some()
         {
@@ -308,7 +315,7 @@ impl<T: Clone + Default> Walks<T> {
 
     /// Records that a program has announced a walk of the tree below `top` from the name `first` on, so that it need not
     /// be detected. A recursive listing that is under way goes on if it covers that part, and serves both programs.
-    pub(crate) fn on_announced(&mut self, (top, first): (&str, &str), asker: &Tolerance) {
+    pub(super) fn on_announced(&mut self, (top, first): (&str, &str), asker: &Tolerance) {
         let walk = self.0.get_or_insert_mut_ref(top, Walk::default);
         if asker.now_ms >= walk.until_ms || walk.is_too_old_for(asker) {
             walk.end_period();
@@ -322,12 +329,12 @@ impl<T: Clone + Default> Walks<T> {
         };
         (walk.paid_pages, walk.is_announced) = (None, true);
         // The walk has its own limit, so the listing need not end with the second for which other requests can use it.
-        let lifetime_ms = if asker.has_own_limit() { Freshness::AGE_MS_MAX.into() } else { asker.lifetime_ms };
+        let lifetime_ms = if asker.has_own_limit { Freshness::AGE_MS_MAX.into() } else { asker.lifetime_ms };
         walk.begin(extent, u32::MAX, &Tolerance { lifetime_ms, ..*asker });
     }
 
     /// Records that a directory listing was served from the cache.
-    pub(crate) fn on_hit(&mut self, directory: &str) {
+    pub(super) fn on_hit(&mut self, directory: &str) {
         self.earn(directory, LISTING_PRICE.into());
     }
 
@@ -342,20 +349,20 @@ impl<T: Clone + Default> Walks<T> {
     }
 
     /// Pays for one page of the tree below `top`. Returns false if no credit is left.
-    pub(crate) fn take_page(&mut self, top: &str) -> bool {
+    pub(super) fn take_page(&mut self, top: &str) -> bool {
         let Some(walk) = self.0.peek_mut(top).filter(|walk| walk.credit > 0) else { return false };
         walk.credit -= PAGE_COST;
         true
     }
 
     /// The number of pages of the tree below `top` that have arrived.
-    pub(crate) fn pages(&self, top: &str) -> Option<u32> {
+    pub(super) fn pages(&self, top: &str) -> Option<u32> {
         Some(self.0.peek(top)?.pages)
     }
 
     /// Takes the credit of a tree that still has only `pages`, so that no further request waits for it. Returns whether
     /// it has.
-    pub(crate) fn end_if_stalled(&mut self, top: &str, pages: Option<u32>) -> bool {
+    pub(super) fn end_if_stalled(&mut self, top: &str, pages: Option<u32>) -> bool {
         let Some(walk) = self.0.peek_mut(top) else { return true };
         let is_stalled = Some(walk.pages) == pages;
         walk.credit = if is_stalled { 0 } else { walk.credit };
@@ -363,7 +370,7 @@ impl<T: Clone + Default> Walks<T> {
     }
 
     /// Records that a page of the tree below `top` has arrived.
-    pub(crate) fn on_page(&mut self, top: &str) {
+    pub(super) fn on_page(&mut self, top: &str) {
         self.0.peek_mut(top).into_iter().for_each(|walk| walk.pages += 1);
     }
 }
@@ -371,7 +378,7 @@ impl<T: Clone + Default> Walks<T> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::metadata_cache::{AgeLimit, SyncInterval};
+    use crate::{AgeLimit, SyncInterval};
 
     /// A request in a mount whose periods take a millisecond.
     fn at(now_ms: u64) -> Tolerance {

@@ -10,20 +10,21 @@ tokio::task_local! {
 }
 
 /// A wait for an under-store, which ends when this is dropped. Outside of a request it counts for nothing.
-pub(crate) struct StoreWait(Instant);
+pub struct StoreWait(Instant);
 
 impl StoreWait {
-    pub(crate) fn begin() -> Self {
+    /// Begins a wait.
+    pub fn begin() -> Self {
         Self(Instant::now())
     }
 
     /// Runs a request, whose waits are added up.
-    pub(crate) fn scope<F: Future>(request: F) -> impl Future<Output = F::Output> {
+    pub fn scope<F: Future>(request: F) -> impl Future<Output = F::Output> {
         WAITED_US.scope(Cell::new(0), request)
     }
 
     /// The waits of this request since its last frame.
-    pub(crate) fn take() -> Miss {
+    pub fn take() -> Miss {
         Miss { bytes: 0, wait_us: WAITED_US.try_with(Cell::take).unwrap_or(0) }
     }
 }

@@ -2,14 +2,16 @@
 
 use citius_wire::{AUTOMATIC_SYNC_INTERVAL_MS, Failure, Freshness};
 
+use crate::Since;
+
 /// The log's number for an automatic interval. Every release has stored it for a bucket whose user chose no interval.
 const LOGGED_AUTOMATIC_MS: i64 = 30_000;
 /// The log's number for a chosen interval of that length.
 const LOGGED_CHOSEN_MS: i64 = LOGGED_AUTOMATIC_MS - 1;
 
-/// The sync interval of a mount, or the limit for one answer.
+/// The sync interval of a mount.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum SyncInterval {
+pub enum SyncInterval {
     /// Cached metadata never expires.
     Infinite,
     /// Cached metadata is never used: every lookup asks the store.
@@ -19,8 +21,6 @@ pub(crate) enum SyncInterval {
     /// Each request has a limit of its own; see [`Tolerance`](super::Tolerance). The master's own lookups have the
     /// longest that a request can have.
     Automatic,
-    /// Metadata must have been requested at this time or later. It does not expire during a slow call.
-    Since(u64),
 }
 
 impl SyncInterval {
@@ -28,7 +28,7 @@ impl SyncInterval {
     ///
     /// # Errors
     /// `InvalidArgument` for any other negative number.
-    pub(crate) fn from_ms(ms: i64) -> Result<Self, Failure> {
+    pub fn from_ms(ms: i64) -> Result<Self, Failure> {
         match ms {
             -1 => Ok(Self::Infinite),
             0 => Ok(Self::Zero),
@@ -45,7 +45,7 @@ impl SyncInterval {
     /// The default is 0 (always ask the store) for a local directory, which answers fast and may change at any time. It is
     /// also 0 for the Hugging Face Hub: that store keeps its answers in the Raft log, and its listings leave out names
     /// that exist.
-    pub(crate) fn logged_ms(chosen_ms: Option<i64>, uri: &str) -> i64 {
+    pub fn logged_ms(chosen_ms: Option<i64>, uri: &str) -> i64 {
         let is_always_asked =
             || ["/", "file:", "hf:", citius_wire::SCRATCH_URI].iter().any(|start| uri.starts_with(start));
         match chosen_ms {
@@ -57,7 +57,7 @@ impl SyncInterval {
     }
 
     /// The inverse of [`Self::logged_ms`]: the number that users see.
-    pub(crate) fn chosen_ms(logged_ms: i64) -> i64 {
+    pub fn chosen_ms(logged_ms: i64) -> i64 {
         match logged_ms {
             LOGGED_AUTOMATIC_MS => AUTOMATIC_SYNC_INTERVAL_MS,
             LOGGED_CHOSEN_MS => LOGGED_AUTOMATIC_MS,
@@ -71,21 +71,22 @@ impl SyncInterval {
     }
 
     /// The greatest age of an answer, in milliseconds.
-    pub(crate) fn as_ms(self) -> u64 {
+    pub fn as_ms(self) -> u64 {
         match self {
             Self::Infinite => u64::MAX,
             Self::Zero => 0,
             Self::Millis(interval) => interval,
-            Self::Automatic | Self::Since(_) => Freshness::AGE_MS_MAX.into(),
+            Self::Automatic => Freshness::AGE_MS_MAX.into(),
         }
     }
 
-    /// Whether metadata requested at `at_ms` may still be used at `now_ms`.
-    pub(crate) fn is_fresh(self, at_ms: u64, now_ms: u64) -> bool {
-        match self {
-            Self::Since(since_ms) => at_ms >= since_ms,
-            Self::Infinite => true,
-            _ => now_ms.saturating_sub(at_ms) < self.as_ms(),
+    /// The oldest answers that have not expired at `now_ms`.
+    #[inline]
+    pub fn since(self, now_ms: u64) -> Since {
+        match self.as_ms() {
+            0 => Since::NEVER,
+            u64::MAX => Since::EVER,
+            age_ms => Since(now_ms.saturating_sub(age_ms - 1)),
         }
     }
 }
@@ -98,9 +99,9 @@ mod tests {
     #[test]
     fn metadata_expires_at_the_end_of_the_interval() {
         let interval = SyncInterval::from_ms(10).unwrap();
-        assert!(interval.is_fresh(100, 109) && !interval.is_fresh(100, 110));
-        assert!(!SyncInterval::from_ms(0).unwrap().is_fresh(100, 100));
-        assert!(SyncInterval::from_ms(-1).unwrap().is_fresh(0, u64::MAX));
+        assert!(interval.since(109).accepts(100) && !interval.since(110).accepts(100));
+        assert!(!SyncInterval::from_ms(0).unwrap().since(100).accepts(100));
+        assert!(SyncInterval::from_ms(-1).unwrap().since(u64::MAX).accepts(0));
         assert_eq!(SyncInterval::from_ms(-3).unwrap_err().status, Status::InvalidArgument);
     }
 

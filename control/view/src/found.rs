@@ -5,7 +5,7 @@ use citius_wire::{FileKey, MountId, OwnAttributes};
 
 /// The answer of a store. That nothing exists at the path is an answer too.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Found {
+pub enum Found {
     /// Nothing exists at the path.
     Nothing,
     /// A directory.
@@ -21,30 +21,30 @@ pub(crate) enum Found {
 
 /// One version of a file in an under-store.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct FoundFile {
+pub struct FoundFile {
     /// Length in bytes.
-    pub(crate) length: u64,
+    pub length: u64,
     /// Time of the last change, in milliseconds since 1970.
-    pub(crate) modified_ms: u64,
+    pub modified_ms: u64,
     /// The version token of the store.
-    pub(crate) token: VersionToken,
+    pub token: VersionToken,
     /// The key of this version in Citius. Cached, because hashing the token costs more than the rest of a `stat`.
-    pub(crate) version: FileKey,
+    pub version: FileKey,
     /// The attributes, such as the mode, that the file has in a file-system under-store.
-    pub(crate) own: OwnAttributes,
+    pub own: OwnAttributes,
     /// Whether only listings have shown this version. They lack the label of an object.
-    pub(crate) is_only_listed: bool,
+    pub is_only_listed: bool,
 }
 
 impl Found {
     /// Creates the metadata of a directory that has a modification time but no other attributes.
-    pub(crate) fn directory(modified_ms: u64) -> Self {
+    pub fn directory(modified_ms: u64) -> Self {
         Self::Directory { modified_ms, own: OwnAttributes::default() }
     }
 
     /// Converts the store's `stat` of `path`. `before` is the cached metadata; its key is reused if the version is the
     /// same.
-    pub(crate) fn of_stat(mount: MountId, path: &str, stat: &Stat, before: Option<&Self>) -> Self {
+    pub fn of_stat(mount: MountId, path: &str, stat: &Stat, before: Option<&Self>) -> Self {
         let modified_ms = u64::try_from(stat.mtime_ms).unwrap_or(0);
         let own = stat.own.clone();
         match stat.kind {
@@ -70,7 +70,7 @@ impl Found {
     }
 
     /// Whether this is another kind of entry, or another version. Times alone do not count.
-    pub(crate) fn differs_from(&self, other: &Self) -> bool {
+    pub fn differs_from(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::File(file), Self::File(other)) => file.token != other.token,
             _ => std::mem::discriminant(self) != std::mem::discriminant(other),
@@ -78,7 +78,7 @@ impl Found {
     }
 
     /// The file, if this is one.
-    pub(crate) fn file(&self) -> Option<&FoundFile> {
+    pub fn file(&self) -> Option<&FoundFile> {
         match self {
             Self::File(file) => Some(file),
             _ => None,

@@ -11,6 +11,11 @@
 //!
 //! An entry older than its sync interval stays until it is evicted: if the store reports the same version again, the
 //! entry saves hashing it.
+//!
+//! `directories` remembers the names that listings have shown, and `pages` stores and serves listings.
+
+mod directories;
+mod pages;
 
 use std::borrow::Borrow;
 use std::collections::BTreeMap;
@@ -20,7 +25,7 @@ use std::pin::Pin;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, LazyLock};
 
-use citius_wire::{Failure, MountId, is_at_or_below};
+use citius_wire::{Failure, MountId, is_at_or_below, split};
 use foldhash::SharedSeed;
 use foldhash::fast::{FixedState, SeedableRandomState};
 use futures::FutureExt;
@@ -29,16 +34,17 @@ use hashbrown::HashMap;
 use lru::LruCache;
 use parking_lot::{Mutex, MutexGuard};
 
-use super::directories::Directories;
-use super::{Found, FoundFile, SyncInterval};
-use crate::state::split;
-use crate::store_wait::StoreWait;
+use crate::{Found, FoundFile, Since, StoreWait, Tolerance};
+use directories::Directories;
+pub use directories::ListingStamp;
+pub use pages::ListedPage;
+pub(crate) use pages::{Trust, found_entries};
 
 /// The size of a cache that is not configured.
-pub(crate) const CACHE_BYTES_DEFAULT: usize = 128 << 20;
+pub const CACHE_BYTES_DEFAULT: usize = 128 << 20;
 /// The typical memory that the cache needs for a file with a short path. It covers the file's entry and its name in the
 /// listing of its directory.
-pub(crate) const BYTES_PER_NAME: usize = 512;
+pub const BYTES_PER_NAME: usize = 512;
 /// Directory listings get `1 / LISTINGS_PART` of the cache's memory, and the entries of single paths get the rest.
 const LISTINGS_PART: usize = 4;
 /// The memory that an entry takes in addition to its key, value and strings: two LRU list pointers, a hash table slot,
@@ -51,8 +57,8 @@ type FetchResult = Result<Found, Failure>;
 type Fetch = Pin<Box<dyn Future<Output = FetchResult> + Send>>;
 
 /// The cache of all mounts.
-pub(crate) struct MetadataCache {
-    pub(super) directories: Mutex<Directories>,
+pub struct MetadataCache {
+    directories: Mutex<Directories>,
     shards: Box<[Mutex<Shard>]>,
     hasher: SeedableRandomState,
     misses: AtomicU64,
@@ -110,15 +116,15 @@ struct InFlight {
 
 /// Counters of the cache.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct CacheFigures {
+pub struct CacheFigures {
     /// Lookups answered from the cache.
-    pub(crate) hits: u64,
+    pub hits: u64,
     /// Lookups that sent a request to a store.
-    pub(crate) misses: u64,
+    pub misses: u64,
     /// Lookups that joined another caller's fetch.
-    pub(crate) joined: u64,
+    pub joined: u64,
     /// Entries in the cache.
-    pub(crate) entries: u64,
+    pub entries: u64,
 }
 
 /// The state of a shard when a request was sent. The answer is cached only if nothing was changed since.
@@ -153,26 +159,20 @@ impl MetadataCache {
         }
     }
 
-    /// The metadata of a path, if it is in the cache and within the sync interval.
-    pub(crate) fn fresh(&self, mount: MountId, path: &str, interval: SyncInterval, now_ms: u64) -> Option<Found> {
-        self.read_fresh(mount, path, interval, now_ms, Found::clone)
+    /// The cached metadata of a path, if it is recent enough.
+    pub fn fresh(&self, mount: MountId, path: &str, since: Since) -> Option<Found> {
+        let (key, mut shard) = self.locate(mount, path);
+        shard.hit(&key, |entry| since.accepts(entry.requested_ms)).cloned()
     }
 
-    /// Like [`MetadataCache::fresh`], without a copy: `read` runs under the shard's lock.
+    /// Reads the cached metadata of a path, if a request may get it. `read` runs under the shard's lock.
     #[inline(always)]
-    pub(crate) fn read_fresh<T>(
-        &self,
-        mount: MountId,
-        path: &str,
-        interval: SyncInterval,
-        now_ms: u64,
-        read: impl FnOnce(&Found) -> T,
-    ) -> Option<T> {
-        if interval == SyncInterval::Zero {
+    pub fn read<T>(&self, mount: MountId, path: &str, asker: &Tolerance, read: impl FnOnce(&Found) -> T) -> Option<T> {
+        if asker.since == Since::NEVER {
             return None;
         }
         let (key, mut shard) = self.locate(mount, path);
-        shard.hit(&key, |entry| interval.is_fresh(entry.requested_ms, now_ms)).map(read)
+        shard.hit(&key, |entry| asker.accepts(&entry.found, entry.requested_ms)).map(read)
     }
 
     /// The cached metadata of a file that never changes, however old. Such a file can still be deleted, so this returns
@@ -183,45 +183,41 @@ impl MetadataCache {
         shard.hit(&key, |entry| entry.found.file().is_some() && missing_ms < Some(entry.requested_ms)).cloned()
     }
 
-    /// Returns the newer of a path's `entry` and a listing that lacks the path, with the time of its request.
-    pub(crate) fn last_known<'a>(
-        &self,
-        mount: MountId,
-        path: &str,
-        entry: Option<&'a (Found, u64)>,
-    ) -> Option<(&'a Found, u64)> {
-        let missing = self.directories.lock().missing_since(mount, path).map(|at_ms| (&Found::Nothing, at_ms));
-        entry.map(|(found, at_ms)| (found, *at_ms)).into_iter().chain(missing).max_by_key(|(_, at_ms)| *at_ms)
+    /// Returns the newer of a path's entry and a listing that lacks the path, with the time of its request.
+    pub(crate) fn last_known(&self, mount: MountId, path: &str) -> Option<(Found, u64)> {
+        let missing = self.directories.lock().missing_since(mount, path).map(|at_ms| (Found::Nothing, at_ms));
+        self.last_with_time(mount, path).into_iter().chain(missing).max_by_key(|(_, at_ms)| *at_ms)
     }
 
     /// Returns the greatest age that the metadata of a path can have if it is looked up now.
-    pub(crate) fn age_ms(&self, mount: MountId, path: &str, interval: SyncInterval, now_ms: u64) -> u64 {
+    pub fn age_ms(&self, mount: MountId, path: &str, since: Since, now_ms: u64) -> u64 {
         let (key, shard) = self.locate(mount, path);
         let cached = shard.entries.peek(&key as &dyn KeyParts).map(|entry| entry.requested_ms);
         let running = shard.in_flight.get(&key as &dyn KeyParts).map(|fetch| fetch.stamp.at_ms);
         drop(shard);
-        let is_fresh = |at_ms: &u64| interval.is_fresh(*at_ms, now_ms);
+        let is_fresh = |at_ms: &u64| since.accepts(*at_ms);
         let age_of = |at_ms| now_ms.saturating_sub(at_ms);
         // A listing that is under way may bring the answer.
         let uncached = || {
             let own = self.missing_since(mount, path).into_iter().chain(running).filter(is_fresh).map(age_of);
-            own.fold(self.listing_age_ms(mount, split(path).0, interval, now_ms), u64::max)
+            own.fold(self.listing_age_ms(mount, split(path).0, since, now_ms), u64::max)
         };
         cached.filter(is_fresh).map_or_else(uncached, age_of)
     }
 
     /// Whether the cached version of a file was written through this master.
-    pub(crate) fn is_own(&self, mount: MountId, path: &str) -> bool {
+    pub fn is_own(&self, mount: MountId, path: &str) -> bool {
         let (key, shard) = self.locate(mount, path);
         shard.entries.peek(&key as &dyn KeyParts).is_some_and(|entry| entry.is_own)
     }
 
     /// The last metadata of a path, however old.
-    pub(crate) fn last(&self, mount: MountId, path: &str) -> Option<Found> {
+    pub fn last(&self, mount: MountId, path: &str) -> Option<Found> {
         self.last_with_time(mount, path).map(|(found, _)| found)
     }
 
-    pub(crate) fn last_with_time(&self, mount: MountId, path: &str) -> Option<(Found, u64)> {
+    /// The same, with the time of its request.
+    pub fn last_with_time(&self, mount: MountId, path: &str) -> Option<(Found, u64)> {
         let (key, shard) = self.locate(mount, path);
         shard.entries.peek(&key as &dyn KeyParts).map(|entry| (entry.found.clone(), entry.requested_ms))
     }
@@ -233,7 +229,7 @@ impl MetadataCache {
 
     /// Caches an entry of a directory listing. The caller has checked that the path has not changed since the listing
     /// began.
-    pub(super) fn keep_listed(&self, mount: MountId, path: &str, found: Found, requested_ms: u64) {
+    fn keep_listed(&self, mount: MountId, path: &str, found: Found, requested_ms: u64) {
         let (key, mut shard) = self.locate(mount, path);
         shard.keep(&key, found, requested_ms);
     }
@@ -254,83 +250,74 @@ impl MetadataCache {
         }
     }
 
-    /// Returns the metadata of a path: from the cache, from a fetch in progress, or by running `fetch`.
-    ///
-    /// With [`SyncInterval::Zero`] fetches are not shared: one that started before this call might miss a file that the
-    /// caller knows to exist.
-    pub(crate) async fn get(
+    /// Fetches the metadata of a path and keeps it. Joins a fetch in progress that has started late enough.
+    pub(crate) async fn fetch<F: Future<Output = FetchResult> + Send + 'static>(
         &self,
         mount: MountId,
         path: &str,
-        interval: SyncInterval,
-        now_ms: u64,
-        fetch: impl Future<Output = FetchResult> + Send + 'static,
+        asker: &Tolerance,
+        fetch: impl Fn() -> F,
     ) -> FetchResult {
-        if let Some(found) = self.fresh(mount, path, interval, now_ms) {
-            return Ok(found);
-        }
         let _wait = StoreWait::begin();
-        let stamp = self.fetch_stamp(mount, path, now_ms);
-        if interval == SyncInterval::Zero {
-            self.misses.fetch_add(1, Relaxed);
-            let answer = fetch.await;
-            if let Ok(found) = &answer {
-                self.keep(stamp, mount, path, found.clone());
-            }
-            return answer;
-        }
-        // Continue with the stamp of the shared fetch. If this caller joins a running fetch, the answer is as old as
-        // the start of that fetch.
-        let (stamp, fetch) = self.join_or_start(stamp, (mount, path), interval, fetch);
-        let answer = fetch.await;
-        let (key, mut shard) = self.locate(mount, path);
-        shard.remove_finished_fetch(&key);
-        drop(shard);
-        if let Ok(found) = &answer {
+        if asker.since != Since::NEVER && self.last(mount, path).is_none_or(|last| asker.trusts(&last)) {
+            // If this caller joins a running fetch, the answer is as old as the start of that fetch.
+            let own = self.fetch_stamp(mount, path, asker.now_ms);
+            let (stamp, shared, has_joined) = self.join_or_start(own, (mount, path), asker.since, &fetch);
+            let answer = shared.await;
+            let (key, mut shard) = self.locate(mount, path);
+            shard.remove_finished_fetch(&key);
+            drop(shard);
+            let found = answer?;
             // `follow` also creates the parent directory's record if there is none, so that `keep` can add the name to
             // it.
             self.directories.lock().follow(&(mount, split(path).0.to_owned())).has_missed_file = found.file().is_none();
             self.keep(stamp, mount, path, found.clone());
+            // The request that this one has joined may have been sent before the file was written.
+            if !has_joined || asker.trusts(&found) {
+                return Ok(found);
+            }
         }
-        answer
+        let stamp = self.fetch_stamp(mount, path, asker.now_ms);
+        self.misses.fetch_add(1, Relaxed);
+        fetch().await.inspect(|found| self.keep(stamp, mount, path, found.clone()))
     }
 
-    /// Joins the fetch in progress for a path if that has started late enough, or else starts one.
-    fn join_or_start(
+    /// Joins the fetch in progress for a path if that has started late enough, or else starts one. Also returns whether it
+    /// has joined.
+    fn join_or_start<F: Future<Output = FetchResult> + Send + 'static>(
         &self,
         stamp: FetchStamp,
         (mount, path): (MountId, &str),
-        interval: SyncInterval,
-        fetch: impl Future<Output = FetchResult> + Send + 'static,
-    ) -> (FetchStamp, Shared<Fetch>) {
+        since: Since,
+        fetch: impl FnOnce() -> F,
+    ) -> (FetchStamp, Shared<Fetch>, bool) {
         let (key, mut shard) = self.locate(mount, path);
         let running = shard.in_flight.get(&key as &dyn KeyParts);
-        let same = running.filter(|InFlight { stamp: running, .. }| {
-            running.changes == stamp.changes && interval.is_fresh(running.at_ms, stamp.at_ms)
-        });
+        let same = running
+            .filter(|InFlight { stamp: running, .. }| running.changes == stamp.changes && since.accepts(running.at_ms));
         if let Some((stamp, fetch)) = same.and_then(|running| Some((running.stamp, running.fetch.upgrade()?))) {
             self.joined.fetch_add(1, Relaxed);
             *shard.saved_requests.entry(mount).or_default() += 1;
-            return (stamp, fetch);
+            return (stamp, fetch, true);
         }
         self.misses.fetch_add(1, Relaxed);
-        let fetch: Shared<Fetch> = (Box::pin(fetch) as Fetch).shared();
+        let fetch: Shared<Fetch> = (Box::pin(fetch()) as Fetch).shared();
         if let Some(weak) = fetch.downgrade() {
             shard.in_flight.insert(key.to_owned_key(), InFlight { stamp, fetch: weak });
         }
-        (stamp, fetch)
+        (stamp, fetch, false)
     }
 
     /// Records a change that this master made to a path. `found` is its new metadata, or `None` if only the store knows
     /// it.
-    pub(crate) fn changed(&self, mount: MountId, path: &str, found: Option<Found>, now_ms: u64) {
+    pub fn changed(&self, mount: MountId, path: &str, found: Option<Found>, now_ms: u64) {
         let mut directories = self.directories.lock();
         directories.remove(mount, path);
         self.replace_entry(&mut directories, mount, path, found, now_ms);
     }
 
     /// Like `changed`, but if the path is a directory, its cached listing is kept.
-    pub(super) fn replace_entry(
+    fn replace_entry(
         &self,
         directories: &mut Directories,
         mount: MountId,
@@ -361,7 +348,7 @@ impl MetadataCache {
 
     /// Records that a path and everything below it may have changed. May scan all entries, so use it only for rare and
     /// expensive operations such as renaming or deleting a directory. Returns the files that were cached there.
-    pub(crate) fn changed_under(&self, mount: MountId, path: &str) -> Vec<(String, FoundFile)> {
+    pub fn changed_under(&self, mount: MountId, path: &str) -> Vec<(String, FoundFile)> {
         let mut files = Vec::new();
         self.directories.lock().remove_tree(mount, path);
         for shard in &self.shards {
@@ -381,7 +368,7 @@ impl MetadataCache {
     }
 
     /// Removes the entries and counters of a mount that was removed.
-    pub(crate) fn forget(&self, mount: MountId) {
+    pub fn forget(&self, mount: MountId) {
         self.changed_under(mount, "");
         for shard in &self.shards {
             shard.lock().saved_requests.remove(&mount);
@@ -389,12 +376,12 @@ impl MetadataCache {
     }
 
     /// Requests that the cache saved for the store of a mount.
-    pub(crate) fn saved_requests(&self, mount: MountId) -> u64 {
+    pub fn saved_requests(&self, mount: MountId) -> u64 {
         self.shards.iter().filter_map(|shard| shard.lock().saved_requests.get(&mount).copied()).sum()
     }
 
     /// Figures for the metrics.
-    pub(crate) fn figures(&self) -> CacheFigures {
+    pub fn figures(&self) -> CacheFigures {
         let sum = |count: fn(&Shard) -> u64| self.shards.iter().map(|shard| count(&shard.lock())).sum();
         let (hits, entries) = (sum(|shard| shard.hits), sum(|shard| shard.entries.len() as u64));
         CacheFigures { hits, misses: self.misses.load(Relaxed), joined: self.joined.load(Relaxed), entries }
@@ -538,7 +525,9 @@ static HASH_SEED: LazyLock<SharedSeed> = LazyLock::new(|| SharedSeed::from_u64(R
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
+    use crate::SyncInterval;
     use citius_wire::Status;
+    use std::future::ready;
     use std::sync::atomic::AtomicUsize;
     use tokio::sync::Notify;
 
@@ -556,9 +545,28 @@ mod tests {
         now_ms: u64,
         count: &Arc<AtomicUsize>,
     ) -> Found {
-        let count = Arc::clone(count);
-        let store = async move { Ok(directory(count.fetch_add(1, Relaxed) as u64)) };
-        cache.get(MOUNT, path, interval, now_ms, store).await.unwrap()
+        let asker = Tolerance::of_mount(interval, now_ms);
+        if let Some(found) = cache.read(MOUNT, path, &asker, Found::clone) {
+            return found;
+        }
+        let store = || ready(Ok(directory(count.fetch_add(1, Relaxed) as u64)));
+        cache.fetch(MOUNT, path, &asker, store).await.unwrap()
+    }
+
+    /// Fetches `a` from a store that answers once `gate` is notified.
+    async fn fetch_slowly(cache: Arc<MetadataCache>, asker: Tolerance, gate: Arc<Notify>, found: Found) -> FetchResult {
+        let store = || {
+            let (gate, found) = (Arc::clone(&gate), found.clone());
+            async move {
+                gate.notified().await;
+                Ok(found)
+            }
+        };
+        cache.fetch(MOUNT, "a", &asker, store).await
+    }
+
+    fn at(now_ms: u64) -> Tolerance {
+        Tolerance::of_mount(MINUTE, now_ms)
     }
 
     /// At the end of the interval the store is asked again, but not a millisecond before. Callers pass the time.
@@ -577,11 +585,11 @@ mod tests {
     #[tokio::test]
     async fn caches_missing_files_but_not_failures() {
         let cache = MetadataCache::new(1 << 20);
-        cache.get(MOUNT, "a", MINUTE, 0, async { Ok(Found::Nothing) }).await.unwrap();
-        assert_eq!(cache.fresh(MOUNT, "a", MINUTE, 1), Some(Found::Nothing));
-        let failure = async { Err(Failure::new(Status::Unavailable, "down")) };
-        cache.get(MOUNT, "b", MINUTE, 0, failure).await.unwrap_err();
-        assert_eq!(cache.fresh(MOUNT, "b", MINUTE, 1), None);
+        cache.fetch(MOUNT, "a", &at(0), || ready(Ok(Found::Nothing))).await.unwrap();
+        assert_eq!(cache.fresh(MOUNT, "a", Since::EVER), Some(Found::Nothing));
+        let failure = || ready(Err(Failure::new(Status::Unavailable, "down")));
+        cache.fetch(MOUNT, "b", &at(0), failure).await.unwrap_err();
+        assert_eq!(cache.fresh(MOUNT, "b", Since::EVER), None);
     }
 
     #[tokio::test]
@@ -592,29 +600,20 @@ mod tests {
             cache.changed(MOUNT, &path_of(i), Some(directory(i)), 0);
         }
         assert!(cache.figures().entries <= 64, "{:?}", cache.figures());
-        assert_eq!(cache.fresh(MOUNT, &path_of(9_999), MINUTE, 0), Some(directory(9_999)), "the newest entry is there");
+        assert_eq!(
+            cache.fresh(MOUNT, &path_of(9_999), Since::EVER),
+            Some(directory(9_999)),
+            "the newest entry is there"
+        );
     }
 
     /// A hundred callers share one request, and nothing of it is left afterwards.
     #[tokio::test]
     async fn concurrent_callers_share_one_fetch() {
         let cache = Arc::new(MetadataCache::new(1 << 20));
-        let requests = Arc::new(AtomicUsize::new(0));
         let gate = Arc::new(Notify::new());
-        let mut callers = Vec::new();
-        for _ in 0..100 {
-            let cache = Arc::clone(&cache);
-            let requests = Arc::clone(&requests);
-            let gate = Arc::clone(&gate);
-            callers.push(tokio::spawn(async move {
-                let store = async move {
-                    requests.fetch_add(1, Relaxed);
-                    gate.notified().await;
-                    Ok(directory(7))
-                };
-                cache.get(MOUNT, "a", MINUTE, 0, store).await
-            }));
-        }
+        let call = |_| tokio::spawn(fetch_slowly(Arc::clone(&cache), at(0), Arc::clone(&gate), directory(7)));
+        let callers: Vec<_> = (0..100).map(call).collect();
         while cache.figures().joined < 99 {
             tokio::task::yield_now().await;
         }
@@ -622,9 +621,9 @@ mod tests {
         for caller in callers {
             assert_eq!(caller.await.unwrap(), Ok(directory(7)));
         }
-        assert_eq!(requests.load(Relaxed), 1);
+        assert_eq!(cache.figures().misses, 1);
         assert_eq!(cache.saved_requests(MOUNT), 99, "one request served a hundred callers");
-        assert!(cache.fresh(MOUNT, "a", MINUTE, 1).is_some());
+        assert!(cache.fresh(MOUNT, "a", Since::EVER).is_some());
         assert_eq!((cache.saved_requests(MOUNT), cache.saved_requests(MountId(MOUNT.0 + 1))), (100, 0));
         cache.changed_under(MOUNT, "");
         assert_eq!(cache.saved_requests(MOUNT), 100, "counters never fall while the mount exists");
@@ -639,17 +638,7 @@ mod tests {
     async fn an_answer_older_than_a_change_is_dropped() {
         let cache = Arc::new(MetadataCache::new(1 << 20));
         let gate = Arc::new(Notify::new());
-        let slow = {
-            let cache = Arc::clone(&cache);
-            let gate = Arc::clone(&gate);
-            tokio::spawn(async move {
-                let store = async move {
-                    gate.notified().await;
-                    Ok(directory(1))
-                };
-                cache.get(MOUNT, "a", MINUTE, 0, store).await
-            })
-        };
+        let slow = tokio::spawn(fetch_slowly(Arc::clone(&cache), at(0), Arc::clone(&gate), directory(1)));
         while cache.figures().misses < 1 {
             tokio::task::yield_now().await;
         }
@@ -658,7 +647,18 @@ mod tests {
         assert_eq!(ask(&cache, "a", MINUTE, 6, &count).await, directory(40), "a new fetch started");
         gate.notify_one();
         assert_eq!(slow.await.unwrap(), Ok(directory(1)));
-        assert_eq!(cache.fresh(MOUNT, "a", MINUTE, 7), Some(directory(40)));
+        assert_eq!(cache.fresh(MOUNT, "a", Since::EVER), Some(directory(40)));
+    }
+
+    /// A table format has learnt of the file while an earlier request for its name was under way.
+    #[tokio::test]
+    async fn who_stands_in_for_the_store_does_not_share_the_answer_that_a_name_is_missing() {
+        let (cache, gate) = (Arc::new(MetadataCache::new(1 << 20)), Arc::new(Notify::new()));
+        let earlier = fetch_slowly(Arc::clone(&cache), at(0), Arc::clone(&gate), Found::Nothing);
+        let asker = Tolerance { trusts_missing: false, ..at(0) };
+        let later = cache.fetch(MOUNT, "a", &asker, || ready(Ok(directory(1))));
+        let answers = futures::join!(earlier, later, async { gate.notify_one() });
+        assert_eq!((answers.0, answers.1, cache.figures().joined), (Ok(Found::Nothing), Ok(directory(1)), 1));
     }
 
     #[tokio::test]
@@ -669,7 +669,7 @@ mod tests {
         }
         cache.changed(MountId(2), "d/a", Some(directory(1)), 0);
         cache.changed_under(MOUNT, "d");
-        let kept = |mount, path| cache.fresh(mount, path, MINUTE, 0).is_some();
+        let kept = |mount, path| cache.fresh(mount, path, Since::EVER).is_some();
         assert!(!kept(MOUNT, "d") && !kept(MOUNT, "d/a") && !kept(MOUNT, "d/a/b"));
         assert!(kept(MOUNT, "dx") && kept(MOUNT, "e") && kept(MountId(2), "d/a"));
     }

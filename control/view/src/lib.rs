@@ -1,0 +1,90 @@
+//! The view of the under-stores: what a master knows of their names, how old that is, and when it asks again.
+//!
+//! All of it can be fetched again, so none of it is replicated, and the view knows neither the log nor its state. The master
+//! lays its pending changes over the view's answers, and tells the view what it has changed. A standby has the same view
+//! without a log.
+//!
+//! | module | content |
+//! |---|---|
+//! | `interval`, `tolerance` | the sync interval of a mount, and the one type that decides how old an answer may be |
+//! | `source` | the store of a mount, and its health |
+//! | `found` | the metadata of a path |
+//! | `cache/` | the bounded cache of paths and listings |
+//! | `lookup` | answers a stat or an open |
+//! | `listing` | lists a directory |
+//! | `neighbours` | answers for one name from a listing of its directory |
+//! | `stale` | answers while a store is away |
+//! | `changes` | follows the changes that the master makes |
+//! | `planner/` | lists trees and directories ahead of their readers |
+//! | `store_wait` | how long a request has waited for under-stores |
+
+mod cache;
+mod changes;
+mod found;
+mod interval;
+mod listing;
+mod lookup;
+mod neighbours;
+mod planner;
+mod source;
+mod stale;
+mod store_wait;
+mod tolerance;
+
+use std::sync::{Arc, Weak};
+
+use citius_wire::NamespacePath;
+use tokio::runtime::Handle;
+
+pub use cache::{BYTES_PER_NAME, CACHE_BYTES_DEFAULT, CacheFigures, ListedPage, ListingStamp, MetadataCache};
+pub use found::{Found, FoundFile};
+pub use interval::SyncInterval;
+pub use listing::StoreListing;
+pub use lookup::{Habits, Likely};
+pub use source::{Source, failure_of_store};
+pub use store_wait::StoreWait;
+pub use tolerance::{AgeLimit, Reliance, Since, Tolerance};
+
+/// The master or standby that owns a view.
+#[async_trait::async_trait]
+pub trait Host: Send + Sync {
+    /// The time in milliseconds. It never goes back.
+    fn now_ms(&self) -> u64;
+
+    /// The store that a path lies in now, or `None` if the host has ended.
+    fn source_of(&self, path: &NamespacePath) -> Option<Arc<Source>>;
+
+    /// Makes clients drop what they have cached at, above and below a path, because it has turned out to be outdated.
+    async fn recall(&self, path: &NamespacePath);
+
+    /// Takes note of a page that a store has listed. `unexpected` are the names for which the cache had something else.
+    fn note_page(&self, source: &Source, directory: &str, entries: &[(String, Found)], unexpected: &[&str]);
+}
+
+/// The view of all mounts.
+pub struct View {
+    /// What is known without a request.
+    pub cache: MetadataCache,
+    host: Box<dyn Host>,
+    planner: planner::Planner,
+    /// Runs the tasks that outlast their request, and that reach the view through `weak`.
+    runtime: Handle,
+    weak: Weak<Self>,
+}
+
+impl View {
+    /// An empty view, whose cache takes at most about `bytes_max` of memory.
+    pub fn new(host: impl Host + 'static, runtime: Handle, bytes_max: usize) -> Arc<Self> {
+        Arc::new_cyclic(|weak| Self {
+            cache: MetadataCache::new(bytes_max),
+            host: Box::new(host),
+            planner: planner::Planner::new(bytes_max),
+            runtime,
+            weak: Weak::clone(weak),
+        })
+    }
+
+    fn shared(&self) -> Arc<Self> {
+        self.weak.upgrade().expect("its owner calls it")
+    }
+}

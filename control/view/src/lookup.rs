@@ -1,0 +1,206 @@
+//! Finds out what a store has at a path: from the cache, from a listing that serves its neighbours too, or by a stat.
+//!
+//! Budget: no request for a cached immutable file. Otherwise one, if the cached metadata is too old for the request.
+//! Concurrent lookups of a path share a request that has started late enough for each.
+
+use std::sync::Arc;
+
+use citius_understore::{Error as StoreError, Kind, LocalDirectory, LocalStat};
+use citius_wire::{Failure, NamePatterns, NamespacePath};
+
+use crate::{Found, Since, Source, StoreWait, SyncInterval, Tolerance, View, failure_of_store};
+
+/// What the program behind a lookup is like, which decides whether a listing pays off.
+#[derive(Clone, Copy, Default)]
+pub struct Habits {
+    /// Whether it caches metadata itself. A command or a job does not, and is often given a path that another program has
+    /// just made.
+    pub has_session: bool,
+    /// Whether it looks up each name before it creates it, as a POSIX mount does.
+    pub looks_before_creating: bool,
+    /// Whether its writes must not depend on the store, as those of an `async-through` mount.
+    pub writes_behind: bool,
+}
+
+/// A guess at the kind of entry at a path, used when the cache gives no hint. If the guess is right, a stat in an
+/// object store takes only one request.
+#[derive(Clone, Copy)]
+pub enum Likely {
+    /// A request for the object comes first.
+    File,
+    /// A listing comes first.
+    DirectoryOrNothing,
+}
+
+impl View {
+    /// The cached metadata of a path, if a request may get it. `immutable` has the names that the reader has declared
+    /// immutable, and is `None` if even the mount's declaration does not count.
+    pub fn cached(
+        &self,
+        source: &Source,
+        path: &NamespacePath,
+        tolerance: &Tolerance,
+        immutable: Option<&NamePatterns>,
+    ) -> Option<Found> {
+        let is_declared = |(name, own): (&str, &NamePatterns)| own.matches(name) || source.immutable.matches(name);
+        // In a folder a declaration does not count, because a stat there costs no request.
+        let is_immutable = path.name().zip(immutable).is_some_and(is_declared) && source.is_remote();
+        let file = is_immutable.then(|| self.cache.immutable_file(source.id, source.relative(path))).flatten();
+        file.or_else(|| self.cache.read(source.id, source.relative(path), tolerance, Found::clone))
+    }
+
+    /// Looks up a path that is not [cached](Self::cached). `reader` is `None` for the master's own lookups. Returns `None`
+    /// if the store is away, and [`Self::answer_while_away`] must do.
+    ///
+    /// # Errors
+    /// The store's. A missing path is an answer, not an error.
+    pub async fn fetch(
+        &self,
+        source: &Arc<Source>,
+        path: &NamespacePath,
+        tolerance: Tolerance,
+        reader: Option<Habits>,
+    ) -> Option<Result<Found, Failure>> {
+        if !reader.is_some_and(|reader| self.can_do_without_store(source, path, &tolerance, reader)) {
+            return Some(self.fetch_from_store(source, path, &tolerance, reader).await);
+        }
+        let (view, own, at) = (self.shared(), Arc::clone(source), path.clone());
+        let request = async move { view.fetch_from_store(&own, &at, &tolerance, reader).await };
+        Box::pin(self.ask_unless_away(source, path, request)).await
+    }
+
+    async fn fetch_from_store(
+        &self,
+        source: &Arc<Source>,
+        path: &NamespacePath,
+        tolerance: &Tolerance,
+        reader: Option<Habits>,
+    ) -> Result<Found, Failure> {
+        source.store_path(path)?;
+        let (previous, likely) = (self.cache.last(source.id, source.relative(path)), self.likely(source, path));
+        let steady_reader = reader.filter(|reader| tolerance.is_scan || reader.has_session);
+        if let Some(reader) = steady_reader {
+            Box::pin(self.list_before_stat(source, path, tolerance)).await;
+            if tolerance.trusts_missing && self.is_missing_for(reader, source, path, tolerance).await {
+                return Ok(Found::Nothing);
+            }
+        }
+        if let Some(listed) = self.cached(source, path, tolerance, None) {
+            return Ok(listed);
+        }
+        let stat = || stat_store(Arc::clone(source), path.clone(), previous.clone(), likely);
+        let found = self.cache.fetch(source.id, source.relative(path), tolerance, stat).await?;
+        source.outage.note_answer();
+        if reader.is_some() && tolerance.since != Since::NEVER && tolerance.trusts(&found) {
+            if !matches!(found, Found::Directory { .. }) {
+                self.note_wait_for_name(source, path, tolerance);
+            }
+            // A missing name does not count for the trees around it, because it may be about to be created.
+            if steady_reader.is_some() && found.file().is_some() {
+                path.parent().inspect(|directory| self.note_wait(source, directory, tolerance));
+            }
+        }
+        Ok(found)
+    }
+
+    /// Guesses the kind of a path from the last stat in its directory.
+    pub fn likely(&self, source: &Source, path: &NamespacePath) -> Likely {
+        let (id, store_path) = (source.id, source.relative(path));
+        let is_file = self.cache.last(id, store_path).is_none() && self.cache.has_found_file_beside(id, store_path);
+        if is_file { Likely::File } else { Likely::DirectoryOrNothing }
+    }
+
+    /// Asks the store about a path, whatever is cached, and keeps the answer.
+    ///
+    /// # Errors
+    /// As [`Self::fetch`].
+    pub async fn stat(&self, source: &Arc<Source>, path: &NamespacePath, likely: Likely) -> Result<Found, Failure> {
+        let store_path = source.relative(path);
+        let asked = self.cache.fetch_stamp(source.id, store_path, self.host.now_ms());
+        let previous = self.cache.last(source.id, store_path);
+        let wait = StoreWait::begin();
+        let found = stat_store(Arc::clone(source), path.clone(), previous.clone(), likely).await?;
+        drop(wait);
+        self.cache.keep(asked, source.id, store_path, found.clone());
+        // Otherwise a client's change could fail because of another program's file, while its cached listing still says
+        // that the file does not exist.
+        if previous.map_or(found.file().is_some(), |previous| found.differs_from(&previous)) {
+            self.host.recall(path).await;
+        }
+        Ok(found)
+    }
+
+    /// Asks a folder of this machine about a path, and keeps the answer. Returns `None` if a stat would have to wait.
+    ///
+    /// # Errors
+    /// As [`Self::fetch`].
+    pub fn stat_at_once(&self, source: &Source, path: &NamespacePath, now_ms: u64) -> Result<Option<Found>, Failure> {
+        let Some(local) = source.open().and_then(|store| store.local()) else { return Ok(None) };
+        let (id, store_path) = (source.id, source.relative(path));
+        let asked = self.cache.fetch_stamp(id, store_path, now_ms);
+        let stat = local.stat_local(&source.store_path(path)?);
+        let found = found_locally(stat, source, path, || self.cache.last(id, store_path))?;
+        Ok(found.inspect(|found| self.cache.keep(asked, id, store_path, found.clone())))
+    }
+
+    /// Like [`Self::stat_at_once`], in the open parent of the path. The answer only drops a cached one that differs,
+    /// because the directory may have been moved since it was opened.
+    ///
+    /// # Errors
+    /// As [`Self::fetch`].
+    pub fn stat_in_directory(
+        &self,
+        source: &Source,
+        path: &NamespacePath,
+        parent: &LocalDirectory,
+    ) -> Result<Option<Found>, Failure> {
+        let previous = || self.cache.last(source.id, source.relative(path));
+        let found = found_locally(parent.stat_local(path.name().unwrap_or_default()), source, path, previous)?;
+        if source.interval != SyncInterval::Zero && previous().is_some_and(|cached| Some(cached) != found) {
+            self.cache.changed(source.id, source.relative(path), None, self.host.now_ms());
+        }
+        Ok(found)
+    }
+}
+
+async fn stat_store(
+    source: Arc<Source>,
+    path: NamespacePath,
+    previous: Option<Found>,
+    likely: Likely,
+) -> Result<Found, Failure> {
+    let (store, store_path) = (source.store()?, source.store_path(&path)?);
+    if let Some(local) = store.local()
+        && let Some(found) = found_locally(local.stat_local(&store_path), &source, &path, || previous.clone())?
+    {
+        return Ok(found);
+    }
+    let expects_file =
+        matches!((&previous, likely), (Some(Found::File(_)), _) | (None | Some(Found::Nothing), Likely::File));
+    let answer = if expects_file { store.stat(&store_path).await } else { store.stat_by_listing(&store_path).await };
+    match answer {
+        Ok(stat) => {
+            debug_assert!(stat.kind == Kind::File || stat.len == 0);
+            let found = Found::of_stat(source.id, store_path.as_str(), &stat, previous.as_ref());
+            Ok(if expects_file { found } else { found.listed(None) })
+        }
+        // Nothing can exist below a file, so `NotADirectory` means that the path is missing.
+        Err(StoreError::NotFound { .. } | StoreError::NotADirectory { .. }) => Ok(Found::Nothing),
+        Err(error) => Err(failure_of_store("looking at", &error, &path)),
+    }
+}
+
+/// Converts the result of a stat in a folder. Returns `None` if the path leads to another file system, where a stat might
+/// block. `previous` supplies the path's cached metadata, and is called only if the path exists.
+fn found_locally(
+    stat: citius_understore::Result<LocalStat>,
+    source: &Source,
+    path: &NamespacePath,
+    previous: impl FnOnce() -> Option<Found>,
+) -> Result<Option<Found>, Failure> {
+    Ok(match stat.map_err(|error| failure_of_store("looking at", &error, path))? {
+        LocalStat::Found(stat) => Some(Found::of_stat(source.id, source.relative(path), &stat, previous().as_ref())),
+        LocalStat::Missing => Some(Found::Nothing),
+        LocalStat::OtherFileSystem => None,
+    })
+}

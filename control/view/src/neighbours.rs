@@ -1,0 +1,152 @@
+//! Answers for one name from a listing of its directory, which then serves the names beside it too.
+//!
+//! That saves a stat for each name that a program looks for in vain, and for each that it creates, renames or deletes. A
+//! directory that was just made or listed needs no request. Any other is listed once, and again before that listing
+//! expires, while the directory keeps getting new entries.
+
+use std::sync::Arc;
+
+use citius_wire::{Failure, LIST_PAGE_ENTRIES_MAX, NamespacePath, Status, split};
+
+use crate::cache::Trust;
+use crate::{Found, Habits, Reliance, Since, Source, StoreListing, SyncInterval, Tolerance, View};
+
+/// The minimum time between two such listings of one directory. Without it, each name in a large directory might list
+/// another page.
+const LISTING_INTERVAL_MS: u64 = 500;
+
+impl View {
+    /// What the cache says about a path that the caller wants to create, in a directory that exists. Lists that directory
+    /// first if this is likely to save requests.
+    pub async fn assume_new(&self, source: &Arc<Source>, path: &NamespacePath, reliance: Reliance) -> Option<Found> {
+        let (id, store_path, now_ms) = (source.id, source.relative(path), self.host.now_ms());
+        let since = reliance.interval(source.interval).since(now_ms);
+        let found = self.cached_or_missing(source, path, since);
+        // The listing must also answer the lookups that a POSIX mount makes before its creates.
+        let strictest = if source.interval == SyncInterval::Automatic { Reliance::Recent } else { reliance };
+        let is_aging = |listed_ms| now_ms >= listed_ms + strictest.interval(source.interval).as_ms() / 4 * 3;
+        if matches!(self.cache.last(id, store_path), Some(Found::File(_)))
+            || !self.cache.listed_around_ms(id, store_path).is_none_or(is_aging)
+        {
+            return found;
+        }
+        if found.is_none() {
+            return self.list_and_look_up(source, path, since).await;
+        }
+        if self.may_list(source, path) {
+            self.list_in_background(source, path);
+        }
+        found
+    }
+
+    /// Returns the cached file or directory at a path that the caller wants to change. An expired listing of the parent is
+    /// refreshed, because a program that has listed a directory will probably go on to its other files.
+    pub async fn assume_existing(
+        &self,
+        source: &Arc<Source>,
+        path: &NamespacePath,
+        reliance: Reliance,
+    ) -> Option<Found> {
+        let since = |reliance: Reliance| reliance.interval(source.interval).since(self.host.now_ms());
+        let found = match self.cached_or_missing(source, path, since(reliance.for_directory())) {
+            Some(directory @ Found::Directory { .. }) => directory,
+            _ if let Some(found) = self.cached_or_missing(source, path, since(reliance)) => found,
+            _ => {
+                self.cache.listed_around_ms(source.id, source.relative(path))?;
+                self.list_and_look_up(source, path, since(reliance)).await?
+            }
+        };
+        (found != Found::Nothing).then_some(found)
+    }
+
+    /// Whether a listing within the sync interval shows that a path is missing.
+    pub fn is_listed_as_missing(&self, source: &Source, path: &NamespacePath) -> bool {
+        self.is_missing_since(source, path, source.interval.since(self.host.now_ms()))
+    }
+
+    /// Lists the part of a directory around `path`, and returns whether the path is missing.
+    pub async fn lists_as_missing(&self, source: &Arc<Source>, path: &NamespacePath) -> bool {
+        match self.list_around(source, path, Trust::Confirms).await {
+            Ok(()) => self.is_listed_as_missing(source, path),
+            Err(failure) => source.accepts(path) && failure.status == Status::NotFound,
+        }
+    }
+
+    /// Whether a listing shows that `path` is missing, and may be used to answer `reader`.
+    ///
+    /// Most readers may use only listings that were fetched for reads. One that looks before it creates may also use those
+    /// fetched to validate changes. For it, an expired listing of a small directory is refreshed here, since the creates
+    /// that follow can use it too.
+    pub(crate) async fn is_missing_for(
+        &self,
+        reader: Habits,
+        source: &Arc<Source>,
+        path: &NamespacePath,
+        tolerance: &Tolerance,
+    ) -> bool {
+        let is_read = self.is_read_beside(source, path, tolerance.since);
+        if !reader.looks_before_creating {
+            return is_read && self.is_missing_since(source, path, tolerance.since);
+        }
+        let is_tolerant = is_read || reader.writes_behind || tolerance.has_own_limit;
+        let since = match is_tolerant {
+            true => tolerance.since,
+            false => Reliance::Recent.interval(source.interval).since(tolerance.now_ms),
+        };
+        self.is_missing_since(source, path, since)
+            || source.is_listed_object_store()
+                && self.cache.was_missing_in_small_directory(source.id, source.relative(path))
+                && self.list_and_look_up(source, path, since).await == Some(Found::Nothing)
+    }
+
+    /// Whether the directory of a path was listed to serve reads, rather than only to validate a change.
+    pub fn is_read_beside(&self, source: &Source, path: &NamespacePath, since: Since) -> bool {
+        self.cache.is_listed_for_readers((source.id, split(source.relative(path)).0), since)
+    }
+
+    /// Returns false for a name that the store may reject, so that a stat reports the error.
+    fn is_missing_since(&self, source: &Source, path: &NamespacePath, since: Since) -> bool {
+        let is_missing = since != Since::NEVER
+            && self.cache.missing_since(source.id, source.relative(path)).is_some_and(|at_ms| since.accepts(at_ms))
+            && source.accepts(path);
+        source.open().filter(|_| is_missing).inspect(|store| store.traffic().count_saved(1)).is_some()
+    }
+
+    fn cached_or_missing(&self, source: &Source, path: &NamespacePath, since: Since) -> Option<Found> {
+        let found = self.cache.fresh(source.id, source.relative(path), since);
+        found.or_else(|| self.is_missing_since(source, path, since).then_some(Found::Nothing))
+    }
+
+    pub(crate) fn may_list(&self, source: &Source, path: &NamespacePath) -> bool {
+        let now_ms = self.host.now_ms();
+        self.cache.claim_listing(source.id, source.relative(path), now_ms..now_ms + LISTING_INTERVAL_MS)
+    }
+
+    /// Looks a path up in a new page of its directory. A failure returns `None`, and the caller falls back to a stat.
+    async fn list_and_look_up(&self, source: &Arc<Source>, path: &NamespacePath, since: Since) -> Option<Found> {
+        if !self.may_list(source, path) {
+            return None;
+        }
+        Box::pin(self.list_around(source, path, Trust::Assumes)).await.ok()?;
+        self.cached_or_missing(source, path, since)
+    }
+
+    /// Lists and caches the page of the parent directory that would contain `path`.
+    pub(crate) async fn list_around(
+        &self,
+        source: &Arc<Source>,
+        path: &NamespacePath,
+        trust: Trust,
+    ) -> Result<(), Failure> {
+        let Some(directory) = path.parent() else { return Ok(()) };
+        let after = self.cache.name_before(source.id, source.relative(path));
+        let uncached = Tolerance::of_mount(SyncInterval::Zero, self.host.now_ms());
+        let mut listing = StoreListing::new(source, &directory, &after, uncached, trust);
+        // A page that is not full is normally the last one. Read once more, which then costs no request, so that the cache
+        // learns where the directory ends.
+        if (1..LIST_PAGE_ENTRIES_MAX).contains(&listing.next(self).await?.entries.len()) {
+            listing.next(self).await?;
+        }
+        Ok(())
+    }
+}

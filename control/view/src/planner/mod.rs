@@ -1,0 +1,74 @@
+//! Lists ahead of the programs that have waited for the store, so that one page of a listing saves them many requests.
+//!
+//! | file | content |
+//! |---|---|
+//! | `demand` | decides which trees and directories have earned a listing; it does no I/O |
+//! | `trees` | lists many directories with one request, while a reader waits |
+//! | `refresh` | lists single directories in the background |
+
+mod demand;
+mod refresh;
+mod trees;
+
+use std::sync::Arc;
+
+use citius_wire::NamespacePath;
+use parking_lot::Mutex;
+use tokio::sync::Semaphore;
+
+use crate::{BYTES_PER_NAME, Since, Source, Tolerance, View};
+use demand::Walks;
+use trees::SharedListing;
+
+/// Limit for background listing requests in flight, so that they do not slow down the requests that programs wait for.
+const PAGES_IN_FLIGHT_MAX: usize = 8;
+
+pub(crate) struct Planner {
+    walks: Mutex<Walks<SharedListing>>,
+    pages: Semaphore,
+    /// Limits the total number of directory entries that background listings keep fresh. More would only push each
+    /// other out of the cache.
+    entries: Arc<Semaphore>,
+}
+
+impl Planner {
+    pub(crate) fn new(cache_bytes_max: usize) -> Self {
+        Self {
+            walks: Mutex::default(),
+            pages: Semaphore::new(PAGES_IN_FLIGHT_MAX),
+            entries: Arc::new(Semaphore::new((cache_bytes_max / BYTES_PER_NAME / 2).min(Semaphore::MAX_PERMITS))),
+        }
+    }
+}
+
+impl View {
+    /// Notes that a client is about to list all directories below `top`, from the name `first` on. Costs no request until
+    /// one of them misses the cache.
+    pub fn expect_walk(&self, top: &NamespacePath, first: &str, asker: &Tolerance) {
+        self.planner.walks.lock().on_announced((top.as_str().trim_end_matches('/'), first), asker);
+    }
+
+    /// Notes that a file was opened, which pays for the listings around it.
+    pub fn note_open(&self, source: &Source, path: &NamespacePath, asker: &Tolerance) {
+        if let Some(directory) = path.parent_str().filter(|_| source.is_remote() && asker.since != Since::NEVER) {
+            self.planner.walks.lock().on_open(directory, asker.now_ms);
+        }
+    }
+
+    /// Notes that a name is about to be created. Otherwise the lookups before creates would have a directory listed that is
+    /// only written to.
+    pub fn note_create(&self, path: &NamespacePath) {
+        path.parent_str().inspect(|directory| self.planner.walks.lock().on_create(directory));
+    }
+
+    /// Counts a request to the store that a listing of `directory` would have saved.
+    pub(crate) fn note_wait(&self, source: &Source, directory: &NamespacePath, asker: &Tolerance) {
+        let size = |top: &str| {
+            let top = NamespacePath::parse(if top.is_empty() { "/" } else { top }).ok()?;
+            self.cache.tree_pages((source.id, top.relative_to(&source.path)?), asker.since)
+        };
+        if source.is_worth_listing() {
+            self.planner.walks.lock().on_wait((source.path.as_str(), directory.as_str()), asker, size);
+        }
+    }
+}
