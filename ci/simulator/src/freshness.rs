@@ -31,9 +31,7 @@ static VERSIONS: Mutex<BTreeMap<String, Vec<(u64, Version)>>> = Mutex::new(BTree
 
 pub(crate) async fn run() {
     form(Size { masters: choose(&[1, 3]), workers: 1 }).await;
-    if chance(50) {
-        fallback::turn_on("true").await;
-    }
+    fallback::turn_on("true").await;
     for directory in 0..DIRECTORIES {
         // No directory is ever empty.
         change(&format!("table/{directory}/kept"), true);
@@ -71,10 +69,9 @@ async fn write(end_us: u64) {
 
 async fn lose_masters() {
     sleep_ms(0..8000).await;
-    match (random(0..3), cluster().leader()) {
-        (0, Some(leader)) => faults::crash(Machine::Master(leader), sleep_ms(500..3000)).await,
-        (1, _) => fallback::lose_masters().await,
-        _ => {}
+    match cluster().leader().filter(|_| chance(50)) {
+        Some(leader) => faults::crash(Machine::Master(leader), sleep_ms(500..3000)).await,
+        None => fallback::lose_masters().await,
     }
 }
 

@@ -327,6 +327,11 @@ fn private_files_and_links_stay_so_in_a_shared_bucket() {
 }
 
 #[test]
+fn a_cache_that_ignores_the_limits_of_requests_is_found() {
+    assert_is_found(Bug::TrustedCache, Scenario::Freshness, |violation| matches!(violation, Violation::WrongAnswer(_)));
+}
+
+#[test]
 fn objects_without_labels_are_found_to_leak_and_to_lose_their_kind() {
     assert_is_found(Bug::DroppedLabel, Scenario::Labels, |violation| {
         matches!(violation, Violation::PrivateContentRead(_))

@@ -59,7 +59,8 @@ impl<T> Default for Walks<T> {
 
 #[derive(Default)]
 struct Walk<T> {
-    began_ms: u64,
+    /// When the first page of its listing was requested.
+    began_ms: Option<u64>,
     until_ms: u64,
     demand: Demand,
     extent: Extent,
@@ -158,7 +159,7 @@ fn pages_max(asker: &Tolerance) -> u32 {
 
 impl<T: Clone + Default> Walk<T> {
     fn is_too_old_for(&self, asker: &Tolerance) -> bool {
-        self.extent != Extent::Nothing && asker.is_later_than(self.began_ms)
+        self.began_ms.is_some_and(|began_ms| asker.is_later_than(began_ms))
     }
 
     /// Begins a new period if the last one is over. Returns false if the tree is of no use to the request: its listing
@@ -194,7 +195,7 @@ impl<T: Clone + Default> Walk<T> {
     fn begin(&mut self, extent: Extent, pages: u32, asker: &Tolerance) {
         if self.extent != extent {
             (self.extent, self.listing) = (extent, T::default());
-            (self.began_ms, self.until_ms) = (asker.now_ms, period_end_ms(asker));
+            (self.began_ms, self.until_ms) = (None, period_end_ms(asker));
         }
         self.credit = self.credit.max(i64::from(pages) * PAGE_COST);
     }
@@ -349,9 +350,10 @@ impl<T: Clone + Default> Walks<T> {
     }
 
     /// Pays for one page of the tree below `top`. Returns false if no credit is left.
-    pub(super) fn take_page(&mut self, top: &str) -> bool {
+    pub(super) fn take_page(&mut self, top: &str, now_ms: u64) -> bool {
         let Some(walk) = self.0.peek_mut(top).filter(|walk| walk.credit > 0) else { return false };
         walk.credit -= PAGE_COST;
+        walk.began_ms.get_or_insert(now_ms);
         true
     }
 
@@ -396,7 +398,7 @@ mod tests {
         let (mut walks, scan) = (Walks::default(), since(0, 10, 30_000));
         (0..48).for_each(|miss| walks.on_wait(("/top", &format!("/top/{}", 999 - miss)), &scan, |_| Some(100)));
         for _ in 0..100 {
-            assert!(walks.take_page("/top"));
+            assert!(walks.take_page("/top", 10));
             walks.on_page("/top");
         }
         (0..1000).for_each(|_| walks.on_hit("/top/1"));
@@ -422,6 +424,19 @@ mod tests {
             (0..2).for_each(|_| walks.on_hit("/top/4"));
             assert_eq!(wait(&mut walks, "/top/9", 5, |top| (top == "/top").then_some(pages)).is_some(), is_listed);
         }
+    }
+
+    /// A request names an age, so its limit moves by the time that it took to arrive.
+    #[test]
+    fn a_late_request_of_an_announced_walk_does_not_begin_its_listing_again() {
+        let mut walks = Walks::<()>::default();
+        walks.on_announced(("/top", ""), &since(100, 100, 1_000));
+        assert!(walks.take_page("/top", 120));
+        walks.on_page("/top");
+        walks.on_announced(("/top", "b"), &since(110, 5_000, 1_000));
+        assert_eq!(walks.pages("/top"), Some(1));
+        walks.on_announced(("/top", "b"), &since(121, 5_000, 1_000));
+        assert_eq!(walks.pages("/top"), Some(0));
     }
 
     #[test]
@@ -463,7 +478,7 @@ mod tests {
             let waits = ["/a/env/z", "/a/env/z/c", "/a/env/y", "/a/env/y/c", "/a/env/y/d", "/a/env/y/d/c"];
             let tops = waits.map(|directory| wait(&mut walks, directory, 0, |_| None).map(|step| step.top));
             assert_eq!(tops, [None, None, None, None, None, Some("/a/env")]);
-            assert!(walks.take_page("/a/env"));
+            assert!(walks.take_page("/a/env", 0));
             walks.on_page("/a/env");
             (0..hits).for_each(|_| walks.on_hit("/a/env/x"));
             assert_eq!(wait(&mut walks, "/a/env/z", 1_000_000, |_| None).is_some(), is_repeated);
@@ -517,7 +532,7 @@ mod tests {
             let mut pages = 0;
             for (number, path) in order.map(|number| (number, format!("/top/{number:03}"))) {
                 if !cached.contains(&number)
-                    && wait(&mut walks, &path, 0, |_| None).is_some_and(|step| walks.take_page(step.top))
+                    && wait(&mut walks, &path, 0, |_| None).is_some_and(|step| walks.take_page(step.top, 0))
                 {
                     let start = if pages == 0 { number } else { cached.end };
                     (cached, pages) = (start..start + directories_per_page, pages + 1);

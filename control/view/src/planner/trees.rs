@@ -100,7 +100,7 @@ impl View {
         };
         for _ in 0..pages_max {
             let found = look_up();
-            if found.is_some() || !self.planner.walks.lock().take_page(top) {
+            if found.is_some() || !self.planner.walks.lock().take_page(top, self.host.now_ms()) {
                 return found;
             }
             self.list_next_page(&mut listing, source, &first).await?;

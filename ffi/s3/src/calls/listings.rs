@@ -153,7 +153,7 @@ impl Calls {
             encoding_type: input.encoding_type,
             key_count: Some((page.objects.len() + page.groups.len()) as i32),
             is_truncated: Some(page.more_after.is_some()),
-            next_continuation_token: page.more_after.map(|key| self.tokens.make(&key, began, self.now())),
+            next_continuation_token: page.more_after.map(|key| self.tokens.make(&key, began)),
             contents: Some(page.objects),
             common_prefixes: Some(page.groups),
             request_charged: None,
