@@ -68,7 +68,7 @@ pub(crate) async fn run() {
     cluster().add_worker();
     count("6. clients are idle, and a worker joins", pause()).await;
     let (_, leader) = cluster().master(0).expect("there are no faults");
-    assert_eq!(leader.with_state(|machine| machine.state.ring().members.len()), workers + 1);
+    assert_eq!(leader.with_state(|machine| machine.state.workers().ring().members.len()), workers + 1);
 }
 
 fn path_of(file: usize) -> String {

@@ -211,14 +211,14 @@ fn is_quiet() -> Option<bool> {
     let (_, leader) = cluster().master(cluster().leader()?)?;
     let is_settled = leader.with_state(|machine| {
         let state = &machine.state;
-        let files = state.backlog().iter().filter_map(|(key, _)| state.file(key));
+        let files = state.backlog().iter().filter_map(|(key, _)| state.files().by_key(key));
         // The parts of an upload that was given up wait for a minute. A drain that is cut short leaves lost files.
-        let mut backlog = files.filter(|file| !state.path_of(*file).as_str().contains(UPLOAD_FILE_PREFIX));
-        state.ring().members.len() == workers.len()
-            && backlog.all(|file| file.write_type == WriteType::MustCache && state.is_lost(file))
-            && state.deferred_count() == 0
-            && state.intents().next().is_none()
-            && state.unsettled().next().is_none()
+        let mut backlog = files.filter(|file| !state.tree().path_of(*file).as_str().contains(UPLOAD_FILE_PREFIX));
+        state.workers().ring().members.len() == workers.len()
+            && backlog.all(|file| file.write_type == WriteType::MustCache && state.copies().is_lost(file))
+            && state.pending().deferred_count() == 0
+            && state.intents().iter().next().is_none()
+            && state.files().unsettled().next().is_none()
     });
     Some(
         is_settled

@@ -66,7 +66,7 @@ impl RecoveredState {
     }
 
     fn new(mut machine: StateMachine, coverage: Coverage) -> Result<Self, Failure> {
-        if machine.state.cluster().is_none() {
+        if machine.state.identity().cluster().is_none() {
             let message = "this master never got the state of its cluster: recover from another one, or from a backup";
             return Err(Failure::new(Status::NotFound, message));
         }
@@ -87,28 +87,28 @@ impl RecoveredState {
     /// Whether the under-store of `/` is a folder in the first master's home directory. The files in that folder are
     /// not part of the recovered state.
     pub fn has_root_in_home(&self) -> bool {
-        self.machine.state.mount_of(&NamespacePath::root()).is_some_and(|root| root.uri == HOME_ROOT)
+        self.machine.state.tree().mount_of(&NamespacePath::root()).is_some_and(|root| root.uri == HOME_ROOT)
     }
 
     /// The mounts with encrypted options, which need the file [`STORE_KEY_FILE`](crate::STORE_KEY_FILE).
     pub fn encrypted_mounts(&self) -> Vec<&str> {
         let is_encrypted = |mount: &&Mount| mount.options.0.iter().any(|(_, value)| keyring::is_encrypted(value));
-        self.machine.state.mounts().filter(is_encrypted).map(|mount| mount.path.as_str()).collect()
+        self.machine.state.mounts().iter().filter(is_encrypted).map(|mount| mount.path.as_str()).collect()
     }
 
     /// The users who cannot sign in until the recovery is finished.
     pub fn suspended_users(&self) -> impl Iterator<Item = &User> {
-        self.machine.state.added_users().map(|user| &**user)
+        self.machine.state.users().added().map(|user| &**user)
     }
 
     /// The tokens that are refused until the recovery is finished.
     pub fn suspended_tokens(&self) -> impl Iterator<Item = &TokenInfo> {
-        self.machine.state.tokens_after(None, self.coverage.time_ms)
+        self.machine.state.users().tokens_after(None, self.coverage.time_ms)
     }
 
     /// The names of the S3 keys that are refused until the recovery is finished.
     pub fn suspended_access_keys(&self) -> impl Iterator<Item = &str> {
-        self.machine.state.access_keys().map(|key| key.name.as_str())
+        self.machine.state.objects().access_keys().map(|key| key.name.as_str())
     }
 
     /// Checks that none of the old masters is running. A recovery would permanently stop such a master from serving.

@@ -339,14 +339,14 @@ impl Master {
 
     /// The number of acknowledged mkdirs and deletes that have not been applied to their buckets yet.
     pub fn deferred_changes(&self) -> u64 {
-        self.member.raft.with_state(|machine| machine.state.deferred_count() as u64)
+        self.member.raft.with_state(|machine| machine.state.pending().deferred_count() as u64)
     }
 
     /// The number of paths that have attributes or a recorded modification time in the replicated state.
     pub fn described_paths(&self) -> usize {
-        self.member
-            .raft
-            .with_state(|machine| machine.state.mounts().map(|mount| machine.state.described_paths(mount.id)).sum())
+        self.member.raft.with_state(|machine| {
+            machine.state.mounts().iter().map(|mount| machine.state.entries().described_paths(mount.id)).sum()
+        })
     }
 
     /// Cancels the delay before the first upload for all files that wait to be persisted. Some files are otherwise held
@@ -617,7 +617,8 @@ pub(crate) fn root_spec(config: &MasterConfig, home_root: &str) -> Result<MountS
 /// Creates the cluster at the first start. Later, checks that the configured root is the one it was created with.
 pub(crate) async fn bootstrap(service: &Service, config: &MasterConfig, mut root: MountSpec) -> Result<(), Error> {
     let home_root = &service.leader.config.home_root;
-    let logged = service.leader.state(|state| state.mount_of(&NamespacePath::root()).map(|mount| mount.uri.clone()));
+    let logged =
+        service.leader.state(|state| state.tree().mount_of(&NamespacePath::root()).map(|mount| mount.uri.clone()));
     let has = logged.map(|uri| resolve_home_root(&uri, home_root).to_owned());
     if let Some(has) = has {
         return match &config.root {
@@ -713,7 +714,7 @@ mod tests {
         }
 
         let tree = NamespacePath::parse("/kv/tree").unwrap();
-        let files_left = || service.leader.scratch.files.read().state().files_below(&tree).count();
+        let files_left = || service.leader.scratch.files.read().state().tree().files_below(&tree).count();
         assert_eq!(files_left(), FILES);
         let mut delete = Box::pin(call(Operation::Delete { path: tree.to_string(), recursive: true }));
         let mut seen = BTreeSet::new();

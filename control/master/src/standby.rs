@@ -205,7 +205,7 @@ impl Gate {
             // The directories above a mount need no store, so the lookups of a POSIX mount get through.
             operation.can_fall_back()
                 && leader.state(|state| {
-                    let mut mounts = state.mount_of(&path).into_iter().chain(state.fallback_mounts_under(&path));
+                    let mut mounts = state.tree().mount_of(&path).into_iter().chain(state.fallback_mounts_under(&path));
                     mounts.any(|mount| self.serves(leader, state, mount, user))
                 })
         };
@@ -215,7 +215,8 @@ impl Gate {
 
     pub(crate) fn admit_listing(&self, leader: &Leader, user: &User, path: &str) -> Result<(), Failure> {
         let path = NamespacePath::parse(path)?;
-        let serves = |state: &State| state.mount_of(&path).is_some_and(|mount| self.serves(leader, state, mount, user));
+        let serves =
+            |state: &State| state.tree().mount_of(&path).is_some_and(|mount| self.serves(leader, state, mount, user));
         self.decide(leader.state(serves), true)
     }
 
@@ -230,7 +231,7 @@ impl Gate {
     fn serves(&self, leader: &Leader, state: &State, mount: &Mount, user: &User) -> bool {
         let Some(mounted) = leader.stores.get(mount.id) else { return false };
         let Freshness { asked_at, age, .. } = *self.snapshot.freshness.lock();
-        let age_max = mounted.fallback_max.or(state.has_added_users().then_some(RIGHTS_AGE_MAX_DEFAULT));
+        let age_max = mounted.fallback_max.or(state.users().has_added().then_some(RIGHTS_AGE_MAX_DEFAULT));
         // The snapshot may lack the newest files, so a user needs the store to say whose they are.
         let store_has_rights = mount.has_folder_permissions()
             || mounted.stores_attributes() && mounted.open().is_some_and(|store| store.bucket().is_some());

@@ -100,6 +100,7 @@ fn mount_is_added_and_removed() {
             let of = |mount: &citius_control::state::Mount| mount.options.clone();
             seen += state
                 .mounts()
+                .iter()
                 .map(of)
                 .filter(|options| options.0.iter().any(|option| option.1.expose() == secret()))
                 .count();

@@ -244,7 +244,7 @@ pub enum Change {
     FinishRecovery,
     /// Removes a file of a recovered state that only hides its successor in the under-store. Returns [`Reply::Done`].
     ForgetOutdated {
-        /// The file; see [`crate::State::is_outdated`].
+        /// The file; see [`crate::Identity::is_outdated`].
         file: FileKey,
     },
     /// Drains or removes a worker, or gives a file other workers.

@@ -1,8 +1,8 @@
 //! The state's part in encrypting secrets: the values of mount options, and the secrets of S3 keys. The master encrypts
 //! them before it logs them, and the state keeps them as any other text.
 
-use crate::State;
 use crate::command::{MountOptions, Reply};
+use crate::{Mounts, Objects, State};
 use citius_wire::{AccessKey, MountId, Secret};
 use rkyv::{Archive, Deserialize, Serialize};
 
@@ -42,12 +42,25 @@ impl From<EncryptionChange> for crate::Change {
     }
 }
 
-impl State {
-    /// See [`Encryption`].
-    pub fn encryption(&self) -> &Encryption {
-        &self.encryption
+impl Encryption {
+    fn change(&mut self, mounts: &mut Mounts, objects: &mut Objects, change: &EncryptionChange) {
+        match change {
+            EncryptionChange::ShareKeys(keys) => self.shared_keys.clone_from(keys),
+            EncryptionChange::Options { mount, generation, options } => {
+                if let Some(mount) = mounts.by_id.get_mut(mount).filter(|mount| mount.generation == *generation) {
+                    mount.options = options.clone();
+                }
+            }
+            EncryptionChange::AccessKey(key) => {
+                if let Some(known) = objects.keys.get_mut(&key.name).filter(|known| known.id == key.id) {
+                    known.secret = key.secret.clone();
+                }
+            }
+        }
     }
+}
 
+impl State {
     /// Changes the values of all mount options and the secrets of all S3 keys, in a copy that is not replicated.
     pub fn change_secrets(&mut self, mut change: impl FnMut(&mut Secret)) {
         let options = self.mounts.by_id.values_mut().flat_map(|mount| &mut mount.options.0);
@@ -56,19 +69,7 @@ impl State {
     }
 
     pub(crate) fn change_encryption(&mut self, change: &EncryptionChange) -> Reply {
-        match change {
-            EncryptionChange::ShareKeys(keys) => self.encryption.shared_keys.clone_from(keys),
-            EncryptionChange::Options { mount, generation, options } => {
-                if let Some(mount) = self.mounts.by_id.get_mut(mount).filter(|mount| mount.generation == *generation) {
-                    mount.options = options.clone();
-                }
-            }
-            EncryptionChange::AccessKey(key) => {
-                if let Some(known) = self.objects.keys.get_mut(&key.name).filter(|known| known.id == key.id) {
-                    known.secret = key.secret.clone();
-                }
-            }
-        }
+        self.encryption.change(&mut self.mounts, &mut self.objects, change);
         // A new cluster shares its key before it sets the format of its log, and has no earlier secrets.
         if self.log_format >= ENCRYPTED_LOG_FORMAT {
             self.encryption.revision += 1;

@@ -12,9 +12,9 @@
 //! The client of an attempt that was ended for it is *fenced*: its writes are aborted, and its commands are refused. A
 //! worker that was only taken for dead therefore changes nothing after its successor has begun.
 
-use crate::State;
 use crate::command::{Caller, Change, Effect, Reply};
 use crate::files::{AbortReason, WrittenFile};
+use crate::{State, Workers};
 use citius_wire::{
     ClientId, Epoch, Failure, JobId, JobInfo, JobKind, JobSpec, JobState, NamespacePath, Share, Status, Tally, TaskId,
     TaskSpec, Ttl, TtlAction, WorkerId,
@@ -130,9 +130,9 @@ pub struct JobTotals {
     pub broken_attempts: u64,
 }
 
-/// The table. A job is copied when it is changed while a snapshot has it too.
+/// The jobs. A job is copied when it is changed while a snapshot has it too.
 #[derive(Clone, Default)]
-pub(crate) struct Jobs {
+pub struct Jobs {
     active: BTreeMap<JobId, Arc<Job>>,
     ended: BTreeMap<JobId, Arc<Job>>,
     /// Each with the count of broken attempts at that time, which orders them by age.
@@ -269,6 +269,121 @@ impl Job {
 }
 
 impl Jobs {
+    /// A job that is active, or has ended recently.
+    pub fn get(&self, id: JobId) -> Option<&Job> {
+        self.active.get(&id).or_else(|| self.ended.get(&id)).map(Arc::as_ref)
+    }
+
+    /// As [`Self::get`].
+    ///
+    /// # Errors
+    /// `NotFound`.
+    pub fn find(&self, id: JobId) -> Result<&Job, Failure> {
+        self.get(id).ok_or_else(|| {
+            let text = format!(
+                "there is no job {id}: `citius job ls` lists the active jobs and the last {JOBS_ENDED_MAX} others"
+            );
+            Failure::new(Status::NotFound, text)
+        })
+    }
+
+    /// The jobs that have not ended, oldest first.
+    pub fn active(&self) -> impl Iterator<Item = &Job> {
+        self.active.values().map(Arc::as_ref)
+    }
+
+    /// The jobs that have ended recently, oldest first.
+    pub fn ended(&self) -> impl Iterator<Item = &Job> {
+        self.ended.values().map(Arc::as_ref)
+    }
+
+    /// An active job that would reach other files if a mount were added or removed at this path. One that deletes for
+    /// TTLs would not, because each delete looks its TTL up by mount.
+    pub fn across(&self, mount_point: &NamespacePath) -> Option<&Job> {
+        let overlaps = |path: &String| {
+            NamespacePath::parse(path).is_ok_and(|path| path.is_under(mount_point) || mount_point.is_under(&path))
+        };
+        let mut jobs = self.active().filter(|job| job.spec.kind != JobKind::Expire(TtlAction::Delete));
+        jobs.find(|job| job.spec.paths.iter().chain(&job.spec.targets).any(overlaps))
+    }
+
+    /// Counts of jobs since the cluster was created.
+    pub fn totals(&self) -> JobTotals {
+        self.totals
+    }
+
+    /// A task that this client is running.
+    ///
+    /// # Errors
+    /// `Aborted` if it is not.
+    pub fn claimed_task(&self, id: TaskId, client: ClientId) -> Result<&Task, Failure> {
+        let is_its = |task: &&Task| task.attempt.is_some_and(|attempt| attempt.client == client);
+        self.task(id).filter(is_its).ok_or_else(taken_away)
+    }
+
+    pub(crate) fn restore(&mut self, record: JobRecord) {
+        match record {
+            JobRecord::Totals(totals) => self.totals = totals,
+            JobRecord::Job(job) if job.ended_ms.is_some() => drop(self.ended.insert(job.id, job.into())),
+            JobRecord::Job(job) => drop(self.active.insert(job.id, job.into())),
+            JobRecord::Fenced(client, since) => drop(self.fenced.insert(client, since)),
+        }
+    }
+
+    fn claim(&mut self, workers: &Workers, id: TaskId, client: ClientId, worker: WorkerId) -> Result<(), Failure> {
+        if self.task(id).is_none_or(|task| task.attempt.is_some()) || !workers.is_in_ring(worker) {
+            return Err(taken_away());
+        }
+        let epoch = workers.ring().epoch;
+        self.job_mut(id.job).task_mut(id).attempt = Some(TaskAttempt { client, worker, epoch });
+        Ok(())
+    }
+
+    fn submit(&mut self, mut spec: JobSpec, day_ms: u64) -> Result<JobId, Failure> {
+        let path_bytes = normalize(&mut spec)?;
+        let bytes_used: u64 = self.active().map(|job| job.path_bytes).sum();
+        if self.active.len() >= JOBS_ACTIVE_MAX || bytes_used + path_bytes > ALL_PATH_BYTES_MAX as u64 {
+            let text = "too many jobs are active: wait for some, or cancel them; `citius job ls` lists them";
+            return Err(Failure::new(Status::Busy, text));
+        }
+        self.totals.submitted += 1;
+        let id = JobId(self.totals.submitted);
+        let mut job = Job {
+            id,
+            path_count: spec.paths.len() as u64,
+            path_bytes,
+            spec,
+            tasks: Vec::new(),
+            tally: Tally::default(),
+            submitted_ms: day_ms,
+            ended_ms: None,
+            task_count: 0,
+            found_files: 0,
+            found_bytes: 0,
+            retries: 0,
+            retry_reason: None,
+            is_cancelled: false,
+            is_given_up: false,
+        };
+        job.add_task(TaskSpec::default());
+        self.active.insert(id, Arc::new(job));
+        Ok(id)
+    }
+
+    /// Counts a job that has ended, and keeps it in place of the oldest.
+    fn remember(&mut self, mut job: Job) {
+        self.totals.failed += u64::from(job.state() == JobState::Failed);
+        self.totals.cancelled += u64::from(job.state() == JobState::Cancelled);
+        let JobInfo { paths, targets, .. } = job.info();
+        (job.spec.paths, job.spec.targets) = (paths, targets);
+        if self.ended.len() >= JOBS_ENDED_MAX
+            && let Some(oldest) = self.ended().min_by_key(|job| job.ended_ms).map(|job| job.id)
+        {
+            self.ended.remove(&oldest);
+        }
+        self.ended.insert(job.id, Arc::new(job));
+    }
+
     /// Refuses the commands of a fenced client.
     pub(crate) fn check_caller(&self, caller: Option<Caller>) -> Result<(), Failure> {
         if caller.is_some_and(|caller| self.fenced.contains_key(&caller.client)) { Err(taken_away()) } else { Ok(()) }
@@ -328,63 +443,6 @@ impl JobRecord {
 }
 
 impl State {
-    /// A job that is active, or has ended recently.
-    pub fn job(&self, id: JobId) -> Option<&Job> {
-        self.jobs.active.get(&id).or_else(|| self.jobs.ended.get(&id)).map(Arc::as_ref)
-    }
-
-    /// As [`State::job`].
-    ///
-    /// # Errors
-    /// `NotFound`.
-    pub fn find_job(&self, id: JobId) -> Result<&Job, Failure> {
-        self.job(id).ok_or_else(|| {
-            let text = format!(
-                "there is no job {id}: `citius job ls` lists the active jobs and the last {JOBS_ENDED_MAX} others"
-            );
-            Failure::new(Status::NotFound, text)
-        })
-    }
-
-    /// The jobs that have not ended, oldest first.
-    pub fn active_jobs(&self) -> impl Iterator<Item = &Job> {
-        self.jobs.active.values().map(Arc::as_ref)
-    }
-
-    /// The jobs that have ended recently, oldest first.
-    pub fn ended_jobs(&self) -> impl Iterator<Item = &Job> {
-        self.jobs.ended.values().map(Arc::as_ref)
-    }
-
-    /// An active job that would reach other files if a mount were added or removed at this path. One that deletes for
-    /// TTLs would not, because each delete looks its TTL up by mount.
-    pub fn job_across(&self, mount_point: &NamespacePath) -> Option<&Job> {
-        let overlaps = |path: &String| {
-            NamespacePath::parse(path).is_ok_and(|path| path.is_under(mount_point) || mount_point.is_under(&path))
-        };
-        let mut jobs = self.active_jobs().filter(|job| job.spec.kind != JobKind::Expire(TtlAction::Delete));
-        jobs.find(|job| job.spec.paths.iter().chain(&job.spec.targets).any(overlaps))
-    }
-
-    /// Counts of jobs since the cluster was created.
-    pub fn job_totals(&self) -> JobTotals {
-        self.jobs.totals
-    }
-
-    /// A task that this client is running.
-    ///
-    /// # Errors
-    /// `Aborted` if it is not.
-    pub fn claimed_task(&self, id: TaskId, client: ClientId) -> Result<&Task, Failure> {
-        let is_its = |task: &&Task| task.attempt.is_some_and(|attempt| attempt.client == client);
-        self.jobs.task(id).filter(is_its).ok_or_else(taken_away)
-    }
-
-    /// Whether a worker is in the ring, and so may claim tasks.
-    pub fn is_in_ring(&self, worker: WorkerId) -> bool {
-        self.ring().members.iter().any(|member| member.worker == worker)
-    }
-
     pub(crate) fn change_jobs(
         &mut self,
         change: &JobChange,
@@ -395,17 +453,18 @@ impl State {
         match change {
             JobChange::Submit(spec) => return self.submit_job(spec.clone(), now_ms).map(Reply::Job),
             JobChange::Cancel(job) => self.cancel_job(*job, now_ms)?,
-            JobChange::Claim(task, worker) => self.claim_task(*task, client()?, *worker)?,
+            JobChange::Claim(task, worker) => self.jobs.claim(&self.workers, *task, client()?, *worker)?,
             JobChange::Split(task, share) => {
-                self.claimed_task(*task, client()?)?;
+                self.jobs.claimed_task(*task, client()?)?;
                 self.jobs.job_mut(task.job).split(*task, share);
                 self.settle_job(task.job, now_ms);
             }
             JobChange::Finish(task, tally, retry_reason) => {
-                let attempt = self.claimed_task(*task, client()?)?.attempt.expect("a claimed task has an attempt");
+                let attempt = self.jobs.claimed_task(*task, client()?)?.attempt.expect("a claimed task has an attempt");
                 // Writes are aborted when the worker that has their blocks leaves the ring.
                 let aborted = tally.errors.iter().find(|error| error.status == Status::Aborted);
-                let aborted = aborted.filter(|_| attempt.epoch != self.ring().epoch).map(|error| &error.message);
+                let aborted =
+                    aborted.filter(|_| attempt.epoch != self.workers.ring().epoch).map(|error| &error.message);
                 if let Some(reason) = retry_reason.as_ref().or(aborted) {
                     self.break_attempt(*task, Some(tally), reason, now_ms);
                 } else {
@@ -414,7 +473,7 @@ impl State {
                 }
             }
             JobChange::Release(task, client) => {
-                self.claimed_task(*task, *client)?;
+                self.jobs.claimed_task(*task, *client)?;
                 self.break_attempt(*task, None, "a worker has stopped reporting on its task", now_ms);
             }
             JobChange::SetTtl(path, ttl) => self.set_ttl(path, *ttl, now_ms)?,
@@ -423,41 +482,13 @@ impl State {
         Ok(Reply::Done)
     }
 
-    pub(crate) fn submit_job(&mut self, mut spec: JobSpec, now_ms: u64) -> Result<JobId, Failure> {
-        let path_bytes = normalize(&mut spec)?;
-        let bytes_used: u64 = self.active_jobs().map(|job| job.path_bytes).sum();
-        if self.jobs.active.len() >= JOBS_ACTIVE_MAX || bytes_used + path_bytes > ALL_PATH_BYTES_MAX as u64 {
-            let text = "too many jobs are active: wait for some, or cancel them; `citius job ls` lists them";
-            return Err(Failure::new(Status::Busy, text));
-        }
-        self.jobs.totals.submitted += 1;
-        let id = JobId(self.jobs.totals.submitted);
-        let mut job = Job {
-            id,
-            path_count: spec.paths.len() as u64,
-            path_bytes,
-            spec,
-            tasks: Vec::new(),
-            tally: Tally::default(),
-            submitted_ms: self.time_of_day_ms(now_ms),
-            ended_ms: None,
-            task_count: 0,
-            found_files: 0,
-            found_bytes: 0,
-            retries: 0,
-            retry_reason: None,
-            is_cancelled: false,
-            is_given_up: false,
-        };
-        job.add_task(TaskSpec::default());
-        self.jobs.active.insert(id, Arc::new(job));
-        self.effects.push(Effect::Jobs);
-        Ok(id)
+    pub(crate) fn submit_job(&mut self, spec: JobSpec, now_ms: u64) -> Result<JobId, Failure> {
+        self.jobs.submit(spec, self.time_of_day_ms(now_ms)).inspect(|_| self.effects.push(Effect::Jobs))
     }
 
     /// Does nothing to a job that has ended.
     pub(crate) fn cancel_job(&mut self, id: JobId, now_ms: u64) -> Result<(), Failure> {
-        if self.find_job(id)?.ended_ms.is_none() {
+        if self.jobs.find(id)?.ended_ms.is_none() {
             self.jobs.job_mut(id).is_cancelled = true;
             self.settle_job(id, now_ms);
         }
@@ -466,35 +497,17 @@ impl State {
 
     /// Takes all tasks away from a worker that has left the ring, or was restarted.
     pub(crate) fn release_tasks_of(&mut self, worker: WorkerId, now_ms: u64) {
-        let attempts = self.active_jobs().flat_map(Job::attempts).filter(|(_, attempt)| attempt.worker == worker);
+        let attempts = self.jobs.active().flat_map(Job::attempts).filter(|(_, attempt)| attempt.worker == worker);
         for (task, _) in attempts.collect::<Vec<_>>() {
             self.break_attempt(task, None, &format!("worker {worker} was stopped or lost"), now_ms);
         }
-    }
-
-    pub(crate) fn restore_job_record(&mut self, record: JobRecord) {
-        match record {
-            JobRecord::Totals(totals) => self.jobs.totals = totals,
-            JobRecord::Job(job) if job.ended_ms.is_some() => drop(self.jobs.ended.insert(job.id, job.into())),
-            JobRecord::Job(job) => drop(self.jobs.active.insert(job.id, job.into())),
-            JobRecord::Fenced(client, since) => drop(self.jobs.fenced.insert(client, since)),
-        }
-    }
-
-    fn claim_task(&mut self, id: TaskId, client: ClientId, worker: WorkerId) -> Result<(), Failure> {
-        if self.jobs.task(id).is_none_or(|task| task.attempt.is_some()) || !self.is_in_ring(worker) {
-            return Err(taken_away());
-        }
-        let epoch = self.ring().epoch;
-        self.jobs.job_mut(id.job).task_mut(id).attempt = Some(TaskAttempt { client, worker, epoch });
-        Ok(())
     }
 
     /// Ends a running attempt that has failed or is lost, and fences its client.
     fn break_attempt(&mut self, id: TaskId, tally: Option<&Tally>, reason: &str, now_ms: u64) {
         let client = self.jobs.task(id).and_then(|task| task.attempt).expect("the task is running").client;
         self.jobs.fence(client);
-        let is_its = |file: &WrittenFile| self.write_of(*file).is_some_and(|write| write.client == client);
+        let is_its = |file: &WrittenFile| self.tree().write_of(*file).is_some_and(|write| write.client == client);
         self.abort_writes(self.files.leased().filter(is_its).collect(), AbortReason::LeaseExpired);
         self.jobs.job_mut(id.job).retry(id, tally, reason, now_ms);
         self.settle_job(id.job, now_ms);
@@ -525,16 +538,7 @@ impl State {
                 .for_each(|top| self.erase_freed(&top, now_ms));
         }
         self.update_ttls_after(&mut job, now_ms);
-        self.jobs.totals.failed += u64::from(job.state() == JobState::Failed);
-        self.jobs.totals.cancelled += u64::from(job.state() == JobState::Cancelled);
-        let JobInfo { paths, targets, .. } = job.info();
-        (job.spec.paths, job.spec.targets) = (paths, targets);
-        if self.jobs.ended.len() >= JOBS_ENDED_MAX
-            && let Some(oldest) = self.ended_jobs().min_by_key(|job| job.ended_ms).map(|job| job.id)
-        {
-            self.jobs.ended.remove(&oldest);
-        }
-        self.jobs.ended.insert(id, Arc::new(job));
+        self.jobs.remember(job);
     }
 }
 

@@ -4,12 +4,13 @@
 //! | module | content |
 //! |---|---|
 //! | `command` | the commands, their replies and their effects |
-//! | `read` | queries, answered under a read lock |
-//! | `cluster/` | mounts and workers; continuing from a backup |
+//! | `subjects` | how readers reach each subject, such as `state.jobs()` |
+//! | `read` | resolving and listing paths |
+//! | `cluster/` | identity, mounts, workers, catalogs and erasures; continuing from a backup |
 //! | `namespace/` | the tree of names that only the log knows |
 //! | `files/` | written files, orphaned uploads, outcomes of writes |
 //! | `writes/` | commands for writes, from create to the end |
-//! | `changes/` | commands that change names: mkdir, delete, rename |
+//! | `changes/` | commands that change names: mkdir, delete, rename; the event that other subjects follow |
 //! | `pending/` | how each under-store differs from the namespace: unpersisted files, deferred mkdirs and deletes |
 //! | `entries/` | all that belongs to a path: id, attributes, stamp, properties, pin, quota, TTL |
 //! | `clients/` | the recorded answers, locks, write leases and other claims of clients |
@@ -51,105 +52,96 @@ mod pending;
 mod read;
 mod scratch;
 mod snapshot;
+mod subjects;
 mod writes;
 
 #[cfg(test)]
 mod tests;
 
-pub use access::permissions::{FolderLookup, RESERVED_ATTRIBUTE_PREFIX, Rights, check_not_part};
+pub use access::permissions::{FolderLookup, Modes, RESERVED_ATTRIBUTE_PREFIX, Rights, check_not_part};
 pub use access::shares::account_of;
 pub use access::stores::{RealMode, Stores};
-pub use access::users::{AccessChange, Credential};
+pub use access::users::{AccessChange, Credential, Users};
 pub use changes::exchanges::{Exchange, ExchangeChange};
-pub use changes::intents::{INTENTS_MAX, Intent, IntentId};
+pub use changes::intents::{INTENTS_MAX, Intent, IntentId, Intents};
 pub use clients::claims::{OwnedClaim, claim_of_locks};
-pub use clients::sessions::{ANSWERS_MAX, ANSWERS_PER_CLIENT_MAX, Answer, CLIENTS_MAX};
-pub use clients::write_leases::WriteLease;
-pub use cluster::catalogs::{Catalog, CatalogChange};
-pub use cluster::copies::{CopyTarget, Exposure, WorkerChange};
-pub use cluster::mounts::{MOUNTS_MAX, Mount};
+pub use clients::locks::LockTable;
+pub use clients::sessions::{ANSWERS_MAX, ANSWERS_PER_CLIENT_MAX, Answer, CLIENTS_MAX, Sessions};
+pub use clients::write_leases::{WriteLease, WriteLeases};
+pub use cluster::catalogs::{Catalog, CatalogChange, Catalogs};
+pub use cluster::copies::{Copies, CopyTarget, Exposure, WorkerChange};
+pub use cluster::erasures::ErasureLog;
+pub use cluster::identity::Identity;
+pub use cluster::mounts::{MOUNTS_MAX, Mount, Mounts};
 pub use cluster::recovery::{Abandoned, Recovery};
-pub use cluster::workers::Worker;
+pub use cluster::workers::{Worker, Workers};
 pub use command::{
     Action, Applied, Caller, Change, Command, Create, Effect, MountOptions, MountSpec, PriorVersions, Reply,
 };
 pub use encryption::{ENCRYPTED_LOG_FORMAT, Encryption, EncryptionChange};
 pub use entries::{
-    Basis, BucketChange, Changed, CopiedFile, HARD_LINKS_FORMAT, LabelledObject, Outgoing, SetOccasion, SetOnFile,
-    Stamp, Stamped, StoredEntry, TTLS_MAX, Unstored, join, split,
+    Basis, BucketChange, Changed, CopiedFile, Entries, HARD_LINKS_FORMAT, LabelledObject, Metadata, Outgoing,
+    SetOccasion, SetOnFile, Stamp, Stamped, StoredEntry, TTLS_MAX, Unstored, join, split,
 };
+pub use files::table::Files;
 pub use files::{
     AbortReason, OrphanedUpload, Phase, PublishIntent, RECORD_BYTES_MAX, StagedWrite, TOKEN_BYTES_MAX,
-    WRITE_OUTCOMES_MAX, WRITES_MAX, WorkerIncarnation, Write, WriteOutcome, WrittenFile,
+    WRITE_OUTCOMES_MAX, WRITES_MAX, WorkerIncarnation, Write, WriteOutcome, WriteOutcomes, WrittenFile,
 };
-pub use jobs::{JOBS_ACTIVE_MAX, JOBS_ENDED_MAX, Job, JobChange, JobTotals, Task, TaskAttempt};
-pub use lineage::{Dependant, Fate, LINEAGE_RECORDS_MAX, LineageChange};
+pub use jobs::{JOBS_ACTIVE_MAX, JOBS_ENDED_MAX, Job, JobChange, JobTotals, Jobs, Task, TaskAttempt};
+pub use lineage::{Dependant, Fate, LINEAGE_RECORDS_MAX, Lineage, LineageChange};
 pub use namespace::{INODES_MAX, Inode};
-pub use objects::check_access_key;
-pub use pending::{Backlog, BacklogEntry, Conflict, Pending, PendingChange, PersistAttempt, Stored, Upload, Wanted};
-pub use read::{Overlay, Presence, Resolution};
+pub use objects::{Objects, check_access_key};
+pub use pending::{
+    Backlog, BacklogEntry, Conflict, InFlight, Pending, PendingChange, PendingTable, PersistAttempt, Stored, Upload,
+    Wanted,
+};
+pub use read::{Overlay, Presence, Resolution, Tree};
 pub use scratch::ScratchState;
 pub use snapshot::NamelessState;
 pub use snapshot::frozen::Frozen;
 pub use snapshot::tree_snapshot::{NameLoader, TreeSection};
+pub use writes::reservations::Reservations;
 
 use changes::Begun;
-use changes::intents::Intents;
-use citius_wire::{ClusterId, Failure, FileKey, MacKey, Status};
-use clients::sessions::Sessions;
-use cluster::mounts::Mounts;
-use cluster::workers::Workers;
-use entries::Entries;
-use files::WriteOutcomes;
-use files::table::Files;
-use jobs::Jobs;
-use namespace::{Links, Namespace};
+use citius_wire::{Failure, FileKey, Status};
+use namespace::Namespace;
 use std::collections::BTreeMap;
 
 /// The newest format of the log. A leader uses its commands only when all masters know them, because a master stops at
 /// an unknown one. Numbers below 8 belong to homes that are refused.
 pub const LOG_FORMAT: u32 = 9;
 
-/// The cluster's id and keys.
-#[derive(Clone)]
-struct Identity {
-    cluster: ClusterId,
-    keys: Vec<MacKey>,
-}
-
 /// The replicated state.
 #[derive(Default)]
 pub struct State {
-    identity: Option<Identity>,
+    identity: Identity,
     mounts: Mounts,
-    catalogs: cluster::catalogs::Catalogs,
+    catalogs: Catalogs,
     workers: Workers,
-    erasures: cluster::erasures::ErasureLog,
+    erasures: ErasureLog,
     namespace: Namespace,
     files: Files,
     backlog: Backlog,
     orphaned_uploads: BTreeMap<FileKey, OrphanedUpload>,
     write_outcomes: WriteOutcomes,
     intents: Intents,
-    pending: pending::PendingTable,
-    write_leases: clients::write_leases::WriteLeases,
+    pending: PendingTable,
+    write_leases: WriteLeases,
     entries: Entries,
-    locks: clients::locks::LockTable,
-    reservations: writes::reservations::Reservations,
-    objects: objects::Objects,
-    users: access::users::Users,
+    locks: LockTable,
+    reservations: Reservations,
+    objects: Objects,
+    users: Users,
     encryption: Encryption,
     jobs: Jobs,
     lineage: lineage::Records,
-    recovery: Option<Recovery>,
     sessions: Sessions,
     view_version: u64,
     time_of_day_offset_ms: i64,
     /// The highest format that a command has set, or 0 before the first.
     log_format: u32,
     applied_commands: u64,
-    /// Whether this is the state inside a [`ScratchState`], which is not logged.
-    is_scratch: bool,
     /// The effects of the change in progress. Empty between changes, and never in a snapshot.
     effects: Vec<Effect>,
 }
@@ -196,11 +188,11 @@ impl State {
     }
 
     fn change(&mut self, command: &Command, now_ms: u64) -> Result<Applied, Failure> {
-        if self.identity.is_none() && !matches!(command.change, Change::Init { .. }) {
+        if self.identity.cluster.is_none() && !matches!(command.change, Change::Init { .. }) {
             return Err(not_initialized());
         }
         self.jobs.check_caller(command.caller)?;
-        self.check_not_leased(&command.change, command.caller)?;
+        self.write_leases.check_not_leased(&command.change, command.caller)?;
         let reply = self.paid_by(self.payer_of(command), |state| state.execute(command, now_ms));
         let effects = self.take_effects();
         reply.map(|reply| Applied { reply, effects })
@@ -209,6 +201,7 @@ impl State {
     /// Ends a change, whether it has succeeded or not.
     fn take_effects(&mut self) -> Vec<Effect> {
         self.entries.end_lone_link_groups();
+        (0..core::mem::take(&mut self.entries.rule_changes)).for_each(|_| self.bump_view_version());
         core::mem::take(&mut self.effects)
     }
 
@@ -231,7 +224,7 @@ impl State {
             }
             Change::Create(create) => self.create(create, command.caller, now_ms)?,
             Change::Complete { file, length, attributes, after } => {
-                after.map_or(Ok(()), |earlier| self.check_completed(earlier))?;
+                after.map_or(Ok(()), |earlier| self.files.check_completed(&self.write_outcomes, earlier))?;
                 self.complete(*file, *length, attributes.as_deref(), command.caller, now_ms)?
             }
             Change::Abort { file, reason } => self.abort(*file, *reason, command.caller)?,
@@ -259,7 +252,7 @@ impl State {
             Change::SetExtendedAttribute { mount, change } => self.set_extended_attribute(*mount, change)?,
             Change::Identify(path) => self.identify(path)?,
             Change::Object(change) => self.change_objects(change, command.caller, now_ms)?,
-            Change::Access(change) => self.change_access(change, command.caller, now_ms)?,
+            Change::Access(change) => self.change_access(change, now_ms)?,
             Change::SetLocks(change) => self.set_locks(change)?,
             Change::SetPinned { path, is_pinned } => self.set_pinned(path, *is_pinned)?,
             Change::SetQuota { path, quota_bytes } => self.set_quota(path, *quota_bytes)?,
@@ -279,7 +272,7 @@ impl State {
             Change::Exchange(change) => self.change_exchange(change, command.caller)?,
             Change::Pending(change) => self.change_pending(change, now_ms)?,
             Change::WriteLease(change) => self.change_write_lease(change.0, &change.1)?,
-            Change::Catalog(change) => self.change_catalog(change)?,
+            Change::Catalog(change) => self.catalogs.change(&self.mounts, change)?,
             Change::Encryption(change) => self.change_encryption(change),
             Change::SetOnFile(set) => self.note_set_on_file(set),
             Change::Workers(change) => self.change_workers(change, now_ms)?,
@@ -301,16 +294,16 @@ impl State {
         self.locks.validate();
         self.jobs.validate();
         self.lineage.validate();
-        self.validate_entries();
-        self.validate_objects();
-        self.validate_users();
-        self.validate_reservations();
+        self.entries.validate_with(&self.mounts, &self.jobs);
+        self.objects.validate(&self.files, &self.users);
+        self.users.validate();
+        self.reservations.validate(&self.files);
         self.sessions.validate();
-        self.validate_links();
+        self.in_flight().validate_links();
         self.validate_pending();
-        self.validate_catalogs();
-        self.validate_erasures();
-        self.validate_write_leases();
+        self.catalogs.validate(&self.mounts);
+        self.erasures.validate(&self.mounts);
+        self.write_leases.validate();
 
         for (ring, files) in self.workers.rings() {
             let found = self.files.iter().filter(|file| file.epoch == ring.epoch).count();
@@ -324,44 +317,6 @@ impl State {
         for (key, _) in self.write_outcomes.iter() {
             assert!(self.files.find(key).is_none(), "a write that ended is not in the table");
         }
-    }
-
-    /// Checks that names and the items linked to them agree in both directions.
-    fn validate_links(&self) {
-        let mut files = 0;
-        let mut mounts = 0;
-        let mut claims = 0;
-        for (inode, _) in self.namespace.subtree(Inode::ROOT) {
-            let Links { file, writer, mount, claim } = self.namespace.links(inode);
-            let path = self.namespace.path(inode);
-            for slot in [file, writer].into_iter().flatten() {
-                let written = self.files.get(slot);
-                files += 1;
-                assert_eq!(written.inode, inode);
-                assert_eq!(written.is_complete(), Some(slot) == file, "{path}: exactly the complete files are visible");
-                assert_eq!(self.mount_of(&path).map(|mount| mount.id), Some(written.mount));
-                assert!(!self.namespace.has_children(inode), "{path}: a file has no children");
-                let longest = written.block_count(written.length);
-                assert!(longest.is_some(), "{path}: the number of its blocks fits");
-                assert!(written.write_type.is_persisted_at_close() || written.is_leased() || written.is_complete());
-            }
-            if let Some(id) = mount {
-                mounts += 1;
-                assert_eq!(self.mounts.by_id.get(&id).map(|mount| &mount.path), Some(&path));
-                assert!(file.is_none() && writer.is_none() && claim.is_none(), "{path}: a mount has no other links");
-            }
-            if let Some(claim) = claim {
-                claims += 1;
-                let intent = self.intents.by_id.get(&claim.intent).expect("a claim belongs to an intent");
-                assert_eq!(intent.action.purpose(), claim.purpose);
-                assert!(intent.action.paths().any(|claimed| claimed == path.as_str()), "{path} belongs to the intent");
-                let is_flush = self.deferred_at(path.as_str()).is_some();
-                assert!(writer.is_none() || is_flush, "{path}: claiming a name ends its write");
-            }
-        }
-        assert_eq!(files, self.files.len());
-        assert_eq!(mounts, self.mounts.by_id.len());
-        assert_eq!(claims, self.intents.by_id.values().map(|intent| intent.action.paths().count()).sum::<usize>());
     }
 }
 

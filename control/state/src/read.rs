@@ -1,20 +1,14 @@
-//! Queries, answered under a read lock. They allocate only where their documentation says so.
+//! Resolves and lists paths. Queries are answered under a read lock. They
+//! allocate only where their documentation says so.
 
-use crate::State;
-use crate::changes::intents::Intent;
-use crate::clients::sessions::Answer;
 use crate::cluster::mounts::Mount;
-use crate::cluster::workers::Worker;
-use crate::command::Caller;
-use crate::files::{OrphanedUpload, WorkerIncarnation, Write, WriteOutcome, WrittenFile};
-use crate::namespace::Inode;
+use crate::files::{OrphanedUpload, Write, WrittenFile};
+use crate::namespace::{Inode, Namespace};
+use crate::not_initialized;
 use crate::pending::Pending;
 use crate::writes::claimed_failure;
-use crate::{Identity, not_initialized};
-use citius_wire::{
-    ClusterId, Epoch, Failure, FileKey, MacKey, MountId, NamespacePath, Ring, Status, WorkerId, WriteType,
-};
-use std::sync::Arc;
+use crate::{Files, Mounts, PendingTable, State};
+use citius_wire::{Failure, FileKey, MountId, NamespacePath, Status, WorkerId, WriteType};
 
 /// The state's information about a path, which is looked up before its under-store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,7 +32,8 @@ pub enum Presence {
     Present,
     /// This worker holds a part of a `must-cache` file and has left the ring, but may return with its memory.
     Away(WorkerId),
-    /// No worker has this file of a restored backup, but its under-store may have it: see [`State::is_outdated`].
+    /// No worker has this file of a restored backup, but its under-store may have it: see
+    /// [`crate::Identity::is_outdated`].
     Outdated,
     /// A part is gone. Only lineage can bring it back.
     Lost,
@@ -61,13 +56,22 @@ pub struct Resolution<'a> {
     pub known_bytes: usize,
 }
 
-impl State {
+/// The namespace as far as the log knows it: its names, with the mounts, files and pending changes at them.
+#[derive(Clone, Copy)]
+pub struct Tree<'a> {
+    pub(crate) namespace: &'a Namespace,
+    pub(crate) mounts: &'a Mounts,
+    pub(crate) files: &'a Files,
+    pub(crate) pending: &'a PendingTable,
+}
+
+impl<'a> Tree<'a> {
     /// Resolves a path.
     ///
     /// # Errors
     /// `Unavailable` before the cluster is initialized.
     #[inline]
-    pub fn resolve<'a>(&'a self, path: &'a NamespacePath) -> Result<Resolution<'a>, Failure> {
+    pub fn resolve(self, path: &'a NamespacePath) -> Result<Resolution<'a>, Failure> {
         let mut mount = None;
         let mut mount_end = 0;
         let mut overlay = Overlay::None;
@@ -93,7 +97,7 @@ impl State {
         let mount = mount.map(|id| &self.mounts.by_id[&id]).ok_or_else(not_initialized)?;
         if self.pending.has_deferred() && overlay == Overlay::None {
             let below = || self.pending.above(path.as_str()).map(|_| Overlay::Hidden);
-            overlay = self.deferred_at(path.as_str()).map(Pending::overlay).or_else(below).unwrap_or(overlay);
+            overlay = self.pending.deferred(path.as_str()).map(Pending::overlay).or_else(below).unwrap_or(overlay);
         }
         let store_path = path.as_str().get(mount_end + 1..).unwrap_or_default();
         Ok(Resolution {
@@ -109,20 +113,16 @@ impl State {
     /// The names in a directory that the state has information about, in order, from the first one after `after` (from
     /// the beginning if `after` is empty). Names that only the under-store has are not included, unless they are
     /// hidden.
-    pub fn children<'a>(
-        &'a self,
-        path: &NamespacePath,
-        after: &str,
-    ) -> impl Iterator<Item = (&'a str, Overlay<'a>)> + use<'a> {
+    pub fn children(self, path: &NamespacePath, after: &str) -> impl Iterator<Item = (&'a str, Overlay<'a>)> + use<'a> {
         let deferred = self.pending.deferred_in(path.as_str(), after);
         let mut deferred = deferred.map(|(name, change)| (name, change.overlay())).peekable();
         let mut linked = self
             .namespace
             .find(path)
-            .map(|inode| self.namespace.children_after(inode, after))
+            .map(move |inode| self.namespace.children_after(inode, after))
             .into_iter()
             .flatten()
-            .map(|(name, inode)| (name, self.overlay(inode)))
+            .map(move |(name, inode)| (name, self.overlay(inode)))
             .filter(|(_, overlay)| *overlay != Overlay::None)
             .peekable();
         std::iter::from_fn(move || {
@@ -133,19 +133,9 @@ impl State {
     }
 
     /// The number of bytes that the longest path of the state below a directory adds to the directory's path.
-    pub fn longest_path_below(&self, directory: &NamespacePath) -> usize {
+    pub fn longest_path_below(self, directory: &NamespacePath) -> usize {
         let below = self.namespace.find(directory).into_iter().flat_map(|inode| self.namespace.subtree(inode));
-        below.map(|(_, bytes)| bytes).max().unwrap_or(0).max(self.longest_deferred_below(directory))
-    }
-
-    /// Whether a file is being written somewhere below a path in a bucket. The bucket may get that directory only with
-    /// the file, but its name and its permissions are taken already.
-    pub fn is_awaited_directory(&self, path: &NamespacePath) -> bool {
-        let has_writer_below = |top| {
-            self.namespace.subtree(top).any(|(inode, _)| inode != top && self.namespace.links(inode).writer.is_some())
-        };
-        self.mount_of(path).is_some_and(|mount| self.is_bucket(mount.id))
-            && self.namespace.find(path).is_some_and(has_writer_below)
+        below.map(|(_, bytes)| bytes).max().unwrap_or(0).max(self.pending.longest_deferred_below(directory))
     }
 
     /// Checks that nothing above a path forbids a change of it.
@@ -153,164 +143,34 @@ impl State {
     /// # Errors
     /// `NotADirectory` below a file, also one that is being written; `Unavailable` below a delete, a rename or a
     /// deferred change.
-    pub fn check_ancestors(&self, path: &NamespacePath) -> Result<(), Failure> {
-        self.find_changeable(path).and_then(|_| self.check_caught_up(path))
+    pub fn check_ancestors(self, path: &NamespacePath) -> Result<(), Failure> {
+        self.find_changeable(path).and_then(|_| self.pending.check_caught_up(path))
     }
 
     /// The mount that contains a path; `None` before the cluster is initialized.
-    pub fn mount_of(&self, path: &NamespacePath) -> Option<&Mount> {
+    pub fn mount_of(self, path: &NamespacePath) -> Option<&'a Mount> {
         let mounts = self.namespace.walk(path).filter_map(|step| self.namespace.links(step.inode).mount);
         mounts.last().map(|id| &self.mounts.by_id[&id])
     }
 
-    /// A written file that is not persisted.
-    pub fn file(&self, key: FileKey) -> Option<WrittenFile> {
-        self.files.by_key(key)
-    }
-
     /// Writer and phase of a file; `None` if it is complete.
-    pub fn write_of(&self, file: WrittenFile) -> Option<&Write> {
+    pub fn write_of(self, file: WrittenFile) -> Option<&'a Write> {
         let writer = self.namespace.links(file.inode).writer.filter(|_| !file.is_complete());
         writer.map(|slot| self.files.write(slot))
     }
 
-    /// The outcome of a write, if it ended recently.
-    pub fn write_outcome(&self, key: FileKey) -> Option<WriteOutcome> {
-        self.write_outcomes.get(key)
-    }
-
     /// The path of a written file. Allocates.
-    pub fn path_of(&self, file: WrittenFile) -> NamespacePath {
+    pub fn path_of(self, file: WrittenFile) -> NamespacePath {
         self.namespace.path(file.inode)
     }
 
-    /// The presence of a file. A file that can be recomputed does not wait for its worker.
-    pub fn presence(&self, file: WrittenFile) -> Presence {
-        if !self.is_lost(file) {
-            return Presence::Present;
-        }
-        let may_wait = file.write_type == WriteType::MustCache && !self.is_recoverable(file);
-        let blocks = file.block_count(file.length).filter(|_| may_wait);
-        match blocks.and_then(|blocks| self.workers.away_owner(file.epoch, file.place, blocks)) {
-            Some(worker) => Presence::Away(worker),
-            None if self.is_outdated(file) => Presence::Outdated,
-            None => Presence::Lost,
-        }
-    }
-
-    /// Whether a complete file lacks a block, because a worker that held it is gone. [`State::presence`] tells whether
-    /// that is final.
-    pub fn is_lost(&self, file: WrittenFile) -> bool {
-        if file.write_type == WriteType::AsyncThrough {
-            // A worker that is gone may return with its journal, so only its removal or a failed search proves a loss.
-            return self.backlog.get(file.key).is_some_and(|entry| entry.is_lost || self.has_removed_block(file));
-        }
-        let blocks = file.block_count(file.length).expect("the length was checked when the file was completed");
-        file.is_complete() && self.workers.is_any_owner_gone(file.epoch, file.place, blocks)
-    }
-
-    /// Some file that lacks a block. Looks at no more than `files_max` files, so it may miss one.
-    pub fn any_lost(&self, files_max: usize) -> Option<WrittenFile> {
-        let suspects = if self.workers.has_broken_ring() { files_max } else { 0 };
-        self.files.iter().take(suspects).find(|file| self.is_lost(*file))
-    }
-
-    /// A mount.
-    pub fn mount(&self, id: MountId) -> Option<&Mount> {
-        self.mounts.by_id.get(&id)
-    }
-
-    /// All mounts, by id, so the oldest is first.
-    pub fn mounts(&self) -> impl Iterator<Item = &Mount> {
-        self.mounts.by_id.values()
-    }
-
-    /// Whether a mount besides `/` exists or has existed. After a recovery that is assumed, because the lost part of the
-    /// log may have had one.
-    pub fn has_had_mounts(&self) -> bool {
-        self.mounts.next.0 > 2
-    }
-
-    /// The paths of the latest removed mounts, unless they have been mounted again or made directories since.
-    pub fn removed_mounts(&self) -> &[NamespacePath] {
-        &self.mounts.removed
-    }
-
-    /// The current ring.
-    pub fn ring(&self) -> &Arc<Ring> {
-        self.workers.ring()
-    }
-
-    /// The ring of an epoch, if it is the current one or still places a file.
-    pub fn ring_of(&self, epoch: Epoch) -> Option<&Arc<Ring>> {
-        self.workers.ring_of(epoch)
-    }
-
-    /// Live workers and recently lost ones, by id.
-    pub fn workers(&self) -> impl Iterator<Item = &Worker> {
-        self.workers.iter()
-    }
-
-    /// Whether this incarnation of a worker is in the ring, or drains.
-    pub fn is_live(&self, publisher: WorkerIncarnation) -> bool {
-        self.workers.is_live(publisher)
-    }
-
-    /// The id of the cluster; `None` before it is initialized.
-    pub fn cluster(&self) -> Option<ClusterId> {
-        self.identity.as_ref().map(|identity| identity.cluster)
-    }
-
-    /// The keys that sign capabilities, newest first; none before the cluster is initialized.
-    pub fn keys(&self) -> &[MacKey] {
-        self.identity.as_ref().map_or(&[], |Identity { keys, .. }| keys)
-    }
-
-    /// A number that grows with every change of the ring or the mounts.
-    pub fn view_version(&self) -> u64 {
-        self.view_version
-    }
-
-    /// The recorded reply to a client's operation, if there is one.
-    ///
-    /// # Errors
-    /// `TimedOut` if the operation is too old to tell.
-    pub fn answer(&self, caller: Caller) -> Result<Option<&Answer>, Failure> {
-        self.sessions.answer(caller)
-    }
-
-    /// Intents in progress, in the order in which they were logged.
-    pub fn intents(&self) -> impl Iterator<Item = &Intent> {
-        self.intents.by_id.values()
-    }
-
-    /// An intent in progress.
-    pub fn intent(&self, id: crate::IntentId) -> Option<&Intent> {
-        self.intents.by_id.get(&id)
-    }
-
-    /// Files whose publisher may be changing the under-store, or stopped while it did.
-    pub fn unsettled(&self) -> impl Iterator<Item = WrittenFile> {
-        self.files.unsettled()
-    }
-
-    /// Files that are not complete yet. Allocates.
-    pub fn being_written(&self) -> impl Iterator<Item = WrittenFile> {
-        self.files.leased().chain(self.files.unsettled())
-    }
-
-    /// Data that aborted writes may have left in under-stores.
-    pub fn orphaned_uploads(&self) -> impl Iterator<Item = (FileKey, &OrphanedUpload)> {
-        self.orphaned_uploads.iter().map(|(key, upload)| (*key, upload))
-    }
-
     /// Number of names in the state, including the directories above them and `/`.
-    pub fn inode_count(&self) -> usize {
+    pub fn inode_count(self) -> usize {
         self.namespace.len()
     }
 
     /// The state's information about an inode, without regard to its ancestors.
-    fn overlay(&self, inode: Inode) -> Overlay<'_> {
+    fn overlay(self, inode: Inode) -> Overlay<'a> {
         let links = self.namespace.links(inode);
         if let Some(id) = links.mount {
             return Overlay::Mount(&self.mounts.by_id[&id]);
@@ -323,15 +183,15 @@ impl State {
     }
 
     /// Finds the inode of a path that is to be changed. Fails if something above it forbids changes.
-    pub(crate) fn find_changeable(&self, path: &NamespacePath) -> Result<Option<Inode>, Failure> {
+    pub(crate) fn find_changeable(self, path: &NamespacePath) -> Result<Option<Inode>, Failure> {
         self.find_with_mount(path).map(|(inode, _)| inode)
     }
 
     /// The same for a path that must lie in `mount`, as the proposer resolved it, and that mount must be writable.
-    pub(crate) fn find_writable(&self, path: &NamespacePath, mount: MountId) -> Result<Option<Inode>, Failure> {
+    pub(crate) fn find_writable(self, path: &NamespacePath, mount: MountId) -> Result<Option<Inode>, Failure> {
         let (inode, found) = self.find_with_mount(path)?;
         let found = found.map(|id| &self.mounts.by_id[&id]).ok_or_else(not_initialized)?;
-        if found.id != mount || !self.is_scratch && found.is_scratch() && found.path != *path {
+        if found.id != mount || !self.mounts.are_of_scratch_state && found.is_scratch() && found.path != *path {
             let text = format!("the mounts around {path} have just changed: try again");
             return Err(Failure::new(Status::Unavailable, text));
         }
@@ -342,7 +202,7 @@ impl State {
         Ok(inode)
     }
 
-    fn find_with_mount(&self, path: &NamespacePath) -> Result<(Option<Inode>, Option<MountId>), Failure> {
+    fn find_with_mount(self, path: &NamespacePath) -> Result<(Option<Inode>, Option<MountId>), Failure> {
         let mut mount = None;
         for step in self.namespace.walk(path) {
             let links = self.namespace.links(step.inode);
@@ -364,13 +224,57 @@ impl State {
         Ok((None, mount))
     }
 
-    /// The path relative to its mount, as the under-store knows it.
-    pub(crate) fn store_path<'a>(&self, mount: MountId, path: &'a NamespacePath) -> &'a str {
-        path.relative_to(&self.mounts.by_id[&mount].path).expect("the mount contains the path")
+    pub(crate) fn locate_in_mount<'p>(self, path: &'p NamespacePath) -> Result<(&'a Mount, &'p str), Failure> {
+        let mount = self.mount_of(path).ok_or_else(not_initialized)?;
+        Ok((mount, path.relative_to(&mount.path).expect("it is in its mount")))
     }
 
-    /// The ring of an epoch that places a file.
-    pub(crate) fn ring_at(&self, epoch: Epoch) -> Arc<Ring> {
-        Arc::clone(self.workers.ring_of(epoch).expect("the ring is kept as long as its files"))
+    /// The complete, unpersisted files at and below a path. Allocates.
+    pub fn files_below(self, path: &NamespacePath) -> impl Iterator<Item = WrittenFile> + use<'a> {
+        let inodes = self.namespace.find(path).into_iter().flat_map(move |inode| self.namespace.subtree(inode));
+        inodes.filter_map(move |(inode, _)| self.complete_file_at(inode))
+    }
+
+    /// Whether another operation may be changing the path of a complete file in the under-store.
+    pub(crate) fn is_changing(self, file: WrittenFile) -> bool {
+        let links = self.namespace.links(file.inode);
+        links.claim.is_some()
+            || links.writer.is_some_and(|writer| self.files.get(writer).is_unsettled())
+            || self.find_changeable(&self.path_of(file)).is_err()
+    }
+
+    /// The complete, unpersisted file at a path.
+    pub fn file_at(self, path: &NamespacePath) -> Option<WrittenFile> {
+        self.complete_file_at(self.namespace.find(path)?)
+    }
+
+    pub(crate) fn complete_file_at(self, inode: Inode) -> Option<WrittenFile> {
+        self.namespace.links(inode).file.map(|slot| self.files.get(slot))
+    }
+}
+
+impl State {
+    /// The presence of a file. A file that can be recomputed does not wait for its worker.
+    pub fn presence(&self, file: WrittenFile) -> Presence {
+        if !self.copies().is_lost(file) {
+            return Presence::Present;
+        }
+        let may_wait = file.write_type == WriteType::MustCache && !self.lineage().is_recoverable(file);
+        let blocks = file.block_count(file.length).filter(|_| may_wait);
+        match blocks.and_then(|blocks| self.workers.away_owner(file.epoch, file.place, blocks)) {
+            Some(worker) => Presence::Away(worker),
+            None if self.identity.is_outdated(&self.backlog, file) => Presence::Outdated,
+            None => Presence::Lost,
+        }
+    }
+
+    /// A number that grows with every change of the ring or the mounts.
+    pub fn view_version(&self) -> u64 {
+        self.view_version
+    }
+
+    /// Data that aborted writes may have left in under-stores.
+    pub fn orphaned_uploads(&self) -> impl Iterator<Item = (FileKey, &OrphanedUpload)> {
+        self.orphaned_uploads.iter().map(|(key, upload)| (*key, upload))
     }
 }

@@ -34,14 +34,14 @@ impl Access {
         let outcome = match operation {
             AccessOperation::WhoAmI => AccessOutcome::Users(vec![User::clone(&principal.user)]),
             AccessOperation::Users(after) => {
-                AccessOutcome::Users(self.leader.state(|state| state.users_after(after, PAGE_USERS_MAX)))
+                AccessOutcome::Users(self.leader.state(|state| state.users().after(after, PAGE_USERS_MAX)))
             }
             AccessOperation::Tokens(after) => AccessOutcome::Tokens(self.leader.state(|state| {
                 let shown = |token: &TokenInfo| TokenInfo {
                     expires_ms: token.expires_ms.map(|time_ms| state.time_of_day_ms(time_ms)),
                     ..token.clone()
                 };
-                let tokens = state.tokens_after(*after, now_ms).filter(|token| principal.can_see(token));
+                let tokens = state.users().tokens_after(*after, now_ms).filter(|token| principal.can_see(token));
                 tokens.take(PAGE_TOKENS_MAX).map(shown).collect()
             })),
             AccessOperation::Permissions(path) => {
@@ -75,7 +75,10 @@ impl Access {
             AccessOperation::RevokeToken(id) => {
                 let is_allowed =
                     |token: &TokenInfo| principal.peer.role == Role::Administrator || principal.can_see(token);
-                if !self.leader.state(|state| state.listed_token(id, self.leader.now_ms()).is_some_and(is_allowed)) {
+                if !self
+                    .leader
+                    .state(|state| state.users().listed_token(id, self.leader.now_ms()).is_some_and(is_allowed))
+                {
                     let message = format!("there is no token {id}: see `citius token ls`");
                     return Err(Failure::new(Status::NotFound, message));
                 }
@@ -100,7 +103,7 @@ impl Access {
     /// Applies an identity provider's claims at sign-in: adds the user or replaces the user's groups, if that is
     /// enabled for this provider. Returns the user if anything has changed.
     pub(crate) async fn follow_provider(&self, subject: &Subject) -> Result<Option<User>, Failure> {
-        let known = self.leader.state(|state| state.user(&subject.user).cloned());
+        let known = self.leader.state(|state| state.users().get(&subject.user).cloned());
         let mut user = match (&known, subject.role_if_new) {
             (Some(known), _) if !is_built_in(&known.name) => User::clone(known),
             (None, Some(role)) => User::new(&subject.user, role),
@@ -124,11 +127,12 @@ impl Access {
     /// sign-ins need no Raft write.
     pub(crate) async fn sign_in(&self, user: &str, note: &str, lifetime_ms: u64) -> Result<SignedIn, Failure> {
         self.leader.check_read_lease()?;
-        let Some(known) = self.leader.state(|state| state.user(user).cloned()).filter(|_| !is_built_in(user)) else {
+        let Some(known) = self.leader.state(|state| state.users().get(user).cloned()).filter(|_| !is_built_in(user))
+        else {
             let message = format!("{user:?} cannot sign in: only the users of `citius user add` can");
             return Err(Failure::new(Status::Unauthenticated, message));
         };
-        if self.leader.state(|state| state.is_suspended(&Credential::SignIn(user.to_owned()))) {
+        if self.leader.state(|state| state.users().is_suspended(&Credential::SignIn(user.to_owned()))) {
             let message =
                 format!("{user:?} cannot sign in until an administrator runs `citius masters finish-recovery`");
             return Err(Failure::new(Status::Unauthenticated, message));
@@ -137,10 +141,10 @@ impl Access {
         let left_ms = |token: &TokenInfo| token.expires_ms.map_or(0, |end_ms| end_ms - now_ms);
         let is_shared =
             |token: &&TokenInfo| token.user == user && token.note == note && left_ms(token) > lifetime_ms / 2;
-        let token = match self.leader.state(|state| state.tokens_after(None, now_ms).find(is_shared).cloned()) {
+        let token = match self.leader.state(|state| state.users().tokens_after(None, now_ms).find(is_shared).cloned()) {
             Some(token) => token,
             None => {
-                let (size, usage) = self.leader.state(|state| state.token_usage(now_ms));
+                let (size, usage) = self.leader.state(|state| state.users().token_usage(now_ms));
                 usage.share(SharedLimit::Tokens, size, Account::of(user)).check(&known, 1)?;
                 let token = self.new_token(user.to_owned(), note.to_owned(), Some(lifetime_ms))?;
                 self.leader.propose(None, AccessChange::IssueToken(token.clone()).into()).await?;
@@ -200,8 +204,10 @@ impl Access {
     ) -> Result<(), Failure> {
         let owner = principal.restricted_name();
         let change = self.leader.state(|state| {
-            let mount =
-                state.mount_of(path).filter(|_| ttl.action == TtlAction::Delete && state.ttl_owner(path) != owner)?;
+            let mount = state
+                .tree()
+                .mount_of(path)
+                .filter(|_| ttl.action == TtlAction::Delete && state.metadata().ttl_owner(path) != owner)?;
             Some(AccessChange::SetTtlOwner(path.to_string(), mount.id, owner.map(str::to_owned)))
         });
         let Some(change) = change else { return Ok(()) };
@@ -255,13 +261,16 @@ fn is_built_in(user: &str) -> bool {
 /// Checks that the named users and groups exist in Citius. It skips names that belong to other systems: numeric ids,
 /// all names in a cluster without users, and names on a mount that uses OS permissions (`permissions=folder`).
 fn check_names(state: &State, path: &NamespacePath, names: &[AclTag]) -> Result<(), Failure> {
-    if state.added_users().next().is_none() || state.mount_of(path).is_some_and(Mount::has_folder_permissions) {
+    if state.users().added().next().is_none() || state.tree().mount_of(path).is_some_and(Mount::has_folder_permissions)
+    {
         return Ok(());
     }
-    let users = || state.added_users().chain([ADMIN_USER, CLIENT_USER].into_iter().filter_map(|name| state.user(name)));
+    let users = || {
+        state.users().added().chain([ADMIN_USER, CLIENT_USER].into_iter().filter_map(|name| state.users().get(name)))
+    };
     let unknown = names.iter().find_map(|name| match name {
         AclTag::User(id) | AclTag::Group(id) if id.parse::<u32>().is_ok() => None,
-        AclTag::User(name) if state.user(name).is_none() => Some(format!("there is no user {name:?}")),
+        AclTag::User(name) if state.users().get(name).is_none() => Some(format!("there is no user {name:?}")),
         AclTag::Group(name) if !users().any(|user| user.is_in(name)) => {
             Some(format!("no user is in the group {name:?}"))
         }

@@ -92,8 +92,8 @@ impl Access {
 
     async fn learn_label(&self, path: &NamespacePath) -> Result<(), Failure> {
         let mounted = self.leader.find_mount(path)?;
-        let is_written = |state: &State| state.resolve(path).is_ok_and(|found| found.overlay != Overlay::None);
-        if self.leader.state(|state| !state.is_bucket(mounted.id) || is_written(state)) {
+        let is_written = |state: &State| state.tree().resolve(path).is_ok_and(|found| found.overlay != Overlay::None);
+        if self.leader.state(|state| !state.entries().is_bucket(mounted.id) || is_written(state)) {
             return Ok(());
         }
         let resolved = self.resolver.resolve(path, self.leader.now_ms()).await?;
@@ -124,7 +124,7 @@ impl Access {
         };
         self.leader.rights(|rights| {
             let state = rights.state;
-            let user = state.user_of(account).filter(|user| user.role >= UserRole::Writer);
+            let user = state.users().of_account(account).filter(|user| user.role >= UserRole::Writer);
             let user =
                 user.ok_or_else(|| denied(format!("the user who has begun to write {path} may no longer write")))?;
             // With `permissions=folder`, the server writes to the local file system as this user, so the kernel checks
@@ -155,7 +155,7 @@ impl Access {
         let sources = std::mem::take(&mut terms.sources);
         let Some(source) = sources.first() else { return Ok(terms) };
         self.leader.rights(|rights| {
-            if !is_new && !rights.state.has_added_users() {
+            if !is_new && !rights.state.users().has_added() {
                 return Ok(terms);
             }
             let target = rights.permissions(path, false)?;
@@ -164,8 +164,8 @@ impl Access {
             let could_read = |owner: &Arc<User>| {
                 owner.name == user.name || sources.iter().all(|source| source.is_readable_by(owner))
             };
-            let owner_gains =
-                target.owner.as_ref().and_then(|name| rights.state.user(name)).is_some_and(|owner| !could_read(owner));
+            let new_owner = target.owner.as_ref().and_then(|name| rights.state.users().get(name));
+            let owner_gains = new_owner.is_some_and(|owner| !could_read(owner));
             if mode.is_none() && !owner_gains {
                 return Ok(terms);
             }
@@ -281,8 +281,8 @@ impl Access {
                 ) => self.leader.state(|state| check_upload(state, principal, name)),
                 ObjectOperation::Change(ObjectChange::SetTerms(file, terms)) => {
                     self.check_attributes_of_write(&user.name, *file, &terms.attributes)?;
-                    self.leader.state(|state| match state.file(*file) {
-                        Some(file) => check_completion(state, principal, &state.path_of(file), terms),
+                    self.leader.state(|state| match state.files().by_key(*file) {
+                        Some(file) => check_completion(state, principal, &state.tree().path_of(file), terms),
                         None => Ok(()),
                     })
                 }
@@ -291,7 +291,7 @@ impl Access {
             Operation::Job(job_operation) => match &**job_operation {
                 JobOperation::Submit(spec) => self.check_job_paths(user, spec),
                 JobOperation::Get { job, .. } | JobOperation::Cancel(job) => self.leader.state(|state| {
-                    state.find_job(*job)?;
+                    state.jobs().find(*job)?;
                     check_manages(principal, state.job_owner(*job), &format!("job {job}"))
                 }),
                 JobOperation::SetTtl(path, Some(ttl)) if ttl.action == TtlAction::Delete => {
@@ -312,7 +312,7 @@ impl Access {
                 }
                 LineageOperation::Get(id) | LineageOperation::Remove(id) | LineageOperation::Recompute(id) => self
                     .leader
-                    .state(|state| check_manages(principal, state.lineage_owner(*id), &format!("record {id}"))),
+                    .state(|state| check_manages(principal, state.users().lineage_owner(*id), &format!("record {id}"))),
                 LineageOperation::List(_) | LineageOperation::Report(..) => Ok(()),
             },
             _ => Ok(()),
@@ -349,7 +349,8 @@ impl Access {
         let write = attributes.has_rights().then(|| self.leader.open_write(file)).flatten();
         let Some(OpenWrite { path, is_replacing, .. }) = write else { return Ok(()) };
         self.leader.rights(|rights| {
-            let user = rights.state.user(user).ok_or_else(|| denied(format!("the user {user} has been removed")))?;
+            let user =
+                rights.state.users().get(user).ok_or_else(|| denied(format!("the user {user} has been removed")))?;
             check_attributes(rights, user, &path, attributes)?;
             if is_replacing {
                 check_group_of_replacement(rights, user, &path, attributes)?;
@@ -362,9 +363,9 @@ impl Access {
     /// `permissions=folder`. `None` means that the operation runs with the server's full rights.
     pub(crate) fn user_to_act_for(&self, principal: &Principal, operation: &Operation) -> Option<String> {
         match operation {
-            Operation::Job(job) if let JobOperation::DeleteExpired(path) = &**job => {
-                self.leader.state(|state| state.ttl_owner(&NamespacePath::parse(path).ok()?).map(str::to_owned))
-            }
+            Operation::Job(job) if let JobOperation::DeleteExpired(path) = &**job => self
+                .leader
+                .state(|state| state.metadata().ttl_owner(&NamespacePath::parse(path).ok()?).map(str::to_owned)),
             _ => principal.restricted_name().map(str::to_owned),
         }
     }
@@ -387,8 +388,9 @@ impl Access {
 
     /// Checks that the user who set a TTL is still allowed to delete its path.
     async fn authorize_expiry(&self, path: &NamespacePath) -> Result<(), Failure> {
-        let owner =
-            self.leader.state(|state| state.ttl_owner(path).map(|name| (name.to_owned(), state.user(name).cloned())));
+        let owner = self.leader.state(|state| {
+            state.metadata().ttl_owner(path).map(|name| (name.to_owned(), state.users().get(name).cloned()))
+        });
         match owner {
             None => Ok(()),
             Some((_, Some(user))) if user.role >= UserRole::Writer => {
@@ -526,7 +528,8 @@ fn check_manages(principal: &Principal, owner: Option<&str>, work: &str) -> Resu
 /// Checks that the caller began this S3 multipart upload or is a superuser. Nothing else protects the upload's parts,
 /// which have no permissions.
 fn check_upload(state: &State, principal: &Principal, name: &UploadName) -> Result<(), Failure> {
-    state.upload(name).map_or(Ok(()), |_| check_manages(principal, state.upload_owner(name), "the upload"))
+    let owner = state.users().upload_owner(name);
+    state.objects().upload(name).map_or(Ok(()), |_| check_manages(principal, owner, "the upload"))
 }
 
 fn check_completion(
@@ -561,7 +564,7 @@ fn check_group_of_replacement(
 ) -> Result<(), Failure> {
     if change.group.is_none()
         || user.is_superuser()
-        || !rights.state.mount_of(path).is_some_and(Mount::has_folder_permissions)
+        || !rights.state.tree().mount_of(path).is_some_and(Mount::has_folder_permissions)
         || rights.permissions(path, false)?.group == change.group
     {
         return Ok(());

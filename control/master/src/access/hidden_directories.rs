@@ -63,7 +63,7 @@ impl Access {
                 let rule = "a name that ends in a tab is kept for a hidden directory, which takes no writes";
                 return Err(Failure::new(Status::ReadOnly, format!("cannot write {:?}: {rule}", path.as_str())));
             }
-            if self.leader.state(|state| state.has_records_of_directory(&object)) {
+            if self.leader.state(|state| state.metadata().has_records_of_directory(&object)) {
                 return Err(denied(format!(
                     "{:?} is closed, because {object} or a path below it has permissions or is not persisted: name its \
                      files without the tab",

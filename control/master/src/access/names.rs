@@ -18,7 +18,7 @@ use crate::leader::Leader;
 use crate::namespace::batch_cache::BatchCache;
 use crate::namespace::listing::PageSink;
 use crate::namespace::resolve::{PathEntry, not_found};
-use crate::state::{AccessChange, State};
+use crate::state::AccessChange;
 use crate::stored_attributes::Use;
 use crate::stores::table::Mounted;
 use crate::view::Found;
@@ -58,7 +58,10 @@ impl Access {
         new: NewName<'_>,
         batch_cache: &BatchCache,
     ) -> Result<(), Failure> {
-        if user.is_superuser() && new.parents == Parents::Created && self.leader.state(State::has_added_users) {
+        if user.is_superuser()
+            && new.parents == Parents::Created
+            && self.leader.state(|state| state.users().has_added())
+        {
             Box::pin(self.clear_vanished_parents(new, batch_cache)).await?;
         }
         if self.needs_claim(user, new.path) { Box::pin(self.log_claims(user, new, batch_cache)).await } else { Ok(()) }
@@ -69,7 +72,7 @@ impl Access {
     async fn clear_vanished_parents(&self, new: NewName<'_>, batch_cache: &BatchCache) -> Result<(), Failure> {
         let mut entry = new.path.clone();
         while let Some(directory) = entry.parent().filter(|directory| *directory != new.mounted.path) {
-            if self.leader.state(|state| state.has_user_as_owner(&directory)) {
+            if self.leader.state(|state| state.modes().has_user_as_owner(&directory)) {
                 let checked = self.resolver.check_parent(&entry, None, batch_cache).await;
                 // Do not clear permissions that were recorded only recently, even if the directory is missing. They are
                 // recorded before a directory is created, so its creation may still be in progress.
@@ -90,7 +93,10 @@ impl Access {
     /// Whether creating `path` needs a log entry, to give it permissions or to clear those that an earlier file left
     /// there.
     pub(crate) fn needs_claim(&self, user: &User, path: &NamespacePath) -> bool {
-        !user.is_superuser() || self.leader.state(|state| state.may_inherit_acl(path) || state.has_user_as_owner(path))
+        !user.is_superuser()
+            || self
+                .leader
+                .state(|state| state.metadata().may_inherit_acl(path) || state.modes().has_user_as_owner(path))
     }
 
     async fn log_claims(&self, user: &User, new: NewName<'_>, batch_cache: &BatchCache) -> Result<(), Failure> {
@@ -112,11 +118,11 @@ impl Access {
         // would let them read that file. So unless they could read it anyway, ask the under-store whether the path is
         // really missing.
         let is_secret = self.leader.rights(|rights| rights.check_rights(user, path, READ)).is_err();
-        if is_secret && self.leader.state(|state| state.deferred_at(path.as_str()).is_some()) {
-            self.leader.state(|state| state.check_caught_up(path))?;
+        if is_secret && self.leader.state(|state| state.pending().deferred(path.as_str()).is_some()) {
+            self.leader.state(|state| state.pending().check_caught_up(path))?;
         }
         let is_taken = is_secret && self.resolver.stat_uncached(mounted, path).await? != Found::Nothing;
-        if is_taken || self.has_writer(path) || self.leader.state(|state| state.is_awaited_directory(path)) {
+        if is_taken || self.has_writer(path) || self.leader.state(|state| state.metadata().is_awaited_directory(path)) {
             let message = format!("another client or program is writing {path}: try again when it is done");
             return Err(Failure::new(Status::FileBusy, message));
         }
@@ -124,7 +130,7 @@ impl Access {
         let mut changes = Vec::new();
         if user.is_superuser()
             && above.default.0.is_empty()
-            && self.leader.state(|state| state.has_user_as_owner(path))
+            && self.leader.state(|state| state.modes().has_user_as_owner(path))
             && self.resolver.stat_uncached(mounted, path).await? == Found::Nothing
         {
             let change = AccessChange::ClearPermissions(path.to_string(), mounted.id).into();
@@ -156,7 +162,7 @@ impl Access {
     }
 
     fn has_writer(&self, path: &NamespacePath) -> bool {
-        self.leader.state(|state| state.resolve(path).is_ok_and(|found| found.writer.is_some()))
+        self.leader.state(|state| state.tree().resolve(path).is_ok_and(|found| found.writer.is_some()))
     }
 
     async fn is_free(&self, path: &NamespacePath) -> Result<bool, Failure> {
@@ -226,7 +232,7 @@ impl Access {
     ) -> Result<(), Failure> {
         // A real mode protects a file only as long as the file does not inherit the user as its owner.
         let keeps_real_mode = !user.is_superuser() && self.leader.find_mount(from)?.has_modes();
-        if !self.leader.state(|state| state.would_inherit_otherwise(from, to, keeps_real_mode)) {
+        if !self.leader.state(|state| state.modes().would_inherit_otherwise(from, to, keeps_real_mode)) {
             return Ok(());
         }
         let entry = self.resolver.resolve_uncached(from).await?.entry;

@@ -59,9 +59,9 @@ impl Peer {
         let name = match (self.role, self.login.token) {
             (Role::Administrator, _) => ADMIN_USER,
             (Role::Client, None) => CLIENT_USER,
-            (Role::Client, Some(id)) => &state.token(id, now_ms).ok_or_else(Failure::invalid_token)?.user,
+            (Role::Client, Some(id)) => &state.users().token(id, now_ms).ok_or_else(Failure::invalid_token)?.user,
         };
-        let own = Arc::clone(state.user(name).ok_or_else(Failure::invalid_token)?);
+        let own = Arc::clone(state.users().get(name).ok_or_else(Failure::invalid_token)?);
         let (user, actor) = match self.login.acts_for.as_deref().filter(|other| *other != name) {
             None => (own, None),
             Some(other) => (impersonate(state, &own, other)?, Some(own)),
@@ -71,7 +71,7 @@ impl Peer {
 }
 
 fn impersonate(state: &State, actor: &User, name: &str) -> Result<Arc<User>, Failure> {
-    match state.user(name) {
+    match state.users().get(name) {
         Some(user) if actor.role == UserRole::Administrator || actor.can_impersonate && !user.is_superuser() => {
             Ok(Arc::clone(user))
         }

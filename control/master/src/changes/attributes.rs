@@ -51,9 +51,9 @@ impl Settings {
         let mount = resolved.mounted.id;
         // An open write may bring a mode of its own.
         let is_plain = self.leader.state(|state| {
-            state.is_bucket(mount)
-                && !state.has_added_users()
-                && state.resolve(path).is_ok_and(|found| found.writer.is_none())
+            state.entries().is_bucket(mount)
+                && !state.users().has_added()
+                && state.tree().resolve(path).is_ok_and(|found| found.writer.is_none())
         });
         let recorded = self.leader.rights(|rights| rights.attributes(mount, resolved.store_path(path), kind, 0));
         let has_mode = recorded.is_some_and(|recorded| recorded.mode.is_some());

@@ -42,7 +42,7 @@ impl Settings {
             let infos = state.cache_rules().filter_map(|rule| {
                 Some(CacheRuleInfo {
                     mount: rule.mount,
-                    path: state.path_in(rule.mount, &rule.path)?.into_string(),
+                    path: state.mounts().path_in(rule.mount, &rule.path)?.into_string(),
                     is_pinned: rule.is_pinned,
                     quota_bytes: rule.quota_bytes,
                     used_bytes: used.get(&(rule.mount, rule.path)).copied().unwrap_or(0),

@@ -27,11 +27,11 @@ impl Intents {
             return Ok(());
         }
         let guarded = self.leader.state(|state| {
-            if state.has_had_mounts() && state.mount(mounted.id)?.uri == HOME_ROOT {
-                let top = beside_mounts(path, |above| state.mounts().any(|mount| mount.path.is_under(above)));
+            if state.mounts().has_had_others() && state.mounts().get(mounted.id)?.uri == HOME_ROOT {
+                let top = beside_mounts(path, |above| state.mounts().iter().any(|mount| mount.path.is_under(above)));
                 return Some((top, "the master's home instead, which no backup has"));
             }
-            let mut around = state.removed_mounts().iter().filter(|removed| path.is_under(removed));
+            let mut around = state.mounts().removed().iter().filter(|removed| path.is_under(removed));
             Some((around.rfind(|removed| removed.is_under(&mounted.path))?.clone(), "the mount above it instead"))
         });
         let Some((top, place)) = guarded else { return Ok(()) };

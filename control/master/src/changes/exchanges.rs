@@ -52,13 +52,16 @@ impl Intents {
             self.leader.runtime.spawn(Arc::clone(self).finish_exchange(id, guard));
             return Err(failure);
         }
-        self.leader.state(|state| state.answer(caller)?.cloned().unwrap_or_else(|| Err(interrupted())).map(drop))
+        self.leader
+            .state(|state| state.sessions().answer(caller)?.cloned().unwrap_or_else(|| Err(interrupted())).map(drop))
     }
 
     /// Resumes the path exchanges that the previous leader left unfinished. Call this before any request can lock their
     /// paths.
     pub(crate) fn resume_exchanges(self: &Arc<Self>) {
-        for Exchange { id, paths, .. } in self.leader.state(|state| state.exchanges().cloned().collect::<Vec<_>>()) {
+        for Exchange { id, paths, .. } in
+            self.leader.state(|state| state.intents().exchanges().cloned().collect::<Vec<_>>())
+        {
             let paths = paths.iter().flat_map(|path| NamespacePath::parse(path));
             let requests: Vec<_> = paths.map(|path| LockRequest { path, scope: LockScope::Rename }).collect();
             let guard = self.resolver.locks.lock_if_free(&requests);
@@ -86,11 +89,12 @@ impl Intents {
         guard: &Arc<LockGuard>,
         start: Start,
     ) -> Result<(), Failure> {
-        while let Some(exchange) = self.leader.state(|state| state.exchange(id).cloned()) {
-            let is_pending = |state: &State| state.intents().any(|intent| exchange.is_next(&intent.action));
+        while let Some(exchange) = self.leader.state(|state| state.intents().exchange(id).cloned()) {
+            let is_pending = |state: &State| state.intents().iter().any(|intent| exchange.is_next(&intent.action));
             // The next rename may start if it is not logged yet and the exchange is still at the same step. Both facts
             // are read under one lock, because a rename that finishes changes both.
-            let is_due = || self.leader.state(|state| !is_pending(state) && state.exchange(id) == Some(&exchange));
+            let is_due =
+                || self.leader.state(|state| !is_pending(state) && state.intents().exchange(id) == Some(&exchange));
             if !is_due() {
                 return Err(interrupted());
             }

@@ -44,7 +44,7 @@ impl Intents {
         let now_ms = self.leader.now_ms();
         directories
             .retain(|directory| directory.parent_str() != Some("/") && !self.recent_mkdirs.contains(directory, now_ms));
-        if self.leader.state(|state| state.has_room_for_implied())
+        if self.leader.state(|state| state.metadata().has_room_for_implied())
             && let Err(failure) = self.set_implied(&directories, true).await
         {
             tracing::debug!(%failure, "cannot mark directories as implied; they will stay when they are empty");
@@ -76,7 +76,7 @@ impl Intents {
         let Some(bucket) = mounted.store()?.bucket() else { return Ok(()) };
         // The flusher writes the marker of a deferred mkdir.
         if mounted.check_writable(directory).is_err()
-            || self.leader.state(|state| state.is_deferred_directory(directory))
+            || self.leader.state(|state| state.pending().is_deferred_directory(directory))
         {
             return Ok(());
         }
@@ -102,8 +102,9 @@ impl Intents {
             let change = ObjectChange::SetProperties { path: directory.to_string(), version: None, changes };
             Change::Object(Box::new(change))
         };
-        let changed: Vec<_> =
-            self.leader.state(|state| directories.iter().filter(|path| state.is_implied(path) != is_implied).collect());
+        let changed: Vec<_> = self
+            .leader
+            .state(|state| directories.iter().filter(|path| state.metadata().is_implied(path) != is_implied).collect());
         if changed.is_empty() {
             return Ok(());
         }

@@ -147,7 +147,7 @@ impl Intents {
     /// Finds out whether an under-store change (intent) that the previous leader left unfinished took effect, and logs
     /// the result.
     pub(crate) async fn conclude(self: &Arc<Self>, id: IntentId) {
-        let Some(intent) = self.leader.state(|state| state.intent(id).cloned()) else { return };
+        let Some(intent) = self.leader.state(|state| state.intents().get(id).cloned()) else { return };
         let scope = match intent.action {
             Action::Mkdir { .. } => LockScope::Name,
             Action::Delete { .. } | Action::Link { .. } => LockScope::Tree,
@@ -156,7 +156,8 @@ impl Intents {
         let paths = intent.action.paths().filter_map(|path| NamespacePath::parse(path).ok());
         let requests: Vec<LockRequest> = paths.map(|path| LockRequest { path, scope }).collect();
         // If this rename is a step in swapping two paths, take no locks: the exchange already holds them.
-        let is_locked = self.leader.state(|state| state.exchanges().any(|exchange| exchange.is_next(&intent.action)));
+        let is_locked =
+            self.leader.state(|state| state.intents().exchanges().any(|exchange| exchange.is_next(&intent.action)));
         let guard = self.resolver.locks.lock(if is_locked { &[] } else { &requests[..] }).await;
         self.settle(id, Progress::Inherited, &self.leader.fence()).await;
         drop(guard);
@@ -166,8 +167,8 @@ impl Intents {
     /// the bucket. If such an intent fails, the flusher retries the change with a new intent.
     fn will_be_repeated(&self, id: IntentId) -> bool {
         self.leader.state(|state| {
-            let intent = state.intent(id).filter(|intent| intent.caller.is_none());
-            intent.is_some_and(|intent| intent.action.paths().all(|path| state.deferred_at(path).is_some()))
+            let intent = state.intents().get(id).filter(|intent| intent.caller.is_none());
+            intent.is_some_and(|intent| intent.action.paths().all(|path| state.pending().deferred(path).is_some()))
         })
     }
 
@@ -219,7 +220,7 @@ impl Intents {
     /// Carries out an intent in its under-store, once. After an interruption, finds out what has happened instead; see
     /// [`StoreChange::conclude`].
     async fn execute(&self, id: IntentId, progress: Progress, fence: &Fence) -> Attempt {
-        let Some(intent) = self.leader.state(|state| state.intent(id).cloned()) else {
+        let Some(intent) = self.leader.state(|state| state.intents().get(id).cloned()) else {
             return Attempt::Finished(Ok(()));
         };
         if intent.upload == Upload::None {
@@ -269,7 +270,8 @@ impl Intents {
         // The source directory of a rename can be missing in the under-store if its contents exist only in the
         // replicated state, as unpersisted files do.
         let may_be_missing = matches!(&intent.action, Action::Rename { from, .. } if self.has_children(from));
-        let is_flush = self.leader.state(|state| intent.action.paths().any(|path| state.deferred_at(path).is_some()));
+        let is_flush =
+            self.leader.state(|state| intent.action.paths().any(|path| state.pending().deferred(path).is_some()));
         let change = StoreChange { store: &*store, intent: &intent, at: &at, to: &to, may_be_missing, is_flush };
         let mut copied = Vec::new();
         let is_mkdir = matches!(intent.action, Action::Mkdir { parents: false, .. });
@@ -316,7 +318,7 @@ impl Intents {
             Ok(ChangedScope::Unknown) => {
                 Attempt::Finished(Err(Failure::new(Status::UnderStore, unknown_result(&cause()).message)))
             }
-            Ok(_) if !copied.is_empty() && self.leader.state(|state| state.is_bucket(intent.mount)) => {
+            Ok(_) if !copied.is_empty() && self.leader.state(|state| state.entries().is_bucket(intent.mount)) => {
                 Attempt::Copied(intent.mount, copied.iter().map(|file| copied_file(&intent, file)).collect())
             }
             Ok(ChangedScope::Name | ChangedScope::Tree) => Attempt::Finished(Ok(())),
@@ -395,7 +397,7 @@ impl Intents {
                 files.extend(self.resolver.view.cache.changed_under(intent.mount, path));
             }
             self.resolver.view.changed(intent.mount, path, left.take());
-            if !self.leader.state(|state| state.is_bucket(intent.mount)) {
+            if !self.leader.state(|state| state.entries().is_bucket(intent.mount)) {
                 self.resolver.note_changed_entry(intent.mount, path);
             }
         }

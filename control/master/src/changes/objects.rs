@@ -73,7 +73,7 @@ impl Intents {
         let path = NamespacePath::parse(operation.changed_path().expect("it is a delete"))?;
         // Check for an open write before reading the file's version. Closing a write can replace the version without
         // taking the path lock, so the version is stable only if no write was open beforehand.
-        let has_writer = self.leader.state(|state| state.resolve(&path).map(|found| found.writer.is_some()))?;
+        let has_writer = self.leader.state(|state| state.tree().resolve(&path).map(|found| found.writer.is_some()))?;
         let resolved = self.resolver.resolve_uncached(&path).await?;
         let bucket = bucket_of_keys(principal, &resolved.mounted);
         // A prefix has vanished with its last key. Deleting it all the same drops its permissions, its time and the
@@ -96,7 +96,7 @@ impl Intents {
                 ));
             }
             (ObjectOperation::DeleteFile(_, expected), found) => {
-                self.leader.state(|state| state.check_expected(*expected, found))?
+                self.leader.state(|state| state.write_outcomes().check_expected(*expected, found))?
             }
             (_, Some(_)) => return Err(not_a_directory(&path)),
             (ObjectOperation::PruneDirectory(_), _) if !self.leader.state(|state| state.may_prune(&path)) => {
@@ -131,7 +131,7 @@ impl Intents {
         path: &NamespacePath,
         seen: Option<FileKey>,
     ) -> Result<(), Failure> {
-        let has_writer = self.leader.state(|state| state.resolve(path).map(|found| found.writer.is_some()))?;
+        let has_writer = self.leader.state(|state| state.tree().resolve(path).map(|found| found.writer.is_some()))?;
         let mut versions = Vec::from_iter(version_of(&resolved.entry, path)?);
         // In a folder, the delete of another hard link gives a file a new version.
         if let (PathEntry::StoredFile(file), Some(store)) = (&resolved.entry, resolved.mounted.open()) {
@@ -140,8 +140,10 @@ impl Intents {
             };
             versions.extend(store.versions_like(&file.token).iter().map(key_of));
         }
-        let is_seen =
-            |seen, found| self.leader.state(|state| state.check_expected(Expected::Version(seen), Some(found)).is_ok());
+        let is_seen = |seen, found| {
+            self.leader
+                .state(|state| state.write_outcomes().check_expected(Expected::Version(seen), Some(found)).is_ok())
+        };
         if !has_writer && seen.map_or(versions.is_empty(), |seen| versions.iter().any(|found| is_seen(seen, *found))) {
             return Ok(());
         }
@@ -188,24 +190,27 @@ impl Intents {
         self.leader.state(|state| {
             let outcome = match operation {
                 ObjectOperation::DirectoryProperties(path) => {
-                    let all = state.properties(&NamespacePath::parse(path)?, None, 0);
+                    let all = state.metadata().properties(&NamespacePath::parse(path)?, None, 0);
                     ObjectOutcome::Properties(
                         all.iter().filter(|(name, _)| name != IMPLIED_PROPERTY).cloned().collect(),
                     )
                 }
                 ObjectOperation::Upload(name, with_parts) => {
-                    let upload = state.upload(name).ok_or_else(|| Failure::new(Status::NotFound, "no such upload"))?;
-                    ObjectOutcome::Upload(upload.clone(), if *with_parts { state.parts_of(name) } else { Vec::new() })
+                    let upload =
+                        state.objects().upload(name).ok_or_else(|| Failure::new(Status::NotFound, "no such upload"))?;
+                    let parts = if *with_parts { state.objects().parts_of(name) } else { Vec::new() };
+                    ObjectOutcome::Upload(upload.clone(), parts)
                 }
                 ObjectOperation::OpenUploads(prefix, after) => {
-                    ObjectOutcome::Uploads(state.open_uploads(prefix, after, owner))
+                    ObjectOutcome::Uploads(state.objects().open_uploads(state.users(), prefix, after, owner))
                 }
                 ObjectOperation::ExpiredUploads(idle_ms) => {
-                    ObjectOutcome::Uploads(state.expired_uploads(*idle_ms, now_ms))
+                    ObjectOutcome::Uploads(state.objects().expired_uploads(*idle_ms, now_ms))
                 }
                 ObjectOperation::Keys => {
-                    let is_accepted = |key: &&AccessKey| !state.is_suspended(&Credential::AccessKey(key.id.clone()));
-                    let mut keys = Vec::from_iter(state.access_keys().filter(is_accepted).cloned());
+                    let is_accepted =
+                        |key: &&AccessKey| !state.users().is_suspended(&Credential::AccessKey(key.id.clone()));
+                    let mut keys = Vec::from_iter(state.objects().access_keys().filter(is_accepted).cloned());
                     keys.iter_mut().for_each(|key| self.leader.config.keyring.decrypt(&mut key.secret));
                     // Anybody with a backup could sign with the encrypted form of a secret.
                     keys.retain(|key| !is_encrypted(&key.secret));

@@ -32,7 +32,7 @@ fn has_new_acls(operation: &Operation) -> bool {
 /// paths, and a native link would give a file a second path without them. So native links are used only if the store
 /// keeps all attributes itself, or keeps all but owners and no users have been added to the cluster.
 pub(crate) fn makes_real_links(state: &State, kept: KeptAttributes) -> bool {
-    kept == KeptAttributes::All || kept == KeptAttributes::AllButOwners && !state.has_added_users()
+    kept == KeptAttributes::All || kept == KeptAttributes::AllButOwners && !state.users().has_added()
 }
 
 /// Reduces an attribute change to the attributes that the under-store can set on its files.
@@ -103,10 +103,11 @@ impl Settings {
         let mut change = self
             .leader
             .state(|state| {
-                let found = state.resolve(path).ok().filter(|_| !mounted.read_only)?;
+                let found = state.tree().resolve(path).ok().filter(|_| !mounted.read_only)?;
                 let waits =
                     matches!(found.overlay, Overlay::File(_)) || found.writer.is_some() && kept != KeptAttributes::All;
-                let mut change = state.attributes_to_set(mounted.id, mounted.relative(path), has_new_acls(operation));
+                let mut change =
+                    state.entries().attributes_to_set(mounted.id, mounted.relative(path), has_new_acls(operation));
                 if let Operation::SetAttributes { attributes, .. }
                 | Operation::Mkdir { attributes: Some(attributes), parents: false, .. } = operation
                 {
@@ -135,8 +136,9 @@ impl Settings {
         let PathEntry::StoredFile(file) = self.resolver.resolve(path, self.leader.now_ms()).await?.entry else {
             return Ok(None);
         };
-        let has_any =
-            self.leader.state(|state| !state.properties(path, Some(file.version), file.modified_ms).is_empty());
+        let has_any = self
+            .leader
+            .state(|state| !state.metadata().properties(path, Some(file.version), file.modified_ms).is_empty());
         Ok(has_any.then_some(file.modified_ms))
     }
 }

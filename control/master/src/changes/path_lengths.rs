@@ -32,7 +32,7 @@ impl Intents {
             Operation::Mkdir { attributes, .. } => named(attributes.is_some() || !user.is_superuser()),
             Operation::Create { terms, .. } => {
                 // Among users, a POSIX mount sends the mode with the close, whose failure many programs ignore.
-                let gets_mode = principal.is_posix_mount() && self.leader.state(|state| state.has_added_users());
+                let gets_mode = principal.is_posix_mount() && self.leader.state(|state| state.users().has_added());
                 named(
                     terms.as_ref().is_some_and(|terms| !terms.attributes.is_empty())
                         || !user.is_superuser()
@@ -57,7 +57,8 @@ impl Intents {
         to: &NamespacePath,
     ) -> Result<(), Failure> {
         let (from, store_path_to) = (mounted.relative(from), mounted.relative(to));
-        let deepest = self.leader.state(|state| state.deepest_indexed_target(mounted.id, from, store_path_to));
+        let deepest =
+            self.leader.state(|state| state.entries().deepest_indexed_target(mounted.id, from, store_path_to));
         deepest.map_or(Ok(()), |path| check_index_of(mounted, &mounted.namespace_path(&path)?))
     }
 
@@ -72,7 +73,7 @@ impl Intents {
         let store = &**mounted.store()?;
         // The key of a directory's marker has a slash more.
         let marker_bytes = usize::from(store.bucket().is_some());
-        let harm = if self.leader.state(|state| state.longest_path_below(from)) + marker_bytes > room {
+        let harm = if self.leader.state(|state| state.tree().longest_path_below(from)) + marker_bytes > room {
             "could never be persisted"
         } else if to.as_str().len() > from.as_str().len()
             && store.local().is_some()

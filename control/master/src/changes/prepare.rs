@@ -73,7 +73,7 @@ impl Intents {
             return if matches!(resolved.entry, PathEntry::Missing) { Err(refusal) } else { Ok(None) };
         }
         let is_new = matches!(resolved.entry, PathEntry::Missing)
-            && !self.leader.state(|state| state.is_awaited_directory(path));
+            && !self.leader.state(|state| state.metadata().is_awaited_directory(path));
         let attributes = attributes.filter(|_| is_new);
         if is_new {
             self.check_meant_for_root(principal, &resolved.mounted, path, !parents).await?;
@@ -99,7 +99,7 @@ impl Intents {
     }
 
     fn checks_new_directories(&self, path: &NamespacePath) -> bool {
-        let mount = self.leader.state(|state| Some(state.mount_of(path)?.id));
+        let mount = self.leader.state(|state| Some(state.tree().mount_of(path)?.id));
         let mounted = mount.and_then(|mount| self.leader.stores.get(mount));
         mounted.as_ref().and_then(|mounted| mounted.open()?.bucket()).is_some_and(Bucket::checks_new_directories)
     }
@@ -112,8 +112,8 @@ impl Intents {
         let kept = source.mounted.kept_attributes();
         let is_possible = self.leader.state(|state| {
             makes_real_links(state, kept)
-                && state.mount_of(&to).is_some_and(|mount| mount.id == source.mounted.id)
-                && state.resolve(&from).is_ok_and(|found| found.writer.is_none())
+                && state.tree().mount_of(&to).is_some_and(|mount| mount.id == source.mounted.id)
+                && state.tree().resolve(&from).is_ok_and(|found| found.writer.is_none())
         });
         let token = match &source.entry {
             PathEntry::Missing => return Err(not_found(&from)),
@@ -143,7 +143,7 @@ impl Intents {
         reliance: Reliance,
         seen: Option<Option<FileKey>>,
     ) -> Result<Change, Failure> {
-        let must_ask = recursive || self.leader.state(|state| state.must_see_removal(path));
+        let must_ask = recursive || self.leader.state(|state| state.metadata().must_see_removal(path));
         let reliance = if must_ask { Reliance::Never } else { reliance };
         let resolved = self.resolver.resolve_existing_or_written(path, reliance).await?;
         seen.map_or(Ok(()), |seen| self.check_seen(&resolved, path, seen))?;
@@ -181,7 +181,8 @@ impl Intents {
         // Use cached metadata only if the store has nothing of the source. Otherwise the store must be asked about the
         // source anyway, and asking about the target in parallel adds no delay.
         let is_in_log = self.leader.state(|state| {
-            state.is_deferred_directory(from) || state.file_at(from).is_some() && state.replaced_token(from).is_none()
+            state.pending().is_deferred_directory(from)
+                || state.tree().file_at(from).is_some() && state.pending().replaced_token(from).is_none()
         });
         let reliance = if is_in_log { reliance } else { Reliance::Never };
         let source = async {
@@ -239,7 +240,7 @@ impl Intents {
                 self.resolver.stored.load(&[from.as_str()], Use::Contents).await?;
                 Box::pin(self.resolver.stored.load_tree(from)).await?;
                 Box::pin(self.check_room_below(&source.mounted, from, to)).await?;
-                for path in self.leader.state(|state| state.files_replacing_versions(from)) {
+                for path in self.leader.state(|state| state.tree().files_replacing_versions(from)) {
                     self.check_replaced_version(&source.mounted, &path).await?;
                 }
                 // A user has chosen the directory's new name, so it now counts as explicitly created and stays when it
@@ -255,7 +256,8 @@ impl Intents {
         }
         // The rights that an unreadable index has for the source would stay behind.
         let loses_rights = |state: &crate::state::State| {
-            state.has_added_users() && state.has_unreadable_index_around(source.mounted.id, source.store_path(from))
+            state.users().has_added()
+                && state.entries().has_unreadable_index_around(source.mounted.id, source.store_path(from))
         };
         if !matches!(source.entry, PathEntry::MemoryFile(_)) && self.leader.state(loses_rights) {
             let message = format!(
@@ -302,7 +304,7 @@ impl Intents {
     ) -> Result<(), Failure> {
         let mut is_empty = self.leader.state(|state| !has_entries(state, path));
         if is_empty
-            && (self.leader.state(|state| state.is_deferred_directory(path))
+            && (self.leader.state(|state| state.pending().is_deferred_directory(path))
                 || self.resolver.is_cached_as_empty(&resolved.mounted, path, reliance))
         {
             return Ok(());
@@ -343,7 +345,7 @@ impl Intents {
         let Some(parent) = missing else { return Ok(Vec::new()) };
         // Refuse if an ancestor of the path is an unpersisted file, which could never be persisted once a directory
         // took its place. The caller's path lock keeps such a file from appearing after this check.
-        self.leader.state(|state| state.check_ancestors(path))?;
+        self.leader.state(|state| state.tree().check_ancestors(path))?;
         if let Some(reliance) = parents
             && bucket_of_keys(principal, &resolved.mounted).is_some()
         {
@@ -398,7 +400,7 @@ impl Intents {
 
 /// Whether the replicated state has any file or subdirectory inside `directory`. The under-store is not consulted.
 pub(super) fn has_entries(state: &State, directory: &NamespacePath) -> bool {
-    state.children(directory, "").any(|(_, overlay)| overlay != Overlay::Hidden)
+    state.tree().children(directory, "").any(|(_, overlay)| overlay != Overlay::Hidden)
 }
 
 fn begin_intent(mount: MountId, action: Action, versions: PriorVersions) -> Change {

@@ -29,7 +29,7 @@ impl Intents {
                 if reliance != Reliance::Cached || !resolved.mounted.is_listed_object_store() {
                     self.check_replaced_version(&resolved.mounted, path).await?;
                 }
-                Ok(self.leader.state(|state| state.replaced_token(path).map(Vec::from)))
+                Ok(self.leader.state(|state| state.pending().replaced_token(path).map(Vec::from)))
             }
             PathEntry::Missing | PathEntry::Directory { .. } => Ok(None),
         }
@@ -41,7 +41,9 @@ impl Intents {
         mounted: &Arc<Mounted>,
         path: &NamespacePath,
     ) -> Result<(), Failure> {
-        let Some(token) = self.leader.state(|state| state.replaced_token(path).map(Vec::from)) else { return Ok(()) };
+        let Some(token) = self.leader.state(|state| state.pending().replaced_token(path).map(Vec::from)) else {
+            return Ok(());
+        };
         let token = self.latest_token(mounted.id, token);
         if self.resolver.stat_uncached(mounted, path).await?.file().is_none_or(|file| file.token.as_bytes() != token) {
             self.log_pending(PendingChange::Forget(path.to_string())).await?;

@@ -13,7 +13,7 @@ impl Settings {
         let names: HashSet<&str> = paths.iter().map(NamespacePath::as_str).collect();
         self.leader.state(|state| {
             paths.iter().try_for_each(|path| check_ttl_at(state, path, action))?;
-            for job in state.active_jobs() {
+            for job in state.jobs().active() {
                 if let Some(ttl) = job.spec.ttl.filter(|ttl| ttl.action != action)
                     && let Some(path) = ttl_paths(&job.spec).iter().find(|path| names.contains(path.as_str()))
                 {
@@ -33,14 +33,14 @@ impl Settings {
     pub(crate) fn check_rename_keeps_settings(&self, from: &NamespacePath, to: &NamespacePath) -> Result<(), Failure> {
         self.leader.state(|state| {
             let is_one_mount =
-                || state.mount_of(from).map(|mount| mount.id) == state.mount_of(to).map(|mount| mount.id);
-            if (state.ttl_count() == 0 && state.cache_rules().next().is_none()) || !is_one_mount() {
+                || state.tree().mount_of(from).map(|mount| mount.id) == state.tree().mount_of(to).map(|mount| mount.id);
+            if (state.entries().ttl_count() == 0 && state.cache_rules().next().is_none()) || !is_one_mount() {
                 return Ok(());
             }
             let target_of =
                 |path: &NamespacePath| NamespacePath::parse(&format!("{to}/{}", path.relative_to(from)?)).ok();
-            for path in state.ttls_around(from) {
-                if let Some((target, action)) = target_of(&path).zip(state.ttl_action(&path)) {
+            for path in state.metadata().ttls_around(from) {
+                if let Some((target, action)) = target_of(&path).zip(state.metadata().ttl_action(&path)) {
                     check_ttl_at(state, &target, action)?;
                 }
             }
@@ -64,7 +64,7 @@ impl Settings {
     pub(crate) fn check_mount_keeps_settings(&self, path: &NamespacePath) -> Result<(), Failure> {
         let hidden = self.leader.state(|state| {
             let rule = rules_below(state, path).find_map(|(at, rule)| Some((at, setting_of(&rule)?)));
-            let ttl = state.ttls_around(path).into_iter().find(|at| at.is_under(path));
+            let ttl = state.metadata().ttls_around(path).into_iter().find(|at| at.is_under(path));
             rule.or(ttl.map(|at| (at, ("TTL", "ttl rm"))))
         });
         match hidden {
@@ -80,7 +80,7 @@ pub(crate) fn ttl_paths(spec: &JobSpec) -> &[String] {
 }
 
 fn check_ttl_at(state: &State, path: &NamespacePath, action: TtlAction) -> Result<(), Failure> {
-    match state.ttl_action(path) {
+    match state.metadata().ttl_action(path) {
         Some(old) if old != action => Err(conflict(format!(
             "{path} has a TTL that {}, which would be replaced by one that {}: if you want that, run \
              `citius ttl rm {}` first",
@@ -94,9 +94,9 @@ fn check_ttl_at(state: &State, path: &NamespacePath, action: TtlAction) -> Resul
 
 /// The pins and quotas at and below a path, in its mount.
 fn rules_below(state: &State, top: &NamespacePath) -> impl Iterator<Item = (NamespacePath, CacheRule)> {
-    let mount = state.mount_of(top).map(|mount| mount.id);
+    let mount = state.tree().mount_of(top).map(|mount| mount.id);
     state.cache_rules().filter(move |rule| Some(rule.mount) == mount).filter_map(move |rule| {
-        let path = state.path_in(rule.mount, &rule.path)?;
+        let path = state.mounts().path_in(rule.mount, &rule.path)?;
         path.is_under(top).then_some((path, rule))
     })
 }

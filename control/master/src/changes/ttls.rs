@@ -24,9 +24,9 @@ const WATCH_TIMEOUT: Duration = Duration::from_secs(5);
 impl Settings {
     /// The paths with a TTL at, above or below any of `paths`.
     pub(crate) fn ttls_around<'a>(&self, paths: impl Iterator<Item = &'a NamespacePath>) -> Vec<NamespacePath> {
-        let mut found: Vec<_> = self.leader.state(|state| match state.ttl_count() {
+        let mut found: Vec<_> = self.leader.state(|state| match state.entries().ttl_count() {
             0 => Vec::new(),
-            _ => paths.flat_map(|path| state.ttls_around(path)).collect(),
+            _ => paths.flat_map(|path| state.metadata().ttls_around(path)).collect(),
         });
         found.sort_unstable_by(|one, other| one.as_str().cmp(other.as_str()));
         found.dedup();
@@ -44,7 +44,7 @@ impl Settings {
         // removal.
         let request = [LockRequest { path: path.clone(), scope: LockScope::Name }];
         let _guard = self.resolver.wait_for_locks(path, self.resolver.locks.lock(&request)).await?;
-        if !self.leader.state(|state| state.has_settled_ttl(path)) || !is_missing().await? {
+        if !self.leader.state(|state| state.metadata().has_settled_ttl(path)) || !is_missing().await? {
             return Ok(());
         }
         match self.leader.propose(None, JobChange::SetTtl(path.to_string(), None).into()).await {

@@ -44,7 +44,7 @@ impl Intents {
         uploads.begun.notify_one();
         let result = loop {
             let ended = uploads.ended.notified();
-            let intent = self.leader.state(|state| state.intent(id).cloned());
+            let intent = self.leader.state(|state| state.intents().get(id).cloned());
             let Some(waiting) = intent.as_ref().filter(|intent| intent.upload.is_awaited()) else {
                 break Ok(intent);
             };
@@ -58,7 +58,7 @@ impl Intents {
             if let Some(failure) = failure {
                 // The state refuses this while the outcome of an upload is unknown.
                 let done = Change::IntentDone { intent: id, result: Err(failure.clone()) };
-                if self.leader.state(|state| state.can_end_uploads(waiting))
+                if self.leader.state(|state| state.in_flight().can_end_uploads(waiting))
                     && self.leader.propose(None, done).await.is_ok()
                 {
                     break Err(failure);
@@ -87,6 +87,6 @@ impl Intents {
 }
 
 fn is_uploading(state: &State, rename: &Intent) -> bool {
-    let mut files = state.backlog().attempts().filter_map(|(key, _)| state.file(key));
-    files.any(|file| state.rename_awaiting(file).is_some_and(|awaiting| awaiting.id == rename.id))
+    let mut files = state.backlog().attempts().filter_map(|(key, _)| state.files().by_key(key));
+    files.any(|file| state.in_flight().rename_awaiting(file).is_some_and(|awaiting| awaiting.id == rename.id))
 }

@@ -83,7 +83,7 @@ impl Masters {
     pub(crate) fn record_worker_clock(&self, worker: WorkerId, time_ms: u64) {
         let mut workers = self.worker_clocks.0.lock();
         workers.insert(worker, difference(time_ms, wall_ms()));
-        self.leader.state(|state| workers.retain(|worker, _| state.is_in_ring(*worker)));
+        self.leader.state(|state| workers.retain(|worker, _| state.workers().is_in_ring(*worker)));
     }
 
     pub(super) fn clock_warnings(&self) -> Vec<String> {

@@ -58,8 +58,9 @@ pub(crate) async fn execute(
         MastersOperation::List | MastersOperation::FinishRecovery => Ok(()),
     };
     changed.map_err(|error| failure::of_log(&error))?;
-    let is_in_home = raft
-        .with_state(|machine| machine.state.mount_of(&NamespacePath::root()).is_some_and(|root| root.uri == HOME_ROOT));
+    let is_in_home = raft.with_state(|machine| {
+        machine.state.tree().mount_of(&NamespacePath::root()).is_some_and(|root| root.uri == HOME_ROOT)
+    });
     let home_root = is_in_home.then(|| config.home_root.clone());
     Ok(Outcome::Masters(Box::new(MastersOutcome::List { masters: infos(raft), home_root, log_format: LOG_FORMAT })))
 }
@@ -121,9 +122,9 @@ fn check_join(raft: &Raft<StateMachine>, id: u64, address: &str, cluster: Option
     let is_former = |recovery: &Recovery| recovery.former_masters.iter().any(|(former, _)| *former == id);
     let refusal = if !is_address(address) {
         format!("{address:?} is not HOST:PORT: correct --advertise")
-    } else if cluster.is_some() && cluster != raft.with_state(|machine| machine.state.cluster()) {
+    } else if cluster.is_some() && cluster != raft.with_state(|machine| machine.state.identity().cluster()) {
         "its home belongs to another cluster: join with an empty home".to_owned()
-    } else if raft.with_state(|machine| machine.state.recovery().is_some_and(is_former)) {
+    } else if raft.with_state(|machine| machine.state.identity().recovery().is_some_and(is_former)) {
         "its home is from before the recovery of the cluster: join with an empty home".to_owned()
     } else if others.iter().any(|other| other.address == address) {
         format!(

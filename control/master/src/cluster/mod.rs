@@ -31,7 +31,7 @@ use crate::flusher::Flusher;
 use crate::leader::{Addresses, Leader};
 use crate::mounts::Mounts;
 use crate::namespace::Resolver;
-use crate::state::State;
+
 use crate::writes::Writes;
 use activity::Activities;
 use backups::Backups;
@@ -57,7 +57,7 @@ impl Masters {
         Arc::new(Self {
             leader: Arc::clone(leader),
             resolver: Arc::clone(resolver),
-            began_recovering: leader.state(State::is_recovering),
+            began_recovering: leader.state(|state| state.identity().is_recovering()),
             recovering: Recovering::default(),
             backups: Arc::default(),
             worker_clocks: WorkerClocks::default(),

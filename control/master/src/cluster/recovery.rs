@@ -10,7 +10,7 @@ use hashbrown::HashMap;
 use parking_lot::Mutex;
 
 use super::Masters;
-use crate::state::{Change, ExchangeChange, State};
+use crate::state::{Change, ExchangeChange};
 use crate::view::Found;
 
 /// The most concurrent under-store lookups for files that restored metadata lists as unpersisted, but that no worker
@@ -39,7 +39,8 @@ impl Masters {
         }
         // Only a registered worker can make this master stop serving, because an unknown worker may belong to another
         // cluster.
-        let is_own = self.leader.state(|state| state.workers().any(|worker| worker.member.worker == heartbeat.worker));
+        let is_own =
+            self.leader.state(|state| state.workers().iter().any(|worker| worker.member.worker == heartbeat.worker));
         self.recovering.is_superseded.fetch_or(is_own, Relaxed);
         let message = "this master has no part in the recovery that the worker has seen: stop this master";
         Err(Failure::new(Status::Unavailable, message))
@@ -73,7 +74,7 @@ impl Masters {
     /// During a disaster recovery, removes from `work` the orders that tell the worker to delete files written before
     /// the recovery. The worker thus keeps files that the restored metadata lacks.
     pub(super) fn spare_unknown_files(&self, worker: WorkerId, work: &mut Vec<Work>) {
-        if self.leader.state(|state| state.is_recovering()) {
+        if self.leader.state(|state| state.identity().is_recovering()) {
             let prefix = self.leader.key_prefix();
             let is_older = |work: &mut Work| matches!(work, Work::Drop { file } if !file.0.starts_with(&prefix));
             let unknown: hashbrown::HashSet<_> = work.extract_if(.., is_older).collect();
@@ -82,9 +83,9 @@ impl Masters {
     }
 
     pub(super) fn recovery_warning(&self) -> Option<String> {
-        self.leader.state(|state| state.is_recovering()).then(|| {
+        self.leader.state(|state| state.identity().is_recovering()).then(|| {
             let copies: usize = self.recovering.unknown_files.lock().values().sum();
-            let refused = if self.leader.state(State::has_suspended_credentials) {
+            let refused = if self.leader.state(|state| state.users().has_suspended_credentials()) {
                 "; until then, the tokens, S3 keys and sign-ins from before are refused, so remove those that were revoked"
             } else {
                 ""
@@ -102,11 +103,14 @@ impl Masters {
     /// otherwise it stays, marked as lost. Each file is looked up once in a term.
     pub(crate) async fn forget_outdated_files(&self) {
         let outdated: Vec<_> = self.leader.state(|state| {
-            let files = state.is_recovering().then(|| state.backlog().iter()).into_iter().flatten();
+            let files = state.identity().is_recovering().then(|| state.backlog().iter()).into_iter().flatten();
             files
-                .filter_map(|(key, _)| state.file(key))
-                .filter(|file| state.is_outdated(*file) && !self.leader.missing_outdated.lock().contains(&file.key))
-                .map(|file| (file, state.path_of(file)))
+                .filter_map(|(key, _)| state.files().by_key(key))
+                .filter(|file| {
+                    state.identity().is_outdated(state.backlog(), *file)
+                        && !self.leader.missing_outdated.lock().contains(&file.key)
+                })
+                .map(|file| (file, state.tree().path_of(file)))
                 .collect()
         });
         let lookups = outdated.into_iter().map(|(file, path)| async move {

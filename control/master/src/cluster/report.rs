@@ -48,8 +48,9 @@ impl Cluster {
     /// Information about the cluster, with its warnings.
     pub(crate) fn cluster_info(&self, viewer: Viewer<'_>) -> ClusterInfo {
         let (cluster, epoch, inodes, workers) = self.leader.state(|state| {
-            let cluster = state.cluster().unwrap_or(ClusterId([0; 16]));
-            (cluster, state.ring().epoch, state.inode_count() as u64, state.workers().cloned().collect::<Vec<_>>())
+            let cluster = state.identity().cluster().unwrap_or(ClusterId([0; 16]));
+            let workers = Vec::from_iter(state.workers().iter().cloned());
+            (cluster, state.workers().ring().epoch, state.tree().inode_count() as u64, workers)
         });
         let now = Instant::now();
         let workers: Vec<WorkerInfo> = workers
@@ -155,9 +156,9 @@ impl Cluster {
         if viewer.is_superuser() {
             warnings.extend(self.leader.state(open_warnings));
         }
-        let (intents, unsettled, remains) = self
-            .leader
-            .state(|state| (state.intents().count(), state.unsettled().count(), state.orphaned_uploads().count()));
+        let (intents, unsettled, remains) = self.leader.state(|state| {
+            (state.intents().iter().count(), state.files().unsettled().count(), state.orphaned_uploads().count())
+        });
         let in_progress = [
             (intents, ["namespace change waits for its under-store", "namespace changes wait for their under-stores"]),
             (unsettled, ["file is being published", "files are being published"]),
@@ -222,7 +223,7 @@ impl Cluster {
     /// worker's lack of memory.
     fn writer_warnings(&self, workers: &[WorkerInfo]) -> Vec<String> {
         let mut warnings: Vec<_> = self.leader.state(|state| {
-            let full = state.mounts().filter_map(|mount| self.flusher.full_backlog(state, mount));
+            let full = state.mounts().iter().filter_map(|mount| self.flusher.full_backlog(state, mount));
             let advice = "raise --backlog-limit, or write with cache-through";
             full.map(|full| format!("{full}, so new async-through writers wait there; {advice}")).collect()
         });
@@ -243,7 +244,8 @@ impl Cluster {
     pub(crate) fn pinned_bytes(&self) -> (u64, Usage) {
         let registry = &self.leader.registry;
         let used = registry.bytes_by_rule(&self.leader.current_ring());
-        let workers = self.leader.state(|state| Vec::from_iter(state.workers().filter(|worker| worker.live).cloned()));
+        let workers =
+            self.leader.state(|state| Vec::from_iter(state.workers().iter().filter(|worker| worker.live).cloned()));
         let seen = workers
             .iter()
             .filter_map(|worker| registry.last_seen(worker.member.worker, worker.member.incarnation, Instant::now()));
@@ -275,16 +277,18 @@ impl Cluster {
             sync_interval_ms: mounted.sync_interval_ms,
             traffic: Box::new(traffic),
             failure: None,
-            inherits_permissions: self.leader.state(State::inherits_permissions),
+            inherits_permissions: self.leader.state(|state| state.users().inherits_permissions()),
             is_default_root: self
                 .leader
-                .state(|state| state.mount(mounted.id).is_some_and(|mount| mount.uri == HOME_ROOT)),
+                .state(|state| state.mounts().get(mounted.id).is_some_and(|mount| mount.uri == HOME_ROOT)),
             holds_back: self.flusher.can_hold_back(mounted),
-            scratch: self.leader.state(|state| self.leader.scratch.files.read().report(state.mount(mounted.id)?)),
+            scratch: self
+                .leader
+                .state(|state| self.leader.scratch.files.read().report(state.mounts().get(mounted.id)?)),
             attributed_paths: self.leader.state(|state| {
-                match state.is_bucket(mounted.id) && mounted.stores_attributes() {
+                match state.entries().is_bucket(mounted.id) && mounted.stores_attributes() {
                     true => 0,
-                    false => state.attributed_paths_of(mounted.id) as u64,
+                    false => state.entries().attributed_paths_of(mounted.id) as u64,
                 }
             }),
         }
@@ -293,20 +297,21 @@ impl Cluster {
 
 /// Warns about the remaining ways to bypass permissions in a cluster that has users.
 fn open_warnings(state: &State) -> Vec<String> {
-    if state.added_users().next().is_none() {
+    if state.users().added().next().is_none() {
         return Vec::new();
     }
     let mut warnings = Vec::new();
-    if state.user(CLIENT_USER).is_some_and(|client| client.is_superuser()) {
+    if state.users().get(CLIENT_USER).is_some_and(|client| client.is_superuser()) {
         warnings.push("the client token can use all files; run `citius user set client --role monitor`".to_owned());
     }
-    let open =
-        Vec::from_iter(state.mounts().filter(|mount| state.is_without_mode(mount)).map(|mount| mount.path.as_str()));
+    let open = Vec::from_iter(
+        state.mounts().iter().filter(|mount| state.modes().is_without_mode(mount)).map(|mount| mount.path.as_str()),
+    );
     if !open.is_empty() {
         let open = some_of(&open, NAMED_MAX);
         warnings.push(format!("every user can use the mounts at {open}; give each a mode with `citius chmod`"));
     }
-    let keys = Vec::from_iter(state.access_keys().map(|key| key.name.as_str()));
+    let keys = Vec::from_iter(state.objects().access_keys().map(|key| key.name.as_str()));
     if !keys.is_empty() {
         let keys = some_of(&keys, NAMED_MAX);
         warnings.push(format!("these S3 keys can use all files: {keys}; revoke them with `citius s3 key rm`"));
@@ -315,8 +320,8 @@ fn open_warnings(state: &State) -> Vec<String> {
 }
 
 fn loss_warning(leader: &Leader, state: &State, viewer: Viewer<'_>) -> Option<String> {
-    let file = state.any_lost(LOST_SEARCH_FILES_MAX)?;
-    let path = state.path_of(file);
+    let file = state.copies().any_lost(state.files(), LOST_SEARCH_FILES_MAX)?;
+    let path = state.tree().path_of(file);
     let path = if viewer.sees(state, &path) { path.as_str() } else { Viewer::HIDDEN };
     Some(match leader.presence(state, file) {
         Presence::Away(worker) => format!(

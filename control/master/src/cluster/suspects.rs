@@ -58,7 +58,8 @@ impl Cluster {
     fn worker_targets(&self, is_wanted: impl Fn(&Worker) -> bool) -> Vec<ProbeTarget> {
         let now_ms = self.leader.now_ms();
         let workers: Vec<_> = self.leader.state(|state| {
-            state.workers().filter(|worker| worker.live || now_ms < worker.changed_ms + GONE_MS_MAX).cloned().collect()
+            let all = state.workers().iter();
+            all.filter(|worker| worker.live || now_ms < worker.changed_ms + GONE_MS_MAX).cloned().collect()
         });
         workers.into_iter().filter(is_wanted).map(|worker| ProbeTarget::Worker(worker.member.data_address)).collect()
     }

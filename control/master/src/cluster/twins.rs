@@ -33,7 +33,7 @@ impl Cluster {
             // Search all live workers, not just the hash ring: a worker that is being drained has left the ring, but
             // still runs.
             let is_other = |worker: &&Worker| worker.live && worker.member.worker == new.worker;
-            let old = self.leader.state(|state| Some(state.workers().find(is_other)?.member.clone()))?;
+            let old = self.leader.state(|state| Some(state.workers().iter().find(is_other)?.member.clone()))?;
             (!is_same_home((&old, source(&old)), (new, source(new)))).then_some(old)
         };
         if find_other().is_none() {

@@ -57,7 +57,7 @@ impl Cluster {
             view: self.cluster_view(),
             heartbeat_ms: self.leader.config.heartbeat_ms,
             now_ms: self.leader.now_ms(),
-            last_erasure: self.leader.state(State::last_erasure),
+            last_erasure: self.leader.state(|state| state.erasures().last()),
         })
     }
 
@@ -73,7 +73,7 @@ impl Cluster {
         }
         self.masters.check_not_superseded(&heartbeat)?;
         let publisher = WorkerIncarnation { worker: heartbeat.worker, incarnation: heartbeat.incarnation };
-        if !self.leader.state(|state| state.is_live(publisher)) {
+        if !self.leader.state(|state| state.workers().is_live(publisher)) {
             let message = format!("this incarnation of worker {} is not in the ring: register first", heartbeat.worker);
             return Err(Failure::new(Status::NotFound, message));
         }
@@ -86,7 +86,7 @@ impl Cluster {
         let held = heartbeat.dirty.iter().chain(&heartbeat.journaled);
         let held = Vec::from_iter(held.filter(|key| self.leader.provisional_create(**key).is_none()));
         let mut work: Vec<Work> = self.leader.state(|state| {
-            let held = held.into_iter().filter(|key| state.is_own_key(**key));
+            let held = held.into_iter().filter(|key| state.identity().is_own_key(**key));
             held.filter_map(|key| work_for_dirty_file(state, *key)).collect()
         });
         self.masters.spare_unknown_files(heartbeat.worker, &mut work);
@@ -107,7 +107,8 @@ impl Cluster {
         let (renamed, erasures) = self.changed_paths(&heartbeat);
         let is_behind = self.leader.state(|state| state.view_version() != heartbeat.view_version);
         let view = is_behind.then(|| Box::new(self.cluster_view()));
-        let has_backlog = self.leader.state(|state| state.backlog().files() > 0 || !state.is_in_ring(heartbeat.worker));
+        let has_backlog =
+            self.leader.state(|state| state.backlog().files() > 0 || !state.workers().is_in_ring(heartbeat.worker));
         Ok(HeartbeatReply { view, tasks, renamed, erasures, has_backlog, inventory, now_ms: self.leader.now_ms() })
     }
 
@@ -115,7 +116,7 @@ impl Cluster {
     /// has got since: that of the old path would cost the blocks, and one of the new path would miss them.
     fn changed_paths(&self, heartbeat: &Heartbeat) -> (Vec<RenamedFile>, Option<Erasures>) {
         let Some(done) = heartbeat.erased_until else { return (Vec::new(), None) };
-        let erasures = self.leader.state(|state| state.erasures_after(done));
+        let erasures = self.leader.state(|state| state.erasures().after(state.mounts(), done));
         let renamed = self.leader.registry.take_renamed(heartbeat.worker);
         if renamed.len() == RENAMED_PER_REPLY_MAX {
             return (renamed, Some(Erasures { until: done, has_more: true, ..Erasures::default() }));
@@ -145,7 +146,7 @@ impl Cluster {
         let listened = listening.extend(now);
         let timeout = self.worker_timeout();
         let live: Vec<WorkerIncarnation> = self.leader.state(|state| {
-            let live = state.workers().filter(|worker| worker.live).map(|worker| &worker.member);
+            let live = state.workers().iter().filter(|worker| worker.live).map(|worker| &worker.member);
             live.map(WorkerIncarnation::from).collect()
         });
         for worker in live {
@@ -159,7 +160,7 @@ impl Cluster {
             }
         }
         let known: hashbrown::HashSet<_> =
-            self.leader.state(|state| state.workers().map(|worker| worker.member.worker).collect());
+            self.leader.state(|state| state.workers().iter().map(|worker| worker.member.worker).collect());
         self.leader.registry.retain(|worker| known.contains(&worker), now, timeout);
     }
 
@@ -167,9 +168,10 @@ impl Cluster {
     fn cluster_view(&self) -> ClusterView {
         self.leader.state(|state| ClusterView {
             version: state.view_version(),
-            ring: Ring::clone(state.ring()),
+            ring: Ring::clone(state.workers().ring()),
             mounts: state
                 .mounts()
+                .iter()
                 .map(|mount| MountSecret {
                     mount: mount.id,
                     uri: self.leader.stores.uri(mount).to_owned(),
@@ -180,9 +182,9 @@ impl Cluster {
                 })
                 .collect(),
             keys: self.leader.signing_keys(state).collect(),
-            digest: state.keys().last().map(MacKey::digest),
+            digest: state.identity().keys().last().map(MacKey::digest),
             rules: state.cache_rules().collect(),
-            exceptional_users: state.exceptional_users(),
+            exceptional_users: state.users().exceptional(),
         })
     }
 }
@@ -191,10 +193,10 @@ impl Cluster {
 /// was persisted, the worker must move the blocks to the key of the stored version; otherwise it must drop them.
 /// Returns `None` while the replicated state has the file, because it is still being written or is not persisted yet.
 fn work_for_dirty_file(state: &State, file: FileKey) -> Option<Work> {
-    if state.file(file).is_some() {
+    if state.files().by_key(file).is_some() {
         return None;
     }
-    Some(match state.write_outcome(file) {
+    Some(match state.write_outcomes().get(file) {
         Some(WriteOutcome::Persisted(to, is_guarded)) => Work::Rekey { from: file, to: to.of_blocks(is_guarded) },
         Some(WriteOutcome::Aborted(_) | WriteOutcome::Recomputed(_)) | None => Work::Drop { file },
     })

@@ -20,7 +20,7 @@ impl Flusher {
     pub(super) async fn resolve_conflict(&self, file: FileKey) -> Result<(), Failure> {
         let Some((path, _guard)) = self.resolver.lock_file(file, Turn::InLine).await? else { return Ok(()) };
         let mounted = self.resolver.resolve_uncached(&path).await?.mounted;
-        let expected = self.leader.state(|state| state.replaced_token(&path).map(Vec::from));
+        let expected = self.leader.state(|state| state.pending().replaced_token(&path).map(Vec::from));
         match self.resolver.stat_uncached(&mounted, &path).await? {
             Found::Nothing | Found::Directory { .. } if expected.is_some() => {
                 self.intents.log_pending(PendingChange::Forget(path.to_string())).await?;
@@ -48,7 +48,8 @@ impl Flusher {
 
     fn first_conflict(&self, path: &NamespacePath) -> Option<Conflict> {
         self.leader.state(|state| {
-            state.conflicts().find(|conflict| conflict.path.is_under(path) || conflict.kept_at.is_under(path))
+            let mut conflicts = state.metadata().conflicts();
+            conflicts.find(|conflict| conflict.path.is_under(path) || conflict.kept_at.is_under(path))
         })
     }
 
@@ -74,7 +75,9 @@ impl Flusher {
     /// Returns a cluster warning if there is any write conflict: a file that Citius renamed because another program had
     /// written to the same path in the under-store.
     pub(crate) fn conflict_warning(&self, viewer: Viewer<'_>) -> Option<String> {
-        let (first, count) = self.leader.state(|state| Some((state.conflicts().next()?, state.conflicts().count())))?;
+        let (first, count) = self
+            .leader
+            .state(|state| Some((state.metadata().conflicts().next()?, state.metadata().conflicts().count())))?;
         Some(format!("conflict 1 of {count}: {}", self.describe_conflict(&first, viewer)))
     }
 

@@ -102,11 +102,11 @@ impl Flusher {
                 waiting.retain(|directory, index| {
                     index.is_being_written
                         || now_ms < index.paused_until_ms + DELAY_MS
-                        || state.unstored(mount, directory).is_some()
+                        || state.entries().unstored(mount, directory).is_some()
                 });
                 let mut room = WRITES_MAX - waiting.values().filter(|index| index.is_being_written).count();
                 let is_overfull = self.resolver.stored.is_overfull(state, mount);
-                for (directory, unstored) in state.unstored_directories(mount) {
+                for (directory, unstored) in state.entries().unstored_directories(mount) {
                     let index = waiting.entry(directory.clone()).or_default();
                     if index.observe(unstored, is_overfull, now_ms) && room > 0 {
                         (index.is_being_written, room) = (true, room - 1);
@@ -142,7 +142,7 @@ impl Flusher {
     /// Writes the changed attributes above, at and below a path, in all mounts. Automatic times alone are not worth that.
     pub(crate) async fn flush_indexes_around(&self, path: &NamespacePath) -> Result<(), Failure> {
         let tops: Vec<_> = self.leader.state(|state| {
-            let inner = state.mounts().map(|mount| &mount.path).filter(|top| top.is_under(path) && *top != path);
+            let inner = state.mounts().iter().map(|mount| &mount.path).filter(|top| top.is_under(path) && *top != path);
             inner.chain([path]).cloned().collect()
         });
         let stored = tops.iter().map(|top| self.resolver.stored.store_all(top, |unstored| unstored.last_urgent > 0));
@@ -154,7 +154,7 @@ impl Flusher {
         let mounts = self.leader.stores.all();
         self.leader.state(|state| {
             let storing = mounts.iter().filter(|mounted| mounted.stores_attributes());
-            let directories = storing.flat_map(|mounted| state.unstored_directories(mounted.id));
+            let directories = storing.flat_map(|mounted| state.entries().unstored_directories(mounted.id));
             directories.filter(|(_, unstored)| unstored.last_urgent > 0).count() as u64
         })
     }
@@ -163,9 +163,9 @@ impl Flusher {
     pub(crate) fn index_warnings(&self, viewer: Viewer<'_>) -> Vec<String> {
         let WaitingIndexes(by_mount) = &*self.waiting_indexes.lock();
         let warning = |state: &State, mount: MountId, top: &NamespacePath| {
-            if let Some((_, reason)) = state.unreadable_indexes(mount).next() {
-                let count = state.unreadable_indexes(mount).count();
-                let effect = if state.has_added_users() { ", so only superusers can use them" } else { "" };
+            if let Some((_, reason)) = state.entries().unreadable_indexes(mount).next() {
+                let count = state.entries().unreadable_indexes(mount).count();
+                let effect = if state.users().has_added() { ", so only superusers can use them" } else { "" };
                 return Some(format!(
                     "the attributes of {count} of the directories in {top} cannot be read{effect}: {}; if the index cannot be restored, run \
                      `citius mount attributes {} --repair`",
@@ -173,11 +173,14 @@ impl Flusher {
                     shell_operand(&top)
                 ));
             }
-            let mut waiting =
-                by_mount.get(&mount)?.iter().filter(|(directory, _)| state.unstored(mount, directory).is_some());
+            let mut waiting = by_mount
+                .get(&mount)?
+                .iter()
+                .filter(|(directory, _)| state.entries().unstored(mount, directory).is_some());
             let failure = waiting.find_map(|(_, index)| index.failure.as_ref())?;
             Some(format!("only the masters have some attributes of {top}: {}", viewer.cause(&failure.message)))
         };
-        self.leader.state(|state| state.mounts().filter_map(|mount| warning(state, mount.id, &mount.path)).collect())
+        self.leader
+            .state(|state| state.mounts().iter().filter_map(|mount| warning(state, mount.id, &mount.path)).collect())
     }
 }

@@ -12,7 +12,7 @@ pub(crate) const BACKLOG_FILES_MAX: usize = 100_000;
 impl Flusher {
     /// Refuses a new `async-through` file while too much data of its mount waits to be persisted. The client retries.
     pub(crate) fn check_backlog_room(&self, path: &NamespacePath) -> Result<(), Failure> {
-        let Some(full) = self.leader.state(|state| self.full_backlog(state, state.mount_of(path)?)) else {
+        let Some(full) = self.leader.state(|state| self.full_backlog(state, state.tree().mount_of(path)?)) else {
             return Ok(());
         };
         let message =
@@ -28,13 +28,15 @@ impl Flusher {
         }
         let mut plan = self.plan.lock();
         self.leader.state(|state| {
-            let Some((user, mount)) = state.user_of(payer).zip(state.mount_of(path)) else { return Ok(()) };
+            let Some((user, mount)) = state.users().of_account(payer).zip(state.tree().mount_of(path)) else {
+                return Ok(());
+            };
             self.backlog_shares(state, mount.id, payer).iter().try_for_each(|share| share.check(user, 1)).inspect_err(
                 |_| {
                     let own = state
                         .backlog()
                         .of_mount(mount.id)
-                        .filter_map(|key| state.file(key))
+                        .filter_map(|key| state.files().by_key(key))
                         .filter(|file| file.account == payer);
                     self.hasten_files(&mut plan, state, &Vec::from_iter(own.take(WAKING_FILES_MAX)));
                 },
@@ -66,7 +68,7 @@ impl Flusher {
     /// Notes a new `async-through` writer of a path, and returns whether it should wait until the previous version is
     /// uploaded. Without such waits, a constantly overwritten file would never reach the under-store.
     pub(crate) fn is_upload_overdue(&self, path: &NamespacePath) -> bool {
-        let pending = self.leader.state(|state| match state.resolve(path).ok()?.overlay {
+        let pending = self.leader.state(|state| match state.tree().resolve(path).ok()?.overlay {
             Overlay::File(file) => state.backlog().get(file.key).map(|_| file.key),
             _ => None,
         });
@@ -81,7 +83,7 @@ impl Flusher {
         mounted.open().is_some_and(|store| store.bucket().is_some())
             && files < BACKLOG_FILES_MAX / 2
             && bytes < self.leader.config.backlog_bytes_max / 2
-            && !self.leader.state(|state| state.mount(mounted.id).is_some_and(|mount| mount.is_write_through()))
+            && !self.leader.state(|state| state.mounts().get(mounted.id).is_some_and(|mount| mount.is_write_through()))
     }
 
     /// Describes the backlog of a mount if it is full.

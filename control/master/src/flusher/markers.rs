@@ -31,18 +31,19 @@ impl Flusher {
         let asked_ms = *self.waiting_markers.0.lock().get_or_insert(caller, || self.leader.now_ms());
         let mut plan = self.plan.lock();
         self.leader.state(|state| {
-            self.hasten_files(&mut plan, state, &state.files_before(marker, asked_ms).collect::<Vec<_>>());
-            if let Some(path) = state.removal_before(marker, asked_ms) {
+            self.hasten_files(&mut plan, state, &state.in_flight().files_before(marker, asked_ms).collect::<Vec<_>>());
+            if let Some(path) = state.pending().removal_before(marker, asked_ms) {
                 plan.hasten_names(asked_ms);
                 let message =
                     format!("{marker} waits until {path} has left its bucket: `citius cluster` shows the backlog");
                 return Err(Failure::new(Status::Busy, message));
             }
-            let is_lost = |file| self.leader.presence(state, file) == Presence::Lost && !state.is_recoverable(file);
-            let Some(file) = state.files_before(marker, asked_ms).max_by_key(|file| is_lost(*file)) else {
+            let is_lost =
+                |file| self.leader.presence(state, file) == Presence::Lost && !state.lineage().is_recoverable(file);
+            let Some(file) = state.in_flight().files_before(marker, asked_ms).max_by_key(|file| is_lost(*file)) else {
                 return Ok(());
             };
-            let path = state.path_of(file);
+            let path = state.tree().path_of(file);
             Err(if is_lost(file) {
                 let message =
                     format!("{marker} would mark {path} as complete, which is lost: write it again, or delete it");
@@ -65,8 +66,9 @@ impl Flusher {
             // the create. By the close, the upload has begun, and a long wait would let it expire.
             Change::Create(create) if create.write_type.is_persisted_at_close() => [marker(&create.path), None],
             Change::PublishIntent { file, .. } => self.leader.state(|state| {
-                let marker = state.file(*file).filter(|file| file.is_leased() && state.is_marker(*file));
-                [marker.map(|marker| state.path_of(marker)), None]
+                let marker =
+                    state.files().by_key(*file).filter(|file| file.is_leased() && state.tree().is_marker(*file));
+                [marker.map(|marker| state.tree().path_of(marker)), None]
             }),
             Change::IntentBegin { action: Action::Rename { from, to, .. }, versions, must_store, .. } => {
                 let [source, target] = [marker(from), marker(to)];
@@ -75,7 +77,7 @@ impl Flusher {
                 }
                 let [Ok(from), Ok(to)] = [from, to].map(|path| NamespacePath::parse(path)) else { return [None, None] };
                 let upload = self.leader.state(|state| {
-                    state.file_at(&from).map(|_| state.upload_before_rename([&from, &to], versions, *must_store))
+                    state.tree().file_at(&from).map(|_| state.upload_before_rename([&from, &to], versions, *must_store))
                 });
                 match upload {
                     Some(Upload::ToSource) => [source, target],

@@ -86,7 +86,7 @@ impl Flusher {
 
     pub(crate) async fn request_persist(&self, path: &NamespacePath) -> Result<Outcome, Failure> {
         let is_missing = matches!(self.resolver.resolve(path, self.leader.now_ms()).await?.entry, PathEntry::Missing);
-        if is_missing && self.leader.state(|state| state.deferred_at(path.as_str()).is_none()) {
+        if is_missing && self.leader.state(|state| state.pending().deferred(path.as_str()).is_none()) {
             return Err(not_found(path));
         }
         self.forget_resolved_conflicts(path).await?;
@@ -104,13 +104,13 @@ impl Flusher {
             let is_awaited = |file: &WrittenFile| {
                 state.backlog().get(file.key).is_some_and(|entry| entry.since_ms <= until_ms) && scope.has(state, *file)
             };
-            self.hasten_files(&mut plan, state, &state.files_below(path).filter(is_awaited).collect::<Vec<_>>());
+            self.hasten_files(&mut plan, state, &state.tree().files_below(path).filter(is_awaited).collect::<Vec<_>>());
         });
     }
 
     /// Skips the initial delay of all deferred mkdirs and deletes.
     pub(crate) fn hasten_names(&self) {
-        if self.leader.state(State::deferred_count) > 0 {
+        if self.leader.state(|state| state.pending().deferred_count()) > 0 {
             self.plan.lock().hasten_names(self.leader.now_ms());
             self.names_awaited.notify_one();
         }
@@ -123,7 +123,7 @@ impl Flusher {
             state.backlog().get(file.key).is_some_and(|entry| entry.attempt.is_none())
                 && plan.failures_of(file.key).is_none()
         };
-        let ring = state.persisting_ring();
+        let ring = state.workers().persisting_ring();
         for owner in files.iter().take(WAKING_FILES_MAX).filter(is_new).filter_map(|file| ring.owner(file.place, 0)) {
             self.urgency_of(ring.members[owner.member].worker).notify_one();
         }
@@ -134,8 +134,8 @@ impl Flusher {
             self.intents.awaited_uploads.begun.notified().await;
             let mut plan = self.plan.lock();
             self.leader.state(|state| {
-                for rename in state.intents() {
-                    let files = state.uploads_of(rename);
+                for rename in state.intents().iter() {
+                    let files = state.in_flight().uploads_of(rename);
                     files.iter().for_each(|file| plan.forget_failures(file.key, rename.began_ms));
                     self.hasten_files(&mut plan, state, &files);
                 }

@@ -103,7 +103,8 @@ impl Flusher {
                 found => (None, found != Found::Nothing),
             },
         };
-        let is_due = |state: &State| state.deferred_at(path.as_str()) == Some(deferred) && state.can_flush(path);
+        let is_due =
+            |state: &State| state.pending().deferred(path.as_str()) == Some(deferred) && state.tree().can_flush(path);
         let guard = self.resolver.locks.lock_if_free(&[&LockRequest { path: path.clone(), scope }]);
         let Some(guard) = guard.filter(|_| self.leader.state(is_due)).map(Arc::new) else { return Ok(false) };
         let is_needed = match (&deferred.stored, &file) {
@@ -168,6 +169,7 @@ async fn list_removed_files(
 }
 
 fn mounts_with_deferred(state: &State) -> Vec<MountId> {
-    let mounts = state.mounts().filter(|mount| state.deferred_count() > 0 && state.is_bucket(mount.id));
-    mounts.filter(|mount| state.deferred_around(&mount.path).next().is_some()).map(|mount| mount.id).collect()
+    let (pending, entries) = (state.pending(), state.entries());
+    let mounts = state.mounts().iter().filter(|mount| pending.deferred_count() > 0 && entries.is_bucket(mount.id));
+    mounts.filter(|mount| pending.deferred_around(&mount.path).next().is_some()).map(|mount| mount.id).collect()
 }

@@ -87,7 +87,8 @@ impl Flusher {
     async fn restore_rights(&self, mounted: &Mounted, directory: &StorePath) -> Result<(), Failure> {
         let path = mounted.namespace_path(directory.as_str())?;
         let own_mode = self.directory_modes.0.lock().get(&path).and_then(|seen| seen.mode);
-        let rights = self.leader.state(|state| state.rights_to_restore(mounted.id, directory.as_str(), own_mode));
+        let rights =
+            self.leader.state(|state| state.entries().rights_to_restore(mounted.id, directory.as_str(), own_mode));
         let rights = keep_settable(rights, mounted.kept_attributes());
         if rights.is_empty() {
             return Ok(());

@@ -131,9 +131,11 @@ impl Plan {
         top: &NamespacePath,
         now_ms: u64,
     ) -> Vec<(NamespacePath, Pending)> {
-        self.name_failures.retain(|path, _| state.deferred_at(path.as_str()).is_some());
+        self.name_failures.retain(|path, _| state.pending().deferred(path.as_str()).is_some());
         let is_due = |(path, deferred): &(NamespacePath, &Pending)| {
-            let Some(found) = state.resolve(path).ok().filter(|found| found.mount.path == *top) else { return false };
+            let Some(found) = state.tree().resolve(path).ok().filter(|found| found.mount.path == *top) else {
+                return false;
+            };
             let rest_ms = match found.writer {
                 Some(_) => REST_WITH_WRITER_MS,
                 None if deferred.since_ms <= self.names_hastened_ms => 0,
@@ -141,9 +143,9 @@ impl Plan {
             };
             now_ms >= deferred.since_ms + rest_ms
                 && self.name_failures.get(path).is_none_or(|failures| now_ms >= failures.retry_at_ms())
-                && state.can_flush(path)
+                && state.tree().can_flush(path)
         };
-        let due = state.deferred_around(top).filter(is_due).take(NAMES_MAX);
+        let due = state.pending().deferred_around(top).filter(is_due).take(NAMES_MAX);
         due.map(|(path, deferred)| (path, deferred.clone())).collect()
     }
 
@@ -154,17 +156,17 @@ impl Plan {
     /// Cancels the upload delays and retry backoffs of the files at and below `top`. The user who asks for this may
     /// have fixed the cause of earlier failures.
     pub(crate) fn end_pauses(&mut self, state: &State, top: &NamespacePath) {
-        for file in state.files_below(top) {
+        for file in state.tree().files_below(top) {
             self.failures.remove(&file.key);
         }
-        self.hasten_files(state, state.files_below(top));
+        self.hasten_files(state, state.tree().files_below(top));
         self.pauses.retain(|path, _| !path.is_under(top));
         self.name_failures.retain(|path, _| !path.is_under(top) && !top.is_under(path));
     }
 
     /// Lets these files, and any that must be persisted before them, skip the delay before their first upload.
     pub(crate) fn hasten_files(&mut self, state: &State, files: impl Iterator<Item = WrittenFile>) {
-        let files = files.flat_map(|file| state.files_awaited_by(file).chain([file]));
+        let files = files.flat_map(|file| state.in_flight().files_awaited_by(file).chain([file]));
         self.hastened.extend(files.map(|file| file.key));
     }
 
@@ -190,7 +192,7 @@ impl Plan {
         let is_later = |pause: &Pause| file.key != pause.file && file.length >= pause.length;
         file.length >= REUPLOAD_BYTES_PER_SECOND
             && !self.hastened.contains(&file.key)
-            && self.pauses.get(&state.path_of(file)).is_some_and(is_later)
+            && self.pauses.get(&state.tree().path_of(file)).is_some_and(is_later)
     }
 
     fn failure_count(&self, file: FileKey) -> u32 {
@@ -207,10 +209,10 @@ impl Plan {
         now_ms: u64,
     ) -> Vec<FileKey> {
         let backlog = state.backlog();
-        let ring = state.persisting_ring();
+        let ring = state.workers().persisting_ring();
         self.failures.retain(|file, _| backlog.get(*file).is_some());
         self.hastened.retain(|file| backlog.get(*file).is_some());
-        let is_draining = state.ring().member(worker).is_none();
+        let is_draining = state.workers().ring().member(worker).is_none();
         self.pauses.retain(|_, pause| now_ms < pause.until_ms && !is_draining);
         self.streaks.retain(|_, streak| now_ms < streak.began_ms + 2 * OVERDUE_MS);
         let mut used: HashMap<MountId, u64> = HashMap::new();
@@ -218,7 +220,7 @@ impl Plan {
         let running = backlog
             .attempts()
             .filter(|(_, attempt)| attempt.publisher.is_some_and(|publisher| publisher.worker == worker));
-        for file in running.filter_map(|(key, _)| state.file(key)) {
+        for file in running.filter_map(|(key, _)| state.files().by_key(key)) {
             *used.entry(file.mount).or_default() += slots(file);
             *retrying.entry(file.mount).or_default() +=
                 if self.failures.contains_key(&file.key) { slots(file) } else { 0 };
@@ -241,18 +243,18 @@ impl Plan {
                 && !self.is_paused(state, *file)
                 && !is_held_back(file)
                 && state.can_persist(*file)
-                && state.files_awaited_by(*file).next().is_none()
+                && state.in_flight().files_awaited_by(*file).next().is_none()
         };
         let mut due: Vec<_> = self.failures.iter().map(|(file, failures)| (failures.retry_at_ms(), *file)).collect();
         due.retain(|(at_ms, _)| *at_ms <= now_ms);
         due.sort_unstable();
 
         let mut chosen = Vec::new();
-        for mount in state.mounts().map(|mount| mount.id) {
-            let due = due.iter().filter_map(|(_, key)| state.file(*key)).filter(|file| file.mount == mount);
+        for mount in state.mounts().iter().map(|mount| mount.id) {
+            let due = due.iter().filter_map(|(_, key)| state.files().by_key(*key)).filter(|file| file.mount == mount);
             let mut retried = due.filter(is_ready);
             let new = backlog.of_mount(mount).filter(|key| !self.failures.contains_key(key));
-            let new = new.filter_map(|key| state.file(key)).filter(is_ready);
+            let new = new.filter_map(|key| state.files().by_key(key)).filter(is_ready);
             let first =
                 if retrying.get(&mount).is_none_or(|count| *count < RETRY_SLOTS) { retried.next() } else { None };
             let mut candidates = first.into_iter().chain(new).chain(retried);
@@ -264,11 +266,13 @@ impl Plan {
                 chosen.push(file.key);
             }
         }
-        for file in
-            chosen.iter().filter_map(|key| state.file(*key)).filter(|file| file.length >= REUPLOAD_BYTES_PER_SECOND)
+        for file in chosen
+            .iter()
+            .filter_map(|key| state.files().by_key(*key))
+            .filter(|file| file.length >= REUPLOAD_BYTES_PER_SECOND)
         {
             let until_ms = now_ms + (file.length / REUPLOAD_BYTES_PER_SECOND * 1000).min(PAUSE_MS_MAX);
-            self.pauses.insert(state.path_of(file), Pause { file: file.key, length: file.length, until_ms });
+            self.pauses.insert(state.tree().path_of(file), Pause { file: file.key, length: file.length, until_ms });
         }
         chosen
     }
@@ -277,13 +281,13 @@ impl Plan {
 /// Returns the delay before a file's first upload. Files that will probably be renamed or deleted soon are delayed, to
 /// avoid a wasted upload.
 pub(super) fn first_pause_ms(state: &State, file: WrittenFile) -> u64 {
-    let path = state.path_of(file);
-    let store_path = state.mount(file.mount).and_then(|mount| path.relative_to(&mount.path)).unwrap_or_default();
-    if state.is_upload_file(file) {
+    let path = state.tree().path_of(file);
+    let store_path = state.mounts().get(file.mount).and_then(|mount| path.relative_to(&mount.path)).unwrap_or_default();
+    if state.tree().is_upload_file(file) {
         PART_PAUSE_MS
-    } else if state.is_uncommitted(file) {
+    } else if state.tree().is_uncommitted(file) {
         UNCOMMITTED_PAUSE_MS
-    } else if !state.is_bucket(file.mount) {
+    } else if !state.entries().is_bucket(file.mount) {
         0
     } else if is_temporary_path(store_path) {
         TEMPORARY_PAUSE_MS

@@ -21,7 +21,7 @@ pub(crate) enum BacklogScope {
 
 impl BacklogScope {
     pub(super) fn has(self, state: &State, file: WrittenFile) -> bool {
-        self == Self::All || !(state.is_uncommitted(file) || state.is_upload_file(file))
+        self == Self::All || !(state.tree().is_uncommitted(file) || state.tree().is_upload_file(file))
     }
 }
 
@@ -66,8 +66,8 @@ impl Flusher {
         self.leader.state(|state| {
             let mut failing = Vec::new();
             for (key, entry) in state.backlog().iter().filter(|(_, entry)| entry.since_ms <= until_ms) {
-                let file = state.file(key).expect("the backlog holds files");
-                if (path.is_root() || state.path_of(file).is_under(path)) && scope.has(state, file) {
+                let file = state.files().by_key(key).expect("the backlog holds files");
+                if (path.is_root() || state.tree().path_of(file).is_under(path)) && scope.has(state, file) {
                     info.files += 1;
                     info.bytes = info.bytes.saturating_add(file.length);
                     let age_ms = now_ms.saturating_sub(entry.since_ms);
@@ -76,19 +76,21 @@ impl Flusher {
                         info.oldest_age_ms = info.oldest_age_ms.max(age_ms.saturating_sub(held_ms));
                     }
                     let failed = |cause: WrittenFile| {
-                        Some((file, cause, plan.failures_of(cause.key).filter(|_| !state.is_recoverable(cause))?))
+                        let failures =
+                            plan.failures_of(cause.key).filter(|_| !state.lineage().is_recoverable(cause))?;
+                        Some((file, cause, failures))
                     };
-                    failing.extend(failed(file).or_else(|| state.files_awaited_by(file).find_map(failed)));
+                    failing.extend(failed(file).or_else(|| state.in_flight().files_awaited_by(file).find_map(failed)));
                 }
             }
             info.failing_files = failing.len() as u64;
             let last = failing.iter().max_by_key(|(file, cause, failures)| (failures.last_ms, file != cause));
             info.failure = last.map(|&(file, cause, failures)| {
                 let failure = backlog_failure(state, file, cause, failures);
-                let is_visible = [file, cause].into_iter().all(|file| viewer.sees(state, &state.path_of(file)));
+                let is_visible = [file, cause].into_iter().all(|file| viewer.sees(state, &state.tree().path_of(file)));
                 if is_visible { failure } else { Viewer::hidden(&failure) }
             });
-            if info.files > 0 && state.persisting_ring().members.is_empty() {
+            if info.files > 0 && state.workers().persisting_ring().members.is_empty() {
                 let message = "cannot persist files: no worker is in the ring; start `citius worker`";
                 (info.failing_files, info.failure) = (info.files, Some(Failure::new(Status::Unavailable, message)));
             }
@@ -104,7 +106,7 @@ impl Flusher {
     fn add_deferred(&self, info: &mut BacklogInfo, top: &NamespacePath, until_ms: u64, viewer: Viewer<'_>) {
         let of_marker = top.parent().filter(|_| info.files > 0 && top.name() == Some(SUCCESS_MARKER));
         let awaited: Vec<_> = self.leader.state(|state| {
-            let around = state.deferred_around(of_marker.as_ref().unwrap_or(top));
+            let around = state.pending().deferred_around(of_marker.as_ref().unwrap_or(top));
             around.map(|(path, deferred)| (path, deferred.since_ms)).filter(|(_, ms)| *ms <= until_ms).collect()
         });
         for (path, since_ms) in awaited {
@@ -133,13 +135,13 @@ impl Flusher {
             PendingInfo { path: path.into_string(), kind, age_ms, failure }
         };
         let mut all: Vec<_> = self.leader.state(|state| {
-            let files = state.files_below(top).filter_map(|file| {
+            let files = state.tree().files_below(top).filter_map(|file| {
                 let age_ms = state.time_of_day_ms(now_ms).saturating_sub(file.modified_ms);
                 let own = plan.failures_of(file.key).map(|failures| explained(state, file.key, &failures.last));
-                let info = info(state.path_of(file), PendingKind::Upload(file.length), age_ms, own);
+                let info = info(state.tree().path_of(file), PendingKind::Upload(file.length), age_ms, own);
                 (info.failure.is_some() || state.backlog().get(file.key).is_some()).then_some(info)
             });
-            let names = state.deferred_around(top).map(|(path, deferred)| {
+            let names = state.pending().deferred_around(top).map(|(path, deferred)| {
                 let kind = if deferred.wanted == Wanted::Directory { PendingKind::Mkdir } else { PendingKind::Delete };
                 info(path, kind, now_ms.saturating_sub(deferred.since_ms), None)
             });
@@ -156,16 +158,16 @@ impl Flusher {
 /// The failure of an upload as users see it. Of a lost output of lineage, a worker knows only that its blocks are gone,
 /// and would advise to delete it.
 pub(super) fn explained(state: &State, key: FileKey, failure: &Failure) -> Failure {
-    let lost = state.file(key).filter(|file| state.is_lost(*file));
-    let Some(record) = lost.and_then(|_| state.lineage_of(key)) else { return failure.clone() };
+    let lost = state.files().by_key(key).filter(|file| state.copies().is_lost(*file));
+    let Some(record) = lost.and_then(|_| state.lineage().producer(key)) else { return failure.clone() };
     let recomputed = || Failure::new(Status::Busy, format!("it is lost, and lineage record {record} recomputes it"));
-    state.recovery_estimate_ms(record).err().unwrap_or_else(recomputed)
+    state.lineage().recovery_estimate_ms(record).err().unwrap_or_else(recomputed)
 }
 
 /// Builds the error that explains why `file` is not persisted yet. `cause` is the file whose uploads fail: `file`
 /// itself, or one that must be persisted first.
 fn backlog_failure(state: &State, file: WrittenFile, cause: WrittenFile, failures: &Failures) -> Failure {
-    let path = state.path_of(cause);
+    let path = state.tree().path_of(cause);
     let last = &failures.last;
     let mut message = format!("cannot persist {path}: {}", explained(state, cause.key, last));
     if is_obstructed(last) {
@@ -175,7 +177,7 @@ fn backlog_failure(state: &State, file: WrittenFile, cause: WrittenFile, failure
         );
     }
     if file != cause {
-        message += &format!("; {} waits until that file is persisted or deleted", state.path_of(file));
+        message += &format!("; {} waits until that file is persisted or deleted", state.tree().path_of(file));
     }
     Failure::new(last.status, message)
 }

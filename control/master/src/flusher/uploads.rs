@@ -80,8 +80,8 @@ impl Flusher {
     /// file. Its client then tries again, and that attempt meets whatever was in the way.
     fn fail_rename_awaiting(&self, file: FileKey, failure: &Failure) -> bool {
         let awaiting = self.leader.state(|state| {
-            let file = state.file(file)?;
-            Some((state.rename_awaiting(file)?.clone(), state.destination_of(file).0))
+            let file = state.files().by_key(file)?;
+            Some((state.in_flight().rename_awaiting(file)?.clone(), state.in_flight().destination_of(file).0))
         });
         let Some((rename, destination)) = awaiting else { return false };
         if let Ok(mounted) = self.leader.stores.find(rename.mount) {
@@ -130,14 +130,14 @@ fn reporter(report: &PersistReport) -> WorkerIncarnation {
 /// Builds the job that tells a worker to persist a file. Returns `None` if this persist attempt was refused or is
 /// already cancelled.
 fn job(state: &State, attempt: FileKey, now_ms: u64) -> Option<PersistJob> {
-    let file = state.file(state.backlog().attempt(attempt)?.0)?;
+    let file = state.files().by_key(state.backlog().attempt(attempt)?.0)?;
     // The file may have been renamed to `_SUCCESS` since it was chosen, and must then wait for the earlier files of its
     // directory. The worker's next report ends the unused attempt.
-    if state.files_awaited_by(file).next().is_some() {
+    if state.in_flight().files_awaited_by(file).next().is_some() {
         return None;
     }
-    let (path, replaces) = state.destination_of(file);
-    let path = path.relative_to(&state.mount(file.mount)?.path)?.to_owned();
+    let (path, replaces) = state.in_flight().destination_of(file);
+    let path = path.relative_to(&state.mounts().get(file.mount)?.path)?.to_owned();
     Some(PersistJob {
         attempt,
         source: Claims { path, ..source_of(state, file, now_ms)? },
@@ -151,7 +151,7 @@ pub(crate) fn source_of(state: &State, file: WrittenFile, now_ms: u64) -> Option
         file: file.key,
         place: file.place,
         mount: file.mount,
-        path: state.path_of(file).relative_to(&state.mount(file.mount)?.path)?.to_owned(),
+        path: state.tree().path_of(file).relative_to(&state.mounts().get(file.mount)?.path)?.to_owned(),
         origin: unpersisted_origin(file.write_type, file.epoch),
         length: file.length,
         block_bytes: file.block_bytes,

@@ -34,7 +34,7 @@ pub(super) async fn check_host(State(state): State<Arc<AppState>>, request: Requ
 /// Refuses requests without the token.
 pub(super) async fn check_token(State(state): State<Arc<AppState>>, request: Request, next: Next) -> Response {
     let now_ms = state.member.raft.now_ms();
-    let is_live = |id| state.member.raft.with_state(|machine| machine.state.token(id, now_ms).is_some());
+    let is_live = |id| state.member.raft.with_state(|machine| machine.state.users().token(id, now_ms).is_some());
     if token_of(request.headers(), &state.member.config.token).is_some_and(|token| token.id().is_none_or(is_live)) {
         return next.run(request).await;
     }

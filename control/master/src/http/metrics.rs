@@ -118,7 +118,8 @@ impl MetricsPage {
         let lagging = masters.iter().filter(|master| master.is_lagging).count();
         let cache = resolver.view.cache.figures();
         let (intents, publications, remains) = leader.state(|state| {
-            (state.intents().count() as u64, state.unsettled().count() as u64, state.orphaned_uploads().count() as u64)
+            let intents = state.intents().iter().count() as u64;
+            (intents, state.files().unsettled().count() as u64, state.orphaned_uploads().count() as u64)
         });
         self.values(&[
             ("masters", "Masters of the cluster", masters.len() as u64),
@@ -175,24 +176,24 @@ impl MetricsPage {
             ("stuck_queue_changes", "Changes that POSIX mounts cannot send from their write-back queues", stuck),
         ]);
         service.leader.state(|state| {
-            let rows = &labelled(state.mounts(), |mount| label("mount", &mount.path));
+            let rows = &labelled(state.mounts().iter(), |mount| label("mount", &mount.path));
             let help = "Bytes that wait to be persisted in one mount";
             self.series("mount_backlog_bytes", help, rows, |mount| state.backlog().size_of(mount.id).1);
         });
     }
 
     fn jobs(&mut self, state: &State) {
-        let totals = state.job_totals();
-        let running = state.active_jobs().flat_map(Job::attempts).count();
+        let totals = state.jobs().totals();
+        let running = state.jobs().active().flat_map(Job::attempts).count();
         let broken = totals.broken_attempts;
         self.values(&[
-            ("jobs_active", "Jobs that have not ended", state.active_jobs().count() as u64),
+            ("jobs_active", "Jobs that have not ended", state.jobs().active().count() as u64),
             ("jobs_running_tasks", "Tasks that workers are running", running as u64),
             ("jobs_submitted_total", "Jobs submitted", totals.submitted),
             ("jobs_failed_total", "Jobs that ended with a failure", totals.failed),
             ("jobs_cancelled_total", "Jobs cancelled", totals.cancelled),
             ("jobs_broken_attempts_total", "Attempts at tasks that failed or lost their worker", broken),
-            ("master_ttls", "Paths with a TTL", state.ttl_count() as u64),
+            ("master_ttls", "Paths with a TTL", state.entries().ttl_count() as u64),
         ]);
     }
 

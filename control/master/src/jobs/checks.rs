@@ -80,7 +80,7 @@ impl Jobs {
                 }
                 Ok(Some(Change::from(JobChange::SetTtl(path.to_string(), *ttl))))
             }
-            JobOperation::DeleteExpired(_) if self.leader.state(|state| state.is_expired(path)) => {
+            JobOperation::DeleteExpired(_) if self.leader.state(|state| state.metadata().is_expired(path)) => {
                 self.intents.prepare_delete(path, true, Links::Followed, Reliance::Never, None).await.map(Some)
             }
             JobOperation::DeleteExpired(_) => {
@@ -94,8 +94,9 @@ impl Jobs {
     /// Checks a move job by the rules of a rename. If the move would overwrite a file, this also checks that source and
     /// target are not the same file seen through two mounts.
     async fn check_move(&self, from: &NamespacePath, to: &NamespacePath, overwrite: bool) -> Result<(), Failure> {
-        let mount =
-            self.leader.state(|state| state.mounts().map(|mount| &mount.path).find(|at| at.is_under(from)).cloned());
+        let mount = self
+            .leader
+            .state(|state| state.mounts().iter().map(|mount| &mount.path).find(|at| at.is_under(from)).cloned());
         if let Some(at) = mount {
             return Err(Failure::invalid(format!("cannot move {from}: {at} is a mount; move the paths in it instead")));
         }
@@ -132,7 +133,7 @@ impl Jobs {
         // Check for a writer before resolving the source. The source's path is locked, so no new write can begin, but a
         // write that is already open could still replace the file.
         let has_writer =
-            self.leader.state(|state| state.resolve(from).map(|resolution| resolution.writer.is_some()))?;
+            self.leader.state(|state| state.tree().resolve(from).map(|resolution| resolution.writer.is_some()))?;
         let source = self.resolver.resolve_uncached(from).await?;
         // In a local-folder under-store, the copy gets a new version when the move sets its permissions. So also accept
         // the other versions that the store knows to have the same content.
@@ -174,7 +175,9 @@ impl Jobs {
     fn was_written_as(&self, entry: &PathEntry, key: FileKey) -> bool {
         match entry {
             PathEntry::MemoryFile(file) => file.written.key == key,
-            PathEntry::StoredFile(file) => self.leader.state(|state| state.is_persisted_as(key, file.version)),
+            PathEntry::StoredFile(file) => {
+                self.leader.state(|state| state.write_outcomes().is_persisted_as(key, file.version))
+            }
             PathEntry::Missing | PathEntry::Directory { .. } => false,
         }
     }

@@ -27,8 +27,10 @@ impl Jobs {
     pub(crate) fn read_lineage(&self, owner: Option<&str>, operation: &LineageOperation) -> Result<Outcome, Failure> {
         let now_ms = self.leader.now_ms();
         self.leader.state(|state| match operation {
-            LineageOperation::Get(id) => Ok(Outcome::Lineage(vec![state.lineage_info(*id, now_ms)?])),
-            LineageOperation::List(after) => Ok(Outcome::Lineage(state.lineage_page(owner, *after, now_ms))),
+            LineageOperation::Get(id) => Ok(Outcome::Lineage(vec![state.lineage().info(*id, now_ms)?])),
+            LineageOperation::List(after) => {
+                Ok(Outcome::Lineage(state.lineage().page(state.users(), owner, *after, now_ms)))
+            }
             _ => unreachable!("the batch executes changes elsewhere"),
         })
     }
@@ -49,8 +51,9 @@ impl Jobs {
                 LineageChange::Create(spec)
             }
             LineageOperation::Remove(id) => {
-                self.reader
-                    .wait_for_checkpoints(self.leader.state(|state| state.dependant_of_removal(id)).as_slice())?;
+                self.reader.wait_for_checkpoints(
+                    self.leader.state(|state| state.lineage().dependant_of_removal(id)).as_slice(),
+                )?;
                 LineageChange::Remove(id)
             }
             LineageOperation::Recompute(id) => LineageChange::Recompute(id),
@@ -119,9 +122,9 @@ impl Jobs {
 
     fn note_missing_runners(&self) {
         let missing = self.with_board(|board, state, _| {
-            let needed = state.active_jobs().filter_map(|job| job.spec.ability.as_ref());
+            let needed = state.jobs().active().filter_map(|job| job.spec.ability.as_ref());
             let missing = needed.filter(|runner| board.has_ability(state, runner) == Some(false));
-            (state.ring().epoch, missing.cloned().collect())
+            (state.workers().ring().epoch, missing.cloned().collect())
         });
         *self.reader.lineage_demand.missing_runners.lock() = missing;
     }
@@ -130,19 +133,19 @@ impl Jobs {
         let now_ms = self.leader.now_ms();
         let wanted = Vec::from_iter(std::mem::take(&mut *self.reader.lineage_demand.wanted.lock()));
         let mut checkpoints = Vec::from_iter(std::mem::take(&mut *self.reader.lineage_demand.checkpoints.lock()));
-        if self.leader.state(|state| state.active_jobs().any(|job| job.spec.ability.is_some())) {
+        if self.leader.state(|state| state.jobs().active().any(|job| job.spec.ability.is_some())) {
             self.note_missing_runners();
         } else {
             self.reader.lineage_demand.missing_runners.lock().1.clear();
         }
         let mut opens = self.reader.lineage_demand.opens.lock();
         self.leader.state(|state| {
-            opens.retain(|file, _| state.lineage_of(*file).is_some());
+            opens.retain(|file, _| state.lineage().producer(*file).is_some());
             let hot = opens.iter().filter(|(_, count)| **count > COLD_OPENS_MAX);
-            let hot: BTreeSet<LineageId> = hot.filter_map(|(file, _)| state.lineage_of(*file)).collect();
+            let hot: BTreeSet<LineageId> = hot.filter_map(|(file, _)| state.lineage().producer(*file)).collect();
             drop(opens);
-            checkpoints.extend(state.next_checkpoints(now_ms, |id| hot.contains(&id)));
-            let is_due = !wanted.is_empty() || !checkpoints.is_empty() || state.is_lineage_due();
+            checkpoints.extend(state.lineage().next_checkpoints(now_ms, |id| hot.contains(&id)));
+            let is_due = !wanted.is_empty() || !checkpoints.is_empty() || state.lineage().is_due();
             is_due.then_some(LineageChange::Advance { wanted, checkpoints })
         })
     }

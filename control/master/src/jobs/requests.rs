@@ -40,11 +40,12 @@ impl Jobs {
             async |change: JobChange| self.leader.propose(Some(caller), change.into()).await.map(JobAnswer::Logged);
         let outcome = match operation {
             JobOperation::Submit(spec) => {
-                let mounts = || self.leader.state(|state| state.mounts().map(|mount| mount.id).collect::<Vec<_>>());
+                let mounts =
+                    || self.leader.state(|state| state.mounts().iter().map(|mount| mount.id).collect::<Vec<_>>());
                 let checked_mounts = mounts();
                 // Skip the checks if this request is a retry of one that has already been answered. Its job may be
                 // running by now, and the job's own changes could make the checks fail.
-                if self.leader.state(|state| matches!(state.answer(caller), Ok(None))) {
+                if self.leader.state(|state| matches!(state.sessions().answer(caller), Ok(None))) {
                     self.check_job(&spec).await?;
                 }
                 let _same_mounts = self.mounts.changing.read().await;
@@ -64,8 +65,9 @@ impl Jobs {
             }
             JobOperation::Claim(task, worker) => {
                 log(JobChange::Claim(task, worker)).await?;
-                let spec =
-                    self.leader.state(|state| state.claimed_task(task, caller.client).map(|task| task.spec.clone()))?;
+                let spec = self
+                    .leader
+                    .state(|state| state.jobs().claimed_task(task, caller.client).map(|task| task.spec.clone()))?;
                 JobOutcome::Claimed(Box::new(spec))
             }
             JobOperation::Poll { worker, abilities } => {
@@ -100,16 +102,16 @@ impl Jobs {
     /// Returns a job when it has ended, or as it is after `wait`.
     async fn wait_for_job(&self, id: JobId, wait: Duration) -> Result<JobInfo, Failure> {
         let has_ended =
-            || self.leader.state(|state| state.job(id).is_none_or(|job| job.ended_ms.is_some())).then_some(());
+            || self.leader.state(|state| state.jobs().get(id).is_none_or(|job| job.ended_ms.is_some())).then_some(());
         self.wait_until(wait, has_ended).await?;
-        self.with_board(|board, state, _| Ok(board.info(state, state.find_job(id)?)))
+        self.with_board(|board, state, _| Ok(board.info(state, state.jobs().find(id)?)))
     }
 
     /// Takes tasks away from attempts that have stopped reporting, and starts jobs for TTLs that have ended.
     pub(crate) async fn tend_jobs(&self) {
         let changes: Vec<JobChange> = self.with_board(|board, state, now_ms| {
             let silent = board.sweep(state, now_ms).into_iter().map(|(task, client)| JobChange::Release(task, client));
-            silent.chain(state.has_due_ttls(now_ms).then_some(JobChange::Expire)).collect()
+            silent.chain(state.entries().has_due_ttls(now_ms).then_some(JobChange::Expire)).collect()
         });
         for change in changes {
             let _same_mounts = self.mounts.changing.read().await;
@@ -122,15 +124,15 @@ impl Jobs {
     /// Returns whether the attempt should stop.
     fn record_progress(&self, task: TaskId, client: ClientId, tally: Tally) -> Result<bool, Failure> {
         self.with_board(|board, state, now_ms| {
-            state.claimed_task(task, client)?;
+            state.jobs().claimed_task(task, client)?;
             board.record(client, tally, now_ms);
-            Ok(state.find_job(task.job)?.is_stopping())
+            Ok(state.jobs().find(task.job)?.is_stopping())
         })
     }
 
     fn jobs_before(&self, principal: &Principal, before: JobId) -> Vec<JobInfo> {
         self.with_board(|board, state, _| {
-            let all = state.ended_jobs().chain(state.active_jobs());
+            let all = state.jobs().ended().chain(state.jobs().active());
             let mut jobs: Vec<_> =
                 all.filter(|job| job.id < before && principal.can_manage(state.job_owner(job.id))).collect();
             jobs.sort_unstable_by_key(|job| job.id);

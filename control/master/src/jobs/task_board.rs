@@ -42,7 +42,7 @@ impl TaskBoard {
         abilities: &[String],
         now_ms: u64,
     ) -> Option<TaskOffer> {
-        if !state.is_in_ring(worker) {
+        if !state.workers().is_in_ring(worker) {
             return None;
         }
         self.abilities.insert(worker, abilities.to_vec());
@@ -53,7 +53,7 @@ impl TaskBoard {
         let [tasks, commands] =
             [SharedLimit::Tasks, SharedLimit::LineageCommands].map(|limit| self.usage(state, limit, worker, now_ms));
         let has_share = |job: &Job, limit, (size, usage): &(u64, Usage)| {
-            state.job_owner(job.id).and_then(|owner| state.user(owner)).is_none_or(|user| {
+            state.job_owner(job.id).and_then(|owner| state.users().get(owner)).is_none_or(|user| {
                 let share = usage.share(limit, *size, user.account());
                 share.used < share.allowance(user)
             })
@@ -64,7 +64,7 @@ impl TaskBoard {
                     JobKind::Recompute(id) => {
                         commands.1.total() < COMMANDS_PER_WORKER_MAX
                             && has_share(job, SharedLimit::LineageCommands, &commands)
-                            && !state.is_lineage_blocked(LineageId(id))
+                            && !state.lineage().is_blocked(LineageId(id))
                     }
                     _ => true,
                 }
@@ -75,7 +75,8 @@ impl TaskBoard {
                 && (job.tasks.len() == 1 || !task.spec.is_final(&job.spec))
         };
         let (job, task) = state
-            .active_jobs()
+            .jobs()
+            .active()
             .filter(|job| self.can_run(worker, job))
             .filter(has_room)
             .filter_map(|job| Some((job, job.tasks.iter().find(|task| is_due(job, task))?)))
@@ -88,7 +89,7 @@ impl TaskBoard {
     /// The size and the usage of [`SharedLimit::Tasks`] or [`SharedLimit::LineageCommands`] on a worker.
     pub(crate) fn usage(&self, state: &State, limit: SharedLimit, worker: WorkerId, now_ms: u64) -> (u64, Usage) {
         let is_of_all = limit == SharedLimit::Tasks;
-        let jobs = state.active_jobs().filter(|job| is_of_all || matches!(job.spec.kind, JobKind::Recompute(_)));
+        let jobs = state.jobs().active().filter(|job| is_of_all || matches!(job.spec.kind, JobKind::Recompute(_)));
         let held = jobs.flat_map(|job| &job.tasks).filter(|task| self.holder(task, now_ms) == Some(worker));
         let size = if is_of_all { WORKER_TASKS_MAX as u64 } else { COMMANDS_PER_WORKER_MAX };
         (size, held.map(|task| (account_of(state.job_owner(task.id.job)), 1)).collect())
@@ -105,14 +106,15 @@ impl TaskBoard {
             info.tally.add(tally);
         }
         info.lacks_worker = info.state == JobState::Waiting
-            && !state.ring().members.iter().any(|member| self.can_run(member.worker, job));
+            && !state.workers().ring().members.iter().any(|member| self.can_run(member.worker, job));
         info
     }
 
     /// Whether any worker in the ring has this ability. Returns `None` if that is not known yet, because no worker has
     /// reported the ability, and either the ring is empty or some workers have not polled.
     pub(crate) fn has_ability(&self, state: &State, ability: &str) -> Option<bool> {
-        let known: Vec<_> = state.ring().members.iter().map(|member| self.abilities.get(&member.worker)).collect();
+        let known: Vec<_> =
+            state.workers().ring().members.iter().map(|member| self.abilities.get(&member.worker)).collect();
         let has_it = known.iter().flatten().any(|abilities| abilities.iter().any(|offered| offered == ability));
         (has_it || !known.is_empty() && !known.contains(&None)).then_some(has_it)
     }
@@ -121,10 +123,10 @@ impl TaskBoard {
     /// reported for `SILENCE_MS_MAX`.
     pub(crate) fn sweep(&mut self, state: &State, now_ms: u64) -> Vec<(TaskId, ClientId)> {
         self.offers.retain(|_, (_, until_ms)| now_ms < *until_ms);
-        self.abilities.retain(|worker, _| state.is_in_ring(*worker));
+        self.abilities.retain(|worker, _| state.workers().is_in_ring(*worker));
         let mut before = std::mem::take(&mut self.reports);
         let mut silent = Vec::new();
-        for (task, attempt) in state.active_jobs().flat_map(Job::attempts) {
+        for (task, attempt) in state.jobs().active().flat_map(Job::attempts) {
             let (tally, reported_ms) = before.remove(&attempt.client).unwrap_or_else(|| (Tally::default(), now_ms));
             if now_ms >= reported_ms + SILENCE_MS_MAX {
                 silent.push((task, attempt.client));

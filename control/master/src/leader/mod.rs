@@ -110,7 +110,7 @@ pub(crate) struct Leader {
     pub(crate) recovery_needed: Notify,
     /// Notified when a task may be due, or a job may have ended.
     pub(crate) jobs_changed: Notify,
-    /// The [outdated](State::is_outdated) files that their under-stores do not have either, as found in this term.
+    /// The [outdated](|state| state.identity().is_outdated()) files that their under-stores do not have either, as found in this term.
     pub(crate) missing_outdated: Mutex<HashSet<FileKey>>,
 }
 
@@ -298,12 +298,12 @@ impl Leader {
     }
 
     pub(crate) fn current_ring(&self) -> Arc<Ring> {
-        self.state(|state| Arc::clone(state.ring()))
+        self.state(|state| Arc::clone(state.workers().ring()))
     }
 
     /// Updates the mount table from the state, and opens new mounts in the background.
     fn update_mounts(&self, opened: Option<&(MountId, OpenStore)>) {
-        let unopened = self.state(|state| self.stores.update(state.mounts(), opened));
+        let unopened = self.state(|state| self.stores.update(state.mounts().iter(), opened));
         for mounted in unopened {
             let mounts = Arc::clone(&self.stores);
             self.runtime.spawn(async move {
@@ -316,7 +316,7 @@ impl Leader {
     /// Opens the mounts of the state that `is_needed` selects. Waits up to [`MOUNT_OPEN_TIMEOUT`]; slower mounts go on
     /// opening in the background.
     pub(crate) async fn open_mounts(&self, is_needed: impl Fn(&Mounted) -> bool) {
-        drop(self.state(|state| self.stores.update(state.mounts(), None)));
+        drop(self.state(|state| self.stores.update(state.mounts().iter(), None)));
         let tasks = self.stores.all().into_iter().filter(|mounted| is_needed(mounted)).map(|mounted| {
             self.runtime.spawn(async move {
                 mounted.try_open().await;
@@ -337,9 +337,9 @@ impl Leader {
     /// Returns the mount that contains `path`.
     ///
     /// # Errors
-    /// Those of [`State::resolve`] and [`MountTable::find`].
+    /// Those of [`citius_state::Tree::resolve`] and [`MountTable::find`].
     pub(crate) fn find_mount(&self, path: &NamespacePath) -> Result<Arc<Mounted>, Failure> {
-        self.stores.find(self.state(|state| state.resolve(path).map(|found| found.mount.id))?)
+        self.stores.find(self.state(|state| state.tree().resolve(path).map(|found| found.mount.id))?)
     }
 
     /// Returns the failure that a client gets for a read of `path`. Clients retry `Unavailable` until their time limit,
@@ -357,7 +357,7 @@ impl Leader {
 
     /// Returns the common prefix of the ids (file keys) of all files that this cluster writes.
     pub(crate) fn key_prefix(&self) -> KeyPrefix {
-        self.log.state(State::key_prefix)
+        self.log.state(|state| state.identity().key_prefix())
     }
 
     /// Whether a test crashes the master at this point.
@@ -372,7 +372,7 @@ impl Leader {
 
     /// The keys that sign capabilities, newest first.
     pub(crate) fn signing_keys(&self, state: &State) -> impl Iterator<Item = MacKey> {
-        state.keys().iter().map(|logged| self.config.token.signing_key(logged))
+        state.identity().keys().iter().map(|logged| self.config.token.signing_key(logged))
     }
 
     /// Signs a capability (a token with which a client proves its access rights to workers) with the cluster's newest

@@ -32,7 +32,7 @@ impl Leader {
     pub(crate) fn needs_folders(&self, state: &State, path: &str) -> bool {
         self.stores.has_folder_permissions()
             && NamespacePath::parse(path).is_ok_and(|path| {
-                state.mounts().any(|mount| mount.has_folder_permissions() && path.is_under(&mount.path))
+                state.mounts().iter().any(|mount| mount.has_folder_permissions() && path.is_under(&mount.path))
             })
     }
 
@@ -50,7 +50,7 @@ impl Leader {
             let with_ancestors =
                 |path: &str| std::iter::successors(NamespacePath::parse(path).ok(), NamespacePath::parent);
             for path in paths.iter().flat_map(|path| with_ancestors(path.as_ref())) {
-                if let Some(mount) = state.mount_of(&path).filter(|mount| mount.has_folder_permissions()) {
+                if let Some(mount) = state.tree().mount_of(&path).filter(|mount| mount.has_folder_permissions()) {
                     by_mount.entry(mount.id).or_default().extend(path.relative_to(&mount.path).map(str::to_owned));
                 }
             }

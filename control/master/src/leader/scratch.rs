@@ -59,7 +59,7 @@ impl Leader {
     /// step would keep the state locked for seconds. Does nothing outside scratch directories.
     pub(crate) async fn empty_scratch_tree(&self, top: &str) {
         let Some(top) = NamespacePath::parse(top).ok().filter(|_| self.scope == Scope::Scratch) else { return };
-        let files: Vec<_> = self.state(|state| state.files_below(&top).map(|file| file.key).collect());
+        let files: Vec<_> = self.state(|state| state.tree().files_below(&top).map(|file| file.key).collect());
         for part in files.chunks(REMOVED_AT_ONCE_MAX) {
             self.change_scratch(|scratch, _| scratch.remove_files(part));
             tokio::task::yield_now().await;
@@ -98,14 +98,15 @@ impl Leader {
 
     fn open_directories(&self, logged: &State, own: &State) {
         let mut open = self.scratch.directories.lock();
-        if open.extract_if(.., |mount, _| own.mount(*mount).is_none()).count() > 0 {
-            self.stores.update(own.mounts(), None);
+        if open.extract_if(.., |mount, _| own.mounts().get(*mount).is_none()).count() > 0 {
+            self.stores.update(own.mounts().iter(), None);
         }
-        for mount in own.mounts() {
+        for mount in own.mounts().iter() {
             open.entry(mount.id).or_insert_with(|| {
-                let directories = Arc::new(Directories::new(&logged.saved_directories(mount.id)));
+                let directories =
+                    Arc::new(Directories::new(&logged.catalogs().saved_directories(logged.mounts(), mount.id)));
                 let store = OpenStore { store: directories.clone(), location: None };
-                self.stores.update(own.mounts(), Some(&(mount.id, store)));
+                self.stores.update(own.mounts().iter(), Some(&(mount.id, store)));
                 directories
             });
         }

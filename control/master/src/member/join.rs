@@ -155,11 +155,11 @@ impl Member {
             }
             _ => {}
         }
-        let cluster = self.raft.with_state(|machine| machine.state.cluster());
+        let cluster = self.raft.with_state(|machine| machine.state.identity().cluster());
         let join = MastersOperation::Join { id, address: address.to_owned(), cluster };
         ask_leader(known, &self.config.token, Operation::Masters(Box::new(join))).await?;
         // Waits for one round of heartbeats, so that the workers know this master before it may replace the leader.
-        let has_workers = self.raft.with_state(|machine| !machine.state.ring().members.is_empty());
+        let has_workers = self.raft.with_state(|machine| !machine.state.workers().ring().members.is_empty());
         let heartbeat = Duration::from_millis(if has_workers { self.config.heartbeat_ms.into() } else { 0 });
         sleep(heartbeat + 2 * MEMBERS_POLL_INTERVAL).await;
         Ok(true)

@@ -122,8 +122,9 @@ impl Member {
     pub(crate) fn welcome(&self, is_leader: bool) -> (Welcome, Vec<u8>) {
         // Only the leader reads its state here. A follower's state may be locked for seconds while it restores a
         // snapshot.
-        let known =
-            is_leader.then(|| self.raft.with_state(|machine| (machine.state.ring().epoch, machine.state.cluster())));
+        let known = is_leader.then(|| {
+            self.raft.with_state(|machine| (machine.state.workers().ring().epoch, machine.state.identity().cluster()))
+        });
         let (epoch, cluster) = known.unwrap_or_default();
         let masters = self.master_addresses();
         let hint = LeaderHint { is_leader, leader: self.raft.leader(), masters, cluster };

@@ -28,8 +28,9 @@ impl Member {
     /// The targets that fail, or do not answer within `time_allowed`.
     pub(crate) async fn unreached(&self, targets: Targets, time_allowed: Duration) -> Targets {
         self.probe_stores.0.lock().retain(|(id, generation), _| {
-            self.raft
-                .with_state(|machine| machine.state.mount(*id).is_some_and(|mount| mount.generation == *generation))
+            self.raft.with_state(|machine| {
+                machine.state.mounts().get(*id).is_some_and(|mount| mount.generation == *generation)
+            })
         });
         let probes = targets.into_iter().map(|target| async move {
             let is_reached = match &target {
@@ -47,7 +48,7 @@ impl Member {
     }
 
     async fn probe_mount(&self, id: MountId, time_allowed: Duration) -> Option<()> {
-        let mount = self.raft.with_state(|machine| machine.state.mount(id).cloned())?;
+        let mount = self.raft.with_state(|machine| machine.state.mounts().get(id).cloned())?;
         let key = (id, mount.generation);
         // A store with an open circuit breaker is not reused, because it would report an outage that may be over.
         let kept = self.probe_stores.0.lock().get(&key).cloned();

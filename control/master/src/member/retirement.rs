@@ -27,8 +27,9 @@ impl Member {
     pub(crate) async fn retire_former_masters(&self) {
         let mut services = self.watch_service();
         drop(services.wait_for(Option::is_some).await);
-        let former =
-            self.raft.with_state(|machine| machine.state.recovery().map(|recovery| recovery.former_masters.clone()));
+        let former = self
+            .raft
+            .with_state(|machine| machine.state.identity().recovery().map(|recovery| recovery.former_masters.clone()));
         join_all(former.into_iter().flatten().map(|(id, address)| self.retire(id, address)).collect::<Vec<_>>()).await;
     }
 

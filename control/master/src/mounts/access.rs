@@ -109,7 +109,7 @@ impl StoreAccess {
 impl Mounts {
     pub(crate) fn record_access(&self, report: &AccessReport) -> Outcome {
         let by = WorkerIncarnation { worker: report.worker, incarnation: report.incarnation };
-        if self.leader.state(|state| state.is_live(by)) {
+        if self.leader.state(|state| state.workers().is_live(by)) {
             self.store_access.table.lock().report(by, &report.faults);
         }
         Outcome::Done
@@ -129,7 +129,7 @@ impl Mounts {
             None => return Ok(Outcome::SameFolder(None)),
         };
         let by = WorkerIncarnation { worker, incarnation };
-        if self.leader.state(|state| state.is_live(by)) {
+        if self.leader.state(|state| state.workers().is_live(by)) {
             let mut table = self.store_access.table.lock();
             table.entry(mount, by).verdict = Some(match (is_same, same_as) {
                 (true, _) => Verdict::Same,
@@ -147,9 +147,9 @@ impl Mounts {
         self.leader.state(|state| {
             table.0.retain(|mount, entries| {
                 entries.retain(|&worker, entry| {
-                    state.is_live(WorkerIncarnation { worker, incarnation: entry.incarnation })
+                    state.workers().is_live(WorkerIncarnation { worker, incarnation: entry.incarnation })
                 });
-                state.mount(*mount).is_some()
+                state.mounts().get(*mount).is_some()
             });
         });
         self.leader.stores.all().iter().for_each(|mounted| self.update_dispute(&table, mounted));
@@ -199,7 +199,7 @@ impl Mounts {
     /// while the mount is disputed, which means that the master and the workers see different folders at its local
     /// path.
     pub(crate) fn excluded_from_persisting(&self) -> Excluded {
-        let ring = self.leader.state(|state| state.persisting_ring());
+        let ring = self.leader.state(|state| state.workers().persisting_ring());
         let excluded = self.leader.stores.all().into_iter().filter_map(|mounted| {
             if mounted.is_disputed() {
                 return Some((mounted.id, ring.members.iter().map(|member| member.worker).collect()));
@@ -230,7 +230,7 @@ impl Mounts {
     /// Whether a mount is the default root: a folder in the master's home directory, which other hosts are not expected
     /// to have.
     pub(crate) fn is_in_home(&self, mounted: &Mounted) -> bool {
-        self.leader.state(|state| state.mount(mounted.id).is_some_and(|mount| mount.uri == HOME_ROOT))
+        self.leader.state(|state| state.mounts().get(mounted.id).is_some_and(|mount| mount.uri == HOME_ROOT))
     }
 }
 

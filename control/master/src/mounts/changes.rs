@@ -48,7 +48,9 @@ impl Mounts {
         let path = NamespacePath::parse(path)?;
         let request = [LockRequest { path: path.clone(), scope }];
         let _guard = self.resolver.wait_for_locks(&path, self.resolver.locks.lock(&request)).await?;
-        if let Some(answer) = self.leader.state(|state| state.answer(caller).map(|answer| answer.cloned()))? {
+        if let Some(answer) =
+            self.leader.state(|state| state.sessions().answer(caller).map(|answer| answer.cloned()))?
+        {
             return answer;
         }
         match operation {
@@ -91,8 +93,8 @@ impl Mounts {
                 }
                 let _no_new_jobs = if id.is_some() { Some(self.check_no_job(&path, "unmount").await?) } else { None };
                 let dropped: Vec<_> = self.leader.state(|state| {
-                    let deferred = state.deferred_around(&path).map(|(at, _)| at);
-                    deferred.filter(|at| state.mount_of(at).map(|mount| mount.id) == id).collect()
+                    let deferred = state.pending().deferred_around(&path).map(|(at, _)| at);
+                    deferred.filter(|at| state.tree().mount_of(at).map(|mount| mount.id) == id).collect()
                 });
                 if let Some(first) = dropped.first()
                     && !is_forced
@@ -170,7 +172,10 @@ impl Mounts {
     /// Fails if the mount has no permission mode, and so is open to all users. Call this before giving the mount one
     /// person's credentials, such as an access token, because everybody could otherwise read with them.
     fn check_has_mode(&self, path: &NamespacePath) -> Result<(), Failure> {
-        if !self.leader.state(|state| state.mount_of(path).is_some_and(|mount| state.is_without_mode(mount))) {
+        if !self
+            .leader
+            .state(|state| state.tree().mount_of(path).is_some_and(|mount| state.modes().is_without_mode(mount)))
+        {
             return Ok(());
         }
         let message = format!(
@@ -192,7 +197,7 @@ impl Mounts {
     /// guard is held.
     async fn check_no_job(&self, path: &NamespacePath, verb: &str) -> Result<RwLockWriteGuard<'_, ()>, Failure> {
         let guard = self.changing.write().await;
-        let Some(id) = self.leader.state(|state| state.job_across(path).map(|job| job.id)) else { return Ok(guard) };
+        let Some(id) = self.leader.state(|state| state.jobs().across(path).map(|job| job.id)) else { return Ok(guard) };
         let message = format!(
             "cannot {verb} {path}: job {id} works there; wait for it with `citius job watch {id}`, or run `citius job cancel {id}`"
         );
@@ -240,7 +245,7 @@ impl Mounts {
         options: Vec<(String, Secret)>,
         unset: &[String],
     ) -> Result<Mount, Failure> {
-        let mount = self.mount_at(path).and_then(|id| self.leader.state(|state| state.mount(id).cloned()));
+        let mount = self.mount_at(path).and_then(|id| self.leader.state(|state| state.mounts().get(id).cloned()));
         let mount = mount.ok_or_else(|| {
             let message = format!("nothing is mounted at {path}: `citius mount ls` shows what is mounted where");
             Failure::new(Status::NotFound, message)
@@ -285,7 +290,7 @@ impl Mounts {
     }
 
     pub(super) fn mount_at(&self, path: &NamespacePath) -> Option<MountId> {
-        self.leader.state(|state| match state.resolve(path).ok()?.overlay {
+        self.leader.state(|state| match state.tree().resolve(path).ok()?.overlay {
             Overlay::Mount(mount) => Some(mount.id),
             _ => None,
         })

@@ -44,7 +44,7 @@ impl Mounts {
         let resolved = self.resolver.resolve(&path, self.leader.now_ms()).await?;
         let mount = resolved.mounted.id;
         if let PathEntry::StoredFile(file) = &resolved.entry
-            && self.leader.state(|state| state.catalog(mount).is_some())
+            && self.leader.state(|state| state.catalogs().get(mount).is_some())
         {
             let change =
                 CatalogChange { mount, removed: Vec::new(), added: vec![(file.token.suspect_key(), Vec::new())] };

@@ -43,7 +43,7 @@ impl Mounts {
             leader: Arc::clone(leader),
             resolver: Arc::clone(resolver),
             settings: Arc::clone(settings),
-            store_access: leader.state(|state| StoreAccess::new(state.ring())),
+            store_access: leader.state(|state| StoreAccess::new(state.workers().ring())),
             health: StoreHealth::default(),
             changing: RwLock::default(),
         })

@@ -48,7 +48,7 @@ impl Resolver {
         let store_path = mounted.relative(path);
         // A new file drops the attributes that an earlier one has left. Only the store knows whether that is gone.
         if self.view.cache.last(mounted.id, store_path).is_none_or(|last| last.file().is_none())
-            && self.leader.state(|state| state.has_vanished_file(mounted.id, path))
+            && self.leader.state(|state| state.metadata().has_vanished_file(mounted.id, path))
         {
             return None;
         }
@@ -117,14 +117,15 @@ impl Resolver {
     /// replicated state, which rules out pending creations.
     pub(crate) fn are_removed<'a>(&self, directory: &NamespacePath, mut names: impl Iterator<Item = &'a str>) -> bool {
         let directory = directory.as_str().trim_end_matches('/');
-        self.leader.state(|state| names.all(|name| state.deferred_at(&format!("{directory}/{name}")).is_some()))
+        self.leader.state(|state| names.all(|name| state.pending().deferred(&format!("{directory}/{name}")).is_some()))
     }
 
     /// Whether the under-store alone determines what is at `path`: the replicated state has no entry there, and no
     /// change of the path is in progress.
     pub(super) fn is_only_in_store(&self, path: &NamespacePath) -> bool {
-        self.leader
-            .state(|state| state.resolve(path).is_ok_and(|found| found.overlay == Overlay::None && !found.is_changing))
+        self.leader.state(|state| {
+            state.tree().resolve(path).is_ok_and(|found| found.overlay == Overlay::None && !found.is_changing)
+        })
     }
 
     /// Returns the mount of a path if the metadata cache may be used to validate a change there. The mount must be a
@@ -133,7 +134,7 @@ impl Resolver {
         if reliance == Reliance::Never || !self.leader.stores.has_remote() || !self.is_only_in_store(path) {
             return None;
         }
-        let mounted = self.leader.stores.get(self.leader.state(|state| Some(state.mount_of(path)?.id))?)?;
+        let mounted = self.leader.stores.get(self.leader.state(|state| Some(state.tree().mount_of(path)?.id))?)?;
         mounted.is_listed_object_store().then_some(mounted)
     }
 }

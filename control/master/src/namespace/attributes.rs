@@ -18,8 +18,9 @@ impl Reader {
         // Read the replicated state before the file. An attribute is removed from the state only after it was set on
         // the file, so this order misses none.
         let (mount, in_log) = self.leader.state(|state| {
-            let found = state.resolve(path)?;
-            Ok::<_, Failure>((found.mount.id, state.extended_attributes(found.mount.id, found.store_path).to_vec()))
+            let found = state.tree().resolve(path)?;
+            let in_log = state.entries().extended_attributes(found.mount.id, found.store_path);
+            Ok::<_, Failure>((found.mount.id, in_log.to_vec()))
         })?;
         let mounted = self.leader.stores.find(mount)?;
         let mut all = BTreeMap::new();
@@ -61,9 +62,9 @@ impl Reader {
                 walk.get(format!("{directory}/{name}").trim_start_matches('/')).is_some_and(|step| step.inode.is_some())
             };
             let leads_to_mount = |name: &str| {
-                mounted
-                    .namespace_path(&join(directory, name))
-                    .is_ok_and(|path| self.leader.state(|state| state.mounts().any(|mount| mount.path.is_under(&path))))
+                mounted.namespace_path(&join(directory, name)).is_ok_and(|path| {
+                    self.leader.state(|state| state.mounts().iter().any(|mount| mount.path.is_under(&path)))
+                })
             };
             entries.retain(|info| is_there(&info.path) || leads_to_mount(&info.path));
         }
@@ -102,7 +103,8 @@ impl Reader {
     fn date_directory(&self, state: &State, store_path: &str, info: &mut FileInfo) {
         let times = &self.resolver.directory_times;
         let is_set = info.attributes.as_ref().is_some_and(|attributes| attributes.modified.is_some());
-        let dated_ms = state.directory_dated_ms(info.mount, store_path).filter(|_| is_set || info.modified_ms > 0);
+        let dated_ms =
+            state.entries().directory_dated_ms(info.mount, store_path).filter(|_| is_set || info.modified_ms > 0);
         let changed_ms = match dated_ms {
             // `dated_ms` is when the directory's modification time was recorded. Only a later change overrides that
             // time. For a time that a user has set in a local-folder under-store, `dated_ms` is 0 (unknown), and
@@ -120,7 +122,7 @@ impl Reader {
 
     #[inline]
     fn may_have_attributes(&self, state: &State, info: &FileInfo) -> bool {
-        state.described_paths(info.mount) > 0 || self.leader.stores.has_folder_permissions()
+        state.entries().described_paths(info.mount) > 0 || self.leader.stores.has_folder_permissions()
     }
 }
 

@@ -34,7 +34,7 @@ impl Reader {
     /// # Errors
     /// As [`Self::wait_for_checkpoints`].
     pub(crate) async fn after_dependants(&self, change: Change) -> Result<Change, Failure> {
-        for (path, fate) in self.leader.state(|state| state.paths_at_stake(&change)) {
+        for (path, fate) in self.leader.state(|state| state.lineage().paths_at_stake(&change)) {
             Box::pin(self.release_input(&NamespacePath::parse(&path)?, fate)).await?;
         }
         Ok(change)
@@ -46,11 +46,11 @@ impl Reader {
         others.extend(behind_links.map(NamespacePath::into_string));
         let names = others.iter().map(String::as_str).chain([path.as_str()]);
         self.wait_for_checkpoints(
-            &self.leader.state(|state| Vec::from_iter(names.flat_map(|name| state.dependants(name, fate)))),
+            &self.leader.state(|state| Vec::from_iter(names.flat_map(|name| state.lineage().dependants(name, fate)))),
         )?;
         // The state itself notices only the name in the command.
         for name in others {
-            for id in self.leader.state(|state| state.first_readers_of(&name)) {
+            for id in self.leader.state(|state| state.lineage().first_readers_of(&name)) {
                 self.note_changed_input(id, name.clone()).await?;
             }
         }
@@ -88,7 +88,7 @@ impl Reader {
     /// Stops relying on a record if an input is a symbolic link, lies behind one or contains one. Call it after the first
     /// run, whose reads have shown the master all links of a bucket that matter.
     pub(crate) async fn check_inputs_for_links(&self, id: LineageId) -> Result<(), Failure> {
-        for input in self.leader.state(|state| state.inputs_for_rerun(id).to_vec()) {
+        for input in self.leader.state(|state| state.lineage().inputs_for_rerun(id).to_vec()) {
             let input = NamespacePath::parse(&input)?;
             if self.resolver.behind_links(&input, LastName::Followed).await?.is_some() {
                 return self.note_changed_input(id, input.into_string()).await;
@@ -108,7 +108,8 @@ impl Reader {
     /// The first link at or below `top`, within its mount.
     async fn first_link_in(&self, top: NamespacePath) -> Result<Option<NamespacePath>, Failure> {
         let resolved = self.resolver.resolve(&top, self.leader.now_ms()).await?;
-        let link = self.leader.state(|state| state.first_link_in(resolved.mounted.id, resolved.store_path(&top)));
+        let link =
+            self.leader.state(|state| state.metadata().first_link_in(resolved.mounted.id, resolved.store_path(&top)));
         let must_list = resolved.mounted.folder().is_some() && matches!(resolved.entry, PathEntry::Directory { .. });
         let mut search = LinkSearch { directory: top.clone(), pending: Vec::from_iter(must_list.then_some(top)), link };
         while search.link.is_none()

@@ -103,11 +103,13 @@ impl Resolver {
     #[inline]
     pub(crate) fn label_check(&self, state: &State, mount: MountId, store_path: &str, file: &FoundFile) -> LabelCheck {
         let is_plain = || self.labels.plain.read().peek(&file.version) == Some(&(file.modified_ms / 1000));
-        match state.stamp_of_version(mount, store_path, file.token.as_bytes(), file.modified_ms) {
+        match state.entries().stamp_of_version(mount, store_path, file.token.as_bytes(), file.modified_ms) {
             Some(stamp) if stamp.is_guarded => LabelCheck::Guarded,
             Some(_) => LabelCheck::Plain,
-            None if !state.is_bucket(mount) => LabelCheck::Plain,
-            None if is_plain() && !state.describes_other_version(mount, store_path, file.token.as_bytes()) => {
+            None if !state.entries().is_bucket(mount) => LabelCheck::Plain,
+            None if is_plain()
+                && !state.entries().describes_other_version(mount, store_path, file.token.as_bytes()) =>
+            {
                 LabelCheck::Plain
             }
             None => LabelCheck::Missing,
@@ -116,16 +118,17 @@ impl Resolver {
 
     /// Whether the rights of a path still take the label of the version in a capability into account.
     pub(crate) fn has_label_of(&self, state: &State, claims: &Claims, token: &[u8], version: FileKey) -> bool {
-        state.stamp_of_token(claims.mount, &claims.path, token).is_some() || self.labels.plain.read().contains(&version)
+        state.entries().stamp_of_token(claims.mount, &claims.path, token).is_some()
+            || self.labels.plain.read().contains(&version)
     }
 
     /// Whether an object's label is unknown, and there is a reason to expect one.
     #[inline]
     pub(super) fn expects_label(&self, state: &State, mount: MountId, store_path: &str, file: &FoundFile) -> bool {
         let is_beside_label = || self.labels.unindexed.read().contains(&(mount, split(store_path).0.to_owned()));
-        state.has_attributes(mount)
+        state.entries().has_attributes(mount)
             && self.label_check(state, mount, store_path, file) == LabelCheck::Missing
-            && (state.describes_other_version(mount, store_path, file.token.as_bytes()) || is_beside_label())
+            && (state.entries().describes_other_version(mount, store_path, file.token.as_bytes()) || is_beside_label())
     }
 
     /// Whether a listing may hide from a POSIX mount that an object is a link or a program. The kernel would then refuse
@@ -282,9 +285,9 @@ impl Resolver {
         label: Label,
     ) -> Option<LabelledObject> {
         let token = file.token.as_bytes();
-        let (stamp, has_attributes) = self
-            .leader
-            .state(|state| (state.stamp(mount, store_path).cloned(), state.has_own_attributes(mount, store_path)));
+        let (stamp, has_attributes) = self.leader.state(|state| {
+            (state.entries().stamp(mount, store_path).cloned(), state.entries().has_own_attributes(mount, store_path))
+        });
         if label.is_empty() && !(has_attributes && stamp.is_some()) {
             self.labels.plain.write().put(file.version, file.modified_ms / 1000);
             return None;
@@ -322,8 +325,9 @@ impl Resolver {
 
     /// Returns the target that a link of GeeseFS has in its label, or `None` for any other path.
     pub(super) async fn link_target_in_label(&self, path: &NamespacePath) -> Result<Option<String>, Failure> {
-        let is_link =
-            |state: &State| state.resolve(path).is_ok_and(|found| state.is_link(found.mount.id, found.store_path));
+        let is_link = |state: &State| {
+            state.tree().resolve(path).is_ok_and(|found| state.entries().is_link(found.mount.id, found.store_path))
+        };
         if !self.leader.state(is_link) {
             return Ok(None);
         }

@@ -47,7 +47,7 @@ impl LastDirectory {
         if !self.0.as_ref().is_some_and(|last| last.applied_commands == state.applied_commands() && last.has(path)) {
             let parsed = NamespacePath::parse(path).ok().filter(|parsed| parsed.as_str() == path)?;
             leader.rights_in(state, |rights| rights.check_rights(user, &parsed, 0)).ok()?;
-            let mount = state.mount_of(&parsed.parent()?)?;
+            let mount = state.tree().mount_of(&parsed.parent()?)?;
             let start = mount.path.as_str().trim_end_matches('/').len() + 1;
             let prefix = path[..=path.rfind('/')?].to_owned();
             let mounted = leader.stores.get(mount.id)?;
@@ -58,7 +58,7 @@ impl LastDirectory {
             {
                 return None;
             }
-            let entries = state.has_entries_below(mount.id, &prefix[start..]).then_some((mount.id, start));
+            let entries = state.entries().has_below(mount.id, &prefix[start..]).then_some((mount.id, start));
             self.0 = Some(Directory {
                 prefix,
                 applied_commands: state.applied_commands(),
@@ -89,7 +89,7 @@ impl LastDirectory {
         if is_allowed
             && !directory.mounted.has_modes()
             && directory.inherits_all(state, path)
-            && state.mount_of(&parsed).is_some_and(|mount| mount.path != parsed)
+            && state.tree().mount_of(&parsed).is_some_and(|mount| mount.path != parsed)
         {
             directory.rights = wanted;
         }
@@ -102,7 +102,7 @@ impl Directory {
     /// permissions.
     #[inline]
     pub(super) fn inherits_all(&self, state: &State, path: &str) -> bool {
-        self.entries.is_none_or(|(mount, start)| !state.has_entry(mount, &path[start..]))
+        self.entries.is_none_or(|(mount, start)| !state.entries().has(mount, &path[start..]))
     }
 
     #[inline]

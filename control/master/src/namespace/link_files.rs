@@ -19,11 +19,11 @@ use crate::state::State;
 
 /// Returns the topmost path above `path`, or at it with `Followed`, that is marked as a link.
 fn first_link(state: &State, path: &NamespacePath, last: LastName) -> Option<NamespacePath> {
-    let mount = state.mount_of(path).filter(|mount| state.has_attributes(mount.id))?;
+    let mount = state.tree().mount_of(path).filter(|mount| state.entries().has_attributes(mount.id))?;
     let store_path = path.relative_to(&mount.path)?;
     let above = store_path.match_indices('/').map(|(slash, _)| slash);
     let mut ends = above.chain((last == LastName::Followed).then_some(store_path.len()));
-    let end = ends.find(|end| state.is_link(mount.id, &store_path[..*end]))?;
+    let end = ends.find(|end| state.entries().is_link(mount.id, &store_path[..*end]))?;
     NamespacePath::parse(&path.as_str()[..path.as_str().len() - store_path.len() + end]).ok()
 }
 
@@ -106,6 +106,6 @@ impl Resolver {
     async fn is_link_file(&self, resolved: &ResolvedPath, path: &NamespacePath) -> Result<bool, Failure> {
         self.learn_label(resolved, path, Ask::IfLikely).await?;
         Ok(matches!(resolved.entry, PathEntry::MemoryFile(_) | PathEntry::StoredFile(_))
-            && self.leader.state(|state| state.is_link(resolved.mounted.id, resolved.store_path(path))))
+            && self.leader.state(|state| state.entries().is_link(resolved.mounted.id, resolved.store_path(path))))
     }
 }

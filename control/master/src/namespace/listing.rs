@@ -79,7 +79,7 @@ impl Reader {
         self.resolver.wait_for_locks(&path, self.resolver.locks.wait_until_readable(path.as_str())).await?;
         self.wait_for_renamed_files(&path).await?;
         let (mount, is_known_directory) = self.leader.state(|state| {
-            let resolution = state.resolve(&path)?;
+            let resolution = state.tree().resolve(&path)?;
             match resolution.overlay {
                 Overlay::Hidden => Err(not_found(&path)),
                 Overlay::File(_) => Err(not_a_directory(&path)),
@@ -101,7 +101,7 @@ impl Reader {
         let mut hidden_links = 0;
         // S3 listings show no attributes.
         let may_have_labels = links != Links::FollowedAsObjects
-            && self.leader.state(|state| state.is_bucket(mount) && state.has_attributes(mount));
+            && self.leader.state(|state| state.entries().is_bucket(mount) && state.entries().has_attributes(mount));
         let mut unlabelled = Vec::new();
         while remaining > 0 {
             if state_cursor.chunk.is_empty() && !state_cursor.is_finished {
@@ -170,9 +170,10 @@ impl Reader {
                 (intent.moves_overlay_file || intent.versions.source.is_some())
                     && intent.action.paths().any(|own| own == &*path)
             };
-            let is_exchanged =
-                |state: &State| state.exchanges().flat_map(|exchange| &exchange.paths).any(|own| **own == *path);
-            if self.leader.state(|state| state.intents().any(moves_it) || is_exchanged(state)) {
+            let is_exchanged = |state: &State| {
+                state.intents().exchanges().flat_map(|exchange| &exchange.paths).any(|own| **own == *path)
+            };
+            if self.leader.state(|state| state.intents().iter().any(moves_it) || is_exchanged(state)) {
                 self.resolver.wait_for_locks(directory, ended).await?;
             }
         }
@@ -187,7 +188,7 @@ impl Reader {
         (list, age_limit, began_ms): (&List, AgeLimit, u64),
         may_be_missing: bool,
     ) -> Result<StoreCursor, Failure> {
-        if self.leader.state(|state| state.is_deferred_directory(path)) {
+        if self.leader.state(|state| state.pending().is_deferred_directory(path)) {
             return Ok(StoreCursor::default());
         }
         let tolerance = Tolerance::new(mounted.interval, age_limit, began_ms);
@@ -214,7 +215,7 @@ impl Reader {
     /// Reads the next chunk of names from the state.
     fn refill_from_state(&self, path: &NamespacePath, state_cursor: &mut StateCursor) {
         state_cursor.chunk = self.leader.state(|state| {
-            let children = state.children(path, &state_cursor.after).take(LIST_PAGE_ENTRIES_MAX);
+            let children = state.tree().children(path, &state_cursor.after).take(LIST_PAGE_ENTRIES_MAX);
             let entry_of = |overlay| state_entry(&self.leader, state, overlay).unwrap_or(PathEntry::Missing);
             children.map(|(name, overlay)| (name.to_owned(), entry_of(overlay))).collect()
         });
@@ -258,7 +259,7 @@ impl Reader {
             // A mount point belongs to the mount that begins there.
             PathEntry::Directory { is_mount: true, .. } => {
                 let at = path.join(&name)?;
-                self.leader.state(|state| state.mount_of(&at).map_or(mounted.id, |mount| mount.id))
+                self.leader.state(|state| state.tree().mount_of(&at).map_or(mounted.id, |mount| mount.id))
             }
             _ => mounted.id,
         };

@@ -33,8 +33,9 @@ impl Reader {
     pub(super) fn open_output(&self, file: &MemoryFile, path: &NamespacePath) -> Result<(), Failure> {
         let demand = &self.lineage_demand;
         let key = file.written.key;
-        let Some(id) = self.leader.state(|state| state.lineage_of(key)) else {
-            let is_replaced = file.presence == Presence::Lost && self.leader.state(|state| state.file(key).is_none());
+        let Some(id) = self.leader.state(|state| state.lineage().producer(key)) else {
+            let is_replaced =
+                file.presence == Presence::Lost && self.leader.state(|state| state.files().by_key(key).is_none());
             let replaced = || Failure::new(Status::Busy, format!("{path} has just been replaced: try again"));
             return if is_replaced { Err(replaced()) } else { Ok(()) };
         };
@@ -49,7 +50,7 @@ impl Reader {
         let estimate_ms = self.leader.state(|state| self.recovery_estimate_ms(state, id)).map_err(|failure| {
             Failure::new(Status::DataLost, format!("{path} is lost{unless} and cannot be recomputed: {failure}"))
         })?;
-        if !self.leader.state(|state| state.is_lineage_wanted(id)) {
+        if !self.leader.state(|state| state.lineage().is_wanted(id)) {
             demand.wanted.lock().insert(id);
             demand.has_wanted.notify_one();
         }
@@ -63,14 +64,14 @@ impl Reader {
 
     fn recovery_estimate_ms(&self, state: &State, id: LineageId) -> Result<u64, Failure> {
         let (epoch, missing) = &*self.lineage_demand.missing_runners.lock();
-        if *epoch == state.ring().epoch
+        if *epoch == state.workers().ring().epoch
             && !missing.is_empty()
-            && let Some(runner) = state.recovery_runners(id).find(|runner| missing.contains(*runner))
+            && let Some(runner) = state.lineage().recovery_runners(id).find(|runner| missing.contains(*runner))
         {
             let message = format!("no worker offers the runner {runner}: start one with `--runner {runner}`");
             return Err(Failure::new(Status::Unsupported, message));
         }
-        state.recovery_estimate_ms(id)
+        state.lineage().recovery_estimate_ms(id)
     }
 
     /// Starts the checkpoints of the records that a change has to wait for.

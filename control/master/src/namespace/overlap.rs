@@ -40,7 +40,7 @@ struct Side<'a> {
 impl Resolver {
     /// Checks that no target of a job is its source or lies inside it. The mounts below both paths are checked too.
     pub(crate) async fn check_no_overlap(&self, spec: &JobSpec) -> Result<(), Failure> {
-        let mounts: Vec<_> = self.leader.state(|state| state.mounts().map(|mount| mount.path.clone()).collect());
+        let mounts: Vec<_> = self.leader.state(|state| state.mounts().iter().map(|mount| mount.path.clone()).collect());
         let below = |top: &NamespacePath| -> Vec<_> {
             mounts.iter().filter(|at| *at != top && at.is_under(top)).cloned().collect()
         };
@@ -114,7 +114,7 @@ impl Resolver {
             && source.as_ref().is_some_and(|token| !token.is_empty())
             && source == target
             && from != to
-            && self.leader.state(|state| state.mount_of(to).is_some_and(|other| other.id == *mount))
+            && self.leader.state(|state| state.tree().mount_of(to).is_some_and(|other| other.id == *mount))
             && self.leader.stores.find(*mount)?.folder().is_some()
         {
             let text =

@@ -75,7 +75,7 @@ impl Reader {
                     || !self.resolver.locks.is_readable(text)
                     || self.leader.needs_folders(state, text)
                     || may_be_guarded(text)
-                    || state.write_lease_over(path.as_str()).is_some()
+                    || state.write_leases().over(path.as_str()).is_some()
                 {
                     return None;
                 }
@@ -89,7 +89,7 @@ impl Reader {
                 let directory =
                     if user.is_superuser() { None } else { Some(last.enter(&self.leader, state, user, text)?) };
                 if !in_store.as_ref().is_some_and(|above| text.starts_with(&above.prefix)) {
-                    let resolution = state.resolve(&path).ok()?;
+                    let resolution = state.tree().resolve(&path).ok()?;
                     in_store = StoreDirectory::above(text, &resolution, asker);
                     if in_store.is_none() {
                         match self.cached_info(state, &path, &resolution, asker) {

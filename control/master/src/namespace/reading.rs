@@ -108,8 +108,8 @@ impl Reader {
         };
         let must_recall = |path: &str| {
             self.leader.state(|state| {
-                let lease = |path: NamespacePath| state.write_lease_over(path.as_str());
-                state.write_leases().next().is_some()
+                let lease = |path: NamespacePath| state.write_leases().over(path.as_str());
+                state.write_leases().iter().next().is_some()
                     && NamespacePath::parse(path).ok().and_then(lease).is_some_and(|lease| lease.client != client)
             })
         };
@@ -259,7 +259,7 @@ impl Reader {
                 return Ok(None);
             }
             let cached = self.leader.state(|state| {
-                let resolution = state.resolve(&path)?;
+                let resolution = state.tree().resolve(&path)?;
                 (!resolution.is_changing).then(|| self.cached_info(state, &path, &resolution, asker)).transpose()
             })?;
             let info = match cached {
@@ -385,11 +385,12 @@ impl Reader {
 
     pub(crate) fn ring(&self, epoch: Epoch) -> Result<Outcome, Failure> {
         let ring = self.leader.state(|state| match epoch {
-            Epoch(0) => Some(Ring::clone(state.ring())),
-            epoch => state.ring_of(epoch).map(|ring| Ring::clone(ring)),
+            Epoch(0) => Some(Ring::clone(state.workers().ring())),
+            epoch => state.workers().ring_of(epoch).map(|ring| Ring::clone(ring)),
         });
-        let ring =
-            ring.or_else(|| self.leader.scratch.files.read().state().ring_of(epoch).map(|ring| Ring::clone(ring)));
+        let ring = ring.or_else(|| {
+            self.leader.scratch.files.read().state().workers().ring_of(epoch).map(|ring| Ring::clone(ring))
+        });
         ring.map(|ring| Outcome::Ring(Box::new(ring))).ok_or_else(|| {
             let message = format!(
                 "the ring of epoch {epoch} was deleted because no file uses it: open the file again, or restart its write"
@@ -420,7 +421,11 @@ impl Reader {
                     token: file.token.as_bytes().to_vec(),
                     is_checked: check != LabelCheck::Missing,
                 };
-                (origin, self.blocks_of(mount, store_path, file.version), self.leader.state(|state| state.ring().epoch))
+                (
+                    origin,
+                    self.blocks_of(mount, store_path, file.version),
+                    self.leader.state(|state| state.workers().ring().epoch),
+                )
             }
             PathEntry::MemoryFile(MemoryFile { presence: Presence::Away(worker), .. }) => {
                 let message = format!(
@@ -469,8 +474,8 @@ impl Reader {
         };
         let stored_ms = if let PathEntry::StoredFile(file) = &resolved.entry { file.modified_ms } else { 0 };
         let properties = self.leader.state(|state| {
-            info.own.has_other_names |= state.linked_names(mount, store_path).next().is_some();
-            state.properties(path, Some(info.version), stored_ms).to_vec()
+            info.own.has_other_names |= state.entries().linked_names(mount, store_path).next().is_some();
+            state.metadata().properties(path, Some(info.version), stored_ms).to_vec()
         });
         Ok(Opened {
             properties,

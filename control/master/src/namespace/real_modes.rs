@@ -33,7 +33,7 @@ impl Resolver {
             let mounted = self.leader.find_mount(&at)?;
             let store_path = mounted.relative(&at);
             let is_needed = self.leader.state(|state| {
-                state.mount(mounted.id).is_some_and(|mount| state.enforces_real_mode(mount, store_path))
+                state.mounts().get(mounted.id).is_some_and(|mount| state.modes().enforces_real_mode(mount, store_path))
             });
             if !is_needed || mounted.local_mode(store_path).is_some() {
                 continue;

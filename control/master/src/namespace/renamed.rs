@@ -120,7 +120,7 @@ impl Reader {
         // Drop the blocks cached under the old path's key. The file is pinned, so it is loaded again under its new path
         // and nothing would use them.
         if blocks.write().pop(&version).is_some() && kept.key != version {
-            let is_guarded = self.leader.state(|state| state.may_be_guarded(mount, store_path));
+            let is_guarded = self.leader.state(|state| state.entries().may_be_guarded(mount, store_path));
             self.leader
                 .registry
                 .assign(&self.leader.current_ring(), &Work::Drop { file: kept.key.of_blocks(is_guarded) });
@@ -129,7 +129,7 @@ impl Reader {
     }
 
     fn is_pinned(&self, mount: MountId, store_path: &str) -> bool {
-        self.leader.state(|state| state.is_pinned(mount, store_path))
+        self.leader.state(|state| state.entries().is_pinned(mount, store_path))
     }
 
     fn announce_rename(&self, file: FileKey, mount: MountId, store_path: &str) {
@@ -165,7 +165,8 @@ impl Reader {
                 self.resolver.view.cache.changed(mount, &to, Some(Found::of_stat(mount, &to, copy, None)), began.at_ms);
             }
             drop(events);
-            let is_guarded = self.leader.state(|state| [&from, &to].iter().any(|at| state.may_be_guarded(mount, at)));
+            let is_guarded =
+                self.leader.state(|state| [&from, &to].iter().any(|at| state.entries().may_be_guarded(mount, at)));
             self.announce_rename(blocks.key, mount, &to);
             if is_guarded {
                 self.announce_rename(blocks.key.of_blocks(true), mount, &to);
@@ -212,9 +213,13 @@ impl Reader {
             // Announce the new path twice: with the cache key that the file had while it was written, and with that of
             // the persisted version. A worker may have the blocks under either key.
             let is_guarded = self.leader.state(|state| {
-                let Some(source) = state.file(file.key).map(|file| state.path_of(file)) else { return false };
-                state.is_bucket(file.mount)
-                    && state.resolve(&source).is_ok_and(|found| state.may_be_guarded(file.mount, found.store_path))
+                let Some(source) = state.files().by_key(file.key) else { return false };
+                let (source, entries) = (state.tree().path_of(source), state.entries());
+                entries.is_bucket(file.mount)
+                    && state
+                        .tree()
+                        .resolve(&source)
+                        .is_ok_and(|found| entries.may_be_guarded(file.mount, found.store_path))
             });
             [file.key, version.of_blocks(is_guarded)]
                 .into_iter()
@@ -228,8 +233,8 @@ impl Reader {
         let renamed = &self.renamed;
         let opened_at = NamespacePath::parse(&open.path)?;
         let in_log = |state: &State| {
-            let file = state.file(open.version)?;
-            Some(vec![(file.key, state.path_of(file))])
+            let file = state.files().by_key(open.version)?;
+            Some(vec![(file.key, state.tree().path_of(file))])
         };
         let locate = || {
             self.leader
@@ -267,7 +272,7 @@ impl Reader {
     /// Returns the current id (file key) of a file's content. The id can change when the file is recomputed or
     /// persisted, or its attributes are set.
     pub(crate) fn latest_key(&self, file: FileKey) -> Option<FileKey> {
-        let next = |key: &FileKey| match self.leader.state(|state| state.write_outcome(*key))? {
+        let next = |key: &FileKey| match self.leader.state(|state| state.write_outcomes().get(*key))? {
             WriteOutcome::Persisted(next, _) | WriteOutcome::Recomputed(next) => Some(next),
             WriteOutcome::Aborted(_) => None,
         };

@@ -142,7 +142,7 @@ pub(super) fn state_entry(leader: &Leader, state: &State, overlay: Overlay<'_>) 
         Overlay::File(written) => PathEntry::MemoryFile(MemoryFile {
             written,
             presence: leader.presence(state, written),
-            own_mode: state.replaced_mode(written),
+            own_mode: state.metadata().replaced_mode(written),
         }),
         Overlay::Implied => PathEntry::directory(false),
         Overlay::Mount(_) => PathEntry::directory(true),
@@ -154,7 +154,7 @@ impl Resolver {
     #[inline]
     pub(super) fn query_state(&self, path: &NamespacePath) -> Result<StateAnswer, Failure> {
         self.leader.state(|state| {
-            let Resolution { mount, overlay, is_changing, .. } = state.resolve(path)?;
+            let Resolution { mount, overlay, is_changing, .. } = state.tree().resolve(path)?;
             Ok(StateAnswer { mount: mount.id, entry: state_entry(&self.leader, state, overlay), is_changing })
         })
     }
@@ -269,7 +269,7 @@ impl Resolver {
             return Ok(resolved);
         }
         let has_writer =
-            self.leader.state(|state| state.resolve(path).map(|resolution| resolution.writer.is_some()))?;
+            self.leader.state(|state| state.tree().resolve(path).map(|resolution| resolution.writer.is_some()))?;
         match self.resolve_uncached(path).await? {
             ResolvedPath { entry: PathEntry::Missing, .. } if !has_writer => Err(not_found(path)),
             resolved => Ok(resolved),
@@ -333,7 +333,7 @@ impl Resolver {
             let entry = match (entry, &opened) {
                 (Some(entry), _) => entry,
                 (None, Some(_)) => PathEntry::directory(false),
-                (None, None) if self.leader.state(|state| state.is_awaited_directory(path)) => {
+                (None, None) if self.leader.state(|state| state.metadata().is_awaited_directory(path)) => {
                     PathEntry::directory(false)
                 }
                 // The directory could not be opened: a stat finds out why.

@@ -42,7 +42,8 @@ impl Host for ViewHost {
             let is_foreign = |name: &str| !is_own_entry(state, source, &join(directory, name));
             let noticed_ms =
                 unexpected.iter().any(|name| is_foreign(name)).then(|| state.time_of_day_ms(self.leader.now_ms()));
-            let dated_ms = state.directory_dated_ms(mount, directory).filter(|_| state.is_bucket(mount));
+            let dated_ms =
+                state.entries().directory_dated_ms(mount, directory).filter(|_| state.entries().is_bucket(mount));
             let files = entries.iter().filter_map(|(name, found)| Some((name, found.file()?.modified_ms)));
             let newer = files.filter(|(name, time_ms)| dated_ms.is_some_and(|ms| *time_ms > ms) && is_foreign(name));
             newer.map(|(_, time_ms)| time_ms).chain(noticed_ms).max()
@@ -55,6 +56,7 @@ impl Host for ViewHost {
 /// Such an entry normally has a recorded timestamp. But a new upload can appear in a listing before its timestamp is
 /// recorded, so any path that the replicated state still tracks counts too.
 fn is_own_entry(state: &State, source: &Source, store_path: &str) -> bool {
-    let is_in_log = |path| state.resolve(&path).is_ok_and(|found| found.overlay != Overlay::None || found.is_changing);
-    state.stamp(source.id, store_path).is_some() || source.namespace_path(store_path).is_ok_and(is_in_log)
+    let is_in_log =
+        |path| state.tree().resolve(&path).is_ok_and(|found| found.overlay != Overlay::None || found.is_changing);
+    state.entries().stamp(source.id, store_path).is_some() || source.namespace_path(store_path).is_ok_and(is_in_log)
 }

@@ -81,7 +81,8 @@ impl Resolver {
         file: FileKey,
         turn: Turn,
     ) -> Result<Option<(NamespacePath, LockGuard)>, Failure> {
-        let current_path = || self.leader.state(|state| state.file(file).map(|file| state.path_of(file)));
+        let current_path =
+            || self.leader.state(|state| state.files().by_key(file).map(|file| state.tree().path_of(file)));
         let Some(path) = current_path() else { return Ok(None) };
         let requests = [LockRequest { path: path.clone(), scope: LockScope::Name }];
         let guard = match turn {

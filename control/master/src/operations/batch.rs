@@ -209,7 +209,7 @@ impl Service {
             self.flusher.hasten_names();
         }
         for path in emptied.iter().filter(|_| results.iter().any(Result::is_ok)) {
-            if self.leader.state(|state| state.has_settled_ttl(path))
+            if self.leader.state(|state| state.metadata().has_settled_ttl(path))
                 && Box::pin(self.settings.end_ttl_if_missing(path)).await.is_err()
             {
                 // Ignore the failure. A later change or the background task checks again whether the TTL's path still
@@ -343,7 +343,7 @@ impl Service {
         self.writes
             .log_creates_in_the_way(&item.operation, item.description.locks.as_deref().unwrap_or_default())
             .await;
-        let recorded = self.leader.state(|state| match state.answer(item.caller) {
+        let recorded = self.leader.state(|state| match state.sessions().answer(item.caller) {
             Ok(Some(answer)) => Some(answer.clone()),
             Ok(None) => match (&item.operation, item.description.locks.as_deref()) {
                 (Operation::Identify(_), Ok([request]))
@@ -352,7 +352,7 @@ impl Service {
                         .rights_in(state, |rights| rights.check_rights(&item.principal.user, &request.path, 0))
                         .is_ok() =>
                 {
-                    state.stable_id(&request.path).map(Reply::Identified).map(Ok)
+                    state.metadata().stable_id(&request.path).map(Reply::Identified).map(Ok)
                 }
                 _ => None,
             },
@@ -387,7 +387,7 @@ impl Service {
         let reliance = item.reliance();
         let prepared = self.prepare_relying(item, reliance, batch_cache).await?;
         let Some(Change::IntentBegin { mount, .. }) = &prepared else { return Ok(prepared) };
-        if reliance != Reliance::Cached || !self.leader.state(|state| state.is_bucket(*mount)) {
+        if reliance != Reliance::Cached || !self.leader.state(|state| state.entries().is_bucket(*mount)) {
             return Ok(prepared);
         }
         if matches!(item.operation, Operation::Rename { .. }) {
@@ -402,8 +402,9 @@ impl Service {
     async fn change_mounts(&self, item: Item<'_>) -> Result<Outcome, Failure> {
         if let Operation::MountAdd { path, .. } | Operation::MountRemove { path, force: false } = &item.operation {
             let path = NamespacePath::parse(path)?;
-            self.reader
-                .wait_for_checkpoints(&self.leader.state(|state| state.dependants(path.as_str(), Fate::Deleted)))?;
+            self.reader.wait_for_checkpoints(
+                &self.leader.state(|state| state.lineage().dependants(path.as_str(), Fate::Deleted)),
+            )?;
         }
         self.outcome(item.principal, self.mounts.change_mounts(item.caller, item.operation).await?)
     }
@@ -512,7 +513,7 @@ impl Service {
         let to = NamespacePath::parse(to)?;
         let links = Links::of(principal);
         let rename = self.intents.prepare_rename(&from, &to, overwrite, links, reliance, batch_cache).await?;
-        if self.leader.state(|state| state.removed_mounts().contains(&to)) {
+        if self.leader.state(|state| state.mounts().removed().contains(&to)) {
             self.intents.check_meant_for_root(principal, &*self.leader.find_mount(&to)?, &to, false).await?;
         }
         self.access.check_move_of_link(&principal.user, &rename)?;

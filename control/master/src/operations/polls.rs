@@ -64,7 +64,7 @@ impl Service {
         let sender = Sender { user: &principal.user.name, interface: &principal.peer.login.interface };
         let mount_of = |directory: &str| {
             let directory = NamespacePath::parse(directory).ok()?;
-            self.leader.state(|state| Some(state.mount_of(&directory)?.path.to_string()))
+            self.leader.state(|state| Some(state.tree().mount_of(&directory)?.path.to_string()))
         };
         let now_ms = self.leader.now_ms();
         let mut activities = self.cluster.activities.lock();
@@ -84,7 +84,7 @@ impl Service {
         let renewed = self.leader.renew_claim(&owned, grace).or_else(|failure| {
             let scratch = &self.scratch.as_ref().ok_or_else(|| failure.clone())?.leader;
             let was_there =
-                matches!(*claim, Claim::Write(file) if scratch.state(|state| state.write_outcome(file).is_some()));
+                matches!(*claim, Claim::Write(file) if scratch.state(|state| state.write_outcomes().get(file).is_some()));
             scratch.renew_claim(&owned, grace).map_err(|own| if was_there { own } else { failure })
         });
         renewed.unwrap_or_else(Standing::Ended)

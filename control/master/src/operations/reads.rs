@@ -47,7 +47,7 @@ impl Service {
     fn wait_reason(&self, caller: Caller, path: &NamespacePath, viewer: Viewer<'_>) -> Result<Outcome, Failure> {
         let is_of_other = |lease: WriteLease| lease.client != caller.client;
         match self.stuck_queue(path, viewer) {
-            Some(stuck) if self.leader.state(|state| state.write_leases_around(path.as_str()).any(is_of_other)) => {
+            Some(stuck) if self.leader.state(|state| state.write_leases().around(path.as_str()).any(is_of_other)) => {
                 Err(stuck.failure)
             }
             _ => self.resolver.wait_reason(caller, path),
@@ -184,7 +184,7 @@ impl Service {
                 Box::pin(self.reader.extended_attributes(&NamespacePath::parse(path)?)).await
             }
             Operation::Locate(id) => {
-                Ok(Outcome::Located(self.leader.state(|state| Some(state.locate(*id)?.to_string()))))
+                Ok(Outcome::Located(self.leader.state(|state| Some(state.metadata().locate(*id)?.to_string()))))
             }
             Operation::Locks(file) => Ok(Outcome::Locks(Box::new(self.leader.locks(file)))),
             Operation::AwaitBacklog(worker) => Ok(self.flusher.await_urgent_files(*worker).await),

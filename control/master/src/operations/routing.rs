@@ -70,7 +70,7 @@ impl Service {
         if *write_type == WriteType::AsyncThrough
             && let Ok(path) = NamespacePath::parse(path)
             && !path.name().is_some_and(is_part_name)
-            && self.leader.state(|state| state.mount_of(&path).is_some_and(Mount::is_write_through))
+            && self.leader.state(|state| state.tree().mount_of(&path).is_some_and(Mount::is_write_through))
         {
             *write_type = WriteType::CacheThrough;
         }
@@ -210,18 +210,22 @@ impl Service {
     fn has_subject_of(&self, caller: Caller, operation: &Operation) -> bool {
         let now_ms = self.leader.now_ms();
         self.leader.state(|state| {
-            let has_write = |file| state.file(file).is_some() || state.write_outcome(file).is_some();
+            let has_write = |file| state.files().by_key(file).is_some() || state.write_outcomes().get(file).is_some();
             match operation {
-                Operation::Complete { file, .. } => has_write(*file) || matches!(state.answer(caller), Ok(Some(_))),
+                Operation::Complete { file, .. } => {
+                    has_write(*file) || matches!(state.sessions().answer(caller), Ok(Some(_)))
+                }
                 Operation::Abort { file } | Operation::RestartWrite { file } => has_write(*file),
                 Operation::PersistedKey { file } => has_write(*file) || self.writes.completed.contains(*file),
-                Operation::Locate(id) => state.locate(*id).is_some(),
-                Operation::Locks(file) => state.has_locks(file),
-                Operation::SetLocks(change) => change.is_held && state.has_locks(&change.file),
+                Operation::Locate(id) => state.metadata().locate(*id).is_some(),
+                Operation::Locks(file) => state.locks().has(file),
+                Operation::SetLocks(change) => change.is_held && state.locks().has(&change.file),
                 Operation::ReportLoss(_) => true,
                 Operation::Object(object) => match &**object {
                     ObjectOperation::Change(ObjectChange::SetTerms(file, _)) => has_write(*file),
-                    ObjectOperation::ExpiredUploads(idle_ms) => !state.expired_uploads(*idle_ms, now_ms).is_empty(),
+                    ObjectOperation::ExpiredUploads(idle_ms) => {
+                        !state.objects().expired_uploads(*idle_ms, now_ms).is_empty()
+                    }
                     _ => false,
                 },
                 _ => false,
@@ -260,7 +264,7 @@ impl Service {
     fn scratch_around(&self, path: &str, root: Root) -> Option<ScratchMount> {
         let path = NamespacePath::parse(path).ok()?;
         self.leader.state(|state| {
-            let mount = state.mount_of(&path).filter(|mount| mount.is_scratch())?;
+            let mount = state.tree().mount_of(&path).filter(|mount| mount.is_scratch())?;
             (root == Root::Included || mount.path != path)
                 .then(|| ScratchMount { id: mount.id, root: mount.path.clone() })
         })

@@ -25,7 +25,7 @@ impl Service {
             Some(name) => {
                 let missing =
                     || Failure::new(Status::NotFound, format!("there is no user {name:?}: see `citius user ls`"));
-                let user = self.leader.state(|state| state.user(name).cloned()).ok_or_else(missing)?;
+                let user = self.leader.state(|state| state.users().get(name).cloned()).ok_or_else(missing)?;
                 let limits = SharedLimit::ALL.iter().filter(|_| !user.is_superuser());
                 limits.filter_map(|limit| use_of(&user, *limit, &self.usages(*limit))).collect()
             }
@@ -35,14 +35,15 @@ impl Service {
 
     /// Returns, for each shared resource limit, the users who consume the most of it.
     pub(crate) fn largest_uses(&self) -> Vec<LimitUse> {
-        let has_users = self.leader.state(|state| state.has_added_users());
+        let has_users = self.leader.state(|state| state.users().has_added());
         let of_limit = |limit: &SharedLimit| {
             let usages = self.usages(*limit);
             let sums: Usage = usages.iter().flat_map(|(_, usage)| usage.users()).collect();
             let mut accounts = Vec::from_iter(sums.users());
             accounts.sort_by_key(|(_, used)| Reverse(*used));
-            let user_of =
-                |(account, _): &(Account, u64)| self.leader.state(|state| state.user_of(*account).map(Arc::clone));
+            let user_of = |(account, _): &(Account, u64)| {
+                self.leader.state(|state| state.users().of_account(*account).map(Arc::clone))
+            };
             let users = accounts.iter().filter_map(user_of).take(REPORTED_USERS_MAX);
             Vec::from_iter(users.filter_map(|user| use_of(&user, *limit, &usages)))
         };
@@ -60,7 +61,7 @@ impl Service {
         let backlogs = |which: usize, size| {
             leader.state(|state| {
                 let of_mounts =
-                    state.mounts().filter_map(|mount| Some(state.backlog().usage_of(mount.id)?[which].clone()));
+                    state.mounts().iter().filter_map(|mount| Some(state.backlog().usage_of(mount.id)?[which].clone()));
                 [Usage::default()].into_iter().chain(of_mounts).map(|usage| (size, usage)).collect()
             })
         };
@@ -70,10 +71,11 @@ impl Service {
             SharedLimit::PinnedBytes => vec![self.cluster.pinned_bytes()],
             SharedLimit::Closes => vec![leader.usage_of_closes()],
             SharedLimit::Leases => vec![leader.leases.usage()],
-            SharedLimit::Tokens => vec![leader.state(|state| state.token_usage(now_ms))],
+            SharedLimit::Tokens => vec![leader.state(|state| state.users().token_usage(now_ms))],
             SharedLimit::Connections => vec![(leader.config.connections.size(), leader.config.connections.usage())],
             SharedLimit::Tasks | SharedLimit::LineageCommands => self.jobs.with_board(|board, state, now_ms| {
-                state.ring().members.iter().map(|member| board.usage(state, limit, member.worker, now_ms)).collect()
+                let members = state.workers().ring().members.iter();
+                members.map(|member| board.usage(state, limit, member.worker, now_ms)).collect()
             }),
             SharedLimit::S3Changes | SharedLimit::S3BufferBytes => self.cluster.interfaces.lock().usages(limit, now_ms),
             SharedLimit::HttpCalls => {

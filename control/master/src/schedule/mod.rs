@@ -87,7 +87,7 @@ pub(crate) fn start(service: &Arc<Service>, runtime: &Handle, stop: &watch::Rece
 /// Resolves the under-store changes (intents) that were in progress when the previous leader stopped. Later intents are
 /// finished by the requests that begin them.
 async fn conclude_intents(service: Arc<Service>) {
-    let pending: Vec<_> = service.leader.state(|state| state.intents().map(|intent| intent.id).collect());
+    let pending: Vec<_> = service.leader.state(|state| state.intents().iter().map(|intent| intent.id).collect());
     if !pending.is_empty() {
         tracing::info!(count = pending.len(), "finding out what became of interrupted intents");
     }
@@ -132,7 +132,7 @@ async fn keep_time(service: Arc<Service>) {
     loop {
         tokio::time::sleep(EXPIRY_INTERVAL).await;
         service.masters.adjust_time_of_day().await;
-        let has_ttls = service.leader.state(|state| state.ttl_count() > 0);
+        let has_ttls = service.leader.state(|state| state.entries().ttl_count() > 0);
         if logged_at.elapsed() >= if has_ttls { TTL_TIME_INTERVAL } else { IDLE_TIME_INTERVAL } {
             logged_at = Instant::now();
             // The aim is only to record the current time, which every log entry carries. A failure is ignored: it means
@@ -154,7 +154,7 @@ async fn run_recovery(service: Arc<Service>) {
 }
 
 async fn forget_outdated_files(service: Arc<Service>) {
-    while service.leader.state(|state| state.is_recovering()) {
+    while service.leader.state(|state| state.identity().is_recovering()) {
         tokio::time::sleep(EXPIRY_INTERVAL).await;
         service.masters.forget_outdated_files().await;
     }

@@ -60,9 +60,9 @@ impl Recovery {
         let Ok(mut sweeps) = self.sweeps.try_lock() else { return };
         // Search for orphaned temporary files whenever the set of workers has changed, which a new `epoch` shows. A
         // departed worker may have left files that the master does not know of.
-        let epoch = service.leader.state(|state| state.ring().epoch);
+        let epoch = service.leader.state(|state| state.workers().ring().epoch);
         let is_due = sweeps.epoch != Some(epoch) || sweeps.uploads.is_any_old(service.leader.now_ms());
-        if is_due && !service.leader.state(|state| state.is_recovering()) {
+        if is_due && !service.leader.state(|state| state.identity().is_recovering()) {
             sweep_orphans(service, &mut sweeps.uploads).await;
             sweeps.epoch = Some(epoch);
         }
@@ -116,17 +116,18 @@ struct UnfinishedWrite {
 /// Settles publications whose worker is gone or has given up.
 async fn settle_publications(service: &Arc<Service>, claimed: &Claimed) {
     let publications: Vec<UnfinishedWrite> = service.leader.state(|state| {
-        let publication = |file: WrittenFile| match &state.write_of(file)?.phase {
-            Phase::Intent(intended) if !state.is_live(intended.publisher) => {
+        let publication = |file: WrittenFile| match &state.tree().write_of(file)?.phase {
+            Phase::Intent(intended) if !state.workers().is_live(intended.publisher) => {
                 Some(UnfinishedWrite { file: file.key, mount: file.mount, record: intended.record.clone() })
             }
             _ => None,
         };
         let given_up = state.backlog().attempts().filter(|(_, attempt)| attempt.publisher.is_none());
         let given_up = given_up.filter_map(|(key, attempt)| {
-            Some(UnfinishedWrite { file: attempt.id, mount: state.file(key)?.mount, record: attempt.record.clone() })
+            let mount = state.files().by_key(key)?.mount;
+            Some(UnfinishedWrite { file: attempt.id, mount, record: attempt.record.clone() })
         });
-        state.unsettled().filter_map(publication).chain(given_up).collect()
+        state.files().unsettled().filter_map(publication).chain(given_up).collect()
     });
     for_each_by_mount(publications, claimed, |write| settle_publication(service, write)).await;
 }
@@ -247,9 +248,9 @@ async fn sweep_orphans(service: &Arc<Service>, uploads: &mut UploadAges) {
             // If this master has lost its read lease, treat every file as known. A new leader may have created files
             // that this master's state lacks.
             service.leader.check_read_lease().is_err()
-                || !service.leader.state(|state| state.is_own_key(FileKey(id)))
+                || !service.leader.state(|state| state.identity().is_own_key(FileKey(id)))
                 || service.writes.is_attempt(FileKey(id))
-                || service.leader.state(|state| state.file(FileKey(id)).is_some())
+                || service.leader.state(|state| state.files().by_key(FileKey(id)).is_some())
         };
         let is_old = |upload_id: &str| ages.observe(mounted.id, upload_id, service.leader.now_ms());
         let is_orphan = |remnant: &OrphanedWrite| is_orphaned(remnant, is_known, is_old);

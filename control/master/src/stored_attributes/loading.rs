@@ -100,13 +100,14 @@ impl MountedBucket {
         let mount = self.mounted.id;
         self.leader.state(|state| {
             let was_read = |at: &str| self.state.known.lock().loaded(at).is_some_and(|read| read.version.is_some());
-            let is_indexed = |at: &&str| match state.unstored(mount, at) {
-                None => was_read(at) || !state.stored_entries(mount, at).is_empty(),
+            let is_indexed = |at: &&str| match state.entries().unstored(mount, at) {
+                None => was_read(at) || !state.entries().stored_entries(mount, at).is_empty(),
                 Some(unstored) => unstored.last_urgent == 0 && was_read(at),
             };
-            let paths = state.described_after(mount, top).take_while(|path| path.starts_with(top));
+            let paths = state.entries().described_after(mount, top).take_while(|path| path.starts_with(top));
             let directories: BTreeSet<_> = paths.map(|path| split(path).0).collect();
-            let root = state.has_own_attributes(mount, "").then_some("").filter(|root| !directories.contains(root));
+            let root =
+                state.entries().has_own_attributes(mount, "").then_some("").filter(|root| !directories.contains(root));
             let below = directories.into_iter().chain(root).filter(|at| top.is_empty() || is_at_or_below(at, top));
             below.filter(is_indexed).map(str::to_owned).collect()
         })
@@ -201,7 +202,7 @@ impl MountedBucket {
         } else if let Some(inner_root) = stored.remove("").filter(StoredEntry::is_private) {
             Box::pin(self.adopt_rights(directory, &inner_root)).await?;
         }
-        let in_log = self.leader.state(|state| state.stored_entries(self.mounted.id, directory));
+        let in_log = self.leader.state(|state| state.entries().stored_entries(self.mounted.id, directory));
         let kept = if has_vanished { self.names_to_keep(directory, &in_log).await? } else { BTreeSet::new() };
         self.log(changes_to_load(directory, in_log, stored, &kept)).await?;
         self.note_readable(directory, &loaded).await?;
@@ -245,10 +246,10 @@ impl MountedBucket {
     /// object may also have gone with the directory's last file. Costs one listing, unless all entries are new.
     async fn names_to_keep(&self, directory: &str, in_log: &Entries) -> Result<BTreeSet<String>, Failure> {
         let (mut kept, mut doubtful): (BTreeSet<_>, BTreeSet<_>) = self.leader.state(|state| {
-            let unstored = state.unstored(self.mounted.id, directory);
+            let unstored = state.entries().unstored(self.mounted.id, directory);
             let is_in_log = |name: &str| {
-                let path = state.path_in(self.mounted.id, &join(directory, name));
-                path.is_some_and(|path| state.resolve(&path).is_ok_and(|found| found.overlay != Overlay::None))
+                let path = state.mounts().path_in(self.mounted.id, &join(directory, name));
+                path.is_some_and(|path| state.tree().resolve(&path).is_ok_and(|found| found.overlay != Overlay::None))
             };
             let is_new = |name: &str| unstored.is_some_and(|unstored| unstored.change_of(name).is_some());
             in_log.keys().cloned().partition(|name| name.is_empty() || is_new(name) || is_in_log(name))
@@ -267,14 +268,17 @@ impl MountedBucket {
     /// Opens a directory whose attribute object is readable. The root stays closed while it has no mode of its own, and
     /// the rights from above the mounted prefix cannot be read.
     pub(super) async fn note_readable(&self, directory: &str, loaded: &Loaded) -> Result<(), Failure> {
-        let has_mode = |state: &State| state.mount(self.mounted.id).is_some_and(|mount| !state.is_without_mode(mount));
+        let has_mode = |state: &State| {
+            state.mounts().get(self.mounted.id).is_some_and(|mount| !state.modes().is_without_mode(mount))
+        };
         let fault = loaded.private_above.clone().and_then(Result::err).filter(|_| !self.leader.state(has_mode));
         self.set_fault(directory, fault).await
     }
 
     pub(super) fn fault_of(&self, directory: &str) -> Option<String> {
         self.leader.state(|state| {
-            state.unreadable_indexes(self.mounted.id).find(|(at, _)| *at == directory).map(|(_, reason)| reason.clone())
+            let mut unreadable = state.entries().unreadable_indexes(self.mounted.id);
+            unreadable.find(|(at, _)| *at == directory).map(|(_, reason)| reason.clone())
         })
     }
 
@@ -293,8 +297,10 @@ impl MountedBucket {
     pub(super) async fn adopt_rights(&self, directory: &str, inner_root: &StoredEntry) -> Result<(), Failure> {
         let (parent, name) = split(directory);
         self.load(parent).await?;
-        let own =
-            self.leader.state(|state| state.stored_entries(self.mounted.id, parent).remove(name)).unwrap_or_default();
+        let own = self
+            .leader
+            .state(|state| state.entries().stored_entries(self.mounted.id, parent).remove(name))
+            .unwrap_or_default();
         if own.attributes.mode.is_some() {
             return Ok(());
         }

@@ -113,14 +113,14 @@ pub(crate) enum Use {
 fn directories_above<'a>(state: &State, path: &'a NamespacePath) -> Vec<(MountId, &'a str)> {
     let mut directories = Vec::new();
     let mut end = path.as_str().len();
-    let mut next = state.mount_of(path);
+    let mut next = state.tree().mount_of(path);
     while let Some(mount) = next {
         let store_path = path.as_str()[mount.path.as_str().len()..end].trim_start_matches('/');
         directories.push((mount.id, ""));
         directories.extend(store_path.match_indices('/').map(|(slash, _)| (mount.id, &store_path[..slash])));
         let above = mount.path.parent();
         end = above.as_ref().map_or(0, |above| above.as_str().len());
-        next = above.and_then(|above| state.mount_of(&above));
+        next = above.and_then(|above| state.tree().mount_of(&above));
     }
     directories
 }
@@ -147,7 +147,7 @@ impl StoredAttributes {
             let mount = of_mount[0].0;
             let Some(bucket) = buckets.get(&mount) else {
                 let is_bucket = |mounted: Arc<Mounted>| mounted.open().is_some_and(|store| store.bucket().is_some());
-                return !state.is_bucket(mount) && !self.leader.stores.get(mount).is_some_and(is_bucket);
+                return !state.entries().is_bucket(mount) && !self.leader.stores.get(mount).is_some_and(is_bucket);
             };
             bucket.known.lock().has_all(of_mount.iter().map(|(_, directory)| *directory), now_ms)
         })
@@ -172,12 +172,13 @@ impl StoredAttributes {
             while !self.leader.state(|state| self.is_loaded_in(mounts, state, path, self.leader.now_ms())) {
                 mounts = 1;
                 let path = NamespacePath::parse(path)?;
-                let is_optional = self.leader.state(|state| match state.resolve(&path).map(|found| found.overlay) {
-                    // The directories above an unpersisted file were already loaded when it was created.
-                    Ok(Overlay::File(_)) => true,
-                    Ok(Overlay::Mount(_)) => purpose == Use::Name,
-                    _ => false,
-                });
+                let is_optional =
+                    self.leader.state(|state| match state.tree().resolve(&path).map(|found| found.overlay) {
+                        // The directories above an unpersisted file were already loaded when it was created.
+                        Ok(Overlay::File(_)) => true,
+                        Ok(Overlay::Mount(_)) => purpose == Use::Name,
+                        _ => false,
+                    });
                 let loading = Box::pin(self.load_above(&path));
                 if is_optional {
                     drop(tokio::time::timeout(OPTIONAL_TIMEOUT, loading).await);
@@ -220,9 +221,9 @@ impl StoredAttributes {
         let listed_ms = state.time_of_day_ms(bucket.known.lock().listed_ms().unwrap_or(0));
         let delay_ms = if file.length < MULTIPART_BYTES_MIN { CLOCK_SKEW_MS_MAX } else { UPLOAD_MS_MAX };
         let is_own = |path: NamespacePath| {
-            state.resolve(&path).is_ok_and(|found| {
+            state.tree().resolve(&path).is_ok_and(|found| {
                 matches!(found.overlay, Overlay::File(_))
-                    || state.is_stamped(file.mount, found.store_path, file.version)
+                    || state.entries().is_stamped(file.mount, found.store_path, file.version)
             })
         };
         file.modified_ms.saturating_add(delay_ms) >= listed_ms
@@ -279,7 +280,8 @@ impl StoredAttributes {
     /// Returns the mounted bucket that contains `path`, and the path relative to that mount. Returns `None` for other
     /// under-stores.
     async fn locate(&self, path: &NamespacePath) -> Result<Option<(MountedBucket, String)>, Failure> {
-        let locate = |state: &State| state.resolve(path).map(|found| (found.mount.id, found.store_path.to_owned()));
+        let locate =
+            |state: &State| state.tree().resolve(path).map(|found| (found.mount.id, found.store_path.to_owned()));
         let (mount, store_path) = self.leader.state(locate)?;
         Ok(self.bucket(mount).await?.map(|bucket| (bucket, store_path)))
     }
@@ -287,7 +289,7 @@ impl StoredAttributes {
     /// Returns the bucket of a mount, or `None` if the mount is not a bucket.
     async fn bucket(&self, mount: MountId) -> Result<Option<MountedBucket>, Failure> {
         let mounted = self.leader.stores.find(mount)?;
-        if !self.leader.state(|state| state.is_bucket(mount)) {
+        if !self.leader.state(|state| state.entries().is_bucket(mount)) {
             let is_bucket = mounted.open().is_some_and(|store| store.bucket().is_some());
             if !is_bucket {
                 return Ok(None);

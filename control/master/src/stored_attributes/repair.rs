@@ -25,7 +25,7 @@ impl StoredAttributes {
         let listing = listing.map_err(|error| bucket.failure("looking at", &top, &error))?;
         let mut directories: BTreeSet<_> = listing.directories.iter().map(|(at, _)| at.to_string()).collect();
         self.leader.state(|state| {
-            let unreadable = state.unreadable_indexes(bucket.mounted.id).map(|(directory, _)| directory);
+            let unreadable = state.entries().unreadable_indexes(bucket.mounted.id).map(|(directory, _)| directory);
             directories.extend(unreadable.filter(|at| top.is_empty() || is_at_or_below(at, &top)).cloned());
         });
         let paths = directories.iter().map(|directory| bucket.mounted.namespace_path(directory));
@@ -55,7 +55,7 @@ impl StoredAttributes {
         let turn = bucket.take_turn(&directory).await;
         let loaded = bucket.read(&directory, None).await?;
         let has_fault = bucket.fault_of(&directory).is_some();
-        let labelled = self.leader.state(|state| state.labelled_names(mount, &directory));
+        let labelled = self.leader.state(|state| state.entries().labelled_names(mount, &directory));
         if !has_fault && labelled.is_empty() {
             return Ok(());
         }
@@ -99,7 +99,7 @@ impl StoredAttributes {
         let now_ms = self.leader.now_ms();
         bucket.state.known.lock().set_written(&directory, now_ms);
         bucket.state.known.lock().set_loaded(&directory, Loaded { at_ms: now_ms + 1, ..Loaded::default() }, now_ms);
-        let in_log = self.leader.state(|state| state.stored_entries(bucket.mounted.id, &directory));
+        let in_log = self.leader.state(|state| state.entries().stored_entries(bucket.mounted.id, &directory));
         let dropped = super::loading::changes_to_load(&directory, in_log, Entries::new(), &BTreeSet::new());
         let forgotten = [BucketChange::Stored(directory.clone(), u64::MAX), BucketChange::Unreadable(directory, None)];
         bucket.log(forgotten.into_iter().chain(dropped)).await
@@ -123,8 +123,9 @@ impl MountedBucket {
     /// the root is therefore closed until an administrator opens it.
     async fn close_root_without_mode(&self) -> Result<(), Failure> {
         let mount = self.mounted.id;
-        let (has_users, root) =
-            self.leader.state(|state| (state.has_added_users(), state.stored_entries(mount, "").remove("")));
+        let (has_users, root) = self
+            .leader
+            .state(|state| (state.users().has_added(), state.entries().stored_entries(mount, "").remove("")));
         let mut root = root.unwrap_or_default();
         if !has_users || root.attributes.mode.is_some() {
             return Ok(());

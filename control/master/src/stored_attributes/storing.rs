@@ -37,7 +37,7 @@ impl StoredAttributes {
         let Some((bucket, store_path)) = self.locate_writable(path).await? else { return Ok(()) };
         let ends = store_path.match_indices('/').map(|(slash, _)| slash).chain([0]);
         // An unreadable index closes its directory to the users of all clusters. It stops no cluster without users.
-        let has_users = self.leader.state(State::has_added_users);
+        let has_users = self.leader.state(|state| state.users().has_added());
         let is_closed =
             |at: &str| !has_users && bucket.state.known.lock().loaded(at).is_some_and(|at| at.is_unreadable);
         let above = ends.map(|end| split(&store_path[..end])).filter(|(directory, _)| !is_closed(directory));
@@ -61,7 +61,7 @@ impl StoredAttributes {
         let to = NamespacePath::parse(to)?;
         let Some((bucket, _)) = self.locate_writable(&to).await? else { return Ok(()) };
         self.protect(&to, true).await?;
-        let directories = self.leader.state(|state| state.directories_of_private_arrivals(intent));
+        let directories = self.leader.state(|state| state.entries().directories_of_private_arrivals(intent));
         let store = async |i: usize| {
             let turn = bucket.take_turn(&directories[i]).await;
             let written = bucket.write(&directories[i], turn).await?;
@@ -85,7 +85,7 @@ impl StoredAttributes {
         }
         let directories: Vec<String> = self.leader.state(|state| {
             let is_below = |path: &str, top: &str| top.is_empty() || citius_wire::is_at_or_below(path, top);
-            let all = state.unstored_directories(bucket.mounted.id).map(|(directory, _)| directory);
+            let all = state.entries().unstored_directories(bucket.mounted.id).map(|(directory, _)| directory);
             all.filter(|directory| is_below(directory, &top) || is_below(&top, directory)).cloned().collect()
         });
         let stored = join_bounded(directories.len(), CONCURRENT_MAX, |i| bucket.store_if(&directories[i], &is_due));
@@ -96,7 +96,7 @@ impl StoredAttributes {
     pub(crate) async fn store_path(&self, path: &NamespacePath) -> Result<(), Failure> {
         let Some((bucket, store_path)) = self.locate_writable(path).await? else { return Ok(()) };
         // The attributes of an unpersisted file follow its upload.
-        let own = self.leader.state(|state| state.file_at(path).is_none()).then_some(store_path.len());
+        let own = self.leader.state(|state| state.tree().file_at(path).is_none()).then_some(store_path.len());
         let ends = store_path.match_indices('/').map(|(slash, _)| slash).chain([0]).chain(own);
         for (directory, name) in ends.map(|end| split(&store_path[..end])).collect::<Vec<_>>() {
             bucket.store_if(directory, |unstored| unstored.change_of(name) > Some(Changed::Stamp)).await?;
@@ -127,7 +127,8 @@ impl MountedBucket {
 
     /// Calls [`Self::write`] if `is_due` holds both before and after waiting for the directory's lock.
     async fn write_if(&self, directory: &str, is_due: impl Fn(&Unstored) -> bool) -> Result<Option<Written>, Failure> {
-        let is_due = || self.leader.state(|state| state.unstored(self.mounted.id, directory).is_some_and(&is_due));
+        let is_due =
+            || self.leader.state(|state| state.entries().unstored(self.mounted.id, directory).is_some_and(&is_due));
         if !is_due() {
             return Ok(None);
         }
@@ -160,8 +161,8 @@ impl MountedBucket {
             }
             let read = |state: &State| {
                 (
-                    state.entries_to_store(mount, directory),
-                    state.unstored(mount, directory).map(|unstored| unstored.last),
+                    state.entries().entries_to_store(state.intents(), mount, directory),
+                    state.entries().unstored(mount, directory).map(|unstored| unstored.last),
                 )
             };
             let (mut entries, last_change) = self.leader.state(read);

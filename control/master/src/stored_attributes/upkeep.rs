@@ -28,7 +28,7 @@ impl StoredAttributes {
     /// Whether the replicated state should evict some entries of a mount.
     pub(crate) fn is_overfull(&self, state: &State, mount: MountId) -> bool {
         let paths_max = self.leader.config.cache_bytes_max / crate::view::BYTES_PER_NAME;
-        state.described_paths(mount) > RESIDENT_PATHS_MAX.min(paths_max)
+        state.entries().described_paths(mount) > RESIDENT_PATHS_MAX.min(paths_max)
     }
 
     /// The background task that evicts attributes. Each bucket has rounds of its own, so that a slow one
@@ -39,10 +39,12 @@ impl StoredAttributes {
         loop {
             // Also check mounts that have attributes but are not yet known to be buckets. A mount can get permissions
             // when it is added. They should be written to the bucket even if nobody uses the mount.
-            let is_due = |state: &State, id| !tended.contains(&id) && (state.is_bucket(id) || state.has_attributes(id));
+            let is_due = |state: &State, id| {
+                !tended.contains(&id) && (state.entries().is_bucket(id) || state.entries().has_attributes(id))
+            };
             let mounts: Vec<MountId> = self
                 .leader
-                .state(|state| state.mounts().map(|mount| mount.id).filter(|id| is_due(state, *id)).collect());
+                .state(|state| state.mounts().iter().map(|mount| mount.id).filter(|id| is_due(state, *id)).collect());
             for mount in mounts {
                 if self.leader.check_read_lease().is_ok() && matches!(self.bucket(mount).await, Ok(Some(_))) {
                     tended.insert(mount);
@@ -61,7 +63,7 @@ impl StoredAttributes {
     async fn tend(&self, mount: MountId, locks: &PathLocks) {
         let mut cursor = String::new();
         let mut checked_listing = None;
-        while self.leader.state(|state| state.is_bucket(mount)) {
+        while self.leader.state(|state| state.entries().is_bucket(mount)) {
             let mut pause = UPKEEP_INTERVAL;
             if self.leader.check_read_lease().is_ok()
                 && let Ok(Some(bucket)) = self.bucket(mount).await
@@ -92,8 +94,9 @@ impl MountedBucket {
     async fn forget_removals(&self) -> Result<(), Failure> {
         let mount = self.mounted.id;
         let with_removals: Vec<(String, u64)> = self.leader.state(|state| {
-            let unstored = state.unstored_directories(mount);
-            let with_removals = unstored.filter(|(directory, _)| state.has_unstored_removals(mount, directory));
+            let unstored = state.entries().unstored_directories(mount);
+            let with_removals =
+                unstored.filter(|(directory, _)| state.entries().has_unstored_removals(mount, directory));
             with_removals.map(|(directory, unstored)| (directory.clone(), unstored.last)).collect()
         });
         let has_no_object = |(directory, _): &(String, u64)| self.state.known.lock().listed(directory) == Some(None);
@@ -113,11 +116,12 @@ impl MountedBucket {
             return;
         }
         let idle: Vec<String> = self.leader.state(|state| {
-            let paths: Vec<_> = state.described_after(mount, cursor).take(EVICTION_SCAN_PATHS_MAX).collect();
+            let paths: Vec<_> = state.entries().described_after(mount, cursor).take(EVICTION_SCAN_PATHS_MAX).collect();
             let directories: BTreeSet<_> = paths.iter().map(|path| split(path).0).collect();
             let known = self.state.known.lock();
-            let is_idle =
-                |directory: &&str| !known.is_used_since(directory, idle_since_ms) && state.may_evict(mount, directory);
+            let is_idle = |directory: &&str| {
+                !known.is_used_since(directory, idle_since_ms) && state.metadata().may_evict(mount, directory)
+            };
             let next = paths.get(EVICTION_SCAN_PATHS_MAX - 1).map_or_else(String::new, |path| path.to_string());
             let idle = directories.into_iter().filter(is_idle).map(str::to_owned).collect();
             *cursor = next;
@@ -138,7 +142,8 @@ impl MountedBucket {
         self.list_if_stale().await?;
         let listed = self.state.known.lock().listed(directory);
         let loaded = self.state.known.lock().loaded(directory);
-        let is_indexed = self.leader.state(|state| !state.stored_entries(self.mounted.id, directory).is_empty());
+        let is_indexed =
+            self.leader.state(|state| !state.entries().stored_entries(self.mounted.id, directory).is_empty());
         match loaded {
             _ if !is_indexed => {}
             Some(loaded) if loaded.is_unreadable => return Ok(()),

@@ -19,18 +19,18 @@ pub(crate) struct LoggedCatalog {
 
 impl LoggedCatalog {
     pub(super) fn has_records(&self) -> bool {
-        self.log.state(|state| state.catalog(self.mount).is_some())
+        self.log.state(|state| state.catalogs().get(self.mount).is_some())
     }
 }
 
 #[async_trait]
 impl Catalog for LoggedCatalog {
     fn get(&self, key: &str) -> Option<Arc<[u8]>> {
-        self.log.state(|state| state.catalog(self.mount)?.get(key))
+        self.log.state(|state| state.catalogs().get(self.mount)?.get(key))
     }
 
     fn keys(&self, prefix: &str) -> Vec<String> {
-        self.log.state(|state| state.catalog(self.mount).map(|catalog| catalog.keys(prefix))).unwrap_or_default()
+        self.log.state(|state| state.catalogs().get(self.mount).map(|catalog| catalog.keys(prefix))).unwrap_or_default()
     }
 
     async fn change(&self, removed: Vec<String>, added: Vec<(String, Vec<u8>)>) -> Result<()> {

@@ -105,12 +105,14 @@ impl Keyring {
     /// Returns the changes that encrypt the clear secrets of a state.
     pub(crate) fn encrypt_state(&self, state: &State) -> Result<Vec<Change>, Failure> {
         let mut changes = Vec::new();
-        for mount in state.mounts().filter(|mount| mount.options.0.iter().any(|option| self.is_clear_secret(option))) {
+        for mount in
+            state.mounts().iter().filter(|mount| mount.options.0.iter().any(|option| self.is_clear_secret(option)))
+        {
             let mut options = mount.options.clone();
             self.encrypt_options(&mut options)?;
             changes.push(EncryptionChange::Options { mount: mount.id, generation: mount.generation, options }.into());
         }
-        for mut key in state.access_keys().filter(|key| !is_encrypted(&key.secret)).cloned() {
+        for mut key in state.objects().access_keys().filter(|key| !is_encrypted(&key.secret)).cloned() {
             key.secret = self.encrypt(&key.secret)?;
             changes.push(EncryptionChange::AccessKey(key).into());
         }

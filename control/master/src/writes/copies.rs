@@ -48,7 +48,7 @@ impl Writes {
         let outcome = match *operation {
             WorkersOperation::List => WorkersOutcome::List(self.worker_statuses(None).await),
             WorkersOperation::Drain { worker, incarnation } => {
-                if self.leader.state(|state| state.worker_state(worker)) == Some(WorkerState::Live) {
+                if self.leader.state(|state| state.workers().state_of(worker)) == Some(WorkerState::Live) {
                     self.leader
                         .propose(None, change(WorkerChange::Drain(WorkerIncarnation { worker, incarnation })))
                         .await?;
@@ -90,18 +90,20 @@ impl Writes {
         // Errors are ignored, because the next scan for missing replicas finds the same files.
         self.leader.propose_all(&copied).await;
 
-        let is_draining = self.leader.state(|state| state.worker_state(report.worker)) == Some(WorkerState::Draining);
+        let is_draining =
+            self.leader.state(|state| state.workers().state_of(report.worker)) == Some(WorkerState::Draining);
         let is_empty =
             |status: &WorkerStatus| status.state == WorkerState::Draining && status.holdings.files + status.writes == 0;
         let is_released = is_draining && self.worker_statuses(Some(report.worker)).await.iter().any(is_empty);
         let files = self.copying.plan.lock().next_files(reporter, if report.is_idle { JOBS_MAX } else { 0 });
         let now_ms = self.leader.now_ms();
         self.leader.state(|state| {
+            let current = state.workers().ring().epoch;
             let job = |(file, epoch)| {
-                let file = state.file(file).filter(|file| epoch == file.epoch || epoch == state.ring().epoch)?;
+                let file = state.files().by_key(file).filter(|file| epoch == file.epoch || epoch == current)?;
                 Some(CopyJob { source: source_of(state, file, now_ms)?, epoch })
             };
-            CopyOrders { epoch: state.ring().epoch, jobs: files.into_iter().filter_map(job).collect(), is_released }
+            CopyOrders { epoch: current, jobs: files.into_iter().filter_map(job).collect(), is_released }
         })
     }
 
@@ -110,9 +112,9 @@ impl Writes {
         // Open writes are counted before the closed, unpersisted files are scanned. In the other order, a file that is
         // closed in between would be missed by both.
         let workers: Vec<(Member, WorkerState, u64)> = self.leader.state(|state| {
-            let members = state.workers().map(|worker| &worker.member);
+            let members = state.workers().iter().map(|worker| &worker.member);
             let describe = |member: &Member| {
-                let worker_state = state.worker_state(member.worker)?;
+                let worker_state = state.workers().state_of(member.worker)?;
                 let writes = if worker_state == WorkerState::Draining { writes_on(state, member) } else { 0 };
                 Some((member.clone(), worker_state, writes))
             };
@@ -133,7 +135,7 @@ impl Writes {
     /// Updates the plan for re-replicating unpersisted files, and the related warnings. The files are scanned only if
     /// some may need new copies, for example because one of their workers is dead or draining.
     pub(crate) async fn tend_copies(&self) {
-        if self.leader.state(|state| state.backlog().files() > 0 && state.has_degraded_ring()) {
+        if self.leader.state(|state| state.backlog().files() > 0 && state.workers().has_degraded_ring()) {
             self.survey().await;
         } else {
             // The start time is cleared, so that no request mistakes this empty result for a real scan for missing
@@ -171,7 +173,7 @@ impl Writes {
         self.leader.state(|state| {
             let mut last = None;
             for key in state.backlog().keys_after(after).take(SURVEY_STEP_FILES) {
-                let file = state.file(key).expect("the backlog holds files");
+                let file = state.files().by_key(key).expect("the backlog holds files");
                 survey.add(state, file, copies.failure(key), persists.failures_of(key).map(|failures| &failures.last));
                 last = Some(key);
             }
@@ -191,8 +193,9 @@ impl Writes {
         let mut journals = self.copying.journals.lock();
         // The workers' journal reports are dropped once no file waits to be persisted, because workers stop updating
         // them then.
-        self.leader
-            .state(|state| journals.retain(|_, (worker, _)| state.is_live(*worker) && state.backlog().files() > 0));
+        self.leader.state(|state| {
+            journals.retain(|_, (worker, _)| state.workers().is_live(*worker) && state.backlog().files() > 0)
+        });
         journals.iter().map(|(worker, (_, usage))| (*worker, usage.clone())).collect()
     }
 
@@ -221,8 +224,8 @@ impl Writes {
             }));
         }
         self.leader.state(|state| {
-            let ids = state.workers().map(|worker| worker.member.worker);
-            let draining = ids.filter(|id| state.worker_state(*id) == Some(WorkerState::Draining));
+            let ids = state.workers().iter().map(|worker| worker.member.worker);
+            let draining = ids.filter(|id| state.workers().state_of(*id) == Some(WorkerState::Draining));
             warnings.extend(draining.map(|id| format!("{}worker {id} is draining", ClusterInfo::IN_PROGRESS)));
         });
         warnings
@@ -234,10 +237,10 @@ fn change(change: WorkerChange) -> Change {
 }
 
 fn locate(state: &State, key: FileKey, index: u32) -> Result<Holders, Failure> {
-    let Some(file) = state.file(key).filter(|file| file.is_complete()) else {
+    let Some(file) = state.files().by_key(key).filter(|file| file.is_complete()) else {
         return Err(Failure::new(Status::NotFound, format!("file {key} was persisted or deleted")));
     };
-    let holders = |live| state.holders_of(file, index).filter(move |worker| worker.live == live);
+    let holders = |live| state.workers().holders_of(file, index).filter(move |worker| worker.live == live);
     Ok(Holders {
         origin: unpersisted_origin(file.write_type, file.epoch),
         running: holders(true).map(|worker| worker.member.clone()).collect(),
@@ -250,8 +253,9 @@ fn locate(state: &State, key: FileKey, index: u32) -> Result<Holders, Failure> {
 fn writes_on(state: &State, member: &Member) -> u64 {
     let worker = WorkerIncarnation { worker: member.worker, incarnation: member.incarnation };
     let open = state
+        .files()
         .being_written()
-        .filter(|file| state.ring_of(file.epoch).is_some_and(|ring| ring.members.contains(member)));
+        .filter(|file| state.workers().ring_of(file.epoch).is_some_and(|ring| ring.members.contains(member)));
     let publishing =
         state.backlog().attempts().filter(|(_, attempt)| attempt.has_intent && attempt.publisher == Some(worker));
     (open.count() + publishing.count()) as u64

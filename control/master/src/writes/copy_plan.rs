@@ -33,19 +33,23 @@ impl Survey {
     /// Adds an unpersisted file to the scan's result. `copy` and `persist` are the last errors from replicating it and
     /// from uploading it.
     pub(crate) fn add(&mut self, state: &State, file: WrittenFile, copy: Option<&Failure>, persist: Option<&Failure>) {
-        let is_degraded = *self.is_degraded.entry(file.epoch).or_insert_with(|| state.is_ring_degraded(file.epoch));
+        let is_degraded =
+            *self.is_degraded.entry(file.epoch).or_insert_with(|| state.workers().is_ring_degraded(file.epoch));
         let is_memory_only = file.write_type == WriteType::MustCache;
-        if !is_degraded && !is_memory_only && state.ring_of(file.epoch).is_some_and(|ring| ring.members.len() > 1) {
+        if !is_degraded
+            && !is_memory_only
+            && state.workers().ring_of(file.epoch).is_some_and(|ring| ring.members.len() > 1)
+        {
             return;
         }
-        let exposure = state.exposure(file);
+        let exposure = state.copies().exposure(file);
         self.one_copy_files += u64::from(is_degraded && exposure.running_copies == Some(1));
         self.unavailable_files += u64::from(exposure.running_copies == Some(0));
         for worker in exposure.needed {
             let holdings = self.holdings.entry(worker).or_default();
             let position = if is_memory_only { holdings.memory_only_files } else { holdings.files } as usize;
             if position < HOLDINGS_PATHS_MAX {
-                holdings.paths.insert(position, state.path_of(file).into_string());
+                holdings.paths.insert(position, state.tree().path_of(file).into_string());
                 holdings.paths.truncate(HOLDINGS_PATHS_MAX);
             }
             holdings.files += 1;
@@ -53,7 +57,8 @@ impl Survey {
             holdings.memory_only_files += u64::from(is_memory_only);
             holdings.copying_files += u64::from(exposure.target.is_some() && copy.is_none());
             if let (None, Some(failure)) = (&holdings.failure, copy.or(persist)) {
-                holdings.failure = Some(Failure::new(failure.status, format!("{}: {failure}", state.path_of(file))));
+                holdings.failure =
+                    Some(Failure::new(failure.status, format!("{}: {failure}", state.tree().path_of(file))));
             }
         }
         self.targets.extend(exposure.target.map(|target| (file.key, target)));

@@ -49,11 +49,12 @@ impl Writes {
         }
         let mount = resolved.mounted.id;
         let others: Vec<_> = self.leader.state(|state| {
-            let names = state.linked_names(mount, resolved.store_path(path)).take(CHECKED_NAMES_MAX);
-            names.filter_map(|name| state.path_in(mount, name)).collect()
+            let names = state.entries().linked_names(mount, resolved.store_path(path)).take(CHECKED_NAMES_MAX);
+            names.filter_map(|name| state.mounts().path_in(mount, name)).collect()
         });
         for other in others {
-            let is_being_made = self.leader.state(|state| state.resolve(&other).is_ok_and(|at| at.writer.is_some()));
+            let is_being_made =
+                self.leader.state(|state| state.tree().resolve(&other).is_ok_and(|at| at.writer.is_some()));
             if is_being_made || !matches!(self.resolver.resolve_uncached(&other).await?.entry, PathEntry::Missing) {
                 let is_visible = self.leader.rights(|rights| rights.is_visible_to(user, other.as_str()));
                 return refuse(&if is_visible { format!(" {other}") } else { String::new() });

@@ -45,10 +45,11 @@ impl Writes {
     fn metadata(&self, id: FileKey, is_copy: bool) -> Result<(Option<Properties>, AttributeChange), Failure> {
         let found = self.leader.with_outgoing(id, |state, outgoing| {
             let (file, metadata) = match outgoing {
-                Outgoing::Logged(file) => (file.key, state.properties_of_write(file).to_vec()),
+                Outgoing::Logged(file) => (file.key, state.metadata().properties_of_write(file).to_vec()),
                 Outgoing::Provisional(..) => (id, Vec::new()),
             };
-            (file, state.destination_of_outgoing(outgoing), metadata, state.label_to_publish(outgoing, None))
+            let destination = state.in_flight().destination_of_outgoing(outgoing);
+            (file, destination, metadata, state.metadata().label_to_publish(outgoing, None))
         });
         let (file, path, mut metadata, label) = found.ok_or_else(|| {
             Failure::new(Status::Aborted, "the write was aborted, or its file was deleted or replaced: write it again")

@@ -35,8 +35,8 @@ impl Writes {
         if let Some(guard) = self.publication_locks.lock().remove(&id) {
             return Ok(Some(guard));
         }
-        let attempted = self.leader.state(|state| state.file(state.backlog().attempt(id)?.0));
-        if attempted.is_some_and(|file| self.leader.state(|state| state.rename_awaiting(file).is_some())) {
+        let attempted = self.leader.state(|state| state.files().by_key(state.backlog().attempt(id)?.0));
+        if attempted.is_some_and(|file| self.leader.state(|state| state.in_flight().rename_awaiting(file).is_some())) {
             return Ok(None);
         }
         // A rename that has cancelled this attempt may hold the lock until the same worker has made another one.
@@ -98,7 +98,8 @@ impl Writes {
         self.leader.log_provisional(|new| new.create.file == file).await;
         // Read the state before calling `latest_key`. In the opposite order, both lookups would miss a file that is
         // persisted between them.
-        let (found, outcome) = self.leader.state(|state| (state.file(file), state.write_outcome(file)));
+        let (found, outcome) =
+            self.leader.state(|state| (state.files().by_key(file), state.write_outcomes().get(file)));
         match (self.reader.latest_key(file), found) {
             (Some(file), _) => Ok(Outcome::Persisted { file }),
             (None, Some(found)) if found.is_complete() => Ok(Outcome::Persisted { file }),

@@ -35,7 +35,7 @@ impl Writes {
         let (wanted, is_label) = self.leader.with_outgoing(*id, |state, outgoing| {
             let mounted = self.leader.stores.get(outgoing.mount())?;
             if mounted.open().is_some_and(|store| store.bucket().is_some()) {
-                return Some((state.label_to_publish(outgoing, closing), true));
+                return Some((state.metadata().label_to_publish(outgoing, closing), true));
             }
             let (mut wanted, kept) = (state.attributes_to_publish(outgoing, closing), mounted.kept_attributes());
             wanted.attributes.mode.take_if(|mode| *mode == SYMLINK_MODE && !makes_real_links(state, kept));
@@ -61,7 +61,7 @@ impl Writes {
         }
         let mut change = AttributeChange::default();
         change.attributes.modified =
-            Some(self.leader.state(|state| state.time_of_pending_directory(file.mount, directory))?);
+            Some(self.leader.state(|state| state.entries().time_of_pending_directory(file.mount, directory))?);
         let at = StorePath::parse(directory).ok()?;
         let set = self.leader.fence().run(mounted.open()?.set_attributes(&at, &change)).await;
         self.resolver.view.changed(file.mount, directory, None);

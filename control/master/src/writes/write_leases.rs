@@ -32,8 +32,8 @@ impl Reach {
 
     fn leases(self, state: &State, path: &NamespacePath) -> Vec<WriteLease> {
         match self {
-            Self::Path => state.write_lease_over(path.as_str()).into_iter().collect(),
-            Self::Tree => state.write_leases_around(path.as_str()).collect(),
+            Self::Path => state.write_leases().over(path.as_str()).into_iter().collect(),
+            Self::Tree => state.write_leases().around(path.as_str()).collect(),
         }
     }
 }
@@ -57,7 +57,7 @@ impl Writes {
 
     /// Recalls the write leases of other clients on the paths of these operations, and waits until they have ended.
     pub(crate) async fn recall_for(&self, client: ClientId, operations: &[Operation]) -> Result<(), Failure> {
-        if self.leader.state(|state| state.write_leases().next().is_none()) {
+        if self.leader.state(|state| state.write_leases().iter().next().is_none()) {
             return Ok(());
         }
         for (operation, reach) in operations.iter().filter_map(|operation| Some((operation, Reach::of(operation)?))) {
@@ -99,7 +99,7 @@ impl Writes {
     async fn wait_for_end(&self, mut lease: WriteLease) -> Result<(), Failure> {
         loop {
             let ended = self.leader.claims.ended.notified();
-            match self.leader.state(|state| state.write_lease_of(lease.id.holder)) {
+            match self.leader.state(|state| state.write_leases().of_holder(lease.id.holder)) {
                 Some(next) if next == lease || next.client != lease.client => lease = next,
                 _ => return Ok(()),
             }

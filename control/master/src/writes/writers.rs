@@ -94,12 +94,13 @@ impl Writes {
         self.leader.log_provisional(|_| true).await;
         let commands: Vec<_> = self.leader.state(|state| {
             let own = state
+                .files()
                 .being_written()
-                .filter(|file| state.write_of(*file).is_some_and(|write| clients.contains(&write.client)));
+                .filter(|file| state.tree().write_of(*file).is_some_and(|write| clients.contains(&write.client)));
             let abort = |file| {
                 // With the reason `Restarted`, the path of an `O_EXCL` create stays reserved, so that the restarted
                 // client can create the file again.
-                let reason = if state.has_reserved_name(file) { AbortReason::Restarted } else { AbortReason::Writer };
+                let reason = if state.reservations().has(file) { AbortReason::Restarted } else { AbortReason::Writer };
                 Command { caller: None, change: Change::Abort { file, reason } }
             };
             own.filter(|file| !file.is_unsettled()).map(|file| abort(file.key)).collect()
@@ -113,8 +114,9 @@ impl Writes {
         self.leader.log_provisional(|new| new.path.is_under(top)).await;
         let mut writers: Vec<_> = self.leader.state(|state| {
             let below = state
+                .files()
                 .being_written()
-                .filter_map(|file| Some((state.path_of(file), file, state.write_of(file)?.client)))
+                .filter_map(|file| Some((state.tree().path_of(file), file, state.tree().write_of(file)?.client)))
                 .filter(|(path, ..)| path.relative_to(top).is_some() && !path.name().is_some_and(is_part_name));
             let infos = below.take(WRITERS_LISTED_MAX).map(|(path, file, client)| WriterInfo {
                 path: path.to_string(),

@@ -75,7 +75,7 @@ impl Writes {
         let payer = self.leader.state(|state| {
             // The user's fair-share limits are checked early. Applying the create checks them too, but by then the new
             // file's permissions would be logged, and a refusal would leave them behind.
-            let payer = state.payer_of_file(path.as_str(), principal.client);
+            let payer = state.objects().payer_of_file(path.as_str(), principal.client);
             state.check_share_of(payer, SharedLimit::UnpersistedFiles, 1)?;
             state.check_share_of(payer, SharedLimit::Writes, 1).map(|()| payer)
         })?;
@@ -85,7 +85,9 @@ impl Writes {
         }
         // If the client expects a certain file id at the path, that is checked first. If another file is there, errors
         // about that file's permissions or writer would mislead.
-        options.terms.iter().try_for_each(|terms| self.leader.state(|state| state.check_id(path, terms.id)))?;
+        if let Some(terms) = &options.terms {
+            self.leader.state(|state| state.metadata().check_id(path, terms.id))?;
+        }
         self.check_write_type(&principal.user, path, options.write_type)?;
         let (resolved, replaces) = self.resolve_target(principal, path, options, reliance, batch_cache).await?;
         if let Some(terms) = options.terms.filter(|_| principal.is_s3_endpoint()) {
@@ -95,7 +97,7 @@ impl Writes {
             check_replaceable(&resolved.mounted.store()?.capabilities(), path)?;
         }
         if matches!(resolved.entry, PathEntry::Missing)
-            && !self.leader.state(|state| state.is_bucket(resolved.mounted.id))
+            && !self.leader.state(|state| state.entries().is_bucket(resolved.mounted.id))
         {
             self.resolver.note_changed_entry(resolved.mounted.id, resolved.store_path(path));
         }
@@ -145,10 +147,10 @@ impl Writes {
         }
         let path = NamespacePath::parse(&create.path).ok().filter(|path| path.name() != Some(SUCCESS_MARKER))?;
         let epoch = self.leader.state(|state| {
-            let is_free = state.file_at(&path).is_none()
-                && state.deferred_at(path.as_str()).is_none()
-                && !state.has_vanished_file(create.mount, &path);
-            (is_free && state.check_create(create, &path, caller.client).is_ok()).then(|| state.ring().epoch)
+            let is_free = state.tree().file_at(&path).is_none()
+                && state.pending().deferred(path.as_str()).is_none()
+                && !state.metadata().has_vanished_file(create.mount, &path);
+            (is_free && state.check_create(create, &path, caller.client).is_ok()).then(|| state.workers().ring().epoch)
         })?;
         let is_kept =
             self.leader.add_provisional(caller, path.clone(), Create { epoch: Some(epoch), ..create.clone() });
@@ -187,8 +189,9 @@ impl Writes {
         let is_in_the_way = |written: &NamespacePath| {
             locks.iter().any(|lock| lock.path.is_under(written) || meets_files_below && written.is_under(&lock.path))
         };
-        let files: Vec<_> =
-            self.leader.state(|state| state.tentative_writes().filter(|(_, path)| is_in_the_way(path)).collect());
+        let files: Vec<_> = self
+            .leader
+            .state(|state| state.metadata().tentative_writes().filter(|(_, path)| is_in_the_way(path)).collect());
         for (file, _) in files {
             Box::pin(self.leader.propose(None, Change::Abort { file, reason: AbortReason::Deleted })).await?;
         }
@@ -200,7 +203,7 @@ impl Writes {
     fn check_write_type(&self, user: &User, path: &NamespacePath, write_type: WriteType) -> Result<(), Failure> {
         if write_type.is_persisted_at_close()
             || user.is_superuser()
-            || !self.leader.state(|state| state.mount_of(path).is_some_and(Mount::has_folder_permissions))
+            || !self.leader.state(|state| state.tree().mount_of(path).is_some_and(Mount::has_folder_permissions))
         {
             return Ok(());
         }
@@ -288,8 +291,9 @@ impl Writes {
     /// propose to Raft.
     pub(crate) fn prepare_file(&self, operation: &Operation) -> Result<Change, Failure> {
         if let Operation::PublishFailed { file } = operation
-            && let Some((mount, path)) =
-                self.leader.state(|state| state.file(*file).map(|written| (written.mount, state.path_of(written))))
+            && let Some((mount, path)) = self.leader.state(|state| {
+                state.files().by_key(*file).map(|written| (written.mount, state.tree().path_of(written)))
+            })
             && let Some(mounted) = self.leader.stores.get(mount).filter(|mounted| path.is_under(&mounted.path))
         {
             self.resolver.view.record_refusal(&mounted, &path);
@@ -334,11 +338,11 @@ impl Writes {
     pub(super) fn published_file(&self, file: FileKey, token: &[u8]) -> Result<Option<Published>, Failure> {
         let answer = self.leader.state(|state| {
             let file = match state.backlog().attempt(file) {
-                Some((key, attempt)) => state.file(key).filter(|_| attempt.has_intent)?,
-                None => state.file(file).filter(WrittenFile::is_unsettled)?,
+                Some((key, attempt)) => state.files().by_key(key).filter(|_| attempt.has_intent)?,
+                None => state.files().by_key(file).filter(WrittenFile::is_unsettled)?,
             };
-            let (path, _) = state.destination_of(file);
-            let mount = state.mount(file.mount)?;
+            let (path, _) = state.in_flight().destination_of(file);
+            let mount = state.mounts().get(file.mount)?;
             let store_path = path.relative_to(&mount.path)?.to_owned();
             Some((file, store_path))
         });
@@ -361,9 +365,9 @@ impl Writes {
     /// so that the content is never there without them. `is_labelled` says that the object will have the file's own.
     pub(crate) async fn protect(&self, id: FileKey, is_labelled: bool) -> Result<(), Failure> {
         let found = self.leader.state(|state| {
-            let file = state.file(state.backlog().attempt(id).map_or(id, |(file, _)| file))?;
-            let rename = state.rename_awaiting(file).filter(|rename| rename.upload == Upload::ToTarget);
-            state.is_bucket(file.mount).then(|| (state.destination_of(file).0, rename.cloned()))
+            let file = state.files().by_key(state.backlog().attempt(id).map_or(id, |(file, _)| file))?;
+            let rename = state.in_flight().rename_awaiting(file).filter(|rename| rename.upload == Upload::ToTarget);
+            state.entries().is_bucket(file.mount).then(|| (state.in_flight().destination_of(file).0, rename.cloned()))
         });
         match found {
             None => Ok(()),
@@ -395,8 +399,9 @@ impl Writes {
     /// Builds the reply to a create that is already in the Raft log, possibly from an earlier try of the same request.
     pub(crate) fn outcome_of_logged_create(&self, principal: &Principal, file: FileKey) -> Result<Outcome, Failure> {
         let started = self.leader.state(|state| {
-            let written @ WrittenFile { mount, place, epoch, block_bytes, write_type, .. } = state.file(file)?;
-            Some((state.path_of(written), StartedWrite { file, mount, place, epoch, block_bytes, write_type }))
+            let written @ WrittenFile { mount, place, epoch, block_bytes, write_type, .. } =
+                state.files().by_key(file)?;
+            Some((state.tree().path_of(written), StartedWrite { file, mount, place, epoch, block_bytes, write_type }))
         });
         let (path, started) = started.ok_or_else(|| {
             let message = format!("the write of file {file} has been aborted: create the file again");
@@ -439,10 +444,12 @@ impl Writes {
             capability: self.leader.sign(&claims)?.into(),
             lease_ms: self.leader.config.lease_ms,
             is_upload_overdue: write_type == WriteType::AsyncThrough && self.flusher.is_upload_overdue(path),
-            is_new_file: self.leader.state(|state| state.is_new_file_with_terms(file)),
+            is_new_file: self.leader.state(|state| state.metadata().is_new_file_with_terms(file)),
             metadata: is_uploaded.then(|| self.metadata_for_close(file)).flatten(),
             copies_within: (is_uploaded && bucket.is_some_and(Bucket::copies_ranges)).then_some(mount),
-            is_tentative: self.leader.state(|state| state.file(file).is_some_and(|file| state.is_tentative(file))),
+            is_tentative: self
+                .leader
+                .state(|state| state.files().by_key(file).is_some_and(|file| state.objects().is_tentative(file))),
         })))
     }
 }

@@ -26,9 +26,9 @@
 //! ACL entries that correspond to it, so a chmod need not rewrite the ACL.
 
 use super::stores::{RealMode, Stores};
-use crate::State;
 use crate::cluster::mounts::Mount;
 use crate::entries::{AttributeEntry, split};
+use crate::{Entries, State, Tree, Users};
 use citius_wire::{
     Acl, Attributes, EntryKind, Failure, FileInfo, MountId, NamespacePath, Permissions, Persistence, READ, SEARCH,
     STICKY, SYMLINK_MODE, Status, User, UserRole, WRITE, is_part_name, rights_text, shell_operand,
@@ -244,10 +244,10 @@ impl Rights<'_> {
         }
         let has_default = found.source.is_none() && !mount.is_open_by_default();
         // No other program writes to a master's home, so the modes there say no more than the replicated state.
-        let is_ignored = mount.uri == Mount::HOME_ROOT && self.state.has_added_users();
+        let is_ignored = mount.uri == Mount::HOME_ROOT && self.state.users.has_added();
         match own {
             _ if store_path.is_empty() => has_default.then(|| self.default_mode_of_root(mount)),
-            Some(own) if !is_ignored => self.state.mode_with_own(mount.id, store_path, own.into(), kind),
+            Some(own) if !is_ignored => self.state.modes().mode_with_own(mount.id, store_path, own.into(), kind),
             _ => has_default.then(|| usual_mode(kind)),
         }
     }
@@ -255,7 +255,7 @@ impl Rights<'_> {
     /// Users cannot add names to a folder that is private, or that belongs to another account than the servers'.
     fn default_mode_of_root(&self, mount: &Mount) -> u32 {
         let usual = usual_mode(EntryKind::Directory);
-        if !self.state.has_added_users() {
+        if !self.state.users.has_added() {
             return usual;
         }
         match self.real_mode(mount, "") {
@@ -268,7 +268,7 @@ impl Rights<'_> {
     }
 
     fn real_mode(&self, mount: &Mount, store_path: &str) -> RealMode {
-        if self.state.enforces_real_mode(mount, store_path) {
+        if self.state.modes().enforces_real_mode(mount, store_path) {
             self.stores.real_mode(mount.id, store_path)
         } else {
             RealMode::Absent
@@ -281,8 +281,8 @@ impl Rights<'_> {
     pub fn show_mode(&self, store_path: &str, info: &mut FileInfo) {
         let is_usual = |mode| mode == usual_mode(info.kind) && info.attributes.is_none();
         if (info.own.mode.is_some_and(|own| !is_usual(own.into())) || store_path.is_empty())
-            && let Some(mount) = self.state.mount(info.mount)
-            && let found = self.state.in_force(mount.id, store_path)
+            && let Some(mount) = self.state.mounts.get(info.mount)
+            && let found = self.state.modes().in_force(mount.id, store_path)
             && let Some(mode) = self.mode_to_show(mount, store_path, &found, info.kind, info.own.mode)
             && !is_usual(mode)
         {
@@ -311,7 +311,7 @@ impl Rights<'_> {
     fn in_force(&self, mount: &Mount, store_path: &str) -> InForce<'_> {
         let entry = |store_path| self.state.entries.attributes(mount.id, store_path);
         if !mount.has_folder_permissions() {
-            return self.state.in_force(mount.id, store_path);
+            return self.state.modes().in_force(mount.id, store_path);
         }
         match (self.folders)(mount.id, store_path) {
             Some(found) => {
@@ -327,16 +327,16 @@ impl Rights<'_> {
     }
 
     fn in_force_at(&self, path: &NamespacePath, kind: EntryKind) -> Result<InForce<'_>, Failure> {
-        let (mount, store_path) = self.state.locate_in_mount(path)?;
+        let (mount, store_path) = self.state.tree().locate_in_mount(path)?;
         Ok(self.enforced(mount, store_path, self.in_force(mount, store_path), kind, self.real_mode(mount, store_path)))
     }
 
     /// Returns the permissions that count for a path besides its own: those of the same file in other mounts.
     fn in_other_mounts(&self, path: &NamespacePath) -> Result<Vec<InForce<'_>>, Failure> {
-        let (mount, store_path) = self.state.locate_in_mount(path)?;
+        let (mount, store_path) = self.state.tree().locate_in_mount(path)?;
         let others = self.stores.other_paths(mount.id, store_path);
-        let governing = others.iter().filter(|(id, at)| self.state.governs((*id, at), (mount.id, store_path)));
-        Ok(governing.map(|(id, at)| self.state.in_force(*id, at)).collect())
+        let governing = others.iter().filter(|(id, at)| self.state.entries.governs((*id, at), (mount.id, store_path)));
+        Ok(governing.map(|(id, at)| self.state.modes().in_force(*id, at)).collect())
     }
 
     /// The permissions that are in force at a path.
@@ -358,7 +358,7 @@ impl Rights<'_> {
         kind: EntryKind,
         own: Option<u16>,
     ) -> Result<Permissions, Failure> {
-        let (mount, store_path) = self.state.locate_in_mount(path)?;
+        let (mount, store_path) = self.state.tree().locate_in_mount(path)?;
         let real = own.map_or(RealMode::Absent, |own| RealMode::Of(kind, own));
         let found = self.enforced(mount, store_path, self.in_force(mount, store_path), kind, real);
         Ok(found.to_permissions(kind == EntryKind::Directory))
@@ -372,7 +372,7 @@ impl Rights<'_> {
         kind: EntryKind,
         content_modified_ms: u64,
     ) -> Option<Box<Attributes>> {
-        let found = self.in_force(self.state.mount(mount)?, store_path);
+        let found = self.in_force(self.state.mounts.get(mount)?, store_path);
         let own = self.state.entries.attributes(mount, store_path);
         let attributes = Attributes {
             owner: found.owner().map(str::to_owned),
@@ -389,12 +389,12 @@ impl Rights<'_> {
     pub fn describe(&self, store_path: &str, info: &mut FileInfo) {
         let mut attributes = self.attributes(info.mount, store_path, info.kind, info.modified_ms);
         let own = self.state.entries.attributes(info.mount, store_path).map(|entry| &entry.attributes);
-        match self.state.stamp(info.mount, store_path) {
+        match self.state.entries.stamp(info.mount, store_path) {
             // `info` was read before the upload of this file ended, which gave it the stamp of its stored version.
             Some(_) if info.persistence != Persistence::Persisted => {}
             Some(stamp) if !stamp.describes(store_path, info) => {
                 if let Some(shown) = attributes.as_mut().filter(|shown| shown.mode == Some(SYMLINK_MODE)) {
-                    shown.mode = self.state.inherited_from(info.mount, split(store_path).0).shown_mode(false);
+                    shown.mode = self.state.modes().inherited_from(info.mount, split(store_path).0).shown_mode(false);
                 }
             }
             Some(stamp) if stamp.covers(info.modified_ms) => {
@@ -414,10 +414,8 @@ impl Rights<'_> {
 
     /// Whether a path has an extended access ACL or a default ACL, which mode bits cannot express.
     pub fn has_acl(&self, mount: MountId, store_path: &str) -> bool {
-        let mount = self
-            .state
-            .mount(mount)
-            .filter(|mount| self.state.entries.indexes().extended_bytes() > 0 || mount.has_folder_permissions());
+        let has_extended = self.state.entries.indexes().extended_bytes() > 0;
+        let mount = self.state.mounts.get(mount).filter(|mount| has_extended || mount.has_folder_permissions());
         mount.map(|mount| self.in_force(mount, store_path)).is_some_and(|found| found.has_acl())
     }
 
@@ -432,11 +430,10 @@ impl Rights<'_> {
         }
         check_not_part(path)?;
         self.check_way(user, path, wanted)?;
-        let (mount, store_path) = self.state.locate_in_mount(path)?;
+        let (mount, store_path) = self.state.tree().locate_in_mount(path)?;
         self.stores.other_paths(mount.id, store_path).iter().try_for_each(|(other, at)| {
-            self.state
-                .mount(*other)
-                .map_or(Ok(()), |other| self.check_other_mount(user, (other, at), (mount, store_path), wanted))
+            let other = self.state.mounts.get(*other);
+            other.map_or(Ok(()), |other| self.check_other_mount(user, (other, at), (mount, store_path), wanted))
         })
     }
 
@@ -457,10 +454,10 @@ impl Rights<'_> {
         if let Some(above) = path_to(start)?.parent() {
             self.check_way(user, &above, SEARCH)?;
         }
-        self.state.walk(other.id, at).filter(|(end, _)| *end >= start).try_for_each(|(end, found)| {
+        self.state.modes().walk(other.id, at).filter(|(end, _)| *end >= start).try_for_each(|(end, found)| {
             if end < at.len() && !found.is_inherited {
                 found.check(user, SEARCH, path_to(end)?.as_str())
-            } else if end == at.len() && self.state.governs((other.id, at), (mount.id, store_path)) {
+            } else if end == at.len() && self.state.entries.governs((other.id, at), (mount.id, store_path)) {
                 found.check(user, wanted, path_to(end)?.as_str())
             } else {
                 Ok(())
@@ -470,11 +467,11 @@ impl Rights<'_> {
 
     /// As [`Self::check_rights`], but only by this path.
     fn check_way(&self, user: &User, path: &NamespacePath, wanted: u8) -> Result<(), Failure> {
-        let (mount, store_path) = self.state.locate_in_mount(path)?;
+        let (mount, store_path) = self.state.tree().locate_in_mount(path)?;
         if let Some(above) = mount.path.parent() {
             self.check_way(user, &above, SEARCH)?;
         }
-        if self.state.unreadable_index_over(mount.id, store_path).is_some() {
+        if self.state.entries.unreadable_index_over(mount.id, store_path).is_some() {
             return Err(denied(format!(
                 "{path} is closed, because its rights cannot be read from the bucket: an administrator must run `citius \
                  mount attributes {} --repair`",
@@ -506,7 +503,7 @@ impl Rights<'_> {
             return ends.try_for_each(|end| check(end, self.in_force(mount, &store_path[..end])));
         }
         let last = if wanted == 0 { split(store_path).0 } else { store_path };
-        self.state.walk(mount.id, last).try_for_each(|(end, found)| check(end, found))
+        self.state.modes().walk(mount.id, last).try_for_each(|(end, found)| check(end, found))
     }
 
     /// As [`Self::check_rights`], but skips the check of each component of the path that the user owns. The other
@@ -547,7 +544,7 @@ impl Rights<'_> {
         if user.is_superuser() {
             return Ok(());
         }
-        let (mount, store_path) = self.state.locate_in_mount(path)?;
+        let (mount, store_path) = self.state.tree().locate_in_mount(path)?;
         let agrees = |other: &InForce<'_>| other.is_owner(user) || other.is_inherited && other.owner.is_none();
         if self.in_force(mount, store_path).is_owner(user) && self.in_other_mounts(path)?.iter().all(agrees) {
             return Ok(());
@@ -580,7 +577,7 @@ impl Rights<'_> {
     /// Whether a user may delete the whole tree below a path without a check of each file. This requires that nothing
     /// in the tree has permissions of its own, a real mode, or a second mount.
     pub fn is_tree_open_to(&self, user: &User, path: &NamespacePath) -> bool {
-        self.state.locate_in_mount(path).is_ok_and(|(mount, store_path)| {
+        self.state.tree().locate_in_mount(path).is_ok_and(|(mount, store_path)| {
             let found = self.enforced(
                 mount,
                 store_path,
@@ -595,50 +592,54 @@ impl Rights<'_> {
             let entries = &self.state.entries;
             is_open
                 && !store_path.is_empty()
-                && !self.state.has_unreadable_index_around(mount.id, store_path)
+                && !entries.has_unreadable_index_around(mount.id, store_path)
                 && entries.attributes(mount.id, store_path).is_none()
                 && !entries.has_attributes_below(mount.id, store_path)
         })
     }
 }
 
-impl State {
-    /// Whether paths inherit permissions from any ancestor directory. If false, they inherit only from the root of
-    /// their mount.
-    pub fn inherits_permissions(&self) -> bool {
-        self.has_added_users()
+impl Entries {
+    /// Whether the mode that a file has or inherits in another mount counts for it. It does unless the file's own mount
+    /// has a mode that is nearer.
+    fn governs(&self, other: (MountId, &str), own: (MountId, &str)) -> bool {
+        let levels_to_mode = |(mount, store_path): (MountId, &str)| {
+            let mut around = core::iter::successors(Some(store_path), |at| (!at.is_empty()).then(|| split(at).0));
+            around.position(|at| self.attributes(mount, at).is_some_and(|own| own.attributes.mode.is_some()))
+        };
+        levels_to_mode(other).is_some_and(|levels| levels_to_mode(own).is_none_or(|own| levels <= own))
     }
+}
 
+/// The permissions that paths have or inherit by the replicated state alone. [`Rights`] adds those of under-stores.
+#[derive(Clone, Copy)]
+pub struct Modes<'a> {
+    pub(crate) tree: Tree<'a>,
+    pub(crate) entries: &'a Entries,
+    pub(crate) users: &'a Users,
+}
+
+impl<'a> Modes<'a> {
     /// Whether users are held to the mode that a path has in its under-store, if it has one there. A mode of the root in
     /// Citius replaces that of the mounted folder.
-    pub fn enforces_real_mode(&self, mount: &Mount, store_path: &str) -> bool {
-        self.has_added_users()
+    pub fn enforces_real_mode(self, mount: &Mount, store_path: &str) -> bool {
+        self.users.has_added()
             && !mount.is_open_by_default()
             && !mount.has_folder_permissions()
             && mount.uri != Mount::HOME_ROOT
             && (!store_path.is_empty() || self.is_without_mode(mount))
     }
 
-    /// Whether the mode that a file has or inherits in another mount counts for it. It does unless the file's own mount
-    /// has a mode that is nearer.
-    fn governs(&self, other: (MountId, &str), own: (MountId, &str)) -> bool {
-        let levels_to_mode = |(mount, store_path): (MountId, &str)| {
-            let mut around = core::iter::successors(Some(store_path), |at| (!at.is_empty()).then(|| split(at).0));
-            around.position(|at| self.entries.attributes(mount, at).is_some_and(|own| own.attributes.mode.is_some()))
-        };
-        levels_to_mode(other).is_some_and(|levels| levels_to_mode(own).is_none_or(|own| levels <= own))
-    }
-
     /// Whether a mount has no permissions of its own: its root has no mode, and it is not mounted with
     /// `permissions=folder`.
-    pub fn is_without_mode(&self, mount: &Mount) -> bool {
+    pub fn is_without_mode(self, mount: &Mount) -> bool {
         !mount.has_folder_permissions() && self.in_force(mount.id, "").source.is_none()
     }
 
     /// Returns a path's own or inherited permissions from the replicated state. The result equals the last item of
     /// [`Self::walk`]. Every open calls this, so for speed it searches upwards from the path, and usually stops at the
     /// parent.
-    pub(crate) fn in_force(&self, mount: MountId, store_path: &str) -> InForce<'_> {
+    pub(crate) fn in_force(self, mount: MountId, store_path: &str) -> InForce<'a> {
         let mut found = InForce::default();
         let mut at = store_path;
         loop {
@@ -651,7 +652,7 @@ impl State {
             if at.is_empty() || found.source.is_some() && found.owner.is_some() && found.group.is_some() {
                 break;
             }
-            at = if found.source.is_none() && self.inherits_permissions() { split(at).0 } else { "" };
+            at = if found.source.is_none() && self.users.inherits_permissions() { split(at).0 } else { "" };
         }
         debug_assert!(self.walk(mount, store_path).last().is_some_and(|(_, walked)| walked == found));
         found
@@ -659,13 +660,13 @@ impl State {
 
     /// Walks from the mount's root down to `store_path`. Each item is an offset `end` and the effective permissions of
     /// `store_path[..end]`.
-    fn walk<'a>(&'a self, mount: MountId, store_path: &str) -> impl Iterator<Item = (usize, InForce<'a>)> {
+    fn walk(self, mount: MountId, store_path: &str) -> impl Iterator<Item = (usize, InForce<'a>)> {
         let root = InForce::of(self.entries.attributes(mount, ""));
         let first = (0, root.clone());
         let mut above = root.clone();
         core::iter::once(first).chain(ends_of_names(store_path).map(move |end| {
             let found = above.child(self.entries.attributes(mount, &store_path[..end]), &root);
-            if self.inherits_permissions() {
+            if self.users.inherits_permissions() {
                 above = found.clone();
             }
             (end, found)
@@ -673,12 +674,15 @@ impl State {
     }
 
     /// Returns the permissions that a child of `directory` inherits if the child has none of its own.
-    fn inherited_from(&self, mount: MountId, directory: &str) -> InForce<'_> {
-        InForce { is_inherited: true, ..self.in_force(mount, if self.inherits_permissions() { directory } else { "" }) }
+    fn inherited_from(self, mount: MountId, directory: &str) -> InForce<'a> {
+        InForce {
+            is_inherited: true,
+            ..self.in_force(mount, if self.users.inherits_permissions() { directory } else { "" })
+        }
     }
 
     /// Gives attributes without a mode the owner, group, mode and ACL that their path inherits.
-    pub(crate) fn inherit_rights(&self, mount: MountId, store_path: &str, own: &mut AttributeEntry) {
+    pub(crate) fn inherit_rights(self, mount: MountId, store_path: &str, own: &mut AttributeEntry) {
         let inherited = self.inherited_from(mount, split(store_path).0);
         let root = self.in_force(mount, "");
         let kept = |name: Option<&str>, of_root| name.filter(|_| name != of_root).map(str::to_owned);
@@ -692,38 +696,28 @@ impl State {
 
     /// Whether a rename would change the permissions that a path inherits. Always false if the path has a mode of its
     /// own. If no ancestor has a mode, the path has no protection to lose, unless `keeps_real_mode`.
-    pub fn would_inherit_otherwise(&self, from: &NamespacePath, to: &NamespacePath, keeps_real_mode: bool) -> bool {
-        let Ok((mount, old_path)) = self.locate_in_mount(from) else { return false };
-        if !self.inherits_permissions()
+    pub fn would_inherit_otherwise(self, from: &NamespacePath, to: &NamespacePath, keeps_real_mode: bool) -> bool {
+        let Ok((mount, old_path)) = self.tree.locate_in_mount(from) else { return false };
+        if !self.users.inherits_permissions()
             || mount.has_folder_permissions()
-            || self.mount_of(to).is_none_or(|target| target.id != mount.id)
+            || self.tree.mount_of(to).is_none_or(|target| target.id != mount.id)
         {
             return false;
         }
         let found = self.in_force(mount.id, old_path);
         let inherited = |store_path| self.inherited_from(mount.id, split(store_path).0).to_permissions(true);
         let is_protected = found.source.is_some() || keeps_real_mode && self.enforces_real_mode(mount, old_path);
-        found.is_inherited && is_protected && inherited(old_path) != inherited(self.store_path(mount.id, to))
-    }
-
-    pub(crate) fn keep_permissions(&mut self, path: &str, kind: EntryKind) -> Result<(), Failure> {
-        let parsed = NamespacePath::parse(path)?;
-        let (&Mount { id: mount, .. }, store_path) = self.locate_in_mount(&parsed)?;
-        let permissions = self.in_force(mount, store_path).to_permissions(kind == EntryKind::Directory);
-        self.set_permissions(path, mount, &permissions, true)?;
-        // This mode was only inherited, and no user asked for it. Marking it as already set keeps it from being written
-        // to the file in a file-system under-store.
-        let is_mode_on_file = !self.is_bucket(mount);
-        self.entries.change_attributes(mount, store_path, |entry| entry.is_mode_on_file = is_mode_on_file);
-        Ok(())
+        found.is_inherited
+            && is_protected
+            && inherited(old_path) != inherited(self.tree.mounts.store_path(mount.id, to))
     }
 
     /// Adds the inherited owner and group to a change that sets a mode, because a path with its own mode stops
     /// inheriting them.
-    pub(crate) fn with_inherited_owners(&self, mount: MountId, store_path: &str, change: Attributes) -> Attributes {
+    pub(crate) fn with_inherited_owners(self, mount: MountId, store_path: &str, change: Attributes) -> Attributes {
         if change.mode.is_none()
-            || !self.inherits_permissions()
-            || self.mount(mount).is_some_and(Mount::has_folder_permissions)
+            || !self.users.inherits_permissions()
+            || self.tree.mounts.get(mount).is_some_and(Mount::has_folder_permissions)
         {
             return change;
         }
@@ -739,8 +733,8 @@ impl State {
 
     /// Whether a directory has no attributes beyond the permissions that a newly created directory would get at the
     /// same path.
-    pub(crate) fn has_only_initial_permissions(&self, path: &NamespacePath) -> bool {
-        let Ok((mount, store_path)) = self.locate_in_mount(path) else { return false };
+    pub(crate) fn has_only_initial_permissions(self, path: &NamespacePath) -> bool {
+        let Ok((mount, store_path)) = self.tree.locate_in_mount(path) else { return false };
         let Some(own) = self.entries.attributes(mount.id, store_path) else { return true };
         let [found, above] =
             [store_path, split(store_path).0].map(|at| self.in_force(mount.id, at).to_permissions(true));
@@ -753,9 +747,18 @@ impl State {
             && found.access == initial.access
             && found.default == initial.default
     }
+}
 
-    pub(crate) fn locate_in_mount<'a>(&self, path: &'a NamespacePath) -> Result<(&Mount, &'a str), Failure> {
-        let mount = self.mount_of(path).ok_or_else(crate::not_initialized)?;
-        Ok((mount, path.relative_to(&mount.path).expect("it is in its mount")))
+impl State {
+    pub(crate) fn keep_permissions(&mut self, path: &str, kind: EntryKind) -> Result<(), Failure> {
+        let parsed = NamespacePath::parse(path)?;
+        let (&Mount { id: mount, .. }, store_path) = self.tree().locate_in_mount(&parsed)?;
+        let permissions = self.modes().in_force(mount, store_path).to_permissions(kind == EntryKind::Directory);
+        self.set_permissions(path, mount, &permissions, true)?;
+        // This mode was only inherited, and no user asked for it. Marking it as already set keeps it from being written
+        // to the file in a file-system under-store.
+        let is_mode_on_file = !self.entries.is_bucket(mount);
+        self.entries.change_attributes(mount, store_path, |entry| entry.is_mode_on_file = is_mode_on_file);
+        Ok(())
     }
 }

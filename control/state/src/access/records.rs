@@ -1,49 +1,50 @@
 //! Reads and changes the permissions that the replicated state records for a path itself.
 
 use super::permissions::{ACCESS_ACL, ACL_NAMES, DEFAULT_ACL, TTL_OWNER};
-use crate::State;
 use crate::entries::AttributeEntry;
+use crate::{Metadata, Modes, State};
 use citius_wire::{Failure, MountId, NamespacePath, Permissions, SYMLINK_MODE};
 
-impl State {
+impl Modes<'_> {
+    /// Whether the path's recorded owner is an existing user. An inherited owner does not count. The record remains
+    /// even if another program deletes the file from the under-store.
+    pub fn has_user_as_owner(self, path: &NamespacePath) -> bool {
+        let Ok((mount, store_path)) = self.tree.locate_in_mount(path) else { return false };
+        let own = self.entries.attributes(mount.id, store_path);
+        own.and_then(|own| self.users.get(own.attributes.owner.as_ref()?)).is_some()
+    }
+}
+
+impl<'a> Metadata<'a> {
     /// Whether the replicated state records anything about a directory. That may be its permissions, or the attributes
     /// of a path below it. It may also be an unpersisted file or a mount point at or below it.
-    pub fn has_records_of_directory(&self, path: &NamespacePath) -> bool {
-        let Ok(found) = self.resolve(path) else { return false };
+    pub fn has_records_of_directory(self, path: &NamespacePath) -> bool {
+        let Ok(found) = self.tree.resolve(path) else { return false };
         !matches!(found.overlay, crate::Overlay::None)
             || self.entries.attributes(found.mount.id, found.store_path).is_some_and(|own| own.attributes.has_rights())
             || self.entries.has_attributes_below(found.mount.id, found.store_path)
     }
 
-    /// Whether the path's recorded owner is an existing user. An inherited owner does not count. The record remains
-    /// even if another program deletes the file from the under-store.
-    pub fn has_user_as_owner(&self, path: &NamespacePath) -> bool {
-        self.attributes_at(path).and_then(|entry| self.user(entry.attributes.owner.as_ref()?)).is_some()
-    }
-
-    fn attributes_at(&self, path: &NamespacePath) -> Option<&AttributeEntry> {
-        let (mount, store_path) = self.locate_in_mount(path).ok()?;
-        self.entries.attributes(mount.id, store_path)
-    }
-
     /// Whether a directory above a path has a default ACL, which even the new files of superusers get.
-    pub fn may_inherit_acl(&self, path: &NamespacePath) -> bool {
-        self.locate_in_mount(path).is_ok_and(|(mount, store_path)| {
+    pub fn may_inherit_acl(self, path: &NamespacePath) -> bool {
+        self.tree.locate_in_mount(path).is_ok_and(|(mount, store_path)| {
             let has_default = |end| {
                 self.entries
                     .attributes(mount.id, &store_path[..end])
                     .is_some_and(|entry| entry.text(DEFAULT_ACL).is_some())
             };
-            self.has_attributes(mount.id)
+            self.entries.has_attributes(mount.id)
                 && (has_default(0) || store_path.match_indices('/').any(|(end, _)| has_default(end)))
         })
     }
 
     /// Returns the user whose permissions apply when the path's TTL deletes it. `None` means a superuser's rights.
-    pub fn ttl_owner(&self, path: &NamespacePath) -> Option<&str> {
-        self.attributes_at(path)?.text(TTL_OWNER)
+    pub fn ttl_owner(self, path: &NamespacePath) -> Option<&'a str> {
+        self.entry_at(path)?.attributes.as_ref()?.text(TTL_OWNER)
     }
+}
 
+impl State {
     pub(crate) fn set_permissions(
         &mut self,
         path: &str,
@@ -61,7 +62,7 @@ impl State {
         let access = access.is_extended().then(|| access.to_string());
         let default = (!default.0.is_empty()).then(|| default.to_string());
         self.check_room_for_extended(&path, access.iter().chain(&default).map(String::len).sum())?;
-        self.overrule_waiting_rights(&path);
+        self.objects.overrule_waiting_rights(&self.files, &self.namespace, &path);
         self.entries.change_attributes(mount, store_path, |entry| {
             (entry.attributes.owner, entry.attributes.group) = (owner.clone(), group.clone());
             entry.attributes.mode =
@@ -75,7 +76,7 @@ impl State {
 
     /// Sets the permissions of a path that is about to be created.
     pub(crate) fn claim_name(&mut self, path: &str, mount: MountId, permissions: &Permissions) -> Result<(), Failure> {
-        self.forget_vanished_file(mount, self.check_attributes_of(&NamespacePath::parse(path)?, mount)?);
+        self.entries.forget_vanished_file(mount, self.check_attributes_of(&NamespacePath::parse(path)?, mount)?);
         self.set_permissions(path, mount, permissions, true)
     }
 

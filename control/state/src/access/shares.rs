@@ -5,12 +5,14 @@
 //! together with the table's overall limit. Large tables keep running totals per user, and small ones are counted at
 //! each check.
 
-use crate::access::users::{AccessChange, TOKENS_MAX};
+use crate::access::users::AccessChange;
 use crate::clients::locks::LOCKED_FILES_MAX;
 use crate::command::{Change, Command};
 use crate::entries::{ALL_EXTENDED_BYTES_MAX, ATTRIBUTED_PATHS_MAX};
 use crate::jobs::ALL_PATH_BYTES_MAX;
-use crate::{INODES_MAX, INTENTS_MAX, JOBS_ACTIVE_MAX, LINEAGE_RECORDS_MAX, State, TTLS_MAX, WRITES_MAX, objects};
+use crate::{
+    INODES_MAX, INTENTS_MAX, JOBS_ACTIVE_MAX, LINEAGE_RECORDS_MAX, Objects, State, TTLS_MAX, WRITES_MAX, objects,
+};
 use citius_wire::{Account, CACHE_RULES_MAX, ClientId, Failure, SharedLimit, UPLOAD_FILE_PREFIX, UploadId, Usage};
 use std::borrow::Cow;
 
@@ -19,6 +21,21 @@ const WRITES_PER_WORKER_MAX: usize = 16 << 10;
 /// The capacity for open multipart uploads, of which each user gets a fair share. It is small because beginning an
 /// upload scans all open uploads.
 const UPLOADS_MAX: usize = 16 << 10;
+
+impl Objects {
+    /// Returns the user against whose fair-share limits a new file counts. A part of a multipart upload counts against
+    /// the upload's owner, although the S3 endpoint writes it.
+    pub fn payer_of_file(&self, path: &str, client: ClientId) -> Account {
+        let of_upload = || {
+            let (id, _) = path.rsplit_once('/')?.1.strip_prefix(UPLOAD_FILE_PREFIX)?.split_once('-')?;
+            Some(self.charges.get(&UploadId::from_hex(id)?.0)?.account)
+        };
+        match client.account() {
+            Account::CLUSTER => of_upload().unwrap_or_default(),
+            account => account,
+        }
+    }
+}
 
 impl State {
     /// Returns the capacity of a limited resource, and how much of it each user has taken. Returns `None` for the
@@ -29,20 +46,22 @@ impl State {
         }
         let charged = &self.entries.indexes().usage;
         let files = self.files.usage();
-        let jobs = self.active_jobs().map(|job| (account_of(self.job_owner(job.id)), job.path_bytes));
+        let jobs = self.jobs.active().map(|job| (account_of(self.job_owner(job.id)), job.path_bytes));
         let (size, usage) = match limit {
             SharedLimit::MustCacheBytes => {
-                let memory_bytes = self.workers().filter(|worker| worker.live).map(|worker| worker.memory_bytes);
+                let memory_bytes = self.workers.iter().filter(|worker| worker.live).map(|worker| worker.memory_bytes);
                 return Some((memory_bytes.sum(), Cow::Borrowed(&files.must_cache_bytes)));
             }
             SharedLimit::UnpersistedFiles => (INODES_MAX, Cow::Borrowed(&files.all)),
-            SharedLimit::Writes => {
-                (WRITES_MAX.min(WRITES_PER_WORKER_MAX * self.ring().members.len().max(1)), Cow::Borrowed(&files.writes))
-            }
+            SharedLimit::Writes => (
+                WRITES_MAX.min(WRITES_PER_WORKER_MAX * self.workers.ring().members.len().max(1)),
+                Cow::Borrowed(&files.writes),
+            ),
             SharedLimit::NameChanges => (
                 INTENTS_MAX,
                 count(
-                    self.intents()
+                    self.intents
+                        .iter()
                         .map(|intent| intent.caller.map_or(Account::CLUSTER, |caller| caller.client.account())),
                 ),
             ),
@@ -54,7 +73,7 @@ impl State {
                     .users()
                     .chain(self.objects.charges.values().map(|charge| (charge.account, charge.bytes)))
                     .collect();
-                usage.add(Account::CLUSTER, (self.object_bytes() as u64).saturating_sub(usage.total()));
+                usage.add(Account::CLUSTER, (self.metadata().object_bytes() as u64).saturating_sub(usage.total()));
                 (objects::BYTES_MAX, Cow::Owned(usage))
             }
             SharedLimit::Uploads => (
@@ -70,29 +89,11 @@ impl State {
             SharedLimit::JobPathBytes => (ALL_PATH_BYTES_MAX, Cow::Owned(jobs.collect())),
             SharedLimit::LineageRecords => {
                 let in_use = self.lineage.by_id.iter().filter(|(_, record)| !record.is_idle());
-                (LINEAGE_RECORDS_MAX, count(in_use.map(|(id, _)| account_of(self.lineage_owner(*id)))))
+                (LINEAGE_RECORDS_MAX, count(in_use.map(|(id, _)| account_of(self.users.lineage_owner(*id)))))
             }
             _ => return None,
         };
         Some((size as u64, usage))
-    }
-
-    /// Returns the maximum number of tokens ([`SharedLimit::Tokens`]), and how many each user has.
-    pub fn token_usage(&self, now_ms: u64) -> (u64, Usage) {
-        (TOKENS_MAX as u64, self.tokens_after(None, now_ms).map(|token| (Account::of(&token.user), 1)).collect())
-    }
-
-    /// Returns the user against whose fair-share limits a new file counts. A part of a multipart upload counts against
-    /// the upload's owner, although the S3 endpoint writes it.
-    pub fn payer_of_file(&self, path: &str, client: ClientId) -> Account {
-        let of_upload = || {
-            let (id, _) = path.rsplit_once('/')?.1.strip_prefix(UPLOAD_FILE_PREFIX)?.split_once('-')?;
-            Some(self.objects.charges.get(&UploadId::from_hex(id)?.0)?.account)
-        };
-        match client.account() {
-            Account::CLUSTER => of_upload().unwrap_or_default(),
-            account => account,
-        }
     }
 
     /// Checks that a user stays within their fair share after taking `more` additional units of a resource. `limit`
@@ -101,7 +102,9 @@ impl State {
     /// # Errors
     /// As [`citius_wire::FairShare::check`].
     pub fn check_share_of(&self, account: Account, limit: SharedLimit, more: usize) -> Result<(), Failure> {
-        let Some(user) = self.user_of(account).filter(|user| more > 0 && !user.is_superuser()) else { return Ok(()) };
+        let Some(user) = self.users.of_account(account).filter(|user| more > 0 && !user.is_superuser()) else {
+            return Ok(());
+        };
         let (size, usage) = self.usage(limit).expect("the state counts this limit");
         usage.share(limit, size, account).check(user, more as u64)
     }
@@ -124,10 +127,10 @@ impl State {
     pub(crate) fn payer_of(&self, Command { caller, change }: &Command) -> Account {
         let client = caller.map_or(ClientId([0; 16]), |caller| caller.client);
         match change {
-            _ if !self.has_added_users() => Account::CLUSTER,
-            Change::Create(create) => self.payer_of_file(&create.path, client),
+            _ if !self.users.has_added() => Account::CLUSTER,
+            Change::Create(create) => self.objects.payer_of_file(&create.path, client),
             Change::PublishIntent { file, .. } | Change::PublishDone { file, .. } => {
-                self.file(*file).map_or(Account::CLUSTER, |file| file.account)
+                self.files.by_key(*file).map_or(Account::CLUSTER, |file| file.account)
             }
             Change::Access(change) => match &**change {
                 AccessChange::ClaimName(.., claimed) | AccessChange::ClaimParent(.., claimed) => {

@@ -1,12 +1,11 @@
 //! Users, the ids of their tokens, and the owners of jobs, lineage records and uploads. Nothing here is a secret.
 
-use crate::State;
-use crate::command::{Caller, Reply};
-use crate::jobs::JobChange;
+use crate::command::Reply;
 use crate::lineage::LineageChange;
+use crate::{Objects, State};
 use citius_wire::{
     ADMIN_USER, Account, CLIENT_USER, EntryKind, Failure, JobId, JobKind, JobSpec, LineageId, LineageSpec, MountId,
-    Permissions, Properties, SharedLimit, Status, TokenId, TokenInfo, UploadId, UploadName, User, UserRole,
+    Permissions, Properties, SharedLimit, Status, TokenId, TokenInfo, UploadId, UploadName, Usage, User, UserRole,
     shell_operand,
 };
 use rkyv::{Archive, Deserialize, Serialize};
@@ -90,13 +89,14 @@ pub enum Credential {
     AccessKey(String),
 }
 
+/// The users, their tokens, and the owners of work.
 #[derive(Clone, Default)]
-pub(crate) struct Users {
+pub struct Users {
     by_name: BTreeMap<String, Arc<User>>,
     by_account: BTreeMap<Account, Arc<User>>,
     tokens: BTreeMap<TokenId, TokenInfo>,
     owners: BTreeMap<Work, String>,
-    /// See [`State::is_suspended`].
+    /// See [`Self::is_suspended`].
     suspended: BTreeSet<Credential>,
     /// A counter that increases whenever a user or a token changes. It is not saved in snapshots.
     pub(crate) version: u64,
@@ -123,6 +123,173 @@ impl UserRecord {
 }
 
 impl Users {
+    /// Returns the maximum number of tokens ([`SharedLimit::Tokens`]), and how many each user has.
+    pub fn token_usage(&self, now_ms: u64) -> (u64, Usage) {
+        (TOKENS_MAX as u64, self.tokens_after(None, now_ms).map(|token| (Account::of(&token.user), 1)).collect())
+    }
+
+    /// Looks up a user by name, including the two built-in users.
+    pub fn get(&self, name: &str) -> Option<&Arc<User>> {
+        self.by_name.get(name).or(match name {
+            ADMIN_USER => Some(&*ADMIN),
+            CLIENT_USER if self.has_added() => Some(&*CLIENT_AMONG_USERS),
+            CLIENT_USER => Some(&*CLIENT),
+            _ => None,
+        })
+    }
+
+    /// Looks up a user by account, which is a hash of the user's name. Returns `None` for the cluster's own account,
+    /// for a user who was removed, and for a built-in user whose settings were never changed.
+    pub fn of_account(&self, account: Account) -> Option<&Arc<User>> {
+        self.by_account.get(&account)
+    }
+
+    /// Returns all users except the two built-in ones.
+    pub fn added(&self) -> impl Iterator<Item = &Arc<User>> {
+        self.by_name.values().filter(|user| user.name != CLIENT_USER)
+    }
+
+    /// Returns the users that workers must treat specially: superusers, and those with individual limits.
+    pub fn exceptional(&self) -> Vec<User> {
+        let all = [ADMIN_USER, CLIENT_USER].into_iter().filter_map(|name| self.get(name)).chain(self.added());
+        all.filter(|user| is_exceptional(user)).map(|user| User::clone(user)).collect()
+    }
+
+    /// Whether there are users besides the two built-in ones, or the built-in user `client` has been changed.
+    pub fn has_added(&self) -> bool {
+        !self.by_name.is_empty()
+    }
+
+    /// Lists up to `count` users in order of name, starting after the name `after`.
+    pub fn after(&self, after: &str, count: usize) -> Vec<User> {
+        let added = self.by_name.range::<str, _>((Excluded(after), Unbounded)).take(count);
+        let names = added.map(|(name, _)| name.as_str()).chain([ADMIN_USER, CLIENT_USER]).filter(|name| *name > after);
+        let names: BTreeSet<_> = names.collect();
+        names.into_iter().take(count).filter_map(|name| Some(User::clone(self.get(name)?))).collect()
+    }
+
+    /// A token that is accepted.
+    pub fn token(&self, id: TokenId, now_ms: u64) -> Option<&TokenInfo> {
+        self.listed_token(id, now_ms).filter(|_| !self.is_suspended(&Credential::Token(id)))
+    }
+
+    /// A token that is neither revoked nor expired, but may be suspended.
+    pub fn listed_token(&self, id: TokenId, now_ms: u64) -> Option<&TokenInfo> {
+        self.tokens.get(&id).filter(|token| is_live(token, now_ms))
+    }
+
+    /// Whether a credential comes from a recovered state, and is refused until the recovery is finished. The lost part
+    /// of the log may have revoked it.
+    pub fn is_suspended(&self, credential: &Credential) -> bool {
+        self.suspended.contains(credential)
+    }
+
+    /// Whether any credential is [suspended](Self::is_suspended).
+    pub fn has_suspended_credentials(&self) -> bool {
+        !self.suspended.is_empty()
+    }
+
+    pub(crate) fn suspend_credentials(&mut self, objects: &Objects) {
+        let tokens = self.tokens.keys().copied().map(Credential::Token);
+        let users = self.added().map(|user| Credential::SignIn(user.name.clone()));
+        let keys = objects.access_keys().map(|key| Credential::AccessKey(key.id.clone()));
+        self.suspended = tokens.chain(users).chain(keys).collect();
+    }
+
+    pub(crate) fn resume_credentials(&mut self) {
+        self.suspended.clear();
+        self.version += 1;
+    }
+
+    /// Lists the valid tokens in order of id, starting after `after`.
+    pub fn tokens_after(&self, after: Option<TokenId>, now_ms: u64) -> impl Iterator<Item = &TokenInfo> {
+        let tokens = self.tokens.range((after.map_or(Unbounded, Excluded), Unbounded));
+        tokens.map(|(_, token)| token).filter(move |token| is_live(token, now_ms))
+    }
+
+    pub(crate) fn submitter(&self, id: JobId) -> Option<&str> {
+        self.owners.get(&Work::Job(id.0)).map(String::as_str)
+    }
+
+    /// The user who has created a lineage record; `None` for an administrator.
+    pub fn lineage_owner(&self, id: LineageId) -> Option<&str> {
+        self.owners.get(&Work::Lineage(id.0)).map(String::as_str)
+    }
+
+    /// The user who has begun a multipart upload; `None` for a superuser.
+    pub fn upload_owner(&self, name: &UploadName) -> Option<&str> {
+        self.owners.get(&Work::Upload(name.path.clone(), name.id.0)).map(String::as_str)
+    }
+
+    fn add(&mut self, user: &User) -> Result<(), Failure> {
+        user.check()?;
+        if self.get(&user.name).is_some() {
+            let text = format!(
+                "the user {} exists: change it with `citius user set {}`",
+                user.name,
+                shell_operand(&user.name)
+            );
+            return Err(Failure::new(Status::AlreadyExists, text));
+        }
+        if self.by_name.len() >= USERS_MAX {
+            return Err(Failure::new(Status::NoSpace, format!("a cluster can have {USERS_MAX} users: remove one")));
+        }
+        self.restore(UserRecord::User(user.clone()));
+        Ok(())
+    }
+
+    fn set(&mut self, user: &User) -> Result<(), Failure> {
+        user.check()?;
+        match self.get(&user.name).ok_or_else(|| no_user(&user.name))?.name.as_str() {
+            ADMIN_USER => return Err(built_in(ADMIN_USER, "cannot be changed")),
+            CLIENT_USER if user.role == UserRole::Administrator => {
+                return Err(built_in(CLIENT_USER, "cannot be an administrator, because its token cannot be revoked"));
+            }
+            _ => self.restore(UserRecord::User(user.clone())),
+        }
+        Ok(())
+    }
+
+    fn remove(&mut self, name: &str) -> Result<(), Failure> {
+        if [ADMIN_USER, CLIENT_USER].contains(&name) {
+            return Err(built_in(
+                name,
+                "cannot be removed; `citius user set client --role monitor` disarms the client token",
+            ));
+        }
+        self.by_name.remove(name).ok_or_else(|| no_user(name))?;
+        self.by_account.remove(&Account::of(name));
+        self.tokens.retain(|_, token| token.user != name);
+        Ok(())
+    }
+
+    fn issue_token(&mut self, token: &TokenInfo, now_ms: u64) -> Result<Reply, Failure> {
+        self.get(&token.user).ok_or_else(|| no_user(&token.user))?;
+        if token.note.len() > NOTE_BYTES_MAX {
+            return Err(Failure::invalid(format!("a note can have {NOTE_BYTES_MAX} bytes")));
+        }
+        if self.tokens_after(None, now_ms).count() >= TOKENS_MAX {
+            return Err(Failure::new(Status::NoSpace, format!("a cluster can have {TOKENS_MAX} tokens: revoke one")));
+        }
+        if self.tokens.contains_key(&token.id) {
+            return Err(Failure::new(Status::Unavailable, "the random id of the token is taken: try again"));
+        }
+        self.tokens.retain(|_, token| is_live(token, now_ms));
+        self.tokens.insert(token.id, token.clone());
+        Ok(Reply::Token(token.id))
+    }
+
+    pub(crate) fn validate(&self) {
+        assert!(self.by_name.iter().all(|(name, user)| *name == user.name && user.check().is_ok()));
+        assert!(self.tokens.values().all(|token| self.get(&token.user).is_some()), "tokens end with their user");
+    }
+
+    /// Whether paths inherit permissions from any ancestor directory. If false, they inherit only from the root of
+    /// their mount.
+    pub fn inherits_permissions(&self) -> bool {
+        self.has_added()
+    }
+
     /// Replaces the users and tokens with copies of those in `other`. The owners of jobs, lineage records and uploads
     /// stay.
     pub(crate) fn follow(&mut self, other: &Self) {
@@ -159,113 +326,15 @@ fn built_in(name: &str, what: &str) -> Failure {
 }
 
 impl State {
-    /// Looks up a user by name, including the two built-in users.
-    pub fn user(&self, name: &str) -> Option<&Arc<User>> {
-        self.users.by_name.get(name).or(match name {
-            ADMIN_USER => Some(&*ADMIN),
-            CLIENT_USER if self.has_added_users() => Some(&*CLIENT_AMONG_USERS),
-            CLIENT_USER => Some(&*CLIENT),
-            _ => None,
-        })
-    }
-
-    /// Looks up a user by account, which is a hash of the user's name. Returns `None` for the cluster's own account,
-    /// for a user who was removed, and for a built-in user whose settings were never changed.
-    pub fn user_of(&self, account: Account) -> Option<&Arc<User>> {
-        self.users.by_account.get(&account)
-    }
-
-    /// Returns all users except the two built-in ones.
-    pub fn added_users(&self) -> impl Iterator<Item = &Arc<User>> {
-        self.users.by_name.values().filter(|user| user.name != CLIENT_USER)
-    }
-
-    /// Returns the users that workers must treat specially: superusers, and those with individual limits.
-    pub fn exceptional_users(&self) -> Vec<User> {
-        let all = [ADMIN_USER, CLIENT_USER].into_iter().filter_map(|name| self.user(name)).chain(self.added_users());
-        all.filter(|user| is_exceptional(user)).map(|user| User::clone(user)).collect()
-    }
-
-    /// Whether there are users besides the two built-in ones, or the built-in user `client` has been changed.
-    pub fn has_added_users(&self) -> bool {
-        !self.users.by_name.is_empty()
-    }
-
-    /// Lists up to `count` users in order of name, starting after the name `after`.
-    pub fn users_after(&self, after: &str, count: usize) -> Vec<User> {
-        let added = self.users.by_name.range::<str, _>((Excluded(after), Unbounded)).take(count);
-        let names = added.map(|(name, _)| name.as_str()).chain([ADMIN_USER, CLIENT_USER]).filter(|name| *name > after);
-        let names: BTreeSet<_> = names.collect();
-        names.into_iter().take(count).filter_map(|name| Some(User::clone(self.user(name)?))).collect()
-    }
-
-    /// A token that is accepted.
-    pub fn token(&self, id: TokenId, now_ms: u64) -> Option<&TokenInfo> {
-        self.listed_token(id, now_ms).filter(|_| !self.is_suspended(&Credential::Token(id)))
-    }
-
-    /// A token that is neither revoked nor expired, but may be suspended.
-    pub fn listed_token(&self, id: TokenId, now_ms: u64) -> Option<&TokenInfo> {
-        self.users.tokens.get(&id).filter(|token| is_live(token, now_ms))
-    }
-
-    /// Whether a credential comes from a recovered state, and is refused until the recovery is finished. The lost part
-    /// of the log may have revoked it.
-    pub fn is_suspended(&self, credential: &Credential) -> bool {
-        self.users.suspended.contains(credential)
-    }
-
-    /// Whether any credential is [suspended](Self::is_suspended).
-    pub fn has_suspended_credentials(&self) -> bool {
-        !self.users.suspended.is_empty()
-    }
-
-    pub(crate) fn suspend_credentials(&mut self) {
-        let tokens = self.users.tokens.keys().copied().map(Credential::Token);
-        let users = self.added_users().map(|user| Credential::SignIn(user.name.clone()));
-        let keys = self.access_keys().map(|key| Credential::AccessKey(key.id.clone()));
-        self.users.suspended = tokens.chain(users).chain(keys).collect();
-    }
-
-    pub(crate) fn resume_credentials(&mut self) {
-        self.users.suspended.clear();
-        self.users.version += 1;
-    }
-
-    /// Lists the valid tokens in order of id, starting after `after`.
-    pub fn tokens_after(&self, after: Option<TokenId>, now_ms: u64) -> impl Iterator<Item = &TokenInfo> {
-        let tokens = self.users.tokens.range((after.map_or(Unbounded, Excluded), Unbounded));
-        tokens.map(|(_, token)| token).filter(move |token| is_live(token, now_ms))
-    }
-
     /// Returns the user with whose permissions a job runs. `None` means a superuser's rights.
     pub fn job_owner(&self, id: JobId) -> Option<&str> {
-        match self.job(id)?.spec.kind {
-            JobKind::Recompute(record) => self.lineage_owner(LineageId(record)),
-            _ => self.submitter(id),
+        match self.jobs.get(id)?.spec.kind {
+            JobKind::Recompute(record) => self.users.lineage_owner(LineageId(record)),
+            _ => self.users.submitter(id),
         }
     }
 
-    pub(crate) fn submitter(&self, id: JobId) -> Option<&str> {
-        self.users.owners.get(&Work::Job(id.0)).map(String::as_str)
-    }
-
-    /// The user who has created a lineage record; `None` for an administrator.
-    pub fn lineage_owner(&self, id: LineageId) -> Option<&str> {
-        self.users.owners.get(&Work::Lineage(id.0)).map(String::as_str)
-    }
-
-    /// The user who has begun a multipart upload; `None` for a superuser.
-    pub fn upload_owner(&self, name: &UploadName) -> Option<&str> {
-        self.users.owners.get(&Work::Upload(name.path.clone(), name.id.0)).map(String::as_str)
-    }
-
-    pub(crate) fn change_access(
-        &mut self,
-        change: &AccessChange,
-        caller: Option<Caller>,
-        now_ms: u64,
-    ) -> Result<Reply, Failure> {
+    pub(crate) fn change_access(&mut self, change: &AccessChange, now_ms: u64) -> Result<Reply, Failure> {
         if let AccessChange::AddUser(_)
         | AccessChange::SetUser(_)
         | AccessChange::RemoveUser(_)
@@ -277,7 +346,7 @@ impl State {
         let concerns_workers = match change {
             AccessChange::AddUser(user) | AccessChange::SetUser(user) if is_exceptional(user) => true,
             // The first user changes the role of `client`.
-            AccessChange::AddUser(_) => !self.has_added_users() && self.log_format >= crate::ENCRYPTED_LOG_FORMAT,
+            AccessChange::AddUser(_) => !self.users.has_added() && self.log_format >= crate::ENCRYPTED_LOG_FORMAT,
             // Without users, read-only mounts have fallback again.
             AccessChange::RemoveUser(_) if self.users.by_name.len() == 1 => true,
             AccessChange::SetUser(User { name, .. }) | AccessChange::RemoveUser(name) => {
@@ -286,10 +355,10 @@ impl State {
             _ => false,
         };
         match change {
-            AccessChange::AddUser(user) => self.add_user(user)?,
-            AccessChange::SetUser(user) => self.set_user(user)?,
-            AccessChange::RemoveUser(name) => self.remove_user(name)?,
-            AccessChange::IssueToken(token) => return self.issue_token(token, now_ms),
+            AccessChange::AddUser(user) => self.users.add(user)?,
+            AccessChange::SetUser(user) => self.users.set(user)?,
+            AccessChange::RemoveUser(name) => self.users.remove(name)?,
+            AccessChange::IssueToken(token) => return self.users.issue_token(token, now_ms),
             AccessChange::RevokeToken(id) => drop(self.users.tokens.remove(id)),
             AccessChange::SetPermissions(path, mount, permissions) => {
                 self.set_permissions(path, *mount, permissions, true)?
@@ -305,21 +374,25 @@ impl State {
                     SharedLimit::JobPathBytes,
                     spec.paths.iter().chain(&spec.targets).map(String::len).sum(),
                 )?;
-                let reply = self.change_jobs(&JobChange::Submit(spec.clone()), caller, now_ms)?;
-                return Ok(self.record_owner(reply, user));
+                let id = self.submit_job(spec.clone(), now_ms)?;
+                self.set_owner(Work::Job(id.0), user);
+                return Ok(Reply::Job(id));
             }
             AccessChange::CreateLineage(user, spec) => {
                 let reply = self.change_lineage(&LineageChange::Create(spec.clone()), now_ms)?;
-                return Ok(self.record_owner(reply, user));
+                if let Reply::Lineage(id) = reply {
+                    self.set_owner(Work::Lineage(id.0), user);
+                }
+                return Ok(reply);
             }
             AccessChange::BeginUpload(user, name, properties) => {
                 // The id must be unique across all paths, because parts are keyed by the id alone.
-                if self.has_upload_id(name.id) {
+                if self.objects.has_upload_id(name.id) {
                     return Err(Failure::invalid("an upload needs a new id"));
                 }
                 self.begin_upload(name, properties, now_ms)?;
                 self.set_owner(Work::Upload(name.path.clone(), name.id.0), user);
-                self.objects.charges.extend(self.charge_of(name));
+                self.objects.charges.extend(self.objects.charge_of(&self.users, name));
             }
             AccessChange::ClearPermissions(path, mount) => self.clear_permissions(path, *mount)?,
             AccessChange::KeepPermissions { path, kind, .. } => self.keep_permissions(path, *kind)?,
@@ -330,92 +403,20 @@ impl State {
         Ok(Reply::Done)
     }
 
-    fn add_user(&mut self, user: &User) -> Result<(), Failure> {
-        user.check()?;
-        if self.user(&user.name).is_some() {
-            let text = format!(
-                "the user {} exists: change it with `citius user set {}`",
-                user.name,
-                shell_operand(&user.name)
-            );
-            return Err(Failure::new(Status::AlreadyExists, text));
-        }
-        if self.users.by_name.len() >= USERS_MAX {
-            return Err(Failure::new(Status::NoSpace, format!("a cluster can have {USERS_MAX} users: remove one")));
-        }
-        self.users.restore(UserRecord::User(user.clone()));
-        Ok(())
-    }
-
-    fn set_user(&mut self, user: &User) -> Result<(), Failure> {
-        user.check()?;
-        match self.user(&user.name).ok_or_else(|| no_user(&user.name))?.name.as_str() {
-            ADMIN_USER => return Err(built_in(ADMIN_USER, "cannot be changed")),
-            CLIENT_USER if user.role == UserRole::Administrator => {
-                return Err(built_in(CLIENT_USER, "cannot be an administrator, because its token cannot be revoked"));
-            }
-            _ => self.users.restore(UserRecord::User(user.clone())),
-        }
-        Ok(())
-    }
-
-    fn remove_user(&mut self, name: &str) -> Result<(), Failure> {
-        if [ADMIN_USER, CLIENT_USER].contains(&name) {
-            return Err(built_in(
-                name,
-                "cannot be removed; `citius user set client --role monitor` disarms the client token",
-            ));
-        }
-        self.users.by_name.remove(name).ok_or_else(|| no_user(name))?;
-        self.users.by_account.remove(&Account::of(name));
-        self.users.tokens.retain(|_, token| token.user != name);
-        Ok(())
-    }
-
-    fn issue_token(&mut self, token: &TokenInfo, now_ms: u64) -> Result<Reply, Failure> {
-        self.user(&token.user).ok_or_else(|| no_user(&token.user))?;
-        if token.note.len() > NOTE_BYTES_MAX {
-            return Err(Failure::invalid(format!("a note can have {NOTE_BYTES_MAX} bytes")));
-        }
-        if self.tokens_after(None, now_ms).count() >= TOKENS_MAX {
-            return Err(Failure::new(Status::NoSpace, format!("a cluster can have {TOKENS_MAX} tokens: revoke one")));
-        }
-        if self.users.tokens.contains_key(&token.id) {
-            return Err(Failure::new(Status::Unavailable, "the random id of the token is taken: try again"));
-        }
-        self.users.tokens.retain(|_, token| is_live(token, now_ms));
-        self.users.tokens.insert(token.id, token.clone());
-        Ok(Reply::Token(token.id))
-    }
-
-    fn record_owner(&mut self, reply: Reply, user: &str) -> Reply {
-        match reply {
-            Reply::Job(id) => self.set_owner(Work::Job(id.0), user),
-            Reply::Lineage(id) => self.set_owner(Work::Lineage(id.0), user),
-            _ => unreachable!("new work has an id"),
-        }
-        reply
-    }
-
     /// Records the owner of `work`, and forgets the owners of work that no longer exists. A removed lineage record
     /// keeps its owner until its jobs end.
     fn set_owner(&mut self, work: Work, user: &str) {
-        let mut owners = core::mem::take(&mut self.users.owners);
-        owners.retain(|work, _| match *work {
-            Work::Job(id) => self.job(JobId(id)).is_some(),
+        let Self { users, jobs, lineage, objects, .. } = self;
+        users.owners.retain(|work, _| match *work {
+            Work::Job(id) => jobs.get(JobId(id)).is_some(),
             Work::Lineage(id) => {
-                self.lineage.by_id.contains_key(&LineageId(id))
-                    || self.active_jobs().any(|job| job.spec.kind == JobKind::Recompute(id))
+                lineage.get(LineageId(id)).is_ok() || jobs.active().any(|job| job.spec.kind == JobKind::Recompute(id))
             }
-            Work::Upload(ref path, id) => self.upload(&UploadName { path: path.clone(), id: UploadId(id) }).is_some(),
+            Work::Upload(ref path, id) => {
+                objects.upload(&UploadName { path: path.clone(), id: UploadId(id) }).is_some()
+            }
         });
-        owners.insert(work, user.to_owned());
-        self.users.owners = owners;
-    }
-
-    pub(crate) fn validate_users(&self) {
-        assert!(self.users.by_name.iter().all(|(name, user)| *name == user.name && user.check().is_ok()));
-        assert!(self.users.tokens.values().all(|token| self.user(&token.user).is_some()), "tokens end with their user");
+        users.owners.insert(work, user.to_owned());
     }
 }
 

@@ -10,9 +10,9 @@
 //! ```
 //! Invariant: both files have a name at every moment.
 
-use crate::State;
 use crate::changes::intents::IntentId;
 use crate::command::{Action, Caller, Reply};
+use crate::{Intents, Sessions, State};
 use citius_wire::{Failure, MountId, NamespacePath, Status};
 use rkyv::{Archive, Deserialize, Serialize};
 
@@ -82,17 +82,54 @@ impl Exchange {
     }
 }
 
-impl State {
+impl Intents {
     /// Returns the swaps of two paths that are in progress.
     pub fn exchanges(&self) -> impl Iterator<Item = &Exchange> {
-        self.intents.exchanges.values()
+        self.exchanges.values()
     }
 
     /// Looks up a swap of two paths that is in progress.
     pub fn exchange(&self, id: IntentId) -> Option<&Exchange> {
-        self.intents.exchanges.get(&id)
+        self.exchanges.get(&id)
     }
 
+    /// Advances the exchange, if any, whose next rename has just succeeded.
+    pub(crate) fn advance_exchange(&mut self, sessions: &mut Sessions, action: &Action) {
+        let Some(exchange) = self.exchanges.values_mut().find(|exchange| exchange.is_next(action)) else {
+            return;
+        };
+        let id = exchange.id;
+        match exchange.step.clone() {
+            Step::SetAside => exchange.step = Step::MoveSecond,
+            Step::MoveSecond => exchange.step = Step::MoveAside,
+            Step::MoveAside => self.end_exchange(sessions, id, &Ok(())),
+            Step::PutBack(failure) => self.end_exchange(sessions, id, &Err(failure)),
+        }
+    }
+
+    fn refuse_exchange(&mut self, sessions: &mut Sessions, id: IntentId, failure: Failure) {
+        let Some(exchange) = self.exchanges.get_mut(&id) else { return };
+        match exchange.step {
+            Step::SetAside => self.end_exchange(sessions, id, &Err(failure)),
+            Step::MoveSecond => exchange.step = Step::PutBack(failure),
+            Step::MoveAside | Step::PutBack(_) => {
+                let Exchange { paths: [first, _], aside, .. } = exchange;
+                let text = format!(
+                    "the exchange has stopped halfway, and what was {first} is now {aside}: {}",
+                    failure.message
+                );
+                self.end_exchange(sessions, id, &Err(Failure::new(Status::UnderStore, text)));
+            }
+        }
+    }
+
+    fn end_exchange(&mut self, sessions: &mut Sessions, id: IntentId, result: &Result<(), Failure>) {
+        let caller = self.exchanges.remove(&id).and_then(|exchange| exchange.caller);
+        sessions.answer_intent(caller, result);
+    }
+}
+
+impl State {
     pub(crate) fn change_exchange(
         &mut self,
         change: &ExchangeChange,
@@ -101,23 +138,9 @@ impl State {
         match change {
             ExchangeChange::Begin(paths) => self.begin_exchange(paths, caller).map(Reply::Intent),
             ExchangeChange::Refuse(id, failure) => {
-                self.refuse_exchange(*id, failure.clone());
+                self.intents.refuse_exchange(&mut self.sessions, *id, failure.clone());
                 Ok(Reply::Done)
             }
-        }
-    }
-
-    /// Advances the exchange, if any, whose next rename has just succeeded.
-    pub(crate) fn advance_exchange(&mut self, action: &Action) {
-        let Some(exchange) = self.intents.exchanges.values_mut().find(|exchange| exchange.is_next(action)) else {
-            return;
-        };
-        let id = exchange.id;
-        match exchange.step.clone() {
-            Step::SetAside => exchange.step = Step::MoveSecond,
-            Step::MoveSecond => exchange.step = Step::MoveAside,
-            Step::MoveAside => self.end_exchange(id, &Ok(())),
-            Step::PutBack(failure) => self.end_exchange(id, &Err(failure)),
         }
     }
 
@@ -128,42 +151,21 @@ impl State {
             let text = format!("cannot exchange {first} and {second}: one is the other, or is inside it");
             return Err(Failure::invalid(text));
         }
-        self.check_no_mount(&first, "exchange")?;
-        self.check_no_mount(&second, "exchange")?;
-        let mount = self.resolve(&first)?.mount.id;
-        if self.resolve(&second)?.mount.id != mount {
+        self.tree().check_no_mount(&first, "exchange")?;
+        self.tree().check_no_mount(&second, "exchange")?;
+        let mount = self.tree().resolve(&first)?.mount.id;
+        if self.tree().resolve(&second)?.mount.id != mount {
             return Err(Failure::new(Status::CrossMount, format!("{first} and {second} are in different mounts")));
         }
         // Earlier changes that the bucket has yet to apply must finish first, because they need the path locks that the
         // exchange holds.
-        self.check_tree_caught_up(&first)?;
-        self.check_tree_caught_up(&second)?;
+        self.tree().check_tree_caught_up(&first)?;
+        self.tree().check_tree_caught_up(&second)?;
         let directory = first.parent().unwrap_or_else(NamespacePath::root);
         let aside = directory.join(&format!("{ASIDE_PREFIX}{}", self.intents.next.0))?.into_string();
         let id = self.intents.next_id();
         let paths = [first.into_string(), second.into_string()];
         self.intents.exchanges.insert(id, Exchange { id, mount, paths, aside, caller, step: Step::SetAside });
         Ok(id)
-    }
-
-    fn refuse_exchange(&mut self, id: IntentId, failure: Failure) {
-        let Some(exchange) = self.intents.exchanges.get_mut(&id) else { return };
-        match exchange.step {
-            Step::SetAside => self.end_exchange(id, &Err(failure)),
-            Step::MoveSecond => exchange.step = Step::PutBack(failure),
-            Step::MoveAside | Step::PutBack(_) => {
-                let Exchange { paths: [first, _], aside, .. } = exchange;
-                let text = format!(
-                    "the exchange has stopped halfway, and what was {first} is now {aside}: {}",
-                    failure.message
-                );
-                self.end_exchange(id, &Err(Failure::new(Status::UnderStore, text)));
-            }
-        }
-    }
-
-    fn end_exchange(&mut self, id: IntentId, result: &Result<(), Failure>) {
-        let caller = self.intents.exchanges.remove(&id).and_then(|exchange| exchange.caller);
-        self.answer_intent(caller, result);
     }
 }

@@ -68,7 +68,7 @@ impl Claim {
 }
 
 /// All intents, in the order in which they were logged.
-pub(crate) struct Intents {
+pub struct Intents {
     pub(crate) next: IntentId,
     pub(crate) by_id: BTreeMap<IntentId, Intent>,
     pub(crate) exchanges: BTreeMap<IntentId, Exchange>,
@@ -81,6 +81,16 @@ impl Default for Intents {
 }
 
 impl Intents {
+    /// Intents in progress, in the order in which they were logged.
+    pub fn iter(&self) -> impl Iterator<Item = &Intent> {
+        self.by_id.values()
+    }
+
+    /// An intent in progress.
+    pub fn get(&self, id: crate::IntentId) -> Option<&Intent> {
+        self.by_id.get(&id)
+    }
+
     pub(crate) fn is_full(&self) -> bool {
         self.by_id.len() == INTENTS_MAX
     }

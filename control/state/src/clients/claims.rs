@@ -17,7 +17,7 @@ impl State {
         let writes = self.files.writes().filter(|(file, _)| file.is_leased());
         let writes = writes.map(|(file, write)| (Claim::Write(file.key), write.client));
         let locks = self.locks.0.keys().map(|key| claim_of_locks(*key));
-        writes.chain(self.reservations.claims()).chain(locks).chain(self.write_leases().map(WriteLease::claim))
+        writes.chain(self.reservations.claims()).chain(locks).chain(self.write_leases.iter().map(WriteLease::claim))
     }
 
     /// Checks that a client has a logged claim.
@@ -26,12 +26,12 @@ impl State {
     /// The reason why it has not.
     pub fn check_claim(&self, owned @ (claim, client): &OwnedClaim) -> Result<(), Failure> {
         let is_held = match *claim {
-            Claim::Write(file) => match self.find_write(file) {
+            Claim::Write(file) => match self.files.find_write(&self.write_outcomes, file) {
                 Err(_) if self.reservations.claims().any(|kept| kept == *owned) => true,
-                found => return self.check_writer(found?, Some(*client)),
+                found => return self.tree().check_writer(found?, Some(*client)),
             },
             Claim::Locks(holder, number) => self.locks.0.contains_key(&(holder, number)),
-            Claim::Trees(id) => self.has_write_lease(WriteLease { client: *client, id }),
+            Claim::Trees(id) => self.write_leases.has(WriteLease { client: *client, id }),
             Claim::Close(_) | Claim::Hold(_) => false,
         };
         if is_held { Ok(()) } else { Err(Failure::new(Status::Aborted, "the lease has ended")) }

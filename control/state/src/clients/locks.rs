@@ -5,6 +5,7 @@
 //! Invariant: no two holders have locks on one path that exclude each other.
 
 use crate::State;
+use crate::changes::event::{FollowsNames, NamesChanged};
 use crate::clients::claims::{OwnedClaim, claim_of_locks};
 use crate::command::{Action, Reply};
 use citius_wire::{
@@ -39,10 +40,28 @@ impl HeldLocks {
     }
 }
 
+/// The advisory locks of all holders.
 #[derive(Default)]
-pub(crate) struct LockTable(pub(crate) BTreeMap<LockKey, HeldLocks>);
+pub struct LockTable(pub(crate) BTreeMap<LockKey, HeldLocks>);
 
 impl LockTable {
+    /// Whether the holder has locks on this file, even if the file has been renamed or deleted.
+    pub fn has(&self, file: &LockedFile) -> bool {
+        self.0.contains_key(&(file.holder, file.number))
+    }
+
+    /// Returns the advisory locks on a file: the caller's own, and up to `LOCKS_MAX` unexpired ones of other holders.
+    pub fn on(&self, file: &LockedFile, has_expired: impl Fn(&OwnedClaim) -> bool) -> FileLocks {
+        let key = (file.holder, file.number);
+        let own = self.0.get(&key);
+        let others = self.others(key, own.map_or(Some(&file.path), |held| held.path.as_deref()));
+        let others = others.filter(|(key, _)| !has_expired(&claim_of_locks(**key))).flat_map(|(_, held)| &held.locks);
+        FileLocks {
+            own: own.map(|held| held.locks.clone()).unwrap_or_default(),
+            others: others.take(LOCKS_MAX).copied().collect(),
+        }
+    }
+
     fn change(&mut self, change: &LockChange) -> Result<Reply, Failure> {
         let LockChange { file, locks, is_held } = change;
         let key = (file.holder, file.number);
@@ -88,21 +107,6 @@ impl LockTable {
         self.0.values().any(|held| held.path.as_deref() == Some(path))
     }
 
-    /// Updates the paths of locked files after a rename or a delete, so that locks follow their files.
-    pub(crate) fn names_changed(&mut self, action: &Action) {
-        let (moved, gone) = match action {
-            Action::Delete { path, .. } => (None, path),
-            Action::Rename { from, to, .. } => (Some(from), to),
-            Action::Mkdir { .. } | Action::Link { .. } => return,
-        };
-        for held in self.0.values_mut() {
-            held.path = held.path.take().and_then(|path| match moved {
-                Some(from) if is_at_or_below(&path, from) => Some(format!("{gone}{}", &path[from.len()..])),
-                _ => Some(path).filter(|path| !is_at_or_below(path, gone)),
-            });
-        }
-    }
-
     pub(crate) fn validate(&self) {
         assert!(self.0.len() <= LOCKED_FILES_MAX);
         for (key, held) in &self.0 {
@@ -115,9 +119,26 @@ impl LockTable {
     }
 }
 
+impl FollowsNames for LockTable {
+    /// Lets locks follow their files.
+    fn names_changed(&mut self, event: &NamesChanged<'_>) {
+        let (moved, gone) = match &event.intent.action {
+            Action::Delete { path, .. } => (None, path),
+            Action::Rename { from, to, .. } => (Some(from), to),
+            Action::Mkdir { .. } | Action::Link { .. } => return,
+        };
+        for held in self.0.values_mut() {
+            held.path = held.path.take().and_then(|path| match moved {
+                Some(from) if is_at_or_below(&path, from) => Some(format!("{gone}{}", &path[from.len()..])),
+                _ => Some(path).filter(|path| !is_at_or_below(path, gone)),
+            });
+        }
+    }
+}
+
 impl State {
     pub(crate) fn set_locks(&mut self, change: &LockChange) -> Result<Reply, Failure> {
-        let is_new = !change.locks.is_empty() && !self.has_locks(&change.file);
+        let is_new = !change.locks.is_empty() && !self.locks.has(&change.file);
         self.check_share(SharedLimit::Locks, is_new.into())?;
         self.locks.change(change)
     }
@@ -126,26 +147,9 @@ impl State {
     pub fn locks_in_the_way(&self, change: &LockChange) -> Vec<OwnedClaim> {
         let has_room = self.locks.0.len() < LOCKED_FILES_MAX
             && self.check_share_of(change.file.holder.account(), SharedLimit::Locks, 1).is_ok();
-        if has_room || change.locks.is_empty() || self.has_locks(&change.file) {
+        if has_room || change.locks.is_empty() || self.locks.has(&change.file) {
             return self.locks.rivals(change).map(claim_of_locks).collect();
         }
         self.locks.0.keys().copied().map(claim_of_locks).collect()
-    }
-
-    /// Whether the holder has locks on this file, even if the file has been renamed or deleted.
-    pub fn has_locks(&self, file: &LockedFile) -> bool {
-        self.locks.0.contains_key(&(file.holder, file.number))
-    }
-
-    /// Returns the advisory locks on a file: the caller's own, and up to `LOCKS_MAX` unexpired ones of other holders.
-    pub fn locks(&self, file: &LockedFile, has_expired: impl Fn(&OwnedClaim) -> bool) -> FileLocks {
-        let key = (file.holder, file.number);
-        let own = self.locks.0.get(&key);
-        let others = self.locks.others(key, own.map_or(Some(&file.path), |held| held.path.as_deref()));
-        let others = others.filter(|(key, _)| !has_expired(&claim_of_locks(**key))).flat_map(|(_, held)| &held.locks);
-        FileLocks {
-            own: own.map(|held| held.locks.clone()).unwrap_or_default(),
-            others: others.take(LOCKS_MAX).copied().collect(),
-        }
     }
 }

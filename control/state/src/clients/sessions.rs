@@ -34,7 +34,7 @@ pub(crate) struct Session {
 }
 
 /// All sessions, ordered by their last activity in the log.
-pub(crate) struct Sessions {
+pub struct Sessions {
     /// A session is copied when it is changed while a snapshot has it too.
     by_client: LruCache<ClientId, Arc<Session>>,
     answers_count: usize,
@@ -51,7 +51,7 @@ impl Sessions {
     ///
     /// # Errors
     /// `TimedOut` if it was dropped.
-    pub(crate) fn answer(&self, caller: Caller) -> Result<Option<&Answer>, Failure> {
+    pub fn answer(&self, caller: Caller) -> Result<Option<&Answer>, Failure> {
         let Some(session) = self.by_client.peek(&caller.client) else { return Ok(None) };
         match session.search(caller.serial) {
             Ok(i) => Ok(Some(&session.answers[i].1)),
@@ -113,6 +113,18 @@ impl Sessions {
         self.answers_count += session.answers.len();
         let in_bounds = session.answers.len() <= ANSWERS_PER_CLIENT_MAX;
         self.by_client.put(client, Arc::new(session)).is_none() && sorted && above_floor && in_bounds
+    }
+
+    /// Records the result for the operation that waits for it. After a failure that may pass, a retry begins anew.
+    pub(crate) fn answer_intent(&mut self, caller: Option<Caller>, result: &Result<(), Failure>) {
+        if let Some(caller) = caller {
+            let answer = match result {
+                Ok(()) => Some(Ok(Reply::Done)),
+                Err(failure) if failure.status.is_retryable() => None,
+                Err(failure) => Some(Err(failure.clone())),
+            };
+            self.replace_answer(caller, answer);
+        }
     }
 
     pub(crate) fn validate(&self) {

@@ -40,12 +40,71 @@ impl WriteLease {
 /// The write leases, indexed by holder and by the top directory of each leased tree. The key for `/` is the empty
 /// string.
 #[derive(Clone, Default)]
-pub(crate) struct WriteLeases {
+pub struct WriteLeases {
     by_holder: BTreeMap<ClientId, (WriteLease, Vec<String>)>,
     by_top: BTreeMap<String, WriteLease>,
 }
 
 impl WriteLeases {
+    /// All write leases, in the order of their ids.
+    pub fn iter(&self) -> impl Iterator<Item = WriteLease> {
+        self.by_holder.values().map(|(lease, _)| *lease)
+    }
+
+    /// Returns the current write lease of the POSIX mount with the id `holder`.
+    pub fn of_holder(&self, holder: ClientId) -> Option<WriteLease> {
+        self.by_holder.get(&holder).map(|(lease, _)| *lease)
+    }
+
+    /// Whether a lease has begun, and has not ended.
+    pub fn has(&self, lease: WriteLease) -> bool {
+        self.of_holder(lease.id.holder) == Some(lease)
+    }
+
+    /// Returns the lease whose directory tree contains `path`. The path must be normalized.
+    #[inline]
+    pub fn over(&self, path: &str) -> Option<WriteLease> {
+        let by_top = &self.by_top;
+        let own = (!by_top.is_empty()).then(|| path.trim_end_matches('/'));
+        successors(own, |path| Some(path.rsplit_once('/')?.0)).find_map(|top| by_top.get(top).copied())
+    }
+
+    /// Returns the lease that covers `path`, if any, and the leases on trees below it.
+    pub fn around(&self, path: &str) -> impl Iterator<Item = WriteLease> + use<'_> {
+        let by_top = &self.by_top;
+        let stem = path.trim_end_matches('/');
+        let below = (!by_top.is_empty()).then(|| by_top.range(format!("{stem}/")..format!("{stem}0")));
+        self.over(path).into_iter().chain(below.into_iter().flatten().map(|(_, lease)| *lease))
+    }
+
+    /// Refuses a change in a tree that is leased to another client. The leader normally recalls the lease first, so
+    /// this happens only if the change was already in flight when the lease was taken. The leader recalls it when the
+    /// client retries.
+    pub(crate) fn check_not_leased(&self, change: &Change, caller: Option<Caller>) -> Result<(), Failure> {
+        let Some(caller) = caller.filter(|_| !self.by_top.is_empty()) else { return Ok(()) };
+        let paths: Vec<&str> = match change {
+            Change::Create(create) => vec![&create.path],
+            Change::IntentBegin { action, .. } => action.paths().collect(),
+            Change::Pending(change) if let PendingChange::Edit(_, action, _) = &**change => action.paths().collect(),
+            Change::Exchange(change) if let ExchangeChange::Begin([one, other]) = &**change => vec![one, other],
+            Change::MountAdd { path, .. } | Change::MountRemove { path } => vec![path],
+            _ => Vec::new(),
+        };
+        match paths.iter().find(|path| self.around(path).any(|lease| lease.client != caller.client)) {
+            Some(path) => Err(Failure::new(Status::Unavailable, format!("a mount has a write lease on {path}"))),
+            None => Ok(()),
+        }
+    }
+
+    pub(crate) fn validate(&self) {
+        let WriteLeases { by_holder, by_top } = self;
+        assert_eq!(by_holder.values().map(|(_, tops)| tops.len()).sum::<usize>(), by_top.len());
+        for (top, lease) in by_top {
+            assert!(self.around(top).all(|other| other == *lease), "{top} has one holder");
+            assert!(self.has(*lease));
+        }
+    }
+
     pub(crate) fn trees(&self) -> impl Iterator<Item = (String, WriteLease)> {
         self.by_top.iter().map(|(top, lease)| (top.clone(), *lease))
     }
@@ -65,45 +124,14 @@ impl WriteLeases {
 }
 
 impl State {
-    /// All write leases, in the order of their ids.
-    pub fn write_leases(&self) -> impl Iterator<Item = WriteLease> {
-        self.write_leases.by_holder.values().map(|(lease, _)| *lease)
-    }
-
-    /// Returns the current write lease of the POSIX mount with the id `holder`.
-    pub fn write_lease_of(&self, holder: ClientId) -> Option<WriteLease> {
-        self.write_leases.by_holder.get(&holder).map(|(lease, _)| *lease)
-    }
-
-    /// Whether a lease has begun, and has not ended.
-    pub fn has_write_lease(&self, lease: WriteLease) -> bool {
-        self.write_lease_of(lease.id.holder) == Some(lease)
-    }
-
-    /// Returns the lease whose directory tree contains `path`. The path must be normalized.
-    #[inline]
-    pub fn write_lease_over(&self, path: &str) -> Option<WriteLease> {
-        let by_top = &self.write_leases.by_top;
-        let own = (!by_top.is_empty()).then(|| path.trim_end_matches('/'));
-        successors(own, |path| Some(path.rsplit_once('/')?.0)).find_map(|top| by_top.get(top).copied())
-    }
-
-    /// Returns the lease that covers `path`, if any, and the leases on trees below it.
-    pub fn write_leases_around(&self, path: &str) -> impl Iterator<Item = WriteLease> + use<'_> {
-        let by_top = &self.write_leases.by_top;
-        let stem = path.trim_end_matches('/');
-        let below = (!by_top.is_empty()).then(|| by_top.range(format!("{stem}/")..format!("{stem}0")));
-        self.write_lease_over(path).into_iter().chain(below.into_iter().flatten().map(|(_, lease)| *lease))
-    }
-
     /// Checks that the tree at `top` can be added to a lease now.
     ///
     /// # Errors
     /// As [`WriteLeaseStep::Take`].
     pub fn check_write_lease(&self, lease: WriteLease, top: &NamespacePath) -> Result<(), Failure> {
-        let mount =
-            self.mount_of(top).filter(|mount| !mount.read_only && !mount.is_scratch() && !mount.is_write_through());
-        let has_inner_mount = self.mounts().any(|inner| inner.path != *top && inner.path.is_under(top));
+        let mount = self.tree().mount_of(top);
+        let mount = mount.filter(|mount| !mount.read_only && !mount.is_scratch() && !mount.is_write_through());
+        let has_inner_mount = self.mounts.iter().any(|inner| inner.path != *top && inner.path.is_under(top));
         if mount.is_none() || has_inner_mount {
             return Err(Failure::new(Status::Unsupported, format!("{top} can have no write lease")));
         }
@@ -111,14 +139,15 @@ impl State {
             |path: &str| NamespacePath::parse(path).is_ok_and(|path| path.is_under(top) || top.is_under(&path));
         let is_other = |caller: Option<Caller>| caller.is_some_and(|caller| caller.client != lease.client);
         let is_written_by_other = |file| {
-            self.write_of(file).is_some_and(|write| write.client != lease.client) && self.path_of(file).is_under(top)
+            self.tree().write_of(file).is_some_and(|write| write.client != lease.client)
+                && self.tree().path_of(file).is_under(top)
         };
         let is_busy = self.write_leases.by_top.len() >= TREES_MAX
-            || self.write_leases_around(top.as_str()).any(|other| other.id.holder != lease.id.holder)
-            || self.intents().any(|intent| is_other(intent.caller) && intent.action.paths().any(overlaps))
-            || self.exchanges().any(|exchange| exchange.paths.iter().any(|path| overlaps(path)))
+            || self.write_leases.around(top.as_str()).any(|other| other.id.holder != lease.id.holder)
+            || self.intents.iter().any(|intent| is_other(intent.caller) && intent.action.paths().any(overlaps))
+            || self.intents.exchanges().any(|exchange| exchange.paths.iter().any(|path| overlaps(path)))
             || self.reservations.kept.keys().any(|path| overlaps(path))
-            || self.being_written().any(is_written_by_other);
+            || self.files.being_written().any(is_written_by_other);
         if is_busy {
             Err(Failure::new(Status::FileBusy, format!("another client is at work in {top}")))
         } else {
@@ -129,11 +158,14 @@ impl State {
     pub(crate) fn change_write_lease(&mut self, lease: WriteLease, step: &WriteLeaseStep) -> Result<Reply, Failure> {
         let holder = lease.id.holder;
         let held = self.write_leases.by_holder.get(&holder);
-        let is_held = self.has_write_lease(lease);
+        let is_held = self.write_leases.has(lease);
         let is_late = held.is_some_and(|(held, _)| held.client == lease.client && held.id.number > lease.id.number);
         let is_full = is_held && held.is_some_and(|(_, tops)| tops.len() >= WRITE_LEASE_TREES_MAX);
         let tops = match step {
-            WriteLeaseStep::Return if is_held => return Ok(self.end_write_lease(holder)),
+            WriteLeaseStep::Return if is_held => {
+                self.write_leases.remove(holder);
+                return Ok(Reply::Done);
+            }
             WriteLeaseStep::Return => return Ok(Reply::Done),
             WriteLeaseStep::Extend(_) if !is_held => return Err(ended()),
             _ if is_late || is_full && step.path().is_some() => return Err(ended()),
@@ -142,46 +174,13 @@ impl State {
                 let top = NamespacePath::parse(top)?;
                 self.check_write_lease(lease, &top)?;
                 if !is_held {
-                    self.end_write_lease(holder);
+                    self.write_leases.remove(holder);
                 }
                 vec![top.as_str().trim_end_matches('/').to_owned()]
             }
         };
         tops.into_iter().for_each(|top| self.write_leases.insert(top, lease));
         Ok(Reply::Done)
-    }
-
-    fn end_write_lease(&mut self, holder: ClientId) -> Reply {
-        self.write_leases.remove(holder);
-        Reply::Done
-    }
-
-    /// Refuses a change in a tree that is leased to another client. The leader normally recalls the lease first, so
-    /// this happens only if the change was already in flight when the lease was taken. The leader recalls it when the
-    /// client retries.
-    pub(crate) fn check_not_leased(&self, change: &Change, caller: Option<Caller>) -> Result<(), Failure> {
-        let Some(caller) = caller.filter(|_| !self.write_leases.by_top.is_empty()) else { return Ok(()) };
-        let paths: Vec<&str> = match change {
-            Change::Create(create) => vec![&create.path],
-            Change::IntentBegin { action, .. } => action.paths().collect(),
-            Change::Pending(change) if let PendingChange::Edit(_, action, _) = &**change => action.paths().collect(),
-            Change::Exchange(change) if let ExchangeChange::Begin([one, other]) = &**change => vec![one, other],
-            Change::MountAdd { path, .. } | Change::MountRemove { path } => vec![path],
-            _ => Vec::new(),
-        };
-        match paths.iter().find(|path| self.write_leases_around(path).any(|lease| lease.client != caller.client)) {
-            Some(path) => Err(Failure::new(Status::Unavailable, format!("a mount has a write lease on {path}"))),
-            None => Ok(()),
-        }
-    }
-
-    pub(crate) fn validate_write_leases(&self) {
-        let WriteLeases { by_holder, by_top } = &self.write_leases;
-        assert_eq!(by_holder.values().map(|(_, tops)| tops.len()).sum::<usize>(), by_top.len());
-        for (top, lease) in by_top {
-            assert!(self.write_leases_around(top).all(|other| other == *lease), "{top} has one holder");
-            assert!(self.has_write_lease(*lease));
-        }
     }
 }
 

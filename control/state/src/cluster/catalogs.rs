@@ -2,7 +2,7 @@
 //! which a branch pointed. Only the store's adapter interprets and removes records. A catalog is deleted with its
 //! mount.
 
-use crate::State;
+use crate::Mounts;
 use crate::command::Reply;
 use citius_wire::{Failure, MountId, Status};
 use rkyv::{Archive, Deserialize, Serialize};
@@ -34,7 +34,7 @@ pub struct Catalog {
 
 /// The catalogs of all mounts. Each is copied on write, so a snapshot can share it.
 #[derive(Clone, Default)]
-pub(crate) struct Catalogs(BTreeMap<MountId, Arc<Catalog>>);
+pub struct Catalogs(BTreeMap<MountId, Arc<Catalog>>);
 
 pub(crate) type CatalogRecord = (MountId, String, Vec<u8>);
 
@@ -58,6 +58,36 @@ impl Catalog {
 }
 
 impl Catalogs {
+    /// The catalog of a mount, if it has any record.
+    pub fn get(&self, mount: MountId) -> Option<&Catalog> {
+        self.0.get(&mount).map(Arc::as_ref).filter(|catalog| !catalog.records.is_empty())
+    }
+
+    pub(crate) fn change(&mut self, mounts: &Mounts, change: &CatalogChange) -> Result<Reply, Failure> {
+        let CatalogChange { mount, ref removed, ref added } = *change;
+        let no_mount = || Failure::new(Status::NotFound, format!("mount {mount} has been removed"));
+        let path = &mounts.get(mount).ok_or_else(no_mount)?.path;
+        let added_bytes: usize = added.iter().map(|(key, value)| key.len() + value.len()).sum();
+        if self.get(mount).map_or(0, |catalog| catalog.bytes) + added_bytes > CATALOG_BYTES_MAX {
+            return Err(Failure::new(Status::NoSpace, format!("the catalog of {path} is full")));
+        }
+        if let Some(catalog) = self.0.get_mut(&mount) {
+            removed.iter().for_each(|prefix| Arc::make_mut(catalog).remove_all(prefix));
+        }
+        added.iter().for_each(|(key, value)| self.add(mount, key, value));
+        Ok(Reply::Done)
+    }
+
+    pub(crate) fn validate(&self, mounts: &Mounts) {
+        for (mount, catalog) in &self.0 {
+            assert!(mounts.get(*mount).is_some());
+            assert_eq!(
+                catalog.bytes,
+                catalog.records.iter().map(|(key, value)| key.len() + value.len()).sum::<usize>()
+            );
+        }
+    }
+
     pub(crate) fn add(&mut self, mount: MountId, key: &str, value: &[u8]) {
         let catalog = Arc::make_mut(self.0.entry(mount).or_default());
         if !catalog.records.contains_key(key) {
@@ -79,37 +109,5 @@ impl Catalogs {
         self.0.iter().flat_map(|(mount, catalog)| {
             catalog.records.iter().map(|(key, value)| (*mount, key.clone(), value.to_vec()))
         })
-    }
-}
-
-impl State {
-    /// The catalog of a mount, if it has any record.
-    pub fn catalog(&self, mount: MountId) -> Option<&Catalog> {
-        self.catalogs.0.get(&mount).map(Arc::as_ref).filter(|catalog| !catalog.records.is_empty())
-    }
-
-    pub(crate) fn change_catalog(&mut self, change: &CatalogChange) -> Result<Reply, Failure> {
-        let CatalogChange { mount, ref removed, ref added } = *change;
-        let no_mount = || Failure::new(Status::NotFound, format!("mount {mount} has been removed"));
-        let path = &self.mount(mount).ok_or_else(no_mount)?.path;
-        let added_bytes: usize = added.iter().map(|(key, value)| key.len() + value.len()).sum();
-        if self.catalog(mount).map_or(0, |catalog| catalog.bytes) + added_bytes > CATALOG_BYTES_MAX {
-            return Err(Failure::new(Status::NoSpace, format!("the catalog of {path} is full")));
-        }
-        if let Some(catalog) = self.catalogs.0.get_mut(&mount) {
-            removed.iter().for_each(|prefix| Arc::make_mut(catalog).remove_all(prefix));
-        }
-        added.iter().for_each(|(key, value)| self.catalogs.add(mount, key, value));
-        Ok(Reply::Done)
-    }
-
-    pub(crate) fn validate_catalogs(&self) {
-        for (mount, catalog) in &self.catalogs.0 {
-            assert!(self.mount(*mount).is_some());
-            assert_eq!(
-                catalog.bytes,
-                catalog.records.iter().map(|(key, value)| key.len() + value.len()).sum::<usize>()
-            );
-        }
     }
 }

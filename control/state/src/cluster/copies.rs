@@ -18,10 +18,10 @@
 //! Every `must-cache` file with a block on a draining worker is added to the backlog. The file is safe once it is
 //! copied to another worker or persisted, whichever comes first.
 
-use crate::State;
 use crate::cluster::workers::Worker;
 use crate::command::Reply;
 use crate::files::{WorkerIncarnation, WrittenFile};
+use crate::{Backlog, Files, State, Workers};
 use citius_wire::{Epoch, Failure, FileKey, Member, Ring, Status, WorkerId, WorkerState, WriteType};
 use rkyv::{Archive, Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -119,11 +119,11 @@ impl Holder<'_> {
     }
 }
 
-impl State {
+impl Workers {
     /// The state of a worker; `None` if it is unknown.
-    pub fn worker_state(&self, id: WorkerId) -> Option<WorkerState> {
-        Some(match self.workers.get(id)?.live {
-            true if self.workers.is_draining(id) => WorkerState::Draining,
+    pub fn state_of(&self, id: WorkerId) -> Option<WorkerState> {
+        Some(match self.get(id)?.live {
+            true if self.is_draining(id) => WorkerState::Draining,
             true => WorkerState::Live,
             false => WorkerState::Down,
         })
@@ -135,7 +135,7 @@ impl State {
         if !self.ring().members.is_empty() {
             return Arc::clone(self.ring());
         }
-        let members = self.workers().filter(|worker| worker.live).map(|worker| worker.member.clone()).collect();
+        let members = self.iter().filter(|worker| worker.live).map(|worker| worker.member.clone()).collect();
         Arc::new(Ring { epoch: self.ring().epoch, members })
     }
 
@@ -155,49 +155,12 @@ impl State {
         let spread = Spread::of(&ring.members);
         !ring.members.iter().all(|member| self.holder(member).is_serving())
             || spread < Spread::of(&self.ring().members)
-            || spread == Spread::OneWorker && self.workers().nth(1).is_some()
+            || spread == Spread::OneWorker && self.iter().nth(1).is_some()
     }
 
     /// Whether any file is placed on a ring for which `is_ring_degraded` is true.
     pub fn has_degraded_ring(&self) -> bool {
-        self.workers.rings().any(|(ring, files)| files > 0 && self.is_ring_degraded(ring.epoch))
-    }
-
-    /// Works out which workers a closed, unpersisted file depends on, and whether it needs new copies. This computes
-    /// the placement of every block, and allocates.
-    pub fn exposure(&self, file: WrittenFile) -> Exposure {
-        let all_holders = || (0..self.blocks_on_workers(file)).flat_map(|index| self.holders(file, index));
-        if self.is_lost(file) {
-            let took_it =
-                |holder: &Holder<'_>| !is_pending(file) && holder.is_same_incarnation() && !holder.is_running();
-            let needed = all_holders().filter(took_it).map(|holder| holder.member.worker).collect();
-            return Exposure { needed, ..Exposure::default() };
-        }
-        let mut needed = BTreeSet::new();
-        let mut draining = BTreeSet::new();
-        let mut spread = Spread::TwoZones;
-        let mut running = usize::MAX;
-        for index in 0..self.blocks_on_workers(file) {
-            let holders: Vec<Holder<'_>> = self.holders(file, index).collect();
-            let serving = || holders.iter().filter(|holder| holder.is_serving()).map(|holder| holder.member);
-            spread = spread.min(Spread::of(serving()));
-            running = running.min(holders.iter().filter(|holder| holder.is_running()).count());
-            for holder in &holders {
-                let id = holder.member.worker;
-                needed.extend(serving().all(|other| other.worker == id).then_some(id));
-                draining.extend((holder.is_draining && holder.is_running()).then_some(id));
-            }
-        }
-        let is_due = if is_pending(file) {
-            running > 0 && spread < Spread::of(&self.ring().members)
-        } else {
-            !draining.is_empty()
-        };
-        let target = is_due.then(|| self.copy_target(file)).flatten();
-        if target.is_some() {
-            needed.append(&mut draining);
-        }
-        Exposure { needed, running_copies: is_pending(file).then_some(running), target }
+        self.rings().any(|(ring, files)| files > 0 && self.is_ring_degraded(ring.epoch))
     }
 
     /// Chooses the workers that should copy a file. If all running workers are draining, there is nowhere to copy it
@@ -207,7 +170,7 @@ impl State {
         let epoch = if is_in_place { file.epoch } else { self.ring().epoch };
         let copied = WrittenFile { epoch, write_type: WriteType::AsyncThrough, ..file };
         let mut workers = Vec::new();
-        for holder in (0..self.blocks_on_workers(file)).flat_map(|index| self.holders(copied, index)) {
+        for holder in (0..file.blocks()).flat_map(|index| self.holders(copied, index)) {
             if is_in_place && holder.can_serve() {
                 // This holder is not draining, and the ring is empty, so the holder is down and cannot write its blocks
                 // to its journal. Do not copy the file now. If the holder came back afterwards, its blocks would
@@ -225,17 +188,7 @@ impl State {
     /// Whether a closed, unpersisted file has a block whose workers were all removed from the cluster.
     pub(crate) fn has_removed_block(&self, file: WrittenFile) -> bool {
         let is_removed = |index| self.holders(file, index).all(|holder| holder.now.is_none());
-        self.workers.has_removed_member(file.epoch) && (0..self.blocks_on_workers(file)).any(is_removed)
-    }
-
-    /// Whether a complete file has a block on a draining worker, and is not lost.
-    pub(crate) fn is_on_draining_worker(&self, file: WrittenFile) -> bool {
-        let is_there = |index| self.holders(file, index).any(|holder| holder.is_draining);
-        self.workers.is_any_draining() && (0..self.blocks_on_workers(file)).any(is_there) && !self.is_lost(file)
-    }
-
-    fn blocks_on_workers(&self, file: WrittenFile) -> u32 {
-        file.block_count(file.length).expect("the length was checked when the file was completed")
+        self.has_removed_member(file.epoch) && (0..file.blocks()).any(is_removed)
     }
 
     fn holders(&self, file: WrittenFile, index: u32) -> impl Iterator<Item = Holder<'_>> {
@@ -245,9 +198,80 @@ impl State {
     }
 
     fn holder<'a>(&'a self, member: &'a Member) -> Holder<'a> {
-        Holder { member, now: self.workers.get(member.worker), is_draining: self.workers.is_draining(member.worker) }
+        Holder { member, now: self.get(member.worker), is_draining: self.is_draining(member.worker) }
+    }
+}
+
+/// Tells which copies of unpersisted files are left.
+#[derive(Clone, Copy)]
+pub struct Copies<'a> {
+    pub(crate) workers: &'a Workers,
+    pub(crate) backlog: &'a Backlog,
+}
+
+impl Copies<'_> {
+    /// Whether a complete file lacks a block, because a worker that held it is gone. [`State::presence`] tells whether
+    /// that is final.
+    pub fn is_lost(self, file: WrittenFile) -> bool {
+        if file.write_type == WriteType::AsyncThrough {
+            // A worker that is gone may return with its journal, so only its removal or a failed search proves a loss.
+            let entry = self.backlog.get(file.key);
+            return entry.is_some_and(|entry| entry.is_lost || self.workers.has_removed_block(file));
+        }
+        file.is_complete() && self.workers.is_any_owner_gone(file.epoch, file.place, file.blocks())
     }
 
+    /// Some file that lacks a block. Looks at no more than `files_max` files, so it may miss one.
+    pub fn any_lost(self, files: &Files, files_max: usize) -> Option<WrittenFile> {
+        let suspects = if self.workers.has_broken_ring() { files_max } else { 0 };
+        files.iter().take(suspects).find(|file| self.is_lost(*file))
+    }
+
+    /// Works out which workers a closed, unpersisted file depends on, and whether it needs new copies. This computes
+    /// the placement of every block, and allocates.
+    pub fn exposure(self, file: WrittenFile) -> Exposure {
+        let all_holders = || (0..file.blocks()).flat_map(|index| self.workers.holders(file, index));
+        if self.is_lost(file) {
+            let took_it =
+                |holder: &Holder<'_>| !is_pending(file) && holder.is_same_incarnation() && !holder.is_running();
+            let needed = all_holders().filter(took_it).map(|holder| holder.member.worker).collect();
+            return Exposure { needed, ..Exposure::default() };
+        }
+        let mut needed = BTreeSet::new();
+        let mut draining = BTreeSet::new();
+        let mut spread = Spread::TwoZones;
+        let mut running = usize::MAX;
+        for index in 0..file.blocks() {
+            let holders: Vec<Holder<'_>> = self.workers.holders(file, index).collect();
+            let serving = || holders.iter().filter(|holder| holder.is_serving()).map(|holder| holder.member);
+            spread = spread.min(Spread::of(serving()));
+            running = running.min(holders.iter().filter(|holder| holder.is_running()).count());
+            for holder in &holders {
+                let id = holder.member.worker;
+                needed.extend(serving().all(|other| other.worker == id).then_some(id));
+                draining.extend((holder.is_draining && holder.is_running()).then_some(id));
+            }
+        }
+        let is_due = if is_pending(file) {
+            running > 0 && spread < Spread::of(&self.workers.ring().members)
+        } else {
+            !draining.is_empty()
+        };
+        let target = is_due.then(|| self.workers.copy_target(file)).flatten();
+        if target.is_some() {
+            needed.append(&mut draining);
+        }
+        Exposure { needed, running_copies: is_pending(file).then_some(running), target }
+    }
+
+    /// Whether a complete file has a block on a draining worker, and is not lost.
+    pub(crate) fn is_on_draining_worker(self, file: WrittenFile) -> bool {
+        let is_there = |index| self.workers.holders(file, index).any(|holder| holder.is_draining);
+        self.workers.is_any_draining() && (0..file.blocks()).any(is_there) && !self.is_lost(file)
+    }
+}
+
+impl State {
     pub(crate) fn change_workers(&mut self, change: &WorkerChange, now_ms: u64) -> Result<Reply, Failure> {
         match *change {
             WorkerChange::Drain(worker) => self.drain(worker, now_ms),
@@ -272,7 +296,7 @@ impl State {
         }
         self.bump_view_version();
         let held = self.files.iter().filter(|file| file.is_complete() && self.backlog.get(file.key).is_none());
-        for file in held.filter(|file| self.is_on_draining_worker(*file)).collect::<Vec<_>>() {
+        for file in held.filter(|file| self.copies().is_on_draining_worker(*file)).collect::<Vec<_>>() {
             self.add_to_backlog(file, now_ms);
         }
     }
@@ -281,8 +305,9 @@ impl State {
     /// must not reach the under-store without that output. If the file is such a marker and is `must-cache`, this also
     /// queues the mount's other unpersisted files below its directory.
     pub(crate) fn add_to_backlog(&mut self, file: WrittenFile, since_ms: u64) {
-        let directory = (!is_pending(file) && self.is_marker(file)).then(|| self.path_of(file).parent()).flatten();
-        let marked = directory.iter().flat_map(|directory| self.files_below(directory));
+        let directory =
+            (!is_pending(file) && self.tree().is_marker(file)).then(|| self.tree().path_of(file).parent()).flatten();
+        let marked = directory.iter().flat_map(|directory| self.tree().files_below(directory));
         for other in marked.filter(|other| other.mount == file.mount).collect::<Vec<_>>() {
             self.backlog.add(other, since_ms);
         }
@@ -295,7 +320,7 @@ impl State {
     fn copied(&mut self, key: FileKey, epoch: Epoch) {
         let Some(slot) = self.files.find(key).filter(|_| self.backlog.get(key).is_some()) else { return };
         let file = self.files.get(slot);
-        if epoch != self.ring().epoch && epoch != file.epoch {
+        if epoch != self.workers.ring().epoch && epoch != file.epoch {
             return;
         }
         self.workers.pin_ring(epoch, 1);

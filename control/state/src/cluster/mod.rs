@@ -1,6 +1,7 @@
 //! Commands that initialize the cluster and change its mounts and workers.
 //!
 //! - `mounts` and `workers` are their tables, and `catalogs` has the records of under-stores with revisions.
+//! - `identity` has the id and the keys of the cluster.
 //! - `copies` tracks the workers that hold unpersisted files, and drains and removes them.
 //! - `erasures` lists the paths whose cached content workers must remove from their disks.
 //! - `fallback` selects the part of the state that workers need to answer reads without a master.
@@ -10,6 +11,7 @@ pub(crate) mod catalogs;
 pub(crate) mod copies;
 pub(crate) mod erasures;
 mod fallback;
+pub(crate) mod identity;
 pub(crate) mod mounts;
 pub(crate) mod recovery;
 pub(crate) mod workers;
@@ -19,25 +21,47 @@ use crate::cluster::workers::Worker;
 use crate::command::{Effect, MountOptions, MountSpec, Reply};
 use crate::files::{AbortReason, WorkerIncarnation, WrittenFile};
 use crate::namespace::Inode;
-use crate::{Identity, State};
+use crate::{State, Tree, WriteLeases};
 use citius_wire::{
     Attributes, ClusterId, Failure, MacKey, MountId, NamespacePath, Status, is_part_name, shell_operand,
 };
 
+impl Tree<'_> {
+    /// Describes a change of a mount that the master or a write-back client has put off.
+    fn deferred_change(self, write_leases: &WriteLeases, top: &NamespacePath, id: MountId) -> Option<String> {
+        let is_own = |path: &NamespacePath| self.mount_of(path).is_some_and(|mount| mount.id == id);
+        if let Some(path) = self.pending.deferred_around(top).map(|(path, _)| path).find(is_own) {
+            return Some(format!(
+                "its under-store lacks a change of {path}: run `citius persist {}` first",
+                shell_operand(&top)
+            ));
+        }
+        let is_leased = write_leases.around(top.as_str()).next().is_some();
+        is_leased.then(|| "it is still being changed: stop its writers, and try again".to_owned())
+    }
+
+    fn find_mount(self, path: &NamespacePath) -> Result<(Inode, MountId), Failure> {
+        let inode = self.namespace.find(path);
+        inode.and_then(|inode| Some((inode, self.namespace.links(inode).mount?))).ok_or_else(|| {
+            let text = format!("nothing is mounted at {path}: `citius mount ls` lists all mounts");
+            Failure::new(Status::NotFound, text)
+        })
+    }
+}
+
 impl State {
     pub(crate) fn init(&mut self, cluster: ClusterId, keys: &[MacKey], root: &MountSpec) -> Result<Reply, Failure> {
-        if let Some(identity) = &self.identity {
-            if identity.cluster == cluster {
+        if let Some(own) = self.identity.cluster {
+            if own == cluster {
                 return Ok(Reply::Done);
             }
-            let text =
-                format!("this log is of cluster {}: start cluster {cluster} in a home of its own", identity.cluster);
+            let text = format!("this log is of cluster {own}: start cluster {cluster} in a home of its own");
             return Err(Failure::new(Status::AlreadyExists, text));
         }
         if keys.is_empty() {
             return Err(Failure::invalid("a cluster needs a key to sign capabilities with"));
         }
-        self.identity = Some(Identity { cluster, keys: keys.to_vec() });
+        (self.identity.cluster, self.identity.keys) = (Some(cluster), keys.to_vec());
         self.insert_mount(NamespacePath::root(), root);
         Ok(Reply::Done)
     }
@@ -56,11 +80,11 @@ impl State {
         }
         if let Some(permissions) = permissions {
             permissions.check()?;
-            if !self.has_room_for_attributes() {
+            if !self.entries.has_room_for_attributes() {
                 return Err(Failure::new(Status::NoSpace, format!("the masters have no room for the mode of {path}")));
             }
         }
-        if let Some(outer) = self.mount_of(&path).filter(|outer| outer.is_scratch() && outer.path != path) {
+        if let Some(outer) = self.tree().mount_of(&path).filter(|outer| outer.is_scratch() && outer.path != path) {
             let text = format!("{path} is in the scratch directory {}: mount outside of it", outer.path);
             return Err(Failure::invalid(text));
         }
@@ -68,7 +92,7 @@ impl State {
             let text = format!("there are {MOUNTS_MAX} mounts, which is the limit: remove one with `citius mount rm`");
             return Err(Failure::new(Status::NoSpace, text));
         }
-        if let Some(inode) = self.find_changeable(&path)? {
+        if let Some(inode) = self.tree().find_changeable(&path)? {
             if let Some(id) = self.namespace.links(inode).mount {
                 let uri_at = format!(
                     "mount {id} is at {path} already: remove it first with `citius mount rm {}`",
@@ -88,15 +112,15 @@ impl State {
             };
             return Err(Failure::new(Status::FileBusy, text));
         }
-        if let Some((changed, _)) = self.deferred_around(&path).next() {
+        if let Some((changed, _)) = self.pending.deferred_around(&path).next() {
             let text = format!(
                 "the bucket at {path} lacks a change of {changed}: run `citius persist {}` first",
                 shell_operand(&changed)
             );
             return Err(Failure::new(Status::FileBusy, text));
         }
-        if let Some(outer) = self.mount_of(&path).map(|mount| mount.id) {
-            self.hide_entries(outer, self.store_path(outer, &path));
+        if let Some(outer) = self.tree().mount_of(&path).map(|mount| mount.id) {
+            self.entries.hide(outer, self.mounts.store_path(outer, &path));
         }
         self.lineage.path_changed(|| path.clone());
         let id = self.insert_mount(path, spec);
@@ -114,13 +138,13 @@ impl State {
         sync_interval_ms: Option<i64>,
     ) -> Result<Reply, Failure> {
         let path = NamespacePath::parse(path)?;
-        let (inode, id) = self.find_mount(&path)?;
+        let (inode, id) = self.tree().find_mount(&path)?;
         let begins_fallback = options.asks_for_fallback() && !self.mounts.by_id[&id].is_write_through();
         if (read_only == Some(true) || begins_fallback)
             && let Some(reason) = self
                 .unfinished_write(&path, inode, id)
                 .map(|(_, text)| text)
-                .or_else(|| self.deferred_change(&path, id))
+                .or_else(|| self.tree().deferred_change(&self.write_leases, &path, id))
         {
             let goal = if begins_fallback { format!("give {path} fallback") } else { format!("make {path} read-only") };
             return Err(Failure::new(Status::FileBusy, format!("cannot {goal}: {reason}")));
@@ -144,7 +168,7 @@ impl State {
                 continue;
             }
             let at = self.namespace.path(below);
-            if self.mount_of(&at).is_none_or(|mount| mount.id != id) {
+            if self.tree().mount_of(&at).is_none_or(|mount| mount.id != id) {
                 continue;
             }
             if at.name().is_some_and(is_part_name) {
@@ -159,7 +183,7 @@ impl State {
             }
             return busy(format!("{at} is being written or changed: try again when that is done"));
         }
-        if let Some(exchange) = self.exchanges().find(|exchange| exchange.mount == id) {
+        if let Some(exchange) = self.intents.exchanges().find(|exchange| exchange.mount == id) {
             return busy(format!("{} is being exchanged; try again when that is done", exchange.paths[0]));
         }
         match self.orphaned_uploads.values().filter(|upload| upload.mount == id).count() {
@@ -171,30 +195,9 @@ impl State {
         }
     }
 
-    /// Describes a change of a mount that the master or a write-back client has put off.
-    fn deferred_change(&self, top: &NamespacePath, id: MountId) -> Option<String> {
-        let is_own = |path: &NamespacePath| self.mount_of(path).is_some_and(|mount| mount.id == id);
-        if let Some(path) = self.deferred_around(top).map(|(path, _)| path).find(is_own) {
-            return Some(format!(
-                "its under-store lacks a change of {path}: run `citius persist {}` first",
-                shell_operand(&top)
-            ));
-        }
-        let is_leased = self.write_leases_around(top.as_str()).next().is_some();
-        is_leased.then(|| "it is still being changed: stop its writers, and try again".to_owned())
-    }
-
-    fn find_mount(&self, path: &NamespacePath) -> Result<(Inode, MountId), Failure> {
-        let inode = self.namespace.find(path);
-        inode.and_then(|inode| Some((inode, self.namespace.links(inode).mount?))).ok_or_else(|| {
-            let text = format!("nothing is mounted at {path}: `citius mount ls` lists all mounts");
-            Failure::new(Status::NotFound, text)
-        })
-    }
-
     pub(crate) fn mount_remove(&mut self, path: &str, now_ms: u64) -> Result<Reply, Failure> {
         let path = NamespacePath::parse(path)?;
-        let (inode, id) = self.find_mount(&path)?;
+        let (inode, id) = self.tree().find_mount(&path)?;
         if inode == Inode::ROOT {
             let text = "the mount at / cannot be removed: it holds every path that is in no other mount";
             return Err(Failure::invalid(text));
@@ -207,7 +210,7 @@ impl State {
         if let Some((status, text)) = nested.or_else(|| self.unfinished_write(&path, inode, id)) {
             return Err(Failure::new(status, format!("cannot unmount {path}: {text}")));
         }
-        self.check_mount_caught_up(&path, now_ms)?;
+        self.pending.check_mount_caught_up(&path, now_ms)?;
         self.pending.take_below(path.as_str(), |_| true);
         self.mounts.by_id.remove(&id);
         // Masters of an earlier format would not have the same state.
@@ -216,8 +219,8 @@ impl State {
         }
         self.catalogs.forget(id);
         self.lineage.path_changed(|| path.clone());
-        self.remove_entries_of(id);
-        self.erase_mount(id);
+        self.entries.remove_mount(id);
+        self.erasures.erase_mount(&self.mounts, id);
         self.namespace.relink(inode, |links| links.mount = None);
         self.bump_view_version();
         Ok(Reply::Done)

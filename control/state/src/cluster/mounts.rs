@@ -81,20 +81,62 @@ impl MountOptions {
 const REMOVED_MAX: usize = 256;
 
 /// All mounts.
-pub(crate) struct Mounts {
+pub struct Mounts {
     pub(crate) next: MountId,
     pub(crate) by_id: BTreeMap<MountId, Mount>,
     /// The paths of removed mounts, oldest first. A path leaves when it is mounted again or made a directory.
     pub(crate) removed: Vec<NamespacePath>,
+    /// Whether they belong to the state inside a [`ScratchState`](crate::ScratchState), which is not logged.
+    pub(crate) are_of_scratch_state: bool,
 }
 
 impl Default for Mounts {
     fn default() -> Self {
-        Self { next: MountId(1), by_id: BTreeMap::new(), removed: Vec::new() }
+        Self { next: MountId(1), by_id: BTreeMap::new(), removed: Vec::new(), are_of_scratch_state: false }
     }
 }
 
 impl Mounts {
+    /// A mount.
+    pub fn get(&self, id: MountId) -> Option<&Mount> {
+        self.by_id.get(&id)
+    }
+
+    /// All mounts, by id, so the oldest is first.
+    pub fn iter(&self) -> impl Iterator<Item = &Mount> {
+        self.by_id.values()
+    }
+
+    /// Whether a mount besides `/` exists or has existed. After a recovery that is assumed, because the lost part of the
+    /// log may have had one.
+    pub fn has_had_others(&self) -> bool {
+        self.next.0 > 2
+    }
+
+    /// The paths of the latest removed mounts, unless they have been mounted again or made directories since.
+    pub fn removed(&self) -> &[NamespacePath] {
+        &self.removed
+    }
+
+    /// The path relative to its mount, as the under-store knows it.
+    pub(crate) fn store_path<'a>(&self, mount: MountId, path: &'a NamespacePath) -> &'a str {
+        path.relative_to(&self.by_id[&mount].path).expect("the mount contains the path")
+    }
+
+    /// Converts `day_ms` to wall-clock time if the mount's under-store is remote. Returns `None` for a local-folder
+    /// under-store, whose modification times are exact and survive renames.
+    pub(crate) fn remote_time_ms(&self, mount: MountId, day_ms: u64) -> Option<u64> {
+        let uri = &self.get(mount)?.uri;
+        (uri.contains("://") && !uri.starts_with("file:")).then_some(day_ms)
+    }
+
+    /// Converts a mount-relative path to a namespace path. Returns `None` if the mount is gone or the result is too
+    /// long.
+    pub fn path_in(&self, mount: MountId, store_path: &str) -> Option<NamespacePath> {
+        let top = self.get(mount)?.path.as_str().trim_end_matches('/');
+        NamespacePath::parse(&format!("{top}/{store_path}")).ok()
+    }
+
     pub(crate) fn is_full(&self) -> bool {
         self.by_id.len() == MOUNTS_MAX
     }

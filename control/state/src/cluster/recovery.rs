@@ -7,7 +7,7 @@
 
 use crate::command::Reply;
 use crate::files::{AbortReason, WrittenFile};
-use crate::{LOG_FORMAT, State};
+use crate::{Backlog, Identity, LOG_FORMAT, State};
 use citius_wire::{
     ClusterId, Epoch, Failure, FileKey, JobId, LineageId, MountId, NamespacePath, Status, TtlAction, TtlInfo,
 };
@@ -48,7 +48,7 @@ pub struct Abandoned {
     pub ttls: Vec<TtlInfo>,
 }
 
-impl State {
+impl Identity {
     /// The last recovery, if there was one.
     pub fn recovery(&self) -> Option<&Recovery> {
         self.recovery.as_ref()
@@ -77,6 +77,17 @@ impl State {
         self.recovery.iter().flat_map(|recovery| recovery.key_prefixes.iter().copied()).chain(first)
     }
 
+    /// Whether an unpersisted file from a restored backup is probably obsolete. This is assumed if no worker has found
+    /// its blocks. Most likely the file was persisted, replaced or deleted after the backup, and the workers then
+    /// dropped the blocks.
+    pub fn is_outdated(&self, backlog: &Backlog, file: WrittenFile) -> bool {
+        self.is_recovering()
+            && !file.key.0.starts_with(&self.key_prefix())
+            && backlog.get(file.key).is_some_and(|entry| entry.is_lost)
+    }
+}
+
+impl State {
     /// Whether the cluster was recovered without the masters that hold this state. `view_version` is a version of the
     /// cluster view, the configuration that masters send to workers. A disaster recovery advances that version by a
     /// large step. So a `view_version` that is far ahead of this state's must come from the recovered cluster.
@@ -87,38 +98,39 @@ impl State {
     /// Prepares a restored state to be the start of a new Raft log. This is not a logged command, because no other
     /// master has the state. `state_ms` is the old log's last timestamp, and `now_ms` is the wall-clock time.
     pub fn recover(&mut self, masters: Vec<(u64, String)>, state_ms: u64, now_ms: u64) -> Abandoned {
-        let prefix = u32::from_le_bytes(self.key_prefix()).wrapping_add(now_ms as u32 | 1);
+        let prefix = u32::from_le_bytes(self.identity.key_prefix()).wrapping_add(now_ms as u32 | 1);
         let mut former_masters = masters;
         let mut key_prefixes = vec![prefix.to_le_bytes()];
-        if let Some(earlier) = self.recovery.take() {
+        if let Some(earlier) = self.identity.recovery.take() {
             former_masters.extend(earlier.former_masters);
             key_prefixes.extend(earlier.key_prefixes);
         }
         former_masters.truncate(FORMER_MASTERS_MAX);
         key_prefixes.truncate(FORMER_MASTERS_MAX);
-        self.recovery = Some(Recovery { former_masters, is_finished: false, key_prefixes });
+        self.identity.recovery = Some(Recovery { former_masters, is_finished: false, key_prefixes });
         self.skip_ids(now_ms);
-        self.suspend_credentials();
+        self.users.suspend_credentials(&self.objects);
         // The only master of the new log is of this release.
         self.log_format = self.log_format.max(LOG_FORMAT);
 
         let writes = self.abandon_writes();
-        let mut changes: Vec<_> = self.intents().flat_map(|intent| intent.action.paths()).map(str::to_owned).collect();
+        let mut changes: Vec<_> =
+            self.intents.iter().flat_map(|intent| intent.action.paths()).map(str::to_owned).collect();
         let interrupted = Err(Failure::new(Status::Aborted, "the masters were recovered: look at the paths"));
-        for id in self.intents().map(|intent| intent.id).collect::<Vec<_>>() {
-            for file in self.uploads_of(&self.intents.by_id[&id]) {
+        for id in self.intents.iter().map(|intent| intent.id).collect::<Vec<_>>() {
+            for file in self.in_flight().uploads_of(&self.intents.by_id[&id]) {
                 self.backlog.take_attempt(file.key);
             }
             self.intent_done(id, &interrupted, now_ms).expect("no upload is left");
         }
         changes.extend(self.pending.forget_removals());
         let ttls: Vec<_> = self.ttls(None).filter(|ttl| ttl.action == TtlAction::Delete).collect();
-        self.abandon_first_runs();
-        let jobs: Vec<_> = self.active_jobs().map(|job| job.id).collect();
+        self.lineage.abandon_first_runs();
+        let jobs: Vec<_> = self.jobs.active().map(|job| job.id).collect();
         for job in &jobs {
             self.cancel_job(*job, state_ms).expect("the job is active");
         }
-        for worker in self.workers().map(|worker| worker.member.worker).collect::<Vec<_>>() {
+        for worker in self.workers.iter().map(|worker| worker.member.worker).collect::<Vec<_>>() {
             self.release_tasks_of(worker, state_ms);
         }
         // Errors are ignored, because cancelling an expiry job above may already have removed a TTL.
@@ -132,7 +144,7 @@ impl State {
     /// Aborts all writes and persist attempts that the restored state shows as running. The workers that ran them
     /// finished long ago, and will not report again.
     fn abandon_writes(&mut self) -> Vec<NamespacePath> {
-        let writes: Vec<_> = self.being_written().map(|file| (file, self.path_of(file))).collect();
+        let writes: Vec<_> = self.files.being_written().map(|file| (file, self.tree().path_of(file))).collect();
         for (file, _) in &writes {
             if file.is_unsettled() {
                 self.publish_failed(file.key).expect("the file is being published");
@@ -158,10 +170,10 @@ impl State {
         let skip = |last: u64, per_second: u64| (last + ID_GAP).max(seconds * per_second);
         let mount = skip(self.mounts.next.0.into(), 1).min(u64::from(u32::MAX / 2));
         self.mounts.next = self.mounts.next.max(MountId(mount as u32));
-        self.workers.begin_epoch(Epoch(skip(self.ring().epoch.0, 100)));
-        self.skip_erasures(|last| skip(last, ID_GAP));
+        self.workers.begin_epoch(Epoch(skip(self.workers.ring().epoch.0, 100)));
+        self.erasures.skip(&self.mounts, |last| skip(last, ID_GAP));
         self.lineage.last = LineageId(skip(self.lineage.last.0, 100));
-        self.jobs.skip_to(JobId(skip(self.job_totals().submitted, 100)));
+        self.jobs.skip_to(JobId(skip(self.jobs.totals().submitted, 100)));
         // Advance the version of the cluster view (the configuration sent to workers) by at least twice `ID_GAP`. An
         // old master knows that it was replaced when it sees a version that is `ID_GAP` ahead of its own. Advancing by
         // twice as much keeps that true although the old master's own version may still grow.
@@ -169,33 +181,25 @@ impl State {
     }
 
     pub(crate) fn finish_recovery(&mut self) -> Reply {
-        if let Some(recovery) = &mut self.recovery {
+        if let Some(recovery) = &mut self.identity.recovery {
             recovery.is_finished = true;
         }
-        self.resume_credentials();
+        self.users.resume_credentials();
         Reply::Done
     }
 
-    /// Whether an unpersisted file from a restored backup is probably obsolete. This is assumed if no worker has found
-    /// its blocks. Most likely the file was persisted, replaced or deleted after the backup, and the workers then
-    /// dropped the blocks.
-    pub fn is_outdated(&self, file: WrittenFile) -> bool {
-        self.is_recovering()
-            && !file.key.0.starts_with(&self.key_prefix())
-            && self.backlog.get(file.key).is_some_and(|entry| entry.is_lost)
-    }
-
     pub(crate) fn forget_outdated(&mut self, key: FileKey) -> Result<Reply, Failure> {
-        let Some(file) = self.file(key).filter(|file| self.is_outdated(*file) && !self.is_changing(*file)) else {
+        let file = self.files.by_key(key).filter(|file| self.identity.is_outdated(&self.backlog, *file));
+        let Some(file) = file.filter(|file| !self.tree().is_changing(*file)) else {
             return Err(Failure::new(Status::Unavailable, format!("file {key} is not outdated, or is being changed")));
         };
-        self.check_not_persisting(file.inode)?;
-        let path = self.path_of(file);
+        self.in_flight().check_not_persisting(file.inode)?;
+        let path = self.tree().path_of(file);
         self.remove_complete_file(self.files.find(key).expect("it was just found"));
         // Discard the follow-up actions, so that no worker is told to drop the file's blocks. A worker that missed the
         // search for them may still have a copy.
         self.effects.clear();
-        self.release_stored_file(&path);
+        self.pending.release_stored_file(&self.namespace, &path);
         Ok(Reply::Done)
     }
 }

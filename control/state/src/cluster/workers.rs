@@ -40,7 +40,7 @@ impl From<&Member> for WorkerIncarnation {
 }
 
 /// All workers and rings.
-pub(crate) struct Workers {
+pub struct Workers {
     workers: BTreeMap<WorkerId, Worker>,
     /// The workers whose last incarnation was drained, live or not.
     draining: BTreeSet<WorkerId>,
@@ -57,15 +57,18 @@ impl Default for Workers {
 }
 
 impl Workers {
-    pub(crate) fn ring(&self) -> &Arc<Ring> {
+    /// The current ring.
+    pub fn ring(&self) -> &Arc<Ring> {
         &self.rings[&self.epoch].ring
     }
 
-    pub(crate) fn ring_of(&self, epoch: Epoch) -> Option<&Arc<Ring>> {
+    /// The ring of an epoch, if it is the current one or still places a file.
+    pub fn ring_of(&self, epoch: Epoch) -> Option<&Arc<Ring>> {
         self.rings.get(&epoch).map(|retained| &retained.ring)
     }
 
-    pub(crate) fn iter(&self) -> impl Iterator<Item = &Worker> {
+    /// Live workers and recently lost ones, by id.
+    pub fn iter(&self) -> impl Iterator<Item = &Worker> {
         self.workers.values()
     }
 
@@ -108,7 +111,7 @@ impl Workers {
     }
 
     /// Whether this incarnation of the worker is live.
-    pub(crate) fn is_live(&self, publisher: WorkerIncarnation) -> bool {
+    pub fn is_live(&self, publisher: WorkerIncarnation) -> bool {
         self.get(publisher.worker).is_some_and(|known| known.live && known.member.incarnation == publisher.incarnation)
     }
 
@@ -293,6 +296,16 @@ impl Workers {
         let Some(retained) = self.rings.get_mut(&epoch) else { return false };
         retained.files += files;
         true
+    }
+
+    /// Whether a worker is in the ring, and so may claim tasks.
+    pub fn is_in_ring(&self, worker: WorkerId) -> bool {
+        self.ring().members.iter().any(|member| member.worker == worker)
+    }
+
+    /// The ring of an epoch that places a file.
+    pub(crate) fn ring_at(&self, epoch: Epoch) -> Arc<Ring> {
+        Arc::clone(self.ring_of(epoch).expect("the ring is kept as long as its files"))
     }
 
     /// Checks that rings and workers agree.

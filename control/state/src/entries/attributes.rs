@@ -1,10 +1,10 @@
 //! Attributes that users have set: owner, group, mode, times and extended attributes.
 
 use super::{CLOCK_SKEW_MS_MAX, StoredEntry};
-use crate::State;
 use crate::access::permissions::{ACL_NAMES, RESERVED_ATTRIBUTE_PREFIX, TTL_OWNER};
 use crate::command::Reply;
 use crate::writes::claimed_failure;
+use crate::{Entries, Mounts, State};
 use citius_wire::{
     Account, Acl, Added, Attributes, EXTENDED_BYTES_MAX, ExtendedChange, Failure, MountId, NamespacePath, SYMLINK_MODE,
     SharedLimit, Status, Time,
@@ -207,17 +207,17 @@ impl StoredEntry {
     }
 }
 
-impl State {
+impl Entries {
     /// The number of paths of a mount that have attributes.
     pub fn attributed_paths_of(&self, mount: MountId) -> usize {
-        self.entries.indexes().attributed_paths.get(&mount).copied().unwrap_or(0)
+        self.indexes().attributed_paths.get(&mount).copied().unwrap_or(0)
     }
 
     /// Checks that attributes loaded from a bucket fit within the limits of the replicated state.
     pub(super) fn check_room_for<'a>(&self, entries: impl Iterator<Item = &'a StoredEntry>) -> Result<(), Failure> {
         let (paths, bytes) = entries.fold((0, 0), |(paths, bytes), entry| (paths + 1, bytes + entry.extended_bytes()));
         if self.attributed_paths() + paths <= ATTRIBUTED_PATHS_MAX
-            && self.entries.indexes().extended_bytes() + bytes <= ALL_EXTENDED_BYTES_MAX
+            && self.indexes().extended_bytes() + bytes <= ALL_EXTENDED_BYTES_MAX
         {
             return Ok(());
         }
@@ -227,12 +227,12 @@ impl State {
     /// Whether any path of a mount has attributes.
     #[inline]
     pub fn has_attributes(&self, mount: MountId) -> bool {
-        self.entries.indexes().attributed_paths.contains_key(&mount)
+        self.indexes().attributed_paths.contains_key(&mount)
     }
 
     /// The extended attributes of a path, sorted by name.
     pub fn extended_attributes(&self, mount: MountId, store_path: &str) -> &[(String, Vec<u8>)] {
-        self.entries.attributes(mount, store_path).map_or(&[], AttributeEntry::extended)
+        self.attributes(mount, store_path).map_or(&[], AttributeEntry::extended)
     }
 
     /// Whether the number of paths with attributes is below its limit.
@@ -240,6 +240,48 @@ impl State {
         self.attributed_paths() < ATTRIBUTED_PATHS_MAX
     }
 
+    /// Gives attributes to a file or directory that has just appeared. `modified_ms` is its real time, if that is
+    /// known. The attributes are dropped if the table has filled up since they were checked.
+    pub(super) fn set_initial_attributes(
+        &mut self,
+        mounts: &Mounts,
+        mount: MountId,
+        store_path: &str,
+        attributes: &Attributes,
+        modified_ms: Option<u64>,
+        day_ms: u64,
+    ) {
+        if attributes.is_empty() || !self.may_have_attributes(mount, store_path) {
+            return;
+        }
+        let stored_ms = match modified_ms {
+            Some(_) => mounts.remote_time_ms(mount, day_ms),
+            None => Some(day_ms),
+        };
+        self.change_attributes(mount, store_path, |entry| {
+            entry.set(attributes);
+            if attributes.modified.is_some() {
+                entry.date_content(modified_ms.unwrap_or(0), stored_ms);
+            }
+        });
+    }
+
+    pub(super) fn may_have_attributes(&self, mount: MountId, store_path: &str) -> bool {
+        self.attributes(mount, store_path).is_some() || self.has_room_for_attributes()
+    }
+
+    pub(super) fn validate_attributes(&self) {
+        assert!(self.attributed_paths() <= ATTRIBUTED_PATHS_MAX);
+        let mut all = self.iter().filter_map(|(.., entry)| entry.attributes.as_ref());
+        assert!(all.all(|entry| !entry.is_empty() && entry.attributes.check().is_ok()));
+    }
+
+    pub(super) fn attributed_paths(&self) -> usize {
+        self.indexes().attributed_paths.values().sum()
+    }
+}
+
+impl State {
     /// Checks that there is room for `bytes` more of the extended attributes that Citius manages itself, such as ACLs.
     pub(crate) fn check_room_for_extended(&self, path: &NamespacePath, bytes: usize) -> Result<(), Failure> {
         self.check_share(SharedLimit::XattrBytes, bytes)?;
@@ -263,14 +305,14 @@ impl State {
         let path = NamespacePath::parse(path)?;
         change.check()?;
         let store_path = self.check_attributes_of(&path, mount)?;
-        let change = &self.with_inherited_owners(mount, store_path, change.clone());
-        let is_written = self.namespace.find(&path).is_some_and(|inode| self.namespace.links(inode).writer.is_some());
+        let change = &self.modes().with_inherited_owners(mount, store_path, change.clone());
+        let is_written = self.namespace.links_at(&path).writer.is_some();
         if change.has_rights() {
-            self.overrule_waiting_rights(&path);
+            self.objects.overrule_waiting_rights(&self.files, &self.namespace, &path);
         }
         // A time that the user sets must not be invalidated by Citius's own recent upload of the file. The master does
         // not know which timestamp a remote store gave that upload, so it records the current time as an upper bound.
-        let stored_ms = self.remote_time_ms(mount, now_ms);
+        let stored_ms = self.mounts.remote_time_ms(mount, self.time_of_day_ms(now_ms));
         self.entries.change_attributes(mount, store_path, |entry| {
             if is_written {
                 entry.set_for_next_content(change)
@@ -296,31 +338,6 @@ impl State {
         if attributes.is_empty() { Ok(()) } else { self.check_room_for_attributes(mount, path) }
     }
 
-    /// Gives attributes to a file or directory that has just appeared. `modified_ms` is its real time, if that is
-    /// known. The attributes are dropped if the table has filled up since they were checked.
-    pub(super) fn set_initial_attributes(
-        &mut self,
-        mount: MountId,
-        store_path: &str,
-        attributes: &Attributes,
-        modified_ms: Option<u64>,
-        now_ms: u64,
-    ) {
-        if attributes.is_empty() || !self.may_have_attributes(mount, store_path) {
-            return;
-        }
-        let stored_ms = match modified_ms {
-            Some(_) => self.remote_time_ms(mount, now_ms),
-            None => Some(self.time_of_day_ms(now_ms)),
-        };
-        self.entries.change_attributes(mount, store_path, |entry| {
-            entry.set(attributes);
-            if attributes.modified.is_some() {
-                entry.date_content(modified_ms.unwrap_or(0), stored_ms);
-            }
-        });
-    }
-
     pub(crate) fn set_extended_attribute(&mut self, mount: MountId, change: &ExtendedChange) -> Result<Reply, Failure> {
         let path = NamespacePath::parse(&change.path)?;
         let store_path = self.check_attributes_of(&path, mount)?;
@@ -341,49 +358,27 @@ impl State {
         Ok(Reply::Done)
     }
 
-    /// Converts `now_ms` to wall-clock time if the mount's under-store is remote. Returns `None` for a local-folder
-    /// under-store, whose modification times are exact and survive renames.
-    pub(crate) fn remote_time_ms(&self, mount: MountId, now_ms: u64) -> Option<u64> {
-        let uri = &self.mount(mount)?.uri;
-        (uri.contains("://") && !uri.starts_with("file:")).then(|| self.time_of_day_ms(now_ms))
-    }
-
     /// Checks that the attributes of a path can be changed. Returns the path relative to its mount.
     pub(crate) fn check_attributes_of<'a>(&self, path: &'a NamespacePath, mount: MountId) -> Result<&'a str, Failure> {
         // Attributes in a read-only mount cannot be changed. The exception is the mount's root directory, because its
         // permissions control access to all files of the mount.
-        let is_root = self.mount(mount).is_some_and(|found| found.read_only && found.path == *path);
-        if !is_root && self.find_writable(path, mount)?.is_some_and(|inode| self.namespace.links(inode).claim.is_some())
-        {
+        let is_root = self.mounts.get(mount).is_some_and(|found| found.read_only && found.path == *path);
+        if !is_root && self.namespace.is_claimed(self.tree().find_writable(path, mount)?) {
             return Err(claimed_failure(path));
         }
-        self.check_room_for_attributes(mount, path).map(|()| self.store_path(mount, path))
-    }
-
-    pub(super) fn may_have_attributes(&self, mount: MountId, store_path: &str) -> bool {
-        self.entries.attributes(mount, store_path).is_some() || self.has_room_for_attributes()
+        self.check_room_for_attributes(mount, path).map(|()| self.mounts.store_path(mount, path))
     }
 
     pub(crate) fn check_room_for_attributes(&self, mount: MountId, path: &NamespacePath) -> Result<(), Failure> {
-        let store_path = self.store_path(mount, path);
+        let store_path = self.mounts.store_path(mount, path);
         self.check_share(SharedLimit::Attributes, self.entries.attributes(mount, store_path).is_none().into())?;
-        if self.may_have_attributes(mount, store_path) {
+        if self.entries.may_have_attributes(mount, store_path) {
             return Ok(());
         }
         let text = format!(
             "cannot set attributes of {path}: {ATTRIBUTED_PATHS_MAX} paths have some, which is the limit; delete some of them"
         );
         Err(Failure::new(Status::NoSpace, text))
-    }
-
-    pub(super) fn validate_attributes(&self) {
-        assert!(self.attributed_paths() <= ATTRIBUTED_PATHS_MAX);
-        let mut all = self.entries.iter().filter_map(|(.., entry)| entry.attributes.as_ref());
-        assert!(all.all(|entry| !entry.is_empty() && entry.attributes.check().is_ok()));
-    }
-
-    pub(super) fn attributed_paths(&self) -> usize {
-        self.entries.indexes().attributed_paths.values().sum()
     }
 }
 

@@ -5,8 +5,8 @@
 //! one name, so a program that commits by a link and a delete leaves nothing behind.
 
 use super::Entries;
-use crate::State;
 use crate::files::WrittenFile;
+use crate::{Metadata, State};
 use citius_wire::{Failure, FileKey, MountId, NamespacePath, Status};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -49,6 +49,13 @@ impl LinkGroups {
 }
 
 impl Entries {
+    /// The other names in the link group of a path. Another program may have removed them from the under-store.
+    pub fn linked_names<'a>(&'a self, mount: MountId, store_path: &'a str) -> impl Iterator<Item = &'a str> {
+        let group = self.link_group(mount, store_path);
+        let names = group.and_then(|group| self.indexes().links.names.get(&(mount, group)));
+        names.into_iter().flatten().map(String::as_str).filter(move |name| *name != store_path)
+    }
+
     pub(super) fn link_group(&self, mount: MountId, path: &str) -> Option<FileKey> {
         if self.indexes().links.names.is_empty() {
             return None;
@@ -71,18 +78,11 @@ impl Entries {
     }
 }
 
-impl State {
-    /// The other names in the link group of a path. Another program may have removed them from the under-store.
-    pub fn linked_names<'a>(&'a self, mount: MountId, store_path: &'a str) -> impl Iterator<Item = &'a str> {
-        let group = self.entries.link_group(mount, store_path);
-        let names = group.and_then(|group| self.entries.indexes().links.names.get(&(mount, group)));
-        names.into_iter().flatten().map(String::as_str).filter(move |name| *name != store_path)
-    }
-
+impl Metadata<'_> {
     /// Checks that a file in `mount` can become a link of `source`.
-    pub(super) fn check_link(&self, mount: MountId, source: &str) -> Result<(), Failure> {
+    pub(super) fn check_link(self, mount: MountId, source: &str) -> Result<(), Failure> {
         let source = NamespacePath::parse(source)?;
-        if self.mount_of(&source).is_none_or(|found| found.id != mount) {
+        if self.tree.mount_of(&source).is_none_or(|found| found.id != mount) {
             return Err(Failure::new(Status::CrossMount, format!("{source} is in another mount: copy it")));
         }
         if self.entries.indexes().links.names_count + 2 > LINKED_NAMES_MAX {
@@ -91,14 +91,17 @@ impl State {
         }
         Ok(())
     }
+}
 
+impl State {
     /// Puts a new file into the link group of `source`. This happens when its write begins, so that the source does not
     /// change during the copy.
     pub(super) fn join_links(&mut self, file: WrittenFile, source: &str) {
         let Ok(source) = NamespacePath::parse(source) else { return };
-        let group = self.entries.link_group(file.mount, self.store_path(file.mount, &source)).unwrap_or(file.key);
-        for path in [source, self.path_of(file)] {
-            self.entries.set_link_group(file.mount, self.store_path(file.mount, &path), Some(group));
+        let group =
+            self.entries.link_group(file.mount, self.mounts.store_path(file.mount, &source)).unwrap_or(file.key);
+        for path in [source, self.tree().path_of(file)] {
+            self.entries.set_link_group(file.mount, self.mounts.store_path(file.mount, &path), Some(group));
         }
     }
 }

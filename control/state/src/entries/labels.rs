@@ -9,8 +9,8 @@
 //!   until somebody changes them.
 
 use super::{AttributeEntry, Basis, Outgoing, Stamp, Stamped};
-use crate::State;
 use crate::access::permissions::{ACCESS_ACL, acl_in};
+use crate::{Entries, Metadata, Modes, State};
 use citius_wire::{ADMIN_USER, AttributeChange, Attributes, Label, LabelAuthor, MountId, SYMLINK_MODE};
 use rkyv::{Archive, Deserialize, Serialize};
 
@@ -47,7 +47,7 @@ pub(super) fn narrow(own: &mut Attributes, other: &Attributes, has_same_acl: boo
     own.mode = Some(narrowed);
 }
 
-impl State {
+impl Entries {
     /// Returns the stamp of a path, if the path's entry counts for this version of its object.
     pub fn stamp_of_version(&self, mount: MountId, store_path: &str, token: &[u8], modified_ms: u64) -> Option<&Stamp> {
         // Other programs change a label by writing the same content again, which may keep the version token.
@@ -61,7 +61,7 @@ impl State {
 
     /// Whether a path has attributes that were recorded for another version of its object.
     pub fn describes_other_version(&self, mount: MountId, store_path: &str, token: &[u8]) -> bool {
-        let entry = self.entries.get(mount, store_path).filter(|entry| entry.attributes.is_some());
+        let entry = self.get(mount, store_path).filter(|entry| entry.attributes.is_some());
         entry.and_then(|entry| entry.stamp.as_ref()).is_some_and(|stamp| stamp.token() != Some(token))
     }
 
@@ -72,90 +72,23 @@ impl State {
     }
 
     pub(super) fn needs_guard(&self, mount: MountId, store_path: &str) -> bool {
-        self.entries.attributes(mount, store_path).map(AttributeEntry::to_stored).is_some_and(|own| own.needs_guard())
+        self.attributes(mount, store_path).map(AttributeEntry::to_stored).is_some_and(|own| own.needs_guard())
     }
 
     /// Whether a path has attributes of its own.
     pub fn has_own_attributes(&self, mount: MountId, store_path: &str) -> bool {
-        self.entries.attributes(mount, store_path).is_some()
+        self.attributes(mount, store_path).is_some()
     }
 
     /// Whether the entry of a path marks it as a symbolic link.
     pub fn is_link(&self, mount: MountId, store_path: &str) -> bool {
-        self.entries.attributes(mount, store_path).is_some_and(|own| own.attributes.mode == Some(SYMLINK_MODE))
+        self.attributes(mount, store_path).is_some_and(|own| own.attributes.mode == Some(SYMLINK_MODE))
     }
+}
 
-    /// The first path at or below `top` whose entry marks it as a symbolic link.
-    pub fn first_link_in(&self, mount: MountId, top: &str) -> Option<citius_wire::NamespacePath> {
-        let is_link = |entry: &super::Entry| {
-            entry.attributes.as_ref().is_some_and(|own| own.attributes.mode == Some(SYMLINK_MODE))
-        };
-        let found = if top.is_empty() {
-            self.entries.iter().find(|(of, _, entry)| *of == mount && is_link(entry)).map(|(_, path, _)| path.as_str())
-        } else {
-            self.entries.tree(mount, top).find(|(_, entry)| is_link(entry)).map(|(path, _)| path)
-        };
-        self.path_in(mount, found?)
-    }
-
-    /// Returns the attributes for the label of a file that is being written or uploaded. `closing` has those that its
-    /// writer has sent with the close.
-    pub fn label_to_publish(&self, outgoing: Outgoing<'_>, closing: Option<&Attributes>) -> AttributeChange {
-        self.entry_to_publish(outgoing, closing).to_label()
-    }
-
-    /// Makes the entry of a path count for an object, unless that has been replaced or is about to be.
-    pub(super) fn adopt_label(&mut self, mount: MountId, object: &LabelledObject) {
-        let LabelledObject { ref path, ref token, modified_ms, ref label, ref stamp } = *object;
-        let is_settled = self.path_in(mount, path).is_some_and(|path| {
-            self.file_at(&path).is_none() && self.resolve(&path).is_ok_and(|found| !found.is_changing)
-        });
-        let is_known = self.stamp_of_version(mount, path, token, modified_ms).is_some();
-        if !is_settled
-            || is_known
-            || self.stamp(mount, path) != stamp.as_ref()
-            || !self.may_have_attributes(mount, path)
-        {
-            return;
-        }
-        // A rename has kept the time of this version, and somebody may have set another one since.
-        let is_replaced = stamp.as_ref().is_some_and(|old| old.token() != Some(token) || !old.covers(modified_ms));
-        // The entry of content that Citius has written outranks Citius' own label, also in a copy of the bucket.
-        let is_own_content = stamp.as_ref().is_some_and(|old| old.basis == Basis::Write && old.token() == Some(token));
-        let mut own = if is_own_content {
-            let is_unchanged = label.author == LabelAuthor::Citius { is_narrowed: false };
-            let mode = if is_unchanged { None } else { label.attributes.mode };
-            self.with_label(mount, path, &Label { attributes: Attributes::of_mode(mode), ..Label::default() }, false)
-        } else {
-            self.with_label(mount, path, label, is_replaced)
-        };
-        if own.attributes.modified.is_none() && label.attributes.modified.is_some() && !is_own_content {
-            own.attributes.modified = label.attributes.modified;
-            own.date_content(modified_ms, Some(modified_ms));
-        }
-        let stamp = Stamp {
-            modified_ms: stamp.as_ref().filter(|_| !is_replaced).map_or(modified_ms, |old| old.modified_ms),
-            stamped_ms: modified_ms,
-            subject: Stamped::Version(token.clone()),
-            basis: if is_own_content { Basis::Write } else { Basis::Label },
-            is_guarded: label.guards(),
-        };
-        self.entries.change_in_log(mount, path, |entry| {
-            (entry.attributes, entry.stamp) = (Some(Box::new(own)), Some(Box::new(stamp)));
-        });
-    }
-
-    /// Applies the keys of other programs in the metadata with which a client of the S3 endpoint has written a file.
-    pub(super) fn apply_foreign_label(&mut self, mount: MountId, store_path: &str, metadata: &[(String, String)]) {
-        let Some(label) = Label::read_foreign(metadata).filter(|label| !label.is_empty()) else { return };
-        if self.is_bucket(mount) && self.may_have_attributes(mount, store_path) {
-            let own = Box::new(self.with_label(mount, store_path, &label, false));
-            self.entries.change_in_log(mount, store_path, |entry| entry.attributes = Some(own));
-        }
-    }
-
+impl Modes<'_> {
     /// Returns the attributes of a path with the kind of a label, and with no more rights than the label gives.
-    fn with_label(&self, mount: MountId, store_path: &str, label: &Label, is_replaced: bool) -> AttributeEntry {
+    fn with_label(self, mount: MountId, store_path: &str, label: &Label, is_replaced: bool) -> AttributeEntry {
         let indexed = self.entries.attributes(mount, store_path).filter(|own| !own.is_from_label);
         let mut own = indexed.cloned().unwrap_or_default();
         own.is_from_label = indexed.is_none();
@@ -182,6 +115,77 @@ impl State {
             }
         }
         own
+    }
+}
+
+impl Metadata<'_> {
+    /// The first path at or below `top` whose entry marks it as a symbolic link.
+    pub fn first_link_in(self, mount: MountId, top: &str) -> Option<citius_wire::NamespacePath> {
+        let is_link = |entry: &super::Entry| {
+            entry.attributes.as_ref().is_some_and(|own| own.attributes.mode == Some(SYMLINK_MODE))
+        };
+        let found = if top.is_empty() {
+            self.entries.iter().find(|(of, _, entry)| *of == mount && is_link(entry)).map(|(_, path, _)| path.as_str())
+        } else {
+            self.entries.tree(mount, top).find(|(_, entry)| is_link(entry)).map(|(path, _)| path)
+        };
+        self.tree.mounts.path_in(mount, found?)
+    }
+
+    /// Returns the attributes for the label of a file that is being written or uploaded. `closing` has those that its
+    /// writer has sent with the close.
+    pub fn label_to_publish(self, outgoing: Outgoing<'_>, closing: Option<&Attributes>) -> AttributeChange {
+        self.entry_to_publish(outgoing, closing).to_label()
+    }
+}
+
+impl State {
+    /// Makes the entry of a path count for an object, unless that has been replaced or is about to be.
+    pub(super) fn adopt_label(&mut self, mount: MountId, object: &LabelledObject) {
+        let LabelledObject { ref path, ref token, modified_ms, ref label, ref stamp } = *object;
+        let is_settled = self.mounts.path_in(mount, path).is_some_and(|path| {
+            self.tree().file_at(&path).is_none() && self.tree().resolve(&path).is_ok_and(|found| !found.is_changing)
+        });
+        let is_known = self.entries.stamp_of_version(mount, path, token, modified_ms).is_some();
+        let is_outdated = self.entries.stamp(mount, path) != stamp.as_ref();
+        if !is_settled || is_known || is_outdated || !self.entries.may_have_attributes(mount, path) {
+            return;
+        }
+        // A rename has kept the time of this version, and somebody may have set another one since.
+        let is_replaced = stamp.as_ref().is_some_and(|old| old.token() != Some(token) || !old.covers(modified_ms));
+        // The entry of content that Citius has written outranks Citius' own label, also in a copy of the bucket.
+        let is_own_content = stamp.as_ref().is_some_and(|old| old.basis == Basis::Write && old.token() == Some(token));
+        let mut own = if is_own_content {
+            let is_unchanged = label.author == LabelAuthor::Citius { is_narrowed: false };
+            let mode = if is_unchanged { None } else { label.attributes.mode };
+            let only_mode = Label { attributes: Attributes::of_mode(mode), ..Label::default() };
+            self.modes().with_label(mount, path, &only_mode, false)
+        } else {
+            self.modes().with_label(mount, path, label, is_replaced)
+        };
+        if own.attributes.modified.is_none() && label.attributes.modified.is_some() && !is_own_content {
+            own.attributes.modified = label.attributes.modified;
+            own.date_content(modified_ms, Some(modified_ms));
+        }
+        let stamp = Stamp {
+            modified_ms: stamp.as_ref().filter(|_| !is_replaced).map_or(modified_ms, |old| old.modified_ms),
+            stamped_ms: modified_ms,
+            subject: Stamped::Version(token.clone()),
+            basis: if is_own_content { Basis::Write } else { Basis::Label },
+            is_guarded: label.guards(),
+        };
+        self.entries.change_in_log(mount, path, |entry| {
+            (entry.attributes, entry.stamp) = (Some(Box::new(own)), Some(Box::new(stamp)));
+        });
+    }
+
+    /// Applies the keys of other programs in the metadata with which a client of the S3 endpoint has written a file.
+    pub(super) fn apply_foreign_label(&mut self, mount: MountId, store_path: &str, metadata: &[(String, String)]) {
+        let Some(label) = Label::read_foreign(metadata).filter(|label| !label.is_empty()) else { return };
+        if self.entries.is_bucket(mount) && self.entries.may_have_attributes(mount, store_path) {
+            let own = Box::new(self.modes().with_label(mount, store_path, &label, false));
+            self.entries.change_in_log(mount, store_path, |entry| entry.attributes = Some(own));
+        }
     }
 }
 

@@ -53,13 +53,14 @@ pub(crate) use properties::PropertyEntry;
 pub(crate) use records::{BucketRecord, EntryLoader, EntryRecord, Scope};
 pub use stamps::{Basis, CopiedFile, Stamp, Stamped};
 pub use stored::{BucketChange, Changed, StoredEntry, Unstored, join, split};
-pub(crate) use table::Entries;
+pub use table::Entries;
 pub use ttls::TTLS_MAX;
 pub(crate) use ttls::TtlEntry;
 
-use crate::State;
+use crate::changes::event::{FollowsNames, NamesChanged};
 use crate::changes::intents::Intent;
 use crate::command::Action;
+use crate::{Jobs, Mounts, Objects, Tree};
 use citius_wire::{FileKey, MountId, NamespacePath, StableId};
 
 /// How far an under-store's clock is assumed to run ahead of the cluster's at most. This also covers stores that round
@@ -148,58 +149,31 @@ impl Entry {
     }
 }
 
-impl State {
-    /// Deletes or moves per-path metadata after a namespace change has succeeded in the under-store.
-    pub(crate) fn update_entries(&mut self, intent: &Intent, now_ms: u64) {
-        let is_file = intent.versions.source.is_some() || intent.moves_overlay_file;
-        let extent = if is_file { Extent::File } else { Extent::Tree };
-        match intent.action {
-            Action::Mkdir { .. } => {}
-            Action::Link { ref from, .. } => self.share_entry(intent, from, now_ms),
-            Action::Delete { .. } => {
-                self.erase_removed(intent.mount, &intent.store_path, now_ms);
-                self.take_entries(intent.mount, &intent.store_path, extent);
-            }
-            Action::Rename { overwrite, .. } => {
-                if overwrite {
-                    self.erase_target(intent, now_ms);
-                }
-                self.erase_removed(intent.mount, &intent.store_path, now_ms);
-                self.move_entries(intent, extent, now_ms);
-            }
-        }
-        self.stamp_directories(intent, now_ms);
-        if let Action::Mkdir { attributes: Some(attributes), .. } = &intent.action {
-            self.set_initial_attributes(intent.mount, &intent.store_path, attributes, None, now_ms);
-        }
-    }
-
+impl Entries {
     /// Deletes the per-path metadata at and below a path that never reached its under-store.
-    pub(crate) fn remove_entries_at(&mut self, mount: MountId, top: &str) {
-        self.take_entries(mount, top, Extent::Tree);
+    pub(crate) fn remove_at(&mut self, mount: MountId, top: &str) {
+        self.take_with_rules(mount, top, Extent::Tree);
     }
 
     /// Deletes all per-path metadata of a mount that is being removed.
-    pub(crate) fn remove_entries_of(&mut self, mount: MountId) {
-        self.entries.buckets.remove(&mount);
-        self.take_entries(mount, "", Extent::Tree);
+    pub(crate) fn remove_mount(&mut self, mount: MountId) {
+        self.buckets.remove(&mount);
+        self.take_with_rules(mount, "", Extent::Tree);
     }
 
     /// Drops the pins, quotas, TTLs and conflict records at and below a path that a new mount hides. Other metadata
     /// stays.
-    pub(crate) fn hide_entries(&mut self, mount: MountId, top: &str) {
-        for (path, mut entry) in self.take_entries(mount, top, Extent::Tree) {
+    pub(crate) fn hide(&mut self, mount: MountId, top: &str) {
+        for (path, mut entry) in self.take_with_rules(mount, top, Extent::Tree) {
             entry.drop_listed_fields();
-            self.entries.insert(mount, path, entry);
+            self.insert(mount, path, entry);
         }
     }
 
     /// Removes and returns the metadata entries of a file or a tree.
-    fn take_entries(&mut self, mount: MountId, top: &str, extent: Extent) -> Vec<(String, Entry)> {
-        let taken = self.entries.take(mount, top, extent);
-        if taken.iter().any(|(_, entry)| entry.rule.is_some()) {
-            self.bump_view_version();
-        }
+    fn take_with_rules(&mut self, mount: MountId, top: &str, extent: Extent) -> Vec<(String, Entry)> {
+        let taken = self.take(mount, top, extent);
+        self.rule_changes += usize::from(taken.iter().any(|(_, entry)| entry.rule.is_some()));
         taken
     }
 
@@ -207,45 +181,45 @@ impl State {
     ///
     /// Creating a link also changes the original's version token. Object metadata and tags are tied to a version, so
     /// the original's are updated here to stay valid for the new version.
-    fn share_entry(&mut self, intent: &Intent, from: &str, now_ms: u64) {
+    fn share_entry(&mut self, mounts: &Mounts, intent: &Intent, from: &str, day_ms: u64) {
         let Ok(from) = NamespacePath::parse(from) else { return };
-        let source = self.store_path(intent.mount, &from);
-        let modified_ms_max = self.time_of_day_ms(now_ms) + CLOCK_SKEW_MS_MAX;
-        self.entries.change(intent.mount, source, |entry| {
+        let source = mounts.store_path(intent.mount, &from);
+        let modified_ms_max = day_ms + CLOCK_SKEW_MS_MAX;
+        self.change(intent.mount, source, |entry| {
             entry.properties.iter_mut().for_each(|properties| properties.renamed(modified_ms_max));
         });
-        self.entries.set_link_group(intent.mount, &intent.store_path, self.entries.link_group(intent.mount, source));
-        let mut shared = self.entries.attributes(intent.mount, source).cloned().unwrap_or_default();
+        self.set_link_group(intent.mount, &intent.store_path, self.link_group(intent.mount, source));
+        let mut shared = self.attributes(intent.mount, source).cloned().unwrap_or_default();
         shared.set_text(crate::access::permissions::TTL_OWNER, None);
         if self.has_room_for_attributes() {
-            self.entries.change_attributes(intent.mount, &intent.store_path, |entry| {
+            self.change_attributes(intent.mount, &intent.store_path, |entry| {
                 shared.inherit_ttl_owner(entry);
                 *entry = shared;
             });
         }
     }
 
-    fn move_entries(&mut self, intent: &Intent, extent: Extent, now_ms: u64) {
+    fn move_entries(&mut self, mounts: &Mounts, intent: &Intent, extent: Extent, day_ms: u64) {
         let Intent { mount, store_path: ref from, store_path_to: ref to, .. } = *intent;
-        for (path, entry) in self.entries.take(mount, to, extent) {
+        for (path, entry) in self.take(mount, to, extent) {
             let kept = entry.replaced(path == *to);
-            self.entries.insert(mount, path, kept);
+            self.insert(mount, path, kept);
         }
-        let copied_ms = self.remote_time_ms(mount, now_ms);
-        let modified_ms_max = self.time_of_day_ms(now_ms) + CLOCK_SKEW_MS_MAX;
-        for (path, mut entry) in self.take_entries(mount, from, extent) {
+        let copied_ms = mounts.remote_time_ms(mount, day_ms);
+        let modified_ms_max = day_ms + CLOCK_SKEW_MS_MAX;
+        for (path, mut entry) in self.take_with_rules(mount, from, extent) {
             entry.attributes.iter_mut().for_each(|attributes| attributes.stored_at(copied_ms));
-            entry.stamp.iter_mut().for_each(|stamp| stamp.moved(self.time_of_day_ms(now_ms)));
+            entry.stamp.iter_mut().for_each(|stamp| stamp.moved(day_ms));
             entry.properties.iter_mut().for_each(|properties| properties.renamed(modified_ms_max));
             // A file that was moved aside after a write conflict loses its conflict record when a user renames the file
             // itself, but not when an ancestor is renamed.
             entry.conflict.take_if(|_| path == *from);
             entry.rival = None;
             let path = format!("{to}{}", &path[from.len()..]);
-            if entry.has_listed_fields() && self.path_in(mount, &path).is_none() {
+            if entry.has_listed_fields() && mounts.path_in(mount, &path).is_none() {
                 entry.drop_listed_fields();
             }
-            self.entries.change(mount, &path, |kept| *kept = entry.moved_onto(core::mem::take(kept)));
+            self.change(mount, &path, |kept| *kept = entry.moved_onto(core::mem::take(kept)));
         }
     }
 
@@ -253,47 +227,79 @@ impl State {
     /// for other under-stores.
     pub(crate) fn is_private(&self, mount: MountId, store_path: &str) -> bool {
         self.is_bucket(mount)
-            && self.entries.get(mount, store_path).and_then(StoredEntry::of).is_some_and(|entry| entry.is_private())
-    }
-
-    /// Whether any path at or below `top` in a bucket has a mode or ACL that may deny some user read or search access.
-    pub(crate) fn has_private_at_or_below(&self, top: &NamespacePath) -> bool {
-        self.locate_in_mount(top)
-            .is_ok_and(|(mount, top)| self.entries.tree(mount.id, top).any(|(path, _)| self.is_private(mount.id, path)))
+            && self.get(mount, store_path).and_then(StoredEntry::of).is_some_and(|entry| entry.is_private())
     }
 
     /// Whether the replicated state has any metadata for a path, such as attributes, a pin or a TTL.
-    pub fn has_entry(&self, mount: MountId, store_path: &str) -> bool {
-        self.entries.get(mount, store_path).is_some()
+    pub fn has(&self, mount: MountId, store_path: &str) -> bool {
+        self.get(mount, store_path).is_some()
     }
 
     /// Whether any path below a directory has metadata in the replicated state. `prefix` is the directory's path with a
     /// trailing slash.
-    pub fn has_entries_below(&self, mount: MountId, prefix: &str) -> bool {
-        let next = self.entries.by_mount.get(&mount).and_then(|entries| entries.iter_after(prefix).next());
+    pub fn has_below(&self, mount: MountId, prefix: &str) -> bool {
+        let next = self.by_mount.get(&mount).and_then(|entries| entries.iter_after(prefix).next());
         next.is_some_and(|(path, _)| path.starts_with(prefix))
     }
 
-    /// Returns the metadata that the replicated state keeps for a path, if any.
-    pub(crate) fn entry_at(&self, path: &NamespacePath) -> Option<&Entry> {
-        let (mount, store_path) = self.locate_in_mount(path).ok()?;
-        self.entries.get(mount.id, store_path)
-    }
-
-    /// Converts a mount-relative path to a namespace path. Returns `None` if the mount is gone or the result is too
-    /// long.
-    pub fn path_in(&self, mount: MountId, store_path: &str) -> Option<NamespacePath> {
-        let top = self.mount(mount)?.path.as_str().trim_end_matches('/');
-        NamespacePath::parse(&format!("{top}/{store_path}")).ok()
-    }
-
-    pub(crate) fn validate_entries(&self) {
-        self.entries.validate();
-        assert!(self.entries.iter().all(|(mount, ..)| self.mounts.by_id.contains_key(&mount)));
-        assert!(self.entries.buckets.keys().all(|mount| self.mounts.by_id.contains_key(mount)));
+    pub(crate) fn validate_with(&self, mounts: &Mounts, jobs: &Jobs) {
+        self.validate();
+        assert!(self.iter().all(|(mount, ..)| mounts.by_id.contains_key(&mount)));
+        assert!(self.buckets.keys().all(|mount| mounts.by_id.contains_key(mount)));
         self.validate_attributes();
         self.validate_stable_ids();
         self.validate_rules();
-        self.validate_ttls();
+        self.validate_ttls(mounts, jobs);
+    }
+}
+
+impl FollowsNames for Entries {
+    /// Deletes, moves or shares the metadata of the paths.
+    fn names_changed(&mut self, &NamesChanged { intent, mounts, day_ms, .. }: &NamesChanged<'_>) {
+        let is_file = intent.versions.source.is_some() || intent.moves_overlay_file;
+        let extent = if is_file { Extent::File } else { Extent::Tree };
+        match intent.action {
+            Action::Mkdir { .. } => {}
+            Action::Link { ref from, .. } => self.share_entry(mounts, intent, from, day_ms),
+            Action::Delete { .. } => drop(self.take_with_rules(intent.mount, &intent.store_path, extent)),
+            Action::Rename { .. } => self.move_entries(mounts, intent, extent, day_ms),
+        }
+        self.stamp_directories(intent, day_ms);
+        if let Action::Mkdir { attributes: Some(attributes), .. } = &intent.action {
+            self.set_initial_attributes(mounts, intent.mount, &intent.store_path, attributes, None, day_ms);
+        }
+    }
+}
+
+/// The metadata of namespace paths, also during a write. [`Entries`] has it by mount and store path.
+#[derive(Clone, Copy)]
+pub struct Metadata<'a> {
+    pub(crate) tree: Tree<'a>,
+    pub(crate) entries: &'a Entries,
+    pub(crate) objects: &'a Objects,
+}
+
+impl<'a> Metadata<'a> {
+    /// Whether a file is being written somewhere below a path in a bucket. The bucket may get that directory only with
+    /// the file, but its name and its permissions are taken already.
+    pub fn is_awaited_directory(self, path: &NamespacePath) -> bool {
+        let namespace = self.tree.namespace;
+        let has_writer_below =
+            |top| namespace.subtree(top).any(|(inode, _)| inode != top && namespace.links(inode).writer.is_some());
+        self.tree.mount_of(path).is_some_and(|mount| self.entries.is_bucket(mount.id))
+            && namespace.find(path).is_some_and(has_writer_below)
+    }
+
+    /// Whether any path at or below `top` in a bucket has a mode or ACL that may deny some user read or search access.
+    pub(crate) fn has_private_at_or_below(self, top: &NamespacePath) -> bool {
+        self.tree.locate_in_mount(top).is_ok_and(|(mount, top)| {
+            self.entries.tree(mount.id, top).any(|(path, _)| self.entries.is_private(mount.id, path))
+        })
+    }
+
+    /// Returns the metadata that the replicated state keeps for a path, if any.
+    pub(crate) fn entry_at(self, path: &NamespacePath) -> Option<&'a Entry> {
+        let (mount, store_path) = self.tree.locate_in_mount(path).ok()?;
+        self.entries.get(mount.id, store_path)
     }
 }

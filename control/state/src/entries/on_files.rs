@@ -20,10 +20,10 @@
 
 use super::AttributeEntry;
 use super::attributes::lacks_rights;
-use crate::State;
 use crate::access::permissions::{ACL_NAMES, acl_in};
 use crate::command::Reply;
 use crate::files::WrittenFile;
+use crate::{Entries, InFlight, Metadata, Modes, State};
 use citius_wire::{
     Acl, AttributeChange, Attributes, EntryKind, MountId, NamespacePath, STICKY, SYMLINK_MODE, Time,
     USER_ATTRIBUTE_PREFIX,
@@ -144,11 +144,11 @@ fn narrowed(mode: u32, own: u32, kind: EntryKind) -> u32 {
     }
 }
 
-impl State {
+impl Entries {
     /// Returns the permissions and extended attributes that still have to be set on the file in the under-store. If
     /// `has_new_acls` is true, the result also clears each ACL of the file that the replicated state does not have.
     pub fn attributes_to_set(&self, mount: MountId, store_path: &str, has_new_acls: bool) -> AttributeChange {
-        let mut change = self.entries.attributes(mount, store_path).map(AttributeEntry::to_change).unwrap_or_default();
+        let mut change = self.attributes(mount, store_path).map(AttributeEntry::to_change).unwrap_or_default();
         if let Some(mode) = change.attributes.mode.filter(|_| has_new_acls) {
             change.access_acl.get_or_insert_with(|| Acl::of_mode(mode));
             change.default_acl.get_or_insert_default();
@@ -161,14 +161,89 @@ impl State {
         }
     }
 
+    /// Returns the modification time to show for a directory that contains unpersisted files. This is the time that a
+    /// user has set on it. Returns `None` if no user has set one, or the directory has changed since.
+    pub fn time_of_pending_directory(&self, mount: MountId, store_path: &str) -> Option<Time> {
+        // The argument of `modified` is the actual modification time, by which it detects changes by other programs.
+        // The replicated state has no actual time for a directory that it knows only as the parent of unpersisted
+        // files, so 0 is passed.
+        self.attributes(mount, store_path)?.modified(0)
+    }
+
+    /// Gives a file the mode that it would have inherited in its under-store, if that keeps somebody from reading and the
+    /// file has no mode of its own.
+    pub(crate) fn keep_private_mode(&mut self, mount: MountId, store_path: &str, own: Option<u16>) {
+        let Some(own) = own.map(u32::from).filter(|own| lacks_rights(*own)) else { return };
+        self.change_attributes(mount, store_path, |entry| entry.attributes.mode = entry.attributes.mode.or(Some(own)));
+    }
+
+    fn has_public_root(&self, mount: MountId) -> bool {
+        self.attributes(mount, "").is_none_or(AttributeEntry::is_public)
+    }
+}
+
+impl InFlight<'_> {
+    /// The path at which a file appears in its under-store.
+    pub fn destination_of_outgoing(self, outgoing: Outgoing<'_>) -> NamespacePath {
+        match outgoing {
+            Outgoing::Logged(file) => self.destination_of(file).0,
+            Outgoing::Provisional(_, path) => path.clone(),
+        }
+    }
+}
+
+impl Modes<'_> {
+    /// Combines a path's mode in the under-store (`own`) with its mode in the replicated state. In a cluster with
+    /// users, the result gives no right that either of them withholds.
+    ///
+    /// Returns `None` to keep the replicated mode. That is the case if Citius has not set that mode on the file yet, or
+    /// if the file still has the mode that Citius set.
+    pub(crate) fn mode_with_own(self, mount: MountId, store_path: &str, own: u32, kind: EntryKind) -> Option<u32> {
+        if let Some(entry) = self.entries.attributes(mount, store_path)
+            && let Some(mode) = entry.attributes.mode
+        {
+            let changed = if self.users.has_added() { narrowed(mode, own, kind) } else { own };
+            return (entry.is_mode_on_file && !is_set_as(own, mode, kind)).then_some(changed);
+        }
+        let inherited = self.in_force(mount, store_path);
+        let is_unrestricted = !self.users.has_added()
+            && self.entries.has_public_root(mount)
+            && inherited.source().is_none_or(AttributeEntry::is_public);
+        Some(inherited.shown_mode(true).filter(|_| !is_unrestricted).map_or(own, |mode| narrowed(mode, own, kind)))
+    }
+}
+
+impl Metadata<'_> {
+    /// Returns the attributes that a file will have once it is in its under-store.
+    pub(super) fn entry_to_publish(self, outgoing: Outgoing<'_>, closing: Option<&Attributes>) -> AttributeEntry {
+        let at = |mount, path: &NamespacePath| {
+            self.entries.attributes(mount, self.tree.mounts.store_path(mount, path)).cloned()
+        };
+        let (entry, terms) = match outgoing {
+            Outgoing::Logged(file) if file.is_complete() => {
+                return at(file.mount, &self.tree.path_of(file)).unwrap_or_default();
+            }
+            Outgoing::Logged(file) => (at(file.mount, &self.tree.path_of(file)), self.objects.terms(file.key)),
+            Outgoing::Provisional(mount, path) => (at(mount, path), None),
+        };
+        let mut entry = entry.unwrap_or_default();
+        entry.content_changed();
+        entry.set(
+            &closing.cloned().unwrap_or_default().or(terms.map(|terms| terms.attributes.clone()).unwrap_or_default()),
+        );
+        entry
+    }
+}
+
+impl State {
     /// Returns the attributes to set on a file when it is written to the under-store. A file may take over attributes
     /// from the file that it replaces, and the returned ones override those. `closing` holds the attributes that the
     /// client sent with the close.
     pub fn attributes_to_publish(&self, outgoing: Outgoing<'_>, closing: Option<&Attributes>) -> AttributeChange {
-        let mut entry = self.entry_to_publish(outgoing, closing);
+        let mut entry = self.metadata().entry_to_publish(outgoing, closing);
         match outgoing {
             Outgoing::Logged(file) => {
-                entry.is_mode_on_file &= self.destination_of(file).1.is_some();
+                entry.is_mode_on_file &= self.in_flight().destination_of(file).1.is_some();
                 if file.is_complete() {
                     entry.attributes.modified =
                         entry.modified(file.modified_ms).or(Some(Time::from_ms(file.modified_ms)));
@@ -179,86 +254,22 @@ impl State {
         entry.to_change_with_times()
     }
 
-    /// Returns the attributes that a file will have once it is in its under-store.
-    pub(super) fn entry_to_publish(&self, outgoing: Outgoing<'_>, closing: Option<&Attributes>) -> AttributeEntry {
-        let at = |mount, path: &NamespacePath| self.entries.attributes(mount, self.store_path(mount, path)).cloned();
-        let (entry, terms) = match outgoing {
-            Outgoing::Logged(file) if file.is_complete() => {
-                return at(file.mount, &self.path_of(file)).unwrap_or_default();
-            }
-            Outgoing::Logged(file) => (at(file.mount, &self.path_of(file)), self.objects.terms(file.key)),
-            Outgoing::Provisional(mount, path) => (at(mount, path), None),
-        };
-        let mut entry = entry.unwrap_or_default();
-        entry.content_changed();
-        entry.set(
-            &closing.cloned().unwrap_or_default().or(terms.map(|terms| terms.attributes.clone()).unwrap_or_default()),
-        );
-        entry
-    }
-
-    /// The path at which a file appears in its under-store.
-    pub fn destination_of_outgoing(&self, outgoing: Outgoing<'_>) -> NamespacePath {
-        match outgoing {
-            Outgoing::Logged(file) => self.destination_of(file).0,
-            Outgoing::Provisional(_, path) => path.clone(),
-        }
-    }
-
-    /// Returns the modification time to show for a directory that contains unpersisted files. This is the time that a
-    /// user has set on it. Returns `None` if no user has set one, or the directory has changed since.
-    pub fn time_of_pending_directory(&self, mount: MountId, store_path: &str) -> Option<Time> {
-        // The argument of `modified` is the actual modification time, by which it detects changes by other programs.
-        // The replicated state has no actual time for a directory that it knows only as the parent of unpersisted
-        // files, so 0 is passed.
-        self.entries.attributes(mount, store_path)?.modified(0)
-    }
-
-    /// Combines a path's mode in the under-store (`own`) with its mode in the replicated state. In a cluster with
-    /// users, the result gives no right that either of them withholds.
-    ///
-    /// Returns `None` to keep the replicated mode. That is the case if Citius has not set that mode on the file yet, or
-    /// if the file still has the mode that Citius set.
-    pub(crate) fn mode_with_own(&self, mount: MountId, store_path: &str, own: u32, kind: EntryKind) -> Option<u32> {
-        if let Some(entry) = self.entries.attributes(mount, store_path)
-            && let Some(mode) = entry.attributes.mode
-        {
-            let changed = if self.has_added_users() { narrowed(mode, own, kind) } else { own };
-            return (entry.is_mode_on_file && !is_set_as(own, mode, kind)).then_some(changed);
-        }
-        let inherited = self.in_force(mount, store_path);
-        let is_unrestricted = !self.has_added_users()
-            && self.has_public_root(mount)
-            && inherited.source().is_none_or(AttributeEntry::is_public);
-        Some(inherited.shown_mode(true).filter(|_| !is_unrestricted).map_or(own, |mode| narrowed(mode, own, kind)))
-    }
-
-    /// Gives a file the mode that it would have inherited in its under-store, if that keeps somebody from reading and the
-    /// file has no mode of its own.
-    pub(crate) fn keep_private_mode(&mut self, mount: MountId, store_path: &str, own: Option<u16>) {
-        let Some(own) = own.map(u32::from).filter(|own| lacks_rights(*own)) else { return };
-        self.entries
-            .change_attributes(mount, store_path, |entry| entry.attributes.mode = entry.attributes.mode.or(Some(own)));
-    }
-
-    fn has_public_root(&self, mount: MountId) -> bool {
-        self.entries.attributes(mount, "").is_none_or(AttributeEntry::is_public)
-    }
-
     /// Drops the replicated state's copy of attributes that have now been set on the file in the under-store.
     /// Attributes that have changed again in the meantime stay.
     pub(crate) fn note_set_on_file(&mut self, set: &SetOnFile) -> Reply {
         let SetOnFile { mount, ref store_path, ref change, occasion } = *set;
-        let Some(path) = self.path_in(mount, store_path) else { return Reply::Done };
-        let has_folder_permissions = self.mount(mount).is_some_and(|mount| mount.has_folder_permissions());
+        let Some(path) = self.mounts.path_in(mount, store_path) else { return Reply::Done };
+        let has_folder_permissions = self.mounts.get(mount).is_some_and(|mount| mount.has_folder_permissions());
         // While a directory holds unpersisted files, `stat` does not take its modification time from the under-store.
         // So the replicated state must keep its copy of that time.
         let shows_own_time = self.namespace.find(&path).is_none();
-        let has_room = self.attributed_paths() <= REPEATED_PATHS_MAX;
+        let has_room = self.entries.attributed_paths() <= REPEATED_PATHS_MAX;
         // To save memory in a cluster without added users, a world-readable mode need not be kept in the replicated
         // state. The file then has the permissions of its mount, like a file that another program wrote.
-        let needs_no_public_mode =
-            !has_room && occasion == SetOccasion::Publication && !self.has_added_users() && self.has_public_root(mount);
+        let needs_no_public_mode = !has_room
+            && occasion == SetOccasion::Publication
+            && !self.users.has_added()
+            && self.entries.has_public_root(mount);
         self.entries.change(mount, store_path, |entry| {
             if let (Some(properties), SetOccasion::Request { modified_ms_max: Some(ms) }) =
                 (&mut entry.properties, occasion)

@@ -7,9 +7,9 @@
 
 use super::AttributeEntry;
 use super::CLOCK_SKEW_MS_MAX;
-use crate::State;
 use crate::changes::intents::Intent;
 use crate::command::Action;
+use crate::{Entries, Metadata};
 use citius_wire::{Added, EntryKind, FileInfo, FileKey, MountId};
 use rkyv::{Archive, Deserialize, Serialize};
 
@@ -109,10 +109,10 @@ impl Stamp {
     }
 }
 
-impl State {
+impl Entries {
     /// Returns the modification time recorded for a path in a bucket. It may belong to an earlier version of the file.
     pub fn stamp(&self, mount: MountId, store_path: &str) -> Option<&Stamp> {
-        self.entries.get(mount, store_path)?.stamp.as_deref()
+        self.get(mount, store_path)?.stamp.as_deref()
     }
 
     /// Whether the attributes of a path were recorded by the write of `version`.
@@ -124,7 +124,7 @@ impl State {
     /// Returns when a directory's modification time was last recorded, by a user or automatically. This is the time of
     /// that update in milliseconds since 1970, not the value that was set. Returns `None` if no time is recorded.
     pub fn directory_dated_ms(&self, mount: MountId, store_path: &str) -> Option<u64> {
-        let entry = self.entries.get(mount, store_path)?;
+        let entry = self.get(mount, store_path)?;
         let stamp = entry.stamp.as_ref().filter(|stamp| stamp.subject == Stamped::Directory);
         let set_ms = entry.attributes.as_ref().and_then(|attributes| attributes.time_valid_until_ms());
         set_ms.max(stamp.map(|stamp| stamp.stamped_ms))
@@ -138,55 +138,55 @@ impl State {
         store_path: &str,
         token: &[u8],
         modified_ms: u64,
-        now_ms: u64,
+        day_ms: u64,
     ) -> bool {
         if !self.may_stamp(mount, store_path) {
             return false;
         }
         let is_guarded = self.needs_guard(mount, store_path);
-        let (stamped_ms, subject) = (self.time_of_day_ms(now_ms), Stamped::Version(token.to_vec()));
-        let stamp = Stamp { modified_ms, stamped_ms, subject, basis: Basis::Write, is_guarded };
-        self.entries.change(mount, store_path, |entry| (entry.stamp, entry.rival) = (Some(Box::new(stamp)), None));
+        let subject = Stamped::Version(token.to_vec());
+        let stamp = Stamp { modified_ms, stamped_ms: day_ms, subject, basis: Basis::Write, is_guarded };
+        self.change(mount, store_path, |entry| (entry.stamp, entry.rival) = (Some(Box::new(stamp)), None));
         is_guarded
     }
 
     /// Updates the time of the parent directory after a path was created or removed.
-    pub(crate) fn stamp_directory_of(&mut self, mount: MountId, store_path: &str, now_ms: u64) {
-        self.stamp_directory(mount, super::stored::split(store_path).0, now_ms);
+    pub(crate) fn stamp_directory_of(&mut self, mount: MountId, store_path: &str, day_ms: u64) {
+        self.stamp_directory(mount, super::stored::split(store_path).0, day_ms);
     }
 
-    fn stamp_directory(&mut self, mount: MountId, store_path: &str, now_ms: u64) {
-        if self.entries.attributes(mount, store_path).is_some_and(|entry| entry.attributes.modified.is_some()) {
-            self.entries.change_attributes(mount, store_path, AttributeEntry::end_set_time);
+    fn stamp_directory(&mut self, mount: MountId, store_path: &str, day_ms: u64) {
+        if self.attributes(mount, store_path).is_some_and(|entry| entry.attributes.modified.is_some()) {
+            self.change_attributes(mount, store_path, AttributeEntry::end_set_time);
         }
-        let time_ms = self.time_of_day_ms(now_ms);
+
         if self.may_stamp(mount, store_path) {
-            self.entries.change(mount, store_path, |entry| {
+            self.change(mount, store_path, |entry| {
                 // Programs detect changes by comparing times, so the time must advance even within one millisecond.
-                let modified_ms = entry.stamp.as_ref().map_or(time_ms, |stamp| time_ms.max(stamp.modified_ms + 1));
+                let modified_ms = entry.stamp.as_ref().map_or(day_ms, |stamp| day_ms.max(stamp.modified_ms + 1));
                 let (subject, basis) = (Stamped::Directory, Basis::Write);
                 entry.stamp =
-                    Some(Box::new(Stamp { modified_ms, stamped_ms: time_ms, subject, basis, is_guarded: false }));
+                    Some(Box::new(Stamp { modified_ms, stamped_ms: day_ms, subject, basis, is_guarded: false }));
             });
         }
     }
 
     /// Updates the modification times of the directories that a namespace change has affected.
-    pub(super) fn stamp_directories(&mut self, intent: &Intent, now_ms: u64) {
+    pub(super) fn stamp_directories(&mut self, intent: &Intent, day_ms: u64) {
         let Intent { mount, store_path, store_path_to, .. } = intent;
         match intent.action {
             // With `parents`, the directory may have existed already, so no modification time is changed.
             Action::Mkdir { parents: true, .. } => return,
-            Action::Mkdir { parents: false, .. } => self.stamp_directory(*mount, store_path, now_ms),
-            Action::Rename { .. } => self.stamp_directory_of(*mount, store_path_to, now_ms),
+            Action::Mkdir { parents: false, .. } => self.stamp_directory(*mount, store_path, day_ms),
+            Action::Rename { .. } => self.stamp_directory_of(*mount, store_path_to, day_ms),
             Action::Delete { .. } | Action::Link { .. } => {}
         }
-        self.stamp_directory_of(*mount, store_path, now_ms);
+        self.stamp_directory_of(*mount, store_path, day_ms);
     }
 
     /// Preserves the modification time of an object that a bucket has renamed by copying. The object's metadata entry
     /// has already moved to the new path.
-    pub(super) fn stamp_copy(&mut self, mount: MountId, file: &CopiedFile, now_ms: u64) {
+    pub(super) fn stamp_copy(&mut self, mount: MountId, file: &CopiedFile, day_ms: u64) {
         let CopiedFile { path, source: (source_token, source_ms), copy: (token, copy_ms) } = file;
         let unknown = (*source_ms, Basis::Rename, false);
         let (modified_ms, basis, is_guarded) = match self.stamp(mount, path) {
@@ -200,17 +200,17 @@ impl State {
             }
             None => unknown,
         };
-        let stamped_ms = self.time_of_day_ms(now_ms).max(*copy_ms);
+        let stamped_ms = day_ms.max(*copy_ms);
         let stamp = Stamp { modified_ms, stamped_ms, subject: Stamped::Version(token.clone()), basis, is_guarded };
         if self.may_stamp(mount, path) {
-            self.entries.change(mount, path, |entry| entry.stamp = Some(Box::new(stamp)));
+            self.change(mount, path, |entry| entry.stamp = Some(Box::new(stamp)));
         }
     }
 
     /// Clears the recorded modification time and the content-related attributes of an object that another program has
     /// replaced.
     pub(crate) fn forget_content(&mut self, mount: MountId, store_path: &str) {
-        self.entries.change(mount, store_path, |entry| {
+        self.change(mount, store_path, |entry| {
             entry.attributes.iter_mut().for_each(|attributes| attributes.content_changed());
             entry.stamp = None;
         });
@@ -220,20 +220,23 @@ impl State {
     /// cluster has removed that file.
     pub(crate) fn forget_vanished_file(&mut self, mount: MountId, store_path: &str) {
         if self.stamp(mount, store_path).and_then(Stamp::token).is_some() {
-            self.entries.change(mount, store_path, |entry| {
+            self.change(mount, store_path, |entry| {
                 (entry.attributes, entry.stamp) = (entry.attributes.take().and_then(|old| old.only_ttl_owner()), None);
             });
         }
     }
 
-    /// Whether a new file at this path would drop attributes of an earlier one.
-    pub fn has_vanished_file(&self, mount: MountId, path: &citius_wire::NamespacePath) -> bool {
-        let store_path = self.store_path(mount, path);
-        self.has_own_attributes(mount, store_path) && self.stamp(mount, store_path).and_then(Stamp::token).is_some()
-    }
-
     fn may_stamp(&self, mount: MountId, store_path: &str) -> bool {
-        let is_described = || self.entries.get(mount, store_path).is_some_and(super::Entry::is_described);
+        let is_described = || self.get(mount, store_path).is_some_and(super::Entry::is_described);
         self.is_bucket(mount) && (self.described_paths(mount) < STAMPED_PATHS_MAX || is_described())
+    }
+}
+
+impl Metadata<'_> {
+    /// Whether a new file at this path would drop attributes of an earlier one.
+    pub fn has_vanished_file(self, mount: MountId, path: &citius_wire::NamespacePath) -> bool {
+        let store_path = self.tree.mounts.store_path(mount, path);
+        self.entries.has_own_attributes(mount, store_path)
+            && self.entries.stamp(mount, store_path).and_then(Stamp::token).is_some()
     }
 }

@@ -18,7 +18,7 @@ use super::labels::narrow;
 use super::{AttributeEntry, CopiedFile, Entry, LabelledObject, Stamp};
 use crate::access::permissions::{ACCESS_ACL, ACL_NAMES};
 use crate::command::Reply;
-use crate::{Intent, Overlay, State};
+use crate::{Entries, Intent, Intents, Metadata, Overlay, State};
 pub use citius_wire::split;
 use citius_wire::{Attributes, Failure, MountId, NamespacePath, Status, is_at_or_below};
 use rkyv::{Archive, Deserialize, Serialize};
@@ -54,7 +54,7 @@ pub enum BucketChange {
     /// Forgets that attributes were removed from a directory's children, for changes up to this sequence number. It is
     /// used if the bucket has no attribute object for the directory, so that the removals need not be written back.
     ForgetRemovals(String, u64),
-    /// Evicts the cached attributes of a directory's children. Fails unless [`State::may_evict`] allows it.
+    /// Evicts the cached attributes of a directory's children. Fails unless [`crate::Metadata::may_evict`] allows it.
     Evict(String),
     /// Preserves the modification times of files that a bucket has renamed by copying them.
     Copied(Vec<CopiedFile>),
@@ -253,25 +253,25 @@ impl Bucket {
     }
 }
 
-impl State {
+impl Entries {
     /// Whether a mount's store is known to be a bucket.
     pub fn is_bucket(&self, mount: MountId) -> bool {
-        self.entries.buckets.contains_key(&mount)
+        self.buckets.contains_key(&mount)
     }
 
     /// The number of paths in a mount that have attributes or a recorded modification time.
     pub fn described_paths(&self, mount: MountId) -> usize {
-        self.entries.indexes().described_paths.get(&mount).copied().unwrap_or(0)
+        self.indexes().described_paths.get(&mount).copied().unwrap_or(0)
     }
 
     /// Returns the directories of a mount whose index cannot be read, with the reason.
     pub fn unreadable_indexes(&self, mount: MountId) -> impl Iterator<Item = (&String, &String)> {
-        self.entries.buckets.get(&mount).into_iter().flat_map(|bucket| &bucket.unreadable)
+        self.buckets.get(&mount).into_iter().flat_map(|bucket| &bucket.unreadable)
     }
 
     /// Returns a directory at or above a path whose index cannot be read, so that the path's rights are unknown.
     pub fn unreadable_index_over<'a>(&self, mount: MountId, store_path: &'a str) -> Option<&'a str> {
-        let unreadable = &self.entries.buckets.get(&mount).filter(|bucket| !bucket.unreadable.is_empty())?.unreadable;
+        let unreadable = &self.buckets.get(&mount).filter(|bucket| !bucket.unreadable.is_empty())?.unreadable;
         let mut upwards = core::iter::successors(Some(store_path), |at| (!at.is_empty()).then(|| split(at).0));
         upwards.find(|directory| unreadable.contains_key(*directory))
     }
@@ -284,30 +284,25 @@ impl State {
 
     /// Returns the directories with attribute changes that are not yet written to the mount's bucket.
     pub fn unstored_directories(&self, mount: MountId) -> impl Iterator<Item = (&String, &Unstored)> {
-        self.entries.buckets.get(&mount).into_iter().flat_map(|bucket| &bucket.directories)
+        self.buckets.get(&mount).into_iter().flat_map(|bucket| &bucket.directories)
     }
 
     /// Returns a directory's attribute changes that are not yet written to the bucket.
     pub fn unstored(&self, mount: MountId, directory: &str) -> Option<&Unstored> {
-        self.entries.buckets.get(&mount)?.directories.get(directory)
+        self.buckets.get(&mount)?.directories.get(directory)
     }
 
     /// Whether a child of this directory has lost all its attributes and its recorded time, and the bucket has not been
     /// updated yet.
     pub fn has_unstored_removals(&self, mount: MountId, directory: &str) -> bool {
         let is_removed =
-            |name: &String| self.entries.get(mount, &join(directory, name)).and_then(StoredEntry::indexed).is_none();
+            |name: &String| self.get(mount, &join(directory, name)).and_then(StoredEntry::indexed).is_none();
         self.unstored(mount, directory).is_some_and(|unstored| unstored.names.keys().any(is_removed))
-    }
-
-    /// Returns the attributes of a path in the form in which a bucket stores them.
-    pub(crate) fn stored_entry(&self, path: &NamespacePath) -> Option<StoredEntry> {
-        StoredEntry::of(self.entry_at(path)?)
     }
 
     /// Gives a path the attributes of stored content that shows again. If the path is private now, it stays so.
     pub(crate) fn restore_entry(&mut self, mount: MountId, store_path: &str, old: StoredEntry) {
-        let now = self.entries.get(mount, store_path).and_then(StoredEntry::of).unwrap_or_default();
+        let now = self.get(mount, store_path).and_then(StoredEntry::of).unwrap_or_default();
         let old = StoredEntry { extended: now.extended.clone(), ..old };
         let restored = if now.is_private() && !old.is_link() { old.with_rights_of(&now) } else { old };
         self.replace_entry(mount, store_path, &restored);
@@ -315,8 +310,8 @@ impl State {
 
     /// Takes the attributes of a new file from its path, because that file will not be stored there.
     pub(crate) fn withdraw_entry(&mut self, mount: MountId, store_path: &str) {
-        self.entries.set_link_group(mount, store_path, None);
-        let rival = self.entries.change(mount, store_path, |entry| entry.rival.take());
+        self.set_link_group(mount, store_path, None);
+        let rival = self.change(mount, store_path, |entry| entry.rival.take());
         self.replace_entry(mount, store_path, &rival.unwrap_or_default());
     }
 
@@ -324,28 +319,28 @@ impl State {
     fn duplicate_entries(&mut self, mount: MountId, from: &str, to: &str) {
         let copy =
             |(path, entry): (&str, &Entry)| Some((format!("{to}{}", &path[from.len()..]), StoredEntry::of(entry)?));
-        for (path, entry) in self.entries.tree(mount, from).filter_map(copy).collect::<Vec<_>>() {
+        for (path, entry) in self.tree(mount, from).filter_map(copy).collect::<Vec<_>>() {
             self.replace_entry(mount, &path, &StoredEntry { stamp: None, ..entry });
         }
     }
 
     fn replace_entry(&mut self, mount: MountId, store_path: &str, entry: &StoredEntry) {
         if self.may_have_attributes(mount, store_path) {
-            let before = self.entries.stored_at(mount, store_path);
-            self.entries.set_stored(mount, store_path, Some(entry));
-            self.entries.note(mount, store_path, before.as_ref());
+            let before = self.stored_at(mount, store_path);
+            self.set_stored(mount, store_path, Some(entry));
+            self.note(mount, store_path, before.as_ref());
         }
     }
 
     /// Returns the attributes of a directory's children by name, in the form in which a bucket stores them.
     pub fn stored_entries(&self, mount: MountId, directory: &str) -> BTreeMap<String, StoredEntry> {
-        let children = self.entries.children(mount, directory);
+        let children = self.children(mount, directory);
         children.filter_map(|(path, entry)| Some((split(path).1.to_owned(), StoredEntry::indexed(entry)?))).collect()
     }
 
     /// Returns the names of a directory's children that have attributes from their labels alone.
     pub fn labelled_names(&self, mount: MountId, directory: &str) -> Vec<String> {
-        let children = self.entries.children(mount, directory);
+        let children = self.children(mount, directory);
         let labelled = children.filter(|(_, entry)| entry.attributes.as_ref().is_some_and(|own| own.is_from_label));
         labelled.map(|(path, _)| split(path).1.to_owned()).collect()
     }
@@ -354,13 +349,18 @@ impl State {
     /// of each private (access-restricted) path that is being renamed into the directory. The permissions of such a
     /// path must reach the bucket before its content does. An arriving entry replaces an existing one of the same name,
     /// unless the existing one is private too.
-    pub fn entries_to_store(&self, mount: MountId, directory: &str) -> BTreeMap<String, StoredEntry> {
+    pub fn entries_to_store(
+        &self,
+        intents: &Intents,
+        mount: MountId,
+        directory: &str,
+    ) -> BTreeMap<String, StoredEntry> {
         let mut entries = self.stored_entries(mount, directory);
-        for intent in self.intents().filter(|intent| intent.mount == mount && !intent.store_path_to.is_empty()) {
+        for intent in intents.iter().filter(|intent| intent.mount == mount && !intent.store_path_to.is_empty()) {
             let Intent { store_path: source, store_path_to: target, .. } = intent;
             let arriving = match split(target) {
                 (parent, name) if parent == directory => {
-                    let moved = self.entries.get(mount, source).and_then(StoredEntry::indexed);
+                    let moved = self.get(mount, source).and_then(StoredEntry::indexed);
                     moved.map(|entry| (name.to_owned(), entry)).into_iter().collect()
                 }
                 _ if is_at_or_below(directory, target) => {
@@ -379,14 +379,14 @@ impl State {
 
     /// Of the paths to which a rename would move the entries of indexes, returns the one with the longest directory.
     pub fn deepest_indexed_target(&self, mount: MountId, from: &str, to: &str) -> Option<String> {
-        let indexed = self.entries.tree(mount, from).filter(|(_, entry)| StoredEntry::indexed(entry).is_some());
+        let indexed = self.tree(mount, from).filter(|(_, entry)| StoredEntry::indexed(entry).is_some());
         let (deepest, _) = indexed.max_by_key(|(path, _)| split(path).0.len())?;
         Some(format!("{to}{}", &deepest[from.len()..]))
     }
 
     /// Returns the directories into which a rename moves paths that some user may not read.
     pub fn directories_of_private_arrivals(&self, rename: &Intent) -> Vec<String> {
-        let moved = self.entries.tree(rename.mount, &rename.store_path);
+        let moved = self.tree(rename.mount, &rename.store_path);
         let private = moved.filter(|(_, entry)| StoredEntry::indexed(entry).is_some_and(|entry| entry.is_private()));
         let targets = private.map(|(path, _)| format!("{}{}", rename.store_path_to, &path[rename.store_path.len()..]));
         Vec::from_iter(targets.map(|path| split(&path).0.to_owned()).collect::<BTreeSet<_>>())
@@ -394,18 +394,30 @@ impl State {
 
     /// Returns the paths that sort after `store_path` and have attributes or a recorded modification time.
     pub fn described_after(&self, mount: MountId, store_path: &str) -> impl Iterator<Item = &str> {
-        let later =
-            self.entries.by_mount.get(&mount).into_iter().flat_map(move |entries| entries.iter_after(store_path));
+        let later = self.by_mount.get(&mount).into_iter().flat_map(move |entries| entries.iter_after(store_path));
         later.filter(|(_, entry)| entry.is_described()).map(|(path, _)| path.as_str())
+    }
+
+    fn forget_unstored(&mut self, mount: MountId, directory: &str, is_stored: impl Fn(&str, u64) -> bool) {
+        if let Some(bucket) = self.buckets.get_mut(&mount) {
+            bucket.forget(directory, is_stored);
+        }
+    }
+}
+
+impl Metadata<'_> {
+    /// Returns the attributes of a path in the form in which a bucket stores them.
+    pub(crate) fn stored_entry(self, path: &NamespacePath) -> Option<StoredEntry> {
+        StoredEntry::of(self.entry_at(path)?)
     }
 
     /// Whether the cached attributes of a directory's children may be evicted. They are kept if any path below the
     /// directory has a pin, quota, TTL or write conflict. Users can list such paths, and the permissions of a path's
     /// ancestors decide who sees it in those lists.
-    pub fn may_evict(&self, mount: MountId, directory: &str) -> bool {
-        let is_unused = self.path_in(mount, directory).is_some_and(|path| {
-            self.namespace.find(&path).is_none()
-                && self.resolve(&path).is_ok_and(|found| matches!(found.overlay, Overlay::None) && !found.is_changing)
+    pub fn may_evict(self, mount: MountId, directory: &str) -> bool {
+        let is_unused = self.tree.mounts.path_in(mount, directory).is_some_and(|path| {
+            self.tree.namespace.find(&path).is_none()
+                && self.tree.resolve(&path).is_ok_and(|found| found.overlay == Overlay::None && !found.is_changing)
         });
         let indexes = self.entries.indexes();
         let prefix = (mount, format!("{directory}/"));
@@ -416,16 +428,18 @@ impl State {
         ];
         let has_listed =
             first_listed.iter().flatten().any(|(own, path)| *own == mount && is_at_or_below(path, directory));
-        is_unused && !has_listed && self.unstored(mount, directory).is_none()
+        is_unused && !has_listed && self.entries.unstored(mount, directory).is_none()
     }
+}
 
+impl State {
     pub(crate) fn change_bucket(
         &mut self,
         mount: MountId,
         change: &BucketChange,
         now_ms: u64,
     ) -> Result<Reply, Failure> {
-        if self.mount(mount).is_none() {
+        if self.mounts.get(mount).is_none() {
             return Err(Failure::new(Status::Unavailable, "the mounts have just changed: try again"));
         }
         match change {
@@ -438,13 +452,14 @@ impl State {
                 self.entries.note(mount, path, None);
             }
             BucketChange::Stored(directory, last) => {
-                self.forget_unstored(mount, directory, |_, number| number <= *last)
+                self.entries.forget_unstored(mount, directory, |_, number| number <= *last)
             }
             BucketChange::ForgetRemovals(directory, last) => {
-                let kept = self.stored_entries(mount, directory);
-                self.forget_unstored(mount, directory, |name, number| number <= *last && !kept.contains_key(name));
+                let kept = self.entries.stored_entries(mount, directory);
+                self.entries
+                    .forget_unstored(mount, directory, |name, number| number <= *last && !kept.contains_key(name));
             }
-            BucketChange::Evict(directory) if self.may_evict(mount, directory) => {
+            BucketChange::Evict(directory) if self.metadata().may_evict(mount, directory) => {
                 let children = self.entries.children(mount, directory).map(|(path, _)| path.to_owned());
                 for path in children.collect::<Vec<_>>() {
                     self.entries.set_stored(mount, &path, None);
@@ -453,7 +468,9 @@ impl State {
             BucketChange::Evict(directory) => {
                 return Err(Failure::new(Status::FileBusy, format!("the attributes of {directory} are in use")));
             }
-            BucketChange::Copied(files) => files.iter().for_each(|file| self.stamp_copy(mount, file, now_ms)),
+            BucketChange::Copied(files) => {
+                files.iter().for_each(|file| self.entries.stamp_copy(mount, file, self.time_of_day_ms(now_ms)))
+            }
             BucketChange::Labels(objects) => objects.iter().for_each(|object| self.adopt_label(mount, object)),
             BucketChange::Unreadable(directory, reason) => {
                 if let Some(bucket) = self.entries.buckets.get_mut(&mount) {
@@ -461,34 +478,28 @@ impl State {
                     bucket.unreadable.extend(reason.clone().map(|reason| (directory.clone(), reason)));
                 }
             }
-            BucketChange::Duplicated(from, to) => self.duplicate_entries(mount, from, to),
+            BucketChange::Duplicated(from, to) => self.entries.duplicate_entries(mount, from, to),
         }
         Ok(Reply::Done)
-    }
-
-    fn forget_unstored(&mut self, mount: MountId, directory: &str, is_stored: impl Fn(&str, u64) -> bool) {
-        if let Some(bucket) = self.entries.buckets.get_mut(&mount) {
-            bucket.forget(directory, is_stored);
-        }
     }
 
     fn load_entries(&mut self, mount: MountId, entries: &[(String, Option<StoredEntry>)]) -> Result<(), Failure> {
         let loaded = || entries.iter().filter_map(|(_, stored)| stored.as_ref());
         loaded().try_for_each(StoredEntry::check)?;
-        self.check_room_for(loaded())?;
+        self.entries.check_room_for(loaded())?;
         entries.iter().for_each(|(path, stored)| self.load_entry(mount, path, stored.as_ref()));
         Ok(())
     }
 
     fn load_entry(&mut self, mount: MountId, store_path: &str, stored: Option<&StoredEntry>) {
         let (directory, name) = split(store_path);
-        let changed = self.unstored(mount, directory).and_then(|unstored| unstored.change_of(name));
+        let changed = self.entries.unstored(mount, directory).and_then(|unstored| unstored.change_of(name));
         let own = self.entries.get(mount, store_path).and_then(StoredEntry::of).unwrap_or_default();
-        let path = self.path_in(mount, store_path);
-        let is_pending = path.as_ref().is_some_and(|path| self.file_at(path).is_some());
+        let path = self.mounts.path_in(mount, store_path);
+        let is_pending = path.as_ref().is_some_and(|path| self.tree().file_at(path).is_some());
         let is_new = path.is_some_and(|path| {
-            let is_written = is_pending || self.resolve(&path).is_ok_and(|found| found.writer.is_some());
-            is_written && self.replaced_token(&path).is_none()
+            let is_written = is_pending || self.tree().resolve(&path).is_ok_and(|found| found.writer.is_some());
+            is_written && self.pending.replaced_token(&path).is_none()
         });
         let token = stored.and_then(StoredEntry::token);
         if is_new {

@@ -18,13 +18,16 @@ pub(crate) type MountPath = (MountId, String);
 
 /// All entries, by mount and by the path in it.
 #[derive(Default)]
-pub(crate) struct Entries {
+pub struct Entries {
     pub(super) by_mount: BTreeMap<MountId, CowMap<Entry>>,
     pub(crate) last_id: StableId,
     pub(super) buckets: BTreeMap<MountId, Bucket>,
     /// The user whose fair-share limits are charged for the command that is being applied. Between commands, this is
     /// the cluster's own account.
     pub(crate) payer: Account,
+    /// How often the command that is being applied has removed or moved pins or quotas. Each time, workers need a new
+    /// view.
+    pub(crate) rule_changes: usize,
     indexes: Indexes,
 }
 

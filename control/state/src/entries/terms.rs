@@ -14,79 +14,76 @@
 
 use super::PropertyEntry;
 use super::attributes::lacks_rights;
-use crate::State;
 use crate::command::Caller;
-use crate::files::{WriteOutcome, WrittenFile};
+use crate::files::WrittenFile;
+use crate::namespace::Namespace;
+use crate::{Files, Metadata, Objects, State, Tree};
 use citius_wire::{
-    Attributes, Expected, Failure, FileKey, MountId, NamespacePath, StableId, Status, UploadName, UploadPhase,
-    WriteTerms,
+    Attributes, Failure, FileKey, MountId, NamespacePath, StableId, Status, UploadName, UploadPhase, WriteTerms,
 };
 
 const ALL_RIGHTS: u32 = 0o777;
 
-impl State {
+impl Objects {
     /// Whether a write is speculative, and so yields to conflicting operations. See [`WriteTerms::is_tentative`].
     pub fn is_tentative(&self, file: WrittenFile) -> bool {
-        file.is_leased() && self.objects.tentative.contains(&file.key)
+        file.is_leased() && self.tentative.contains(&file.key)
     }
 
-    /// Returns the speculative writes in progress, which yield to conflicting operations, with their paths.
-    pub fn tentative_writes(&self) -> impl Iterator<Item = (FileKey, NamespacePath)> {
-        let files = self.objects.tentative.iter().filter_map(|key| self.file(*key));
-        files.filter(|file| self.is_tentative(*file)).map(|file| (file.key, self.path_of(file)))
-    }
-
-    /// Checks a request's precondition against the file version `found` at its path. Persisting gives a file a new key.
-    /// If that happened recently, a request that expects the old key still passes.
-    ///
-    /// # Errors
-    /// `NotFound` if the expected file is missing, or `VersionChanged` if it has another version.
-    pub fn check_expected(&self, expected: Expected, found: Option<FileKey>) -> Result<(), Failure> {
-        match (expected, found) {
-            (Expected::File | Expected::Version(_), None) => {
-                Err(Failure::new(Status::NotFound, "the expected file does not exist"))
-            }
-            (Expected::Version(version), Some(found)) if version != found && !self.is_persisted_as(version, found) => {
-                Err(Failure::new(Status::VersionChanged, "the file has another version than the expected one"))
-            }
-            _ => Ok(()),
+    /// Drops the permissions that the write in progress at `path` would set when it is published. A later command has
+    /// set the path's permissions, and takes precedence.
+    pub(crate) fn overrule_waiting_rights(&mut self, files: &Files, namespace: &Namespace, path: &NamespacePath) {
+        let writer = namespace.links_at(path).writer;
+        if let Some(key) = writer.map(|slot| files.get(slot).key)
+            && let Some(mut terms) = self.take_terms(key)
+        {
+            drop(terms.attributes.take_rights());
+            self.set_terms(key, terms);
         }
     }
+}
 
-    /// Whether a written file was recently persisted as `version`.
-    pub fn is_persisted_as(&self, file: FileKey, version: FileKey) -> bool {
-        matches!(self.write_outcomes.get(file), Some(WriteOutcome::Persisted(to, _)) if to == version)
+impl Tree<'_> {
+    /// The version that a write will replace.
+    pub fn replaced_by(self, file: WrittenFile) -> Option<FileKey> {
+        let path = self.path_of(file);
+        self.version_at(file.mount, &path, self.pending.replaced_token(&path))
+    }
+
+    /// Returns the current version at a path: the unpersisted file if there is one, or else the stored version with
+    /// `token`.
+    pub(crate) fn version_at(self, mount: MountId, path: &NamespacePath, token: Option<&[u8]>) -> Option<FileKey> {
+        let stored = || Some(FileKey::of_version(mount, self.mounts.store_path(mount, path), token?));
+        self.file_at(path).map(|file| file.key).or_else(stored)
+    }
+}
+
+impl Metadata<'_> {
+    /// Returns the speculative writes in progress, which yield to conflicting operations, with their paths.
+    pub fn tentative_writes(self) -> impl Iterator<Item = (FileKey, NamespacePath)> {
+        let files = self.objects.tentative.iter().filter_map(move |key| self.tree.files.by_key(*key));
+        files.filter(move |file| self.objects.is_tentative(*file)).map(move |file| (file.key, self.tree.path_of(file)))
     }
 
     /// If `id` is given, checks that the file at `path` has this stable id.
     ///
     /// # Errors
     /// `NotFound`.
-    pub fn check_id(&self, path: &NamespacePath, id: Option<StableId>) -> Result<(), Failure> {
+    pub fn check_id(self, path: &NamespacePath, id: Option<StableId>) -> Result<(), Failure> {
         if id.is_none_or(|id| self.stable_id(path) == Some(id)) {
             return Ok(());
         }
         Err(Failure::new(Status::NotFound, format!("the open file is no longer at {path}")))
     }
 
-    /// The version that a write will replace.
-    pub fn replaced_by(&self, file: WrittenFile) -> Option<FileKey> {
-        let path = self.path_of(file);
-        self.version_at(file.mount, &path, self.replaced_token(&path))
-    }
-
     /// Whether a write creates a new file, and has a precondition or metadata (its terms) attached.
-    pub fn is_new_file_with_terms(&self, key: FileKey) -> bool {
-        self.objects.terms(key).is_some() && self.file(key).is_some_and(|file| self.replaced_by(file).is_none())
+    pub fn is_new_file_with_terms(self, key: FileKey) -> bool {
+        self.objects.terms(key).is_some()
+            && self.tree.files.by_key(key).is_some_and(|file| self.tree.replaced_by(file).is_none())
     }
+}
 
-    /// Returns the current version at a path: the unpersisted file if there is one, or else the stored version with
-    /// `token`.
-    pub(crate) fn version_at(&self, mount: MountId, path: &NamespacePath, token: Option<&[u8]>) -> Option<FileKey> {
-        let stored = || Some(FileKey::of_version(mount, self.store_path(mount, path), token?));
-        self.file_at(path).map(|file| file.key).or_else(stored)
-    }
-
+impl State {
     /// Checks the precondition and the metadata (the terms) of a write. `replaced` is the version at the path, or
     /// `None` for a new file.
     ///
@@ -102,9 +99,9 @@ impl State {
         if let Some((id, _)) = terms.completes {
             self.objects.check_open(&UploadName { path: path.to_string(), id })?;
         }
-        self.check_id(path, terms.id)?;
-        self.check_expected(terms.replaces, replaced)?;
-        terms.link_of.iter().try_for_each(|source| self.check_link(mount, source))?;
+        self.metadata().check_id(path, terms.id)?;
+        self.write_outcomes.check_expected(terms.replaces, replaced)?;
+        terms.link_of.iter().try_for_each(|source| self.metadata().check_link(mount, source))?;
         if !terms.properties.is_empty() {
             self.check_room_for_properties(&terms.properties)?;
         }
@@ -114,7 +111,7 @@ impl State {
     /// Attaches a precondition and metadata (the terms) to a write. The caller has already checked them.
     pub(crate) fn accept_terms(&mut self, file: WrittenFile, terms: &WriteTerms, now_ms: u64) {
         if let Some((id, _)) = terms.completes {
-            let path = self.path_of(file).into_string();
+            let path = self.tree().path_of(file).into_string();
             self.objects.set_phase(&UploadName { path, id }, UploadPhase::Open, now_ms);
         }
         terms.link_of.iter().for_each(|source| self.join_links(file, source));
@@ -129,13 +126,13 @@ impl State {
         caller: Option<Caller>,
         now_ms: u64,
     ) -> Result<(), Failure> {
-        let slot = self.find_write(key)?;
-        self.check_writer(slot, caller.map(|caller| caller.client))?;
+        let slot = self.files.find_write(&self.write_outcomes, key)?;
+        self.tree().check_writer(slot, caller.map(|caller| caller.client))?;
         let file = self.files.get(slot);
         if !file.is_leased() {
             return Err(Failure::invalid("the terms of a write must be set before its close"));
         }
-        self.check_terms(file.mount, &self.path_of(file), terms, self.replaced_by(file))?;
+        self.check_terms(file.mount, &self.tree().path_of(file), terms, self.tree().replaced_by(file))?;
         self.accept_terms(file, terms, now_ms);
         Ok(())
     }
@@ -148,7 +145,7 @@ impl State {
         if attributes.is_empty() {
             return Ok(());
         }
-        self.check_new_attributes(file.mount, &self.path_of(file), &attributes)?;
+        self.check_new_attributes(file.mount, &self.tree().path_of(file), &attributes)?;
         let attributes = self.give_rights_to_new_file(file, attributes);
         let terms = self.objects.take_terms(file.key).unwrap_or_default();
         self.objects.set_terms(file.key, WriteTerms { attributes, ..terms });
@@ -165,27 +162,15 @@ impl State {
         if rights.mode.is_some_and(|mode| !lacks_rights(mode)) {
             return;
         }
-        let path = self.path_of(file);
-        let store_path = self.store_path(file.mount, &path);
+        let path = self.tree().path_of(file);
+        let store_path = self.mounts.store_path(file.mount, &path);
         // A link must stay one if the write fails.
-        if self.is_bucket(file.mount) && self.is_link(file.mount, store_path) {
+        if self.entries.is_bucket(file.mount) && self.entries.is_link(file.mount, store_path) {
             return;
         }
-        let old_mode = self.in_force(file.mount, store_path).shown_mode(true).unwrap_or(ALL_RIGHTS);
+        let old_mode = self.modes().in_force(file.mount, store_path).shown_mode(true).unwrap_or(ALL_RIGHTS);
         rights.mode = rights.mode.map(|mode| mode & old_mode & ALL_RIGHTS);
         self.entries.change_attributes(file.mount, store_path, |entry| entry.set_for_next_content(&rights));
-    }
-
-    /// Drops the permissions that the write in progress at `path` would set when it is published. A later command has
-    /// set the path's permissions, and takes precedence.
-    pub(crate) fn overrule_waiting_rights(&mut self, path: &NamespacePath) {
-        let writer = self.namespace.find(path).and_then(|inode| self.namespace.links(inode).writer);
-        if let Some(key) = writer.map(|slot| self.files.get(slot).key)
-            && let Some(mut terms) = self.objects.take_terms(key)
-        {
-            drop(terms.attributes.take_rights());
-            self.objects.set_terms(key, terms);
-        }
     }
 
     /// Applies the permissions at once if the write creates a new file; an abort removes them again. Returns the
@@ -194,10 +179,10 @@ impl State {
         if !attributes.has_rights() {
             return attributes;
         }
-        let path = self.path_of(file);
-        let store_path = self.store_path(file.mount, &path);
-        if self.replaced_by(file).is_some() {
-            return self.with_inherited_owners(file.mount, store_path, attributes);
+        let path = self.tree().path_of(file);
+        let store_path = self.mounts.store_path(file.mount, &path);
+        if self.tree().replaced_by(file).is_some() {
+            return self.modes().with_inherited_owners(file.mount, store_path, attributes);
         }
         let rights = attributes.take_rights();
         self.entries.change_attributes(file.mount, store_path, |entry| entry.set_for_next_content(&rights));
@@ -214,14 +199,15 @@ impl State {
         now_ms: u64,
     ) {
         let terms = self.objects.take_terms(file.key);
-        if terms.is_none() && !self.entries.has_mount(file.mount) && !self.is_bucket(file.mount) {
+        if terms.is_none() && !self.entries.has_mount(file.mount) && !self.entries.is_bucket(file.mount) {
             return;
         }
-        let path = self.path_of(file);
+        let path = self.tree().path_of(file);
         let terms = terms.unwrap_or_default();
-        let store_path = self.store_path(file.mount, &path);
-        if self.replaced_by(file).is_none() {
-            self.stamp_directory_of(file.mount, store_path, now_ms);
+        let (mount, day_ms) = (file.mount, self.time_of_day_ms(now_ms));
+        let store_path = self.mounts.store_path(mount, &path);
+        if self.tree().replaced_by(file).is_none() {
+            self.entries.stamp_directory_of(mount, store_path, day_ms);
         } else {
             self.entries.set_link_group(file.mount, store_path, None);
         }
@@ -230,7 +216,7 @@ impl State {
             entry.stamp = None;
             entry.properties = PropertyEntry::of_version(version, terms.properties.clone(), file.account);
         });
-        self.set_initial_attributes(file.mount, store_path, &terms.attributes, modified_ms, now_ms);
+        self.entries.set_initial_attributes(&self.mounts, mount, store_path, &terms.attributes, modified_ms, day_ms);
         self.apply_foreign_label(file.mount, store_path, &terms.properties);
         if let Some((id, digest)) = terms.completes {
             let upload = UploadName { path: path.into_string(), id };

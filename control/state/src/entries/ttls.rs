@@ -6,7 +6,7 @@
 use super::table::MountPath;
 use crate::jobs::Job;
 use crate::writes::claimed_failure;
-use crate::{State, account_of, not_initialized};
+use crate::{Entries, Jobs, Metadata, Mounts, State, account_of, not_initialized};
 use citius_wire::{
     Account, Added, Failure, JobId, JobKind, JobSpec, JobState, NamespacePath, SharedLimit, Status, Ttl, TtlAction,
     TtlInfo,
@@ -42,41 +42,10 @@ impl TtlEntry {
     }
 }
 
-impl State {
-    /// Lists the TTLs in order of mount and path, starting after the path `after` if it is given.
-    pub fn ttls(&self, after: Option<&NamespacePath>) -> impl Iterator<Item = TtlInfo> {
-        let start = after.and_then(|path| self.ttl_key(path)).map_or(Bound::Unbounded, Bound::Excluded);
-        self.all_ttls().range((start, Bound::Unbounded)).filter_map(|(key, entry)| {
-            let expires_ms = self.time_of_day_ms(entry.expires_ms);
-            Some(TtlInfo { path: self.ttl_path(key)?, expires_ms, action: entry.action })
-        })
-    }
-
+impl Entries {
     /// Number of paths with a TTL.
     pub fn ttl_count(&self) -> usize {
         self.all_ttls().len()
-    }
-
-    /// Returns the expiry action of the TTL that is set on exactly this path, ignoring ancestors.
-    pub fn ttl_action(&self, path: &NamespacePath) -> Option<TtlAction> {
-        Some(self.entry_at(path)?.ttl.as_ref()?.action)
-    }
-
-    /// The paths with a TTL that are at, above or below a path, in its mount.
-    pub fn ttls_around(&self, path: &NamespacePath) -> Vec<NamespacePath> {
-        let Some((mount, top)) = self.ttl_key(path) else { return Vec::new() };
-        let ends = top.match_indices('/').map(|(end, _)| end).chain([top.len()]);
-        let above = ends.filter_map(|end| Some(self.all_ttls().get_key_value(&(mount, top[..end].to_owned()))?.0));
-        let prefix = if top.is_empty() { String::new() } else { format!("{top}/") };
-        let later = self.all_ttls().range((mount, prefix.clone())..).map(|(key, _)| key);
-        let below = later.take_while(|(other, path)| *other == mount && path.starts_with(&prefix));
-        above.chain(below).filter_map(|(mount, path)| self.path_in(*mount, path)).collect()
-    }
-
-    /// Whether a path has a TTL, and no rename or delete of the path is in progress.
-    pub fn has_settled_ttl(&self, path: &NamespacePath) -> bool {
-        let is_unclaimed = |inode: Option<_>| inode.is_none_or(|inode| self.namespace.links(inode).claim.is_none());
-        self.ttl_action(path).is_some() && self.find_changeable(path).is_ok_and(is_unclaimed)
     }
 
     /// Whether any TTL has expired and no job has been started for it yet.
@@ -84,28 +53,90 @@ impl State {
         self.due_ttls(now_ms).next().is_some()
     }
 
+    pub(super) fn validate_ttls(&self, mounts: &Mounts, jobs: &Jobs) {
+        assert!(self.ttl_count() <= TTLS_MAX);
+        for (key, entry) in self.all_ttls() {
+            assert!(mounts.path_in(key.0, &key.1).is_some(), "a TTL has a path in the namespace");
+            assert!(entry.job.is_none_or(|id| jobs.get(id).is_some_and(|job| job.ended_ms.is_none())));
+        }
+    }
+
+    fn all_ttls(&self) -> &BTreeMap<MountPath, TtlEntry> {
+        &self.indexes().ttls
+    }
+
+    fn due_ttls(&self, now_ms: u64) -> impl Iterator<Item = (&MountPath, &TtlEntry)> {
+        self.all_ttls().iter().filter(move |(_, entry)| entry.job.is_none() && entry.expires_ms <= now_ms)
+    }
+
+    /// Sets or removes the TTL of a path. Returns whether the path had one before.
+    fn replace_ttl(&mut self, (mount, path): &MountPath, ttl: Option<TtlEntry>) -> bool {
+        self.change(*mount, path, |entry| core::mem::replace(&mut entry.ttl, ttl.map(Box::new)).is_some())
+    }
+}
+
+impl Metadata<'_> {
+    /// Returns the expiry action of the TTL that is set on exactly this path, ignoring ancestors.
+    pub fn ttl_action(self, path: &NamespacePath) -> Option<TtlAction> {
+        Some(self.entry_at(path)?.ttl.as_ref()?.action)
+    }
+
+    /// The paths with a TTL that are at, above or below a path, in its mount.
+    pub fn ttls_around(self, path: &NamespacePath) -> Vec<NamespacePath> {
+        let Some((mount, top)) = self.ttl_key(path) else { return Vec::new() };
+        let ends = top.match_indices('/').map(|(end, _)| end).chain([top.len()]);
+        let above =
+            ends.filter_map(|end| Some(self.entries.all_ttls().get_key_value(&(mount, top[..end].to_owned()))?.0));
+        let prefix = if top.is_empty() { String::new() } else { format!("{top}/") };
+        let later = self.entries.all_ttls().range((mount, prefix.clone())..).map(|(key, _)| key);
+        let below = later.take_while(|(other, path)| *other == mount && path.starts_with(&prefix));
+        above.chain(below).filter_map(|(mount, path)| self.tree.mounts.path_in(*mount, path)).collect()
+    }
+
+    /// Whether a path has a TTL, and no rename or delete of the path is in progress.
+    pub fn has_settled_ttl(self, path: &NamespacePath) -> bool {
+        self.ttl_action(path).is_some()
+            && self.tree.find_changeable(path).is_ok_and(|inode| !self.tree.namespace.is_claimed(inode))
+    }
+
     /// Whether the path's TTL has expired, and a job has been started to delete the path.
-    pub fn is_expired(&self, path: &NamespacePath) -> bool {
+    pub fn is_expired(self, path: &NamespacePath) -> bool {
         let entry = self.entry_at(path).and_then(|entry| entry.ttl.as_ref());
         entry.is_some_and(|entry| entry.action == TtlAction::Delete && entry.job.is_some())
     }
 
+    fn ttl_key(self, path: &NamespacePath) -> Option<MountPath> {
+        let (mount, store_path) = self.tree.locate_in_mount(path).ok()?;
+        Some((mount.id, store_path.to_owned()))
+    }
+}
+
+impl State {
+    /// Lists the TTLs in order of mount and path, starting after the path `after` if it is given.
+    pub fn ttls(&self, after: Option<&NamespacePath>) -> impl Iterator<Item = TtlInfo> {
+        let start = after.and_then(|path| self.metadata().ttl_key(path)).map_or(Bound::Unbounded, Bound::Excluded);
+        self.entries.all_ttls().range((start, Bound::Unbounded)).filter_map(|(key, entry)| {
+            let expires_ms = self.time_of_day_ms(entry.expires_ms);
+            Some(TtlInfo { path: self.mounts.path_in(key.0, &key.1)?.into_string(), expires_ms, action: entry.action })
+        })
+    }
+
     pub(crate) fn set_ttl(&mut self, path: &str, ttl: Option<Ttl>, now_ms: u64) -> Result<(), Failure> {
         let path = NamespacePath::parse(path)?;
-        let key = self.ttl_key(&path).ok_or_else(not_initialized)?;
+        let key = self.metadata().ttl_key(&path).ok_or_else(not_initialized)?;
         let Some(Ttl { duration_ms, action }) = ttl else {
             let missing = || Failure::new(Status::NotFound, format!("{path} has no TTL: `citius ttl ls` lists all"));
-            return self.replace_ttl(&key, None).then_some(()).ok_or_else(missing);
+            return self.entries.replace_ttl(&key, None).then_some(()).ok_or_else(missing);
         };
         if action == TtlAction::Delete {
-            self.check_no_mount(&path, "set a TTL that deletes")?;
-            self.find_writable(&path, key.0)?;
+            self.tree().check_no_mount(&path, "set a TTL that deletes")?;
+            self.tree().find_writable(&path, key.0)?;
         }
-        if self.find_changeable(&path)?.is_some_and(|inode| self.namespace.links(inode).claim.is_some()) {
+        if self.namespace.is_claimed(self.tree().find_changeable(&path)?) {
             return Err(claimed_failure(&path));
         }
-        self.check_share(SharedLimit::Ttls, (!self.all_ttls().contains_key(&key)).into())?;
-        if self.ttl_count() >= TTLS_MAX && !self.all_ttls().contains_key(&key) {
+        self.check_share(SharedLimit::Ttls, (!self.entries.all_ttls().contains_key(&key)).into())?;
+        if self.entries.ttl_count() >= TTLS_MAX && !self.entries.all_ttls().contains_key(&key) {
             let text = format!(
                 "cannot set a TTL for {path}: {TTLS_MAX} paths have one, which is the limit; set TTLs on directories instead \
                  of their files"
@@ -113,7 +144,7 @@ impl State {
             return Err(Failure::new(Status::NoSpace, text));
         }
         let expires_ms = now_ms.saturating_add(duration_ms);
-        self.replace_ttl(&key, Some(TtlEntry { expires_ms, action, job: None, account: self.entries.payer }));
+        self.entries.replace_ttl(&key, Some(TtlEntry { expires_ms, action, job: None, account: self.entries.payer }));
         Ok(())
     }
 
@@ -121,15 +152,17 @@ impl State {
     /// into these jobs wait for the next call.
     pub(crate) fn expire_ttls(&mut self, now_ms: u64) {
         for action in [TtlAction::Free, TtlAction::Delete] {
-            let due = self.due_ttls(now_ms).filter(|(_, entry)| entry.action == action).take(EXPIRED_TOGETHER_MAX);
+            let due =
+                self.entries.due_ttls(now_ms).filter(|(_, entry)| entry.action == action).take(EXPIRED_TOGETHER_MAX);
             let due: Vec<_> = due.map(|(key, entry)| (key.clone(), *entry)).collect();
-            let paths = due.iter().filter_map(|(key, _)| self.ttl_path(key)).collect();
+            let paths = due.iter().filter_map(|((mount, path), _)| self.mounts.path_in(*mount, path));
+            let paths = paths.map(NamespacePath::into_string).collect();
             let spec = JobSpec { timeout_ms: REQUEST_TIMEOUT_MS, ..JobSpec::new(JobKind::Expire(action), paths) };
             if !due.is_empty()
                 && let Ok(job) = self.submit_job(spec, now_ms)
             {
                 for (key, entry) in due {
-                    self.replace_ttl(&key, Some(TtlEntry { job: Some(job), ..entry }));
+                    self.entries.replace_ttl(&key, Some(TtlEntry { job: Some(job), ..entry }));
                 }
             }
         }
@@ -143,14 +176,14 @@ impl State {
         let state = job.state();
         if let JobKind::Expire(action) = job.spec.kind {
             let is_retried = action == TtlAction::Delete && state == JobState::Failed;
-            let own = self.all_ttls().iter().filter(|(_, entry)| entry.job == Some(job.id));
+            let own = self.entries.all_ttls().iter().filter(|(_, entry)| entry.job == Some(job.id));
             for (key, entry) in own.map(|(key, entry)| (key.clone(), *entry)).collect::<Vec<_>>() {
                 let retry = is_retried.then_some(TtlEntry { expires_ms: now_ms + RETRY_PAUSE_MS, job: None, ..entry });
-                self.replace_ttl(&key, retry);
+                self.entries.replace_ttl(&key, retry);
             }
         }
         let Some(ttl) = job.spec.ttl else { return };
-        let payer = account_of(self.submitter(job.id));
+        let payer = account_of(self.users.submitter(job.id));
         // Set a TTL with the action `Delete` only if the job has succeeded. After a failure, the files at the target
         // paths may be somebody else's.
         if state == JobState::Succeeded || (ttl.action == TtlAction::Free && job.tally.files > 0) {
@@ -160,36 +193,5 @@ impl State {
                 }
             }
         }
-    }
-
-    pub(super) fn validate_ttls(&self) {
-        assert!(self.ttl_count() <= TTLS_MAX);
-        for (key, entry) in self.all_ttls() {
-            assert!(self.ttl_path(key).is_some(), "a TTL has a path in the namespace");
-            assert!(entry.job.is_none_or(|id| self.job(id).is_some_and(|job| job.ended_ms.is_none())));
-        }
-    }
-
-    fn all_ttls(&self) -> &BTreeMap<MountPath, TtlEntry> {
-        &self.entries.indexes().ttls
-    }
-
-    fn due_ttls(&self, now_ms: u64) -> impl Iterator<Item = (&MountPath, &TtlEntry)> {
-        self.all_ttls().iter().filter(move |(_, entry)| entry.job.is_none() && entry.expires_ms <= now_ms)
-    }
-
-    /// Sets or removes the TTL of a path. Returns whether the path had one before.
-    fn replace_ttl(&mut self, (mount, path): &MountPath, ttl: Option<TtlEntry>) -> bool {
-        self.entries.change(*mount, path, |entry| core::mem::replace(&mut entry.ttl, ttl.map(Box::new)).is_some())
-    }
-
-    fn ttl_key(&self, path: &NamespacePath) -> Option<MountPath> {
-        let (mount, store_path) = self.locate_in_mount(path).ok()?;
-        Some((mount.id, store_path.to_owned()))
-    }
-
-    /// Returns the namespace path of a TTL, or `None` if it would be too long.
-    fn ttl_path(&self, (mount, path): &MountPath) -> Option<String> {
-        self.path_in(*mount, path).map(NamespacePath::into_string)
     }
 }

@@ -21,7 +21,8 @@ pub(crate) mod table;
 
 use crate::namespace::Inode;
 use citius_wire::{
-    Account, ClientId, Epoch, Failure, FileKey, Incarnation, MountId, Place, Ring, Status, WorkerId, WriteType, units,
+    Account, ClientId, Epoch, Expected, Failure, FileKey, Incarnation, MountId, Place, Ring, Status, WorkerId,
+    WriteType, units,
 };
 use hashbrown::HashMap;
 use rkyv::{Archive, Deserialize, Serialize};
@@ -99,7 +100,7 @@ pub struct PublishIntent {
 pub struct WrittenFile {
     /// Its key.
     pub key: FileKey,
-    /// Its inode in the namespace; [`crate::State::path_of`] returns the path.
+    /// Its inode in the namespace; [`crate::Tree::path_of`] returns the path.
     pub inode: Inode,
     /// The mount that contains it.
     pub mount: MountId,
@@ -143,6 +144,11 @@ impl WrittenFile {
     /// Whether its publisher may be changing the under-store.
     pub fn is_unsettled(&self) -> bool {
         self.progress == Progress::Unsettled
+    }
+
+    /// The number of its blocks.
+    pub(crate) fn blocks(&self) -> u32 {
+        self.block_count(self.length).expect("the length was checked when the file was completed")
     }
 
     /// The number of blocks of a file of `length` bytes; `None` if it does not fit into a `u32`.
@@ -216,14 +222,15 @@ pub enum WriteOutcome {
 
 /// The outcomes of the last [`WRITE_OUTCOMES_MAX`] writes, for callers that missed the reply and ask again.
 #[derive(Clone, Default)]
-pub(crate) struct WriteOutcomes {
+pub struct WriteOutcomes {
     by_key: HashMap<FileKey, WriteOutcome>,
     /// Oldest first.
     order: VecDeque<FileKey>,
 }
 
 impl WriteOutcomes {
-    pub(crate) fn get(&self, key: FileKey) -> Option<WriteOutcome> {
+    /// The outcome of a write, if it ended recently.
+    pub fn get(&self, key: FileKey) -> Option<WriteOutcome> {
         self.by_key.get(&key).copied()
     }
 
@@ -241,6 +248,28 @@ impl WriteOutcomes {
     /// Oldest first.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (FileKey, WriteOutcome)> {
         self.order.iter().map(|key| (*key, self.by_key[key]))
+    }
+
+    /// Checks a request's precondition against the file version `found` at its path. Persisting gives a file a new key.
+    /// If that happened recently, a request that expects the old key still passes.
+    ///
+    /// # Errors
+    /// `NotFound` if the expected file is missing, or `VersionChanged` if it has another version.
+    pub fn check_expected(&self, expected: Expected, found: Option<FileKey>) -> Result<(), Failure> {
+        match (expected, found) {
+            (Expected::File | Expected::Version(_), None) => {
+                Err(Failure::new(Status::NotFound, "the expected file does not exist"))
+            }
+            (Expected::Version(version), Some(found)) if version != found && !self.is_persisted_as(version, found) => {
+                Err(Failure::new(Status::VersionChanged, "the file has another version than the expected one"))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Whether a written file was recently persisted as `version`.
+    pub fn is_persisted_as(&self, file: FileKey, version: FileKey) -> bool {
+        matches!(self.get(file), Some(WriteOutcome::Persisted(to, _)) if to == version)
     }
 
     pub(crate) fn validate(&self) {

@@ -154,7 +154,7 @@ impl FileUsage {
 
 /// All written files.
 #[derive(Default)]
-pub(crate) struct Files {
+pub struct Files {
     rows: FileRows,
     by_key: KeyIndex,
     profile_uses: HashMap<Profile, ProfileUse>,
@@ -186,7 +186,8 @@ impl Files {
         self.by_key.find(key, |slot| self.rows.key(slot))
     }
 
-    pub(crate) fn by_key(&self, key: FileKey) -> Option<WrittenFile> {
+    /// A written file that is not persisted.
+    pub fn by_key(&self, key: FileKey) -> Option<WrittenFile> {
         self.find(key).map(|slot| self.get(slot))
     }
 
@@ -217,7 +218,7 @@ impl Files {
     }
 
     /// Files with a logged intent, by key.
-    pub(crate) fn unsettled(&self) -> impl Iterator<Item = WrittenFile> {
+    pub fn unsettled(&self) -> impl Iterator<Item = WrittenFile> {
         self.unsettled.iter().map(|key| self.by_key(*key).expect("an intent belongs to a file"))
     }
 
@@ -301,6 +302,11 @@ impl Files {
             self.profile_uses.remove(&profile);
         }
         file
+    }
+
+    /// Files that are not complete yet. Allocates.
+    pub fn being_written(&self) -> impl Iterator<Item = WrittenFile> {
+        self.leased().chain(self.unsettled())
     }
 
     /// Checks that the indices match the files.

@@ -23,7 +23,7 @@ pub use inputs::{Dependant, Fate};
 pub use table::LINEAGE_RECORDS_MAX;
 pub(crate) use table::{Record, Records};
 
-use crate::{Reply, State, WrittenFile};
+use crate::{Copies, Reply, State, Tree, WrittenFile};
 use citius_wire::{Failure, LineageId, LineageSpec, NamespacePath, RunReport, SharedLimit, Status, WriteType};
 use rkyv::{Archive, Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -40,7 +40,7 @@ pub enum LineageChange {
     Recompute(LineageId),
     /// Records a step of the run with this number.
     Report(LineageId, u32, Box<RunReport>),
-    /// Takes the steps that are due; see [`State::is_lineage_due`].
+    /// Takes the steps that are due; see [`crate::Lineage::is_due`].
     Advance {
         /// Records whose lost outputs readers wait for.
         wanted: Vec<LineageId>,
@@ -51,14 +51,56 @@ pub enum LineageChange {
     ChangedInput(LineageId, String),
 }
 
+/// The lineage records, with what has become of their files.
+#[derive(Clone, Copy)]
+pub struct Lineage<'a> {
+    pub(crate) records: &'a Records,
+    pub(crate) tree: Tree<'a>,
+    pub(crate) copies: Copies<'a>,
+}
+
+impl<'a> Lineage<'a> {
+    fn check_removable(self, id: LineageId) -> Result<(), Failure> {
+        let Some(lost) = self.output_files(self.records.get(id)?).find(|file| self.is_recoverable(*file)) else {
+            return Ok(());
+        };
+        let text = format!(
+            "{} is lost, and only lineage record {id} can bring it back: first run `citius lineage recompute {id}`, or \
+             delete its lost files",
+            self.tree.path_of(lost)
+        );
+        Err(Failure::new(Status::Conflict, text))
+    }
+
+    /// The outputs of a record that only memory holds, or held.
+    fn output_files(self, record: &'a Record) -> impl Iterator<Item = WrittenFile> {
+        record.files.iter().filter_map(move |file| self.tree.files.by_key(file.key))
+    }
+
+    fn has_lost_output(self, record: &Record) -> bool {
+        self.output_files(record).any(|file| self.copies.is_lost(file))
+    }
+
+    /// The inputs of a command that only memory holds, or held.
+    fn input_files(self, spec: &'a LineageSpec) -> impl Iterator<Item = WrittenFile> {
+        // A rename may have made a path too long, and then nothing is there.
+        let paths = spec.inputs.iter().filter_map(|path| NamespacePath::parse(path).ok());
+        paths.flat_map(move |path| self.tree.files_below(&path)).filter(move |file| {
+            let is_staged =
+                || self.records.producer(file.key).is_none() && is_in_run_directory(self.tree.path_of(*file).as_str());
+            file.write_type == WriteType::MustCache && !is_staged()
+        })
+    }
+}
+
 impl State {
     pub(super) fn change_lineage(&mut self, change: &LineageChange, now_ms: u64) -> Result<Reply, Failure> {
         let mut reply = Reply::Done;
         match change {
             LineageChange::Create(spec) => reply = Reply::Lineage(self.add_record(spec.normalized()?)?),
             LineageChange::Remove(id) => {
-                self.check_removable(*id)?;
-                if let Some(job) = self.record(*id)?.job {
+                self.lineage().check_removable(*id)?;
+                if let Some(job) = self.lineage.get(*id)?.job {
                     self.cancel_job(job, now_ms)?;
                 }
                 self.checkpoint(*id, now_ms);
@@ -66,19 +108,19 @@ impl State {
             }
             LineageChange::Recompute(id) => {
                 self.check_share(SharedLimit::Jobs, 1)?;
-                self.request_recovery(*id)?;
+                self.lineage.request_recovery(*id)?;
             }
             LineageChange::Report(id, run, report) => self.report_run(*id, *run, report, now_ms)?,
             LineageChange::Advance { wanted, checkpoints } => {
                 for id in wanted {
-                    if self.record(*id).is_ok() {
+                    if self.lineage.get(*id).is_ok() {
                         self.lineage.get_mut(*id).is_wanted = true;
                     }
                 }
                 checkpoints.iter().for_each(|id| self.checkpoint(*id, now_ms));
             }
             LineageChange::ChangedInput(id, path) => {
-                if self.record(*id).is_ok() {
+                if self.lineage.get(*id).is_ok() {
                     self.lineage.get_mut(*id).changed_input.get_or_insert_with(|| path.clone());
                 }
             }
@@ -102,7 +144,7 @@ impl State {
             self.lineage.remove(id);
         }
         let mut parents: BTreeSet<_> =
-            self.input_files(&spec).filter_map(|file| self.lineage.producer(file.key)).collect();
+            self.lineage().input_files(&spec).filter_map(|file| self.lineage.producer(file.key)).collect();
         for input in &spec.inputs {
             parents.extend(self.lineage.overlapping(input).into_iter().filter(|id| {
                 let other = &self.lineage.by_id[id];
@@ -122,56 +164,15 @@ impl State {
         Ok(id)
     }
 
-    fn check_removable(&self, id: LineageId) -> Result<(), Failure> {
-        let Some(lost) = self.output_files(self.record(id)?).find(|file| self.is_recoverable(*file)) else {
-            return Ok(());
-        };
-        let text = format!(
-            "{} is lost, and only lineage record {id} can bring it back: first run `citius lineage recompute {id}`, or \
-             delete its lost files",
-            self.path_of(lost)
-        );
-        Err(Failure::new(Status::Conflict, text))
-    }
-
     /// Adds the outputs of a record to the backlog, where a lost one asks for its recomputation. One that cannot be
     /// recomputed enters only with a `_SUCCESS` marker, which it then holds back.
     fn checkpoint(&mut self, id: LineageId, now_ms: u64) {
-        let Ok(record) = self.record(id) else { return };
-        let can_recover = self.recovery_plan(record).is_ok();
-        for file in Vec::from_iter(self.output_files(record).filter(|file| can_recover || !self.is_lost(*file))) {
+        let Ok(record) = self.lineage.get(id) else { return };
+        let can_recover = self.lineage().recovery_plan(record).is_ok();
+        for file in Vec::from_iter(
+            self.lineage().output_files(record).filter(|file| can_recover || !self.copies().is_lost(*file)),
+        ) {
             self.add_to_backlog(file, now_ms);
         }
-    }
-
-    fn record(&self, id: LineageId) -> Result<&Record, Failure> {
-        self.lineage.by_id.get(&id).map(|record| &**record).ok_or_else(|| {
-            Failure::new(Status::NotFound, format!("there is no lineage record {id}: see `citius lineage ls`"))
-        })
-    }
-
-    /// The outputs of a record that only memory holds, or held.
-    fn output_files<'a>(&'a self, record: &'a Record) -> impl Iterator<Item = WrittenFile> {
-        record.files.iter().filter_map(|file| self.file(file.key))
-    }
-
-    fn has_lost_output(&self, record: &Record) -> bool {
-        self.output_files(record).any(|file| self.is_lost(file))
-    }
-
-    /// The inputs of a command that only memory holds, or held.
-    fn input_files<'a>(&'a self, spec: &'a LineageSpec) -> impl Iterator<Item = WrittenFile> {
-        // A rename may have made a path too long, and then nothing is there.
-        let paths = spec.inputs.iter().filter_map(|path| NamespacePath::parse(path).ok());
-        paths.flat_map(|path| self.files_below(&path)).filter(|file| {
-            let is_staged =
-                || self.lineage.producer(file.key).is_none() && is_in_run_directory(self.path_of(*file).as_str());
-            file.write_type == WriteType::MustCache && !is_staged()
-        })
-    }
-
-    /// The parent of a record that has written one of its input files.
-    fn parent_for(&self, record: &Record, input: WrittenFile) -> Option<LineageId> {
-        self.lineage.producer(input.key).filter(|id| record.parents.binary_search(id).is_ok())
     }
 }

@@ -2,7 +2,7 @@
 
 use super::Record;
 use super::edge::{self, Graph, Node, Progress};
-use crate::{State, WrittenFile};
+use crate::{Lineage, Users, WrittenFile};
 use citius_wire::{Failure, FileKey, LineageId, LineageInfo, LineageState};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,55 +21,55 @@ impl Record {
     }
 }
 
-impl State {
+impl<'a> Lineage<'a> {
     /// The record that can recompute a file.
-    pub fn lineage_of(&self, file: FileKey) -> Option<LineageId> {
-        self.lineage.producer(file)
+    pub fn producer(self, file: FileKey) -> Option<LineageId> {
+        self.records.producer(file)
     }
 
     /// Whether a file is lost, and nothing is known that prevents its recomputation.
-    pub fn is_recoverable(&self, file: WrittenFile) -> bool {
-        self.lineage_of(file.key).is_some_and(|id| self.is_lost(file) && self.recovery_estimate_ms(id).is_ok())
+    pub fn is_recoverable(self, file: WrittenFile) -> bool {
+        self.producer(file.key).is_some_and(|id| self.copies.is_lost(file) && self.recovery_estimate_ms(id).is_ok())
     }
 
     /// The estimated time to recompute what a record has lost, in milliseconds.
     ///
     /// # Errors
     /// The reason why that is impossible.
-    pub fn recovery_estimate_ms(&self, id: LineageId) -> Result<u64, Failure> {
-        let plan = self.recovery_plan(self.record(id)?)?;
-        Ok(plan.keys().map(|id| self.lineage.by_id[id].rerun_ms()).sum())
+    pub fn recovery_estimate_ms(self, id: LineageId) -> Result<u64, Failure> {
+        let plan = self.recovery_plan(self.records.get(id)?)?;
+        Ok(plan.keys().map(|id| self.records.by_id[id].rerun_ms()).sum())
     }
 
     /// The runners that the recovery of a record needs.
-    pub fn recovery_runners(&self, id: LineageId) -> impl Iterator<Item = &str> {
-        let plan = self.record(id).and_then(|record| self.recovery_plan(record)).unwrap_or_default();
-        plan.into_keys().map(|id| self.lineage.by_id[&id].spec.runner.as_str())
+    pub fn recovery_runners(self, id: LineageId) -> impl Iterator<Item = &'a str> {
+        let plan = self.records.get(id).and_then(|record| self.recovery_plan(record)).unwrap_or_default();
+        plan.into_keys().map(move |id| self.records.by_id[&id].spec.runner.as_str())
     }
 
     /// The records whose outputs should enter the backlog now. `is_hot` tells those that are read often.
-    pub fn next_checkpoints(&self, now_ms: u64, is_hot: impl Fn(LineageId) -> bool) -> Vec<LineageId> {
-        edge::next_checkpoints(&self.lineage_graph(), now_ms, is_hot)
+    pub fn next_checkpoints(self, now_ms: u64, is_hot: impl Fn(LineageId) -> bool) -> Vec<LineageId> {
+        edge::next_checkpoints(&self.graph(), now_ms, is_hot)
     }
 
     /// A record.
     ///
     /// # Errors
     /// `NotFound`.
-    pub fn lineage_info(&self, id: LineageId, now_ms: u64) -> Result<LineageInfo, Failure> {
-        let record = self.record(id)?;
+    pub fn info(self, id: LineageId, now_ms: u64) -> Result<LineageInfo, Failure> {
+        let record = self.records.get(id)?;
         // Clients poll running records, which need no graph.
-        let graph = if record.files.is_empty() { Graph::new() } else { self.lineage_graph() };
+        let graph = if record.files.is_empty() { Graph::new() } else { self.graph() };
         Ok(self.describe_record(record, &edge::recovery_times(&graph), now_ms))
     }
 
     /// The next records after an id, without their logs.
-    pub fn lineage_page(&self, owner: Option<&str>, after: LineageId, now_ms: u64) -> Vec<LineageInfo> {
-        let times = edge::recovery_times(&self.lineage_graph());
+    pub fn page(self, users: &Users, owner: Option<&str>, after: LineageId, now_ms: u64) -> Vec<LineageInfo> {
+        let times = edge::recovery_times(&self.graph());
         let mut page = Vec::new();
         let mut bytes = 0;
-        let is_listed = |id| id > after && (owner.is_none() || self.lineage_owner(id) == owner);
-        for record in self.lineage.iter().filter(|record| is_listed(record.id)) {
+        let is_listed = |id| id > after && (owner.is_none() || users.lineage_owner(id) == owner);
+        for record in self.records.iter().filter(|record| is_listed(record.id)) {
             let mut info = self.describe_record(record, &times, now_ms);
             info.run.log.clear();
             page.push(info);
@@ -81,8 +81,8 @@ impl State {
         page
     }
 
-    fn lineage_graph(&self) -> Graph {
-        let published = || self.lineage.iter().filter_map(|record| Some((record, record.published_ms?)));
+    fn graph(self) -> Graph {
+        let published = || self.records.iter().filter_map(|record| Some((record, record.published_ms?)));
         let mut hopeless = BTreeSet::new();
         let mut graph = Graph::new();
         for (record, published_ms) in published() {
@@ -92,14 +92,14 @@ impl State {
             let is_hopeless = self.has_lost_output(record)
                 && !self.lost_parents(record).is_ok_and(|parents| parents.is_disjoint(&hopeless));
             hopeless.extend(is_hopeless.then_some(record.id));
-            let progress_of = |file: WrittenFile| match self.backlog.get(file.key) {
-                None if !(is_hopeless && self.is_lost(file)) => Progress::Waiting,
+            let progress_of = |file: WrittenFile| match self.copies.backlog.get(file.key) {
+                None if !(is_hopeless && self.copies.is_lost(file)) => Progress::Waiting,
                 _ if is_hopeless => Progress::Lost,
                 _ => Progress::Persisting,
             };
             let files = self.output_files(record).map(|file| (progress_of(file), file.mount));
             let Some((progress, mount)) = files.min() else { continue };
-            let parent_node = |file| self.parent_for(record, file).filter(|id| graph.contains_key(id));
+            let parent_node = |file| self.records.parent_for(record, file).filter(|id| graph.contains_key(id));
             let parents: Option<BTreeSet<LineageId>> = self.input_files(&record.spec).map(parent_node).collect();
             let node = Node {
                 run_ms: (record.can_repeat() && record.failure.is_none() && parents.is_some())
@@ -116,8 +116,8 @@ impl State {
         graph
     }
 
-    fn describe_record(&self, record: &Record, times: &BTreeMap<LineageId, Option<u64>>, now_ms: u64) -> LineageInfo {
-        let lost_files = self.output_files(record).filter(|file| self.is_lost(*file)).count() as u64;
+    fn describe_record(self, record: &Record, times: &BTreeMap<LineageId, Option<u64>>, now_ms: u64) -> LineageInfo {
+        let lost_files = self.output_files(record).filter(|file| self.copies.is_lost(*file)).count() as u64;
         let failure = self.recovery_plan(record).err();
         let state = match times.get(&record.id) {
             _ if failure.is_some() => LineageState::Failed,
@@ -134,7 +134,7 @@ impl State {
             spec: record.spec.clone(),
             state,
             failure,
-            parents: record.parents.iter().copied().filter(|id| self.lineage.by_id.contains_key(id)).collect(),
+            parents: record.parents.iter().copied().filter(|id| self.records.by_id.contains_key(id)).collect(),
             input_versions: record.input_versions.clone(),
             changed_input: record.changed_input.clone(),
             files: record.file_count,

@@ -5,13 +5,48 @@
 //!  rerun:      Starting --> Written: new files take the places of the lost ones, in this one command
 //! ```
 
+use crate::lineage::Records;
 use crate::writes::claimed_failure;
-use crate::{State, WriteOutcome, WrittenFile};
+use crate::{Files, State, WriteOutcome, WrittenFile};
 use citius_wire::{
     Failure, FileKey, JobState, LINEAGE_FILES_MAX, LineageId, OutputFile, RUN_LOG_BYTES_MAX, RunInfo, RunPhase,
     RunReport, Status, WriteType,
 };
 use std::collections::BTreeMap;
+
+impl Records {
+    fn end_run(&mut self, id: LineageId, now_ms: u64) {
+        let record = self.get_mut(id);
+        record.run.phase = RunPhase::Ended;
+        record.run_ms = record.run_ms.max(now_ms - record.run.started_ms);
+    }
+
+    /// The reported files that only memory holds and that belong to no record yet, each once.
+    fn new_files<'a>(
+        &'a self,
+        files: &'a Files,
+        outputs: &[OutputFile],
+    ) -> impl Iterator<Item = (OutputFile, WrittenFile)> + use<'a> {
+        let by_key: BTreeMap<FileKey, OutputFile> = outputs.iter().map(|file| (file.key, *file)).collect();
+        by_key.into_values().filter_map(|output| Some((output, files.by_key(output.key)?))).filter(|(_, file)| {
+            file.is_complete() && file.write_type == WriteType::MustCache && self.producer(file.key).is_none()
+        })
+    }
+
+    fn record_outputs(&mut self, files: &Files, id: LineageId, outputs: &[OutputFile]) -> Result<(), Failure> {
+        if outputs.len() > LINEAGE_FILES_MAX {
+            let text = format!("the command wrote more than {LINEAGE_FILES_MAX} files: write fewer and larger ones");
+            return Err(Failure::invalid(text));
+        }
+        let protected = self.new_files(files, outputs).map(|(output, _)| output).collect();
+        self.set_files(id, protected);
+        let record = self.get_mut(id);
+        record.file_count = outputs.len() as u64;
+        record.bytes = outputs.iter().map(|file| file.length).fold(0, u64::saturating_add);
+        record.run.phase = RunPhase::Written;
+        Ok(())
+    }
+}
 
 impl State {
     pub(super) fn report_run(
@@ -21,10 +56,10 @@ impl State {
         report: &RunReport,
         now_ms: u64,
     ) -> Result<(), Failure> {
-        let record = self.record(id)?;
+        let record = self.lineage.get(id)?;
         let is_first = record.published_ms.is_none();
         let is_running =
-            record.job.and_then(|job| self.job(job)).is_some_and(|job| job.state() != JobState::Cancelling);
+            record.job.and_then(|job| self.jobs.get(job)).is_some_and(|job| job.state() != JobState::Cancelling);
         let is_in = |phase| record.run.number == number && record.run.phase == phase;
         match report {
             RunReport::Starting { external_id, input_versions } if is_running && number > record.run.number => {
@@ -38,17 +73,17 @@ impl State {
             }
             RunReport::Written { files, log } if is_running && is_in(RunPhase::Started) => {
                 if is_first {
-                    self.record_outputs(id, files)?;
+                    self.lineage.record_outputs(&self.files, id, files)?;
                 } else {
                     self.replace_lost_outputs(id, files)?;
-                    self.end_run(id, now_ms);
+                    self.lineage.end_run(id, now_ms);
                 }
                 self.lineage.get_mut(id).run.log = tail(log);
             }
             RunReport::Published if is_in(RunPhase::Written) => {
                 let record = self.lineage.get_mut(id);
                 (record.published_ms, record.has_changed_output, record.failure) = (Some(now_ms), false, None);
-                self.end_run(id, now_ms);
+                self.lineage.end_run(id, now_ms);
             }
             RunReport::Failed { log } if is_in(RunPhase::Started) || is_in(RunPhase::Written) => {
                 let run = &mut self.lineage.get_mut(id).run;
@@ -62,52 +97,27 @@ impl State {
         Ok(())
     }
 
-    fn end_run(&mut self, id: LineageId, now_ms: u64) {
-        let record = self.lineage.get_mut(id);
-        record.run.phase = RunPhase::Ended;
-        record.run_ms = record.run_ms.max(now_ms - record.run.started_ms);
-    }
-
-    /// The reported files that only memory holds and that belong to no record yet, each once.
-    fn new_files(&self, files: &[OutputFile]) -> impl Iterator<Item = (OutputFile, WrittenFile)> + use<'_> {
-        let by_key: BTreeMap<FileKey, OutputFile> = files.iter().map(|file| (file.key, *file)).collect();
-        by_key.into_values().filter_map(|output| Some((output, self.file(output.key)?))).filter(|(_, file)| {
-            file.is_complete() && file.write_type == WriteType::MustCache && self.lineage.producer(file.key).is_none()
-        })
-    }
-
-    fn record_outputs(&mut self, id: LineageId, files: &[OutputFile]) -> Result<(), Failure> {
-        if files.len() > LINEAGE_FILES_MAX {
-            let text = format!("the command wrote more than {LINEAGE_FILES_MAX} files: write fewer and larger ones");
-            return Err(Failure::invalid(text));
-        }
-        let protected = self.new_files(files).map(|(output, _)| output).collect();
-        self.lineage.set_files(id, protected);
-        let record = self.lineage.get_mut(id);
-        record.file_count = files.len() as u64;
-        record.bytes = files.iter().map(|file| file.length).fold(0, u64::saturating_add);
-        record.run.phase = RunPhase::Written;
-        Ok(())
-    }
-
     /// Files that were deleted or overwritten during the run are not lost any more, so they never come back.
     fn replace_lost_outputs(&mut self, id: LineageId, written: &[OutputFile]) -> Result<(), Failure> {
         let mut by_content: BTreeMap<_, Vec<WrittenFile>> = BTreeMap::new();
-        for (output, file) in self.new_files(written) {
+        for (output, file) in self.lineage.new_files(&self.files, written) {
             by_content.entry((file.mount, file.length, output.digest)).or_default().push(file);
         }
-        let mut outputs = self.record(id)?.files.clone();
+        let mut outputs = self.lineage.get(id)?.files.clone();
         let mut replacements = Vec::new();
         for output in &mut outputs {
-            let Some(lost) = self.file(output.key).filter(|file| self.is_lost(*file)) else { continue };
+            let Some(lost) = self.files.by_key(output.key).filter(|file| self.copies().is_lost(*file)) else {
+                continue;
+            };
             let Some(new) = by_content.get_mut(&(lost.mount, lost.length, output.digest)).and_then(Vec::pop) else {
-                let text = format!("the command wrote no must-cache file with the bytes of {}", self.path_of(lost));
+                let text =
+                    format!("the command wrote no must-cache file with the bytes of {}", self.tree().path_of(lost));
                 return Err(Failure::new(Status::Corrupt, text));
             };
             for file in [lost, new] {
-                self.check_not_persisting(file.inode)?;
-                if self.is_changing(file) {
-                    return Err(claimed_failure(&self.path_of(file)));
+                self.in_flight().check_not_persisting(file.inode)?;
+                if self.tree().is_changing(file) {
+                    return Err(claimed_failure(&self.tree().path_of(file)));
                 }
             }
             replacements.push((lost.key, new.key));
@@ -123,7 +133,7 @@ impl State {
     /// Gives a new file the name, the modification time and the place in the backlog of a lost one.
     fn replace_file(&mut self, lost: FileKey, new: FileKey) {
         let [lost_slot, slot] = [lost, new].map(|key| self.files.find(key).expect("both files were just found"));
-        let path = self.path_of(self.files.get(lost_slot));
+        let path = self.tree().path_of(self.files.get(lost_slot));
         let modified_ms = self.files.get(lost_slot).modified_ms;
         let queued_ms = self.backlog.get(lost).map(|entry| entry.since_ms);
         self.remove_complete_file(lost_slot);

@@ -1,8 +1,9 @@
 //! The lineage records, with indices by path and by file.
 
-use crate::Action;
+use crate::changes::event::{FollowsNames, NamesChanged};
+use crate::{Action, WrittenFile};
 use citius_wire::{
-    Failure, FileKey, JobId, LineageId, LineageSpec, NamespacePath, OutputFile, RUN_DIRECTORY_PREFIX, RunInfo,
+    Failure, FileKey, JobId, LineageId, LineageSpec, NamespacePath, OutputFile, RUN_DIRECTORY_PREFIX, RunInfo, Status,
     is_at_or_below,
 };
 use rkyv::{Archive, Deserialize, Serialize};
@@ -131,18 +132,6 @@ impl Records {
         }
     }
 
-    /// Notes a successful action on its `paths`.
-    pub(crate) fn names_changed(&mut self, action: &Action, paths: &[NamespacePath]) {
-        if self.by_id.is_empty() || matches!(action, Action::Mkdir { .. }) {
-            return;
-        }
-        let target = paths.get(1).map(NamespacePath::as_str);
-        if let Some(target) = target {
-            self.note_change(target, None);
-        }
-        self.note_change(paths[0].as_str(), target);
-    }
-
     fn note_change(&mut self, path: &str, renamed_to: Option<&str>) {
         if is_in_run_directory(path) {
             return;
@@ -166,6 +155,17 @@ impl Records {
         }
     }
 
+    pub(crate) fn get(&self, id: LineageId) -> Result<&Record, Failure> {
+        self.by_id.get(&id).map(|record| &**record).ok_or_else(|| {
+            Failure::new(Status::NotFound, format!("there is no lineage record {id}: see `citius lineage ls`"))
+        })
+    }
+
+    /// The parent of a record that has written one of its input files.
+    pub(super) fn parent_for(&self, record: &Record, input: WrittenFile) -> Option<LineageId> {
+        self.producer(input.key).filter(|id| record.parents.binary_search(id).is_ok())
+    }
+
     pub(crate) fn validate(&self) {
         assert!(self.by_id.len() <= LINEAGE_RECORDS_MAX);
         let mut rebuilt = Self::default();
@@ -181,6 +181,20 @@ impl Records {
             self.iter().map(|record| record.files.len()).sum::<usize>(),
             "a file has one producer"
         );
+    }
+}
+
+impl FollowsNames for Records {
+    /// Notes the change of inputs and outputs, and lets them follow a rename.
+    fn names_changed(&mut self, NamesChanged { intent, paths, .. }: &NamesChanged<'_>) {
+        if self.by_id.is_empty() || matches!(intent.action, Action::Mkdir { .. }) {
+            return;
+        }
+        let target = paths.get(1).map(NamespacePath::as_str);
+        if let Some(target) = target {
+            self.note_change(target, None);
+        }
+        self.note_change(paths[0].as_str(), target);
     }
 }
 

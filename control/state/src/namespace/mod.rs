@@ -189,6 +189,16 @@ impl Namespace {
         self.walk(path).find(|step| step.is_last).map(|step| step.inode)
     }
 
+    /// The items linked to a path; none if it has no inode.
+    pub(crate) fn links_at(&self, path: &NamespacePath) -> Links {
+        self.find(path).map(|inode| self.links(inode)).unwrap_or_default()
+    }
+
+    /// Whether there is an inode, and an intent has claimed it.
+    pub(crate) fn is_claimed(&self, inode: Option<Inode>) -> bool {
+        inode.is_some_and(|inode| self.links(inode).claim.is_some())
+    }
+
     /// The last name of an inode's path.
     pub(crate) fn name(&self, inode: Inode) -> &str {
         self.names.get(inode.0)

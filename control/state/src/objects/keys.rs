@@ -2,7 +2,6 @@
 //! encrypted like the credentials of under-stores.
 
 use super::Objects;
-use crate::State;
 use citius_wire::{AccessKey, Failure, Status, shell_operand};
 
 const KEYS_MAX: usize = 1024;
@@ -23,6 +22,11 @@ pub fn check_access_key(key: &AccessKey) -> Result<(), Failure> {
 }
 
 impl Objects {
+    /// The access keys, by name.
+    pub fn access_keys(&self) -> impl Iterator<Item = &AccessKey> {
+        self.keys.values()
+    }
+
     pub(super) fn add_key(&mut self, key: &AccessKey) -> Result<(), Failure> {
         if let Some(other) = self.find_key(&key.name).or_else(|| self.find_key(&key.id)) {
             let text = format!(
@@ -46,12 +50,5 @@ impl Objects {
 
     fn find_key(&self, name_or_id: &str) -> Option<String> {
         self.keys.values().find(|key| key.name == name_or_id || key.id == name_or_id).map(|key| key.name.clone())
-    }
-}
-
-impl State {
-    /// The access keys, by name.
-    pub fn access_keys(&self) -> impl Iterator<Item = &AccessKey> {
-        self.objects.keys.values()
     }
 }

@@ -13,6 +13,7 @@ pub use keys::check_access_key;
 use super::State;
 use super::command::{Caller, Reply};
 use super::cow::CowMap;
+use crate::{Files, Metadata, Users};
 use citius_wire::{
     AccessKey, Account, Failure, FileKey, ObjectChange, Part, Properties, SharedLimit, Status, Upload, WriteTerms,
 };
@@ -29,8 +30,9 @@ pub(super) const BYTES_MAX: usize = if cfg!(test) { 2 * PROPERTY_BYTES_MAX } els
 const ENTRY_BYTES: usize = 192;
 const PROPERTY_BYTES: usize = 64;
 
+/// The terms of writes, multipart uploads and access keys.
 #[derive(Clone, Default)]
-pub(super) struct Objects {
+pub struct Objects {
     /// The preconditions and metadata of the writes in progress, by file id.
     terms: Table<WriteTerms>,
     /// The writes that forward the parts of a multipart upload before the S3 client has completed it. Any conflicting
@@ -134,6 +136,13 @@ impl ObjectRecord {
 }
 
 impl Objects {
+    pub(super) fn validate(&self, files: &Files, users: &Users) {
+        assert_eq!(self.charges, self.charges_of_uploads(users));
+        assert_eq!(self.bytes(), self.records().map(|record| record.bytes()).sum::<usize>());
+        let mut written = self.terms.entries.iter().map(|(key, _)| files.by_key(FileKey::from_hex(key)?));
+        assert!(written.all(|file| file.is_some_and(|file| !file.is_complete())), "terms end with their write");
+    }
+
     pub(super) fn only_keys(&self) -> Self {
         Self { keys: self.keys.clone(), ..Self::default() }
     }
@@ -182,12 +191,14 @@ impl Objects {
     }
 }
 
-impl State {
+impl Metadata<'_> {
     /// The total memory of object metadata, the parameters of writes in progress, multipart uploads and their parts.
-    pub(super) fn object_bytes(&self) -> usize {
+    pub(super) fn object_bytes(self) -> usize {
         self.objects.bytes() + self.entries.indexes().property_bytes()
     }
+}
 
+impl State {
     /// Checks that new object metadata and tags fit within the limits for one object, for the user and for the cluster.
     pub(super) fn check_room_for_properties(&self, properties: &Properties) -> Result<(), Failure> {
         if properties.bytes() > PROPERTY_BYTES_MAX {
@@ -197,7 +208,7 @@ impl State {
             return Err(Failure::invalid(text));
         }
         self.check_share(SharedLimit::MetadataBytes, weight("", properties))?;
-        if self.object_bytes() + properties.bytes() > BYTES_MAX {
+        if self.metadata().object_bytes() + properties.bytes() > BYTES_MAX {
             let text = format!(
                 "the masters hold {BYTES_MAX} bytes of metadata, tags and uploads, which is the limit: delete objects"
             );
@@ -219,7 +230,7 @@ impl State {
             ObjectChange::AddPart(name, part) => self.add_part(name, part, now_ms)?,
             ObjectChange::AbortUpload(name) => self.abort_upload(name, now_ms)?,
             ObjectChange::ForgetUpload(name) => self.objects.forget_upload(name),
-            ObjectChange::AddSource(name, source) => self.add_source(name, source)?,
+            ObjectChange::AddSource(name, source) => self.objects.add_source(&self.users, name, source)?,
             ObjectChange::AddKey(key) => {
                 // An encrypted secret can be checked only by the master that logs it.
                 if self.log_format < crate::ENCRYPTED_LOG_FORMAT {
@@ -230,12 +241,5 @@ impl State {
             ObjectChange::RemoveKey(name) => self.objects.remove_key(name)?,
         }
         Ok(Reply::Done)
-    }
-
-    pub(super) fn validate_objects(&self) {
-        assert_eq!(self.objects.charges, self.charges_of_uploads());
-        assert_eq!(self.objects.bytes(), self.objects.records().map(|record| record.bytes()).sum::<usize>());
-        let mut written = self.objects.terms.entries.iter().map(|(key, _)| self.file(FileKey::from_hex(key)?));
-        assert!(written.all(|file| file.is_some_and(|file| !file.is_complete())), "terms end with their write");
     }
 }

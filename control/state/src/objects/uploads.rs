@@ -2,8 +2,8 @@
 //! is then kept for a while, so that a client which has missed the reply can repeat the completion request.
 
 use super::{Charge, Objects, Weighed, weight};
-use crate::State;
 use crate::files::{AbortReason, WrittenFile};
+use crate::{State, Users};
 use citius_wire::{
     Account, Failure, NamespacePath, PART_NUMBER_MAX, Part, Permissions, Properties, SharedLimit, Status,
     UPLOADS_LISTED_MAX, Upload, UploadId, UploadName, UploadPhase,
@@ -44,6 +44,71 @@ fn listed<'a>(uploads: impl Iterator<Item = &'a Upload>) -> Vec<Upload> {
 }
 
 impl Objects {
+    /// Looks up a multipart upload that is open, or was recently completed or aborted.
+    pub fn upload(&self, name: &UploadName) -> Option<&Upload> {
+        self.uploads.entries.get(&key_of(name))
+    }
+
+    pub(crate) fn has_upload_id(&self, id: UploadId) -> bool {
+        self.uploads.entries.iter().any(|(_, upload)| upload.name.id == id)
+    }
+
+    /// The parts of an open upload, in order.
+    pub fn parts_of(&self, name: &UploadName) -> Vec<Part> {
+        let prefix = name.id.to_string();
+        let parts = self.parts.entries.iter_after(&prefix).take_while(|(key, _)| key.starts_with(&prefix));
+        parts.map(|(_, part)| part.clone()).collect()
+    }
+
+    /// Lists a page of the open uploads whose paths begin with `prefix`, starting after `after`. If `owner` is given,
+    /// only that user's uploads are listed.
+    pub fn open_uploads(&self, users: &Users, prefix: &str, after: &UploadName, owner: Option<&str>) -> Vec<Upload> {
+        let is_shown = |upload: &&Upload| {
+            upload.phase == UploadPhase::Open && (owner.is_none() || users.upload_owner(&upload.name) == owner)
+        };
+        let later = self.uploads.entries.iter_after(prefix.max(&key_of(after))).map(|(_, upload)| upload);
+        listed(later.take_while(|upload| upload.name.path.starts_with(prefix)).filter(is_shown))
+    }
+
+    /// Returns a batch of multipart uploads to clean up: open ones that have been idle for `idle_ms`, and finished ones
+    /// whose retention time is over.
+    pub fn expired_uploads(&self, idle_ms: u64, now_ms: u64) -> Vec<Upload> {
+        let lifetime_ms =
+            |upload: &Upload| if upload.phase == UploadPhase::Open { idle_ms } else { idle_ms.min(ENDED_MS_MAX) };
+        let all = self.uploads.entries.iter().map(|(_, upload)| upload);
+        listed(all.filter(|upload| now_ms.saturating_sub(upload.changed_ms) >= lifetime_ms(upload)))
+    }
+
+    pub(super) fn add_source(&mut self, users: &Users, name: &UploadName, source: &Permissions) -> Result<(), Failure> {
+        self.check_open(name)?;
+        let mut upload = self.uploads.remove(&key_of(name)).expect("it is open");
+        if !upload.sources.contains(source) {
+            upload.sources.push(source.clone());
+        }
+        let names = source.owner.iter().chain(&source.group).map(String::len);
+        let bytes: usize = names.chain([&source.access, &source.default].map(|acl| acl.to_string().len())).sum();
+        if upload.sources.len() > SOURCES_MAX || bytes > SOURCE_BYTES_MAX {
+            upload.sources = vec![Permissions::closed()];
+        }
+        self.uploads.insert(key_of(name), upload);
+        self.charges.extend(self.charge_of(users, name));
+        Ok(())
+    }
+
+    /// Recomputes how much each multipart upload counts against its owner's limits. Snapshots do not store these
+    /// amounts.
+    pub(crate) fn charges_of_uploads(&self, users: &Users) -> BTreeMap<[u8; 16], Charge> {
+        self.uploads.entries.iter().filter_map(|(_, upload)| self.charge_of(users, &upload.name)).collect()
+    }
+
+    pub(crate) fn charge_of(&self, users: &Users, name: &UploadName) -> Option<([u8; 16], Charge)> {
+        let account = Account::of(users.upload_owner(name)?);
+        let upload = self.upload(name)?;
+        let bytes =
+            weight(&key_of(name), upload) + self.parts_of(name).iter().map(|part| weight("", part)).sum::<usize>();
+        Some((name.id.0, Charge { account, bytes: bytes as u64, is_open: upload.phase == UploadPhase::Open }))
+    }
+
     pub(crate) fn check_open(&self, name: &UploadName) -> Result<(), Failure> {
         match self.uploads.entries.get(&key_of(name)) {
             Some(Upload { phase: UploadPhase::Open, .. }) => Ok(()),
@@ -72,50 +137,15 @@ impl Objects {
 }
 
 impl State {
-    /// Looks up a multipart upload that is open, or was recently completed or aborted.
-    pub fn upload(&self, name: &UploadName) -> Option<&Upload> {
-        self.objects.uploads.entries.get(&key_of(name))
-    }
-
-    pub(crate) fn has_upload_id(&self, id: UploadId) -> bool {
-        self.objects.uploads.entries.iter().any(|(_, upload)| upload.name.id == id)
-    }
-
-    /// The parts of an open upload, in order.
-    pub fn parts_of(&self, name: &UploadName) -> Vec<Part> {
-        let prefix = name.id.to_string();
-        let parts = self.objects.parts.entries.iter_after(&prefix).take_while(|(key, _)| key.starts_with(&prefix));
-        parts.map(|(_, part)| part.clone()).collect()
-    }
-
-    /// Lists a page of the open uploads whose paths begin with `prefix`, starting after `after`. If `owner` is given,
-    /// only that user's uploads are listed.
-    pub fn open_uploads(&self, prefix: &str, after: &UploadName, owner: Option<&str>) -> Vec<Upload> {
-        let is_shown = |upload: &&Upload| {
-            upload.phase == UploadPhase::Open && (owner.is_none() || self.upload_owner(&upload.name) == owner)
-        };
-        let later = self.objects.uploads.entries.iter_after(prefix.max(&key_of(after))).map(|(_, upload)| upload);
-        listed(later.take_while(|upload| upload.name.path.starts_with(prefix)).filter(is_shown))
-    }
-
-    /// Returns a batch of multipart uploads to clean up: open ones that have been idle for `idle_ms`, and finished ones
-    /// whose retention time is over.
-    pub fn expired_uploads(&self, idle_ms: u64, now_ms: u64) -> Vec<Upload> {
-        let lifetime_ms =
-            |upload: &Upload| if upload.phase == UploadPhase::Open { idle_ms } else { idle_ms.min(ENDED_MS_MAX) };
-        let all = self.objects.uploads.entries.iter().map(|(_, upload)| upload);
-        listed(all.filter(|upload| now_ms.saturating_sub(upload.changed_ms) >= lifetime_ms(upload)))
-    }
-
     pub(super) fn abort_upload(&mut self, name: &UploadName, now_ms: u64) -> Result<(), Failure> {
         self.objects.check_open(name)?;
-        let writer = self.resolve(&NamespacePath::parse(&name.path)?).ok().and_then(|found| found.writer);
+        let writer = self.tree().resolve(&NamespacePath::parse(&name.path)?).ok().and_then(|found| found.writer);
         let completed = |file: &WrittenFile| Some(self.objects.terms(file.key)?.completes?.0);
         if let Some(file) = writer.filter(|file| completed(file) == Some(name.id)) {
-            if !self.is_tentative(file) {
+            if !self.objects.is_tentative(file) {
                 return Err(Failure::new(Status::FileBusy, "the upload is being completed"));
             }
-            self.abort_write(self.find_write(file.key)?, AbortReason::Deleted);
+            self.abort_write(self.files.find_write(&self.write_outcomes, file.key)?, AbortReason::Deleted);
         }
         self.objects.set_phase(name, UploadPhase::Aborted, now_ms);
         Ok(())
@@ -137,36 +167,6 @@ impl State {
         Ok(())
     }
 
-    pub(super) fn add_source(&mut self, name: &UploadName, source: &Permissions) -> Result<(), Failure> {
-        self.objects.check_open(name)?;
-        let mut upload = self.objects.uploads.remove(&key_of(name)).expect("it is open");
-        if !upload.sources.contains(source) {
-            upload.sources.push(source.clone());
-        }
-        let names = source.owner.iter().chain(&source.group).map(String::len);
-        let bytes: usize = names.chain([&source.access, &source.default].map(|acl| acl.to_string().len())).sum();
-        if upload.sources.len() > SOURCES_MAX || bytes > SOURCE_BYTES_MAX {
-            upload.sources = vec![Permissions::closed()];
-        }
-        self.objects.uploads.insert(key_of(name), upload);
-        self.objects.charges.extend(self.charge_of(name));
-        Ok(())
-    }
-
-    /// Recomputes how much each multipart upload counts against its owner's limits. Snapshots do not store these
-    /// amounts.
-    pub(crate) fn charges_of_uploads(&self) -> BTreeMap<[u8; 16], Charge> {
-        self.objects.uploads.entries.iter().filter_map(|(_, upload)| self.charge_of(&upload.name)).collect()
-    }
-
-    pub(crate) fn charge_of(&self, name: &UploadName) -> Option<([u8; 16], Charge)> {
-        let account = Account::of(self.upload_owner(name)?);
-        let upload = self.upload(name)?;
-        let bytes =
-            weight(&key_of(name), upload) + self.parts_of(name).iter().map(|part| weight("", part)).sum::<usize>();
-        Some((name.id.0, Charge { account, bytes: bytes as u64, is_open: upload.phase == UploadPhase::Open }))
-    }
-
     pub(crate) fn begin_upload(
         &mut self,
         name: &UploadName,
@@ -174,11 +174,11 @@ impl State {
         now_ms: u64,
     ) -> Result<(), Failure> {
         let path = NamespacePath::parse(&name.path)?;
-        let mount = self.resolve(&path)?.mount;
-        self.find_writable(&path, mount.id)?;
+        let mount = self.tree().resolve(&path)?.mount;
+        self.tree().find_writable(&path, mount.id)?;
         self.check_room_for_properties(properties)?;
         self.check_share(SharedLimit::Uploads, 1)?;
-        if path.as_str() != name.path || self.upload(name).is_some() {
+        if path.as_str() != name.path || self.objects.upload(name).is_some() {
             return Err(Failure::invalid("an upload needs a normalized path and a new id"));
         }
         let upload = Upload {

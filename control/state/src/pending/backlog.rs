@@ -14,11 +14,11 @@
 //! path cancels it, and the intent is then refused. Afterwards such changes wait until it is settled. So a file
 //! appears in the under-store only while it exists, and only under its current name.
 
-use crate::State;
 use crate::command::{Effect, Reply};
 use crate::files::{OrphanedUpload, WorkerIncarnation, WriteOutcome, WrittenFile};
 use crate::namespace::Inode;
 use crate::writes::publishing_failure;
+use crate::{InFlight, State};
 use citius_wire::{Account, Failure, FileKey, MountId, NamespacePath, Status, Usage, WriteType};
 use rkyv::{Archive, Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -62,6 +62,29 @@ pub struct Backlog {
 }
 
 impl Backlog {
+    pub(crate) fn persist_staged(&mut self, file: FileKey, record: &[u8]) -> Reply {
+        let attempt = self.attempt_mut(file);
+        if !attempt.has_intent {
+            attempt.record = record.to_vec();
+        }
+        Reply::Done
+    }
+
+    pub(crate) fn persist_intent(
+        &mut self,
+        file: FileKey,
+        record: &[u8],
+        publisher: WorkerIncarnation,
+    ) -> Result<Reply, Failure> {
+        let attempt = self.attempt_mut(file);
+        if attempt.publisher != Some(publisher) {
+            let text = format!("worker {} no longer persists file {file}", publisher.worker);
+            return Err(Failure::new(Status::Aborted, text));
+        }
+        (attempt.record, attempt.has_intent) = (record.to_vec(), true);
+        Ok(Reply::Done)
+    }
+
     /// Number of files.
     pub fn files(&self) -> usize {
         self.entries.len()
@@ -167,53 +190,28 @@ impl Backlog {
     }
 }
 
-impl State {
-    /// The files that wait to be persisted.
-    pub fn backlog(&self) -> &Backlog {
-        &self.backlog
-    }
-
-    /// The complete, unpersisted files at and below a path. Allocates.
-    pub fn files_below(&self, path: &NamespacePath) -> impl Iterator<Item = WrittenFile> + use<'_> {
-        let inodes = self.namespace.find(path).into_iter().flat_map(|inode| self.namespace.subtree(inode));
-        inodes.filter_map(|(inode, _)| self.complete_file_at(inode))
-    }
-
-    /// Whether an attempt to persist a file may begin. Allocates.
-    pub fn can_persist(&self, file: WrittenFile) -> bool {
-        self.backlog.get(file.key).is_some_and(|entry| entry.attempt.is_none())
-            && (!self.is_changing(file) || self.rename_awaiting(file).is_some())
-            && !self.is_recoverable(file)
-            && (!self.pending.has_deferred() || !self.waits_for_deferred(&self.path_of(file), self.named_ms(file)))
-    }
-
-    /// Whether another operation may be changing the path of a complete file in the under-store.
-    pub(crate) fn is_changing(&self, file: WrittenFile) -> bool {
-        let links = self.namespace.links(file.inode);
-        links.claim.is_some()
-            || links.writer.is_some_and(|writer| self.files.get(writer).is_unsettled())
-            || self.find_changeable(&self.path_of(file)).is_err()
-    }
-
-    /// The complete, unpersisted file at a path.
-    pub fn file_at(&self, path: &NamespacePath) -> Option<WrittenFile> {
-        self.complete_file_at(self.namespace.find(path)?)
-    }
-
-    pub(crate) fn complete_file_at(&self, inode: Inode) -> Option<WrittenFile> {
-        self.namespace.links(inode).file.map(|slot| self.files.get(slot))
-    }
-
+impl InFlight<'_> {
     /// Refuses to change a name whose file may be appearing in the under-store.
-    pub(crate) fn check_not_persisting(&self, inode: Inode) -> Result<(), Failure> {
-        match self.complete_file_at(inode).and_then(|file| self.backlog.get(file.key)?.attempt.as_ref()) {
-            Some(attempt) if attempt.has_intent => Err(publishing_failure(&self.namespace.path(inode))),
+    pub(crate) fn check_not_persisting(self, inode: Inode) -> Result<(), Failure> {
+        match self.tree.complete_file_at(inode).and_then(|file| self.backlog.get(file.key)?.attempt.as_ref()) {
+            Some(attempt) if attempt.has_intent => Err(publishing_failure(&self.tree.namespace.path(inode))),
             _ => Ok(()),
         }
     }
+}
+
+impl State {
+    /// Whether an attempt to persist a file may begin. Allocates.
+    pub fn can_persist(&self, file: WrittenFile) -> bool {
+        self.backlog.get(file.key).is_some_and(|entry| entry.attempt.is_none())
+            && (!self.tree().is_changing(file) || self.in_flight().rename_awaiting(file).is_some())
+            && !self.lineage().is_recoverable(file)
+            && (!self.pending.has_deferred()
+                || !self.pending.waits_for_deferred(&self.tree().path_of(file), self.backlog.named_ms(file)))
+    }
 
     pub(crate) fn persist_request(&mut self, path: &str, now_ms: u64) -> Result<Reply, Failure> {
-        for file in Vec::from_iter(self.files_below(&NamespacePath::parse(path)?)) {
+        for file in Vec::from_iter(self.tree().files_below(&NamespacePath::parse(path)?)) {
             self.add_to_backlog(file, now_ms);
         }
         Ok(Reply::Done)
@@ -225,7 +223,7 @@ impl State {
         id: FileKey,
         publisher: WorkerIncarnation,
     ) -> Result<Reply, Failure> {
-        if !self.is_live(publisher) || !self.file(file).is_some_and(|file| self.can_persist(file)) {
+        if !self.workers.is_live(publisher) || !self.files.by_key(file).is_some_and(|file| self.can_persist(file)) {
             return Err(Failure::new(Status::Unavailable, format!("file {file} cannot be persisted now: try again")));
         }
         self.check_room(id)?;
@@ -235,56 +233,36 @@ impl State {
         Ok(Reply::Done)
     }
 
-    pub(crate) fn persist_staged(&mut self, file: FileKey, record: &[u8]) -> Reply {
-        let attempt = self.backlog.attempt_mut(file);
-        if !attempt.has_intent {
-            attempt.record = record.to_vec();
-        }
-        Reply::Done
-    }
-
-    pub(crate) fn persist_intent(
-        &mut self,
-        file: FileKey,
-        record: &[u8],
-        publisher: WorkerIncarnation,
-    ) -> Result<Reply, Failure> {
-        let attempt = self.backlog.attempt_mut(file);
-        if attempt.publisher != Some(publisher) {
-            let text = format!("worker {} no longer persists file {file}", publisher.worker);
-            return Err(Failure::new(Status::Aborted, text));
-        }
-        (attempt.record, attempt.has_intent) = (record.to_vec(), true);
-        Ok(Reply::Done)
-    }
-
     pub(crate) fn persist_done(&mut self, key: FileKey, token: &[u8], now_ms: u64) -> Result<Reply, Failure> {
         let PersistAttempt { id, has_intent: true, .. } = *self.backlog.attempt_mut(key) else {
             let text = format!("file {key} was published, but the log has no intent for it");
             return Err(Failure::new(Status::Protocol, text));
         };
         self.backlog.take_attempt(key);
-        self.advance_rename(self.file(key).expect("the backlog holds files"), token, now_ms);
+        self.advance_rename(self.files.by_key(key).expect("the backlog holds files"), token, now_ms);
         let file = self.files.remove(self.files.find(key).expect("the backlog holds files"));
-        let path = self.path_of(file);
-        let store_path = self.store_path(file.mount, &path);
+        let path = self.tree().path_of(file);
+        let store_path = self.mounts.store_path(file.mount, &path);
         let to = FileKey::of_version(file.mount, store_path, token);
-        self.content_stored(file.mount, store_path, to, now_ms);
-        let is_guarded = self.stamp_file(file.mount, store_path, token, file.modified_ms, now_ms);
-        self.effects.push(Effect::Rekey { from: key, to: to.of_blocks(is_guarded), ring: self.ring_at(file.epoch) });
+        self.entries.content_stored(file.mount, store_path, to, self.time_of_day_ms(now_ms));
+        let is_guarded =
+            self.entries.stamp_file(file.mount, store_path, token, file.modified_ms, self.time_of_day_ms(now_ms));
+        let ring = self.workers.ring_at(file.epoch);
+        self.effects.push(Effect::Rekey { from: key, to: to.of_blocks(is_guarded), ring });
         self.backlog.remove(file);
         self.workers.unpin_ring(file.epoch);
         // Open files could still fetch the replaced version until now.
-        if self.replaced_token(&path).is_some() {
-            self.erase_replaced(file, &path, to.of_blocks(is_guarded), now_ms);
+        if self.pending.replaced_token(&path).is_some() {
+            self.erasures.erase_replaced(&self.mounts, file, &path, to.of_blocks(is_guarded), now_ms);
         }
         self.namespace.relink(file.inode, |links| links.file = None);
         // A writer that overwrites the file replaces this version.
         let own_mode = self.pending.get(path.as_str()).and_then(|replaced| replaced.own_mode).map(|inherited| {
-            self.attributes_to_set(file.mount, store_path, false).attributes.mode.map_or(inherited, |set| set as u16)
+            let set = self.entries.attributes_to_set(file.mount, store_path, false).attributes;
+            set.mode.map_or(inherited, |set| set as u16)
         });
-        self.note_stored_file(&path, Some(token), self.stored_entry(&path), own_mode, now_ms);
-        self.release_stored_file(&path);
+        self.pending.note_stored_file(&path, Some(token), self.metadata().stored_entry(&path), own_mode, now_ms);
+        self.pending.release_stored_file(&self.namespace, &path);
         self.write_outcomes.record(id, WriteOutcome::Persisted(to, is_guarded));
         self.write_outcomes.record(key, WriteOutcome::Persisted(to, is_guarded));
         Ok(Reply::Persisted(to, is_guarded))
@@ -314,7 +292,7 @@ impl State {
         if self.backlog.attempts.is_empty() {
             return;
         }
-        for file in self.files_below(path).map(|file| file.key).collect::<Vec<_>>() {
+        for file in self.tree().files_below(path).map(|file| file.key).collect::<Vec<_>>() {
             self.cancel_attempt(file);
         }
     }
@@ -324,8 +302,8 @@ impl State {
         let Some(PersistAttempt { id, publisher, record, has_intent }) = self.backlog.take_attempt(key) else { return };
         assert!(!has_intent, "an intent is settled, not cancelled");
         if !record.is_empty() {
-            let file = self.file(key).expect("the backlog holds files");
-            let store_path = self.store_path(file.mount, &self.destination_of(file).0).to_owned();
+            let file = self.files.by_key(key).expect("the backlog holds files");
+            let store_path = self.mounts.store_path(file.mount, &self.in_flight().destination_of(file).0).to_owned();
             let upload = OrphanedUpload { mount: file.mount, store_path, record, publisher };
             self.orphaned_uploads.insert(id, upload);
             self.effects.push(Effect::OrphanedUpload(id));
@@ -337,16 +315,16 @@ impl State {
         let mut sizes = BTreeMap::new();
         let mut attempts = 0;
         for (key, entry) in backlog.iter() {
-            let file = self.file(key).expect("the backlog holds files");
+            let file = self.files.by_key(key).expect("the backlog holds files");
             assert!(file.is_complete() && backlog.by_age.contains(&(file.mount, entry.since_ms, key)));
             let (files, bytes) = sizes.entry(file.mount).or_insert((0, 0));
             (*files, *bytes) = (*files + 1, *bytes + u128::from(file.length));
             let Some(attempt) = &entry.attempt else { continue };
             attempts += 1;
             assert_eq!(backlog.attempts.get(&attempt.id), Some(&key));
-            let is_free = !self.is_changing(file) || self.rename_awaiting(file).is_some();
+            let is_free = !self.tree().is_changing(file) || self.in_flight().rename_awaiting(file).is_some();
             assert!(is_free, "nothing else changes a path while its file is being persisted");
-            assert!(attempt.publisher.map_or(attempt.has_intent, |publisher| self.is_live(publisher)));
+            assert!(attempt.publisher.map_or(attempt.has_intent, |publisher| self.workers.is_live(publisher)));
         }
         assert_eq!(sizes, backlog.sizes);
         assert_eq!((attempts, backlog.files()), (backlog.attempts.len(), backlog.by_age.len()));

@@ -37,15 +37,16 @@ mod table;
 pub use backlog::{Backlog, BacklogEntry, PersistAttempt};
 pub use conflicts::Conflict;
 pub use renames::Upload;
-pub(crate) use table::PendingTable;
+pub use table::PendingTable;
 
-use crate::State;
 use crate::changes::Begun;
 use crate::command::{Action, PriorVersions, Reply};
 use crate::entries::StoredEntry;
 use crate::files::WrittenFile;
+use crate::namespace::Namespace;
 use crate::read::Overlay;
 use crate::writes::claimed_failure;
+use crate::{Intents, Metadata, State, Tree};
 use citius_wire::{Failure, FileKey, MountId, NamespacePath};
 use rkyv::{Archive, Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -111,6 +112,14 @@ pub enum PendingChange {
     SetConflict(String, Option<String>),
 }
 
+/// The uploads and changes of names that are on their way to an under-store: where each goes, and what waits for what.
+#[derive(Clone, Copy)]
+pub struct InFlight<'a> {
+    pub(crate) tree: Tree<'a>,
+    pub(crate) backlog: &'a Backlog,
+    pub(crate) intents: &'a Intents,
+}
+
 impl Stored {
     fn of_file(token: Option<&[u8]>) -> Self {
         token.map_or(Self::Nothing, |token| Self::File(token.to_vec()))
@@ -145,42 +154,24 @@ impl Pending {
     }
 }
 
-impl State {
+impl PendingTable {
     /// The token of the stored version that the unpersisted file at a path, or the one being written there, may
     /// replace. `None` means that the under-store must have no file there.
     pub fn replaced_token(&self, path: &NamespacePath) -> Option<&[u8]> {
-        self.pending.get(path.as_str()).filter(|pending| !pending.is_deferred())?.stored.token()
-    }
-
-    /// The mode that an unpersisted file will inherit in a file system, from the stored file that it replaces.
-    pub fn replaced_mode(&self, file: WrittenFile) -> Option<u16> {
-        if self.pending.is_empty() || self.is_bucket(file.mount) {
-            return None;
-        }
-        self.pending.get(self.path_of(file).as_str())?.own_mode
-    }
-
-    /// The number of acknowledged mkdirs and deletes that have not reached their buckets yet.
-    pub fn deferred_count(&self) -> usize {
-        self.pending.deferred_count()
-    }
-
-    /// The mkdir or delete of this path that was acknowledged, but has not reached the bucket yet.
-    pub fn deferred_at(&self, path: &str) -> Option<&Pending> {
-        self.pending.deferred(path)
+        self.get(path.as_str()).filter(|pending| !pending.is_deferred())?.stored.token()
     }
 
     /// The deferred changes of `path`, its ancestors and its descendants. Allocates their paths.
     pub fn deferred_around(&self, path: &NamespacePath) -> impl Iterator<Item = (NamespacePath, &Pending)> + use<'_> {
-        let own = self.pending.has_deferred().then(|| path.clone());
+        let own = self.has_deferred().then(|| path.clone());
         let on_the_way = std::iter::successors(own, NamespacePath::parent)
-            .filter_map(|path| self.pending.deferred(path.as_str()).map(|deferred| (path, deferred)));
-        on_the_way.chain(self.pending.deferred_below(path.as_str()).map(|(path, deferred)| (parse(&path), deferred)))
+            .filter_map(|path| self.deferred(path.as_str()).map(|deferred| (path, deferred)));
+        on_the_way.chain(self.deferred_below(path.as_str()).map(|(path, deferred)| (parse(&path), deferred)))
     }
 
     /// Whether a path is a directory that so far exists only in the log, and not in the bucket.
     pub fn is_deferred_directory(&self, path: &NamespacePath) -> bool {
-        self.deferred_at(path.as_str()).is_some_and(|deferred| !deferred.is_removal())
+        self.deferred(path.as_str()).is_some_and(|deferred| !deferred.is_removal())
     }
 
     /// Records which version a file will replace. `entry` has the attributes of that version.
@@ -193,26 +184,37 @@ impl State {
         now_ms: u64,
     ) {
         let (stored, attributes) = (Stored::of_file(token), kept_of(entry));
-        self.pending
-            .set(path.as_str(), Pending { stored, attributes, own_mode, wanted: Wanted::File, since_ms: now_ms });
+        self.set(path.as_str(), Pending { stored, attributes, own_mode, wanted: Wanted::File, since_ms: now_ms });
+    }
+
+    /// Drops the stored version of a path at which no file is left to replace it.
+    pub(crate) fn release_stored_file(&mut self, namespace: &Namespace, path: &NamespacePath) {
+        let links = namespace.links_at(path);
+        if links.file.is_none() && links.writer.is_none() && self.replaced_token(path).is_some() {
+            self.remove(path.as_str());
+        }
+    }
+}
+
+impl Metadata<'_> {
+    /// The mode that an unpersisted file will inherit in a file system, from the stored file that it replaces.
+    pub fn replaced_mode(self, file: WrittenFile) -> Option<u16> {
+        if self.tree.pending.is_empty() || self.entries.is_bucket(file.mount) {
+            return None;
+        }
+        self.tree.pending.get(self.tree.path_of(file).as_str())?.own_mode
     }
 
     /// Returns the attributes of the content that the under-store has at a path.
-    pub(crate) fn entry_of_stored(&self, path: &NamespacePath) -> Option<StoredEntry> {
-        match self.pending.get(path.as_str()) {
+    pub(crate) fn entry_of_stored(self, path: &NamespacePath) -> Option<StoredEntry> {
+        match self.tree.pending.get(path.as_str()) {
             Some(pending) => pending.attributes.as_deref().cloned(),
             None => self.stored_entry(path),
         }
     }
+}
 
-    /// Drops the stored version of a path at which no file is left to replace it.
-    pub(crate) fn release_stored_file(&mut self, path: &NamespacePath) {
-        let links = self.namespace.find(path).map(|inode| self.namespace.links(inode)).unwrap_or_default();
-        if links.file.is_none() && links.writer.is_none() && self.replaced_token(path).is_some() {
-            self.pending.remove(path.as_str());
-        }
-    }
-
+impl State {
     pub(crate) fn change_pending(&mut self, change: &PendingChange, now_ms: u64) -> Result<Reply, Failure> {
         match change {
             PendingChange::Edit(mount, action, versions) => {
@@ -230,11 +232,13 @@ impl State {
     }
 
     fn forget_stored(&mut self, path: &NamespacePath) -> Result<(), Failure> {
-        if self.deferred_at(path.as_str()).is_some() && (!self.can_flush(path) || self.is_deferred_directory(path)) {
+        if self.pending.deferred(path.as_str()).is_some()
+            && (!self.tree().can_flush(path) || self.pending.is_deferred_directory(path))
+        {
             return Err(claimed_failure(path));
         }
-        if let Some(file) = self.file_at(path) {
-            self.check_not_persisting(file.inode)?;
+        if let Some(file) = self.tree().file_at(path) {
+            self.in_flight().check_not_persisting(file.inode)?;
             // Its worker still uses the old condition.
             self.cancel_attempt(file.key);
         }
@@ -243,43 +247,47 @@ impl State {
     }
 
     fn discard(&mut self, top: &NamespacePath) -> Result<(), Failure> {
-        self.check_no_mount(top, "discard")?;
-        let affected = self.affected_files(top, self.find_changeable(top)?, "discard")?;
+        self.tree().check_no_mount(top, "discard")?;
+        let affected = self.in_flight().affected_files(top, self.tree().find_changeable(top)?, "discard")?;
         if let Some(writer) = affected.writers.first() {
-            let text =
-                format!("{} is being written: try again when it is closed", self.path_of(self.files.get(*writer)));
+            let path = self.tree().path_of(self.files.get(*writer));
+            let text = format!("{path} is being written: try again when it is closed");
             return Err(Failure::new(citius_wire::Status::FileBusy, text));
         }
         let mut records = self.pending.take_below(top.as_str(), |_| true);
         records.extend(self.pending.remove(top.as_str()).map(|pending| (top.to_string(), pending)));
-        let (mount, _) = self.locate_in_mount(top)?;
+        let (mount, _) = self.tree().locate_in_mount(top)?;
         let mount = mount.id;
         let records: BTreeMap<_, _> = records.into_iter().collect();
         for slot in affected.files {
-            let path = self.path_of(self.files.get(slot));
+            let path = self.tree().path_of(self.files.get(slot));
             self.remove_complete_file(slot);
             if !records.contains_key(path.as_str()) {
-                self.remove_entries_at(mount, self.store_path(mount, &path));
+                self.entries.remove_at(mount, self.mounts.store_path(mount, &path));
             }
             self.lineage.path_changed(|| path);
         }
         for (path, Pending { stored, attributes, .. }) in records {
             let path = parse(&path);
             match stored {
-                Stored::Nothing => self.remove_entries_at(mount, self.store_path(mount, &path)),
-                _ => self.restore_entry(mount, self.store_path(mount, &path), *attributes.unwrap_or_default()),
+                Stored::Nothing => self.entries.remove_at(mount, self.mounts.store_path(mount, &path)),
+                _ => self.entries.restore_entry(
+                    mount,
+                    self.mounts.store_path(mount, &path),
+                    *attributes.unwrap_or_default(),
+                ),
             }
         }
         Ok(())
     }
 
     pub(crate) fn validate_pending(&self) {
-        assert_eq!(self.pending.deferred_below("/").count(), self.deferred_count());
+        assert_eq!(self.pending.deferred_below("/").count(), self.pending.deferred_count());
         for (path, pending) in self.pending.below("/", |_| true) {
             let at = parse(&path);
             assert!(!pending.goes_without_saying(), "{path} needs no record");
             if pending.is_deferred() {
-                assert!(self.file_at(&at).is_none(), "{path} is no file");
+                assert!(self.tree().file_at(&at).is_none(), "{path} is no file");
                 let is_like = |above: &Pending| above.is_removal() == pending.is_removal();
                 assert!(self.pending.above(&path).is_none_or(is_like), "{path} is below a change of the other kind");
             } else {
@@ -289,13 +297,16 @@ impl State {
             }
         }
         for file in self.files.iter() {
-            let path = self.path_of(file);
-            assert!(self.check_file_caught_up(&path, file.write_type).is_ok(), "{path} fits the deferred changes");
+            let path = self.tree().path_of(file);
+            assert!(
+                self.pending.check_file_caught_up(&path, file.write_type).is_ok(),
+                "{path} fits the deferred changes"
+            );
             let has_attempt = self.backlog.get(file.key).is_some_and(|entry| entry.attempt.is_some());
-            assert!(!has_attempt || self.check_caught_up(&path).is_ok(), "{path} waits for its directory");
+            assert!(!has_attempt || self.pending.check_caught_up(&path).is_ok(), "{path} waits for its directory");
         }
         self.validate_backlog();
-        self.validate_conflicts();
+        self.entries.validate_conflicts();
     }
 }
 

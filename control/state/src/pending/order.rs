@@ -4,56 +4,20 @@
 //! and its client retries.
 
 use super::{Pending, Stored, Wanted};
-use crate::State;
 use crate::command::Action;
+use crate::{PendingTable, Tree};
 use citius_wire::{Failure, NamespacePath, SUCCESS_MARKER, Status, WriteType, shell_operand};
 
 /// How long a mkdir or delete that has not reached its bucket blocks even a forced unmount, which then discards it.
 const KEEPS_MOUNT_MS: u64 = 60_000;
 
-impl State {
-    /// Whether the deferred change at a path can be made in the bucket now.
-    pub fn can_flush(&self, path: &NamespacePath) -> bool {
-        let is_next = match self.deferred_at(path.as_str()) {
-            None => false,
-            Some(Pending { wanted: Wanted::Directory, .. }) => self.pending.above(path.as_str()).is_none(),
-            Some(_) => !self.pending.has_deferred_below(path.as_str()),
-        };
-        is_next && self.resolve(path).is_ok_and(|found| !found.is_changing)
-    }
-
+impl PendingTable {
     /// Checks that no deferred change at or above `path` still has to reach the bucket.
     ///
     /// # Errors
     /// `Unavailable`, which clients retry.
     pub fn check_caught_up(&self, path: &NamespacePath) -> Result<(), Failure> {
-        if self.pending.has_deferred_at_or_above(path.as_str()) { Err(lagging_failure(path)) } else { Ok(()) }
-    }
-
-    /// Like `check_caught_up`, but also fails if the bucket has yet to delete an object below `top`. Directories that it
-    /// has yet to create there are allowed, because they move with the tree, unless files in them are uploaded first.
-    pub(crate) fn check_tree_caught_up(&self, top: &NamespacePath) -> Result<(), Failure> {
-        self.check_caught_up(top)?;
-        let mut below = self.pending.deferred_below(top.as_str()).peekable();
-        let has_uploads = below.peek().is_some() && !self.files_replacing_versions(top).is_empty();
-        if has_uploads || below.any(|(_, deferred)| deferred.is_removal()) { Err(lagging_failure(top)) } else { Ok(()) }
-    }
-
-    /// Refuses an under-store operation while earlier, deferred changes that affect its paths have not reached the
-    /// bucket.
-    pub(crate) fn check_intent_caught_up(&self, action: &Action) -> Result<(), Failure> {
-        if !self.pending.has_deferred() {
-            return Ok(());
-        }
-        action.paths().enumerate().try_for_each(|(index, path)| {
-            let path = NamespacePath::parse(path)?;
-            match action {
-                Action::Delete { recursive: true, .. } => self.check_caught_up(&path),
-                Action::Rename { .. } if index == 0 => self.check_tree_caught_up(&path),
-                _ if self.pending.has_deferred_below(path.as_str()) => Err(lagging_failure(&path)),
-                _ => self.check_caught_up(&path),
-            }
-        })
+        if self.has_deferred_at_or_above(path.as_str()) { Err(lagging_failure(path)) } else { Ok(()) }
     }
 
     /// Refuses a new file that conflicts with a deferred mkdir or delete. The client retries.
@@ -70,35 +34,73 @@ impl State {
     pub(super) fn fits_unpersisted_file(&self, path: &str, write_type: WriteType) -> bool {
         let can_replace =
             |deferred: &Pending| matches!(deferred.stored, Stored::File(_)) && write_type == WriteType::AsyncThrough;
-        !self.pending.has_deferred()
-            || self.deferred_at(path).is_none_or(can_replace)
-                && !self.pending.has_deferred_below(path)
-                && !self.pending.above(path).is_some_and(Pending::is_removal)
+        !self.has_deferred()
+            || self.deferred(path).is_none_or(can_replace)
+                && !self.has_deferred_below(path)
+                && !self.above(path).is_some_and(Pending::is_removal)
     }
 
     /// Whether a file must wait for deferred changes before it is persisted. Any file waits for its directory to be
     /// created. A `_SUCCESS` file also waits for earlier removals below its directory.
     pub(super) fn waits_for_deferred(&self, path: &NamespacePath, named_ms: u64) -> bool {
-        self.pending.has_deferred_at_or_above(path.as_str())
+        self.has_deferred_at_or_above(path.as_str())
             || path.name() == Some(SUCCESS_MARKER) && self.removal_before(path, named_ms).is_some()
     }
 
     /// Finds a deferred delete that must reach the bucket before the `_SUCCESS` file at `marker` does. `named_ms` is
     /// when that file got its path.
     pub fn removal_before(&self, marker: &NamespacePath, named_ms: u64) -> Option<String> {
-        let mut below = self.pending.deferred_below(marker.parent_str()?);
+        let mut below = self.deferred_below(marker.parent_str()?);
         below.find(|(_, deferred)| deferred.is_removal() && deferred.since_ms <= named_ms).map(|(path, _)| path)
     }
 
     /// Refuses an unmount while recent deferred changes have not reached the bucket.
     pub(crate) fn check_mount_caught_up(&self, top: &NamespacePath, now_ms: u64) -> Result<(), Failure> {
         let is_recent = |(_, deferred): &(String, &Pending)| now_ms < deferred.since_ms + KEEPS_MOUNT_MS;
-        let Some((path, _)) = self.pending.deferred_below(top.as_str()).find(is_recent) else { return Ok(()) };
+        let Some((path, _)) = self.deferred_below(top.as_str()).find(is_recent) else { return Ok(()) };
         let text = format!(
             "cannot unmount {top}: its bucket lacks a change of {path}; run `citius persist {}` first",
             shell_operand(&top)
         );
         Err(Failure::new(Status::FileBusy, text))
+    }
+}
+
+impl Tree<'_> {
+    /// Whether the deferred change at a path can be made in the bucket now.
+    pub fn can_flush(self, path: &NamespacePath) -> bool {
+        let is_next = match self.pending.deferred(path.as_str()) {
+            None => false,
+            Some(Pending { wanted: Wanted::Directory, .. }) => self.pending.above(path.as_str()).is_none(),
+            Some(_) => !self.pending.has_deferred_below(path.as_str()),
+        };
+        is_next && self.resolve(path).is_ok_and(|found| !found.is_changing)
+    }
+
+    /// Like `check_caught_up`, but also fails if the bucket has yet to delete an object below `top`. Directories that it
+    /// has yet to create there are allowed, because they move with the tree, unless files in them are uploaded first.
+    pub(crate) fn check_tree_caught_up(self, top: &NamespacePath) -> Result<(), Failure> {
+        self.pending.check_caught_up(top)?;
+        let mut below = self.pending.deferred_below(top.as_str()).peekable();
+        let has_uploads = below.peek().is_some() && !self.files_replacing_versions(top).is_empty();
+        if has_uploads || below.any(|(_, deferred)| deferred.is_removal()) { Err(lagging_failure(top)) } else { Ok(()) }
+    }
+
+    /// Refuses an under-store operation while earlier, deferred changes that affect its paths have not reached the
+    /// bucket.
+    pub(crate) fn check_intent_caught_up(self, action: &Action) -> Result<(), Failure> {
+        if !self.pending.has_deferred() {
+            return Ok(());
+        }
+        action.paths().enumerate().try_for_each(|(index, path)| {
+            let path = NamespacePath::parse(path)?;
+            match action {
+                Action::Delete { recursive: true, .. } => self.pending.check_caught_up(&path),
+                Action::Rename { .. } if index == 0 => self.check_tree_caught_up(&path),
+                _ if self.pending.has_deferred_below(path.as_str()) => Err(lagging_failure(&path)),
+                _ => self.pending.check_caught_up(&path),
+            }
+        })
     }
 }
 

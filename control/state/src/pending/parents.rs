@@ -1,17 +1,17 @@
 //! The rights of a directory that is made again for a pending file.
 
-use crate::State;
+use crate::Entries;
 use crate::access::permissions::{ACL_NAMES, acl_in};
 use citius_wire::{AttributeChange, MountId};
 
 /// The mode of a directory whose own is not known any more.
 const CLOSED_MODE: u32 = 0o700;
 
-impl State {
+impl Entries {
     /// The rights that a directory had in a file system from which another program has removed it. `own_mode` is the
     /// mode that was last seen there.
     pub fn rights_to_restore(&self, mount: MountId, store_path: &str, own_mode: Option<u16>) -> AttributeChange {
-        let entry = self.entries.attributes(mount, store_path);
+        let entry = self.attributes(mount, store_path);
         let mut attributes = entry.map(|entry| entry.attributes.clone().take_rights()).unwrap_or_default();
         let mode = match (attributes.mode, own_mode.map(u32::from)) {
             // A chmod through Citius and one in the file system may have come in either order.

@@ -6,14 +6,16 @@ use std::collections::BTreeMap;
 use std::iter::successors;
 use std::ops::Bound::{Excluded, Unbounded};
 
+/// The paths at which an under-store differs from the namespace.
 #[derive(Clone, Default)]
-pub(crate) struct PendingTable {
+pub struct PendingTable {
     by_directory: BTreeMap<String, BTreeMap<String, Pending>>,
     deferred_count: usize,
 }
 
 impl PendingTable {
-    pub(super) fn deferred_count(&self) -> usize {
+    /// The number of acknowledged mkdirs and deletes that have not reached their buckets yet.
+    pub fn deferred_count(&self) -> usize {
         self.deferred_count
     }
 
@@ -31,7 +33,8 @@ impl PendingTable {
         self.by_directory.get(directory)?.get(name)
     }
 
-    pub(crate) fn deferred(&self, path: &str) -> Option<&Pending> {
+    /// The mkdir or delete of this path that was acknowledged, but has not reached the bucket yet.
+    pub fn deferred(&self, path: &str) -> Option<&Pending> {
         self.get(path).filter(|pending| pending.is_deferred())
     }
 

@@ -21,7 +21,7 @@ impl ScratchState {
     /// in use are left.
     pub fn evict_from(&mut self, worker: WorkerId, bytes: u64) -> Vec<Effect> {
         let bytes_there = |file: WrittenFile| {
-            let ring = self.state.ring_at(file.epoch);
+            let ring = self.state.workers.ring_at(file.epoch);
             let own = blocks_of(file, &ring).filter(|(member, _)| ring.members[*member].worker == worker);
             own.map(|(_, length)| counted_bytes(length.into())).sum()
         };
@@ -45,14 +45,14 @@ impl ScratchState {
         let Some(room_for_others) = usage.size_bytes.checked_sub(counted_bytes(length)) else {
             return refuse(Status::NoSpace, "");
         };
-        let replaced_bytes = self.state.complete_file_at(file.inode).map_or(0, weight);
+        let replaced_bytes = self.state.tree().complete_file_at(file.inode).map_or(0, weight);
         let needed = (usage.used_bytes - replaced_bytes).saturating_sub(room_for_others);
         let victims = first_with(needed, self.unused(file.mount), weight);
         if victims.iter().map(|(_, victim)| weight(*victim)).sum::<u64>() >= needed {
             return Ok(keys_of(victims));
         }
-        let may_wait =
-            self.holds.short_lived(now_ms).any(|key| self.state.file(key).is_some_and(|open| open.mount == file.mount));
+        let mut short_lived = self.holds.short_lived(now_ms).filter_map(|key| self.state.files.by_key(key));
+        let may_wait = short_lived.any(|open| open.mount == file.mount);
         refuse(if may_wait { Status::Busy } else { Status::NoSpace }, " beside its open files")
     }
 
@@ -73,7 +73,7 @@ impl ScratchState {
 
     pub(super) fn evict(&mut self, victims: impl IntoIterator<Item = FileKey>) -> Vec<Effect> {
         let victims = Vec::from_iter(victims);
-        for file in victims.iter().filter_map(|key| self.state.file(*key)) {
+        for file in victims.iter().filter_map(|key| self.state.files.by_key(*key)) {
             self.recency.usage_mut(file.mount).evicted_files += 1;
         }
         self.remove_files(&victims)
@@ -86,8 +86,8 @@ impl ScratchState {
             let Some(slot) = self.state.files.find(key) else { continue };
             let file = self.state.files.get(slot);
             if self.state.namespace.links(file.inode).writer.is_none() {
-                let path = self.state.path_of(file);
-                let store_path = self.state.store_path(file.mount, &path);
+                let path = self.state.tree().path_of(file);
+                let store_path = self.state.mounts.store_path(file.mount, &path);
                 self.state.entries.change(file.mount, store_path, core::mem::take);
             }
             self.state.remove_complete_file(slot);
@@ -100,9 +100,9 @@ impl ScratchState {
     fn unused(&self, mount: MountId) -> impl Iterator<Item = (UseNumber, WrittenFile)> {
         let state = &self.state;
         let closed = self.recency.oldest(mount).filter(|(_, key)| !self.holds.is_held(*key));
-        closed.filter_map(|(used, key)| Some((used, state.file(key)?))).filter(move |(_, file)| {
+        closed.filter_map(|(used, key)| Some((used, state.files.by_key(key)?))).filter(move |(_, file)| {
             let links = state.namespace.links(file.inode);
-            let is_locked = !state.locks.0.is_empty() && state.locks.is_locked(state.path_of(*file).as_str());
+            let is_locked = !state.locks.0.is_empty() && state.locks.is_locked(state.tree().path_of(*file).as_str());
             links.writer.is_none() && links.claim.is_none() && !is_locked
         })
     }

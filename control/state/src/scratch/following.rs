@@ -10,7 +10,7 @@ use super::ScratchState;
 use super::recency::UseNumber;
 use crate::access::permissions::ACL_NAMES;
 use crate::entries::AttributeEntry;
-use crate::{AbortReason, CatalogChange, Effect, Intent, Mount, MountOptions, State};
+use crate::{AbortReason, CatalogChange, Catalogs, Effect, Intent, Mount, MountOptions, Mounts, State};
 use citius_wire::{Attributes, MountId, SCRATCH_URI};
 use rkyv::{Archive, Deserialize, Serialize, rancor};
 use std::collections::BTreeMap;
@@ -52,10 +52,10 @@ impl SavedRights {
     }
 }
 
-impl State {
+impl Catalogs {
     /// Returns the directories of a scratch (cache-only) mount that were saved in the Raft log, parents first.
-    pub fn saved_directories(&self, mount: MountId) -> Vec<String> {
-        let catalog = self.mount(mount).filter(|mount| mount.is_scratch()).and(self.catalog(mount));
+    pub fn saved_directories(&self, mounts: &Mounts, mount: MountId) -> Vec<String> {
+        let catalog = mounts.get(mount).filter(|mount| mount.is_scratch()).and(self.get(mount));
         let keys = catalog.into_iter().flat_map(|catalog| catalog.keys(""));
         keys.map(|key| key.trim_end_matches('/').to_owned()).collect()
     }
@@ -77,7 +77,7 @@ impl ScratchState {
             self.state.users.follow(&logged.users);
         }
         if self.followed.view != Some(logged.view_version) {
-            self.state.identity.clone_from(&logged.identity);
+            self.state.identity = logged.identity.without_recovery();
             effects = self.follow_workers(logged);
             if self.remove_ended_mounts(logged, now_ms, &mut effects) {
                 self.add_mounts(logged);
@@ -85,7 +85,7 @@ impl ScratchState {
             }
         }
         effects.extend(self.evict_lost());
-        for (mount, _) in self.recency.usages().filter(|(mount, _)| logged.mount(*mount).is_some()) {
+        for (mount, _) in self.recency.usages().filter(|(mount, _)| logged.mounts.get(*mount).is_some()) {
             let attributes = logged.entries.attributes(mount, "");
             if self.state.entries.attributes(mount, "") != attributes {
                 self.state.entries.change(mount, "", |root| root.attributes = attributes.cloned().map(Box::new));
@@ -104,7 +104,7 @@ impl ScratchState {
             intent.mount == mount
                 && [&intent.store_path, &intent.store_path_to].iter().any(|path| directories.contains(path))
         };
-        if self.state.intents().any(is_changing) {
+        if self.state.intents.iter().any(is_changing) {
             return None;
         }
 
@@ -114,7 +114,7 @@ impl ScratchState {
             (format!("{directory}/"), bytes.to_vec())
         };
         let wanted: BTreeMap<_, _> = directories.iter().map(record).collect();
-        let catalog = logged.catalog(mount);
+        let catalog = logged.catalogs.get(mount);
         let saved = |key: &str| catalog?.get(key);
         let mut removed = catalog.map(|catalog| catalog.keys("")).unwrap_or_default();
         removed.retain(|key| saved(key).as_deref() != wanted.get(key).map(Vec::as_slice));
@@ -141,8 +141,8 @@ impl ScratchState {
     fn evict_lost(&mut self) -> Vec<Effect> {
         let Some(start) = self.followed.search_from else { return Vec::new() };
         let mut files = self.recency.all_from(start);
-        let step = files.by_ref().take(STEP_FILES).filter_map(|(_, key)| self.state.file(key));
-        let lost: Vec<_> = step.filter(|file| self.state.is_lost(*file)).map(|file| file.key).collect();
+        let step = files.by_ref().take(STEP_FILES).filter_map(|(_, key)| self.state.files.by_key(key));
+        let lost: Vec<_> = step.filter(|file| self.state.copies().is_lost(*file)).map(|file| file.key).collect();
         self.followed.search_from = files.next().map(|(position, _)| position);
         drop(files);
         self.evict(lost)
@@ -151,9 +151,10 @@ impl ScratchState {
     /// Removes the mounts that the replicated state, `logged`, no longer has. Returns false if one of them still has
     /// files or a change in progress.
     fn remove_ended_mounts(&mut self, logged: &State, now_ms: u64, effects: &mut Vec<Effect>) -> bool {
-        let ended: Vec<_> = self.state.mounts().filter(|mount| logged.mount(mount.id).is_none()).cloned().collect();
+        let ended: Vec<_> =
+            self.state.mounts.iter().filter(|mount| logged.mounts.get(mount.id).is_none()).cloned().collect();
         for mount in ended {
-            let written = self.state.being_written().filter(|file| file.mount == mount.id).collect();
+            let written = self.state.files.being_written().filter(|file| file.mount == mount.id).collect();
             self.state.abort_writes(written, AbortReason::Deleted);
             let aborted = self.state.take_effects();
             effects.extend(self.settle(aborted));
@@ -174,11 +175,11 @@ impl ScratchState {
     /// checked in the replicated state.
     fn add_mounts(&mut self, logged: &State) {
         self.state.mounts.next = logged.mounts.next;
-        for mount in logged.mounts().filter(|mount| mount.is_scratch() || mount.path.is_root()) {
+        for mount in logged.mounts.iter().filter(|mount| mount.is_scratch() || mount.path.is_root()) {
             if let Some(size_bytes) = mount.scratch_bytes() {
                 self.recency.usage_mut(mount.id).size_bytes = size_bytes;
             }
-            if self.state.mount(mount.id).is_none() {
+            if self.state.mounts.get(mount.id).is_none() {
                 self.add_mount(logged, mount);
             }
         }
@@ -197,8 +198,8 @@ impl ScratchState {
         };
         self.state.namespace.link(&mount.path, |links| links.mount = Some(id));
         self.state.mounts.by_id.insert(id, own);
-        for directory in logged.saved_directories(id) {
-            let bytes = logged.catalog(id).and_then(|catalog| catalog.get(&format!("{directory}/")));
+        for directory in logged.catalogs.saved_directories(&logged.mounts, id) {
+            let bytes = logged.catalogs.get(id).and_then(|catalog| catalog.get(&format!("{directory}/")));
             let rights = bytes.and_then(|bytes| rkyv::from_bytes::<SavedRights, rancor::Error>(&bytes).ok());
             // If the saved permissions cannot be decoded, the directory gets mode 0, which denies access.
             let rights = rights.unwrap_or(SavedRights { mode: Some(0), ..SavedRights::default() });

@@ -44,7 +44,8 @@ impl ScratchState {
     /// Creates an empty state. `seed` must be random, so that ids which clients got from an earlier leader do not match
     /// new ones.
     pub fn new(seed: u64) -> Self {
-        let mut state = State { is_scratch: true, ..State::new() };
+        let mut state = State::new();
+        state.mounts.are_of_scratch_state = true;
         state.entries.last_id = StableId(FIRST_STABLE_ID + seed % FIRST_STABLE_ID);
         Self {
             state,
@@ -73,7 +74,7 @@ impl ScratchState {
 
     /// Whether workers must keep the blocks of a file.
     pub fn needs_blocks(&self, file: FileKey) -> bool {
-        self.state.file(file).is_some() || self.unlinked.contains_key(&file)
+        self.state.files.by_key(file).is_some() || self.unlinked.contains_key(&file)
     }
 
     /// As [`State::apply`]. When a written file is closed, other files may be evicted to make room for it.
@@ -82,14 +83,16 @@ impl ScratchState {
     /// The errors of `State::apply`, `NoSpace` for a file that cannot fit, and `Busy` for one that may fit in a moment.
     pub fn apply(&mut self, command: &Command, now_ms: u64) -> Result<Applied, Failure> {
         let closed = match command.change {
-            Change::Complete { file, length, .. } => self.state.file(file).map(|file| (file, length)),
+            Change::Complete { file, length, .. } => self.state.files.by_key(file).map(|file| (file, length)),
             _ => None,
         };
         let closed = closed.filter(|(file, _)| file.is_leased());
         let victims = closed.map(|(file, length)| self.victims_for(file, length, now_ms)).transpose()?;
         let Applied { reply, effects } = self.state.apply(command, now_ms)?;
         let mut effects = self.settle(effects);
-        if let Some(file) = closed.and_then(|(file, _)| self.state.file(file.key)).filter(|file| file.is_complete()) {
+        if let Some(file) =
+            closed.and_then(|(file, _)| self.state.files.by_key(file.key)).filter(|file| file.is_complete())
+        {
             effects.extend(self.evict(victims.unwrap_or_default()));
             effects.extend(self.evict(self.victims_for_tables()));
             self.recency.insert(file);
@@ -104,7 +107,7 @@ impl ScratchState {
     /// many files are open.
     pub fn hold(&mut self, client: ClientId, file: FileKey, now_ms: u64) -> Result<HoldId, Failure> {
         let share = self.holds.usage().share(SharedLimit::Leases, HOLDS_MAX, client.account());
-        self.state.user_of(client.account()).map_or(Ok(()), |user| share.check(user, 1))?;
+        self.state.users.of_account(client.account()).map_or(Ok(()), |user| share.check(user, 1))?;
         if share.used_by_all >= HOLDS_MAX {
             return Err(Failure::new(Status::Busy, format!("{HOLDS_MAX} scratch files are open: close some")));
         }
@@ -148,8 +151,8 @@ impl ScratchState {
     /// Forgets the attributes of a directory if it has no files, and no write or other change is in progress in it.
     /// Returns whether they were forgotten.
     pub fn forget_unused_directory(&mut self, mount: MountId, store_path: &str) -> bool {
-        let path = self.state.path_in(mount, store_path);
-        let is_unused = path.is_none_or(|path| self.state.find_changeable(&path) == Ok(None));
+        let path = self.state.mounts.path_in(mount, store_path);
+        let is_unused = path.is_none_or(|path| self.state.tree().find_changeable(&path) == Ok(None));
         if is_unused {
             self.state.entries.change(mount, store_path, core::mem::take);
         }
@@ -163,7 +166,7 @@ impl ScratchState {
     pub fn validate(&self) {
         self.state.validate();
         self.recency.validate(self.state.files.iter().filter(|file| file.is_complete()));
-        assert!(self.unlinked.keys().all(|file| self.holds.is_held(*file) && self.state.file(*file).is_none()));
+        assert!(self.unlinked.keys().all(|file| self.holds.is_held(*file) && self.state.files.by_key(*file).is_none()));
     }
 
     /// Takes the files that `effects` remove out of the LRU order, and returns the effects that free their blocks. If

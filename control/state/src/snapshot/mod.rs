@@ -44,7 +44,7 @@ use crate::snapshot::frozen::Frozen;
 use crate::snapshot::old_backup::OldBackup;
 use crate::snapshot::tree_snapshot::{FileLoader, NameLoader, TreeSection};
 use crate::writes::reservations::KeptName;
-use crate::{ENCRYPTED_LOG_FORMAT, Encryption, Identity, State};
+use crate::{ENCRYPTED_LOG_FORMAT, Encryption, State};
 use citius_wire::{
     Added, ClientId, ClusterId, FileKey, Layout, LineageId, MacKey, MountId, NamespacePath, Ring, Serial, StableId,
     WorkerId, append_archive, read_archive,
@@ -183,7 +183,7 @@ impl State {
         to.write_all(&header)?;
 
         let scalars = Scalars {
-            identity: self.identity.as_ref().map(|identity| (identity.cluster, identity.keys.clone())),
+            identity: self.identity.cluster.map(|cluster| (cluster, self.identity.keys.clone())),
             mount_next: self.mounts.next,
             intent_next: self.intents.next,
             view_version: self.view_version,
@@ -197,7 +197,7 @@ impl State {
             write_section(to, &Section::LogFormat(self.log_format))?;
         }
         self.freeze_mounts(to)?;
-        write_all(to, self.workers().cloned(), |worker| member_bytes(&worker.member), Section::Workers)?;
+        write_all(to, self.workers.iter().cloned(), |worker| member_bytes(&worker.member), Section::Workers)?;
         write_all(to, self.workers.draining(), |_| 0, Section::Draining)?;
         let rings = self.workers.rings().map(|(ring, _)| Ring::clone(ring));
         write_all(to, rings, |ring| ring.members.iter().map(member_bytes).sum(), Section::Rings)?;
@@ -218,11 +218,12 @@ impl State {
         to.defer(move |to| write_all(to, backlog.into_iter(), record_bytes, Section::Backlog));
         write_all(
             to,
-            self.intents().cloned(),
+            self.intents.iter().cloned(),
             |intent| 2 * (intent.store_path.len() + intent.store_path_to.len()) + intent.versions.bytes(),
             Section::Intents,
         )?;
-        write_all(to, self.exchanges().cloned(), |exchange| 2 * exchange.paths.concat().len(), Section::Exchanges)?;
+        let exchanges = self.intents.exchanges().cloned();
+        write_all(to, exchanges, |exchange| 2 * exchange.paths.concat().len(), Section::Exchanges)?;
         write_all(to, self.write_leases.trees(), |(top, _)| top.len() + ITEM_BYTES, Section::WriteLeases)?;
         let pending = self.pending.clone();
         to.defer(move |to| {
@@ -236,7 +237,7 @@ impl State {
         if self.lineage.last != LineageId(0) {
             write_section(to, &Section::LastLineage(self.lineage.last))?;
         }
-        if let Some(recovery) = &self.recovery {
+        if let Some(recovery) = &self.identity.recovery {
             write_section(to, &Section::Recovery(Box::new(recovery.clone())))?;
         }
         let records = self.lineage.by_id.clone().into_values().map(Arc::unwrap_or_clone);
@@ -258,8 +259,8 @@ impl State {
     }
 
     fn freeze_mounts(&self, to: &mut Frozen) -> io::Result<()> {
-        write_all(to, self.mounts().map(MountRecord::of), MountRecord::bytes, Section::Mounts)?;
-        let generations = self.mounts().map(|mount| (mount.id, mount.generation));
+        write_all(to, self.mounts.iter().map(MountRecord::of), MountRecord::bytes, Section::Mounts)?;
+        let generations = self.mounts.iter().map(|mount| (mount.id, mount.generation));
         write_all(to, generations.filter(|(_, generation)| *generation > 0), |_| 0, Section::Generations)?;
         let catalogs = self.catalogs.clone();
         to.defer(move |to| {
@@ -399,11 +400,11 @@ impl Contents {
             Section::Locks(items) => state.locks.0.extend(items),
             Section::ReservingWrites(items) => state.reservations.writes.extend(items),
             Section::KeptNames(items) => state.reservations.kept.extend(items),
-            Section::Jobs(items) => items.into_iter().for_each(|record| state.restore_job_record(record)),
+            Section::Jobs(items) => items.into_iter().for_each(|record| state.jobs.restore(record)),
             Section::Sessions(items) => self.sessions.extend(items),
             Section::LastLineage(id) => state.lineage.last = id,
             Section::Lineage(items) => items.into_iter().for_each(|record| state.lineage.insert(record)),
-            Section::Recovery(recovery) => state.recovery = Some(*recovery),
+            Section::Recovery(recovery) => state.identity.recovery = Some(*recovery),
             Section::Encryption(encryption) => state.encryption = *encryption,
             Section::End => return Ok(false),
         }
@@ -413,7 +414,8 @@ impl Contents {
     fn build(self) -> io::Result<State> {
         let mut state = self.state;
         let scalars = self.scalars.ok_or_else(|| invalid("its scalar section is missing"))?;
-        state.identity = scalars.identity.map(|(cluster, keys)| Identity { cluster, keys });
+        let (cluster, keys) = scalars.identity.unzip();
+        (state.identity.cluster, state.identity.keys) = (cluster, keys.unwrap_or_default());
         state.view_version = scalars.view_version;
         state.intents.next = scalars.intent_next;
         let mounts = self.mounts.into_iter().map(MountRecord::into_mount);
@@ -421,6 +423,7 @@ impl Contents {
         state.mounts = Mounts {
             removed: removed.map_err(|_| invalid("a removed mount has an invalid path"))?,
             next: scalars.mount_next,
+            are_of_scratch_state: false,
             by_id: mounts
                 .map(|mount| mount.map(|mount| (mount.id, mount)))
                 .collect::<Option<_>>()
@@ -445,7 +448,7 @@ impl Contents {
             state.backlog.insert(file.ok_or_else(|| invalid("the backlog holds an unknown file"))?, entry);
         }
         restore_sessions(&mut state, self.sessions)?;
-        state.objects.charges = state.charges_of_uploads();
+        state.objects.charges = state.objects.charges_of_uploads(&state.users);
         Ok(state)
     }
 }

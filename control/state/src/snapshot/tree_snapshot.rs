@@ -158,8 +158,8 @@ impl FileLoader {
 
     /// Puts the files into a state that has its mounts, rings and intents already.
     pub(crate) fn finish(mut self, state: &mut State) -> io::Result<()> {
-        if !self.mounts.iter().all(|mount| state.mount(*mount).is_some())
-            || !self.claims.iter().all(|claim| state.intent(claim.intent).is_some())
+        if !self.mounts.iter().all(|mount| state.mounts.get(*mount).is_some())
+            || !self.claims.iter().all(|claim| state.intents.get(claim.intent).is_some())
         {
             return Err(invalid("a name belongs to a mount or an intent that does not exist"));
         }

@@ -112,7 +112,7 @@ fn extended_attributes_are_bounded_and_survive_a_rename_and_a_restart() {
     let (renamed, _) = fixture.begun(rename("/d", "/e", false));
     fixture.finish(renamed, Ok(()));
     fixture.restart();
-    assert_eq!(fixture.state.extended_attributes(ROOT, "e/c"), [("n".to_owned(), vec![1])]);
+    assert_eq!(fixture.state.entries.extended_attributes(ROOT, "e/c"), [("n".to_owned(), vec![1])]);
 }
 
 #[test]

@@ -62,7 +62,10 @@ fn change_after_the_intent_waits_for_its_outcome() {
         assert_eq!(fixture.refused(change.clone()), Status::Unavailable, "{change:?}");
         fixture.done(Change::PublishDone { file: ATTEMPT, token: b"v1".to_vec() });
         assert_eq!((fixture.seen(PATH), fixture.state.backlog().files()), (Seen::None, 0));
-        assert_eq!(fixture.state.replaced_token(&path(PATH)), fixture.state.file(OTHER).map(|_| &b"v1"[..]));
+        assert_eq!(
+            fixture.state.pending.replaced_token(&path(PATH)),
+            fixture.state.files.by_key(OTHER).map(|_| &b"v1"[..])
+        );
         fixture.done(change);
     }
 }
@@ -75,7 +78,7 @@ fn intent_of_a_dead_worker_is_settled_before_the_next_attempt() {
     assert_eq!(fixture.refused(intend(ATTEMPT)), Status::Aborted);
     assert_eq!(fixture.refused(attempt(key(1), 2)), Status::Unavailable);
     fixture.done(Change::PublishFailed { file: ATTEMPT });
-    assert!(!fixture.state.is_lost(fixture.state.file(FILE).unwrap()));
+    assert!(!fixture.state.copies().is_lost(fixture.state.files.by_key(FILE).unwrap()));
     fixture.done(attempt(key(1), 2));
 }
 
@@ -84,7 +87,7 @@ fn file_is_not_acknowledged_without_its_second_copy() {
     let mut fixture = Fixture::new();
     fixture.done(register(2, 1));
     let create = create(FILE, PATH, WriteType::AsyncThrough);
-    let ring = fixture.state.ring();
+    let ring = fixture.state.workers.ring();
     let replica = ring.members[ring.replica(create.place, 0).unwrap().member].worker;
     fixture.done(Change::Create(create));
     fixture.done(register(replica.0, 2));

@@ -7,7 +7,7 @@ fn paths(fixture: &Fixture) -> Vec<String> {
     fixture
         .state
         .cache_rules()
-        .map(|rule| fixture.state.path_in(rule.mount, &rule.path).unwrap().into_string())
+        .map(|rule| fixture.state.mounts.path_in(rule.mount, &rule.path).unwrap().into_string())
         .collect()
 }
 

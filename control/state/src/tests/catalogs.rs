@@ -6,7 +6,7 @@ use crate::CatalogChange;
 #[test]
 fn a_catalog_keeps_first_values_within_its_limit_and_ends_with_its_mount() {
     let mut fixture = Fixture::new();
-    let mount = fixture.state.mounts().find(|mount| mount.path.as_str() == "/data").unwrap().id;
+    let mount = fixture.state.mounts.iter().find(|mount| mount.path.as_str() == "/data").unwrap().id;
     let change = |removed: &[&str], added: &[(&str, &str)]| {
         let removed = removed.iter().map(ToString::to_string).collect();
         let added = added.iter().map(|(key, value)| (key.to_string(), value.as_bytes().to_vec())).collect();
@@ -17,10 +17,10 @@ fn a_catalog_keeps_first_values_within_its_limit_and_ends_with_its_mount() {
     assert_eq!(fixture.refused(change(&["b"], &[("c", &"x".repeat(1011))])), Status::NoSpace);
     fixture.done(change(&[], &[("c", &"x".repeat(1010))]));
     fixture.restart();
-    let catalog = fixture.state.catalog(mount).unwrap();
+    let catalog = fixture.state.catalogs.get(mount).unwrap();
     assert_eq!(catalog.keys(""), ["a1", "b", "c"]);
     assert_eq!(["a1", "b"].map(|key| catalog.get(key).unwrap()[0]), *b"yx");
     fixture.done(Change::MountRemove { path: "/data".into() });
-    assert!(fixture.state.catalog(mount).is_none());
+    assert!(fixture.state.catalogs.get(mount).is_none());
     assert_eq!(fixture.refused(change(&[], &[("d", "")])), Status::NotFound);
 }

@@ -6,12 +6,12 @@ use super::*;
 fn commands_need_init_and_init_happens_once() {
     let mut fixture = Fixture { state: State::new(), now_ms: 1, serial: 0 };
     assert_eq!(fixture.refused(register(1, 1)), Status::Unavailable);
-    assert_eq!(fixture.state.resolve(&path("/a")).unwrap_err().status, Status::Unavailable);
+    assert_eq!(fixture.state.tree().resolve(&path("/a")).unwrap_err().status, Status::Unavailable);
     fixture.done(init());
     assert_eq!(fixture.done(init()), [], "repeating init for the same cluster changes nothing");
     let Change::Init { keys, root, .. } = init() else { unreachable!() };
     assert_eq!(fixture.refused(Change::Init { cluster: ClusterId([9; 16]), keys, root }), Status::AlreadyExists);
-    assert_eq!(fixture.state.keys(), [MacKey([7; 32])]);
+    assert_eq!(fixture.state.identity.keys(), [MacKey([7; 32])]);
     assert_eq!(fixture.seen("/"), Seen::Mount(ROOT));
 }
 
@@ -29,7 +29,7 @@ fn paths_lead_to_the_longest_mount() {
         ("/data/inner/ü/#", MountId(3), "ü/#"),
     ] {
         let text = path(text);
-        let resolution = fixture.state.resolve(&text).unwrap();
+        let resolution = fixture.state.tree().resolve(&text).unwrap();
         assert_eq!((resolution.mount.id, resolution.store_path), (mount, store_path), "{text}");
     }
     assert_eq!(fixture.listed("/", ""), [("data", Seen::Mount(DATA))]);
@@ -70,7 +70,7 @@ fn the_latest_removed_mounts_are_remembered_until_they_return() {
     }
     fixture.done(mount_add("/1"));
     fixture.restart();
-    assert_eq!(fixture.state.removed_mounts(), Vec::from_iter((2..=256).map(|number| path(&format!("/{number}")))));
+    assert_eq!(fixture.state.mounts.removed(), Vec::from_iter((2..=256).map(|number| path(&format!("/{number}")))));
 }
 
 #[test]
@@ -103,7 +103,7 @@ fn only_unused_mounts_can_be_removed() {
     assert_eq!(fixture.done(remove("/data")), [Effect::View]);
     assert!(fixture.state.view_version() > version);
     assert_eq!(fixture.seen("/data"), Seen::None);
-    assert_eq!(fixture.state.inode_count(), 1, "only the root is left");
+    assert_eq!(fixture.state.tree().inode_count(), 1, "only the root is left");
     let again = fixture.by(ALICE, mount_add("/data")).unwrap();
     assert_eq!(again.reply, Reply::Mount(MountId(4)), "ids are never reused");
 }
@@ -113,18 +113,18 @@ fn only_unused_mounts_can_be_removed() {
 fn mount_options_can_be_replaced() {
     let mut fixture = Fixture::new();
     assert_eq!(fixture.refused(mount_set("/data/below", "x")), Status::NotFound);
-    let before = fixture.state.mount(DATA).unwrap().clone();
+    let before = fixture.state.mounts.get(DATA).unwrap().clone();
     let version = fixture.state.view_version();
     let applied = fixture.by(ALICE, mount_set("/data", "x")).unwrap();
     assert_eq!((applied.reply, applied.effects), (Reply::Mount(DATA), vec![Effect::View]));
     assert!(fixture.state.view_version() > version, "workers get the new options");
-    let after = fixture.state.mount(DATA).unwrap();
+    let after = fixture.state.mounts.get(DATA).unwrap();
     let wanted = MountOptions(vec![("aws_region".to_owned(), "x".into())]);
     let generation = after.generation;
     assert_eq!(*after, Mount { options: wanted, generation, ..before });
     assert!(generation > before.generation);
     fixture.done(mount_set("/data", "x"));
-    assert!(fixture.state.mount(DATA).unwrap().generation > generation, "equal options count as a change too");
+    assert!(fixture.state.mounts.get(DATA).unwrap().generation > generation, "equal options count as a change too");
 }
 
 /// A file that was acknowledged could never be persisted in a read-only mount.
@@ -146,7 +146,7 @@ fn a_mount_becomes_read_only_when_its_store_has_all_changes() {
         assert_eq!(fixture.refused(set("/", true)), Status::FileBusy);
         for read_only in [true, false] {
             fixture.done(set("/data", read_only));
-            let mount = fixture.state.mount(DATA).unwrap();
+            let mount = fixture.state.mounts.get(DATA).unwrap();
             assert_eq!((mount.read_only, mount.sync_interval_ms), (read_only, -1));
         }
     }
@@ -156,10 +156,10 @@ fn a_mount_becomes_read_only_when_its_store_has_all_changes() {
 fn secrets_never_print() {
     let mut fixture = Fixture::new();
     let command = Command { caller: None, change: mount_add("/data") };
-    let mount = fixture.state.mount(DATA).unwrap();
+    let mount = fixture.state.mounts.get(DATA).unwrap();
     assert!(mount.options.0.iter().any(|(_, value)| value.expose() == "hunter2"));
     let failure = fixture.by(ALICE, mount_add("/data")).unwrap_err();
-    for text in [format!("{command:?}"), format!("{:?}", fixture.state.mount(DATA)), failure.to_string()] {
+    for text in [format!("{command:?}"), format!("{:?}", fixture.state.mounts.get(DATA)), failure.to_string()] {
         assert!(!text.contains("hunter2"), "{text}");
     }
 }
@@ -172,19 +172,19 @@ fn epochs_follow_the_live_members() {
         let Reply::Registered(epoch) = applied.reply else { panic!("{applied:?}") };
         (epoch, applied.effects.contains(&Effect::View))
     };
-    assert_eq!(fixture.state.ring().epoch, Epoch(1));
+    assert_eq!(fixture.state.workers.ring().epoch, Epoch(1));
     assert_eq!(registered(&mut fixture, 1, 1), (Epoch(1), false), "the same incarnation again");
     assert_eq!(registered(&mut fixture, 2, 1), (Epoch(2), true));
     assert_eq!(registered(&mut fixture, 1, 2), (Epoch(3), true), "a new incarnation");
     fixture.done(Change::WorkerGone { worker: WorkerId(1), incarnation: Incarnation(1) });
-    assert_eq!(fixture.state.ring().epoch, Epoch(3), "the old incarnation had ended before");
+    assert_eq!(fixture.state.workers.ring().epoch, Epoch(3), "the old incarnation had ended before");
     fixture.done(Change::WorkerGone { worker: WorkerId(1), incarnation: Incarnation(2) });
-    assert_eq!(fixture.state.ring().epoch, Epoch(4));
-    assert_eq!(fixture.state.ring().members, [member(2, 1)]);
-    assert_eq!(fixture.state.workers().map(|worker| worker.live).collect::<Vec<_>>(), [false, true]);
-    assert!(fixture.state.is_live(publisher(2, 1)) && !fixture.state.is_live(publisher(1, 2)));
+    assert_eq!(fixture.state.workers.ring().epoch, Epoch(4));
+    assert_eq!(fixture.state.workers.ring().members, [member(2, 1)]);
+    assert_eq!(fixture.state.workers.iter().map(|worker| worker.live).collect::<Vec<_>>(), [false, true]);
+    assert!(fixture.state.workers.is_live(publisher(2, 1)) && !fixture.state.workers.is_live(publisher(1, 2)));
     for epoch in 0..4 {
-        assert!(fixture.state.ring_of(Epoch(epoch)).is_none(), "epoch {epoch} places nothing");
+        assert!(fixture.state.workers.ring_of(Epoch(epoch)).is_none(), "epoch {epoch} places nothing");
     }
     let without_shards = Member { shards: 0, ..member(3, 1) };
     let change = Change::Register { member: without_shards, backing: String::new(), memory_bytes: 0 };
@@ -197,14 +197,14 @@ fn a_ring_is_kept_as_long_as_it_places_a_file() {
     fixture.file(key(1), "/file");
     fixture.done(register(2, 1));
     fixture.done(register(3, 1));
-    assert_eq!(fixture.state.file(key(1)).unwrap().epoch, Epoch(1));
-    assert_eq!(fixture.state.ring_of(Epoch(1)).unwrap().members, [member(1, 1)]);
-    assert!(fixture.state.ring_of(Epoch(2)).is_none());
+    assert_eq!(fixture.state.files.by_key(key(1)).unwrap().epoch, Epoch(1));
+    assert_eq!(fixture.state.workers.ring_of(Epoch(1)).unwrap().members, [member(1, 1)]);
+    assert!(fixture.state.workers.ring_of(Epoch(2)).is_none());
     let (intent, _) = fixture.begun(delete("/file", false));
     let effects = fixture.finish(intent, Ok(()));
     let Effect::Forget { ring, .. } = &effects[0] else { panic!("{effects:?}") };
     assert_eq!(ring.members, [member(1, 1)], "the effect names the old ring, although the state drops it");
-    assert!(fixture.state.ring_of(Epoch(1)).is_none());
+    assert!(fixture.state.workers.ring_of(Epoch(1)).is_none());
 }
 
 #[test]
@@ -213,12 +213,13 @@ fn a_file_is_lost_when_the_incarnation_of_an_owner_ends() {
     fixture.file(key(1), "/file");
     fixture.done(Change::Create(create(key(2), "/empty", WriteType::MustCache)));
     fixture.done(Change::Complete { file: key(2), length: 0, attributes: None, after: None });
-    let is_lost = |fixture: &Fixture, number| fixture.state.is_lost(fixture.state.file(key(number)).unwrap());
+    let is_lost =
+        |fixture: &Fixture, number| fixture.state.copies().is_lost(fixture.state.files.by_key(key(number)).unwrap());
     fixture.done(register(2, 1));
     assert!(!is_lost(&fixture, 1), "a new worker loses no file");
     fixture.done(Change::WorkerGone { worker: WorkerId(1), incarnation: Incarnation(1) });
     assert!(is_lost(&fixture, 1) && !is_lost(&fixture, 2), "an empty file has no owner");
-    let presence = |fixture: &Fixture| fixture.state.presence(fixture.state.file(key(1)).unwrap());
+    let presence = |fixture: &Fixture| fixture.state.presence(fixture.state.files.by_key(key(1)).unwrap());
     assert_eq!(presence(&fixture), crate::Presence::Away(WorkerId(1)));
     fixture.done(register(1, 1));
     assert!(!is_lost(&fixture, 1), "the same incarnation is back with its memory");
@@ -247,7 +248,7 @@ fn a_file_of_many_blocks_is_lost_with_any_of_their_owners() {
         let mut copy = State::restore(&mut snapshot_of(&fixture.state).as_slice()).unwrap();
         let gone = Change::WorkerGone { worker: WorkerId(worker), incarnation: Incarnation(1) };
         copy.apply(&Command { caller: None, change: gone }, 2_000_000).unwrap();
-        copy.is_lost(copy.file(key(1)).unwrap())
+        copy.copies().is_lost(copy.files.by_key(key(1)).unwrap())
     };
     assert!(lost_without(1) && lost_without(2), "40 blocks lie on both workers");
 }
@@ -268,7 +269,7 @@ fn losing_the_publisher_aborts_writes_without_a_logged_intent() {
     assert_eq!(aborted, [1, 2, 3].map(|number| (key(number), AbortReason::WorkerLost)));
     assert!(effects.contains(&Effect::OrphanedUpload(key(2))));
     assert_eq!(fixture.state.orphaned_uploads().map(|(file, _)| file).collect::<Vec<_>>(), [key(2)]);
-    assert_eq!(fixture.state.unsettled().map(|file| file.key).collect::<Vec<_>>(), [key(4)]);
+    assert_eq!(fixture.state.files.unsettled().map(|file| file.key).collect::<Vec<_>>(), [key(4)]);
     assert_eq!(
         fixture.refused(Change::Complete { file: key(3), length: 1, attributes: None, after: None }),
         Status::Aborted
@@ -276,7 +277,7 @@ fn losing_the_publisher_aborts_writes_without_a_logged_intent() {
     assert_eq!(fixture.refused(stage(key(1))), Status::Aborted);
 
     fixture.done(Change::PublishDone { file: key(4), token: b"etag".to_vec() });
-    assert_eq!(fixture.state.unsettled().count(), 0);
+    assert_eq!(fixture.state.files.unsettled().count(), 0);
 }
 
 #[test]

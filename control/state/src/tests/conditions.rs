@@ -13,7 +13,7 @@ pub(super) fn conflict(file: FileKey, name: &str) -> Change {
 
 impl Fixture {
     fn kept_paths(&self) -> Vec<String> {
-        self.state.conflicts().map(|conflict| conflict.kept_at.into_string()).collect()
+        self.state.metadata().conflicts().map(|conflict| conflict.kept_at.into_string()).collect()
     }
 }
 
@@ -74,7 +74,7 @@ fn conflicts_are_bounded_and_follow_their_files_until_these_are_renamed_or_delet
     fixture.carry_out(rename("/d", "/e", false));
     fixture.restart();
     assert_eq!(fixture.kept_paths(), ["/e/one", "/e/two"]);
-    assert_eq!(fixture.state.conflicts().next().unwrap().path, path("/e/1"));
+    assert_eq!(fixture.state.metadata().conflicts().next().unwrap().path, path("/e/1"));
     fixture.carry_out(rename("/e/one", "/e/1", true));
     assert_eq!(fixture.kept_paths(), ["/e/two"]);
     fixture.carry_out(delete("/e", true));
@@ -91,7 +91,7 @@ fn a_conflict_file_is_as_private_as_the_file_of_the_folder_that_it_was_to_replac
         fixture.done(Change::Complete { file: key(1), length: 5, attributes: None, after: None });
         fixture.restart();
         fixture.done(conflict(key(1), "kept"));
-        let file = fixture.state.file(key(1)).unwrap();
+        let file = fixture.state.files.by_key(key(1)).unwrap();
         assert_eq!(fixture.state.attributes_to_publish(crate::Outgoing::Logged(file), None).attributes.mode, published);
     }
 }

@@ -28,11 +28,15 @@ fn cluster(workers: u64, write_type: WriteType) -> Fixture {
 
 impl Fixture {
     fn exposure(&self) -> Exposure {
-        self.state.exposure(self.state.file(FILE).unwrap())
+        self.state.copies().exposure(self.state.files.by_key(FILE).unwrap())
     }
 
     fn holders(&self) -> Vec<u64> {
-        self.state.holders_of(self.state.file(FILE).unwrap(), 0).map(|holder| holder.member.worker.0).collect()
+        self.state
+            .workers
+            .holders_of(self.state.files.by_key(FILE).unwrap(), 0)
+            .map(|holder| holder.member.worker.0)
+            .collect()
     }
 
     fn needed(&self) -> Vec<u64> {
@@ -44,14 +48,14 @@ impl Fixture {
     }
 
     fn is_file_lost(&self) -> bool {
-        self.state.is_lost(self.state.file(FILE).unwrap())
+        self.state.copies().is_lost(self.state.files.by_key(FILE).unwrap())
     }
 }
 
 #[test]
 fn dead_copy_is_replaced_by_the_current_ring_only() {
     let mut fixture = cluster(4, WriteType::AsyncThrough);
-    assert!(!fixture.state.has_degraded_ring() && fixture.exposure().target.is_none());
+    assert!(!fixture.state.workers.has_degraded_ring() && fixture.exposure().target.is_none());
     let before = fixture.holders();
     fixture.done(gone(before[0]));
     assert_eq!((fixture.exposure().running_copies, fixture.needed()), (Some(1), vec![before[1]]));
@@ -62,7 +66,7 @@ fn dead_copy_is_replaced_by_the_current_ring_only() {
     assert_eq!(fixture.holders(), before);
     fixture.copy();
     assert_eq!(fixture.exposure(), Exposure { running_copies: Some(2), ..Exposure::default() });
-    assert!(!fixture.state.has_degraded_ring());
+    assert!(!fixture.state.workers.has_degraded_ring());
 }
 
 #[test]
@@ -70,9 +74,9 @@ fn a_file_gets_a_copy_in_the_second_zone_when_one_appears() {
     let mut fixture = cluster(2, WriteType::AsyncThrough);
     let Change::Register { member, backing, memory_bytes } = register(3, 1) else { unreachable!() };
     fixture.done(Change::Register { member: Member { zone: "b".into(), ..member }, backing, memory_bytes });
-    assert!(fixture.state.has_degraded_ring());
+    assert!(fixture.state.workers.has_degraded_ring());
     fixture.copy();
-    assert!(fixture.holders().contains(&3) && !fixture.state.has_degraded_ring());
+    assert!(fixture.holders().contains(&3) && !fixture.state.workers.has_degraded_ring());
 }
 
 #[test]
@@ -108,8 +112,8 @@ fn must_cache_file_of_a_draining_worker_becomes_pending() {
         let mut fixture = cluster(workers, WriteType::MustCache);
         let owner = fixture.holders()[0];
         fixture.done(drain(owner));
-        assert!(fixture.state.ring().member(WorkerId(owner)).is_none());
-        assert!(!fixture.state.persisting_ring().members.is_empty());
+        assert!(fixture.state.workers.ring().member(WorkerId(owner)).is_none());
+        assert!(!fixture.state.workers.persisting_ring().members.is_empty());
         assert_eq!((fixture.state.backlog().files(), fixture.needed()), (1, vec![owner]));
         fixture.copy();
         fixture.done(gone(owner));
@@ -140,7 +144,7 @@ fn success_marker_of_a_draining_worker_waits_for_the_files_on_others() {
     fixture.file(key(1), "/data/out/part");
     fixture.file(key(2), "/data/beside");
     fixture.done(Change::Complete { file: FILE, length: 5, attributes: None, after: None });
-    let awaited = fixture.state.files_awaited_by(fixture.state.file(FILE).unwrap());
+    let awaited = fixture.state.in_flight().files_awaited_by(fixture.state.files.by_key(FILE).unwrap());
     assert_eq!(Vec::from_iter(awaited.map(|file| file.key)), [key(1)]);
     assert_eq!(fixture.state.backlog().files(), 2);
 }
@@ -152,10 +156,10 @@ fn drain_lasts_for_one_incarnation_and_is_in_snapshots() {
         fixture.done(change);
     }
     fixture.state = State::restore(&mut snapshot_of(&fixture.state).as_slice()).unwrap();
-    assert_eq!(fixture.state.worker_state(WorkerId(1)), Some(WorkerState::Draining));
+    assert_eq!(fixture.state.workers.state_of(WorkerId(1)), Some(WorkerState::Draining));
     fixture.done(register(1, 2));
     fixture.done(drain(1));
-    assert_eq!(fixture.state.worker_state(WorkerId(1)), Some(WorkerState::Live));
+    assert_eq!(fixture.state.workers.state_of(WorkerId(1)), Some(WorkerState::Live));
 }
 
 #[test]

@@ -12,7 +12,7 @@ fn deferred(intent: Change, source: Option<&[u8]>) -> Change {
 impl Fixture {
     /// The paths of the deferred changes, with what the bucket has there.
     pub(super) fn deferred(&self) -> Vec<(String, Stored)> {
-        let all = self.state.deferred_around(&path("/"));
+        let all = self.state.pending.deferred_around(&path("/"));
         all.map(|(path, change)| (path.into_string(), change.stored.clone())).collect()
     }
 
@@ -143,7 +143,7 @@ fn commands_in_any_order_keep_the_invariants_and_the_bucket_can_always_catch_up(
                 0..=3 => deferred(intent, (draw(6, 3) == 0).then_some(TOKEN)),
                 4 => intent,
                 5 => Change::Create(overwrite(key(step), one, write_type, None)),
-                6 => match fixture.state.resolve(&path(one)).unwrap().writer {
+                6 => match fixture.state.tree().resolve(&path(one)).unwrap().writer {
                     Some(writer) => Change::Complete { file: writer.key, length: 5, attributes: None, after: None },
                     None => continue,
                 },
@@ -164,7 +164,7 @@ fn commands_in_any_order_keep_the_invariants_and_the_bucket_can_always_catch_up(
         fixture.restart();
         intents.into_iter().for_each(|id| drop(fixture.finish(id, Ok(()))));
         while let Some((next, _)) =
-            fixture.deferred().into_iter().find(|(text, _)| fixture.state.can_flush(&path(text)))
+            fixture.deferred().into_iter().find(|(text, _)| fixture.state.tree().can_flush(&path(text)))
         {
             fixture.flush(&next);
         }

@@ -37,7 +37,7 @@ fn only_a_version_that_shows_again_keeps_the_mode_of_its_path() {
         fixture.done(chmod(&format!("/data/d/{name}"), 0o600));
     }
     fixture.done(discard("/data/d"));
-    let entries = fixture.state.stored_entries(DATA, "d");
+    let entries = fixture.state.entries.stored_entries(DATA, "d");
     let private = entries.iter().filter(|(_, entry)| entry.attributes.mode == Some(0o600));
     assert_eq!(Vec::from_iter(private.map(|(name, _)| name.to_string())), ["overwritten"]);
 }
@@ -67,7 +67,7 @@ fn stored_content_that_shows_again_has_its_former_attributes() {
     for name in ["deleted", "overwritten", "renamed-onto"] {
         fixture.done(chmod(&format!("/data/d/{name}"), 0o755));
     }
-    let before = fixture.state.stored_entries(DATA, "d");
+    let before = fixture.state.entries.stored_entries(DATA, "d");
     fixture.done(edit(seeing(delete("/data/d/deleted", false), Some(b"v1"), None)));
     fixture.pending(key(1), "/data/d/overwritten", Some(b"v1"));
     fixture.done(chmod("/data/d/overwritten", 0o666));
@@ -75,5 +75,5 @@ fn stored_content_that_shows_again_has_its_former_attributes() {
     fixture.done(edit(seeing(rename("/data/d/new", "/data/d/renamed-onto", true), None, Some(b"v1"))));
     fixture.restart();
     fixture.done(discard("/data/d"));
-    assert_eq!(fixture.state.stored_entries(DATA, "d"), before);
+    assert_eq!(fixture.state.entries.stored_entries(DATA, "d"), before);
 }

@@ -32,8 +32,9 @@ fn encrypted_fixture() -> Fixture {
 #[test]
 fn a_late_encryption_does_not_bring_back_replaced_secrets() {
     let mut fixture = encrypted_fixture();
-    let secrets =
-        |state: &State| (state.mount(ROOT).unwrap().options.clone(), Vec::from_iter(state.access_keys().cloned()));
+    let secrets = |state: &State| {
+        (state.mounts.get(ROOT).unwrap().options.clone(), Vec::from_iter(state.objects.access_keys().cloned()))
+    };
     assert_eq!(secrets(&fixture.state), (options("encrypted"), vec![access_key("id", "encrypted")]));
     let set =
         Change::MountSet { path: "/".to_owned(), options: options("new"), read_only: None, sync_interval_ms: None };
@@ -54,18 +55,18 @@ fn a_snapshot_has_the_shared_keys_and_a_backup_lacks_them() {
     fixture.state.freeze_for_backup().unwrap().write_to(&mut backup).unwrap();
     let restored = State::restore(&mut backup.as_slice()).unwrap();
     assert_eq!(*restored.encryption(), Encryption::default());
-    assert_eq!(restored.mount(ROOT).unwrap().options, options("encrypted"));
+    assert_eq!(restored.mounts.get(ROOT).unwrap().options, options("encrypted"));
 }
 
 #[test]
 fn golden_snapshot_and_commands_are_read_and_written() {
     let mut fixture = encrypted_fixture();
     fixture.done(AccessChange::AddUser(User::new("ada", UserRole::Writer)).into());
-    fixture.state.suspend_credentials();
+    fixture.state.users.suspend_credentials(&fixture.state.objects);
     let written = snapshot_of(&fixture.state);
     let golden_snapshot = golden("snapshot-13.bin", &written);
     assert!(written == golden_snapshot, "the format of snapshots has changed without a new version");
-    assert!(State::restore(&mut golden_snapshot.as_slice()).unwrap().has_suspended_credentials());
+    assert!(State::restore(&mut golden_snapshot.as_slice()).unwrap().users.has_suspended_credentials());
     for (name, change) in ["share-keys", "encrypt-options", "encrypt-access-key"].into_iter().zip(changes()) {
         let command = Command { caller: None, change: change.into() };
         assert_eq!(Command::decode(&golden(&format!("{name}.command"), &command.encode())), Ok(command));

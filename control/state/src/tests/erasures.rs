@@ -9,7 +9,7 @@ fn carry_out(fixture: &mut Fixture, change: Change) {
 
 /// The paths of the erasures since the last call.
 fn next_paths(fixture: &Fixture, done: &mut u64) -> Vec<String> {
-    let erasures = fixture.state.erasures_after(*done);
+    let erasures = fixture.state.erasures.after(&fixture.state.mounts, *done);
     assert_eq!((erasures.has_more, erasures.intact_mounts), (false, None));
     *done = erasures.until;
     Vec::from_iter(erasures.list.into_iter().map(|erasure| erasure.path))
@@ -59,11 +59,11 @@ fn a_change_is_erased_in_all_mounts_that_show_its_path() {
 fn a_worker_that_has_missed_too_much_erases_only_the_mounts_that_have_changed() {
     let mut fixture = Fixture::new();
     (0..20).for_each(|number| carry_out(&mut fixture, delete(&format!("/data/{number}"), false)));
-    let first = fixture.state.erasures_after(0);
+    let first = fixture.state.erasures.after(&fixture.state.mounts, 0);
     assert_eq!((first.intact_mounts, first.has_more), (Some(vec![ROOT]), true));
-    let second = fixture.state.erasures_after(first.until);
+    let second = fixture.state.erasures.after(&fixture.state.mounts, first.until);
     assert_eq!((&second.list[0].path, second.intact_mounts), (&first.until.to_string(), None));
 
     fixture.state.recover(Vec::new(), 0, 0);
-    assert_eq!(fixture.state.erasures_after(20).intact_mounts, Some(Vec::new()));
+    assert_eq!(fixture.state.erasures.after(&fixture.state.mounts, 20).intact_mounts, Some(Vec::new()));
 }

@@ -16,7 +16,7 @@ fn write(fixture: &mut Fixture, number: u8, create: Change) {
 
 fn others(fixture: &mut Fixture, name: &str) -> String {
     fixture.restart();
-    fixture.state.linked_names(ROOT, name).collect::<Vec<_>>().join(" ")
+    fixture.state.entries.linked_names(ROOT, name).collect::<Vec<_>>().join(" ")
 }
 
 #[test]
@@ -31,7 +31,7 @@ fn names_stay_linked_through_renames_until_only_one_is_left() {
         assert_eq!(others(fixture, "a"), expected);
     }
     write(fixture, 3, Change::Create(overwrite(key(3), "/e/b", WriteType::Through, Some(&[1]))));
-    assert!(!fixture.state.has_entry(ROOT, "a") && !fixture.state.has_entry(ROOT, "e/b"));
+    assert!(!fixture.state.entries.has(ROOT, "a") && !fixture.state.entries.has(ROOT, "e/b"));
 }
 
 #[test]

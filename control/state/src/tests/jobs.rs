@@ -36,7 +36,7 @@ impl Fixture {
     /// Claims a task with a new client.
     pub(super) fn claim(&mut self, task: TaskId) -> ClientId {
         let client = ClientId(u128::from(self.serial).to_le_bytes());
-        self.by(client, JobChange::Claim(task, self.state.ring().members[0].worker).into()).unwrap();
+        self.by(client, JobChange::Claim(task, self.state.workers.ring().members[0].worker).into()).unwrap();
         client
     }
 
@@ -46,7 +46,7 @@ impl Fixture {
     }
 
     fn job(&self, id: u64) -> &Job {
-        self.state.job(JobId(id)).unwrap()
+        self.state.jobs.get(JobId(id)).unwrap()
     }
 
     fn ttl_paths(&self) -> Vec<String> {
@@ -179,7 +179,7 @@ fn an_expired_path_is_spared_if_it_is_renamed_or_given_more_time() {
     let mut fixture = Fixture::new();
     let paths = ["/extended", "/failing", "/renamed"];
     paths.iter().for_each(|path| drop(fixture.done(ttl(path, 5, TtlAction::Delete))));
-    let expired = |fixture: &Fixture| paths.map(|text| fixture.state.is_expired(&path(text)));
+    let expired = |fixture: &Fixture| paths.map(|text| fixture.state.metadata().is_expired(&path(text)));
     for (wait_ms, is_expired) in [(4, false), (1, true)] {
         fixture.now_ms += wait_ms;
         fixture.done(JobChange::Expire.into());
@@ -203,10 +203,10 @@ fn the_time_of_day_is_shown_and_ends_no_ttl() {
     fixture.done(Change::SetTimeOfDay { offset_ms: 1000 });
     fixture.state = State::restore(&mut snapshot_of(&fixture.state).as_slice()).unwrap();
     fixture.done(JobChange::Expire.into());
-    assert!(!fixture.state.is_expired(&path("/a")));
+    assert!(!fixture.state.metadata().is_expired(&path("/a")));
     assert_eq!(fixture.state.ttls(None).next().unwrap().expires_ms, fixture.now_ms + 1005);
     fixture.file(key(1), "/f");
-    assert_eq!(fixture.state.file(key(1)).unwrap().modified_ms, fixture.now_ms + 1000);
+    assert_eq!(fixture.state.files.by_key(key(1)).unwrap().modified_ms, fixture.now_ms + 1000);
 }
 
 #[test]
@@ -215,8 +215,8 @@ fn ttls_around_a_path_are_those_above_and_below_it() {
     for path in ["/a", "/a.b", "/a/b", "/a/b/c/d", "/a/bc", "/a/x", "/data/a"] {
         fixture.done(ttl(path, 5, TtlAction::Delete));
     }
-    assert_eq!(fixture.state.ttls_around(&path("/a/b")), ["/a", "/a/b", "/a/b/c/d"].map(path));
+    assert_eq!(fixture.state.metadata().ttls_around(&path("/a/b")), ["/a", "/a/b", "/a/b/c/d"].map(path));
     fixture.begun(rename("/a/b", "/c", false));
-    let settled = ["/a", "/a/b", "/a/b/c/d", "/z"].map(|text| fixture.state.has_settled_ttl(&path(text)));
+    let settled = ["/a", "/a/b", "/a/b/c/d", "/z"].map(|text| fixture.state.metadata().has_settled_ttl(&path(text)));
     assert_eq!(settled, [true, false, false, false]);
 }

@@ -28,19 +28,22 @@ fn written(key: FileKey, content: u8) -> RunReport {
 
 /// For random histories: mostly the next step of a record, whose run claims all files as its outputs.
 pub(super) fn any_change(state: &State, number: u8, [input, output]: [&str; 2]) -> Change {
-    let records = state.lineage_page(None, LineageId(0), 0);
+    let records = state.lineage().page(&state.users, None, LineageId(0), 0);
     let Some(LineageInfo { id, run, .. }) = records.get(usize::from(number / 16) % records.len().max(1)) else {
         return record(&[input], output);
     };
-    let files =
-        state.files_below(&path("/")).map(|file| OutputFile { key: file.key, length: file.length, digest: [0; 32] });
+    let files = state.tree().files_below(&path("/")).map(|file| OutputFile {
+        key: file.key,
+        length: file.length,
+        digest: [0; 32],
+    });
     match (number % 16, run.phase) {
         (0, _) => record(&[input], output),
         (1, _) => change(LineageChange::Remove(*id)),
         (2, _) => change(LineageChange::Recompute(*id)),
         (3, _) => change(LineageChange::Advance {
             wanted: vec![*id],
-            checkpoints: state.next_checkpoints(u64::MAX, |_| false),
+            checkpoints: state.lineage().next_checkpoints(u64::MAX, |_| false),
         }),
         (4, _) => report(id.0, run.number, RunReport::Failed { log: "no".into() }),
         (_, RunPhase::Ended) => report(id.0, run.number + 1, starting()),
@@ -53,7 +56,7 @@ pub(super) fn any_change(state: &State, number: u8, [input, output]: [&str; 2]) 
 
 impl Fixture {
     fn lineage(&self, id: u64) -> LineageInfo {
-        self.state.lineage_info(LineageId(id), self.now_ms).unwrap()
+        self.state.lineage().info(LineageId(id), self.now_ms).unwrap()
     }
 
     fn change_name(&mut self, change: Change) {
@@ -64,7 +67,7 @@ impl Fixture {
     /// Does what a worker does with the job of a record, in 900 ms. Run 2 of record 3 writes the file with key 23.
     fn run_record(&mut self, id: u8) {
         let info = self.lineage(id.into());
-        let task = self.state.job(info.job.unwrap()).unwrap().tasks[0].id;
+        let task = self.state.jobs.get(info.job.unwrap()).unwrap().tasks[0].id;
         let run = info.run.number + 1;
         let file = key(10 * run as u8 + id);
         self.done(JobChange::Claim(task, WorkerId(1)).into());
@@ -99,16 +102,16 @@ fn diamond_recovers_in_order_and_runs_the_shared_ancestor_once() {
         fixture.make(inputs, output);
     }
     assert_eq!(fixture.lineage(4).recovery_ms, Some(4 * (2 * 900 + 100)));
-    assert_eq!(fixture.state.next_checkpoints(fixture.now_ms, |_| false), [LineageId(4)]);
+    assert_eq!(fixture.state.lineage().next_checkpoints(fixture.now_ms, |_| false), [LineageId(4)]);
     fixture.lose_and_read(4);
     for running in [&[1_u8][..], &[2, 3], &[3], &[4], &[]] {
         fixture.state = State::restore(&mut snapshot_of(&fixture.state).as_slice()).unwrap();
         let expected = running.iter().map(|id| JobKind::Recompute((*id).into()));
-        assert!(fixture.state.active_jobs().map(|job| job.spec.kind).eq(expected), "{running:?}");
+        assert!(fixture.state.jobs.active().map(|job| job.spec.kind).eq(expected), "{running:?}");
         running.iter().take(1).for_each(|id| fixture.run_record(*id));
     }
     assert_eq!((fixture.seen("/e"), fixture.lineage(5).state), (Seen::File(key(24)), LineageState::Lost));
-    assert!(!fixture.state.is_lineage_due());
+    assert!(!fixture.state.lineage().is_due());
 }
 
 #[test]
@@ -135,10 +138,10 @@ fn output_that_is_lost_during_its_checkpoint_needs_no_reader() {
     let advance = |checkpoints| change(LineageChange::Advance { wanted: Vec::new(), checkpoints });
     fixture.done(advance(vec![LineageId(1)]));
     fixture.done(register(1, 2));
-    assert!(fixture.state.is_lineage_due());
+    assert!(fixture.state.lineage().is_due());
     fixture.done(advance(Vec::new()));
     fixture.run_record(1);
-    assert!(fixture.state.backlog().get(key(21)).is_some() && !fixture.state.is_lineage_due());
+    assert!(fixture.state.backlog().get(key(21)).is_some() && !fixture.state.lineage().is_due());
 }
 
 #[test]
@@ -146,7 +149,7 @@ fn checkpoint_recomputes_what_was_lost_before_it_began() {
     let mut fixture = Fixture::new();
     fixture.make(&[], "/a");
     fixture.done(register(1, 2));
-    let checkpoints = fixture.state.next_checkpoints(fixture.now_ms, |_| false);
+    let checkpoints = fixture.state.lineage().next_checkpoints(fixture.now_ms, |_| false);
     assert_eq!(checkpoints, [LineageId(1)]);
     fixture.done(change(LineageChange::Advance { wanted: Vec::new(), checkpoints }));
     fixture.run_record(1);
@@ -162,7 +165,7 @@ fn record_that_cannot_recover_holds_back_no_checkpoint_and_keeps_its_inputs() {
     fixture.lose_and_read(2);
     fixture.done(JobChange::Cancel(fixture.lineage(1).job.unwrap()).into());
     fixture.make(&[], "/c");
-    assert_eq!(fixture.state.next_checkpoints(fixture.now_ms, |_| false), [LineageId(3)]);
+    assert_eq!(fixture.state.lineage().next_checkpoints(fixture.now_ms, |_| false), [LineageId(3)]);
     for path in ["/in", "/a"] {
         assert!(fixture.dependants(&delete(path, false))[0].has_failed);
         assert_eq!(fixture.dependants(&rename("/restored", path, true)), []);
@@ -188,7 +191,7 @@ fn cycle_of_paths_is_no_cycle_of_records() {
     assert_eq!([1, 2].map(|id| fixture.lineage(id).state), [LineageState::Checkpointing; 2]);
     fixture.lose_and_read(2);
     assert!(fixture.lineage(2).failure.unwrap().message.contains("needs /x"));
-    assert_eq!(fixture.state.active_jobs().count(), 0);
+    assert_eq!(fixture.state.jobs.active().count(), 0);
 }
 
 #[test]
@@ -204,7 +207,7 @@ fn changes_at_above_and_below_an_input_end_the_protection() {
                 None => fixture.file(key(99), changed),
             }
             assert_eq!(fixture.lineage(1).changed_input.is_some(), is_change, "{changed}");
-            assert_eq!(fixture.state.next_checkpoints(0, |_| false).len(), usize::from(is_change));
+            assert_eq!(fixture.state.lineage().next_checkpoints(0, |_| false).len(), usize::from(is_change));
         }
     }
 }
@@ -219,11 +222,16 @@ fn full_table_drops_only_records_that_protect_nothing() {
         apply(JobChange::Cancel(citius_wire::JobId(job)).into());
     }
     fixture.state.validate();
-    assert_eq!([1, 2, 3].map(|id| fixture.state.lineage_info(LineageId(id), 0).is_ok()), [true, false, true]);
+    assert_eq!([1, 2, 3].map(|id| fixture.state.lineage().info(LineageId(id), 0).is_ok()), [true, false, true]);
 }
 
 impl Fixture {
     fn dependants(&self, change: &Change) -> Vec<crate::Dependant> {
-        self.state.paths_at_stake(change).iter().flat_map(|(path, fate)| self.state.dependants(path, *fate)).collect()
+        self.state
+            .lineage()
+            .paths_at_stake(change)
+            .iter()
+            .flat_map(|(path, fate)| self.state.lineage().dependants(path, *fate))
+            .collect()
     }
 }

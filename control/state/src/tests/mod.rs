@@ -38,10 +38,9 @@ mod write;
 mod write_leases;
 
 use super::*;
-use crate::clients::sessions::Sessions;
 use citius_wire::{
-    Attributes, ClientId, Epoch, Incarnation, Member, MountId, NamespacePath, Place, Serial, WorkerId, WriteType,
-    units::BLOCK_BYTES_MIN,
+    Attributes, ClientId, ClusterId, Epoch, Incarnation, MacKey, Member, MountId, NamespacePath, Place, Serial,
+    WorkerId, WriteType, units::BLOCK_BYTES_MIN,
 };
 
 const ALICE: ClientId = ClientId([0xa1; 16]);
@@ -311,20 +310,20 @@ impl Fixture {
 
     /// The stored version that the upload of a file may replace.
     fn replaces(&self, file: FileKey) -> Option<&[u8]> {
-        self.state.destination_of(self.state.file(file).unwrap()).1
+        self.state.in_flight().destination_of(self.state.files.by_key(file).unwrap()).1
     }
 
     fn can_persist(&self, file: FileKey) -> bool {
-        self.state.can_persist(self.state.file(file).unwrap())
+        self.state.can_persist(self.state.files.by_key(file).unwrap())
     }
 
     /// The visible state of a path.
     fn seen(&self, text: &str) -> Seen {
-        seen(self.state.resolve(&path(text)).unwrap().overlay)
+        seen(self.state.tree().resolve(&path(text)).unwrap().overlay)
     }
 
     fn listed(&self, dir: &str, after: &str) -> Vec<(&str, Seen)> {
-        self.state.children(&path(dir), after).map(|(name, overlay)| (name, seen(overlay))).collect()
+        self.state.tree().children(&path(dir), after).map(|(name, overlay)| (name, seen(overlay))).collect()
     }
 }
 

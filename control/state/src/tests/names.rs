@@ -19,15 +19,15 @@ fn a_delete_aborts_writes_at_once_and_drops_files_when_it_is_done() {
     for (at, seen) in [("/d", Seen::Implied), ("/d/f", Seen::File(key(1))), ("/d/what/the/store/has", Seen::None)] {
         assert_eq!(fixture.seen(at), seen, "{at}");
         let at = citius_wire::NamespacePath::parse(at).unwrap();
-        assert!(fixture.state.resolve(&at).unwrap().is_changing, "cached metadata of {at} must not be used");
+        assert!(fixture.state.tree().resolve(&at).unwrap().is_changing, "cached metadata of {at} must not be used");
     }
-    let logged = fixture.state.intent(intent).unwrap();
+    let logged = fixture.state.intents.get(intent).unwrap();
     assert_eq!((logged.store_path.as_str(), logged.store_path_to.as_str(), logged.mount), ("d", "", ROOT));
 
     let (mut forgotten, _) = dropped_and_aborted(&fixture.finish(intent, Ok(())));
     forgotten.sort();
     assert_eq!(forgotten, [key(1), key(2)]);
-    assert_eq!((fixture.seen("/d"), fixture.state.intents().count()), (Seen::None, 0));
+    assert_eq!((fixture.seen("/d"), fixture.state.intents.iter().count()), (Seen::None, 0));
     let close = fixture.refused(Change::Complete { file: key(4), length: 1, attributes: None, after: None });
     assert_eq!(close, Status::Aborted);
     assert_eq!(fixture.finish(intent, Ok(())), [], "the next leader may repeat it");
@@ -121,19 +121,19 @@ fn a_renamed_file_keeps_its_blocks() {
     let mut fixture = Fixture::new();
     fixture.file(key(1), "/data/a");
     fixture.done(register(2, 1));
-    let before = fixture.state.file(key(1)).unwrap();
+    let before = fixture.state.files.by_key(key(1)).unwrap();
     let (intent, effects) = fixture.begun(rename("/data/a", "/data/deep/b", false));
     assert_eq!(effects, []);
-    let logged = fixture.state.intent(intent).unwrap();
+    let logged = fixture.state.intents.get(intent).unwrap();
     assert!(logged.moves_overlay_file);
     assert_eq!((logged.store_path.as_str(), logged.store_path_to.as_str()), ("a", "deep/b"));
     assert_eq!(fixture.seen("/data/a"), Seen::File(key(1)), "the file is always visible under one of its names");
     fixture.finish(intent, Ok(()));
     assert_eq!((fixture.seen("/data/a"), fixture.seen("/data/deep/b")), (Seen::None, Seen::File(key(1))));
     assert_eq!(fixture.seen("/data/deep"), Seen::Implied);
-    let after = fixture.state.file(key(1)).unwrap();
+    let after = fixture.state.files.by_key(key(1)).unwrap();
     assert_eq!(after, before, "placement, epoch and inode stay the same");
-    assert_eq!(fixture.state.path_of(after), path("/data/deep/b"));
+    assert_eq!(fixture.state.tree().path_of(after), path("/data/deep/b"));
 }
 
 #[test]
@@ -157,10 +157,10 @@ fn a_rename_replaces_an_existing_file() {
     assert_eq!((fixture.seen("/a"), fixture.seen("/b")), (Seen::None, Seen::File(key(1))));
     // The moved file may exist only in the under-store. Then the state knows just the file that it replaces.
     let (intent, _) = fixture.begun(rename("/stored", "/b", true));
-    assert!(!fixture.state.intent(intent).unwrap().moves_overlay_file);
+    assert!(!fixture.state.intents.get(intent).unwrap().moves_overlay_file);
     assert_eq!(dropped_and_aborted(&fixture.finish(intent, Ok(()))), (vec![key(1)], vec![]));
     assert_eq!(fixture.seen("/b"), Seen::None);
-    assert_eq!(fixture.state.inode_count(), 2);
+    assert_eq!(fixture.state.tree().inode_count(), 2);
 }
 
 #[test]

@@ -12,7 +12,13 @@ fn labelled(label: &str) -> WriteTerms {
 }
 
 fn label(fixture: &Fixture, text: &str, token: &str) -> String {
-    fixture.state.properties(&path(text), Some(version(token)), 0).iter().map(|(_, value)| value.as_str()).collect()
+    fixture
+        .state
+        .metadata()
+        .properties(&path(text), Some(version(token)), 0)
+        .iter()
+        .map(|(_, value)| value.as_str())
+        .collect()
 }
 
 fn version(token: &str) -> FileKey {
@@ -47,7 +53,7 @@ fn each_version_has_its_own_properties_at_every_step_of_a_write() {
         let (intent, _) = fixture.begun(change);
         fixture.finish(intent, Ok(()));
         assert_eq!(["/f", "/g"].map(|path| label(fixture, path, "2")), expected);
-        assert_eq!(fixture.state.properties(&path("/g"), Some(version("foreign")), u64::MAX), []);
+        assert_eq!(fixture.state.metadata().properties(&path("/g"), Some(version("foreign")), u64::MAX), []);
     }
 }
 
@@ -82,10 +88,10 @@ fn an_upload_ends_with_the_publication_of_its_file_and_only_once() {
     let terms = WriteTerms { completes: Some((id, [2; 16])), ..WriteTerms::default() };
     begin_write(fixture, 1, None, terms.clone()).unwrap();
     fixture.restart();
-    assert!(fixture.state.parts_of(&name).iter().map(|part| part.number).eq([9, 10]));
+    assert!(fixture.state.objects.parts_of(&name).iter().map(|part| part.number).eq([9, 10]));
     assert_eq!(fixture.refused(object(ObjectChange::AbortUpload(name.clone()))), Status::FileBusy);
     publish(fixture, 1, "1");
-    assert_eq!(fixture.state.upload(&name).unwrap().phase, UploadPhase::Completed(version("1"), [2; 16]));
+    assert_eq!(fixture.state.objects.upload(&name).unwrap().phase, UploadPhase::Completed(version("1"), [2; 16]));
     assert_eq!(
         (fixture.refused(part(1)), begin_write(fixture, 2, Some(b"1"), terms)),
         (Status::Aborted, Err(Status::Aborted))

@@ -161,11 +161,11 @@ impl Cluster {
     fn pick(&self, number: u8) -> (FileKey, Option<ClientId>) {
         let files: Vec<WrittenFile> = self.one.files.iter().collect();
         let file = (!files.is_empty()).then(|| files[usize::from(number) % files.len()]);
-        file.map_or((key(0xff), None), |file| (file.key, self.one.write_of(file).map(|write| write.client)))
+        file.map_or((key(0xff), None), |file| (file.key, self.one.tree().write_of(file).map(|write| write.client)))
     }
 
     fn mount_at(&self, at: &str) -> MountId {
-        self.one.mount_of(&path(at)).unwrap().id
+        self.one.tree().mount_of(&path(at)).unwrap().id
     }
 
     /// The command for a step; `None` for steps that are no command.
@@ -288,7 +288,7 @@ impl Cluster {
             Step::Rename(from, to, overwrite) => rename(PATHS[from], PATHS[to], overwrite),
             Step::Mkdir(at, parents) => mkdir(PATHS[at], parents),
             Step::RenameFile(file, to, must_store, seen) => {
-                let from = self.one.path_of(self.one.file(self.pick(file).0)?);
+                let from = self.one.tree().path_of(self.one.files.by_key(self.pick(file).0)?);
                 let intent = seeing(rename(from.as_str(), PATHS[to], true), None, VERSIONS[seen]);
                 if must_store { storing(intent) } else { intent }
             }
@@ -298,8 +298,8 @@ impl Cluster {
                 _ => seeing(delete(PATHS[one], other < 3), VERSIONS[seen], None),
             })),
             Step::Flush(number) => {
-                let mut deferred = self.one.deferred_around(&path("/"));
-                let (at, _) = deferred.nth(usize::from(number) % self.one.deferred_count().max(1))?;
+                let mut deferred = self.one.pending.deferred_around(&path("/"));
+                let (at, _) = deferred.nth(usize::from(number) % self.one.pending.deferred_count().max(1))?;
                 pending(PendingChange::Flush(at.into_string()))
             }
             _ => unreachable!("{step:?} changes no name"),
@@ -308,7 +308,7 @@ impl Cluster {
 
     fn job_command(&mut self, number: usize, step: u8) -> Option<Command> {
         let new = ClientId(self.new_key().0);
-        let tasks: Vec<&Task> = self.one.active_jobs().flat_map(|job| &job.tasks).collect();
+        let tasks: Vec<&Task> = self.one.jobs.active().flat_map(|job| &job.tasks).collect();
         let task = tasks.get(number % tasks.len().max(1));
         let holder = task.and_then(|task| task.attempt).map(|attempt| attempt.client);
         let change = match (step, holder) {
@@ -327,13 +327,13 @@ impl Cluster {
 
     /// Ends one of the intents, if there is any.
     fn finish(&self, number: u8, result: u8) -> Option<Change> {
-        let intents: Vec<IntentId> = self.one.intents().map(|intent| intent.id).collect();
+        let intents: Vec<IntentId> = self.one.intents.iter().map(|intent| intent.id).collect();
         let intent = *intents.get(usize::from(number) % intents.len().max(1))?;
         let result = match result {
             0 => Err(Failure::new(Status::NotFound, "nothing is there")),
             1 => Err(Failure::new(Status::Unavailable, "nobody answers")),
             // The master does not ask the store before the uploads are done.
-            _ if self.one.intent(intent)?.upload.is_awaited() => return None,
+            _ if self.one.intents.get(intent)?.upload.is_awaited() => return None,
             _ => Ok(()),
         };
         Some(Change::IntentDone { intent, result })
@@ -342,7 +342,7 @@ impl Cluster {
     /// The rename that this attempt carries out, if it uploads its file under a new name.
     fn rename_by_upload(&self, attempt: FileKey) -> Option<Action> {
         let (file, _) = self.one.backlog().attempt(attempt)?;
-        let rename = self.one.rename_awaiting(self.one.file(file)?)?;
+        let rename = self.one.in_flight().rename_awaiting(self.one.files.by_key(file)?)?;
         (rename.upload == Upload::ToTarget).then(|| rename.action.clone())
     }
 
@@ -350,19 +350,19 @@ impl Cluster {
         let command = Command::decode(&command.encode()).unwrap();
         let before = snapshot_without_sessions(&self.one);
         let renamed = match &command.change {
-            Change::IntentDone { intent, .. } => self.one.intent(*intent).map(|intent| intent.action.clone()),
+            Change::IntentDone { intent, .. } => self.one.intents.get(*intent).map(|intent| intent.action.clone()),
             Change::PublishDone { file, .. } => self.rename_by_upload(*file),
             _ => None,
         };
         let mut writers: BTreeMap<FileKey, String> =
-            self.one.files.iter().map(|file| (file.key, self.one.path_of(file).as_str().to_owned())).collect();
+            self.one.files.iter().map(|file| (file.key, self.one.tree().path_of(file).as_str().to_owned())).collect();
         for (file, attempt) in self.one.backlog().attempts() {
             let path = writers[&file].clone();
-            let (target, _) = self.one.destination_of(self.one.file(file).unwrap());
+            let (target, _) = self.one.in_flight().destination_of(self.one.files.by_key(file).unwrap());
             assert_eq!(*self.targets.entry(attempt.id).or_insert(target.clone()), target, "a rename ends an attempt");
             writers.insert(attempt.id, path);
         }
-        let is_again = command.caller.is_some_and(|caller| self.one.answer(caller) != Ok(None));
+        let is_again = command.caller.is_some_and(|caller| self.one.sessions.answer(caller) != Ok(None));
 
         let result = self.one.apply(&command, self.now_ms);
         assert_eq!(self.two.apply(&command, self.now_ms), result, "replicas give the same answer");
@@ -413,7 +413,7 @@ impl Cluster {
             },
             Change::Lineage(_) => {
                 for (path, lost) in self.seen.clone() {
-                    if let Some(WriteOutcome::Recomputed(new)) = self.one.write_outcome(lost) {
+                    if let Some(WriteOutcome::Recomputed(new)) = self.one.write_outcomes.get(lost) {
                         self.seen.retain(|_, file| *file != new);
                         self.seen.insert(path, new);
                     }
@@ -426,7 +426,7 @@ impl Cluster {
         }
         for effect in &applied.effects {
             if let Effect::Forget { file, .. } | Effect::Rekey { from: file, .. } = effect {
-                assert!(self.one.file(*file).is_none(), "blocks are dropped only together with their file");
+                assert!(self.one.files.by_key(*file).is_none(), "blocks are dropped only together with their file");
             }
         }
     }
@@ -446,8 +446,8 @@ impl Cluster {
     /// taken from the state: `store_model` checks those.
     fn compare(&self) {
         let mounts: Vec<(NamespacePath, MountId)> =
-            self.one.mounts().map(|mount| (mount.path.clone(), mount.id)).collect();
-        let deferred: BTreeMap<NamespacePath, &Pending> = self.one.deferred_around(&path("/")).collect();
+            self.one.mounts.iter().map(|mount| (mount.path.clone(), mount.id)).collect();
+        let deferred: BTreeMap<NamespacePath, &Pending> = self.one.pending.deferred_around(&path("/")).collect();
         let expected = |at: &NamespacePath| {
             let is_below_file = self.seen.keys().any(|file| file != at.as_str() && at.is_under(&path(file)));
             let is_above = |other: &NamespacePath| other != at && other.is_under(at);
@@ -473,7 +473,7 @@ impl Cluster {
         let parents: Vec<NamespacePath> = all.iter().filter_map(NamespacePath::parent).collect();
         all.extend(parents);
         for at in &all {
-            let resolution = self.one.resolve(at).unwrap();
+            let resolution = self.one.tree().resolve(at).unwrap();
             assert_eq!(seen(resolution.overlay), expected(at), "{at}");
             let mount =
                 mounts.iter().filter(|(mount, _)| at.is_under(mount)).max_by_key(|(mount, _)| mount.as_str().len());
@@ -481,7 +481,7 @@ impl Cluster {
             assert_eq!(Some(resolution.store_path), at.relative_to(&resolution.mount.path));
             if !matches!(expected(at), Seen::Hidden | Seen::File(_)) {
                 let listed: Vec<(String, Seen)> =
-                    self.one.children(at, "").map(|(name, overlay)| (name.to_owned(), seen(overlay))).collect();
+                    self.one.tree().children(at, "").map(|(name, overlay)| (name.to_owned(), seen(overlay))).collect();
                 let names = all.iter().filter(|child| child.parent().as_ref() == Some(at));
                 let known: Vec<(String, Seen)> = names
                     .filter(|child| expected(child) != Seen::Hidden || deferred.contains_key(child))
@@ -493,14 +493,14 @@ impl Cluster {
         }
         assert_eq!(self.seen.len(), self.one.files.iter().filter(|file| file.is_complete()).count());
         for file in self.one.files.iter().filter(|file| file.is_complete()) {
-            let ring = self.one.ring_of(file.epoch).unwrap();
+            let ring = self.one.workers.ring_of(file.epoch).unwrap();
             let is_owner_gone = |index| {
                 let owner = &ring.members[ring.owner(file.place, index).unwrap().member];
-                !self.one.is_live(WorkerIncarnation { worker: owner.worker, incarnation: owner.incarnation })
+                !self.one.workers.is_live(WorkerIncarnation { worker: owner.worker, incarnation: owner.incarnation })
             };
             let blocks = units::block_count(file.length, file.block_bytes) as u32;
             assert_eq!(
-                self.one.is_lost(file),
+                self.one.copies().is_lost(file),
                 file.write_type == WriteType::MustCache && (0..blocks).any(is_owner_gone)
             );
         }

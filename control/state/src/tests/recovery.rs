@@ -42,10 +42,13 @@ fn work_in_progress_ends_and_is_reported() {
     assert_eq!(abandoned.jobs, [JobId(1), JobId(2)]);
     assert_eq!(abandoned.ttls.iter().map(|ttl| &*ttl.path).collect::<Vec<_>>(), ["/expired", "/later"]);
     let state = &fixture.state;
-    assert_eq!((state.being_written().count(), state.intents().count(), state.active_jobs().count()), (0, 0, 0));
-    assert_eq!(state.job(JobId(2)).unwrap().state(), JobState::Cancelled);
+    assert_eq!(
+        (state.files.being_written().count(), state.intents.iter().count(), state.jobs.active().count()),
+        (0, 0, 0)
+    );
+    assert_eq!(state.jobs.get(JobId(2)).unwrap().state(), JobState::Cancelled);
     assert_eq!(state.ttls(None).map(|ttl| ttl.path).collect::<Vec<_>>(), ["/cached"]);
-    assert!(state.can_persist(state.file(PENDING).unwrap()));
+    assert!(state.can_persist(state.files.by_key(PENDING).unwrap()));
     assert_eq!(fixture.by(executor, delete("/source", false)).unwrap_err().status, Status::Aborted);
 }
 
@@ -58,8 +61,8 @@ fn ids_are_not_reused_even_if_one_state_is_recovered_twice() {
             fixture.done(change);
         }
         let state = fixture.state;
-        let mount = state.mounts().last().unwrap().id.0.into();
-        ([mount, state.ring().epoch.0, state.job_totals().submitted, state.view_version()], state)
+        let mount = state.mounts.iter().last().unwrap().id.0.into();
+        ([mount, state.workers.ring().epoch.0, state.jobs.totals().submitted, state.view_version()], state)
     };
     let all = [None, Some(0), Some(NOW_MS), Some(NOW_MS + 60_000)].map(ids);
     for pair in all.windows(2) {
@@ -67,9 +70,9 @@ fn ids_are_not_reused_even_if_one_state_is_recovered_twice() {
         let (later, new) = &pair[1];
         assert!(earlier.iter().zip(later).all(|(earlier, later)| earlier + 50 < *later), "{earlier:?} {later:?}");
         assert!(old.is_superseded_by(new.view_version()) && !new.is_superseded_by(old.view_version()));
-        let key_of = |state: &State| FileKey(state.key_prefix().repeat(4).try_into().unwrap());
-        assert!(!old.is_own_key(key_of(new)), "an old master would delete this file");
-        assert!(new.is_own_key(key_of(new)) && new.is_own_key(key_of(&all[0].1)));
+        let key_of = |state: &State| FileKey(state.identity.key_prefix().repeat(4).try_into().unwrap());
+        assert!(!old.identity.is_own_key(key_of(new)), "an old master would delete this file");
+        assert!(new.identity.is_own_key(key_of(new)) && new.identity.is_own_key(key_of(&all[0].1)));
     }
 }
 
@@ -78,7 +81,7 @@ fn only_an_old_file_that_no_worker_has_is_forgotten() {
     let mut fixture = Fixture::new();
     add_pending(&mut fixture, PENDING, "/old");
     recover(&mut fixture, NOW_MS);
-    let new = FileKey(fixture.state.key_prefix().repeat(4).try_into().unwrap());
+    let new = FileKey(fixture.state.identity.key_prefix().repeat(4).try_into().unwrap());
     add_pending(&mut fixture, new, "/new");
     assert_eq!(fixture.refused(Change::ForgetOutdated { file: PENDING }), Status::Unavailable);
     for (file, attempt) in [(PENDING, key(1)), (new, key(2))] {
@@ -89,7 +92,7 @@ fn only_an_old_file_that_no_worker_has_is_forgotten() {
     assert_eq!(fixture.done(Change::ForgetOutdated { file: PENDING }), [], "copies stay until the end of the recovery");
     assert_eq!((fixture.seen("/old"), fixture.seen("/new")), (Seen::None, Seen::File(new)));
 
-    assert!(fixture.state.is_recovering());
+    assert!(fixture.state.identity.is_recovering());
     fixture.done(Change::FinishRecovery);
-    assert!(!fixture.state.is_recovering());
+    assert!(!fixture.state.identity.is_recovering());
 }

@@ -18,11 +18,11 @@ fn refusal(intent: IntentId) -> Change {
 
 impl Fixture {
     fn upload_of(&self, rename: IntentId) -> Upload {
-        self.state.intent(rename).unwrap().upload
+        self.state.intents.get(rename).unwrap().upload
     }
 
     fn destination(&self) -> (NamespacePath, Option<&[u8]>) {
-        self.state.destination_of(self.state.file(FILE).unwrap())
+        self.state.in_flight().destination_of(self.state.files.by_key(FILE).unwrap())
     }
 
     /// Begins to rename a new file of the backlog over one that replaces a stored version.
@@ -45,7 +45,7 @@ fn a_file_that_replaces_a_version_is_uploaded_before_the_store_renames_it() {
         assert_eq!(fixture.refused(Change::Create(overwrite(OTHER, "/data/a", write_type, None))), Status::Unavailable);
 
         fixture.upload(FILE, ATTEMPT, b"new");
-        let intent = fixture.state.intent(id).unwrap();
+        let intent = fixture.state.intents.get(id).unwrap();
         assert_eq!((intent.upload, intent.moves_overlay_file), (Upload::Done, false));
         assert_eq!(intent.versions.source.as_deref(), Some(&b"new"[..]));
         fixture.finish(id, Ok(()));
@@ -85,7 +85,9 @@ fn a_marker_that_a_rename_uploads_waits_only_for_the_files_of_that_rename() {
         let mut fixture = Fixture::with_bucket();
         fixture.pending(key(1), "/data/d/part", None);
         fixture.pending(FILE, "/data/d/_SUCCESS", OLD);
-        let awaited = |fixture: &Fixture| fixture.state.files_awaited_by(fixture.state.file(FILE).unwrap()).count();
+        let awaited = |fixture: &Fixture| {
+            fixture.state.in_flight().files_awaited_by(fixture.state.files.by_key(FILE).unwrap()).count()
+        };
         assert_eq!(awaited(&fixture), 1);
         fixture.begun(rename(from, to, true));
         assert_eq!(awaited(&fixture), count);
@@ -103,7 +105,7 @@ fn a_private_object_keeps_its_rights_until_it_is_replaced() {
     let (id, _) = fixture.begun(onto_private());
     assert_eq!(fixture.upload_of(id), Upload::ToTarget);
     fixture.done(refusal(id));
-    assert!(fixture.state.stored_entries(DATA, "")["private"].is_private());
+    assert!(fixture.state.entries.stored_entries(DATA, "")["private"].is_private());
 
     fixture.done(chmod("/data/new", 0o600));
     fixture.done(edit(onto_private()));
@@ -119,7 +121,7 @@ fn a_late_upload_has_the_time_of_its_file_stored_again() {
     fixture.done(Change::Bucket(DATA, Box::new(BucketChange::Stored("d".into(), u64::MAX))));
     fixture.now_ms += 10_000;
     fixture.upload(FILE, ATTEMPT, b"new");
-    assert_eq!(fixture.state.unstored(DATA, "d").unwrap().change_of("f"), Some(Changed::Details));
+    assert_eq!(fixture.state.entries.unstored(DATA, "d").unwrap().change_of("f"), Some(Changed::Details));
 }
 
 /// Regression: a listing reads its names first, and their attributes later. If the upload of a link ended in between,
@@ -174,10 +176,10 @@ fn the_upload_under_the_new_name_is_the_rename() {
     assert!(!fixture.can_persist(OTHER));
 
     fixture.upload(FILE, ATTEMPT, b"new");
-    assert_eq!((fixture.listed("/data", ""), fixture.state.intents().count()), (vec![], 0));
+    assert_eq!((fixture.listed("/data", ""), fixture.state.intents.iter().count()), (vec![], 0));
     let version = FileKey::of_version(DATA, "f", b"new");
-    assert_eq!(fixture.state.write_outcome(FILE), Some(WriteOutcome::Persisted(version, false)));
-    assert_eq!(fixture.state.answer(caller), Ok(Some(&Ok(Reply::Done))));
+    assert_eq!(fixture.state.write_outcomes.get(FILE), Some(WriteOutcome::Persisted(version, false)));
+    assert_eq!(fixture.state.sessions.answer(caller), Ok(Some(&Ok(Reply::Done))));
 }
 
 #[test]
@@ -201,7 +203,7 @@ fn a_rename_cannot_fail_while_its_upload_may_be_appearing() {
     for change in [attempt(), intend(ATTEMPT), register(1, 2)] {
         fixture.done(change);
     }
-    assert!(!fixture.state.can_end_uploads(fixture.state.intent(id).unwrap()));
+    assert!(!fixture.state.in_flight().can_end_uploads(fixture.state.intents.get(id).unwrap()));
     assert_eq!(fixture.refused(refusal(id)), Status::Unavailable);
     fixture.done(Change::PublishFailed { file: ATTEMPT });
     fixture.done(refusal(id));

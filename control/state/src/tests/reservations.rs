@@ -17,7 +17,7 @@ fn after(fault: Change) -> Fixture {
     fixture.restart();
     fixture.apply(None, fault).unwrap();
     fixture.restart();
-    assert!(fixture.state.file(key(1)).is_none());
+    assert!(fixture.state.files.by_key(key(1)).is_none());
     fixture
 }
 

@@ -74,7 +74,7 @@ impl Scratch {
     }
 
     fn names(&self) -> Vec<&str> {
-        self.files.state().children(&path("/kv"), "").map(|(name, _)| name).collect()
+        self.files.state().tree().children(&path("/kv"), "").map(|(name, _)| name).collect()
     }
 }
 
@@ -149,7 +149,7 @@ fn saved_directories_keep_their_rights_under_a_new_leader() {
         let change = scratch.files.save_directories(&scratch.log.state, KV, &directories).unwrap();
         scratch.log(Change::Catalog(Box::new(change)));
     }
-    assert_eq!(scratch.log.state.saved_directories(KV), directories);
+    assert_eq!(scratch.log.state.catalogs.saved_directories(&scratch.log.state.mounts, KV), directories);
     let mut next = ScratchState::new(2);
     next.follow(&scratch.log.state, 0);
     assert_eq!(next.state().entries.attributes(KV, "a").unwrap().attributes.mode, Some(0o700));

@@ -16,7 +16,7 @@ fn a_retry_gets_the_first_answer_and_no_effects() {
     let retry = Change::Create(create(key(2), "/f", WriteType::MustCache));
     let again = fixture.apply(Some(caller(BOB, 7)), retry.clone()).unwrap();
     assert_eq!(again, Applied { reply, effects: vec![] });
-    assert!(fixture.state.file(key(2)).is_none());
+    assert!(fixture.state.files.by_key(key(2)).is_none());
     assert_eq!(fixture.apply(Some(caller(ALICE, 1_007)), retry).unwrap_err().status, Status::FileBusy);
 }
 
@@ -44,17 +44,17 @@ fn the_result_of_an_intent_replaces_the_recorded_answer() {
     let not_found = Failure::new(Status::NotFound, "there is no /f, so nothing was deleted");
     fixture.finish(intent, Err(not_found.clone()));
     assert_eq!(ask(&mut fixture), Err(not_found));
-    assert_eq!(fixture.state.intents().count(), 0);
+    assert_eq!(fixture.state.intents.iter().count(), 0);
 
     let Ok(applied) = fixture.apply(Some(caller(BOB, 2)), delete("/g", false)) else { panic!("an intent begins") };
     let Reply::Intent(intent) = applied.reply else { panic!("{applied:?}") };
     fixture.finish(intent, Ok(()));
-    assert_eq!(fixture.state.answer(caller(BOB, 2)), Ok(Some(&Ok(Reply::Done))));
+    assert_eq!(fixture.state.sessions.answer(caller(BOB, 2)), Ok(Some(&Ok(Reply::Done))));
 
     let Ok(applied) = fixture.apply(Some(caller(BOB, 3)), delete("/h", false)) else { panic!("an intent begins") };
     let Reply::Intent(intent) = applied.reply else { panic!("{applied:?}") };
     fixture.finish(intent, Err(Failure::new(Status::Unavailable, "the under-store does not answer now")));
-    assert_eq!(fixture.state.answer(caller(BOB, 3)), Ok(None), "a retry is executed again");
+    assert_eq!(fixture.state.sessions.answer(caller(BOB, 3)), Ok(None), "a retry is executed again");
 }
 
 #[test]

@@ -58,7 +58,7 @@ fn fixture_with_rules() -> Fixture {
     fixture.done(quota("/data", Some(1 << 40)));
     fixture.file(key(0xe0), "/backlog");
     fixture.done(Change::PersistRequest { path: "/backlog".to_owned() });
-    let Member { worker, incarnation, .. } = fixture.state.ring().members[0];
+    let Member { worker, incarnation, .. } = fixture.state.workers.ring().members[0];
     fixture.done(Change::PersistBegin {
         file: key(0xe0),
         attempt: key(0xe1),

@@ -5,11 +5,11 @@ use citius_wire::StableId;
 
 fn identify(fixture: &mut Fixture, path: &str) -> StableId {
     fixture.done(Change::Identify(path.to_owned()));
-    fixture.state.stable_id(&NamespacePath::parse(path).unwrap()).unwrap()
+    fixture.state.metadata().stable_id(&NamespacePath::parse(path).unwrap()).unwrap()
 }
 
 fn paths<const N: usize>(fixture: &Fixture, ids: [StableId; N]) -> [String; N] {
-    ids.map(|id| fixture.state.locate(id).map_or_else(String::new, |path| path.to_string()))
+    ids.map(|id| fixture.state.metadata().locate(id).map_or_else(String::new, |path| path.to_string()))
 }
 
 #[test]

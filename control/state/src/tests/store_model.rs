@@ -181,8 +181,8 @@ impl World {
     }
 
     fn continue_write(&mut self, must_succeed: bool) -> Option<()> {
-        let file = self.choose(self.state().being_written().collect())?;
-        let at = self.state().path_of(file).into_string();
+        let file = self.choose(self.state().files.being_written().collect())?;
+        let at = self.state().tree().path_of(file).into_string();
         if !must_succeed && self.draw(8) == 0 {
             let abort = Change::Abort { file: file.key, reason: AbortReason::Writer };
             return self
@@ -202,8 +202,8 @@ impl World {
 
     fn continue_upload(&mut self, must_succeed: bool) -> Option<()> {
         let key = self.choose(self.state().backlog().keys_after(None).collect())?;
-        let file = self.state().file(key).unwrap();
-        let rename = self.state().rename_awaiting(file).cloned();
+        let file = self.state().files.by_key(key).unwrap();
+        let rename = self.state().in_flight().rename_awaiting(file).cloned();
         let upload = rename.as_ref().map_or(Upload::None, |rename| rename.upload);
         let Some(attempt) = self.state().backlog().get(key).unwrap().attempt.clone() else {
             let attempt = self.new_key();
@@ -225,7 +225,7 @@ impl World {
     }
 
     fn publish(&mut self, file: WrittenFile, id: FileKey) {
-        let (at, replaces) = self.state().destination_of(file);
+        let (at, replaces) = self.state().in_flight().destination_of(file);
         assert_eq!(replaces, self.bucket.token(at.as_str()), "the condition of the upload to {at}");
         self.bucket.put(at.as_str(), Node::File(file.key));
         self.send(Change::PublishDone { file: id, token: file.key.0.to_vec() }).unwrap();
@@ -244,7 +244,7 @@ impl World {
     }
 
     fn finish_intent(&mut self, must_succeed: bool) -> Option<()> {
-        let intent = self.choose(self.state().intents().cloned().collect())?;
+        let intent = self.choose(self.state().intents.iter().cloned().collect())?;
         let Intent { id, action, upload, .. } = &intent;
         if !must_succeed && self.draw(6) == 0 {
             let attempts = self.state().backlog().attempts().len();
@@ -255,7 +255,7 @@ impl World {
         }
         (!upload.is_awaited()).then_some(())?;
         let first = action.paths().next().unwrap();
-        if self.state().deferred_at(first).is_none() {
+        if self.state().pending.deferred(first).is_none() {
             assert_eq!(intent.versions.source.as_deref(), self.bucket.token(first), "{intent:?}");
             let target = action.paths().nth(1).and_then(|to| self.bucket.token(to));
             assert_eq!(intent.versions.target.as_deref(), target, "{intent:?}");
@@ -272,7 +272,7 @@ impl World {
 
     /// Another program deletes a version that was to be replaced or removed, and the master notices.
     fn lose_version(&mut self, at: &str) -> Option<()> {
-        let is_free = !self.state().resolve(&path(at)).unwrap().is_changing;
+        let is_free = !self.state().tree().resolve(&path(at)).unwrap().is_changing;
         (is_free && self.bucket.token(at).is_some() && self.seen_token(at).is_none()).then_some(())?;
         self.send(conditions::forget(at))?;
         self.bucket.take(at);
@@ -309,7 +309,7 @@ impl World {
         for _ in 0..STEPS {
             self.send(Change::PersistRequest { path: "/".to_owned() }).unwrap();
             let state = self.state();
-            if state.files.len() + state.deferred_count() + state.intents().count() == 0 {
+            if state.files.len() + state.pending.deferred_count() + state.intents.iter().count() == 0 {
                 return;
             }
             self.continue_write(true);

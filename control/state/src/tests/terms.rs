@@ -106,7 +106,7 @@ fn the_attributes_of_a_close_win_and_end_with_a_failed_publication() {
         attributes: Some(Attributes::of_mode(Some(0o640)).into()),
         after: None,
     });
-    let modified_ms = fixture.state.file(key(2)).unwrap().modified_ms;
+    let modified_ms = fixture.state.files.by_key(key(2)).unwrap().modified_ms;
     assert_eq!(shown(fixture, modified_ms), (Some(0o640), Some(TIME)));
 }
 

@@ -24,7 +24,7 @@ fn users_tokens_owners_and_acls_survive_a_snapshot() {
     let path = NamespacePath::parse("/d").unwrap();
     let access = "u::rwx,u:bo:r,g::-,m::r,o::-".parse::<Acl>().unwrap();
     let permissions = Permissions { owner: Some("ada".into()), group: None, flags: 0, default: access.clone(), access };
-    let mount = fixture.state.mount_of(&path).unwrap().id;
+    let mount = fixture.state.tree().mount_of(&path).unwrap().id;
     let job = AccessChange::SubmitJob("ada".into(), JobSpec::new(JobKind::Load, vec!["/d".into()]));
     let acl = AccessChange::SetPermissions("/d".into(), mount, permissions.clone());
     for change in [AccessChange::AddUser(ada.clone()).into(), token(1, Some(u64::MAX)), job.into(), acl.into()] {
@@ -32,9 +32,9 @@ fn users_tokens_owners_and_acls_survive_a_snapshot() {
     }
     fixture.restart();
     let state = &fixture.state;
-    assert_eq!(state.users_after("", 9).iter().map(|user| &user.name).collect::<Vec<_>>(), ["ada", "admin", "client"]);
-    assert!(state.token(TokenId([1; 8]), 0).is_some() && state.token(TokenId([1; 8]), u64::MAX).is_none());
-    assert_eq!(state.job_owner(state.active_jobs().next().unwrap().id), Some("ada"));
+    assert_eq!(state.users.after("", 9).iter().map(|user| &user.name).collect::<Vec<_>>(), ["ada", "admin", "client"]);
+    assert!(state.users.token(TokenId([1; 8]), 0).is_some() && state.users.token(TokenId([1; 8]), u64::MAX).is_none());
+    assert_eq!(state.job_owner(state.jobs.active().next().unwrap().id), Some("ada"));
     let rights = super::attributes::rights(state);
     assert_eq!(rights.permissions(&path, true).unwrap(), permissions);
     assert_eq!(

@@ -18,18 +18,18 @@ fn a_must_cache_file_is_visible_once_it_is_complete() {
     assert_eq!(applied, Applied { reply: Reply::Created { file: key(1), epoch: Epoch(1) }, effects: vec![] });
     assert_eq!((fixture.seen("/d/f"), fixture.seen("/d")), (Seen::None, Seen::None));
     let file_path = path("/d/f");
-    assert_eq!(fixture.state.resolve(&file_path).unwrap().writer.unwrap().key, key(1));
+    assert_eq!(fixture.state.tree().resolve(&file_path).unwrap().writer.unwrap().key, key(1));
     assert_eq!(fixture.listed("/", ""), [("data", Seen::Mount(DATA))]);
 
     fixture.now_ms += 5;
     assert_eq!(fixture.done(Change::Complete { file: key(1), length: 9, attributes: None, after: None }), []);
     assert_eq!((fixture.seen("/d/f"), fixture.seen("/d")), (Seen::File(key(1)), Seen::Implied));
     assert_eq!(fixture.listed("/", ""), [("d", Seen::Implied), ("data", Seen::Mount(DATA))]);
-    let file = fixture.state.file(key(1)).unwrap();
+    let file = fixture.state.files.by_key(key(1)).unwrap();
     assert_eq!((file.length, file.modified_ms, file.is_complete()), (9, fixture.now_ms, true));
-    assert_eq!(fixture.state.path_of(file), path("/d/f"));
+    assert_eq!(fixture.state.tree().path_of(file), path("/d/f"));
     assert_eq!(fixture.seen("/d/f/below"), Seen::Hidden, "nothing exists below a file");
-    assert!(fixture.state.resolve(&file_path).unwrap().writer.is_none());
+    assert!(fixture.state.tree().resolve(&file_path).unwrap().writer.is_none());
 }
 
 #[test]
@@ -114,7 +114,7 @@ fn a_must_cache_overwrite_becomes_visible_at_complete() {
     let effects = fixture.done(Change::Complete { file: key(3), length: 1, attributes: None, after: None });
     assert_eq!(dropped_and_aborted(&effects), (vec![key(1)], vec![]));
     assert_eq!(fixture.seen("/f"), Seen::File(key(3)));
-    assert!(fixture.state.file(key(1)).is_none());
+    assert!(fixture.state.files.by_key(key(1)).is_none());
 }
 
 #[test]
@@ -129,13 +129,13 @@ fn a_persisted_overwrite_becomes_visible_at_publish_done() {
     let done = fixture.by(BOB, published(2)).unwrap();
     let to = FileKey::of_version(ROOT, "f", b"etag");
     assert_eq!(done.reply, Reply::Persisted(to, false));
-    let ring = fixture.state.ring().clone();
+    let ring = fixture.state.workers.ring().clone();
     assert_eq!(
         done.effects,
         [Effect::Forget { file: key(1), ring: ring.clone() }, Effect::Rekey { from: key(2), to, ring }]
     );
     assert_eq!(fixture.seen("/f"), Seen::None, "the under-store has it");
-    assert_eq!(fixture.state.inode_count(), 2, "/ and /data");
+    assert_eq!(fixture.state.tree().inode_count(), 2, "/ and /data");
 }
 
 #[test]
@@ -166,7 +166,7 @@ fn publishing_steps_can_be_repeated_with_other_serials() {
     assert_eq!(first.reply, Reply::Persisted(to, false));
     assert!(matches!(first.effects[..], [Effect::Forget { .. }]), "a write-through file leaves nothing in memory");
     assert_eq!(fixture.by(BOB, published(1)).unwrap(), Applied { reply: Reply::Persisted(to, false), effects: vec![] });
-    assert_eq!(fixture.state.write_outcome(key(1)), Some(WriteOutcome::Persisted(to, false)));
+    assert_eq!(fixture.state.write_outcomes.get(key(1)), Some(WriteOutcome::Persisted(to, false)));
     assert_eq!(fixture.done(abort(1, AbortReason::Writer)), [], "nothing is left to abort");
 }
 
@@ -228,8 +228,8 @@ fn complete_fails_if_a_block_is_lost() {
     fixture.done(register(2, 1));
     let length = 40 * u64::from(BLOCK_BYTES_MIN);
     fixture.done(Change::Create(create(key(1), "/f", WriteType::MustCache)));
-    let ring = fixture.state.ring().clone();
-    let place = fixture.state.file(key(1)).unwrap().place;
+    let ring = fixture.state.workers.ring().clone();
+    let place = fixture.state.files.by_key(key(1)).unwrap().place;
     let other = 1 - ring.owner(place, 0).unwrap().member;
     let other = &ring.members[other];
     fixture.done(Change::WorkerGone { worker: other.worker, incarnation: other.incarnation });
@@ -250,7 +250,7 @@ fn clients_can_change_only_their_own_writes() {
         assert_eq!(fixture.by(BOB, change).unwrap_err().status, Status::PermissionDenied);
     }
     fixture.apply(None, abort(1, AbortReason::Writer)).unwrap();
-    assert_eq!(fixture.state.write_outcome(key(1)), Some(WriteOutcome::Aborted(AbortReason::Writer)));
+    assert_eq!(fixture.state.write_outcomes.get(key(1)), Some(WriteOutcome::Aborted(AbortReason::Writer)));
 }
 
 #[test]

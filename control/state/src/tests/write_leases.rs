@@ -43,7 +43,7 @@ fn the_next_process_inherits_a_lease_and_late_requests_do_nothing_to_it() {
     fixture.done(step(inherited, Inherit));
     fixture.done(step(OF_ALICE, Return));
     assert_eq!(fixture.refused(step(OF_ALICE, Extend("/data/c".into()))), Status::FileBusy);
-    assert_eq!(fixture.state.write_leases_around("/data").collect::<Vec<_>>(), [inherited; 2]);
+    assert_eq!(fixture.state.write_leases.around("/data").collect::<Vec<_>>(), [inherited; 2]);
     fixture.done(step(inherited, Return));
-    assert_eq!(fixture.state.write_leases().count(), 0);
+    assert_eq!(fixture.state.write_leases.iter().count(), 0);
 }

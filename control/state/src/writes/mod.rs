@@ -7,7 +7,6 @@
 
 pub(crate) mod reservations;
 
-use crate::State;
 use crate::command::{Caller, Create, Effect, Reply};
 use crate::files::table::FileSlot;
 use crate::files::{
@@ -15,7 +14,103 @@ use crate::files::{
     WRITES_MAX, WorkerIncarnation, Write, WriteOutcome, WrittenFile,
 };
 use crate::namespace::INODES_MAX;
+use crate::{Files, State, Tree, Workers, WriteOutcomes};
 use citius_wire::{Attributes, ClientId, Failure, FileKey, NamespacePath, SharedLimit, Status, WriteType, units};
+
+impl Workers {
+    /// Checks the block size, and that there are the workers to write to.
+    fn check_blocks(&self, &Create { block_bytes, epoch, .. }: &Create, path: &NamespacePath) -> Result<(), Failure> {
+        if !units::is_block_bytes(block_bytes) {
+            let text = format!(
+                "blocks cannot have {block_bytes} bytes: the size must be a multiple of {} bytes, from {} to {} bytes",
+                units::PAGE_BYTES,
+                units::BLOCK_BYTES_MIN,
+                units::BLOCK_BYTES_MAX
+            );
+            return Err(Failure::invalid(text));
+        }
+        if self.ring().members.is_empty() {
+            let text = format!("cannot write {path}: no worker is registered; start one with `citius worker`");
+            return Err(Failure::new(Status::Unavailable, text));
+        }
+        if epoch.is_some_and(|epoch| epoch != self.ring().epoch) {
+            return Err(Failure::new(Status::Aborted, format!("the workers have changed since {path} was opened")));
+        }
+        Ok(())
+    }
+}
+
+impl Files {
+    pub(crate) fn check_completed(&self, write_outcomes: &WriteOutcomes, key: FileKey) -> Result<(), Failure> {
+        let is_open = self.by_key(key).is_some_and(|file| !file.is_complete());
+        if is_open || matches!(write_outcomes.get(key), Some(WriteOutcome::Aborted(_))) {
+            return Err(Failure::new(Status::Aborted, "the file that must appear before this one was not closed"));
+        }
+        Ok(())
+    }
+
+    /// Finds a file by key. If it is gone, the error says how its write ended.
+    pub(crate) fn find_write(&self, write_outcomes: &WriteOutcomes, key: FileKey) -> Result<FileSlot, Failure> {
+        self.find(key).ok_or_else(|| match write_outcomes.get(key) {
+            Some(WriteOutcome::Aborted(reason)) => reason.failure(),
+            Some(WriteOutcome::Persisted(to, _)) => Failure::invalid(format!("the file is already persisted, as {to}")),
+            Some(WriteOutcome::Recomputed(_)) | None => Failure::new(
+                Status::Aborted,
+                format!("no file {key} is being written: the write was aborted or the file deleted; write it again"),
+            ),
+        })
+    }
+
+    fn busy_failure(&self, writer: FileSlot, path: &NamespacePath) -> Failure {
+        if self.get(writer).is_unsettled() {
+            return Failure::new(
+                Status::FileBusy,
+                format!("another write of {path} is being published: try again when it is done"),
+            );
+        }
+        let text = format!(
+            "client {} is writing {path}: wait until it closes the file, or about 60 s if the client is gone",
+            self.write(writer).client
+        );
+        Failure::new(Status::FileBusy, text)
+    }
+}
+
+impl Tree<'_> {
+    /// Checks that a client changes only its own writes. The master may change any, and nobody a complete file.
+    pub(crate) fn check_writer(self, slot: FileSlot, client: Option<ClientId>) -> Result<(), Failure> {
+        let file = self.files.get(slot);
+        if file.is_complete() || client.is_none_or(|client| client == self.files.write(slot).client) {
+            return Ok(());
+        }
+        let text = format!("another client is writing {}", self.namespace.path(file.inode));
+        Err(Failure::new(Status::PermissionDenied, text))
+    }
+
+    fn check_published(self, file: WrittenFile) -> Result<(), Failure> {
+        if file.write_type.is_persisted_at_close() {
+            return Ok(());
+        }
+        let text = format!(
+            "{} is {}, so its writer does not publish it: complete it instead",
+            self.namespace.path(file.inode),
+            file.write_type.name()
+        );
+        Err(Failure::invalid(text))
+    }
+
+    /// The number of blocks of a file with this length.
+    fn check_length(self, file: WrittenFile, length: u64) -> Result<u32, Failure> {
+        file.block_count(length).ok_or_else(|| {
+            let text = format!(
+                "{} would have more than {} blocks with {length} bytes: write it with larger blocks",
+                self.namespace.path(file.inode),
+                u32::MAX
+            );
+            Failure::invalid(text)
+        })
+    }
+}
 
 impl State {
     /// Checks that a client could begin a write now.
@@ -24,10 +119,10 @@ impl State {
     /// The refusal that the command would get.
     pub fn check_create(&self, create: &Create, path: &NamespacePath, client: ClientId) -> Result<(), Failure> {
         check_token(create.replaces.as_deref().unwrap_or_default())?;
-        self.check_blocks(create, path)?;
-        let inode = self.find_writable(path, create.mount)?;
-        self.check_write_through(create, path)?;
-        self.check_file_caught_up(path, create.write_type)?;
+        self.workers.check_blocks(create, path)?;
+        let inode = self.tree().find_writable(path, create.mount)?;
+        self.mounts.check_write_through(create, path)?;
+        self.pending.check_file_caught_up(path, create.write_type)?;
         if let Some(inode) = inode {
             let links = self.namespace.links(inode);
             if links.mount.is_some() || self.namespace.has_children(inode) {
@@ -38,7 +133,7 @@ impl State {
                 return Err(claimed_failure(path));
             }
             if let Some(slot) = links.writer {
-                return Err(self.busy_failure(slot, path));
+                return Err(self.files.busy_failure(slot, path));
             }
             if links.file.is_some() && !create.overwrite {
                 return Err(exists_failure(path));
@@ -50,7 +145,8 @@ impl State {
         self.reservations.check_not_kept(path.as_str(), &[client, create.holder.unwrap_or(client)])?;
         self.check_room(create.file)?;
         let Some(terms) = &create.terms else { return Ok(()) };
-        self.check_terms(create.mount, path, terms, self.version_at(create.mount, path, create.replaces.as_deref()))
+        let replaced = self.tree().version_at(create.mount, path, create.replaces.as_deref());
+        self.check_terms(create.mount, path, terms, replaced)
     }
 
     pub(crate) fn create(&mut self, create: &Create, caller: Option<Caller>, now_ms: u64) -> Result<Reply, Failure> {
@@ -59,9 +155,9 @@ impl State {
             let text = format!("only a client can write {path}: send the command as one");
             return Err(Failure::invalid(text));
         };
-        if let Some(file) = self.file(create.file)
-            && self.write_of(file).is_some_and(|write| write.client == client)
-            && self.path_of(file) == path
+        if let Some(file) = self.files.by_key(create.file)
+            && self.tree().write_of(file).is_some_and(|write| write.client == client)
+            && self.tree().path_of(file) == path
         {
             return Ok(Reply::Created { file: file.key, epoch: file.epoch });
         }
@@ -69,18 +165,14 @@ impl State {
 
         self.reservations.kept.remove(path.as_str());
         self.reservations.writes.extend(create.holder.map(|holder| (create.file, holder)));
-        if create.replaces.is_some() && self.file_at(&path).is_none() && self.deferred_at(path.as_str()).is_none() {
-            self.note_stored_file(
-                &path,
-                create.replaces.as_deref(),
-                self.stored_entry(&path),
-                create.replaced_mode,
-                now_ms,
-            );
+        let has_file = self.tree().file_at(&path).is_some();
+        if create.replaces.is_some() && !has_file && self.pending.deferred(path.as_str()).is_none() {
+            let entry = self.metadata().stored_entry(&path);
+            self.pending.note_stored_file(&path, create.replaces.as_deref(), entry, create.replaced_mode, now_ms);
         }
-        if create.replaces.is_none() && self.file_at(&path).is_none() {
-            let store_path = self.store_path(create.mount, &path);
-            self.forget_vanished_file(create.mount, store_path);
+        if create.replaces.is_none() && !has_file {
+            let store_path = self.mounts.store_path(create.mount, &path);
+            self.entries.forget_vanished_file(create.mount, store_path);
             self.entries.set_link_group(create.mount, store_path, None);
         }
         let epoch = self.workers.pin_current_ring();
@@ -104,27 +196,6 @@ impl State {
             self.accept_terms(file, terms, now_ms);
         }
         Ok(Reply::Created { file: create.file, epoch })
-    }
-
-    /// Checks the block size, and that there are the workers to write to.
-    fn check_blocks(&self, &Create { block_bytes, epoch, .. }: &Create, path: &NamespacePath) -> Result<(), Failure> {
-        if !units::is_block_bytes(block_bytes) {
-            let text = format!(
-                "blocks cannot have {block_bytes} bytes: the size must be a multiple of {} bytes, from {} to {} bytes",
-                units::PAGE_BYTES,
-                units::BLOCK_BYTES_MIN,
-                units::BLOCK_BYTES_MAX
-            );
-            return Err(Failure::invalid(text));
-        }
-        if self.workers.ring().members.is_empty() {
-            let text = format!("cannot write {path}: no worker is registered; start one with `citius worker`");
-            return Err(Failure::new(Status::Unavailable, text));
-        }
-        if epoch.is_some_and(|epoch| epoch != self.workers.ring().epoch) {
-            return Err(Failure::new(Status::Aborted, format!("the workers have changed since {path} was opened")));
-        }
-        Ok(())
     }
 
     /// Checks that another file fits, and that its key is new.
@@ -157,8 +228,8 @@ impl State {
         caller: Option<Caller>,
         now_ms: u64,
     ) -> Result<Reply, Failure> {
-        let slot = self.find_write(key)?;
-        self.check_writer(slot, caller.map(|caller| caller.client))?;
+        let slot = self.files.find_write(&self.write_outcomes, key)?;
+        self.tree().check_writer(slot, caller.map(|caller| caller.client))?;
         let file = self.files.get(slot);
         let path = || self.namespace.path(file.inode);
         if file.write_type.is_persisted_at_close() {
@@ -172,7 +243,7 @@ impl State {
             let text = format!("{} was closed with {} bytes; its length cannot become {length}", path(), file.length);
             return Err(Failure::invalid(text));
         }
-        let blocks = self.check_length(file, length)?;
+        let blocks = self.tree().check_length(file, length)?;
         let is_async = file.write_type == WriteType::AsyncThrough;
         if self.workers.is_any_owner_gone(file.epoch, file.place, blocks)
             || is_async && self.workers.is_any_replica_gone(file.epoch, file.place, blocks)
@@ -181,7 +252,7 @@ impl State {
                 format!("a worker with blocks of {} has left the cluster before the close: write it again", path());
             return Err(Failure::new(Status::Aborted, text));
         }
-        self.check_not_persisting(file.inode)?;
+        self.in_flight().check_not_persisting(file.inode)?;
         // The bucket is removing an earlier file.
         if self.namespace.links(file.inode).claim.is_some() {
             return Err(claimed_failure(&path()));
@@ -190,34 +261,26 @@ impl State {
 
         let modified_ms = self.time_of_day_ms(now_ms);
         self.content_changed(file, key, Some(modified_ms), now_ms);
-        if self.replaced_by(file).is_some() {
-            self.erase_replaced(file, &self.path_of(file), key, now_ms);
+        if self.tree().replaced_by(file).is_some() {
+            self.erasures.erase_replaced(&self.mounts, file, &self.tree().path_of(file), key, now_ms);
         }
         self.reservations.writes.remove(&key);
         let inode = file.inode;
-        let replaced = self.complete_file_at(inode).and_then(|old| self.backlog.get(old.key));
+        let replaced = self.tree().complete_file_at(inode).and_then(|old| self.backlog.get(old.key));
         let since_ms = replaced.map_or(now_ms, |entry| entry.since_ms);
         if let Some(old) = self.namespace.links(inode).file {
             self.remove_complete_file(old);
         }
         if self.pending.has_deferred() {
-            self.want_file(&self.namespace.path(inode));
+            self.pending.want_file(&self.namespace.path(inode));
         }
         let slot = self.files.complete(slot, WrittenFile { length, modified_ms, ..file });
         self.namespace.relink(inode, |links| (links.file, links.writer) = (Some(slot), None));
         self.lineage.path_changed(|| self.namespace.path(inode));
-        if is_async || self.is_on_draining_worker(self.files.get(slot)) {
+        if is_async || self.copies().is_on_draining_worker(self.files.get(slot)) {
             self.add_to_backlog(self.files.get(slot), since_ms);
         }
         Ok(Reply::Done)
-    }
-
-    pub(crate) fn check_completed(&self, key: FileKey) -> Result<(), Failure> {
-        let is_open = self.file(key).is_some_and(|file| !file.is_complete());
-        if is_open || matches!(self.write_outcomes.get(key), Some(WriteOutcome::Aborted(_))) {
-            return Err(Failure::new(Status::Aborted, "the file that must appear before this one was not closed"));
-        }
-        Ok(())
     }
 
     pub(crate) fn abort(
@@ -233,7 +296,7 @@ impl State {
             }
             return Ok(Reply::Done);
         };
-        self.check_writer(slot, caller.map(|caller| caller.client))?;
+        self.tree().check_writer(slot, caller.map(|caller| caller.client))?;
         let file = self.files.get(slot);
         let path = || self.namespace.path(file.inode);
         if file.is_complete() {
@@ -255,11 +318,11 @@ impl State {
     ) -> Result<Reply, Failure> {
         check_record(record)?;
         if let Some((file, _)) = self.backlog.attempt(key) {
-            return Ok(self.persist_staged(file, record));
+            return Ok(self.backlog.persist_staged(file, record));
         }
-        let slot = self.find_write(key)?;
+        let slot = self.files.find_write(&self.write_outcomes, key)?;
         let file = self.files.get(slot);
-        self.check_published(file)?;
+        self.tree().check_published(file)?;
         match &self.files.write(slot).phase {
             Phase::Writing => {
                 let staged = Box::new(StagedWrite { record: record.to_vec(), publisher });
@@ -287,15 +350,16 @@ impl State {
     ) -> Result<Reply, Failure> {
         check_record(record)?;
         if let Some((file, _)) = self.backlog.attempt(key) {
-            return self.persist_intent(file, record, publisher);
+            return self.backlog.persist_intent(file, record, publisher);
         }
-        let slot = self.find_write(key)?;
+        let slot = self.files.find_write(&self.write_outcomes, key)?;
         let file = self.files.get(slot);
-        self.check_published(file)?;
-        self.check_length(file, length)?;
-        self.check_not_persisting(file.inode)?;
-        let replaced = self.complete_file_at(file.inode).map(|old| old.key);
-        let condition = Reply::Condition { mount: file.mount, replaces: self.destination_of(file).1.map(Vec::from) };
+        self.tree().check_published(file)?;
+        self.tree().check_length(file, length)?;
+        self.in_flight().check_not_persisting(file.inode)?;
+        let replaced = self.tree().complete_file_at(file.inode).map(|old| old.key);
+        let condition =
+            Reply::Condition { mount: file.mount, replaces: self.in_flight().destination_of(file).1.map(Vec::from) };
         match &self.files.write(slot).phase {
             Phase::Intent(intent)
                 if intent.publisher == publisher && intent.record == record && file.length == length => {}
@@ -310,7 +374,7 @@ impl State {
             }
             _ => {
                 self.add_to_terms(file, attributes)?;
-                if !(is_labelled && self.is_bucket(file.mount)) {
+                if !(is_labelled && self.entries.is_bucket(file.mount)) {
                     self.narrow_rights(file);
                 }
                 self.files.change(slot, |file_length, write| {
@@ -335,20 +399,21 @@ impl State {
         {
             return Ok(Reply::Persisted(to, is_guarded));
         }
-        let slot = self.find_write(key)?;
+        let slot = self.files.find_write(&self.write_outcomes, key)?;
         let file = self.files.get(slot);
         let path = self.namespace.path(file.inode);
         if !file.is_unsettled() {
             let text = format!("{path} was published, but the log has no intent for it");
             return Err(Failure::new(Status::Protocol, text));
         }
-        let store_path = self.store_path(file.mount, &path);
+        let store_path = self.mounts.store_path(file.mount, &path);
         let to = FileKey::of_version(file.mount, store_path, token);
 
         self.content_changed(file, to, None, now_ms);
-        let is_guarded = self.stamp_file(file.mount, store_path, token, self.time_of_day_ms(now_ms), now_ms);
-        if self.replaced_by(file).is_some() {
-            self.erase_replaced(file, &path, to.of_blocks(is_guarded), now_ms);
+        let day_ms = self.time_of_day_ms(now_ms);
+        let is_guarded = self.entries.stamp_file(file.mount, store_path, token, day_ms, day_ms);
+        if self.tree().replaced_by(file).is_some() {
+            self.erasures.erase_replaced(&self.mounts, file, &path, to.of_blocks(is_guarded), now_ms);
         }
         self.reservations.writes.remove(&key);
         self.lineage.path_changed(|| path.clone());
@@ -358,9 +423,9 @@ impl State {
             self.remove_complete_file(old);
         }
         let file = self.files.remove(slot);
-        let ring = self.ring_at(file.epoch);
+        let ring = self.workers.ring_at(file.epoch);
         self.namespace.relink(inode, |links| links.writer = None);
-        self.release_stored_file(&path);
+        self.pending.release_stored_file(&self.namespace, &path);
         self.workers.unpin_ring(file.epoch);
         self.write_outcomes.record(key, WriteOutcome::Persisted(to, is_guarded));
         self.effects.push(match write_type {
@@ -376,7 +441,7 @@ impl State {
             return Ok(Reply::Done);
         }
         let Some(slot) = self.files.find(key) else { return Ok(Reply::Done) };
-        self.check_published(self.files.get(slot))?;
+        self.tree().check_published(self.files.get(slot))?;
         // The publisher has checked that nothing is left in the under-store.
         self.files.change(slot, |_, write| write.phase = Phase::Writing);
         self.abort_write(slot, AbortReason::PublishFailed);
@@ -394,26 +459,26 @@ impl State {
         let path = self.namespace.path(inode);
         if let Phase::Staging(staged) = &self.files.write(slot).phase {
             let staged = staged.clone();
-            let store_path = self.store_path(mount, &path).to_owned();
+            let store_path = self.mounts.store_path(mount, &path).to_owned();
             let upload = OrphanedUpload { mount, store_path, record: staged.record, publisher: staged.publisher };
             self.orphaned_uploads.insert(key, upload);
             self.effects.push(Effect::OrphanedUpload(key));
         }
         if self.entries.has_mount(mount)
-            && self.replaced_token(&path).is_none()
+            && self.pending.replaced_token(&path).is_none()
             && self.namespace.links(inode).file.is_none()
         {
-            self.withdraw_entry(mount, self.store_path(mount, &path));
+            self.entries.withdraw_entry(mount, self.mounts.store_path(mount, &path));
         }
         self.objects.take_terms(key);
-        self.keep_reserved_name(slot, reason);
+        self.reservations.keep(&self.files, &self.namespace, slot, reason);
         self.files.remove(slot);
-        self.effects.push(Effect::Forget { file: key, ring: self.ring_at(epoch) });
+        self.effects.push(Effect::Forget { file: key, ring: self.workers.ring_at(epoch) });
         self.effects.push(Effect::Aborted { file: key, reason });
         self.workers.unpin_ring(epoch);
         self.write_outcomes.record(key, WriteOutcome::Aborted(reason));
         self.namespace.relink(inode, |links| links.writer = None);
-        self.release_stored_file(&path);
+        self.pending.release_stored_file(&self.namespace, &path);
     }
 
     /// Removes a complete file. The stored version that it was to replace stays with its path.
@@ -422,69 +487,9 @@ impl State {
         let file = self.files.remove(slot);
         assert!(file.is_complete());
         self.backlog.remove(file);
-        self.effects.push(Effect::Forget { file: file.key, ring: self.ring_at(file.epoch) });
+        self.effects.push(Effect::Forget { file: file.key, ring: self.workers.ring_at(file.epoch) });
         self.workers.unpin_ring(file.epoch);
         self.namespace.relink(file.inode, |links| links.file = None);
-    }
-
-    /// Finds a file by key. If it is gone, the error says how its write ended.
-    pub(crate) fn find_write(&self, key: FileKey) -> Result<FileSlot, Failure> {
-        self.files.find(key).ok_or_else(|| match self.write_outcomes.get(key) {
-            Some(WriteOutcome::Aborted(reason)) => reason.failure(),
-            Some(WriteOutcome::Persisted(to, _)) => Failure::invalid(format!("the file is already persisted, as {to}")),
-            Some(WriteOutcome::Recomputed(_)) | None => Failure::new(
-                Status::Aborted,
-                format!("no file {key} is being written: the write was aborted or the file deleted; write it again"),
-            ),
-        })
-    }
-
-    /// Checks that a client changes only its own writes. The master may change any, and nobody a complete file.
-    pub(crate) fn check_writer(&self, slot: FileSlot, client: Option<ClientId>) -> Result<(), Failure> {
-        let file = self.files.get(slot);
-        if file.is_complete() || client.is_none_or(|client| client == self.files.write(slot).client) {
-            return Ok(());
-        }
-        let text = format!("another client is writing {}", self.namespace.path(file.inode));
-        Err(Failure::new(Status::PermissionDenied, text))
-    }
-
-    fn check_published(&self, file: WrittenFile) -> Result<(), Failure> {
-        if file.write_type.is_persisted_at_close() {
-            return Ok(());
-        }
-        let text = format!(
-            "{} is {}, so its writer does not publish it: complete it instead",
-            self.namespace.path(file.inode),
-            file.write_type.name()
-        );
-        Err(Failure::invalid(text))
-    }
-
-    /// The number of blocks of a file with this length.
-    fn check_length(&self, file: WrittenFile, length: u64) -> Result<u32, Failure> {
-        file.block_count(length).ok_or_else(|| {
-            let text = format!(
-                "{} would have more than {} blocks with {length} bytes: write it with larger blocks",
-                self.namespace.path(file.inode),
-                u32::MAX
-            );
-            Failure::invalid(text)
-        })
-    }
-
-    fn busy_failure(&self, writer: FileSlot, path: &NamespacePath) -> Failure {
-        if self.files.get(writer).is_unsettled() {
-            return Failure::new(
-                Status::FileBusy,
-                format!("another write of {path} is being published: try again when it is done"),
-            );
-        }
-        let text = format!(
-            "client {} is writing {path}: wait until it closes the file, or about 60 s if the client is gone",
-            self.files.write(writer).client
-        );
-        Failure::new(Status::FileBusy, text)
     }
 }
 

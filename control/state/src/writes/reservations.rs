@@ -9,17 +9,19 @@
 //! - Only a few paths are kept at a time. So they are indexed only by path, and other lookups can afford a linear
 //!   search.
 
-use crate::State;
+use crate::Files;
 use crate::clients::claims::OwnedClaim;
 use crate::command::Caller;
 use crate::files::table::FileSlot;
 use crate::files::{AbortReason, WRITES_MAX};
+use crate::namespace::Namespace;
 use citius_wire::{Claim, ClientId, Failure, FileKey, NamespacePath, Status};
 use rkyv::{Archive, Deserialize, Serialize};
 use std::collections::BTreeMap;
 
+/// The names that exclusive creates have reserved.
 #[derive(Default)]
-pub(crate) struct Reservations {
+pub struct Reservations {
     /// For each write that began with an `O_EXCL` create, the client for which its path is reserved.
     pub(crate) writes: BTreeMap<FileKey, ClientId>,
     /// The paths that are still reserved although a failure has aborted their `O_EXCL` write.
@@ -36,6 +38,45 @@ pub(crate) struct KeptName {
 }
 
 impl Reservations {
+    /// Whether a write began with an `O_EXCL` create whose path stays reserved if a failure aborts the write.
+    pub fn has(&self, write: FileKey) -> bool {
+        self.writes.contains_key(&write)
+    }
+
+    /// Keeps the path of an `O_EXCL` write reserved for its client, if the write is about to be aborted because of a
+    /// failure.
+    pub(crate) fn keep(&mut self, files: &Files, namespace: &Namespace, slot: FileSlot, reason: AbortReason) {
+        let file = files.get(slot);
+        let Some(holder) = self.writes.remove(&file.key) else { return };
+        let is_fault = matches!(reason, AbortReason::WorkerLost | AbortReason::PublishFailed | AbortReason::Restarted);
+        if is_fault && self.kept.len() < WRITES_MAX {
+            let name = KeptName { write: file.key, client: files.write(slot).client, holder };
+            self.kept.insert(namespace.path(file.inode).into_string(), name);
+        }
+    }
+
+    /// Refuses a non-overwriting rename whose target path is reserved by an `O_EXCL` create.
+    pub(crate) fn check_not_reserved(
+        &self,
+        files: &Files,
+        namespace: &Namespace,
+        path: &NamespacePath,
+    ) -> Result<(), Failure> {
+        let writer = namespace.links_at(path).writer;
+        let is_written = writer.is_some_and(|slot| self.has(files.get(slot).key));
+        if is_written || self.check_not_kept(path.as_str(), &[]).is_err() {
+            return Err(crate::writes::exists_failure(path));
+        }
+        Ok(())
+    }
+
+    pub(crate) fn validate(&self, files: &Files) {
+        for write in self.writes.keys() {
+            let slot = files.find(*write).expect("a reservation ends with its write");
+            assert!(!files.get(slot).is_complete());
+        }
+    }
+
     /// Refuses a path that an aborted `O_EXCL` write has left reserved for another client. `claimants` are the ids of
     /// the client that wants the path. One of them must match an id in the reservation: either the id of the client
     /// that wrote the file, or the `holder` id, which a client can keep across its restarts.
@@ -59,41 +100,5 @@ impl Reservations {
     /// Ends the reservation that an aborted write has left. A client may end only its own.
     pub(crate) fn release(&mut self, write: FileKey, caller: Option<Caller>) {
         self.kept.retain(|_, name| name.write != write || caller.is_some_and(|caller| caller.client != name.client));
-    }
-}
-
-impl State {
-    /// Whether a write began with an `O_EXCL` create whose path stays reserved if a failure aborts the write.
-    pub fn has_reserved_name(&self, write: FileKey) -> bool {
-        self.reservations.writes.contains_key(&write)
-    }
-
-    /// Keeps the path of an `O_EXCL` write reserved for its client, if the write is about to be aborted because of a
-    /// failure.
-    pub(crate) fn keep_reserved_name(&mut self, slot: FileSlot, reason: AbortReason) {
-        let file = self.files.get(slot);
-        let Some(holder) = self.reservations.writes.remove(&file.key) else { return };
-        let is_fault = matches!(reason, AbortReason::WorkerLost | AbortReason::PublishFailed | AbortReason::Restarted);
-        if is_fault && self.reservations.kept.len() < WRITES_MAX {
-            let name = KeptName { write: file.key, client: self.files.write(slot).client, holder };
-            self.reservations.kept.insert(self.namespace.path(file.inode).into_string(), name);
-        }
-    }
-
-    /// Refuses a non-overwriting rename whose target path is reserved by an `O_EXCL` create.
-    pub(crate) fn check_not_reserved(&self, path: &NamespacePath) -> Result<(), Failure> {
-        let writer = self.namespace.find(path).and_then(|inode| self.namespace.links(inode).writer);
-        let is_written = writer.is_some_and(|slot| self.has_reserved_name(self.files.get(slot).key));
-        if is_written || self.reservations.check_not_kept(path.as_str(), &[]).is_err() {
-            return Err(crate::writes::exists_failure(path));
-        }
-        Ok(())
-    }
-
-    pub(crate) fn validate_reservations(&self) {
-        for write in self.reservations.writes.keys() {
-            let slot = self.files.find(*write).expect("a reservation ends with its write");
-            assert!(!self.files.get(slot).is_complete());
-        }
     }
 }

@@ -53,7 +53,7 @@ impl Leader {
         let _recalled = self.recall_for_path(path).await;
         if !self.closers(path).contains(&client) {
             let (size, usage) = self.usage_of_closes();
-            if let Some(user) = self.state(|state| state.user_of(client.account()).cloned()) {
+            if let Some(user) = self.state(|state| state.users().of_account(client.account()).cloned()) {
                 usage.share(SharedLimit::Closes, size, client.account()).check(&user, 1)?;
             }
             if usage.total() >= size {
@@ -70,7 +70,8 @@ impl Leader {
     /// closing or writing the file is let through, because the other close may be waiting for it.
     pub(crate) fn check_not_closing(&self, client: ClientId, path: &NamespacePath) -> Result<(), Failure> {
         let closers = self.closers(path);
-        let writer = || self.state(|state| Some(state.write_of(state.resolve(path).ok()?.writer?)?.client));
+        let writer =
+            || self.state(|state| Some(state.tree().write_of(state.tree().resolve(path).ok()?.writer?)?.client));
         if closers.is_empty() || closers.contains(&client) || writer() == Some(client) {
             return Ok(());
         }

@@ -123,7 +123,7 @@ impl Leader {
     /// The advisory locks on a file, without the expired ones of other holders.
     pub(crate) fn locks(&self, file: &LockedFile) -> FileLocks {
         let table = self.claims.table.lock();
-        self.state(|state| state.locks(file, |other| table.has_expired(other, Instant::now())))
+        self.state(|state| state.locks().on(file, |other| table.has_expired(other, Instant::now())))
     }
 
     /// Ends those of `claims` that have expired.

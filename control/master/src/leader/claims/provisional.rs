@@ -68,7 +68,9 @@ impl Leader {
         self.state(|state| {
             let outgoing = match &provisional {
                 Some(new) => Outgoing::Provisional(new.create.mount, &new.path),
-                None => Outgoing::Logged(state.file(state.backlog().attempt(id).map_or(id, |(file, _)| file))?),
+                None => {
+                    Outgoing::Logged(state.files().by_key(state.backlog().attempt(id).map_or(id, |(file, _)| file))?)
+                }
             };
             Some(read(state, outgoing))
         })
@@ -81,10 +83,10 @@ impl Leader {
             return Some(OpenWrite { path: new.path.clone(), account, is_replacing: false });
         }
         self.state(|state| {
-            let file = state.file(file).filter(|file| file.is_leased())?;
-            let account = state.write_of(file)?.client.account();
-            let is_replacing = state.replaced_by(file).is_some();
-            Some(OpenWrite { path: state.path_of(file), account, is_replacing })
+            let file = state.files().by_key(file).filter(|file| file.is_leased())?;
+            let account = state.tree().write_of(file)?.client.account();
+            let is_replacing = state.tree().replaced_by(file).is_some();
+            Some(OpenWrite { path: state.tree().path_of(file), account, is_replacing })
         })
     }
 

@@ -57,7 +57,7 @@ pub(crate) struct ChangeGuard<'a> {
 
 impl Leases {
     pub(super) fn new(log: &Log) -> Self {
-        let inherits = matches!(log, Log::Raft(_)) && log.state(|state| state.mounts().any(has_leases));
+        let inherits = matches!(log, Log::Raft(_)) && log.state(|state| state.mounts().iter().any(has_leases));
         let inherited = if inherits { SESSION_TIMEOUT } else { Duration::ZERO };
         Self {
             table: Mutex::new(LeaseTable::new(RandomState::new().hash_one("sessions"))),
@@ -152,13 +152,13 @@ impl Leader {
         let directory = path.parent().filter(|_| !is_listing).unwrap_or_else(|| path.clone());
         let mut table = self.leases.table.lock();
         let mut grant = self.state(|state| {
-            let resolution = state.resolve(&path)?;
+            let resolution = state.tree().resolve(&path)?;
             let interval = SyncInterval::from_ms(resolution.mount.sync_interval_ms)?;
             let share = table.usage.share(SharedLimit::Leases, LEASES_MAX as u64, client.account());
             let Some(mounted) = self.stores.get(resolution.mount.id) else { return Ok(None) };
             if interval == SyncInterval::Zero
                 || mounted.outage.serves_stale()
-                || state.user_of(client.account()).is_some_and(|user| share.used >= share.allowance(user))
+                || state.users().of_account(client.account()).is_some_and(|user| share.used >= share.allowance(user))
             {
                 return Ok::<_, Failure>(None);
             }
@@ -171,7 +171,7 @@ impl Leader {
             let now = Instant::now();
             let term = Duration::from_millis(valid_ms) * 5 / 4;
             let session = table.grant(client, directory.as_str(), now..now + term, || {
-                is_unsettled(state, &directory) || state.write_leases_around(directory.as_str()).next().is_some()
+                is_unsettled(state, &directory) || state.write_leases().around(directory.as_str()).next().is_some()
             });
             let mount = resolution.mount;
             let listed = |listed| cache.listed_names((mount.id, listed), since);
@@ -179,7 +179,7 @@ impl Leader {
                 session,
                 valid_ms: valid_ms as u32,
                 listed_names: directory.relative_to(&mount.path).and_then(listed).unwrap_or(0) as u32,
-                may_hide_links: state.is_bucket(mount.id) && state.has_attributes(mount.id),
+                may_hide_links: state.entries().is_bucket(mount.id) && state.entries().has_attributes(mount.id),
                 age_ms: (interval == SyncInterval::Automatic).then_some(age_ms as u32),
             }))
         })?;
@@ -233,14 +233,14 @@ fn has_leases(mount: &Mount) -> bool {
 /// Whether clients may have cached a path. A mount point always counts, because it is also an entry of the mount above
 /// it.
 fn may_be_cached(state: &State, path: &NamespacePath) -> bool {
-    state.mount_of(path).is_some_and(|mount| has_leases(mount) || mount.path == *path)
+    state.tree().mount_of(path).is_some_and(|mount| has_leases(mount) || mount.path == *path)
 }
 
 /// Whether an under-store change or the commit of a written file is in progress at, above or below `directory`, on a
 /// path that clients may cache.
 pub(crate) fn is_unsettled(state: &State, directory: &NamespacePath) -> bool {
-    let claimed = state.intents().flat_map(|intent| intent.action.paths()).flat_map(NamespacePath::parse);
-    let mut paths = claimed.chain(state.unsettled().map(|file| state.path_of(file)));
+    let claimed = state.intents().iter().flat_map(|intent| intent.action.paths()).flat_map(NamespacePath::parse);
+    let mut paths = claimed.chain(state.files().unsettled().map(|file| state.tree().path_of(file)));
     paths.any(|path| (path.is_under(directory) || directory.is_under(&path)) && may_be_cached(state, &path))
 }
 
@@ -248,7 +248,7 @@ pub(crate) fn is_unsettled(state: &State, directory: &NamespacePath) -> bool {
 /// it.
 fn with_rights_at(state: &State, path: &str) -> Vec<NamespacePath> {
     let is_above_leases =
-        |path: &NamespacePath| state.mounts().any(|mount| has_leases(mount) && mount.path.is_under(path));
+        |path: &NamespacePath| state.mounts().iter().any(|mount| has_leases(mount) && mount.path.is_under(path));
     NamespacePath::parse(path).into_iter().filter(|path| may_be_cached(state, path) || is_above_leases(path)).collect()
 }
 
@@ -256,8 +256,9 @@ fn with_rights_at(state: &State, path: &str) -> Vec<NamespacePath> {
 fn changed_paths(state: &State, change: &Change, creates: &[Arc<Provisional>]) -> Vec<NamespacePath> {
     let named = |path: &str| Vec::from_iter(NamespacePath::parse(path));
     let of_new = |key| creates.iter().find(|new| new.create.file == key).map(|new| new.path.clone());
-    let of_file =
-        |key: FileKey| Vec::from_iter(state.file(key).map(|file| state.path_of(file)).or_else(|| of_new(key)));
+    let of_file = |key: FileKey| {
+        Vec::from_iter(state.files().by_key(key).map(|file| state.tree().path_of(file)).or_else(|| of_new(key)))
+    };
     let mut paths: Vec<NamespacePath> = match change {
         Change::MountAdd { path, .. } | Change::MountRemove { path } | Change::MountSet { path, .. } => {
             return named(path);
@@ -274,9 +275,9 @@ fn changed_paths(state: &State, change: &Change, creates: &[Arc<Provisional>]) -
             named(path)
         }
         Change::Bucket(mount, change) if let BucketChange::Labels(objects) = &**change => {
-            objects.iter().filter_map(|object| state.path_in(*mount, &object.path)).collect()
+            objects.iter().filter_map(|object| state.mounts().path_in(*mount, &object.path)).collect()
         }
-        Change::SetOnFile(set) => state.path_in(set.mount, &set.store_path).into_iter().collect(),
+        Change::SetOnFile(set) => state.mounts().path_in(set.mount, &set.store_path).into_iter().collect(),
         Change::IntentBegin { action: Action::Link { from, to }, .. } => [named(from), named(to)].concat(),
         Change::IntentBegin { action, .. } => action.paths().flat_map(NamespacePath::parse).collect(),
         Change::Pending(change) => match &**change {
