@@ -13,6 +13,7 @@
 //! | [`purity`] | pure rooms use no clock, randomness, I/O or threads |
 //! | [`unsafe_list`] | only listed files contain unsafe code, each for a stated reason |
 //! | [`layout`] | the top level is fixed, files are short, and their names describe their contents |
+//! | [`methods`] | no type of the replicated state has more than 200 methods |
 //! | [`forbidden_text`] | no unfinished code, skipped tests, paths of one machine, or registry hosts |
 //! | [`advice`] | messages quote the names in the commands that they advise |
 //! | [`language`] | names and comments use standard terms instead of metaphors |
@@ -33,6 +34,7 @@ mod lines;
 mod links;
 mod manifests;
 mod metadata;
+mod methods;
 mod purity;
 mod rust_source;
 mod tree;
@@ -82,6 +84,7 @@ fn check_all(tree: &Tree, metadata: &Metadata) -> Vec<Finding> {
     findings.extend(purity::check(&sources));
     findings.extend(unsafe_list::check(tree, &sources));
     findings.extend(layout::check(tree));
+    findings.extend(methods::check(tree.texts()));
     findings.extend(forbidden_text::check(tree, &sources));
     findings.extend(advice::check(&sources));
     findings.extend(language::check(tree));
