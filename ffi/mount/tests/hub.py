@@ -93,7 +93,9 @@ class Handler(http.server.BaseHTTPRequestHandler):
 
     def answer_as_storage(self):
         self.hub.tokens_at_storage.append(self.headers["Authorization"])
-        if self.query["signature"] != self.hub.signature:
+        # A URL that was resolved with a range serves only that range. Source: "invalid range" in xet-core, issue 897.
+        is_other_range = self.query.get("range", self.headers["Range"]) != self.headers["Range"]
+        if self.query["signature"] != self.hub.signature or is_other_range:
             return self.reply(403)
         self.send_file(self.hub.repositories[self.query["name"]].commits[self.query["commit"]][self.query["path"]], {})
 
@@ -156,6 +158,8 @@ class Handler(http.server.BaseHTTPRequestHandler):
         location = (
             f"{self.hub.storage_url}/?name={name}&commit={commit}&path={quote(path)}&signature={self.hub.signature}"
         )
+        if asked := self.headers["Range"]:
+            location += f"&range={quote(asked)}"
         self.reply(
             302,
             {

@@ -421,3 +421,10 @@ def test_downloads_outlast_stalls_and_the_end_of_a_signed_url(hub, cluster):
         assert output_of(cluster, "cat", "/model/weights") == WEIGHTS
         # The master also asks for the revision, whenever a sync interval has passed.
         assert any("/resolve/" in path for path in hub.requests) == asks_the_hub
+
+
+def test_all_ranges_of_a_file_share_one_signed_url(hub, cluster):
+    cluster.run("mount", "add", "/model", "hf://acme/model")
+    assert output_of(cluster, "head", "-c1", "/model/weights") == WEIGHTS[:1]
+    assert output_of(cluster, "cat", "/model/weights") == WEIGHTS
+    assert len(hub.sent) > 1 and sum("/resolve/" in path for path in hub.requests) == 1

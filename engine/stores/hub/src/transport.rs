@@ -3,17 +3,19 @@
 //! Invariant: the access token is added here, and only to requests that go to the Hub's own origin.
 //!
 //! Each redirect counts against the Hub's rate limit, and a large model takes thousands of range requests. So a file's
-//! signed download URL is reused until it stops working.
+//! signed download URL is asked for once for all readers, and reused until it stops working.
 
 use std::num::NonZeroUsize;
+use std::sync::Arc;
 
 use async_trait::async_trait;
 use citius_store_http::header_of;
-use http::header::{AUTHORIZATION, LOCATION, RETRY_AFTER};
-use http::{HeaderValue, StatusCode};
+use http::header::{AUTHORIZATION, LOCATION, RANGE, RETRY_AFTER};
+use http::{HeaderValue, Method, StatusCode};
 use lru::LruCache;
 use object_store::client::{HttpClient, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService};
 use parking_lot::Mutex;
+use tokio::sync::OnceCell;
 use url::{Origin, Url};
 
 const REDIRECTS_MAX: usize = 8;
@@ -25,7 +27,7 @@ pub(crate) struct Transport {
     token: Option<HeaderValue>,
     /// Maps a file's URL at the Hub to its signed download URL. The key names a commit, so it always means the same
     /// bytes.
-    signed_urls: Mutex<LruCache<Url, Url>>,
+    signed_urls: Mutex<LruCache<Url, Arc<OnceCell<Url>>>>,
 }
 
 impl Transport {
@@ -40,34 +42,78 @@ impl Transport {
         }
         self.connections.execute(request).await
     }
+
+    /// Sends a request, and follows its redirects.
+    async fn follow(&self, mut url: Url, request: &HttpRequest) -> Result<HttpResponse, HttpError> {
+        for _ in 0..=REDIRECTS_MAX {
+            let response = self.send_to(&url, request.clone()).await?;
+            match redirect_of(&url, &response)? {
+                Some(next) => url = next,
+                None => return Ok(with_retry_after(response)),
+            }
+        }
+        Err(too_many_redirects())
+    }
+
+    /// Finds the URL that serves all ranges of a file. Like huggingface_hub, it asks with HEAD and without a range,
+    /// because the Hub would sign the URL for that range alone. The error is what the caller's request ends with.
+    async fn resolve(&self, mut url: Url, request: &HttpRequest) -> Result<Url, Box<Result<HttpResponse, HttpError>>> {
+        let mut head = request.clone();
+        *head.method_mut() = Method::HEAD;
+        head.headers_mut().remove(RANGE);
+        for _ in 0..=REDIRECTS_MAX {
+            let response = self.send_to(&url, head.clone()).await.map_err(|error| Box::new(Err(error)))?;
+            match redirect_of(&url, &response).map_err(|error| Box::new(Err(error)))? {
+                // The repository was renamed, or a mirror leaves the file to the Hub.
+                Some(next) if next.path().contains("/resolve/") => url = next,
+                Some(next) => return Ok(next),
+                None if response.status() == StatusCode::TOO_MANY_REQUESTS => {
+                    return Err(Box::new(Ok(with_retry_after(response))));
+                }
+                None => return Ok(url),
+            }
+        }
+        Err(Box::new(Err(too_many_redirects())))
+    }
 }
 
 #[async_trait]
 impl HttpService for Transport {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let first = Url::parse(&request.uri().to_string()).map_err(undecodable)?;
-        let signed = self.signed_urls.lock().get(&first).cloned();
-        if let Some(signed) = signed {
-            match self.send_to(&signed, request.clone()).await {
-                Ok(response) if response.status().is_success() => return Ok(response),
-                _ => drop(self.signed_urls.lock().pop(&first)),
+        if !request.headers().contains_key(RANGE) {
+            return self.follow(first, &request).await;
+        }
+        let mut may_resolve_again = true;
+        loop {
+            let signed = Arc::clone(self.signed_urls.lock().get_or_insert(first.clone(), Arc::default));
+            let may_have_expired = signed.initialized() && std::mem::take(&mut may_resolve_again);
+            let response = match signed.get_or_try_init(|| self.resolve(first.clone(), &request)).await {
+                Ok(url) => self.follow(url.clone(), &request).await,
+                Err(failed) => return *failed,
+            };
+            let status = response.as_ref().map(HttpResponse::status);
+            if status.is_ok_and(|status| status.is_success() || status == StatusCode::TOO_MANY_REQUESTS) {
+                return response;
+            }
+            let mut all = self.signed_urls.lock();
+            if all.peek(&first).is_some_and(|kept| Arc::ptr_eq(kept, &signed)) {
+                all.pop(&first);
+            }
+            if !may_have_expired {
+                return response;
             }
         }
-        let mut url = first.clone();
-        for _ in 0..=REDIRECTS_MAX {
-            let response = self.send_to(&url, request.clone()).await?;
-            let location = header_of(response.headers(), LOCATION.as_str());
-            if let Some(location) = location.filter(|_| response.status().is_redirection()) {
-                url = url.join(location).map_err(undecodable)?;
-                continue;
-            }
-            if response.status() == StatusCode::PARTIAL_CONTENT && url != first {
-                self.signed_urls.lock().put(first, url);
-            }
-            return Ok(with_retry_after(response));
-        }
-        Err(undecodable(std::io::Error::other("the Hub redirects too often")))
     }
+}
+
+fn redirect_of(url: &Url, response: &HttpResponse) -> Result<Option<Url>, HttpError> {
+    let location = header_of(response.headers(), LOCATION.as_str()).filter(|_| response.status().is_redirection());
+    location.map(|location| url.join(location).map_err(undecodable)).transpose()
+}
+
+fn too_many_redirects() -> HttpError {
+    undecodable(std::io::Error::other("the Hub redirects too often"))
 }
 
 /// Omits the fields, because the token and the signed URLs are secrets.
