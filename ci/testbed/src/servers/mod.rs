@@ -26,6 +26,7 @@
 //! | file | emulator | |
 //! |---|---|---|
 //! | `emulator.rs` | [`Emulator`] | GCS or OSS, backed by SeaweedFS |
+//! | `data_lake.rs` | [`DataLake`] | ADLS Gen2, backed by Azurite |
 //! | `generated_bucket.rs` | [`GeneratedBucket`] | S3, with any number of generated objects |
 //! | `counting_bucket.rs` | [`CountingBucket`] | S3, with the same content under every key |
 //! | `saved_bucket.rs` | [`SavedBucket`] | S3, with the objects that a test provides |
@@ -53,6 +54,7 @@ mod cephfs;
 mod corrupting_proxy;
 mod counting_bucket;
 mod counting_proxy;
+mod data_lake;
 mod emulator;
 mod fault_proxy;
 mod garage;
@@ -93,6 +95,7 @@ pub use cephfs::CephFs;
 pub use corrupting_proxy::{CorruptingProxy, Direction};
 pub use counting_bucket::CountingBucket;
 pub use counting_proxy::CountingProxy;
+pub use data_lake::DataLake;
 pub use emulator::{Dialect, Emulator};
 pub use fault_proxy::{FaultProxy, HttpFault};
 pub use generated_bucket::GeneratedBucket;

@@ -161,6 +161,15 @@ mod more {
 
     use super::*;
 
+    /// Azure treats a backslash as a slash too.
+    const AZURE_SKIPS: [&str; 5] = [
+        "backslashes_in_names",
+        "listing_begins_where_it_is_asked",
+        "copy_within_the_store",
+        "sweep_takes_the_dead_only",
+        "descriptors_show_one_version",
+    ];
+
     /// By the URI that users write, with server and volume. This machine has the volume mounted.
     #[tokio::test(flavor = "multi_thread")]
     async fn gluster() {
@@ -415,18 +424,18 @@ mod more {
             let server = Azurite::start().await.unwrap();
             let store = citius_testbed::open(&server.mount(prefix)).unwrap();
             check_patiently(&*store).await.unwrap();
-            // Azure treats a backslash as a slash too.
-            let skips = [
-                "backslashes_in_names",
-                "listing_begins_where_it_is_asked",
-                "copy_within_the_store",
-                "sweep_takes_the_dead_only",
-                "descriptors_show_one_version",
-            ];
-            check_contract("azure", &format!("Azurite {}", server.version()), store, &skips).await;
+            check_contract("azure", &format!("Azurite {}", server.version()), store, &AZURE_SKIPS).await;
             server.stop().unwrap();
         });
         futures::future::join_all(runs).await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn azure_with_a_hierarchical_namespace() {
+        let server = citius_testbed::servers::DataLake::start().await.unwrap();
+        let store = citius_testbed::open(&server.mount("deep/pre fix%")).unwrap();
+        check_patiently(&*store).await.unwrap();
+        check_points(&conformance(store).await, &AZURE_SKIPS);
     }
 
     #[tokio::test(flavor = "multi_thread")]

@@ -123,7 +123,7 @@ const ROWS: &[Row] = &[
         options: "as Azure Blob Storage",
         credentials: "as Azure Blob Storage",
         proof: Proof::NotRun(
-            "Azurite has no hierarchical namespace; its directories are told apart by what Azure documents",
+            "no server has a hierarchical namespace; the contract suite passes on a stand-in in front of Azurite",
         ),
     },
     Row {

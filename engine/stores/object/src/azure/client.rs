@@ -86,6 +86,12 @@ impl Failure {
         }
     }
 
+    /// Whether the account has no blobs whose keys end in a slash, as this one does. An account with a hierarchical
+    /// namespace refuses such a URL (rclone, issue 7047; Arrow, pull request 40054).
+    pub(super) fn refuses_final_slash(&self, key: &str) -> bool {
+        self.code == "InvalidUri" && key.ends_with('/')
+    }
+
     /// Whether the blob itself was not found, and not its container.
     pub(super) fn is_missing_blob(&self) -> bool {
         self.status == 404 && !matches!(self.code.as_str(), "ContainerNotFound" | "FilesystemNotFound")

@@ -223,7 +223,12 @@ impl Azure {
 
     /// The headers of a blob, including those of directory markers.
     async fn send_head(&self, key: &str) -> Result<BufferedResponse> {
-        self.client.send_checked(&Request::new(Operation::Stat, Method::HEAD, key)).await
+        let answer = self.client.send(&Request::new(Operation::Stat, Method::HEAD, key)).await?;
+        match Failure::of(&answer) {
+            None => Ok(answer),
+            Some(failure) if failure.refuses_final_slash(key) => Err(Error::NotFound { path: key.to_owned() }),
+            Some(failure) => Err(self.client.to_error(key, &failure)),
+        }
     }
 
     /// Chooses the error for a failed precondition: `NotFound` if the blob does not exist, and `changed` otherwise.
@@ -424,7 +429,7 @@ impl Protocol for Azure {
         let delete = Request { headers, ..Request::new(Operation::Change, Method::DELETE, key) };
         match Failure::of(&self.client.send(&delete).await?) {
             None => Ok(()),
-            Some(failure) if failure.is_missing_blob() => Ok(()),
+            Some(failure) if failure.is_missing_blob() || failure.refuses_final_slash(key) => Ok(()),
             Some(failure) if is_condition_failure(&failure) => {
                 let conflict =
                     Error::Conflict { path: key.to_owned(), reason: "it was replaced by another program".into() };

@@ -14,7 +14,7 @@ use std::{
     time::Duration,
 };
 
-use futures::{StreamExt, stream::FuturesUnordered};
+use futures::{FutureExt, StreamExt, stream::FuturesUnordered};
 
 use super::{
     Inner,
@@ -336,7 +336,7 @@ impl Inner {
         deletions.extend(self.unmarked_prefixes(&from_key, deletions.iter().map(|(key, _)| key)));
         is_emptied &= self.delete_copied(deletions).await?;
         if is_emptied {
-            self.delete_marker_without_slash(&from_key).await?;
+            keep_if_in_use(self.delete_marker_without_slash(&from_key).await)?;
         }
         self.copies.forget(&to_key);
         Ok(moved)
@@ -467,8 +467,8 @@ impl Inner {
         markers.sort_by_key(depth);
         let levels: Vec<_> = markers.chunk_by(|a, b| depth(a) == depth(b)).rev().collect();
         for level in levels {
-            let deletes: Vec<_> =
-                level.iter().map(|(marker, version)| self.protocol.delete(marker, version.as_deref())).collect();
+            let deletes = level.iter().map(|(marker, version)| self.protocol.delete(marker, version.as_deref()));
+            let deletes: Vec<_> = deletes.map(|delete| delete.map(keep_if_in_use)).collect();
             run_all(|| self.traffic.concurrency_limit(), deletes).await?;
         }
         Ok(())
@@ -588,6 +588,12 @@ async fn run_all<T>(
 /// Whether XML can contain a character and return it unchanged.
 fn is_valid_in_xml(character: char) -> bool {
     !character.is_control() && !matches!(character, '\u{fffe}' | '\u{ffff}')
+}
+
+/// Accepts that a store with real directories keeps one that still has entries. In other stores, the directory outlasts
+/// its marker in the same way.
+fn keep_if_in_use(deleted: Result<()>) -> Result<()> {
+    if matches!(deleted, Err(Error::NotEmpty { .. })) { Ok(()) } else { deleted }
 }
 
 fn false_on_conflict(result: Result<bool>) -> Result<bool> {
