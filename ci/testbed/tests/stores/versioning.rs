@@ -10,7 +10,7 @@ use citius_testbed::{
     open,
     servers::{self, SeaweedFs},
 };
-use citius_understore::{MountSpec, Page, StorePath, UnderStore};
+use citius_understore::{Depth, MountSpec, Page, StorePath, UnderStore};
 use futures::TryStreamExt;
 
 /// Mounts a server that lists the prefixes `0/` to `count - 1/`, of which only the odd ones have a key. It answers a
@@ -79,6 +79,22 @@ async fn seaweedfs_conforms_with_versioning() {
     server.s3().enable_versioning().await.unwrap();
     let skips = ["backslashes_in_names", "descriptors_show_one_version"];
     check_in_own_directory(server.s3(), &server.s3().mount("p"), &[], &skips).await;
+}
+
+/// SeaweedFS keeps the folder for the old versions, and refuses the conditional PUT of its marker.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_name_of_a_deleted_directory_can_be_used_again() {
+    let server = SeaweedFs::start().await.unwrap();
+    server.s3().enable_versioning().await.unwrap();
+    let store = open(&server.s3().mount("")).unwrap();
+    store.check().await.unwrap();
+    let out = StorePath::parse("out").unwrap();
+    for _ in 0..3 {
+        store.mkdir(&out).await.unwrap();
+        assert!(!store.stat(&out).await.unwrap().is_file());
+        server.s3().send(http::Method::PUT, "/out/part/old", &[], "content".into()).await.unwrap();
+        store.delete_dir(&out, Depth::Recursive).await.unwrap();
+    }
 }
 
 #[cfg(feature = "all-servers")]
