@@ -190,7 +190,11 @@ fn judge(outcome: &Result<HttpResponse, Failed>) -> Verdict {
         300.. => Failure::Refused,
         _ => return Verdict::Good,
     };
-    Verdict::Bad { failure, retry_after: retry_after(response.headers(), SystemTime::now()) }
+    // Google takes about one write a second for each name, and refuses more without saying when to come back. Source:
+    // "Quotas and limits" of Cloud Storage.
+    let is_googles_limit = response.status() == 429 && response.headers().contains_key("x-guploader-uploadid");
+    let usual = is_googles_limit.then_some(Duration::from_secs(1));
+    Verdict::Bad { failure, retry_after: retry_after(response.headers(), SystemTime::now()).or(usual) }
 }
 
 fn failure_of(error: &HttpError) -> Failure {
@@ -345,6 +349,18 @@ mod tests {
     fn answer(status: u16, after: &str) -> Result<HttpResponse, Failed> {
         let response = http::Response::builder().status(status).header("retry-after", after);
         Ok(response.body(Bytes::new().into()).unwrap())
+    }
+
+    #[test]
+    fn waits_for_googles_next_write_of_a_name() {
+        let pause = |header| {
+            let response = http::Response::builder().status(429).header(header, "id");
+            match judge(&Ok(response.body(Bytes::new().into()).unwrap())) {
+                Verdict::Bad { retry_after, .. } => retry_after,
+                Verdict::Good => None,
+            }
+        };
+        assert_eq!((pause("x-guploader-uploadid"), pause("x-amz-request-id")), (Some(Duration::from_secs(1)), None));
     }
 
     #[test]
