@@ -4,7 +4,7 @@ use std::{
     io,
     sync::{
         Arc,
-        atomic::{AtomicU64, Ordering::Relaxed},
+        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     },
 };
 
@@ -29,6 +29,7 @@ struct Counters {
     requests: AtomicU64,
     refused: AtomicU64,
     refusals: Mutex<Vec<Refusal>>,
+    hides_missing_keys: AtomicBool,
 }
 
 #[derive(Debug)]
@@ -81,11 +82,15 @@ impl CountingProxy {
                 counters.requests.fetch_add(1, Relaxed);
                 if is_denied {
                     counters.refused.fetch_add(1, Relaxed);
-                    return error_response(StatusCode::FORBIDDEN, "AccessDenied", "Access Denied");
+                    return access_denied();
                 }
-                match counters.refuses(&request) {
-                    Some(status) => response(status, ""),
-                    None => forward(&to, request).await.unwrap_or_else(|error| bad_gateway(&error)),
+                if let Some(status) = counters.refuses(&request) {
+                    return response(status, "");
+                }
+                let hides = request.method().is_safe() && counters.hides_missing_keys.load(Relaxed);
+                match forward(&to, request).await {
+                    Ok(answer) if hides && answer.status() == StatusCode::NOT_FOUND => access_denied(),
+                    answer => answer.unwrap_or_else(|error| bad_gateway(&error)),
                 }
             }
         })?;
@@ -106,6 +111,12 @@ impl CountingProxy {
         self.counters.refusals.lock().push(Refusal { path_end: path_end.to_owned(), status, times });
     }
 
+    /// Answers 403 to reads of missing keys, as Ceph does if a policy allows listings only below a prefix. Source: Ceph,
+    /// pull request 68577.
+    pub fn hide_missing_keys(&self) {
+        self.counters.hides_missing_keys.store(true, Relaxed);
+    }
+
     /// Number of requests so far, rejected ones included.
     pub fn requests(&self) -> u64 {
         self.counters.requests.load(Relaxed)
@@ -115,6 +126,10 @@ impl CountingProxy {
     pub fn refused(&self) -> u64 {
         self.counters.refused.load(Relaxed)
     }
+}
+
+fn access_denied() -> Response<Body> {
+    error_response(StatusCode::FORBIDDEN, "AccessDenied", "Access Denied")
 }
 
 async fn forward(upstream: &str, request: Request<Incoming>) -> io::Result<Response<Body>> {

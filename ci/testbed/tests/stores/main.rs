@@ -40,6 +40,7 @@ mod parallel_listings;
 mod policies;
 mod properties;
 mod redirects;
+mod regions;
 mod renames;
 mod s3;
 #[cfg(feature = "all-servers")]

@@ -86,6 +86,22 @@ async fn seaweedfs_conforms_behind_a_policy_that_demands_sse_s3() {
     assert_eq!(proxy.refused(), 0);
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn seaweedfs_conforms_behind_a_policy_that_hides_missing_keys() {
+    let server = SeaweedFs::start().await.unwrap();
+    let (proxy, spec) = behind_policy(server.s3(), |request| {
+        let query = request.uri.query().unwrap_or_default();
+        query.contains("list-type") && !query.contains("prefix=p%2F") || request.uri.path().ends_with("/secret")
+    });
+    proxy.hide_missing_keys();
+    let skips = ["backslashes_in_names", "descriptors_show_one_version"];
+    check_in_own_directory(server.s3(), &spec, &[], &skips).await;
+
+    server.s3().send(Method::PUT, "/p/secret", &[], "content".into()).await.unwrap();
+    let denied = open(&spec).unwrap().stat(&StorePath::parse("secret").unwrap()).await;
+    assert!(matches!(denied, Err(Error::PermissionDenied { .. })), "{denied:?}");
+}
+
 /// Garage 2.2 accepts the header for SSE-S3, and stores the object as it is.
 #[cfg(feature = "all-servers")]
 #[tokio::test(flavor = "multi_thread")]

@@ -90,6 +90,13 @@ pub trait Signer: Send + Sync {
         let _ = signed;
         Ok(false)
     }
+
+    /// Called with a failed response to a request that began at `began`. Returns whether the request went to the wrong
+    /// place, and would go to another one now. It is then sent again, once.
+    async fn is_rerouted(&self, answer: &BufferedResponse, began: Instant) -> bool {
+        let _ = (answer, began);
+        false
+    }
 }
 
 /// A client for one server. It has no `Debug` output for its fields, because they lead to the keys.
@@ -141,11 +148,14 @@ impl ServiceClient {
     /// Sends a request and returns the whole response, whatever its status.
     pub async fn send(&self, request: &Request<'_>) -> Result<BufferedResponse> {
         let call = self.traffic.call(request.operation, request.idempotency);
+        let began = Instant::now();
+        let mut may_reroute = true;
         let mut may_renew = true;
         loop {
             // Until the head of the response arrives, `TrafficClient` makes the retries.
             let (head, signed) = self.execute(request, &call).await?;
             match BufferedResponse::read(head).await {
+                Ok(answer) if may_reroute && self.is_rerouted(&answer, began).await => may_reroute = false,
                 Ok(answer) if may_renew && self.has_renewed_after(&answer, signed).await? => may_renew = false,
                 Ok(answer)
                     if request.idempotency == Idempotency::Idempotent
@@ -177,15 +187,20 @@ impl ServiceClient {
     /// Sends a request that belongs to `call` and returns as soon as the head of the response has arrived. The body of
     /// a failure is read completely.
     pub async fn open(&self, request: &Request<'_>, call: &Call) -> Result<StreamedResponse> {
+        let began = Instant::now();
         let (mut head, mut signed) = self.execute(request, call).await?;
+        let mut may_reroute = true;
         let mut may_renew = true;
         while !head.status().is_success() {
             let answer =
                 BufferedResponse::read(head).await.map_err(|error| self.connection_error(request.shown, error))?;
-            if !may_renew || !self.has_renewed_after(&answer, signed).await? {
+            if may_reroute && self.is_rerouted(&answer, began).await {
+                may_reroute = false;
+            } else if may_renew && self.has_renewed_after(&answer, signed).await? {
+                may_renew = false;
+            } else {
                 return Ok(StreamedResponse::Failed(answer));
             }
-            may_renew = false;
             (head, signed) = self.execute(request, call).await?;
         }
         StreamedResponse::streaming(head, self.endpoint.clone(), self.advice, request.shown)
@@ -220,6 +235,13 @@ impl ServiceClient {
             }
             Err(Error::Unreachable { endpoint: self.endpoint.clone(), reason, advice: self.advice.unreachable })
         })
+    }
+
+    async fn is_rerouted(&self, answer: &BufferedResponse, began: Instant) -> bool {
+        match &self.signer {
+            Some(signer) if !answer.status.is_success() => signer.is_rerouted(answer, began).await,
+            _ => false,
+        }
     }
 
     /// Whether there are new keys after a response that refused the old ones.

@@ -43,7 +43,7 @@ fn answer(issuer: &CredentialIssuer, request: &Request<String>) -> Response<Stri
 }
 
 /// The file that `gcloud auth application-default login` writes.
-fn user_credentials_file(refresh_token: &str) -> String {
+pub(super) fn user_credentials_file(refresh_token: &str) -> String {
     serde_json::json!({
         "type": "authorized_user",
         "client_id": "client",

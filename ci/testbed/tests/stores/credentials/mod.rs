@@ -10,6 +10,7 @@ mod amazon;
 mod amazon_profiles;
 mod azure;
 mod google;
+mod google_federation;
 mod issuer;
 mod login;
 

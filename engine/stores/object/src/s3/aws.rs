@@ -40,6 +40,7 @@ use super::{
     dialect,
     encryption::{self, Encryption},
     profile::{Profile, ProfileKeys, ProfileSettings},
+    region::RegionFinder,
     signers::{AccessKeySource, V4Signer},
     sqs::{EVENTS_QUEUE, Queue},
     v4::{AWS4, AccessKeys},
@@ -147,9 +148,11 @@ pub(crate) fn connect(uri: &str, options: &BTreeMap<String, Secret>) -> Result<(
     let own_keys: Vec<Key> = own.keys().copied().collect();
     let from_environment = from_environment(&own, profile_options[0].is_some(), environment());
     let mut settings: Settings = from_environment.into_iter().chain(own).collect();
-    let profile = profile(profile_options, &settings, &mount)?;
-    if let Some((_, found)) = &profile {
-        apply_profile(&mut settings, found);
+    let profile = profile(profile_options.clone(), &settings, &mount)?;
+    match &profile {
+        Some((_, found)) => apply_profile(&mut settings, found),
+        None if !own_keys.iter().any(is_credential) => apply_region_of_profile(&mut settings, profile_options),
+        None => {}
     }
     let of_profile = || profile.as_ref().and_then(|(_, found)| found.get(PROFILE_CA_BUNDLE)).map(str::to_owned);
     if let Some(file) = env_var(CA_BUNDLE).or_else(of_profile) {
@@ -174,7 +177,13 @@ pub(crate) fn connect(uri: &str, options: &BTreeMap<String, Secret>) -> Result<(
         advice: &ADVICE,
     };
     let queue = queue_url.map(|url| Queue::new(url.expose(), &signer, &client_options(&settings, &mount), &mount));
-    let signer = (!is_set(Key::SkipSignature)).then(|| Arc::new(signer) as Arc<dyn Signer>);
+    let signer = (!is_set(Key::SkipSignature)).then_some(signer);
+    let signer = if own_keys.iter().any(|key| matches!(key, Key::Region | Key::DefaultRegion)) {
+        signer.map(|signer| Arc::new(signer) as Arc<dyn Signer>)
+    } else {
+        let unsigned = || ServiceClient::new(http.clone(), traffic.clone(), bucket_url.clone(), &ADVICE, None);
+        Some(Arc::new(RegionFinder::new(signer, &region, custom.is_none().then(unsigned))) as Arc<dyn Signer>)
+    };
     let web = ServiceClient::new(http, traffic, endpoint, &ADVICE, signer);
     let payer = payer(setting(Key::RequestPayer)).map_err(|reason| mount.invalid("aws_request_payer", reason))?;
     let needs_md5 = AtomicBool::new(false);
@@ -208,6 +217,10 @@ fn url_of_bucket(
         }
     }
     let bucket = &mount.bucket;
+    if custom.is_none() && bucket.ends_with("--x-s3") {
+        let reason = "directory buckets (S3 Express) are not supported; use a general purpose bucket".to_owned();
+        return Err(citius_understore::Error::InvalidUri { uri: mount.shown.clone(), reason });
+    }
     let amazon = service_host("s3", region);
     Ok(match (custom, is_virtual_hosted) {
         // Other programs put the bucket before the host of an endpoint in the environment or a profile, so we do as
@@ -457,23 +470,10 @@ fn profile(
     settings: &Settings,
     mount: &MountConfig,
 ) -> Result<Option<(Profile, ProfileSettings)>> {
-    let has_keys = has_credentials(settings);
-    let [named, credentials, config] = options.map(|value| value.map(|value| value.expose().to_owned()));
-    if named.is_none() && has_keys {
+    if options[0].is_none() && has_credentials(settings) {
         return Ok(None);
     }
-    let name = named.or_else(|| env_var("AWS_PROFILE")).or_else(|| env_var("AWS_DEFAULT_PROFILE"));
-    let is_named = name.is_some();
-    let file = |given: Option<String>, name: &str, usual: &str| {
-        let home = || Some(PathBuf::from(std::env::var_os("HOME")?).join(".aws").join(usual));
-        given.or_else(|| env_var(name)).map(PathBuf::from).or_else(home).unwrap_or_default()
-    };
-    let profile = Profile {
-        name: name.unwrap_or_else(|| "default".to_owned()),
-        can_run_commands: credentials.is_none() && config.is_none(),
-        credentials: file(credentials, "AWS_SHARED_CREDENTIALS_FILE", "credentials"),
-        config: file(config, "AWS_CONFIG_FILE", "config"),
-    };
+    let (profile, is_named) = locate_profile(options);
     let found = profile.read().map_err(|reason| mount.invalid(PROFILE, reason))?;
     if !found.is_there && is_named {
         let Profile { name, credentials, config, .. } = &profile;
@@ -486,6 +486,35 @@ fn profile(
     let gives_keys = names_source(&found) || found.keys() != Ok(None);
     let is_wanted = found.is_there && (gives_keys || is_named);
     Ok(is_wanted.then_some((profile, found)))
+}
+
+/// The profile that the options or the environment name, or else `default`. Also returns whether it is named.
+fn locate_profile(options: [Option<Secret>; 3]) -> (Profile, bool) {
+    let [named, credentials, config] = options.map(|value| value.map(|value| value.expose().to_owned()));
+    let name = named.or_else(|| env_var("AWS_PROFILE")).or_else(|| env_var("AWS_DEFAULT_PROFILE"));
+    let is_named = name.is_some();
+    let file = |given: Option<String>, name: &str, usual: &str| {
+        let home = || Some(PathBuf::from(std::env::var_os("HOME")?).join(".aws").join(usual));
+        given.or_else(|| env_var(name)).map(PathBuf::from).or_else(home).unwrap_or_default()
+    };
+    let profile = Profile {
+        name: name.unwrap_or_else(|| "default".to_owned()),
+        can_run_commands: credentials.is_none() && config.is_none(),
+        credentials: file(credentials, "AWS_SHARED_CREDENTIALS_FILE", "credentials"),
+        config: file(config, "AWS_CONFIG_FILE", "config"),
+    };
+    (profile, is_named)
+}
+
+/// Takes the region at Amazon from a profile that gives no keys, if no setting has one. It selects Amazon's domain.
+fn apply_region_of_profile(settings: &mut Settings, options: [Option<Secret>; 3]) {
+    let places = [Key::Region, Key::DefaultRegion, Key::Endpoint, Key::S3Endpoint];
+    if !places.iter().any(|key| settings.contains_key(key))
+        && let Ok(found) = locate_profile(options).0.read()
+        && let Some(region) = found.get("region")
+    {
+        settings.insert(Key::Region, Secret::new(region));
+    }
 }
 
 /// Adds the profile's values for missing settings.

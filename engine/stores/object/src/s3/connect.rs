@@ -95,6 +95,9 @@ fn split_uri(uri: &str, shown: &str) -> Result<(String, String)> {
     if bucket.is_empty() {
         return refuse(format!("it names no bucket; write {scheme}://bucket or {scheme}://bucket/prefix"));
     }
+    if bucket.starts_with("arn:") {
+        return refuse("an ARN is not supported; name the bucket".to_owned());
+    }
     if bucket.contains(['@', ':']) {
         return refuse("it must not contain keys or a port; give them as options".to_owned());
     }

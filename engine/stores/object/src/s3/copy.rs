@@ -108,7 +108,7 @@ impl S3 {
                     self.check_target(to, condition).await?;
                     self.copy_error(from, &failure)
                 }
-                _ => self.copy_error(from, &failure),
+                _ => self.missing_or(from, self.copy_error(from, &failure)).await,
             });
         }
     }

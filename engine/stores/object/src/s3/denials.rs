@@ -4,10 +4,12 @@
 //! names the action, and its message is then left as it is.
 
 use super::{
+    S3,
     client::{Client, Failure},
     dialect,
     encryption::{ALGORITHM_OPTION, KEY_OPTION, is_kms},
 };
+use crate::object::{ListQuery, ListStart, Protocol};
 use citius_understore::Error;
 
 /// The action for which a request needs permission.
@@ -31,6 +33,28 @@ pub(super) struct Permissions {
     pub(super) delete: &'static str,
     pub(super) list_uploads: &'static str,
     pub(super) abort_upload: &'static str,
+}
+
+impl S3 {
+    /// Turns the denial of a read into `NotFound` if a listing shows that the key does not exist. If a policy allows
+    /// listings only below a prefix, Ceph answers 403 for a missing key there (Ceph, pull request 68577).
+    ///
+    /// Cost: one listing for each denied read.
+    pub(super) async fn missing_or(&self, key: &str, error: Error) -> Error {
+        if !matches!(error, Error::PermissionDenied { .. }) {
+            return error;
+        }
+        let query = ListQuery { prefix: key, is_delimited: false, count_max: 1, from: &ListStart::First };
+        let page = match self.keys(&query).await {
+            Ok(page) => page,
+            Err(away) if away.is_transient() => return away,
+            Err(_) => return error,
+        };
+        // A key sorts before all others that begin with it.
+        let is_past = self.lists_in_order() && !page.keys.is_empty();
+        let is_listed = page.keys.iter().any(|found| found.name.as_deref() == Ok(key));
+        if !is_listed && (is_past || page.next.is_none()) { Error::NotFound { path: key.to_owned() } } else { error }
+    }
 }
 
 impl Client {

@@ -2,12 +2,14 @@
 //!
 //! Options have the names of `object_store` (`google_service_account`, `google_base_url`, …). Tokens come from its
 //! sources: the key file of a service account, application default credentials, or the metadata server of an instance.
+//! `google_login.rs` adds federated and impersonated logins.
 //! HMAC keys, which the service offers for S3 clients, also work. Settings without an option are taken from the
 //! environment (`GOOGLE_*`). Opening a store sends no request; [`citius_understore::UnderStore::check`] does.
 
 use std::sync::atomic::AtomicBool;
 use std::{
     collections::{BTreeMap, HashMap},
+    path::PathBuf,
     sync::Arc,
 };
 
@@ -23,14 +25,17 @@ use super::{
     connect::{MountConfig, environment},
     dialect::GCS,
     encryption::Encryption,
-    signers::{BearerSigner, V4Signer},
+    google_login::GoogleLogin,
+    signers::{BearerSigner, GoogleTokens, V4Signer},
     v4::{AccessKeys, GOOG4},
 };
 use crate::{
     given_options::{GivenOptions, NO_EFFECT},
     object::ObjectStore,
 };
-use citius_store_http::{CA_FILE, ObjectStoreCredentials, ServiceClient, Signer, chain, is_false, is_true};
+use citius_store_http::{
+    CA_FILE, CredentialCache, ObjectStoreCredentials, ServiceClient, Signer, chain, is_false, is_true,
+};
 use citius_understore::{
     Advice, Error, MountSpec, Result, Secret, TrafficSettings,
     alias::{Alias, TranslatedOptions},
@@ -74,7 +79,7 @@ const BASE_URL: &str = "https://storage.googleapis.com";
 /// The region in signatures, wherever the bucket is.
 const REGION: &str = "auto";
 
-static ADVICE: Advice = Advice {
+pub(super) static ADVICE: Advice = Advice {
     bucket: "bucket",
     missing_bucket: "create it, or check its name and google_base_url",
     unreachable: "check the network and google_base_url",
@@ -115,7 +120,8 @@ pub(crate) fn open(uri: &str, options: &BTreeMap<String, Secret>) -> Result<Obje
     mount.check_endpoint("google_base_url", &endpoint, allow_http, "google_allow_http")?;
     let skips = is_set(Key::SkipSignature);
     let mut builder = builder(&settings, &mount);
-    if skips || hmac.is_some() {
+    let login = if skips || hmac.is_some() { None } else { exchanged_login(&settings, allow_http, &mount)? };
+    if skips || hmac.is_some() || login.is_some() {
         // Keeps the builder from searching for credential files that are not needed.
         let none = StaticCredentialProvider::new(GcpCredential { bearer: String::new() });
         builder = builder.with_credentials(Arc::new(none));
@@ -135,7 +141,10 @@ pub(crate) fn open(uri: &str, options: &BTreeMap<String, Secret>) -> Result<Obje
         })),
         None => {
             let make = move || Ok(Arc::clone(builder.clone().build()?.credentials()));
-            let tokens = ObjectStoreCredentials::new(Arc::clone(built.credentials()), make);
+            let tokens = match login {
+                Some(login) => GoogleTokens::Exchanged(CredentialCache::new(login)),
+                None => GoogleTokens::Direct(ObjectStoreCredentials::new(Arc::clone(built.credentials()), make)),
+            };
             Some(Arc::new(BearerSigner { tokens, endpoint: endpoint.clone(), advice: &ADVICE }))
         }
     };
@@ -152,6 +161,22 @@ pub(crate) fn open(uri: &str, options: &BTreeMap<String, Secret>) -> Result<Obje
         encryption: Encryption::default(),
     };
     Ok(ObjectStore::new(redact(uri), mount.prefix, traffic, Box::new(S3::new(client, GCS.rules))))
+}
+
+/// The login of the application default credentials, if they apply and are federated or impersonated.
+fn exchanged_login(settings: &Settings, allow_http: bool, mount: &MountConfig) -> Result<Option<GoogleLogin>> {
+    const OF_GCLOUD: &str = ".config/gcloud/application_default_credentials.json";
+    let has_other =
+        [Key::ServiceAccount, Key::ServiceAccountKey, Key::BearerToken].iter().any(|key| settings.contains_key(key));
+    let named = settings.get(&Key::ApplicationCredentials).map(|file| PathBuf::from(file.expose()));
+    let file = named.or_else(|| Some(PathBuf::from(std::env::var_os("HOME")?).join(OF_GCLOUD)));
+    let Some(file) = file.filter(|file| !has_other && GoogleLogin::is_in(file)) else { return Ok(None) };
+    let options = settings.iter().fold(mount.client_options.clone(), |options, (key, value)| match key {
+        Key::Client(key) => options.with_config(*key, value.expose()),
+        _ => options,
+    });
+    let login = GoogleLogin::new(file, mount.governor.with_own_counters(), options, allow_http);
+    login.map(Some).map_err(|error| mount.invalid("one of the google_* options", chain(&error)))
 }
 
 /// Refuses options for several kinds of credentials, of which only one would be used.

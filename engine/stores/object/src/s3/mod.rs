@@ -41,6 +41,7 @@
 //! | `probe.rs` | which conditions a store checks |
 //! | `versioning.rs` | whether a bucket has versioning |
 //! | `denials.rs` | the permission or option that a refused request needs |
+//! | `region.rs` | finds the region of a bucket |
 //! | `buckets.rs` | lists the buckets of a key |
 //! | `rclone.rs` | adapts to `rclone serve s3` |
 //! | `sqs.rs` | the queue with a bucket's change events |
@@ -48,6 +49,7 @@
 //! | `connect.rs`, `alias.rs` | code that the three share; other programs' names for the options of `s3://` |
 //! | `signers.rs`, `v4.rs` | sources of access keys; signatures |
 //! | `profile.rs`, `aws_keys/`, `alibaba_role.rs` | Amazon's credential files; temporary keys of roles |
+//! | `google_login.rs` | Google's federated and impersonated logins |
 //! | `client.rs`, `xml.rs` | requests and errors; XML documents |
 
 mod alias;
@@ -63,12 +65,14 @@ mod denials;
 mod dialect;
 mod encryption;
 mod gcs;
+mod google_login;
 mod oss;
 mod probe;
 mod profile;
 mod properties;
 mod put;
 mod rclone;
+mod region;
 mod signers;
 mod sqs;
 #[cfg(test)]
@@ -222,7 +226,10 @@ impl S3 {
     async fn send_head(&self, key: &str) -> Result<BufferedResponse> {
         let also = self.client.dialect.read_header;
         let head = Request { headers: also.as_slice(), ..Request::new(Operation::Stat, Method::HEAD, key) };
-        self.client.send_checked(&head).await.inspect(|answer| self.versioning.examine(answer))
+        match self.client.send_checked(&head).await {
+            Err(error) => Err(self.missing_or(key, error).await),
+            answer => answer.inspect(|answer| self.versioning.examine(answer)),
+        }
     }
 
     fn parse_head(&self, key: &str, answer: &BufferedResponse) -> Result<Head> {
@@ -434,7 +441,8 @@ impl Protocol for S3 {
                 Some(failure) if matches!(failure.status.as_u16(), 412 | 416) => {
                     Error::VersionChanged { path: key.to_owned() }
                 }
-                Some(failure) => self.client.error_of(Action::Read, key, &failure),
+                Some(failure) if id.is_some() => self.client.error_of(Action::Read, key, &failure),
+                Some(failure) => self.missing_or(key, self.client.error_of(Action::Read, key, &failure)).await,
                 None => Error::store(key, "the store sent neither content nor an error"),
             });
         }

@@ -14,6 +14,7 @@ use object_store::{client::HttpRequest, gcp::GcpCredential};
 
 use super::{
     client::Failure,
+    google_login::GoogleLogin,
     v4::{AccessKeys, Scheme, Scope, secret_value},
 };
 use citius_store_http::{
@@ -70,6 +71,12 @@ pub(super) struct V4Signer {
 }
 
 impl V4Signer {
+    pub(super) async fn sign_for(&self, region: &str, request: &mut HttpRequest, content: &[Bytes]) -> Result<()> {
+        let keys = self.keys().await?;
+        let scope = Scope { scheme: self.scheme, region, root: &self.root };
+        scope.sign(request, &keys, self.signs_content.then_some(content), Utc::now())
+    }
+
     async fn keys(&self) -> Result<Arc<AccessKeys>> {
         self.source.keys().await.map_err(|none| none.error(&self.endpoint, self.advice))
     }
@@ -78,9 +85,7 @@ impl V4Signer {
 #[async_trait]
 impl Signer for V4Signer {
     async fn sign(&self, request: &mut HttpRequest, content: &[Bytes]) -> Result<()> {
-        let keys = self.keys().await?;
-        let scope = Scope { scheme: self.scheme, region: &self.region, root: &self.root };
-        scope.sign(request, &keys, self.signs_content.then_some(content), Utc::now())
+        self.sign_for(&self.region, request, content).await
     }
 
     async fn find_keys(&self) -> Result<()> {
@@ -96,9 +101,17 @@ impl Signer for V4Signer {
     }
 }
 
+/// The source of Google's tokens.
+pub(super) enum GoogleTokens {
+    /// The logins that `object_store` knows.
+    Direct(CredentialCache<ObjectStoreCredentials<GcpCredential>>),
+    /// Federated and impersonated logins.
+    Exchanged(CredentialCache<GoogleLogin>),
+}
+
 /// Sends OAuth 2.0 tokens of Google.
 pub(super) struct BearerSigner {
-    pub(super) tokens: CredentialCache<ObjectStoreCredentials<GcpCredential>>,
+    pub(super) tokens: GoogleTokens,
     /// Name of the server in error messages.
     pub(super) endpoint: String,
     pub(super) advice: &'static Advice,
@@ -106,7 +119,11 @@ pub(super) struct BearerSigner {
 
 impl BearerSigner {
     async fn token(&self) -> Result<Arc<GcpCredential>> {
-        self.tokens.credential().await.map_err(|none| none.error(&self.endpoint, self.advice))
+        let token = match &self.tokens {
+            GoogleTokens::Direct(tokens) => tokens.credential().await,
+            GoogleTokens::Exchanged(tokens) => tokens.credential().await,
+        };
+        token.map_err(|none| none.error(&self.endpoint, self.advice))
     }
 }
 
@@ -131,7 +148,13 @@ impl Signer for BearerSigner {
     }
 
     async fn renew(&self, _signed: Instant) -> Result<bool> {
-        Ok(self.tokens.renew())
+        match &self.tokens {
+            GoogleTokens::Direct(tokens) => Ok(tokens.renew()),
+            GoogleTokens::Exchanged(tokens) => {
+                tokens.mark_rejected();
+                Ok(true)
+            }
+        }
     }
 }
 

@@ -65,6 +65,9 @@ pub static AWS4: Scheme = aws4("s3");
 /// AWS Signature Version 4 for Amazon SQS.
 pub(super) static AWS4_SQS: Scheme = aws4("sqs");
 
+/// Amazon's variant for its Security Token Service.
+pub(super) static AWS4_STS: Scheme = aws4("sts");
+
 /// AWS Signature Version 4 for a service.
 pub const fn aws4(service: &'static str) -> Scheme {
     Scheme {
@@ -164,7 +167,9 @@ impl Scope<'_> {
             request.extend([name, ":", value, "\n"]);
         }
         let named = if self.scheme.canonical_form == CanonicalForm::Aws { names.as_str() } else { "" };
-        request.extend(["\n", named, "\n", value(&self.scheme.digest)]);
+        // Amazon's other services need no header with the digest of an empty body.
+        let digest = Some(value(&self.scheme.digest)).filter(|digest| !digest.is_empty());
+        request.extend(["\n", named, "\n", &digest.map_or_else(|| sha256(&[]), str::to_owned)]);
         let scope = format!("{date}/{}/{service}/{terminator}", self.region);
         let text = format!("{algorithm}\n{time}\n{scope}\n{}", sha256(&[Bytes::from(request)]));
         let signature = hex(hmac_sha256(&self.key(keys, date), &text).as_ref());
