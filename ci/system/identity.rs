@@ -324,7 +324,7 @@ fn impersonate(mut stream: TcpStream) -> (Option<Hello>, Vec<Kind>, Vec<u8>) {
             heard.extend_from_slice(head.header);
             if head.prelude.kind == Kind::Hello {
                 hello = head.read().ok();
-                Encoder::default().reply::<Hello>(&mut reply, id, &Ok(Challenge { nonce: [0; 32] }));
+                Encoder::default().reply::<Hello>(&mut reply, id, &Ok(Challenge { nonce: [0; 32], reached_at: None }));
             } else if let Ok(Proof { mac }) = head.read() {
                 Encoder::default().reply::<Proof>(&mut reply, id, &Ok(Admission { mac, welcome: Welcome::default() }));
             }

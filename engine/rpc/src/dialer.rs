@@ -114,8 +114,8 @@ impl Dialer {
                 stream.tls.as_ref().expect("authorities require TLS").check_peer(authorities)?;
             }
             match deadline.limit(self.greet(&mut stream, target)).await {
-                // The server requires TLS, so connect again with TLS. This can happen with a forwarded port: the client
-                // takes the connection for a local one that needs no TLS, but the server sees a remote client.
+                // Connect again with TLS. This happens with a forwarded port: the client takes the connection for a
+                // local one, but the server sees a remote client, or was reached at another address.
                 Err(Fault::Failed(failure)) if failure.cause == Cause::TlsRequired && stream.tls.is_none() => {
                     is_tls_required = true
                 }
@@ -128,8 +128,12 @@ impl Dialer {
         let mut nonce = Nonce::default();
         self.runtime.fill_random(&mut nonce).map_err(Fault::Refused)?;
         let credentials = Credentials { token: self.token(), client: self.client, user: self.user.clone(), target };
-        let mut handshake =
-            ClientHandshake::new(&credentials, nonce).bound_to(socket.binding().map_err(Fault::Broken)?);
+        let binding = socket.binding().map_err(Fault::Broken)?;
+        let mut handshake = ClientHandshake::new(&credentials, nonce).bound_to(binding);
+        if binding.is_none() && self.tls != TlsMode::Off {
+            // Without its address, the connection was reset, and its peer can no longer get a proof.
+            handshake = handshake.direct_to(socket.socket.peer_address());
+        }
         handshake.introduce(Login { zone: self.zone.get().cloned().unwrap_or_default(), ..self.login.clone() });
         let mut input = FrameBuffer::new(HELLO_FRAME_BYTES_MAX);
         let mut output = Vec::new();

@@ -91,6 +91,11 @@ pub trait Socket: Send {
     fn route(&self) -> Route {
         Route::Remote
     }
+
+    /// The address that a server names in its challenge if no other program stands in between.
+    fn peer_address(&self) -> Option<core::net::SocketAddr> {
+        None
+    }
 }
 
 impl Socket for Box<dyn Socket> {
@@ -108,6 +113,10 @@ impl Socket for Box<dyn Socket> {
 
     fn route(&self) -> Route {
         (**self).route()
+    }
+
+    fn peer_address(&self) -> Option<core::net::SocketAddr> {
+        (**self).peer_address()
     }
 }
 

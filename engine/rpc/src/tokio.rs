@@ -93,6 +93,10 @@ impl Socket for UnixSocket {
     fn route(&self) -> Route {
         Route::Direct
     }
+
+    fn peer_address(&self) -> Option<core::net::SocketAddr> {
+        Some(citius_wire::Protection::UNIX_ADDRESS)
+    }
 }
 
 impl Socket for TcpStream {
@@ -108,6 +112,10 @@ impl Socket for TcpStream {
     fn route(&self) -> Route {
         let ends = self.local_addr().ok().zip(self.peer_addr().ok());
         ends.map_or(Route::Remote, |(own, peer)| Route::between(own.ip(), peer.ip()))
+    }
+
+    fn peer_address(&self) -> Option<core::net::SocketAddr> {
+        self.peer_addr().ok()
     }
 }
 

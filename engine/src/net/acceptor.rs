@@ -160,8 +160,9 @@ impl Acceptor {
     }
 
     async fn admit_unix(self: Arc<Self>, mut socket: UnixStream) -> Result<(), Failure> {
-        let (client, permit, destination) =
-            self.handshake(&mut socket, Protection::Plain, Instant::now() + HELLO_TIMEOUT).await?;
+        let (client, permit, destination) = self
+            .handshake(&mut socket, Protection::PlainAt(Protection::UNIX_ADDRESS), Instant::now() + HELLO_TIMEOUT)
+            .await?;
         match destination {
             Destination::Standby(standby) => {
                 start_standby(standby, Box::new(socket), (client, Ipv4Addr::LOCALHOST.into()), permit);

@@ -63,8 +63,11 @@ impl Acceptor {
         deadline: tokio::time::Instant,
     ) -> io::Result<(Stream<TcpStream>, Protection)> {
         if !timeout_at(deadline, begins_with_tls(&socket)).await.unwrap_or(Ok(false))? {
-            let protection =
-                if self.mode.requires_tls(socket.route()) { Protection::Missing } else { Protection::Plain };
+            let protection = if self.mode.requires_tls(socket.route()) {
+                Protection::Missing
+            } else {
+                Protection::PlainAt(socket.local_addr()?)
+            };
             return Ok((Stream::plain(socket), protection));
         }
         let session = TlsSession::new(ServerConnection::new(self.issued_for(&socket)?.rpc).map_err(io::Error::other)?);

@@ -79,11 +79,15 @@ async fn a_connection_has_tls_if_either_side_insists() {
 }
 
 /// A program at the address of a dead server could relay the handshake to a real server, and then take over the
-/// connection. Such a relay works without TLS, and must be refused with TLS.
+/// connection. Such a relay works only if TLS is turned off.
 #[tokio::test]
 async fn a_relay_that_decrypts_is_refused() {
     let real = server(TlsMode::Off).await;
-    for (mode, has_tls_to_server) in [(TlsMode::Off, false), (TlsMode::Always, false), (TlsMode::Always, true)] {
+    for (mode, has_tls_to_server) in [TlsMode::Off, TlsMode::Auto, TlsMode::Always]
+        .map(|mode| (mode, false))
+        .into_iter()
+        .chain([(TlsMode::Always, true)])
+    {
         let relay = listen(move |socket| async move {
             let (mut victim, _) =
                 Acceptor::new(&Token([0; 32]), []).accept_rpc(socket, Instant::now() + TIMEOUT).await?;
@@ -92,8 +96,17 @@ async fn a_relay_that_decrypts_is_refused() {
             copy_bidirectional(&mut victim, &mut server).await.map(drop)
         });
         let status = dial(relay.await, mode).await.err().map(|fault| fault.status());
-        assert_eq!(status, (mode == TlsMode::Always).then_some(Status::Unauthenticated), "{mode:?}");
+        assert_eq!(status, (mode != TlsMode::Off).then_some(Status::Unauthenticated), "{mode:?}");
     }
+}
+
+#[tokio::test]
+async fn a_forwarded_port_of_this_machine_carries_only_tls() {
+    let real = server(TlsMode::Auto).await;
+    let forwarded = listen(move |mut socket| async move {
+        copy_bidirectional(&mut socket, &mut TcpStream::connect(real).await?).await.map(drop)
+    });
+    assert!(dial(forwarded.await, TlsMode::Auto).await.unwrap().tls.is_some());
 }
 
 #[tokio::test]

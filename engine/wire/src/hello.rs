@@ -5,7 +5,7 @@
 //! ```text
 //! client                                          server
 //!   Hello{nonce, client, user, target}   ->
-//!                                        <-   Challenge{nonce}
+//!                                        <-   Challenge{nonce, reached_at}
 //!   Proof{client's MAC}                  ->       tries both tokens; the one that fits gives the role
 //!                                        <-   Admission{server's MAC, Welcome} + payload, or a failure
 //! ```
@@ -18,18 +18,20 @@
 //! - a hello that is meant for a worker opens no connection to a master, because the MAC covers the [`Target`].
 //!
 //! Inside TLS the MACs also cover the [`ChannelBinding`], so they cannot be relayed to another connection. On a plain
-//! connection nothing ties later frames to the handshake: a program that relays it to a real server of the same target
-//! can read and change the rest.
+//! connection nothing ties later frames to the handshake, so a program that relayed it to a real server could read and
+//! change the rest. The challenge therefore has the address at which the server was reached. A client that has connected
+//! to another address sends no proof, and connects again with TLS.
 //!
 //! The hello is sent before the server has proven anything, so it must hold no secret, even inside TLS.
 
+use crate::added::Added;
 use crate::codec::{Encoder, FrameBuffer, Head, Request};
 use crate::frame::{FRAME_BYTES_MAX, Flags, Kind};
 use crate::ids::{ClientId, Epoch, WorkerId};
 use crate::protection::{ChannelBinding, Protection};
 use crate::status::{Cause, Failure, Status};
 use crate::token::{Role, Token};
-use core::net::IpAddr;
+use core::net::{IpAddr, SocketAddr};
 use rkyv::{Archive, Deserialize, Serialize};
 use std::io;
 
@@ -132,6 +134,9 @@ pub struct Login {
 pub struct Challenge {
     /// The server's nonce.
     pub nonce: Nonce,
+    /// The server's end of a plain connection.
+    #[rkyv(with = Added<930>)]
+    pub reached_at: Option<SocketAddr>,
 }
 
 /// The second request of a connection.
@@ -172,6 +177,7 @@ pub struct ClientHandshake {
     token: Token,
     state: ClientState,
     binding: Option<ChannelBinding>,
+    direct_to: Option<SocketAddr>,
 }
 
 #[derive(Debug)]
@@ -187,7 +193,8 @@ impl ClientHandshake {
     pub fn new(credentials: &Credentials, nonce: Nonce) -> Self {
         let Credentials { token, client, user, target } = credentials.clone();
         let login = Login { token: token.id(), ..Login::default() };
-        Self { token, state: ClientState::Start(Box::new(Hello { nonce, client, user, target, login })), binding: None }
+        let state = ClientState::Start(Box::new(Hello { nonce, client, user, target, login }));
+        Self { token, state, binding: None, direct_to: None }
     }
 
     /// Sets all fields of the [`Login`] except the token id. Call it before the first step of the handshake.
@@ -201,6 +208,12 @@ impl ClientHandshake {
     #[must_use]
     pub fn bound_to(self, binding: Option<ChannelBinding>) -> Self {
         Self { binding, ..self }
+    }
+
+    /// Makes the handshake fail with [`Cause::TlsRequired`] if the server was reached at another address than this one.
+    #[must_use]
+    pub fn direct_to(self, direct_to: Option<SocketAddr>) -> Self {
+        Self { direct_to, ..self }
     }
 
     /// Takes the server's next frame from `input` if one has arrived, and appends the client's answer to `output`.
@@ -224,7 +237,12 @@ impl ClientHandshake {
             }
             ClientState::AwaitsChallenge(hello) => {
                 let Some((head, _)) = input.next_frame()? else { return Ok(None) };
-                head.read_reply::<Hello>().map_err(unproven)?;
+                let Challenge { reached_at, .. } = head.read_reply::<Hello>().map_err(unproven)?;
+                let canonical = |address: SocketAddr| (address.ip().to_canonical(), address.port());
+                if self.direct_to.zip(reached_at).is_some_and(|(own, theirs)| canonical(own) != canonical(theirs)) {
+                    let message = "another program passes this connection on, so it needs TLS";
+                    return Err(Failure::new(Status::Unauthenticated, message).caused_by(Cause::TlsRequired));
+                }
                 let transcript = Transcript::of(hello, head.header, self.binding);
                 let mac = transcript.mac(CLIENT_CONTEXT, &self.token).into();
                 Encoder::default().request(output, REQUEST_ID, &Proof { mac }, 0);
@@ -337,7 +355,8 @@ impl ServerHandshake {
             }
             let binding = self.protection.binding()?;
             let start = output.len();
-            Encoder::default().reply::<Hello>(output, request_id, &Ok(Challenge { nonce: self.nonce }));
+            let challenge = Challenge { nonce: self.nonce, reached_at: self.protection.plain_address() };
+            Encoder::default().reply::<Hello>(output, request_id, &Ok(challenge));
             self.challenged = Some((hello, Transcript::of(head.header, header_from(output, start), binding)));
             check_turn(input)?;
             // The client expects a reply to its proof next. So if the handshake times out from now on, the server's

@@ -195,6 +195,13 @@ impl Socket for SystemSocket {
         let ends = ip(net::getsockname(socket).ok()).zip(ip(net::getpeername(socket).ok().flatten()));
         ends.map_or(Route::Remote, |(own, peer)| Route::between(own, peer))
     }
+
+    fn peer_address(&self) -> Option<SocketAddr> {
+        if self.is_unix {
+            return Some(citius_wire::Protection::UNIX_ADDRESS);
+        }
+        SocketAddr::try_from(net::getpeername(&self.source.socket).ok()??).ok()
+    }
 }
 
 impl Drop for SystemSocket {

@@ -156,7 +156,7 @@ fn master_samples(s: &mut Samples) {
     ] {
         s.ask(name, &Hello { target, ..hello() }, &[]);
     }
-    s.answer::<Hello>("hello", Ok(Challenge { nonce: [0x5e; 32] }), &[]);
+    s.answer::<Hello>("hello", Ok(Challenge { nonce: [0x5e; 32], reached_at: None }), &[]);
     s.ask("proof", &Proof { mac: [0xc3; 32] }, &[]);
     let welcome = Welcome { worker: WorkerId(2), epoch: Epoch(9), shards: 3, release: "0.1.0".into() };
     s.answer::<Proof>("proof", Ok(Admission { mac: [0x3c; 32], welcome }), &[]);
