@@ -543,3 +543,20 @@ fn a_lineage_command_has_only_the_rights_of_its_owner() {
     team.admin.set_user(User::new("client", UserRole::Monitor)).unwrap();
     team.admin.lineage_create(&to("/data/team/of-admin")).unwrap();
 }
+
+#[test]
+fn the_node_token_only_acts_for_users() {
+    let team = Team::start(&[]);
+    let token = team.admin.endpoint().token.for_user(citius_client::TokenId::NODE);
+    let acting = |user: &str| team.connect(&token, Config { acts_for: Some(user.to_owned()), ..Config::default() });
+    write(&acting("ada").unwrap(), "/data/team/f").unwrap();
+    assert!(acting("admin").and_then(|client| client.whoami()).is_err());
+    let node = team.connect(&token, Config::default()).unwrap();
+    for refused in [
+        node.read_file("/data/team/f").map(drop),
+        node.mount_add("/more", &team.folder.path().display().to_string(), <_>::default()).map(drop),
+        node.issue_token("ada", "", None).map(drop),
+    ] {
+        assert_eq!(refused.unwrap_err().status(), Status::PermissionDenied);
+    }
+}

@@ -5,7 +5,7 @@ use crate::cluster::{CALL_TIMEOUT, Cluster, to_status};
 use crate::messages::{NodeInfo, Pairs, PublishVolume, UnpublishVolume};
 use crate::mounts::{MOUNTS_MAX, Mounts, Record};
 use crate::volume::{OPTION_PREFIX, Options, Settings, invalid, parse_path, require};
-use citius_client::{AsyncClient, EntryKind, MountOptions};
+use citius_client::{AsyncClient, EntryKind, MountOptions, UserRole};
 use citius_mount::SpoolSpace;
 use parking_lot::Mutex;
 use rustix::io::Errno;
@@ -84,7 +84,7 @@ impl Node {
         let write_type = Options::parse(&record.options)?.write_type;
         let client = in_time(self.cluster.connect_as_reader(&record.user, write_type)).await?;
         if let Some(uri) = volume.get("uri") {
-            self.mount_under_store(&record.path, uri, &volume, request.secrets).await?;
+            self.mount_under_store(&client, &record.path, uri, &volume, request.secrets).await?;
         }
         in_time(check_directory(&client, &record.path)).await.map_err(|error| {
             Status::new(error.code(), format!("{} cannot use {}: {}", record.user, record.path, error.message()))
@@ -138,9 +138,15 @@ impl Node {
     }
 
     /// Mounts the bucket `uri` at the Citius path `path`, unless it is mounted already. Deleting the volume does not
-    /// unmount it.
-    async fn mount_under_store(&self, path: &str, uri: &str, volume: &Settings, secrets: Pairs) -> Result<(), Status> {
-        let client = self.cluster.client().await?;
+    /// unmount it. `client` acts for the pod, because the driver's own token need not open any path.
+    async fn mount_under_store(
+        &self,
+        client: &AsyncClient,
+        path: &str,
+        uri: &str,
+        volume: &Settings,
+        secrets: Pairs,
+    ) -> Result<(), Status> {
         let permissions = volume.permissions()?;
         match client.mounts().await.map_err(to_status)?.into_iter().find(|mount| mount.path == path) {
             Some(mount) if mount.uri.trim_end_matches('/') == uri.trim_end_matches('/') => {
@@ -159,6 +165,13 @@ impl Node {
                 )));
             }
             None => {}
+        }
+        let client = self.cluster.client().await?;
+        if client.whoami().await.map_err(to_status)?.role != UserRole::Administrator {
+            return Err(Status::permission_denied(format!(
+                "nothing is mounted at {path}, and the token of this node adds no mounts: mount the bucket with `citius \
+                 mount add` and its option --mode, or give nodes an administrator's token in csi.nodeTokenSecret"
+            )));
         }
         let mut options = secrets;
         options.extend(

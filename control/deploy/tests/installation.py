@@ -138,7 +138,8 @@ def install(root, lake):
         # The worker asks for two cores, which may be all.
         "master": {"resources": None},
         "worker": {"replicas": 1},
-        "csi": {"resources": None, "provisionerImage": PROVISIONER},
+        # The guide's volume mounts its bucket, which the default token of nodes may not do.
+        "csi": {"resources": None, "nodeTokenSecret": "citius-csi-token", "provisionerImage": PROVISIONER},
     }
     Path("values.yaml").write_text(yaml.dump(values))
     upgrade(cluster.IMAGE)

@@ -14,6 +14,7 @@
 use crate::capability::MacKey;
 use core::fmt;
 use rkyv::{Archive, Deserialize, Serialize};
+use sha2::{Digest, Sha256};
 
 /// The first bytes of a user's token. They let a client know that the next ones are no secret.
 const USER_PREFIX: [u8; 4] = [0xc1, 0x71, 0x05, 0x01];
@@ -23,6 +24,10 @@ const USER_PREFIX: [u8; 4] = [0xc1, 0x71, 0x05, 0x01];
 pub struct TokenId(pub [u8; 8]);
 
 impl TokenId {
+    /// The id of the *node token*, with which the CSI driver on a node acts for users, and can do nothing else. Helm must
+    /// be able to derive it, so its secret is the SHA-256 of `citius node token ` and the digits of the cluster's token.
+    pub const NODE: Self = Self([0; 8]);
+
     /// Parses its digits.
     pub fn from_hex(text: &str) -> Option<Self> {
         crate::hex::from_hex(text).map(Self)
@@ -69,7 +74,11 @@ impl Token {
     /// The token of a user with this id, derived from the cluster's token.
     #[must_use]
     pub fn for_user(&self, id: TokenId) -> Self {
-        let mut bytes = blake3::derive_key("citius 2026-12-29 user token", &[&self.0[..], &id.0].concat());
+        let mut bytes = if id == TokenId::NODE {
+            Sha256::digest(format!("citius node token {}", self.to_hex())).into()
+        } else {
+            blake3::derive_key("citius 2026-12-29 user token", &[&self.0[..], &id.0].concat())
+        };
         bytes[..4].copy_from_slice(&USER_PREFIX);
         bytes[4..12].copy_from_slice(&id.0);
         Self(bytes)

@@ -2,6 +2,7 @@
 
 import contextlib
 import errno
+import hashlib
 import multiprocessing
 import os
 import random
@@ -199,6 +200,17 @@ def test_a_volume_that_is_never_idle_does_not_hold_up_an_upgrade(driver, directo
     assert {writer.wait() for writer in writers} == {0} and {path.read_text() for path in stored().iterdir()} == {
         "whole\n"
     }
+
+
+@on_a_folder
+def test_the_node_token_of_the_chart_serves_volumes_but_adds_no_mount(cluster, accounts, directory, public, tmp_path):
+    digest = hashlib.sha256(b"citius node token " + (cluster.home / "token").read_bytes().strip()).hexdigest()
+    (tmp_path / "token").write_text("c1710501" + "0" * 16 + digest[24:])
+    with csi.Driver(cluster, public, f"--token-file={tmp_path}/token") as driver:
+        shell("echo written >f", driver.publish(path=directory))
+        assert (cluster.home.parent / directory[1:] / "f").read_text() == "written\n"
+        with pytest.raises(csi.Refused, match="adds no mounts"):
+            driver.publish(path="/added", uri=str(tmp_path))
 
 
 def test_the_refusal_of_the_leader_counts_although_a_follower_admits(tmp_path, public, monkeypatch):

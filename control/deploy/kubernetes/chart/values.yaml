@@ -59,7 +59,8 @@ csi:
   namespace: kube-system
   # For dynamic volumes: the image of Kubernetes' csi-provisioner, such as sig-storage/csi-provisioner:v6.3.0 in its registry.
   provisionerImage: ""
-  # A Secret in that namespace with a token of a user who may only impersonate. Nodes then cannot add buckets.
+  # A Secret in that namespace with the token of the nodes. Default: one that can only act for users, or else your
+  # `tokenSecret`. Volumes can add buckets only with the cluster's token, which is in the Secret NAME-csi-token.
   nodeTokenSecret: ""
   kubeletDir: /var/lib/kubelet
   # A folder of each node for the changes of open files. Default: plugins/NAME in `kubeletDir`.

@@ -1,5 +1,7 @@
 """The chart, checked by Helm, by the published schemas and by a real API server."""
 
+import base64
+import hashlib
 import json
 
 import kubernetes_validate
@@ -70,6 +72,14 @@ def test_values_keep_their_form():
     assert "--memory=2000000MiB" in worker["args"]
     assert worker["resources"]["limits"] == {"cpu": 2, "memory": "2001024Mi"}
     assert "Secret" not in [kind for kind, _ in objects]
+
+
+def test_nodes_get_a_token_that_only_acts_for_users():
+    objects = render({})
+    volumes = objects["DaemonSet", "citius-csi"]["spec"]["template"]["spec"]["volumes"]
+    (name,) = [volume["secret"]["secretName"] for volume in volumes if "secret" in volume]
+    cluster, node = (base64.b64decode(objects["Secret", one]["data"]["token"]) for one in ["citius-token", name])
+    assert node.decode() == "c1710501" + "0" * 16 + hashlib.sha256(b"citius node token " + cluster).hexdigest()[24:]
 
 
 def test_monitoring_selects_the_masters_as_the_job_of_the_alerts():

@@ -56,19 +56,26 @@ impl Peer {
 
     /// Returns the effective user and, in the case of impersonation, the owner of the token.
     fn users(&self, state: &State, now_ms: u64) -> Result<(Arc<User>, Option<Arc<User>>), Failure> {
-        let name = match (self.role, self.login.token) {
-            (Role::Administrator, _) => ADMIN_USER,
-            (Role::Client, None) => CLIENT_USER,
-            (Role::Client, Some(id)) => &state.users().token(id, now_ms).ok_or_else(Failure::invalid_token)?.user,
+        let named = |name: &str| state.users().get(name).cloned();
+        let own = match (self.role, self.login.token) {
+            (Role::Administrator, _) => named(ADMIN_USER),
+            (Role::Client, None) => named(CLIENT_USER),
+            (Role::Client, Some(citius_wire::TokenId::NODE)) => {
+                Some(User { can_impersonate: true, ..User::new(NODE_USER, UserRole::Monitor) }.into())
+            }
+            (Role::Client, Some(id)) => state.users().token(id, now_ms).and_then(|token| named(&token.user)),
         };
-        let own = Arc::clone(state.users().get(name).ok_or_else(Failure::invalid_token)?);
-        let (user, actor) = match self.login.acts_for.as_deref().filter(|other| *other != name) {
+        let own = own.ok_or_else(Failure::invalid_token)?;
+        let (user, actor) = match self.login.acts_for.as_deref().filter(|other| *other != own.name) {
             None => (own, None),
             Some(other) => (impersonate(state, &own, other)?, Some(own)),
         };
         Ok((user, actor))
     }
 }
+
+/// The holder of the node token. No added user can have this name.
+const NODE_USER: &str = "(node)";
 
 fn impersonate(state: &State, actor: &User, name: &str) -> Result<Arc<User>, Failure> {
     match state.users().get(name) {

@@ -3,7 +3,8 @@
 {{- $name := include "citius.driver" . }}
 {{- /* Workers wait for the driver, so it must be able to start. */}}
 {{- $token := $csi.nodeTokenSecret | default .Values.tokenSecret }}
-{{- if and $token (lookup "v1" "Namespace" "" $csi.namespace) (not (lookup "v1" "Secret" $csi.namespace $token)) }}
+{{- $is_own := and (not .Values.tokenSecret) (eq $token (include "citius.csiToken" .)) }}
+{{- if and $token (not $is_own) (lookup "v1" "Namespace" "" $csi.namespace) (not (lookup "v1" "Secret" $csi.namespace $token)) }}
 {{- fail (printf "the CSI driver needs the Secret %s in the namespace %s too" $token $csi.namespace) }}
 {{- end }}
 apiVersion: storage.k8s.io/v1
@@ -34,7 +35,7 @@ spec:
         - { name: run, hostPath: { path: /run/citius-csi/{{ $name }}, type: DirectoryOrCreate } }
         - { name: pods, hostPath: { path: {{ $csi.kubeletDir }}/pods, type: Directory } }
         - { name: plugins, hostPath: { path: {{ $csi.kubeletDir }}/plugins_registry, type: Directory } }
-        - { name: token, secret: { secretName: {{ $csi.nodeTokenSecret | default (include "citius.csiToken" .) }} } }
+        - { name: token, secret: { secretName: {{ $token | default (printf "%s-node-token" $name) }} } }
         # The next pod goes on with the open files in it.
         - { name: spool, hostPath: { path: {{ $csi.spoolDir | default (printf "%s/plugins/%s" $csi.kubeletDir $name) }}, type: DirectoryOrCreate } }
       containers:
