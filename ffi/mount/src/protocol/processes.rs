@@ -14,16 +14,21 @@ impl Processes {
     /// A thread whose process cannot be found counts as one. The kernel gives the thread 0 to its own requests, and to
     /// those from outside of the mount's PID namespace.
     pub(super) fn of(&self, thread: u32) -> u32 {
+        if let Some(known) = self.0.lock().get(&thread) {
+            return *known;
+        }
+        let process = process_id(thread).unwrap_or(thread);
         let mut known = self.0.lock();
         if known.len() == THREADS_MAX {
             known.clear();
         }
-        *known.entry(thread).or_insert_with(|| process_id(thread).unwrap_or(thread))
+        known.insert(thread, process);
+        process
     }
 }
 
 /// Unlike most of `/proc`, this file takes no lock that a process may hold while it waits for the mount.
-pub(super) fn process_id(thread: u32) -> Option<u32> {
+fn process_id(thread: u32) -> Option<u32> {
     let status = std::fs::read(format!("/proc/{thread}/status")).ok()?;
     String::from_utf8_lossy(&status).lines().find_map(|line| line.strip_prefix("Tgid:"))?.trim().parse().ok()
 }

@@ -22,7 +22,7 @@ pub const PROFILE_TIMEOUT: Duration = Duration::from_secs(90);
 const VIEWERS_MAX: usize = 8;
 /// Further processes share one row for each kind of request.
 const ROWS_MAX: usize = 160;
-const THREADS_MAX: usize = 4096;
+const PROGRAMS_MAX: usize = 4096;
 const ROOT_UID: u32 = 0;
 /// The longest value of an extended attribute in Linux.
 const PROFILE_BYTES_MAX: usize = 64 << 10;
@@ -88,16 +88,16 @@ pub(super) struct Profiler {
     is_watched: AtomicBool,
     /// The one that has been silent longest comes first.
     viewers: Mutex<Vec<Viewer>>,
-    /// The process of each thread. It is emptied with each profile, because ids are reused and programs change.
-    processes: Mutex<HashMap<u32, Process>>,
+    /// The program of each process. It is emptied with each profile, because ids are reused and programs change.
+    programs: Mutex<HashMap<u32, String>>,
 }
 
 impl Profiler {
     /// Counts a request. Its reply must not be sent yet, so that its process still exists.
-    pub(super) fn count(&self, request: &Request, spent: Spent) {
+    pub(super) fn count(&self, request: &Request, pid: u32, spent: Spent) {
         if self.is_watched.load(Relaxed) {
             let sender = Sender { uid: request.uid, thread: request.thread };
-            self.add(sender, &(self.process_of(request.thread), request.opcode), spent, Instant::now());
+            self.add(sender, &(self.with_program(pid), request.opcode), spent, Instant::now());
         }
     }
 
@@ -122,7 +122,7 @@ impl Profiler {
     }
 
     fn take(&self, sender: Sender, now: Instant) -> Vec<u8> {
-        self.processes.lock().clear();
+        self.programs.lock().clear();
         let mut viewers = self.viewers.lock();
         let earlier = viewers.extract_if(.., |viewer| viewer.sender == sender).next();
         if viewers.len() == VIEWERS_MAX {
@@ -148,22 +148,20 @@ impl Profiler {
         value
     }
 
-    /// The kernel gives the thread 0 to its own requests, and to those from outside of the mount's PID namespace.
-    fn process_of(&self, thread: u32) -> Process {
-        if let Some(known) = self.processes.lock().get(&thread) {
-            return known.clone();
+    fn with_program(&self, pid: u32) -> Process {
+        if let Some(known) = self.programs.lock().get(&pid) {
+            return (pid, known.clone());
         }
         // Unlike most of `/proc`, this file takes no lock that a process may hold while it waits for the mount.
-        let found = super::processes::process_id(thread).and_then(|pid| {
-            let program = std::fs::read(format!("/proc/{pid}/comm")).ok()?;
-            Some((pid, String::from_utf8_lossy(&program).trim_end().to_owned()))
-        });
-        let process = found.unwrap_or_else(|| (thread, if thread == 0 { "(kernel)" } else { "(unknown)" }.to_owned()));
-        let mut processes = self.processes.lock();
-        if processes.len() < THREADS_MAX {
-            processes.insert(thread, process.clone());
+        let program = match std::fs::read(format!("/proc/{pid}/comm")) {
+            Ok(name) => String::from_utf8_lossy(&name).trim_end().to_owned(),
+            Err(_) => if pid == 0 { "(kernel)" } else { "(unknown)" }.to_owned(),
+        };
+        let mut programs = self.programs.lock();
+        if programs.len() < PROGRAMS_MAX {
+            programs.insert(pid, program.clone());
         }
-        process
+        (pid, program)
     }
 }
 

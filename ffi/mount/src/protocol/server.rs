@@ -495,10 +495,11 @@ impl Server {
             on_signal.until_stop_is_wanted(request.thread).await;
         };
         let executed = core::pin::pin!(self.execute(&request, &passed_on));
-        let executed = Asker::Process(self.processes.of(request.thread)).run(executed);
+        let pid = self.processes.of(request.thread);
+        let executed = Asker::Process(pid).run(executed);
         let mut call = measure(&System, AssertUnwindSafe(executed).catch_unwind()).map(|(result, spent)| {
             self.meter.time_request(request.opcode.kind(), spent.total);
-            self.profiler.count(&request, spent);
+            self.profiler.count(&request, pid, spent);
             let result = result.unwrap_or_else(|panic| Err(citius_client::Error::from_panic(&*panic).into()));
             let failure = result.as_ref().err().filter(|error| !error.is_routine());
             self.meter.count_request(failure.is_some());
