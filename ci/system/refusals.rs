@@ -182,6 +182,8 @@ fn what_needs_too_long_a_key_is_refused_at_once() {
     let is_too_long =
         |result: Result<(), Error>| result.is_err_and(|error| error.errno() == Errno::NAMETOOLONG.raw_os_error());
     assert!(is_too_long(client.mkdir(&path_of("a", KEY_BYTES_MAX + 1), false)));
+    let too_long = format!("{deep}/{}", "f".repeat(37));
+    assert!(is_too_long(client.create(&too_long, citius_client::CreateOptions::default()).map(drop)));
     assert!(is_too_long(client.rename(&format!("{shallow}/x"), &format!("{deep}/moved"), false)));
     assert!(is_too_long(client.rename("/data/a", "/data/ab", false)));
     client.rename("/data/a", "/data/b", false).unwrap();

@@ -90,3 +90,18 @@ def test_a_private_file_that_is_moved_away_under_its_writer_comes_back_private(h
         file.write("secret")
         os.rename(here / "f", here / "moved")
     assert shell("stat -c %a f; cat f", there.path) == "600\nsecret"
+
+
+@pytest.mark.parametrize("write_type", ["cache-through", "async-through"])
+def test_the_close_of_a_file_does_not_change_its_times(cluster, directory, fuse, there, write_type):
+    """git records an fstat before the close, and takes other times for a local change."""
+    here = fuse("--write-type", write_type)
+    for mode, content in [("xb", b""), ("wb", b"new"), ("ab", b"more"), ("wb", bytes(1 << 20))]:
+        with open(here / "f", mode, buffering=0) as file:
+            file.write(content)
+            before = os.fstat(file.fileno())
+        for _ in range(2):
+            after = (here / "f").stat()
+            assert (after.st_mtime_ns, after.st_ctime_ns) == (before.st_mtime_ns, before.st_ctime_ns), mode
+            cluster.run("persist", directory)
+    assert (there / "f").stat().st_mtime_ns == before.st_mtime_ns

@@ -3,7 +3,7 @@
 //! In the rename of a stored directory, an object store checks its own keys, because it lists them anyway.
 
 use citius_understore::{StorePath, UnderStore};
-use citius_wire::{Failure, NamespacePath, Operation, PATH_BYTES_MAX};
+use citius_wire::{Attributes, Failure, NamespacePath, Operation, PATH_BYTES_MAX};
 use futures::StreamExt;
 
 use super::Intents;
@@ -25,6 +25,12 @@ impl Intents {
     ) -> Result<(), Failure> {
         let user = &principal.user;
         let named = |has_attributes: bool| if has_attributes { Some(locks.first()?.path.clone()) } else { None };
+        let closed = |file, set: &Attributes| {
+            // An automatic time stays with the masters.
+            let is_stored =
+                set.has_rights() || set.accessed.is_some() || set.modified.is_some_and(|time| !time.is_automatic);
+            if is_stored { Some(self.leader.open_write(file)?.path) } else { None }
+        };
         let path = match operation {
             Operation::SetAttributes { .. } | Operation::Access(_) => named(true),
             Operation::SetExtendedAttribute(change) => named(change.value.is_some()),
@@ -39,10 +45,8 @@ impl Intents {
                         || gets_mode,
                 )
             }
-            Operation::Complete { file, attributes: Some(_), .. }
-            | Operation::PublishIntent { file, attributes: Some(_), .. } => {
-                self.leader.open_write(*file).map(|write| write.path)
-            }
+            Operation::Complete { file, attributes: Some(set), .. } => closed(*file, set),
+            Operation::PublishIntent { file, attributes: Some(set), .. } => closed(*file, &set.attributes),
             _ => None,
         };
         let Some(path) = path else { return Ok(()) };

@@ -21,7 +21,7 @@ use crate::tree::nodes::tree::Nodes;
 use crate::tree::saved::record::{Record, Stage};
 use crate::tree::tables::path_locks::Access;
 use crate::tree::vfs::Vfs;
-use citius_client::AsyncClient;
+use citius_client::{AsyncClient, Attributes, Time};
 use citius_wire::{CLOSE_NOTICE, Claim, has_temporary_name};
 use core::time::Duration;
 
@@ -280,6 +280,17 @@ impl Editor<'_> {
         Ok(())
     }
 
+    /// Publishes the changes with the time of their last write. git and make would take a later time for a change.
+    pub(crate) async fn keep_time(&mut self) -> Result<()> {
+        let modified_ns = self.record()?.metadata.modified_ns;
+        let Some(draft) = self.draft_if_any().filter(|draft| draft.set_time().is_none_or(|time| time.is_automatic))
+        else {
+            return Ok(());
+        };
+        let modified = Some(Time { is_automatic: true, ..Time::from_ns(modified_ns) });
+        Ok(draft.set_attributes(Attributes { modified, ..Attributes::default() }).await?)
+    }
+
     pub(crate) async fn publish_draft(&mut self, publication: Publication) -> Result<()> {
         let vfs = self.vfs;
         let id = self.id;
@@ -293,6 +304,14 @@ impl Editor<'_> {
             self.tracked()?.path().into_iter().for_each(|path| vfs.note_change(path));
             self.confirm_locks().await?;
             self.keep_rights().await?;
+            if vfs
+                .nodes
+                .lock()
+                .get(id)
+                .is_ok_and(|node| node.shown_modified_ns.get() == node.record.metadata.modified_ns)
+            {
+                self.keep_time().await?;
+            }
         }
         let Some(draft) = self.draft_if_any() else { return Ok(()) };
         let note = |write, length| vfs.note_publication(id, write, length);

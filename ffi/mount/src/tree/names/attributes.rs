@@ -114,6 +114,7 @@ impl Vfs {
                 return Ok(entry);
             }
             if node.record.is_private || is_ahead || self.is_viewer(node) {
+                node.note_time_shown();
                 return Ok(node.entry());
             }
             let is_in_scratch = || path.as_ref().is_some_and(|path| self.is_known_scratch(path));
@@ -363,6 +364,7 @@ pub(crate) fn without_following(info: FileInfo) -> FileInfo {
 fn count_lookup(nodes: &mut Nodes, id: NodeId) -> Result<Entry> {
     nodes.update(id, |node| {
         node.record.lookups += 1;
+        node.note_time_shown();
         node.entry()
     })
 }

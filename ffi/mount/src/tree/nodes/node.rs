@@ -36,6 +36,8 @@ pub(crate) struct Node {
     /// any. The timestamps are refreshed only when one of these two values changes. Otherwise they would flip back and
     /// forth, because a listing and a stat can report different times for the same object.
     pub(crate) source_of_times: Option<(FileKey, Option<u64>)>,
+    /// The last modification time that a lookup or a `stat` has shown for unpublished changes.
+    pub(crate) shown_modified_ns: Cell<u64>,
     /// The under-store mount that contains the entry, once the cluster has reported the entry.
     pub(crate) mount: Option<MountId>,
     /// The handles through which the file is being executed.
@@ -172,6 +174,11 @@ impl Node {
             leased_for: Duration::ZERO,
             age: Duration::ZERO,
         }
+    }
+
+    /// Records that a program sees the node's modification time, which publishing must then keep.
+    pub(crate) fn note_time_shown(&self) {
+        self.shown_modified_ns.set(self.record.metadata.modified_ns);
     }
 
     /// Records that another host has published a newer version of the file, and that the local unpublished changes now

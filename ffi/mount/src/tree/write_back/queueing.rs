@@ -19,7 +19,7 @@ use crate::tree::tables::queue::Pace;
 use crate::tree::tables::write_lease::{Need, WriteLease};
 use crate::tree::vfs::Vfs;
 use citius_client::{
-    Attributes, CommitQueue, EntryKind, FileVersion, QueueEvent, QueuedChange, Reach, Status, Time, is_refusal,
+    Attributes, CommitQueue, EntryKind, FileVersion, QueueEvent, QueuedChange, Reach, Status, is_refusal,
 };
 use citius_wire::{SUCCESS_MARKER, WriteLeaseStep};
 use parking_lot::MutexGuard;
@@ -359,20 +359,16 @@ impl Editor<'_> {
         if self.was_queued || self.stage()? != Stage::Unannounced {
             return Ok(self.was_queued);
         }
-        let record = self.record()?;
         let is_announced = vfs.nodes.lock().get(self.id)?.announced_at.is_some();
         let path = vfs.path((self.id, None)).filter(|path| vfs.lease().covers(path, vfs.lease_time()));
-        let draft = self.draft_if_any().filter(|draft| draft.is_dirty() && draft.file().version().is_none());
-        let Some((path, draft)) = path.zip(draft).filter(|_| !is_announced) else {
+        let is_new = self.draft_if_any().is_some_and(|draft| draft.is_dirty() && draft.file().version().is_none());
+        let Some(path) = path.filter(|_| is_new && !is_announced) else {
             return Ok(false);
         };
         if vfs.write_back.queue.learn_parents(&path).await.is_err() {
             return Ok(false);
         }
-        // Keep the modification time that the program has seen. git and make would treat a later time as a change.
-        let is_automatic = draft.set_time().is_none_or(|time| time.is_automatic);
-        let modified = Some(Time { is_automatic, ..Time::from_ns(record.metadata.modified_ns) });
-        draft.set_attributes(Attributes { modified, ..Attributes::default() }).await?;
+        self.keep_time().await?;
         self.update_node();
         let (id, saved_as) = (self.id, self.record()?.saved_as);
         let put =
