@@ -234,6 +234,20 @@ fn the_keys_of_users_list_and_prune_as_in_s3() {
 }
 
 #[test]
+fn the_advice_for_an_s3_key_of_another_user_works() {
+    let team = start();
+    let said = team.local.fails(2, &["s3", "env", "--act-for", "ada"]);
+    let folder = tempfile::tempdir().unwrap();
+    let script = format!(r#"citius() {{ "$PROGRAM" --home "$CLUSTER" "$@"; }}; {}"#, said.split('`').nth(1).unwrap());
+    let mut shell = std::process::Command::new("sh");
+    shell.args(["-c", &script]).current_dir(&folder).env("CITIUS_ACT_FOR", "ada");
+    let printed =
+        shell.env("PROGRAM", crate::support::citius().get_program()).env("CLUSTER", &team.local.home).output().unwrap();
+    let token = std::fs::read_to_string(folder.path().join("user.token")).unwrap();
+    assert!(!token.is_empty() && String::from_utf8_lossy(&printed.stdout).contains(token.trim()), "{printed:?}");
+}
+
+#[test]
 fn an_administrator_learns_what_is_open_and_what_was_changed() {
     let team = start();
     let is_open = |words: &str| run(&team, "cluster").contains(words);

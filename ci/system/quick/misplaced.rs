@@ -82,3 +82,15 @@ fn no_rename_makes_a_tree_that_cannot_be_deleted() {
     assert!(!data.path().join("b").exists());
     assert_eq!(files_below(&data.path().join("longer")).len(), 1);
 }
+
+/// Regression: the advice made a directory where the file was to be.
+#[test]
+fn the_advice_for_a_file_outside_the_mounts_works() {
+    let (local, data) = super::local_with_folder(&[]);
+    put(data.path().join("file"), b"x");
+    let said = String::from_utf8(local.try_run(&["cp", "/data/file", "/name"]).stderr).unwrap();
+    assert!(said.contains("run `citius mkdir /files`, and write /files/name"), "{said}");
+    local.run(&["mkdir", "/files"]);
+    local.run(&["cp", "/data/file", "/files/name"]);
+    assert_eq!(local.text(&["cat", "/files/name"]), "x");
+}

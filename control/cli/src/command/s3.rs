@@ -91,7 +91,21 @@ pub(super) fn endpoint_and_key(client: &Client, name: Option<&str>) -> Result<(S
 
 /// Like [`endpoint_and_key`], for a key that is printed for a job. No mode restricts the default key, so a cluster with
 /// users gives it only by name.
-fn endpoint_and_job_key(client: &Client, name: Option<&str>) -> Result<(String, AccessKey), CliError> {
+fn endpoint_and_job_key(
+    client: &Client,
+    global: &GlobalArgs,
+    name: Option<&str>,
+) -> Result<(String, AccessKey), CliError> {
+    if let Some(user) = global.act_for.as_deref().filter(|_| name.is_none()) {
+        let id = client.endpoint().token.id();
+        if !client.tokens()?.iter().any(|token| Some(token.id) == id && token.user == user) {
+            let user = citius_client::raw::wire::shell_operand(&user);
+            return Err(CliError::usage(format!(
+                "an S3 key cannot act for another user, so use a token of that user: `(umask 077; citius token add {user} \
+                 > user.token) && citius --token-file user.token s3 env`"
+            )));
+        }
+    }
     if name.is_none() && client.endpoint().token.id().is_none() && super::users::has_added_users(client)? {
         return Err(CliError::usage(
             "this cluster has users, and the default key would open all their files: pass the token of a user with \
@@ -102,7 +116,7 @@ fn endpoint_and_job_key(client: &Client, name: Option<&str>) -> Result<(String, 
 }
 
 fn print_environment(client: &Client, global: &GlobalArgs, name: Option<&str>) -> Result<(), CliError> {
-    let (url, key) = endpoint_and_job_key(client, name)?;
+    let (url, key) = endpoint_and_job_key(client, global, name)?;
     let mut variables = vec![
         ("AWS_ENDPOINT_URL", url.as_str()),
         // s5cmd reads only this one.
@@ -162,7 +176,7 @@ fn print_settings(
     name: Option<&str>,
     s3_client: S3Client,
 ) -> Result<(), CliError> {
-    let (url, key) = endpoint_and_job_key(client, name)?;
+    let (url, key) = endpoint_and_job_key(client, global, name)?;
     let settings = s3_clients::settings(s3_client, &url, &key);
     let mut out = std::io::stdout().lock();
     if global.json {

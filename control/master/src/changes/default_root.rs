@@ -12,15 +12,23 @@ use crate::callers::Principal;
 use crate::namespace::resolve::PathEntry;
 use crate::stores::table::{HOME_ROOT, Mounted};
 
+/// What is about to get a name.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Creation {
+    File,
+    /// A directory whose parents are not created with it.
+    PlainDirectory,
+    Other,
+}
+
 impl Intents {
-    /// Checks a name that is about to be created. `is_plain_mkdir` says that it is a directory, and that its parents are
-    /// not created with it.
+    /// Checks a name that is about to be created.
     pub(crate) async fn check_meant_for_root(
         &self,
         principal: &Principal,
         mounted: &Mounted,
         path: &NamespacePath,
-        is_plain_mkdir: bool,
+        new: Creation,
     ) -> Result<(), Failure> {
         // The parts of an S3 upload lie in the root of their mount, and the upload's own path is checked.
         if path.name().is_some_and(is_part_name) {
@@ -36,17 +44,27 @@ impl Intents {
         });
         let Some((top, place)) = guarded else { return Ok(()) };
         let is_meant = if top == *path {
-            is_plain_mkdir && !principal.makes_parents_one_by_one()
+            new == Creation::PlainDirectory && !principal.makes_parents_one_by_one()
         } else {
             !matches!(Box::pin(self.resolver.resolve_uncached(&top)).await?.entry, PathEntry::Missing)
         };
         if is_meant {
             return Ok(());
         }
+        let advice = match top.parent().zip(top.name()).filter(|_| top == *path && new == Creation::File) {
+            // A directory of this name would be in the file's way.
+            Some((above, name)) => {
+                let directory = above.join("files")?;
+                let file = directory.join(name)?;
+                match Box::pin(self.resolver.resolve_uncached(&directory)).await?.entry {
+                    PathEntry::Missing => format!("run `citius mkdir {}`, and write {file}", shell_operand(&directory)),
+                    _ => format!("write into a directory, such as {directory}"),
+                }
+            }
+            None => format!("first run `citius mkdir {}`", shell_operand(&top)),
+        };
         let message = format!(
-            "nothing is mounted at {top}: `citius mount ls` shows the mounts; to keep files in {place}, first run \
-             `citius mkdir {}`",
-            shell_operand(&top)
+            "nothing is mounted at {top}: `citius mount ls` shows the mounts; to keep files in {place}, {advice}"
         );
         Err(Failure::new(Status::PermissionDenied, message))
     }

@@ -15,7 +15,7 @@
 
 mod attributes;
 mod cache_rules;
-mod default_root;
+pub(crate) mod default_root;
 mod exchanges;
 pub(crate) mod implied;
 pub(crate) mod intents;

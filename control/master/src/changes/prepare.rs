@@ -9,6 +9,7 @@ use futures::StreamExt;
 use futures::future::join;
 
 use super::Intents;
+use super::default_root::Creation;
 use super::implied::bucket_of_keys;
 use super::on_files::makes_real_links;
 use super::replaced_versions::check_replaceable;
@@ -76,7 +77,8 @@ impl Intents {
             && !self.leader.state(|state| state.metadata().is_awaited_directory(path));
         let attributes = attributes.filter(|_| is_new);
         if is_new {
-            self.check_meant_for_root(principal, &resolved.mounted, path, !parents).await?;
+            let new = if parents { Creation::Other } else { Creation::PlainDirectory };
+            self.check_meant_for_root(principal, &resolved.mounted, path, new).await?;
             let new = NewName {
                 mounted: &resolved.mounted,
                 path,

@@ -19,6 +19,7 @@ use hashbrown::{HashMap, HashSet};
 
 use super::description::{Class, Description};
 use crate::callers::{Links, Principal};
+use crate::changes::default_root::Creation;
 use crate::changes::intents::Actor;
 use crate::changes::on_files::sets_attributes;
 use crate::fault::FaultPoint;
@@ -514,7 +515,7 @@ impl Service {
         let links = Links::of(principal);
         let rename = self.intents.prepare_rename(&from, &to, overwrite, links, reliance, batch_cache).await?;
         if self.leader.state(|state| state.mounts().removed().contains(&to)) {
-            self.intents.check_meant_for_root(principal, &*self.leader.find_mount(&to)?, &to, false).await?;
+            self.intents.check_meant_for_root(principal, &*self.leader.find_mount(&to)?, &to, Creation::Other).await?;
         }
         self.access.check_move_of_link(&principal.user, &rename)?;
         // A caller that follows symbolic links sees a link as a regular file, and may rename it over its own target by

@@ -12,6 +12,7 @@ use citius_wire::{
 use super::Writes;
 use crate::access::names::{NewName, Parents};
 use crate::callers::Principal;
+use crate::changes::default_root::Creation;
 use crate::changes::implied::bucket_of_keys;
 use crate::changes::objects::check_storage_settings;
 use crate::changes::replaced_versions::check_replaceable;
@@ -258,7 +259,7 @@ impl Writes {
                 self.intents.version_to_replace(&resolved, path, reliance).await?
             }
             PathEntry::Missing => {
-                self.intents.check_meant_for_root(principal, &resolved.mounted, path, false).await?;
+                self.intents.check_meant_for_root(principal, &resolved.mounted, path, Creation::File).await?;
                 // A tentative write must leave no trace. New parents leave none if they are prefixes without an owner.
                 let is_traceless = user.is_superuser() && bucket_of_keys(principal, &resolved.mounted).is_some();
                 let parents = parents || is_traceless && terms.is_some_and(|terms| terms.is_tentative);
