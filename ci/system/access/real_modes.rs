@@ -1,10 +1,10 @@
 //! The mode that `stat` shows is the one that is enforced and that edits start from, by default: for the real modes of
-//! a folder, in a mount without a mode, and where a folder is mounted twice.
+//! a folder, in a mount without a mode, and where a store is mounted twice.
 
 use crate::bucket::Prefix;
 use crate::support::Process;
 use crate::users::{Team, mode, write};
-use citius_client::{Client, Error, Status};
+use citius_client::{Client, Config, Error, Status};
 use std::fs;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, chown, symlink};
 use std::path::Path;
@@ -167,6 +167,102 @@ fn a_second_mount_of_a_folder_bypasses_no_mode() {
     ada.set_attributes("/data/team/f", mode(0o600)).unwrap();
     assert!(!is_allowed(eve.set_attributes("/same/team/f", mode(0o666))));
     assert_eq!((rights(&eve, "/same/team/f"), rights(&ada, "/data/team/f")), ([false; 3], [true; 3]));
+}
+
+#[test]
+fn a_second_mount_of_a_bucket_bypasses_no_right_that_only_the_masters_keep() {
+    let prefix = Prefix::new("second-mount");
+    let local = Process::local(&[]);
+    ["d/below/f", "dd/f"].iter().for_each(|key| prefix.put(key, b"theirs".to_vec()));
+    prefix.mount_through(prefix.endpoint(), &local, "/data", &["--option", "attributes=masters"]);
+    for (path, below) in [("/same", ""), ("/below", "/d/below"), ("/apart", "/dd")] {
+        let (uri, options) = (prefix.uri() + below, prefix.options());
+        local.run(&Vec::from_iter(["mount", "add", path, &uri].into_iter().chain(options.iter().map(String::as_str))));
+    }
+    let team = Team::on(local, tempfile::tempdir().unwrap());
+    let eve = team.client("eve");
+    let readable = || ["/data/d/below/f", "/same/d/below/f", "/below/f"].map(|path| is_allowed(eve.read_file(path)));
+    assert_eq!(readable(), [true; 3]);
+    for (close, open) in
+        [("chmod 700 /data/d", "chmod 755 /data/d"), ("chmod 600 /data/d/below/f", "chmod 644 /data/d/below/f")]
+    {
+        run(&team.local, close);
+        let eve = team.client("eve");
+        for path in ["/data/d/below/f", "/same/d/below/f", "/below/f"] {
+            assert!(!is_allowed(eve.read_file(path)), "{close}: {path}");
+        }
+        assert!(is_allowed(eve.read_file("/apart/f")));
+        run(&team.local, open);
+        assert_eq!(readable(), [true; 3], "{open}");
+    }
+
+    // Neither a rename nor a recursive delete gets past the mode of a file or of its directory.
+    run(&team.local, "chmod 777 /same /data");
+    run(&team.local, "chmod 600 /data/dd/f");
+    assert!(!is_allowed(eve.rename("/same/dd", "/same/mine", false)));
+    assert!(!is_allowed(eve.delete("/same/d", true)));
+}
+
+#[test]
+fn a_user_gets_no_right_that_the_acl_of_a_folder_withholds() {
+    let team = Team::start(&[]);
+    run(&team.local, "user add daemon");
+    run(&team.local, "chown admin:ml /data");
+    run(&team.local, "chmod 775 /data");
+    let folder = team.folder.path();
+    make(folder, &[("masked", 0o600), ("banned", 0o644), ("d/", 0o755), ("d/f", 0o644), ("own", 0o600)]);
+    let setfacl = |entry: &str, name: &str| {
+        assert!(
+            std::process::Command::new("setfacl")
+                .args(["-m", entry])
+                .arg(folder.join(name))
+                .status()
+                .unwrap()
+                .success()
+        );
+    };
+    // The first makes the mode 660, although the group has no rights.
+    [("user:4242:rw", "masked"), ("user:daemon:-", "banned"), ("user:daemon:-", "d")]
+        .iter()
+        .for_each(|(entry, name)| setfacl(entry, name));
+    run(&team.local, "setfacl -m user:eve:r,user:4242:r /data/own");
+    let readable = |user: &str| {
+        let client = team.client(user);
+        ["masked", "banned", "d/f", "own"].map(|name| is_allowed(client.read_file(&format!("/data/{name}"))))
+    };
+    assert_eq!(readable("bo"), [false, true, true, false]);
+    assert_eq!(readable("daemon"), [false; 4]);
+    assert_eq!(readable("eve"), [false, true, true, true]);
+    assert!(!is_allowed(write(&team.client("bo"), "/data/masked")));
+    setfacl("group::r", "masked");
+    assert_eq!(readable("bo"), [true, true, true, false]);
+}
+
+#[test]
+fn a_link_tells_nothing_about_a_target_that_is_out_of_reach() {
+    let team = Team::start(&[]);
+    let folder = team.folder.path();
+    make(folder, &[("closed/", 0o700), ("closed/file", 0o644), ("links/", 0o755), ("links/unreadable", 0o600)]);
+    for (name, target) in [("hidden", "../closed/file"), ("missing", "../closed/none"), ("near", "unreadable")] {
+        symlink(target, folder.join("links").join(name)).unwrap();
+    }
+    let lengths = |client: &Client| {
+        Vec::from_iter(client.list("/data/links").unwrap().map(Result::unwrap).map(|info| (info.path, info.length)))
+    };
+    let of_targets =
+        |names: &[&str]| Vec::from_iter(names.iter().map(|name| ((*name).to_owned(), "theirs".len() as u64)));
+    assert_eq!(lengths(&team.admin), of_targets(&["hidden", "near", "unreadable"]));
+    let eve = team.client("eve");
+    for name in ["hidden", "missing"] {
+        assert_eq!(eve.stat(&format!("/data/links/{name}")).unwrap_err().status(), Status::EscapesMount);
+        let path = format!("/data/links/{name}");
+        assert!(!is_allowed(eve.open(&path)) && !is_allowed(eve.permissions(&path)));
+    }
+    assert_eq!(lengths(&eve), of_targets(&["near", "unreadable"]));
+    let as_mount = Config { interface: citius_client::raw::wire::MOUNT_INTERFACE, ..Config::default() };
+    let mount = team.connect(&team.token("eve"), as_mount).unwrap();
+    let of_link = "../closed/file".len() as u64;
+    assert_eq!([mount.stat("/data/links/hidden").unwrap().length, lengths(&mount)[0].1], [of_link; 2]);
 }
 
 #[test]

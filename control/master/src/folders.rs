@@ -20,7 +20,7 @@ type FileId = (u64, u64);
 
 /// Where a mounted folder is on this machine.
 #[derive(Clone)]
-pub(crate) struct Location {
+pub(crate) struct FolderLocation {
     /// Its path without links.
     path: PathBuf,
     /// The ids of the folder and of its ancestors, innermost first.
@@ -29,7 +29,7 @@ pub(crate) struct Location {
     pub(crate) is_own: bool,
 }
 
-impl Location {
+impl FolderLocation {
     pub(crate) fn of(folder: &Path) -> std::io::Result<Self> {
         let path = folder.canonicalize()?;
         let is_own = fs::metadata(&path)?.uid() == nix::unistd::geteuid().as_raw();

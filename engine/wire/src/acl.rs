@@ -175,6 +175,17 @@ impl Acl {
         self
     }
 
+    /// Adds the entries of `other` for the users and groups that this ACL does not name.
+    #[must_use]
+    pub fn with_names_of(&self, other: Option<&Self>) -> Self {
+        let mut all = self.clone();
+        let entries = other.into_iter().flat_map(|other| &other.0);
+        for entry in entries.filter(|entry| entry.tag.name().is_some() && self.get(&entry.tag).is_none()) {
+            all.set(entry.clone());
+        }
+        all
+    }
+
     /// The rights of one entry.
     pub fn get(&self, tag: &AclTag) -> Option<u8> {
         self.0.iter().find(|entry| entry.tag == *tag).map(|entry| entry.rights)

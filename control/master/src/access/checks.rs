@@ -5,9 +5,10 @@ use std::sync::Arc;
 
 use citius_understore::KeptAttributes;
 use citius_wire::{
-    AccessOperation, Account, Attributes, Claiming, Claims, ClientId, Failure, FileKey, JobOperation, JobSpec,
-    LineageOperation, NamespacePath, ObjectChange, ObjectOperation, Opened, Operation, Origin, Outcome, READ, Rule,
-    SEARCH, Status, TtlAction, UploadName, User, UserRole, WRITE, WorkersOutcome, WriteTerms,
+    AccessOperation, Account, Attributes, Claiming, Claims, ClientId, EntryKind, Failure, FileInfo, FileKey,
+    JobOperation, JobSpec, LineageOperation, Link, LinkEnd, NamespacePath, ObjectChange, ObjectOperation, Opened,
+    Operation, Origin, Outcome, OwnAttributes, READ, Rule, SEARCH, Status, TtlAction, UploadName, User, UserRole,
+    WRITE, WorkersOutcome, WriteTerms,
 };
 
 use super::Access;
@@ -44,6 +45,33 @@ impl Access {
         self.leader.check_rights(user, real.as_str(), wanted).map_err(|_| {
             denied(format!("{path} leads through a symbolic link to a path that is closed to {}", user.name))
         })
+    }
+
+    /// Describes a real link of a folder by itself, as one that Citius does not follow, if the user may not reach its
+    /// target. `info` is about `path`.
+    pub(crate) async fn hide_closed_target(&self, user: &User, path: &str, info: &mut FileInfo) {
+        let Some(&link) = info.own.link.as_deref() else { return };
+        if self.check_behind_links(user, path, 0, LastName::Followed).await.is_ok() {
+            return;
+        }
+        let Attributes { owner, group, .. } = *info.attributes.take().unwrap_or_default();
+        *info = FileInfo {
+            path: std::mem::take(&mut info.path),
+            kind: EntryKind::File,
+            length: link.length,
+            modified_ms: link.modified.ms,
+            version: FileKey([0; 16]),
+            block_bytes: 0,
+            attributes: (owner.is_some() || group.is_some())
+                .then(|| Attributes { owner, group, ..Attributes::default() }.into()),
+            has_acl: false,
+            own: OwnAttributes {
+                link: Some(Link { end: LinkEnd::Outside, ..link }.into()),
+                ..OwnAttributes::default()
+            },
+            etag: None,
+            ..*info
+        };
     }
 
     /// Refuses a user's change behind a real link of a folder. Its permissions would be recorded for the wrong path.
@@ -219,10 +247,16 @@ impl Access {
         // The tasks of a job are checked one by one.
         let is_change =
             rule.is_audited && !matches!(operation, Operation::Job(job) if matches!(**job, JobOperation::Submit(_)));
+        // The answers and even the errors of these operations describe the target of a link.
+        let last = match operation {
+            Operation::Open { .. } => LastName::Followed,
+            Operation::Access(access) if matches!(**access, AccessOperation::Permissions(_)) => LastName::Followed,
+            _ => LastName::Kept,
+        };
         for (path, wanted) in rule.paths.into_iter().zip([rule.rights, 0]) {
             match path {
                 Some(path) if is_change => self.check_not_behind_link(&parse(path)?).await?,
-                Some(path) => self.check_behind_links(user, path, wanted, LastName::Kept).await?,
+                Some(path) => self.check_behind_links(user, path, wanted, last).await?,
                 None => {}
             }
         }

@@ -18,7 +18,7 @@ use crate::leader::Leader;
 use crate::namespace::batch_cache::BatchCache;
 use crate::namespace::listing::PageSink;
 use crate::namespace::resolve::{PathEntry, not_found};
-use crate::state::AccessChange;
+use crate::state::{AccessChange, Stores};
 use crate::stored_attributes::Use;
 use crate::stores::table::Mounted;
 use crate::view::Found;
@@ -241,6 +241,23 @@ impl Access {
         self.leader.propose(None, change.into()).await.map(drop)
     }
 
+    /// Refuses a user's rename that would move files away from rights that the masters keep for another mount.
+    fn check_moves_all_rights(&self, from: &NamespacePath) -> Result<(), Failure> {
+        let mounted = self.leader.find_mount(from)?;
+        let store_path = mounted.relative(from);
+        for (id, at) in self.leader.stores.other_paths(mounted.id, store_path) {
+            let other = self.leader.stores.find(id)?;
+            if other.keeps_attributes_in_masters
+                && self.leader.state(|state| state.modes().has_attributes_within(id, &at))
+            {
+                let path = other.namespace_path(&at)?;
+                let message = format!("{from} has rights as {path}, which would not move with it: rename it there");
+                return Err(Failure::new(Status::PermissionDenied, message));
+            }
+        }
+        Ok(())
+    }
+
     /// Checks the permissions for a rename by the rules of rename(2).
     pub(super) async fn check_rename(
         &self,
@@ -249,6 +266,7 @@ impl Access {
         to: &NamespacePath,
     ) -> Result<(), Failure> {
         self.check_removal(user, from, false).await?;
+        self.check_moves_all_rights(from)?;
         let directory = to.parent().unwrap_or_else(NamespacePath::root);
         self.leader.rights(|rights| rights.check_rights(user, &directory, WRITE | SEARCH))?;
         if let Err(refusal) = self.leader.rights(|rights| rights.check_unlink(user, to))

@@ -42,7 +42,7 @@ impl LastDirectory {
 
     /// Returns the cached checks for the parent directory of a normalized path, or `None` if the user may not traverse
     /// that directory. It is also `None` if the full check is needed: for a real link on the way, for the modes of a
-    /// remote file system, and for a folder that is mounted twice.
+    /// remote file system, and for a directory that is mounted twice.
     pub(super) fn enter(&mut self, leader: &Leader, state: &State, user: &User, path: &str) -> Option<&mut Directory> {
         if !self.0.as_ref().is_some_and(|last| last.applied_commands == state.applied_commands() && last.has(path)) {
             let parsed = NamespacePath::parse(path).ok().filter(|parsed| parsed.as_str() == path)?;

@@ -33,6 +33,11 @@ use crate::view::{AgeLimit, Found, FoundFile, Since, StoreListing, Tolerance};
 pub(crate) trait PageSink: Send {
     /// Sends a page. Waits while the reader is slow.
     fn page(&mut self, page: ListPage) -> impl Future<Output = Result<(), Failure>> + Send;
+
+    /// Removes from the entry of a real link what the reader may not know.
+    fn screen_link(&self, _: &mut FileInfo) -> impl Future<Output = ()> + Send {
+        async {}
+    }
 }
 
 /// A listing's position in the names from the replicated state, which are merged with those from the under-store.
@@ -124,7 +129,10 @@ impl Reader {
                 break;
             };
             // `info` is `None` for a name that may still be in the under-store, but that the replicated state hides.
-            let Some(info) = info.filter(|info| !parts.hides(info, wall_clock_ms)) else { continue };
+            let Some(mut info) = info.filter(|info| !parts.hides(info, wall_clock_ms)) else { continue };
+            if info.own.link.is_some() {
+                Box::pin(sink.screen_link(&mut info)).await;
+            }
             let Some(info) = links.listed(info) else {
                 hidden_links += 1;
                 continue;

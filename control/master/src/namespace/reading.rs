@@ -129,7 +129,10 @@ impl Reader {
         for operation in batch.operations.iter() {
             let result = match operation {
                 ArchivedOperation::Stat { path } if is_allowed(path, 0) => {
-                    self.try_stat(path.as_str(), asker).filter(|_| user.is_superuser() || is_allowed(path, 0))
+                    // Only the general path checks the way to a link's target.
+                    let is_link = |result: &_| matches!(result, Ok(Outcome::Info(info)) if info.own.link.is_some());
+                    self.try_stat(path.as_str(), asker)
+                        .filter(|result| user.is_superuser() || !is_link(result) && is_allowed(path, 0))
                 }
                 // Only the general path writes lines of the audit log.
                 ArchivedOperation::Open { path, stale } if stale.is_none() && !self.leader.config.audits_opens => {

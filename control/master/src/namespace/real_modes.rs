@@ -8,10 +8,11 @@ use citius_wire::{ExitCode, Failure, NamespacePath, User};
 
 use super::Resolver;
 use crate::state::Stores;
+use crate::stored_attributes::Use;
 use crate::view::Found;
 
 impl Resolver {
-    /// Reads the modes of these paths and of their ancestors, also in the other mounts of their folders.
+    /// Reads the modes of these paths and of their ancestors, also in the other mounts of their files.
     pub(crate) async fn read_real_modes(&self, user: &User, paths: &[impl AsRef<str> + Sync]) -> Result<(), Failure> {
         if user.is_superuser() {
             return Ok(());
@@ -19,8 +20,13 @@ impl Resolver {
         for path in paths.iter().filter_map(|path| NamespacePath::parse(path.as_ref()).ok()) {
             let mounted = self.leader.find_mount(&path)?;
             for (other, store_path) in self.leader.stores.other_paths(mounted.id, mounted.relative(&path)) {
-                let other = self.leader.stores.find(other)?.namespace_path(&store_path)?;
+                let other_mount = self.leader.stores.find(other)?;
+                let other = other_mount.namespace_path(&store_path)?;
                 Box::pin(self.leader.read_folders(&[other.as_str()])).await?;
+                if other_mount.open().is_some() {
+                    // If the other mount's keys fail, the masters' copy counts. The path's own mount reads the same indexes.
+                    drop(Box::pin(self.stored.load(&[other.as_str()], Use::Name)).await);
+                }
                 Box::pin(self.read_modes_down_to(other)).await?;
             }
             Box::pin(self.read_modes_down_to(path)).await?;
@@ -35,6 +41,9 @@ impl Resolver {
             let is_needed = self.leader.state(|state| {
                 state.mounts().get(mounted.id).is_some_and(|mount| state.modes().enforces_real_mode(mount, store_path))
             });
+            if is_needed {
+                Box::pin(mounted.read_real_acl(store_path)).await?;
+            }
             if !is_needed || mounted.local_mode(store_path).is_some() {
                 continue;
             }

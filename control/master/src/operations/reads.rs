@@ -77,7 +77,13 @@ impl Service {
         // Check the permissions again, because they may have changed while the read waited. Do so after an error too,
         // because even `NotFound` reveals something.
         self.access.authorize_again(principal, operation).await?;
-        let outcome = Links::of(principal).show(result?)?;
+        let mut outcome = result?;
+        if let (Outcome::Info(info), Operation::Stat { path }) = (&mut outcome, operation)
+            && info.own.link.is_some()
+        {
+            Box::pin(self.access.hide_closed_target(&principal.user, path, info)).await;
+        }
+        let outcome = Links::of(principal).show(outcome)?;
         match &outcome {
             _ if principal.user.is_superuser() => return Ok(outcome),
             Outcome::Opened(opened) => self.access.check_opened(&principal.user, opened).await?,

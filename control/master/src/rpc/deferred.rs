@@ -166,6 +166,11 @@ struct Pages<'a> {
 }
 
 impl PageSink for Pages<'_> {
+    fn screen_link(&self, info: &mut citius_wire::FileInfo) -> impl Future<Output = ()> + Send {
+        let (access, user, path) = (self.access, &self.principal.user, format!("{}/{}", self.path, info.path));
+        async move { access.hide_closed_target(user, &path, info).await }
+    }
+
     async fn page(&mut self, page: ListPage) -> Result<(), Failure> {
         self.access.authorize_listing(self.principal, self.path).await?;
         let mut frame = Vec::new();

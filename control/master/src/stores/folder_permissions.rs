@@ -55,7 +55,7 @@ pub(crate) struct Step {
 
 /// Caches the user and group names of uids and gids during one request. An id without a name is shown as its number.
 #[derive(Default)]
-struct Names {
+pub(super) struct Names {
     users: HashMap<u32, String>,
     groups: HashMap<u32, String>,
 }
@@ -69,6 +69,16 @@ impl FolderPermissions {
     /// Returns the permissions that the last [`FolderPermissions::read`] found for this path.
     pub(crate) fn get(&self, store_path: &str) -> Option<Arc<Permissions>> {
         self.by_path.lock().get(store_path).map(|(_, permissions)| Arc::clone(permissions))
+    }
+
+    pub(super) fn is_newer_than(&self, store_path: &str, age: Duration) -> bool {
+        self.by_path.lock().get(store_path).is_some_and(|(began, _)| began.elapsed() < age)
+    }
+
+    /// Reads the permissions of a path and of its ancestors.
+    pub(super) async fn read_down_to(self: Arc<Self>, store_path: &str) -> io::Result<Walk> {
+        let above = store_path.match_indices('/').map(|(end, _)| &store_path[..end]);
+        self.read(above.chain(["", store_path]).map(str::to_owned).collect()).await
     }
 
     /// Reads the permissions of these paths on a blocking thread. `store_paths` must include the ancestors of each
@@ -146,9 +156,13 @@ impl Names {
             Err(Errno::NODATA | Errno::NOTSUP) => return Ok(None),
             length => length?,
         };
+        self.decode(&value[..length]).map(Some)
+    }
+
+    pub(super) fn decode(&mut self, value: &[u8]) -> io::Result<Acl> {
         let Self { users, groups } = self;
-        let acl = Acl::from_linux(&value[..length], |id| user_name(users, id), |id| group_name(groups, id));
-        acl.map(Some).ok_or_else(|| io::Error::other("an ACL has an unknown format"))
+        let acl = Acl::from_linux(value, |id| user_name(users, id), |id| group_name(groups, id));
+        acl.ok_or_else(|| io::Error::other("an ACL has an unknown format"))
     }
 }
 

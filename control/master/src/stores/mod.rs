@@ -6,12 +6,14 @@
 //! - `directories` is the in-memory under-store of a scratch directory (a cache-only mount).
 //! - `folder_permissions` reads owners, modes and ACLs from a local-folder under-store.
 //! - `real_modes` gives access checks the modes of files.
-//! - `overlaps` knows the other mounts of a folder.
+//! - `real_acls` gives them the ACLs of files in a folder.
+//! - `overlaps` knows the other mounts of the same files.
 
 mod catalog;
 pub(crate) mod directories;
 pub(crate) mod folder_permissions;
 pub(crate) mod keyring;
 mod overlaps;
+mod real_acls;
 mod real_modes;
 pub(crate) mod table;

@@ -1,4 +1,4 @@
-//! Gives access checks the real modes of folders, HDFS and SFTP, and the other mounts of a folder.
+//! Gives access checks the real modes of folders, HDFS and SFTP, and the other mounts of the same files.
 //!
 //! Checks run under the lock of the replicated state, and cannot wait. A local file system is asked on the spot. The
 //! modes of any other come from a table that each request fills first, with `Resolver::read_real_modes`.
@@ -8,7 +8,7 @@
 use std::sync::Arc;
 
 use citius_understore::{KeptAttributes, LocalStat, StorePath};
-use citius_wire::{EntryKind, Failure, MountId, OwnAttributes, Permissions, Status};
+use citius_wire::{Acl, EntryKind, Failure, MountId, OwnAttributes, Permissions, Status};
 use parking_lot::Mutex;
 
 use super::folder_permissions::FolderPermissions;
@@ -56,12 +56,11 @@ impl Mounted {
         if self.folder().is_none() || self.folder_permissions.is_some() || store_path.is_empty() {
             return Ok(None);
         }
-        let above = store_path.match_indices('/').map(|(end, _)| &store_path[..end]);
-        let paths = above.chain(["", store_path]).map(str::to_owned).collect();
-        let mut walk = FolderPermissions::new(folder_of(&self.spec.uri)).read(paths).await.map_err(|error| {
-            let message = format!("cannot read permissions in the folder of {}: {error}", self.path);
-            Failure::new(Status::Unavailable, message)
-        })?;
+        let mut walk =
+            FolderPermissions::new(folder_of(&self.spec.uri)).read_down_to(store_path).await.map_err(|error| {
+                let message = format!("cannot read permissions in the folder of {}: {error}", self.path);
+                Failure::new(Status::Unavailable, message)
+            })?;
         Ok(walk.remove(store_path).map(|step| step.permissions))
     }
 
@@ -82,6 +81,14 @@ impl Stores for MountTable {
     fn real_mode(&self, mount: MountId, store_path: &str) -> RealMode {
         let Some(mounted) = self.get(mount) else { return RealMode::Absent };
         mounted.local_mode(store_path).or_else(|| mounted.remote_mode(store_path)).unwrap_or(RealMode::Unknown)
+    }
+
+    fn real_acl(&self, mount: MountId, store_path: &str) -> Option<Arc<Acl>> {
+        self.get(mount)?.real_acl(store_path)
+    }
+
+    fn has_other_mounts(&self, mount: MountId) -> bool {
+        self.overlaps.has_others(mount)
     }
 
     fn is_own_folder(&self, mount: MountId) -> bool {

@@ -25,9 +25,10 @@ use parking_lot::{Mutex, RwLock};
 use super::catalog::LoggedCatalog;
 use super::folder_permissions::FolderPermissions;
 use super::keyring::Keyring;
-use super::overlaps::FolderOverlaps;
+use super::overlaps::{Location, Overlaps};
+use super::real_acls::RealAcls;
 use super::real_modes::RemoteModes;
-use crate::folders::{Location, folder_of_store};
+use crate::folders::{FolderLocation, folder_of_store};
 use crate::log::Log;
 use crate::state::{Mount, MountSpec};
 use crate::view::{Source, SyncInterval};
@@ -57,12 +58,13 @@ pub(crate) struct Mounted {
     pub(crate) read_type: ReadType,
     pub(crate) may_prefetch: bool,
     /// Whether its option `attributes` is `masters`.
-    keeps_attributes_in_masters: bool,
+    pub(crate) keeps_attributes_in_masters: bool,
     pub(crate) folder_permissions: Option<Arc<FolderPermissions>>,
     pub(super) remote_modes: RemoteModes,
+    pub(super) real_acls: RealAcls,
     /// The table's. It learns where the folder is when the store opens, except for the folder in the master's home,
     /// because a mount above the home would close that.
-    overlaps: Arc<FolderOverlaps>,
+    overlaps: Arc<Overlaps>,
     is_home_root: bool,
     pub(crate) sync_interval_ms: i64,
     /// For how long workers answer reads with the last known rights, if that is set.
@@ -86,20 +88,20 @@ pub(crate) struct Mounted {
 /// An under-store that has passed its check.
 pub(crate) struct OpenStore {
     pub(crate) store: Arc<dyn UnderStore>,
-    /// `None` unless the store is a folder.
     pub(crate) location: Option<Location>,
 }
 
 impl OpenStore {
     pub(crate) async fn locate(store: Arc<dyn UnderStore>) -> Result<Self, Failure> {
         let Some(folder) = store.folder().and_then(|_| folder_of_store(&*store)) else {
-            return Ok(Self { store, location: None });
+            return Ok(Self { location: store.place().map(|place| Location::Remote(place.to_owned())), store });
         };
-        let located = tokio::time::timeout(CHECK_TIMEOUT, crate::raft::host::unblock(move || Location::of(&folder)));
+        let located =
+            tokio::time::timeout(CHECK_TIMEOUT, crate::raft::host::unblock(move || FolderLocation::of(&folder)));
         let location = located.await.unwrap_or_else(|late| Err(late.into())).map_err(|error| {
             Failure::new(Status::Unavailable, format!("cannot find the folder {}: {error}", store.uri()))
         })?;
-        Ok(Self { store, location: Some(location) })
+        Ok(Self { store, location: Some(Location::Folder(location)) })
     }
 }
 
@@ -119,7 +121,7 @@ pub(crate) struct MountTable {
     /// The Raft log, in which under-stores can keep key-value records (their catalogs).
     log: Option<Log>,
     mounts: RwLock<HashMap<MountId, Arc<Mounted>>>,
-    pub(super) overlaps: Arc<FolderOverlaps>,
+    pub(super) overlaps: Arc<Overlaps>,
     /// Whether any mount has the option `permissions=folder`. Most clusters have none, and this flag saves their
     /// requests a lookup.
     has_folder_permissions: AtomicBool,
@@ -309,6 +311,7 @@ impl Mounted {
             keeps_attributes_in_masters: own.attributes.as_deref() == Some("masters"),
             folder_permissions: mount.has_folder_permissions().then(|| FolderPermissions::new(folder_of(uri))),
             remote_modes: RemoteModes::default(),
+            real_acls: RealAcls::new(folder_of(uri)),
             overlaps: Arc::clone(&table.overlaps),
             is_home_root: mount.uri == HOME_ROOT,
             sync_interval_ms: SyncInterval::chosen_ms(mount.sync_interval_ms),
@@ -399,6 +402,10 @@ impl Mounted {
             Some(store) => store,
             None => {
                 let opened = open(self.under_stores, &self.spec, self.previous_traffic.clone()).await?;
+                // Its rights count in other mounts even if its check fails.
+                if let Some(place) = opened.place() {
+                    self.overlaps.locate(self.id, &Location::Remote(place.to_owned()));
+                }
                 self.unchecked_store.get_or_init(|| opened)
             }
         };

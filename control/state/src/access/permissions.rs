@@ -78,13 +78,17 @@ pub(crate) struct InForce<'a> {
     folder: Option<Arc<Permissions>>,
     /// The result of [`Rights::mode_to_show`], which replaces the mode of `source`.
     shown: Option<u32>,
+    /// The ACL that the file has in its folder, which can only take rights away.
+    real_acl: Option<Arc<Acl>>,
 }
 
 impl<'a> InForce<'a> {
     /// Returns the permissions in force for a child of this directory. `own` holds the child's own attributes.
     #[inline]
     fn child(&self, own: Option<&'a AttributeEntry>, root: &Self) -> Self {
-        let Some(own) = own else { return Self { is_inherited: true, folder: None, shown: None, ..*self } };
+        let Some(own) = own else {
+            return Self { is_inherited: true, folder: None, shown: None, real_acl: None, ..*self };
+        };
         let is_inherited = own.attributes.mode.is_none();
         let above = if is_inherited { self } else { root };
         Self {
@@ -94,6 +98,7 @@ impl<'a> InForce<'a> {
             is_inherited,
             folder: None,
             shown: None,
+            real_acl: None,
         }
     }
 
@@ -175,10 +180,14 @@ impl<'a> InForce<'a> {
         if self.is_owner(user) {
             return has_bits(6);
         }
-        match self.extended_acl() {
+        let acl = self.extended_acl();
+        let is_allowed = match &acl {
             Some(acl) => acl.allows(user, self.group(), wanted),
             None => has_bits(if self.group().is_some_and(|group| user.is_in(group)) { 3 } else { 0 }),
-        }
+        };
+        // The file cannot have the entries of Citius for names that Linux does not know.
+        let real_allows = |real: &Arc<Acl>| real.with_names_of(acl.as_ref()).allows(user, self.group(), wanted);
+        is_allowed && self.real_acl.as_ref().is_none_or(real_allows)
     }
 
     fn check(&self, user: &User, wanted: u8, path: &str) -> Result<(), Failure> {
@@ -188,7 +197,9 @@ impl<'a> InForce<'a> {
         let missing = [4, 2, 1].into_iter().filter(|right| wanted & right != 0 && !self.allows(user, *right)).sum();
         let name = &user.name;
         let rights = rights_text(if missing == 0 { wanted } else { missing }).replace('-', "");
-        Err(denied(format!("{name} lacks the right {rights} on {path}: see `citius getfacl {}`", shell_operand(&path))))
+        let also = if self.real_acl.is_some() { ", and the ACL that it has in its folder" } else { "" };
+        let operand = shell_operand(&path);
+        Err(denied(format!("{name} lacks the right {rights} on {path}: see `citius getfacl {operand}`{also}")))
     }
 }
 
@@ -437,7 +448,7 @@ impl Rights<'_> {
         })
     }
 
-    /// Checks the rights on a file of a folder by its path `at` in another mount. Where the two mounts overlap, only
+    /// Checks the rights on a file by its path `at` in another mount. Where the two mounts overlap, only
     /// the modes that were set in the other mount count. It does not know this mount's owners, so the real modes would
     /// lock them out.
     fn check_other_mount(
@@ -488,13 +499,16 @@ impl Rights<'_> {
             let at = &store_path[..end];
             let mut wanted = if end == store_path.len() { wanted } else { SEARCH };
             let real = if wanted == 0 || is_behind_link { RealMode::Absent } else { self.real_mode(mount, at) };
-            let found = self.enforced(mount, at, found, EntryKind::Directory, real);
+            let mut found = self.enforced(mount, at, found, EntryKind::Directory, real);
             match real {
                 RealMode::Unknown => return Err(denied(format!("the mode of {shown} is not known yet: try again"))),
                 // The request itself reports that a file is no directory.
                 RealMode::Of(EntryKind::File, _) => wanted &= !SEARCH,
                 RealMode::Link => is_behind_link = true,
                 RealMode::Of(..) | RealMode::Absent => {}
+            }
+            if matches!(real, RealMode::Of(..)) && wanted != 0 && !found.is_owner(user) {
+                found.real_acl = self.stores.real_acl(mount.id, at);
             }
             found.check(user, wanted, shown)
         };
@@ -585,16 +599,14 @@ impl Rights<'_> {
                 EntryKind::Directory,
                 RealMode::Absent,
             );
-            let is_open = !mount.has_folder_permissions()
+            !mount.has_folder_permissions()
                 && self.stores.real_mode(mount.id, "") == RealMode::Absent
+                && !self.stores.has_other_mounts(mount.id)
                 && found.allows(user, 7)
-                && (found.mode() & STICKY == 0 || found.is_owner(user));
-            let entries = &self.state.entries;
-            is_open
+                && (found.mode() & STICKY == 0 || found.is_owner(user))
                 && !store_path.is_empty()
-                && !entries.has_unreadable_index_around(mount.id, store_path)
-                && entries.attributes(mount.id, store_path).is_none()
-                && !entries.has_attributes_below(mount.id, store_path)
+                && !self.state.entries.has_unreadable_index_around(mount.id, store_path)
+                && !self.state.modes().has_attributes_within(mount.id, store_path)
         })
     }
 }
@@ -620,6 +632,11 @@ pub struct Modes<'a> {
 }
 
 impl<'a> Modes<'a> {
+    /// Whether a path, or anything below it, has attributes of its own.
+    pub fn has_attributes_within(self, mount: MountId, store_path: &str) -> bool {
+        self.entries.attributes(mount, store_path).is_some() || self.entries.has_attributes_below(mount, store_path)
+    }
+
     /// Whether users are held to the mode that a path has in its under-store, if it has one there. A mode of the root in
     /// Citius replaces that of the mounted folder.
     pub fn enforces_real_mode(self, mount: &Mount, store_path: &str) -> bool {

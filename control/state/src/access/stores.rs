@@ -1,6 +1,7 @@
 //! The facts about under-stores that access checks need, beyond the replicated state.
 
-use citius_wire::{EntryKind, MountId};
+use citius_wire::{Acl, EntryKind, MountId};
+use std::sync::Arc;
 
 /// The mode that a path has in its under-store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -20,10 +21,16 @@ pub trait Stores {
     /// Returns the mode of a path in a folder, HDFS or SFTP.
     fn real_mode(&self, mount: MountId, store_path: &str) -> RealMode;
 
+    /// Returns the extended access ACL of a path in a folder. One that has not been read allows nothing.
+    fn real_acl(&self, mount: MountId, store_path: &str) -> Option<Arc<Acl>>;
+
+    /// Whether another mount shows any of this mount's files.
+    fn has_other_mounts(&self, mount: MountId) -> bool;
+
     /// Whether the mounted folder belongs to the Linux account that runs the servers.
     fn is_own_folder(&self, mount: MountId) -> bool;
 
-    /// Returns the other mounts that show this path of a folder, each with the path that it has there.
+    /// Returns the other mounts that show this path, each with the path that it has there.
     fn other_paths(&self, mount: MountId, store_path: &str) -> Vec<(MountId, String)>;
 }
 
@@ -31,6 +38,14 @@ pub trait Stores {
 impl Stores for () {
     fn real_mode(&self, _: MountId, _: &str) -> RealMode {
         RealMode::Absent
+    }
+
+    fn real_acl(&self, _: MountId, _: &str) -> Option<Arc<Acl>> {
+        None
+    }
+
+    fn has_other_mounts(&self, _: MountId) -> bool {
+        false
     }
 
     fn is_own_folder(&self, _: MountId) -> bool {

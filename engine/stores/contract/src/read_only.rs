@@ -33,6 +33,10 @@ impl UnderStore for ReadOnly {
         self.inner.uri()
     }
 
+    fn place(&self) -> Option<&str> {
+        self.inner.place()
+    }
+
     fn capabilities(&self) -> Capabilities {
         Capabilities { writes: false, ..self.inner.capabilities() }
     }

@@ -382,6 +382,13 @@ pub trait UnderStore: Send + Sync + fmt::Debug {
     /// The mounted URI, without secrets.
     fn uri(&self) -> &str;
 
+    /// Names the bucket or server, followed by the path of the mounted directory in it, without a final slash. Mounts of
+    /// the same files give the same place, whatever their scheme, user and keys. `None` for a folder, which is known by
+    /// its inode, and for a store whose files depend on more than a place.
+    fn place(&self) -> Option<&str> {
+        None
+    }
+
     /// The abilities of this store.
     fn capabilities(&self) -> Capabilities;
 
@@ -681,6 +688,9 @@ pub enum LocalStat {
 pub trait LocalReads: Send + Sync {
     /// Returns the metadata of a path, on this thread.
     fn stat_local(&self, path: &StorePath) -> Result<LocalStat>;
+
+    /// Returns the POSIX access ACL of a path as Linux encodes it, if it has one. A link has none.
+    fn access_acl(&self, path: &StorePath) -> Result<Option<Vec<u8>>>;
 
     /// Opens a directory to look up names in it, on this thread. A directory in another file system fails with
     /// `EscapesMount`, although [`UnderStore::stat`] may find it.

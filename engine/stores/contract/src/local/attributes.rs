@@ -19,7 +19,7 @@ use rustix::{
 
 use super::{
     Inner,
-    root::{io_error, to_stat},
+    root::{Root, io_error, to_stat},
 };
 use crate::{
     Result, StorePath,
@@ -178,6 +178,17 @@ fn get_extended(path: &str, name: &str) -> Result<Option<Vec<u8>>, Errno> {
     match fs::getxattr(path, name, rustix::buffer::spare_capacity(&mut value)) {
         Err(Errno::NODATA | Errno::NOTSUP) => Ok(None),
         read => read.map(|_| Some(value.to_vec())),
+    }
+}
+
+/// See [`crate::LocalReads::access_acl`].
+pub(super) fn access_acl(root: &Root, path: &StorePath) -> Result<Option<Vec<u8>>> {
+    let fd = root.open_same_file_system(path, fs::OFlags::PATH | fs::OFlags::NOFOLLOW)?;
+    let at = path_of(&fd);
+    // Most files have none, and asking for the length needs no buffer.
+    match fs::getxattr(&at, ACCESS_ACL, &mut [0_u8; 0]) {
+        Err(Errno::NODATA | Errno::NOTSUP) => Ok(None),
+        _ => get_extended(&at, ACCESS_ACL).map_err(|errno| io_error(path.as_str(), "getxattr", errno)),
     }
 }
 

@@ -589,6 +589,10 @@ impl LocalReads for LocalStore {
         self.inner.current_root(LOOKUP_INTERVAL_MS)?.stat_local(path)
     }
 
+    fn access_acl(&self, path: &StorePath) -> Result<Option<Vec<u8>>> {
+        attributes::access_acl(&*self.inner.current_root(LOOKUP_INTERVAL_MS)?, path)
+    }
+
     fn open_local_dir(&self, path: &StorePath) -> Result<LocalDirectory> {
         self.inner.current_root(LOOKUP_INTERVAL_MS)?;
         LocalDirectory::open(&self.inner, path)

@@ -51,6 +51,8 @@ pub(crate) fn open(spec: &MountSpec) -> Result<Tree> {
     };
     let keys = Arc::new(keys);
     let endpoint = format!("sftp://{host}:{port}");
+    let home = if root.starts_with('/') { String::new() } else { format!("~{user}/") };
+    let place = format!("sftp:{}:{port}{home}{root}", host.to_ascii_lowercase());
     let password = own.get(PASSWORD).cloned();
     let TrafficSettings { connect_timeout, request_timeout, .. } = rules;
     let uri = shown.clone();
@@ -67,7 +69,7 @@ pub(crate) fn open(spec: &MountSpec) -> Result<Tree> {
         connect_timeout,
         request_timeout,
     };
-    Ok(Tree::new(shown, rules, Box::new(Sftp::new(target, root))))
+    Ok(Tree::new(shown, Some(place), rules, Box::new(Sftp::new(target, root))))
 }
 
 /// The parts of a URI.

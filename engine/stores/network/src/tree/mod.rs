@@ -60,6 +60,8 @@ pub struct Tree {
 struct Inner {
     /// Without secrets.
     uri: String,
+    /// See [`UnderStore::place`].
+    place: Option<String>,
     traffic: Traffic,
     protocol: Box<dyn Protocol>,
 }
@@ -75,8 +77,9 @@ impl fmt::Debug for Inner {
 
 impl Tree {
     /// An under-store over a protocol, with the traffic settings of its mount.
-    pub fn new(uri: String, rules: TrafficSettings, protocol: Box<dyn Protocol>) -> Self {
-        Self { inner: Arc::new(Inner { uri, traffic: Traffic::new(rules), protocol }) }
+    pub fn new(uri: String, place: Option<String>, rules: TrafficSettings, protocol: Box<dyn Protocol>) -> Self {
+        let place = place.map(|place| place.trim_end_matches('/').to_owned());
+        Self { inner: Arc::new(Inner { uri, place, traffic: Traffic::new(rules), protocol }) }
     }
 }
 
@@ -273,6 +276,10 @@ impl Inner {
 
 #[async_trait]
 impl UnderStore for Tree {
+    fn place(&self) -> Option<&str> {
+        self.inner.place.as_deref()
+    }
+
     fn uri(&self) -> &str {
         &self.inner.uri
     }

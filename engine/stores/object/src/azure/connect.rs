@@ -81,7 +81,9 @@ type Settings = Vec<(AzureConfigKey, Secret)>;
 pub(crate) fn open(uri: &str, options: &BTreeMap<String, Secret>) -> Result<ObjectStore> {
     let (azure, prefix) = connect(uri, options)?;
     let traffic = azure.client.web.traffic.clone();
-    Ok(ObjectStore::new(redact(uri), prefix, traffic, Box::new(azure)))
+    // Each account has its own names of containers.
+    let container = citius_understore::store_location(&azure.client.container_url).to_owned();
+    Ok(ObjectStore::in_bucket(&container, redact(uri), prefix, traffic, Box::new(azure)))
 }
 
 /// Connects to the container of a URI. Also returns the prefix.

@@ -102,6 +102,8 @@ pub struct ObjectStore {
 struct Inner {
     /// The URI without its secrets.
     uri: String,
+    /// See [`UnderStore::place`].
+    place: String,
     /// The mounted prefix, without slashes at its ends.
     prefix: String,
     traffic: Traffic,
@@ -135,8 +137,22 @@ impl fmt::Debug for Inner {
 impl ObjectStore {
     /// Mounts a prefix of the bucket that `protocol` accesses. The prefix has no slash at either end.
     pub fn new(uri: String, prefix: String, traffic: Traffic, protocol: Box<dyn Protocol>) -> Self {
+        // The endpoint does not count, because one bucket has many: global, regional, private, and those of gateways.
+        let bucket = citius_understore::store_location(&uri).split('/').next().unwrap_or_default().to_owned();
+        Self::in_bucket(&bucket, uri, prefix, traffic, protocol)
+    }
+
+    /// As [`Self::new`], for a service on which `bucket` needs more than the name in the URI to be unique.
+    pub(crate) fn in_bucket(
+        bucket: &str,
+        uri: String,
+        prefix: String,
+        traffic: Traffic,
+        protocol: Box<dyn Protocol>,
+    ) -> Self {
         let inner = Inner {
             uri,
+            place: format!("{bucket}/{prefix}").trim_end_matches('/').to_owned(),
             prefix,
             traffic,
             protocol,
@@ -391,6 +407,10 @@ impl Inner {
 
 #[async_trait]
 impl UnderStore for ObjectStore {
+    fn place(&self) -> Option<&str> {
+        Some(&self.inner.place)
+    }
+
     fn uri(&self) -> &str {
         &self.inner.uri
     }

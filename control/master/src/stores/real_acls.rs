@@ -1,0 +1,81 @@
+//! Gives access checks the POSIX ACLs that files have in a mounted folder.
+//!
+//! Checks cannot wait. A local file system is asked on the spot, but the names of the ids in its answer may come from a
+//! directory server. So each request first looks up those names, or the whole ACLs of a remote file system.
+//!
+//! Cost: one getxattr for each name in the path of a user's request. Superusers need none.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use citius_understore::{Error, StorePath};
+use citius_wire::{Acl, AclEntry, AclTag, Failure, Status};
+use parking_lot::Mutex;
+
+use super::folder_permissions::{FolderPermissions, Names};
+use super::table::Mounted;
+use crate::bounded::BoundedLru;
+
+/// Limit for the different ACLs of one mount whose names are kept. It is far more than the requests in progress need.
+const ACLS_MAX: usize = 1 << 12;
+
+pub(super) struct RealAcls {
+    /// The ACLs of the local file system, by their encoding.
+    named: Mutex<BoundedLru<Vec<u8>, Arc<Acl>, ACLS_MAX>>,
+    remote: Arc<FolderPermissions>,
+}
+
+impl RealAcls {
+    pub(super) fn new(folder: &str) -> Self {
+        Self { named: Mutex::default(), remote: FolderPermissions::new(folder) }
+    }
+}
+
+impl Mounted {
+    /// Returns the encoded ACL of a path, or `None` if reading it could wait.
+    fn local_acl(&self, store_path: &str) -> Option<Option<Vec<u8>>> {
+        let Ok(path) = StorePath::parse(store_path) else { return Some(None) };
+        match self.open()?.local()?.access_acl(&path) {
+            Err(Error::NotFound { .. } | Error::NotADirectory { .. }) => Some(None),
+            read => read.ok(),
+        }
+    }
+
+    /// See [`crate::state::Stores::real_acl`].
+    pub(super) fn real_acl(&self, store_path: &str) -> Option<Arc<Acl>> {
+        self.folder()?;
+        let known = match self.local_acl(store_path) {
+            Some(encoded) => self.real_acls.named.lock().get(&encoded?).cloned(),
+            None => match self.real_acls.remote.get(store_path) {
+                Some(permissions) if !permissions.access.is_extended() => return None,
+                permissions => permissions.map(|permissions| permissions.access.clone().into()),
+            },
+        };
+        Some(known.unwrap_or_else(|| Acl(vec![AclEntry { tag: AclTag::Mask, rights: 0 }]).into()))
+    }
+
+    /// Prepares [`Self::real_acl`] for a path.
+    pub(crate) async fn read_real_acl(&self, store_path: &str) -> Result<(), Failure> {
+        if self.folder().is_none() {
+            return Ok(());
+        }
+        let RealAcls { named, remote } = &self.real_acls;
+        let read = match self.local_acl(store_path) {
+            Some(None) => Ok(()),
+            Some(Some(encoded)) => {
+                let bytes = encoded.clone();
+                let read = crate::raft::host::unblock(move || Names::default().decode(&bytes)).await;
+                read.map(|acl| drop(named.lock().put(encoded, acl.into())))
+            }
+            None if remote.is_newer_than(store_path, Duration::from_millis(self.interval.as_ms())) => Ok(()),
+            // During an outage the last known ACL stays in force, as the mode does.
+            None => match Arc::clone(remote).read_down_to(store_path).await {
+                Err(_) if remote.get(store_path).is_some() => Ok(()),
+                read => read.map(drop),
+            },
+        };
+        read.map_err(|error| {
+            Failure::new(Status::Unavailable, format!("cannot read an ACL in the folder of {}: {error}", self.path))
+        })
+    }
+}
