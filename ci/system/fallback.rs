@@ -174,7 +174,9 @@ fn rights_hold_in_fallback_also_above_the_mount() {
         lake.master.run(&Vec::from_iter(line.split(' ')));
     }
     let inner_flags = ["--read-only", "--option=fallback=true"];
-    lake.prefix.mount_through(lake.prefix.endpoint(), &lake.master, "/team/inner", &inner_flags);
+    let inner = Prefix::new("fallback-rights-inner");
+    inner.put("dir/old", b"old".to_vec());
+    inner.mount_through(inner.endpoint(), &lake.master, "/team/inner", &inner_flags);
     let administrator = lake.master.client();
     let token = |user| administrator.issue_token(user, "", None).unwrap();
     let tokens = [token("ada"), token("eve"), token("ada")];

@@ -20,7 +20,8 @@ fn add_master(masters: &mut Vec<Process>, dir: &Path, flags: &[&str]) {
     // make the script's exec fail with `ETXTBSY`.
     let write = ["-c", "printf %s \"$0\" >citius && chmod +x citius", &script];
     assert!(Command::new("sh").args(write).current_dir(dir).status().unwrap().success());
-    let mut arguments = vec!["master".to_owned()];
+    // A connection through `start_link` would get TLS, whose handshake is no small message.
+    let mut arguments = vec!["master".to_owned(), "--tls=off".to_owned()];
     arguments.extend(
         if flags.is_empty() { &["--listen", "127.0.0.1:0"] } else { flags }.iter().map(|flag| flag.to_string()),
     );

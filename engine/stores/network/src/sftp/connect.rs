@@ -125,6 +125,15 @@ mod tests {
     }
 
     #[test]
+    fn mounts_of_one_directory_have_one_place() {
+        use citius_understore::UnderStore as _;
+        let place = |uri| open(&MountSpec::with(uri, &[])).unwrap().place().unwrap().to_owned();
+        assert_eq!(place("sftp://ada@Host/a/b/"), place("sftp://bo@host:22/") + "/a/b");
+        assert_eq!(place("sftp://ada@host/~/a"), place("sftp://ada@host/~") + "/a");
+        assert_ne!(place("sftp://ada@host/~"), place("sftp://bo@host/~"));
+    }
+
+    #[test]
     fn uris_are_parsed() {
         let location = |uri| parse_uri(uri, uri).unwrap();
         let of = |host: &str, port, user: Option<&str>, root: &str| Location {
