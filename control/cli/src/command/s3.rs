@@ -4,6 +4,7 @@ use super::s3_clients;
 use crate::args::{GlobalArgs, KeyCommand, S3Client, S3Command};
 use crate::error::CliError;
 use crate::output::{eprint_line, json_line, print_hint, print_table, print_value, print_warnings};
+use citius_client::raw::wire::shell_operand;
 use citius_client::raw::wire::{AccessKey, Interface, ObjectChange, shell_word};
 use citius_client::{Client, Status, wait};
 use std::collections::BTreeMap;
@@ -99,10 +100,10 @@ fn endpoint_and_job_key(
     if let Some(user) = global.act_for.as_deref().filter(|_| name.is_none()) {
         let id = client.endpoint().token.id();
         if !client.tokens()?.iter().any(|token| Some(token.id) == id && token.user == user) {
-            let user = citius_client::raw::wire::shell_operand(&user);
             return Err(CliError::usage(format!(
-                "an S3 key cannot act for another user, so use a token of that user: `(umask 077; citius token add {user} \
-                 > user.token) && citius --token-file user.token s3 env`"
+                "an S3 key cannot act for another user, so use a token of that user: `(umask 077; citius token add {} \
+                 > user.token) && citius --token-file user.token s3 env`",
+                shell_operand(&user)
             )));
         }
     }

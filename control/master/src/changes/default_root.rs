@@ -12,7 +12,7 @@ use crate::callers::Principal;
 use crate::namespace::resolve::PathEntry;
 use crate::stores::table::{HOME_ROOT, Mounted};
 
-/// What is about to get a name.
+/// The kind of entry that is about to get a name.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Creation {
     File,

@@ -198,8 +198,10 @@ impl<'a> InForce<'a> {
         let name = &user.name;
         let rights = rights_text(if missing == 0 { wanted } else { missing }).replace('-', "");
         let also = if self.real_acl.is_some() { ", and the ACL that it has in its folder" } else { "" };
-        let operand = shell_operand(&path);
-        Err(denied(format!("{name} lacks the right {rights} on {path}: see `citius getfacl {operand}`{also}")))
+        Err(denied(format!(
+            "{name} lacks the right {rights} on {path}: see `citius getfacl {}`{also}",
+            shell_operand(&path)
+        )))
     }
 }
 
