@@ -22,6 +22,8 @@ pub struct Freshness {
     pub trusts_missing: bool,
     /// In a scan, how long the answers that are fetched ahead now will serve it. Otherwise 0.
     pub scan_ms: u32,
+    /// In a scan, a number that stands for the time at which `age_ms` begins. Otherwise 0.
+    pub start_id: u64,
 }
 
 impl Freshness {
@@ -35,13 +37,13 @@ impl Freshness {
     pub fn of(login: &Login) -> Self {
         let asks_store = login.consistency.asks_store;
         let stands_in = asks_store || login.interface == crate::Interface::S3.name();
-        Self { age_ms: if asks_store { 0 } else { Self::AGE_MS }, trusts_missing: !stands_in, scan_ms: 0 }
+        Self { age_ms: if asks_store { 0 } else { Self::AGE_MS }, trusts_missing: !stands_in, scan_ms: 0, start_id: 0 }
     }
 }
 
 impl From<&ArchivedFreshness> for Freshness {
-    fn from(&ArchivedFreshness { age_ms, trusts_missing, scan_ms }: &ArchivedFreshness) -> Self {
-        Self { age_ms: age_ms.into(), trusts_missing, scan_ms: scan_ms.into() }
+    fn from(&ArchivedFreshness { age_ms, trusts_missing, scan_ms, start_id }: &ArchivedFreshness) -> Self {
+        Self { age_ms: age_ms.into(), trusts_missing, scan_ms: scan_ms.into(), start_id: start_id.into() }
     }
 }
 

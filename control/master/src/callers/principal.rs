@@ -11,7 +11,7 @@ use citius_wire::{
 
 use super::denied;
 use crate::state::State;
-use crate::view::AgeLimit;
+use crate::view::{AgeLimit, ScanStarts};
 
 /// The other end of a connection: the identity that its handshake authenticated, and what it says about itself.
 pub(crate) struct Peer {
@@ -49,8 +49,7 @@ impl Peer {
 
     pub(crate) fn principal(self: &Arc<Self>, state: &State, now_ms: u64) -> Result<Principal, Failure> {
         let (user, actor) = self.users(state, now_ms)?;
-        let age_limit =
-            AgeLimit { freshness: Freshness::of(&self.login), is_binding: self.login.consistency.asks_store };
+        let age_limit = AgeLimit::of(&self.login);
         Ok(Principal { peer: Arc::clone(self), client: self.client.in_account(user.account()), user, actor, age_limit })
     }
 
@@ -104,8 +103,8 @@ impl Principal {
     }
 
     /// The sender of a request that may name its freshness.
-    pub(crate) fn within(self, freshness: Option<Freshness>) -> Self {
-        Self { age_limit: self.age_limit.within(freshness), ..self }
+    pub(crate) fn within(self, freshness: Option<Freshness>, starts: &mut ScanStarts, now_ms: u64) -> Self {
+        Self { age_limit: self.age_limit.within(freshness, starts, now_ms), ..self }
     }
 
     /// Maps a client-chosen id into the id range of the client's user. Open writes, locks and the replies kept for

@@ -23,7 +23,7 @@ use crate::callers::{Links, Principal, check_followed, denied, may_be_guarded};
 use crate::failure;
 use crate::state::{Overlay, Presence, Resolution, State};
 use crate::stores::table::Mounted;
-use crate::view::{AgeLimit, Found, FoundFile, SyncInterval, Tolerance};
+use crate::view::{AgeLimit, Found, FoundFile, ScanStarts, SyncInterval, Tolerance};
 
 /// The placeholder user name in every read capability. Workers do not need the real user, because the master has
 /// checked the rights.
@@ -75,7 +75,7 @@ impl Reader {
     pub(crate) fn try_answer(
         &self,
         principal: &Principal,
-        last: &mut LastDirectory,
+        (last, starts): (&mut LastDirectory, &mut ScanStarts),
         batch: &ArchivedBatch,
         now_ms: u64,
         results: &mut Vec<Result<Outcome, Failure>>,
@@ -93,7 +93,7 @@ impl Reader {
             Some(ArchivedOperation::Within(freshness)) => Some(freshness.into()),
             _ => None,
         };
-        let asker = ReadTerms { links, age_limit: principal.age_limit.within(freshness), now_ms };
+        let asker = ReadTerms { links, age_limit: principal.age_limit.within(freshness, starts, now_ms), now_ms };
         let must_wait = |path: &str| {
             (self.leader.stores.has_folder_permissions() || self.leader.stores.has_remote())
                 && self.leader.state(|state| {

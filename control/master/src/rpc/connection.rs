@@ -36,6 +36,7 @@ use crate::member::{Member, transport};
 use crate::namespace::last_directory::LastDirectory;
 use crate::service::Service;
 use crate::standby::Gate;
+use crate::view::ScanStarts;
 
 /// The longest frame that a master accepts: its requests have no payload.
 const REQUEST_BYTES_MAX: usize = PRELUDE_BYTES + HEADER_BYTES_MAX;
@@ -355,6 +356,7 @@ struct Dispatcher<'a> {
     /// The user of the connection, as checked when the last frames were read.
     principal: Result<Principal, Failure>,
     last_directory: LastDirectory,
+    scan_starts: ScanStarts,
     serving: &'a Arc<Serving>,
     service: Arc<Service>,
     gate: Option<Gate>,
@@ -379,6 +381,7 @@ impl<'a> Dispatcher<'a> {
         Self {
             principal: service.leader.principal_of(&peer),
             last_directory: LastDirectory::default(),
+            scan_starts: ScanStarts::default(),
             peer,
             serving,
             service,
@@ -482,7 +485,8 @@ impl<'a> Dispatcher<'a> {
                 let gate = |gate: &Gate, leader: &Leader, user: &User| gate.admit_listing(leader, user, &list.path);
                 let admitted = self.admit(head, &mut std::iter::once(Rule::of_listing(&list.path)), gate);
                 if let Some(principal) = admitted {
-                    self.defer(head, DeferredRequest::List(principal.within(list.freshness), list));
+                    let principal = principal.within(list.freshness, &mut self.scan_starts, now_ms);
+                    self.defer(head, DeferredRequest::List(principal, list));
                 }
             }
             Kind::Register => self.defer(head, DeferredRequest::Register(Box::new(head.read::<Register>()?))),
@@ -511,7 +515,13 @@ impl<'a> Dispatcher<'a> {
         // Try the fast path for reads first. It reads the batch in place, and cannot see fields that were added to the
         // protocol later. So requests with such fields (`Flags::ADDED`) skip it.
         let try_answer = |principal: &Principal| {
-            self.service.reader.try_answer(principal, &mut self.last_directory, batch, now_ms, results)
+            self.service.reader.try_answer(
+                principal,
+                (&mut self.last_directory, &mut self.scan_starts),
+                batch,
+                now_ms,
+                results,
+            )
         };
         if head.prelude.flags.has(Flags::ADDED) || self.gate.is_some() || !self.principal.as_ref().is_ok_and(try_answer)
         {
@@ -519,7 +529,8 @@ impl<'a> Dispatcher<'a> {
             let gate = |gate: &Gate, leader: &Leader, user: &User| gate.admit_batch(leader, user, &batch.operations);
             let admitted = self.admit(head, &mut batch.operations.iter().map(citius_wire::Operation::rule), gate);
             if let Some(principal) = admitted {
-                self.defer(head, DeferredRequest::Batch(principal.within(batch.freshness()), batch));
+                let principal = principal.within(batch.freshness(), &mut self.scan_starts, now_ms);
+                self.defer(head, DeferredRequest::Batch(principal, batch));
             }
             return Ok(());
         }

@@ -380,7 +380,7 @@ impl<T: Clone + Default> Walks<T> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{AgeLimit, SyncInterval};
+    use crate::{AgeLimit, ScanStarts, SyncInterval};
 
     /// A request in a mount whose periods take a millisecond.
     fn at(now_ms: u64) -> Tolerance {
@@ -389,8 +389,12 @@ mod tests {
 
     /// A request with an automatic sync interval, in a scan that began at `since_ms` unless `scan_ms` is 0.
     fn since(since_ms: u64, now_ms: u64, scan_ms: u32) -> Tolerance {
-        let freshness = Freshness { age_ms: (now_ms - since_ms) as u32, trusts_missing: true, scan_ms };
-        Tolerance::new(SyncInterval::Automatic, AgeLimit { freshness, is_binding: false }, now_ms)
+        let freshness = Freshness { age_ms: (now_ms - since_ms) as u32, trusts_missing: true, scan_ms, start_id: 0 };
+        Tolerance::new(
+            SyncInterval::Automatic,
+            AgeLimit::default().within(Some(freshness), &mut ScanStarts::default(), now_ms),
+            now_ms,
+        )
     }
 
     /// Lists a tree of 100 pages for a scan in any order, which then uses it.
@@ -426,9 +430,8 @@ mod tests {
         }
     }
 
-    /// A request names an age, so its limit moves by the time that it took to arrive.
     #[test]
-    fn a_late_request_of_an_announced_walk_does_not_begin_its_listing_again() {
+    fn an_announced_walk_serves_each_request_that_accepts_its_first_page() {
         let mut walks = Walks::<()>::default();
         walks.on_announced(("/top", ""), &since(100, 100, 1_000));
         assert!(walks.take_page("/top", 120));

@@ -98,7 +98,9 @@ impl Need {
     /// The need as a request names it.
     pub(crate) fn freshness(self) -> Freshness {
         let age = self.now.saturating_duration_since(self.since).min(AGE_MAX);
-        Freshness { age_ms: age.as_millis() as u32, trusts_missing: self.trusts_missing, scan_ms: self.scan_ms }
+        let Self { trusts_missing, scan_ms, .. } = self;
+        let start_id = if scan_ms == 0 { 0 } else { hash_of(self.since) };
+        Freshness { age_ms: age.as_millis() as u32, trusts_missing, scan_ms, start_id }
     }
 }
 

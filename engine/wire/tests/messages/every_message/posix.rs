@@ -48,7 +48,7 @@ pub(super) fn samples(s: &mut Samples) {
         Operation::CommittedBacklog { path: "/a".into(), until_ms: NOW_MS },
     ];
     s.ask("batch.distant", &Batch { first: Serial(1), operations }, &[]);
-    let freshness = citius_wire::Freshness { age_ms: 1_500, trusts_missing: true, scan_ms: 30_000 };
+    let freshness = citius_wire::Freshness { age_ms: 1_500, trusts_missing: true, scan_ms: 30_000, start_id: 7 };
     let read =
         citius_wire::EarlierRead { path: "/a".into(), version: FileKey([2; 16]), opened_ms: NOW_MS, age_ms: Some(5) };
     let operations = vec![Operation::Within(freshness), Operation::CheckRead(Box::new(read))];
