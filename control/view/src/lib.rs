@@ -63,7 +63,7 @@ pub trait Host: Send + Sync {
 
 /// The view of all mounts.
 pub struct View {
-    /// What is known without a request.
+    /// The answers that need no request.
     pub cache: MetadataCache,
     host: Box<dyn Host>,
     planner: planner::Planner,

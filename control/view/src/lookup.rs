@@ -10,7 +10,7 @@ use citius_wire::{Failure, NamePatterns, NamespacePath};
 
 use crate::{Found, Since, Source, StoreWait, SyncInterval, Tolerance, View, failure_of_store};
 
-/// What the program behind a lookup is like, which decides whether a listing pays off.
+/// The habits of the program behind a lookup, which decide whether a listing pays off.
 #[derive(Clone, Copy, Default)]
 pub struct Habits {
     /// Whether it caches metadata itself. A command or a job does not, and is often given a path that another program has

@@ -16,7 +16,7 @@ use crate::{Found, Habits, Reliance, Since, Source, StoreListing, SyncInterval, 
 const LISTING_INTERVAL_MS: u64 = 500;
 
 impl View {
-    /// What the cache says about a path that the caller wants to create, in a directory that exists. Lists that directory
+    /// Looks up in the cache a path that the caller wants to create, in a directory that exists. Lists that directory
     /// first if this is likely to save requests.
     pub async fn assume_new(&self, source: &Arc<Source>, path: &NamespacePath, reliance: Reliance) -> Option<Found> {
         let (id, store_path, now_ms) = (source.id, source.relative(path), self.host.now_ms());

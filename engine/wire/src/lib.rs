@@ -134,7 +134,7 @@ pub use backlog::{
 };
 pub use cache::{
     CACHE_RULES_MAX, CacheRule, CacheRuleInfo, CacheUsage, DeviceState, DeviceUsage, MEMORY_TIER, PREDICTED_SIZES,
-    Prediction, ReadType, RuleUsage, TierUsage, is_at_or_below, split,
+    Prediction, ReadType, RuleUsage, TierUsage, is_at_or_below, join, split,
 };
 pub use capability::{
     Access, CAPABILITY_BYTES_MAX, Capability, Claims, MAC_BYTES, MacKey, Origin, ShardAddress, WriteType,

@@ -19,8 +19,8 @@ use super::{AttributeEntry, CopiedFile, Entry, LabelledObject, Stamp};
 use crate::access::permissions::{ACCESS_ACL, ACL_NAMES};
 use crate::command::Reply;
 use crate::{Entries, Intent, Intents, Metadata, Overlay, State};
-pub use citius_wire::split;
 use citius_wire::{Attributes, Failure, MountId, NamespacePath, Status, is_at_or_below};
+pub use citius_wire::{join, split};
 use rkyv::{Archive, Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -101,11 +101,6 @@ pub(crate) struct Bucket {
     pub(super) directories: BTreeMap<String, Unstored>,
     /// The directories whose index cannot be read, with the reason.
     pub(super) unreadable: BTreeMap<String, String>,
-}
-
-/// The inverse of [`split`].
-pub fn join(directory: &str, name: &str) -> String {
-    if directory.is_empty() { name.to_owned() } else { format!("{directory}/{name}") }
 }
 
 impl StoredEntry {

@@ -4,7 +4,7 @@
 use std::ops::Range;
 
 use citius_understore::Entry;
-use citius_wire::{LIST_PAGE_ENTRIES_MAX, MountId, split};
+use citius_wire::{LIST_PAGE_ENTRIES_MAX, MountId, join, split};
 
 use super::directories::{Directory, ListingStamp};
 use crate::{Found, MetadataCache, Since, SyncInterval};
@@ -31,10 +31,6 @@ pub(crate) enum Trust {
     /// Like `Confirms`, but the listing is used only to validate namespace changes. It is not served to readers: they
     /// did not request it, and could get unexpectedly stale answers from it.
     Assumes,
-}
-
-fn join(directory: &str, name: &str) -> String {
-    if directory.is_empty() { name.to_owned() } else { format!("{directory}/{name}") }
 }
 
 /// Converts the entries of an under-store listing into metadata cache entries.
