@@ -6,6 +6,7 @@
 mod access;
 mod activity;
 mod async_through;
+mod background;
 mod backlog;
 mod bad_input;
 mod bench;

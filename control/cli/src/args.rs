@@ -132,8 +132,16 @@ pub(crate) enum Command {
     /// Run a complete cluster in one process.
     ///
     /// The process is master and worker, and mounts the given under-stores. It keeps its state in the home directory:
-    /// after a restart the namespace and the mounts are the same. Ctrl-C or SIGTERM stops it.
+    /// after a restart the namespace and the mounts are the same. Ctrl-C, SIGTERM or `citius stop` stops it.
     Local(LocalArgs),
+    /// Stop `citius local`, and wait until its changes are safe.
+    ///
+    /// It first persists all files. If that fails, Citius keeps running. The command returns when the process has ended,
+    /// with the exit code of that process.
+    #[command(before_help = "Examples:
+  citius stop
+  citius stop --home ./cluster --json")]
+    Stop,
     /// Run a master, the process that owns the namespace.
     ///
     /// Workers and clients need its address and its token, which is in the file `token` of its home directory. It

@@ -58,6 +58,11 @@ impl CliError {
         Self { status: Some(status), ..Self::new(status.exit_code(), message) }
     }
 
+    /// The failure of another process of this program.
+    pub(crate) fn with_code(code: u8, message: String) -> Self {
+        Self { code, ..Self::failure(message) }
+    }
+
     /// An interruption by the user.
     pub(crate) fn interrupted() -> Self {
         Self { code: INTERRUPTED, ..Self::failure("interrupted") }

@@ -15,6 +15,8 @@
 //!   settings         the settings of the running process as JSON, without secrets
 //!   given-options    digests of the options that the command line gave to mounts
 //!   keeper.sock      socket of the process that keeps the memory tier; it ends when this is removed
+//!   local.sock       socket of a running `citius local`, for `citius stop`
+//!   local.log  0600  the log of `citius local --background`
 //!   raft/  root/     the log, and the folder mounted at /
 //!   audit.jsonl  0600  the audit log of a master; older ones end in .1, .2 and so on
 //!   runs/            working directories of the commands of lineage records

@@ -7,6 +7,7 @@
 //! | `settings` | the configuration file, and the source of each value |
 //! | `home` | the directory with all state of a process |
 //! | `hub_login` | the token of huggingface_hub, for a new mount of the Hub |
+//! | `local_socket` | how commands wait for `citius local`, keep it in use and stop it |
 //! | `serve/` | `local`, `master`, `worker`, `fuse`: creates and connects the services |
 //! | `command/` | the other commands, one file for each or for a few related ones |
 //! | `memory` | the allocator, and the memory that this process may use |
@@ -20,6 +21,7 @@ mod command;
 mod error;
 mod home;
 mod hub_login;
+mod local_socket;
 mod memory;
 mod mode;
 mod output;
@@ -75,6 +77,10 @@ fn run() -> ExitCode {
         citius_slow_log::set_threshold(log.slow_threshold);
     }
     let result = match (&cli.command, matches.subcommand()) {
+        (Command::Local(args), _) if args.background => match serve::background::start(&cli.global, &arguments) {
+            Ok(code) => return code,
+            Err(error) => Err(error),
+        },
         (Command::Local(args), Some((_, matches))) => serve::run_local(&cli.global, args, matches, settings),
         (Command::Master(args), Some((_, matches))) => serve::run_master(&cli.global, args, matches, settings),
         (Command::Worker(args), _) => serve::run_worker(&cli.global, args, settings),

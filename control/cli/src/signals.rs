@@ -1,10 +1,12 @@
 //! The signals that stop a command or a service.
 
 use crate::error::CliError;
+use futures::FutureExt as _;
 use signal_hook::consts::{SIGINT, SIGTERM};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, LazyLock};
 use tokio::signal::unix::{Signal, SignalKind, signal};
+use tokio::sync::Notify;
 
 /// True until there is a [`StopSignals`].
 static IS_UNHANDLED: LazyLock<Arc<AtomicBool>> = LazyLock::new(|| Arc::new(true.into()));
@@ -26,6 +28,8 @@ pub(crate) struct StopSignals {
     terminate: Signal,
     /// SIGHUP may begin a stop, but never hurries one, because a terminal that closes can send it twice.
     hangup: Option<Signal>,
+    /// A request by a command, which never hurries a stop either.
+    request: Option<Arc<Notify>>,
 }
 
 impl StopSignals {
@@ -34,7 +38,7 @@ impl StopSignals {
         let interrupt = signal(SignalKind::interrupt())?;
         let terminate = signal(SignalKind::terminate())?;
         IS_UNHANDLED.store(false, Ordering::SeqCst);
-        Ok(Self { interrupt, terminate, hangup: None })
+        Ok(Self { interrupt, terminate, hangup: None, request: None })
     }
 
     /// Also listens for SIGHUP, so that a service stops in order when its terminal closes. If the signal is ignored, as
@@ -44,6 +48,11 @@ impl StopSignals {
             self.hangup = Some(signal(SignalKind::hangup())?);
         }
         Ok(self)
+    }
+
+    /// Also begins a stop when `request` is notified.
+    pub(crate) fn listen_for(&mut self, request: Arc<Notify>) {
+        self.request = Some(request);
     }
 
     /// Waits for SIGINT only. A person repeats that to hurry a stop, while supervisors may send SIGTERM twice.
@@ -57,9 +66,10 @@ impl StopSignals {
             _ = self.interrupt.recv() => {}
             _ = self.terminate.recv() => {}
             Some(()) = async { self.hangup.as_mut()?.recv().await } => {}
+            Some(()) = async { self.request.as_ref()?.notified().map(Some).await } => {}
         }
         // tokio keeps its handler installed, so a later SIGHUP has no effect.
-        self.hangup = None;
+        (self.hangup, self.request) = (None, None);
     }
 }
 

@@ -4,7 +4,7 @@ use clap::Command;
 use std::fmt::Write as _;
 
 const GROUPS: &[(&str, &[&str])] = &[
-    ("Run a cluster", &["local", "playground", "master", "worker"]),
+    ("Run a cluster", &["local", "stop", "playground", "master", "worker"]),
     ("Connect stores and programs", &["mount", "fuse", "umount", "s3", "hub", "csi"]),
     ("Read files", &["ls", "cat", "head", "tail", "stat", "find", "du"]),
     ("Change files", &["cp", "mv", "rm", "mkdir", "touch"]),

@@ -20,6 +20,7 @@ struct ConfigFlag {
 #[command(before_help = "Examples:
   citius local --mount /data=./some/folder
   citius local --mount /lake=s3://bucket/prefix --option aws_region=eu-central-1
+  citius local --background --json
   citius local --ephemeral --listen 127.0.0.1:0 --memory 4GiB")]
 pub(crate) struct LocalArgs {
     #[command(flatten)]
@@ -36,6 +37,13 @@ pub(crate) struct LocalArgs {
     /// Keep all state in a temporary directory, and remove it at exit.
     #[arg(long)]
     pub(crate) ephemeral: bool,
+    /// Return when the cluster is ready, and leave it running until `citius stop`. It logs to local.log in the home
+    /// directory.
+    #[arg(long)]
+    pub(crate) background: bool,
+    /// Run as the process that --background starts.
+    #[arg(long, hide = true)]
+    pub(crate) detached: bool,
     #[command(flatten)]
     pub(crate) tls: TlsFlags,
     #[command(flatten)]

@@ -34,6 +34,7 @@ mod quota;
 mod s3;
 mod s3_clients;
 mod stat;
+mod stop;
 mod tls;
 mod top;
 mod tree;
@@ -111,6 +112,7 @@ fn dispatch<'a>(
         Command::Mount(MountCommand::Check(args)) => check::run(global, args),
         Command::Masters(command) => masters::run(global, command),
         Command::Tls(command) => tls::run(global, command),
+        Command::Stop => stop::run(global),
         Command::Config => config::run(global),
         Command::Doctor(args) => doctor::run(global, args),
         Command::Completion(args) => manual::completion(args),

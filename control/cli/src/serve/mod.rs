@@ -5,6 +5,7 @@
 //! addresses and the next commands to standard error. SIGINT, SIGTERM or SIGHUP ends it: a worker is drained, and
 //! requests in progress are finished. A stop fails if it loses files, and that of `local` also if a store lacks a change.
 
+pub(crate) mod background;
 mod cores;
 pub(crate) mod csi;
 mod executor;

@@ -1,5 +1,6 @@
 //! `citius local`, `master` and `worker`, from start to shutdown.
 
+use super::background::{self, Log};
 use super::tls::Tls;
 use super::{
     Cores, announce_ready, executor, fuse, host_name, incarnation, mounts, run_on, s3, sign_in, tiers, warm_restart,
@@ -9,6 +10,7 @@ use crate::args::{GlobalArgs, LocalArgs, MasterArgs, MasterFlags, WorkerArgs, Wo
 use crate::error::CliError;
 use crate::home::Home;
 use crate::home_dir;
+use crate::local_socket::{Bound, Description, LocalSocket};
 use crate::output::{counted, eprint_line, human_bytes};
 use crate::settings::show_default;
 use crate::signals::StopSignals;
@@ -46,11 +48,26 @@ pub(crate) fn run_local(
     global: &GlobalArgs,
     args: &LocalArgs,
     matches: &ArgMatches,
+    settings: Vec<Setting>,
+) -> Result<(), CliError> {
+    let socket = LocalSocket::default();
+    let result = serve_local(global, args, matches, settings, &socket);
+    socket.report(&result);
+    result
+}
+
+fn serve_local(
+    global: &GlobalArgs,
+    args: &LocalArgs,
+    matches: &ArgMatches,
     mut settings: Vec<Setting>,
+    socket: &LocalSocket,
 ) -> Result<(), CliError> {
     let started = Instant::now();
     let mounts = mounts::from_args(&args.mounts, matches)?;
+    args.detached.then(background::detach).transpose()?;
     let home = Home::lock(&home_dir(global)?, args.ephemeral)?;
+    let log = args.detached.then(|| Log::open(&home)).transpose()?;
     let token = home.token()?;
     home.write_client_token(&token)?;
     let (cores, shards) = Cores::divide(args.worker.shards);
@@ -68,18 +85,25 @@ pub(crate) fn run_local(
         let executor = executor::start(&home, &worker, &args.worker, &endpoint, &secrets)?;
         let s3 = s3::start(s3, endpoint.clone()).await?;
         let _socket = sign_in::start(args.worker.sign_in_socket.as_deref(), endpoint.clone()).await?;
+        let bound = Bound::in_home(home.dir(), args.detached)?;
         let mut mount = Ok(match &args.fuse {
             Some(dir) => Some(fuse::start_local(global, home.dir(), &endpoint.master, dir).await?),
             None => None,
         });
         let mut stop = announce_ready(&home, &endpoint.master)?;
+        let description = describe_local(&home, global, &master, s3.as_ref(), log);
+        stop.listen_for(socket.serve(bound.as_ref(), description, None)?);
         if !global.quiet {
             let mount_lines = mounts::banner_lines(Some(&client), &mounts, &home);
             let ready = describe_ready(&home, global, &master, Some(&worker), s3.as_ref(), mount_lines, started);
             print_together(&[ready, next_commands(global, &mounts)].concat());
-            web::print_link(&client, &token, &mounts, true);
+            // The link signs in, so it must not be in a log.
+            if !args.detached {
+                web::print_link(&client, &token, &mounts, true);
+            }
         }
         let is_released = master.run_until(fuse::keep_until(&mut mount, wait_for_stop(&worker, &mut stop))).await;
+        socket.note_stop();
         let unmounted = fuse::end_local(mount, &mut stop).await;
         s3::stop(s3, stop_limit(&args.worker, &mut stop)).await;
         drop(executor);
@@ -479,6 +503,24 @@ async fn wait_for_deferred(master: &Master, limit: Duration, stop: &mut StopSign
 async fn shut_down<T>(shutdown: impl Future<Output = T>) -> Option<T> {
     let ended = tokio::time::timeout(SHUTDOWN_TIMEOUT, shutdown).await;
     ended.inspect_err(|_| tracing::warn!("shutdown did not finish within {SHUTDOWN_TIMEOUT:?} and was aborted")).ok()
+}
+
+fn describe_local(
+    home: &Home,
+    global: &GlobalArgs,
+    master: &Master,
+    s3: Option<&citius_s3::Server>,
+    log: Option<Log>,
+) -> Description {
+    let http = master.http_address().to_string();
+    Description {
+        pid: std::process::id(),
+        home: home.dir().display().to_string(),
+        master: master.rpc_address().to_string(),
+        http: format!("{}://{http}", global.tls.http_scheme(&http)),
+        s3: s3.map(|server| server.url().to_owned()),
+        log: log.map(Log::keep),
+    }
 }
 
 fn describe_worker(worker: &Worker) -> String {
