@@ -92,6 +92,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "citius-hub",
             "citius-hub-store",
             "citius-network-stores",
+            "citius-store-http",
         ],
     ),
 ];

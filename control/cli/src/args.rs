@@ -13,6 +13,7 @@ mod lineage;
 mod masters;
 mod mounts;
 mod operate;
+mod run;
 mod s3;
 mod serve;
 mod tls;
@@ -34,6 +35,7 @@ pub(crate) use lineage::{LineageCommand, LineageCreateArgs, SuperviseArgs};
 pub(crate) use masters::{BackupLocation, MastersCommand, PlaygroundArgs};
 pub(crate) use mounts::{MountAddArgs, MountAttributesArgs, MountCheckArgs, MountCommand};
 pub(crate) use operate::{CompletionArgs, DoctorArgs, LogFlags, ManArgs, ProfileArgs, TopArgs, UpdateFlags};
+pub(crate) use run::RunArgs;
 pub(crate) use s3::{KeyCommand, S3Client, S3Command, S3Flags};
 pub(crate) use serve::{KeeperArgs, LocalArgs, MasterArgs, MasterFlags, MountArgs, WorkerArgs, WorkerFlags};
 pub(crate) use tls::{TlsCommand, TlsFlags};
@@ -152,6 +154,11 @@ pub(crate) enum Command {
     /// It needs the address of a master (--master) and the token of that master (--token-file). Each worker needs a
     /// home directory of its own.
     Worker(WorkerArgs),
+    /// Run a program, and cache what it reads from S3.
+    ///
+    /// The program keeps its keys, region and endpoint, and its writes go straight to the bucket. All your runs share a
+    /// private cache, which starts and stops by itself. The exit code is the program's. See docs/s3.md.
+    Run(RunArgs),
     /// Mount the namespace as a folder, for any program.
     ///
     /// A file that is closed on one host is seen by the next open on any host. Ctrl-C or SIGTERM unmounts. SIGHUP

@@ -9,6 +9,7 @@
 //! | `hub_login` | the token of huggingface_hub, for a new mount of the Hub |
 //! | `local_socket` | how commands wait for `citius local`, keep it in use and stop it |
 //! | `serve/` | `local`, `master`, `worker`, `fuse`: creates and connects the services |
+//! | `run/` | `citius run`: a command whose S3 reads are cached |
 //! | `command/` | the other commands, one file for each or for a few related ones |
 //! | `memory` | the allocator, and the memory that this process may use |
 //! | `mode` | permission bits, as `chmod` changes and `ls` shows them |
@@ -26,6 +27,7 @@ mod memory;
 mod mode;
 mod output;
 mod program;
+mod run;
 mod serve;
 mod settings;
 mod signals;
@@ -51,7 +53,7 @@ fn run() -> ExitCode {
     signals::exit_on_stop_if_init();
     let arguments = args::from_fstab(std::env::args_os().collect());
     // Arguments that cannot be parsed may still include --json.
-    let has_json = arguments.iter().any(|argument| argument == "--json");
+    let has_json = arguments.iter().take_while(|argument| *argument != "--").any(|argument| argument == "--json");
     let (mut cli, matches, settings) = match parse(&arguments, has_json) {
         Ok(parsed) => parsed,
         Err(error) => {
@@ -82,6 +84,10 @@ fn run() -> ExitCode {
             Err(error) => Err(error),
         },
         (Command::Local(args), Some((_, matches))) => serve::run_local(&cli.global, args, matches, settings),
+        (Command::Run(args), _) => match run::run(&cli.global, args) {
+            Ok(code) => return code,
+            Err(error) => Err(error),
+        },
         (Command::Master(args), Some((_, matches))) => serve::run_master(&cli.global, args, matches, settings),
         (Command::Worker(args), _) => serve::run_worker(&cli.global, args, settings),
         (Command::Playground(args), Some((_, matches))) => serve::playground::run(&cli.global, args, matches),

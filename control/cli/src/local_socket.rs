@@ -12,7 +12,9 @@
 //! how a stop has ended.
 
 use crate::error::CliError;
+use rustix::io::Errno;
 use rustix::net::sockopt::socket_peercred;
+use rustix::net::{RecvFlags, recv};
 use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
 use std::fs::File;
@@ -185,6 +187,11 @@ impl Connection {
             }
             _ => Err(CliError::denied(format!("cannot use Citius in {}: {error}", home.display()))),
         })
+    }
+
+    /// Whether the process has stopped or died.
+    pub(crate) fn has_ended(&self) -> bool {
+        recv(self.stream.get_ref(), &mut [0], RecvFlags::PEEK | RecvFlags::DONTWAIT) != Err(Errno::AGAIN)
     }
 
     /// Stops the process, waits for its exit, and returns its result.

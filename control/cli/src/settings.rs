@@ -13,7 +13,8 @@ use std::path::{Path, PathBuf};
 use toml::{Table, Value};
 
 /// Flags that say nothing about a running process.
-const NOT_SETTINGS: [&str; 7] = ["help", "version", "json", "literal", "timeout", "background", "detached"];
+const NOT_SETTINGS: [&str; 8] =
+    ["help", "version", "json", "literal", "timeout", "background", "detached", "idle-timeout"];
 
 /// Parses the command line again with the configuration file that it names, and describes every setting.
 pub(crate) fn resolve(

@@ -8,7 +8,7 @@ use std::sync::{Arc, LazyLock};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::Notify;
 
-/// True until there is a [`StopSignals`].
+/// True until the process handles these signals itself.
 static IS_UNHANDLED: LazyLock<Arc<AtomicBool>> = LazyLock::new(|| Arc::new(true.into()));
 
 /// Makes SIGINT and SIGTERM end the first process of a container, as they end any other. The kernel drops the signals for
@@ -20,6 +20,11 @@ pub(crate) fn exit_on_stop_if_init() {
                 .expect("these signals can be handled");
         }
     }
+}
+
+/// Undoes [`exit_on_stop_if_init`], because the process now has its own handlers.
+pub(crate) fn note_handled() {
+    IS_UNHANDLED.store(false, Ordering::SeqCst);
 }
 
 /// SIGINT and SIGTERM, which end the process at once until this exists.
@@ -37,7 +42,7 @@ impl StopSignals {
     pub(crate) fn listen() -> Result<Self, CliError> {
         let interrupt = signal(SignalKind::interrupt())?;
         let terminate = signal(SignalKind::terminate())?;
-        IS_UNHANDLED.store(false, Ordering::SeqCst);
+        note_handled();
         Ok(Self { interrupt, terminate, hangup: None, request: None })
     }
 
@@ -74,7 +79,7 @@ impl StopSignals {
 }
 
 /// Whether this process ignores a signal. Bit 0 of the mask stands for signal 1; see `proc_pid_status(5)`.
-fn is_ignored(kind: SignalKind) -> bool {
+pub(crate) fn is_ignored(kind: SignalKind) -> bool {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let mask = status.lines().find_map(|line| u64::from_str_radix(line.strip_prefix("SigIgn:")?.trim(), 16).ok());
     mask.is_some_and(|mask| mask & (1 << (kind.as_raw_value() - 1)) != 0)

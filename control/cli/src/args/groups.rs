@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 
 const GROUPS: &[(&str, &[&str])] = &[
     ("Run a cluster", &["local", "stop", "playground", "master", "worker"]),
-    ("Connect stores and programs", &["mount", "fuse", "umount", "s3", "hub", "csi"]),
+    ("Connect stores and programs", &["run", "mount", "fuse", "umount", "s3", "hub", "csi"]),
     ("Read files", &["ls", "cat", "head", "tail", "stat", "find", "du"]),
     ("Change files", &["cp", "mv", "rm", "mkdir", "touch"]),
     ("Control the cache", &["df", "load", "free", "pin", "unpin", "quota", "ttl"]),

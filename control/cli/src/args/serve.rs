@@ -44,6 +44,9 @@ pub(crate) struct LocalArgs {
     /// Run as the process that --background starts.
     #[arg(long, hide = true)]
     pub(crate) detached: bool,
+    /// Stop when no `citius run` has used this process for this time.
+    #[arg(long, hide = true, value_name = "DURATION", value_parser = parse_duration)]
+    pub(crate) idle_timeout: Option<Duration>,
     #[command(flatten)]
     pub(crate) tls: TlsFlags,
     #[command(flatten)]

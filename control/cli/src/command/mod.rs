@@ -100,6 +100,7 @@ fn dispatch<'a>(
 ) -> Result<(), CliError> {
     match command {
         Command::Local(_)
+        | Command::Run(_)
         | Command::Master(_)
         | Command::Worker(_)
         | Command::Playground(_)

@@ -92,7 +92,7 @@ fn serve_local(
         });
         let mut stop = announce_ready(&home, &endpoint.master)?;
         let description = describe_local(&home, global, &master, s3.as_ref(), log);
-        stop.listen_for(socket.serve(bound.as_ref(), description, None)?);
+        stop.listen_for(socket.serve(bound.as_ref(), description, args.idle_timeout)?);
         if !global.quiet {
             let mount_lines = mounts::banner_lines(Some(&client), &mounts, &home);
             let ready = describe_ready(&home, global, &master, Some(&worker), s3.as_ref(), mount_lines, started);

@@ -30,7 +30,7 @@ use std::sync::Arc;
 
 use citius_understore::Backend;
 
-pub use s3::{ListedBucket, S3_METADATA, list_buckets};
+pub use s3::{ListedBucket, S3_METADATA, SdkSettings, list_buckets};
 
 /// The backends of this crate.
 pub const OBJECT_STORES: &[Backend] = &[
@@ -54,7 +54,7 @@ fn options(pairs: &[(&str, &str)]) -> std::collections::BTreeMap<String, citius_
     citius_understore::MountSpec::with("", pairs).options
 }
 
-/// Request signatures, for test servers that check them.
+/// Request signatures, for `citius run` and for test servers, which check them.
 pub mod signature {
     pub use crate::azure::SharedKey;
     pub use crate::s3::v4::{AWS4, AccessKeys, GOOG4, OSS4, Scheme, Scope, aws4};

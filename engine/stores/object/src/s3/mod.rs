@@ -50,6 +50,7 @@
 //! | `signers.rs`, `v4.rs` | sources of access keys; signatures |
 //! | `profile.rs`, `aws_keys/`, `alibaba_role.rs` | Amazon's credential files; temporary keys of roles |
 //! | `google_login.rs` | Google's federated and impersonated logins |
+//! | `sdk_settings.rs` | the keys and endpoint that other programs find in the environment |
 //! | `client.rs`, `xml.rs` | requests and errors; XML documents |
 
 mod alias;
@@ -73,6 +74,7 @@ mod properties;
 mod put;
 mod rclone;
 mod region;
+mod sdk_settings;
 mod signers;
 mod sqs;
 #[cfg(test)]
@@ -94,6 +96,7 @@ use tokio::sync::OnceCell;
 
 pub use self::buckets::{ListedBucket, list_buckets};
 pub use self::dialect::S3_METADATA;
+pub use self::sdk_settings::SdkSettings;
 pub(crate) use self::{
     alias::{ALIASES as AWS_ALIASES, translate as translate_aws},
     aws::open as open_aws,

@@ -155,11 +155,23 @@ impl Scope<'_> {
 
     /// The value of the `Authorization` header for a request that has all its other headers.
     pub fn authorization(&self, method: &Method, uri: &Uri, headers: &HeaderMap, keys: &AccessKeys) -> String {
+        self.authorization_over(method, uri, headers, keys, |name| self.is_signed(name))
+    }
+
+    /// Like [`Scope::authorization`], for a signature over the headers that another program has chosen.
+    pub fn authorization_over(
+        &self,
+        method: &Method,
+        uri: &Uri,
+        headers: &HeaderMap,
+        keys: &AccessKeys,
+        is_signed: impl Fn(&HeaderName) -> bool,
+    ) -> String {
         let Scheme { algorithm, service, terminator, .. } = self.scheme;
         let value = |name| headers.get(name).and_then(|value: &HeaderValue| value.to_str().ok()).unwrap_or_default();
         let time = value(&self.scheme.date);
         let date = time.split('T').next().unwrap_or_default();
-        let lines = self.signed_headers(uri, headers);
+        let lines = self.signed_headers(uri, headers, is_signed);
         let names: Vec<&str> = lines.iter().map(|(name, _)| name.as_str()).collect();
         let names = names.join(";");
         let mut request = format!("{method}\n{}\n{}\n", self.path(uri), self.query(uri));
@@ -218,12 +230,21 @@ impl Scope<'_> {
         spelled.collect::<Vec<_>>().join("&")
     }
 
-    /// Sorted names and values. Headers that proxies may change are not signed.
-    fn signed_headers(&self, uri: &Uri, headers: &HeaderMap) -> Vec<(String, String)> {
-        let is_signed = |name: &HeaderName| match self.scheme.canonical_form {
+    /// Headers that proxies may change are not signed.
+    fn is_signed(&self, name: &HeaderName) -> bool {
+        match self.scheme.canonical_form {
             CanonicalForm::Aws => ![AUTHORIZATION, CONTENT_LENGTH, USER_AGENT, ACCEPT_ENCODING].contains(name),
             CanonicalForm::Oss => name.as_str().starts_with("x-oss-") || *name == CONTENT_TYPE || name == "content-md5",
-        };
+        }
+    }
+
+    /// Sorted names and values.
+    fn signed_headers(
+        &self,
+        uri: &Uri,
+        headers: &HeaderMap,
+        is_signed: impl Fn(&HeaderName) -> bool,
+    ) -> Vec<(String, String)> {
         let mut lines: Vec<(String, String)> = headers
             .keys()
             .filter(|name| is_signed(name))

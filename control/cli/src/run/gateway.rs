@@ -1,0 +1,144 @@
+//! The HTTP server on 127.0.0.1 to which the command sends its S3 requests, and the account of what became of them.
+//!
+//! Every account of the machine can connect. A request without the command's signature gets nothing from the cache, and
+//! goes to the store without keys or is refused.
+
+use super::cache::Cache;
+use super::reads;
+use super::request::Admitted;
+use super::store::Store;
+use crate::error::CliError;
+use crate::output::counted;
+use core::convert::Infallible;
+use http::{HeaderValue, Request, Response, StatusCode, header};
+use hyper::body::{Body as _, Incoming};
+use hyper_util::rt::{TokioIo, TokioTimer};
+use reqwest::Body;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+use tokio::net::TcpListener;
+
+/// The pause after `accept` has failed, as it does with too many open files.
+const ACCEPT_RETRY_INTERVAL: Duration = Duration::from_millis(100);
+/// How long a connection may stay without a request.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(300);
+
+pub(super) struct Gateway {
+    pub(super) store: Store,
+    pub(super) cache: Cache,
+    /// The bytes of content that the cache has supplied.
+    pub(super) read_bytes: AtomicU64,
+    uncached: Incidents,
+    refused: Incidents,
+}
+
+/// How often something has happened, and the first reason.
+#[derive(Default)]
+struct Incidents {
+    count: AtomicU64,
+    reason: OnceLock<String>,
+}
+
+pub(super) struct Totals {
+    pub(super) read_bytes: u64,
+    /// A lower bound: what the cache has fetched ahead, or for other runs, counts against it.
+    pub(super) saved_bytes: u64,
+    pub(super) uncached_reads: u64,
+    pub(super) uncached_reason: Option<String>,
+    refused: u64,
+    refused_reason: Option<String>,
+}
+
+impl Incidents {
+    fn note(&self, reason: String) {
+        self.reason.get_or_init(|| reason);
+        self.count.fetch_add(1, Relaxed);
+    }
+}
+
+impl Totals {
+    /// A program may swallow an error that it would not have got without Citius, and lose a change by that.
+    pub(super) fn failure(&self) -> Option<CliError> {
+        let (reason, requests) = (self.refused_reason.as_ref()?, counted(self.refused, "request"));
+        Some(CliError::failure(format!("{requests} did not reach the bucket; the first because {reason}")))
+    }
+}
+
+impl Gateway {
+    pub(super) fn new(store: Store, cache: Cache) -> Self {
+        Self { store, cache, read_bytes: 0.into(), uncached: Incidents::default(), refused: Incidents::default() }
+    }
+
+    pub(super) async fn accept(self: Arc<Self>, listener: TcpListener) {
+        loop {
+            let Ok((stream, _)) = listener.accept().await else {
+                tokio::time::sleep(ACCEPT_RETRY_INTERVAL).await;
+                continue;
+            };
+            drop(stream.set_nodelay(true));
+            let gateway = Arc::clone(&self);
+            let service = hyper::service::service_fn(move |request| Box::pin(Arc::clone(&gateway).answer(request)));
+            let mut http = hyper::server::conn::http1::Builder::new();
+            http.timer(TokioTimer::new()).header_read_timeout(IDLE_TIMEOUT);
+            tokio::spawn(http.serve_connection(TokioIo::new(stream), service));
+        }
+    }
+
+    /// Notes a read that the cache should have served.
+    pub(super) fn note_uncached(&self, reason: String) {
+        self.uncached.note(reason);
+    }
+
+    pub(super) async fn totals(&self) -> Totals {
+        let read_bytes = self.read_bytes.load(Relaxed);
+        Totals {
+            read_bytes,
+            saved_bytes: self.cache.fetched_bytes().await.map_or(0, |fetched| read_bytes.saturating_sub(fetched)),
+            uncached_reads: self.uncached.count.load(Relaxed),
+            uncached_reason: self.uncached.reason.get().cloned(),
+            refused: self.refused.count.load(Relaxed),
+            refused_reason: self.refused.reason.get().cloned(),
+        }
+    }
+
+    async fn answer(self: Arc<Self>, request: Request<Incoming>) -> Result<Response<Body>, Infallible> {
+        let (parts, body) = request.into_parts();
+        let body = (!body.is_end_stream()).then(|| Body::wrap(body));
+        // hyper sends no `100 Continue` for an empty body, and botocore would then misread the next upload's response.
+        let must_close = body.is_none() && parts.headers.contains_key(header::EXPECT);
+        let mut response = match Admitted::check(parts, &self.store.settings.keys) {
+            Ok(request) => self.serve(request, body).await,
+            Err(reason) => {
+                self.refused.note(reason.to_owned());
+                error(StatusCode::FORBIDDEN, "AccessDenied", reason)
+            }
+        };
+        if must_close {
+            response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
+        }
+        Ok(response)
+    }
+
+    async fn serve(self: &Arc<Self>, request: Admitted, body: Option<Body>) -> Response<Body> {
+        if body.is_none() {
+            match Box::pin(reads::answer(self, &request)).await {
+                Ok(Some(response)) => return response,
+                Ok(None) => {}
+                Err(reason) => self.note_uncached(reason),
+            }
+        }
+        // Programs retry after this status, as they do after a failed connection.
+        let unreachable = |reason: String| error(StatusCode::SERVICE_UNAVAILABLE, "ServiceUnavailable", &reason);
+        self.store.send(request, body).await.unwrap_or_else(unreachable)
+    }
+}
+
+fn error(status: StatusCode, code: &str, reason: &str) -> Response<Body> {
+    let reason = reason.replace('&', "&amp;").replace('<', "&lt;");
+    let document = format!("<Error><Code>{code}</Code><Message>citius run: {reason}</Message></Error>");
+    let mut response = Response::new(document.into());
+    *response.status_mut() = status;
+    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/xml"));
+    response
+}

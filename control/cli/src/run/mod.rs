@@ -1,0 +1,107 @@
+//! `citius run`: runs a command whose S3 requests pass through this process.
+//!
+//! ```text
+//!  command ──▶ gateway: checks the signature ──▶ reads: content from the cache, after a HEAD in the bucket
+//!                                            └─▶ store: all else, signed again with the same keys
+//! ```
+//!
+//! | file | contents |
+//! |---|---|
+//! | `gateway` | the HTTP server |
+//! | `request` | checks a request's signature, and signs it for the store |
+//! | `store` | sends requests to the command's own endpoint |
+//! | `reads` | answers a `GetObject` from the cache |
+//! | `cache` | finds or starts the user's cache, and mounts buckets in it |
+//! | `child` | the command, its signals and its exit |
+//!
+//! Invariant: the bucket decides every request, with the command's own keys. The cache supplies only the bytes of a
+//! version that the bucket has just named. So no right, condition or listing is imitated, and no change ever waits here.
+
+mod cache;
+mod child;
+mod gateway;
+mod reads;
+mod request;
+mod store;
+
+use crate::args::{GlobalArgs, RunArgs};
+use crate::error::CliError;
+use crate::output::{counted, eprint_line, human_bytes};
+use cache::Cache;
+use citius_object_stores::SdkSettings;
+use gateway::{Gateway, Totals};
+use serde_json::json;
+use std::net::{Ipv4Addr, TcpListener};
+use std::process::{Command, ExitCode};
+use std::sync::Arc;
+use store::Store;
+
+const THREADS_MAX: usize = 4;
+
+/// Runs `citius run`.
+pub(crate) fn run(global: &GlobalArgs, args: &RunArgs) -> Result<ExitCode, CliError> {
+    let settings = SdkSettings::of_environment()
+        .map_err(|reason| CliError::usage(format!("cannot cache the command's S3 requests: {reason}")))?;
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
+    listener.set_nonblocking(true)?;
+    let mut command = Command::new(&args.command[0]);
+    redirect(command.args(&args.command[1..]), &format!("http://{}", listener.local_addr()?), &settings);
+
+    let gateway = Arc::new(Gateway::new(Store::new(settings)?, Cache::find_or_start(global, args)?));
+    let threads = std::thread::available_parallelism().map_or(1, usize::from).min(THREADS_MAX);
+    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(threads).enable_all().build()?;
+    let listener = runtime.block_on(async { tokio::net::TcpListener::from_std(listener) })?;
+    runtime.spawn(Arc::clone(&gateway).accept(listener));
+    let status = child::run(&mut command)?;
+    let totals = runtime.block_on(gateway.totals());
+    runtime.shutdown_background();
+
+    if !global.quiet {
+        print_totals(global, &totals);
+    }
+    match totals.failure() {
+        Some(error) if status.success() => return Err(error),
+        Some(error) => error.report(global.json),
+        None => {}
+    }
+    Ok(child::exit_like(status))
+}
+
+/// Sets only variables that affect neither the keys nor another service of AWS.
+fn redirect(command: &mut Command, url: &str, settings: &SdkSettings) {
+    let variable = |name| std::env::var(name).ok().filter(|value| !value.is_empty());
+    // Polars, Delta and Lance refuse plain HTTP without the second.
+    command.env("AWS_ENDPOINT_URL_S3", url).env("AWS_ALLOW_HTTP", "true");
+    // s5cmd reads only this variable, so it may have another endpoint, which it keeps.
+    if variable("S3_ENDPOINT_URL").as_deref().map(|own| own.trim_end_matches('/')) == settings.endpoint.as_deref() {
+        command.env("S3_ENDPOINT_URL", url);
+    }
+    if ["http_proxy", "HTTP_PROXY", "all_proxy", "ALL_PROXY"].into_iter().any(|name| variable(name).is_some()) {
+        for (name, other) in [("no_proxy", "NO_PROXY"), ("NO_PROXY", "no_proxy")] {
+            match variable(name).or_else(|| variable(other)) {
+                Some(hosts) if hosts == "*" => command.env(name, hosts),
+                Some(hosts) => command.env(name, format!("{hosts},127.0.0.1")),
+                None => command.env(name, "127.0.0.1"),
+            };
+        }
+    }
+}
+
+/// Prints to standard error, also as JSON, because standard output is the command's.
+fn print_totals(global: &GlobalArgs, totals: &Totals) {
+    let Totals { read_bytes, saved_bytes, uncached_reads, uncached_reason, .. } = totals;
+    if global.json {
+        let totals = json!({
+            "read_bytes": read_bytes,
+            "saved_bytes": saved_bytes,
+            "uncached_reads": uncached_reads,
+            "uncached_reason": uncached_reason,
+        });
+        return eprint_line!("{totals}");
+    }
+    let uncached = uncached_reason.as_deref().map(|reason| {
+        format!("; {} bypassed it: {}", counted(*uncached_reads, "read"), crate::output::escape_unprintable(reason))
+    });
+    let (saved, read) = (human_bytes(*saved_bytes), human_bytes(*read_bytes));
+    eprint_line!("citius: saved {saved} of the {read} read through the cache{}", uncached.unwrap_or_default());
+}

@@ -1,0 +1,140 @@
+//! The head of one of the command's requests. There is no I/O here.
+//!
+//! A signature covers the host, so the store would refuse the one that the command has made for the gateway. A request
+//! is signed again only if it proves the same secret key, and only over the same headers. So it gains no right.
+
+use citius_client::Secret;
+use citius_object_stores::signature::{AWS4, AccessKeys, Scope};
+use citius_store_http::{STRICT, STRICT_PATH, has_dot_segments};
+use http::header::{AUTHORIZATION, HOST};
+use http::request::Parts;
+use http::{HeaderMap, HeaderValue, Method, Uri};
+use percent_encoding::{percent_decode_str, percent_encode};
+
+/// Headers that concern only one connection.
+pub(super) const HOP_HEADERS: [&str; 6] =
+    ["connection", "keep-alive", "proxy-connection", "te", "transfer-encoding", "expect"];
+
+const OTHER_KEYS: &str = "it is signed with other keys than those of the environment or the profile: give `citius run` \
+                          the keys that the program uses";
+const OTHER_SIGNATURE: &str = "only a signature of version 4 for the service s3, in a header, can be passed on: run this \
+                               program without `citius run`";
+const SIGNED_CHUNKS: &str = "an upload in signed chunks cannot be passed on: turn off chunked encoding in the program";
+const DOT_SEGMENTS: &str = "a key with the segment . or .. cannot be passed on";
+
+/// A request that may go to the store.
+#[derive(Clone)]
+pub(super) struct Admitted {
+    pub(super) method: Method,
+    /// Encoded as signatures require. The bucket is its first segment.
+    path: String,
+    /// Encoded likewise.
+    pub(super) query: String,
+    pub(super) headers: HeaderMap,
+    /// `None` if the request is anonymous.
+    pub(super) signature: Option<Signature>,
+}
+
+#[derive(Clone)]
+pub(super) struct Signature {
+    pub(super) region: String,
+    /// The names of the headers that it covers.
+    names: Vec<String>,
+}
+
+impl Admitted {
+    /// Returns the reason if the request cannot be passed on as it is.
+    pub(super) fn check(parts: Parts, keys: &AccessKeys) -> Result<Self, &'static str> {
+        let decoded = Vec::from_iter(percent_decode_str(parts.uri.path()));
+        let path = percent_encode(&decoded, STRICT_PATH).to_string();
+        let query = canonical_query(parts.uri.query().unwrap_or_default());
+        let mut request = Self { method: parts.method, path, query, headers: parts.headers, signature: None };
+        if !request.path.starts_with('/') || has_dot_segments(&request.path) {
+            return Err(DOT_SEGMENTS);
+        }
+        if let Some(given) = request.headers.remove(AUTHORIZATION) {
+            let (signature, proof) = given.to_str().ok().and_then(parse).ok_or(OTHER_SIGNATURE)?;
+            let expected = request.authorization(&request.uri("").ok_or(OTHER_SIGNATURE)?, &signature, keys);
+            if parse(&expected).is_none_or(|(_, expected)| expected != proof) {
+                return Err(OTHER_KEYS);
+            }
+            request.signature = Some(signature);
+        } else if request.query.contains("X-Amz-Signature=") {
+            return Err(OTHER_SIGNATURE);
+        }
+        if request
+            .headers
+            .get("x-amz-content-sha256")
+            .is_some_and(|kind| kind.as_bytes().starts_with(b"STREAMING-AWS4"))
+        {
+            return Err(SIGNED_CHUNKS);
+        }
+        HOP_HEADERS.into_iter().for_each(|name| drop(request.headers.remove(name)));
+        Ok(request)
+    }
+
+    /// The bucket and the key. Both may be empty. `None` if they are not text.
+    pub(super) fn object(&self) -> Option<(String, String)> {
+        let path = percent_decode_str(&self.path[1..]).decode_utf8().ok()?;
+        let (bucket, key) = path.split_once('/').unwrap_or((&path, ""));
+        Some((bucket.to_owned(), key.to_owned()))
+    }
+
+    /// Returns the URI at the store, and the headers with a signature for it. `None` if `endpoint` is no URL.
+    pub(super) fn for_store(mut self, endpoint: &str, region: &str, keys: &AccessKeys) -> Option<(Uri, HeaderMap)> {
+        let uri = self.uri(endpoint)?;
+        self.headers.insert(HOST, HeaderValue::from_str(uri.authority()?.as_str()).ok()?);
+        if let Some(mut signature) = self.signature.take() {
+            region.clone_into(&mut signature.region);
+            signature.names.retain(|name| self.headers.contains_key(name));
+            let mut value = HeaderValue::try_from(self.authorization(&uri, &signature, keys)).ok()?;
+            value.set_sensitive(true);
+            self.headers.insert(AUTHORIZATION, value);
+        }
+        Some((uri, self.headers))
+    }
+
+    /// Sets a header, and includes it in the signature.
+    pub(super) fn set(&mut self, name: &'static str, value: HeaderValue) {
+        self.headers.insert(name, value);
+        if let Some(Signature { names, .. }) =
+            self.signature.as_mut().filter(|own| own.names.iter().all(|it| it != name))
+        {
+            names.push(name.to_owned());
+        }
+    }
+
+    fn uri(&self, endpoint: &str) -> Option<Uri> {
+        let separator = if self.query.is_empty() { "" } else { "?" };
+        format!("{endpoint}{}{separator}{}", self.path, self.query).parse().ok()
+    }
+
+    fn authorization(&self, uri: &Uri, signature: &Signature, keys: &AccessKeys) -> String {
+        let scope = Scope { scheme: &AWS4, region: &signature.region, root: "" };
+        scope.authorization_over(&self.method, uri, &self.headers, keys, |name| {
+            signature.names.iter().any(|signed| signed == name.as_str())
+        })
+    }
+}
+
+/// Whether a text can be a label in the name of a host.
+pub(super) fn is_region(text: &str) -> bool {
+    !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
+}
+
+/// Parses an `Authorization` header. The proof is the key id with the digest, and compares in constant time.
+fn parse(header: &str) -> Option<(Signature, Secret)> {
+    let fields = header.strip_prefix("AWS4-HMAC-SHA256 ")?;
+    let field = |name| fields.split(',').find_map(|field| field.trim().strip_prefix(name));
+    let [_, "s3", region, _, id] = Vec::from_iter(field("Credential=")?.rsplitn(5, '/'))[..] else { return None };
+    let names = field("SignedHeaders=")?.split(';').map(str::to_owned).collect();
+    let proof = format!("{id}/{}", field("Signature=")?).into();
+    is_region(region).then(|| (Signature { region: region.to_owned(), names }, proof))
+}
+
+fn canonical_query(query: &str) -> String {
+    let encode =
+        |text: &str| percent_encode(&Vec::from_iter(percent_decode_str(&text.replace('+', " "))), STRICT).to_string();
+    let pairs = query.split('&').filter(|pair| !pair.is_empty());
+    Vec::from_iter(pairs.map(|pair| Vec::from_iter(pair.splitn(2, '=').map(encode)).join("="))).join("&")
+}

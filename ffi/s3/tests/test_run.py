@@ -1,0 +1,313 @@
+"""`citius run` in front of SeaweedFS: a program gets what it gets without Citius, and a second run fetches nothing."""
+
+import json
+import multiprocessing
+import os
+import pty
+import signal
+import subprocess
+import sys
+import urllib.error
+import urllib.request
+from dataclasses import dataclass
+from pathlib import Path
+
+import pytest
+from conftest import NUMBERS, TIMEOUT, connect, servers, wait_until
+
+PRELUDE = """
+import boto3, botocore, hashlib, os, sys
+bucket, prefix = os.environ["PLACE"].split("/", 1)
+url, s3 = f"s3://{bucket}/{prefix}", boto3.client("s3")
+def get(key, **options):
+    try:
+        answer = s3.get_object(Bucket=bucket, Key=prefix + key, **options)
+    except botocore.exceptions.ClientError as error:
+        return error.response["Error"]["Code"]
+    names = ["ContentLength", "ContentRange", "ContentType", "ETag", "Metadata"]
+    return hashlib.md5(answer["Body"].read()).hexdigest(), [answer.get(name) for name in names]
+def put(key, body, **options):
+    s3.put_object(Bucket=bucket, Key=prefix + key, Body=body, **options)
+"""
+# For each library, a program that writes and one that reads.
+PROGRAMS = {
+    "boto3": (
+        """
+import io, random
+put("a b+c=ü%41~(1)", b"odd", Metadata={"color": "red"}, ContentType="text/x-odd")
+put("empty/", b"")
+s3.upload_fileobj(io.BytesIO(random.Random(1).randbytes(20 << 20)), bucket, prefix + "large")
+s3.copy_object(Bucket=bucket, Key=prefix + "copy", CopySource=f"{bucket}/{prefix}a b+c=ü%41~(1)")
+s3.delete_objects(Bucket=bucket, Delete={"Objects": [{"Key": prefix + "copy"}]})
+""",
+        """
+print(get("a b+c=ü%41~(1)"), get("large"), [get("large", Range=f"bytes={it}") for it in ["5-9", "-7", "20000000-"]])
+print(len(s3.list_objects_v2(Bucket=bucket, Prefix=prefix + "a b+")["Contents"]))
+""",
+    ),
+    "pandas": (
+        """
+import pandas
+frame = pandas.DataFrame({"n": range(50_000)})
+frame.to_csv(url + "t.csv"), frame.to_parquet(url + "t.parquet", storage_options={"anon": False})
+""",
+        """
+import pandas
+print(pandas.read_csv(url + "t.csv").n.sum(), pandas.read_parquet(url + "t.parquet", storage_options={"anon": False}).n.sum())
+""",
+    ),
+    "pyarrow": (
+        """
+import pyarrow, pyarrow.parquet
+table = pyarrow.table({"n": range(50_000), "part": ["a b", "c"] * 25_000})
+pyarrow.parquet.write_to_dataset(table, url + "t", partition_cols=["part"], basename_template="{i}.parquet")
+""",
+        """
+import pyarrow.parquet
+print(sum(pyarrow.parquet.read_table(url + "t")["n"].to_pylist()))
+""",
+    ),
+    "polars": (
+        "import polars; polars.DataFrame({'n': range(50_000)}).write_parquet(url + 'a b/t.parquet')",
+        "import polars; print(polars.scan_parquet(url + 'a b/*.parquet').sum().collect().item())",
+    ),
+    "deltalake": (
+        "import deltalake, pyarrow; deltalake.write_deltalake(url + 't', pyarrow.table({'n': range(50_000)}))",
+        "import deltalake; print(sum(deltalake.DeltaTable(url + 't').to_pyarrow_table()['n'].to_pylist()))",
+    ),
+}
+
+
+@dataclass
+class Shell:
+    """The environment of a user, with a cache of its own."""
+
+    variables: dict
+    program: str = os.environ.get("CITIUS_BIN")
+
+    @property
+    def home(self):
+        return Path(self.variables["XDG_CACHE_HOME"]) / "citius/run"
+
+    def command(self, *words, flags=()):
+        return [self.program, "--json", "run", "--memory=256MiB", *flags, "--", *words]
+
+    def call(self, command, **variables):
+        variables = {name: value for name, value in {**self.variables, **variables}.items() if value is not None}
+        return subprocess.run(command, env=variables, capture_output=True, text=True, timeout=3 * TIMEOUT)
+
+    def run(self, code, **variables):
+        return self.call(self.command(sys.executable, "-c", PRELUDE + code), **variables)
+
+    def run_directly(self, code, **variables):
+        return self.call([sys.executable, "-c", PRELUDE + code], **variables)
+
+    def citius(self, *words):
+        return self.call([self.program, "--json", "--home", self.home, *words])
+
+    def start(self, script, **options):
+        """Runs a script of the shell, and returns its first line too."""
+        process = subprocess.Popen(
+            self.command("sh", "-c", script), env=self.variables, stdout=subprocess.PIPE, text=True, **options
+        )
+        return process, process.stdout.readline().strip()
+
+
+def output_of(result):
+    assert result.returncode == 0, result.stderr
+    return result.stdout
+
+
+def totals_of(result):
+    return json.loads(result.stderr.splitlines()[-1])
+
+
+def variables_of(bucket):
+    return {
+        "AWS_ENDPOINT_URL": bucket.endpoint,
+        "AWS_ACCESS_KEY_ID": bucket.key,
+        "AWS_SECRET_ACCESS_KEY": bucket.secret,
+    }
+
+
+@pytest.fixture(scope="module")
+def store(tmp_path_factory):
+    with servers.seaweedfs(tmp_path_factory.mktemp("s3")) as bucket:
+        yield bucket
+
+
+@pytest.fixture
+def watch():
+    return {name: multiprocessing.Value("q", 0) for name in ["fetches", "refuses"]}
+
+
+@pytest.fixture
+def shell(store, watch, tmp_path):
+    with servers.delayed(store, 0, **watch) as watched:
+        shell = Shell(
+            {
+                **os.environ,
+                **variables_of(watched),
+                "AWS_REGION": "us-east-1",
+                "AWS_ALLOW_HTTP": "true",
+                "AWS_EC2_METADATA_DISABLED": "true",
+                "CITIUS_HUGEPAGE_POOL": "false",
+                "XDG_CACHE_HOME": str(tmp_path),
+                "PLACE": f"{store.name}/r{next(NUMBERS)}/",
+            }
+        )
+        yield shell
+        shell.citius("stop")
+
+
+def keys_below(store, place):
+    prefix = place.split("/", 1)[1]
+    listed = connect(variables_of(store)).list_objects_v2(Bucket=store.name, Prefix=prefix)["Contents"]
+    return [(it["Key"].removeprefix(prefix), it["Size"]) for it in listed]
+
+
+@pytest.mark.parametrize("library", PROGRAMS)
+def test_results_are_equal_and_a_second_run_fetches_nothing(shell, store, watch, library):
+    write, read = PROGRAMS[library]
+    other = f"{store.name}/direct-{library}/"
+    expected = output_of(shell.run_directly(write + "\n" + read, PLACE=other))
+    output_of(shell.run(write))
+    # Delta gives its files random names.
+    if library != "deltalake":
+        assert keys_below(store, shell.variables["PLACE"]) == keys_below(store, other)
+    first = shell.run(read)
+    fetches = watch["fetches"].value
+    second = shell.run(read)
+    assert output_of(first) == output_of(second) == expected
+    totals = totals_of(second)
+    assert totals["saved_bytes"] == totals["read_bytes"] > totals_of(first)["saved_bytes"]
+    assert totals["uncached_reads"] == 0
+    # Delta asks for a checkpoint that does not exist, and the bucket gives that answer.
+    assert fetches > 0 and (watch["fetches"].value == fetches or library == "deltalake")
+
+
+def test_the_bucket_decides_each_read(shell, watch):
+    output_of(shell.run_directly("put('f', b'one'), put('empty', b''), put('f/below', b'x'), put('z', b'x', ContentEncoding='br')"))
+    read = """
+print(get("f"), get("empty"), get("f/below"), get("z"), get("missing"), get("f", Range="bytes=9-"), get("f", Range="bytes=1-99"))
+print(get("f", IfMatch='"other"'), get("f", IfNoneMatch=get("f")[1][3]), get("f", ResponseContentType="a/b"))
+"""
+    assert output_of(shell.run(read)) == output_of(shell.run_directly(read))
+    replace = "for n in range(9): put('g', b'%d' % n); print(get('g'))"
+    assert output_of(shell.run(replace)) == output_of(shell.run_directly(replace))
+    watch["refuses"].value = 1
+    assert output_of(shell.run("print(get('g'))")) == "AccessDenied\n"
+
+
+def test_other_keys_and_endpoints_get_nothing_from_a_mount(shell, store, tmp_path_factory):
+    first = output_of(shell.run("put('f', b'one'); print(get('f'))"))
+    for wrong in [{"AWS_SECRET_ACCESS_KEY": "wrong"}, {"AWS_ACCESS_KEY_ID": "unknown"}]:
+        denied = output_of(shell.run("print(get('f'))", **wrong))
+        assert denied == output_of(shell.run_directly("print(get('f'))", **wrong)) != first
+    with servers.seaweedfs(tmp_path_factory.mktemp("other")) as other:
+        assert output_of(shell.run("print(get('f'))", **variables_of(other))) == "NoSuchKey\n"
+        assert output_of(shell.run("put('f', b'two'); print(get('f'))", **variables_of(other))) != first
+    assert output_of(shell.run("print(get('f'))")) == first
+    mounts = [json.loads(line) for line in output_of(shell.citius("mount", "ls")).splitlines()]
+    assert [mount["read_only"] for mount in mounts if mount["uri"].startswith("s3:")] == [True, True]
+
+
+def test_a_caller_without_the_keys_gets_nothing_and_no_secret_shows(shell, store):
+    output_of(shell.run("put('f', b'one'); get('f')"))
+    process, url = shell.start("echo $AWS_ENDPOINT_URL_S3; cat", stdin=subprocess.PIPE, stderr=subprocess.PIPE)
+    with pytest.raises(urllib.error.HTTPError, match="403"):
+        urllib.request.urlopen(f"{url}/{shell.variables['PLACE']}f", timeout=TIMEOUT)
+    stranger = shell.run_directly("print(get('f'))", AWS_ENDPOINT_URL=url, AWS_SECRET_ACCESS_KEY="guessed")
+    assert output_of(stranger) == "AccessDenied\n"
+    assert shell.home.stat().st_mode & 0o077 == 0
+    cache = Path("/proc") / (shell.home / "lock").read_text().strip()
+    files = [cache / "cmdline", cache / "environ", *filter(Path.is_file, shell.home.rglob("*"))]
+    assert not [file for file in files if store.secret.encode() in file.read_bytes()]
+    assert store.secret not in process.communicate(timeout=TIMEOUT)[1] + output_of(shell.citius("mount", "ls"))
+
+
+def test_a_change_that_cannot_be_passed_on_fails_the_run(shell):
+    swallow = """
+s3 = boto3.client("s3", aws_access_key_id="other", aws_secret_access_key="keys")
+try: put("f", b"x")
+except botocore.exceptions.ClientError as error: print(error)
+"""
+    result = shell.run(swallow)
+    assert result.returncode == 1 and "other keys" in result.stdout and "did not reach the bucket" in result.stderr
+
+
+def test_other_services_keep_their_identity_and_a_profile_applies(shell, store, tmp_path):
+    show = "print(boto3.client('sts').meta.endpoint_url, boto3.Session().get_credentials().get_frozen_credentials())"
+    assert output_of(shell.run(show)) == output_of(shell.run_directly(show))
+    (tmp_path / "config").write_text(
+        f"[profile p]\nendpoint_url = {store.endpoint}\naws_access_key_id = {store.key}\n"
+        f"aws_secret_access_key = {store.secret}\n[profile role]\nrole_arn = arn\nsource_profile = p\n"
+    )
+    profile = {**dict.fromkeys(variables_of(store)), "AWS_CONFIG_FILE": str(tmp_path / "config"), "AWS_PROFILE": "p"}
+    result = shell.run("put('f', b'one'); get('f')", **profile)
+    assert result.returncode == 0 and totals_of(result)["read_bytes"] == 3
+    for variables, reason in [
+        ({**profile, "AWS_PROFILE": "role"}, "export-credentials"),
+        ({"AWS_IGNORE_CONFIGURED_ENDPOINT_URLS": "true"}, "accept no other endpoint"),
+        ({"AWS_ENDPOINT": "http://127.0.0.1:1"}, "only some programs"),
+        ({"AWS_ENDPOINT_URL": "http://user:hidden@127.0.0.1:1"}, "does not have the form"),
+    ]:
+        refused = shell.call(shell.command("echo", "ran"), **variables)
+        assert (refused.returncode, refused.stdout) == (2, "")
+        assert reason in refused.stderr and "hidden" not in refused.stderr
+
+
+def test_a_download_outlasts_the_cache(shell):
+    code = """
+import random, signal
+content = random.Random(1).randbytes(48 << 20)
+put("f", content)
+body = s3.get_object(Bucket=bucket, Key=prefix + "f")["Body"]
+first = body.read(1)
+os.kill(int(open(os.environ["XDG_CACHE_HOME"] + "/citius/run/lock").read()), signal.SIGKILL)
+assert first + body.read() == content
+"""
+    result = shell.run(code)
+    assert result.returncode == 0 and totals_of(result)["uncached_reads"] == 1, result.stderr
+    output_of(shell.call(shell.command("true")))
+
+
+def test_exit_codes_and_signals_pass_through(shell):
+    for words, code in [(["sh", "-c", "exit 42"], 42), (["sh", "-c", "kill $$"], -signal.SIGTERM), (["missing"], 127)]:
+        assert shell.call(shell.command(*words)).returncode == code
+    for number in [signal.SIGTERM, signal.SIGUSR1]:
+        process, _ = shell.start(f"trap 'exit 9' {int(number)}; echo; for n in $(seq 600); do sleep 0.1; done")
+        process.send_signal(number)
+        assert process.wait(TIMEOUT) == 9
+
+
+def test_the_command_has_the_terminal_and_gets_one_interrupt(shell):
+    code = """
+import os, signal
+signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGINT, signal.SIGTERM])
+print(os.tcgetpgrp(0) == os.getpgrp(), flush=True)
+signal.sigwait([signal.SIGINT])
+os.kill(os.getppid(), signal.SIGTERM), signal.sigwait([signal.SIGTERM])
+print(signal.sigpending())
+"""
+    keyboard, terminal = pty.openpty()
+    command = ["setsid", "--ctty", *shell.command(sys.executable, "-c", code)]
+    with subprocess.Popen(command, env=shell.variables, stdin=terminal, stdout=subprocess.PIPE, text=True) as process:
+        assert process.stdout.readline() == "True\n"
+        os.write(keyboard, b"\x03")
+        assert process.communicate(timeout=TIMEOUT)[0] == "set()\n" and process.returncode == 0
+    os.close(keyboard), os.close(terminal)
+
+
+def test_runs_share_one_cache_which_stops_when_idle(shell):
+    script = 'cat "$XDG_CACHE_HOME/citius/run/lock"; cat'
+    command = shell.command("sh", "-c", script, flags=["--idle-timeout=1s"])
+    pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
+    runs = [subprocess.Popen(command, env=shell.variables, **pipes) for _ in range(3)]
+    assert len({run.stdout.readline() for run in runs}) == 1
+    runs[0].communicate(timeout=TIMEOUT)
+    assert shell.call(shell.command("sleep", "2")).returncode == shell.citius("whoami").returncode == 0
+    for run in runs[1:]:
+        run.communicate(timeout=TIMEOUT)
+    assert [run.returncode for run in runs] == [0, 0, 0]
+    wait_until(lambda: not list(shell.home.iterdir()))
