@@ -341,7 +341,7 @@ fn open_readers_and_writers_go_on_after_a_file_is_persisted() {
 fn writers_wait_while_the_backlog_is_full() {
     let store = Store::refusing();
     let journal = tempfile::tempdir().unwrap();
-    let local = Process::local(&[&store.mount(), "--backlog-limit=5", "--journal", journal.path().to_str().unwrap()]);
+    let local = Process::local(&[&store.mount(), "--backlog-limit=5B", "--journal", journal.path().to_str().unwrap()]);
     let client = local.client();
     write(&client, "/data/first", b"first");
     assert!(files_below(journal.path()).iter().any(|path| path.metadata().unwrap().len() > 0));

@@ -11,7 +11,10 @@ fn flags_override_variables_and_variables_the_file() {
     let data = tempfile::tempdir().unwrap();
     let file = dir.path().join("citius.toml");
     let mount = format!("[[mount]]\npath = '/data'\nuri = {:?}\noptions.read_type = 'no-cache'", data.path());
-    put(&file, format!("listen = '127.0.0.1:0'\nmemory = '32MiB'\nbacklog-limit = 1\nshards = 1\n{mount}").as_bytes());
+    put(
+        &file,
+        format!("listen = '127.0.0.1:0'\nmemory = '32MiB'\nbacklog-limit = '1B'\nshards = 1\n{mount}").as_bytes(),
+    );
     let variables = [("CITIUS_MEMORY", "48MiB"), ("CITIUS_BACKLOG_LIMIT", "2GiB")];
     let local = Process::start_in(&variables, &["local", "--config", file.to_str().unwrap(), "--memory", "64MiB"]);
 

@@ -23,7 +23,7 @@ fn wait_for_warning(process: &Process, words: &str, is_expected: bool) {
 fn start_with_full_backlog() -> (Process, TempDir) {
     let folder = tempfile::tempdir().unwrap();
     put(folder.path().join(citius_understore::STAGING), b"");
-    let local = Process::with_root(&[&format!("--mount=/full={}", folder.path().display()), "--backlog-limit=5"]);
+    let local = Process::with_root(&[&format!("--mount=/full={}", folder.path().display()), "--backlog-limit=5B"]);
     crate::async_through::write(&local.client(), "/full/first", b"first");
     (local, folder)
 }

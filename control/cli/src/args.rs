@@ -41,14 +41,14 @@ pub(crate) use serve::{KeeperArgs, LocalArgs, MasterArgs, MasterFlags, MountArgs
 pub(crate) use tls::{TlsCommand, TlsFlags};
 pub(crate) use tree::{DuArgs, FindArgs, KindFlag};
 pub(crate) use users::{GetfaclArgs, SetfaclArgs, TokenCommand, UserArgs, UserCommand};
-pub(crate) use values::{parse_duration, parse_size};
+pub(crate) use values::{expand_home, parse_duration, parse_size, with_home_expansion};
 pub(crate) use workers::WorkersCommand;
 
 use clap::builder::styling::{AnsiColor, Styles};
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use std::path::PathBuf;
 use std::time::Duration;
-use values::{parse_count, parse_timeout};
+use values::{parse_bytes, parse_count, parse_stored_size, parse_timeout};
 
 const STYLES: Styles = Styles::styled()
     .header(AnsiColor::Green.on_default().bold())
@@ -504,7 +504,7 @@ pub(crate) struct HeadTailArgs {
     #[arg(long, short = 'n', value_name = "N", default_value_t = 10, value_parser = parse_count, conflicts_with = "bytes")]
     pub(crate) lines: u64,
     /// Number of bytes to print instead of lines, such as 100 or 4KiB.
-    #[arg(long, short = 'c', value_name = "SIZE", value_parser = parse_size)]
+    #[arg(long, short = 'c', value_name = "SIZE", value_parser = parse_bytes)]
     pub(crate) bytes: Option<u64>,
 }
 

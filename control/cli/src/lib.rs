@@ -118,9 +118,10 @@ fn parse(
     let fail = |error: clap::Error| {
         if has_json && error.use_stderr() { CliError::usage(error.to_string().trim_end()) } else { error.exit() }
     };
-    let given = args::with_groups(Cli::command()).try_get_matches_from(arguments).map_err(fail)?;
+    let program = || args::with_home_expansion(Cli::command());
+    let given = args::with_groups(program()).try_get_matches_from(arguments).map_err(fail)?;
     let (matches, settings) = match given.subcommand_name() {
-        Some("local" | "master" | "worker") => settings::resolve(Cli::command(), arguments, &given)?,
+        Some("local" | "master" | "worker") => settings::resolve(program(), arguments, &given)?,
         _ => (given, Vec::new()),
     };
     let mut cli = Cli::from_arg_matches(&matches).map_err(fail)?;

@@ -51,7 +51,7 @@ def test_a_mount_and_its_drafts_outlast_an_upgrade_to_a_program_that_cannot_take
 
 
 def test_an_upgrade_waits_for_a_draft_that_does_not_fit_into_the_spool(fuse, stored):
-    here = fuse("--spool-size=1")
+    here = fuse("--spool-size=1B")
     with open(here / "f", "wb", buffering=0) as file:
         file.write(b"11")
         first = here.server()

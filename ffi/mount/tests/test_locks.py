@@ -178,7 +178,7 @@ def test_a_read_under_a_lock_has_the_new_length_when_a_recall_overtakes_it(fuse,
 
 @on_a_folder
 def test_an_unlock_reports_that_the_changes_under_the_lock_are_lost(fuse):
-    here = fuse("--spool-size=4")
+    here = fuse("--spool-size=4B")
     (here / "f").write_text("0123456789")
     with raises(errno.ENOSPC), open(here / "f", "r+b", buffering=0) as file:
         fcntl.flock(file, TRY)

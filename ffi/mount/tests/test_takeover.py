@@ -296,7 +296,7 @@ def test_a_server_that_dies_during_its_takeover_leaves_no_path_busy(fuse, cluste
 @on_a_folder
 @pytest.mark.parametrize("cause", ["full", "removed"])
 def test_a_draft_that_is_not_saved_fails_for_good_and_its_path_is_free_at_once(fuse, tmp_path, cause):
-    here = fuse(f"--spool-dir={tmp_path}", "--spool-size=16")
+    here = fuse(f"--spool-dir={tmp_path}", "--spool-size=16B")
     (here / "d").mkdir(), (here / "d/old").write_text("old")
     descriptors = [os.open(here / name, os.O_WRONLY | os.O_CREAT | os.O_TRUNC) for name in ["d/old", "d/new"]]
     [

@@ -529,7 +529,7 @@ def test_a_queue_that_waits_for_room_in_the_backlog_counts_as_stuck(directory, f
     """It counted only after the mount's timeout, and other clients waited for its lease until then."""
     # The second cluster changes it.
     monkeypatch.setenv("CITIUS_HOME", os.environ["CITIUS_HOME"])
-    with folder_cluster(tmp_path, "--backlog-limit=5") as small:
+    with folder_cluster(tmp_path, "--backlog-limit=5B") as small:
         small.run("mkdir", directory)
         # Nothing can be persisted while a file has the name of the staging folder.
         shutil.rmtree(staging := tmp_path / "folder/.citius-staging", ignore_errors=True)

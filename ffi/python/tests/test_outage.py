@@ -49,7 +49,7 @@ def test_a_writer_that_waits_logs_why(tmp_path, caplog):
     server = Server(tmp_path)
     # Nothing is persisted, because a file has the name of the folder for temporary files.
     (server.other / ".citius-staging").touch()
-    server.start("127.0.0.1:0", "--backlog-limit=5")
+    server.start("127.0.0.1:0", "--backlog-limit=5B")
     try:
         with citius.connect(server.address, server.token).open(
             "/other/first", "wb", write_type="async-through"

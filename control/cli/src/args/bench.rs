@@ -1,6 +1,6 @@
 //! Arguments of `citius bench`.
 
-use super::{WriteTypeFlag, parse_size, parse_timeout};
+use super::{WriteTypeFlag, parse_bytes, parse_timeout};
 use clap::{Args, ValueEnum};
 use std::path::PathBuf;
 use std::time::Duration;
@@ -82,6 +82,6 @@ pub(crate) enum InterfaceFlag {
 }
 
 fn parse_bench_size(text: &str) -> Result<u64, String> {
-    let bytes = parse_size(text)?;
+    let bytes = parse_bytes(text)?;
     if bytes > 0 && bytes % 8 == 0 { Ok(bytes) } else { Err("expected a multiple of 8 bytes, such as 4KiB".to_owned()) }
 }

@@ -30,7 +30,7 @@ pub(crate) struct LoadArgs {
     #[arg(long)]
     pub(crate) everywhere: bool,
     /// Drop the files from the cache again after this time, such as 12h or 7d.
-    #[arg(long, value_name = "DURATION", value_parser = parse_ttl)]
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     pub(crate) ttl: Option<Duration>,
     #[command(flatten)]
     pub(crate) job: JobFlags,
@@ -117,7 +117,7 @@ pub(crate) enum TtlCommand {
         /// File or directory.
         path: String,
         /// Time to live, such as 30m, 12h or 7d.
-        #[arg(value_name = "DURATION", value_parser = parse_ttl)]
+        #[arg(value_name = "DURATION", value_parser = parse_duration)]
         duration: Duration,
         /// Action when it ends.
         #[arg(long, value_enum, default_value = "free")]
@@ -144,7 +144,7 @@ pub(crate) enum TtlCommand {
 #[derive(Args, Debug)]
 pub(crate) struct TtlFlags {
     /// Time to live of the copies, such as 12h or 7d.
-    #[arg(long, value_name = "DURATION", value_parser = parse_ttl)]
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     ttl: Option<Duration>,
     /// Action when the TTL ends.
     #[arg(long, value_enum, value_name = "ACTION", default_value = "free", requires = "ttl")]
@@ -172,14 +172,5 @@ impl TtlActionFlag {
             Self::Delete => TtlAction::Delete,
         };
         Ttl { duration_ms: duration.as_millis() as u64, action }
-    }
-}
-
-/// Demands a unit: whoever means 7 days must not lose files after 7 seconds.
-fn parse_ttl(text: &str) -> Result<Duration, String> {
-    if text.ends_with(char::is_alphabetic) {
-        parse_duration(text)
-    } else {
-        Err("needs a unit, as in 30m, 12h or 7d".to_owned())
     }
 }

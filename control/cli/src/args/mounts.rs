@@ -106,7 +106,7 @@ pub(crate) struct MountAddArgs {
     #[arg(long = "option", value_name = "KEY=VALUE")]
     pub(crate) options: Vec<String>,
     /// Size of a scratch directory, such as 200GiB. Its least recently used files are evicted to stay within it.
-    #[arg(long, value_name = "SIZE")]
+    #[arg(long, value_name = "SIZE", value_parser = super::parse_stored_size)]
     pub(crate) size: Option<String>,
     /// Refuse writes to this mount.
     #[arg(long)]
@@ -144,7 +144,7 @@ pub(crate) struct MountSetArgs {
     #[arg(long = "option", value_name = "KEY=VALUE")]
     pub(crate) options: Vec<String>,
     /// Size of a scratch directory, such as 200GiB. Its least recently used files are evicted to stay within it.
-    #[arg(long, value_name = "SIZE")]
+    #[arg(long, value_name = "SIZE", value_parser = super::parse_stored_size)]
     pub(crate) size: Option<String>,
     /// Option to remove. Can be repeated.
     #[arg(long, value_name = "KEY")]

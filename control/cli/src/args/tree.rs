@@ -1,6 +1,6 @@
 //! Arguments of the commands that search and measure directory trees.
 
-use super::parse_size;
+use super::parse_bytes;
 use clap::{Args, ValueEnum};
 use glob::Pattern;
 
@@ -32,7 +32,7 @@ pub(crate) struct FindArgs {
     #[arg(long = "type", value_name = "TYPE")]
     pub(crate) kind: Option<KindFlag>,
     /// Only files of at least this size, such as 100MiB.
-    #[arg(long, value_name = "SIZE", value_parser = parse_size)]
+    #[arg(long, value_name = "SIZE", value_parser = parse_bytes)]
     pub(crate) min_size: Option<u64>,
     /// Only files that are not in their under-store: pending, memory-only or lost.
     #[arg(long)]

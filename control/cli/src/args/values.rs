@@ -1,7 +1,14 @@
-//! Parsers of the values of flags: sizes, durations and counts.
+//! Parsers of the values of flags: sizes, durations, counts and paths.
 
-pub(crate) use citius_client::parse_size;
+use clap::builder::{PathBufValueParser, TypedValueParser as _};
+use clap::{Arg, Command};
+use std::any::TypeId;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
+
+const DURATION_MAX: Duration = Duration::from_secs(366 * 24 * 3600);
+/// The smallest size that is taken as bytes without a unit.
+const BARE_SIZE_MIN: f64 = (1 << 20) as f64;
 
 /// Parses a duration such as 500ms, 30s, 5m or 1h, and refuses zero.
 pub(super) fn parse_timeout(text: &str) -> Result<Duration, String> {
@@ -11,23 +18,65 @@ pub(super) fn parse_timeout(text: &str) -> Result<Duration, String> {
     }
 }
 
+/// Parses a duration such as 500ms, 90s or 1h30m. Only 0 needs no unit.
 pub(crate) fn parse_duration(text: &str) -> Result<Duration, String> {
-    let digits = text.bytes().take_while(u8::is_ascii_digit).count();
-    let (number, unit) = text.split_at(digits);
-    let number: u64 = number.parse().map_err(|_| "expected a duration such as 500ms, 30s or 5m".to_owned())?;
-    let millis = match unit.trim() {
-        "ms" => 1,
-        "s" | "" => 1000,
-        "m" | "min" => 60_000,
-        "h" => 3_600_000,
-        "d" => 86_400_000,
-        _ => return Err(format!("unknown unit {unit:?}: use ms, s, m, h or d")),
+    // The library would take it for months.
+    if text.contains('M') {
+        return Err("unknown unit M: use m for minutes".to_owned());
+    }
+    match humantime::parse_duration(text.trim()) {
+        Ok(duration) if duration > DURATION_MAX => Err("must not be longer than a year".to_owned()),
+        Ok(duration) if duration.subsec_nanos() % 1_000_000 != 0 => Err("must be whole milliseconds".to_owned()),
+        Ok(duration) => Ok(duration),
+        Err(_) if text.trim().parse::<f64>().is_ok() => Err("needs a unit, as in 30s, 12h or 7d".to_owned()),
+        Err(_) => Err("expected a duration such as 500ms, 30s, 1h30m or 7d".to_owned()),
+    }
+}
+
+/// Parses a length in a file, such as 100, 4KiB or 10Gi.
+pub(super) fn parse_bytes(text: &str) -> Result<u64, String> {
+    citius_client::parse_size(&with_whole_unit(text))
+}
+
+/// Parses the size of a cache or a limit. Whoever writes a small number without a unit does not mean bytes.
+pub(crate) fn parse_size(text: &str) -> Result<u64, String> {
+    match text.trim().parse::<f64>() {
+        Ok(number) if number > 0.0 && number < BARE_SIZE_MIN => {
+            Err(format!("needs a unit, as in {number}GiB, {number}MiB or {number}B"))
+        }
+        _ => parse_bytes(text),
+    }
+}
+
+/// Checks a size that masters store as text, and spells it as every release of them reads it.
+pub(super) fn parse_stored_size(text: &str) -> Result<String, String> {
+    parse_size(text).map(|_| with_whole_unit(text))
+}
+
+/// Completes the units of Kubernetes, such as Gi.
+fn with_whole_unit(text: &str) -> String {
+    let text = text.trim();
+    format!("{text}{}", if text.ends_with(['i', 'I']) { "B" } else { "" })
+}
+
+/// Replaces a leading `~`. No shell does that in `--flag=~/x`, in quotes or in the configuration file.
+pub(crate) fn expand_home(path: &Path) -> PathBuf {
+    match (path.strip_prefix("~"), std::env::home_dir()) {
+        (Ok(rest), Some(home)) => home.components().chain(rest.components()).collect(),
+        _ => path.to_owned(),
+    }
+}
+
+/// Applies [`expand_home`] to every argument that is a path of this machine.
+pub(crate) fn with_home_expansion(command: Command) -> Command {
+    let expand = |argument: Arg| {
+        if argument.get_value_parser().type_id() == TypeId::of::<PathBuf>() {
+            argument.value_parser(PathBufValueParser::new().map(|path| expand_home(&path)))
+        } else {
+            argument
+        }
     };
-    number
-        .checked_mul(millis)
-        .filter(|&millis| millis <= 1000 * 3600 * 24 * 366)
-        .map(Duration::from_millis)
-        .ok_or_else(|| "must not be longer than a year".to_owned())
+    command.mut_args(expand).mut_subcommands(with_home_expansion)
 }
 
 /// Parses a number of lines. `+N` is refused rather than read as N, because in tail(1) it means "from line N on".
@@ -50,15 +99,36 @@ mod tests {
     }
 
     #[test]
-    fn parses_sizes_and_durations() {
-        assert_eq!(parse_size("512"), Ok(512));
-        assert_eq!(parse_size("1.5GiB"), Ok(3 << 29));
-        assert_eq!(parse_size("2 mb"), Ok(2_000_000));
-        assert!(parse_size("x").is_err() && parse_size("1q").is_err() && parse_size("99999999TiB").is_err());
-        assert_eq!(parse_duration("1500ms"), Ok(Duration::from_millis(1500)));
-        assert_eq!(parse_duration("2"), Ok(Duration::from_secs(2)));
-        assert!(
-            parse_duration("s").is_err() && parse_duration("1w").is_err() && parse_duration("99999999999h").is_err()
-        );
+    fn parses_sizes() {
+        assert_eq!(parse_bytes("512"), Ok(512));
+        for (text, bytes) in
+            [("1.5GiB", 3 << 29), ("2 mb", 2_000_000), (" 10Gi", 10 << 30), ("5B", 5), ("0", 0), ("1048576", 1 << 20)]
+        {
+            assert_eq!(parse_size(text), Ok(bytes), "{text}");
+        }
+        for text in ["x", "1q", "1i", "99999999TiB", "20", "0.5", "65536", "-1"] {
+            assert!(parse_size(text).is_err(), "{text}");
+        }
+        assert_eq!(parse_stored_size("10Gi").as_deref(), Ok("10GiB"));
+    }
+
+    #[test]
+    fn parses_durations() {
+        for (text, ms) in [("1500ms", 1500), ("1h30m", 5_400_000), ("1.5h", 5_400_000), ("5 min", 300_000), ("0", 0)] {
+            assert_eq!(parse_duration(text), Ok(Duration::from_millis(ms)), "{text}");
+        }
+        for text in ["2", "1h30", "s", "5M", "1us", "99999999999h", "367d"] {
+            assert!(parse_duration(text).is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn paths_may_begin_with_the_home() {
+        use clap::CommandFactory as _;
+        let words = ["citius", "local", "--journal=~/journal", "--home=~", "--audit-log=~other/log"];
+        let matches = with_home_expansion(crate::args::Cli::command()).get_matches_from(words);
+        let path = |name| matches.subcommand().unwrap().1.get_one::<PathBuf>(name).unwrap().clone();
+        let home = std::env::home_dir().unwrap();
+        assert_eq!(["journal", "home", "audit_log"].map(path), [home.join("journal"), home, "~other/log".into()]);
     }
 }

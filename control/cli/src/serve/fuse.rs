@@ -289,7 +289,7 @@ fn server_command(global: &GlobalArgs, args: &FuseServerArgs) -> io::Result<Comm
         ("--write-type", (!args.write_back).then(|| WriteType::from(args.write_type).name().into())),
         ("--hold-back-temporary", Some(args.hold_back_temporary.to_string().into())),
         ("--spool-dir", Some(args.spool.dir().into())),
-        ("--spool-size", args.spool.spool_size.map(|bytes| bytes.to_string().into())),
+        ("--spool-size", args.spool.spool_size.map(|bytes| format!("{bytes}B").into())),
         ("--attribute-timeout", Some(time(args.attribute_timeout))),
         ("--uid", args.uid.map(|id| id.to_string().into())),
         ("--gid", args.gid.map(|id| id.to_string().into())),

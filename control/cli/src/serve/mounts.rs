@@ -3,7 +3,7 @@
 //! `--option k=v` belongs to the preceding `--mount` or `--root`. clap parses each flag into a list of its own, so the
 //! order is taken from the argument indices of the matches.
 
-use crate::args::{MountAddArgs, MountArgs, parse_duration};
+use crate::args::{MountAddArgs, MountArgs, expand_home, parse_duration};
 use crate::error::CliError;
 use crate::home::Home;
 use crate::hub_login::with_hub_login;
@@ -113,7 +113,7 @@ fn parse_option(text: &str) -> Result<(String, Secret), CliError> {
         .ok_or_else(|| CliError::usage("invalid --option: expected KEY=VALUE, such as aws_region=eu-central-1"))?;
     let value = match value.strip_prefix('@') {
         Some(file) => {
-            let content = std::fs::File::open(file).and_then(read_settings).map(Secret::from);
+            let content = std::fs::File::open(expand_home(file.as_ref())).and_then(read_settings).map(Secret::from);
             let content =
                 content.map_err(|error| CliError::usage(format!("cannot read {file} for --option {key}: {error}")))?;
             content.expose().trim_end().into()
@@ -137,8 +137,8 @@ pub(crate) fn absolute_uri(uri: &str) -> Result<String, CliError> {
         None if is_scheme => return Ok(uri.to_owned()),
         None => uri,
     };
-    let path =
-        std::path::absolute(folder).map_err(|error| CliError::usage(format!("invalid path {folder:?}: {error}")))?;
+    let path = std::path::absolute(expand_home(folder.as_ref()))
+        .map_err(|error| CliError::usage(format!("invalid path {folder:?}: {error}")))?;
     let has_parent_parts = path.components().any(|part| part == std::path::Component::ParentDir);
     // A path that does not exist cannot be resolved; mounting it fails later with the reason.
     let path = if has_parent_parts { std::fs::canonicalize(&path).unwrap_or(path) } else { path };

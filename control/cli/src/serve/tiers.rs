@@ -1,7 +1,7 @@
 //! `--tier` and `--eviction`.
 
 use crate::Program;
-use crate::args::parse_size;
+use crate::args::{expand_home, parse_size};
 use crate::error::CliError;
 use crate::output::human_bytes;
 use citius_client::MEMORY_TIER;
@@ -29,8 +29,9 @@ pub(crate) fn parse_tier(text: &str) -> Result<TierConfig, String> {
     }
     let parse_device = |text: &str| {
         let (path, size) = text.rsplit_once(':').ok_or_else(expected)?;
-        if path.starts_with('~') {
-            return Err(format!("the shell has not expanded {path}: write $HOME for ~"));
+        let path = expand_home(path.as_ref());
+        if path.to_string_lossy().starts_with('~') {
+            return Err(format!("cannot expand {}: write the whole path", path.display()));
         }
         let capacity_bytes = parse_size(size)?;
         if capacity_bytes < DEVICE_BYTES_MIN {
