@@ -7,8 +7,6 @@ import pty
 import signal
 import subprocess
 import sys
-import urllib.error
-import urllib.request
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -169,6 +167,8 @@ def keys_below(store, place):
 @pytest.mark.parametrize("library", PROGRAMS)
 def test_results_are_equal_and_a_second_run_fetches_nothing(shell, store, watch, library):
     write, read = PROGRAMS[library]
+    if library in ["polars", "deltalake"]:
+        shell.variables["AWS_ENDPOINT_URL_S3"] = shell.variables["AWS_ENDPOINT_URL"]
     other = f"{store.name}/direct-{library}/"
     expected = output_of(shell.run_directly(write + "\n" + read, PLACE=other))
     output_of(shell.run(write))
@@ -187,7 +187,11 @@ def test_results_are_equal_and_a_second_run_fetches_nothing(shell, store, watch,
 
 
 def test_the_bucket_decides_each_read(shell, watch):
-    output_of(shell.run_directly("put('f', b'one'), put('empty', b''), put('f/below', b'x'), put('z', b'x', ContentEncoding='br')"))
+    output_of(
+        shell.run_directly(
+            "put('f', b'one'), put('empty', b''), put('f/below', b'x'), put('z', b'x', ContentEncoding='br')"
+        )
+    )
     read = """
 print(get("f"), get("empty"), get("f/below"), get("z"), get("missing"), get("f", Range="bytes=9-"), get("f", Range="bytes=1-99"))
 print(get("f", IfMatch='"other"'), get("f", IfNoneMatch=get("f")[1][3]), get("f", ResponseContentType="a/b"))
@@ -215,8 +219,10 @@ def test_other_keys_and_endpoints_get_nothing_from_a_mount(shell, store, tmp_pat
 def test_a_caller_without_the_keys_gets_nothing_and_no_secret_shows(shell, store):
     output_of(shell.run("put('f', b'one'); get('f')"))
     process, url = shell.start("echo $AWS_ENDPOINT_URL_S3; cat", stdin=subprocess.PIPE, stderr=subprocess.PIPE)
-    with pytest.raises(urllib.error.HTTPError, match="403"):
-        urllib.request.urlopen(f"{url}/{shell.variables['PLACE']}f", timeout=TIMEOUT)
+    unsigned = (
+        "s3 = boto3.client('s3', config=botocore.config.Config(signature_version=botocore.UNSIGNED)); print(get('f'))"
+    )
+    assert output_of(shell.run_directly(unsigned, AWS_ENDPOINT_URL=url)) == "AccessDenied\n"
     stranger = shell.run_directly("print(get('f'))", AWS_ENDPOINT_URL=url, AWS_SECRET_ACCESS_KEY="guessed")
     assert output_of(stranger) == "AccessDenied\n"
     assert shell.home.stat().st_mode & 0o077 == 0
@@ -234,6 +240,19 @@ except botocore.exceptions.ClientError as error: print(error)
 """
     result = shell.run(swallow)
     assert result.returncode == 1 and "other keys" in result.stdout and "did not reach the bucket" in result.stderr
+
+
+def test_an_endpoint_in_the_code_is_used_or_the_run_fails(shell, store, watch):
+    """Polars wrote to the endpoint of the environment, although its code named another."""
+    own = f"s3 = boto3.client('s3', endpoint_url='{store.endpoint}'); put('f', b'x'); get('f')"
+    output_of(shell.run(own))
+    assert watch["fetches"].value == 0
+    options = {"aws_endpoint_url": store.endpoint}
+    result = shell.run(
+        f"import polars; polars.DataFrame({{'n': [1]}}).write_parquet(url + 't', storage_options={options})"
+    )
+    assert result.returncode == 1 and "set AWS_ENDPOINT_URL_S3" in result.stderr
+    assert keys_below(store, shell.variables["PLACE"]) == [("f", 1)]
 
 
 def test_other_services_keep_their_identity_and_a_profile_applies(shell, store, tmp_path):

@@ -29,6 +29,8 @@ pub(super) struct Gateway {
     pub(super) cache: Cache,
     /// The bytes of content that the cache has supplied.
     pub(super) read_bytes: AtomicU64,
+    /// Whether the user has set `AWS_ENDPOINT_URL_S3` too, so that no library chooses its endpoint otherwise than before.
+    is_endpoint_certain: bool,
     uncached: Incidents,
     refused: Incidents,
 }
@@ -66,8 +68,15 @@ impl Totals {
 }
 
 impl Gateway {
-    pub(super) fn new(store: Store, cache: Cache) -> Self {
-        Self { store, cache, read_bytes: 0.into(), uncached: Incidents::default(), refused: Incidents::default() }
+    pub(super) fn new(store: Store, cache: Cache, is_endpoint_certain: bool) -> Self {
+        Self {
+            store,
+            cache,
+            is_endpoint_certain,
+            read_bytes: 0.into(),
+            uncached: Incidents::default(),
+            refused: Incidents::default(),
+        }
     }
 
     pub(super) async fn accept(self: Arc<Self>, listener: TcpListener) {
@@ -107,7 +116,9 @@ impl Gateway {
         let body = (!body.is_end_stream()).then(|| Body::wrap(body));
         // hyper sends no `100 Continue` for an empty body, and botocore would then misread the next upload's response.
         let must_close = body.is_none() && parts.headers.contains_key(header::EXPECT);
-        let mut response = match Admitted::check(parts, &self.store.settings.keys) {
+        let admitted = Admitted::check(parts, &self.store.settings.keys)
+            .and_then(|request| if self.is_endpoint_certain { Ok(request) } else { request.check_sender() });
+        let mut response = match admitted {
             Ok(request) => self.serve(request, body).await,
             Err(reason) => {
                 self.refused.note(reason.to_owned());

@@ -37,6 +37,7 @@ use std::sync::Arc;
 use store::Store;
 
 const THREADS_MAX: usize = 4;
+const ENDPOINT_VARIABLE: &str = "AWS_ENDPOINT_URL_S3";
 
 /// Runs `citius run`.
 pub(crate) fn run(global: &GlobalArgs, args: &RunArgs) -> Result<ExitCode, CliError> {
@@ -47,7 +48,8 @@ pub(crate) fn run(global: &GlobalArgs, args: &RunArgs) -> Result<ExitCode, CliEr
     let mut command = Command::new(&args.command[0]);
     redirect(command.args(&args.command[1..]), &format!("http://{}", listener.local_addr()?), &settings);
 
-    let gateway = Arc::new(Gateway::new(Store::new(settings)?, Cache::find_or_start(global, args)?));
+    let (store, cache) = (Store::new(settings)?, Cache::find_or_start(global, args)?);
+    let gateway = Arc::new(Gateway::new(store, cache, variable(ENDPOINT_VARIABLE).is_some()));
     let threads = std::thread::available_parallelism().map_or(1, usize::from).min(THREADS_MAX);
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(threads).enable_all().build()?;
     let listener = runtime.block_on(async { tokio::net::TcpListener::from_std(listener) })?;
@@ -69,9 +71,8 @@ pub(crate) fn run(global: &GlobalArgs, args: &RunArgs) -> Result<ExitCode, CliEr
 
 /// Sets only variables that affect neither the keys nor another service of AWS.
 fn redirect(command: &mut Command, url: &str, settings: &SdkSettings) {
-    let variable = |name| std::env::var(name).ok().filter(|value| !value.is_empty());
     // Polars, Delta and Lance refuse plain HTTP without the second.
-    command.env("AWS_ENDPOINT_URL_S3", url).env("AWS_ALLOW_HTTP", "true");
+    command.env(ENDPOINT_VARIABLE, url).env("AWS_ALLOW_HTTP", "true");
     // s5cmd reads only this variable, so it may have another endpoint, which it keeps.
     if variable("S3_ENDPOINT_URL").as_deref().map(|own| own.trim_end_matches('/')) == settings.endpoint.as_deref() {
         command.env("S3_ENDPOINT_URL", url);
@@ -85,6 +86,10 @@ fn redirect(command: &mut Command, url: &str, settings: &SdkSettings) {
             };
         }
     }
+}
+
+fn variable(name: &str) -> Option<String> {
+    std::env::var(name).ok().filter(|value| !value.is_empty())
 }
 
 /// Prints to standard error, also as JSON, because standard output is the command's.

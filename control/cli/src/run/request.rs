@@ -6,7 +6,7 @@
 use citius_client::Secret;
 use citius_object_stores::signature::{AWS4, AccessKeys, Scope};
 use citius_store_http::{STRICT, STRICT_PATH, has_dot_segments};
-use http::header::{AUTHORIZATION, HOST};
+use http::header::{AUTHORIZATION, HOST, USER_AGENT};
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Method, Uri};
 use percent_encoding::{percent_decode_str, percent_encode};
@@ -20,6 +20,9 @@ const OTHER_KEYS: &str = "it is signed with other keys than those of the environ
 const OTHER_SIGNATURE: &str = "only a signature of version 4 for the service s3, in a header, can be passed on: run this \
                                program without `citius run`";
 const SIGNED_CHUNKS: &str = "an upload in signed chunks cannot be passed on: turn off chunked encoding in the program";
+const UNKNOWN_ENDPOINT: &str = "libraries such as Polars, Delta and Lance would ignore an endpoint in their code: set \
+                                AWS_ENDPOINT_URL_S3 to the one that the program means, such as \
+                                https://s3.eu-central-1.amazonaws.com";
 const DOT_SEGMENTS: &str = "a key with the segment . or .. cannot be passed on";
 
 /// A request that may go to the store.
@@ -71,6 +74,15 @@ impl Admitted {
         }
         HOP_HEADERS.into_iter().for_each(|name| drop(request.headers.remove(name)));
         Ok(request)
+    }
+
+    /// Refuses a request that may be meant for another server. Amazon's SDKs prefer an endpoint in the program's code to
+    /// `AWS_ENDPOINT_URL_S3`. The crate `object_store` does the opposite, under many names, and its requests do not
+    /// tell what the code has said.
+    pub(super) fn check_sender(self) -> Result<Self, &'static str> {
+        let agent = self.headers.get(USER_AGENT).map(HeaderValue::as_bytes).unwrap_or_default();
+        let is_sdk = self.headers.contains_key("amz-sdk-invocation-id") || agent.starts_with(b"aws-sdk-");
+        if is_sdk { Ok(self) } else { Err(UNKNOWN_ENDPOINT) }
     }
 
     /// The bucket and the key. Both may be empty. `None` if they are not text.
