@@ -17,9 +17,10 @@ use rustix::net::sockopt::socket_peercred;
 use rustix::net::{RecvFlags, recv};
 use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
-use std::fs::File;
+use std::fs::{File, Permissions};
 use std::io::{self, BufRead, BufReader, ErrorKind, Write};
 use std::os::fd::AsRawFd;
+use std::os::unix::fs::PermissionsExt;
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -77,7 +78,8 @@ impl Bound {
         let path = home.join(NAME);
         // A process that was killed has left it behind.
         drop(std::fs::remove_file(&path));
-        match with_short_path(home, UnixListener::bind) {
+        let make_private = |listener| std::fs::set_permissions(&path, Permissions::from_mode(0o600)).map(|()| listener);
+        match with_short_path(home, UnixListener::bind).and_then(make_private) {
             Ok(listener) => Ok(Some(Self { listener, path })),
             Err(error) if is_needed => Err(CliError::failure(format!("cannot listen on {}: {error}", path.display()))),
             Err(error) => {

@@ -22,7 +22,8 @@ pub(super) fn run(global: &GlobalArgs) -> Result<(), CliError> {
     }
     if !connection.greeting.is_stopping {
         let client = Client::connect(Endpoint::from_home(&home)?, crate::command_config(global))?;
-        let advice = format!("Citius keeps running: see `citius backlog ls`, or stop it with `kill {}`", running.pid);
+        let advice =
+            format!("Citius keeps running: see `citius backlog ls`, or send SIGTERM to process {}", running.pid);
         client.persist("/").map_err(|error| CliError::from(error).with_advice(&advice))?;
     }
     connection.stop()?;
