@@ -19,7 +19,7 @@ class Object:
 
 
 class Bucket(ThreadingHTTPServer):
-    """Refuses to store keys with the word `pending`, so that these files stay in the journal."""
+    """Refuses to change keys with the word `pending`, so that these files stay in the journal."""
 
     def __init__(self) -> None:
         super().__init__(("127.0.0.1", 0), Handler)
@@ -57,10 +57,10 @@ class Handler(BaseHTTPRequestHandler):
         found = self.server.objects.get(key)
         if "list-type" in query:
             return 200, {}, self.server.listing(query)
+        if self.command in ("PUT", "DELETE") and "pending" in key:
+            return 503, {}, ""
         if query or "x-amz-copy-source" in self.headers:
             return 501, {}, ""
-        if self.command == "PUT" and "pending" in key:
-            return 503, {}, ""
         if self.command == "PUT":
             metadata = {name: value for name, value in self.headers.items() if name.startswith("x-amz-meta-")}
             return 200, {"etag": self.server.put(key, content, metadata).etag}, ""

@@ -161,7 +161,7 @@ def describe(path: Path) -> dict[str, object]:
     return {**mode, "length": len(content), "pieces": pieces}
 
 
-def main() -> None:
+def main(make: Callable[[Bucket], None], saved: re.Pattern[str]) -> None:
     binary, result = (Path(argument).resolve() for argument in sys.argv[1:])
     bucket = Bucket()
     threading.Thread(target=bucket.serve_forever, daemon=True).start()
@@ -177,14 +177,14 @@ def main() -> None:
             CITIUS_HUGEPAGE_POOL="false",
             HTTP_PROXY=f"http://127.0.0.1:{bucket.server_port}",
         )
-        make()
+        make(bucket)
         state = {
             "made_s": int(time.time()),
             "objects": {key: asdict(found) for key, found in sorted(bucket.objects.items())},
-            "files": {str(path): describe(path) for path in sorted(Path().rglob("*")) if SAVED.match(str(path))},
+            "files": {str(path): describe(path) for path in sorted(Path().rglob("*")) if saved.match(str(path))},
         }
     result.write_text(json.dumps(state, indent=1) + "\n")
 
 
 if __name__ == "__main__":
-    main()
+    main(lambda _: make(), SAVED)

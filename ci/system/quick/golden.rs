@@ -1,5 +1,7 @@
 //! This build opens what earlier releases have stored. `ci/golden/make.py` has saved each state, and tells what it holds.
 
+mod first_release;
+
 use crate::support::{Process, citius, files_below};
 use base64::{Engine, engine::general_purpose::STANDARD as BASE64};
 use citius_client::{Client, Config, Endpoint, JobKind, JobState, LineageState, Status, Token, WriteType};
@@ -74,6 +76,7 @@ impl Golden {
 
     /// Starts `citius local` on the saved home and disk tier. It first waits 10 s for its worker at the old address.
     fn start(&self) -> Process {
+        fs::create_dir_all(self.path("tier")).unwrap();
         let tier = format!("--tier=ssd={}:1GiB", self.path("tier").display());
         let arguments = ["local", "--listen=127.0.0.1:0", "--memory=128MiB", "--shards=1", "--host-name=golden", &tier];
         let mut local =
@@ -100,6 +103,16 @@ impl Golden {
         for file in files_below(&self.path("home")) {
             assert!(!fs::read(&file).is_ok_and(has_secret), "{file:?}");
         }
+    }
+
+    /// Replaces the log in the home by the backup, and returns the report.
+    fn restore(&self) -> String {
+        fs::remove_dir_all(self.path("home/raft")).unwrap();
+        let mut restore = citius();
+        restore.args(["masters", "restore"]).arg(self.path("backup")).arg("--home").arg(self.path("home"));
+        let restored = restore.output().unwrap();
+        assert!(restored.status.success(), "{}", String::from_utf8_lossy(&restored.stderr));
+        String::from_utf8(restored.stdout).unwrap()
     }
 
     /// Checks what a home and a backup both have.
@@ -199,11 +212,7 @@ fn a_home_opens_whole_with_its_journal_and_its_disk_tier() {
 #[test]
 fn a_backup_is_restored_whole() {
     for golden in saved_states().map(Golden::unpack) {
-        fs::remove_dir_all(golden.path("home/raft")).unwrap();
-        let mut restore = citius();
-        restore.args(["masters", "restore"]).arg(golden.path("backup")).arg("--home").arg(golden.path("home"));
-        let restored = restore.output().unwrap();
-        assert!(restored.status.success(), "{}", String::from_utf8_lossy(&restored.stderr));
+        golden.restore();
         let local = golden.start();
         golden.check_keys_are_encrypted();
         local.run(&["masters", "finish-recovery"]);

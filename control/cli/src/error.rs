@@ -134,6 +134,15 @@ impl From<Failure> for CliError {
     }
 }
 
+impl From<citius_upgrade::Error> for CliError {
+    fn from(error: citius_upgrade::Error) -> Self {
+        match error {
+            citius_upgrade::Error::Backup(_) => Self::from_status(Status::Corrupt, error.to_string()),
+            _ => Self::failure(format!("cannot upgrade the home of Citius 0.1.0, whose log is kept: {error}")),
+        }
+    }
+}
+
 impl From<citius_client::WalkError> for CliError {
     fn from(error: citius_client::WalkError) -> Self {
         citius_client::Error::from(error).into()

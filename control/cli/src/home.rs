@@ -18,6 +18,7 @@
 //!   local.sock       socket of a running `citius local`, for `citius stop`
 //!   local.log  0600  the log of `citius local --background`
 //!   raft/  root/     the log, and the folder mounted at /
+//!   upgrade/         the work of an upgrade from 0.1.0, until the master has started
 //!   audit.jsonl  0600  the audit log of a master; older ones end in .1, .2 and so on
 //!   runs/            working directories of the commands of lineage records
 //!   passing-*/       raft/ and root/ of an ephemeral run; removed at its exit, or at the next start
@@ -73,10 +74,6 @@ impl Home {
         let existing = fs::metadata(dir).ok();
         if let Some(metadata) = &existing {
             check_usable(dir, metadata)?;
-            // A playground has the homes of its masters inside its own.
-            for home in [dir, &dir.join("playground/master-1")] {
-                citius_control::check_home(home).map_err(|error| CliError::failure(error.to_string()))?;
-            }
         }
         let mode = existing.map(|metadata| metadata.permissions().mode() & 0o7777);
         DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(|error| failed_to("create", dir, &error))?;
@@ -374,20 +371,6 @@ mod tests {
         let error = Home::lock(temp.path(), false).err().unwrap();
         assert!(error.message().contains("citius home 99"), "{}", error.message());
         assert_eq!(fs::read_to_string(temp.path().join("version")).unwrap(), "citius home 99\n");
-    }
-
-    #[test]
-    fn home_of_a_master_of_0_1_0_is_refused_before_anything_is_written() {
-        for log in ["raft", "playground/master-1/raft"] {
-            let temp = tempfile::tempdir().unwrap();
-            fs::create_dir_all(temp.path().join(log)).unwrap();
-            fs::write(temp.path().join(log).join("format"), "citius-master 1\n").unwrap();
-            fs::write(temp.path().join("version"), "citius home 1\n").unwrap();
-            fs::write(temp.path().join("endpoint"), "host:1\n").unwrap();
-            let error = Home::lock(temp.path(), false).err().unwrap();
-            assert!(error.message().contains("`citius masters restore FILE"), "{}", error.message());
-            assert!(temp.path().join("endpoint").exists() && !temp.path().join("lock").exists());
-        }
     }
 
     #[test]

@@ -19,7 +19,7 @@ use crate::leader::wall_ms;
 use crate::member::transport;
 use crate::raft::offline;
 use crate::raft::offline::Coverage;
-use crate::state::{Abandoned, Mount};
+use crate::state::{Abandoned, Mount, State};
 use crate::state_machine::StateMachine;
 use crate::stores::keyring;
 use crate::stores::table::{HOME_ROOT, open_checked, store_spec};
@@ -39,7 +39,28 @@ pub struct RecoveredState {
     pub abandoned: Abandoned,
 }
 
+/// The state from a log or a backup in a format that a master does not read.
+pub struct ConvertedState {
+    /// The state, as a snapshot that this release reads.
+    pub snapshot: Vec<u8>,
+    /// Its position in the old log.
+    pub coverage: Coverage,
+    /// The paths of changes that the conversion has given up.
+    pub abandoned_paths: Vec<String>,
+}
+
 impl RecoveredState {
+    /// Continues from a converted state.
+    ///
+    /// # Errors
+    /// `Corrupt` if its snapshot is invalid.
+    pub fn from_converted(converted: ConvertedState) -> Result<Self, Failure> {
+        let state = State::restore(&mut &converted.snapshot[..]).map_err(|error| unusable(&error))?;
+        let mut recovered = Self::new(StateMachine { state, interceptor: None }, converted.coverage)?;
+        recovered.abandoned.changes.extend(converted.abandoned_paths);
+        Ok(recovered)
+    }
+
     /// Reads a backup. This does blocking I/O.
     ///
     /// # Errors

@@ -37,16 +37,6 @@ pub enum Error {
         /// The format of this release.
         known: &'static str,
     },
-    /// The home was written by version 0.1.0.
-    #[error(
-        "the log in {} is of Citius 0.1.0, which this release cannot read, and nothing was changed. With the old \
-         program, run `citius persist /` and `citius masters backup FILE`, and stop all processes. With this one, run \
-         `citius masters restore FILE --home NEW`, and copy `token` and `root` from the old home into NEW", path.display()
-    )]
-    FirstVersion {
-        /// The directory of the log.
-        path: PathBuf,
-    },
     /// Another process listens on the port.
     #[error(
         "{what} cannot listen on {address}, which is in use: stop the process that uses it, or choose another port \

@@ -28,8 +28,6 @@ pub const STORE_KEY_FILE: &str = "store-key";
 pub(crate) const RETIRED_FILE: &str = "retired";
 /// The format of the home that this release reads and writes.
 const FORMAT: &str = "citius-master 4";
-/// The format of version 0.1.0, whose state can be carried over only in a backup.
-const FORMAT_0_1_0: &str = "citius-master 1";
 const FORMAT_FILE: &str = "format";
 /// The free space that must be available before a master restarts after a full disk. With less, the Raft log would fill
 /// the disk and stop again at once.
@@ -48,32 +46,16 @@ pub(crate) fn has_room(raft_dir: &Path) -> bool {
     probe().is_ok()
 }
 
-/// Checks that this release can read the master's log in a home, if there is one. It writes nothing, so call it before
-/// the home is locked.
-///
-/// # Errors
-/// The home has another format, or cannot be read.
-pub fn check_home(home: &Path) -> Result<(), Error> {
-    has_format(&home.join("raft")).map(drop)
-}
-
 /// Checks the format of the home, or writes it at the first start.
 pub(crate) fn check_format(raft_dir: &Path) -> Result<(), Error> {
-    if has_format(raft_dir)? {
-        return Ok(());
-    }
-    private::create_dir(raft_dir).map_err(Error::home("create", raft_dir))?;
-    write(&raft_dir.join(FORMAT_FILE), FORMAT)
-}
-
-/// Whether the log names its format. Any format but that of this release is an error.
-fn has_format(raft_dir: &Path) -> Result<bool, Error> {
     let path = raft_dir.join(FORMAT_FILE);
     match read(&path)?.as_deref() {
-        None => Ok(false),
-        Some(FORMAT) => Ok(true),
-        Some(FORMAT_0_1_0) => Err(Error::FirstVersion { path: raft_dir.to_owned() }),
+        Some(FORMAT) => Ok(()),
         Some(found) => Err(Error::OtherVersion { path, found: found.chars().take(80).collect(), known: FORMAT }),
+        None => {
+            private::create_dir(raft_dir).map_err(Error::home("create", raft_dir))?;
+            write(&path, FORMAT)
+        }
     }
 }
 

@@ -81,12 +81,12 @@ pub use citius_state as state;
 pub use citius_understore::{FOLDERS, Registry, redact, with_lowercase_scheme};
 /// The view of the under-stores, in a crate of its own.
 pub use citius_view as view;
-pub use disaster::{BackupObject, RecoveredState, verify_backup};
+pub use disaster::{BackupObject, ConvertedState, RecoveredState, verify_backup};
 pub use error::Error;
 #[doc(hidden)]
 pub use fault::{FaultHook, FaultPoint};
 pub use folders::{is_copy_into_source, mounted_folder, real_path};
-pub use home::{STORE_KEY_FILE, check_home};
+pub use home::STORE_KEY_FILE;
 pub use http::{HttpApplication, HttpApplicationFactory, ListenAddresses};
 pub use master::{Master, MasterConfig, RootSpec};
 pub use mounts::checkup::check_under_store;

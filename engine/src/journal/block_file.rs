@@ -7,7 +7,8 @@
 //!  NAME        | hole | own | hole | own   | trailer | map | length |   the checksums cover the base's sectors too
 //! ```
 //!
-//! The map has a bit for each sector, which is set for its own ones.
+//! The map has a bit for each sector, which is set for its own ones. A file from before 0.2.0 may have none, and shares
+//! all whole sectors of its base.
 //!
 //! Invariant: a base is linked before its block is written, and removed after it. So code that looks for the base first
 //! never takes a hole for content.
@@ -180,10 +181,15 @@ impl Reader {
         let foreign = || io::Error::new(ErrorKind::InvalidData, "it does not hold this block");
         let crcs = footer.decode_trailer(&trailer).ok_or_else(foreign)?;
         let mut is_own = vec![true; crcs.len()];
-        if base.is_some() {
-            let mut map = vec![0; crcs.len().div_ceil(8)];
-            file.read_exact_at(&mut map, footer.trailer_range().end as u64)?;
-            is_own = (0..crcs.len()).map(|sector| map[sector / 8] >> (sector % 8) & 1 == 1).collect();
+        let map_offset = footer.trailer_range().end as u64;
+        match &base {
+            None => {}
+            Some(_) if file.metadata()?.len() > map_offset => {
+                let mut map = vec![0; crcs.len().div_ceil(8)];
+                file.read_exact_at(&mut map, map_offset)?;
+                is_own = (0..crcs.len()).map(|sector| map[sector / 8] >> (sector % 8) & 1 == 1).collect();
+            }
+            Some(base) => is_own[..length_in_footer(base)?.min(length) as usize / SECTOR_BYTES].fill(false),
         }
         Ok(Self { file, base, is_own, crcs })
     }
@@ -271,6 +277,16 @@ mod tests {
         remove_base(&path(8)).unwrap();
         assert_eq!(read_whole(&path(8), BLOCK).unwrap_err().kind(), ErrorKind::InvalidData);
         assert_eq!(folder.path().read_dir().unwrap().count(), 1);
+    }
+
+    #[test]
+    fn a_block_that_an_earlier_release_has_extended_shares_the_whole_sectors_of_its_base() {
+        let folder = tempfile::tempdir().unwrap();
+        let bytes = [9; 10_000];
+        let path = folder.path().join("block");
+        write(&base_of(&path), BLOCK, &bytes[..9000], &sector_crcs(&bytes[..9000])).unwrap();
+        write(&path, BLOCK, &[&[0; 8192], &bytes[8192..]].concat(), &sector_crcs(&bytes)).unwrap();
+        assert_eq!(read_whole(&path, BLOCK).unwrap(), bytes);
     }
 
     #[test]

@@ -75,7 +75,10 @@ pub(super) fn restore(global: &GlobalArgs, location: &BackupLocation, is_dry_run
         block_on(async { BackupObject::open(UNDER_STORES, &uri, &options).await?.download(&copy).await })??;
         copy
     };
-    let state = RecoveredState::from_backup(&mut file)?;
+    let state = match citius_upgrade::read_backup(&mut file)? {
+        Some(converted) => RecoveredState::from_converted(converted)?,
+        None => RecoveredState::from_backup(&mut file)?,
+    };
     if is_dry_run {
         return report(global, &state);
     }
@@ -95,7 +98,10 @@ pub(super) fn recover(global: &GlobalArgs, is_dry_run: bool) -> Result<(), CliEr
     let dir = home_dir(global)?;
     // The state directory is locked only if it exists, because locking would create it.
     let home = dir.exists().then(|| Home::lock(&dir, false)).transpose()?;
-    let state = RecoveredState::from_home(&dir)?;
+    let state = match citius_upgrade::read_home(&dir)? {
+        Some(converted) => RecoveredState::from_converted(converted)?,
+        None => RecoveredState::from_home(&dir)?,
+    };
     match home.filter(|_| !is_dry_run) {
         Some(home) => install(global, &home, state),
         None => report(global, &state),

@@ -6,6 +6,7 @@ use crate::args::{GlobalArgs, PlaygroundArgs};
 use crate::error::CliError;
 use crate::home::Home;
 use crate::output::eprint_line;
+use crate::under_stores::UNDER_STORES;
 use citius_client::raw::memory_budget;
 use citius_client::raw::wire::shell_file;
 use citius_client::{Client, Config, Endpoint};
@@ -47,6 +48,10 @@ pub(crate) fn run(global: &GlobalArgs, args: &PlaygroundArgs, matches: &ArgMatch
     let home = Home::lock(&crate::home_dir(global)?, args.ephemeral)?;
     let token = home.token()?;
     home.write_client_token(&token)?;
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    // The masters start one after the other, so they could not compare their logs.
+    let homes = Vec::from_iter((1..=MASTERS).map(|number| home.state().join(format!("playground/master-{number}"))));
+    runtime.block_on(citius_upgrade::upgrade_together(&homes, UNDER_STORES))?;
 
     // Declared in this order, so that the workers stop first.
     let mut masters = Vec::new();
@@ -72,7 +77,6 @@ pub(crate) fn run(global: &GlobalArgs, args: &PlaygroundArgs, matches: &ArgMatch
     }
     let client = Client::connect(Endpoint::new(endpoint.clone(), token.clone()), Config::default())?;
     mounts::ensure(&client, &mounts, &GivenOptions::new(&masters[0].home, &token))?;
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let mut stop = runtime.block_on(async { announce_ready(&home, &endpoint) })?;
     if !global.quiet {
         eprint_line!("citius playground is ready; logs are in {}", home.state().join("playground").display());

@@ -22,6 +22,7 @@ use citius_client::{Client, Config, Endpoint, Status, Token, WORKER_ADDRESS_DEFA
 use citius_control::{Master, MasterConfig, RootSpec, Standby};
 use citius_engine::tier::mem::BackingChoice;
 use citius_engine::{Worker, WorkerConfig};
+use citius_upgrade::Start;
 use clap::ArgMatches;
 use mounts::{GivenOptions, StartupMount};
 use std::net::{SocketAddr, ToSocketAddrs};
@@ -351,7 +352,15 @@ async fn start_master(
         options: mount.options.clone(),
         sync_interval_ms: None,
     });
-    Master::start(config).await.map_err(|error| CliError::failure(format!("cannot start the master: {error}")))
+    match citius_upgrade::upgrade_master(home.state(), config.rpc_listen, &config.token, UNDER_STORES).await? {
+        Start::AsConfigured => {}
+        Start::Alone => (config.join, config.is_founder) = (None, false),
+        Start::Joining(masters) => (config.join, config.is_founder) = (Some(masters), false),
+    }
+    let master = Master::start(config).await;
+    let master = master.map_err(|error| CliError::failure(format!("cannot start the master: {error}")))?;
+    citius_upgrade::finish(home.state())?;
+    Ok(master)
 }
 
 /// Refuses an amount of memory that is below `bytes_min`, or more than this machine has.

@@ -31,9 +31,6 @@ fn start_errors_name_their_cause() {
     fs::write(rig.home.path().join("raft/format"), "citius-master 99\n").unwrap();
     let error = failure(&mut rig, |_| {});
     assert!(matches!(&error, Error::OtherVersion { found, .. } if found == "citius-master 99"), "{error}");
-    fs::write(rig.home.path().join("raft/format"), "citius-master 1\n").unwrap();
-    let error = failure(&mut rig, |_| {});
-    assert!(matches!(error, Error::FirstVersion { .. }), "{error}");
 }
 
 #[test]

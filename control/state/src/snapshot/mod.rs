@@ -11,15 +11,13 @@
 //!
 //! The highest bit of a length says that the archive follows a table of [added fields](citius_wire::Added).
 //!
-//! The backups of 0.1.0 have version 8. `old_backup` says which of their sections are still read.
+//! The crate `citius-upgrade` converts the snapshots of 0.1.0 into version 12.
 //!
 //! The raft log verifies checksums. This module only checks that the bytes are a valid state.
 //!
-//! `frozen` is the state at the moment of a snapshot, `tree_snapshot` encodes its names and files, and `old_backup` reads
-//! the backups of 0.1.0.
+//! `frozen` is the state at the moment of a snapshot, and `tree_snapshot` encodes its names and files.
 
 pub(crate) mod frozen;
-pub(crate) mod old_backup;
 pub(crate) mod tree_snapshot;
 
 use crate::access::users::UserRecord;
@@ -41,7 +39,6 @@ use crate::lineage::Record;
 use crate::objects::ObjectRecord;
 use crate::pending::{BacklogEntry, Pending};
 use crate::snapshot::frozen::Frozen;
-use crate::snapshot::old_backup::OldBackup;
 use crate::snapshot::tree_snapshot::{FileLoader, NameLoader, TreeSection};
 use crate::writes::reservations::KeptName;
 use crate::{ENCRYPTED_LOG_FORMAT, Encryption, State};
@@ -111,7 +108,7 @@ enum Section {
     Encryption(Box<Encryption>) = 43,
 }
 
-const _: () = assert!(size_of::<ArchivedSection>() == old_backup::ROOT_BYTES, "old backups must stay readable");
+const _: () = assert!(size_of::<ArchivedSection>() == 46, "a reader finds the root by its size");
 
 #[derive(Archive, Serialize, Deserialize)]
 struct Scalars {
@@ -272,8 +269,7 @@ impl State {
     /// Reads a state that [`State::snapshot`] wrote. Nothing may follow it.
     ///
     /// # Errors
-    /// The errors of `from`; `Unsupported` for another version, or a backup of 0.1.0 with pending changes;
-    /// `InvalidData` for bytes that are no valid state.
+    /// The errors of `from`; `Unsupported` for another version; `InvalidData` for bytes that are no valid state.
     pub fn restore(from: &mut dyn Read) -> io::Result<Self> {
         let mut names = NameLoader::default();
         NamelessState::read(from, &mut |section| names.load(&section))?.with_names(names)
@@ -296,21 +292,14 @@ impl NamelessState {
             return Err(invalid("its magic number is wrong"));
         }
         let version = u32::from_le_bytes([header[8], header[9], header[10], header[11]]);
-        let mut old = (version == old_backup::VERSION).then(OldBackup::default);
-        if ![VERSION, VERSION_CLEAR].contains(&version) && old.is_none() {
+        if ![VERSION, VERSION_CLEAR].contains(&version) {
             let text = format!(
                 "the snapshot has version {version}, and this release reads version {VERSION}: run the release that wrote it"
             );
             return Err(io::Error::new(io::ErrorKind::Unsupported, text));
         }
         let mut contents = Contents::default();
-        while contents.take(read_section(from, &mut old)?, names)? {}
-        if let Some(old) = old {
-            old.check_only_mounts(contents.mounts.len())?;
-            for nodes in tree_snapshot::of_mounts(contents.mounts.iter().map(|mount| (&*mount.path, mount.id))) {
-                contents.take(Section::Tree(nodes), names)?;
-            }
-        }
+        while contents.take(read_section(from)?, names)? {}
         if from.read(&mut [0])? != 0 {
             return Err(invalid("bytes follow its end"));
         }
@@ -543,17 +532,7 @@ fn write_section(to: &mut dyn Write, section: &Section) -> io::Result<()> {
     to.write_all(&archive)
 }
 
-/// Reads the next section. In an `old` backup, it passes over those that must not be decoded.
-fn read_section(from: &mut dyn Read, old: &mut Option<OldBackup>) -> io::Result<Section> {
-    loop {
-        let (archive, layout) = read_bytes_of_section(from)?;
-        if old.as_mut().map_or(Ok(true), |old| old.keeps(&archive))? {
-            return read_archive(&archive, layout).ok_or_else(|| invalid("a section cannot be decoded"));
-        }
-    }
-}
-
-fn read_bytes_of_section(from: &mut dyn Read) -> io::Result<(Vec<u8>, Layout)> {
+fn read_section(from: &mut dyn Read) -> io::Result<Section> {
     let mut length = [0; 4];
     from.read_exact(&mut length)?;
     let flagged = u32::from_le_bytes(length);
@@ -564,7 +543,7 @@ fn read_bytes_of_section(from: &mut dyn Read) -> io::Result<(Vec<u8>, Layout)> {
     }
     let mut archive = vec![0; length as usize];
     from.read_exact(&mut archive)?;
-    Ok((archive, layout))
+    read_archive(&archive, layout).ok_or_else(|| invalid("a section cannot be decoded"))
 }
 
 pub(crate) fn invalid(why: &str) -> io::Error {

@@ -22,7 +22,6 @@ use crate::namespace::{Inode, Links, Namespace, NamespaceBuilder};
 use crate::snapshot::{ITEM_BYTES, SECTION_BYTES, invalid};
 use citius_wire::{Account, ClientId, Epoch, FileKey, MountId, Place, WriteType};
 use rkyv::{Archive, Deserialize, Serialize};
-use std::collections::BTreeMap;
 use std::io;
 
 /// Consecutive nodes of the tree in a snapshot, about 4,000.
@@ -78,22 +77,6 @@ pub(crate) fn sections(tree: &Namespace, files: &FileRows) -> impl Iterator<Item
         let writer = writer.and_then(|slot| files.write(slot)).map(FileRecord::of);
         (depth, name, file.map(|slot| files.get(slot)), RareLinks { writer, mount, claim })
     }))
-}
-
-/// The sections of a tree that has only these mount points.
-pub(crate) fn of_mounts<'a>(mounts: impl Iterator<Item = (&'a str, MountId)>) -> Vec<TreeSection> {
-    let mut nodes = BTreeMap::new();
-    for (path, id) in mounts {
-        let names = Vec::from_iter(path.split_terminator('/').skip(1));
-        for depth in 0..names.len() {
-            nodes.entry(names[..depth].to_vec()).or_insert(None);
-        }
-        nodes.insert(names, Some(id));
-    }
-    let loose = |(names, mount): (Vec<&'a str>, _)| {
-        (names.len(), names.last().copied().unwrap_or_default(), None, RareLinks { mount, ..RareLinks::default() })
-    };
-    divide(nodes.into_iter().map(loose)).collect()
 }
 
 fn divide<'a>(mut nodes: impl Iterator<Item = LooseNode<'a>>) -> impl Iterator<Item = TreeSection> {

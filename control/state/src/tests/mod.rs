@@ -20,7 +20,6 @@ mod lineage;
 mod locks;
 mod names;
 mod objects;
-mod old_backup;
 mod random;
 mod recovery;
 mod reference_model;

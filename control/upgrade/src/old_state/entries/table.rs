@@ -1,0 +1,260 @@
+//! The table of per-path metadata entries.
+
+use super::stored::Bucket;
+use super::{AttributeEntry, Entry, Extent, Rule, StoredEntry, TtlEntry};
+use crate::old_state::cow::CowMap;
+use citius_wire::{Account, MountId, NAME_BYTES_MAX, StableId, Usage};
+use std::collections::BTreeMap;
+
+pub(crate) type MountPath = (MountId, String);
+
+#[derive(Default)]
+pub(crate) struct Entries {
+    pub(super) by_mount: BTreeMap<MountId, CowMap<Entry>>,
+    pub(crate) last_id: StableId,
+    pub(super) buckets: BTreeMap<MountId, Bucket>,
+    pub(crate) payer: Account,
+    indexes: Indexes,
+}
+
+#[derive(Default, PartialEq)]
+pub(crate) struct Indexes {
+    pub(crate) ids: BTreeMap<StableId, MountPath>,
+    pub(crate) rules: BTreeMap<MountPath, Rule>,
+    pub(crate) ttls: BTreeMap<MountPath, TtlEntry>,
+    pub(crate) conflicts: BTreeMap<MountPath, Box<str>>,
+    pub(crate) attributed_paths: BTreeMap<MountId, usize>,
+    pub(crate) described_paths: BTreeMap<MountId, usize>,
+    pub(crate) usage: EntryUsage,
+}
+
+#[derive(Default, PartialEq)]
+pub(crate) struct EntryUsage {
+    pub(crate) attributes: Usage,
+    pub(crate) extended_bytes: Usage,
+    pub(crate) property_bytes: Usage,
+    pub(crate) ttls: Usage,
+}
+
+impl EntryUsage {
+    fn count(&mut self, path: &str, entry: &Entry, change: fn(&mut Usage, Account, u64)) {
+        if let Some(attributes) = &entry.attributes {
+            change(&mut self.attributes, attributes.account, 1);
+            change(&mut self.extended_bytes, attributes.account, attributes.details.bytes() as u64);
+        }
+        if let Some(properties) = &entry.properties {
+            change(&mut self.property_bytes, properties.account, properties.weight(path) as u64);
+        }
+        if let Some(ttl) = &entry.ttl {
+            change(&mut self.ttls, ttl.account, 1);
+        }
+    }
+}
+
+impl Indexes {
+    pub(crate) fn extended_bytes(&self) -> usize {
+        self.usage.extended_bytes.total() as usize
+    }
+
+    pub(crate) fn property_bytes(&self) -> usize {
+        self.usage.property_bytes.total() as usize
+    }
+
+    fn add(&mut self, mount: MountId, path: &str, entry: &Entry) {
+        let key = || (mount, path.to_owned());
+        self.ids.extend(entry.id.map(|id| (id, key())));
+        self.rules.extend(entry.rule.as_deref().map(|rule| (key(), *rule)));
+        self.ttls.extend(entry.ttl.as_deref().map(|ttl| (key(), *ttl)));
+        self.conflicts.extend(entry.conflict.clone().map(|name| (key(), name)));
+        if entry.attributes.is_some() {
+            *self.attributed_paths.entry(mount).or_default() += 1;
+        }
+        if entry.is_described() {
+            *self.described_paths.entry(mount).or_default() += 1;
+        }
+        self.usage.count(path, entry, Usage::add);
+    }
+
+    fn remove(&mut self, mount: MountId, path: &str, entry: &Entry) {
+        if let Some(id) = entry.id {
+            self.ids.remove(&id);
+        }
+        if entry.has_listed_fields() {
+            let key = (mount, path.to_owned());
+            self.rules.remove(&key);
+            self.ttls.remove(&key);
+            self.conflicts.remove(&key);
+        }
+        if entry.attributes.is_some() {
+            count_down(&mut self.attributed_paths, mount);
+        }
+        if entry.is_described() {
+            count_down(&mut self.described_paths, mount);
+        }
+        self.usage.count(path, entry, Usage::remove);
+    }
+}
+
+fn count_down(counts: &mut BTreeMap<MountId, usize>, mount: MountId) {
+    if let Some(count @ 2..) = counts.remove(&mount) {
+        counts.insert(mount, count - 1);
+    }
+}
+
+impl Entries {
+    pub(crate) fn indexes(&self) -> &Indexes {
+        &self.indexes
+    }
+
+    pub(crate) fn has_mount(&self, mount: MountId) -> bool {
+        self.by_mount.contains_key(&mount)
+    }
+
+    pub(crate) fn get(&self, mount: MountId, path: &str) -> Option<&Entry> {
+        self.by_mount.get(&mount)?.get(path)
+    }
+
+    pub(crate) fn attributes(&self, mount: MountId, path: &str) -> Option<&AttributeEntry> {
+        self.get(mount, path)?.attributes.as_deref()
+    }
+
+    pub(super) fn tree<'a>(&'a self, mount: MountId, top: &'a str) -> impl Iterator<Item = (&'a str, &'a Entry)> {
+        let prefix = format!("{top}/");
+        let later = self.by_mount.get(&mount).map(|entries| entries.iter_after(&prefix)).into_iter().flatten();
+        let below = later.take_while(move |(path, _)| path.starts_with(&prefix));
+        self.get(mount, top).map(|entry| (top, entry)).into_iter().chain(below.map(|(path, entry)| (&**path, entry)))
+    }
+
+    pub(super) fn children(&self, mount: MountId, directory: &str) -> impl Iterator<Item = (&str, &Entry)> {
+        let entries = self.by_mount.get(&mount);
+        let prefix = if directory.is_empty() { String::new() } else { format!("{directory}/") };
+        let root = self.get(mount, "").filter(|_| directory.is_empty()).map(|entry| ("", entry));
+        let mut later = entries.map(|entries| entries.iter_after(&prefix));
+        root.into_iter().chain(core::iter::from_fn(move || {
+            loop {
+                let (path, entry) = later.as_mut()?.next().filter(|(path, _)| path.starts_with(&prefix))?;
+                match path[prefix.len()..].find('/') {
+                    None => return Some((path.as_str(), entry)),
+                    // Skips the whole subdirectory by seeking past the greatest name that it could contain.
+                    Some(end) => {
+                        let last_name = char::MAX.to_string().repeat(NAME_BYTES_MAX.div_ceil(char::MAX.len_utf8()));
+                        let last_below = [&path[..=prefix.len() + end], &last_name].concat();
+                        later = entries.map(|entries| entries.iter_after(&last_below));
+                    }
+                }
+            }
+        }))
+    }
+
+    pub(crate) fn change<T>(&mut self, mount: MountId, path: &str, change: impl FnOnce(&mut Entry) -> T) -> T {
+        let before = self.stored_at(mount, path);
+        let result = self.change_in_log(mount, path, change);
+        self.note(mount, path, before.as_ref(), self.stored_at(mount, path).as_ref());
+        result
+    }
+
+    fn change_in_log<T>(&mut self, mount: MountId, path: &str, change: impl FnOnce(&mut Entry) -> T) -> T {
+        let mut entry = self.remove(mount, path).unwrap_or_default();
+        let result = change(&mut entry);
+        entry.attributes.take_if(|attributes| attributes.is_empty());
+        if !entry.is_empty() {
+            self.add(mount, path.to_owned(), entry);
+        }
+        result
+    }
+
+    pub(super) fn set_stored(&mut self, mount: MountId, path: &str, stored: Option<&StoredEntry>) {
+        self.change_in_log(mount, path, |entry| {
+            let mut attributes = Box::new(stored.map(AttributeEntry::of_stored).unwrap_or_default());
+            if let Some(earlier) = &entry.attributes {
+                attributes.inherit_ttl_owner(earlier);
+                attributes.account = earlier.account;
+            }
+            entry.attributes = Some(attributes);
+            entry.stamp = stored.and_then(|stored| stored.stamp.clone()).map(Box::new);
+        });
+    }
+
+    pub(crate) fn stored_at(&self, mount: MountId, path: &str) -> Option<StoredEntry> {
+        StoredEntry::of(self.buckets.get(&mount).and_then(|_| self.get(mount, path))?)
+    }
+
+    pub(super) fn note(
+        &mut self,
+        mount: MountId,
+        path: &str,
+        before: Option<&StoredEntry>,
+        after: Option<&StoredEntry>,
+    ) {
+        if let Some(bucket) = self.buckets.get_mut(&mount) {
+            bucket.note(path, before, after);
+        }
+    }
+
+    pub(super) fn recognize_bucket(&mut self, mount: MountId) {
+        self.buckets.entry(mount).or_insert_with(|| {
+            let mut bucket = Bucket::default();
+            for (path, entry) in self.by_mount.get(&mount).into_iter().flat_map(CowMap::iter) {
+                bucket.note(path, None, StoredEntry::of(entry).as_ref());
+            }
+            bucket
+        });
+    }
+
+    pub(crate) fn change_attributes(&mut self, mount: MountId, path: &str, change: impl FnOnce(&mut AttributeEntry)) {
+        let payer = self.payer;
+        self.change(mount, path, |entry| {
+            let bytes_before = entry.attributes.as_ref().map(|attributes| attributes.details.bytes());
+            let attributes = entry.attributes.get_or_insert_default();
+            change(attributes);
+            if Some(attributes.details.bytes()) > bytes_before {
+                attributes.account = payer;
+            }
+        });
+    }
+
+    pub(super) fn insert(&mut self, mount: MountId, path: String, entry: Entry) {
+        if let Some(bucket) = self.buckets.get_mut(&mount) {
+            bucket.note(&path, None, StoredEntry::of(&entry).as_ref());
+        }
+        if !entry.is_empty() {
+            self.add(mount, path, entry);
+        }
+    }
+
+    fn add(&mut self, mount: MountId, path: String, entry: Entry) {
+        self.indexes.add(mount, &path, &entry);
+        self.by_mount.entry(mount).or_default().insert(path, entry);
+    }
+
+    fn remove(&mut self, mount: MountId, path: &str) -> Option<Entry> {
+        let entry = self.by_mount.get_mut(&mount)?.remove(path)?;
+        self.indexes.remove(mount, path, &entry);
+        self.forget_if_empty(mount);
+        Some(entry)
+    }
+
+    pub(super) fn take(&mut self, mount: MountId, top: &str, extent: Extent) -> Vec<(String, Entry)> {
+        let taken = match extent {
+            Extent::File => Vec::from_iter(self.remove(mount, top).map(|entry| (top.to_owned(), entry))),
+            Extent::Tree => self.remove_tree(mount, top),
+        };
+        if let Some(bucket) = self.buckets.get_mut(&mount) {
+            taken.iter().for_each(|(path, entry)| bucket.note(path, StoredEntry::of(entry).as_ref(), None));
+        }
+        taken
+    }
+
+    fn remove_tree(&mut self, mount: MountId, top: &str) -> Vec<(String, Entry)> {
+        let removed = self.by_mount.get_mut(&mount).map(|entries| entries.remove_tree(top)).unwrap_or_default();
+        removed.iter().for_each(|(path, entry)| self.indexes.remove(mount, path, entry));
+        self.forget_if_empty(mount);
+        removed
+    }
+
+    fn forget_if_empty(&mut self, mount: MountId) {
+        if self.by_mount.get(&mount).is_some_and(CowMap::is_empty) {
+            self.by_mount.remove(&mount);
+        }
+    }
+}

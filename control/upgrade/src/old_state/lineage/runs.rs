@@ -1,0 +1,139 @@
+//! The reports of the worker that runs a command.
+
+use crate::old_state::write::claimed_failure;
+use crate::old_state::{State, WriteOutcome, WrittenFile};
+use citius_wire::{
+    Failure, FileKey, JobState, LINEAGE_FILES_MAX, LineageId, OutputFile, RUN_LOG_BYTES_MAX, RunInfo, RunPhase,
+    RunReport, Status, WriteType,
+};
+use std::collections::BTreeMap;
+
+impl State {
+    pub(super) fn report_run(
+        &mut self,
+        id: LineageId,
+        number: u32,
+        report: &RunReport,
+        now_ms: u64,
+    ) -> Result<(), Failure> {
+        let record = self.record(id)?;
+        let is_first = record.published_ms.is_none();
+        let is_running =
+            record.job.and_then(|job| self.job(job)).is_some_and(|job| job.state() != JobState::Cancelling);
+        let is_in = |phase| record.run.number == number && record.run.phase == phase;
+        match report {
+            RunReport::Starting { external_id, input_versions } if is_running && number > record.run.number => {
+                let record = self.lineage.get_mut(id);
+                let external_id = external_id.clone();
+                let phase = RunPhase::Started;
+                record.run = RunInfo { number, phase, started_ms: now_ms, external_id, log: String::new() };
+                if is_first {
+                    (record.input_versions, record.changed_input) = (input_versions.clone(), None);
+                }
+            }
+            RunReport::Written { files, log } if is_running && is_in(RunPhase::Started) => {
+                if is_first {
+                    self.record_outputs(id, files)?;
+                } else {
+                    self.replace_lost_outputs(id, files)?;
+                    self.end_run(id, now_ms);
+                }
+                self.lineage.get_mut(id).run.log = tail(log);
+            }
+            RunReport::Published if is_in(RunPhase::Written) => {
+                let record = self.lineage.get_mut(id);
+                (record.published_ms, record.has_changed_output, record.failure) = (Some(now_ms), false, None);
+                self.end_run(id, now_ms);
+            }
+            RunReport::Failed { log } if is_in(RunPhase::Started) || is_in(RunPhase::Written) => {
+                let run = &mut self.lineage.get_mut(id).run;
+                (run.phase, run.log) = (RunPhase::Ended, tail(log));
+            }
+            _ => {
+                let text = format!("run {number} of lineage record {id} was cancelled, or another has replaced it");
+                return Err(Failure::new(Status::Aborted, text));
+            }
+        }
+        Ok(())
+    }
+
+    fn end_run(&mut self, id: LineageId, now_ms: u64) {
+        let record = self.lineage.get_mut(id);
+        record.run.phase = RunPhase::Ended;
+        record.run_ms = record.run_ms.max(now_ms - record.run.started_ms);
+    }
+
+    fn new_files(&self, files: &[OutputFile]) -> impl Iterator<Item = (OutputFile, WrittenFile)> + use<'_> {
+        let by_key: BTreeMap<FileKey, OutputFile> = files.iter().map(|file| (file.key, *file)).collect();
+        by_key.into_values().filter_map(|output| Some((output, self.file(output.key)?))).filter(|(_, file)| {
+            file.is_complete() && file.write_type == WriteType::MustCache && self.lineage.producer(file.key).is_none()
+        })
+    }
+
+    fn record_outputs(&mut self, id: LineageId, files: &[OutputFile]) -> Result<(), Failure> {
+        if files.len() > LINEAGE_FILES_MAX {
+            let text = format!("the command wrote more than {LINEAGE_FILES_MAX} files: write fewer and larger ones");
+            return Err(Failure::new(Status::InvalidArgument, text));
+        }
+        let protected = self.new_files(files).map(|(output, _)| output).collect();
+        self.lineage.set_files(id, protected);
+        let record = self.lineage.get_mut(id);
+        record.file_count = files.len() as u64;
+        record.bytes = files.iter().map(|file| file.length).fold(0, u64::saturating_add);
+        record.run.phase = RunPhase::Written;
+        Ok(())
+    }
+
+    fn replace_lost_outputs(&mut self, id: LineageId, written: &[OutputFile]) -> Result<(), Failure> {
+        let mut by_content: BTreeMap<_, Vec<WrittenFile>> = BTreeMap::new();
+        for (output, file) in self.new_files(written) {
+            by_content.entry((file.mount, file.length, output.digest)).or_default().push(file);
+        }
+        let mut outputs = self.record(id)?.files.clone();
+        let mut replacements = Vec::new();
+        for output in &mut outputs {
+            let Some(lost) = self.file(output.key).filter(|file| self.is_lost(*file)) else { continue };
+            let Some(new) = by_content.get_mut(&(lost.mount, lost.length, output.digest)).and_then(Vec::pop) else {
+                let text = format!("the command wrote no must-cache file with the bytes of {}", self.path_of(lost));
+                return Err(Failure::new(Status::Corrupt, text));
+            };
+            for file in [lost, new] {
+                self.check_not_persisting(file.inode)?;
+                if self.is_changing(file) {
+                    return Err(claimed_failure(&self.path_of(file)));
+                }
+            }
+            replacements.push((lost.key, new.key));
+            output.key = new.key;
+        }
+        for (lost, new) in replacements {
+            self.replace_file(lost, new);
+        }
+        self.lineage.set_files(id, outputs);
+        Ok(())
+    }
+
+    fn replace_file(&mut self, lost: FileKey, new: FileKey) {
+        let [lost_slot, slot] = [lost, new].map(|key| self.files.find(key).expect("both files were just found"));
+        let path = self.path_of(self.files.get(lost_slot));
+        let modified_ms = self.files.get(lost_slot).modified_ms;
+        let queued_ms = self.backlog.get(lost).map(|entry| entry.since_ms);
+        let condition = self.conditions.remove(&lost).unwrap_or(crate::old_state::PersistCondition::Absent);
+        self.put_condition(new, condition);
+        self.remove_complete_file(lost_slot);
+        self.write_outcomes.record(lost, WriteOutcome::Recomputed(new));
+
+        self.cancel_attempt(new);
+        self.namespace.relink(self.files.get(slot).inode, |links| links.file = None);
+        let inode = self.namespace.ensure(&path);
+        let slot = self.files.complete(slot, WrittenFile { inode, modified_ms, ..self.files.get(slot) });
+        self.namespace.relink(inode, |links| links.file = Some(slot));
+        if let Some(since_ms) = queued_ms {
+            self.backlog.add(self.files.get(slot), since_ms);
+        }
+    }
+}
+
+fn tail(log: &str) -> String {
+    (log.len().saturating_sub(RUN_LOG_BYTES_MAX)..log.len()).find_map(|at| log.get(at..)).unwrap_or_default().to_owned()
+}
