@@ -319,7 +319,7 @@ fn stat_and_cluster_as_json() {
     assert_eq!(stat["length"].as_u64(), Some(length as u64));
     assert_eq!(stat["version"].as_str().map(str::len), Some(32), "{stat}");
     assert_eq!((&stat["persisted"], &stat["cached_bytes"]), (&Value::from(true), &Value::from(0)));
-    local.run(&["load", "/data/f", "--wait"]);
+    local.run(&["load", "/data/f"]);
     let stat = local.json(&["stat", "/data/f"]);
     assert_eq!(stat["cached_bytes"].as_u64(), Some(length as u64));
     let blocks = stat["blocks"].as_array().unwrap();

@@ -27,7 +27,6 @@ use std::time::Instant;
 use tokio::signal::unix::{SignalKind, signal};
 
 const DRAFTS_VARIABLE: &str = "CITIUS_DRAFTS_DIR";
-const MASTERS_VARIABLE: &str = "CITIUS_MASTERS_FILE";
 const NUMBER_VARIABLE: &str = "CITIUS_MOUNT_NUMBER";
 /// The executable of this process. This path still works after an upgrade has replaced the file.
 const OWN_PROGRAM: &str = "/proc/self/exe";
@@ -229,15 +228,14 @@ fn spawn(program: &OsStr, template: &Command, KernelMount { session, drafts, .. 
         };
     }
     command.stdin(session.device.try_clone()?).stdout(session.nodes.try_clone()?);
-    command.env(DRAFTS_VARIABLE, drafts.path()).env(MASTERS_VARIABLE, drafts.path().join(MASTERS_FILE));
+    command.env(DRAFTS_VARIABLE, drafts.path());
     // Start the server in its own process group, so that Ctrl-C reaches only the supervisor.
     command.process_group(0).spawn()
 }
 
-/// The file in which the servers of this mount remember masters. The supervisor of an earlier release names none, and
-/// would take one for a draft.
+/// The file in which the servers of this mount remember masters. `None` without a supervisor.
 pub fn masters_file() -> Option<PathBuf> {
-    std::env::var_os(MASTERS_VARIABLE).map(PathBuf::from)
+    std::env::var_os(DRAFTS_VARIABLE).map(|drafts| PathBuf::from(drafts).join(MASTERS_FILE))
 }
 
 /// Serves the mount in a process that a [`Supervisor`] has started. Needs tokio. After SIGTERM it returns once no file

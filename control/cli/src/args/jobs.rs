@@ -20,9 +20,6 @@ pub(crate) struct LoadArgs {
     /// Files or directories to load; directories with their contents.
     #[arg(value_name = "PATH", required = true)]
     pub(crate) paths: Vec<String>,
-    /// Accepted for compatibility; the command waits unless --detach is given.
-    #[arg(long, hide = true, conflicts_with = "detach")]
-    pub(crate) wait: bool,
     /// Number of blocks that each worker requests in parallel; a small file is one block.
     #[arg(long, short, value_name = "N", default_value_t = citius_api::cache::BLOCKS_IN_FLIGHT_DEFAULT, value_parser = clap::value_parser!(u16).range(1..=4096))]
     pub(crate) jobs: u16,
