@@ -7,6 +7,7 @@ use crate::{Error, Start, Step, finish, old_state, peers, upgrade_master};
 use citius_control::raft::host::EntryId;
 use citius_control::raft::offline::Coverage;
 use citius_control::state::State;
+use citius_control::{Master, MasterConfig};
 use citius_understore::Registry;
 use citius_wire::{
     Account, Failure, JobId, MountId, NamespacePath, SharedLimit, Status, Time, Token, TokenId, TtlAction, UploadId,
@@ -116,6 +117,16 @@ async fn no_log_is_converted_while_a_master_is_missing() {
     for running in [&masters[..2], &masters] {
         assert!(timeout(Duration::from_secs(1), first_decision(running)).await.is_err());
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_log_is_converted_once_a_master_of_this_release_runs() {
+    let home = tempfile::tempdir().unwrap();
+    let master = Master::start(MasterConfig::new(home.path(), TOKEN).without_worker()).await.unwrap();
+    let any_port = SocketAddr::from(([127, 0, 0, 1], 0));
+    let (address, rank) = (master.rpc_address().to_string(), (EntryId { term: 9, index: 9 }, 1));
+    assert!(!peers::has_newest_log(any_port, &TOKEN, &[&address], rank).await.unwrap());
+    master.shutdown().await;
 }
 
 #[tokio::test]

@@ -54,7 +54,7 @@ impl State {
         }
         if let Some(inode) = self.find_changeable(&path)? {
             if let Some(id) = self.namespace.links(inode).mount {
-                let uri_at = format!("mount {id} is at {path} already: remove it first with `citius mount rm {path}`");
+                let uri_at = format!("mount {id} is at {path} already");
                 return Err(Failure::new(Status::AlreadyExists, uri_at));
             }
             let text = if self.namespace.subtree(inode).any(|(below, _)| self.namespace.links(below).mount.is_some()) {
@@ -70,8 +70,7 @@ impl State {
             return Err(Failure::new(Status::FileBusy, text));
         }
         if let Some((changed, _)) = self.deferred_around(&path).next() {
-            let text =
-                format!("the bucket at {path} lacks a change of {changed}: run `citius persist {changed}` first");
+            let text = format!("the bucket at {path} lacks a change of {changed}");
             return Err(Failure::new(Status::FileBusy, text));
         }
         if let Some(outer) = self.mount_of(&path).map(|mount| mount.id) {
@@ -115,10 +114,7 @@ impl State {
             let (status, text) = if links.mount.is_some() {
                 (Status::InvalidArgument, format!("another mount is below it, at {}: remove that one first", at()))
             } else if links.file.is_some() {
-                (
-                    Status::NotEmpty,
-                    format!("{} is not persisted and would be lost: run `citius persist {path}` first", at()),
-                )
+                (Status::NotEmpty, format!("{} is not persisted and would be lost", at()))
             } else if links.writer.is_some() || links.claim.is_some() {
                 (Status::FileBusy, format!("{} is being written or changed: try again when that is done", at()))
             } else {

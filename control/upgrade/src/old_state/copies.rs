@@ -51,10 +51,7 @@ impl State {
             WorkerChange::Drain(worker) => self.drain(worker, now_ms),
             WorkerChange::Remove(worker) => {
                 if self.workers.get(worker).is_some_and(|worker| worker.live) {
-                    let text = format!(
-                        "worker {worker} is running: retire it with `citius workers drain {worker}`. If it has just \
-                         died, try again when `citius workers ls` shows it as down"
-                    );
+                    let text = format!("worker {worker} is running");
                     return Err(Failure::new(Status::Conflict, text));
                 }
                 self.workers.remove(worker);

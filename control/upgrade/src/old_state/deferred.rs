@@ -264,8 +264,7 @@ impl State {
     pub(crate) fn check_mount_caught_up(&self, top: &NamespacePath, now_ms: u64) -> Result<(), Failure> {
         let is_recent = |(_, deferred): &(String, &Deferred)| now_ms < deferred.since_ms + KEEPS_MOUNT_MS;
         let Some((path, _)) = self.deferred.below(top.as_str()).find(is_recent) else { return Ok(()) };
-        let text =
-            format!("cannot unmount {top}: its bucket lacks a change of {path}; run `citius persist {top}` first");
+        let text = format!("cannot unmount {top}: its bucket lacks a change of {path}");
         Err(Failure::new(Status::FileBusy, text))
     }
 

@@ -154,7 +154,7 @@ impl State {
         self.check_no_mount(from, "rename")?;
         self.check_no_mount(to, "rename over")?;
         if self.mount_of(from).map(|mount| mount.id) != self.mount_of(to).map(|mount| mount.id) {
-            let text = format!("{from} and {to} are in different mounts: `citius mv {from} {to}` moves it by copying");
+            let text = format!("{from} and {to} are in different mounts");
             return refuse(Status::CrossMount, text);
         }
         if to.is_under(from) {
@@ -197,7 +197,7 @@ impl State {
         let text = if path.is_root() {
             format!("cannot {verb} /: it is the root of the namespace; name the paths in it instead")
         } else {
-            format!("cannot {verb} {path}: it is a mount; remove it with `citius mount rm {path}`")
+            format!("cannot {verb} {path}: it is a mount")
         };
         Err(Failure::new(Status::InvalidArgument, text))
     }
@@ -209,7 +209,7 @@ impl State {
             let links = self.namespace.links(member);
             if links.mount.is_some() {
                 let at = self.namespace.path(member);
-                let text = format!("cannot {verb} {path}: {at} is a mount; remove it with `citius mount rm {at}`");
+                let text = format!("cannot {verb} {path}: {at} is a mount");
                 return Err(Failure::new(Status::InvalidArgument, text));
             }
             if links.claim.is_some() {

@@ -205,7 +205,7 @@ impl State {
     fn add_user(&mut self, user: &User) -> Result<(), Failure> {
         user.check()?;
         if self.user(&user.name).is_some() {
-            let text = format!("the user {0} exists: change it with `citius user set {0}`", user.name);
+            let text = format!("the user {0} exists", user.name);
             return Err(Failure::new(Status::AlreadyExists, text));
         }
         if self.users.by_name.len() >= USERS_MAX {

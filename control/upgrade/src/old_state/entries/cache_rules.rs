@@ -90,7 +90,7 @@ impl State {
     fn not_pinned_failure(&self, mount: MountId, path: &NamespacePath) -> Failure {
         let above = self.cache_rules().find(|rule| rule.is_pinned && rule.covers(mount, self.store_path(mount, path)));
         let text = match above.and_then(|rule| self.path_in(mount, &rule.path)) {
-            Some(above) => format!("{path} has no pin of its own, but {above} is pinned: run `citius unpin {above}`"),
+            Some(above) => format!("{path} has no pin of its own, but {above} is pinned"),
             None => format!("{path} is not pinned: `citius pin --list` lists all pins"),
         };
         Failure::new(Status::NotFound, text)

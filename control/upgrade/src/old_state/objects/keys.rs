@@ -17,8 +17,7 @@ impl Objects {
             return Err(Failure::new(Status::InvalidArgument, text));
         }
         if let Some(other) = self.find_key(&key.name).or_else(|| self.find_key(&key.id)) {
-            let text =
-                format!("the key {other} exists: choose another name, or revoke it with `citius s3 key rm {other}`");
+            let text = format!("the key {other} exists");
             return Err(Failure::new(Status::AlreadyExists, text));
         }
         if self.keys.len() == KEYS_MAX {
