@@ -9,7 +9,7 @@ import subprocess
 from pathlib import Path
 
 from bucket import Bucket
-from make import ADDRESS, TIMEOUT_S, cluster, fill, main, mounted, run, wait_until, write
+from make import ADDRESS, OPTIONS, TIMEOUT_S, cluster, fill, main, mounted, run, wait_until, write
 
 SAVED = re.compile(r"(crashed|stopped|tokens|backup)\b(?!/(audit|endpoint|lock|raft-until|runs|settings))")
 
@@ -28,6 +28,8 @@ def defer_changes() -> None:
 
 
 def make(bucket: Bucket) -> None:
+    # The next master waits this long for each upload and delete that was under way.
+    OPTIONS["request_timeout"] = "5s"
     for name in "removed", "replaced", "source", "rotated":
         bucket.put(f"log/pending-{name}", f"stored as {name}", {})
     for name in "tokens", "tier":
