@@ -41,46 +41,49 @@ fn restore(name: &str) -> State {
 fn lasting_state_is_kept() {
     let state = restore("0.1.0-settled");
     for point in ["/", "/data", "/data-2", "/data/inner/most", "/deep/a", "/deep/er"] {
-        assert_eq!(state.mount_of(&path(point)).unwrap().path.as_str(), point);
+        assert_eq!(state.tree().mount_of(&path(point)).unwrap().path.as_str(), point);
     }
-    assert!(state.mount(DATA).unwrap().generation > 0);
-    assert_eq!(Vec::from_iter(state.workers().map(|worker| worker.member.disk_weight)), [0, 1]);
-    assert_eq!(state.user("ada").unwrap().limits, [("pins".to_owned(), 5)]);
-    assert_eq!(state.token(TokenId([1; 8]), 0).unwrap().user, "ada");
+    assert!(state.mounts().get(DATA).unwrap().generation > 0);
+    assert_eq!(Vec::from_iter(state.workers().iter().map(|worker| worker.member.disk_weight)), [0, 1]);
+    assert_eq!(state.users().get("ada").unwrap().limits, [("pins".to_owned(), 5)]);
+    assert_eq!(state.users().token(TokenId([1; 8]), 0).unwrap().user, "ada");
 
-    let attributes = &state.stored_entries(DATA, "")["f"].attributes;
+    let attributes = &state.entries().stored_entries(DATA, "")["f"].attributes;
     assert_eq!((attributes.mode, attributes.modified), (Some(0o600), Some(Time::from_ns(7_000_009))));
-    assert_eq!(state.extended_attributes(DATA, "f"), [("n".to_owned(), vec![1])]);
-    assert_eq!(state.properties(&path("/data/d"), None, 0), [("n".to_owned(), "v".to_owned())]);
-    assert!(state.stable_id(&path("/data/f")).is_some() && state.unstored(DATA, "").is_some());
-    assert!(state.is_pinned(DATA, "f") && state.cache_rules().any(|rule| rule.quota_bytes == Some(1 << 40)));
-    assert_eq!(state.ttl_action(&path("/data/f")), Some(TtlAction::Free));
+    assert_eq!(state.entries().extended_attributes(DATA, "f"), [("n".to_owned(), vec![1])]);
+    assert_eq!(state.metadata().properties(&path("/data/d"), None, 0), [("n".to_owned(), "v".to_owned())]);
+    assert!(state.metadata().stable_id(&path("/data/f")).is_some() && state.entries().unstored(DATA, "").is_some());
+    assert!(state.entries().is_pinned(DATA, "f") && state.cache_rules().any(|rule| rule.quota_bytes == Some(1 << 40)));
+    assert_eq!(state.metadata().ttl_action(&path("/data/f")), Some(TtlAction::Free));
     for limit in [SharedLimit::Attributes, SharedLimit::Pins, SharedLimit::Ttls, SharedLimit::Uploads] {
         assert_eq!(state.usage(limit).unwrap().1.of(Account::of("ada")), 1, "{limit:?}");
     }
 
-    assert!(state.job(JobId(1)).unwrap().spec.is_everywhere);
-    let errors = &state.job(JobId(2)).unwrap().tally.errors;
+    assert!(state.jobs().get(JobId(1)).unwrap().spec.is_everywhere);
+    let errors = &state.jobs().get(JobId(2)).unwrap().tally.errors;
     assert_eq!(*errors, [Failure::new(Status::NotFound, "one"), Failure::new(Status::UnderStore, "two")]);
-    assert_eq!(state.upload(&UploadName { path: "/u".into(), id: UploadId([1; 16]) }).unwrap().sources.len(), 1);
-    assert_eq!(state.access_keys().next().unwrap().secret.expose(), "secret");
+    assert_eq!(
+        state.objects().upload(&UploadName { path: "/u".into(), id: UploadId([1; 16]) }).unwrap().sources.len(),
+        1
+    );
+    assert_eq!(state.objects().access_keys().next().unwrap().secret.expose(), "secret");
 }
 
 #[test]
 fn pending_changes_are_kept_and_open_writes_are_aborted() {
-    assert_eq!(restore("0.1.0-unpersisted-file").files_below(&path("/")).count(), 1);
-    assert_eq!(restore("0.1.0-intent").intents().count(), 1);
-    assert_eq!(restore("0.1.0-deferred-mkdir").deferred_count(), 1);
-    assert_eq!(restore("0.1.0-open-write").being_written().count(), 0);
+    assert_eq!(restore("0.1.0-unpersisted-file").tree().files_below(&path("/")).count(), 1);
+    assert_eq!(restore("0.1.0-intent").intents().iter().count(), 1);
+    assert_eq!(restore("0.1.0-deferred-mkdir").pending().deferred_count(), 1);
+    assert_eq!(restore("0.1.0-open-write").files().being_written().count(), 0);
 }
 
 #[test]
 fn snapshots_of_version_7_give_the_same_state_as_version_8() {
-    assert!(restore("snapshot-7").files_below(&path("/")).count() > 0);
+    assert!(restore("snapshot-7").tree().files_below(&path("/")).count() > 0);
     assert!(convert("snapshot-7") == convert("snapshot-8"));
     let state = restore("snapshot-7-entries");
-    assert!(state.is_pinned(DATA, "d/f") && state.stable_id(&path("/data/d/f")).is_some());
-    assert_eq!(state.ttl_action(&path("/data/d/f")), Some(TtlAction::Free));
+    assert!(state.entries().is_pinned(DATA, "d/f") && state.metadata().stable_id(&path("/data/d/f")).is_some());
+    assert_eq!(state.metadata().ttl_action(&path("/data/d/f")), Some(TtlAction::Free));
 }
 
 /// Returns addresses at which nothing listens.
