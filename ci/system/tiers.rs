@@ -112,6 +112,22 @@ fn many_writers_in_a_small_tier_all_finish() {
     );
 }
 
+/// Each file has two parts, so that blocks stay in memory for their uploads while other writers wait for it.
+#[test]
+fn a_hundred_writers_to_a_bucket_finish_in_128_mib() {
+    let prefix = crate::bucket::Prefix::new("hundred-writers");
+    let local = Process::start(&["local", "--listen=127.0.0.1:0", "--memory=128MiB", "--shards=2"]);
+    prefix.mount_through(prefix.endpoint(), &local, "/data", &[]);
+    let client = &local.client();
+    std::thread::scope(|scope| {
+        for number in 0..100 {
+            scope.spawn(move || write(client, &format!("/data/{number}"), 9).unwrap());
+        }
+    });
+    assert!((0..100).all(|number| prefix.has(&number.to_string())));
+    assert_eq!(prefix.get("99").unwrap().len(), 9 * MIB);
+}
+
 #[test]
 fn nobody_waits_for_slow_writers() {
     let (local, _data) = start("128MiB", "1", &[]);

@@ -38,6 +38,8 @@ use tokio::task::JoinHandle;
 
 /// Concurrent fetches from remote under-stores, for each shard.
 const FETCHES_PER_SHARD: usize = 64;
+/// A worker with few shards still has as many fetches as a store allows by default.
+const FETCHES_MIN: usize = 256;
 /// Minimum age of a socket that may be removed as stale. A younger one may be bound and not listen yet.
 const SOCKET_AGE_MIN: Duration = Duration::from_secs(60);
 /// Descriptors of the process for each client connection that may be open.
@@ -407,7 +409,7 @@ struct Shards {
 
 /// Opens the devices, and starts the shards one by one. If one fails, the earlier ones are stopped.
 async fn start_shards(config: &WorkerConfig, grant: &Grant, journal: &Arc<Journal>) -> Result<Shards> {
-    let bridge = Bridge::new(&Handle::current(), FETCHES_PER_SHARD * usize::from(config.shards));
+    let bridge = Bridge::new(&Handle::current(), FETCHES_MIN.max(FETCHES_PER_SHARD * usize::from(config.shards)));
     let bytes = u64::from(grant.pages) * PAGE_BYTES as u64;
     let cache = SharedCache::open(
         &config.tiers,

@@ -44,7 +44,7 @@ use crate::shard::{SharedCache, keeps_blocks};
 use crate::warm_restart::Keeper;
 use bytes::Bytes;
 use citius_rpc::Runtime;
-use citius_understore::{Registry, UnderStore};
+use citius_understore::{Budget, Registry, UnderStore, UploadShare};
 use citius_wire::{
     BlockId, Claims, ClientId, ClusterId, DIRTY_FILES_MAX, Epoch, Failure, FileKey, Heartbeat, Incarnation, MacKey,
     Member, MountId, MountTraffic, Operation, Origin, Outcome, ReadMode, Register, Ring, Staged, Status, Task, Token,
@@ -76,6 +76,10 @@ const PEER_TIMEOUT: Duration = Duration::from_secs(30);
 const MANY_TASKS: usize = 1_000;
 /// Rings of past epochs that are cached.
 const RINGS_MAX: usize = 64;
+/// Transfers with stores have at most one part in this many of the memory tier in flight.
+const IN_FLIGHT_PART: u64 = 2;
+/// Bytes in flight of all uploads that read other workers or the journal. Their buffers are outside the memory tier.
+const BUFFERED_BYTES_MAX: usize = 256 << 20;
 
 /// The state of a worker that its agent's tasks share.
 pub(crate) struct SharedWorkerState {
@@ -84,6 +88,7 @@ pub(crate) struct SharedWorkerState {
     pub(crate) runtime: Handle,
     pub(crate) master: MasterClient,
     pub(crate) publisher: Publisher,
+    pub(crate) budget: Budget,
     pub(crate) headers: Arc<HeaderCache>,
     shared_syncs: SharedSyncs,
     pub(crate) cache: Arc<SharedCache>,
@@ -152,6 +157,10 @@ impl SharedWorkerState {
             runtime: config.runtime,
             master: MasterClient::new(config.network, config.master, config.cluster, config.token.clone(), client),
             publisher: Publisher::default(),
+            budget: Budget::new(
+                config.registration.memory_bytes / IN_FLIGHT_PART,
+                citius_rpc::memory_budget(BUFFERED_BYTES_MAX) as u64,
+            ),
             headers: Arc::new(HeaderCache::new(config.registration.memory_bytes)),
             shared_syncs: SharedSyncs::default(),
             cache: config.cache,
@@ -411,7 +420,13 @@ impl SharedWorkerState {
     }
 
     /// Reads a sealed block of a file being written, from the worker that holds it.
-    pub(crate) async fn read_written_block(&self, claims: &Claims, index: u32, length: u32) -> Result<Bytes, Failure> {
+    pub(crate) async fn read_written_block(
+        &self,
+        claims: &Claims,
+        index: u32,
+        length: u32,
+        share: &UploadShare,
+    ) -> Result<Bytes, Failure> {
         let Origin::Writer { epoch, .. } = claims.origin else {
             return Err(Failure::new(Status::PermissionDenied, "only a file being written can be staged"));
         };
@@ -442,6 +457,7 @@ impl SharedWorkerState {
             return Ok(shared.bytes);
         }
         let peer = shard_for(member, claims.place, index);
+        share.note_buffered();
         let start = u64::from(index) * u64::from(claims.block_bytes);
         let request = PeerRequest { claims, key: self.signing_key()?, mode: ReadMode::Cache, timeout: PEER_TIMEOUT };
         let read = self.peers.read(&self.cache, &peer, &request, start..start + u64::from(length)).await;

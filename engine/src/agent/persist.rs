@@ -133,6 +133,7 @@ impl Attempt {
 
     async fn write(&self, publication: &mut Publication<'_>) -> Result<(), Failure> {
         let source = &self.job.source;
+        publication.share.note_buffered();
         for start in (0..source.length).step_by(PIECE_BYTES) {
             if self.is_cancelled.load(Ordering::Relaxed) {
                 return Err(Failure::new(Status::Aborted, "the file was deleted, replaced or renamed"));

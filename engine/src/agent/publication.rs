@@ -18,7 +18,7 @@ use super::master::unexpected_outcome;
 use bytes::Bytes;
 use citius_understore::{
     AttributeChange, Condition, Error as StoreError, FileId, KeptAttributes, SmallFile, Staged, StagedBody,
-    StagedRecord, StorePath, UnderStore, VersionToken,
+    StagedRecord, StorePath, UnderStore, UploadShare, VersionToken,
 };
 use citius_wire::{
     Attributes, Failure, FileKey, LABEL_PROPERTY, Label, MountId, ObjectOperation, ObjectOutcome, Operation, Outcome,
@@ -94,6 +94,7 @@ pub(super) struct Publication<'a> {
     /// The length of the file, if it is known already.
     length: Option<u64>,
     staged: Option<(Arc<dyn UnderStore>, StagedWrite)>,
+    pub(super) share: UploadShare,
     is_upload_logged: bool,
     metadata: Metadata,
     /// The headers of the object, unless it has taken some from the source of a copy.
@@ -122,6 +123,7 @@ impl<'a> Publication<'a> {
             id,
             length,
             staged: None,
+            share: worker_state.budget.upload(FileId(id.0)),
             is_upload_logged: false,
             metadata: Metadata::Unknown,
             headers: None,
@@ -139,7 +141,9 @@ impl<'a> Publication<'a> {
             None => {
                 let (store, path) = self.target().await?;
                 let staged = store.stage(&path, FileId(self.id.0), self.length).await;
-                (store, staged.map_err(|error| self.store_error(WRITING, &error))?)
+                let mut staged = staged.map_err(|error| self.store_error(WRITING, &error))?;
+                staged.set_share(self.share.clone());
+                (store, staged)
             }
         };
         Ok(&mut self.staged.insert(staged).1)

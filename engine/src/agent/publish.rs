@@ -292,7 +292,7 @@ impl WrittenFile<'_> {
         let start = u64::from(index) * u64::from(self.claims.block_bytes);
         let pieces = self.pieces(start..start + u64::from(length), copied)?;
         let bytes = match pieces.iter().any(|piece| matches!(piece, Piece::Written(_))) {
-            true => self.worker_state.read_written_block(self.claims, index, length).await?,
+            true => self.worker_state.read_written_block(self.claims, index, length, &self.publication.share).await?,
             false => Bytes::new(),
         };
         self.publication.begin().await?;
@@ -342,7 +342,7 @@ impl WrittenFile<'_> {
         }
         let content = match length {
             0 => Bytes::new(),
-            _ => self.worker_state.read_written_block(self.claims, 0, length as u32).await?,
+            _ => self.worker_state.read_written_block(self.claims, 0, length as u32, &self.publication.share).await?,
         };
         self.worker_state.store_to_write(self.claims.mount).await?;
         self.is_partly_staged = true;

@@ -42,7 +42,7 @@ use tokio::sync::mpsc;
 /// Bytes of one read of a local under-store: long enough for a disk, short enough not to block the core.
 const LOCAL_READ_BYTES_MAX: u32 = 512 << 10;
 /// Bytes of one request to a remote under-store.
-const REMOTE_READ_BYTES_MAX: u32 = 16 << 20;
+pub(super) const REMOTE_READ_BYTES_MAX: u32 = 16 << 20;
 /// Starting a fetch takes as long as copying this many bytes.
 const START_COST_BYTES: usize = 64 << 10;
 /// The operation that error messages name.

@@ -8,13 +8,14 @@
 
 use super::cached_block::{CacheEntry, CachedBlock};
 use super::disk::DiskFile;
-use super::fetch::{Destination, Fetched, Fill, Use, no_source_failure, pieces};
+use super::fetch::{Destination, Fetched, Fill, REMOTE_READ_BYTES_MAX, Use, no_source_failure, pieces};
 use super::{AttachedFile, BlockRange, Shard};
 use crate::cache::{AccessKind, Cache, FilePath, Purpose};
 use crate::executor::Queue;
 use crate::index::{Located, verify_sectors};
 use crate::io_queue::Span;
 use crate::net::outbox::Outbox;
+use citius_understore::{Budget, FileId, Reservation};
 use citius_wire::units::SECTOR_BYTES;
 use citius_wire::{BlockId, Failure, Kind, Miss, Read, ReadAhead, ReadMode, ReadReply, ReadReplyView, Status};
 use std::future::poll_fn;
@@ -167,6 +168,7 @@ impl Shard {
         let end = (ahead.offset - wanted.block_start) as u32 + ahead.length.clamp(1, wanted.block_length);
         wanted.range.end = end.next_multiple_of(SECTOR_BYTES as u32).min(wanted.block_length);
         if !file.is_handed_on() {
+            let _in_flight = self.wait_for_share(file, &wanted).await?;
             return self.fetch_ahead(file, &wanted, Fill::Ahead(Purpose::Load)).await;
         }
         // The draining worker may not have heard of a newer version, whose pin the old one would take.
@@ -176,6 +178,20 @@ impl Shard {
             return Ok(());
         }
         self.fetch_ahead(file, &wanted, Fill::Load).await
+    }
+
+    /// Waits until the worker's budget allows read-ahead of a range, if that needs a store. The range has no pages and
+    /// is not in flight meanwhile, so a reader who gets there first does not wait for it.
+    async fn wait_for_share(
+        self: &Rc<Self>,
+        file: &Rc<AttachedFile>,
+        wanted: &BlockRange,
+    ) -> Result<Option<Reservation>, Failure> {
+        let traffic = self.view().store(file.claims.mount).ok().map(|store| store.traffic().clone());
+        let Some(traffic) = traffic.filter(|_| !self.is_in_a_tier(file, wanted)) else { return Ok(None) };
+        let budget = self.worker_state()?.budget.clone();
+        let of_store = || Budget::bytes_of_store(&traffic, REMOTE_READ_BYTES_MAX.into());
+        Ok(Some(budget.read_ahead(FileId(file.claims.file.0), file.client, wanted.range.len() as u64, of_store).await))
     }
 
     /// Fetches a range unless a tier has it.

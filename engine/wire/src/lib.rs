@@ -3,6 +3,7 @@
 //! | module | contents |
 //! |---|---|
 //! | `units` | sizes of sector, grain, page and block |
+//! | `window` | how many bytes a transfer may have in flight |
 //! | `ids` | ids of files, blocks, workers, mounts and clients |
 //! | `path` | normalized paths of the namespace |
 //! | `temporary` | the names that programs give a file until they rename it |
@@ -111,6 +112,7 @@ mod token;
 mod traffic;
 pub mod units;
 mod users;
+mod window;
 mod workers;
 mod write_leases;
 mod writes;
@@ -218,6 +220,7 @@ pub use temporary::{has_temporary_name, is_in_staging_directory, is_temporary_di
 pub use token::{Role, Token, TokenId};
 pub use traffic::{BreakerState, FAILURE_NAMES, LATENCY_BUCKETS, Latency, MountTraffic, OPERATION_NAMES};
 pub use users::{ADMIN_USER, AccessOperation, AccessOutcome, CLIENT_USER, TokenInfo, User, UserRole};
+pub use window::Window;
 pub use workers::{
     CopyJob, CopyOrders, CopyReport, HOLDINGS_PATHS_MAX, Holders, Holdings, JournalUsage, WorkerState, WorkerStatus,
     WorkersOperation, WorkersOutcome,

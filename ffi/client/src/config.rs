@@ -24,8 +24,6 @@ pub(crate) const STAGES_OUTSTANDING_MAX: usize = 4;
 /// Blocks of one file that can be mapped, which is 64 TiB with the default block size. Later blocks are read through
 /// the socket.
 pub(crate) const MAPPED_INDEX_MAX: u32 = 1 << 20;
-/// Blocks of one file that are mapped at the same time: enough to keep a remote under-store busy.
-pub(crate) const MAPS_IN_FLIGHT_MAX: usize = 8;
 /// Versions that an open file switches between before its first byte is returned, if the file keeps being replaced.
 pub(crate) const VERSIONS_MAX: usize = 8;
 /// Rings of past epochs kept for reading unpersisted files.
@@ -109,7 +107,8 @@ pub struct Config {
     /// at most 30 s old. A sync interval that a user has set replaces this. Default: none, so answers are at most a second
     /// old, except in a scan.
     pub fresh_since: Option<std::time::Instant>,
-    /// Number of blocks that are fetched and mapped beyond the one that a sequential reader is in. Default: 3.
+    /// Number of blocks that are fetched and mapped beyond the one that a sequential reader is in. Default: 3. Unless this
+    /// is 0, more are fetched while the reader has to wait for them.
     pub readahead_blocks: u32,
     /// Number of connections that concurrent calls may use to each shard and to the master; further calls share
     /// them. Default: 64; at least 1. Writers and listings have connections of their own, which do not count.

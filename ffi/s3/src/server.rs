@@ -31,7 +31,6 @@ use tokio::runtime::Runtime;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::timeout;
 
-const THREADS_MAX: usize = 16;
 const ACCEPT_QUEUE_MAX: i32 = 4096;
 /// The pause before `accept` is retried after an error, such as too many open files.
 const ACCEPT_RETRY_INTERVAL: Duration = Duration::from_millis(100);
@@ -91,7 +90,7 @@ impl Server {
         set_tcp_user_timeout(&listener, SEND_TIMEOUT.as_millis() as u32)?;
         set_tcp_nodelay(&listener, true)?;
         let access = Access::new(client.clone(), public_buckets, connections_max());
-        let threads = std::thread::available_parallelism().map_or(1, |cores| cores.get().min(THREADS_MAX));
+        let threads = std::thread::available_parallelism().map_or(1, usize::from);
         let calls = Calls::new(client, threads, TrafficMeter::new(Interface::S3, Some(url.clone())), has_root_buckets);
         let decoder = Decoder::new(calls.clone(), access.clone(), access.clone(), domains.clone());
         let buffers = decoder.unparsed_budget.clone();

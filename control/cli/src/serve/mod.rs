@@ -1,9 +1,9 @@
 //! The commands that run services: `local`, `master`, `worker`. They create master and worker, connect them, and shut
 //! them down.
 //!
-//! Each locks its home, starts its services on a tokio runtime that does not use the shards' cores, and prints their
-//! addresses and the next commands to standard error. SIGINT, SIGTERM or SIGHUP ends it: a worker is drained, and
-//! requests in progress are finished. A stop fails if it loses files, and that of `local` also if a store lacks a change.
+//! Each locks its home, starts its services on a tokio runtime, and prints their addresses and the next commands to
+//! standard error. SIGINT, SIGTERM or SIGHUP ends it: a worker is drained, and requests in progress are finished. A stop
+//! fails if it loses files, and that of `local` also if a store lacks a change.
 
 pub(crate) mod background;
 mod cores;
@@ -34,8 +34,6 @@ use tokio::runtime::Builder;
 
 /// With fewer, a service fails somewhere in its start, or in its first job.
 const OPEN_FILES_MIN: u64 = 128;
-/// Limit on the threads of the tokio runtime.
-const RUNTIME_THREADS_MAX: usize = 4;
 /// Limit on the threads for blocking calls, such as stat and open of local under-stores. They start when they are
 /// needed. A folder whose server does not answer blocks up to 32 of them in a master and 32 in a worker, and others
 /// must still get one.
@@ -65,10 +63,10 @@ fn run_on(cores: &Cores, services: impl Future<Output = Result<(), CliError>>) -
     playground::stop_with_playground();
     let cores = cores.clone();
     let runtime = Builder::new_multi_thread()
-        .worker_threads(cores.runtime.len().clamp(2, RUNTIME_THREADS_MAX))
+        .worker_threads(cores.runtime_threads(std::thread::available_parallelism().map_or(1, usize::from)))
         .max_blocking_threads(BLOCKING_THREADS_MAX)
         .thread_name("citius-runtime")
-        .on_thread_start(move || cores.pin_runtime_thread())
+        .on_thread_start(move || cores.unpin_thread())
         .enable_all()
         .build()
         .map_err(|error| CliError::failure(format!("cannot start the tokio runtime: {error}")))?;

@@ -151,8 +151,7 @@ pub(crate) fn run_master(
     home.write_client_token(&token)?;
     let tls = Tls::prepare(&args.tls, &token)?;
     let (cores, _) = Cores::divide(Some(1));
-    let all = Cores { runtime: [cores.runtime, cores.shards].concat(), shards: Vec::new() };
-    run_on(&all, async {
+    run_on(&cores, async {
         let mut config = MasterConfig::new(home.state(), token.clone()).without_worker();
         (config.join, config.advertise) = (args.join.clone(), args.advertise.clone());
         config.is_founder = args.founder.is_some() && args.founder == args.advertise;

@@ -24,6 +24,7 @@
 //! | `mounted.rs` | `nfs://`, `glusterfs://`, `cephfs://`: finds the folder where this machine has mounted them |
 //! | `read_only.rs` | wraps a store and refuses changes |
 //! | `bridge.rs` | [`Bridge`]: fetches for threads that must not block |
+//! | `budget.rs` | [`Budget`]: the bytes that a worker's transfers have in flight |
 //! | `name_order.rs` | converts key order to name order in bounded memory |
 //! | `traffic/` | [`Traffic`]: concurrency limit, retries, circuit breaker, bandwidth limit and counters of a mount |
 //! | `outage.rs` | [`Outage`]: lets callers with an older answer stop waiting for a store that is away |
@@ -36,6 +37,7 @@ mod account;
 pub mod alias;
 mod bridge;
 mod bucket;
+mod budget;
 mod catalog;
 mod diagnose;
 mod disk_claim;
@@ -61,6 +63,7 @@ pub use bucket::{
     ATTRIBUTES_BYTES_MAX, ATTRIBUTES_TREE, AttributeListing, AttributeObject, Bucket, CONTENT_HEADERS,
     CONTENT_TYPE_DEFAULT, DESCRIBES_COPY, ObjectMetadata, TAGS, USER_METADATA_PREFIX,
 };
+pub use budget::{Budget, Reservation, SHARE_BYTES_MIN, UploadShare};
 pub use catalog::Catalog;
 pub use citius_wire::{
     AttributeChange, Attributes, LABEL_PROPERTY, Label, POSIX_PROPERTIES, SUCCESS_MARKER, Secret, Status,

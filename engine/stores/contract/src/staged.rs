@@ -35,7 +35,7 @@ use bytes::Bytes;
 use citius_wire::AttributeChange;
 use rustix::time::{ClockId, clock_gettime};
 
-use crate::{Condition, Error, ObjectMetadata, Result, STAGING, StorePath, VersionToken};
+use crate::{Condition, Error, ObjectMetadata, Result, STAGING, StorePath, UploadShare, VersionToken};
 
 /// Maximum number of parts of an upload, as in S3.
 pub const PARTS_MAX: usize = 10_000;
@@ -184,6 +184,12 @@ pub trait Staged: Send + Sync {
     /// a store that is not a [`crate::Bucket`] holds none.
     fn set_metadata(&mut self, metadata: &ObjectMetadata) {
         let _ = metadata;
+    }
+
+    /// Lets the write have as many bytes in flight as `share` allows, and not only one block. Call this before writing
+    /// the first byte. Only a store that takes parts in parallel uses it.
+    fn set_share(&mut self, share: UploadShare) {
+        let _ = share;
     }
 
     /// After the publication, returns the metadata that says how an object store has encrypted the object. That may be

@@ -1,7 +1,7 @@
 //! A whole file as one piece of memory.
 //!
 //! ```text
-//! reserve address space ──► for each block, a few at a time:  ask the worker of this host for the block's memfd
+//! reserve address space ──► for each block, many at a time:   ask the worker of this host for the block's memfd
 //!                                                             ──► map it at its offset ──► verify its checksums
 //! ```
 //!
@@ -11,7 +11,7 @@
 //! changed a moment ago.
 
 use crate::client::ClientInner;
-use crate::config::{MAPS_IN_FLIGHT_MAX, READ_PIECE_BYTES};
+use crate::config::READ_PIECE_BYTES;
 use crate::error::Error;
 use crate::mapped::mapping::{PlaceError, Region, Reservation};
 use crate::mapped::reads::map_error;
@@ -21,17 +21,20 @@ use crate::read::shard_requests::{MapRequest, ReadRequest};
 use crate::read::version::Version;
 use crate::stats::add;
 use citius_rpc::{boxed, unblock};
-use citius_wire::{FileKey, MapMode, Mapped, ReadMode, Status};
+use citius_wire::units::BLOCK_BYTES_DEFAULT;
+use citius_wire::{FileKey, MapMode, Mapped, ReadMode, Status, Window};
 use core::fmt;
 use core::ops::Deref;
 use core::sync::atomic::{AtomicU64, Ordering};
-use futures::{StreamExt as _, TryStreamExt as _, stream};
+use futures::{TryStreamExt as _, stream::FuturesUnordered};
 use parking_lot::Mutex;
 use rustix::fd::OwnedFd;
 use std::sync::{Arc, Weak};
 
 /// Bytes of one file that are copied into this process because the worker cannot keep them.
 const UNCACHED_BYTES_MAX: u64 = 256 << 20;
+/// Blocks that are requested at once, before the window has grown.
+const FIRST_BLOCKS: u64 = 8;
 /// Attempts to map a block whose bytes do not match their checksums.
 const ATTEMPTS_MAX: usize = 2;
 
@@ -129,8 +132,15 @@ impl FileState {
         let reservation = Reservation::new(version.info.length).map_err(|error| map_error(error, "the file"))?;
         let reservation = Arc::new(reservation);
         let uncached_bytes = AtomicU64::new(0);
-        let place = |index| self.place_block(version, &reservation, index, &uncached_bytes);
-        stream::iter(0..version.block_count()).map(Ok).try_for_each_concurrent(MAPS_IN_FLIGHT_MAX, place).await?;
+        let (mut placing, mut window) = (FuturesUnordered::new(), Window::default());
+        for index in 0..version.block_count() {
+            while placing.len() as u64 >= FIRST_BLOCKS + window.growth_bytes() / u64::from(BLOCK_BYTES_DEFAULT) {
+                placing.try_next().await?;
+                window.record(version.info.block_bytes.into(), client.config.runtime.now());
+            }
+            placing.push(self.place_block(version, &reservation, index, &uncached_bytes));
+        }
+        placing.try_collect::<()>().await?;
         let region = Arc::new(Arc::into_inner(reservation).expect("all blocks are placed").into_region());
         client.file_maps.insert(version.key(), &region);
         Ok(FileMap { region: Some(region) })

@@ -1,9 +1,10 @@
 //! Limits the concurrent requests of a mount. The limit adapts to the server.
 //!
-//! Additive increase, multiplicative decrease (Chiu and Jain 1989; TCP's congestion avoidance). A full round of good
-//! answers adds about one, if at least half of the limit is in use. A throttled or timed-out request reduces the limit
-//! to [`DECREASE`] of its value. Requests that began before the last decrease do not decrease it again: if a server
-//! rejects a hundred requests at once, that is one signal, not a hundred.
+//! Until the server is first overloaded, a full round of good answers doubles the limit (TCP's slow start). Then
+//! follows additive increase, multiplicative decrease (Chiu and Jain 1989; TCP's congestion avoidance). A full round of
+//! good answers adds about one, if at least half of the limit is in use. A throttled or timed-out request reduces the
+//! limit to [`DECREASE`] of its value. Requests that began before the last decrease do not decrease it again: if a
+//! server rejects a hundred requests at once, that is one signal, not a hundred.
 //!
 //! [`AdaptiveLimit`] decides, without clock or lock. [`Limiter`] lets tasks wait. The limit is at least 1 and at most
 //! the mount's `max_concurrency`.
@@ -50,7 +51,7 @@ pub(super) struct AdaptiveLimit {
     max: usize,
     in_flight: usize,
     begun: u64,
-    /// Requests with this number or a lower one began before the last decrease.
+    /// Requests with this number or a lower one began before the last decrease; 0 before the first one.
     decreased_at: u64,
 }
 
@@ -79,7 +80,10 @@ impl AdaptiveLimit {
         assert!(self.in_flight > 0, "more requests ended than began");
         self.in_flight -= 1;
         match load {
-            Load::Served if slot.is_half_full => self.limit = (self.limit + 1.0 / self.limit).min(self.max as f64),
+            Load::Served if slot.is_half_full => {
+                let increase = if self.decreased_at == 0 { 1.0 } else { 1.0 / self.limit };
+                self.limit = (self.limit + increase).min(self.max as f64);
+            }
             Load::Overloaded if slot.number > self.decreased_at => {
                 self.limit = (self.limit * DECREASE).max(1.0);
                 self.decreased_at = self.begun;
@@ -274,6 +278,16 @@ mod tests {
         let slots: Vec<_> = (0..64).map(|_| limiter.begin()).collect();
         slots.into_iter().for_each(|slot| limiter.end(slot, Load::Overloaded));
         assert_eq!(limiter.limit(), 44, "sixty-four refusals of one round are one decrease");
+    }
+
+    #[test]
+    fn limit_grows_fast_only_until_the_first_overload() {
+        let (mut limiter, server) = (AdaptiveLimit::new(1024), Saturating { capacity: 200 });
+        let rounds: Vec<_> = (0..7).map(|_| (limiter.limit(), server.round(&mut limiter)).0).collect();
+        assert!(rounds[2] >= 128 && rounds[6] <= 200, "{rounds:?}");
+        let before = limiter.limit();
+        server.round(&mut limiter);
+        assert!(limiter.limit() <= before + 1);
     }
 
     #[test]

@@ -6,15 +6,10 @@
 
 use std::ops::RangeInclusive;
 
-use citius_rpc::memory_budget;
 use citius_understore::PARTS_MAX;
 
 /// The part size doubles each time after this many parts.
 const PARTS_PER_GROWTH: usize = 1000;
-/// Parts of one writer in flight at once. With fewer, a server with high latency would be idle.
-const IN_FLIGHT_MAX: usize = 8;
-/// Bytes in flight of one writer, which are all in memory. A single part is sent whatever its length.
-const IN_FLIGHT_BYTES_MAX: usize = 256 << 20;
 
 const _: () =
     assert!(PARTS_MAX.is_multiple_of(PARTS_PER_GROWTH), "the last part size must apply to as many parts as the others");
@@ -24,7 +19,6 @@ const _: () =
 pub(super) struct PartSizes {
     first_bytes: u64,
     bytes_max: u64,
-    in_flight_bytes_max: u64,
 }
 
 impl PartSizes {
@@ -32,8 +26,7 @@ impl PartSizes {
     pub(super) fn new(part_bytes: RangeInclusive<u64>, len_hint: Option<u64>) -> Self {
         let (bytes_min, bytes_max) = part_bytes.into_inner();
         let fitting = len_hint.unwrap_or(0).div_ceil(PARTS_MAX as u64).next_multiple_of(1 << 20);
-        let in_flight_bytes_max = memory_budget(IN_FLIGHT_BYTES_MAX) as u64;
-        Self { first_bytes: fitting.clamp(bytes_min, bytes_max), bytes_max, in_flight_bytes_max }
+        Self { first_bytes: fitting.clamp(bytes_min, bytes_max), bytes_max }
     }
 
     /// Bytes of the part with this number. Part numbers begin at 1.
@@ -43,11 +36,6 @@ impl PartSizes {
 
     fn doubled(self, times: usize) -> u64 {
         (self.first_bytes << times).min(self.bytes_max)
-    }
-
-    /// Parts that may be in flight at once, including the one with this number.
-    pub(super) fn in_flight_max(self, number: u32) -> usize {
-        ((self.in_flight_bytes_max / self.part_bytes(number)) as usize).clamp(1, IN_FLIGHT_MAX)
     }
 
     /// Bytes that all parts hold together.
@@ -72,20 +60,5 @@ mod tests {
             assert!(sum >= PartSizes::new(PART_BYTES, None).file_bytes_max(), "a hint never lowers the limit");
         }
         assert_eq!(PartSizes::new(PART_BYTES, None).file_bytes_max() >> 30, 7992);
-    }
-
-    /// Regression test: eight parts in flight were once eight parts of 512 MiB, and later of gigabytes.
-    #[test]
-    fn limits_bytes_in_flight() {
-        for (in_flight_bytes_max, expected) in [(256 << 20, [8, 8, 4, 2, 1, 1]), (32 << 20, [4, 1, 1, 1, 1, 1])] {
-            let sizes = PartSizes { in_flight_bytes_max, ..PartSizes::new(PART_BYTES, None) };
-            let at_once = [1, 2001, 3001, 4001, 5001, 10_000].map(|number| sizes.in_flight_max(number));
-            assert_eq!(at_once, expected);
-            for number in 1..=PARTS_MAX as u32 {
-                let bytes = sizes.part_bytes(number);
-                let count = sizes.in_flight_max(number) as u64;
-                assert!(bytes * count <= in_flight_bytes_max.max(bytes));
-            }
-        }
     }
 }

@@ -79,6 +79,8 @@ mod signers;
 mod sqs;
 #[cfg(test)]
 mod tests;
+#[cfg(test)]
+mod transfer_tests;
 pub(crate) mod v4;
 mod version_ids;
 mod versioning;

@@ -54,10 +54,18 @@ impl HttpService for IgnoresConditions {
 
 /// Mounts a bucket whose store checks conditions on the completion of uploads as `complete` says.
 fn mounted(service: impl HttpService, settings: TrafficSettings, complete: ConditionalWrite) -> ObjectStore {
+    store_of(bucket(service, settings, Rules { complete, ..dialect::S3.rules }))
+}
+
+pub(super) fn store_of(s3: S3) -> ObjectStore {
+    ObjectStore::new("s3://b".into(), String::new(), s3.client.web.traffic.clone(), Box::new(s3))
+}
+
+pub(super) fn bucket(service: impl HttpService, settings: TrafficSettings, rules: Rules) -> S3 {
     let traffic = Traffic::new(settings);
     let http = HttpClient::new(TrafficClient::new(HttpClient::new(service), traffic.clone()));
     let client = Client {
-        web: ServiceClient::new(http, traffic.clone(), "http://memory".into(), &ADVICE, None),
+        web: ServiceClient::new(http, traffic, "http://memory".into(), &ADVICE, None),
         dialect: &dialect::S3,
         region: String::new(),
         bucket: "b".into(),
@@ -66,8 +74,7 @@ fn mounted(service: impl HttpService, settings: TrafficSettings, complete: Condi
         needs_md5: AtomicBool::new(false),
         encryption: Encryption::default(),
     };
-    let rules = Rules { complete, ..dialect::S3.rules };
-    ObjectStore::new("s3://b".into(), String::new(), traffic, Box::new(S3::new(client, rules)))
+    S3::new(client, rules)
 }
 
 /// Regression test: waiting for the bandwidth limit used to count against the time in which a small write must be

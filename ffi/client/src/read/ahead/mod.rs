@@ -24,6 +24,7 @@ use crate::read::version::Version;
 use citius_wire::units::GRAIN_BYTES;
 use citius_wire::{LoadReason, Persistence, ReadType};
 use core::ops::Range;
+use pattern::Horizon;
 use std::sync::Arc;
 
 /// The read-ahead window is limited to the workers' memory divided by this number.
@@ -34,7 +35,7 @@ impl AsyncFile {
     /// exists only in memory. Use it when the file format tells you what will be read next. Errors are reported only
     /// when the range is read.
     pub fn read_ahead(&self, range: Range<u64>) {
-        self.0.fetch_range(self.0.current(), range);
+        self.0.send_in_background(requests_for(self.0.current(), range), None);
     }
 }
 
@@ -47,28 +48,31 @@ impl FileState {
         }
         let index = version.block_index(read.start);
         let blocks_ahead = u64::from(self.client.config.readahead_blocks);
-        let horizon = (u64::from(index) + 1 + blocks_ahead) * u64::from(version.info.block_bytes);
+        let block_bytes = u64::from(version.info.block_bytes);
+        let near = (u64::from(index) + 1 + blocks_ahead) * block_bytes;
         // Limit read-ahead by the workers' memory. That size is 0 (unknown) until the client has fetched the list of
         // workers.
-        let horizon = match self.client.memory_bytes() {
-            0 => horizon,
-            memory_bytes => horizon.min(read.end + memory_bytes / MEMORY_PARTS),
+        let far = match self.client.memory_bytes() {
+            0 => near,
+            memory_bytes if blocks_ahead == 0 => near.min(read.end + memory_bytes / MEMORY_PARTS),
+            memory_bytes => read.end + memory_bytes / MEMORY_PARTS,
         };
         let mut pattern = self.pattern.lock();
-        let forecast = pattern.record(read, outlook, horizon);
+        let now = || self.client.config.runtime.now();
+        let forecast = pattern.record(read, outlook, Horizon { near, far, block_bytes }, now);
         let is_remote_miss = forecast.sequence_bytes == 0 && version.may_prefetch && !version.is_mapped(index);
         let wants_block = is_remote_miss && pattern.record_miss(read.start, index, version.info.length);
         drop(pattern);
         if wants_block {
-            self.send_in_background(vec![load_at_owner(index, LoadReason::Speculative)]);
+            self.send_in_background(vec![load_at_owner(index, LoadReason::Speculative)], None);
         }
         if !forecast.ahead.is_empty() {
             // Do not memory-map upcoming blocks if the bytes are being streamed. The receiver may be slow, and the
             // worker cannot evict a block while it is mapped.
             if !matches!(outlook, Outlook::StreamedUntil(_)) {
-                self.map_blocks(version, index + 1, forecast.ahead.end);
+                self.map_blocks(version, index + 1, forecast.ahead.end.min(near));
             }
-            self.fetch_range(version, forecast.ahead);
+            self.send_in_background(requests_for(version, forecast.ahead.clone()), Some(forecast.ahead));
         }
         forecast.sequence_bytes
     }
@@ -100,29 +104,38 @@ impl FileState {
         }
     }
 
-    fn fetch_range(self: &Arc<Self>, version: &Version, range: Range<u64>) {
-        if version.read_type == ReadType::NoCache || version.info.persistence == Persistence::MemoryOnly {
-            return;
-        }
-        let mut requests = Vec::new();
-        let mut offset = range.start;
-        while offset < range.end.min(version.info.length) {
-            let index = version.block_index(offset);
-            let length = (version.block_end(offset).min(range.end) - offset) as u32;
-            if !version.is_mapped(index) {
-                requests.push(read_ahead(index, offset, length));
-            }
-            offset += u64::from(length);
-        }
-        self.send_in_background(requests);
-    }
-
-    fn send_in_background<R: ShardRequest + 'static>(self: &Arc<Self>, requests: Vec<Tracked<R>>) {
+    /// Sends requests, which may be those for the range of a `forecast`.
+    fn send_in_background<R: ShardRequest + 'static>(
+        self: &Arc<Self>,
+        requests: Vec<Tracked<R>>,
+        forecast: Option<Range<u64>>,
+    ) {
+        let answered = move |file: &Self| forecast.iter().for_each(|range| file.pattern.lock().record_answer(range));
         if requests.is_empty() {
-            return;
+            return answered(self);
         }
         let file = Arc::clone(self);
-        let send = async move { drop(dispatch(&file.client, file.current(), requests, file.client.deadline()).await) };
-        drop(self.client.config.runtime.spawn(Box::pin(send)));
+        drop(self.client.config.runtime.spawn(Box::pin(async move {
+            drop(dispatch(&file.client, file.current(), requests, file.client.deadline()).await);
+            answered(&file);
+        })));
     }
+}
+
+/// The requests that fetch a range ahead.
+fn requests_for(version: &Version, range: Range<u64>) -> Vec<Tracked<impl ShardRequest + 'static + use<>>> {
+    let mut requests = Vec::new();
+    if version.read_type == ReadType::NoCache || version.info.persistence == Persistence::MemoryOnly {
+        return requests;
+    }
+    let mut offset = range.start;
+    while offset < range.end.min(version.info.length) {
+        let index = version.block_index(offset);
+        let length = (version.block_end(offset).min(range.end) - offset) as u32;
+        if !version.is_mapped(index) {
+            requests.push(read_ahead(index, offset, length));
+        }
+        offset += u64::from(length);
+    }
+    requests
 }

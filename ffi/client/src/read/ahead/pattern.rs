@@ -3,14 +3,20 @@
 //! - For sequential reads (a *sequence*), it fetches a window that grows with the sequence.
 //! - For reads within a range whose end is known, it fetches a window inside that range.
 //! - For random reads, it fetches each block that they touch.
+//!
+//! A window ends at a [`Horizon`], which moves further away while the reader catches up with what is being fetched.
 
+use citius_wire::Window;
 use core::ops::Range;
 use std::collections::{BTreeSet, VecDeque};
+use std::time::Instant;
 
 /// The read-ahead window advances in steps of at least this size, because under-stores bill each request.
 /// `STEP_BYTES_MAX` is the largest request that a worker sends.
 const STEP_BYTES_MIN: u64 = 256 << 10;
 const STEP_BYTES_MAX: u64 = 16 << 20;
+/// A long window advances in about this many steps, because each step in flight takes a connection.
+const LONG_WINDOW_STEPS: u64 = 16;
 /// A sequential run counts as steady after this many reads. A shorter run may come from a single page fault, so its
 /// read-ahead window is only as large as the run itself.
 const STEADY_READS_MIN: u64 = 5;
@@ -22,8 +28,8 @@ const STEADY_WINDOW_BYTES_MIN: u64 = 1 << 20;
 const SCAN_BYTES_MIN: u64 = 4 << 20;
 /// A run of this length gets the whole window. A local reader then waits for its block, and could not widen it meanwhile.
 const FULL_WINDOW_BYTES_MIN: u64 = 8 << 20;
-/// The read-ahead window when the caller consumes a known byte range as a stream. If the caller stops early, up to this
-/// much was fetched in vain.
+/// The first read-ahead window when the caller consumes a known byte range as a stream. If the caller stops early, the
+/// window was fetched in vain.
 const STREAM_WINDOW_BYTES: u64 = 32 << 20;
 /// The most concurrent sequences of reads that are tracked per file.
 const SEQUENCES_MAX: usize = 8;
@@ -45,6 +51,16 @@ pub(crate) enum Outlook {
     StreamedUntil(u64),
 }
 
+/// The offset beyond which nothing is fetched ahead.
+#[derive(Clone, Copy)]
+pub(super) struct Horizon {
+    /// For a reader that has not waited lately.
+    pub(super) near: u64,
+    /// For any reader.
+    pub(super) far: u64,
+    pub(super) block_bytes: u64,
+}
+
 /// The read-ahead decision after one read.
 pub(super) struct Forecast {
     /// The range to fetch now, which is usually empty.
@@ -58,6 +74,8 @@ pub(super) struct Forecast {
 pub(crate) struct Pattern {
     /// The tracked sequences, most recently used first.
     sequences: VecDeque<Sequence>,
+    /// The ranges that were asked for ahead, and have not arrived yet.
+    unanswered: Vec<Range<u64>>,
     last_miss: u64,
     misses: u64,
     jumps_back: u32,
@@ -66,6 +84,7 @@ pub(crate) struct Pattern {
     fetched_blocks: BTreeSet<u32>,
 }
 
+#[derive(Default)]
 struct Sequence {
     span: Range<u64>,
     reads: u64,
@@ -73,25 +92,40 @@ struct Sequence {
     fetched_until: u64,
     /// The end offset of the program's last call. A call that spans several blocks counts as one read of the sequence.
     needed_until: u64,
+    /// Counts the blocks that the reader has had to wait for.
+    window: Window,
 }
 
 impl Pattern {
-    /// Records a read. Nothing is fetched beyond the offset `horizon`.
-    pub(super) fn record(&mut self, read: &Range<u64>, outlook: Outlook, horizon: u64) -> Forecast {
+    /// Records a read within one block. The clock is asked only once for each block. If the forecast has a range, call
+    /// [`Pattern::record_answer`] when that has arrived.
+    pub(super) fn record(
+        &mut self,
+        read: &Range<u64>,
+        outlook: Outlook,
+        horizon: Horizon,
+        now: impl FnOnce() -> Instant,
+    ) -> Forecast {
         let slack = (REORDERED_READS_MAX * (read.end - read.start)).min(REORDERED_BYTES_MAX);
         let is_near = |known: &Sequence| read.start <= known.span.end + slack && known.span.end <= read.end + slack;
         let found = self.sequences.iter().position(is_near).and_then(|at| self.sequences.remove(at));
-        let mut sequence = found.unwrap_or(Sequence {
-            span: read.start..read.start,
-            reads: 0,
-            read_bytes: 0,
-            fetched_until: 0,
-            needed_until: 0,
-        });
-        let forecast = sequence.advance(read, outlook, horizon);
+        let mut sequence = found.unwrap_or(Sequence { span: read.start..read.start, ..Sequence::default() });
+        let block_end = read.end.next_multiple_of(horizon.block_bytes);
+        if sequence.span.end + horizon.block_bytes <= block_end {
+            let is_waiting = self.unanswered.iter().any(|range| range.start < block_end && read.start < range.end);
+            sequence.window.record(if is_waiting { sequence.read_bytes.min(horizon.block_bytes) } else { 0 }, now());
+        }
+        let forecast =
+            sequence.advance(read, outlook, (horizon.near + sequence.window.growth_bytes()).min(horizon.far));
+        self.unanswered.extend((!forecast.ahead.is_empty()).then(|| forecast.ahead.clone()));
         self.sequences.truncate(SEQUENCES_MAX - 1);
         self.sequences.push_front(sequence);
         forecast
+    }
+
+    /// Records that the range of a forecast has arrived, or never will.
+    pub(super) fn record_answer(&mut self, range: &Range<u64>) {
+        self.unanswered.retain(|unanswered| unanswered != range);
     }
 
     /// Records a non-sequential read that has to go to a worker. Returns whether to fetch the whole block that contains
@@ -132,7 +166,9 @@ impl Sequence {
         let end = match outlook {
             Outlook::Unknown => guessed,
             Outlook::NeededUntil(end) => guessed.max(end.min(horizon)),
-            Outlook::StreamedUntil(end) => self.window_end(STREAM_WINDOW_BYTES, horizon).min(end),
+            Outlook::StreamedUntil(end) => {
+                self.window_end(STREAM_WINDOW_BYTES + self.window.growth_bytes(), horizon).min(end)
+            }
         };
         let ahead = self.fetched_until.max(self.span.end)..end;
         self.fetched_until = self.fetched_until.max(end);
@@ -142,6 +178,7 @@ impl Sequence {
     fn window_end(&self, wanted_bytes: u64, horizon: u64) -> u64 {
         let window = wanted_bytes.min(horizon.saturating_sub(self.span.end));
         let step = (window / 4).next_power_of_two().clamp(STEP_BYTES_MIN, STEP_BYTES_MAX);
+        let step = step.max((window / LONG_WINDOW_STEPS).next_power_of_two());
         (self.span.end + window) / step * step
     }
 }
@@ -149,14 +186,45 @@ impl Sequence {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::time::Duration;
 
     const MIB: u64 = 1 << 20;
 
     /// Reads 1 MiB at each offset, and returns the ranges that are fetched ahead, in MiB.
     fn fetches(offsets_mib: impl Iterator<Item = u64>, outlook: Outlook) -> Vec<Range<u64>> {
         let mut pattern = Pattern::default();
-        let all = offsets_mib.map(|at| pattern.record(&(at * MIB..(at + 1) * MIB), outlook, (at + 256) * MIB).ahead);
+        let all = offsets_mib.map(|at| {
+            let horizon = Horizon { near: (at + 256) * MIB, far: (at + 256) * MIB, block_bytes: 64 * MIB };
+            pattern.record(&(at * MIB..(at + 1) * MIB), outlook, horizon, Instant::now).ahead
+        });
         all.filter(|ahead| !ahead.is_empty()).map(|ahead| ahead.start / MIB..ahead.end / MIB).collect()
+    }
+
+    /// Scans 16 GiB, and returns the most requests of 16 MiB that were in flight at once. The program takes `per_mib`
+    /// for each MiB, and the store answers after 200 ms.
+    fn requests_in_flight(outlook: Outlook, per_mib: Duration) -> u64 {
+        let (mut pattern, mut now, mut most) = (Pattern::default(), Instant::now(), 0);
+        let mut in_flight: VecDeque<(Range<u64>, Instant)> = VecDeque::new();
+        for at in (0..16 << 10).map(|mib| mib * MIB) {
+            let horizon = Horizon { near: at + 256 * MIB, far: u64::MAX, block_bytes: 64 * MIB };
+            let ahead = pattern.record(&(at..at + MIB), outlook, horizon, || now).ahead;
+            in_flight.extend((!ahead.is_empty()).then_some((ahead, now + Duration::from_millis(200))));
+            most = most.max(in_flight.iter().map(|(range, _)| range.end - range.start).sum());
+            now += per_mib;
+            while let Some((range, due)) = in_flight.pop_front_if(|(range, due)| range.start <= at || *due <= now) {
+                now = now.max(due);
+                pattern.record_answer(&range);
+            }
+        }
+        most / STEP_BYTES_MAX
+    }
+
+    #[test]
+    fn the_window_grows_only_for_a_reader_that_waits() {
+        for outlook in [Outlook::Unknown, Outlook::StreamedUntil(u64::MAX)] {
+            let [fast, slow] = [50, 10_000].map(|us| requests_in_flight(outlook, Duration::from_micros(us)));
+            assert!(fast >= 128 && slow <= 16, "{fast} and {slow} requests");
+        }
     }
 
     #[test]

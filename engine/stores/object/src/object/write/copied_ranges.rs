@@ -87,20 +87,19 @@ impl StagedObject {
     }
 
     async fn read_range(&mut self, copied: CopiedRange) -> Result<()> {
+        self.share.note_buffered();
         let content = self.inner.read_range(&copied).await?;
         self.buffer(content.into()).await
     }
 
     async fn copy_part(&mut self, copied: CopiedRange) -> Result<()> {
-        let (upload, number) = self.begin_part().await?;
         let Source { key, object } = &*copied.source;
         if self.sources.last().is_none_or(|last| last.key != *key || last.object.version != object.version) {
             self.sources.push(Arc::clone(&copied.source));
         }
-        let inner = Arc::clone(&self.inner);
-        let copy = async move { inner.copy_part(&upload, number, &copied).await.map(|part| vec![part]) };
-        self.in_flight.push(tokio::spawn(copy));
-        Ok(())
+        // The part is downloaded if the store refuses to copy it.
+        self.share.note_buffered();
+        self.start_part(|inner, upload, number| async move { inner.copy_part(&upload, number, &copied).await }).await
     }
 }
 

@@ -2,9 +2,9 @@
 //!
 //! Every object that Citius writes has its file id in the metadata, so a HEAD request shows which write created it. A
 //! small write is buffered and sent as one PUT at publication. The parts of a larger write are sent while it is
-//! written. A copy gets the properties of its source. The store itself fills its parts if it can; otherwise, and if the
-//! copy is small, the bytes are read and sent again. A small copy that its own metadata describes takes one request
-//! instead, in place of the PUT. Ranges of other objects become parts in the same way (`copied_ranges.rs`).
+//! written (`sending.rs`). A copy gets the properties of its source. The store itself fills its parts if it can;
+//! otherwise, and if the copy is small, the bytes are read and sent again. A small copy that its own metadata describes
+//! takes one request instead, in place of the PUT. Ranges of other objects become parts too (`copied_ranges.rs`).
 //!
 //! **Ending a write of unknown outcome.** An aborted upload can never be completed. A PUT cannot be taken back, so it
 //! has a deadline: after the record's `publish_by_ms` no PUT is sent, and none is waited for. Settling waits until that
@@ -18,6 +18,7 @@
 //! decide by upload id and age; see [`OrphanedWrite::Upload`].
 
 mod copied_ranges;
+mod sending;
 
 use std::{future::poll_fn, ops::Range, pin::pin, sync::Arc, task::Poll, time::Duration};
 
@@ -30,17 +31,18 @@ use futures::{
 use tokio::task::JoinHandle;
 
 use self::copied_ranges::{COPIED_BYTES_MIN, CopiedRange, Source};
+pub(super) use self::sending::UploadTarget;
 use super::{
     Inner,
     parts::PartSizes,
     properties::{NewObject, Properties},
-    protocol::{Object, Upload, UploadFencing},
+    protocol::{Upload, UploadFencing},
     to_stat, token_of, version_text,
 };
 use citius_understore::{
-    AttributeChange, Condition, ConditionCheck, ConditionalRequest, ConditionalWrite, DESCRIBES_COPY, Error, FileId,
-    ObjectMetadata, OrphanedWrite, PARTS_MAX, Part, Result, Settled, Staged, StagedBody, StagedRecord, Status,
-    StorePath, SweepReport, VersionToken, catch_up_time, ordered_parts, steady_now_ms, time_to_send,
+    AttributeChange, Budget, Condition, ConditionCheck, ConditionalRequest, ConditionalWrite, DESCRIBES_COPY, Error,
+    FileId, ObjectMetadata, OrphanedWrite, Part, Result, Settled, Staged, StagedBody, StagedRecord, Status, StorePath,
+    SweepReport, UploadShare, VersionToken, catch_up_time, ordered_parts, steady_now_ms, time_to_send,
 };
 
 /// The time after its seal within which a write must be published, if only a deadline can stop it. That applies to
@@ -73,6 +75,7 @@ pub(super) struct StagedObject {
     /// The source of a small copy, which the store is to make with the request that publishes it.
     copied: Option<Source>,
     part_sizes: PartSizes,
+    share: UploadShare,
     buffered: Vec<Bytes>,
     buffered_bytes: u64,
     /// A range to copy that is too short for any part but the last. It is held back until it is known whether more
@@ -108,6 +111,7 @@ impl StagedObject {
             describes_copy: false,
             copied: None,
             part_sizes: PartSizes::new(rules.part_bytes..=rules.part_bytes_max, len_hint),
+            share: Budget::default().upload(file_id),
             buffered: Vec::new(),
             buffered_bytes: 0,
             short_range: None,
@@ -208,49 +212,6 @@ impl StagedObject {
         })
     }
 
-    /// Waits until few enough parts are in flight, and returns the number of the next one.
-    async fn begin_part(&mut self) -> Result<(UploadTarget, u32)> {
-        let number = self.next_number;
-        if number as usize > PARTS_MAX {
-            return Err(Error::store(self.path.as_str(), "the file has more parts than an upload may have"));
-        }
-        let upload_id = self.upload_id().await?;
-        while self.in_flight.len() >= self.part_sizes.in_flight_max(number) {
-            self.collect_part().await?;
-        }
-        self.next_number += 1;
-        Ok((self.upload_target(upload_id), number))
-    }
-
-    /// Sends the buffered bytes as one part.
-    async fn send_part(&mut self) -> Result<()> {
-        let (upload, number) = self.begin_part().await?;
-        let inner = Arc::clone(&self.inner);
-        let buffered = std::mem::take(&mut self.buffered);
-        self.buffered_bytes = 0;
-        let send = async move { inner.send_part(&upload, number, buffered).await.map(|part| vec![part]) };
-        self.in_flight.push(tokio::spawn(send));
-        Ok(())
-    }
-
-    /// Adds bytes to the buffer, and sends each full part once more bytes follow it. The bytes are split at the exact
-    /// part size, without being copied.
-    async fn buffer(&mut self, mut bytes: Bytes) -> Result<()> {
-        loop {
-            let part_bytes = self.part_sizes.part_bytes(self.next_number);
-            if self.buffered_bytes + bytes.len() as u64 <= part_bytes {
-                break;
-            }
-            let rest = bytes.split_off((part_bytes - self.buffered_bytes) as usize);
-            self.buffered.push(std::mem::replace(&mut bytes, rest));
-            self.buffered_bytes = part_bytes;
-            self.send_part().await?;
-        }
-        self.buffered_bytes += bytes.len() as u64;
-        self.buffered.push(bytes);
-        Ok(())
-    }
-
     /// Prepares for appending `count` bytes: checks the new length against the store's limit, and downloads a short
     /// range that was held back.
     async fn grow(&mut self, count: u64) -> Result<()> {
@@ -276,9 +237,7 @@ impl StagedObject {
             self.send_part().await?;
         }
         let upload_id = self.upload_id().await?;
-        while !self.in_flight.is_empty() {
-            self.collect_part().await?;
-        }
+        self.collect_parts().await?;
         self.check_sources().await?;
         let parts = ordered_parts(&self.path, std::mem::take(&mut self.parts))?;
         let sent: u64 = parts.iter().map(|part| part.len).sum();
@@ -287,13 +246,6 @@ impl StagedObject {
             return Err(Error::WrongLength { path: self.path.to_string(), expected: self.len, got: sent });
         }
         Ok(Some((upload_id, parts)))
-    }
-
-    async fn collect_part(&mut self) -> Result<()> {
-        if let Some(done) = self.in_flight.next().await {
-            self.parts.extend(done.map_err(|error| Error::store(self.path.as_str(), error))??);
-        }
-        Ok(())
     }
 }
 
@@ -332,6 +284,10 @@ impl Staged for StagedObject {
         let all = reported.as_ref().unwrap_or(&self.new.properties).headers();
         let encryption = all.filter(|(name, _)| names.encryption.contains(name));
         encryption.map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
+    }
+
+    fn set_share(&mut self, share: UploadShare) {
+        self.share = share;
     }
 
     async fn write(&mut self, bytes: Bytes) -> Result<()> {
@@ -459,54 +415,7 @@ pub async fn retry_while_unavailable<T, F: Future<Output = Result<T>>>(mut call:
     }
 }
 
-/// An upload that is being filled.
-pub(super) struct UploadTarget {
-    pub(super) key: String,
-    pub(super) upload_id: String,
-    pub(super) new: Arc<NewObject>,
-}
-
 impl Inner {
-    async fn send_part(&self, upload: &UploadTarget, number: u32, content: Vec<Bytes>) -> Result<Part> {
-        let UploadTarget { key, upload_id, new } = upload;
-        let len = content.iter().map(|bytes| bytes.len() as u64).sum();
-        self.traffic.pace_write(len).await;
-        let part =
-            retry_while_unavailable(|| self.protocol.put_part(key, upload_id, number, content.clone(), new)).await?;
-        self.traffic.count_written(len);
-        Ok(part)
-    }
-
-    /// Makes the parts of a copy. If the store cannot, they are read and sent.
-    pub(super) async fn copy_into_upload(
-        &self,
-        upload: &UploadTarget,
-        from: &str,
-        object: &Object,
-    ) -> Result<Vec<Part>> {
-        let rules = self.protocol.rules();
-        if rules.copies_parts {
-            match self.protocol.copy_parts(from, object, &upload.key, &upload.upload_id).await {
-                Err(Error::NotSupported { .. }) => {}
-                copied => return copied,
-            }
-        }
-        let sizes = PartSizes::new(rules.part_bytes..=rules.part_bytes_max, Some(object.len));
-        let mut parts = Vec::new();
-        let mut start = 0;
-        let mut number = 0;
-        while start < object.len {
-            number += 1;
-            let range = start..object.len.min(start + sizes.part_bytes(number));
-            start = range.end;
-            parts.push(async move {
-                let content = retry_while_unavailable(|| self.read_piece(from, object, &range)).await?;
-                self.send_part(upload, number, vec![content.into()]).await
-            });
-        }
-        stream::iter(parts).buffered(sizes.in_flight_max(number)).try_collect().await
-    }
-
     /// Whether the store itself checks the version of a copy's source, and `condition` on its target.
     async fn checks_copy(&self, condition: &Condition) -> bool {
         let rules = self.protocol.rules();

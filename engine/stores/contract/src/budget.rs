@@ -1,0 +1,240 @@
+//! The bytes that a worker has in flight to and from its stores, shared equally by its transfers.
+//!
+//! A *transfer* is the upload of one file, or one client's read-ahead in one file. It counts while it has a request in
+//! flight or waiting. Each may always have one block in flight, so none can stop another, and a stalled store holds
+//! only the shares of its own transfers. Beyond that block, a request must fit into:
+//! - the budget, beside those of all transfers;
+//! - an equal share of the budget, and of the requests that its store allows now;
+//! - for an upload, its [`Window`]. That of a reader is kept by its client.
+//!
+//! Reads that a program waits for do not ask the budget. [`Ledger`] decides, without clock or lock.
+
+use std::{
+    collections::HashMap,
+    pin::pin,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+};
+
+use citius_wire::{ClientId, Window, units::BLOCK_BYTES_DEFAULT};
+use parking_lot::Mutex;
+use tokio::{sync::Notify, time::Instant};
+
+use crate::{FileId, Traffic};
+
+/// The bytes that any transfer may have in flight. A writer's memory is taken in whole blocks anyway.
+pub const SHARE_BYTES_MIN: u64 = BLOCK_BYTES_DEFAULT as u64;
+/// Transfers leave one part in this many of a store's requests to the calls that programs wait for.
+const SPARED_PART: u64 = 4;
+
+/// A file, and the client that reads it.
+type TransferId = (FileId, Option<ClientId>);
+
+/// The budget of a worker. Clones share it. The default is empty, and so allows each transfer one block.
+#[derive(Debug, Clone, Default)]
+pub struct Budget(Arc<Shared>);
+
+#[derive(Debug, Default)]
+struct Shared {
+    ledger: Mutex<Ledger>,
+    buffered_bytes_max: u64,
+    released: Notify,
+}
+
+#[derive(Debug, Default)]
+struct Ledger {
+    bytes_max: u64,
+    bytes: u64,
+    accounts: HashMap<TransferId, Account>,
+}
+
+#[derive(Debug, Default)]
+struct Account {
+    bytes: u64,
+    /// Its requests that wait or are in flight.
+    requests: usize,
+    /// Keeps the waiting requests in their order.
+    queue: Arc<tokio::sync::Mutex<()>>,
+}
+
+/// What limits a transfer besides the budget.
+#[derive(Debug, Clone, Copy)]
+struct Limits {
+    /// Divided among all transfers.
+    shared_bytes: u64,
+    own_bytes: u64,
+}
+
+impl Ledger {
+    /// Counts a waiting request as in flight, if it fits.
+    fn admit(&mut self, id: TransferId, bytes: u64, limits: Limits) -> bool {
+        let share = (limits.shared_bytes.min(self.bytes_max) / self.accounts.len() as u64).min(limits.own_bytes);
+        let account = self.accounts.get_mut(&id).expect("a waiting request has an account");
+        let after = account.bytes + bytes;
+        let fits =
+            account.bytes == 0 || after <= SHARE_BYTES_MIN || after <= share && self.bytes + bytes <= self.bytes_max;
+        if fits {
+            (account.bytes, self.bytes) = (after, self.bytes + bytes);
+        }
+        fits
+    }
+
+    fn release(&mut self, id: TransferId, bytes: u64) {
+        let account = self.accounts.get_mut(&id).expect("a request has an account");
+        (account.bytes, account.requests) = (account.bytes - bytes, account.requests - 1);
+        self.bytes -= bytes;
+        if account.requests == 0 {
+            self.accounts.remove(&id);
+        }
+    }
+}
+
+impl Budget {
+    /// Creates a budget of `bytes_max`. Uploads from buffers outside the cache share `buffered_bytes_max` of it.
+    pub fn new(bytes_max: u64, buffered_bytes_max: u64) -> Self {
+        let ledger = Mutex::new(Ledger { bytes_max, ..Ledger::default() });
+        Self(Arc::new(Shared { ledger, buffered_bytes_max, released: Notify::new() }))
+    }
+
+    /// Starts the upload of a file.
+    pub fn upload(&self, file: FileId) -> UploadShare {
+        UploadShare(Arc::new(Upload {
+            budget: self.clone(),
+            file,
+            window: Mutex::default(),
+            is_buffered: AtomicBool::new(false),
+        }))
+    }
+
+    /// Waits until a reader may fetch `bytes` ahead. `shared_bytes` is from [`Budget::bytes_of_store`].
+    pub async fn read_ahead(
+        &self,
+        file: FileId,
+        client: Option<ClientId>,
+        bytes: u64,
+        shared_bytes: impl Fn() -> u64,
+    ) -> Reservation {
+        self.reserve((file, client), bytes, || Limits { shared_bytes: shared_bytes(), own_bytes: u64::MAX }).await
+    }
+
+    /// The bytes that a store allows all transfers now, in requests of `request_bytes`.
+    pub fn bytes_of_store(traffic: &Traffic, request_bytes: u64) -> u64 {
+        let requests = traffic.concurrency_limit() as u64;
+        (requests - requests / SPARED_PART) * request_bytes
+    }
+
+    async fn reserve(&self, id: TransferId, bytes: u64, limits: impl Fn() -> Limits) -> Reservation {
+        let queue = {
+            let mut ledger = self.0.ledger.lock();
+            let account = ledger.accounts.entry(id).or_default();
+            account.requests += 1;
+            Arc::clone(&account.queue)
+        };
+        let mut reservation = Reservation { budget: self.clone(), id, bytes: 0 };
+        let _first = queue.lock().await;
+        loop {
+            let mut released = pin!(self.0.released.notified());
+            released.as_mut().enable();
+            let limits = limits();
+            if self.0.ledger.lock().admit(id, bytes, limits) {
+                reservation.bytes = bytes;
+                return reservation;
+            }
+            released.await;
+        }
+    }
+}
+
+/// Bytes in flight, until this is dropped.
+#[derive(Debug)]
+pub struct Reservation {
+    budget: Budget,
+    id: TransferId,
+    bytes: u64,
+}
+
+impl Drop for Reservation {
+    fn drop(&mut self) {
+        self.budget.0.ledger.lock().release(self.id, self.bytes);
+        self.budget.0.released.notify_waiters();
+    }
+}
+
+/// An upload's share of a [`Budget`]. Clones are the same upload.
+#[derive(Debug, Clone)]
+pub struct UploadShare(Arc<Upload>);
+
+#[derive(Debug)]
+struct Upload {
+    budget: Budget,
+    file: FileId,
+    window: Mutex<Window>,
+    is_buffered: AtomicBool,
+}
+
+impl UploadShare {
+    /// Records that bytes of this upload lie in buffers outside the cache.
+    pub fn note_buffered(&self) {
+        self.0.is_buffered.store(true, Relaxed);
+    }
+
+    /// Waits until a part of `bytes` may be sent to the store of `traffic`.
+    pub async fn reserve(&self, bytes: u64, traffic: &Traffic) -> Reservation {
+        let Upload { budget, file, window, is_buffered } = &*self.0;
+        let limits = || {
+            let memory_bytes = if is_buffered.load(Relaxed) { budget.0.buffered_bytes_max } else { u64::MAX };
+            let own_bytes = SHARE_BYTES_MIN + window.lock().growth_bytes();
+            Limits { shared_bytes: Budget::bytes_of_store(traffic, bytes).min(memory_bytes), own_bytes }
+        };
+        budget.reserve((*file, None), bytes, limits).await
+    }
+
+    /// Ends the reservation of a part that the store has taken.
+    pub fn deliver(&self, part: Reservation) {
+        self.0.window.lock().record(part.bytes, Instant::now().into_std());
+        drop(part);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt;
+
+    use super::*;
+
+    const MIB: u64 = 1 << 20;
+
+    /// Takes all that a reader of this file gets without waiting, in requests of 16 MiB.
+    fn take(budget: &Budget, file: u8) -> Vec<Reservation> {
+        let next = || budget.read_ahead(FileId([file; 16]), None, 16 * MIB, || u64::MAX).now_or_never();
+        std::iter::from_fn(next).collect()
+    }
+
+    #[test]
+    fn transfers_share_equally_and_none_is_shut_out() {
+        let budget = Budget::new(1024 * MIB, 0);
+        let mut first = take(&budget, 1);
+        let second = take(&budget, 2);
+        assert_eq!((first.len(), second.len()), (64, 4));
+        first.truncate(1);
+        let more = [take(&budget, 1), take(&budget, 2)];
+        assert_eq!((1 + more[0].len(), 4 + more[1].len()), (32, 32));
+        drop((first, second, more));
+        let ledger = budget.0.ledger.lock();
+        assert!(ledger.bytes == 0 && ledger.accounts.is_empty(), "{ledger:?}");
+    }
+
+    #[test]
+    fn an_upload_from_buffers_keeps_to_their_limit() {
+        let (share, traffic) = (Budget::new(1024 * MIB, 128 * MIB).upload(FileId([1; 16])), Traffic::default());
+        let take = || std::iter::from_fn(|| share.reserve(8 * MIB, &traffic).now_or_never()).collect::<Vec<_>>();
+        let round = || take().into_iter().map(|part| share.deliver(part)).count();
+        assert_eq!(round(), 8);
+        round();
+        assert_eq!(round(), 48, "three quarters of the store's requests");
+        share.note_buffered();
+        assert_eq!(round(), 16);
+    }
+}

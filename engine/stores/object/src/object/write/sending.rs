@@ -1,0 +1,124 @@
+//! Cuts a write into parts, and sends as many of them at once as its share of the worker's budget allows.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures::{FutureExt, StreamExt, TryStreamExt, stream};
+use tokio::task::JoinError;
+
+use super::{StagedObject, retry_while_unavailable};
+use crate::object::{Inner, parts::PartSizes, properties::NewObject, protocol::Object};
+use citius_understore::{Error, PARTS_MAX, Part, Result, SHARE_BYTES_MIN};
+
+/// An upload that is being filled.
+pub(in crate::object) struct UploadTarget {
+    pub(in crate::object) key: String,
+    pub(in crate::object) upload_id: String,
+    pub(in crate::object) new: Arc<NewObject>,
+}
+
+impl StagedObject {
+    /// Adds bytes to the buffer, and sends each full part. The first one waits for more bytes, because it may be all of
+    /// a small file. The bytes are split at the exact part size, without being copied.
+    pub(super) async fn buffer(&mut self, mut bytes: Bytes) -> Result<()> {
+        loop {
+            let room = self.part_sizes.part_bytes(self.next_number) - self.buffered_bytes;
+            let taken = bytes.split_to(bytes.len().min(room as usize));
+            let is_full = taken.len() as u64 == room;
+            self.buffered_bytes += taken.len() as u64;
+            self.buffered.extend((!taken.is_empty()).then_some(taken));
+            if !is_full || bytes.is_empty() && self.upload_id.is_none() {
+                return Ok(());
+            }
+            self.send_part().await?;
+        }
+    }
+
+    /// Sends the buffered bytes as one part.
+    pub(super) async fn send_part(&mut self) -> Result<()> {
+        let content = self.buffered.clone();
+        self.start_part(|inner, upload, number| async move { inner.send_part(&upload, number, content).await }).await?;
+        (self.buffered, self.buffered_bytes) = (Vec::new(), 0);
+        Ok(())
+    }
+
+    /// Waits until the share allows another part, and has a task `make` it.
+    pub(super) async fn start_part<F: Future<Output = Result<Part>> + Send + 'static>(
+        &mut self,
+        make: impl FnOnce(Arc<Inner>, UploadTarget, u32) -> F,
+    ) -> Result<()> {
+        let number = self.next_number;
+        if number as usize > PARTS_MAX {
+            return Err(Error::store(self.path.as_str(), "the file has more parts than an upload may have"));
+        }
+        let upload_id = self.upload_id().await?;
+        let reservation = self.share.reserve(self.part_sizes.part_bytes(number), &self.inner.traffic).await;
+        while let Some(Some(done)) = self.in_flight.next().now_or_never() {
+            self.note_done(done)?;
+        }
+        self.next_number += 1;
+        let (part, share) = (make(Arc::clone(&self.inner), self.upload_target(upload_id), number), self.share.clone());
+        self.in_flight.push(tokio::spawn(async move {
+            let part = part.await?;
+            share.deliver(reservation);
+            Ok(vec![part])
+        }));
+        Ok(())
+    }
+
+    /// Waits for all parts in flight.
+    pub(super) async fn collect_parts(&mut self) -> Result<()> {
+        while let Some(done) = self.in_flight.next().await {
+            self.note_done(done)?;
+        }
+        Ok(())
+    }
+
+    fn note_done(&mut self, done: Result<Result<Vec<Part>>, JoinError>) -> Result<()> {
+        self.parts.extend(done.map_err(|error| Error::store(self.path.as_str(), error))??);
+        Ok(())
+    }
+}
+
+impl Inner {
+    pub(super) async fn send_part(&self, upload: &UploadTarget, number: u32, content: Vec<Bytes>) -> Result<Part> {
+        let UploadTarget { key, upload_id, new } = upload;
+        let len = content.iter().map(|bytes| bytes.len() as u64).sum();
+        self.traffic.pace_write(len).await;
+        let part =
+            retry_while_unavailable(|| self.protocol.put_part(key, upload_id, number, content.clone(), new)).await?;
+        self.traffic.count_written(len);
+        Ok(part)
+    }
+
+    /// Makes the parts of a copy. If the store cannot, they are read and sent, a block at a time.
+    pub(in crate::object) async fn copy_into_upload(
+        &self,
+        upload: &UploadTarget,
+        from: &str,
+        object: &Object,
+    ) -> Result<Vec<Part>> {
+        let rules = self.protocol.rules();
+        if rules.copies_parts {
+            match self.protocol.copy_parts(from, object, &upload.key, &upload.upload_id).await {
+                Err(Error::NotSupported { .. }) => {}
+                copied => return copied,
+            }
+        }
+        let sizes = PartSizes::new(rules.part_bytes..=rules.part_bytes_max, Some(object.len));
+        let mut parts = Vec::new();
+        let mut start = 0;
+        let mut number = 0;
+        while start < object.len {
+            number += 1;
+            let range = start..object.len.min(start + sizes.part_bytes(number));
+            start = range.end;
+            parts.push(async move {
+                let content = retry_while_unavailable(|| self.read_piece(from, object, &range)).await?;
+                self.send_part(upload, number, vec![content.into()]).await
+            });
+        }
+        let at_once = SHARE_BYTES_MIN.div_ceil(sizes.part_bytes(number.max(1)));
+        stream::iter(parts).buffered(at_once as usize).try_collect().await
+    }
+}

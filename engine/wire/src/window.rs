@@ -1,0 +1,48 @@
+//! How far the window of a transfer grows: the bytes that it may have in flight.
+//!
+//! A window grows by twice the bytes that were delivered lately. It therefore triples with each round trip until the
+//! link is full, and then holds what the link delivers in four seconds. On a slow link it stays small, so that no
+//! request runs into its time limit.
+
+use std::time::{Duration, Instant};
+
+/// Delivered bytes count less by the factor e after this time.
+const DECAY_TIME: Duration = Duration::from_secs(2);
+/// Enough for 100 Gbit/s with requests that take a quarter of a second.
+const GROWTH_BYTES_MAX: u64 = 3 << 30;
+
+/// The recent deliveries of one transfer. Has no clock.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Window {
+    recent_bytes: f64,
+    recorded_at: Option<Instant>,
+}
+
+impl Window {
+    /// Records a delivery. With 0 bytes, it only lets time pass.
+    pub fn record(&mut self, bytes: u64, now: Instant) {
+        let elapsed = self.recorded_at.replace(now).map_or(Duration::ZERO, |at| now.saturating_duration_since(at));
+        self.recent_bytes = self.recent_bytes * (-elapsed.div_duration_f64(DECAY_TIME)).exp() + bytes as f64;
+    }
+
+    /// The bytes that the transfer may have in flight beyond those that it began with.
+    pub fn growth_bytes(&self) -> u64 {
+        ((2.0 * self.recent_bytes) as u64).min(GROWTH_BYTES_MAX)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn holds_four_seconds_of_a_steady_link_and_forgets_them() {
+        let (start, mut window) = (Instant::now(), Window::default());
+        (0..3000).for_each(|step| window.record(1 << 20, start + Duration::from_millis(10 * step)));
+        assert!((395..=405).contains(&(window.growth_bytes() >> 20)), "{window:?}");
+        window.record(0, start + Duration::from_secs(90));
+        assert_eq!(window.growth_bytes(), 0);
+        window.record(u64::MAX, start + Duration::from_secs(90));
+        assert_eq!(window.growth_bytes(), GROWTH_BYTES_MAX);
+    }
+}
