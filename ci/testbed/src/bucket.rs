@@ -38,6 +38,7 @@ const RULES: Rules = Rules {
     small_bytes_max: 1 << 20,
     part_bytes: 1 << 20,
     part_bytes_max: 1 << 30,
+    has_equal_parts: false,
     file_bytes_max: None,
     delete_keys_max: 3,
     create: ConditionalWrite::Atomic,

@@ -133,6 +133,7 @@ const RULES: Rules = Rules {
     small_bytes_max: 8 << 20,
     part_bytes: 8 << 20,
     part_bytes_max: 4000 << 20,
+    has_equal_parts: false,
     file_bytes_max: None,
     delete_keys_max: 1,
     create: ConditionalWrite::Atomic,

@@ -173,7 +173,7 @@ impl Inner {
         let rules = self.protocol.rules();
         let prefix_bytes = if self.prefix.is_empty() { 0 } else { self.prefix.len() + 1 };
         // The length of a file may be unknown when its write begins.
-        let parts_bytes_max = PartSizes::new(rules.part_bytes..=rules.part_bytes_max, None).file_bytes_max();
+        let parts_bytes_max = PartSizes::new(&rules, None).file_bytes_max();
         Capabilities {
             writes: true,
             lists: true,

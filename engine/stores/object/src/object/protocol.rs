@@ -179,6 +179,8 @@ pub struct Rules {
     pub part_bytes: u64,
     /// Largest length of a part.
     pub part_bytes_max: u64,
+    /// Whether all parts of an upload but the last must have one length, as at Cloudflare R2.
+    pub has_equal_parts: bool,
     /// Largest object, if that is less than all parts could hold.
     pub file_bytes_max: Option<u64>,
     /// Keys that one request may delete.

@@ -47,10 +47,10 @@ use super::{
 };
 use crate::{
     given_options::{GivenOptions, NO_EFFECT},
-    object::{ObjectStore, Rules},
+    object::ObjectStore,
 };
 use citius_store_http::{CA_FILE, CredentialCache, ServiceClient, Signer, chain, is_false, is_true};
-use citius_understore::{Advice, ConditionalWrite, Result, Secret, TrafficSettings, redact};
+use citius_understore::{Advice, Result, Secret, TrafficSettings, redact};
 
 /// The most common options. The error for an unknown option suggests the nearest of these.
 const COMMON_OPTIONS: &[&str] = &[
@@ -188,9 +188,7 @@ pub(crate) fn connect(uri: &str, options: &BTreeMap<String, Secret>) -> Result<(
     let payer = payer(setting(Key::RequestPayer)).map_err(|reason| mount.invalid("aws_request_payer", reason))?;
     let needs_md5 = AtomicBool::new(false);
     let client = Client { web, dialect: &dialect::S3, region, bucket, bucket_url, payer, needs_md5, encryption };
-    // Only Amazon guarantees atomic conditions when an upload is completed.
-    let complete = if custom.is_none() { ConditionalWrite::Atomic } else { dialect::S3.rules.complete };
-    Ok((S3 { queue: queue.transpose()?, ..S3::new(client, Rules { complete, ..dialect::S3.rules }) }, mount.prefix))
+    Ok((S3 { queue: queue.transpose()?, ..S3::new(client, dialect::rules_at(custom)) }, mount.prefix))
 }
 
 /// The URL of the bucket, at the `custom` endpoint or else at Amazon. `own` lists the settings that are options.

@@ -5,6 +5,7 @@
 
 use bytes::Bytes;
 use http::HeaderMap;
+use url::Url;
 
 use super::{client::Failure, denials::Permissions, encryption};
 use crate::object::{
@@ -161,6 +162,7 @@ pub(super) static S3: Dialect = Dialect {
         small_bytes_max: 8 << 20,
         part_bytes: 8 << 20,
         part_bytes_max: 5 << 30,
+        has_equal_parts: false,
         file_bytes_max: None,
         delete_keys_max: 1000,
         create: ConditionalWrite::Atomic,
@@ -173,6 +175,18 @@ pub(super) static S3: Dialect = Dialect {
         is_consistent: true,
     },
 };
+
+/// The rules of the store at a custom endpoint, or else those of Amazon.
+pub(super) fn rules_at(custom: Option<&str>) -> Rules {
+    let Some(endpoint) = custom else { return Rules { complete: ConditionalWrite::Atomic, ..S3.rules } };
+    match Url::parse(endpoint).ok().as_ref().and_then(Url::host_str) {
+        // Parts cannot grow, so they begin large enough for a file of 625 GiB.
+        Some(host) if host.ends_with(".r2.cloudflarestorage.com") => {
+            Rules { part_bytes: 64 << 20, has_equal_parts: true, ..S3.rules }
+        }
+        _ => S3.rules,
+    }
+}
 
 /// Google Cloud Storage. Completing an upload takes no conditions, and parts cannot be copied. Only whole objects are
 /// copied, for renames. An object that is stored with `Content-Encoding: gzip` is sent decompressed, without its length

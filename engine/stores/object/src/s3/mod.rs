@@ -584,7 +584,7 @@ impl Protocol for S3 {
     }
 
     fn copies_ranges(&self) -> bool {
-        self.rules().copies_parts && self.is_ceph.get() != Some(&true)
+        self.rules().copies_parts && !self.rules.has_equal_parts && self.is_ceph.get() != Some(&true)
     }
 
     async fn copy_part(

@@ -15,7 +15,7 @@ use super::{
     *,
 };
 use crate::object::ObjectStore;
-use citius_understore::{Budget, StorePath, TrafficSettings, UnderStore, VersionToken};
+use citius_understore::{Budget, StagedBody, StorePath, TrafficSettings, UnderStore, VersionToken};
 
 const MIB: u64 = 1 << 20;
 const LATENCY: Duration = Duration::from_millis(200);
@@ -73,11 +73,7 @@ impl HttpService for Distant {
 
 impl Distant {
     fn mount(&self) -> ObjectStore {
-        store_of(bucket(
-            self.clone(),
-            TrafficSettings { hedge: false, ..TrafficSettings::default() },
-            dialect::S3.rules,
-        ))
+        store_of(bucket(self.clone(), without_hedging(), dialect::S3.rules))
     }
 
     /// Runs a transfer. It must reach 128 requests in flight, and then follow the store down to 20.
@@ -102,6 +98,10 @@ impl Distant {
         let link = self.0.lock();
         (link.served, link.throttled)
     }
+}
+
+fn without_hedging() -> TrafficSettings {
+    TrafficSettings { hedge: false, ..TrafficSettings::default() }
 }
 
 fn budget() -> Budget {
@@ -150,4 +150,30 @@ async fn writers_keep_to_one_budget() {
     let store = server.mount();
     try_join_all((1..=4).map(|file| upload(&store, &budget, file, 40))).await.unwrap();
     assert_eq!(server.0.lock().most_in_flight, 64);
+}
+
+/// Uploads whole blocks, and returns the sizes of their parts in MiB, each once.
+async fn part_sizes(endpoint: &str, gib: u64, is_length_known: bool) -> Result<Vec<u64>> {
+    let store = store_of(bucket(Distant::default(), without_hedging(), dialect::rules_at(Some(endpoint))));
+    let mut staged =
+        store.stage(&StorePath::parse("f")?, FileId([1; 16]), is_length_known.then_some(gib << 30)).await?;
+    for _ in 0..gib * 16 {
+        staged.write(ZEROS.clone()).await?;
+    }
+    let StagedBody::Upload { parts, .. } = staged.seal().await?.body else { panic!("it has no parts") };
+    let mut sizes: Vec<_> = parts[..parts.len() - 1].iter().map(|part| part.len / MIB).collect();
+    sizes.dedup();
+    Ok(sizes)
+}
+
+/// Regression test: parts grew from 7.8 GiB on, and Cloudflare R2 then refused to complete the upload.
+#[tokio::test(start_paused = true)]
+async fn parts_are_equal_for_as_long_as_they_can_be() {
+    let (r2, other) = ("https://account.eu.r2.cloudflarestorage.com", "https://store.example");
+    assert_eq!(part_sizes(r2, 625, false).await.unwrap(), [64]);
+    assert!(part_sizes(r2, 626, true).await.is_err());
+    assert_eq!(part_sizes(other, 39, false).await.unwrap(), [8]);
+    assert_eq!(part_sizes(other, 100, true).await.unwrap(), [11]);
+    assert_eq!(part_sizes(other, 50, false).await.unwrap(), [8, 16, 32]);
+    assert_eq!(Distant::default().mount().capabilities().file_bytes_max.unwrap() >> 30, 7992);
 }

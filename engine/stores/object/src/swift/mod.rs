@@ -123,6 +123,7 @@ const RULES: Rules = Rules {
     small_bytes_max: 8 << 20,
     part_bytes: 8 << 20,
     part_bytes_max: 5 << 30,
+    has_equal_parts: false,
     file_bytes_max: None,
     delete_keys_max: 1,
     create: ConditionalWrite::Racy,

@@ -110,7 +110,7 @@ impl StagedObject {
             unsupported_setting: None,
             describes_copy: false,
             copied: None,
-            part_sizes: PartSizes::new(rules.part_bytes..=rules.part_bytes_max, len_hint),
+            part_sizes: PartSizes::new(&rules, len_hint),
             share: Budget::default().upload(file_id),
             buffered: Vec::new(),
             buffered_bytes: 0,

@@ -105,7 +105,7 @@ impl Inner {
                 copied => return copied,
             }
         }
-        let sizes = PartSizes::new(rules.part_bytes..=rules.part_bytes_max, Some(object.len));
+        let sizes = PartSizes::new(&rules, Some(object.len));
         let mut parts = Vec::new();
         let mut start = 0;
         let mut number = 0;
