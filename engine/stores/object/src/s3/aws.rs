@@ -39,6 +39,7 @@ use super::{
     connect::{MountConfig, environment, payer},
     dialect,
     encryption::{self, Encryption},
+    part_digests::PartDigests,
     profile::{Profile, ProfileKeys, ProfileSettings},
     region::RegionFinder,
     signers::{AccessKeySource, V4Signer},
@@ -187,8 +188,9 @@ pub(crate) fn connect(uri: &str, options: &BTreeMap<String, Secret>) -> Result<(
     let web = ServiceClient::new(http, traffic, endpoint, &ADVICE, signer);
     let payer = payer(setting(Key::RequestPayer)).map_err(|reason| mount.invalid("aws_request_payer", reason))?;
     let needs_md5 = AtomicBool::new(false);
+    let part_digests = PartDigests::new(custom.is_none(), &bucket_url);
     let client = Client { web, dialect: &dialect::S3, region, bucket, bucket_url, payer, needs_md5, encryption };
-    Ok((S3 { queue: queue.transpose()?, ..S3::new(client, dialect::rules_at(custom)) }, mount.prefix))
+    Ok((S3 { queue: queue.transpose()?, part_digests, ..S3::new(client, dialect::rules_at(custom)) }, mount.prefix))
 }
 
 /// The URL of the bucket, at the `custom` endpoint or else at Amazon. `own` lists the settings that are options.

@@ -113,11 +113,13 @@ pub const S3_METADATA: MetadataHeaders = MetadataHeaders {
 
 /// Amazon S3 and compatible stores. Parts have at least 5 MiB.
 ///
-/// Requests are signed with the SHA-256 of their content, which Amazon and Ceph check (SeaweedFS 4.48 does not). No
-/// other checksum is sent: an MD5 would cost more than all other work on a byte, and some stores have no header for the
-/// others (Backblaze answers 400). Amazon returns the CRC of an object that is read whole if the request asks for it,
-/// and none for a range. ETags are not compared with the content that is read: they are digests only if nothing is
-/// encrypted, and not every compatible store says whether it encrypts.
+/// Requests are signed with the SHA-256 of their content, which Amazon and Ceph check (SeaweedFS 4.48 does not). Parts
+/// for Amazon have a CRC instead (`part_digests.rs`). No other checksum is sent: an MD5 would cost more than all other
+/// work on a byte, and some stores have no header for the others (Backblaze answers 400).
+///
+/// Amazon returns the CRC of an object that is read whole if the request asks for it, and none for a range. ETags are
+/// not compared with the content that is read: they are digests only if nothing is encrypted, and not every compatible
+/// store says whether it encrypts.
 ///
 /// Amazon documents that it checks conditions on completing an upload atomically. Other stores check them just before,
 /// so `complete` is raised only for Amazon's own endpoints.

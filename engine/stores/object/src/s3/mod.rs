@@ -33,6 +33,7 @@
 //! | file | contents |
 //! |---|---|
 //! | `put.rs` | conditional PUTs, and detection of stores that ignore conditions |
+//! | `part_digests.rs` | whether a CRC takes the place of a part's SHA-256 |
 //! | `copy.rs` | copies; large objects are copied in parts |
 //! | `properties.rs` | what a copy must keep |
 //! | `encryption.rs` | the server-side encryption that a mount asks for |
@@ -68,6 +69,7 @@ mod encryption;
 mod gcs;
 mod google_login;
 mod oss;
+mod part_digests;
 mod probe;
 mod profile;
 mod properties;
@@ -112,6 +114,7 @@ use self::{
     delete::VersionCheck,
     denials::Action,
     dialect::Version,
+    part_digests::{PartCrc, PartDigests},
     probe::Probes,
     properties::AclSetting,
     put::{ConditionForm, ConditionSupport, Put, is_header_rejected},
@@ -158,6 +161,7 @@ pub(crate) struct S3 {
     has_no_checksum_mode: AtomicBool,
     /// Whether the server cannot copy parts (UploadPartCopy), as Storj cannot.
     has_no_part_copy: AtomicBool,
+    part_digests: PartDigests,
     probes: Probes,
     rclone: RcloneSigns,
     is_seaweedfs: AtomicBool,
@@ -193,6 +197,7 @@ impl S3 {
             has_no_conditional_bulk_delete: AtomicBool::new(false),
             has_no_checksum_mode: AtomicBool::new(false),
             has_no_part_copy: AtomicBool::new(false),
+            part_digests: PartDigests::default(),
             probes: Probes::new(has_guaranteed_conditions),
             rclone: RcloneSigns::default(),
             is_seaweedfs: AtomicBool::new(false),
@@ -625,10 +630,18 @@ impl Protocol for S3 {
         let text = number.to_string();
         let query = [("partNumber", text.as_str()), ("uploadId", upload_id)];
         let digest = self.client.dialect.sent_digest(&content).await;
-        let headers: Vec<_> = digest.as_ref().map(|(name, value)| (*name, value.as_str())).into_iter().collect();
-        let put =
-            Request { query: &query, headers: &headers, content, ..Request::new(Operation::Write, Method::PUT, key) };
-        let answer = self.client.send_checked(&put).await?;
+        let mut is_first_try = true;
+        let answer = loop {
+            let crc = self.part_digests.crc_of(&content, std::mem::take(&mut is_first_try)).await;
+            let digest = digest.iter().map(|(name, value)| (*name, value.as_str()));
+            let headers: Vec<_> = digest.chain(crc.iter().flat_map(PartCrc::headers)).collect();
+            let put = Request::new(Operation::Write, Method::PUT, key);
+            let put = Request { query: &query, headers: &headers, content: content.clone(), ..put };
+            let answer = self.client.send_checked(&put).await?;
+            if self.part_digests.confirm(crc.as_ref(), &answer) {
+                break answer;
+            }
+        };
         let tag = answer.header("etag").ok_or_else(|| Error::store(key, "the store sent no ETag for a part"))?;
         Ok(Part { number, len, tag: tag.to_owned() })
     }

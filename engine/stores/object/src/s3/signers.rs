@@ -74,7 +74,8 @@ impl V4Signer {
     pub(super) async fn sign_for(&self, region: &str, request: &mut HttpRequest, content: &[Bytes]) -> Result<()> {
         let keys = self.keys().await?;
         let scope = Scope { scheme: self.scheme, region, root: &self.root };
-        scope.sign(request, &keys, self.signs_content.then_some(content), Utc::now())
+        let signs_content = self.signs_content && !self.scheme.is_marked_unsigned(request.headers());
+        scope.sign(request, &keys, signs_content.then_some(content), Utc::now())
     }
 
     async fn keys(&self) -> Result<Arc<AccessKeys>> {

@@ -1,7 +1,7 @@
 //! Tests of writes through all layers of a mount, with paused time and an HTTP server in memory.
 
 use std::sync::atomic::AtomicBool;
-use std::{collections::HashSet, time::Duration};
+use std::{collections::HashSet, sync::Arc, time::Duration};
 
 use futures::future::try_join_all;
 use http::Response;
@@ -10,8 +10,8 @@ use parking_lot::Mutex;
 
 use super::{encryption::Encryption, *};
 use crate::object::ObjectStore;
-use citius_store_http::{ServiceClient, TrafficClient};
-use citius_understore::{StorePath, Traffic, TrafficSettings, UnderStore};
+use citius_store_http::{ServiceClient, Signer, TrafficClient};
+use citius_understore::{Secret, StorePath, Traffic, TrafficSettings, UnderStore};
 
 static ADVICE: citius_understore::Advice = citius_understore::Advice {
     bucket: "bucket",
@@ -62,10 +62,19 @@ pub(super) fn store_of(s3: S3) -> ObjectStore {
 }
 
 pub(super) fn bucket(service: impl HttpService, settings: TrafficSettings, rules: Rules) -> S3 {
+    signed_bucket(service, settings, rules, None)
+}
+
+fn signed_bucket(
+    service: impl HttpService,
+    settings: TrafficSettings,
+    rules: Rules,
+    signer: Option<Arc<dyn Signer>>,
+) -> S3 {
     let traffic = Traffic::new(settings);
     let http = HttpClient::new(TrafficClient::new(HttpClient::new(service), traffic.clone()));
     let client = Client {
-        web: ServiceClient::new(http, traffic, "http://memory".into(), &ADVICE, None),
+        web: ServiceClient::new(http, traffic, "http://memory".into(), &ADVICE, signer),
         dialect: &dialect::S3,
         region: String::new(),
         bucket: "b".into(),
@@ -110,4 +119,54 @@ async fn concurrent_put_does_not_overwrite_probe_result() {
     });
     assert_eq!(try_join_all(writes).await.unwrap().len(), 2);
     assert_eq!(store.capabilities().create_only, ConditionalWrite::Racy);
+}
+
+/// Records how each part is protected. It returns the CRC of each part but those with the number 4.
+#[derive(Debug, Clone, Default)]
+struct ReturnsCrcs(Arc<Mutex<Vec<&'static str>>>);
+
+#[async_trait]
+impl HttpService for ReturnsCrcs {
+    async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+        let crc = header_of(request.headers(), "x-amz-checksum-crc32");
+        self.0.lock().push(match (header_of(request.headers(), "x-amz-content-sha256").unwrap(), crc) {
+            ("UNSIGNED-PAYLOAD", Some("y/Q5Jg==")) => "crc",
+            (sha, Some("y/Q5Jg==")) if sha.starts_with("15e2b0d3") => "both",
+            (sha, None) if sha.starts_with("15e2b0d3") => "sha",
+            other => panic!("{other:?}"),
+        });
+        let mut answer = Response::builder().header("etag", "\"v\"");
+        if let Some(crc) = crc.filter(|_| !request.uri().to_string().contains("partNumber=4")) {
+            answer = answer.header("x-amz-checksum-crc32", crc);
+        }
+        Ok(answer.body(Bytes::new().into()).unwrap())
+    }
+}
+
+#[tokio::test]
+async fn a_part_is_unsigned_only_over_https_and_while_amazon_returns_its_crc() {
+    for (is_amazon, url, expected) in [
+        (true, "https://b", &["both", "crc", "crc", "crc", "both", "both", "crc"][..]),
+        (true, "http://b", &["sha"; 6]),
+        (false, "https://b", &["sha"; 6]),
+    ] {
+        let keys = v4::AccessKeys { id: Secret::new("k"), secret: Secret::new("s"), token: None };
+        let signer = signers::V4Signer {
+            source: Arc::new(Arc::new(keys)),
+            scheme: &v4::AWS4,
+            region: String::new(),
+            root: String::new(),
+            signs_content: true,
+            endpoint: String::new(),
+            advice: &ADVICE,
+        };
+        let server = ReturnsCrcs::default();
+        let s3 = signed_bucket(server.clone(), TrafficSettings::default(), dialect::S3.rules, Some(Arc::new(signer)));
+        let s3 = S3 { part_digests: PartDigests::new(is_amazon, url), ..s3 };
+        let new = NewObject { file_id: FileId([1; 16]), properties: Properties::default() };
+        for number in 1..=6 {
+            s3.put_part("f", "u", number, vec![Bytes::from_static(b"123456789")], &new).await.unwrap();
+        }
+        assert_eq!(*server.0.lock(), expected);
+    }
 }

@@ -111,6 +111,11 @@ impl Scheme {
     pub fn token(&self) -> &HeaderName {
         &self.token
     }
+
+    /// Whether a request that is not signed yet asks that its content be left out.
+    pub(super) fn is_marked_unsigned(&self, headers: &HeaderMap) -> bool {
+        headers.get(&self.digest).is_some_and(|digest| digest == UNSIGNED)
+    }
 }
 
 const UNSIGNED: HeaderValue = HeaderValue::from_static("UNSIGNED-PAYLOAD");
