@@ -90,6 +90,6 @@ pub use store::{
     SmallFile, Stat, TOKEN_BYTES_MAX, TreePages, UnderStore, VersionToken,
 };
 pub use traffic::{
-    Call, Failure, Idempotency, Operation, RequestPermit, Traffic, TrafficError, TrafficSettings, Verdict,
-    retry_while_contended, time_to_send,
+    Call, Direction, Failure, Hedge, Hedging, Idempotency, Operation, RequestPermit, Traffic, TrafficError,
+    TrafficSettings, Verdict, retry_while_contended, time_to_send,
 };

@@ -1,8 +1,8 @@
 //! Hedged requests for slow reads (Dean and Barroso, "The Tail at Scale", 2013).
 //!
 //! If a read has no answer after the time in which [`HEDGE_PERCENT`] of this mount's reads had one, it is
-//! requested a second time. The first good answer is used. Off by default, because it costs requests: at most
-//! [`SHARE_MAX`] of the reads, whatever the latencies are.
+//! requested a second time. The first good answer is used. Only for `hedge=on`, because it costs requests: at
+//! most [`SHARE_MAX`] of the reads, whatever the latencies are.
 
 use std::time::Duration;
 

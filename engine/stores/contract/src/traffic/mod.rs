@@ -16,6 +16,7 @@
 //! | `retry.rs` | whether and when to retry |
 //! | `breaker.rs` | whether to send requests at all |
 //! | `hedge.rs` | whether to send a second request for a slow read |
+//! | `large_hedge.rs` | the same for a part of an upload, and for a large read that stalls |
 //! | `bandwidth.rs` | how fast content is transferred |
 //! | `settings.rs` | the options for users |
 //! | `counters.rs` | nothing: it counts |
@@ -30,6 +31,7 @@ mod bandwidth;
 mod breaker;
 mod failure;
 mod hedge;
+mod large_hedge;
 
 mod counters;
 mod limiter;
@@ -53,14 +55,16 @@ use self::{
     breaker::{Admission, Breaker},
     counters::SharedCounters,
     hedge::Hedger,
+    large_hedge::LargeHedger,
     limiter::{Limiter, LimiterPermit, Load, QueueFull, WAITING_MAX},
     retry::{Jitter, RetryBudget, RetrySchedule, may_repeat},
 };
 pub use self::{
     counters::Operation,
     failure::{Failure, Verdict},
+    large_hedge::{Direction, Hedge},
     retry::{Idempotency, retry_while_contended},
-    settings::TrafficSettings,
+    settings::{Hedging, TrafficSettings},
 };
 use crate::fence::{UnansweredRequest, quiet_at, report_progress};
 
@@ -85,6 +89,8 @@ struct Shared {
     breaker: Mutex<Breaker>,
     budget: Mutex<RetryBudget>,
     hedger: Mutex<Hedger>,
+    /// By [`Direction`].
+    large_hedgers: [Mutex<LargeHedger>; 2],
     jitter: Jitter,
     reads: RateLimit,
     writes: RateLimit,
@@ -191,6 +197,7 @@ impl Traffic {
             breaker: Mutex::default(),
             budget: Mutex::new(RetryBudget::new(now)),
             hedger: Mutex::default(),
+            large_hedgers: Default::default(),
             jitter: Jitter::new(),
             reads: RateLimit::new(settings.read_bytes_per_second, now),
             writes: RateLimit::new(settings.write_bytes_per_second, now),
@@ -427,7 +434,7 @@ impl Traffic {
         E: From<TrafficError> + fmt::Display,
         F: Future<Output = Result<T, E>>,
     {
-        let may_hedge = self.0.settings.hedge
+        let may_hedge = self.0.settings.hedge == Hedging::On
             && call.0.operation == Operation::Read
             && call.0.idempotency == Idempotency::Idempotent;
         let delay = if may_hedge { self.0.hedger.lock().begin() } else { None };
@@ -480,7 +487,7 @@ impl Traffic {
         };
         let latency = now().saturating_duration_since(start);
         self.0.counters.time(operation, latency);
-        if operation == Operation::Read && self.0.settings.hedge && verdict.is_good() {
+        if operation == Operation::Read && self.0.settings.hedge == Hedging::On && verdict.is_good() {
             self.0.hedger.lock().record(latency);
         }
         permit.record_head(verdict, outcome.as_ref().err().map(|error| error as &dyn fmt::Display));

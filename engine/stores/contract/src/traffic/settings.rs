@@ -13,6 +13,17 @@ const RETRIES_MAX: u32 = 100;
 /// Maximum of every timeout option. A request is signed once for all its attempts, and signatures expire.
 const TIMEOUT_MAX: Duration = Duration::from_secs(600);
 
+/// The requests that are sent a second time if they are slow.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Hedging {
+    /// None.
+    Off,
+    /// Parts of uploads, and large reads of objects.
+    Large,
+    /// Those, and all other reads.
+    On,
+}
+
 /// Settings for the requests of a mount.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TrafficSettings {
@@ -22,8 +33,8 @@ pub struct TrafficSettings {
     pub retries_max: u32,
     /// Time after the first attempt during which a retry can begin.
     pub retry_timeout: Duration,
-    /// Whether slow reads are requested a second time.
-    pub hedge: bool,
+    /// The requests that are sent a second time if they are slow.
+    pub hedge: Hedging,
     /// Maximum bytes received per second; `None` means unlimited.
     pub read_bytes_per_second: Option<u64>,
     /// Maximum bytes sent per second; `None` means unlimited.
@@ -40,7 +51,7 @@ impl Default for TrafficSettings {
             max_concurrency: 256,
             retries_max: 5,
             retry_timeout: Duration::from_secs(35),
-            hedge: false,
+            hedge: Hedging::Large,
             read_bytes_per_second: None,
             write_bytes_per_second: None,
             connect_timeout: Duration::from_secs(5),
@@ -71,7 +82,7 @@ const SETTINGS: [Setting; 8] = [
     },
     Setting { name: "retries_max", set: |settings, text| set(&mut settings.retries_max, number(text, 0, RETRIES_MAX)) },
     Setting { name: "retry_timeout", set: |settings, text| set(&mut settings.retry_timeout, time(text)) },
-    Setting { name: "hedge", set: |settings, text| set(&mut settings.hedge, boolean(text)) },
+    Setting { name: "hedge", set: |settings, text| set(&mut settings.hedge, hedging(text)) },
     Setting {
         name: "read_bytes_per_second",
         set: |settings, text| set(&mut settings.read_bytes_per_second, rate(text)),
@@ -139,11 +150,12 @@ fn number<N: std::str::FromStr + PartialOrd + std::fmt::Display + Copy>(
     within.ok_or_else(|| format!("it is not a whole number from {min} to {max}"))
 }
 
-fn boolean(text: &str) -> Result<bool, String> {
+fn hedging(text: &str) -> Result<Hedging, String> {
     match text.to_ascii_lowercase().as_str() {
-        "on" | "true" | "yes" | "1" => Ok(true),
-        "off" | "false" | "no" | "0" => Ok(false),
-        _ => Err("it is neither on nor off".to_owned()),
+        "on" | "true" | "yes" | "1" => Ok(Hedging::On),
+        "large" => Ok(Hedging::Large),
+        "off" | "false" | "no" | "0" => Ok(Hedging::Off),
+        _ => Err("it is not on, off or large".to_owned()),
     }
 }
 
@@ -222,7 +234,7 @@ mod tests {
         .unwrap();
         let wanted = TrafficSettings {
             max_concurrency: 8,
-            hedge: true,
+            hedge: Hedging::On,
             retry_timeout: Duration::from_secs(120),
             request_timeout: Duration::from_millis(1500),
             retries_max: 0,
@@ -243,7 +255,7 @@ mod tests {
             ("retry_timeout", "2 fortnights", "20s"),
             ("request_timeout", "11m", "600 s"),
             ("connect_timeout", "99999999999999999999h", "20s"),
-            ("hedge", "maybe", "on nor off"),
+            ("hedge", "maybe", "on, off or large"),
             ("read_bytes_per_second", "1", "1048576"),
             ("write_bytes_per_second", "99999999999999999GiB", "100MB"),
         ];
@@ -266,11 +278,11 @@ mod tests {
     #[test]
     fn documentation_lists_every_option() {
         let document = include_str!("../../../../../docs/under-stores.md");
-        let defaults = ["256", "5", "35s", "off", "off", "off", "5s", "20s"];
+        let defaults = ["256", "5", "35s", "large", "off", "off", "5s", "20s"];
         for (name, default) in TrafficSettings::NAMES.iter().zip(defaults) {
             let row = format!("| `{name}` | {default} |");
             assert!(document.contains(&row), "docs/under-stores.md lacks a row that begins with {row}");
-            if default != "off" || *name == "hedge" {
+            if default != "off" {
                 let (parsed, _) = TrafficSettings::split(&options(&[(name, default)]), "s3://b").unwrap();
                 assert_eq!(parsed, TrafficSettings::default(), "{name}");
             }

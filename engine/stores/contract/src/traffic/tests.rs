@@ -197,7 +197,7 @@ async fn waiting_for_a_permit_times_out() {
 
 #[tokio::test(start_paused = true)]
 async fn slow_reads_are_hedged_within_the_budget() {
-    let traffic = Traffic::new(TrafficSettings { hedge: true, ..TrafficSettings::default() });
+    let traffic = Traffic::new(TrafficSettings { hedge: Hedging::On, ..TrafficSettings::default() });
     let asked = AtomicU32::new(0);
     let mut slowest = Duration::ZERO;
     for i in 0..4000 {

@@ -383,7 +383,10 @@ async fn hedged_read_replaces_an_unanswered_one() {
     for hedge in [true, false] {
         let fake = Fake::new(true);
         write(&fake.tree(), "d/f", 1, b"content").await.unwrap();
-        let tree = fake.tree_with(TrafficSettings { hedge, ..TrafficSettings::default() });
+        let tree = fake.tree_with(TrafficSettings {
+            hedge: if hedge { citius_understore::Hedging::On } else { citius_understore::Hedging::Large },
+            ..TrafficSettings::default()
+        });
         for _ in 0..SAMPLES {
             read(&tree, "d/f").await.unwrap();
         }

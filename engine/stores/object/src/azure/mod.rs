@@ -510,6 +510,10 @@ impl Protocol for Azure {
         Ok(Part { number, len, tag: String::new() })
     }
 
+    fn takes_parts_twice(&self) -> bool {
+        true
+    }
+
     async fn complete_upload(
         &self,
         key: &str,

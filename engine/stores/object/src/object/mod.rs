@@ -51,9 +51,10 @@ mod write;
 use std::{
     collections::BTreeMap,
     fmt,
+    future::pending,
     num::NonZeroUsize,
     ops::Range,
-    sync::{Arc, OnceLock},
+    sync::{Arc, OnceLock, atomic::AtomicBool},
 };
 
 use async_trait::async_trait;
@@ -84,9 +85,10 @@ pub use self::{
 };
 use citius_store_http::{header_of, http_time_ms};
 use citius_understore::{
-    ATTRIBUTES_TREE, Bucket, Call, Capabilities, Condition, ConditionCheck, ConditionalRequest, Depth, Error,
-    EventQueue, Failure, FileId, Idempotency, Kind, MovedFile, Operation, OrphanedWrite, Pages, ReadSink, Result, Seen,
-    Settled, Staged, StagedRecord, Stat, StorePath, SweepReport, Traffic, TreePages, UnderStore, VersionToken,
+    ATTRIBUTES_TREE, Bucket, Call, Capabilities, Condition, ConditionCheck, ConditionalRequest, Depth, Direction,
+    Error, EventQueue, Failure, FileId, Hedge, Idempotency, Kind, MovedFile, Operation, OrphanedWrite, Pages, ReadSink,
+    Result, Seen, Settled, Staged, StagedRecord, Stat, StorePath, SweepReport, Traffic, TreePages, UnderStore,
+    VersionToken,
 };
 
 /// The maximum number of cached HEAD responses. They save a request if a rename or a metadata query follows a stat.
@@ -111,6 +113,8 @@ struct Inner {
     copies: KnownCopies,
     copy_memory: CopyMemory,
     markers: KnownMarkers,
+    /// Whether the store has given a part a tag that does not follow from its content.
+    has_opaque_tags: AtomicBool,
     long_segments: LongSegments,
     /// Recent HEAD responses by path, each with the time at which it arrived.
     seen_objects: Mutex<LruCache<String, (Head, Instant)>>,
@@ -159,6 +163,7 @@ impl ObjectStore {
             copies: KnownCopies::default(),
             copy_memory: CopyMemory::default(),
             markers: KnownMarkers::default(),
+            has_opaque_tags: AtomicBool::new(false),
             long_segments: LongSegments::default(),
             seen_objects: Mutex::new(LruCache::sparse(SEEN_OBJECTS_MAX)),
             tree_top_bytes: OnceLock::new(),
@@ -334,7 +339,13 @@ impl Inner {
         let Range { start, end } = progress.left;
         let wrong_length = |got| Error::WrongLength { path: path.to_owned(), expected: end - start, got };
         let wanted = ReadRange { range: start..end, is_whole: progress.is_whole };
-        let content = self.protocol.get(call, key, version, wanted).await?;
+        let hedge = self.traffic.hedge(Direction::Down, end - start);
+        let content = tokio::select! {
+            biased;
+            content = self.protocol.get(call, key, version, wanted.clone()) => content?,
+            content = self.get_hedged(&hedge, key, version, wanted) => content,
+        };
+        hedge.record_answer();
         if content.version != version {
             return Err(Error::VersionChanged { path: path.to_owned() }.into());
         }
@@ -358,7 +369,17 @@ impl Inner {
         // After the first bytes have arrived, the remaining range is no longer the whole object.
         progress.is_whole = false;
         let mut chunks = content.chunks;
-        while let Some(chunk) = chunks.next().await {
+        loop {
+            let rest = ReadRange { range: progress.left.clone(), is_whole: false };
+            let chunk = tokio::select! {
+                biased;
+                chunk = chunks.next() => chunk,
+                content = self.get_hedged(&hedge, key, version, rest), if !progress.left.is_empty() => {
+                    chunks = content.chunks;
+                    continue;
+                }
+            };
+            let Some(chunk) = chunk else { break };
             let chunk = chunk.map_err(ReadFailure::Interrupted)?;
             let len = chunk.len() as u64;
             if len > end - progress.left.start {
@@ -378,6 +399,19 @@ impl Inner {
         }
         let damaged = |digest| ReadFailure::Corrupted(Error::ChecksumMismatch { path: path.to_owned(), digest });
         progress.check.take().map_or(Ok(()), |check| check.finish().map_err(damaged))
+    }
+
+    /// Requests a range a second time, once `hedge` allows it. Returns only if the store sends exactly that range: any
+    /// failure is left to the first request.
+    async fn get_hedged(&self, hedge: &Hedge<'_>, key: &str, version: &str, wanted: ReadRange) -> Content {
+        let range = wanted.range.clone();
+        hedge.until_due(range.end - range.start).await;
+        let call = self.traffic.call(Operation::Read, Idempotency::Idempotent);
+        let content = self.protocol.get(&call, key, version, wanted).await.ok();
+        if let Some(content) = content.filter(|content| content.version == version && content.range == range) {
+            return content;
+        }
+        pending().await
     }
 
     async fn stat(&self, path: &StorePath) -> Result<Stat> {

@@ -456,6 +456,11 @@ pub trait Protocol: Send + Sync {
         new: &NewObject,
     ) -> Result<Part>;
 
+    /// Whether a part may be sent again although the store has taken it, or is still receiving it.
+    fn takes_parts_twice(&self) -> bool {
+        false
+    }
+
     /// Fills an upload with a copy of an object if that still has the given version, and returns the parts.
     ///
     /// # Errors

@@ -68,6 +68,8 @@ mod dialect;
 mod encryption;
 mod gcs;
 mod google_login;
+#[cfg(test)]
+mod hedge_tests;
 mod oss;
 mod part_digests;
 mod probe;
@@ -644,6 +646,10 @@ impl Protocol for S3 {
         };
         let tag = answer.header("etag").ok_or_else(|| Error::store(key, "the store sent no ETag for a part"))?;
         Ok(Part { number, len, tag: tag.to_owned() })
+    }
+
+    fn takes_parts_twice(&self) -> bool {
+        !self.is_rclone()
     }
 
     async fn complete_upload(

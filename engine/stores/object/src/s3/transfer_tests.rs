@@ -15,7 +15,7 @@ use super::{
     *,
 };
 use crate::object::ObjectStore;
-use citius_understore::{Budget, StagedBody, StorePath, TrafficSettings, UnderStore, VersionToken};
+use citius_understore::{Budget, Hedging, StagedBody, StorePath, TrafficSettings, UnderStore, VersionToken};
 
 const MIB: u64 = 1 << 20;
 const LATENCY: Duration = Duration::from_millis(200);
@@ -101,7 +101,7 @@ impl Distant {
 }
 
 fn without_hedging() -> TrafficSettings {
-    TrafficSettings { hedge: false, ..TrafficSettings::default() }
+    TrafficSettings { hedge: Hedging::Off, ..TrafficSettings::default() }
 }
 
 fn budget() -> Budget {

@@ -1,14 +1,20 @@
 //! Cuts a write into parts, and sends as many of them at once as its share of the worker's budget allows.
+//!
+//! A slow part is sent a second time. The request that loses may still land, even after the winner. That is harmless
+//! only if both give the part the same tag, which the completion must name.
 
-use std::sync::Arc;
+use std::{
+    pin::pin,
+    sync::{Arc, atomic::Ordering::Relaxed},
+};
 
 use bytes::Bytes;
-use futures::{FutureExt, StreamExt, TryStreamExt, stream};
+use futures::{FutureExt, StreamExt, TryStreamExt, future::select, stream};
 use tokio::task::JoinError;
 
 use super::{StagedObject, retry_while_unavailable};
-use crate::object::{Inner, parts::PartSizes, properties::NewObject, protocol::Object};
-use citius_understore::{Error, PARTS_MAX, Part, Result, SHARE_BYTES_MIN};
+use crate::object::{DigestKind, Inner, parts::PartSizes, properties::NewObject, protocol::Object};
+use citius_understore::{Direction, Error, PARTS_MAX, Part, Result, SHARE_BYTES_MIN};
 
 /// An upload that is being filled.
 pub(in crate::object) struct UploadTarget {
@@ -85,10 +91,35 @@ impl Inner {
         let UploadTarget { key, upload_id, new } = upload;
         let len = content.iter().map(|bytes| bytes.len() as u64).sum();
         self.traffic.pace_write(len).await;
-        let part =
-            retry_while_unavailable(|| self.protocol.put_part(key, upload_id, number, content.clone(), new)).await?;
-        self.traffic.count_written(len);
-        Ok(part)
+        let put = || async {
+            let put = || self.protocol.put_part(key, upload_id, number, content.clone(), new);
+            retry_while_unavailable(put).await.inspect(|_| self.traffic.count_written(len))
+        };
+        let may_hedge = self.protocol.takes_parts_twice() && !self.has_opaque_tags.load(Relaxed);
+        let hedge = self.traffic.hedge(Direction::Up, len);
+        let mut first = pin!(put());
+        tokio::select! {
+            biased;
+            part = &mut first => return part.inspect(|_| hedge.record_answer()),
+            () = hedge.until_due(len), if may_hedge => {}
+        }
+        let second = pin!(put());
+        let (part, loser) = match select(first, second).await.factor_first() {
+            (Ok(part), loser) => (part, Some(loser)),
+            (Err(_), other) => (other.await?, None),
+        };
+        hedge.record_answer();
+        if part.tag.is_empty()
+            || part.tag.trim_matches('"').eq_ignore_ascii_case(&DigestKind::Md5.of(&content).await.to_hex())
+        {
+            return Ok(part);
+        }
+        // It is unknown which of the two the store keeps, so a third request follows both.
+        self.has_opaque_tags.store(true, Relaxed);
+        if let Some(loser) = loser {
+            drop(loser.await);
+        }
+        put().await
     }
 
     /// Makes the parts of a copy. If the store cannot, they are read and sent, a block at a time.
