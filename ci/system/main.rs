@@ -54,6 +54,7 @@ mod paths;
 mod prediction;
 mod previous_clients;
 mod refusals;
+mod rewrites;
 mod s3;
 mod secrecy;
 mod settings;

@@ -229,6 +229,12 @@ impl<'a> Publication<'a> {
         written.map_err(|error| self.store_error(WRITING, &error)).and(logged)
     }
 
+    /// Replaces bytes that were appended earlier; see [`Staged::rewrite`].
+    pub(super) async fn rewrite(&mut self, offset: u64, bytes: Bytes, changed: &[Range<u64>]) -> Result<(), StepError> {
+        let rewritten = self.begin().await?.rewrite(offset, bytes, changed).await;
+        rewritten.map_err(|error| self.store_error(WRITING, &error))
+    }
+
     /// Appends a range of another file of the mount.
     pub(super) async fn append_copy(
         &mut self,

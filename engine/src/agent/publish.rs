@@ -18,7 +18,7 @@
 //! Invariants:
 //! - Nothing is visible under the path before the intent is logged.
 //! - Nothing is acknowledged before its completion is logged.
-//! - Blocks are staged once, in order.
+//! - Blocks are staged in order. `Restage` may then replace bytes of one, if the store allows that.
 
 use crate::agent::SharedWorkerState;
 use crate::agent::master::is_transient;
@@ -66,6 +66,8 @@ const WRITE_FAILED: &str = "the write has failed: write the file again";
 pub(crate) enum Step {
     /// Stages a sealed block, or what the under-store does not copy of it.
     Stage { index: u32, length: u32, copied: Vec<CopiedRange>, done: oneshot::Sender<Result<(), Failure>> },
+    /// Stages the changes of a block that was written again.
+    Restage { index: u32, length: u32, changed: Vec<Range<u64>>, done: oneshot::Sender<Result<(), Failure>> },
     /// Has the under-store copy another file.
     Copy { source: CopySource, done: oneshot::Sender<Result<(), Failure>> },
     /// Makes the file visible after all blocks are staged.
@@ -76,7 +78,9 @@ impl Step {
     fn answer(self, result: Result<Published, Failure>) {
         // The receiver may be gone; then nobody needs the result.
         match self {
-            Self::Stage { done, .. } | Self::Copy { done, .. } => drop(done.send(result.map(drop))),
+            Self::Stage { done, .. } | Self::Restage { done, .. } | Self::Copy { done, .. } => {
+                drop(done.send(result.map(drop)))
+            }
             Self::Publish { done, .. } => drop(done.send(result)),
         }
     }
@@ -187,6 +191,7 @@ async fn run(worker_state: &Arc<SharedWorkerState>, claims: &Claims, mut steps: 
         };
         let (staged, done) = match step {
             Step::Stage { index, length, copied, done } => (file.stage(index, length, &copied).await, done),
+            Step::Restage { index, length, changed, done } => (file.restage(index, length, &changed).await, done),
             Step::Copy { source, done } => {
                 let copied = tokio::select! {
                     copied = file.copy(source) => copied,
@@ -308,6 +313,21 @@ impl WrittenFile<'_> {
         self.is_partly_staged = false;
         self.worker_state.notify_staged(self.claims, index).await;
         self.next_index += 1;
+        Ok(())
+    }
+
+    /// Any failure is final, because the staged bytes then differ from the block.
+    async fn restage(&mut self, index: u32, length: u32, changed: &[Range<u64>]) -> Result<(), Failure> {
+        self.is_partly_staged = true;
+        let block_bytes = u64::from(self.claims.block_bytes);
+        let start = u64::from(index) * block_bytes;
+        if index >= self.next_index || self.length.saturating_sub(start).min(block_bytes) != u64::from(length) {
+            return Err(Failure::invalid(format!("block {index} was not staged with {length} bytes")));
+        }
+        let bytes = self.worker_state.read_written_block(self.claims, index, length, &self.publication.share).await?;
+        self.publication.rewrite(start, bytes, changed).await?;
+        self.is_partly_staged = false;
+        self.worker_state.notify_staged(self.claims, index).await;
         Ok(())
     }
 

@@ -77,6 +77,16 @@ impl Cache {
         }
     }
 
+    /// Erases the copies of a block, also one that is just being written to a device.
+    pub(super) fn supersede(&mut self, block: BlockId) {
+        for id in self.entries.of_block(block).map(|(id, _)| id).collect::<Vec<_>>() {
+            self.entries.update(id, |entry| (entry.is_erased, entry.key) = (true, Key::Temporary));
+            if self.entries.get(id).is_some_and(|entry| entry.stored_on().is_some()) {
+                self.remove(id);
+            }
+        }
+    }
+
     pub(super) fn note_copied(&mut self, block: BlockId, erased_until: u64) {
         let in_memory =
             self.entries.of_block(block).find(|(_, entry)| matches!(entry.location, Location::Memory { .. }));

@@ -210,6 +210,8 @@ pub(crate) enum Event {
     Removed(EntryId),
     /// A block of a joined file is being evicted. That frees nothing until the others have left memory too.
     JoinedFileLeaving(FileKey),
+    /// A block of a file being written gets other content. Its copies so far must never get the key of the file.
+    Superseded(BlockId),
     /// A written file is persisted under a new key.
     Rekeyed {
         from: FileKey,

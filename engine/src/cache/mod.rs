@@ -244,6 +244,7 @@ impl Cache {
             }
             Event::Removed(id) => self.remove(id),
             Event::JoinedFileLeaving(file) => self.demote_file(file),
+            Event::Superseded(block) => self.supersede(block),
             Event::Rekeyed { from, to } => self.rekey(from, to),
             Event::Restored { id, device, block, file, bytes } => {
                 let size = Size { bytes, has_file: true, is_joined: false };

@@ -20,8 +20,8 @@ use citius_wire::{
     Attach, Attached as AttachedReply, CAPABILITY_BYTES_MAX, COPIED_RANGES_MAX, Commit, CountersRequest, Describe,
     Detach, Done, Failure, FindSource, FrameBuffer, FrameError, Free, Get, Handle, Head, JoinFiles, Kind, Load, Map,
     MapFile, MapWrite, PATCH_BYTES_MAX, PATCH_RANGES_MAX, PAYLOAD_BYTES_MAX, PRELUDE_BYTES, PUT_BYTES_MAX, Patch,
-    Prelude, Publish, Put, Read, ReadAhead, Recall, Request, Resident, Role, Seal, Stage, StageCopy, Staged, Status,
-    Write,
+    Prelude, Publish, Put, Read, ReadAhead, Recall, Reopen, Request, Resident, Restage, Role, Seal, Stage, StageCopy,
+    Staged, Status, Write,
 };
 use futures::future::{Either, LocalBoxFuture, select};
 use std::cell::{Cell, RefCell};
@@ -281,6 +281,12 @@ impl Connection {
             })?,
             Kind::Stage => self.spawn_request(shard, head, async |this, shard, request: Stage| {
                 shard.stage(&*this.file(shard, request.handle)?, request).await.map(|()| Done {})
+            })?,
+            Kind::Reopen => self.spawn_request(shard, head, async |this, shard, request: Reopen| {
+                shard.reopen(&*this.file(shard, request.handle)?, request.index).map(|()| Done {})
+            })?,
+            Kind::Restage => self.spawn_request(shard, head, async |this, shard, request: Restage| {
+                shard.restage(&*this.file(shard, request.handle)?, request).await.map(|()| Done {})
             })?,
             Kind::StageCopy => self.spawn_request(shard, head, async |this, shard, request: StageCopy| {
                 shard.stage_copy(&*this.file(shard, request.handle)?, &request.capability).await.map(|()| Done {})

@@ -20,7 +20,7 @@ use super::must_cache::Charges;
 use super::spill::{self, SpillFile};
 use super::{AttachedFile, Shard, SharedBlock};
 use crate::agent::{CopiedRange, CopySource, Step, subject_of};
-use crate::cache::{Arrival, FilePath, Key, Purpose, Retention, WriterId};
+use crate::cache::{Arrival, Event, FilePath, Key, Purpose, Retention, WriterId};
 use crate::executor::STEP_BYTES_MAX;
 use crate::fault;
 use crate::index::SectorCrcs;
@@ -29,7 +29,8 @@ use crate::tier::mem::{BlockMem, LocalWrite, MemError, Memory};
 use citius_slow_log::Timer;
 use citius_wire::units::{BLOCK_BYTES_DEFAULT, PAGE_BYTES, is_packed};
 use citius_wire::{
-    BlockId, Claims, Closing, Failure, FileKey, Origin, Published, Stage, Status, TRANSFER_BYTES_MAX, WriteType,
+    BlockId, Claims, Closing, Failure, FileKey, Origin, Published, Restage, Stage, Status, TRANSFER_BYTES_MAX,
+    WriteType,
 };
 use std::cell::RefCell;
 use std::collections::hash_map::{Entry, HashMap};
@@ -630,6 +631,30 @@ impl Shard {
         let copied = copied.into_iter().map(check).collect::<Result<_, Failure>>()?;
         let _timer = Timer::start("upload", || format!("{}, block {index}", subject_of(&file.claims)));
         self.publisher_step(file, |done| Step::Stage { index, length, copied, done }).await
+    }
+
+    /// Discards a staged block from all tiers, so that it can be written again.
+    ///
+    /// # Errors
+    /// `InvalidArgument` unless the writer itself has the file uploaded; `Busy` while a request writes the block.
+    pub(crate) fn reopen(self: &Rc<Self>, file: &AttachedFile, index: u32) -> Result<(), Failure> {
+        let claims = file.for_writing()?;
+        if !matches!(claims.origin, Origin::Writer { write_type, .. } if write_type.is_persisted_at_close()) {
+            return Err(Failure::invalid(format!("the blocks of {} cannot be written again", claims.path)));
+        }
+        let lock = self.writes.lock(claims, index)?;
+        self.cache.send([Event::Superseded(lock.block)]);
+        self.remove_block(lock.block);
+        Ok(())
+    }
+
+    /// Hands a block that was written again to the publisher, and waits until its changes are staged.
+    ///
+    /// # Errors
+    /// As [`Shard::stage`].
+    pub(crate) async fn restage(&self, file: &AttachedFile, request: Restage) -> Result<(), Failure> {
+        let Restage { index, length, changed, .. } = request;
+        self.publisher_step(file, |done| Step::Restage { index, length, changed, done }).await
     }
 
     /// Has the under-store copy one of its files into the file being written, and waits for the copy.

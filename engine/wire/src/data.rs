@@ -245,6 +245,29 @@ pub struct Staged {
     pub index: u32,
 }
 
+/// Has the owner of a staged block discard all of its copies, so that the writer can write and seal it again. The file
+/// must not be published before a [`Restage`] of the block.
+#[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug)]
+pub struct Reopen {
+    /// The file.
+    pub handle: Handle,
+    /// The block.
+    pub index: u32,
+}
+
+/// Has the publisher upload again those parts that have changed in a reopened block. Any failure ends the write.
+#[derive(Archive, Serialize, Deserialize, Clone, Debug)]
+pub struct Restage {
+    /// The file.
+    pub handle: Handle,
+    /// The block.
+    pub index: u32,
+    /// Bytes in the block, as before.
+    pub length: u32,
+    /// Ranges of the file within the block. They cover all changed bytes.
+    pub changed: Vec<Range<u64>>,
+}
+
 /// Has the publisher make the complete file visible in the under-store. When the reply arrives, `close` returns.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug)]
 pub struct Publish {

@@ -136,6 +136,10 @@ kinds! {
     JoinFiles = 45,
     /// Requests the headers of an object in a bucket.
     Describe = 46,
+    /// Discards a staged block, so that it can be written again.
+    Reopen = 52,
+    /// Replaces the staged bytes of such a block.
+    Restage = 53,
 }
 
 /// Flag bits of a frame.

@@ -152,8 +152,8 @@ pub use data::{
     Attach, Attached, COPIED_RANGES_MAX, Commit, CopiedRange, CountersRequest, Describe, Described, Detach, Done,
     FindSource, FoundSource, Free, Freed, Get, JoinFiles, Load, LoadReason, Map, MapFile, MapMode, MapWrite, Mapped,
     PATCH_BYTES_MAX, PATCH_RANGES_MAX, PUT_BYTES_MAX, Patch, PatchedBlock, Publish, Published, Put, Read, ReadAhead,
-    ReadMode, ReadReply, ReadReplyView, Recall, Recalled, Resident, ResidentBlock, ResidentReply, Seal, Stage,
-    StageCopy, Staged, TRANSFER_BYTES_MAX, Write,
+    ReadMode, ReadReply, ReadReplyView, Recall, Recalled, Reopen, Resident, ResidentBlock, ResidentReply, Restage,
+    Seal, Stage, StageCopy, Staged, TRANSFER_BYTES_MAX, Write,
 };
 pub use edits::{Edit, NameChange};
 pub use erasures::{Erasure, ErasureCause, Erasures};

@@ -67,6 +67,8 @@ requests! {
     Stage: Stage => Done,
     StageCopy: StageCopy => Done,
     Staged: Staged => Done,
+    Reopen: Reopen => Done,
+    Restage: Restage => Done,
     Publish: Publish => Published,
     Put: Put => Published,
     Patch: Patch => Done,

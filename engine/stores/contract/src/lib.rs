@@ -81,7 +81,7 @@ pub use registry::{Backend, FOLDERS, Open, Registry};
 pub use secret::{is_shown, redact};
 pub use spelling::{did_you_mean, nearest};
 pub use staged::{
-    COPY, FileId, OrphanedWrite, PARTS_MAX, Part, Settled, Staged, StagedBody, StagedRecord, SweepReport,
+    COPY, FileId, OrphanedWrite, PARTS_MAX, Part, REWRITE, Settled, Staged, StagedBody, StagedRecord, SweepReport,
     ordered_parts, staging_path, staging_path_beside, steady_now_ms,
 };
 pub use store::{

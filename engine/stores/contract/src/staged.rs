@@ -42,6 +42,8 @@ pub const PARTS_MAX: usize = 10_000;
 const RECORD_VERSION: u8 = 1;
 /// The operation that [`Error::NotSupported`] names if a store cannot copy files.
 pub const COPY: &str = "copy a file by itself";
+/// The same if it cannot [rewrite](Staged::rewrite) bytes.
+pub const REWRITE: &str = "replace bytes of an unfinished write";
 
 /// Id of a file being written, assigned by the control plane. Never reused.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -214,6 +216,16 @@ pub trait Staged: Send + Sync {
     async fn append_copy(&mut self, from: &StorePath, token: &VersionToken, len: u64, range: Range<u64>) -> Result<()> {
         let _ = (token, len, range);
         Err(Error::NotSupported { store: from.to_string(), operation: COPY })
+    }
+
+    /// Replaces bytes that were written earlier. `bytes` is the new content at `offset`, and differs from the old only
+    /// within `changed`, which are ranges of the file. After an error the write must be abandoned.
+    ///
+    /// # Errors
+    /// `NotSupported` if the store cannot take the change without a new write.
+    async fn rewrite(&mut self, offset: u64, bytes: Bytes, changed: &[Range<u64>]) -> Result<()> {
+        let _ = (offset, bytes, changed);
+        Err(Error::NotSupported { store: self.record().path.to_string(), operation: REWRITE })
     }
 
     /// Makes every byte durable in the store, and returns the record that is needed to publish the write. The bytes of

@@ -8,9 +8,9 @@
 //! ```
 //!
 //! Sequential writes are streamed to the cluster through a *writer*. Uploaded parts cannot be read back from an
-//! under-store, so the spool keeps a spare copy while it has room. If streamed bytes are overwritten, a new writer
-//! starts again from that copy. If the spool runs out of room, the copy is dropped, and sequential writes can still
-//! continue.
+//! under-store, so the spool keeps a spare copy while it has room. If streamed bytes are overwritten, their parts are
+//! sent again from that copy, or else a new writer starts again. If the spool runs out of room, the copy is dropped, and
+//! sequential writes can still continue.
 //!
 //! - `state` and `attempts` are pure state machines. The first handles changes and conflicts, the second retries.
 //! - `publishing` carries out their decisions: it opens a writer for the path, restarts it, and publishes the file.
@@ -360,7 +360,7 @@ impl Draft {
         let progress = Progress { streamed: self.streamed(), spooled_bytes: self.spool.bytes() };
         let route = self.state.write(offset, count, progress).map_err(|refusal| self.explain(refusal))?;
         self.attributes.modified = None;
-        if route == Route::RewindAndSpool {
+        if route == Route::RewindAndSpool && !offset.is_some_and(|start| self.change_sent(start..start + count)) {
             self.rewind().await?;
         }
         let mut start = offset.unwrap_or(self.length());

@@ -495,6 +495,7 @@ impl Draft {
             // The rest of a small file is sent by the close, straight from the spool.
             if !self.writer.as_ref().is_some_and(|writer| writer.can_put(self.length())) {
                 self.stream_until(End::OfFile).await?;
+                self.send_changes().await?;
             }
             let write = self.writer().await?.key();
             self.name_series(write).await;

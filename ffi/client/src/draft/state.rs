@@ -112,8 +112,8 @@ pub(super) struct Progress {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Route {
     Spool,
-    /// The bytes go to the spool. They overwrite bytes that were already streamed, so streaming to the cluster must
-    /// start over.
+    /// The bytes go to the spool. They overwrite bytes that were already streamed, so the cluster must get those
+    /// again.
     RewindAndSpool,
     /// The bytes go to the local spool if it has room. Otherwise they are streamed to the cluster.
     SpoolOrStream,

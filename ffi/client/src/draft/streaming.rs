@@ -55,6 +55,22 @@ impl Draft {
         self.writer().await?.append(bytes).await
     }
 
+    /// Keeps the writer although bytes that it has got are overwritten, and returns true, if it can send them again at
+    /// the close. Streaming has ended then, so the spool keeps all bytes.
+    pub(super) fn change_sent(&mut self, range: Range<u64>) -> bool {
+        self.may_reuse && self.state.kept() == 0 && self.writer.as_mut().is_some_and(|writer| writer.note_change(range))
+    }
+
+    /// Sends those bytes again.
+    #[boxed]
+    pub(super) async fn send_changes(&mut self) -> Result<(), Error> {
+        let Some(mut writer) = self.writer.take_if(|writer| writer.has_changes()) else { return Ok(()) };
+        let this = &*self;
+        let sent = writer.send_changes(|range| this.chunk(range)).await;
+        self.writer = Some(writer);
+        sent
+    }
+
     /// If the current writer has copied bytes from the previous version instead of sending them, disables that
     /// optimization for later writers. Returns whether this call disabled it.
     pub(super) fn end_reusing(&mut self) -> bool {

@@ -13,7 +13,7 @@ use crate::error::Error;
 use crate::mapped::mapping::{MapError, WritableBlock};
 use crate::stats::add;
 use citius_rpc::{Checkout, Deadline, Fault, Peer, Usage, boxed, race};
-use citius_wire::{Access, Created, Failure, Handle, MapWrite, Owner, Request, Seal, Status, Write};
+use citius_wire::{Access, Created, Failure, Handle, MapWrite, Owner, Reopen, Request, Seal, Status, Write};
 use core::future::pending;
 use core::time::Duration;
 use std::sync::Arc;
@@ -173,6 +173,12 @@ impl BlockWriter {
         });
         self.mapped = Some(mapped?);
         Ok(())
+    }
+
+    /// Has the worker discard the content with which this block was staged.
+    pub(super) async fn reopen(&mut self, client: &ClientInner) -> Result<(), Error> {
+        let reopen = Reopen { handle: self.handle, index: self.index };
+        self.call(client, &reopen, client.deadline()).await.map(drop).map_err(|fault| self.error(fault))
     }
 
     /// Whether the block is written through mapped memory.

@@ -11,8 +11,11 @@ use crate::config::STAGES_OUTSTANDING_MAX;
 use crate::error::Error;
 use crate::write::block_writer::{FailedAttempt, Target, no_worker_for_file};
 use citius_rpc::{Channel, Checkout, Deadline, Fault, STOP_CHECK_INTERVAL, Usage, race};
-use citius_wire::{Closing, CopiedRange, Failure, Handle, Owner, Publish, Published, Stage, StageCopy, Status};
+use citius_wire::{
+    Closing, CopiedRange, Failure, Handle, Owner, Publish, Published, Restage, Stage, StageCopy, Status,
+};
 use std::collections::VecDeque;
+use std::ops::Range;
 use std::time::Duration;
 
 /// How often to check whether a worker that has not answered is still an active member of the cluster.
@@ -92,6 +95,31 @@ impl Publisher {
         }
         self.channel.take_if(|_| is_crowded);
         Ok(())
+    }
+
+    /// Waits until the publisher has taken all blocks so far.
+    pub(super) async fn flush(&mut self, target: Target<'_>) -> Result<(), Error> {
+        let mut attempts = Attempts::new(target)?;
+        while let Err(failed) = self.receive_staged(&attempts, 0).await.map(drop) {
+            self.before_retry(&mut attempts, failed).await?;
+        }
+        Ok(())
+    }
+
+    /// Has the `changed` ranges of a block uploaded again, after the block was written a second time. It is not retried:
+    /// the caller can start a new write.
+    pub(super) async fn restage(
+        &mut self,
+        target: Target<'_>,
+        index: u32,
+        length: u32,
+        changed: Vec<Range<u64>>,
+    ) -> Result<(), Error> {
+        let attempts = Attempts::new(target)?;
+        let failed = |fault| Error::from_fault(fault, "the worker that uploads the file");
+        let (channel, handle) = self.receive_staged(&attempts, 0).await.map_err(|(fault, _)| failed(fault))?;
+        let restage = Restage { handle: *handle, index, length, changed };
+        attempts.deadline().limit(channel.call(&restage)).await.map(drop).map_err(failed)
     }
 
     /// Has the under-store copy the file that `capability` names, and waits until it has.

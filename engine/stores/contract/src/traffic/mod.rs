@@ -218,6 +218,11 @@ impl Traffic {
         self.0.limiter.usage().0
     }
 
+    /// The number of requests that were repeated after a failure so far.
+    pub fn retries(&self) -> u64 {
+        self.0.counters.retries.load(Relaxed)
+    }
+
     /// The error of the last request if the server has not answered since; empty otherwise.
     pub fn silence_reason(&self) -> String {
         self.0.breaker.lock().silence_reason().to_owned()

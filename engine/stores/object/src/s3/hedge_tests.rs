@@ -138,3 +138,22 @@ async fn a_slow_part_is_sent_again_and_the_upload_names_the_tag_that_the_store_k
         assert_eq!(BTreeMap::from_iter(parts.into_iter().map(|part| (part.number, part.tag))), *server.tags.lock());
     }
 }
+
+/// The request that has lost against its hedge would put the old bytes back.
+#[tokio::test(start_paused = true)]
+async fn only_a_part_that_took_one_request_is_replaced() {
+    let (server, store) = mount(Flaw::None);
+    let mut staged = store.stage(&StorePath::parse("f").unwrap(), FileId([1; 16]), None).await.unwrap();
+    for _ in 0..40 {
+        staged.write(content()).await.unwrap();
+    }
+    let mut rewrite = async |part: usize, bytes: Bytes| {
+        let offset = ((part - 1) * MIB) as u64;
+        staged.rewrite(offset, bytes, std::slice::from_ref(&(offset..offset + 1))).await
+    };
+    rewrite(2, content()).await.unwrap();
+    sleep(Duration::from_secs(1)).await;
+    assert_eq!(*server.requests.lock(), 42, "40 parts, a hedge and a replacement");
+    assert!(matches!(rewrite(3, content().slice(..10)).await, Err(Error::NotSupported { .. })));
+    assert!(matches!(rewrite(SLOW_REQUESTS[0], content()).await, Err(Error::NotSupported { .. })));
+}

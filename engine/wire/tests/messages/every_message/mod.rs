@@ -73,6 +73,8 @@ pub(crate) fn decode(head: &Head<'_>) -> Result<(), FrameError> {
         Kind::Describe => either::<citius_wire::Describe>(head),
         Kind::Load => either::<Load>(head),
         Kind::StageCopy => either::<StageCopy>(head),
+        Kind::Reopen => either::<citius_wire::Reopen>(head),
+        Kind::Restage => either::<citius_wire::Restage>(head),
         Kind::Recall => either::<Recall>(head),
         kind @ Kind::Unknown(_) => Err(FrameError::Archive(kind)),
     }
@@ -292,6 +294,10 @@ fn shard_samples(s: &mut Samples) {
     s.answer::<StageCopy>("stage_copy", Ok(Done {}), &[]);
     s.ask("staged", &Staged { handle, index: 1 }, &[]);
     s.answer::<Staged>("staged", Ok(Done {}), &[]);
+    s.ask("reopen", &citius_wire::Reopen { handle, index: 1 }, &[]);
+    s.answer::<citius_wire::Reopen>("reopen", Ok(Done {}), &[]);
+    s.ask("restage", &citius_wire::Restage { handle, index: 0, length: 5, changed: vec![0..1, 3..4] }, &[]);
+    s.answer::<citius_wire::Restage>("restage", Ok(Done {}), &[]);
     s.ask("commit", &Commit { handle, must_sync: true }, &[]);
     s.answer::<Commit>("commit", Ok(Done {}), &[]);
     s.ask("publish", &Publish { handle, length: 5, closing: Default::default() }, &[]);

@@ -179,6 +179,7 @@ impl AsyncClient {
             buffer: Vec::new(),
             length: 0,
             reused: Reused::default(),
+            changed_pages: std::collections::BTreeSet::new(),
             is_with_workers: false,
             failed: None,
             is_interrupted: false,

@@ -8,13 +8,15 @@
 //! ```
 //!
 //! A small file stays in the buffer until it is closed, and is then sent to each worker in a single request (see
-//! `put`). Bytes that another file already has need not be sent (see `reuse`).
+//! `put`). Bytes that another file already has need not be sent (see `reuse`). A draft may change bytes that
+//! were sent already (see `rewrite`).
 //!
 //! Nothing is guaranteed before [`AsyncWriter::close`] returns. The first failure is final: all later calls return it,
 //! the master discards the file, and no reader ever sees a part of it.
 
 mod create;
 mod reuse;
+mod rewrite;
 
 use crate::client::{AsyncClient, ClientInner};
 use crate::cluster::routes::Routes;
@@ -36,6 +38,7 @@ use core::fmt;
 use core::pin::pin;
 use reuse::Reused;
 use std::borrow::Cow;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// Less than the smallest part of a multipart upload.
@@ -97,6 +100,8 @@ pub struct AsyncWriter {
     buffer: Vec<u8>,
     length: u64,
     reused: Reused,
+    /// The pages of the file that have changed since they were sent, by their offsets.
+    changed_pages: BTreeSet<u64>,
     /// Whether the workers have all of the content, so that closing only has to tell the master.
     is_with_workers: bool,
     failed: Option<Error>,
@@ -426,6 +431,9 @@ impl AsyncWriter {
     /// Takes the last bytes of the file. Returns its content, which is then not sent yet, if that fits into a single put.
     async fn end_content<'a>(&mut self, last: &'a [u8]) -> Result<Option<Cow<'a, [u8]>>, Error> {
         self.check_failure()?;
+        if self.has_changes() {
+            return Err(Error::new(Status::Internal, "tried to close a file whose changes were not sent"));
+        }
         if self.length == 0 && !last.is_empty() && !self.is_with_workers && self.can_put(last.len() as u64) {
             self.length = last.len() as u64;
             self.client.count_write(&self.path, Spent::default(), last.len());

@@ -37,7 +37,8 @@ pub(super) struct Reused {
     unread: Vec<(AsyncFile, Range<u64>)>,
     /// The changes to blocks that `append_patched` has queued, and that have not been sent to their workers yet.
     patches: Vec<BlockPatch>,
-    has_any: bool,
+    /// Also set by `rewrite`, which reuses the parts that it does not send again.
+    pub(super) has_any: bool,
 }
 
 impl Reused {

@@ -9,7 +9,7 @@ use std::{ops::Range, sync::Arc};
 
 use futures::{StreamExt, TryStreamExt, stream};
 
-use super::{StagedObject, UploadTarget, retry_while_unavailable};
+use super::{Sent, StagedObject, UploadTarget, retry_while_unavailable};
 use crate::object::{Inner, protocol::Object, version_text};
 use citius_understore::{Error, PARTS_MAX, Part, Result, StorePath, VersionToken};
 
@@ -99,7 +99,10 @@ impl StagedObject {
         }
         // The part is downloaded if the store refuses to copy it.
         self.share.note_buffered();
-        self.start_part(|inner, upload, number| async move { inner.copy_part(&upload, number, &copied).await }).await
+        self.start_next_part(|inner, upload, number| async move {
+            inner.copy_part(&upload, number, &copied).await.map(|part| Sent::fixed(vec![part]))
+        })
+        .await
     }
 }
 
@@ -128,7 +131,7 @@ impl Inner {
             || self.protocol.copy_part(key, object, &upload.key, &upload.upload_id, number, copied.range.clone());
         match retry_while_unavailable(copy).await {
             Err(Error::NotSupported { .. }) => {
-                self.send_part(upload, number, vec![self.read_range(copied).await?.into()]).await
+                Ok(self.send_part(upload, number, vec![self.read_range(copied).await?.into()]).await?.0)
             }
             part => part,
         }

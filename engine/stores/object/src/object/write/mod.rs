@@ -18,9 +18,10 @@
 //! decide by upload id and age; see [`OrphanedWrite::Upload`].
 
 mod copied_ranges;
+mod rewriting;
 mod sending;
 
-use std::{future::poll_fn, ops::Range, pin::pin, sync::Arc, task::Poll, time::Duration};
+use std::{collections::BTreeSet, future::poll_fn, ops::Range, pin::pin, sync::Arc, task::Poll, time::Duration};
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -31,6 +32,7 @@ use futures::{
 use tokio::task::JoinHandle;
 
 use self::copied_ranges::{COPIED_BYTES_MIN, CopiedRange, Source};
+use self::sending::Sent;
 pub(super) use self::sending::UploadTarget;
 use super::{
     Inner,
@@ -87,8 +89,10 @@ pub(super) struct StagedObject {
     /// `None` while all content is buffered.
     upload_id: Option<String>,
     parts: Vec<Part>,
+    /// The numbers of those that may be replaced.
+    replaceable: BTreeSet<u32>,
     next_number: u32,
-    in_flight: FuturesUnordered<JoinHandle<Result<Vec<Part>>>>,
+    in_flight: FuturesUnordered<JoinHandle<Result<Sent>>>,
     sealed: Option<StagedRecord>,
     /// Whether a publication may have succeeded, or may still succeed.
     may_be_published: bool,
@@ -119,6 +123,7 @@ impl StagedObject {
             len: 0,
             upload_id: None,
             parts: Vec::new(),
+            replaceable: BTreeSet::new(),
             next_number: 1,
             in_flight: FuturesUnordered::new(),
             sealed: None,
@@ -295,6 +300,10 @@ impl Staged for StagedObject {
         self.buffer(bytes).await
     }
 
+    async fn rewrite(&mut self, offset: u64, bytes: Bytes, changed: &[Range<u64>]) -> Result<()> {
+        self.replace_parts(offset, &bytes, changed).await
+    }
+
     async fn append_copy(&mut self, from: &StorePath, token: &VersionToken, len: u64, range: Range<u64>) -> Result<()> {
         self.grow(range.end - range.start).await?;
         let source = self.inner.source(from, token, len).await?;
@@ -322,7 +331,9 @@ impl Staged for StagedObject {
         let upload_id = self.upload_id().await?;
         let upload = self.upload_target(upload_id);
         let inner = Arc::clone(&self.inner);
-        self.in_flight.push(tokio::spawn(async move { inner.copy_into_upload(&upload, &from_key, &object).await }));
+        self.in_flight.push(tokio::spawn(async move {
+            inner.copy_into_upload(&upload, &from_key, &object).await.map(Sent::fixed)
+        }));
         self.len = len;
         Ok(())
     }

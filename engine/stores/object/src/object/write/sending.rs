@@ -5,7 +5,10 @@
 
 use std::{
     pin::pin,
-    sync::{Arc, atomic::Ordering::Relaxed},
+    sync::{
+        Arc,
+        atomic::{AtomicU32, Ordering::Relaxed},
+    },
 };
 
 use bytes::Bytes;
@@ -21,6 +24,20 @@ pub(in crate::object) struct UploadTarget {
     pub(in crate::object) key: String,
     pub(in crate::object) upload_id: String,
     pub(in crate::object) new: Arc<NewObject>,
+}
+
+/// What a task has added to an upload.
+pub(super) struct Sent {
+    parts: Vec<Part>,
+    /// Whether no request for them can still land, and so undo a replacement.
+    is_replaceable: bool,
+}
+
+impl Sent {
+    /// Parts that cannot be replaced.
+    pub(super) fn fixed(parts: Vec<Part>) -> Self {
+        Self { parts, is_replaceable: false }
+    }
 }
 
 impl StagedObject {
@@ -43,32 +60,36 @@ impl StagedObject {
     /// Sends the buffered bytes as one part.
     pub(super) async fn send_part(&mut self) -> Result<()> {
         let content = self.buffered.clone();
-        self.start_part(|inner, upload, number| async move { inner.send_part(&upload, number, content).await }).await?;
+        self.start_next_part(|inner, upload, number| inner.send_replaceable(upload, number, content)).await?;
         (self.buffered, self.buffered_bytes) = (Vec::new(), 0);
         Ok(())
     }
 
-    /// Waits until the share allows another part, and has a task `make` it.
-    pub(super) async fn start_part<F: Future<Output = Result<Part>> + Send + 'static>(
+    pub(super) async fn start_next_part<F: Future<Output = Result<Sent>> + Send + 'static>(
         &mut self,
         make: impl FnOnce(Arc<Inner>, UploadTarget, u32) -> F,
     ) -> Result<()> {
-        let number = self.next_number;
-        if number as usize > PARTS_MAX {
+        if self.next_number as usize > PARTS_MAX {
             return Err(Error::store(self.path.as_str(), "the file has more parts than an upload may have"));
         }
+        self.start_part(self.next_number, make).await?;
+        self.next_number += 1;
+        Ok(())
+    }
+
+    /// Waits until the share allows another part, and has a task `make` it.
+    pub(super) async fn start_part<F: Future<Output = Result<Sent>> + Send + 'static>(
+        &mut self,
+        number: u32,
+        make: impl FnOnce(Arc<Inner>, UploadTarget, u32) -> F,
+    ) -> Result<()> {
         let upload_id = self.upload_id().await?;
         let reservation = self.share.reserve(self.part_sizes.part_bytes(number), &self.inner.traffic).await;
         while let Some(Some(done)) = self.in_flight.next().now_or_never() {
             self.note_done(done)?;
         }
-        self.next_number += 1;
         let (part, share) = (make(Arc::clone(&self.inner), self.upload_target(upload_id), number), self.share.clone());
-        self.in_flight.push(tokio::spawn(async move {
-            let part = part.await?;
-            share.deliver(reservation);
-            Ok(vec![part])
-        }));
+        self.in_flight.push(tokio::spawn(async move { part.await.inspect(|_| share.deliver(reservation)) }));
         Ok(())
     }
 
@@ -80,19 +101,45 @@ impl StagedObject {
         Ok(())
     }
 
-    fn note_done(&mut self, done: Result<Result<Vec<Part>>, JoinError>) -> Result<()> {
-        self.parts.extend(done.map_err(|error| Error::store(self.path.as_str(), error))??);
+    pub(super) fn note_done(&mut self, done: Result<Result<Sent>, JoinError>) -> Result<()> {
+        let Sent { parts, is_replaceable } = done.map_err(|error| Error::store(self.path.as_str(), error))??;
+        self.replaceable.extend(parts.iter().filter(|_| is_replaceable).map(|part| part.number));
+        self.parts.extend(parts);
         Ok(())
     }
 }
 
 impl Inner {
-    pub(super) async fn send_part(&self, upload: &UploadTarget, number: u32, content: Vec<Bytes>) -> Result<Part> {
+    /// Sends a part, which can be replaced if it has taken only one request. Retries are counted for the whole mount, so
+    /// those of other requests count too.
+    pub(super) async fn send_replaceable(
+        self: Arc<Self>,
+        upload: UploadTarget,
+        number: u32,
+        content: Vec<Bytes>,
+    ) -> Result<Sent> {
+        let retries = self.traffic.retries();
+        let (part, attempts) = self.send_part(&upload, number, content).await?;
+        Ok(Sent { parts: vec![part], is_replaceable: attempts == 1 && self.traffic.retries() == retries })
+    }
+
+    /// Sends a part, and also returns how often it was passed to the protocol.
+    pub(super) async fn send_part(
+        &self,
+        upload: &UploadTarget,
+        number: u32,
+        content: Vec<Bytes>,
+    ) -> Result<(Part, u32)> {
         let UploadTarget { key, upload_id, new } = upload;
         let len = content.iter().map(|bytes| bytes.len() as u64).sum();
         self.traffic.pace_write(len).await;
+        let attempts = AtomicU32::new(0);
+        let counted = |part| (part, attempts.load(Relaxed));
         let put = || async {
-            let put = || self.protocol.put_part(key, upload_id, number, content.clone(), new);
+            let put = || {
+                attempts.fetch_add(1, Relaxed);
+                self.protocol.put_part(key, upload_id, number, content.clone(), new)
+            };
             retry_while_unavailable(put).await.inspect(|_| self.traffic.count_written(len))
         };
         let may_hedge = self.protocol.takes_parts_twice() && !self.has_opaque_tags.load(Relaxed);
@@ -100,7 +147,7 @@ impl Inner {
         let mut first = pin!(put());
         tokio::select! {
             biased;
-            part = &mut first => return part.inspect(|_| hedge.record_answer()),
+            part = &mut first => return part.inspect(|_| hedge.record_answer()).map(counted),
             () = hedge.until_due(len), if may_hedge => {}
         }
         let second = pin!(put());
@@ -112,14 +159,14 @@ impl Inner {
         if part.tag.is_empty()
             || part.tag.trim_matches('"').eq_ignore_ascii_case(&DigestKind::Md5.of(&content).await.to_hex())
         {
-            return Ok(part);
+            return Ok(counted(part));
         }
         // It is unknown which of the two the store keeps, so a third request follows both.
         self.has_opaque_tags.store(true, Relaxed);
         if let Some(loser) = loser {
             drop(loser.await);
         }
-        put().await
+        put().await.map(counted)
     }
 
     /// Makes the parts of a copy. If the store cannot, they are read and sent, a block at a time.
@@ -146,7 +193,7 @@ impl Inner {
             start = range.end;
             parts.push(async move {
                 let content = retry_while_unavailable(|| self.read_piece(from, object, &range)).await?;
-                self.send_part(upload, number, vec![content.into()]).await
+                self.send_part(upload, number, vec![content.into()]).await.map(|(part, _)| part)
             });
         }
         let at_once = SHARE_BYTES_MIN.div_ceil(sizes.part_bytes(number.max(1)));
