@@ -10,7 +10,7 @@
 //! share a connection also share these system calls.
 
 use crate::checksum::SectorHasher;
-use crate::connection::{ChannelNumber, Connection, Reply};
+use crate::connection::{ChannelNumber, Connection, Reply, State};
 use crate::fault::Fault;
 use crate::runtime::yield_now;
 use crate::waits::note_store_wait;
@@ -45,6 +45,8 @@ pub struct Channel {
     connection: Arc<Connection>,
     number: ChannelNumber,
     queued: u32,
+    /// Where its last queued request ends among the connection's frames.
+    queued_until: u64,
     unanswered: usize,
     /// Why a queued request does not fit into a frame, until [`Channel::flush`] reports it.
     oversized: Option<FrameError>,
@@ -65,6 +67,7 @@ impl Channel {
             connection,
             number,
             queued: 0,
+            queued_until: 0,
             unanswered: 0,
             oversized: None,
             reply: None,
@@ -136,6 +139,7 @@ impl Channel {
             Ok(()) => outgoing.bytes.extend_from_slice(payload),
             Err(error) => (self.oversized, self.unanswered) = (Some(error), self.unanswered - 1),
         }
+        self.queued_until = outgoing.end();
         id
     }
 
@@ -150,7 +154,8 @@ impl Channel {
         id
     }
 
-    /// Sends all queued requests.
+    /// Sends all queued requests. It does not wait for later frames of other channels: a worker may take those only when
+    /// this caller has gone on, for example to have a sealed block uploaded and its memory freed.
     ///
     /// # Errors
     /// The fault that has closed the connection; `InvalidArgument` if a request does not fit into a frame.
@@ -164,7 +169,11 @@ impl Channel {
             // them all.
             yield_now().await;
         }
-        poll_fn(|context| connection.poll(self.number, context, |state| connection.poll_send(state, None))).await
+        let send = |state: &mut State| match connection.poll_send(state, None) {
+            Poll::Pending if state.outgoing.is_sent_until(self.queued_until) => Poll::Ready(Ok(())),
+            sent => sent,
+        };
+        poll_fn(|context| connection.poll(self.number, context, send)).await
     }
 
     /// Sends all queued requests and then one with a payload, which is not copied. Cancelling this in the middle of the

@@ -74,9 +74,22 @@ pub(crate) struct Outgoing {
     pub(crate) encoder: Encoder,
     pub(crate) bytes: Vec<u8>,
     sent: usize,
+    /// The number of bytes that were sent and then removed from `bytes`.
+    drained: u64,
     /// Set while a channel sends a payload straight from its own buffer. The value is the position in `bytes` at which
     /// that payload belongs in the stream. The frames after this position wait until the payload is sent.
     pub(crate) payload_at: Option<usize>,
+}
+
+impl Outgoing {
+    /// The end of the queued frames, counted over the life of the connection.
+    pub(crate) fn end(&self) -> u64 {
+        self.drained + self.bytes.len() as u64
+    }
+
+    pub(crate) fn is_sent_until(&self, end: u64) -> bool {
+        self.drained + self.sent as u64 >= end
+    }
 }
 
 /// The replies that have arrived for one channel.
@@ -191,6 +204,7 @@ impl Connection {
                 } else if out.payload_at.is_some() {
                     return Poll::Pending;
                 }
+                out.drained += out.sent as u64;
                 out.bytes.drain(..core::mem::take(&mut out.sent));
                 return Poll::Ready(Ok(()));
             }

@@ -202,6 +202,20 @@ fn no_frame_is_sent_in_the_middle_of_a_payload() {
     assert_eq!(wire.frames(), [(Kind::Write, vec![7; 1000]), (Kind::Read, Vec::new())]);
 }
 
+/// Regression test: a writer did not get the reply to its `Seal` while a later write of another waited for memory, which
+/// only the upload of the sealed block could free.
+#[test]
+fn a_request_that_was_sent_does_not_wait_for_a_later_payload() {
+    let (_wire, connection) = Wire::connect(500);
+    let (mut first, mut writer) = (Channel::new(Arc::clone(&connection)), Channel::new(connection));
+    first.queue(&CountersRequest {});
+    let write = Write { handle: Handle(0), offset: 0 };
+    let mut stalled = Box::pin(writer.send_with_payload(&write, &[7; 1000]));
+    assert!(stalled.as_mut().now_or_never().is_none());
+    let mut flush = Box::pin(first.flush());
+    assert!((0..2).any(|_| matches!(flush.as_mut().now_or_never(), Some(Ok(())))));
+}
+
 #[test]
 fn cancelling_in_the_middle_of_a_payload_closes_the_connection() {
     let mut pool = LocalPool::new();
