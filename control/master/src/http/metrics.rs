@@ -245,7 +245,7 @@ impl MetricsPage {
         self.series("mount_retries_total", "Requests retried after a failure", rows, |row| row.retries);
         let help = "Retries that the retry budget did not allow";
         self.series("mount_retries_denied_total", help, rows, |row| row.retries_denied);
-        self.series("mount_hedges_total", "Hedged requests for slow reads", rows, |row| row.hedges);
+        self.series("mount_hedges_total", "Hedged requests for slow reads and parts", rows, |row| row.hedges);
         let help = "Requests not sent because the circuit breaker was open";
         self.series("mount_barred_requests_total", help, rows, |row| row.barred);
         let help = "Requests saved by a cache or by sharing another request";
