@@ -4,7 +4,7 @@
 //! link is full, and then holds what the link delivers in four seconds. On a slow link it stays small, so that no
 //! request runs into its time limit.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// Delivered bytes count less by the factor e after this time.
 const DECAY_TIME: Duration = Duration::from_secs(2);
@@ -15,13 +15,13 @@ const GROWTH_BYTES_MAX: u64 = 3 << 30;
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Window {
     recent_bytes: f64,
-    recorded_at: Option<Instant>,
+    recorded_at: Duration,
 }
 
 impl Window {
-    /// Records a delivery. With 0 bytes, it only lets time pass.
-    pub fn record(&mut self, bytes: u64, now: Instant) {
-        let elapsed = self.recorded_at.replace(now).map_or(Duration::ZERO, |at| now.saturating_duration_since(at));
+    /// Records a delivery. With 0 bytes, it only lets time pass. `now` counts from any fixed start.
+    pub fn record(&mut self, bytes: u64, now: Duration) {
+        let elapsed = now.saturating_sub(std::mem::replace(&mut self.recorded_at, now));
         self.recent_bytes = self.recent_bytes * (-elapsed.div_duration_f64(DECAY_TIME)).exp() + bytes as f64;
     }
 
@@ -37,12 +37,12 @@ mod tests {
 
     #[test]
     fn holds_four_seconds_of_a_steady_link_and_forgets_them() {
-        let (start, mut window) = (Instant::now(), Window::default());
-        (0..3000).for_each(|step| window.record(1 << 20, start + Duration::from_millis(10 * step)));
+        let mut window = Window::default();
+        (0..3000).for_each(|step| window.record(1 << 20, Duration::from_millis(10 * step)));
         assert!((395..=405).contains(&(window.growth_bytes() >> 20)), "{window:?}");
-        window.record(0, start + Duration::from_secs(90));
+        window.record(0, Duration::from_secs(90));
         assert_eq!(window.growth_bytes(), 0);
-        window.record(u64::MAX, start + Duration::from_secs(90));
+        window.record(u64::MAX, Duration::from_secs(90));
         assert_eq!(window.growth_bytes(), GROWTH_BYTES_MAX);
     }
 }

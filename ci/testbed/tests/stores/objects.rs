@@ -124,7 +124,8 @@ async fn publish_deadline_starts_after_the_last_part() {
 async fn bytes_in_flight_are_bounded_for_large_parts() {
     /// One ten-thousandth of the announced length.
     const PART_BYTES: usize = 64 << 20;
-    const AT_ONCE: usize = 4;
+    /// A write begins with one block in flight.
+    const AT_ONCE: usize = 1;
     let begun: Arc<Mutex<usize>> = Arc::default();
     let sender = Arc::clone(&begun);
     let bucket = Bucket::with_faults(move |request, _| {

@@ -59,7 +59,7 @@ struct Account {
     queue: Arc<tokio::sync::Mutex<()>>,
 }
 
-/// What limits a transfer besides the budget.
+/// The limits of a transfer besides the budget.
 #[derive(Debug, Clone, Copy)]
 struct Limits {
     /// Divided among all transfers.
@@ -103,6 +103,7 @@ impl Budget {
         UploadShare(Arc::new(Upload {
             budget: self.clone(),
             file,
+            began: Instant::now(),
             window: Mutex::default(),
             is_buffered: AtomicBool::new(false),
         }))
@@ -170,6 +171,7 @@ pub struct UploadShare(Arc<Upload>);
 struct Upload {
     budget: Budget,
     file: FileId,
+    began: Instant,
     window: Mutex<Window>,
     is_buffered: AtomicBool,
 }
@@ -182,7 +184,7 @@ impl UploadShare {
 
     /// Waits until a part of `bytes` may be sent to the store of `traffic`.
     pub async fn reserve(&self, bytes: u64, traffic: &Traffic) -> Reservation {
-        let Upload { budget, file, window, is_buffered } = &*self.0;
+        let Upload { budget, file, window, is_buffered, .. } = &*self.0;
         let limits = || {
             let memory_bytes = if is_buffered.load(Relaxed) { budget.0.buffered_bytes_max } else { u64::MAX };
             let own_bytes = SHARE_BYTES_MIN + window.lock().growth_bytes();
@@ -193,7 +195,7 @@ impl UploadShare {
 
     /// Ends the reservation of a part that the store has taken.
     pub fn deliver(&self, part: Reservation) {
-        self.0.window.lock().record(part.bytes, Instant::now().into_std());
+        self.0.window.lock().record(part.bytes, self.0.began.elapsed());
         drop(part);
     }
 }

@@ -132,11 +132,12 @@ impl FileState {
         let reservation = Reservation::new(version.info.length).map_err(|error| map_error(error, "the file"))?;
         let reservation = Arc::new(reservation);
         let uncached_bytes = AtomicU64::new(0);
+        let began = client.config.runtime.now();
         let (mut placing, mut window) = (FuturesUnordered::new(), Window::default());
         for index in 0..version.block_count() {
             while placing.len() as u64 >= FIRST_BLOCKS + window.growth_bytes() / u64::from(BLOCK_BYTES_DEFAULT) {
                 placing.try_next().await?;
-                window.record(version.info.block_bytes.into(), client.config.runtime.now());
+                window.record(version.info.block_bytes.into(), client.config.runtime.elapsed(began));
             }
             placing.push(self.place_block(version, &reservation, index, &uncached_bytes));
         }

@@ -182,9 +182,9 @@ pub(super) static S3: Dialect = Dialect {
 pub(super) fn rules_at(custom: Option<&str>) -> Rules {
     let Some(endpoint) = custom else { return Rules { complete: ConditionalWrite::Atomic, ..S3.rules } };
     match Url::parse(endpoint).ok().as_ref().and_then(Url::host_str) {
-        // Parts cannot grow, so they begin large enough for a file of 625 GiB.
+        // Parts cannot grow, so they begin large enough for a file of 156 GiB.
         Some(host) if host.ends_with(".r2.cloudflarestorage.com") => {
-            Rules { part_bytes: 64 << 20, has_equal_parts: true, ..S3.rules }
+            Rules { part_bytes: 16 << 20, has_equal_parts: true, ..S3.rules }
         }
         _ => S3.rules,
     }

@@ -16,7 +16,7 @@ const CRC_HEADER: &str = "x-amz-checksum-crc32";
 /// Tells the signer to leave the content out.
 const UNSIGNED: (&str, &str) = ("x-amz-content-sha256", "UNSIGNED-PAYLOAD");
 
-/// What is known about the CRCs of one store's parts. By default none is sent.
+/// Tracks whether one store checks the CRCs of parts. By default none is sent.
 #[derive(Debug, Default)]
 pub(super) struct PartDigests {
     sends_crc: bool,

@@ -170,8 +170,8 @@ async fn part_sizes(endpoint: &str, gib: u64, is_length_known: bool) -> Result<V
 #[tokio::test(start_paused = true)]
 async fn parts_are_equal_for_as_long_as_they_can_be() {
     let (r2, other) = ("https://account.eu.r2.cloudflarestorage.com", "https://store.example");
-    assert_eq!(part_sizes(r2, 625, false).await.unwrap(), [64]);
-    assert!(part_sizes(r2, 626, true).await.is_err());
+    assert_eq!(part_sizes(r2, 156, false).await.unwrap(), [16]);
+    assert!(part_sizes(r2, 157, true).await.is_err());
     assert_eq!(part_sizes(other, 39, false).await.unwrap(), [8]);
     assert_eq!(part_sizes(other, 100, true).await.unwrap(), [11]);
     assert_eq!(part_sizes(other, 50, false).await.unwrap(), [8, 16, 32]);

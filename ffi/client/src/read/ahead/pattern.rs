@@ -76,6 +76,8 @@ pub(crate) struct Pattern {
     sequences: VecDeque<Sequence>,
     /// The ranges that were asked for ahead, and have not arrived yet.
     unanswered: Vec<Range<u64>>,
+    /// The time from which the windows count.
+    began: Option<Instant>,
     last_miss: u64,
     misses: u64,
     jumps_back: u32,
@@ -113,7 +115,9 @@ impl Pattern {
         let block_end = read.end.next_multiple_of(horizon.block_bytes);
         if sequence.span.end + horizon.block_bytes <= block_end {
             let is_waiting = self.unanswered.iter().any(|range| range.start < block_end && read.start < range.end);
-            sequence.window.record(if is_waiting { sequence.read_bytes.min(horizon.block_bytes) } else { 0 }, now());
+            let now = now();
+            let elapsed = now.saturating_duration_since(*self.began.get_or_insert(now));
+            sequence.window.record(if is_waiting { sequence.read_bytes.min(horizon.block_bytes) } else { 0 }, elapsed);
         }
         let forecast =
             sequence.advance(read, outlook, (horizon.near + sequence.window.growth_bytes()).min(horizon.far));

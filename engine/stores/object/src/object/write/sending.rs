@@ -26,7 +26,7 @@ pub(in crate::object) struct UploadTarget {
     pub(in crate::object) new: Arc<NewObject>,
 }
 
-/// What a task has added to an upload.
+/// The parts that a task has added to an upload.
 pub(super) struct Sent {
     parts: Vec<Part>,
     /// Whether no request for them can still land, and so undo a replacement.
